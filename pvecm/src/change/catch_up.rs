@@ -1,13 +1,14 @@
 //! `catch-up`: fetches the `corosync.conf` that this node has missed while it was away.
 //!
 //! Corosync does not join a ring with a newer configuration, and `/etc/pve` would bring that only after
-//! the join. So it comes over SSH, with the keys that the nodes have exchanged.
+//! the join. So it comes from the API of another node, or else over SSH, with the keys that the nodes have exchanged.
 
 use std::net::IpAddr;
 
 use clap::Args;
 use corosync_client::config;
 use corosync_client::host::any_node;
+use hyper::Method;
 
 use super::diff::version_change;
 use crate::change::{self, need_root, show_plan};
@@ -17,6 +18,7 @@ use crate::host::command::program_line;
 use crate::host::files::{self, PUBLIC};
 use crate::host::keys::ssh;
 use crate::host::network::resolve;
+use crate::host::remote::member::{self, SharedKey};
 use crate::host::services::{self, MESSAGING, Verb};
 use crate::host::terminal::output::{progress, show};
 use crate::host::{Host, clusterconf, parallel, pve};
@@ -96,7 +98,7 @@ pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
     }
     if !places.is_empty() && failures.len() == places.len() {
         return Err(CommandError::refused(format!(
-            "no other node has sent its corosync.conf over SSH; if they have removed this one, 'pvecm readd' \
+            "no other node has sent its corosync.conf; if they have removed this one, 'pvecm readd' \
              lets it join again:\n{}",
             failures.join("\n")
         )));
@@ -104,14 +106,18 @@ pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
     Ok(None)
 }
 
-/// Reads the configuration of another node over SSH.
+/// Reads the configuration of another node. Older versions, and Proxmox VE's API, only give it over SSH.
 fn ask(host: &Host, name: &str, address: IpAddr) -> CommandResult<ClusterConf> {
-    let mut line = ssh::command_line(host, name, address);
-    line.insert(1, "-oServerAliveInterval=5".to_owned());
-    line.push(format!("timeout 10 sh -c '{READ}'"));
-    let text = program_line(&line)
-        .shown_as(corosync_os::text::ShellCommand::new("ssh"))
-        .output()?;
+    let path = "/pvecm/member/corosync.conf";
+    let text =
+        member::call(host, address, SharedKey::Ring, &Method::GET, path, &[]).or_else(|api| {
+            let mut line = ssh::command_line(host, name, address);
+            line.insert(1, "-oServerAliveInterval=5".to_owned());
+            line.push(format!("timeout 10 sh -c '{READ}'"));
+            let ssh = program_line(&line).shown_as(corosync_os::text::ShellCommand::new("ssh"));
+            ssh.output()
+                .map_err(|ssh| CommandError::failed(format!("https: {api}; {ssh}")))
+        })?;
     ClusterConf::parse(text.as_bytes()).map_err(CommandError::failed)
 }
 

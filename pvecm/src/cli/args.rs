@@ -158,7 +158,7 @@ pub enum Command {
     Renumber(Renumber),
     /// Fetch a corosync.conf that this node has missed, and restart Corosync.
     ///
-    /// Asks the other nodes over SSH. A node that was removed takes nothing. The service 'pvecm-serve' does
+    /// Asks the API of the other nodes, or else SSH. A node that was removed takes nothing. The service 'pvecm-serve' does
     /// this by itself while the node has no quorum.
     CatchUp(CatchUp),
 }

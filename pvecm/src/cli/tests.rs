@@ -246,7 +246,7 @@ fn released_command_lines_are_still_accepted() {
 }
 
 /// Commands without a result, or with a protocol of their own.
-const SILENT: [&str; 3] = ["mtunnel", "serve", "wait-quorum"];
+const SILENT: [&str; 4] = ["mtunnel", "on", "serve", "wait-quorum"];
 
 #[test]
 fn read_commands_support_json() {

@@ -124,6 +124,7 @@ pub(super) fn unknown(all: &Command, word: &str) -> String {
 pub(super) fn lines(command: &Command) -> Vec<String> {
     let mut lines: Vec<String> = command
         .get_subcommands()
+        .filter(|action| !action.is_hide_set())
         .map(|action| line_of_action(command, action))
         .collect();
     if !command.is_subcommand_required_set() {

@@ -8,6 +8,7 @@ use super::{Cli, Show, commands};
 use crate::change::add::{Add, Joining};
 use crate::change::create::{self, Create};
 use crate::change::mark::{self, Marked, Marking};
+use crate::change::qdevice::On;
 use crate::change::readd::{self, Readd};
 use crate::error::CommandResult;
 use crate::host::Host;
@@ -31,6 +32,7 @@ pub(super) enum Request {
     Create(Box<Create>),
     Add(Box<Add>),
     Readd(Box<Readd>),
+    QdeviceOn(On),
     /// `node mark`; `node unmark` has no marks.
     Mark {
         args: Marking,
@@ -53,6 +55,7 @@ pub(super) fn complete(command: Command) -> Command {
                 .subcommand(mark.long_about(format!("{MARK}.\n\n{MARK_EFFECT}")))
                 .subcommand(unmark.about("Remove the marks of a node"))
         }
+        "qdevice" => command.subcommand(On::augment_args(Command::new("on")).hide(true)),
         "metrics" => {
             let about = command.get_about().cloned().unwrap_or_default();
             let command = Show::augment_args(command).about(about);
@@ -90,6 +93,11 @@ impl Request {
                     return Ok(Self::Mark { args, dry_run });
                 }
             }
+            Some(("qdevice", qdevice)) => {
+                if let Some(on) = qdevice.subcommand_matches("on") {
+                    return On::from_arg_matches(on).map(Self::QdeviceOn);
+                }
+            }
             Some(("metrics", metrics)) if format(metrics)? == Format::Json => {
                 return Ok(Self::MetricsAsJson);
             }
@@ -112,6 +120,7 @@ impl Request {
             Self::Command(cli) => super::run(cli),
             Self::Links(format) => commands::links::run(&Host::this()?, *format),
             Self::Mark { args, dry_run } => mark::run(&Host::this()?, args, *dry_run),
+            Self::QdeviceOn(args) => args.run(&Host::this()?),
             Self::MetricsAsJson => commands::metrics::as_json(&Host::this()?),
             Self::Create(args) => create::run_keeping(&Host::this()?, args, true),
             Self::Add(args) => Joining::new(&Host::this()?, args, true).first(),

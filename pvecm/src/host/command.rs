@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
@@ -23,6 +24,13 @@ pub const PATH: &str = "/sbin:/bin:/usr/sbin:/usr/bin";
 pub fn is_installed(name: &str) -> bool {
     PATH.split(':')
         .any(|dir| Path::new(dir).join(name).exists())
+}
+
+/// Path of this program, or of the version that has replaced it.
+pub(crate) fn own_program() -> String {
+    let path = std::env::current_exe().unwrap_or_else(|_| "pvecm".into());
+    let path = path.to_string_lossy();
+    path.trim_end_matches(" (deleted)").to_owned()
 }
 
 /// A command line to run.
@@ -63,6 +71,17 @@ impl Program {
     pub fn shown_as(mut self, shown: ShellCommand) -> Self {
         self.shown = shown;
         self
+    }
+
+    /// Gives it a text on standard input, which other users cannot see as they can its arguments.
+    pub(crate) fn reading(mut self, input: &str) -> CommandResult<Self> {
+        let file = memfd_create("input", MFdFlags::MFD_CLOEXEC).map(File::from);
+        let file = file
+            .map_err(io::Error::from)
+            .and_then(|file| file.write_all_at(input.as_bytes(), 0).map(|()| file));
+        let file = file.map_err(|error| CommandError::failed(format!("{self}: {error}")))?;
+        self.command.stdin(file);
+        Ok(self)
     }
 
     /// The command as errors show it.

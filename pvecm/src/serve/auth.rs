@@ -1,4 +1,4 @@
-//! Authentication of requests by ticket or join token.
+//! Authentication of requests by ticket, join token, or the proof of a member.
 
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, COOKIE};
@@ -10,6 +10,7 @@ use super::answer::ApiError;
 use super::ticket::Keys;
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::token::{SCHEME, TokenId, TokenRefused, TokenSecret, Tokens};
+use crate::host::remote::member::{self, Exchange};
 use crate::host::{Host, Paths, files, pve, unix_time};
 
 /// Name of the ticket cookie.
@@ -28,6 +29,7 @@ pub struct SentCredentials {
     ticket: Option<Zeroizing<String>>,
     csrf: Option<String>,
     join_token: Option<Zeroizing<String>>,
+    member: Option<Zeroizing<String>>,
     is_api_token: bool,
 }
 
@@ -45,6 +47,8 @@ pub enum Caller {
         /// Secret of the token.
         secret: TokenSecret,
     },
+    /// A node with a key of the cluster.
+    Member(Exchange),
 }
 
 impl Caller {
@@ -55,6 +59,7 @@ impl Caller {
             Self::Nobody => "-".to_owned(),
             Self::User(user) => user.clone(),
             Self::Joiner { id, .. } => format!("token {id}"),
+            Self::Member(_) => "member".to_owned(),
         }
     }
 }
@@ -77,6 +82,7 @@ impl SentCredentials {
             ticket,
             csrf: csrf.map(str::to_owned),
             join_token: value(authorization, SCHEME),
+            member: value(authorization, member::SCHEME),
             is_api_token: value(authorization, "PVEAPIToken").is_some(),
         }
     }
@@ -122,6 +128,11 @@ impl SentCredentials {
                 Err(TokenRefused::Failed(text)) => Err(ApiError::new(500, text)),
                 Err(refused) => Err(ApiError::new(401, refused.to_string())),
             };
+        }
+        if let Some(proof) = &self.member {
+            return Exchange::accept(host, proof)
+                .map(Caller::Member)
+                .ok_or_else(failed);
         }
         if self.is_api_token {
             let text = "API tokens are not known here: log in with root's password, or join with a \

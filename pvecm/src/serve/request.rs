@@ -104,6 +104,8 @@ async fn handle(
 fn may_call(caller: &Caller, route: &Route) -> Result<(), ApiError> {
     let is_allowed = match caller {
         Caller::Nobody => route.who == Who::Anybody,
+        Caller::Member(exchange) => route.who == Who::Member(exchange.key),
+        _ if route.who > Who::Root => false,
         Caller::User(user) => user == super::auth::ROOT || route.who <= Who::User,
         Caller::Joiner { .. } => route.for_joiners,
     };
@@ -114,6 +116,9 @@ fn may_call(caller: &Caller, route: &Route) -> Result<(), ApiError> {
         403,
         match (caller, route.who) {
             (Caller::Joiner { .. }, _) => "a join token may do no more than let one node join",
+            (Caller::Member(_), _) | (_, Who::Member(_)) => {
+                "calls of nodes and calls of users are separate"
+            }
             (_, Who::Audit) => "Permission check failed (/, Sys.Audit)",
             (_, Who::Modify) => "Permission check failed (/, Sys.Modify)",
             _ => "Permission check failed (user != root@pam)",

@@ -2,6 +2,8 @@
 
 use hyper::Method;
 
+use crate::host::remote::member::SharedKey;
+
 /// Required permission; each level includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Who {
@@ -15,6 +17,8 @@ pub enum Who {
     Modify,
     /// Only root@pam.
     Root,
+    /// No user, but the nodes that have this key.
+    Member(SharedKey),
 }
 
 /// A call. Proxmox VE does not have those below `/pvecm`.
@@ -100,6 +104,10 @@ pub enum Call {
     Resolve,
     /// GET /cluster/log
     Log,
+    /// GET /pvecm/member/corosync.conf
+    MemberConf,
+    /// POST /pvecm/member/qdevice
+    MemberQdevice,
 }
 
 /// A call with the parameters from its path.
@@ -145,6 +153,12 @@ pub fn find(method: &Method, path: &str) -> Option<Route> {
         ["nodes", _, "tasks", _, "status"] if get => (Call::TaskStatus, Who::Root),
         ["nodes", _, "tasks", _, "log"] if get => (Call::TaskLog, Who::Root),
         ["cluster", "log"] if get => (Call::Log, Who::Root),
+        ["pvecm", "member", "corosync.conf"] if get => {
+            (Call::MemberConf, Who::Member(SharedKey::Ring))
+        }
+        ["pvecm", "member", "qdevice"] if post => {
+            (Call::MemberQdevice, Who::Member(SharedKey::Login))
+        }
         ["pvecm", rest @ ..] => (own(method, rest)?, Who::Root),
         _ => return None,
     };

@@ -10,6 +10,7 @@ mod certificates;
 mod conflicts;
 mod create;
 mod five;
+mod hardened;
 mod health;
 mod join;
 mod joining;

@@ -8,6 +8,7 @@ use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::{LOGS, PveLab};
 use tests::or_skip;
 
+use crate::hardened::harden;
 use crate::joining::{cluster_of_one, serve, with_token};
 use crate::remedies::{await_well, findings, follow};
 use crate::support::{CONF, await_text, cluster, fails, fails_with, fresh, step};
@@ -82,6 +83,11 @@ fn node_that_missed_a_change_returns_unless_removed() {
     for (id, others, priority) in [(3, [1, 2], 7), (2, [1, 3], 8)] {
         nodes.power_off(id);
         nodes.await_online(&others).unwrap();
+        // The first one has only SSH, the second only the API of n1.
+        if id == 2 {
+            others.iter().for_each(|id| harden(&nodes, *id));
+            serve(&nodes, 1);
+        }
         nodes.pvecm(1, &format!("link set-priority 0 {priority}"));
         step("returned", || {
             if id == 3 {

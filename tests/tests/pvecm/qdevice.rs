@@ -9,6 +9,7 @@ use tests::lab::services::PveLab;
 use tests::lab::{Requirement, available};
 use tests::or_skip;
 
+use crate::hardened::harden;
 use crate::health::await_problem;
 use crate::joining::{answering_ssh, serve, set_password, with_token};
 use crate::remedies::{follow, remedy};
@@ -342,6 +343,40 @@ fn qdevice_vote_follows_joins_and_leaves() {
     await_votes(&nodes, &[1, 2], 3);
     let key = nodes.host(3).path("/etc/corosync/qdevice/net");
     assert!(!key.exists());
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn qdevice_needs_no_ssh_between_nodes() {
+    let nodes = or_skip!(cluster_and_server(&[Corosync, Lite]));
+    let at = trust(&nodes, 1, 3);
+    for id in [1, 2] {
+        harden(&nodes, id);
+    }
+    let refuses = |command: &str| {
+        let before = [1, 2].map(|id| left(&nodes, id));
+        fails_with(&nodes, 1, command, 2, "cannot reach node 'n2'");
+        assert_eq!([1, 2].map(|id| left(&nodes, id)), before);
+    };
+    refuses(&format!("qdevice setup {at}"));
+    serve(&nodes, 2);
+    for option in ["", "--force"] {
+        set_up(&nodes, 1, 3, option);
+        await_votes(&nodes, &[1, 2], 3);
+    }
+    nodes.pvecm(1, "qdevice repair");
+    await_votes(&nodes, &[1, 2], 3);
+    nodes.host(2).run("systemctl stop pvecm-serve");
+    refuses("qdevice repair");
+    refuses("qdevice remove");
+    serve(&nodes, 2);
+    nodes.pvecm(1, "qdevice remove");
+    assert_eq!([1, 2].map(|id| left(&nodes, id)), ["", ""]);
+
+    set_up(&nodes, 1, 3, "");
+    step("left", || nodes.pvecm(1, "leave --yes"));
+    nodes.await_online(&[2]).unwrap();
+    assert_eq!(left(&nodes, 1), "");
 }
 
 #[test]

@@ -4,7 +4,8 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::nodes::{Devices, NET};
+use super::nodes::Devices;
+use super::task::Task;
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
 use crate::host::system::{Machine, online_nodes};
@@ -47,14 +48,7 @@ pub(super) fn all_online(
 
 /// Looks at a node, and at its way to the server.
 pub(super) fn inspect(devices: &Devices<'_>, name: &str, server: IpAddr) -> CommandResult<Found> {
-    let script = format!(
-        "command -v corosync-qdevice >/dev/null && command -v corosync-qdevice-net-certutil >/dev/null || \
-         echo package; ! [ -e {NET}/nssdb ] || echo store; \
-         ! systemctl --quiet is-active corosync-qdevice >/dev/null 2>&1 || echo runs; \
-         timeout 5 bash -c 'exec 3<>/dev/tcp/{server}/5403' 2>/dev/null || echo cut off; \
-         ip -oneline route get {server} 2>/dev/null || true"
-    );
-    let answer = devices.run(name, &script)?;
+    let answer = devices.run(name, Task::Inspect(server))?;
     let has = |word: &str| answer.lines().any(|line| line == word);
     let mut words = answer.split_whitespace();
     let source = words.find(|word| *word == "src").and_then(|_| words.next());

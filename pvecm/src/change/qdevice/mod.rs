@@ -6,6 +6,7 @@
 //! | `repair` | the certificate and service of this node |
 //! | `server` | the server, over SSH |
 //! | `nodes` | the certificates and services of the nodes |
+//! | `task` | what is done on a node, over SSH or its API |
 //! | `checks` | checks of the nodes before anything changes |
 
 mod checks;
@@ -14,6 +15,7 @@ mod remove;
 mod repair;
 mod server;
 mod setup;
+mod task;
 
 use clap::Args;
 
@@ -26,6 +28,7 @@ pub use repair::repair;
 #[cfg(test)]
 pub(crate) use setup::make;
 pub use setup::{Setup, setup};
+pub(crate) use task::{On, Task};
 
 /// `qdevice remove` and `qdevice repair`.
 #[derive(Args, Clone, Copy, Debug)]

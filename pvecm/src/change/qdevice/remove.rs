@@ -71,12 +71,13 @@ impl<'a> Removal<'a> {
         }
         let node = Node { host, machine };
         let devices = Devices::new(node);
+        // This also refuses if a node is out of reach.
+        let has = nodes.iter().map(|node| devices.has_store(&node.name));
+        let has: Vec<bool> = has.collect::<CommandResult<_>>()?;
         if old.has_device() {
             new.remove_device();
         } else {
             // An interrupted removal may have left something.
-            let has = nodes.iter().map(|node| devices.has_store(&node.name));
-            let has: Vec<bool> = has.collect::<CommandResult<_>>()?;
             let mut has = has.into_iter();
             nodes.retain(|_| has.next().unwrap_or_default());
             if nodes.is_empty() {

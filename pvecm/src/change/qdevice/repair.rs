@@ -32,6 +32,7 @@ pub fn repair(host: &Host, args: DryRun) -> CommandResult {
     let machine = ThisMachine::watched()?;
     let _lock = change::begin(host)?;
     let node = Node::new(host, &machine);
+    source(node, &Devices::new(node), &conf)?;
     run_on_node(node, "pvecm qdevice repair", &mut Repair { node, conf })?;
     machine.report("this node has the certificate and service of the QDevice");
     Ok(())
@@ -67,17 +68,26 @@ pub(crate) fn install(
             "this node has no QDevice: run 'apt install corosync-qdevice'",
         ));
     }
+    let source = source(node, &devices, conf)?;
     devices.make_room(transaction, own)?;
+    devices.copy(&source, own)?;
+    devices.start(transaction, own)?;
+    devices.forget_old(own)
+}
+
+/// Another node that is in reach, and has the certificate.
+fn source(node: Node<'_>, devices: &Devices<'_>, conf: &ClusterConf) -> CommandResult<String> {
     let mut last = CommandError::refused("no other node is online: its certificate is needed");
-    let others = online_nodes(node.machine, conf)?;
-    for other in others.iter().filter(|other| other.name != own) {
-        match devices.copy(&other.name, own) {
-            Ok(()) => {
-                devices.start(transaction, own)?;
-                return devices.forget_old(own);
-            }
-            Err(failure) => last = failure,
-        }
+    let others = online_nodes(node.machine, conf)?.into_iter();
+    for other in others.filter(|other| other.name != node.host.name.as_str()) {
+        last = match devices.has_store(&other.name) {
+            Ok(true) => return Ok(other.name),
+            Ok(false) => CommandError::refused(format!(
+                "node '{}' has no certificate of the QDevice: run 'pvecm qdevice setup --force'",
+                other.name
+            )),
+            Err(failure) => failure,
+        };
     }
     Err(last)
 }

@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 
 use super::{ThisMachine, wait_for_writable};
 use crate::error::{CommandError, CommandResult};
-use crate::host::command::{is_installed, program, program_line};
+use crate::host::command::{is_installed, own_program, program, program_line};
 use crate::host::keys::ssh;
 use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::services::{self, MESSAGING};
@@ -150,19 +150,12 @@ impl Services for ThisMachine {
         // works even after this process has exited.
         let own = match words.is_empty() {
             true => "/proc/self/exe".to_owned(),
-            false => installed(),
+            false => own_program(),
         };
         words.push(own);
         words.extend(["addnode", name, "--settle", &votes].map(str::to_owned));
         program_line(&words).detach()
     }
-}
-
-/// Path of this program, or of the version that has replaced it.
-fn installed() -> String {
-    let path = std::env::current_exe().unwrap_or_else(|_| "pvecm".into());
-    let path = path.to_string_lossy();
-    path.trim_end_matches(" (deleted)").to_owned()
 }
 
 fn end(local: &mut Child) -> CommandResult {

@@ -6,6 +6,7 @@ mod config;
 mod conflicts;
 mod files;
 mod history;
+mod members;
 mod nodes;
 mod options;
 mod own;
@@ -102,6 +103,8 @@ pub fn run(
         Call::Conflict => conflicts::show(host, params)?,
         Call::Resolve => conflicts::resolve(host, caller, params)?,
         Call::Log => cluster::log(host, params)?,
+        Call::MemberConf => members::conf(host, caller, params)?,
+        Call::MemberQdevice => members::qdevice(host, caller, params)?,
     };
     Ok(data(answer))
 }

@@ -112,7 +112,9 @@ fn claim(host: &Host, caller: &Caller, joiner: &Addnode) -> Result<Option<Claim>
             claim.map(Some).map_err(refused)
         }
         Caller::User(user) if user == auth::ROOT => Ok(None),
-        Caller::User(_) | Caller::Nobody => Err(ApiError::new(403, "only root may do this")),
+        Caller::User(_) | Caller::Member(_) | Caller::Nobody => {
+            Err(ApiError::new(403, "only root may do this"))
+        }
     }
 }
 

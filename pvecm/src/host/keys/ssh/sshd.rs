@@ -67,10 +67,7 @@ impl Setting {
             "prohibit-password" | "without-password" => {
                 "a node can join this one with --use_ssh only if its key is authorized here"
             }
-            _ => {
-                "other nodes cannot run commands here, so 'pvecm qdevice' and migrations to this node fail, \
-                 and 'pvecm leave', 'catch-up' and 'add --use_ssh' need another member"
-            }
+            _ => "migrations to this node fail, and 'pvecm add --use_ssh' needs another member",
         })
     }
 }
@@ -385,7 +382,7 @@ mod tests {
     #[test]
     fn explicit_setting_is_never_changed() {
         for (text, limit) in [
-            ("PermitRootLogin no\n", Some("cannot run commands")),
+            ("PermitRootLogin no\n", Some("migrations")),
             (
                 "permitrootlogin=prohibit-password\n",
                 Some("only if its key"),

@@ -1,0 +1,219 @@
+//! Calls between the nodes of a cluster over HTTPS, for hosts that refuse root over SSH.
+//!
+//! Each side proves that it has a key of the cluster, with an HMAC over a random number of the caller and the
+//! fingerprint of the server's certificate. So neither a clock nor a current copy of that certificate is needed,
+//! and a proof is useless on a connection to anybody else. The server's proof also covers its answer.
+
+use std::net::IpAddr;
+
+use hyper::Method;
+use openssl::hash::MessageDigest;
+use openssl::pkey::PKey;
+use openssl::sign::Signer;
+use serde_json::{Value, json};
+use zeroize::Zeroizing;
+
+use super::client::{Call, CallError, Client, Header, Reply, Target, Trust};
+use crate::cluster::value::{Fingerprint, hex};
+use crate::error::{CommandError, CommandResult};
+use crate::host::keys::cert;
+use crate::host::network::{API_PORT, PAGE_PORT};
+use crate::host::terminal::secret::Secret;
+use crate::host::{Host, files};
+
+/// Requests carry `Authorization: PVEMember=KEY:NUMBER:PROOF`.
+pub(crate) const SCHEME: &str = "PVEMember";
+
+/// The key that both sides have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SharedKey {
+    /// That of Corosync, which a node still has after a long absence.
+    Ring,
+    /// That of login tickets, with which one can be root in any case.
+    Login,
+}
+
+impl SharedKey {
+    fn word(self) -> &'static str {
+        match self {
+            Self::Ring => "ring",
+            Self::Login => "login",
+        }
+    }
+}
+
+/// What the proofs of one call are about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Exchange {
+    pub(crate) key: SharedKey,
+    server: Fingerprint,
+    number: String,
+}
+
+impl Exchange {
+    /// On the server: the call with this value of [`SCHEME`], if its proof is right.
+    pub(crate) fn accept(host: &Host, value: &str) -> Option<Self> {
+        let (word, rest) = value.split_once(':')?;
+        let (number, proof) = rest.split_once(':')?;
+        let mut keys = [SharedKey::Ring, SharedKey::Login].into_iter();
+        let exchange = Self {
+            key: keys.find(|key| key.word() == word)?,
+            server: cert::fingerprint(host, host.name.as_str()).ok()?,
+            number: number.to_owned(),
+        };
+        exchange
+            .proves(host, "request", "", proof)
+            .then_some(exchange)
+    }
+
+    /// On the server: the answer with its proof.
+    pub(crate) fn answer(&self, host: &Host, text: &str) -> CommandResult<Value> {
+        Ok(json!({"text": text, "proof": self.proof(host, "answer", text)?}))
+    }
+
+    fn request(&self, host: &Host) -> CommandResult<String> {
+        let proof = self.proof(host, "request", "")?;
+        Ok(format!("{}:{}:{proof}", self.key.word(), self.number))
+    }
+
+    fn text_of(&self, host: &Host, answer: &Value) -> Option<String> {
+        let (text, proof) = (
+            answer.get("text")?.as_str()?,
+            answer.get("proof")?.as_str()?,
+        );
+        self.proves(host, "answer", text, proof)
+            .then(|| text.to_owned())
+    }
+
+    fn proves(&self, host: &Host, part: &str, text: &str, proof: &str) -> bool {
+        self.proof(host, part, text).is_ok_and(|right| {
+            right.len() == proof.len() && openssl::memcmp::eq(right.as_bytes(), proof.as_bytes())
+        })
+    }
+
+    fn proof(&self, host: &Host, part: &str, text: &str) -> CommandResult<String> {
+        let path = match self.key {
+            SharedKey::Ring => host.paths.corosync("authkey"),
+            SharedKey::Login => host.paths.pve("priv/authkey.key"),
+        };
+        let key = files::read(&path)?
+            .map(Zeroizing::new)
+            .filter(|key| !key.is_empty());
+        let key =
+            key.ok_or_else(|| CommandError::refused(format!("'{}' not found", path.display())))?;
+        let message = format!("{SCHEME} {part}\n{}\n{}\n{text}", self.server, self.number);
+        let mac = PKey::hmac(&key).and_then(|key| {
+            Signer::new(MessageDigest::sha256(), &key)?.sign_oneshot_to_vec(message.as_bytes())
+        });
+        mac.map(|mac| hex(&mac)).map_err(CommandError::failed)
+    }
+}
+
+/// Runs a call on the member at `address`, and returns its text.
+///
+/// # Errors
+/// If the member does not answer, refuses, or does not prove that it has the key.
+pub(crate) fn call(
+    host: &Host,
+    address: IpAddr,
+    key: SharedKey,
+    method: &Method,
+    path: &str,
+    form: &[(String, String)],
+) -> CommandResult<String> {
+    let mut number = [0; 16];
+    openssl::rand::rand_bytes(&mut number).map_err(CommandError::failed)?;
+    let at = |port: u16| -> CommandResult<(Exchange, Reply)> {
+        let client = Client::new(Target::new(&address.to_string(), port), &|| false)?;
+        let failed = |error: CallError| CommandError::failed(format!("port {port}: {error}"));
+        // No certificate has this fingerprint, so the error names the one that the server has.
+        let server = match client.verify_certificate(Trust::Pinned(Fingerprint::new([0; 32]))) {
+            Err(CallError::Untrusted(server)) => server,
+            other => return Err(failed(other.err().unwrap_or(CallError::Late))),
+        };
+        let exchange = Exchange {
+            key,
+            server,
+            number: hex(&number),
+        };
+        let headers = [Header {
+            name: "Authorization",
+            value: Secret::new(format!("{SCHEME}={}", exchange.request(host)?)),
+        }];
+        let call = Call {
+            method: method.clone(),
+            path,
+            headers: &headers,
+            form,
+        };
+        let reply = client.call(Trust::Pinned(server), &call).map_err(failed)?;
+        Ok((exchange, reply))
+    };
+    let mut answered = at(API_PORT)?;
+    // Proxmox VE's own service knows no such calls.
+    if answered.1.status == 401 {
+        answered = at(PAGE_PORT).unwrap_or(answered);
+    }
+    let (exchange, reply) = answered;
+    let text = exchange.text_of(host, &reply.body["data"]);
+    text.ok_or_else(|| {
+        CommandError::failed(match reply.status {
+            200 => "its answer does not prove that it is in this cluster".to_owned(),
+            401 => "it has another key, or a version without calls between nodes".to_owned(),
+            _ => reply.body["message"]
+                .as_str()
+                .unwrap_or(&reply.reason)
+                .trim()
+                .to_owned(),
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::test_node::TestNode;
+    use crate::host::unix_time;
+
+    #[test]
+    fn proofs_hold_for_one_key_server_and_answer() {
+        let host = TestNode::mounted(&["etc/pve/nodes/n1", "etc/pve/priv"]);
+        cert::tests::install(&host, unix_time());
+        host.write(
+            "etc/pve/nodes/n1/pve-ssl.pem",
+            host.read("etc/pve/pve-root-ca.pem"),
+        );
+        let asked = Exchange {
+            key: SharedKey::Ring,
+            server: cert::fingerprint(&host, "n1").unwrap(),
+            number: "01".to_owned(),
+        };
+        assert!(asked.request(&host).is_err(), "there is no key");
+        host.write("etc/corosync/authkey", "key");
+        let request = asked.request(&host).unwrap();
+        assert_eq!(Exchange::accept(&host, &request), Some(asked.clone()));
+        let elsewhere = Exchange {
+            server: Fingerprint::new([1; 32]),
+            ..asked.clone()
+        };
+        for wrong in [
+            elsewhere.request(&host).unwrap(),
+            request.replace("ring", "login"),
+            "ring::".to_owned(),
+        ] {
+            assert_eq!(Exchange::accept(&host, &wrong), None, "{wrong}");
+        }
+
+        let mut answer = asked.answer(&host, "text").unwrap();
+        assert_eq!(asked.text_of(&host, &answer).unwrap(), "text");
+        let later = Exchange {
+            number: "02".to_owned(),
+            ..asked.clone()
+        };
+        assert_eq!(later.text_of(&host, &answer), None);
+        answer["text"] = "other".into();
+        assert_eq!(asked.text_of(&host, &answer), None);
+        host.write("etc/corosync/authkey", "another key");
+        assert_eq!(Exchange::accept(&host, &request), None);
+    }
+}
