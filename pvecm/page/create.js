@@ -3,6 +3,7 @@
 import { post } from './api.js';
 import { element, failurePlace, field, isFilled, showErrors } from './element.js';
 import { linkFields, linkParams } from './links.js';
+import { sshdField, sshdParams } from './sshd.js';
 
 /**
  * @param {import('./main.js').Page} page
@@ -31,6 +32,7 @@ export function createView(page) {
       'The link with the highest priority carries the traffic, the others are standby. ' +
         'Keep storage traffic on another network.',
     ),
+    sshdField(),
     failurePlace(),
     element(
       'div',
@@ -46,9 +48,11 @@ export function createView(page) {
     button.disabled = true;
     try {
       const clustername = name.value;
+      const given = new FormData(form);
       const upid = await post('/cluster/config', {
         clustername,
-        ...linkParams(new FormData(form)),
+        ...linkParams(given),
+        ...sshdParams(given),
       });
       const done = `${clustername} was created`;
       page.follow({ upid, title: `Creating ${clustername}`, done, next: 'stay' });

@@ -3,6 +3,7 @@
 import { post } from './api.js';
 import { element, failurePlace, field, isFilled, showErrors } from './element.js';
 import { linkFields, linkParams } from './links.js';
+import { sshdField, sshdParams } from './sshd.js';
 
 /**
  * @typedef {object} Invitation
@@ -75,6 +76,7 @@ export function joinView(page) {
     ]),
     element('div', {}, byHand),
     rest,
+    sshdField(),
     failure,
     element(
       'div',
@@ -158,14 +160,15 @@ export function joinView(page) {
  * @returns {Promise<string>}
  */
 function start(invitation, pasted, form) {
+  const options = { ...linkParams(form), ...sshdParams(form) };
   if (invitation?.kind === 'token') {
-    return post('/pvecm/add', { token: pasted.replace(/\s/g, ''), ...linkParams(form) });
+    return post('/pvecm/add', { token: pasted.replace(/\s/g, ''), ...options });
   }
   return post('/cluster/config/join', {
     hostname: invitation?.address ?? String(form.get('hostname')),
     fingerprint: invitation?.fingerprint ?? String(form.get('fingerprint')).trim(),
     password: String(form.get('password')),
-    ...linkParams(form),
+    ...options,
   });
 }
 

@@ -60,6 +60,7 @@ const FILES: &[(&str, &[u8])] = &files![
     "options.js"
     "overview.js"
     "progress.js"
+    "sshd.js"
     "start.js"
     "state.js"
 ];

@@ -74,7 +74,9 @@ fn make(host: &Host, tokens: &Tokens, args: &Token) -> CommandResult {
                 token.id, args.minutes
             ));
             show(&format!("{}\n", *text))?;
-            notice("On the new node, with the token on standard input: pvecm add --token-file -");
+            notice(
+                "On the new node, with the token on standard input: pvecm add --token-file - --keep-sshd-config",
+            );
             Ok(())
         }
     }

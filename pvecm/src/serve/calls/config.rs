@@ -94,6 +94,7 @@ fn create_args(mut params: Params) -> Result<(String, Vec<String>), ApiError> {
     let links = params.links();
     // Unknown to Proxmox VE, so its clients do not send it.
     let is_two_node = params.boolean("two-node");
+    let sshd = sshd_option(&mut params);
     let mut args = vec!["create".to_owned()];
     let numbers = [
         ("nodeid", 1..=u32::MAX),
@@ -107,6 +108,7 @@ fn create_args(mut params: Params) -> Result<(String, Vec<String>), ApiError> {
     if is_two_node {
         args.push("--two-node".to_owned());
     }
+    args.extend(sshd);
     add_numbers(&mut args, &numbers);
     add_links(&mut args, &links);
     Ok((name, args))
@@ -125,6 +127,7 @@ pub fn join(server: &Server, caller: &Caller, mut params: Params) -> Result<Valu
     }
     let links = params.links();
     let force = params.boolean("force");
+    let sshd = sshd_option(&mut params);
     let numbers = [("nodeid", 1..=u32::MAX), ("votes", 0..=u32::MAX)];
     let numbers = numbers.map(|(name, range)| (name, params.integer(name, range)));
     params.finish()?;
@@ -140,10 +143,17 @@ pub fn join(server: &Server, caller: &Caller, mut params: Params) -> Result<Valu
     if force {
         args.push("--force".to_owned());
     }
+    args.extend(sshd);
     add_numbers(&mut args, &numbers);
     add_links(&mut args, &links);
     password.push('\n');
     start(server, caller, "clusterjoin", String::new(), args, password)
+}
+
+/// The option for a parameter that Proxmox VE does not have.
+pub(super) fn sshd_option(params: &mut Params) -> Option<String> {
+    const NAME: &str = "keep-sshd-config";
+    params.boolean(NAME).then(|| format!("--{NAME}"))
 }
 
 fn add_numbers(args: &mut Vec<String>, numbers: &[(&str, Option<u32>)]) {
@@ -196,6 +206,8 @@ mod tests {
             "create lab --two-node --votes 2 --link0 address=10.0.0.1"
         );
         assert_eq!(args("clustername=lab&two-node=0").unwrap(), "create lab");
+        let kept = args("clustername=lab&keep-sshd-config=1");
+        assert_eq!(kept.unwrap(), "create lab --keep-sshd-config");
         let wrong = args("clustername=lab&two-node=maybe").unwrap_err();
         assert!(wrong.errors.contains_key("two-node"), "{wrong:?}");
     }

@@ -118,6 +118,7 @@ async function create([first, second, third]) {
   });
   await join(third, 'n3', token, async (page) => {
     await page.getByLabel('Link 0').selectOption(third);
+    await page.getByLabel('Let root log in').check();
     await button(page, 'Join cluster');
   });
   await member.getByRole('link', { name: 'Overview' }).click();

@@ -108,7 +108,12 @@ fn page_creates_cluster_and_removes_node() {
     };
     // All at once, as each first creates keys.
     step("servers", || in_parallel(1..=3, |id| serve(&nodes, id)));
+    let sshd_config = |id| nodes.host(id).path("/etc/ssh/sshd_config");
+    (1..=3).for_each(|id| fs::write(sshd_config(id), "").unwrap());
     step("cluster", || browser.run(&nodes, 1, "create", &[1, 2, 3]));
+    // Only the third has asked for root's login with a password.
+    let is_changed = [1, 2, 3].map(|id| !fs::read(sshd_config(id)).unwrap().is_empty());
+    assert_eq!(is_changed, [false, false, true]);
     nodes.await_online(&[1, 2, 3]).unwrap();
     let options = "next-id: lower=200\nkeyboard: de\nlanguage: de\n";
     let written = fs::read_to_string(nodes.path(1, "datacenter.cfg")).unwrap();
