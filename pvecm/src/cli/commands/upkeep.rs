@@ -101,6 +101,12 @@ impl Upkeep {
             return Ok(());
         }
         self.renew_at = Some(now() + RETRY);
+        // It would create the files of the old name again.
+        if pve::members(&self.host.paths)?.nodename != self.host.name.as_str() {
+            return Err(CommandError::refused(
+                "this node has another name than when this service started: restart the service",
+            ));
+        }
         let options = UpdateOptions {
             silent: true,
             ..UpdateOptions::default()
