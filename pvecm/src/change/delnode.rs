@@ -14,7 +14,7 @@ use corosync_os::text::ShellCommand;
 use super::leftovers::Leftovers;
 use super::step::{self, Change, Node, Step, print_plan};
 use crate::change::qdevice::DepartingNode;
-use crate::change::{self, need_root};
+use crate::change::{self, dependents, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::two_node;
 use crate::cluster::value::NodeName;
@@ -129,6 +129,9 @@ impl<'a> Removal<'a> {
             true => None,
             false => {
                 let (mut conf, node) = check(host, args)?;
+                for line in dependents::of_node(host, &node)? {
+                    machine.report(&line);
+                }
                 let before = conf.nodes();
                 conf.remove_node(&node.name)
                     .map_err(CommandError::refused)?;

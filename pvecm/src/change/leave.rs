@@ -13,7 +13,7 @@ use corosync_os::text::ShellCommand;
 use super::proxmox_ve::{self, Firewall};
 use super::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::qdevice::DepartingNode;
-use crate::change::{self, departure, ha, need_root};
+use crate::change::{self, departure, dependents, ha, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::listed;
 use crate::error::CommandResult;
@@ -77,13 +77,18 @@ fn removal(host: &Host) -> ShellCommand {
 pub(crate) fn separated(host: &Host, args: &Leave) -> CommandResult<bool> {
     need_root()?;
     let leave_plan = LeavePlan::new(host, &|id| ring::is_joined(id).unwrap_or(false))?;
+    let own = leave_plan.conf.node(host.name.as_str());
+    let found = own
+        .filter(|own| !leave_plan.is_last(&own.name))
+        .map(|own| dependents::of_node(host, &own));
+    let found = found.transpose()?.unwrap_or_default();
+    for line in [found, leave_plan.consequences(host.name.as_str())].concat() {
+        notice(&line);
+    }
     if args.dry_run {
         change::warn_interrupted(host);
         let machine = ThisMachine::unwatched();
         return print_plan(&Separation::new(host, &machine, leave_plan)).map(|()| false);
-    }
-    for line in leave_plan.consequences(host.name.as_str()) {
-        notice(&line);
     }
     if !args.yes {
         let unasked = "use --yes if this node is to leave its cluster";

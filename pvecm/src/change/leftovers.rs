@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::dependents;
 use crate::cluster::value::{NodeName, listed};
 use crate::error::CommandResult;
 use crate::host::files::{self, SECRET, failed};
@@ -13,19 +14,6 @@ use crate::host::{Host, pve, unix_time};
 
 /// How long the mount may be read-only while the ring forms without the node.
 const READ_ONLY_MAX: Duration = Duration::from_secs(30);
-
-/// Cluster files of other programs that may refer to nodes.
-const NAMING: [&str; 9] = [
-    "datacenter.cfg",
-    "ha/groups.cfg",
-    "ha/manager_status",
-    "ha/resources.cfg",
-    "ha/rules.cfg",
-    "jobs.cfg",
-    "replication.cfg",
-    "storage.cfg",
-    "vzdump.cron",
-];
 
 /// The leftovers of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +44,10 @@ impl Leftovers {
             guests: guests.map(|(id, _)| *id).collect(),
             directory: directory.is_dir().then_some(directory),
             keys: ssh::leftovers(host, node)?,
-            mentions: mentions(host, |line| names(line, name))?,
+            mentions: mentions(host, |line| dependents::has_name(line, name))?
+                .into_iter()
+                .filter(|line| !line.starts_with(&format!("nodes/{name}/")))
+                .collect(),
         })
     }
 
@@ -122,14 +113,7 @@ impl Leftovers {
 /// # Errors
 /// If a file cannot be read.
 pub fn mentions(host: &Host, is_named: impl Fn(&str) -> bool) -> CommandResult<Vec<String>> {
-    let mut mentions = Vec::new();
-    for file in NAMING {
-        let text = files::read(&host.paths.pve(file))?.unwrap_or_default();
-        let text = String::from_utf8_lossy(&text).into_owned();
-        let lines = text.lines().zip(1..).filter(|(line, _)| is_named(line));
-        mentions.extend(lines.map(|(line, number)| format!("{file}:{number}: {}", line.trim())));
-    }
-    Ok(mentions)
+    dependents::search(host, &is_named)
 }
 
 /// Copies a directory of the cluster to one that is readable only by root.
@@ -149,25 +133,4 @@ fn keep_aside(from: &Path, to: &Path) -> CommandResult {
         }
     }
     Ok(())
-}
-
-/// Whether a line contains the name as a separate word.
-fn names(line: &str, name: &str) -> bool {
-    let inner = |ch: char| ch.is_ascii_alphanumeric() || ch == '-' || ch == '_';
-    line.split(|ch| !inner(ch)).any(|word| word == name)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn mentions_match_whole_names() {
-        for line in ["nodes n2,n3", "n2", "\tnodes n3:2,n2:1", "local/n2 x"] {
-            assert!(names(line, "n2"), "{line}");
-        }
-        for line in ["nodes n22", "an2", "n2-x", "x_n2", ""] {
-            assert!(!names(line, "n2"), "{line}");
-        }
-    }
 }

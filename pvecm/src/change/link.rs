@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 
 use super::rollout::{Rollout, report_offline};
 use super::step::{Node, print_plan};
-use crate::change::{self, need_root};
+use crate::change::{self, dependents, need_root};
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::{NodeName, ip, is_address};
 use crate::doctor;
@@ -111,6 +111,8 @@ pub fn run(host: &Host, args: &LinkChange) -> CommandResult {
         if confs.is_empty() {
             return show(NOTHING);
         }
+        let found = dependents::of_links(host, &conf, confs.last().unwrap_or(&conf))?;
+        found.iter().for_each(|line| progress(line));
         let online = online_nodes(machine, &conf)?;
         let rollout = Rollout {
             node: Node { host, machine },

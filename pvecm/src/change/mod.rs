@@ -12,6 +12,7 @@ pub mod certs;
 pub mod create;
 pub mod delnode;
 mod departure;
+mod dependents;
 mod diff;
 mod ha;
 pub mod join;

@@ -78,6 +78,9 @@ impl<'a> Renumbered<'a> {
                  set-address'",
             ));
         }
+        for line in super::dependents::of_links(host, &old, &new)? {
+            machine.report(&line);
+        }
         check_addresses(node, &moves, &new)?;
         let is_back = has_others && pve::state(&host.paths) == State::Writable;
         Ok(Self {

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use corosync_os::text::ShellCommand;
 
 use super::{Ring, named, restart};
-use crate::change::leftovers::mentions;
+use crate::change::dependents;
 use crate::change::link::{NewAddress, moved, refuse_taken};
 use crate::change::proxmox_ve::{self, Firewall};
 use crate::change::rollout::Rollout;
@@ -78,10 +78,14 @@ impl<'a> Move<'a> {
         })?;
         let all: Vec<u8> = own.addresses.keys().copied().collect();
         refuse_taken(&conf, name, &all, &new.to_string())?;
-        named(host, name, new, machine)?;
         let members = pve::members(&host.paths)?;
         let told = members.address(name);
         let old = from.or(told).filter(|old| *old != new);
+        // Before the admin is asked to prepare the host.
+        for line in dependents::report(host, &[], old.as_slice(), "the old address")? {
+            machine.report(&line);
+        }
+        named(host, name, new, machine)?;
         let places = places(&own, ring, machine)?;
         let behind = places.iter().filter(|place| place.has_to_move(old, new));
         let links: Vec<u8> = behind.map(|place| place.link).collect();
@@ -211,11 +215,16 @@ impl Move<'_> {
         let Some(old) = self.old else {
             return Ok(());
         };
-        for mention in mentions(host, |line| names_address(line, old))? {
+        let mentions = dependents::search(host, &|line| dependents::has_address(line, old))?;
+        for mention in &mentions {
             machine.report(&format!("the old address is still named in {mention}"));
         }
+        let when = match mentions.is_empty() {
+            true => "",
+            false => ", but only when those lines are changed and applied",
+        };
         machine.report(&format!(
-            "on the other nodes: replace '{old}' with '{}' in /etc/hosts; here: remove '{old}' \
+            "on the other nodes: replace '{old}' with '{}' in /etc/hosts; here{when}: remove '{old}' \
              from the settings of its interface (but not from the running interface: the kernel \
              may remove other addresses of that network with it, unless \
              net.ipv4.conf.all.promote_secondaries is 1)",
@@ -281,29 +290,4 @@ fn words(places: &[Place]) -> String {
         _ => format!("link {} is at '{}'", place.link, place.text),
     };
     listed(places.iter().map(word))
-}
-
-/// Whether a line contains the address as a separate word.
-fn names_address(line: &str, address: IpAddr) -> bool {
-    let inner = |ch: char| ch.is_ascii_hexdigit() || ch == '.' || ch == ':';
-    let mut words = line.split(|ch| !inner(ch));
-    words.any(|word| word.trim_end_matches(['.', ':']).parse() == Ok(address))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn mentions_match_whole_addresses() {
-        let old: IpAddr = "10.0.0.1".parse().unwrap();
-        for line in ["server 10.0.0.1", "10.0.0.1:/export", "a=10.0.0.1,b"] {
-            assert!(names_address(line, old), "{line}");
-        }
-        for line in ["server 10.0.0.11", "110.0.0.1", ""] {
-            assert!(!names_address(line, old), "{line}");
-        }
-        let old: IpAddr = "fd00::1".parse().unwrap();
-        assert!(names_address("portal fd00::1 x", old));
-    }
 }

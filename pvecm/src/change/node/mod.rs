@@ -65,7 +65,7 @@ pub enum NodeAction {
     },
     /// Rename this node.
     ///
-    /// First rename the machine ('hostnamectl set-hostname NEW'), and change the name in this node's line in
+    /// Run it with --dry-run to see what stands in the way. Then rename the machine ('hostnamectl set-hostname NEW'), and change the name in this node's line in
     /// /etc/hosts (or the DNS). The command then moves the guests and all other files to the new directory,
     /// creates certificate and keys, changes the configuration, and removes what is left of the old name.
     /// On Proxmox VE, the services and the lists of nodes in its settings follow. Running guests are not

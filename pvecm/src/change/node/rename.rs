@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 use corosync_os::text::ShellCommand;
 
 use super::{Ring, named, references, restart};
-use crate::change::ha;
 use crate::change::leftovers::Leftovers;
 use crate::change::proxmox_ve::Firewall;
 use crate::change::rollout::{await_applied, pending};
 use crate::change::step::{self, Change, Node, Step};
+use crate::change::{dependents, ha};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
@@ -88,6 +88,13 @@ impl<'a> Rename<'a> {
         if old == new {
             return Err(CommandError::usage("the two names are the same"));
         }
+        // No guest starts once the host has another name, so all that can refuse comes first.
+        if host.name == *old {
+            refuse_early(host, old, new)?;
+        }
+        for line in dependents::report(host, &[old.as_str()], &[], "the old name")? {
+            machine.report(&line);
+        }
         refuse_hostname(node, new)?;
         let served = pve::members(&host.paths)?.nodename;
         let found = |entry| Self {
@@ -118,11 +125,7 @@ impl<'a> Rename<'a> {
         let conf = clusterconf::read(host)?;
         let (before, after) = (conf.node(old.as_str()), conf.node(new.as_str()));
         let own = match (&before, &after) {
-            (Some(_), Some(_)) => {
-                return Err(CommandError::refused(format!(
-                    "the cluster has a node '{new}' already"
-                )));
-            }
+            (Some(_), Some(_)) => return Err(taken(new)),
             (Some(own), None) | (None, Some(own)) => own,
             (None, None) => {
                 return Err(CommandError::refused(format!(
@@ -375,6 +378,25 @@ fn refuse_bound(host: &Host, old: &NodeName, new: &NodeName) -> CommandResult {
     references::refuse_bound(host, old)
 }
 
+/// The checks that do not need the new host name.
+fn refuse_early(host: &Host, old: &NodeName, new: &NodeName) -> CommandResult {
+    if host.paths.has_cluster() {
+        let conf = clusterconf::read(host)?;
+        if conf.node(new.as_str()).is_some() {
+            return Err(taken(new));
+        }
+        conf.node(old.as_str())
+            .map_or(Ok(()), |own| refuse_own_name(&own, old))?;
+    } else if !host.has_proxmox_ve() {
+        return Ok(());
+    }
+    refuse_bound(host, old, new)
+}
+
+fn taken(name: &NodeName) -> CommandError {
+    CommandError::refused(format!("the cluster has a node '{name}' already"))
+}
+
 /// Rejects a machine that does not have the new name yet.
 fn refuse_hostname(node: Node<'_>, new: &NodeName) -> CommandResult {
     let Node { host, machine } = node;
@@ -385,7 +407,7 @@ fn refuse_hostname(node: Node<'_>, new: &NodeName) -> CommandResult {
         let line = at.map_or_else(String::new, |at| hosts::advice(&text, new.as_str(), at));
         return Err(CommandError::refused(format!(
             "this machine is called '{}': give it its new name first ({}, and {line}), then run this on \
-             it again; nothing else notices until then",
+             it again at once: no guest starts in between",
             host.name,
             hostname(new)
         )));

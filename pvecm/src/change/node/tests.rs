@@ -377,6 +377,20 @@ fn rename_refuses_used_names_and_ha_guests() {
 }
 
 #[test]
+fn dependents_are_named_before_host_is_changed() {
+    let fake = machine("n1", "10.0.0.1");
+    fake.host
+        .write("etc/pve/ceph.conf", "mon_host = 10.0.0.1\n[mon.n1]\n");
+    assert_refused(&fake, MOVE, "does not resolve");
+    fake.assert_said("ceph.conf:1: mon_host = 10.0.0.1");
+    assert_refused(&fake, RENAME, "hostnamectl set-hostname m1");
+    fake.assert_said("ceph.conf:2: [mon.n1]");
+    assert_refused(&fake, "rename n1 n2", "has a node 'n2' already");
+    fake.host.write("var/lib/ceph/mon/ceph-n1/keyring", "");
+    assert_refused(&fake, RENAME, "Ceph knows the daemons");
+}
+
+#[test]
 fn rename_checks_before_changing() {
     let fake = machine("n1", "10.0.0.1");
     assert_refused(&fake, RENAME, "hostnamectl set-hostname m1");
