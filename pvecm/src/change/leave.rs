@@ -28,7 +28,7 @@ use crate::host::system::{Machine, ThisMachine};
 use crate::host::terminal::output::{notice, progress};
 use crate::host::terminal::question::confirm;
 use crate::host::undo::transaction::Transaction;
-use crate::host::{Host, clusterconf, unix_time};
+use crate::host::{Host, clusterconf, storage, unix_time};
 
 /// `leave`.
 #[derive(Args, Debug)]
@@ -54,7 +54,12 @@ const GUESTS: [&str; 3] = ["lxc", "openvz", "qemu-server"];
 /// If it is not in a cluster, the user declines, or a step fails; this node is then restored to its
 /// previous state.
 pub fn run(host: &Host, args: &Leave) -> CommandResult {
-    let is_out = separated(host, args)?;
+    run_disabling(host, args, false)
+}
+
+/// Like [`run`], with the value of `--separate-storage`.
+pub(crate) fn run_disabling(host: &Host, args: &Leave, disables_storage: bool) -> CommandResult {
+    let is_out = separated(host, args, disables_storage)?;
     if !is_out && !args.dry_run {
         notice(&format!(
             "the other nodes still expect this one: run {} on one of them (if they have no quorum, \
@@ -74,9 +79,10 @@ fn removal(host: &Host) -> ShellCommand {
 ///
 /// # Errors
 /// As for [`run`].
-pub(crate) fn separated(host: &Host, args: &Leave) -> CommandResult<bool> {
+pub(crate) fn separated(host: &Host, args: &Leave, disables_storage: bool) -> CommandResult<bool> {
     need_root()?;
-    let leave_plan = LeavePlan::new(host, &|id| ring::is_joined(id).unwrap_or(false))?;
+    let mut leave_plan = LeavePlan::new(host, &|id| ring::is_joined(id).unwrap_or(false))?;
+    leave_plan.disables_storage = disables_storage;
     let own = leave_plan.conf.node(host.name.as_str());
     let found = own
         .filter(|own| !leave_plan.is_last(&own.name))
@@ -129,6 +135,9 @@ pub(crate) struct LeavePlan {
     guests: Vec<u32>,
     /// VMIDs of guests on offline nodes.
     stranded: BTreeMap<String, Vec<u32>>,
+    /// Shared storages that are enabled on this node.
+    storages: Vec<String>,
+    disables_storage: bool,
 }
 
 impl LeavePlan {
@@ -166,6 +175,8 @@ impl LeavePlan {
             quorate,
             guests,
             stranded,
+            storages: storage::shared(host)?,
+            disables_storage: false,
             conf,
         })
     }
@@ -216,6 +227,18 @@ impl LeavePlan {
                 listed(&self.guests)
             ));
         }
+        let storages = listed(&self.storages);
+        if self.disables_storage && !storages.is_empty() {
+            lines.push(format!(
+                "shared storages that this node disables: {storages}"
+            ));
+        } else if !storages.is_empty() && !self.is_last(own) {
+            lines.push(format!(
+                "warning: shared storages stay enabled on this node: {storages}; a guest that is created or destroyed \
+                 here can then destroy the disks of the cluster's guest with the same VMID: \
+                 'pvecm leave --separate-storage' disables them"
+            ));
+        }
         lines
     }
 
@@ -224,8 +247,11 @@ impl LeavePlan {
         self.conf.nodes().iter().all(|node| node.name == own)
     }
 
-    /// Removes from the tree what Proxmox VE would do with the other nodes.
+    /// Removes from the tree what Proxmox VE would do with the other nodes and their disks.
     fn forget_jobs(&self, host: &Host) -> CommandResult {
+        if self.disables_storage || !self.is_last(host.name.as_str()) {
+            storage::separate(host, self.disables_storage)?;
+        }
         // The nodes that have quorum may have started this node's HA guests.
         let kept = if self.quorate { &self.guests[..] } else { &[] };
         ha::forget(host, kept)?;
@@ -489,6 +515,8 @@ mod tests {
             quorate: true,
             guests: Vec::new(),
             stranded: BTreeMap::new(),
+            storages: Vec::new(),
+            disables_storage: false,
         }
     }
 
@@ -505,6 +533,14 @@ mod tests {
         let host = TestNode::new("n1", &[]);
         let machine = ThisMachine::unwatched();
         assert!(Separation::new(&host, &machine, leave_plan).is_out);
+    }
+
+    #[test]
+    fn leave_names_shared_storage_without_guests() {
+        let mut leave_plan = leave_plan();
+        leave_plan.storages.push("ceph".to_owned());
+        let lines = leave_plan.consequences("n1").join("\n");
+        lines.assert_contains("stay enabled on this node: ceph");
     }
 
     #[test]

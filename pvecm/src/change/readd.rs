@@ -54,7 +54,7 @@ pub(crate) fn run_keeping(host: &Host, args: &Readd, keeps_sshd_config: bool) ->
     let has_left = Cell::new(false);
     let leave = || {
         // The old entry is reused, so no other node must remove it.
-        leave::separated(host, &leaving)?;
+        leave::separated(host, &leaving, false)?;
         has_left.set(!leaving.dry_run);
         Ok(())
     };

@@ -7,6 +7,7 @@ use corosync_os::cli::with_both_spellings;
 use super::{Cli, Show, commands};
 use crate::change::add::{Add, Joining};
 use crate::change::create::{self, Create};
+use crate::change::leave::{self, Leave};
 use crate::change::mark::{self, Marked, Marking};
 use crate::change::qdevice::On;
 use crate::change::readd::{self, Readd};
@@ -15,6 +16,7 @@ use crate::host::Host;
 use crate::host::terminal::output::Format;
 
 const KEEP_SSHD_CONFIG: &str = "keep-sshd-config";
+const DISABLE_STORAGE: &str = "separate-storage";
 const MARK: &str = "Mark a node as one that sleeps, or only votes";
 const MARK_EFFECT: &str = "\
 While the cluster has quorum, 'status', 'doctor', 'watch', the metrics and the web page then do not report that \
@@ -32,6 +34,8 @@ pub(super) enum Request {
     Create(Box<Create>),
     Add(Box<Add>),
     Readd(Box<Readd>),
+    /// With `--separate-storage`.
+    Leave(Leave),
     QdeviceOn(On),
     /// `node mark`; `node unmark` has no marks.
     Mark {
@@ -56,6 +60,12 @@ pub(super) fn complete(command: Command) -> Command {
                 .subcommand(unmark.about("Remove the marks of a node"))
         }
         "qdevice" => command.subcommand(On::augment_args(Command::new("on")).hide(true)),
+        "leave" => command.arg(
+            Arg::new(DISABLE_STORAGE)
+                .long(DISABLE_STORAGE)
+                .action(ArgAction::SetTrue)
+                .help("Disable the storages that this node shares with the cluster, on this node only"),
+        ),
         "metrics" => {
             let about = command.get_about().cloned().unwrap_or_default();
             let command = Show::augment_args(command).about(about);
@@ -98,6 +108,9 @@ impl Request {
                     return On::from_arg_matches(on).map(Self::QdeviceOn);
                 }
             }
+            Some(("leave", given)) if given.get_flag(DISABLE_STORAGE) => {
+                return Leave::from_arg_matches(given).map(Self::Leave);
+            }
             Some(("metrics", metrics)) if format(metrics)? == Format::Json => {
                 return Ok(Self::MetricsAsJson);
             }
@@ -121,6 +134,7 @@ impl Request {
             Self::Links(format) => commands::links::run(&Host::this()?, *format),
             Self::Mark { args, dry_run } => mark::run(&Host::this()?, args, *dry_run),
             Self::QdeviceOn(args) => args.run(&Host::this()?),
+            Self::Leave(args) => leave::run_disabling(&Host::this()?, args, true),
             Self::MetricsAsJson => commands::metrics::as_json(&Host::this()?),
             Self::Create(args) => create::run_keeping(&Host::this()?, args, true),
             Self::Add(args) => Joining::new(&Host::this()?, args, true).first(),

@@ -35,6 +35,7 @@ mod qdevice;
 mod replication;
 pub(crate) mod root_login;
 mod services;
+pub(crate) mod storage;
 pub(crate) mod strays;
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@
 //! | `health` | the verdict on the cluster |
 //! | [`remote`] | other nodes, over HTTPS and SSH; join information |
 //! | [`keys`] | certificates, SSH keys, join tokens |
-//! | `public_keys` | lines with SSH keys |
+//! | `public_keys`, `storage` | lines with SSH keys; shared storages |
 //! | [`clusterconf`], [`pve`] | the cluster configuration; the cluster file system's state |
 //! | [`replication`] | local mode, conflicts, and what limits the guarantees |
 //! | `marks` | nodes that sleep, or only vote |
@@ -40,6 +40,7 @@ pub mod remote;
 pub mod replication;
 pub mod services;
 pub mod stop;
+pub(crate) mod storage;
 pub mod system;
 pub mod task;
 pub mod terminal;

@@ -9,6 +9,7 @@ use tests::lab::services::PveLab;
 use tests::or_skip;
 
 use crate::joining::{serve, with_token};
+use crate::remedies::remedy;
 use crate::support::{
     CONF, all_vote, await_text, cluster, fails, fails_with, fresh, join, link_args, step,
 };
@@ -171,7 +172,22 @@ fn node_that_leaves_shares_no_key_with_cluster() {
     nodes.pvecm(2, "token");
     fs::write(nodes.path(2, "authkey.pub.old"), "yesterday's").unwrap();
     let before = read(2);
-    nodes.pvecm(2, "leave --yes");
+    let storage = |id| fs::read_to_string(nodes.path(id, "storage.cfg")).unwrap();
+    fs::write(nodes.path(2, "storage.cfg"), "rbd: ceph\n").unwrap();
+    assert_contains(
+        &nodes.host(2).run("pvecm leave --dry-run 2>&1"),
+        "on this node: ceph",
+    );
+    nodes.pvecm(2, "leave --yes --separate-storage");
+    assert_eq!(
+        [1, 2].map(storage),
+        ["rbd: ceph\n", "rbd: ceph\n\tdisable\n"]
+    );
+    fs::write(nodes.path(2, "storage.cfg"), "rbd: ceph\n").unwrap();
+    assert_contains(
+        &remedy(&nodes, 2, "storage ceph"),
+        "pvesm set ceph --disable 1",
+    );
     for ((key, old), new) in keys.iter().zip(&before).zip(read(2)) {
         assert!(*old != new, "{key} is still that of the cluster");
     }

@@ -6,7 +6,7 @@ use crate::change::need_root;
 use crate::cli::Doctor;
 use crate::doctor::{
     Report, access, add_missing_files, examine, excuse_key_of_proxmox_ve, gather, ha, hazards,
-    root_login, strays, units, watches,
+    root_login, storage, strays, units, watches,
 };
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::Host;
@@ -31,6 +31,7 @@ pub fn run(host: &Host, args: Doctor) -> CommandResult {
     findings.extend(hazards::check(&facts));
     findings.extend(access::returned_keys(host));
     findings.extend(root_login::check(host, &facts));
+    findings.extend(storage::check(host, &facts));
     findings.extend(strays::check(host));
     findings.extend(units::check(host, &facts));
     findings.extend(watches::check(host));
