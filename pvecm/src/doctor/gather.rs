@@ -208,7 +208,11 @@ fn cluster_files(paths: &Paths) -> ClusterFiles {
         certificates: found,
         locks: locks(&paths.pve("priv/lock"), now),
         directories,
-        storages: storages(&paths.pve("storage.cfg")),
+        storages: [
+            storages(&paths.pve("storage.cfg")),
+            own_ceph(&paths.pve("ceph.conf")),
+        ]
+        .concat(),
         newest: newest(&paths.pve("")),
     }
 }
@@ -252,6 +256,30 @@ fn changed(found: &fs::Metadata) -> Option<Duration> {
 pub(super) fn storages(path: &Path) -> Vec<Storage> {
     let text = files::read(path).ok().flatten().unwrap_or_default();
     storages_of(&String::from_utf8_lossy(&text))
+}
+
+/// The cluster's own Ceph, whose storages name no server.
+fn own_ceph(path: &Path) -> Vec<Storage> {
+    let text = files::read(path).ok().flatten().unwrap_or_default();
+    ceph_of(&String::from_utf8_lossy(&text))
+}
+
+pub(super) fn ceph_of(text: &str) -> Vec<Storage> {
+    let mut found = Vec::new();
+    for (key, value) in text.lines().filter_map(|line| line.split_once('=')) {
+        let key = key.trim().replace(' ', "_");
+        if ["public_network", "cluster_network"].contains(&key.as_str()) {
+            let networks = value
+                .split([' ', ','])
+                .filter_map(|it| it.split('/').next()?.parse().ok());
+            let name = format!("Ceph ({key})");
+            found.extend(networks.map(|address| Storage {
+                name: name.clone(),
+                address,
+            }));
+        }
+    }
+    found
 }
 
 pub(super) fn storages_of(text: &str) -> Vec<Storage> {

@@ -146,3 +146,11 @@ fn clock_differences_are_found() {
     });
     found.assert_one("FAIL time /etc/pve/x ... changed 90 s in the future");
 }
+
+#[test]
+fn own_ceph_counts_as_storage() {
+    let conf = "[global]\n\tcluster network = 10.1.0.1/24, fd00::/64\n\tfsid = 10.2.0.1\n\tpublic_network = 10.0.0.0/24\n";
+    let found = gather::ceph_of(conf).into_iter();
+    let addresses: Vec<String> = found.map(|it| it.address.to_string()).collect();
+    assert_eq!(addresses, ["10.1.0.1", "fd00::", "10.0.0.0"]);
+}
