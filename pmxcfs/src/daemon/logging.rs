@@ -12,7 +12,8 @@ use tracing_subscriber::{
     Layer as _, Registry, filter::Targets, fmt, layer::SubscriberExt as _, reload,
 };
 
-use super::syslog::{JournalLines, Syslog};
+pub use super::syslog::JournalLines;
+use super::syslog::Syslog;
 
 /// Turns debug messages on and off while the daemon runs.
 #[derive(Debug)]

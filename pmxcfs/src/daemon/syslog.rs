@@ -83,7 +83,7 @@ impl Write for Message {
 /// Lines for a standard error that leads to the journal, which takes `<N>` as the priority and adds the
 /// time. Unlike a datagram, such a line is filed under the unit even if the process has already exited.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct JournalLines;
+pub struct JournalLines;
 
 impl<S, N> FormatEvent<S, N> for JournalLines
 where

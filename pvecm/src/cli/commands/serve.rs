@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use corosync_os::system_log::stderr_is_journal;
+use pmxcfs::daemon::logging::JournalLines;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -125,17 +127,16 @@ fn listen(at: SocketAddr) -> std::io::Result<TcpListener> {
 fn log_to_stderr() {
     let filter = tracing_subscriber::EnvFilter::try_from_env("PVECM_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
+    let log = tracing_subscriber::fmt()
+        .fmt_fields(corosync_os::text::log_fields())
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr)
+        .with_ansi(false);
     // A program that embeds this may have installed another subscriber.
-    drop(
-        tracing_subscriber::fmt()
-            .fmt_fields(corosync_os::text::log_fields())
-            .with_env_filter(filter)
-            .with_writer(std::io::stderr)
-            .with_ansi(false)
-            .without_time()
-            .with_target(false)
-            .try_init(),
-    );
+    drop(match stderr_is_journal() {
+        true => log.event_format(JournalLines).try_init(),
+        false => log.without_time().with_target(false).try_init(),
+    });
 }
 
 /// The API's calls that change the cluster; they run the same code as the commands.

@@ -10,6 +10,7 @@ use std::sync::{Mutex, MutexGuard};
 use clap::ValueEnum;
 use corosync_os::cli::{Waiting, colour};
 use corosync_os::locks::Unpoisoned as _;
+use corosync_os::system_log::stderr_is_journal;
 use corosync_os::text::{self, printable};
 
 use crate::error::{CommandError, CommandResult};
@@ -46,7 +47,15 @@ fn write_copy(line: &str) {
 /// Prints a message on standard error, separate from the result.
 pub fn notice(line: &str) {
     let line = &in_commands(line);
-    drop(text::write(&mut std::io::stderr(), &format!("{line}\n")));
+    // The journal takes the priority from there.
+    let priority = match line.starts_with("warning: ") && stderr_is_journal() {
+        true => "<4>",
+        false => "",
+    };
+    drop(text::write(
+        &mut std::io::stderr(),
+        &format!("{priority}{line}\n"),
+    ));
     write_copy(line);
 }
 
