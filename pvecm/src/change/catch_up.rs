@@ -18,7 +18,7 @@ use crate::host::command::program_line;
 use crate::host::files::{self, PUBLIC};
 use crate::host::keys::ssh;
 use crate::host::network::resolve;
-use crate::host::remote::member::{self, SharedKey};
+use crate::host::remote::member::{Member, SharedKey};
 use crate::host::services::{self, MESSAGING, Verb};
 use crate::host::terminal::output::{progress, show};
 use crate::host::{Host, clusterconf, parallel, pve};
@@ -109,8 +109,9 @@ pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
 /// Reads the configuration of another node. Older versions, and Proxmox VE's API, only give it over SSH.
 fn ask(host: &Host, name: &str, address: IpAddr) -> CommandResult<ClusterConf> {
     let path = "/pvecm/member/corosync.conf";
-    let text =
-        member::call(host, address, SharedKey::Ring, &Method::GET, path, &[]).or_else(|api| {
+    let text = Member::reach(host, address, SharedKey::Ring, (&Method::GET, path, &[]))
+        .map(|(_, text)| text)
+        .or_else(|api| {
             let mut line = ssh::command_line(host, name, address);
             line.insert(1, "-oServerAliveInterval=5".to_owned());
             line.push(format!("timeout 10 sh -c '{READ}'"));

@@ -17,7 +17,7 @@ use crate::change::need_root;
 use crate::change::step::Node;
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::{own_program, program, program_line};
-use crate::host::remote::member::{self, SharedKey};
+use crate::host::remote::member::{Member, SharedKey};
 use crate::host::terminal::output::show_as_is;
 use crate::host::{Host, files, pve};
 
@@ -232,24 +232,28 @@ pub(crate) struct On {
 impl On {
     pub(crate) fn run(&self, host: &Host) -> CommandResult {
         need_root()?;
-        let mut form = vec![("task".to_owned(), self.task.to_string())];
-        if self.task == Task::Receive {
-            let input = files::read_limited(io::stdin(), files::CONTENT_MAX);
-            let input = input.map_err(CommandError::failed)?;
-            form.push((
-                "input".to_owned(),
-                String::from_utf8_lossy(&input).into_owned(),
-            ));
+        let (post, path) = (&Method::POST, "/pvecm/member/qdevice");
+        let field = |task: &Task| ("task".to_owned(), task.to_string());
+        let reach = |task| {
+            Member::reach(
+                host,
+                self.address,
+                SharedKey::Login,
+                (post, path, &[field(task)]),
+            )
+        };
+        if self.task != Task::Receive {
+            return show_as_is(&reach(&self.task)?.1);
         }
-        let path = "/pvecm/member/qdevice";
-        show_as_is(&member::call(
-            host,
-            self.address,
-            SharedKey::Login,
-            &Method::POST,
-            path,
-            &form,
-        )?)
+        let input = files::read_limited(io::stdin(), files::CONTENT_MAX);
+        let input = input.map_err(CommandError::failed)?;
+        // The input has a private key, so the server must prove itself first.
+        let (member, _) = reach(&Task::Look)?;
+        let input = (
+            "input".to_owned(),
+            String::from_utf8_lossy(&input).into_owned(),
+        );
+        show_as_is(&member.call(host, (post, path, &[field(&self.task), input]))?)
     }
 }
 

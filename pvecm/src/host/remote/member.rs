@@ -56,14 +56,16 @@ impl Exchange {
         let (word, rest) = value.split_once(':')?;
         let (number, proof) = rest.split_once(':')?;
         let mut keys = [SharedKey::Ring, SharedKey::Login].into_iter();
-        let exchange = Self {
-            key: keys.find(|key| key.word() == word)?,
-            server: cert::fingerprint(host, host.name.as_str()).ok()?,
+        let key = keys.find(|key| key.word() == word)?;
+        let at = |server| Self {
+            key,
+            server,
             number: number.to_owned(),
         };
-        exchange
-            .proves(host, "request", "", proof)
-            .then_some(exchange)
+        let mut exchanges = cert::fingerprints(host, host.name.as_str())
+            .into_iter()
+            .map(at);
+        exchanges.find(|exchange| exchange.proves(host, "request", "", proof))
     }
 
     /// On the server: the answer with its proof.
@@ -109,31 +111,80 @@ impl Exchange {
     }
 }
 
-/// Runs a call on the member at `address`, and returns its text.
-///
-/// # Errors
-/// If the member does not answer, refuses, or does not prove that it has the key.
-pub(crate) fn call(
-    host: &Host,
+/// A server, and the certificate that it has shown.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Member {
     address: IpAddr,
+    port: u16,
+    server: Fingerprint,
     key: SharedKey,
-    method: &Method,
-    path: &str,
-    form: &[(String, String)],
-) -> CommandResult<String> {
-    let mut number = [0; 16];
-    openssl::rand::rand_bytes(&mut number).map_err(CommandError::failed)?;
-    let at = |port: u16| -> CommandResult<(Exchange, Reply)> {
-        let client = Client::new(Target::new(&address.to_string(), port), &|| false)?;
-        let failed = |error: CallError| CommandError::failed(format!("port {port}: {error}"));
-        // No certificate has this fingerprint, so the error names the one that the server has.
-        let server = match client.verify_certificate(Trust::Pinned(Fingerprint::new([0; 32]))) {
-            Err(CallError::Untrusted(server)) => server,
-            other => return Err(failed(other.err().unwrap_or(CallError::Late))),
+}
+
+type Form = [(String, String)];
+
+fn failed_at(port: u16, error: &CallError) -> CommandError {
+    CommandError::failed(format!("port {port}: {error}"))
+}
+
+impl Member {
+    /// Runs a first call on the member at `address`, and returns its text. The form goes out before the server has
+    /// proved anything, so it must hold no secret.
+    ///
+    /// # Errors
+    /// If the member does not answer, refuses, or does not prove that it has the key.
+    pub(crate) fn reach(
+        host: &Host,
+        address: IpAddr,
+        key: SharedKey,
+        (method, path, form): (&Method, &str, &Form),
+    ) -> CommandResult<(Self, String)> {
+        let at = |port: u16| -> CommandResult<_> {
+            let client = Client::new(Target::new(&address.to_string(), port), &|| false)?;
+            // No certificate has this fingerprint, so the error names the one that the server has.
+            let server = match client.verify_certificate(Trust::Pinned(Fingerprint::new([0; 32]))) {
+                Err(CallError::Untrusted(server)) => server,
+                other => return Err(failed_at(port, &other.err().unwrap_or(CallError::Late))),
+            };
+            let member = Self {
+                address,
+                port,
+                server,
+                key,
+            };
+            Ok((member, member.send(host, method, path, form)?))
         };
+        let (mut member, mut answered) = at(API_PORT)?;
+        // Proxmox VE's own service knows no such calls.
+        if answered.1.status == 401 {
+            (member, answered) = at(PAGE_PORT).unwrap_or((member, answered));
+        }
+        Ok((member, proven_text(host, &answered)?))
+    }
+
+    /// Runs another call, on a connection to the certificate that has proved itself.
+    ///
+    /// # Errors
+    /// As for [`Self::reach`].
+    pub(crate) fn call(
+        self,
+        host: &Host,
+        (method, path, form): (&Method, &str, &Form),
+    ) -> CommandResult<String> {
+        proven_text(host, &self.send(host, method, path, form)?)
+    }
+
+    fn send(
+        self,
+        host: &Host,
+        method: &Method,
+        path: &str,
+        form: &Form,
+    ) -> CommandResult<(Exchange, Reply)> {
+        let mut number = [0; 16];
+        openssl::rand::rand_bytes(&mut number).map_err(CommandError::failed)?;
         let exchange = Exchange {
-            key,
-            server,
+            key: self.key,
+            server: self.server,
             number: hex(&number),
         };
         let headers = [Header {
@@ -146,15 +197,16 @@ pub(crate) fn call(
             headers: &headers,
             form,
         };
-        let reply = client.call(Trust::Pinned(server), &call).map_err(failed)?;
-        Ok((exchange, reply))
-    };
-    let mut answered = at(API_PORT)?;
-    // Proxmox VE's own service knows no such calls.
-    if answered.1.status == 401 {
-        answered = at(PAGE_PORT).unwrap_or(answered);
+        let client = Client::new(Target::new(&self.address.to_string(), self.port), &|| false)?;
+        let reply = client.call(Trust::Pinned(self.server), &call);
+        Ok((
+            exchange,
+            reply.map_err(|error| failed_at(self.port, &error))?,
+        ))
     }
-    let (exchange, reply) = answered;
+}
+
+fn proven_text(host: &Host, (exchange, reply): &(Exchange, Reply)) -> CommandResult<String> {
     let text = exchange.text_of(host, &reply.body["data"]);
     text.ok_or_else(|| {
         CommandError::failed(match reply.status {
@@ -191,6 +243,9 @@ mod tests {
         assert!(asked.request(&host).is_err(), "there is no key");
         host.write("etc/corosync/authkey", "key");
         let request = asked.request(&host).unwrap();
+        assert_eq!(Exchange::accept(&host, &request), Some(asked.clone()));
+        // The service falls back to the cluster's certificate.
+        host.write("etc/pve/nodes/n1/pveproxy-ssl.pem", "damaged");
         assert_eq!(Exchange::accept(&host, &request), Some(asked.clone()));
         let elsewhere = Exchange {
             server: Fingerprint::new([1; 32]),

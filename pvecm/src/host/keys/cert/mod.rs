@@ -96,6 +96,18 @@ pub fn fingerprint(host: &Host, node: &str) -> CommandResult<Fingerprint> {
     })
 }
 
+/// The fingerprints of both certificates that a node may serve. It takes the cluster's if the administrator's is unusable.
+pub(crate) fn fingerprints(host: &Host, node: &str) -> Vec<Fingerprint> {
+    let read = |name| {
+        let pem = files::read(&host.paths.node(node, name)).ok()??;
+        X509::from_pem(&pem).and_then(|it| fingerprint_of(&it)).ok()
+    };
+    ["pveproxy-ssl.pem", "pve-ssl.pem"]
+        .into_iter()
+        .filter_map(read)
+        .collect()
+}
+
 /// Fingerprint of a certificate.
 ///
 /// # Errors
