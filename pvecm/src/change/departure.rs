@@ -77,13 +77,20 @@ fn remove_self(node: Node<'_>) -> CommandResult {
         "the other nodes to apply version {}",
         new.version()
     ));
-    wait::until(machine.time_limit(TIMEOUT), || {
+    let applied = wait::until(machine.time_limit(TIMEOUT), || {
         let versions = machine.ring().versions(&ids).unwrap_or_default();
         versions
             .values()
             .all(|it| *it >= new.version())
             .then_some(())
     });
+    if applied.is_none() {
+        notice(&format!(
+            "warning: not all other nodes have applied version {}, so they may still count the vote of this one: \
+             check 'pvecm status' there",
+            new.version()
+        ));
+    }
     machine.report(&format!("node '{own}' was removed from the configuration"));
     notice(&format!(
         "its directory remains in the cluster: {} on a member removes that, unless it has guests",
