@@ -14,7 +14,7 @@ use bytes::{BufMut, Bytes};
 use super::{
     Context, Divergence, Stretch,
     change::{OfflineChange, seal, unseal},
-    paths::{is_lock, is_status, listed},
+    paths::{is_lock, is_status, is_temporary, listed},
     receipts::{Receipt, Receipts, key_of},
     record::{self, Version},
 };
@@ -172,9 +172,11 @@ impl Batch {
     ) -> impl Fn(&OfflineChange) -> Past {
         let (own, rivals) = (&self.receipt, self.rivals(tree));
         let lineage = Receipt::of_sessions(sessions);
+        let is_held =
+            |it: &OfflineChange| is_lock(&it.path) || is_temporary(&it.path) && it.is_repeatable();
         move |change| {
-            // Another node's merge leaves the locks of this one alone.
-            let origin = change.origin.filter(|_| !is_lock(&change.path));
+            // Another node's merge leaves the locks and temporary files of this one alone.
+            let origin = change.origin.filter(|_| !is_held(change));
             let (Some(origin), key) = (origin, key_of(&change.path)) else {
                 return Past::New;
             };

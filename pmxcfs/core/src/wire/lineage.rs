@@ -2,7 +2,7 @@
 //!
 //! Decoders ignore bytes after the last known field, so that later versions can add fields.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -87,8 +87,8 @@ pub(crate) struct Departure {
     pub(crate) base: u64,
     /// Whether one has deleted `corosync.conf`, a node's directory, or another node's guest in place.
     pub(crate) has_erased: bool,
-    /// The guests that were deleted by the node which had them by then.
-    pub(crate) destroyed: BTreeSet<u32>,
+    /// The VMIDs that were deleted, each with whether that was always done by the node which had the guest by then.
+    pub(crate) deleted: BTreeMap<u32, bool>,
     /// For each path at which they have made a file and then replaced or removed it: its checksum, and the inode of the
     /// first such file. The checksum 0 stands for all paths that have found no room.
     pub(crate) replaced: BTreeMap<u32, u64>,
@@ -153,7 +153,10 @@ impl Departure {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         out.put_u64_le(self.base);
         out.put_u8(self.has_erased.into());
-        put_list(out, &self.destroyed, |out, id| out.put_u32_le(*id));
+        put_list(out, &self.deleted, |out, (id, is_by_owner)| {
+            out.put_u32_le(*id);
+            out.put_u8((*is_by_owner).into());
+        });
         put_list(out, &self.replaced, |out, (path, inode)| {
             out.put_u32_le(*path);
             out.put_u64_le(*inode);
@@ -164,7 +167,7 @@ impl Departure {
         Ok(Self {
             base: reader.u64()?,
             has_erased: reader.u8()? != 0,
-            destroyed: list(reader, Reader::u32)?,
+            deleted: list(reader, |it| Ok((it.u32()?, it.u8()? != 0)))?,
             replaced: list(reader, |it| Ok((it.u32()?, it.u64()?)))?,
         })
     }
@@ -423,7 +426,7 @@ mod tests {
             departure: Some(Departure {
                 base: 25,
                 has_erased: true,
-                destroyed: [26].into(),
+                deleted: [(26, true)].into(),
                 replaced: [(27, 28)].into(),
             }),
         }
@@ -475,9 +478,9 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                34 | 35 | 51 | 59 | 75 => Some((Some(17), Some(19))),
-                79 => Some((Some(17), None)),
-                87 => Some((None, None)),
+                35 | 36 | 52 | 60 | 76 => Some((Some(17), Some(19))),
+                80 => Some((Some(17), None)),
+                88 => Some((None, None)),
                 _ => None,
             };
             assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");

@@ -99,6 +99,9 @@ impl Committer {
                 liveness.say_hello(now.at, is_ready);
             }
         });
+        if !joined.is_empty() {
+            self.announce_merge();
+        }
         self.regroup(now, members, joined, is_left_alone);
     }
 

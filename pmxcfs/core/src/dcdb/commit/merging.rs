@@ -119,6 +119,13 @@ impl Committer {
         }
     }
 
+    /// Keeps the other members from waiting for this one's readers while it merges.
+    pub(super) fn announce_merge(&mut self) {
+        if self.merging.is_unfinished && (self.is_ready || self.liveness.holds_lease()) {
+            self.consult(|liveness, _| liveness.handle_merging());
+        }
+    }
+
     fn take_steps(&mut self, now: Now) {
         if self.dfsm.app().merge_queue().is_empty() && !self.merging.is_active {
             return;

@@ -662,9 +662,7 @@ impl Committer {
         self.outlast_tree(tree.root().version, is_continued, lacks_nothing);
         self.merging
             .interrupt(self.dfsm.app_mut().merge_queue_mut());
-        if self.merging.is_unfinished() && self.is_ready {
-            self.consult(|liveness, _| liveness.handle_merging());
-        }
+        self.announce_merge();
         self.disk.replaced();
         self.publisher.replaced(tree, is_continued);
         if let Some(text) = warning {

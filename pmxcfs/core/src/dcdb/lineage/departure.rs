@@ -50,14 +50,63 @@ impl Departure {
             match GuestPath::parse(&path) {
                 _ if successor.is_some() => {}
                 Some(guest) if moved.contains(&guest.id) => {}
-                Some(guest) if is_owner(&guest) => drop(self.destroyed.insert(guest.id)),
                 Some(guest) => {
-                    self.destroyed.remove(&guest.id);
-                    has_erased = true;
+                    // The VMID may have been that of another node's guest before.
+                    let is_by_owner = is_owner(&guest);
+                    *self.deleted.entry(guest.id).or_insert(true) &= is_by_owner;
+                    has_erased |= !is_by_owner;
                 }
                 None => has_erased |= path == CONF || split(&path).0 == b"nodes",
             }
         }
         has_erased
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{memdb::Op, test_support::stamp};
+
+    const THEIRS: &str = "nodes/n2/lxc/100.conf";
+    const OWN: &str = "nodes/n1/lxc/100.conf";
+
+    fn create(path: &'static str) -> Op {
+        Op::Create { path: path.into() }
+    }
+
+    /// What n1 records for these changes: whether it has destroyed guest 100, and whether it has erased anything.
+    fn recorded(ops: &[Op]) -> (Option<bool>, bool) {
+        let mut tree = Tree::new();
+        for path in [
+            "nodes",
+            "nodes/n1",
+            "nodes/n1/lxc",
+            "nodes/n2",
+            "nodes/n2/lxc",
+        ] {
+            tree.apply(&Op::Mkdir { path: path.into() }, stamp(1, 1));
+        }
+        tree.apply(&create(THEIRS), stamp(1, 1));
+        let (mut departure, base) = (Departure::new(&tree), tree.root().version);
+        let mut has_erased = false;
+        for op in ops {
+            let before = tree.clone();
+            tree.apply(op, stamp(1, 1)).result.unwrap();
+            has_erased |= departure.note_removals(base, (&before, &tree), |it| &*it.node == "n1");
+        }
+        (departure.deleted.get(&100).copied(), has_erased)
+    }
+
+    #[test]
+    fn guest_counts_as_destroyed_only_if_it_was_taken_over_first() {
+        let delete = |path: &'static str| Op::Delete { path: path.into() };
+        let (from, to) = (THEIRS.into(), OWN.into());
+        let taken = [Op::Rename { from, to }, delete(OWN)];
+        assert_eq!(recorded(&taken[..1]), (None, false));
+        assert_eq!(recorded(&taken), (Some(true), false));
+        assert_eq!(recorded(&[delete(THEIRS)]), (Some(false), true));
+        let reused = [delete(THEIRS), create(OWN), delete(OWN)];
+        assert_eq!(recorded(&reused), (Some(false), true));
     }
 }

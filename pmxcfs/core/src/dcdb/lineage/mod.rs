@@ -93,13 +93,15 @@ impl Standing {
 
     /// What a merge needs to know of this node, if it takes the tree of that leader.
     fn returner(&self, leader: &Leader) -> Returner {
-        let destroyed = self.departure().map(|it| it.destroyed.clone());
+        let deleted = self.departure().into_iter().flat_map(|it| &it.deleted);
         Returner {
             id: self.node,
             members: leader.members.clone(),
             has_newer_status: leader.has_older_status,
             abandoned: self.abandoned.clone(),
-            destroyed: destroyed.unwrap_or_default(),
+            destroyed: deleted
+                .filter_map(|(id, is_by_owner)| is_by_owner.then_some(*id))
+                .collect(),
             replaced: self.departure().map(|it| it.replaced.clone()),
         }
     }

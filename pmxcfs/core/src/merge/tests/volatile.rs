@@ -78,6 +78,27 @@ fn lock_of_another_node_is_left_to_it_if_it_is_there() {
 }
 
 #[test]
+fn node_brings_its_lock_and_temporary_file_after_another_has_merged_the_rest() {
+    let mut w = world();
+    Editor(&mut w.own, OWN)
+        .mkdir(LOCK)
+        .put("a.tmp.77", "half")
+        .put("new", "own");
+    let mut first = w.clone();
+    (first.node, first.returner.id) = (2, 2);
+    merge(&mut first);
+    assert_eq!(
+        [LOCK, "a.tmp.77", "new"].map(|it| holder(&first, it)),
+        [None, None, Some(2)]
+    );
+    w.session = first.session;
+    w.add(Scope::All, true);
+    w.cluster = first.cluster;
+    w.finish();
+    assert_eq!([LOCK, "a.tmp.77"].map(|it| holder(&w, it)), [Some(OWN); 2]);
+}
+
+#[test]
 fn lock_is_taken_from_another_node_only_if_it_has_expired_there_too() {
     const HELD: &str = "priv/lock/held";
     for (is_refreshed, node) in [(false, OWN), (true, 1)] {

@@ -231,14 +231,14 @@ impl Election {
     /// lead: it has not waited for the other tree, and its callers may be building on its own.
     fn hand_over(&mut self) {
         while let Some(winner) = self.winner.and_then(|at| self.claim(at)) {
-            let is_kept =
-                self.is_live(winner) && self.best_legacy().is_some() || self.has_serving_majority();
+            // Only a running tree is defended against a legacy member's higher version.
+            let is_defended = self.is_live(winner) && self.best_legacy().is_some();
+            if !has_term(winner) || is_defended || self.has_serving_majority() {
+                return;
+            }
             let heirs = self.claims().filter(|(_, it)| continues(it, winner));
             let heir = heirs.max_by_key(|it| self.rank(it)).map(|(at, _)| at);
-            let (term, heir) = (
-                winner.lineage.term,
-                heir.filter(|_| !is_kept && has_term(winner)),
-            );
+            let term = winner.lineage.term;
             let Some((_, Candidate::Claim(claim))) = heir.and_then(|at| self.members.get_mut(at))
             else {
                 return;
