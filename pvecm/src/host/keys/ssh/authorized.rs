@@ -107,8 +107,10 @@ impl Arrival {
         let name = found.cluster.as_ref().filter(|_| found.memory.is_joining);
         let of_cluster = name.and_then(|name| found.memory.clusters.get(name));
         let mut refused = fingerprints(&text);
+        // For a key that the cluster lists, its options hold: the node's line may lack a restriction.
         refused.retain(|key| {
-            of_cluster.is_some_and(|keys| keys.contains(key))
+            found.memory.is_joining && listed.contains(key)
+                || of_cluster.is_some_and(|keys| keys.contains(key))
                 || found.ledger.has(key) && !listed.contains(key)
         });
         Self {

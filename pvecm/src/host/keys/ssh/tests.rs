@@ -375,6 +375,24 @@ impl History {
 }
 
 #[test]
+fn joining_node_lifts_no_restriction() {
+    let mut history = History::new(0);
+    history.come_back(0);
+    let key = line("ssh-rsa", 1, "admin1");
+    let restricted = format!("from=\"192.0.2.1\" {key}");
+    for (at, line) in [(0, &restricted), (1, &key)] {
+        let host = &history.nodes[at].host;
+        host.write(OWN, format!("{}{line}\n", host.read(OWN)));
+        history.sync(at);
+    }
+    history.come_back(1);
+    history.sync(1);
+    let expected = BTreeSet::from([restricted]);
+    assert_eq!(keys_in(&history.cluster, IN_TREE), expected);
+    assert_eq!(keys_in(&history.nodes[1].host, OWN), expected);
+}
+
+#[test]
 fn revoked_key_never_returns() {
     assert!((1..=20).map(History::run).sum::<usize>() > 20);
 }
