@@ -26,7 +26,7 @@ fn too_few_daemons_accept_changes_after_grace_and_merge_them() {
     c.mkdir(1, "a").expect(1, "");
     assert!(c.node(3).core.tree().find(b"a").is_none());
     c.node(1).syncs_left = u32::MAX;
-    c.expect(1, "0: n1 Notice, n1 rw, n1 EEXIST");
+    c.expect(1, "0: n1 rw, n1 Notice, n1 EEXIST");
 }
 
 #[test]
