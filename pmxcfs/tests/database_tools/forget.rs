@@ -65,7 +65,7 @@ fn path_says_what_went_without_false_alarm() {
     let by_path = format!("{FORGET} nodes/n1/lxc/102.conf");
     let dry = daemon.in_mount(&format!("{by_path} --dry-run"));
     assert!(dry.contains("would remove 2 versions of"), "{dry}");
-    let said = daemon.in_mount(&format!("{by_path} --yes"));
+    let said = daemon.in_mount(&format!("{by_path} --yes 2>&1"));
     assert!(
         said.contains("removed 2 versions of 'nodes/n1/lxc/102.conf'"),
         "{said}"

@@ -86,7 +86,7 @@ pub(super) fn run(
                 "{what} still exists; its present content is kept when it is changed or deleted"
             )?;
         }
-        writeln!(out, "{BY_TEXT}")?;
+        writeln!(io::stderr(), "{BY_TEXT}")?;
     }
     if is_dry {
         return Ok(writeln!(out, "nothing was changed")?);
