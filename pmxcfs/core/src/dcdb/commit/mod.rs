@@ -644,16 +644,19 @@ impl Committer {
             }
             Event::Switched(version) => self.begin(now, version),
             Event::Refused { is_tie } => self.refuse(is_tie),
-            Event::Foreign(member) => {
-                self.liveness.handle_met([member.node].into_iter());
-                let text = format!(
-                    "the host at the address of {} has the database of another cluster, or of a \
-                     standalone node; it is refused and changes nothing",
-                    self.name_of(member.node)
-                );
-                self.log(Severity::Warning, text);
-            }
+            Event::Foreign(member) => self.meet_foreign(member.node),
         }
+    }
+
+    /// See [`Event::Foreign`].
+    fn meet_foreign(&mut self, node: u32) {
+        self.liveness.handle_met([node].into_iter());
+        let text = format!(
+            "the host at the address of {} has the database of another cluster, or of a \
+             standalone node; it is refused and changes nothing",
+            self.name_of(node)
+        );
+        self.log(Severity::Warning, text);
     }
 
     /// See [`Event::Replaced`].
