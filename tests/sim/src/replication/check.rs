@@ -203,7 +203,7 @@ impl Checker {
         self.allows_conflicts = true;
     }
 
-    /// The ring is about to be broken.
+    /// The ring is about to be broken, or several daemons are dead.
     pub(super) fn allow_errors(&mut self) {
         self.forbids_errors = false;
     }
