@@ -67,12 +67,12 @@ fn ordinary_evenings_go_forward() {
 fn search(shape: Shape, after: &str, events: usize, interrupts: bool) -> u64 {
     let search = Search {
         shape,
-        after: after.parse().unwrap(),
+        after: after.parse().expect("valid events"),
         events,
         interrupts,
         threads: 2,
     };
-    let outcome = search.run().unwrap();
+    let outcome = search.run().expect("the first events keep the guarantees");
     let first = outcome.findings.first();
     let first = first.map(|it| format!("{shape} --play '{}': {}", it.events, it.violation));
     assert_eq!(first, None);
@@ -93,16 +93,17 @@ fn interrupted_return_of_a_node_that_has_worked_keeps_the_guarantees() {
 }
 
 #[test]
-fn script_has_calls_and_ends_with_all_nodes_writable() {
-    let script = random_script(Shape::Three, 7, 1).unwrap();
-    let sights = Vec::from_iter(script.lines().filter(|line| line.starts_with("see ")));
-    assert!(script.contains("ha/manager_status = ok"), "{script}");
+fn scripts_have_calls_and_end_with_all_nodes_writable() {
+    let scripts =
+        Vec::from_iter((1..=10).map(|seed| random_script(Shape::Three, 7, seed).unwrap()));
     assert!(
-        sights
+        scripts
             .iter()
-            .rev()
-            .take(3)
-            .all(|it| it.contains(" writable ")),
-        "{script}"
+            .any(|it| it.contains("ha/manager_status = ok"))
     );
+    for script in scripts {
+        let sights = script.lines().rev().filter(|line| line.starts_with("see "));
+        let writable = sights.take(3).filter(|it| it.contains(" writable "));
+        assert_eq!(writable.count(), 3, "{script}");
+    }
 }
