@@ -5,30 +5,21 @@
 //! once. That needs the lock of its parent, which the publishing thread must not wait for. Instead, that thread drops
 //! the parent's attributes: every path through the parent then asks for them, and is answered when the name is gone.
 
-use std::{
-    collections::BTreeSet,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use corosync_os::locks::Unpoisoned as _;
 
-use super::{Fs, InvalidationQueue, Node, ROOT_INO, known::Known};
+use super::{
+    Fs, InvalidationQueue, Node, ROOT_INO,
+    known::{GoneNames, Known},
+};
 use crate::{
     clock,
-    memdb::{Inode, Name, Tree, TreeEntry},
+    memdb::{Inode, Tree, TreeEntry},
 };
 
 /// How long the kernel caches a name in a cluster. No call waits longer, since it may hold the parent's lock itself.
 pub(crate) const NAME_LIFETIME: Duration = Duration::from_secs(1);
-
-/// The names in one directory that are still to be invalidated.
-#[derive(Debug)]
-pub(super) struct GoneNames {
-    names: BTreeSet<Name>,
-    /// When they have all expired.
-    until: Instant,
-}
 
 impl Known {
     /// How long a call through a directory may still have to wait.

@@ -27,14 +27,12 @@ use std::{
 };
 
 use super::{
-    FsError, Node,
-    gone::GoneNames,
-    ino_of,
+    FsError, Node, ino_of,
     open::{FileHandle, OpenFile, can_write},
 };
 use crate::{
     clock,
-    memdb::{Inode, TreeEntry},
+    memdb::{Inode, Name, TreeEntry},
 };
 
 /// Numbers for further inodes of an entry count down from here, below those of virtual entries.
@@ -128,6 +126,14 @@ impl KnownInode {
         let old = self.retired.as_ref();
         old.is_some_and(|old| old.is_outdated() && !old.is_decided)
     }
+}
+
+/// The names in one directory that are still to be invalidated.
+#[derive(Debug)]
+pub(super) struct GoneNames {
+    pub(super) names: BTreeSet<Name>,
+    /// When they have all expired.
+    pub(super) until: Instant,
 }
 
 /// The kernel's inodes, by number and by the entry that they stand for.
