@@ -32,9 +32,10 @@ impl Call {
             Self::Mkdir(path) => fs::create_dir(root.join(path)),
             Self::Create(path, text) => files::create_with(&root.join(path), text.as_bytes()),
             Self::Save(path, text) => save(root, path, text),
-            Self::Append(path, text) => {
-                save(root, path, &(fs::read_to_string(root.join(path))? + text))
-            }
+            Self::Append(path, text) => match fs::read_to_string(root.join(path)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => save(root, path, text),
+                old => save(root, path, &(old? + text)),
+            },
             Self::Rename(from, to) => fs::rename(root.join(from), root.join(to)),
             Self::Remove(path) if root.join(path).is_dir() => fs::remove_dir(root.join(path)),
             Self::Remove(path) => fs::remove_file(root.join(path)),
