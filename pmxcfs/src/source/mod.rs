@@ -3,7 +3,7 @@
 //! | module | task |
 //! |---|---|
 //! | `stream`, `program` | formats by their content; decompression |
-//! | `dump_text` | dumps in UTF-16, or after a greeting |
+//! | `dump_start`, `dump_text` | dumps in UTF-16, or after a greeting |
 //! | `members`, `pax` | tar archives |
 //! | `zip` | zip archives |
 //! | `unpack`, `scratch` | a stream as a database or as members; temporary files |
@@ -17,6 +17,7 @@
 //! become a tree only on evidence that they were one, or if the user names their directory.
 
 mod choice;
+mod dump_start;
 mod dump_text;
 mod evidence;
 mod inventory;

@@ -11,7 +11,7 @@ use ruzstd::decoding::{
 };
 
 use super::{
-    dump_text::plain_start,
+    dump_start::plain_start,
     program::{PROGRAMS, Program},
     scratch::Scratch,
 };
