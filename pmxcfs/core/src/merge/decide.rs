@@ -6,7 +6,7 @@ use super::companions::Disputed;
 use super::detect::{CHANGED, DELETED, vmid_taken};
 use super::paths::{CONF, ancestors, guest_elsewhere, is_lock, is_status, node_dir};
 use super::record::{self, Version};
-use super::{Context, companions, locks};
+use super::{Context, companions};
 use crate::confwatch;
 use crate::memdb::{GuestPath, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, printable, split};
 
@@ -73,7 +73,7 @@ pub(super) fn decide(
     promised: u64,
 ) -> Verdict {
     if is_lock(&change.path) {
-        return locks::decide(change, tree, node);
+        return decide_lock(change, tree, node);
     }
     match examine(change, tree, node, promised) {
         Ok(None) => Verdict::Done,
@@ -85,6 +85,32 @@ pub(super) fn decide(
         }
         Err(reason) => Verdict::Conflict(reason),
     }
+}
+
+/// Takes or releases a lock, unless another node has done something with it since the fork.
+fn decide_lock(change: &OfflineChange, tree: &Tree, node: &Context) -> Verdict {
+    let (path, found) = (change.path.clone(), tree.find(&change.path));
+    let is_wanted = change.wanted != Version::Absent;
+    let (op, is_last) = match found {
+        None if is_wanted => (Op::Mkdir { path }, true),
+        Some(lock) if lock.writer == node.id && is_wanted => {
+            // The other members have not seen the refreshes, and may take the lock for expired.
+            let mtime = node.now.max(lock.mtime);
+            (Op::Mtime { path, mtime }, true)
+        }
+        Some(lock) if lock.writer == node.id => (Op::Delete { path }, true),
+        // It has expired on this side, and was granted again.
+        Some(lock) if is_wanted && change.is_untouched(lock.version) => {
+            (Op::Delete { path }, false)
+        }
+        _ => return Verdict::Done,
+    };
+    let (seen, since) = (found.map_or(0, |lock| lock.version), tree.root().version);
+    let change = OfflineChange {
+        phase: Phase::Attempted { seen, since },
+        ..change.clone()
+    };
+    Verdict::Submit(change.into(), Attempt { op, seen, is_last })
 }
 
 fn examine(

@@ -6,13 +6,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{
-    Context, Returner,
-    change::{OfflineChange, Phase},
-    decide::{Attempt, Verdict},
+    Returner,
     paths::{is_temporary, listed},
-    record::Version,
 };
-use crate::memdb::{Digest, Op, Tree, TreeEntry};
+use crate::memdb::{Digest, Tree, TreeEntry};
 
 /// The locks of a tree, with their paths.
 pub(super) fn locks(tree: &Tree) -> impl Iterator<Item = (Bytes, &TreeEntry)> {
@@ -38,30 +35,4 @@ impl Returner {
         let is_theirs = entry.writer != self.id && self.members.contains(&entry.writer);
         !is_theirs && !self.abandoned.contains(&entry.digest())
     }
-}
-
-/// Takes or releases a lock, unless another node has done something with it since the fork.
-pub(super) fn decide(change: &OfflineChange, tree: &Tree, node: &Context) -> Verdict {
-    let (path, found) = (change.path.clone(), tree.find(&change.path));
-    let is_wanted = change.wanted != Version::Absent;
-    let (op, is_last) = match found {
-        None if is_wanted => (Op::Mkdir { path }, true),
-        Some(lock) if lock.writer == node.id && is_wanted => {
-            // The other members have not seen the refreshes, and may take the lock for expired.
-            let mtime = node.now.max(lock.mtime);
-            (Op::Mtime { path, mtime }, true)
-        }
-        Some(lock) if lock.writer == node.id => (Op::Delete { path }, true),
-        // It has expired on this side, and was granted again.
-        Some(lock) if is_wanted && change.is_untouched(lock.version) => {
-            (Op::Delete { path }, false)
-        }
-        _ => return Verdict::Done,
-    };
-    let (seen, since) = (found.map_or(0, |lock| lock.version), tree.root().version);
-    let change = OfflineChange {
-        phase: Phase::Attempted { seen, since },
-        ..change.clone()
-    };
-    Verdict::Submit(change.into(), Attempt { op, seen, is_last })
 }
