@@ -138,7 +138,8 @@ impl Cluster {
             self.oracle.syncs(node);
             let peers = self.peers(node);
             self.oracle.meet(&peers);
-            if let Some(daemon) = self.daemon(node).filter(|it| it.has_write_bits()) {
+            let daemon = self.hosts[node].daemon.as_ref();
+            if let Some(daemon) = daemon.filter(|it| it.has_write_bits()) {
                 let has_majority = self.has_majority(node);
                 self.oracle
                     .rests(node, &daemon.shown, &peers, has_majority)?;

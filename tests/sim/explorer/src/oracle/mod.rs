@@ -271,6 +271,7 @@ impl Oracle {
                 format!("lists {path}"),
             );
         }
+        self.shares(node, tree, members);
         // Of several changes with one value, the reader sees one that the node knows already, or else the last.
         let values = self.values_in(tree);
         for at in each(values) {
@@ -283,15 +284,22 @@ impl Oracle {
         Ok(())
     }
 
+    /// A node shows the changes of these members, also where one of its own has the same value. If two sides have each
+    /// granted the lock, one directory stands for both, and whoever removes it releases both.
+    fn shares(&mut self, node: usize, tree: &Tree, members: &[usize]) {
+        self.known[node] |= self.values_in(tree) & self.known_to(members);
+    }
+
     /// Checks a node with write bits in a cluster that has come to rest.
     pub(crate) fn rests(
-        &self,
+        &mut self,
         node: usize,
         tree: &Tree,
         members: &[usize],
         has_majority: bool,
     ) -> Verdict {
         self.keeps(node, tree, self.known_to(members), "no takeover")?;
+        self.shares(node, tree, members);
         self.keeps(
             node,
             tree,
