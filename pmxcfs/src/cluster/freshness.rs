@@ -10,11 +10,7 @@ use std::{
 
 use corosync_os::locks::Unpoisoned as _;
 
-use crate::dcdb::commit::{Committer, Reads};
-
-/// The cluster thread reads its messages every second; after this long it has been paused. With the
-/// time for which the kernel caches, this is the length of a lease.
-const PAUSED: Duration = Duration::from_secs(2);
+use crate::dcdb::commit::{Committer, Reads, timing::PAUSED};
 
 /// Readers wait for a read barrier in steps, so that a pause of the process counts as only one of them.
 const STEP: Duration = Duration::from_millis(100);

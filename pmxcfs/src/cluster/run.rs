@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     clock,
-    dcdb::commit::{Now, QuorumState},
+    dcdb::commit::{Now, QuorumState, timing::ALIVE},
     dfsm::{Action, Mode},
     group::{Group, GroupEvent, GroupName, McastError, NodeList, retry, retry::Busy},
     metrics::METRICS,
@@ -44,9 +44,6 @@ const STATUS_OUTBOX_MAX: usize = 64;
 
 /// Interval of the status group's timer.
 const TICK: Duration = Duration::from_secs(1);
-
-/// How often the service manager is notified that this thread works.
-const ALIVE: Duration = Duration::from_secs(3);
 
 /// How often the file for `pvecm` is looked at while messages arrive.
 const REPORT: Duration = Duration::from_millis(100);

@@ -39,7 +39,11 @@ use crate::{
         ClusterDb, ClusterOptions, REPORT_FILE, StatusService, abandoned_at_boot, write_report,
     },
     confwatch,
-    dcdb::{Backend, LocalDb, Observer, commit::Summary, offline_storage},
+    dcdb::{
+        Backend, LocalDb, Observer,
+        commit::{Summary, timing::WATCHDOG},
+        offline_storage,
+    },
     files::sidecar,
     fs::{Fs, FsConfig},
     fuse::{self, MountConfig},
@@ -58,10 +62,6 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a cluster member waits for its address, for example from DHCP.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// systemd restarts a cluster member that handles no messages for this long, in microseconds. Next to a
-/// C daemon, a synchronization waits for it, and a node that cannot renew its lock for 60 s is fenced.
-const HANG_MAX_US: u32 = 20_000_000;
 
 /// Set by the units. The flag outlasts the daemon, and only their packages remove it again.
 const PROTECT_VARIABLE: &str = "PMXCFS_PROTECT_MOUNTPOINT";
@@ -613,10 +613,10 @@ fn remove_if_there(path: &Path) -> Result<()> {
     }
 }
 
-/// Makes systemd restart the daemon if this is not called again within [`HANG_MAX_US`].
+/// Makes systemd restart the daemon if this is not called again within [`WATCHDOG`].
 fn alive() {
     notify(&[
-        sd_notify::NotifyState::WatchdogUsec(HANG_MAX_US),
+        sd_notify::NotifyState::WatchdogUsec(WATCHDOG.as_micros().try_into().unwrap_or(u32::MAX)),
         sd_notify::NotifyState::Watchdog,
     ]);
 }

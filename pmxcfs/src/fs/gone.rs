@@ -15,11 +15,12 @@ use super::{
 };
 use crate::{
     clock,
+    dcdb::commit::timing::KERNEL_CACHE,
     memdb::{Inode, Tree, TreeEntry},
 };
 
 /// How long the kernel caches a name in a cluster. No call waits longer, since it may hold the parent's lock itself.
-pub(crate) const NAME_LIFETIME: Duration = Duration::from_secs(1);
+pub(crate) const NAME_LIFETIME: Duration = KERNEL_CACHE;
 
 impl Known {
     /// How long a call through a directory may still have to wait.

@@ -7,6 +7,7 @@ use fuser::{
     ReplyEntry,
 };
 
+use crate::dcdb::commit::timing::KERNEL_CACHE;
 use crate::fs::{Attr, Fs, FsError, Kind, NAME_LIFETIME, Opened};
 
 /// How long the kernel caches what may be cached.
@@ -41,7 +42,7 @@ impl Lifetimes {
 
     /// In a cluster. When a read lease has run out, the kernel must not answer without the daemon.
     const CLUSTER: Self = Self {
-        attributes: SHORT,
+        attributes: KERNEL_CACHE,
         name: NAME_LIFETIME,
         missing_name: Duration::ZERO,
         new_name: Duration::ZERO,

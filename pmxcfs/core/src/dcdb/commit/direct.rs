@@ -17,9 +17,8 @@ use std::{
 
 use super::{
     Committer, Now,
-    liveness::spacing,
-    notes::REPEAT,
     paths::{Datagram, Obstacle, Paths},
+    timing::{DISK_WAIT, FALLBACK_PAUSE, REPEAT, spacing},
 };
 use crate::wire::{
     MemberId,
@@ -27,13 +26,7 @@ use crate::wire::{
     note::{Note, Progress, Route},
 };
 
-/// How long a member waits for its disk before it reports a change as merely applied. It is multiplied by the
-/// number of members.
-const DISK_WAIT: Duration = Duration::from_micros(500);
-
-/// After a fallback the ring is used for a time within these limits. It doubles with each fallback, and
-/// halves after so many changes without one.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(10));
+/// The pause after a fallback halves after so many changes without one.
 const HALVED_AFTER: u32 = 64;
 
 /// What another member waits for.
@@ -125,7 +118,7 @@ impl Direct {
     }
 
     fn fall_back(&mut self, now: Instant) {
-        self.pause = (2 * self.pause).clamp(PAUSE.0, PAUSE.1);
+        self.pause = (2 * self.pause).clamp(FALLBACK_PAUSE.0, FALLBACK_PAUSE.1);
         (self.paused_until, self.since_fallback) = (Some(now + self.pause), 0);
         self.fallbacks += 1;
         if let Some(paths) = &mut self.exchange.paths {
@@ -452,6 +445,8 @@ impl Committer {
         let is_paused = self.direct.paused_until.is_some_and(|at| now.at < at);
         let late =
             "too many confirmations are lost or late; check the network and the load of the nodes";
-        blocked.or_else(|| (is_paused && self.direct.pause == PAUSE.1).then(|| late.to_owned()))
+        blocked.or_else(|| {
+            (is_paused && self.direct.pause == FALLBACK_PAUSE.1).then(|| late.to_owned())
+        })
     }
 }

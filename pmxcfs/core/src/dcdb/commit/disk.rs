@@ -7,7 +7,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Committer, LAG_TIMEOUT, Now, Output, SLOW_DISK, Severity, TICK};
+use super::{
+    Committer, Now, Output, Severity,
+    timing::{DEAD_DISK, DISK_RETRY, LAG_TIMEOUT, SLOW_DISK, TICK, WHOLE_TIMEOUT},
+};
 use crate::{
     dcdb::{
         LedgerEdit, Storage, StorageError,
@@ -16,16 +19,6 @@ use crate::{
     memdb::{Change, Tree},
     wire::lineage::Lineage,
 };
-
-/// Time between two attempts to write to a disk that failed.
-const RETRY: Duration = Duration::from_secs(2);
-
-/// A disk is reported as slow if a job takes longer than [`LAG_TIMEOUT`]. A sync may take this long, and so may a
-/// job that copies or replaces the whole database.
-const WHOLE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A disk counts as failed if one job or sync exceeds its time limit by this much.
-const DEAD_DISK: Duration = Duration::from_secs(120);
 
 /// One transaction.
 #[derive(Clone, Debug)]
@@ -375,7 +368,7 @@ impl Committer {
     }
 
     fn disk_failed(&mut self, now: Now, error: StorageError) {
-        (self.disk.has_failed, self.disk.retry_at) = (true, Some(now.at + RETRY));
+        (self.disk.has_failed, self.disk.retry_at) = (true, Some(now.at + DISK_RETRY));
         self.set_trouble(error);
     }
 

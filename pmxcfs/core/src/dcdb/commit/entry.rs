@@ -1,6 +1,6 @@
 //! How this member enters a session: it stores its promise, or waits for missing members, before its changes count.
 
-use super::{Committer, GRACE, Kind, Now, Session, SessionEntry, Severity};
+use super::{Committer, Kind, Now, Session, SessionEntry, Severity, timing::GRACE};
 use crate::{dcdb::ProposeError, wire::lineage::OfflineKind};
 
 impl Committer {

@@ -7,7 +7,11 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Committer, Now, Output, Participant, QuorumState, Severity, backoff::Backoff};
+use super::{
+    Committer, Now, Output, Participant, QuorumState, Severity,
+    backoff::Backoff,
+    timing::{EXCLUDED_PAUSE, REFUSED_PAUSE, REJOIN_PAUSE, TIE_STAGGER},
+};
 use crate::{
     dcdb::ProposeError,
     dfsm::{Action, Dfsm, Mode},
@@ -20,16 +24,6 @@ use crate::{
         MemberId, control::Control, dfsm::Message, fuse_msg::FuseMessage, note::Note, piece::Lane,
     },
 };
-
-/// Pause between leaving the group because of a fault and rejoining it: a node that fails repeatedly
-/// must not keep the others busy with synchronization.
-const REJOIN_PAUSE: Duration = Duration::from_secs(5);
-
-/// The pause before rejoining for a node whose database is not from this cluster.
-const REFUSED_PAUSE: Duration = Duration::from_secs(60);
-
-/// The pause before rejoining for an excluded member: at first, and after many exclusions.
-const EXCLUDED_PAUSE: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(32)];
 
 #[derive(Clone, Debug)]
 struct Outgoing {
@@ -211,7 +205,7 @@ impl Committer {
              pve-cluster', move /var/lib/pve-cluster/config.db* away and start it again"
         };
         // After a tie, members return one by one, so that two of the same cluster meet first.
-        let stagger = Duration::from_millis(700) * (self.dfsm.own().node % 8);
+        let stagger = TIE_STAGGER * (self.dfsm.own().node % 8);
         let pause = if is_tie {
             REJOIN_PAUSE + stagger
         } else {

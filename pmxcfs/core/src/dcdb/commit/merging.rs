@@ -1,8 +1,9 @@
 //! Takes the steps by which the offline changes of this node reach the cluster, one at a time.
 
 use super::{
-    Committer, Now, PROPOSE_LIMIT, Severity,
+    Committer, Now, Severity,
     callers::{Fate, Proposal, Who},
+    timing::PROPOSE_LIMIT,
 };
 use crate::{
     dcdb::{ProposeError, lineage::ledger},

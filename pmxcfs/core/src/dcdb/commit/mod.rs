@@ -19,6 +19,7 @@
 //! | `publisher` | which tree readers see |
 //! | `merging` | the steps by which offline changes reach the cluster |
 //! | `readiness` | when this node gets its write bits |
+//! | `timing` | all time limits, and how they depend on each other |
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
 
@@ -52,20 +53,30 @@ mod readiness;
 #[cfg(test)]
 mod tests;
 #[doc(hidden)]
+pub mod timing;
+#[doc(hidden)]
 pub mod unconfirmed;
 
 use std::{
     collections::{BTreeSet, VecDeque},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use bytes::Bytes;
 
 use self::{
-    callers::Callers, direct::Direct, disk::Disk, liveness::Liveness, membership::GroupMembership,
-    merging::Merging, notes::ProgressSender, pieces::Pieces, publisher::Publisher,
+    callers::Callers,
+    direct::Direct,
+    disk::Disk,
+    liveness::Liveness,
+    membership::GroupMembership,
+    merging::Merging,
+    notes::ProgressSender,
+    pieces::Pieces,
+    publisher::Publisher,
     readiness::AwaitedMerges,
+    timing::{BUSY_TICK, GRACE, LONG_PAUSE, TICK},
 };
 pub use self::{
     disk::Job,
@@ -73,6 +84,7 @@ pub use self::{
     liveness::Reads,
     pace::Pace,
     paths::Datagram,
+    timing::PROPOSE_LIMIT,
 };
 use super::{
     ProposeError,
@@ -93,34 +105,6 @@ use crate::{
     merge::MergeQueue,
     wire::{MemberId, dfsm::Message, fuse_msg::FuseMessage, lineage::Activity, piece::Lane},
 };
-
-/// How long it may take to order and confirm a change, if nothing else moves meanwhile.
-///
-/// Longer than it takes to detect failed nodes, so that writes of the majority succeed.
-pub const PROPOSE_LIMIT: Duration = Duration::from_secs(60);
-
-/// How long callers wait for this node's disk if a majority has stored their change without it. Also how long they wait
-/// for a member of release 0.1.0, which has no leases.
-const LAG_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long a new session waits for the disk of a member that answers, before it continues with fewer copies.
-const SLOW_DISK: Duration = Duration::from_secs(12);
-
-/// How long `fsync` waits for the disk of a member that answers. It is long, since waiting for disks is the purpose of
-/// `fsync`, but shorter than [`PROPOSE_LIMIT`].
-const HUNG_DISK: Duration = Duration::from_secs(45);
-
-/// How long a node with quorum waits for the daemons of the other nodes before it accepts changes
-/// without a majority of the copies. The time for which it has [already waited](Liveness::waited) is part of it.
-const GRACE: Duration = Duration::from_secs(4);
-
-/// How often timers are checked while something is under way, and otherwise.
-const BUSY_TICK: Duration = Duration::from_millis(20);
-const TICK: Duration = Duration::from_secs(1);
-
-/// A tick that is this late shows that the process was paused. Shorter delays also occur in a process that
-/// merely stutters.
-const LONG_PAUSE: Duration = Duration::from_secs(3);
 
 /// Creating this directory makes every member keep a copy of its database.
 const BACKUP_REQUEST: &[u8] = b"priv/lock/pmxcfs-backup";

@@ -4,16 +4,17 @@
 //! ones. With three nodes a change takes four: the writer's poll and its `stored`, and `stored` and `shown` in one
 //! from each of the others.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use super::{BUSY_TICK, Committer, LAG_TIMEOUT, Now, Severity, disk::DiskPosition};
+use super::{
+    Committer, Now, Severity,
+    disk::DiskPosition,
+    timing::{BUSY_TICK, LAG_TIMEOUT, REPEAT},
+};
 use crate::wire::{
     MemberId,
     note::{Note, Progress, Route},
 };
-
-/// A note that has not come back after this time is retransmitted.
-pub(super) const REPEAT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ProgressSender {

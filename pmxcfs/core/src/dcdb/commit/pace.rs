@@ -6,19 +6,14 @@
 
 use std::time::{Duration, Instant};
 
+use super::timing::{BATCH_HORIZON, LOST_BATCH};
+
 /// The smallest and the largest size of a batch, in bytes. The first batch has the smallest. The last message of a
 /// batch can exceed its size.
 const BATCH: [usize; 2] = [4 << 10, 1 << 20];
 
-/// A batch is what the ring has been seen to carry in this time, or in two round trips if that is longer. It must fit
-/// into the queue of a switch: Corosync sends it again and again as a whole if a datagram is dropped.
-const HORIZON: Duration = Duration::from_millis(200);
-
 /// A batch grows to this size even if the ring cannot be measured. The queue of a slow switch takes that much.
 const UNMEASURED_MAX: usize = 24 << 10;
-
-/// The next batch is sent after this time in any case, because an overloaded Corosync drops messages.
-const LOST: Duration = Duration::from_secs(20);
 
 /// How much may be under way at a time. Public for the exchange of the history, which shares the ring.
 #[doc(hidden)]
@@ -61,7 +56,7 @@ impl Pace {
     }
 
     pub(super) fn may_send(&mut self, now: Instant) -> bool {
-        if self.began.is_some_and(|began| now >= began + LOST) {
+        if self.began.is_some_and(|began| now >= began + LOST_BATCH) {
             *self = Self::default();
         }
         self.bytes < self.limit
@@ -98,7 +93,7 @@ impl Pace {
         if let Some((at, bytes, was_full)) = self.previous.replace(this) {
             let took = now.saturating_duration_since(at);
             self.round_trip = self.round_trip.min(took);
-            let horizon = HORIZON.max(2 * self.round_trip);
+            let horizon = BATCH_HORIZON.max(2 * self.round_trip);
             let carried = bytes as u128 * horizon.as_micros() / took.as_micros().max(1);
             // A partial batch, such as the end of a file, says nothing about the link's speed unless it was slow.
             if was_full || took > horizon {
@@ -183,6 +178,6 @@ mod tests {
     fn lost_message_does_not_stop_the_transfer() {
         let (mut pace, now) = (Pace::default(), corosync_os::clock::now());
         pace.sent(now, BATCH[1]);
-        assert!(!pace.may_send(now + LOST / 2) && pace.may_send(now + LOST));
+        assert!(!pace.may_send(now + LOST_BATCH / 2) && pace.may_send(now + LOST_BATCH));
     }
 }

@@ -12,21 +12,14 @@ use std::{
 
 use bytes::Bytes;
 
+use super::timing::{PING_PAUSE_MAX, ROUND_TRIP_MAX, UNREACHABLE};
 use crate::wire::{
     MemberId,
     direct::{Contact, DirectNote, Endpoint, Envelope, Key, Path},
 };
 
-/// A member counts as unreachable after this time. A shorter silence may mean that it hangs, or is about to
-/// drop out of the ring.
-const UNREACHABLE: Duration = Duration::from_secs(10);
-
 /// After this many pings on each path, the pause between pings doubles with each round.
 const ROUNDS: u32 = 3;
-const PING_PAUSE_MAX: Duration = Duration::from_secs(10);
-
-/// A longer round trip is ignored: it shows that a member was paused, not how fast the network is.
-const ROUND_TRIP_MAX: Duration = Duration::from_millis(250);
 
 /// More members than Corosync has room for.
 const MEMBERS_MAX: usize = 512;

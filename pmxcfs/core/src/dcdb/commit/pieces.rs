@@ -8,14 +8,11 @@
 //! Invariant: all members assemble the same messages, because each forgets all pieces when a synchronization
 //! begins. A message that is cut off in this way is lost to all of them, and is sent again like any other lost one.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, time::Instant};
 
 use bytes::Bytes;
 
-use super::{Committer, Now, Participant, Session, Severity, pace::Pace};
+use super::{Committer, Now, Participant, Session, Severity, pace::Pace, timing::RESEND_AFTER};
 use crate::{
     dfsm::{App as _, Mode},
     wire::{
@@ -30,9 +27,6 @@ const WHOLE_MAX: usize = 16 << 10;
 
 /// More than any message with a file of the largest size has.
 const TAIL_MAX: usize = 2 << 20;
-
-/// An overloaded Corosync drops messages, so a piece is sent again after this time, which doubles with each attempt.
-const RESEND_AFTER: Duration = Duration::from_secs(2);
 
 /// A change that so many synchronizations have cut off is sent whole, since it might never get through otherwise.
 const INTERRUPTIONS_MAX: u32 = 3;

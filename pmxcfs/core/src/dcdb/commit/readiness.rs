@@ -3,17 +3,10 @@
 //! The election names the members that may have changes which the leader lacks. Each says in a note when those have
 //! arrived. A node that has write bits already does not wait for them.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, time::Instant};
 
-use super::{Committer, Now, Severity};
+use super::{Committer, Now, Severity, timing::MERGE_WAIT};
 use crate::wire::{MemberId, control::Control};
-
-/// How long a member's merge is waited for while nothing of it arrives. That is enough for the watchdog to end a
-/// daemon that hangs, or for the next member with the same changes to take over.
-const MERGE_WAIT: Duration = Duration::from_secs(45);
 
 /// The merges that a node waits for.
 #[derive(Clone, Debug, Default)]

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use pmxcfs::{
     dcdb::{
         Storage as _,
-        commit::{Committer, Job, Now, Output, Summary, Ticket},
+        commit::{Committer, Job, Now, Output, Summary, Ticket, timing::PAUSED},
     },
     dfsm::{Dfsm, Mode},
     group::{self, NodeList},
@@ -36,7 +36,6 @@ use rng::Rng;
 
 const CONNECT_MS: u64 = 1_000;
 const TICK_MS: u64 = 1_000;
-const PAUSED_MS: u64 = 2_000;
 /// Maximum queue length; a longer queue is a failure.
 const QUEUE_MAX: usize = 4_000;
 /// Wall-clock time at the start of the simulation, in seconds since 1970.
@@ -349,7 +348,7 @@ impl Daemon {
     /// Whether its readers would notice that it has not read its messages for too long.
     #[must_use]
     pub fn was_paused(&self, env: &Env) -> bool {
-        env.now_ms > self.drained_ms + PAUSED_MS
+        Duration::from_millis(env.now_ms - self.drained_ms) > PAUSED
     }
 
     /// Runs one iteration of the main loop.

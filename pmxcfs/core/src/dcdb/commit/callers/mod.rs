@@ -6,27 +6,20 @@ mod sending;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use bytes::Bytes;
 
-use super::{
-    Admission, Committer, HUNG_DISK, LAG_TIMEOUT, Now, Output, PROPOSE_LIMIT, Request, Session,
-    Severity, Ticket,
+use super::{Admission, Committer, Now, Output, Request, Session, Severity, Ticket};
+use crate::dcdb::commit::timing::{
+    HUNG_DISK, LAG_TIMEOUT, LATE_CHANGE, PROPOSE_LIMIT, SYNCED_AFTER,
 };
 use crate::{
     dcdb::ProposeError,
     memdb::{Digest, Op, OpError},
     wire::{fuse_msg::FuseMessage, note::Mark},
 };
-
-/// A change that is not delivered after this time may be lost.
-const LATE: Duration = Duration::from_secs(2);
-
-/// An answered change may not be on the other members' disks for this long: they sync within 5 s, and it takes as
-/// long again to notice that quorum is lost.
-const SYNCED_AFTER: Duration = Duration::from_secs(10);
 
 /// Who waits for an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -435,7 +428,7 @@ impl Committer {
             self.reply(who, Err(ProposeError::Busy));
         }
         let oldest = self.callers.sent.values().next();
-        let is_late = oldest.is_some_and(|(_, sent)| now.at >= *sent + LATE);
+        let is_late = oldest.is_some_and(|(_, sent)| now.at >= *sent + LATE_CHANGE);
         if is_late && self.entry.is_some() && !self.group.has_unsent() {
             // No such lock exists, so the message has no effect.
             let message = FuseMessage::UnlockRequest {

@@ -5,14 +5,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use super::{Facts, Liveness};
+use crate::dcdb::commit::timing::AWAY;
 use crate::{dfsm::Mode, wire::MemberId};
-
-/// How long a daemon is expected back.
-const AWAY: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Absent {

@@ -8,17 +8,14 @@
 //! Neither step needs a synchronization, for which the silent member would have to answer. Each is one note, and
 //! every member takes it at that point in the order.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::{Decision, Facts, Liveness};
+use crate::dcdb::commit::timing::DEGRADED_FOR;
 use crate::{
     dcdb::{commit::backoff::Backoff, session::Session},
     wire::MemberId,
 };
-
-/// The minimum time for which a session stays degraded: at first, and at most. It doubles while members keep falling
-/// silent, because after each restore the callers have to wait for them again.
-const DEGRADED_FOR: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(32)];
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Degraded {

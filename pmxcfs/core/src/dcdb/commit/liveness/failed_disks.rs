@@ -6,14 +6,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
-use super::{Facts, Liveness, Session, watch::PATIENCE};
+use super::{Facts, Liveness, Session};
+use crate::dcdb::commit::timing::{DISK_REPEAT, PATIENCE};
 use crate::wire::{MemberId, control::Control};
-
-/// A report that has not come back by then is repeated. An overloaded Corosync may have dropped it.
-const REPEAT: Duration = Duration::from_secs(1);
 
 /// The first and the last roll call that a member has not answered.
 #[derive(Clone, Copy, Debug)]
@@ -92,7 +90,7 @@ impl Liveness {
         let disks = &mut self.failed_disks;
         if disks.contains(facts.own()) == has_failed || facts.members().count() < 2 {
             disks.reported_at = None;
-        } else if disks.reported_at.is_none_or(|at| now >= at + REPEAT) {
+        } else if disks.reported_at.is_none_or(|at| now >= at + DISK_REPEAT) {
             disks.reported_at = Some(now);
             self.send(Control::Disk { has_failed });
         }

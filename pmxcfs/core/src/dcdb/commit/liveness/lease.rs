@@ -12,22 +12,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Decision, Facts, Finding, Liveness, spacing};
+use super::{Decision, Facts, Finding, Liveness};
+use crate::dcdb::commit::timing::{CACHES_EMPTY, LAPSE, PROBATION, PULSE, REPEAT, spacing};
 use crate::{
-    dcdb::commit::{backoff::Backoff, notes::REPEAT},
+    dcdb::commit::backoff::Backoff,
     wire::control::{Control, LeaseState},
 };
-
-/// This long after a lease was lost, the kernel has dropped all that it cached under the lease.
-const CACHES_EMPTY: Duration = Duration::from_millis(1500);
-
-/// How long a member must keep up to get its lease back: at first, and after many relapses.
-const PROBATION: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(320)];
-
-/// A member on probation wakes up every `PULSE`. If more than `LAPSE` passes between two wakeups, it has been paused,
-/// and the probation starts over.
-const PULSE: Duration = Duration::from_millis(100);
-const LAPSE: Duration = Duration::from_millis(400);
 
 /// What a reader must do before it is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

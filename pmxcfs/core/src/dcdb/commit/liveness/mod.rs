@@ -37,14 +37,6 @@ use crate::{
     wire::{MemberId, control::Control},
 };
 
-/// A member that has not answered roll calls for this long is *silent*.
-const SILENCE: Duration = Duration::from_millis(3500);
-
-/// Time between two probes. All members may be probing, so it grows with their number.
-pub(super) fn spacing(members: usize) -> Duration {
-    Duration::from_micros(12_500) * u32::try_from(members.clamp(4, 20)).unwrap_or(20)
-}
-
 /// A read-only view of the rest of the member, on which [`Liveness`] bases its decisions.
 #[derive(Clone, Copy)]
 pub(super) struct Facts<'a> {

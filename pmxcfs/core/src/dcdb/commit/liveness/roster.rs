@@ -13,7 +13,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Decision, Facts, Finding, Liveness, SILENCE};
+use super::{Decision, Facts, Finding, Liveness};
+use crate::dcdb::commit::timing::SILENCE;
 use crate::wire::{
     MemberId,
     control::{Control, LeaseState},

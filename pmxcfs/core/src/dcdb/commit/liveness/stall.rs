@@ -5,10 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::dcdb::commit::GRACE;
-
-/// Shorter stalls are part of every synchronization.
-const NOTABLE: Duration = Duration::from_millis(250);
+use crate::dcdb::commit::timing::{GRACE, NOTABLE_STALL};
 
 /// An earlier delay counts one second less for every `FORGIVEN` seconds that pass.
 const FORGIVEN: u32 = 10;
@@ -55,7 +52,9 @@ impl Stall {
         let since = self.current.filter(goes_on).map(|(since, _)| since);
         if since.is_none()
             && std::mem::take(&mut self.was_inactive)
-            && self.since().is_some_and(|since| now >= since + NOTABLE)
+            && self
+                .since()
+                .is_some_and(|since| now >= since + NOTABLE_STALL)
         {
             self.earlier = Some((self.waited(now).min(GRACE), now));
         }

@@ -21,39 +21,19 @@ use std::{
 };
 
 use super::{
-    Decision, Facts, Liveness, SILENCE,
+    Decision, Facts, Liveness,
     roster::{Lease, checksum},
-    spacing,
     stall::unforgiven,
 };
+use crate::dcdb::commit::timing::{
+    HUNG_DISK, JITTER, LEASE, PATIENCE, SILENCE, SLOW_DISK, SLOW_PROBE, STUCK, STUCK_IF_SLOW,
+    spacing,
+};
 use crate::{
-    dcdb::{
-        commit::{HUNG_DISK, SLOW_DISK},
-        session::Owed,
-    },
+    dcdb::session::Owed,
     dfsm::{Mode, UPDATE_STEP},
     wire::{MemberId, control::Control},
 };
-
-pub(super) const PATIENCE: Duration = Duration::from_millis(750);
-
-/// How long a member may keep relying on a lease that it does not know to be revoked: it notices a pause
-/// after 2 s, and its kernel caches for 1 s.
-const LEASE: Duration = Duration::from_secs(3);
-
-/// At most the spacing of the probes plus this margin counts against a member for each probe. A longer gap means that
-/// the ring or this process has stalled, which is not that member's fault.
-const JITTER: Duration = Duration::from_millis(150);
-
-/// A probe that takes longer than this shows that the ring is congested. An answer may then be queued behind
-/// a long message for many rounds of the token, so only the spacing counts, and all limits grow with the round trip.
-const SLOW_PROBE: Duration = Duration::from_millis(250);
-
-/// A member that answers promptly for this long while it owes a step of a synchronization is not going to take it.
-const STUCK: Duration = Duration::from_secs(10);
-
-/// Like `STUCK`, for a member that answers late. An overloaded Corosync may have dropped the message with its step.
-const STUCK_IF_SLOW: Duration = Duration::from_secs(50);
 
 /// If more members than this owe a step of a synchronization, and their answers keep coming, the whole
 /// synchronization is slow and no member is blamed.

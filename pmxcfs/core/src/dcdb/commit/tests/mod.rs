@@ -15,6 +15,8 @@ mod returns;
 mod sick;
 mod slow;
 
+use std::time::Duration;
+
 use super::*;
 use crate::{
     dcdb::{LedgerEdit, StorageError, lineage::Standing},

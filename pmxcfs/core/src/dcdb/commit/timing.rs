@@ -1,0 +1,243 @@
+//! Every time limit of the commit rules, and those of the shell on which they rely. The relations between them are
+//! checked at compile time, at the end of this file.
+
+use std::time::Duration;
+
+// What the shell, the kernel and systemd keep to
+
+/// A daemon that has not read its messages for this long stops trusting its read lease.
+pub const PAUSED: Duration = Duration::from_secs(2);
+
+/// How long the kernel may answer readers from its cache, in a cluster.
+pub const KERNEL_CACHE: Duration = Duration::from_secs(1);
+
+/// systemd restarts a daemon that has hung for this long. Next to a C daemon, a synchronization waits for it, and a
+/// node that cannot renew its lock for 60 s is fenced.
+pub const WATCHDOG: Duration = Duration::from_secs(20);
+
+/// How often the daemon notifies systemd that it runs.
+pub const ALIVE: Duration = Duration::from_secs(3);
+
+/// A call on a healthy node waits less than this for a daemon that hangs or has stopped.
+const PROMISED_WAIT: Duration = Duration::from_secs(5);
+
+// The process
+
+/// How often timers are checked while something is under way, and otherwise.
+pub(super) const BUSY_TICK: Duration = Duration::from_millis(20);
+pub(super) const TICK: Duration = Duration::from_secs(1);
+
+/// A tick that is this late shows that the process was paused. Shorter delays also occur in a process that
+/// merely stutters.
+pub(super) const LONG_PAUSE: Duration = Duration::from_secs(3);
+
+// Callers
+
+/// How long it may take to order and confirm a change, if nothing else moves meanwhile.
+///
+/// Longer than it takes to detect failed nodes, so that writes of the majority succeed.
+pub const PROPOSE_LIMIT: Duration = Duration::from_secs(60);
+
+/// A change that is not delivered after this time may be lost.
+pub(super) const LATE_CHANGE: Duration = Duration::from_secs(2);
+
+/// An answered change may not be on the other members' disks for this long: they sync within 5 s, and it takes as
+/// long again to notice that quorum is lost.
+pub(super) const SYNCED_AFTER: Duration = Duration::from_secs(10);
+
+// Read leases
+
+/// A member that is silent for this long, or that late in showing changes, is asked to give up its lease.
+pub(super) const PATIENCE: Duration = Duration::from_millis(750);
+
+/// How long a member may keep relying on a lease that it does not know to be revoked.
+pub(super) const LEASE: Duration = PAUSED.saturating_add(KERNEL_CACHE);
+
+/// This long after a lease was lost, the kernel has dropped all that it cached under the lease.
+pub(super) const CACHES_EMPTY: Duration = Duration::from_millis(1500);
+
+/// How long a member must keep up to get its lease back: at first, and after many relapses.
+pub(super) const PROBATION: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(320)];
+
+/// A member on probation wakes up every `PULSE`. If more than `LAPSE` passes between two wakeups, it has been paused,
+/// and the probation starts over.
+pub(super) const PULSE: Duration = Duration::from_millis(100);
+pub(super) const LAPSE: Duration = Duration::from_millis(400);
+
+// Silent and absent members
+
+/// A member that has not answered roll calls for this long is *silent*.
+pub(super) const SILENCE: Duration = Duration::from_millis(3500);
+
+/// How long a node with quorum waits for the daemons of the other nodes before it accepts changes
+/// without a majority of the copies. The time for which it has already waited is part of it.
+pub(super) const GRACE: Duration = Duration::from_secs(4);
+
+/// A member that cannot commit for this long is stalled. Shorter stalls are part of every synchronization.
+pub(super) const NOTABLE_STALL: Duration = Duration::from_millis(250);
+
+/// The minimum time for which a session stays degraded: at first, and at most. It doubles while members keep falling
+/// silent, because after each restore the callers have to wait for them again.
+pub(super) const DEGRADED_FOR: [Duration; 2] =
+    [Duration::from_millis(500), Duration::from_secs(32)];
+
+/// At most the spacing of the probes plus this margin counts against a member for each probe. A longer gap means that
+/// the ring or this process has stalled, which is not that member's fault.
+pub(super) const JITTER: Duration = Duration::from_millis(150);
+
+/// A probe that takes longer than this shows that the ring is congested. An answer may then be queued behind
+/// a long message for many rounds of the token, so only the spacing counts, and all limits grow with the round trip.
+pub(super) const SLOW_PROBE: Duration = Duration::from_millis(250);
+
+/// A member that answers promptly for this long while it owes a step of a synchronization is not going to take it.
+pub(super) const STUCK: Duration = Duration::from_secs(10);
+
+/// Like `STUCK`, for a member that answers late. An overloaded Corosync may have dropped the message with its step.
+pub(super) const STUCK_IF_SLOW: Duration = Duration::from_secs(50);
+
+/// How long a daemon is expected back.
+pub(super) const AWAY: Duration = Duration::from_secs(20);
+
+/// How long a member's merge is waited for while nothing of it arrives. That is enough for the watchdog to end a
+/// daemon that hangs, or for the next member with the same changes to take over.
+pub(super) const MERGE_WAIT: Duration = Duration::from_secs(45);
+
+/// Time between two probes. All members may be probing, so it grows with their number.
+pub(super) fn spacing(members: usize) -> Duration {
+    Duration::from_micros(12_500) * u32::try_from(members.clamp(4, 20)).unwrap_or(20)
+}
+
+// Disks
+
+/// How long callers wait for this node's disk if a majority has stored their change without it. Also how long they wait
+/// for a member of release 0.1.0, which has no leases.
+pub(super) const LAG_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a new session waits for the disk of a member that answers, before it continues with fewer copies.
+pub(super) const SLOW_DISK: Duration = Duration::from_secs(12);
+
+/// How long `fsync` waits for the disk of a member that answers. It is long, since waiting for disks is the purpose of
+/// `fsync`, but shorter than [`PROPOSE_LIMIT`].
+pub(super) const HUNG_DISK: Duration = Duration::from_secs(45);
+
+/// Time between two attempts to write to a disk that failed.
+pub(super) const DISK_RETRY: Duration = Duration::from_secs(2);
+
+/// A disk is reported as slow if a job takes longer than [`LAG_TIMEOUT`]. A sync may take this long, and so may a
+/// job that copies or replaces the whole database.
+pub(super) const WHOLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A disk counts as failed if one job or sync exceeds its time limit by this much.
+pub(super) const DEAD_DISK: Duration = Duration::from_secs(120);
+
+// Leaving and rejoining
+
+/// Pause between leaving the group because of a fault and rejoining it: a node that fails repeatedly
+/// must not keep the others busy with synchronization.
+pub(super) const REJOIN_PAUSE: Duration = Duration::from_secs(5);
+
+/// After a tie between two clusters, the members rejoin this far apart.
+pub(super) const TIE_STAGGER: Duration = Duration::from_millis(700);
+
+/// The pause before rejoining for a node whose database is not from this cluster.
+pub(super) const REFUSED_PAUSE: Duration = Duration::from_secs(60);
+
+/// The pause before rejoining for an excluded member: at first, and after many exclusions.
+pub(super) const EXCLUDED_PAUSE: [Duration; 2] =
+    [Duration::from_millis(500), Duration::from_secs(32)];
+
+// Messages in the ring
+
+/// A note that has not come back after this time is retransmitted.
+pub(super) const REPEAT: Duration = Duration::from_secs(2);
+
+/// A report that has not come back by then is repeated. An overloaded Corosync may have dropped it.
+pub(super) const DISK_REPEAT: Duration = Duration::from_secs(1);
+
+/// An overloaded Corosync drops messages, so a piece is sent again after this time, which doubles with each attempt.
+pub(super) const RESEND_AFTER: Duration = Duration::from_secs(2);
+
+/// A batch is what the ring has been seen to carry in this time, or in two round trips if that is longer. It must fit
+/// into the queue of a switch: Corosync sends it again and again as a whole if a datagram is dropped.
+pub(super) const BATCH_HORIZON: Duration = Duration::from_millis(200);
+
+/// The next batch is sent after this time in any case, because an overloaded Corosync drops messages.
+pub(super) const LOST_BATCH: Duration = Duration::from_secs(20);
+
+// Direct notes
+
+/// How long a member waits for its disk before it reports a change as merely applied. It is multiplied by the
+/// number of members.
+pub(super) const DISK_WAIT: Duration = Duration::from_micros(500);
+
+/// After a fallback the ring is used for a time within these limits. It doubles with each fallback.
+pub(super) const FALLBACK_PAUSE: (Duration, Duration) =
+    (Duration::from_millis(10), Duration::from_secs(10));
+
+/// A member counts as unreachable after this time. A shorter silence may mean that it hangs, or is about to
+/// drop out of the ring.
+pub(super) const UNREACHABLE: Duration = Duration::from_secs(10);
+
+/// The longest pause between two pings to a member that does not answer.
+pub(super) const PING_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// A longer round trip is ignored: it shows that a member was paused, not how fast the network is.
+pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_millis(250);
+
+/// Asserts that the times on the left add up to less than the one on the right.
+macro_rules! assert_within {
+    ($first:ident $(+ $more:ident)* < $limit:ident, $why:literal) => {
+        const _: () = assert!($first.as_nanos() $(+ $more.as_nanos())* < $limit.as_nanos(), $why);
+    };
+}
+
+assert_within!(TICK < PAUSED, "an idle daemon keeps trusting its lease");
+assert_within!(
+    KERNEL_CACHE < CACHES_EMPTY,
+    "a lease is lost only once the kernel's cache is empty"
+);
+assert_within!(PULSE < LAPSE, "a member that runs can serve its probation");
+assert_within!(
+    LAPSE < PATIENCE,
+    "a member whose pauses would cost its lease does not get it back"
+);
+assert_within!(
+    PATIENCE + LEASE + JITTER < PROMISED_WAIT,
+    "a lease expires in time"
+);
+assert_within!(
+    SILENCE + PATIENCE < PROMISED_WAIT,
+    "a session is degraded in time"
+);
+assert_within!(
+    GRACE < PROMISED_WAIT,
+    "a minority with quorum continues in time"
+);
+assert_within!(
+    SILENCE < SLOW_DISK,
+    "a member that answers is waited for longer than a silent one"
+);
+assert_within!(
+    HUNG_DISK + LEASE < PROPOSE_LIMIT,
+    "fsync does without a hanging disk before it fails"
+);
+assert_within!(
+    MERGE_WAIT < PROPOSE_LIMIT,
+    "no call fails because a merge is stuck"
+);
+assert_within!(
+    ALIVE + TICK + PROMISED_WAIT < WATCHDOG,
+    "the others continue before a daemon is killed"
+);
+assert_within!(
+    WATCHDOG < MERGE_WAIT,
+    "a daemon that hangs amid its merge is expected back"
+);
+assert_within!(
+    WATCHDOG + AWAY < PROPOSE_LIMIT,
+    "no call fails while a daemon is restarted"
+);
+assert_within!(
+    REJOIN_PAUSE < AWAY,
+    "a member that leaves to start over is back in time"
+);
