@@ -1,20 +1,10 @@
 //! The record of the locks and temporary files that a tree had when its host booted. No program there holds them any
 //! more, so a merge leaves them out.
 
-use super::Committer;
 use crate::{memdb::Tree, merge::held};
 
 /// The record for the tree that the first daemon after a boot finds.
 #[must_use]
 pub fn record(tree: &Tree) -> Vec<u8> {
     held(tree).into_iter().flatten().collect()
-}
-
-impl Committer {
-    /// To be called at the start, with that [`record`].
-    #[doc(hidden)]
-    pub fn set_abandoned(&mut self, record: &[u8]) {
-        let digests = record.as_chunks().0.iter().copied();
-        self.dfsm.app_mut().set_abandoned(digests.collect());
-    }
 }

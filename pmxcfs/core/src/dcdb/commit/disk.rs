@@ -8,70 +8,25 @@
 use std::time::{Duration, Instant};
 
 use super::{
-    Committer, Now, Output, Severity,
+    Job, Output, Outputs, Severity,
+    member::Member,
     timing::{DEAD_DISK, DISK_RETRY, LAG_TIMEOUT, SLOW_DISK, TICK, WHOLE_TIMEOUT},
 };
 use crate::{
-    dcdb::{
-        LedgerEdit, Storage, StorageError,
-        lineage::ledger::{Ledger, differences},
-    },
-    memdb::{Change, Tree},
+    dcdb::{LedgerEdit, StorageError, lineage::ledger::Ledger, session::Session},
+    memdb::Tree,
     wire::lineage::Lineage,
 };
 
-/// One transaction.
-#[derive(Clone, Debug)]
-pub struct Job {
-    /// The tree that the database has.
-    pub old: Tree,
-    /// The tree that it gets.
-    pub new: Tree,
-    pub(super) edits: Vec<LedgerEdit>,
-    /// Whether a copy of the database is kept first.
-    pub(super) keeps_copy: bool,
-    /// Whether the writes of the disk are tested first, because it has failed.
-    probes: bool,
-}
-
-impl Job {
-    /// Carries it out.
-    ///
-    /// # Errors
-    /// Those of the storage, whose content is then unchanged.
-    pub fn run(&self, storage: &mut dyn Storage) -> Result<(), StorageError> {
-        if self.probes {
-            storage.probe()?;
-        }
-        if self.old.generation() != self.new.generation() {
-            if self.keeps_copy {
-                storage.backup()?;
-            }
-            return storage.replace_with(&self.old, &self.new, &self.edits);
-        }
-        if self.keeps_copy {
-            storage.start_backup()?;
-        }
-        let root = self.new.root();
-        let change = |upsert, delete| Change {
-            upsert,
-            delete,
-            root,
-        };
-        let differences = differences(&self.old, &self.new);
-        let mut changes: Vec<Change> = differences
-            .map(|(old, new)| {
-                change(
-                    new.cloned(),
-                    old.filter(|_| new.is_none()).map(|it| it.inode),
-                )
-            })
-            .collect();
-        if changes.is_empty() && root != self.old.root() {
-            changes.push(change(None, None));
-        }
-        storage.commit_with(&changes, &self.edits)
-    }
+/// The versions for which callers and other members wait.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Demand {
+    /// To be synced, for the callers of this node.
+    pub(super) by_callers: u64,
+    /// To be synced, for the members that have asked in direct notes.
+    pub(super) direct: u64,
+    /// To be reported in the ring.
+    pub(super) in_ring: u64,
 }
 
 /// A state of the database.
@@ -175,6 +130,11 @@ impl Disk {
     /// Whether a state that has to be on the disk is not there yet.
     pub(super) fn awaits_sync(&self) -> bool {
         self.synced.sequence < self.wanted_synced
+    }
+
+    /// Whether a power cut could undo the record that this minority has shown its changes.
+    pub(super) fn may_drop_record(&self, member: &Member) -> bool {
+        member.is_minority() && self.awaits_sync()
     }
 
     /// Whether a job is under way whose end is likely to be near.
@@ -295,214 +255,182 @@ impl Disk {
         }
         self.retry_at = None;
     }
-}
 
-impl Committer {
     /// Whether everything is stored, or cannot be.
-    #[must_use]
-    pub fn is_stored(&self) -> bool {
-        let disk = &self.disk;
-        disk.running.is_none() && (disk.stored.sequence == disk.wanted || disk.retry_at.is_some())
+    pub(super) fn is_stored(&self) -> bool {
+        self.running.is_none() && (self.stored.sequence == self.wanted || self.retry_at.is_some())
     }
 
     /// How many changes wait for the database.
-    #[must_use]
-    pub fn unstored(&self) -> u64 {
-        self.disk.wanted - self.disk.stored.sequence
+    pub(super) fn unstored(&self) -> u64 {
+        self.wanted - self.stored.sequence
     }
 
-    /// The job has finished.
-    pub fn handle_stored(&mut self, now: Now, result: Result<(), StorageError>) {
-        let Some(running) = self.disk.running.take() else {
-            return;
-        };
+    /// The job has finished. Returns its error.
+    pub(super) fn handle_stored(
+        &mut self,
+        result: Result<(), StorageError>,
+    ) -> Option<StorageError> {
+        let running = self.running.take()?;
         if let Err(error) = result {
             // Retry the backup only if the job replaces the tree. One that was merely requested must
             // not block later jobs.
-            let replaces = running.position.generation != self.disk.stored.generation;
-            self.disk.keeps_copy |= running.keeps_copy && replaces;
-            return self.store_failed(now, error);
+            let replaces = running.position.generation != self.stored.generation;
+            self.keeps_copy |= running.keeps_copy && replaces;
+            return Some(error);
         }
-        let disk = &mut self.disk;
-        disk.edits.drain(..running.edits);
-        (disk.ledger, disk.stored) = (running.ledger, running.position);
-        disk.committed = running.committed;
-        disk.has_failed &= disk.retry_at.is_some();
+        self.edits.drain(..running.edits);
+        (self.ledger, self.stored) = (running.ledger, running.position);
+        self.committed = running.committed;
+        self.has_failed &= self.retry_at.is_some();
+        None
     }
 
     /// The sync has finished.
-    pub fn handle_synced(&mut self, now: Now, result: Result<(), StorageError>) {
-        let position = self.disk.syncing.take().map(|(position, _)| position);
-        match result {
-            Ok(()) => self.disk.synced = position.unwrap_or(self.disk.synced),
-            Err(error) => {
-                self.fail_syncing(&error.clone().into());
-                self.disk.wanted += 1;
-                self.disk_failed(now, error);
-            }
+    pub(super) fn handle_synced(&mut self, has_succeeded: bool) {
+        if let Some((position, _)) = self.syncing.take().filter(|_| has_succeeded) {
+            self.synced = position;
         }
     }
 
-    fn store_failed(&mut self, now: Now, error: StorageError) {
-        let disk = &mut self.disk;
-        let has_changes = disk.ledger.tree.root() != self.dfsm.app().tree().root();
-        if disk.shared > disk.stored.sequence || !has_changes {
-            return self.disk_failed(now, error);
+    /// Gives up the changes that a job has failed to store, if no other node has them. Returns the stored tree then.
+    pub(super) fn roll_back(&mut self, working: &Tree) -> Option<Tree> {
+        if self.shared > self.stored.sequence || self.ledger.tree.root() == working.root() {
+            return None;
         }
-        // No other node has these changes, so they can be refused, as on a standalone node.
-        let tree = disk.ledger.tree.clone();
-        disk.keeps_copy = false;
-        if disk.edits.is_empty() {
-            disk.wanted = disk.stored.sequence;
+        self.keeps_copy = false;
+        if self.edits.is_empty() {
+            self.wanted = self.stored.sequence;
         }
-        self.publisher.roll_back(&tree);
-        self.fail_after(tree.root().version, &error.clone().into());
-        self.dfsm.app_mut().roll_back(tree, now.steady);
-        let text = format!("the database could not be written: {error}");
-        self.log(Severity::Detail, text);
-        if self.disk.has_failed {
-            // Only a job that succeeds makes the node writable again.
-            self.disk.wanted += 1;
-            self.disk_failed(now, error);
-        }
+        Some(self.ledger.tree.clone())
     }
 
-    fn disk_failed(&mut self, now: Now, error: StorageError) {
-        (self.disk.has_failed, self.disk.retry_at) = (true, Some(now.at + DISK_RETRY));
-        self.set_trouble(error);
+    /// Requests a job even if nothing has changed: only one that succeeds makes the node writable again.
+    pub(super) fn try_again(&mut self) {
+        self.wanted += 1;
     }
 
-    fn set_trouble(&mut self, error: StorageError) {
+    pub(super) fn fail(&mut self, now: Instant, error: StorageError, out: &mut Outputs) {
+        (self.has_failed, self.retry_at) = (true, Some(now + DISK_RETRY));
+        self.set_trouble(error, out);
+    }
+
+    fn set_trouble(&mut self, error: StorageError, out: &mut Outputs) {
         let text = format!(
             "the database of this node could not be written; the node is read-only until a write \
              succeeds: {error}"
         );
-        if self.disk.trouble.replace(error).is_none() {
-            self.log(Severity::Error, text);
+        if self.trouble.replace(error).is_none() {
+            out.log(Severity::Error, text);
         }
     }
 
     /// Notices a disk that is slow or hangs.
-    pub(super) fn watch_disk(&mut self, now: Now) {
-        self.disk.discount_pause(now.at);
-        let is_slow = self.disk.is_late_by(now.at, Duration::ZERO);
-        match (std::mem::replace(&mut self.disk.is_slow, is_slow), is_slow) {
+    pub(super) fn watch(&mut self, now: Instant, out: &mut Outputs) {
+        self.discount_pause(now);
+        let is_slow = self.is_late_by(now, Duration::ZERO);
+        match (std::mem::replace(&mut self.is_slow, is_slow), is_slow) {
             (false, true) => {
                 let text = "the disk of this node is slow or hangs; it follows the cluster in memory meanwhile";
-                self.log(Severity::Warning, text);
+                out.log(Severity::Warning, text);
             }
-            (true, false) => self.log(Severity::Detail, "the disk of this node has caught up"),
+            (true, false) => out.log(Severity::Detail, "the disk of this node has caught up"),
             _ => {}
         }
-        match (
-            self.disk.trouble.is_some(),
-            self.disk.is_late_by(now.at, DEAD_DISK),
-        ) {
+        match (self.trouble.is_some(), self.is_late_by(now, DEAD_DISK)) {
             (false, true) => {
                 let cause = "its disk hangs, or another process has it locked";
-                self.set_trouble(StorageError::Busy(cause.into()));
+                self.set_trouble(StorageError::Busy(cause.into()), out);
             }
-            (true, false) if !self.disk.has_failed => {
-                self.disk.trouble = None;
-                self.log(Severity::Notice, "the database is writable again");
+            (true, false) if !self.has_failed => {
+                self.trouble = None;
+                out.log(Severity::Notice, "the database is writable again");
             }
             _ => {}
-        }
-        let has_failed = self.disk.has_failed;
-        self.consult(|liveness, facts| liveness.weigh_staying(now.at, facts, has_failed));
-        if self.blocks_others(now) {
-            self.leave(now, "the other nodes wait for the disk of this node");
         }
     }
 
-    /// Whether this member must leave the group because commits have waited too long for its disk. That applies to a
-    /// failed disk, and to a slow one only if some member is too old to degrade the session. While another daemon
-    /// hangs, leaving would only make the others wait longer.
-    fn blocks_others(&self, now: Now) -> bool {
-        let patience = if self.disk.has_failed {
-            LAG_TIMEOUT
-        } else if self.disk.is_slow && !self.liveness.all_are_current(self.facts()) {
-            SLOW_DISK
-        } else {
-            return false;
-        };
-        let session = self.session().filter(|session| !session.is_alone());
-        let blocking_since = self.liveness.blocking_since();
-        session.is_some_and(|session| session.committed() < self.dfsm.app().version())
-            && blocking_since.is_some_and(|since| now.at >= since + patience)
+    /// How long commits may wait for this disk before its member must leave the group. That applies to a failed disk,
+    /// and to a slow one only if some member is too old to degrade the session.
+    pub(super) fn patience(&self, can_degrade: impl FnOnce() -> bool) -> Option<Duration> {
+        match self.has_failed {
+            true => Some(LAG_TIMEOUT),
+            false => (self.is_slow && !can_degrade()).then_some(SLOW_DISK),
+        }
     }
 
     /// Whether to postpone the next job: it would store only unproven changes, and a second job would be needed when
     /// their proof arrives.
-    fn awaits_proof(&self) -> bool {
-        let (disk, active_from) = (&self.disk, self.entry.and_then(|entry| entry.active_from));
-        let has_other_work = active_from.is_none_or(|sequence| disk.stored.sequence < sequence)
-            || !disk.edits.is_empty()
-            || disk.trouble.is_some()
-            || self.is_stopping;
-        let is_last = |proven| proven == disk.stored.proven && proven < self.notes.required;
-        !has_other_work && self.proven().is_some_and(is_last)
+    fn awaits_proof(&self, member: &Member, demand: Demand) -> bool {
+        let active_from = member.phase.active_from();
+        let has_other_work = active_from.is_none_or(|sequence| self.stored.sequence < sequence)
+            || !self.edits.is_empty()
+            || self.trouble.is_some()
+            || member.is_stopping;
+        let is_last = |proven| proven == self.stored.proven && proven < demand.in_ring;
+        !has_other_work && member.proven().is_some_and(is_last)
     }
 
     /// Starts the next job and the next sync.
-    pub(super) fn store(&mut self, now: Now) {
-        let app = self.dfsm.app();
-        let in_ring = app.session().map_or(0, super::Session::wanted);
+    pub(super) fn store(
+        &mut self,
+        now: Instant,
+        member: &Member,
+        demand: Demand,
+        out: &mut Outputs,
+    ) {
+        let in_ring = member.session().map_or(0, Session::wanted);
         // Versions that must be on the disk, each with how much of it must be proven there.
-        let asked = match self.proven() {
-            Some(_) => [(in_ring, in_ring), (self.direct.asked(), 0)],
-            None => [
-                (in_ring.max(self.callers.wanted()), 0),
-                (self.direct.asked(), 0),
-            ],
+        let asked = match member.proven() {
+            Some(_) => [(in_ring, in_ring), (demand.direct, 0)],
+            None => [(in_ring.max(demand.by_callers), 0), (demand.direct, 0)],
         };
-        let awaits_proof = self.awaits_proof();
-        let disk = &mut self.disk;
-        if disk.retry_at.is_some_and(|at| now.at < at) {
+        let awaits_proof = self.awaits_proof(member, demand);
+        if self.retry_at.is_some_and(|at| now < at) {
             return;
         }
-        let active_from = self.entry.and_then(|entry| entry.active_from).unwrap_or(0);
+        let active_from = member.phase.active_from().unwrap_or(0);
         let is_ready = |(version, proven): (u64, u64)| {
             let has = |position: DiskPosition| {
-                let is_current = position.generation == app.tree().generation()
+                let is_current = position.generation == member.tree().generation()
                     && position.sequence >= active_from;
                 is_current && position.version >= version && position.proven >= proven
             };
-            version > 0 && !has(disk.synced) && has(disk.stored)
+            version > 0 && !has(self.synced) && has(self.stored)
         };
         let is_due = asked.into_iter().any(is_ready)
-            || (disk.awaits_sync() && disk.wanted_synced <= disk.stored.sequence);
-        if is_due && disk.syncing.is_none() {
-            disk.syncing = Some((disk.stored, now.at));
-            self.outputs.push_back(Output::Sync);
+            || (self.awaits_sync() && self.wanted_synced <= self.stored.sequence);
+        if is_due && self.syncing.is_none() {
+            self.syncing = Some((self.stored, now));
+            out.push(Output::Sync);
         }
-        if disk.running.is_some() || disk.stored.sequence == disk.wanted || awaits_proof {
+        if self.running.is_some() || self.stored.sequence == self.wanted || awaits_proof {
             return;
         }
-        let (ledger, mut edits) = disk.ledger.next(app.tree(), app.standing());
-        edits.extend_from_slice(&disk.edits);
+        let (ledger, mut edits) = self.ledger.next(member.tree(), member.standing());
+        edits.extend_from_slice(&self.edits);
         let job = Job {
-            old: disk.ledger.tree.clone(),
-            new: app.tree().clone(),
+            old: self.ledger.tree.clone(),
+            new: member.tree().clone(),
             edits,
-            keeps_copy: std::mem::take(&mut disk.keeps_copy),
-            probes: disk.retry_at.take().is_some(),
+            keeps_copy: std::mem::take(&mut self.keeps_copy),
+            probes: self.retry_at.take().is_some(),
         };
         let is_whole = job.keeps_copy || job.old.generation() != job.new.generation();
-        disk.running = Some(Running {
+        self.running = Some(Running {
             position: DiskPosition {
-                sequence: disk.wanted,
+                sequence: self.wanted,
                 generation: job.new.generation(),
-                version: app.version(),
-                proven: app.standing().proven(),
+                version: member.version(),
+                proven: member.standing().proven(),
             },
             ledger,
-            edits: disk.edits.len(),
+            edits: self.edits.len(),
             keeps_copy: job.keeps_copy,
-            committed: app.standing().committed(),
-            since: now.at,
+            committed: member.standing().committed(),
+            since: now,
             limit: if is_whole { WHOLE_TIMEOUT } else { LAG_TIMEOUT },
         });
-        self.outputs.push_back(Output::Store(job.into()));
+        out.push(Output::Store(job.into()));
     }
 }

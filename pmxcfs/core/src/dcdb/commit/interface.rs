@@ -1,12 +1,13 @@
 //! What goes into the commit rules and what comes out.
 
-use std::time::Instant;
+use std::{collections::VecDeque, time::Instant};
 
 use bytes::Bytes;
 
-use super::disk::Job;
+use super::job::Job;
 use crate::{
     dcdb::ProposeError,
+    group::McastError,
     memdb::{Change, Op, Tree},
 };
 
@@ -89,6 +90,32 @@ pub enum Output {
     /// Log a message.
     Log(Severity, String),
 }
+
+/// The outputs that the shell has yet to take.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Outputs(VecDeque<Output>);
+
+impl Outputs {
+    pub(super) fn push(&mut self, output: Output) {
+        self.0.push_back(output);
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Output> {
+        self.0.pop_front()
+    }
+
+    pub(super) fn log(&mut self, severity: Severity, text: impl Into<String>) {
+        self.push(Output::Log(severity, text.into()));
+    }
+
+    /// Logs a decision on every member. Only the one that has made it (`is_own`) writes it to the cluster log.
+    pub(super) fn log_once(&mut self, severity: Severity, is_own: bool, text: impl Into<String>) {
+        self.log(if is_own { severity } else { Severity::Detail }, text);
+    }
+}
+
+/// Sends a message to the group.
+pub(super) type Mcast<'a> = &'a mut dyn FnMut(&Bytes) -> Result<(), McastError>;
 
 /// What limits the guarantees on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,9 +1,10 @@
 //! Takes the steps by which the offline changes of this node reach the cluster, one at a time.
 
 use super::{
-    Committer, Now, Severity,
-    callers::{Fate, Proposal, Who},
-    timing::PROPOSE_LIMIT,
+    Now, Outputs, Severity,
+    callers::{Callers, Proposal, Who},
+    disk::Disk,
+    member::Member,
 };
 use crate::{
     dcdb::{ProposeError, lineage::ledger},
@@ -33,6 +34,14 @@ pub(super) struct Merging {
     is_active: bool,
     /// Whether this member has given up a tree whose changes it can still apply or list.
     is_unfinished: bool,
+}
+
+/// The parts that carry out the steps of a merge.
+pub(super) struct Parts<'a> {
+    pub(super) member: &'a mut Member,
+    pub(super) disk: &'a mut Disk,
+    pub(super) callers: &'a mut Callers,
+    pub(super) out: &'a mut Outputs,
 }
 
 impl Merging {
@@ -75,11 +84,11 @@ impl Merging {
         self.is_unfinished = queue.has_changes();
     }
 
-    pub(super) fn is_current(&self, who: Who) -> bool {
-        !matches!(who, Who::Merge(step, _) if step != self.step)
+    pub(super) fn step(&self) -> u64 {
+        self.step
     }
 
-    pub(super) fn answered(&mut self, step: u64, at: usize, result: Result<u32, ProposeError>) {
+    fn answered(&mut self, step: u64, at: usize, result: Result<u32, ProposeError>) {
         match &mut self.state {
             _ if step != self.step => {}
             State::Syncing(is_done) => *is_done = Some(result.is_ok()),
@@ -102,97 +111,91 @@ impl Merging {
             _ => {}
         }
     }
-}
 
-impl Committer {
-    /// Takes the steps of the merge that are possible, and shows its result once it has finished.
-    pub(super) fn merge(&mut self, now: Now) {
-        let app = self.dfsm.app();
-        if app.merge_queue().has_news(app.tree()) {
-            self.merging.wake();
+    /// Takes the steps that are possible. `may_submit`: whether this node can make changes. Returns whether the merge
+    /// has just finished, as far as it can.
+    pub(super) fn advance(&mut self, now: Now, may_submit: bool, parts: &mut Parts<'_>) -> bool {
+        for (step, at, result) in parts.callers.take_for_merge() {
+            self.answered(step, at, result);
         }
-        self.take_steps(now);
-        let queue = self.dfsm.app().merge_queue();
-        let is_stuck = matches!(self.merging.state, State::Idle(_)) && !queue.is_waiting();
-        if self.merging.is_unfinished && (is_stuck || !queue.has_changes()) {
-            self.merging.is_unfinished = false;
-            self.publish();
+        if parts.member.merge_queue().has_news(parts.member.tree()) {
+            self.wake();
         }
+        self.take_steps(now, may_submit, parts);
+        let queue = parts.member.merge_queue();
+        let is_stuck = matches!(self.state, State::Idle(_)) && !queue.is_waiting();
+        let has_finished = self.is_unfinished && (is_stuck || !queue.has_changes());
+        self.is_unfinished &= !has_finished;
+        has_finished
     }
 
-    /// Keeps the other members from waiting for this one's readers while it merges.
-    pub(super) fn announce_merge(&mut self) {
-        if self.merging.is_unfinished && (self.is_ready || self.liveness.holds_lease()) {
-            self.consult(|liveness, _| liveness.handle_merging());
-        }
-    }
-
-    fn take_steps(&mut self, now: Now) {
-        if self.dfsm.app().merge_queue().is_empty() && !self.merging.is_active {
+    fn take_steps(&mut self, now: Now, may_submit: bool, parts: &mut Parts<'_>) {
+        if parts.member.merge_queue().is_empty() && !self.is_active {
             return;
         }
-        let is_active = self.entry.is_some_and(|entry| entry.active_from.is_some())
-            && self.accepts().is_ok()
-            && self.publisher.generation() == self.tree().generation();
         loop {
-            let queue = self.dfsm.app_mut().merge_queue_mut();
-            match &mut self.merging.state {
-                State::Saving(state) if self.disk.synced().sequence >= *state => {}
+            let queue = parts.member.dfsm.app_mut().merge_queue_mut();
+            match &mut self.state {
+                State::Saving(state) if parts.disk.synced().sequence >= *state => {}
                 State::Submitting(outcomes) if outcomes.iter().all(Option::is_some) => {
                     queue.submitted(outcomes.drain(..).flatten().collect());
                 }
                 State::Syncing(Some(true)) | State::Ready => {}
                 State::Syncing(Some(false)) => queue.interrupted(),
-                State::Idle(_) => return self.merging.is_active = false,
+                State::Idle(_) => return self.is_active = false,
                 _ => return,
             }
-            self.merging.state = State::Ready;
-            self.merging.is_active = true;
-            if !is_active {
+            self.state = State::Ready;
+            self.is_active = true;
+            if !may_submit {
                 return;
             }
-            self.merging.step += 1;
-            self.merging.state = self.next_step(now);
+            self.step += 1;
+            self.state = self.next_step(now, parts);
         }
     }
 
-    fn next_step(&mut self, now: Now) -> State {
+    fn next_step(&self, now: Now, parts: &mut Parts<'_>) -> State {
+        let Parts {
+            member,
+            disk,
+            callers,
+            out,
+        } = parts;
         let context = Context {
-            id: self.dfsm.own().node,
-            name: self.node_name.clone(),
-            members: self.nodes.nodes.iter().map(|it| it.name.clone()).collect(),
+            id: member.own().node,
+            name: member.name.clone(),
+            members: member
+                .nodes
+                .nodes
+                .iter()
+                .map(|it| it.name.clone())
+                .collect(),
             now: now.unix,
-            nonce: self.dfsm.app().nonce(),
-            past: self.dfsm.app().standing().past(self.tree()),
-            lost_receipts: self.dfsm.app().standing().lineage().lost_receipts,
+            nonce: member.dfsm.app().nonce(),
+            past: member.standing().past(member.tree()),
+            lost_receipts: member.standing().lineage().lost_receipts,
         };
-        let app = self.dfsm.app_mut();
+        let app = member.dfsm.app_mut();
         let version = app.version();
         match app.next_merge_step(&context) {
             Step::Save(rows) => {
-                let state = self
-                    .disk
-                    .edit(rows.into_iter().map(ledger::unmerged_edit).collect());
-                self.disk.want_synced(state);
+                let state = disk.edit(rows.into_iter().map(ledger::unmerged_edit).collect());
+                disk.want_synced(state);
                 State::Saving(state)
             }
             Step::Submit(ops) => {
-                let step = self.merging.step;
-                let proposal = |(at, (op, condition)): (usize, (_, Option<u64>))| Proposal {
-                    who: Who::Merge(step, at),
-                    op,
-                    mark: condition.map_or(Mark::None, Mark::if_version),
-                    generation: None,
-                    deadline: now.at + PROPOSE_LIMIT,
-                    fate: Fate::Known,
+                let step = self.step;
+                let proposal = |(at, (op, condition)): (usize, (_, Option<u64>))| {
+                    let mark = condition.map_or(Mark::None, Mark::if_version);
+                    Proposal::new(now.at, Who::Merge(step, at), op, mark)
                 };
                 let outcomes = ops.iter().map(|_| None).collect();
-                self.callers
-                    .park_first(ops.into_iter().enumerate().map(proposal).collect());
+                callers.park_first(ops.into_iter().enumerate().map(proposal).collect());
                 State::Submitting(outcomes)
             }
             Step::Sync => {
-                self.await_durable(now, Who::Merge(self.merging.step, 0), version);
+                callers.await_durable(now.at, Who::Merge(self.step, 0), version);
                 State::Syncing(None)
             }
             Step::Log { is_warning, text } => {
@@ -201,7 +204,7 @@ impl Committer {
                 } else {
                     Severity::Notice
                 };
-                self.log(severity, text);
+                out.log(severity, text);
                 State::Ready
             }
             Step::Idle => State::Idle(version),

@@ -12,9 +12,10 @@ use std::{collections::BTreeMap, time::Instant};
 
 use bytes::Bytes;
 
-use super::{Committer, Now, Participant, Session, Severity, pace::Pace, timing::RESEND_AFTER};
+use super::{pace::Pace, timing::RESEND_AFTER};
 use crate::{
-    dfsm::{App as _, Mode},
+    dcdb::participant::Participant,
+    dfsm::App as _,
     wire::{
         MemberId,
         piece::{Lane, Piece},
@@ -144,7 +145,7 @@ impl Pieces {
         }
     }
 
-    /// The messaging daemon has taken the piece from [`Committer::next_piece`].
+    /// The messaging daemon has taken the piece from [`Self::next_piece`].
     pub(super) fn sent_piece(&mut self, now: Instant, lane: Lane) {
         let Some(transfer) = self.sending.get_mut(&lane) else {
             return;
@@ -182,7 +183,7 @@ impl Pieces {
     }
 
     /// Adds a piece of a tail. One that was sent twice, because it seemed lost, counts once.
-    fn add(&mut self, now: Instant, from: MemberId, is_own: bool, piece: &Piece) {
+    pub(super) fn add(&mut self, now: Instant, from: MemberId, is_own: bool, piece: &Piece) {
         let (number, tail) = (piece.number, Vec::new());
         let arrived = self.arrived.entry((from, piece.lane));
         let arrived = arrived.or_insert(Arrived { number, tail });
@@ -205,59 +206,18 @@ impl Pieces {
     }
 
     /// The message that a head completes, unless a piece is missing.
-    fn complete(&mut self, from: MemberId, head: &Piece) -> Option<Bytes> {
+    pub(super) fn complete(&mut self, from: MemberId, head: &Piece) -> Option<Bytes> {
         let Arrived { number, tail } = self.arrived.remove(&(from, head.lane))?;
         let is_whole = (number, tail.len()) == (head.number, head.offset);
         is_whole.then(|| [&head.data[..], &tail].concat().into())
     }
-}
-
-impl Committer {
-    /// Makes messages of a few bytes count as long, for the simulator.
-    #[doc(hidden)]
-    pub fn use_tiny_pieces(&mut self) {
-        self.pieces.halvings = 9;
-    }
 
     /// The piece that has to be sent before a message that ends with `tail`, if any.
     pub(super) fn next_piece(&mut self, lane: Lane, tail: &Bytes) -> Option<Bytes> {
-        let has_peers = |session: &Session| !session.is_alone() && session.legacy().is_empty();
-        if !(self.session().is_some_and(has_peers) && self.liveness.all_are_current(self.facts())) {
-            return None;
-        }
-        Some(self.pieces.next(lane, tail)?.encode(Participant::PROTOCOL))
+        Some(self.next(lane, tail)?.encode(Participant::PROTOCOL))
     }
 
-    /// Whether this member has a session, or is getting its tree.
-    pub(super) fn takes_pieces(&self) -> bool {
-        matches!(self.mode(), Mode::Synced | Mode::Update)
-    }
-
-    /// The message to deliver: `message` itself if it is no piece, or the whole message if it is a head. `None` for a
-    /// piece of a tail, and for a message that is incomplete.
-    pub(super) fn assemble(&mut self, now: Now, from: MemberId, message: &Bytes) -> Option<Bytes> {
-        let Some(piece) = Piece::of(Participant::PROTOCOL, message) else {
-            return Some(message.clone());
-        };
-        if !self.takes_pieces() {
-            return None;
-        }
-        if !piece.is_head {
-            self.callers.moved(now.at);
-            let is_own = from == self.dfsm.own();
-            self.pieces.add(now.at, from, is_own, &piece);
-            return None;
-        }
-        let message = self.pieces.complete(from, &piece);
-        if message.is_none() {
-            // Either all members lack a piece, or this member has dropped out of the ring and is about
-            // to learn of that.
-            let text = format!(
-                "a long message of {} is incomplete",
-                self.name_of(from.node)
-            );
-            self.log(Severity::Detail, text);
-        }
-        message
+    pub(super) fn make_tiny(&mut self) {
+        self.halvings = 9;
     }
 }

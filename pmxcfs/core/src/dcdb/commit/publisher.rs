@@ -7,9 +7,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{Committer, Kind, Output, Publication, Ticket, unconfirmed::place};
+use super::{
+    Output, Outputs, Publication, Ticket, disk::Disk, member::Member, merging::Merging,
+    unconfirmed::place,
+};
 use crate::{
     confwatch::TREE_NAME,
+    dcdb::session::Session,
     memdb::{Change, Tree},
 };
 
@@ -39,7 +43,7 @@ pub(super) struct Publisher {
     /// Generation and version of the tree that all readers see.
     shown: (u64, u64),
     /// Changes of legacy members up to this version do not wait for a commit.
-    pub(super) unconfirmed_until: u64,
+    unconfirmed_until: u64,
     /// A published `corosync.conf` that is not written to the host yet, for example because another version
     /// waits to be merged.
     held_conf: Option<HeldConf>,
@@ -149,106 +153,104 @@ impl Publisher {
         let changes = Some(changes);
         last.map(|tree| Publication { tree, changes })
     }
-}
 
-impl Committer {
-    /// To be called at the start: readers see this tree, of an earlier generation, until the one from the
-    /// database is committed or replaced.
-    pub fn begin_with(&mut self, shown: &Tree) {
-        self.publisher = Publisher::new(shown);
-        self.publisher.replaced(self.tree().clone(), false);
-        // Amid a merge, it may be the tree that this member has given up.
-        if !self.merging.is_unfinished() {
-            self.dfsm.app_mut().restore_shown(shown);
-        }
+    /// Whether readers are shown states of this tree, and not of one that it has replaced.
+    pub(super) fn follows(&self, tree: &Tree) -> bool {
+        self.generation() == tree.generation()
     }
 
-    /// The `corosync.conf` to write to the host at the start. If the host has a file already (`has_own`), the tree's is
-    /// withheld until it is known to be committed. The host's file is never replaced by an older version, so one above
-    /// the cluster's would stay there permanently.
-    #[doc(hidden)]
-    pub fn conf_at_start(&mut self, has_own: bool) -> Option<Bytes> {
-        let app = self.dfsm.app();
-        let conf = app.tree().find(TREE_NAME.as_bytes())?;
-        self.publisher.is_conf_withheld = has_own && conf.version > app.known_committed();
-        let is_due = !self.publisher.is_conf_withheld && !self.has_unmerged_conf();
-        app.tree().file(TREE_NAME.as_bytes()).filter(|_| is_due)
+    /// A legacy member answers its caller without waiting for a commit, so its change is shown at once.
+    pub(super) fn show_uncommitted(&mut self, version: u64) {
+        self.unconfirmed_until = version;
+    }
+
+    /// See [`super::Committer::conf_at_start`].
+    pub(super) fn conf_at_start(&mut self, member: &Member, has_own: bool) -> Option<Bytes> {
+        let conf = member.tree().find(TREE_NAME.as_bytes())?;
+        self.is_conf_withheld = has_own && conf.version > member.known_committed();
+        let is_due = !self.is_conf_withheld && !member.merge_queue().has_conf();
+        member.tree().file(TREE_NAME.as_bytes()).filter(|_| is_due)
     }
 
     /// All readers see the published tree of this generation and version, or a later one.
-    pub fn handle_seen(&mut self, generation: u64, version: u64) {
-        self.publisher.shown = self.publisher.shown.max((generation, version));
+    pub(super) fn handle_seen(&mut self, generation: u64, version: u64) {
+        self.shown = self.shown.max((generation, version));
     }
 
-    /// Whether a power cut could undo the record that this minority has shown its changes.
-    pub(super) fn may_be_dropped(&self) -> bool {
-        self.is_minority() && self.disk.awaits_sync()
-    }
-
-    pub(super) fn publish(&mut self) {
-        let app = self.dfsm.app_mut();
-        let session = app.session().filter(|_| self.entry.is_some());
-        let publisher = &mut self.publisher;
-        let is_minority = session.is_some_and(|it| it.kind == Kind::Minority);
-        let committed = session.map_or(0, super::Session::committed);
-        let mut version = committed.max(publisher.unconfirmed_until);
+    /// Shows what is committed. Returns whether that ends the wait for a merge.
+    pub(super) fn publish(
+        &mut self,
+        member: &mut Member,
+        merging: &Merging,
+        disk: &mut Disk,
+        out: &mut Outputs,
+    ) -> bool {
+        let session = member.entered();
+        let is_minority = session.is_some() && member.is_minority();
+        let committed = session.map_or(0, Session::committed);
+        let mut version = committed.max(self.unconfirmed_until);
         // Members without quorum show the newest committed tree that they have, unless that would hide
         // changes that wait to be merged.
         if is_minority
-            && !self.quorum.is_quorate
-            && (app.merge_queue().is_empty() || app.merge_queue().is_waiting())
-            && let Some(first @ Pending { change: None, .. }) = publisher.pending.front_mut()
+            && !member.quorum.is_quorate
+            && (member.merge_queue().is_empty() || member.merge_queue().is_waiting())
+            && let Some(first @ Pending { change: None, .. }) = self.pending.front_mut()
         {
-            if first.tree.root().version <= app.known_committed() {
+            if first.tree.root().version <= member.known_committed() {
                 version = version.max(first.tree.root().version);
             } else {
                 // The node may need the configuration in it to get quorum.
-                publisher.is_conf_withheld |= first.conf.take().is_some();
+                self.is_conf_withheld |= first.conf.take().is_some();
             }
         }
         // In a minority's session, the tree that the daemon started with counts as shown only once the node reports
         // quorum or merges.
-        let mut is_seen = !is_minority || self.is_ready || self.merging.is_active();
+        let mut is_seen = !is_minority || member.is_ready || merging.is_active();
         // A merge needs the disk. Without it the node is read-only, and its readers follow the cluster.
-        let withholds = self.merging.is_unfinished() && self.disk.trouble().is_none();
-        while let Some(publication) = publisher.take(version) {
+        let withholds = merging.is_unfinished() && disk.trouble().is_none();
+        while let Some(publication) = self.take(version) {
             is_seen = true;
-            app.mark_shown(publisher.tree());
-            publisher.is_withheld |= withholds && publication.changes.is_none();
-            if !publisher.is_withheld {
-                self.outputs.push_back(Output::Publish(publication.into()));
+            member.dfsm.app_mut().mark_shown(self.tree());
+            self.is_withheld |= withholds && publication.changes.is_none();
+            if !self.is_withheld {
+                out.push(Output::Publish(publication.into()));
             }
         }
-        if publisher.is_withheld && !withholds {
-            publisher.is_withheld = false;
-            let (tree, changes) = (publisher.tree().clone(), None);
-            self.callers.sync_at_least(publisher.version());
-            self.outputs
-                .push_back(Output::Publish(Publication { tree, changes }.into()));
+        let is_released = self.is_withheld && !withholds;
+        if is_released {
+            self.is_withheld = false;
+            let (tree, changes) = (self.tree().clone(), None);
+            out.push(Output::Publish(Publication { tree, changes }.into()));
         }
-        if is_seen && publisher.generation() == app.tree().generation() {
-            let shown = publisher.version().min(committed);
-            let standing = app.standing();
+        if is_seen && self.generation() == member.tree().generation() {
+            let shown = self.version().min(committed);
+            let standing = member.standing();
             let base = standing.lineage().offline.map(|offline| offline.base);
             let first = base.or(is_minority.then(|| standing.committed()));
             if first.is_some_and(|first| (standing.committed()..shown).contains(&first)) {
                 // Store the committed version now: the next election depends on it, and there may be no
                 // later transaction.
-                let state = self.disk.edit(Vec::new());
+                let state = disk.edit(Vec::new());
                 if base.is_none() {
                     // Sync it too. Otherwise the changes that the last session left uncommitted would be
                     // dropped after a power cut.
-                    self.disk.want_synced(state);
+                    disk.want_synced(state);
                 }
             }
-            app.mark_committed(shown);
+            member.dfsm.app_mut().mark_committed(shown);
         }
-        if publisher.is_conf_withheld
-            && let Some(conf) = app.tree().find(TREE_NAME.as_bytes())
-            && conf.version <= app.known_committed()
+        self.release_conf(member, disk, out);
+        is_released
+    }
+
+    /// Gives the host its `corosync.conf` once nothing can undo or replace that.
+    fn release_conf(&mut self, member: &Member, disk: &Disk, out: &mut Outputs) {
+        if self.is_conf_withheld
+            && let Some(conf) = member.tree().find(TREE_NAME.as_bytes())
+            && conf.version <= member.known_committed()
         {
-            publisher.is_conf_withheld = false;
-            publisher.held_conf = app
+            self.is_conf_withheld = false;
+            self.held_conf = member
                 .tree()
                 .file(TREE_NAME.as_bytes())
                 .map(|content| HeldConf {
@@ -256,10 +258,10 @@ impl Committer {
                     reload: true,
                 });
         }
-        if !(self.may_be_dropped() || self.has_unmerged_conf())
-            && let Some(HeldConf { content, reload }) = self.publisher.held_conf.take()
+        if !(disk.may_drop_record(member) || member.merge_queue().has_conf())
+            && let Some(HeldConf { content, reload }) = self.held_conf.take()
         {
-            self.outputs.push_back(Output::Conf(content, reload));
+            out.push(Output::Conf(content, reload));
         }
     }
 }

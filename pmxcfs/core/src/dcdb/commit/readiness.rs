@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeSet, time::Instant};
 
-use super::{Committer, Now, Severity, timing::MERGE_WAIT};
-use crate::wire::{MemberId, control::Control};
+use super::{Outputs, Severity, callers::Callers, member::Member, timing::MERGE_WAIT};
+use crate::wire::MemberId;
 
 /// The merges that a node waits for.
 #[derive(Clone, Debug, Default)]
@@ -41,69 +41,41 @@ impl AwaitedMerges {
             self.version = self.version.max(version);
         }
     }
-}
 
-impl Committer {
-    /// Whether a daemon that has died may come back with changes that the members lack.
-    pub(super) fn expects_changes(&self, now: Now) -> bool {
-        Some(now.at) < self.liveness.expected_back(self.facts())
+    pub(super) fn is_empty(&self) -> bool {
+        self.members.is_empty()
     }
 
-    /// Whether the working tree may still lack offline changes that callers on this node have to build on.
-    pub(super) fn lacks_merges(&self, now: Now) -> bool {
-        let awaits_others = || !self.awaited_merges.members.is_empty() || self.expects_changes(now);
-        self.merging.is_unfinished()
-            || self.merging.is_active()
-            || !self.is_ready && awaits_others()
+    /// The version that has the merges which have finished.
+    pub(super) fn version(&self) -> u64 {
+        self.version
     }
 
-    /// Tells the other members when this one has merged, and gives up on those that take too long.
-    fn follow_merges(&mut self, now: Now) {
-        let can_merge = self.disk.trouble().is_none();
-        let has_finished =
-            !(self.merging.is_unfinished() && can_merge || self.expects_changes(now));
-        if self.awaited_merges.owes_note && self.entry.is_some() && has_finished {
-            self.awaited_merges.owes_note = false;
-            let version = self.dfsm.app().version();
-            self.group.send_control(Control::Merged { version });
-        }
-        let is_active = self.is_active() && self.quorum.is_quorate;
-        let awaited = &mut self.awaited_merges;
-        awaited.since = is_active.then(|| awaited.since.unwrap_or(now.at));
-        let moved_at = awaited.since.map(|at| self.callers.moved_since(at));
-        if self.is_ready || moved_at.is_none_or(|at| now.at < at + MERGE_WAIT) {
+    /// Whether the others have yet to be told that this member has finished. True only once.
+    pub(super) fn take_note(&mut self) -> bool {
+        std::mem::take(&mut self.owes_note)
+    }
+
+    /// Gives up on merges of which nothing arrives.
+    pub(super) fn expire(
+        &mut self,
+        now: Instant,
+        own: &Member,
+        callers: &Callers,
+        out: &mut Outputs,
+    ) {
+        let is_active = own.is_active() && own.quorum.is_quorate;
+        self.since = is_active.then(|| self.since.unwrap_or(now));
+        let moved_at = self.since.map(|at| callers.moved_since(at));
+        if own.is_ready || moved_at.is_none_or(|at| now < at + MERGE_WAIT) {
             return;
         }
-        for member in std::mem::take(&mut awaited.members) {
+        for member in std::mem::take(&mut self.members) {
             let text = format!(
                 "{} has not merged its offline changes; this node becomes writable without them",
-                self.name_of(member.node)
+                own.name_of(member.node)
             );
-            self.log(Severity::Warning, text);
-        }
-    }
-
-    pub(super) fn update_ready(&mut self, now: Now) {
-        if self.merging.is_unfinished() && self.disk.trouble().is_some() {
-            // Its readers get the tree as it is, so the write bits must not return with the disk.
-            self.is_ready = false;
-        }
-        self.follow_merges(now);
-        let merged = self.awaited_merges.version;
-        let is_shown = self
-            .entry
-            .is_some_and(|entry| self.progress().shown >= entry.start.max(merged));
-        if !self.is_ready
-            && is_shown
-            && self.quorum.is_quorate
-            && self.has_current_reads()
-            && !self.lacks_merges(now)
-        {
-            self.is_ready = true;
-            self.publish();
-        }
-        if self.is_ready && self.entry.is_some() {
-            self.consult(|liveness, facts| liveness.handle_serving(facts));
+            out.log(Severity::Warning, text);
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! If another member may have applied a change, its caller gets `EBUSY` (outcome unknown), whatever went wrong here.
 
+mod answers;
 mod sending;
 
 use std::{
@@ -9,16 +10,19 @@ use std::{
     time::Instant,
 };
 
-use bytes::Bytes;
-
-use super::{Admission, Committer, Now, Output, Request, Session, Severity, Ticket};
-use crate::dcdb::commit::timing::{
-    HUNG_DISK, LAG_TIMEOUT, LATE_CHANGE, PROPOSE_LIMIT, SYNCED_AFTER,
+pub(super) use self::{
+    answers::{ChangeFacts, SyncFacts},
+    sending::Sending,
+};
+use super::{
+    Output, Outputs, Severity, Ticket,
+    member::Member,
+    timing::{LATE_CHANGE, PROPOSE_LIMIT, SYNCED_AFTER},
 };
 use crate::{
-    dcdb::ProposeError,
-    memdb::{Digest, Op, OpError},
-    wire::{fuse_msg::FuseMessage, note::Mark},
+    dcdb::{ProposeError, participant::Admission},
+    memdb::{Op, OpError},
+    wire::note::Mark,
 };
 
 /// Who waits for an answer.
@@ -31,7 +35,7 @@ pub(super) enum Who {
 
 /// Whether other members may have applied a change without this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+enum Fate {
     /// No other member can have applied it: no synchronization has begun while it was under way.
     Known,
     /// One synchronization has begun. No other member can have applied it, unless a second one follows.
@@ -43,16 +47,27 @@ pub(super) enum Fate {
 
 #[derive(Clone, Debug)]
 pub(super) struct Proposal {
-    pub(super) who: Who,
-    pub(super) op: Op,
-    pub(super) mark: Mark,
+    who: Who,
+    op: Op,
+    mark: Mark,
     /// Generation of the tree in which the caller saw the file, if the change depends on that.
-    pub(super) generation: Option<u64>,
-    pub(super) deadline: Instant,
-    pub(super) fate: Fate,
+    generation: Option<u64>,
+    deadline: Instant,
+    fate: Fate,
 }
 
 impl Proposal {
+    pub(super) fn new(now: Instant, who: Who, op: Op, mark: Mark) -> Self {
+        Self {
+            who,
+            op,
+            mark,
+            generation: None,
+            deadline: now + PROPOSE_LIMIT,
+            fate: Fate::Known,
+        }
+    }
+
     /// The error for a change that this node will not apply.
     fn failure(&self, error: ProposeError) -> ProposeError {
         if self.fate == Fate::Unknown {
@@ -84,7 +99,7 @@ pub(super) struct Callers {
     delivered: VecDeque<Awaiting>,
     syncing: Vec<Awaiting>,
     /// The version for which the first caller waits, and when it was committed.
-    pub(super) held: Option<(u64, Instant)>,
+    held: Option<(u64, Instant)>,
     /// When a change of this node was last answered.
     answered_at: Option<Instant>,
     /// When something slow last made progress: the leader's tree, a large file, a member for whose state all wait, or
@@ -94,6 +109,8 @@ pub(super) struct Callers {
     may_be_unsynced: bool,
     /// Whether the changes in `sent` wait for this member to return from an exclusion.
     awaits_return: bool,
+    /// The answers that the merge has yet to take: its step, the position in that, and the result.
+    for_merge: Vec<(u64, usize, Result<u32, ProposeError>)>,
 }
 
 impl Callers {
@@ -244,280 +261,175 @@ impl Callers {
     pub(super) fn wanted(&self) -> u64 {
         self.syncing.iter().map(|it| it.version).max().unwrap_or(0)
     }
-}
 
-impl Committer {
-    /// A request of a caller, who gets exactly one [`Output::Answer`].
-    pub fn handle_request(&mut self, now: Now, ticket: Ticket, request: Request) {
-        let who = Who::Caller(ticket);
-        match request {
-            Request::Change(op, seen) => self.handle_change(now, ticket, op, Mark::None, seen),
-            Request::Append(op) => self.handle_change(now, ticket, op, Mark::Append, 0),
-            Request::Sync if self.is_stopping => self.reply(who, Err(ProposeError::Busy)),
-            Request::Sync => self.await_durable(now, who, self.publisher.version()),
-        }
+    /// The version for which the first caller waits, and when it was committed.
+    pub(super) fn held(&self) -> Option<(u64, Instant)> {
+        self.held
     }
 
-    /// Like [`Self::handle_request`], for a change with a mark. `seen` is the generation of the tree that the caller
-    /// saw.
-    #[doc(hidden)]
-    pub fn handle_change(&mut self, now: Now, ticket: Ticket, op: Op, mark: Mark, seen: u64) {
+    /// Parks the change of a caller who saw the tree of the generation `seen`.
+    pub(super) fn park(&mut self, mut proposal: Proposal, seen: u64) {
         // A write is based on the content that the caller saw, so it must not go to another tree.
-        let is_dependent = matches!(op, Op::Write { .. }) && mark != Mark::Append;
-        let generation = is_dependent.then_some(seen);
-        self.callers.parked.push_back(Proposal {
-            who: Who::Caller(ticket),
-            op,
-            mark,
-            generation,
-            deadline: now.at + PROPOSE_LIMIT,
-            fate: Fate::Known,
-        });
+        let is_dependent = matches!(proposal.op, Op::Write { .. }) && proposal.mark != Mark::Append;
+        proposal.generation = is_dependent.then_some(seen);
+        self.parked.push_back(proposal);
     }
 
-    pub(super) fn await_durable(&mut self, now: Now, who: Who, version: u64) {
-        // If the tree was replaced, `version` refers to the old one. Wait for all of the new tree, which has what the
-        // cluster kept of the old.
-        let is_current = self.publisher.generation() == self.tree().generation();
-        let version = if is_current {
-            version
-        } else {
-            self.dfsm.app().version()
-        };
-        self.callers.syncing.push(Awaiting {
+    pub(super) fn await_durable(&mut self, now: Instant, who: Who, version: u64) {
+        self.syncing.push(Awaiting {
             who,
             version,
             result: Ok(0),
-            since: now.at,
-            deadline: now.at + PROPOSE_LIMIT,
+            since: now,
+            deadline: now + PROPOSE_LIMIT,
         });
     }
 
-    fn reply(&mut self, who: Who, result: Result<u32, ProposeError>) {
+    pub(super) fn is_syncing(&self) -> bool {
+        !self.syncing.is_empty()
+    }
+
+    pub(super) fn take_for_merge(&mut self) -> Vec<(u64, usize, Result<u32, ProposeError>)> {
+        std::mem::take(&mut self.for_merge)
+    }
+
+    fn reply(&mut self, who: Who, result: Result<u32, ProposeError>, out: &mut Outputs) {
         match who {
-            Who::Caller(ticket) => self.outputs.push_back(Output::Answer(ticket, result)),
-            Who::Merge(step, at) => self.merging.answered(step, at, result),
+            Who::Caller(ticket) => out.push(Output::Answer(ticket, result)),
+            Who::Merge(step, at) => self.for_merge.push((step, at, result)),
         }
     }
 
     /// Answers all calls that have left the queue with "outcome unknown".
-    pub(super) fn abort_all(&mut self) {
-        self.abort_delivered();
-        self.fail_syncing(&ProposeError::Busy);
-        self.abort_sent();
+    pub(super) fn abort_all(&mut self, out: &mut Outputs) {
+        self.abort_delivered(out);
+        self.fail_syncing(&ProposeError::Busy, out);
+        self.abort_sent(out);
     }
 
     /// Answers the changes that have not come back with "outcome unknown".
-    pub(super) fn abort_sent(&mut self) {
-        self.callers.awaits_return = false;
-        for (proposal, _) in std::mem::take(&mut self.callers.sent).into_values() {
-            self.reply(proposal.who, Err(ProposeError::Busy));
+    pub(super) fn abort_sent(&mut self, out: &mut Outputs) {
+        self.awaits_return = false;
+        for (proposal, _) in std::mem::take(&mut self.sent).into_values() {
+            self.reply(proposal.who, Err(ProposeError::Busy), out);
         }
     }
 
     /// Answers the changes that wait for confirmation with "outcome unknown".
-    pub(super) fn abort_delivered(&mut self) {
-        for waiting in std::mem::take(&mut self.callers.delivered) {
-            self.reply(waiting.who, Err(ProposeError::Busy));
+    pub(super) fn abort_delivered(&mut self, out: &mut Outputs) {
+        for waiting in std::mem::take(&mut self.delivered) {
+            self.reply(waiting.who, Err(ProposeError::Busy), out);
         }
     }
 
     /// Decides what becomes of the waiting callers when the leader's tree, at `version`, replaces this member's. They
     /// keep waiting if the new tree continues the old one, and so has their changes. For an `fsync` it is enough
     /// that the new tree `lacks_nothing` that readers saw here.
-    pub(super) fn outlast_tree(&mut self, version: u64, is_continued: bool, lacks_nothing: bool) {
-        if is_continued && self.callers.awaits_return {
+    pub(super) fn outlast_tree(
+        &mut self,
+        version: u64,
+        is_continued: bool,
+        lacks_nothing: bool,
+        out: &mut Outputs,
+    ) {
+        if is_continued && self.awaits_return {
             // The others have applied what was delivered here, and nothing else.
-            self.callers.send_again(u64::MAX);
+            self.send_again(u64::MAX);
         } else {
-            self.abort_delivered();
+            self.abort_delivered(out);
         }
         if !lacks_nothing {
-            self.fail_syncing(&ProposeError::Busy);
+            self.fail_syncing(&ProposeError::Busy, out);
         }
-        self.abort_sent();
-        for caller in &mut self.callers.syncing {
+        self.abort_sent(out);
+        for caller in &mut self.syncing {
             caller.version = version;
         }
     }
 
     /// Fails the changes after this version that wait for confirmation.
-    pub(super) fn fail_after(&mut self, version: u64, error: &ProposeError) {
-        let kept = self
-            .callers
-            .delivered
-            .partition_point(|it| it.version <= version);
-        for lost in self.callers.delivered.split_off(kept) {
-            self.reply(lost.who, Err(error.clone()));
+    pub(super) fn fail_after(&mut self, version: u64, error: &ProposeError, out: &mut Outputs) {
+        let kept = self.delivered.partition_point(|it| it.version <= version);
+        for lost in self.delivered.split_off(kept) {
+            self.reply(lost.who, Err(error.clone()), out);
         }
     }
 
     /// Fails all callers that wait for `fsync`.
-    pub(super) fn fail_syncing(&mut self, error: &ProposeError) {
-        for failed in std::mem::take(&mut self.callers.syncing) {
-            self.reply(failed.who, Err(error.clone()));
+    pub(super) fn fail_syncing(&mut self, error: &ProposeError, out: &mut Outputs) {
+        for failed in std::mem::take(&mut self.syncing) {
+            self.reply(failed.who, Err(error.clone()), out);
         }
     }
 
     /// A message of this process was applied, or has failed, on the tree of this version.
     pub(super) fn delivered(
         &mut self,
-        now: Now,
+        now: Instant,
+        member: &Member,
         count: u64,
         result: Result<u32, OpError>,
         version: u64,
+        out: &mut Outputs,
     ) {
-        let lost = self.callers.sent.range(..count).count();
-        if lost > 0 && self.dfsm.is_in_order(count) {
+        let lost = self.sent.range(..count).count();
+        if lost > 0 && member.dfsm.is_in_order(count) {
             let text =
                 format!("corosync was overloaded and dropped {lost} messages; retransmitting them");
-            self.log(Severity::Detail, text);
-            self.callers.send_again(count);
+            out.log(Severity::Detail, text);
+            self.send_again(count);
         }
-        self.notes.written = version;
-        let Some((proposal, _)) = self.callers.sent.remove(&count) else {
+        let Some((proposal, _)) = self.sent.remove(&count) else {
             return;
         };
-        if !self.quorum.is_quorate {
-            let is_rejected = result.is_err() && self.session().is_some_and(Session::is_alone);
+        if !member.quorum.is_quorate {
+            let is_rejected = result.is_err() && member.is_alone();
             let error = if is_rejected {
                 proposal.failure(ProposeError::NoQuorum)
             } else {
                 ProposeError::Busy
             };
-            return self.reply(proposal.who, Err(error));
+            return self.reply(proposal.who, Err(error), out);
         }
-        if self.dfsm.app().admission() == Admission::Postponed {
-            return self.callers.park_before_unsent(proposal);
+        if member.dfsm.app().admission() == Admission::Postponed {
+            return self.park_before_unsent(proposal);
         }
-        self.callers.delivered.push_back(Awaiting {
+        self.delivered.push_back(Awaiting {
             who: proposal.who,
             version,
             result: result.map_err(ProposeError::from),
-            since: now.at,
+            since: now,
             deadline: proposal.deadline,
         });
     }
 
-    /// Sends a message whose delivery shows whether earlier changes are lost, and gives up on callers
-    /// that have waited too long; their change may still be applied.
-    pub(super) fn look_for_lost(&mut self, now: Now) {
-        let callers = &mut self.callers;
+    /// Gives up on callers that have waited too long; their change may still be applied.
+    pub(super) fn expire(&mut self, now: Instant, out: &mut Outputs) {
         let mut expired = Vec::new();
         // On a slow link, a call keeps waiting as long as earlier calls or a transfer make progress.
-        let arrived_at = callers.moved_at;
-        let moved_at = arrived_at.max(callers.answered_at);
+        let arrived_at = self.moved_at;
+        let moved_at = arrived_at.max(self.answered_at);
         let mut waits = |who, deadline: Instant, moved_at: Option<Instant>| {
-            let waits = now.at < deadline || moved_at.is_some_and(|at| now.at < at + PROPOSE_LIMIT);
+            let waits = now < deadline || moved_at.is_some_and(|at| now < at + PROPOSE_LIMIT);
             expired.extend((!waits).then_some(who));
             waits
         };
-        callers
-            .sent
+        self.sent
             .retain(|_, (sent, _)| waits(sent.who, sent.deadline, moved_at));
-        callers
-            .delivered
+        self.delivered
             .retain(|caller| waits(caller.who, caller.deadline, moved_at));
-        callers
-            .syncing
+        self.syncing
             .retain(|caller| waits(caller.who, caller.deadline, arrived_at));
-        callers
-            .parked
+        self.parked
             .retain(|parked| waits(parked.who, parked.deadline, moved_at));
         for who in expired {
-            self.reply(who, Err(ProposeError::Busy));
-        }
-        let oldest = self.callers.sent.values().next();
-        let is_late = oldest.is_some_and(|(_, sent)| now.at >= *sent + LATE_CHANGE);
-        if is_late && self.entry.is_some() && !self.group.has_unsent() {
-            // No such lock exists, so the message has no effect.
-            let message = FuseMessage::UnlockRequest {
-                checksum: Digest::default(),
-                path: Bytes::from_static(b"priv/lock/-"),
-            };
-            self.send_aside(now, &message);
+            self.reply(who, Err(ProposeError::Busy), out);
         }
     }
 
-    /// Answers the callers whose changes are confirmed, or durable.
-    pub(super) fn answer(&mut self, now: Now) {
-        if !self.callers.delivered.is_empty() {
-            self.answer_changes(now);
-        }
-        if !self.callers.syncing.is_empty() {
-            self.answer_syncs(now);
-        }
-    }
-
-    fn answer_changes(&mut self, now: Now) {
-        let Some(session) = self.session().filter(|_| self.entry.is_some()) else {
-            return;
-        };
-        let has_lease = |member| self.liveness.is_awaited(member);
-        let (committed, mut confirmed) = (session.committed(), session.confirmed(has_lease));
-        if self.merging.is_unfinished() {
-            // These are the changes of the merge. Members that merge show nothing before they have finished.
-            confirmed = session.received();
-        }
-        if self.disk.trouble().is_none() && !self.disk.is_behind(now.at) {
-            confirmed = confirmed.min(self.progress().stored);
-        }
-        while let Some(first) = self.callers.delivered.front()
-            && first.version <= confirmed
-            && let Some(done) = self.callers.delivered.pop_front()
-        {
-            self.callers.answered_at = Some(now.at);
-            self.reply(done.who, done.result);
-        }
-        let first = self.callers.first_version();
-        let held = self
-            .callers
-            .held
-            .filter(|(version, _)| Some(*version) == first);
-        let first = first.filter(|version| *version <= committed);
-        self.callers.held = held.or(first.map(|version| (version, now.at)));
-    }
-
-    fn answer_syncs(&mut self, now: Now) {
-        let own = self.disk.synced();
-        let is_current = own.generation == self.tree().generation() && !self.may_be_dropped();
-        let own = is_current.then_some(own.version);
-        let session = self.session().filter(|_| self.entry.is_some());
-        let [by_all, by_prompt] = session.map_or([0, 0], |session| {
-            [
-                session.durable(|member| self.liveness.must_sync(session, member)),
-                session.durable(|member| self.liveness.is_awaited(member)),
-            ]
-        });
-        // Without quorum no change is under way, and only this node's disk can be asked.
-        let is_cut_off = !self.quorum.is_quorate || self.refused.is_some();
-        let needs_own_disk = is_cut_off || session.is_none() || self.facts().is_minority();
-        let trouble = self.disk.trouble().cloned().map(ProposeError::from);
-        for waiting in std::mem::take(&mut self.callers.syncing) {
-            let is_here = own >= Some(waiting.version);
-            let is_slow = trouble.is_some() || now.at >= waiting.since + LAG_TIMEOUT;
-            let has_hung = now.at >= waiting.since + HUNG_DISK;
-            let durable = if has_hung { by_prompt } else { by_all };
-            // Its caller means the old tree, whose changes have yet to arrive.
-            let is_early = self.publisher.is_withheld() && matches!(waiting.who, Who::Caller(_));
-            let result = match &trouble {
-                _ if durable >= waiting.version && (is_here || is_slow) && !is_early => Ok(0),
-                _ if is_cut_off && is_here => {
-                    let is_unsure =
-                        self.callers.may_be_unsynced || matches!(waiting.who, Who::Merge(..));
-                    if is_unsure {
-                        Err(ProposeError::Busy)
-                    } else {
-                        Ok(0)
-                    }
-                }
-                Some(error) if needs_own_disk => Err(error.clone()),
-                _ => {
-                    self.callers.syncing.push(waiting);
-                    continue;
-                }
-            };
-            self.reply(waiting.who, result);
-        }
+    /// Whether a change has been under way for so long that it may be lost.
+    pub(super) fn is_late(&self, now: Instant) -> bool {
+        let oldest = self.sent.values().next();
+        oldest.is_some_and(|(_, sent)| now >= *sent + LATE_CHANGE)
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! A change is sent only while this member is in sync; otherwise the members would apply it in different orders.
 
-use bytes::Bytes;
-
-use super::{Proposal, Who};
+use super::{Callers, Proposal, Who};
 use crate::{
     confwatch,
     dcdb::{
         ProposeError, Replica,
-        commit::{Committer, Now, Severity},
+        commit::{
+            Mcast, Now, Outputs, Severity, group::GroupMembership, member::Member, pieces::Pieces,
+        },
         guard,
     },
     group::McastError,
@@ -46,19 +46,37 @@ impl Proposal {
     }
 }
 
-impl Committer {
+/// One attempt to send the parked changes: the parts that it uses, and the facts that hold meanwhile.
+pub(in crate::dcdb::commit) struct Sending<'a> {
+    pub(crate) callers: &'a mut Callers,
+    pub(crate) member: &'a mut Member,
+    pub(crate) group: &'a mut GroupMembership,
+    pub(crate) pieces: &'a mut Pieces,
+    pub(crate) out: &'a mut Outputs,
+    /// The tree that readers see.
+    pub(crate) shown: &'a Tree,
+    /// Whether this node accepts changes.
+    pub(crate) accepts: Result<(), ProposeError>,
+    /// The changes of earlier steps of the merge are dropped.
+    pub(crate) merge_step: u64,
+    /// Whether callers have to wait for a merge.
+    pub(crate) lacks_merges: bool,
+    /// Whether all members can put pieces together.
+    pub(crate) may_split: bool,
+    pub(crate) route: Route,
+    /// Counts the changes that were sent with direct notes.
+    pub(crate) direct: u32,
+}
+
+impl Sending<'_> {
     /// Sends parked changes as far as possible, and answers those that fail.
-    pub(in crate::dcdb::commit) fn send_parked(
-        &mut self,
-        now: Now,
-        send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
-    ) {
+    pub(crate) fn send_parked(&mut self, now: Now, send: Mcast<'_>) {
         while let Some((at, proposal)) = self.take_parked(now) {
-            if !self.merging.is_current(proposal.who) {
+            if matches!(proposal.who, Who::Merge(step, _) if step != self.merge_step) {
                 continue;
             }
-            let refusal = match self.accepts() {
-                Ok(()) if self.group.busy.is_hopeless(now.at) => Err(ProposeError::Busy),
+            let refusal = match self.accepts.clone() {
+                Ok(()) if self.group.is_hopeless(now.at) => Err(ProposeError::Busy),
                 Ok(()) if !self.may_send(now, proposal.who) || self.is_overtaken(&proposal) => {
                     return self.callers.parked.insert(at, proposal);
                 }
@@ -67,20 +85,21 @@ impl Committer {
             let message = match refusal.and_then(|()| self.message_for(&proposal)) {
                 Ok(message) => message,
                 Err(error) => {
-                    self.reply(proposal.who, Err(proposal.failure(error)));
+                    self.callers
+                        .reply(proposal.who, Err(proposal.failure(error)), self.out);
                     continue;
                 }
             };
             let is_passing = self.pieces.is_under_way(now.at, Lane::Change);
             match self.send_change(now, &message, proposal.mark, send) {
                 Ok(Some(count)) => {
-                    self.group.busy.end();
+                    self.group.end_busy();
                     self.callers.sent.insert(count, (proposal, now.at));
                 }
                 // The change was picked to overtake a large file, but the checks have rewritten it into a long write.
                 Ok(None) if is_passing => return self.callers.parked.insert(at, proposal),
                 Ok(None) => {
-                    self.group.busy.end();
+                    self.group.end_busy();
                     self.callers.parked.insert(at, proposal);
                 }
                 Err(McastError::Backpressure) => {
@@ -88,16 +107,17 @@ impl Committer {
                     return self.callers.parked.insert(at, proposal);
                 }
                 Err(error) => {
-                    self.log(
+                    self.out.log(
                         Severity::Detail,
                         format!("a change could not be sent: {error}"),
                     );
-                    self.reply(proposal.who, Err(ProposeError::Busy));
+                    self.callers
+                        .reply(proposal.who, Err(ProposeError::Busy), self.out);
                 }
             }
         }
         if !self.group.has_unsent() {
-            self.group.busy.end();
+            self.group.end_busy();
         }
     }
 
@@ -127,7 +147,7 @@ impl Committer {
         now: Now,
         message: &FuseMessage,
         mark: Mark,
-        send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
+        send: Mcast<'_>,
     ) -> Result<Option<u64>, McastError> {
         let long_data = match message {
             FuseMessage::Write { data, .. } if !self.pieces.is_short(data) => Some(data),
@@ -137,16 +157,18 @@ impl Committer {
             if self.pieces.is_under_way(now.at, Lane::Change) {
                 return Ok(None);
             }
-            if let Some(piece) = self.next_piece(Lane::Change, data) {
+            if self.may_split
+                && let Some(piece) = self.pieces.next_piece(Lane::Change, data)
+            {
                 send(&piece)?;
                 self.pieces.sent_piece(now.at, Lane::Change);
                 return Ok(None);
             }
         }
         let (subtype, payload) = (message.subtype(), message.encode());
-        let (count, bytes) = self.dfsm.make_normal(now.unix, subtype, payload);
+        let (count, bytes) = self.member.dfsm.make_normal(now.unix, subtype, payload);
         let route = if mark.allows_direct() {
-            self.route(now)
+            self.route
         } else {
             Route::Ring
         };
@@ -157,7 +179,7 @@ impl Committer {
         } else {
             send(&bytes)?;
         }
-        self.direct.count(route);
+        self.direct += u32::from(route != Route::Ring);
         Ok(Some(count))
     }
 
@@ -171,27 +193,27 @@ impl Committer {
         matches!(
             (proposal.who, proposal.mark),
             (Who::Caller(_), Mark::IfVersion(_))
-        ) && holds(self.publisher.tree())
-            && !holds(self.tree())
+        ) && holds(self.shown)
+            && !holds(self.member.tree())
     }
 
     fn may_send(&mut self, now: Now, who: Who) -> bool {
-        let is_active = self.is_active();
+        let is_active = self.member.is_active();
         if !is_active && !self.group.has_unsent() {
             // The change waits for the session, so this time does not count as Corosync being busy.
-            self.group.busy.end();
+            self.group.end_busy();
         }
         // Changes wait until an adopted tree is published. Otherwise an answer could refer to files that the
         // caller cannot see yet.
         is_active
-            && self.publisher.generation() == self.tree().generation()
+            && self.shown.generation() == self.member.tree().generation()
             && self.group.may_send(now.at)
             && !self.group.has_unsent()
-            && (matches!(who, Who::Merge(..)) || !self.lacks_merges(now))
+            && (matches!(who, Who::Merge(..)) || !self.lacks_merges)
     }
 
     fn message_for(&mut self, proposal: &Proposal) -> Result<FuseMessage, ProposeError> {
-        let tree = self.tree();
+        let tree = self.member.tree();
         if proposal
             .generation
             .is_some_and(|it| it != tree.generation())
@@ -200,6 +222,7 @@ impl Committer {
         }
         // Older members ignore marks, so the operation is rewritten to what its mark means for this tree.
         let op = self
+            .member
             .dfsm
             .app()
             .replica()
@@ -208,10 +231,10 @@ impl Committer {
         // The merge has its own rules for a configuration that was repaired in local mode.
         if let Who::Caller(_) = proposal.who {
             let check =
-                |new: &[u8], old: Option<&[u8]>| confwatch::check(new, old, &self.node_name);
+                |new: &[u8], old: Option<&[u8]>| confwatch::check(new, old, &self.member.name);
             match guard::check_conf(tree, &op, check) {
                 Err(ProposeError::InvalidContent(text)) => {
-                    self.log(Severity::Warning, text.clone());
+                    self.out.log(Severity::Warning, text.clone());
                     return Err(ProposeError::InvalidContent(text));
                 }
                 checked => checked?,

@@ -61,7 +61,7 @@ impl Liveness {
         (was_merging, is_serving): (bool, bool),
     ) {
         let (absent, node) = (&mut self.absent, member.node);
-        let is_unknown = facts.dfsm.mode() != Mode::Synced && !absent.met.contains(&node);
+        let is_unknown = facts.mode() != Mode::Synced && !absent.met.contains(&node);
         if !absent.ring.contains(&node) || !(is_unknown || was_merging && !is_serving) {
             return;
         }

@@ -65,9 +65,7 @@ impl Liveness {
         self.stall.exhaust(now);
         // Set no mark until this member's disk counts. Its callers make no changes before then, so a member that has
         // fallen silent since would lack nothing, and its old notes would make it seem to keep up.
-        let next = session
-            .is_counted(facts.own())
-            .then(|| facts.dfsm.app().version());
+        let next = session.is_counted(facts.own()).then(|| facts.version());
         let Some(mark) = std::mem::replace(&mut self.degraded.mark, next) else {
             return;
         };

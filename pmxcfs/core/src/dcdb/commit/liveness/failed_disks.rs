@@ -9,7 +9,7 @@ use std::{
     time::Instant,
 };
 
-use super::{Facts, Liveness, Session};
+use super::{Facts, Liveness};
 use crate::dcdb::commit::timing::{DISK_REPEAT, PATIENCE};
 use crate::wire::{MemberId, control::Control};
 
@@ -79,7 +79,7 @@ impl FailedDisks {
 
     /// Whether the session is degraded, and enough disks work to restore it.
     fn awaits_restore(&self, facts: Facts<'_>) -> bool {
-        facts.session().is_some_and(Session::is_degraded)
+        facts.is_degraded()
             && facts.is_majority(facts.members().filter(|member| !self.contains(*member)))
     }
 }

@@ -219,8 +219,8 @@ impl Liveness {
     ) {
         let lease = &mut self.lease;
         lease.returned = lease.returned.max(count);
-        if facts.entry.is_some() {
-            let (at, version) = (now, facts.dfsm.app().version());
+        if facts.has_entered() {
+            let (at, version) = (now, facts.version());
             lease.returns.push_back(Return { count, at, version });
         }
         if resumes && lease.resuming.take_if(|it| *it == count).is_some() {
@@ -264,7 +264,7 @@ impl Liveness {
             return;
         }
         let is_served = lease.probation.is_none_or(|it| now >= it.until);
-        let is_member = facts.entry.is_some() && facts.is_quorate;
+        let is_member = facts.has_entered() && facts.quorum.is_quorate;
         let resumes = is_member && !lease.is_held && is_served && !facts.is_merging;
         let covered = lease.returns.back().map_or(lease.passed, |last| last.count);
         if resumes || is_watch_due || lease.owes_answer || (is_member && covered < lease.wanted) {

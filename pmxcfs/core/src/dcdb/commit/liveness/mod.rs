@@ -22,6 +22,7 @@ mod watch;
 
 use std::{
     collections::VecDeque,
+    ops::Deref,
     time::{Duration, Instant},
 };
 
@@ -30,58 +31,26 @@ use self::{
     absent::Absent, degraded::Degraded, failed_disks::FailedDisks, lease::OwnLease, roster::Roster,
     stall::Stall, watch::Watch,
 };
-use super::{Participant, Session, SessionEntry, callers::Callers};
+use super::{Outputs, Severity, callers::Callers, member::Member};
 use crate::{
-    dcdb::session::Kind,
-    dfsm::{Dfsm, Mode},
+    dfsm::Mode,
     wire::{MemberId, control::Control},
 };
 
 /// A read-only view of the rest of the member, on which [`Liveness`] bases its decisions.
 #[derive(Clone, Copy)]
 pub(super) struct Facts<'a> {
-    pub(super) dfsm: &'a Dfsm<Participant>,
+    pub(super) member: &'a Member,
     pub(super) callers: &'a Callers,
-    pub(super) entry: Option<SessionEntry>,
-    pub(super) is_quorate: bool,
     /// Whether readers cannot see the tree of the session before a merge has finished.
     pub(super) is_merging: bool,
 }
 
-impl<'a> Facts<'a> {
-    fn own(self) -> MemberId {
-        self.dfsm.own()
-    }
+impl Deref for Facts<'_> {
+    type Target = Member;
 
-    fn members(self) -> impl Iterator<Item = MemberId> + 'a {
-        self.dfsm.members()
-    }
-
-    fn session(self) -> Option<&'a Session> {
-        self.dfsm.app().session()
-    }
-
-    /// Whether this node has quorum, and this process is in the group.
-    fn is_member(self) -> bool {
-        self.is_quorate && self.dfsm.mode() != Mode::Start
-    }
-
-    fn is_active(self) -> bool {
-        self.entry.is_some_and(|entry| entry.active_from.is_some())
-    }
-
-    pub(super) fn is_minority(self) -> bool {
-        let is_minority = |session: &Session| session.kind == Kind::Minority;
-        self.session().is_some_and(is_minority)
-    }
-
-    fn is_majority(self, members: impl Iterator<Item = MemberId>) -> bool {
-        let votes = self.dfsm.app().votes();
-        votes.is_majority(members.map(|member| member.node))
-    }
-
-    fn has_majority_without(self, member: MemberId) -> bool {
-        self.is_majority(self.members().filter(|other| *other != member))
+    fn deref(&self) -> &Member {
+        self.member
     }
 }
 
@@ -106,6 +75,33 @@ pub(super) enum Finding {
     OnProbation(Duration),
     /// This member has kept up for long enough, and takes its lease back.
     ProbationServed,
+}
+
+impl Finding {
+    pub(super) fn report(self, own: &Member, out: &mut Outputs) {
+        match self {
+            Self::Slow { member, is_own } => {
+                let text = format!(
+                    "pmxcfs on {} is slow or hangs; going on without it until it keeps up",
+                    own.name_of(member.node)
+                );
+                out.log_once(Severity::Warning, is_own, text);
+            }
+            Self::KeepsUp(member) => {
+                let text = format!("pmxcfs on {} keeps up again", own.name_of(member.node));
+                out.log(Severity::Detail, text);
+            }
+            Self::OnProbation(length) => {
+                let text = format!(
+                    "this node is too slow for the others; it checks with them before each read until it has \
+                     kept up for {} s",
+                    length.as_secs()
+                );
+                out.log(Severity::Warning, text);
+            }
+            Self::ProbationServed => out.log(Severity::Notice, "this node keeps up again"),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -194,9 +190,7 @@ impl Liveness {
     pub(super) fn validate(&self, facts: Facts<'_>) -> Result<(), &'static str> {
         ensure!(self.decisions.is_empty(), "all decisions are carried out");
         ensure!(
-            !facts.session().is_some_and(Session::is_degraded)
-                || facts.dfsm.are_all_synced()
-                || facts.dfsm.mode() != Mode::Synced,
+            !facts.is_degraded() || facts.dfsm.are_all_synced() || facts.mode() != Mode::Synced,
             "all members of a degraded session have its tree, or find it in their queue"
         );
         self.roster.validate(facts)?;

@@ -153,7 +153,7 @@ impl Roster {
     pub(super) fn validate(&self, facts: Facts<'_>) -> Result<(), &'static str> {
         let takes_part = |member| self.listed.contains(&member) && !self.excluded.contains(&member);
         ensure!(
-            facts.dfsm.mode().is_error() || facts.members().all(takes_part),
+            facts.mode().is_error() || facts.members().all(takes_part),
             "the members are listed by the messaging daemon, and not excluded"
         );
         ensure!(

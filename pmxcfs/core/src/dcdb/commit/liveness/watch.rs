@@ -170,7 +170,7 @@ impl Liveness {
         let is_member = facts.is_member();
         // An inactive minority waits for its grace period to end, not for any of its members.
         let is_inactive =
-            is_member && !facts.is_active() && !(facts.entry.is_some() && facts.is_minority());
+            is_member && !facts.is_active() && !(facts.has_entered() && facts.is_minority());
         let (step, awaited) = facts.dfsm.awaited();
         let members = facts.members().count();
         let (watch, outstanding) = (&mut self.watch, (step, awaited.len()));
@@ -247,8 +247,8 @@ impl Liveness {
 
     /// The members for which this one waits.
     fn awaited(&self, facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
-        let (dfsm, callers) = (facts.dfsm, facts.callers);
-        let Some(session) = facts.session().filter(|_| facts.entry.is_some()) else {
+        let (dfsm, callers) = (&facts.dfsm, facts.callers);
+        let Some(session) = facts.entered() else {
             let (step, members) = dfsm.awaited();
             let owes_step = |member| (member, Due::Step(step));
             return members.into_iter().map(owes_step).collect();
@@ -368,18 +368,18 @@ impl Liveness {
     /// Whether a member may be excluded. It would miss changes, so the others must be certain that it has none that
     /// they lack, and must be a majority without it. Otherwise they wait, as the C daemon does.
     fn may_exclude(&self, facts: Facts<'_>, member: MemberId, due: Due) -> bool {
-        let holds_up_round = match facts.dfsm.mode() {
+        let holds_up_round = match facts.mode() {
             Mode::StartSync => true,
             Mode::Synced => due == Due::Step(UPDATE_STEP),
             _ => false,
         };
-        let mut others = facts.members().filter(|other| *other != member);
+        let others = || facts.members().filter(|other| *other != member);
         holds_up_round
             && self.roster.has_used_up_its_time(member)
             && facts.dfsm.app().has_running_tree()
-            && facts.has_majority_without(member)
+            && facts.is_majority(others())
             // A daemon that has not said hello would ignore the exclusion, and keep waiting.
-            && others.all(|other| self.has_greeted(other))
+            && others().all(|other| self.has_greeted(other))
     }
 }
 

@@ -135,7 +135,8 @@ fn poll_of_another_member_causes_no_second_one() {
     c.is_dropping = true;
     c.wait(0);
     assert!(c.messages > 0);
-    c.node(1).core.handle_poll(member(2), 0);
+    let core = &mut c.node(1).core;
+    core.reports.handle_poll(member(2), 0, &core.member);
     c.wait(0);
     assert_eq!(c.messages, 0);
 }

@@ -26,7 +26,7 @@ fn paused_member_is_catching_up_until_its_note_returns() {
     // A new session does not end the wait; the loss of quorum does.
     c.node(1).core.handle_pause();
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]);
-    while c.step(&mut Vec::new()) && c.node(1).core.entry.is_none() {}
+    while c.step(&mut Vec::new()) && !c.node(1).core.member.has_entered() {}
     assert!(c.node(1).core.is_catching_up());
     assert!(!c.form(&[1], &[1]).node(1).core.is_catching_up());
 }
@@ -35,7 +35,7 @@ fn paused_member_is_catching_up_until_its_note_returns() {
 fn term_needs_promises_of_majority() {
     let mut c = Cluster::new(3);
     c.node(2).syncs_left = 0;
-    let term = |c: &mut Cluster| c.node(1).core.dfsm.app().standing().lineage().term;
+    let term = |c: &mut Cluster| c.node(1).core.member.dfsm.app().standing().lineage().term;
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]);
     c.mkdir(1, "a").wait(1);
     assert!(c.node(1).core.tree().find(b"a").is_none());
@@ -111,11 +111,11 @@ fn member_that_joins_is_not_steady_and_gets_waiting_messages() {
     for (joined, steady, resent) in [(&[][..], &[1, 2, 3][..], 0), (&[member(3)], &[1, 2], 1)] {
         let mut c = Cluster::new(4);
         let (now, core) = (c.now, &mut c.node(2).core);
-        let (_, change) = core.dfsm.make_normal(0, 0, Bytes::new());
+        let (_, change) = core.member.dfsm.make_normal(0, 0, Bytes::new());
         core.handle_membership(now, &members, &[]);
         core.handle_message(now, member(2), &change);
         core.handle_membership(now, &members, joined);
-        assert_eq!(core.dfsm.app().continuous_members(), steady);
+        assert_eq!(core.member.dfsm.app().continuous_members(), steady);
         // After two hellos.
         assert_eq!(core.unsent(), 2 + resent);
     }

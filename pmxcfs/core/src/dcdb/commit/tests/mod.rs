@@ -15,14 +15,15 @@ mod returns;
 mod sick;
 mod slow;
 
-use std::time::Duration;
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use super::*;
 use crate::{
     dcdb::{LedgerEdit, StorageError, lineage::Standing},
-    group::NodeInfo,
+    dfsm::Dfsm,
+    group::{McastError, NodeInfo, NodeList},
     memdb::{Op, Stamp},
-    wire::lineage::OfflineKind,
+    wire::{dfsm::Message, lineage::OfflineKind},
 };
 
 /// What the messaging daemon has for a process.
@@ -137,7 +138,7 @@ impl Node {
                 }
                 (Output::Conf(_, reload), _) => note(if reload { "reload" } else { "conf" }),
                 (Output::Leave(last), _) => {
-                    self.farewell = last.filter(|_| core.refused.is_none());
+                    self.farewell = last.filter(|_| core.member.refused.is_none());
                     note("leaves");
                 }
                 (Output::Synchronized, _) => note("session"),
@@ -247,7 +248,7 @@ impl Cluster {
     fn restart(&mut self, id: u32, edit: impl FnOnce(&mut Tree, &mut Standing)) -> &mut Committer {
         let (now, count) = (self.now, self.nodes.len().try_into().unwrap());
         let node = self.node(id);
-        let app = node.core.dfsm.app();
+        let app = node.core.member.dfsm.app();
         let (mut tree, mut standing) = (app.tree().clone(), app.standing().clone());
         edit(&mut tree, &mut standing);
         let (_, edits) = Ledger::load(tree.clone(), &[]).0.next(&tree, &standing);
@@ -291,12 +292,12 @@ impl Cluster {
 
     /// Gives each node a turn, and delivers what was sent. False if nothing has happened.
     fn step(&mut self, events: &mut Vec<String>) -> bool {
-        let joined = self.nodes.iter().filter(|it| it.core.group.is_joined);
+        let joined = self.nodes.iter().filter(|it| it.core.group.is_joined());
         let joined: Vec<MemberId> = joined.map(|it| member(it.id)).collect();
         let (now, mut sent, mut has_moved) = (self.now, Vec::new(), false);
         for node in &mut self.nodes {
             let mut members = joined.clone();
-            members.retain(|it| node.core.group.is_joined && node.reaches.contains(&it.node));
+            members.retain(|it| node.core.group.is_joined() && node.reaches.contains(&it.node));
             if members != node.members {
                 let mut new = members.clone();
                 new.retain(|it| !node.members.contains(it));

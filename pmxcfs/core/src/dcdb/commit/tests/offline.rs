@@ -38,13 +38,20 @@ fn minority_shows_committed_tree_and_writes_at_once_if_forced() {
     c.wait(1);
     assert!(c.node(4).core.publisher.is_empty() && c.node(4).core.tree().find(b"a").is_some());
     for node in c.nodes.iter_mut().filter(|it| it.reaches == [1, 4]) {
-        let mut quorum = node.core.quorum.clone();
+        let mut quorum = node.core.member.quorum.clone();
         (quorum.is_quorate, quorum.is_forced) = (true, true);
         node.core.handle_quorum(c.now, quorum);
     }
     c.mkdir(1, "b").expect(0, "0: n1 done, n1 rw, n4 rw");
     assert_eq!(
-        c.node(1).core.dfsm.app().standing().accepted().unwrap(),
+        c.node(1)
+            .core
+            .member
+            .dfsm
+            .app()
+            .standing()
+            .accepted()
+            .unwrap(),
         OfflineKind::Forced
     );
 }
@@ -287,7 +294,16 @@ fn intact_node_keeps_what_repaired_cluster_lacks() {
 fn intact_node_keeps_copy_of_file_that_was_made_again_after_repair() {
     let mut c = Cluster::new(3);
     c.create(1, "a").create(1, "base").wait(1);
-    let spans = c.node(3).core.dfsm.app().standing().lineage().spans.clone();
+    let spans = c
+        .node(3)
+        .core
+        .member
+        .dfsm
+        .app()
+        .standing()
+        .lineage()
+        .spans
+        .clone();
     for id in [1, 2] {
         repair(&mut c, id, &["a"]);
         c.restart(id, |_, it| it.lineage_mut().spans.clone_from(&spans));
@@ -309,7 +325,16 @@ fn damage_is_no_deletion_after_majority_took_repaired_tree() {
         .create(1, "b")
         .change(1, delete("old"))
         .wait(6);
-    let spans = c.node(1).core.dfsm.app().standing().lineage().spans.clone();
+    let spans = c
+        .node(1)
+        .core
+        .member
+        .dfsm
+        .app()
+        .standing()
+        .lineage()
+        .spans
+        .clone();
     c.restart(3, |_, standing| {
         let lineage = standing.lineage_mut();
         (lineage.term, lineage.promised) = (9, 9);
@@ -332,7 +357,15 @@ fn what_repaired_majority_has_committed_is_kept_if_it_loses() {
     c.form(&[3], &[3]).form(&[1, 2], &[1, 2]);
     c.create(1, "b").wait(1);
     // Under another identity, the change would be merged.
-    let cluster = c.node(1).core.dfsm.app().standing().lineage().cluster;
+    let cluster = c
+        .node(1)
+        .core
+        .member
+        .dfsm
+        .app()
+        .standing()
+        .lineage()
+        .cluster;
     c.restart(3, |_, standing| {
         let lineage = standing.lineage_mut();
         (lineage.cluster, lineage.term, lineage.promised) = (cluster, 9, 9);
@@ -415,7 +448,7 @@ fn host_gets_an_open_configuration_only_when_its_commit_is_on_disk() {
     c.pause(2).pause(3).change(1, write_conf(CONF)).wait(0);
     assert!(c.form(&[1], &[1]).wait(1).contains("n1 EBUSY"));
     let (now, node) = (c.now, c.node(1));
-    let mut quorum = node.core.quorum.clone();
+    let mut quorum = node.core.member.quorum.clone();
     (quorum.is_quorate, quorum.is_forced) = (true, true);
     node.core.handle_quorum(now, quorum);
     node.syncs_left = 1;

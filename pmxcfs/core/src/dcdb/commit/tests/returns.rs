@@ -43,7 +43,7 @@ impl Cluster {
 
     /// What the database of a node holds.
     pub(super) fn image(&mut self, id: u32) -> (Tree, Standing) {
-        let app = self.node(id).core.dfsm.app();
+        let app = self.node(id).core.member.dfsm.app();
         (app.tree().clone(), app.standing().clone())
     }
 
@@ -470,7 +470,10 @@ fn merge_commits_the_change_that_it_finds_before_it_forgets_it() {
         assert!(c.step(&mut Vec::new()));
     }
     let (now, node) = (c.now, c.node(1));
-    let (tree, standing) = (node.core.tree().clone(), node.core.dfsm.app().standing());
+    let (tree, standing) = (
+        node.core.tree().clone(),
+        node.core.member.dfsm.app().standing(),
+    );
     let mut rows = written(Ledger::load(tree.clone(), &[]).0.next(&tree, standing).1);
     let waiting = BTreeMap::from_iter(ledger::unmerged(&node.rows));
     let waiting = waiting.into_iter().map(|(row, it)| (row, Some(it)));
@@ -576,7 +579,13 @@ impl Cluster {
     }
 
     fn has_merged(&mut self, id: u32) -> bool {
-        self.node(id).core.dfsm.app().merge_queue().is_empty()
+        self.node(id)
+            .core
+            .member
+            .dfsm
+            .app()
+            .merge_queue()
+            .is_empty()
     }
 }
 

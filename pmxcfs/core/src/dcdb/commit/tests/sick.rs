@@ -105,7 +105,7 @@ fn peer_that_restarts_in_a_loop_does_not_restart_the_wait() {
     assert!(!c.form(&[1], &[1, 2]).mkdir(1, "a").wait(3).contains("done"));
     c.restart(2, |_, _| {});
     c.node(2).reaches = vec![1, 2];
-    let quorum = c.node(1).core.quorum.clone();
+    let quorum = c.node(1).core.member.quorum.clone();
     let now = c.now;
     c.node(2).core.handle_quorum(now, quorum);
     c.node(1).reaches = vec![1, 2];

@@ -8,7 +8,7 @@ fn is_offline(c: &mut Cluster, id: u32) -> bool {
 }
 
 fn term(c: &mut Cluster, id: u32) -> u64 {
-    c.node(id).core.dfsm.app().standing().lineage().term
+    c.node(id).core.member.dfsm.app().standing().lineage().term
 }
 
 #[track_caller]
@@ -54,7 +54,16 @@ fn restored_session_has_the_next_term_and_no_offline_changes() {
     let mut c = Cluster::new(2);
     let before = term(&mut c, 1);
     c.pause(2).mkdir(1, "a").wait(5);
-    let lineage = |c: &mut Cluster, id| c.node(id).core.dfsm.app().standing().lineage().clone();
+    let lineage = |c: &mut Cluster, id| {
+        c.node(id)
+            .core
+            .member
+            .dfsm
+            .app()
+            .standing()
+            .lineage()
+            .clone()
+    };
     let kind = lineage(&mut c, 1).offline.map(|offline| offline.kind);
     assert_eq!(kind, Some(OfflineKind::Forced));
     c.resume(2).wait(3);
@@ -76,7 +85,7 @@ fn old_notes_of_a_paused_member_do_not_restore_the_session() {
     c.pause(2).resume(1).run(Duration::from_millis(1500));
     c.node(1).syncs_left = u32::MAX;
     c.mkdir(1, "b").wait(2);
-    assert!(c.node(1).core.is_degraded());
+    assert!(c.node(1).core.member.is_degraded());
 }
 
 #[test]
@@ -423,7 +432,7 @@ fn call_outlasts_an_exclusion_that_a_degraded_session_follows() {
         c.node(id).disk = None;
     }
     let events = c.resume(3).wait(30);
-    assert!(c.node(3).core.is_degraded(), "{events}");
+    assert!(c.node(3).core.member.is_degraded(), "{events}");
     assert!(events.contains("n3 done"), "{events}");
 }
 
@@ -604,7 +613,7 @@ fn call_waits_for_as_long_as_the_updates_arrive() {
         // The messaging daemon has taken one of them.
         let (now, core) = (c.now.at, &mut c.node(1).core);
         core.callers.moved(now);
-        core.group.updates.busy.end();
+        core.group.end_busy_updates();
     }
     c.refuses_updates = false;
     assert!(c.wait(1).contains("n1 done"));

@@ -16,8 +16,12 @@ use std::{
 };
 
 use super::{
-    Committer, Now,
+    Facts, Reports,
     paths::{Datagram, Obstacle, Paths},
+};
+use crate::dcdb::commit::{
+    group::GroupMembership,
+    member::Member,
     timing::{DISK_WAIT, FALLBACK_PAUSE, REPEAT, spacing},
 };
 use crate::wire::{
@@ -86,10 +90,6 @@ pub(super) struct Direct {
 }
 
 impl Direct {
-    pub(super) fn end_session(&mut self) {
-        self.exchange = Exchange::default();
-    }
-
     /// The highest version that a member has asked for directly as durable.
     pub(super) fn asked(&self) -> u64 {
         let writers = self.exchange.writers.values();
@@ -109,14 +109,6 @@ impl Direct {
         self.exchange.wanted_in_ring
     }
 
-    /// A change of this member was sent on this route.
-    pub(super) fn count(&mut self, route: Route) {
-        self.since_fallback += u32::from(route == Route::Direct);
-        if self.since_fallback == HALVED_AFTER {
-            (self.since_fallback, self.pause) = (0, self.pause / 2);
-        }
-    }
-
     fn fall_back(&mut self, now: Instant) {
         self.pause = (2 * self.pause).clamp(FALLBACK_PAUSE.0, FALLBACK_PAUSE.1);
         (self.paused_until, self.since_fallback) = (Some(now + self.pause), 0);
@@ -127,9 +119,22 @@ impl Direct {
     }
 }
 
-impl Committer {
-    /// This process receives datagrams on these endpoints, the preferred one first. `secret`: random bytes.
-    pub fn handle_endpoints(&mut self, secret: [u8; 32], endpoints: Vec<Endpoint>) {
+impl Reports {
+    pub(crate) fn end_session(&mut self) {
+        self.direct.exchange = Exchange::default();
+    }
+
+    /// So many changes of this member were sent with direct notes.
+    pub(crate) fn count_direct(&mut self, count: u32) {
+        let direct = &mut self.direct;
+        direct.since_fallback += count;
+        while direct.since_fallback >= HALVED_AFTER {
+            direct.since_fallback -= HALVED_AFTER;
+            direct.pause /= 2;
+        }
+    }
+
+    pub(crate) fn handle_endpoints(&mut self, secret: [u8; 32], endpoints: Vec<Endpoint>) {
         let own = &mut self.direct.own;
         if own.as_ref().is_none_or(|own| own.endpoints != endpoints) {
             let secret = own.as_ref().map_or(Secret(secret), |own| own.secret);
@@ -138,18 +143,15 @@ impl Committer {
         }
     }
 
-    /// Takes the next datagram to send. It may be dropped if that is not possible at once.
-    #[must_use]
-    pub fn poll_datagram(&mut self) -> Option<Datagram> {
+    pub(crate) fn poll_datagram(&mut self) -> Option<Datagram> {
         self.direct.exchange.paths.as_mut()?.poll()
     }
 
-    /// A datagram has arrived, from anywhere.
-    pub fn handle_datagram(&mut self, datagram: &[u8]) {
+    pub(crate) fn handle_datagram(&mut self, datagram: &[u8], own: &mut Member) {
         let exchange = &mut self.direct.exchange;
-        let paths = exchange.paths.as_mut().filter(|_| self.entry.is_some());
+        let paths = exchange.paths.as_mut().filter(|_| own.has_entered());
         let received = paths.and_then(|paths| paths.receive(datagram));
-        let Some(((from, note), session)) = received.zip(self.dfsm.app_mut().session_mut()) else {
+        let Some(((from, note), session)) = received.zip(own.dfsm.app_mut().session_mut()) else {
             return;
         };
         match note {
@@ -163,30 +165,34 @@ impl Committer {
         }
     }
 
-    /// How often this process has waited in vain for the direct notes about a change.
-    #[must_use]
-    pub fn fallbacks(&self) -> u64 {
+    pub(crate) fn fallbacks(&self) -> u64 {
         self.direct.fallbacks
     }
 
-    pub(super) fn handle_contact(&mut self, now: Now, from: MemberId, contact: Contact) {
+    pub(crate) fn handle_contact(
+        &mut self,
+        now: Instant,
+        from: MemberId,
+        contact: Contact,
+        own: &Member,
+    ) {
         let is_member = |member| member == from;
-        let is_known = self.session().is_some_and(|it| it.members().any(is_member));
+        let is_known = own.session().is_some_and(|it| it.members().any(is_member));
         let exchange = &mut self.direct.exchange;
-        if from == self.dfsm.own() {
-            let own = exchange.paths.as_ref().map(Paths::contact);
-            exchange.announced_at.take_if(|_| own == Some(&contact));
+        if from == own.own() {
+            let sent = exchange.paths.as_ref().map(Paths::contact);
+            exchange.announced_at.take_if(|_| sent == Some(&contact));
         } else if is_known {
             if let Some(paths) = &mut exchange.paths {
-                paths.add(now.at, from, &contact);
+                paths.add(now, from, &contact);
             }
             exchange.contacts.insert(from, contact);
         }
     }
 
     /// Another member waits for direct reports up to this version.
-    pub(super) fn owe_reports(&mut self, now: Now, to: MemberId, version: u64) {
-        let members = u32::try_from(self.members().count()).unwrap_or(u32::MAX);
+    pub(super) fn owe_reports(&mut self, now: Instant, to: MemberId, version: u64, own: &Member) {
+        let members = u32::try_from(own.members().count()).unwrap_or(u32::MAX);
         let writer = self.direct.exchange.writers.entry(to).or_default();
         let sent = writer.reported;
         if sent.stored >= writer.version {
@@ -200,18 +206,18 @@ impl Committer {
             // A disk that was behind the last time is not waited for again.
             let is_behind = sent.stored < sent.applied.version;
             let wait = DISK_WAIT * if is_behind { 0 } else { members };
-            writer.report_at.get_or_insert(now.at + wait);
+            writer.report_at.get_or_insert(now + wait);
         }
     }
 
     /// How the notes about a change that is sent now should travel.
-    pub(super) fn route(&self, now: Now) -> Route {
-        let others = self.members().count().saturating_sub(1);
+    pub(crate) fn route(&self, now: Instant, facts: Facts<'_>) -> Route {
+        let others = facts.members().count().saturating_sub(1);
         let paths = self.direct.exchange.paths.as_ref();
         // A slow member would hold up a commit that needs all.
         let is_direct = paths.is_some_and(|paths| paths.reaches_all(others))
-            && self.liveness.all_keep_up()
-            && self.direct.paused_until.is_none_or(|at| at <= now.at);
+            && facts.liveness.all_keep_up()
+            && self.direct.paused_until.is_none_or(|at| at <= now);
         if is_direct {
             Route::Direct
         } else {
@@ -220,16 +226,21 @@ impl Committer {
     }
 
     /// Sends the direct notes that are due, and falls back to the ring if those of others are overdue.
-    pub(super) fn exchange_directly(&mut self, now: Now) {
-        self.announce(now);
+    pub(crate) fn exchange_directly(
+        &mut self,
+        now: Instant,
+        facts: Facts<'_>,
+        group: &mut GroupMembership,
+    ) {
+        self.announce(now, facts, group);
         if let Some(paths) = &mut self.direct.exchange.paths {
-            paths.time_pongs(now.at);
+            paths.time_pongs(now);
         }
-        self.ask_for_syncs(now);
-        self.poll_if_overdue(now);
-        let (progress, timeout) = (self.progress(), self.direct_timeout());
+        self.ask_for_syncs(now, facts);
+        self.poll_if_overdue(now, facts, group);
+        let (progress, timeout) = (self.progress(facts), self.direct_timeout(facts));
         let exchange = &mut self.direct.exchange;
-        let (Some(session), Some(paths)) = (self.dfsm.app().session(), &mut exchange.paths) else {
+        let (Some(session), Some(paths)) = (facts.session(), &mut exchange.paths) else {
             return;
         };
         for (member, version) in session.unaware() {
@@ -259,31 +270,31 @@ impl Committer {
                 shown,
                 synced,
             };
-            if writer.is_due(now.at, &report) {
+            if writer.is_due(now, &report) {
                 (writer.reported, writer.report_at) = (report, None);
                 paths.send(*member, DirectNote::Report(report));
             }
         }
         if exchange.announced_at.is_none() {
-            paths.ping(now.at, timeout);
+            paths.ping(now, timeout);
         }
     }
 
     /// How long a member waits for direct notes. A change takes two round trips after its delivery, and the third is a
     /// margin. The member's first probe is delayed by the same time, so that no member is blamed for a lost note.
-    pub(super) fn direct_timeout(&self) -> Duration {
+    pub(crate) fn direct_timeout(&self, facts: Facts<'_>) -> Duration {
         let paths = self.direct.exchange.paths.as_ref();
-        spacing(self.members().count()) + 3 * paths.map_or(Duration::ZERO, Paths::round_trip)
+        spacing(facts.members().count()) + 3 * paths.map_or(Duration::ZERO, Paths::round_trip)
     }
 
-    fn announce(&mut self, now: Now) {
-        let session = self.dfsm.app().session();
-        let session = session.filter(|it| it.allows_direct() && self.entry.is_some());
+    fn announce(&mut self, now: Instant, facts: Facts<'_>, group: &mut GroupMembership) {
+        let session = facts.session();
+        let session = session.filter(|it| it.allows_direct() && facts.has_entered());
         let (Some(session), Some(own)) = (session.map(|it| it.id), &self.direct.own) else {
             return;
         };
         let exchange = &mut self.direct.exchange;
-        let is_lost = |at| now.at >= at + REPEAT && !self.group.has_unsent();
+        let is_lost = |at| now >= at + REPEAT && !group.has_unsent();
         if exchange.paths.is_some() && !exchange.announced_at.is_some_and(is_lost) {
             return;
         }
@@ -292,23 +303,23 @@ impl Committer {
             endpoints: own.endpoints.clone(),
         };
         exchange.paths.get_or_insert_with(|| {
-            let mut paths = Paths::new(session, self.dfsm.own(), contact.clone());
+            let mut paths = Paths::new(session, facts.own(), contact.clone());
             for (member, contact) in &exchange.contacts {
-                paths.add(now.at, *member, contact);
+                paths.add(now, *member, contact);
             }
             paths
         });
-        exchange.announced_at = Some(now.at);
-        self.group.send_note(&Note::Contact { session, contact });
+        exchange.announced_at = Some(now);
+        group.send_note(&Note::Contact { session, contact });
     }
 
-    fn ask_for_syncs(&mut self, now: Now) {
-        let (wanted, exchange) = (self.callers.wanted(), &self.direct.exchange);
+    fn ask_for_syncs(&mut self, now: Instant, facts: Facts<'_>) {
+        let (wanted, exchange) = (facts.callers.wanted(), &self.direct.exchange);
         if wanted <= exchange.wanted_in_ring {
             return;
         }
-        let is_overdue = self.sync_due().is_some_and(|at| at <= now.at);
-        let is_direct = self.route(now) == Route::Direct && !is_overdue;
+        let is_overdue = self.sync_due(facts).is_some_and(|at| at <= now);
+        let is_direct = self.route(now, facts) == Route::Direct && !is_overdue;
         let exchange = &mut self.direct.exchange;
         match &mut exchange.paths {
             Some(paths) if is_direct => {
@@ -324,25 +335,25 @@ impl Committer {
     }
 
     /// When a sync that was asked for directly is overdue.
-    fn sync_due(&self) -> Option<Instant> {
-        let since = self.callers.syncing_since(self.direct.wanted_in_ring());
-        since.map(|since| since + self.direct_timeout())
+    fn sync_due(&self, facts: Facts<'_>) -> Option<Instant> {
+        let since = facts.callers.syncing_since(self.direct.wanted_in_ring());
+        since.map(|since| since + self.direct_timeout(facts))
     }
 
     /// When a change of this member is overdue.
-    fn change_due(&self) -> Option<Instant> {
-        let since = self.callers.delivered_since(self.notes.required);
-        since.map(|since| since + self.direct_timeout())
+    fn change_due(&self, facts: Facts<'_>) -> Option<Instant> {
+        let since = facts.callers.delivered_since(self.notes.required);
+        since.map(|since| since + self.direct_timeout(facts))
     }
 
     /// When this member polls the others, if it is waiting for direct notes or a proof. A writer does so
     /// first; the others must only cope with a writer that hangs.
-    fn poll_due(&self) -> Option<Instant> {
+    fn poll_due(&self, facts: Facts<'_>) -> Option<Instant> {
         let exchange = &self.direct.exchange;
         let commit = exchange.uncommitted.map(|(since, _)| since);
-        let commit = commit.map(|since| since + 4 * self.direct_timeout());
+        let commit = commit.map(|since| since + 4 * self.direct_timeout(facts));
         let due = self
-            .change_due()
+            .change_due(facts)
             .into_iter()
             .chain(commit)
             .chain(exchange.unproven_since)
@@ -350,59 +361,54 @@ impl Committer {
         Some(exchange.polled_at.map_or(due, |at| due.max(at + REPEAT)))
     }
 
-    fn poll_if_overdue(&mut self, now: Now) {
-        let Some(session) = self.session().filter(|_| self.entry.is_some()) else {
+    fn poll_if_overdue(&mut self, now: Instant, facts: Facts<'_>, group: &mut GroupMembership) {
+        let Some(session) = facts.entered() else {
             return;
         };
-        let (committed, version) = (session.committed(), self.dfsm.app().version());
+        let (committed, version) = (session.committed(), facts.version());
         let (proven, wanted) = (session.proven(), session.wanted().min(version));
         let polled = proven.unwrap_or(self.notes.required);
         let (session, exchange) = (session.id, &mut self.direct.exchange);
         let in_ring = self.notes.written.min(self.notes.required);
         let in_ring = in_ring.max(exchange.wanted_in_ring).min(version);
         let is_unproven = proven.is_some_and(|it| it < in_ring);
-        exchange.unproven_since = is_unproven.then(|| exchange.unproven_since.unwrap_or(now.at));
+        exchange.unproven_since = is_unproven.then(|| exchange.unproven_since.unwrap_or(now));
         let earlier = exchange.uncommitted.filter(|(_, then)| *then == committed);
         let is_open = version > committed.max(polled) || proven.is_some_and(|it| it < wanted);
-        exchange.uncommitted = is_open.then(|| earlier.unwrap_or((now.at, committed)));
-        if self.poll_due().is_some_and(|at| at <= now.at) && !self.group.has_unsent() {
-            if self.change_due().is_some_and(|at| at <= now.at) {
-                self.direct.fall_back(now.at);
+        exchange.uncommitted = is_open.then(|| earlier.unwrap_or((now, committed)));
+        if self.poll_due(facts).is_some_and(|at| at <= now) && !group.has_unsent() {
+            if self.change_due(facts).is_some_and(|at| at <= now) {
+                self.direct.fall_back(now);
             }
-            self.direct.exchange.polled_at = Some(now.at);
-            self.group.send_note(&Note::Poll { session, version });
+            self.direct.exchange.polled_at = Some(now);
+            group.send_note(&Note::Poll { session, version });
         }
     }
 
-    pub(super) fn handle_poll(&mut self, from: MemberId, version: u64) {
-        let app = self.dfsm.app();
-        self.notes.require(version.min(app.version()));
-        self.notes.awaited = match from == self.dfsm.own() {
+    pub(crate) fn handle_poll(&mut self, from: MemberId, version: u64, own: &Member) {
+        self.notes.require(version.min(own.version()));
+        self.notes.awaited = match from == own.own() {
             true => self.notes.awaited.max(self.direct.owed()),
             false => self.notes.required,
         };
-        self.disk.prove(app.standing().proven());
         // Only this member's own poll clears the way for its next one. If any poll did, all members that lag would send
         // another, and their backlog would only grow.
-        if from == self.dfsm.own() {
+        if from == own.own() {
             self.direct.exchange.polled_at = None;
         }
     }
 
     /// When [`Self::exchange_directly`] is due if nothing happens before.
-    pub(super) fn direct_deadline(&self, now: Now) -> Option<Instant> {
+    pub(crate) fn direct_deadline(&self, now: Instant, facts: Facts<'_>) -> Option<Instant> {
         let exchange = &self.direct.exchange;
         let reports = exchange.writers.values().filter_map(|it| it.report_at);
         let ping = exchange.paths.as_ref().and_then(Paths::next_ping);
-        let timers = [ping, self.poll_due(), self.sync_due()];
+        let timers = [ping, self.poll_due(facts), self.sync_due(facts)];
         let timers = timers.into_iter().flatten().chain(reports);
-        timers.filter(|at| *at > now.at).min()
+        timers.filter(|at| *at > now).min()
     }
 
-    /// Why changes are confirmed in the ring rather than directly, as `CAUSE; FIX`. `None` if the cause is temporary,
-    /// or is reported elsewhere.
-    #[doc(hidden)]
-    pub fn detour(&self, now: Now) -> Option<String> {
+    pub(crate) fn detour(&self, now: Instant, facts: Facts<'_>) -> Option<String> {
         const FREE: &str = "'ss -ulpn' there shows whether another program has them";
         let paths = self.direct.exchange.paths.as_ref()?;
         if paths.contact().endpoints.is_empty() {
@@ -411,15 +417,15 @@ impl Committer {
             ));
         }
         let names = |obstacle| {
-            let others = self.members().filter(|it| *it != self.dfsm.own());
+            let others = facts.members().filter(|it| *it != facts.own());
             let hit = others.filter(|it| {
                 // One that has said hello is about to announce its endpoints.
                 let is_about_to =
-                    obstacle == Obstacle::Unannounced && self.liveness.has_greeted(*it);
-                let is_slow = !self.liveness.keeps_up(*it);
-                paths.obstacle(now.at, *it) == Some(obstacle) && !is_about_to && !is_slow
+                    obstacle == Obstacle::Unannounced && facts.liveness.has_greeted(*it);
+                let is_slow = !facts.liveness.keeps_up(*it);
+                paths.obstacle(now, *it) == Some(obstacle) && !is_about_to && !is_slow
             });
-            let names: Vec<String> = hit.map(|it| self.name_of(it.node)).collect();
+            let names: Vec<String> = hit.map(|it| facts.name_of(it.node)).collect();
             (!names.is_empty()).then(|| names.join(", "))
         };
         let texts = [
@@ -442,7 +448,7 @@ impl Committer {
         let mut texts = texts.into_iter();
         let blocked =
             texts.find_map(|(it, what, remedy)| Some(format!("{what} {}; {remedy}", names(it)?)));
-        let is_paused = self.direct.paused_until.is_some_and(|at| now.at < at);
+        let is_paused = self.direct.paused_until.is_some_and(|at| now < at);
         let late =
             "too many confirmations are lost or late; check the network and the load of the nodes";
         blocked.or_else(|| {

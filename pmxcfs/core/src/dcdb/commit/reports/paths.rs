@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::timing::{PING_PAUSE_MAX, ROUND_TRIP_MAX, UNREACHABLE};
+use crate::dcdb::commit::timing::{PING_PAUSE_MAX, ROUND_TRIP_MAX, UNREACHABLE};
 use crate::wire::{
     MemberId,
     direct::{Contact, DirectNote, Endpoint, Envelope, Key, Path},

@@ -1,0 +1,607 @@
+//! Passes each input on to the parts that it concerns, and follows the events to which it leads.
+
+use std::{sync::Arc, time::Instant};
+
+use bytes::Bytes;
+
+use super::{
+    Committer, Endpoint, Now, Output, QuorumState, Request, Severity, Ticket,
+    callers::{Proposal, Who},
+    member::Phase,
+    readiness::AwaitedMerges,
+};
+use crate::{
+    dcdb::{
+        ProposeError, StorageError,
+        participant::{Event, Participant},
+    },
+    dfsm::{Action, App as _, Dfsm, Mode},
+    group::NodeList,
+    memdb::{Op, Tree, is_lock_path},
+    wire::{
+        MemberId,
+        control::Control,
+        dfsm::Message,
+        fuse_msg::FuseMessage,
+        lineage::Activity,
+        note::Mark,
+        piece::{Lane, Piece},
+    },
+};
+
+/// Creating this directory makes every member keep a copy of its database.
+pub(super) const BACKUP_REQUEST: &[u8] = b"priv/lock/pmxcfs-backup";
+
+/// Callers, readers and the disk.
+impl Committer {
+    /// A request of a caller, who gets exactly one [`Output::Answer`].
+    pub fn handle_request(&mut self, now: Now, ticket: Ticket, request: Request) {
+        match request {
+            Request::Change(op, seen) => self.handle_change(now, ticket, op, Mark::None, seen),
+            Request::Append(op) => self.handle_change(now, ticket, op, Mark::Append, 0),
+            Request::Sync if self.member.is_stopping => self
+                .out
+                .push(Output::Answer(ticket, Err(ProposeError::Busy))),
+            Request::Sync => {
+                // If the tree was replaced, wait for all of the new one, which has what the cluster kept of the old.
+                let version = match self.publisher.follows(self.tree()) {
+                    true => self.publisher.version(),
+                    false => self.member.version(),
+                };
+                self.callers
+                    .await_durable(now.at, Who::Caller(ticket), version);
+            }
+        }
+    }
+
+    /// Like [`Self::handle_request`], for a change with a mark. `seen` is the generation of the tree that the caller
+    /// saw.
+    #[doc(hidden)]
+    pub fn handle_change(&mut self, now: Now, ticket: Ticket, op: Op, mark: Mark, seen: u64) {
+        let proposal = Proposal::new(now.at, Who::Caller(ticket), op, mark);
+        self.callers.park(proposal, seen);
+    }
+
+    /// Asks the lowest node to release an old lock; does not wait for it.
+    ///
+    /// # Errors
+    /// If this node is read-only.
+    pub fn request_unlock(&mut self, now: Now, path: &Bytes) -> Result<(), ProposeError> {
+        let entry = self.tree().find(path);
+        let lock = entry.filter(|entry| entry.is_dir() && is_lock_path(path));
+        let Some(checksum) = lock.map(|entry| entry.lock_checksum()) else {
+            return Ok(());
+        };
+        self.accepts()?;
+        if self.member.has_entered() {
+            let path = path.clone();
+            self.send_aside(now, &FuseMessage::UnlockRequest { checksum, path });
+        }
+        Ok(())
+    }
+
+    /// Begins a read barrier for the readers that wait; returns its number.
+    pub fn barrier(&mut self) -> u64 {
+        self.liveness.barrier()
+    }
+
+    /// All readers see the published tree of this generation and version, or a later one.
+    pub fn handle_seen(&mut self, generation: u64, version: u64) {
+        self.publisher.handle_seen(generation, version);
+    }
+
+    /// The job has finished.
+    pub fn handle_stored(&mut self, now: Now, result: Result<(), StorageError>) {
+        let Some(error) = self.disk.handle_stored(result) else {
+            return;
+        };
+        if let Some(tree) = self.disk.roll_back(self.member.tree()) {
+            // No other node has these changes, so they can be refused, as on a standalone node.
+            self.publisher.roll_back(&tree);
+            self.callers
+                .fail_after(tree.root().version, &error.clone().into(), &mut self.out);
+            self.member.dfsm.app_mut().roll_back(tree, now.steady);
+            let text = format!("the database could not be written: {error}");
+            self.out.log(Severity::Detail, text);
+            if !self.disk.has_failed() {
+                return;
+            }
+            self.disk.try_again();
+        }
+        self.disk.fail(now.at, error, &mut self.out);
+    }
+
+    /// The sync has finished.
+    pub fn handle_synced(&mut self, now: Now, result: Result<(), StorageError>) {
+        self.disk.handle_synced(result.is_ok());
+        if let Err(error) = result {
+            self.callers
+                .fail_syncing(&error.clone().into(), &mut self.out);
+            self.disk.try_again();
+            self.disk.fail(now.at, error, &mut self.out);
+        }
+    }
+
+    /// The process or its messaging daemon has not run for a while, and the others may have stopped
+    /// waiting for it.
+    pub fn handle_pause(&mut self) {
+        self.liveness.handle_pause();
+        self.pieces.handle_pause();
+    }
+
+    /// Rejects changes from now on, answers all callers, and has the last state stored.
+    pub fn stop(&mut self) {
+        self.member.is_stopping = true;
+        self.callers.abort_all(&mut self.out);
+        self.disk.finish(self.member.standing().committed());
+    }
+}
+
+/// The messaging daemon, and the other members.
+impl Committer {
+    /// The messaging daemon is connected, and knows this process by that ID.
+    pub fn handle_connected(&mut self, now: Now, own: MemberId) {
+        self.member.dfsm.set_own(own);
+        self.member.dfsm.app_mut().set_own(own);
+        self.group.handle_connected(now.at);
+    }
+
+    /// The connection to the messaging daemon is lost.
+    pub fn handle_disconnected(&mut self, now: Now) {
+        self.handle_quorum(now, QuorumState::default());
+        self.start_over(now.at);
+        self.callers.abort_all(&mut self.out);
+    }
+
+    /// The shell has joined the group, or must try again shortly.
+    pub fn handle_join(&mut self, now: Now, has_joined: bool) {
+        self.group.handle_join(now.at, has_joined);
+    }
+
+    /// Quorum or the ring has changed. Callers whose changes are confirmed by now still succeed.
+    pub fn handle_quorum(&mut self, now: Now, quorum: QuorumState) {
+        self.settle(now);
+        let was_quorate = self.member.quorum.is_quorate;
+        self.liveness.handle_quorum(quorum.is_quorate, &quorum.ring);
+        self.member.quorum = quorum;
+        self.member.admit(false);
+        if !self.member.quorum.is_quorate {
+            self.member.is_ready = false;
+            self.callers.abort_delivered(&mut self.out);
+            self.callers
+                .fail_syncing(&ProposeError::Busy, &mut self.out);
+            if was_quorate {
+                self.callers.lose_quorum(now.at);
+            }
+        } else if !was_quorate {
+            // Quorum may be reported before the membership change that ends this session, so the tree may be outdated.
+            self.handle_pause();
+        }
+        self.member.restart_grace(now.at, was_quorate);
+    }
+
+    /// The configured nodes have changed.
+    pub fn handle_nodes(&mut self, now: Now, nodes: NodeList) {
+        self.member.set_nodes(nodes);
+        self.resync_if_votes_changed(now);
+    }
+
+    /// This process receives datagrams on these endpoints, the preferred one first. `secret`: random bytes.
+    pub fn handle_endpoints(&mut self, secret: [u8; 32], endpoints: Vec<Endpoint>) {
+        self.reports.handle_endpoints(secret, endpoints);
+    }
+
+    /// A datagram has arrived, from anywhere.
+    pub fn handle_datagram(&mut self, datagram: &[u8]) {
+        self.reports.handle_datagram(datagram, &mut self.member);
+    }
+
+    /// `len` bytes of a long message have arrived. That is a sign of life: its sender cannot answer until it has sent
+    /// the rest.
+    #[doc(hidden)]
+    pub fn handle_unfinished(&mut self, from: MemberId, len: usize) {
+        self.liveness.handle_unfinished(from, len);
+    }
+
+    /// The members of the group have changed.
+    pub fn handle_membership(&mut self, now: Now, members: &[MemberId], joined: &[MemberId]) {
+        if !self.group.is_joined() {
+            return;
+        }
+        self.settle(now);
+        let is_ready = self.member.is_ready;
+        let is_left_alone = self.liveness.is_left_alone(facts!(self), members);
+        let is_gone = |old: &MemberId| members.iter().all(|member| member.node != old.node);
+        for member in Vec::from_iter(self.members().filter(is_gone)) {
+            let state = (self.awaited_merges.contains(member), is_ready);
+            self.consult(|liveness, facts| liveness.handle_gone(now.at, facts, member, state));
+        }
+        self.consult(|liveness, facts| {
+            liveness.handle_membership(members, joined);
+            if members.len() > 1 && members.contains(&facts.own()) {
+                liveness.say_hello(now.at, is_ready);
+            }
+        });
+        if !joined.is_empty() {
+            self.announce_merge();
+        }
+        self.regroup(now, members, joined, is_left_alone);
+    }
+
+    /// Starts a synchronization of these members.
+    fn regroup(&mut self, now: Now, members: &[MemberId], joined: &[MemberId], is_alone: bool) {
+        let stays = |node: &u32| {
+            let on_node = |member: &MemberId| member.node == *node;
+            members.iter().any(on_node) && !joined.iter().any(on_node)
+        };
+        self.member.dfsm.app_mut().retain_continuous(stays);
+        self.pieces.forget();
+        self.member.admit(is_alone);
+        self.drive(now, |dfsm| {
+            dfsm.handle_membership(now.steady, members, !joined.is_empty());
+        });
+        self.member.admit(false);
+    }
+
+    /// A message of the group.
+    pub fn handle_message(&mut self, now: Now, from: MemberId, message: &Bytes) {
+        if !self.group.is_joined() || self.liveness.is_excluded(from) {
+            return;
+        }
+        self.liveness.heard(from, message.len());
+        if self.mode() == Mode::StartSync
+            && from != self.member.own()
+            && self.member.dfsm.awaited().1.contains(&from)
+        {
+            // The sender still owes its state, but is working through its backlog, so callers keep waiting.
+            self.callers.moved(now.at);
+        }
+        let Some(message) = self.assemble(now, from, message) else {
+            return;
+        };
+        if Message::is_update(&message) {
+            self.callers.moved(now.at);
+            if from == self.member.own() {
+                self.pieces.pace(Lane::Update).returned(now.at);
+            }
+        }
+        // The message may start a synchronization, and so need this member's claim.
+        let activity = Activity {
+            is_serving: self.member.is_ready,
+            is_merging: self.expects_changes(now),
+        };
+        self.member
+            .dfsm
+            .app_mut()
+            .describe(self.liveness.is_on_probation(), activity);
+        self.member.admit(self.member.is_alone_and_inactive());
+        self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, &message));
+        self.member.admit(false);
+    }
+
+    /// The message to deliver: `message` itself if it is no piece, or the whole message if it is a head. `None` for a
+    /// piece of a tail, and for a message that is incomplete.
+    fn assemble(&mut self, now: Now, from: MemberId, message: &Bytes) -> Option<Bytes> {
+        let Some(piece) = Piece::of(Participant::PROTOCOL, message) else {
+            return Some(message.clone());
+        };
+        if !self.member.takes_pieces() {
+            return None;
+        }
+        if !piece.is_head {
+            self.callers.moved(now.at);
+            let is_own = from == self.member.own();
+            self.pieces.add(now.at, from, is_own, &piece);
+            return None;
+        }
+        let message = self.pieces.complete(from, &piece);
+        if message.is_none() {
+            // Either all members lack a piece, or this member has dropped out of the ring and is about
+            // to learn of that.
+            let text = format!(
+                "a long message of {} is incomplete",
+                self.member.name_of(from.node)
+            );
+            self.out.log(Severity::Detail, text);
+        }
+        message
+    }
+
+    fn handle_control(&mut self, now: Now, from: MemberId, control: Control) {
+        let own = self.member.own();
+        match control {
+            Control::Hello { lease, is_current } => {
+                self.liveness.greet(from, is_current);
+                if from == own {
+                    return;
+                }
+                if self.mode() == Mode::Synced {
+                    // A hello precedes its sender's claim, so Corosync has left out a change of membership.
+                    let listed = self.liveness.forget_leases();
+                    self.handle_membership(now, &listed, &[]);
+                }
+                self.liveness.set_lease(from, lease);
+            }
+            Control::Merged { version } => self.awaited_merges.finished(from, version),
+            // This member leaves even if the others ignore the note, because its sender has stopped waiting.
+            Control::Exclude { member, .. } if member == own => self.leave_excluded(now, from),
+            Control::Exclude { member, among } => {
+                if facts!(self).is_among(member, among) {
+                    self.exclude(now, member, from == own);
+                }
+            }
+            _ => self
+                .consult(|liveness, facts| liveness.handle_control(now.at, facts, from, control)),
+        }
+    }
+
+    fn exclude(&mut self, now: Now, member: MemberId, is_own: bool) {
+        let text = format!(
+            "pmxcfs on {} does not answer; it counts as stopped until it joins again",
+            self.member.name_of(member.node)
+        );
+        self.out.log_once(Severity::Warning, is_own, text);
+        self.settle(now);
+        self.liveness.exclude(member);
+        let members: Vec<MemberId> = self.members().filter(|other| *other != member).collect();
+        let is_left_alone = self.liveness.is_left_alone(facts!(self), &members);
+        self.regroup(now, &members, &[], is_left_alone);
+    }
+
+    /// A member has asked to degrade the session, or to restore it.
+    fn switch_session(&mut self, now: Now, from: MemberId, degrades: bool) {
+        // A member that lacks the last update has dropped out of the ring, and is about to learn of that.
+        if !self.member.dfsm.are_all_synced() {
+            return;
+        }
+        self.settle(now);
+        self.drive(now, |dfsm| dfsm.app_mut().switch_session());
+        let is_own = from == self.member.own();
+        if !degrades {
+            let text = "a majority of the nodes stores the changes again";
+            return self.out.log_once(Severity::Notice, is_own, text);
+        }
+        let text = "too few nodes keep up: changes are accepted with fewer copies until the others have \
+                    caught up";
+        self.out.log_once(Severity::Warning, is_own, text);
+        self.liveness.handle_degraded(now.at, self.member.version());
+        // Activate at once: changes that were under way are delivered right after the switch.
+        self.activate(now);
+    }
+}
+
+/// The events of the state machine.
+impl Committer {
+    /// Gives the state machine an input, and follows what that leads to.
+    pub(super) fn drive(&mut self, now: Now, input: impl FnOnce(&mut Dfsm<Participant>)) {
+        self.member.dfsm.app_mut().set_time(now.unix);
+        input(&mut self.member.dfsm);
+        if self.mode() != Mode::Synced {
+            self.member.phase = Phase::Outside;
+        }
+        if !self.member.takes_pieces() {
+            self.pieces.forget();
+        }
+        while let Some(event) = self.member.dfsm.app_mut().poll_event() {
+            self.follow(now, event);
+        }
+        self.take_actions(now);
+    }
+
+    fn follow(&mut self, now: Now, event: Event) {
+        match event {
+            Event::Applied(change, own, tree) => {
+                let is_request = |entry: &Arc<_>| tree.find(BACKUP_REQUEST) == Some(entry);
+                let is_alone = self.member.is_alone();
+                self.disk.changed(!is_alone);
+                if change.upsert.as_ref().is_some_and(is_request) {
+                    self.disk.keep_copy();
+                }
+                let ticket = own.and_then(|count| self.callers.ticket(count));
+                self.publisher.applied(change, ticket, *tree);
+            }
+            Event::Delivered {
+                from,
+                own,
+                delivery,
+                version,
+                route,
+            } => {
+                if self
+                    .member
+                    .session()
+                    .is_some_and(|it| it.legacy().contains(&from))
+                {
+                    self.publisher.show_uncommitted(version);
+                }
+                if self.awaited_merges.contains(from) {
+                    self.callers.moved(now.at);
+                }
+                self.reports
+                    .note_delivery(now.at, from, route, version, &self.member);
+                if let Some(count) = own {
+                    let (member, out) = (&self.member, &mut self.out);
+                    self.callers
+                        .delivered(now.at, member, count, delivery.result, version, out);
+                }
+            }
+            Event::Replaced {
+                tree,
+                warning,
+                is_continued,
+            } => self.replace_tree(*tree, warning, is_continued),
+            Event::Conf { reload } => self.publisher.conf_changed(reload),
+            Event::GrantUnlock { path, checksum } => {
+                self.send_aside(now, &FuseMessage::Unlock { checksum, path });
+            }
+            Event::Ledger(edits) => drop(self.disk.edit(edits)),
+            Event::Dropped { keeps_tree: true } => self.callers.send_again(u64::MAX),
+            Event::Dropped { .. } if self.callers.awaits_return() => {}
+            Event::Dropped { .. } => self.callers.abort_sent(&mut self.out),
+            Event::Ended => {
+                self.group.end_session();
+                self.callers.end_session();
+                self.liveness.end_session();
+                self.reports.end_session();
+            }
+            Event::Contact(from, contact) => {
+                self.reports
+                    .handle_contact(now.at, from, contact, &self.member)
+            }
+            Event::Polled(from, version) => {
+                self.reports.handle_poll(from, version, &self.member);
+                self.disk.prove(self.member.standing().proven());
+            }
+            Event::Control(from, control) => self.handle_control(now, from, control),
+            Event::Switch { from, degrades } => self.switch_session(now, from, degrades),
+            Event::Elected {
+                mergers,
+                has_serving_majority,
+            } => {
+                self.awaited_merges = AwaitedMerges::new(mergers, self.member.own());
+                if has_serving_majority {
+                    self.liveness.expect_nobody();
+                }
+            }
+            Event::Began(version) => {
+                self.begin(now, version);
+                self.out.push(Output::Synchronized);
+            }
+            Event::Switched(version) => self.begin(now, version),
+            Event::Refused { is_tie } => self.refuse(is_tie),
+            Event::Foreign(member) => self.meet_foreign(member.node),
+        }
+    }
+
+    fn take_actions(&mut self, now: Now) {
+        let mut leave = None;
+        // Notes must not overtake updates if there are legacy members: those are assumed to have all that the leader
+        // has sent before a note.
+        let may_overtake = self
+            .member
+            .session()
+            .is_some_and(|it| it.legacy().is_empty());
+        while let Some(action) = self.member.dfsm.poll_action() {
+            match action {
+                Action::Send { message, or_leave }
+                    if may_overtake && Message::is_update(&message) =>
+                {
+                    self.group.send_update(message, or_leave);
+                }
+                Action::Send { message, or_leave } => {
+                    self.group.send(message, or_leave);
+                }
+                // The participant reports results, with the version that must be confirmed.
+                Action::Answer { .. } => {}
+                Action::Leave { reason } => leave = Some(reason),
+                Action::Log(text) => self.out.log(Severity::Detail, text),
+            }
+        }
+        if let Some(reason) = leave {
+            self.leave(now, &reason);
+        }
+    }
+
+    /// See [`Event::Replaced`].
+    fn replace_tree(&mut self, tree: Tree, warning: Option<String>, is_continued: bool) {
+        let lacks_nothing = warning.is_none() && self.member.merge_queue().is_empty();
+        self.callers.outlast_tree(
+            tree.root().version,
+            is_continued,
+            lacks_nothing,
+            &mut self.out,
+        );
+        self.merging
+            .interrupt(self.member.dfsm.app_mut().merge_queue_mut());
+        self.announce_merge();
+        self.disk.replaced();
+        self.publisher.replaced(tree, is_continued);
+        if let Some(text) = warning {
+            self.disk.keep_copy();
+            self.out.log(Severity::Warning, text);
+        }
+    }
+
+    /// Keeps the other members from waiting for this one's readers while it merges.
+    fn announce_merge(&mut self) {
+        if self.merging.is_unfinished() && (self.member.is_ready || self.liveness.holds_lease()) {
+            self.consult(|liveness, _| liveness.handle_merging());
+        }
+    }
+
+    /// See [`Event::Foreign`].
+    fn meet_foreign(&mut self, node: u32) {
+        self.liveness.handle_met([node].into_iter());
+        let text = format!(
+            "the host at the address of {} has the database of another cluster, or of a \
+             standalone node; it is refused and changes nothing",
+            self.member.name_of(node)
+        );
+        self.out.log(Severity::Warning, text);
+    }
+
+    /// This member is about to leave, because its database is not of this cluster.
+    fn refuse(&mut self, is_tie: bool) {
+        let text = if is_tie {
+            "this node meets a host with the database of another cluster, and is read-only until more \
+             members arrive or that host is gone; find out which of the two has the wrong address, key \
+             or /var/lib/pve-cluster/config.db"
+        } else {
+            "the database of this node is from another cluster, or from a standalone node, and is \
+             refused; to give this host the files of the cluster that it meets, run 'systemctl stop \
+             pve-cluster', move /var/lib/pve-cluster/config.db* away and start it again"
+        };
+        self.group.refuse(self.member.own().node, is_tie);
+        if self.member.refused.replace(text.to_owned()).as_deref() != Some(text) {
+            self.out.log(Severity::Error, text);
+        }
+    }
+
+    pub(super) fn leave(&mut self, now: Now, reason: &str) {
+        let text = format!("leaving the configuration group: {reason}");
+        self.out.log(Severity::Detail, text);
+        let has_timed_out = self.member.dfsm.has_timed_out();
+        let (last, pause) = self.group.farewell(has_timed_out);
+        self.out.push(Output::Leave(last));
+        self.start_over(now.at + pause);
+        // A timeout says nothing against this member's tree, so its callers keep waiting. They are answered if the next
+        // session begins with that tree.
+        if has_timed_out && !self.merging.is_active() {
+            self.callers.leave_round();
+        } else {
+            self.callers.abort_all(&mut self.out);
+        }
+    }
+
+    /// Another member has gone on without this one. Its callers and readers wait until it is back.
+    fn leave_excluded(&mut self, now: Now, by: MemberId) {
+        let text = format!(
+            "this node did not answer in time, and {} has gone on without it; calls wait until \
+             it has joined again",
+            self.member.name_of(by.node)
+        );
+        self.out.log(Severity::Error, text);
+        self.out.push(Output::Leave(None));
+        let pause = self.group.pause_after_exclusion(now.at);
+        self.member.dfsm.app_mut().excluded_by(by);
+        let is_ready = self.member.is_ready;
+        self.start_over(now.at + pause);
+        self.member.is_ready = is_ready;
+        // The changes of a merge do not wait: the merge must look at the new tree before it continues.
+        if self.member.standing().is_left_behind() && !self.merging.is_active() {
+            self.callers.await_return();
+        } else {
+            self.callers.abort_all(&mut self.out);
+        }
+    }
+
+    fn start_over(&mut self, join_at: Instant) {
+        self.member.dfsm.restart();
+        self.member.dfsm.app_mut().start_over();
+        (self.member.phase, self.member.is_ready) = (Phase::Outside, false);
+        self.liveness.start_over();
+        self.reports.end_session();
+        self.pieces.forget();
+        self.group.start_over(join_at);
+    }
+}

@@ -1,0 +1,265 @@
+//! What all parts know about this member: its replica, its session, and how far it has entered that.
+
+use std::time::Instant;
+
+use super::{QuorumState, timing::GRACE};
+use crate::{
+    dcdb::{
+        ProposeError, StorageError,
+        lineage::{Standing, election::Votes},
+        participant::{Admission, Participant},
+        session::{Kind, Session},
+    },
+    dfsm::{Dfsm, Mode},
+    group::{NodeInfo, NodeList},
+    memdb::Tree,
+    merge::MergeQueue,
+    wire::MemberId,
+};
+
+/// Where this member has begun a session.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Entry {
+    /// The sequence number of the database state that holds this member's promise.
+    pub(super) promise: u64,
+    /// The version of the tree at the start of the session.
+    pub(super) start: u64,
+}
+
+/// This member's own steps in a session.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Phase {
+    /// It is not in sync.
+    Outside,
+    /// It has the tree of the session, but what it stores does not count yet. A majority waits for its promises, and a
+    /// minority until `grace_ends` for the nodes that are in the ring but not in the session.
+    Entering { entry: Entry, grace_ends: Instant },
+    /// The database states count from the one with the sequence number `from`.
+    Active { entry: Entry, from: u64 },
+}
+
+impl Phase {
+    pub(super) fn entry(self) -> Option<Entry> {
+        match self {
+            Self::Outside => None,
+            Self::Entering { entry, .. } | Self::Active { entry, .. } => Some(entry),
+        }
+    }
+
+    pub(super) fn active_from(self) -> Option<u64> {
+        match self {
+            Self::Active { from, .. } => Some(from),
+            _ => None,
+        }
+    }
+
+    pub(super) fn grace_ends(self) -> Option<Instant> {
+        match self {
+            Self::Entering { grace_ends, .. } => Some(grace_ends),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    pub(super) dfsm: Dfsm<Participant>,
+    pub(super) phase: Phase,
+    pub(super) quorum: QuorumState,
+    pub(super) nodes: NodeList,
+    /// The name of this node.
+    pub(super) name: String,
+    /// Why this node is kept out of the cluster.
+    pub(super) refused: Option<String>,
+    /// Whether readers have seen the cluster's tree since this node was last away.
+    pub(super) is_ready: bool,
+    pub(super) is_stopping: bool,
+    /// Whether a session was started for the last list of nodes.
+    has_resynced: bool,
+}
+
+impl Member {
+    pub(super) fn new(name: &str, participant: Participant) -> Self {
+        let own = participant.own();
+        Self {
+            dfsm: Dfsm::new(participant, own),
+            phase: Phase::Outside,
+            quorum: QuorumState::default(),
+            nodes: NodeList::default(),
+            name: name.to_owned(),
+            refused: None,
+            is_ready: false,
+            is_stopping: false,
+            has_resynced: false,
+        }
+    }
+
+    pub(super) fn own(&self) -> MemberId {
+        self.dfsm.own()
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        self.dfsm.mode()
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = MemberId> + '_ {
+        self.dfsm.members()
+    }
+
+    /// The working tree.
+    pub(super) fn tree(&self) -> &Tree {
+        self.dfsm.app().tree()
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.dfsm.app().version()
+    }
+
+    pub(super) fn known_committed(&self) -> u64 {
+        self.dfsm.app().known_committed()
+    }
+
+    pub(super) fn standing(&self) -> &Standing {
+        self.dfsm.app().standing()
+    }
+
+    pub(super) fn merge_queue(&self) -> &MergeQueue {
+        self.dfsm.app().merge_queue()
+    }
+
+    pub(super) fn session(&self) -> Option<&Session> {
+        self.dfsm.app().session()
+    }
+
+    /// Whether this member has the tree of its session.
+    pub(super) fn has_entered(&self) -> bool {
+        self.phase.entry().is_some()
+    }
+
+    /// The session, once this member has its tree.
+    pub(super) fn entered(&self) -> Option<&Session> {
+        self.session().filter(|_| self.has_entered())
+    }
+
+    /// Whether what this member stores counts in its session.
+    pub(super) fn is_active(&self) -> bool {
+        self.phase.active_from().is_some()
+    }
+
+    pub(super) fn is_minority(&self) -> bool {
+        self.session().is_some_and(|it| it.kind == Kind::Minority)
+    }
+
+    pub(super) fn is_degraded(&self) -> bool {
+        self.session().is_some_and(Session::is_degraded)
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        self.session().is_some_and(Session::is_alone)
+    }
+
+    pub(super) fn is_alone_and_inactive(&self) -> bool {
+        matches!(self.phase, Phase::Entering { .. }) && self.is_minority() && self.is_alone()
+    }
+
+    /// Whether this node has quorum, and this process is in the group.
+    pub(super) fn is_member(&self) -> bool {
+        self.quorum.is_quorate && self.mode() != Mode::Start
+    }
+
+    pub(super) fn is_majority(&self, members: impl Iterator<Item = MemberId>) -> bool {
+        let votes = self.dfsm.app().votes();
+        votes.is_majority(members.map(|member| member.node))
+    }
+
+    /// See [`Session::proven`].
+    pub(super) fn proven(&self) -> Option<u64> {
+        self.session()?.proven()
+    }
+
+    /// Whether this member has a session, or is getting its tree.
+    pub(super) fn takes_pieces(&self) -> bool {
+        matches!(self.mode(), Mode::Synced | Mode::Update)
+    }
+
+    pub(super) fn name_of(&self, id: u32) -> String {
+        let node = self.nodes.nodes.iter().find(|node| node.id == id);
+        node.map_or_else(|| format!("node {id}"), |node| node.name.clone())
+    }
+
+    pub(super) fn admit(&mut self, is_postponed: bool) {
+        let admission = match (self.quorum.is_quorate, is_postponed) {
+            (false, _) => Admission::NoQuorum,
+            (true, true) => Admission::Postponed,
+            (true, false) => Admission::Applied,
+        };
+        self.dfsm.app_mut().admit(admission);
+    }
+
+    /// Whether changes are accepted; they may have to wait. `trouble`: that of the disk.
+    pub(super) fn accepts(&self, trouble: Option<&StorageError>) -> Result<(), ProposeError> {
+        if self.is_stopping {
+            return Err(ProposeError::Busy);
+        }
+        if matches!(self.mode(), Mode::Error | Mode::VersionError) {
+            let text = "this node cannot take part in the cluster, see the log";
+            return Err(ProposeError::Storage(text.into()));
+        }
+        if let Some(text) = &self.refused {
+            return Err(ProposeError::Storage(text.clone()));
+        }
+        if let Some(error) = trouble {
+            return Err(error.clone().into());
+        }
+        if !self.quorum.is_quorate {
+            return Err(ProposeError::NoQuorum);
+        }
+        Ok(())
+    }
+
+    /// A minority that has gained or lost quorum waits for the missing daemons again.
+    pub(super) fn restart_grace(&mut self, now: Instant, was_quorate: bool) {
+        if let Some(entry) = self.phase.entry()
+            && self.is_minority()
+            && !(was_quorate && self.quorum.is_quorate && self.is_active())
+        {
+            let grace_ends = now + GRACE;
+            self.phase = Phase::Entering { entry, grace_ends };
+            self.dfsm.app_mut().close_offline();
+        }
+    }
+
+    /// The configured nodes have changed.
+    pub(super) fn set_nodes(&mut self, nodes: NodeList) {
+        let votes = Votes(nodes.nodes.iter().map(|it| (it.id, it.votes)).collect());
+        self.dfsm.app_mut().set_votes(nodes.config_version, votes);
+        let name = |node: &NodeInfo| node.name.split('.').next().unwrap_or_default().to_owned();
+        let names = nodes.nodes.iter().map(|node| (node.id, name(node)));
+        self.dfsm.app_mut().set_names(names.collect());
+        self.nodes = nodes;
+        self.has_resynced = false;
+    }
+
+    /// Whether this member has to start a new session, because the configured votes differ from those of the current
+    /// one. True only once for each list of nodes.
+    pub(super) fn takes_new_votes(&mut self) -> bool {
+        let is_outdated =
+            |it: &Session| it.votes != *self.dfsm.app().votes() && it.legacy().is_empty();
+        self.entered().is_some_and(is_outdated)
+            && self.dfsm.is_lowest()
+            && self.dfsm.are_all_synced()
+            && !std::mem::replace(&mut self.has_resynced, true)
+    }
+
+    pub(super) fn validate(&self) -> Result<(), &'static str> {
+        ensure!(
+            !self.has_entered() || (self.mode() == Mode::Synced && self.session().is_some()),
+            "a member enters a session only in sync"
+        );
+        ensure!(
+            self.quorum.is_quorate || !self.is_ready,
+            "a node reports quorum only while it has it"
+        );
+        Ok(())
+    }
+}

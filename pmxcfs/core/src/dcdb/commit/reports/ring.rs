@@ -1,0 +1,171 @@
+//! What this member tells the others about its progress, through the ring.
+//!
+//! Notes are cumulative, and sent only if a member needs them and does not get [direct](super::direct)
+//! ones. With three nodes a change takes four: the writer's poll and its `stored`, and `stored` and `shown` in one
+//! from each of the others.
+
+use std::time::Instant;
+
+use super::{Facts, Reports};
+use crate::{
+    dcdb::commit::{
+        Outputs, Severity,
+        group::GroupMembership,
+        member::Member,
+        timing::{BUSY_TICK, LAG_TIMEOUT, REPEAT},
+    },
+    wire::{
+        MemberId,
+        note::{Note, Progress, Route},
+    },
+};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct ProgressSender {
+    /// The last progress that was sent, and when.
+    sent: Progress,
+    sent_at: Option<Instant>,
+    /// How many progress notes were sent in this session.
+    count: u64,
+    /// Up to this version, this member must report in the ring what it has stored.
+    pub(super) required: u64,
+    /// Up to this version, callers on other nodes wait for this member to report in the ring what it shows.
+    pub(super) awaited: u64,
+    /// The version of this member's last change.
+    pub(super) written: u64,
+    /// When `stored` was first held back, to be sent with `shown`.
+    deferred: Option<Instant>,
+    /// When members were last skipped.
+    skipped_at: Option<Instant>,
+}
+
+impl ProgressSender {
+    pub(super) fn require(&mut self, version: u64) {
+        self.required = self.required.max(version);
+    }
+}
+
+impl Reports {
+    /// A session begins at this version.
+    pub(crate) fn begin(&mut self, version: u64) {
+        self.notes = ProgressSender {
+            required: version,
+            awaited: version,
+            written: version,
+            ..ProgressSender::default()
+        };
+    }
+
+    pub(crate) fn is_deferring(&self) -> bool {
+        self.notes.deferred.is_some()
+    }
+
+    /// A message has led to this version. `route`: how its writer wants the members to report; `None` if it
+    /// needs no reports.
+    pub(crate) fn note_delivery(
+        &mut self,
+        now: Instant,
+        from: MemberId,
+        route: Option<Route>,
+        version: u64,
+        own: &Member,
+    ) {
+        let is_own = from == own.own();
+        if is_own {
+            self.notes.written = version;
+        }
+        match route {
+            Some(Route::Ring) => {
+                self.notes.require(version);
+                // Now that the ring is required up to this version, no writer will poll for an earlier change. So the
+                // direct reports that are still owed must be given in the ring too.
+                let owed = self.notes.awaited.max(self.direct.owed());
+                self.notes.awaited = if is_own { owed } else { version };
+            }
+            Some(Route::Direct) if !is_own => self.owe_reports(now, from, version, own),
+            Some(Route::Direct) | None => {}
+        }
+    }
+
+    /// Sends the notes that are due.
+    pub(crate) fn send_progress(
+        &mut self,
+        now: Instant,
+        facts: Facts<'_>,
+        group: &mut GroupMembership,
+        out: &mut Outputs,
+    ) {
+        let Some(session) = facts.entered() else {
+            self.notes.deferred = None;
+            return;
+        };
+        if session.is_alone() {
+            return;
+        }
+        let progress = self.proven_progress(facts);
+        let notes = &mut self.notes;
+        let sent = notes.sent;
+        let awaited = notes.awaited.max(session.skipped().unwrap_or(0));
+        let is_stored = progress.stored > sent.stored && sent.stored < notes.required;
+        let may_defer = session.commits_in_pairs()
+            && sent.stored >= notes.written
+            && notes.deferred.is_none_or(|since| now < since + BUSY_TICK);
+        let is_lost =
+            notes.sent_at.is_some_and(|at| now >= at + REPEAT) && session.returned != sent;
+        // Only one note is queued at a time. Notes are cumulative, so while Corosync is busy, one replaces many.
+        let is_due = (is_stored && !may_defer)
+            || (progress.shown > sent.shown && sent.shown < awaited)
+            || (progress.synced > sent.synced && sent.synced < session.wanted())
+            || progress.wanted > sent.wanted
+            || (progress.has_promised && !sent.has_promised)
+            || is_lost;
+        notes.deferred = is_stored.then(|| notes.deferred.unwrap_or(now));
+        if is_due && !group.has_unsent() {
+            notes.count += 1;
+            (notes.sent, notes.sent_at, notes.deferred) = (progress, Some(now), None);
+            let (session, count) = (session.id, notes.count);
+            group.send_note(&Note::Ack {
+                session,
+                count,
+                progress,
+            });
+        }
+        self.skip_late(now, facts, group, out);
+    }
+
+    /// Stops waiting for members of version 0.1.0 that have not shown a committed change in time. The note
+    /// takes effect when it is delivered, which proves that the ring is not what holds them up.
+    fn skip_late(
+        &mut self,
+        now: Instant,
+        facts: Facts<'_>,
+        group: &mut GroupMembership,
+        out: &mut Outputs,
+    ) {
+        let (Some(session), Some((version, since))) = (facts.session(), facts.callers.held())
+        else {
+            return;
+        };
+        let is_repeated = self.notes.skipped_at.is_some_and(|at| now < at + REPEAT);
+        if now < since + LAG_TIMEOUT || is_repeated {
+            return;
+        }
+        let is_old = |member| !facts.liveness.has_greeted(member);
+        let (late, session) = (session.late(version, is_old), session.id);
+        for member in late {
+            self.notes.skipped_at = Some(now);
+            group.send_note(&Note::Skip {
+                session,
+                member,
+                version,
+            });
+            let text = format!(
+                "pmxcfs on {} has not confirmed a change for {} s; going on without it until it has \
+                 caught up",
+                facts.name_of(member.node),
+                LAG_TIMEOUT.as_secs()
+            );
+            out.log(Severity::Warning, text);
+        }
+    }
+}

@@ -1,0 +1,475 @@
+//! The steps of [`Committer::advance`]: each gives one part its facts, and carries out what that decides.
+
+use bytes::Bytes;
+
+use super::{
+    Committer, Mcast, Now, Severity,
+    callers::{ChangeFacts, Sending, SyncFacts},
+    group::Failure,
+    liveness::{Decision, Facts, Liveness},
+    member::{Entry, Phase},
+    merging::Parts,
+    timing::{GRACE, LONG_PAUSE, TICK},
+};
+use crate::{
+    dcdb::{
+        ProposeError,
+        session::{Kind, Session},
+    },
+    group::McastError,
+    memdb::Digest,
+    wire::{
+        control::Control,
+        fuse_msg::FuseMessage,
+        lineage::OfflineKind,
+        note::{Note, Progress},
+    },
+};
+
+/// Whether a long message is sent in pieces.
+fn may_split(liveness: &Liveness, facts: Facts<'_>) -> bool {
+    let has_peers = |session: &Session| !session.is_alone() && session.legacy().is_empty();
+    facts.session().is_some_and(has_peers) && liveness.all_are_current(facts)
+}
+
+impl Committer {
+    /// Takes every step that is possible. `send` sends a message to the group.
+    pub fn advance(&mut self, now: Now, send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>) {
+        if now.at >= self.tick_at {
+            self.tick(now);
+        }
+        // First what the input has made possible: each of these steps can enable the next.
+        self.watch_disk(now);
+        self.activate(now);
+        self.settle(now);
+        self.merge(now);
+        // Then the notes about the result. A probe is queued only if no other note is.
+        self.report(now);
+        self.watch_members(now);
+        self.update_ready(now);
+        // Notes go before changes, and changes before the leader's updates, which can take long.
+        while let Err(failure) = self.group.flush(now.at, send) {
+            self.send_failed(now, &failure);
+        }
+        self.send_parked(now, send);
+        while let Err(failure) = self.send_updates(now, send) {
+            self.send_failed(now, &failure);
+        }
+        // Last, so that one transaction has all that the steps above have changed.
+        let demand = self.reports.demand(&self.callers);
+        self.disk.store(now.at, &self.member, demand, &mut self.out);
+    }
+
+    /// Runs the timers that count in seconds.
+    fn tick(&mut self, now: Now) {
+        // After a pause of this process, the states that it waits for may be unread in its queue.
+        let was_paused = now.at >= self.tick_at + LONG_PAUSE;
+        if now.at >= self.tick_at + TICK {
+            // The callers' changes may be in that backlog too, so restart their timeout.
+            self.callers.moved(now.at);
+        }
+        self.tick_at = now.at + TICK;
+        if was_paused || self.liveness.is_merely_slow(facts!(self)) {
+            self.member.dfsm.wait_longer(now.steady);
+        }
+        self.drive(now, |dfsm| dfsm.handle_tick(now.steady));
+        self.consult(|liveness, facts| liveness.restore_if_due(now.at, facts));
+        self.resync_if_votes_changed(now);
+        self.look_for_lost(now);
+        self.merging
+            .look_again(self.member.version(), self.member.merge_queue());
+    }
+
+    pub(super) fn resync_if_votes_changed(&mut self, now: Now) {
+        if !self.member.takes_new_votes() {
+            return;
+        }
+        if self.member.is_alone() {
+            let own = [self.member.own()];
+            self.drive(now, |dfsm| dfsm.handle_membership(now.steady, &own, false));
+        } else {
+            self.drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+        }
+    }
+
+    /// Sends a message whose delivery shows whether earlier changes are lost.
+    fn look_for_lost(&mut self, now: Now) {
+        self.callers.expire(now.at, &mut self.out);
+        if self.callers.is_late(now.at) && self.member.has_entered() && !self.group.has_unsent() {
+            // No such lock exists, so the message has no effect.
+            let message = FuseMessage::UnlockRequest {
+                checksum: Digest::default(),
+                path: Bytes::from_static(b"priv/lock/-"),
+            };
+            self.send_aside(now, &message);
+        }
+    }
+
+    /// Sends a message for which no caller waits.
+    pub(super) fn send_aside(&mut self, now: Now, message: &FuseMessage) {
+        let (subtype, payload) = (message.subtype(), message.encode());
+        let (_, message) = self.member.dfsm.make_normal(now.unix, subtype, payload);
+        self.group.send(message, false);
+    }
+
+    /// Notices a disk that is slow or hangs, and leaves the group if commits have waited too long for it. While another
+    /// daemon hangs, leaving would only make the others wait longer.
+    fn watch_disk(&mut self, now: Now) {
+        self.disk.watch(now.at, &mut self.out);
+        self.liveness
+            .weigh_staying(now.at, facts!(self), self.disk.has_failed());
+        let can_degrade = || self.liveness.all_are_current(facts!(self));
+        let is_blocked = |it: &Session| !it.is_alone() && it.committed() < self.member.version();
+        if let Some(patience) = self.disk.patience(can_degrade)
+            && self.member.session().is_some_and(is_blocked)
+            && let Some(since) = self.liveness.blocking_since()
+            && now.at >= since + patience
+        {
+            self.leave(now, "the other nodes wait for the disk of this node");
+        }
+    }
+
+    /// This member has the tree of a new session, at this version.
+    pub(super) fn begin(&mut self, now: Now, version: u64) {
+        let Some(kind) = self.member.session().map(|session| session.kind) else {
+            return;
+        };
+        if !self.member.is_alone() {
+            self.member.refused = None;
+        }
+        if kind == Kind::Mixed {
+            self.member.dfsm.app_mut().establish(kind);
+        }
+        let state = self.disk.begin_session(self.member.standing().lineage());
+        if let Kind::Majority(_) = kind {
+            self.disk.want_synced(state);
+        }
+        let grace_ends = if self.member.is_degraded() {
+            now.at
+        } else {
+            now.at + GRACE.saturating_sub(self.liveness.waited(now.at))
+        };
+        let entry = Entry {
+            promise: state,
+            start: version,
+        };
+        self.member.phase = match kind {
+            Kind::Mixed => Phase::Active { entry, from: state },
+            _ => Phase::Entering { entry, grace_ends },
+        };
+        self.reports.begin(version);
+        let nodes = self.member.dfsm.members().map(|member| member.node);
+        self.liveness.handle_met(nodes);
+        self.merging.wake();
+    }
+
+    /// Makes this member count in its session. In a majority's session, that is once it and a majority have synced
+    /// their promises; in a minority's, once the wait for missing members is over.
+    pub(super) fn activate(&mut self, now: Now) {
+        self.note_progress();
+        let (
+            Some(session),
+            Phase::Entering {
+                mut entry,
+                grace_ends,
+            },
+        ) = (self.member.session(), self.member.phase)
+        else {
+            return;
+        };
+        let kind = session.kind;
+        if kind == Kind::Minority {
+            let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
+            let is_whole = self.member.quorum.ring.iter().all(has_copy);
+            let has_waited =
+                now.at >= grace_ends && (!self.expects_changes(now) || self.member.is_degraded());
+            if !self.member.quorum.is_quorate || !(is_whole || has_waited) {
+                return;
+            }
+            self.open_offline(now, is_whole);
+        } else if session.is_promised() && self.disk.synced().sequence >= entry.promise {
+            self.member.dfsm.app_mut().establish(kind);
+            self.liveness.handle_established();
+            // A returning legacy daemon ignores terms. If its tree wins by version, an earlier attempt can
+            // still take effect.
+            if !self.member.dfsm.app().is_upgrading() {
+                self.callers.forget_attempts();
+            }
+        } else {
+            return;
+        }
+        let from = self.disk.begin_session(self.member.standing().lineage());
+        if kind == Kind::Minority {
+            self.disk.want_synced(from);
+        }
+        entry.start = entry.start.min(self.member.version());
+        self.member.phase = Phase::Active { entry, from };
+    }
+
+    /// Accepts changes without a majority of the copies.
+    fn open_offline(&mut self, now: Now, is_whole: bool) {
+        if is_whole {
+            // All hosts are in the ring, so none is left that could refuse this one.
+            self.member.refused = None;
+        }
+        // Changes count as witnessed only if no other partition can have quorum. A degraded session does not show
+        // that.
+        let kind = if is_whole && !self.member.quorum.is_forced && !self.member.is_degraded() {
+            OfflineKind::Witnessed
+        } else {
+            OfflineKind::Forced
+        };
+        let is_adopted = !self.publisher.follows(self.tree());
+        if is_adopted {
+            // This member adopted its tree from a majority whose session ended before the tree was committed.
+            // It has no earlier state of that tree to use as a base, so it could not merge the last changes.
+            // Their outcome is unknown.
+            self.callers.fail_after(
+                self.member.known_committed(),
+                &ProposeError::Busy,
+                &mut self.out,
+            );
+        }
+        let is_awaited =
+            !is_adopted && self.callers.last_version() > Some(self.publisher.version());
+        let shown = is_awaited.then(|| self.publisher.tree().clone());
+        self.drive(now, |dfsm| {
+            dfsm.app_mut()
+                .open_offline(kind, now.steady, shown.as_ref())
+        });
+        if !is_whole && !self.member.is_degraded() {
+            let text = "pmxcfs runs on too few nodes: changes are accepted here, and merged when the \
+                        other nodes are back";
+            self.out.log(Severity::Warning, text);
+        }
+    }
+
+    fn progress(&self) -> Progress {
+        self.reports.progress(report_facts!(self))
+    }
+
+    fn note_progress(&mut self) {
+        let (progress, noted) = (
+            self.progress(),
+            self.reports.proven_progress(report_facts!(self)),
+        );
+        if let Some(session) = self.member.dfsm.app_mut().session_mut() {
+            session.set_own(progress, noted);
+        }
+    }
+
+    /// Publishes what is committed and answers what is confirmed, also before a session ends.
+    pub(super) fn settle(&mut self, now: Now) {
+        self.note_progress();
+        self.publish();
+        if self.callers.first_version().is_some()
+            && let Some(facts) = self.change_facts(now)
+        {
+            self.callers.answer_changes(now.at, facts, &mut self.out);
+        }
+        if self.callers.is_syncing() {
+            let facts = self.sync_facts();
+            self.callers.answer_syncs(now.at, &facts, &mut self.out);
+        }
+    }
+
+    fn publish(&mut self) {
+        let Self {
+            member,
+            merging,
+            disk,
+            out,
+            ..
+        } = self;
+        if self.publisher.publish(member, merging, disk, out) {
+            self.callers.sync_at_least(self.publisher.version());
+        }
+    }
+
+    fn change_facts(&self, now: Now) -> Option<ChangeFacts> {
+        let session = self.member.entered()?;
+        let has_disk = self.disk.trouble().is_none() && !self.disk.is_behind(now.at);
+        Some(ChangeFacts {
+            committed: session.committed(),
+            received: session.received(),
+            confirmed: session.confirmed(|member| self.liveness.is_awaited(member)),
+            stored: has_disk.then(|| self.progress().stored),
+            is_merging: self.merging.is_unfinished(),
+        })
+    }
+
+    fn sync_facts(&self) -> SyncFacts {
+        let (member, liveness) = (&self.member, &self.liveness);
+        let (synced, session) = (self.disk.synced(), member.entered());
+        let is_current =
+            synced.generation == self.tree().generation() && !self.disk.may_drop_record(member);
+        SyncFacts {
+            synced: is_current.then_some(synced.version),
+            durable: session.map_or(0, |it| it.durable(|peer| liveness.must_sync(it, peer))),
+            durable_on_prompt: session.map_or(0, |it| it.durable(|peer| liveness.is_awaited(peer))),
+            has_majority: session.is_some() && !member.is_minority(),
+            is_cut_off: !member.quorum.is_quorate || member.refused.is_some(),
+            is_withheld: self.publisher.is_withheld(),
+            trouble: self.disk.trouble().cloned().map(ProposeError::from),
+        }
+    }
+
+    /// Takes the steps of the merge that are possible, and shows its result once it has finished.
+    fn merge(&mut self, now: Now) {
+        let may_submit = self.member.is_active()
+            && self.accepts().is_ok()
+            && self.publisher.follows(self.tree());
+        let mut parts = Parts {
+            member: &mut self.member,
+            disk: &mut self.disk,
+            callers: &mut self.callers,
+            out: &mut self.out,
+        };
+        if self.merging.advance(now, may_submit, &mut parts) {
+            self.publish();
+        }
+    }
+
+    /// Sends the notes about progress that are due.
+    fn report(&mut self, now: Now) {
+        self.reports
+            .exchange_directly(now.at, report_facts!(self), &mut self.group);
+        self.note_progress();
+        self.reports
+            .send_progress(now.at, report_facts!(self), &mut self.group, &mut self.out);
+    }
+
+    /// Gives [`Liveness`] an input, and does what it decides.
+    pub(super) fn consult(&mut self, input: impl FnOnce(&mut Liveness, Facts<'_>)) {
+        input(&mut self.liveness, facts!(self));
+        while let Some(decision) = self.liveness.poll() {
+            match decision {
+                Decision::Send(control) => self.group.send_control(control),
+                Decision::Degrade | Decision::Restore => {
+                    if let Some(session) = self.member.session().map(|session| session.id) {
+                        let degrades = decision == Decision::Degrade;
+                        self.group.send_note(&Note::Switch { session, degrades });
+                    }
+                }
+                Decision::Report(finding) => finding.report(&self.member, &mut self.out),
+            }
+        }
+    }
+
+    /// Notes what this member waits for, and sends the probe that is due.
+    fn watch_members(&mut self, now: Now) {
+        let (published, is_unpublished) = (self.publisher.version(), !self.publisher.is_empty());
+        let shown = self.publisher.shown(self.tree().generation());
+        let has_failed = self.disk.has_failed();
+        // Without a majority, a member shows only what it has stored itself.
+        let cannot_show = has_failed && self.member.is_minority();
+        let has_lapsed = self.disk.is_overdue(now.at) || cannot_show;
+        let may_send = self.group.is_joined() && !self.group.has_unsent();
+        let usual_wait = self.reports.direct_timeout(report_facts!(self));
+        self.consult(|liveness, facts| {
+            liveness.note_stall(now.at, facts, published, is_unpublished);
+            liveness.plan_watch(now.at, facts, usual_wait);
+            liveness.keep_lease(now.at, shown, has_lapsed);
+            if may_send {
+                liveness.report_disk(now.at, facts, has_failed);
+                liveness.probe_if_due(now.at, facts);
+            }
+        });
+    }
+
+    /// Whether a daemon that has died may come back with changes that the members lack.
+    pub(super) fn expects_changes(&self, now: Now) -> bool {
+        Some(now.at) < self.liveness.expected_back(facts!(self))
+    }
+
+    /// Whether the working tree may still lack offline changes that callers on this node have to build on.
+    fn lacks_merges(&self, now: Now) -> bool {
+        let awaits_others = || !self.awaited_merges.is_empty() || self.expects_changes(now);
+        self.merging.is_unfinished()
+            || self.merging.is_active()
+            || !self.member.is_ready && awaits_others()
+    }
+
+    /// Tells the other members when this one has merged, and gives up on those that take too long.
+    fn follow_merges(&mut self, now: Now) {
+        let is_merging = self.merging.is_unfinished() && self.disk.trouble().is_none();
+        let has_finished = self.member.has_entered() && !is_merging && !self.expects_changes(now);
+        if has_finished && self.awaited_merges.take_note() {
+            let version = self.member.version();
+            self.group.send_control(Control::Merged { version });
+        }
+        self.awaited_merges
+            .expire(now.at, &self.member, &self.callers, &mut self.out);
+    }
+
+    /// Whether this node may report quorum, as far as its readers are concerned.
+    fn has_current_reads(&self) -> bool {
+        (self.liveness.holds_lease() || self.liveness.is_on_probation()) && !self.is_catching_up()
+    }
+
+    /// Gives this node its write bits. See [`super::readiness`].
+    fn update_ready(&mut self, now: Now) {
+        if self.merging.is_unfinished() && self.disk.trouble().is_some() {
+            // Its readers get the tree as it is, so the write bits must not return with the disk.
+            self.member.is_ready = false;
+        }
+        self.follow_merges(now);
+        let merged = self.awaited_merges.version();
+        let is_shown = self
+            .member
+            .phase
+            .entry()
+            .is_some_and(|entry| self.progress().shown >= entry.start.max(merged));
+        if !self.member.is_ready
+            && is_shown
+            && self.member.quorum.is_quorate
+            && self.has_current_reads()
+            && !self.lacks_merges(now)
+        {
+            self.member.is_ready = true;
+            self.publish();
+        }
+        if self.member.is_ready && self.member.has_entered() {
+            self.consult(|liveness, facts| liveness.handle_serving(facts));
+        }
+    }
+
+    fn send_parked(&mut self, now: Now, send: Mcast<'_>) {
+        if !self.callers.has_parked() {
+            if !self.group.has_unsent() {
+                self.group.end_busy();
+            }
+            return;
+        }
+        let mut sending = Sending {
+            accepts: self.accepts(),
+            merge_step: self.merging.step(),
+            lacks_merges: self.lacks_merges(now),
+            may_split: may_split(&self.liveness, facts!(self)),
+            route: self.reports.route(now.at, report_facts!(self)),
+            shown: self.publisher.tree(),
+            callers: &mut self.callers,
+            member: &mut self.member,
+            group: &mut self.group,
+            pieces: &mut self.pieces,
+            out: &mut self.out,
+            direct: 0,
+        };
+        sending.send_parked(now, send);
+        self.reports.count_direct(sending.direct);
+    }
+
+    fn send_updates(&mut self, now: Now, send: Mcast<'_>) -> Result<(), Failure> {
+        let may_split = || may_split(&self.liveness, facts!(self));
+        self.group
+            .flush_updates(now.at, &mut self.pieces, may_split, send)
+    }
+
+    fn send_failed(&mut self, now: Now, Failure { error, or_leave }: &Failure) {
+        let text = format!("a message to the configuration group could not be sent: {error}");
+        self.out.log(Severity::Detail, text);
+        if *or_leave {
+            self.drive(now, |dfsm| dfsm.handle_send_failure(&error.to_string()));
+        }
+    }
+}
