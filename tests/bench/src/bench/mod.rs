@@ -17,6 +17,7 @@ pub mod clusters;
 pub mod failover;
 pub mod files;
 mod floor;
+pub mod large;
 pub mod lossy;
 mod report;
 pub mod ring;

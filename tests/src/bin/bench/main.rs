@@ -2,6 +2,7 @@
 //! The other measurements are subcommands.
 
 mod conf_verdicts;
+mod large;
 mod replay;
 mod ring;
 mod ring_load;
@@ -82,6 +83,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Other {
+    Large(large::Arguments),
     Replay(replay::Arguments),
     Ring(ring::Arguments),
     RingLoad(ring_load::Arguments),
@@ -104,6 +106,7 @@ fn main() -> Result<()> {
     let mut arguments = Arguments::parse();
     match arguments.other.take() {
         None => compare(arguments),
+        Some(Other::Large(arguments)) => large::measure(arguments),
         Some(Other::Replay(arguments)) => replay::run(&arguments),
         Some(Other::Ring(arguments)) => ring::measure(arguments),
         Some(Other::RingLoad(arguments)) => ring_load::load(&arguments),

@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use nix::unistd::syncfs;
 
+pub(super) use self::statistics::start_sender;
 pub use report::Report;
 pub use statistics::{STATISTICS_OPTION, run_statistics};
 
@@ -105,11 +106,7 @@ fn one(side: &Side, plan: Plan) -> Result<Vec<u64>> {
 
 /// Starts what sends statistics on a node, and what writes them.
 fn start_statistics(host: &Host, interval: Duration) -> Result<[Program; 2]> {
-    let cache = rrdcached(host)?;
-    let own = std::env::current_exe()?;
-    let (id, interval) = (host.id().to_string(), interval.as_millis().to_string());
-    let sender = host.start("statistics", &own, &[STATISTICS_OPTION, &id, &interval])?;
-    Ok([cache, sender])
+    Ok([rrdcached(host)?, start_sender(host, interval, GUESTS)?])
 }
 
 /// Waits until a node has all files for statistics: creating them is not what happens every hour.

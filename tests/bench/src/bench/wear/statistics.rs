@@ -6,8 +6,7 @@ use std::time::Duration;
 use crate::wait::unix_seconds;
 use anyhow::{Context, Result};
 
-use super::GUESTS;
-use crate::lab::pve2::Service;
+use crate::lab::{Host, Program, pve2::Service};
 use crate::wait::{eventually_ok, rest};
 
 /// First argument that makes the program send statistics on a host.
@@ -16,13 +15,28 @@ pub const STATISTICS_OPTION: &str = "--statistics";
 /// Time limit for the daemon to offer its service.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Sends the statistics of node `id` until the program is killed. `interval` is the time between two
-/// rounds in milliseconds.
+/// Starts the program that sends the statistics of a host with so many guests.
+pub(crate) fn start_sender(host: &Host, interval: Duration, guests: usize) -> Result<Program> {
+    let (id, plan) = (
+        host.id().to_string(),
+        format!("{},{guests}", interval.as_millis()),
+    );
+    host.start(
+        "statistics",
+        &std::env::current_exe()?,
+        &[STATISTICS_OPTION, &id, &plan],
+    )
+}
+
+/// Sends the statistics of node `id` until the program is killed. `plan` has the time between two
+/// rounds in milliseconds, a comma, and the number of guests.
 ///
 /// # Errors
 /// If the daemon does not take them.
-pub fn run_statistics(id: usize, interval: &Path) -> Result<()> {
-    let interval = interval.to_str().context("no number")?.parse()?;
+pub fn run_statistics(id: usize, plan: &Path) -> Result<()> {
+    let plan = plan.to_str().and_then(|plan| plan.split_once(','));
+    let (interval, guests) = plan.context("not two numbers")?;
+    let (interval, guests): (u64, usize) = (interval.parse()?, guests.parse()?);
     let connect = || Ok(Service::connect()?);
     let mut service = eventually_ok(CONNECT_DEADLINE, "the local service", connect)?;
     let mut send = |key: &str, value: &str| service.set_status(key, value);
@@ -32,7 +46,7 @@ pub fn run_statistics(id: usize, interval: &Path) -> Result<()> {
         let node =
             format!("{load}:c:{time}:0.{load}:8:0.{load}:0:64:{load}:8:0:100:50:{time}:{time}");
         send(&format!("rrd/pve2-node/n{id}"), &node)?;
-        for guest in 0..GUESTS {
+        for guest in 0..guests {
             let line = format!(
                 "{load}:vm{guest}:running:0:{time}:4:0.{load}:8:{load}:32:0:{time}:{time}:0:0"
             );
