@@ -74,7 +74,6 @@ pub(super) struct Disk {
     has_failed: bool,
     /// Whether the running job or sync has been reported as slow.
     is_slow: bool,
-    watched_at: Option<Instant>,
     retry_at: Option<Instant>,
 }
 
@@ -102,7 +101,6 @@ impl Disk {
             trouble: None,
             has_failed: false,
             is_slow: false,
-            watched_at: None,
             retry_at: None,
         }
     }
@@ -163,13 +161,8 @@ impl Disk {
         self.is_slow
     }
 
-    /// Keeps a pause of this process from counting against its disk. A running process checks the disk once a tick, so
-    /// the rest of a longer gap was a pause, in which the jobs could not run either.
-    fn discount_pause(&mut self, now: Instant) {
-        let last = self.watched_at.replace(now);
-        let pause = last.map_or(Duration::ZERO, |at| {
-            now.saturating_duration_since(at + TICK)
-        });
+    /// Keeps a pause of this process from counting against its disk. Its jobs could not run either.
+    pub(super) fn discount_pause(&mut self, pause: Duration) {
         let job = self.running.as_mut().map(|job| &mut job.since);
         let sync = self.syncing.as_mut().map(|(_, since)| since);
         for since in job.into_iter().chain(sync) {
@@ -327,7 +320,6 @@ impl Disk {
 
     /// Notices a disk that is slow or hangs.
     pub(super) fn watch(&mut self, now: Instant, out: &mut Outputs) {
-        self.discount_pause(now);
         let is_slow = self.is_late_by(now, Duration::ZERO);
         match (std::mem::replace(&mut self.is_slow, is_slow), is_slow) {
             (false, true) => {

@@ -17,7 +17,7 @@ use crate::{
     },
     dfsm::{Action, App as _, Dfsm, Mode},
     group::NodeList,
-    memdb::{Op, Tree, is_lock_path},
+    memdb::{Change, Op, Tree, is_lock_path},
     wire::{
         MemberId,
         control::Control,
@@ -390,16 +390,7 @@ impl Committer {
 
     fn follow(&mut self, now: Now, event: Event) {
         match event {
-            Event::Applied(change, own, tree) => {
-                let is_request = |entry: &Arc<_>| tree.find(BACKUP_REQUEST) == Some(entry);
-                let is_alone = self.member.is_alone();
-                self.disk.changed(!is_alone);
-                if change.upsert.as_ref().is_some_and(is_request) {
-                    self.disk.keep_copy();
-                }
-                let ticket = own.and_then(|count| self.callers.ticket(count));
-                self.publisher.applied(change, ticket, *tree);
-            }
+            Event::Applied(change, own, tree) => self.applied(change, own, *tree),
             Event::Delivered {
                 from,
                 own,
@@ -438,12 +429,7 @@ impl Committer {
             Event::Dropped { keeps_tree: true } => self.callers.send_again(u64::MAX),
             Event::Dropped { .. } if self.callers.awaits_return() => {}
             Event::Dropped { .. } => self.callers.abort_sent(&mut self.out),
-            Event::Ended => {
-                self.group.end_session();
-                self.callers.end_session();
-                self.liveness.end_session();
-                self.reports.end_session();
-            }
+            Event::Ended => self.end_session(),
             Event::Contact(from, contact) => {
                 self.reports
                     .handle_contact(now.at, from, contact, &self.member)
@@ -500,6 +486,26 @@ impl Committer {
         if let Some(reason) = leave {
             self.leave(now, &reason);
         }
+    }
+
+    /// See [`Event::Applied`].
+    fn applied(&mut self, change: Change, own: Option<u64>, tree: Tree) {
+        let is_request = |entry: &Arc<_>| tree.find(BACKUP_REQUEST) == Some(entry);
+        let is_alone = self.member.is_alone();
+        self.disk.changed(!is_alone);
+        if change.upsert.as_ref().is_some_and(is_request) {
+            self.disk.keep_copy();
+        }
+        let ticket = own.and_then(|count| self.callers.ticket(count));
+        self.publisher.applied(change, ticket, tree);
+    }
+
+    /// See [`Event::Ended`].
+    fn end_session(&mut self) {
+        self.group.end_session();
+        self.callers.end_session();
+        self.liveness.end_session();
+        self.reports.end_session();
     }
 
     /// See [`Event::Replaced`].

@@ -18,6 +18,7 @@
 //! | `publisher` | which tree readers see |
 //! | `merging` | the steps by which offline changes reach the cluster |
 //! | `readiness` | for whose merges this node waits before it gets its write bits |
+//! | `pulse` | for how long this process was paused |
 //! | `timing` | all time limits, and how they depend on each other |
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
@@ -70,6 +71,7 @@ mod merging;
 mod pace;
 mod pieces;
 mod publisher;
+mod pulse;
 mod readiness;
 mod reports;
 mod steps;
@@ -94,6 +96,7 @@ use self::{
     merging::Merging,
     pieces::Pieces,
     publisher::Publisher,
+    pulse::Pulse,
     readiness::AwaitedMerges,
     reports::Reports,
     timing::BUSY_TICK,
@@ -130,7 +133,7 @@ pub struct Committer {
     pieces: Pieces,
     merging: Merging,
     awaited_merges: AwaitedMerges,
-    tick_at: Instant,
+    pulse: Pulse,
     out: Outputs,
 }
 
@@ -155,7 +158,7 @@ impl Committer {
             pieces: Pieces::default(),
             merging,
             awaited_merges: AwaitedMerges::default(),
-            tick_at: now.at,
+            pulse: Pulse::new(now.at),
             out: Outputs::default(),
         }
     }
@@ -238,7 +241,7 @@ impl Committer {
         let next = if is_busy {
             now.at + BUSY_TICK
         } else {
-            self.tick_at
+            self.pulse.tick_at()
         };
         let [probe, pulse] = self.liveness.timers(now.at);
         let timers = [
@@ -249,7 +252,7 @@ impl Committer {
             self.reports.direct_deadline(now.at, report_facts!(self)),
         ];
         let timers = timers.into_iter().flatten().filter(|at| *at > now.at);
-        timers.fold(next.min(self.tick_at), Instant::min)
+        timers.fold(next.min(self.pulse.tick_at()), Instant::min)
     }
 
     /// Whether the shell should join the group now.

@@ -1,5 +1,7 @@
 //! The steps of [`Committer::advance`]: each gives one part its facts, and carries out what that decides.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::{
@@ -9,7 +11,8 @@ use super::{
     liveness::{Decision, Facts, Liveness},
     member::{Entry, Phase},
     merging::Parts,
-    timing::{GRACE, LONG_PAUSE, TICK},
+    pulse::Beat,
+    timing::{GRACE, LAPSE, LONG_PAUSE, TICK},
 };
 use crate::{
     dcdb::{
@@ -35,8 +38,10 @@ fn may_split(liveness: &Liveness, facts: Facts<'_>) -> bool {
 impl Committer {
     /// Takes every step that is possible. `send` sends a message to the group.
     pub fn advance(&mut self, now: Now, send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>) {
-        if now.at >= self.tick_at {
-            self.tick(now);
+        let beat = self.pulse.beat(now.at);
+        self.disk.discount_pause(beat.pause());
+        if let Some(late) = beat.tick {
+            self.tick(now, late);
         }
         // First what the input has made possible: each of these steps can enable the next.
         self.watch_disk(now);
@@ -45,7 +50,7 @@ impl Committer {
         self.merge(now);
         // Then the notes about the result. A probe is queued only if no other note is.
         self.report(now);
-        self.watch_members(now);
+        self.watch_members(now, beat);
         self.update_ready(now);
         // Notes go before changes, and changes before the leader's updates, which can take long.
         while let Err(failure) = self.group.flush(now.at, send) {
@@ -61,14 +66,13 @@ impl Committer {
     }
 
     /// Runs the timers that count in seconds.
-    fn tick(&mut self, now: Now) {
+    fn tick(&mut self, now: Now, late: Duration) {
         // After a pause of this process, the states that it waits for may be unread in its queue.
-        let was_paused = now.at >= self.tick_at + LONG_PAUSE;
-        if now.at >= self.tick_at + TICK {
+        let was_paused = late >= LONG_PAUSE;
+        if late >= TICK {
             // The callers' changes may be in that backlog too, so restart their timeout.
             self.callers.moved(now.at);
         }
-        self.tick_at = now.at + TICK;
         if was_paused || self.liveness.is_merely_slow(facts!(self)) {
             self.member.dfsm.wait_longer(now.steady);
         }
@@ -357,13 +361,13 @@ impl Committer {
     }
 
     /// Notes what this member waits for, and sends the probe that is due.
-    fn watch_members(&mut self, now: Now) {
+    fn watch_members(&mut self, now: Now, beat: Beat) {
         let (published, is_unpublished) = (self.publisher.version(), !self.publisher.is_empty());
         let shown = self.publisher.shown(self.tree().generation());
         let has_failed = self.disk.has_failed();
         // Without a majority, a member shows only what it has stored itself.
         let cannot_show = has_failed && self.member.is_minority();
-        let has_lapsed = self.disk.is_overdue(now.at) || cannot_show;
+        let has_lapsed = beat.gap > LAPSE || self.disk.is_overdue(now.at) || cannot_show;
         let may_send = self.group.is_joined() && !self.group.has_unsent();
         let usual_wait = self.reports.direct_timeout(report_facts!(self));
         self.consult(|liveness, facts| {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::{Decision, Facts, Finding, Liveness};
-use crate::dcdb::commit::timing::{CACHES_EMPTY, LAPSE, PROBATION, PULSE, REPEAT, spacing};
+use crate::dcdb::commit::timing::{CACHES_EMPTY, PROBATION, PULSE, REPEAT, spacing};
 use crate::{
     dcdb::commit::backoff::Backoff,
     wire::control::{Control, LeaseState},
@@ -34,7 +34,6 @@ struct Probation {
     since: Instant,
     length: Duration,
     until: Instant,
-    last_pulse: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -198,7 +197,6 @@ impl Liveness {
             since: now,
             length,
             until: now + length,
-            last_pulse: now,
         });
         let finding = Finding::OnProbation(length);
         self.decisions.push_back(Decision::Report(finding));
@@ -248,11 +246,8 @@ impl Liveness {
             lease.passed = lease.passed.max(count);
             lease.returns.pop_front();
         }
-        if let Some(probation) = &mut lease.probation {
-            if now > probation.last_pulse + LAPSE || has_lapsed {
-                probation.until = now + probation.length;
-            }
-            probation.last_pulse = now;
+        if let Some(probation) = lease.probation.as_mut().filter(|_| has_lapsed) {
+            probation.until = now + probation.length;
         }
     }
 
