@@ -11,6 +11,15 @@
     reason = "the hidden modules are read with their private items"
 )]
 
+/// Returns from a `validate` method with the invariant that does not hold.
+macro_rules! ensure {
+    ($holds:expr, $invariant:literal) => {
+        if !$holds {
+            return Err($invariant);
+        }
+    };
+}
+
 pub mod confwatch;
 pub mod dcdb;
 pub mod dfsm;

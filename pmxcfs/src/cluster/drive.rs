@@ -116,6 +116,7 @@ impl Shared {
         let mut deferred = Deferred::default();
         let send = &mut |message: &Bytes| self.sender.mcast(GroupName::Config, message);
         core.committer.advance(now, send);
+        debug_assert_eq!(core.committer.validate(), Ok(()));
         while let Some(datagram) = core.committer.poll_datagram() {
             self.sockets.send(&datagram);
         }

@@ -503,6 +503,24 @@ impl Session {
         skipped.map(|(member, _)| member.node)
     }
 
+    pub(super) fn validate(&self) -> Result<(), &'static str> {
+        ensure!(
+            self.confirmed(|_| false) <= self.committed,
+            "a confirmed version is committed"
+        );
+        ensure!(
+            self.durable(|_| false) <= self.committed,
+            "a durable version is committed"
+        );
+        ensure!(
+            !matches!(self.kind, Kind::Majority(_))
+                || self.committed == self.told
+                || self.is_promised(),
+            "nothing is committed under a term before a majority has promised it"
+        );
+        Ok(())
+    }
+
     /// Whether this member forms a majority with each single other member. The writer's note then suffices to commit a
     /// change here, so this member can report `stored` and `shown` in one note.
     pub(super) fn commits_in_pairs(&self) -> bool {

@@ -260,6 +260,21 @@ impl Member {
             self.quorum.is_quorate || !self.is_ready,
             "a node reports quorum only while it has it"
         );
-        Ok(())
+        if let Some(session) = self.entered() {
+            let lineage = self.standing().lineage();
+            if let Kind::Majority(term) = session.kind {
+                ensure!(
+                    lineage.promised == term,
+                    "a member of a majority's session has promised its term"
+                );
+                ensure!(
+                    !self.is_active() || lineage.term == term && lineage.offline.is_none(),
+                    "a member counts in a majority's session once its tree has that term"
+                );
+            }
+            session.validate()?;
+        }
+        self.standing().validate(self.version())?;
+        self.merge_queue().validate()
     }
 }

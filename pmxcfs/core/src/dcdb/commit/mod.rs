@@ -23,15 +23,6 @@
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
 
-/// Returns from a `validate` method with the invariant that does not hold.
-macro_rules! ensure {
-    ($holds:expr, $invariant:literal) => {
-        if !$holds {
-            return Err($invariant);
-        }
-    };
-}
-
 /// The facts for [`Liveness`]. Unlike a method, a macro borrows only these fields of the committer.
 macro_rules! facts {
     ($committer:ident) => {
@@ -408,7 +399,7 @@ impl Committer {
         self.reports.detour(now.at, report_facts!(self))
     }
 
-    /// Checks the invariants that hold after each [`Self::advance`]. For the tests and the simulator.
+    /// Checks the invariants that hold after each [`Self::advance`]. For the simulator and debug builds.
     ///
     /// # Errors
     /// The invariant that does not hold.

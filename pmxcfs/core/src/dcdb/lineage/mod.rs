@@ -106,6 +106,35 @@ impl Standing {
         }
     }
 
+    /// Checks the invariants, for a tree of this version.
+    pub(super) fn validate(&self, version: u64) -> Result<(), &'static str> {
+        let (lineage, marks) = (&self.lineage, self.watermarks);
+        ensure!(
+            lineage.term <= lineage.promised,
+            "a tree has only a term that its node has promised"
+        );
+        ensure!(
+            lineage.spans.is_sorted_by_key(|span| span.start),
+            "spans begin at ascending versions"
+        );
+        ensure!(
+            lineage
+                .spans
+                .iter()
+                .all(|span| span.term <= lineage.promised),
+            "no span has a term above the promise"
+        );
+        ensure!(
+            lineage.offline.is_none_or(|it| it.base <= version),
+            "offline changes follow their base"
+        );
+        ensure!(
+            marks.committed <= version.min(marks.maybe_confirmed),
+            "nothing counts as committed that the tree lacks, or that no caller may know of"
+        );
+        Ok(())
+    }
+
     /// The sessions that have made the tree.
     pub(super) fn past(&self, tree: &Tree) -> Vec<Stretch> {
         self.lineage.stretches(0, tree.root().version)
