@@ -15,7 +15,7 @@ use pmxcfs::{
     wire::MemberId,
 };
 
-use crate::{disk::Disk, event::Shape};
+use crate::disk::Disk;
 
 /// What a process gets from the network.
 #[derive(Clone, Debug)]
@@ -59,6 +59,30 @@ pub(crate) struct Turn {
     pub(crate) has_acted: bool,
 }
 
+impl Turn {
+    /// Passes what was sent to those of the daemons that are `members`, a sorted list.
+    pub(crate) fn transmit<'a>(
+        &self,
+        from: MemberId,
+        members: &[MemberId],
+        daemons: impl Iterator<Item = &'a mut Daemon>,
+    ) {
+        for daemon in daemons {
+            let to = daemon.member;
+            let messages = self
+                .messages
+                .iter()
+                .map(|it| Input::Message(from, it.clone()));
+            let datagrams = self.datagrams.iter().filter(|it| it.node == to.node);
+            for input in messages.chain(datagrams.map(|it| Input::Datagram(it.bytes.clone()))) {
+                if members.binary_search(&to).is_ok() {
+                    daemon.receive(input);
+                }
+            }
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Daemon {
     pub(crate) core: Committer,
@@ -85,24 +109,24 @@ pub(crate) fn node_of(member: MemberId) -> usize {
     member.node as usize - 1
 }
 
-fn node_list(shape: Shape) -> NodeList {
+pub(crate) fn node_list(count: usize, votes: impl Fn(usize) -> u32) -> NodeList {
     let node = |node| NodeInfo {
         id: node_id(node),
         name: format!("n{}", node + 1),
-        votes: shape.votes([node]),
+        votes: votes(node),
         ring0_addr: None,
     };
     NodeList {
         cluster_name: "explorer".into(),
         config_version: 1,
-        nodes: (0..shape.nodes()).map(node).collect(),
+        nodes: (0..count).map(node).collect(),
     }
 }
 
 impl Daemon {
     pub(crate) fn start(
         now: Now,
-        shape: Shape,
+        nodes: NodeList,
         member: MemberId,
         disk: &Disk,
         runtime: &mut Runtime,
@@ -117,7 +141,7 @@ impl Daemon {
         shown.iter().for_each(|it| core.begin_with(it));
         core.set_abandoned(runtime.open(&tree));
         core.handle_connected(now, member);
-        core.handle_nodes(now, node_list(shape));
+        core.handle_nodes(now, nodes);
         let address = SocketAddr::from((member.node.to_be_bytes(), 5404));
         let secret = [member.pid.to_le_bytes()[0]; 32];
         core.handle_endpoints(secret, vec![Endpoint::new(0, address)]);
@@ -140,6 +164,21 @@ impl Daemon {
         // A stall ends with the process.
         if !self.is_stalled {
             self.inbox.push_back(input);
+        }
+    }
+
+    /// Tells it of the members of its group, if they have changed.
+    pub(crate) fn list(&mut self, all: &[MemberId]) {
+        if !self.is_joined {
+            self.listed.clear();
+        } else if all != self.listed {
+            let is_new = |it: &&MemberId| match self.listed.is_empty() {
+                true => **it == self.member,
+                false => !self.listed.contains(it),
+            };
+            let new = all.iter().filter(is_new).copied().collect();
+            self.receive(Input::Members(all.to_vec(), new));
+            self.listed = all.to_vec();
         }
     }
 

@@ -3,6 +3,8 @@
 //! The simulator draws long histories at random, and so can miss a short sequence of ordinary events for good. Here
 //! the network loses nothing and the cluster comes to rest after each event, so all sequences can be tried. A second
 //! pass lets one event interrupt another at each of its steps.
+//!
+//! [`Load`] runs the same daemons in a large cluster.
 
 mod client;
 mod cluster;
@@ -10,6 +12,7 @@ mod daemon;
 mod disk;
 mod event;
 mod fold;
+mod load;
 mod objects;
 mod oracle;
 mod quorum;
@@ -19,6 +22,7 @@ mod search;
 pub use self::{
     cluster::Cluster,
     event::{Action, Event, Sequence, Shape},
+    load::{Burst, Load, Tally},
     oracle::Violation,
     script::random_script,
     search::{Finding, Outcome, Search},

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, process::ExitCode};
 
 use clap::{Parser, ValueEnum as _};
-use explorer::{Cluster, Search, Sequence, Shape, Violation, random_script};
+use explorer::{Burst, Cluster, Load, Search, Sequence, Shape, Violation, random_script};
 
 /// Run small clusters through every sequence of events
 #[derive(Debug, Parser)]
@@ -25,7 +25,10 @@ struct Arguments {
     /// Print so many random sequences for each cluster, as scripts for 'bench replay'
     #[arg(long, value_name = "COUNT")]
     scripts: Option<u64>,
-    /// First seed of the scripts
+    /// Put a cluster of so many nodes under load instead, and count its messages during and after each burst
+    #[arg(long, value_name = "NODES", value_parser = clap::value_parser!(u8).range(3..))]
+    load: Option<u8>,
+    /// First seed of the scripts, or that of the load
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// How many sequences to print for each rule that is violated
@@ -78,8 +81,25 @@ fn explore(shape: Shape, arguments: &Arguments) -> Result<bool, Violation> {
     Ok(counts.is_empty())
 }
 
+fn load(nodes: usize, seed: u64) {
+    let mut load = Load::new(nodes, seed);
+    for burst in [None]
+        .into_iter()
+        .chain(Burst::value_variants().iter().copied().map(Some))
+    {
+        let name = burst.map_or("Start".into(), |it| format!("{it:?}"));
+        println!("{name}, 15 s: {}", load.run(burst, 15));
+        println!("    next 15 s: {}", load.run(None, 15));
+        println!("    next 5 s: {}", load.run(None, 5));
+    }
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if let Some(nodes) = arguments.load {
+        load(nodes.into(), arguments.seed);
+        return ExitCode::SUCCESS;
+    }
     let shapes = match &arguments.clusters[..] {
         [] => Shape::value_variants(),
         shapes => shapes,

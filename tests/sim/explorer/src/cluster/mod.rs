@@ -10,7 +10,7 @@ use pmxcfs::{dcdb::commit::Now, wire::MemberId};
 
 use self::calls::Caller;
 use crate::{
-    daemon::{Daemon, Runtime, node_id},
+    daemon::{Daemon, Runtime, node_id, node_list},
     disk::Disk,
     event::{Action, Event, Sequence, Shape},
     objects::first_tree,
@@ -231,7 +231,8 @@ impl Cluster {
     fn start_daemon(&mut self, node: usize) {
         let (now, member) = (self.now(), self.next_member(node));
         let host = &mut self.hosts[node];
-        let daemon = Daemon::start(now, self.shape, member, &host.disk, &mut host.runtime);
+        let nodes = node_list(self.shape.nodes(), |node| self.shape.votes([node]));
+        let daemon = Daemon::start(now, nodes, member, &host.disk, &mut host.runtime);
         (host.daemon, host.restart_at) = (Some(daemon), None);
         self.tell_quorum(node);
     }

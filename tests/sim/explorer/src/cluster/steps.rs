@@ -1,6 +1,6 @@
 //! The rings and groups of a cluster, and the turns that its daemons take until it rests.
 
-use std::{net::IpAddr, time::Duration};
+use std::time::Duration;
 
 use pmxcfs::{dcdb::commit::QuorumState, dfsm::Mode, wire::MemberId};
 
@@ -86,19 +86,8 @@ impl Cluster {
                 .filter(|it| it.is_joined)
                 .map(|it| it.member)
                 .collect();
-            let Some(daemon) = &mut self.hosts[node].daemon else {
-                continue;
-            };
-            if !daemon.is_joined {
-                daemon.listed.clear();
-            } else if all != daemon.listed {
-                let is_new = |it: &&MemberId| match daemon.listed.is_empty() {
-                    true => **it == daemon.member,
-                    false => !daemon.listed.contains(it),
-                };
-                let new = all.iter().filter(is_new).copied().collect();
-                daemon.receive(Input::Members(all.clone(), new));
-                daemon.listed = all;
+            if let Some(daemon) = &mut self.hosts[node].daemon {
+                daemon.list(&all);
             }
         }
     }
@@ -221,7 +210,8 @@ impl Cluster {
         }
         let (from, listed) = (daemon.member, daemon.listed.clone());
         let has_regrouped = daemon.is_joined != was_joined;
-        self.transmit(from, &listed, &turn);
+        let daemons = self.hosts.iter_mut().filter_map(|it| it.daemon.as_mut());
+        turn.transmit(from, &listed, daemons);
         if has_regrouped {
             self.regroup();
         }
@@ -239,21 +229,6 @@ impl Cluster {
             self.answered(answer)?;
         }
         Ok(has_shown || turn.has_acted || !turn.messages.is_empty())
-    }
-
-    fn transmit(&mut self, from: MemberId, members: &[MemberId], turn: &Turn) {
-        for daemon in self.hosts.iter_mut().filter_map(|it| it.daemon.as_mut()) {
-            if !members.contains(&daemon.member) {
-                continue;
-            }
-            for message in &turn.messages {
-                daemon.receive(Input::Message(from, message.clone()));
-            }
-            let address = IpAddr::from(daemon.member.node.to_be_bytes());
-            for datagram in turn.datagrams.iter().filter(|it| it.to.ip() == address) {
-                daemon.receive(Input::Datagram(datagram.bytes.clone()));
-            }
-        }
     }
 
     /// Has the oracle judge what readers have seen in a turn. Returns whether that was anything new.

@@ -1,0 +1,258 @@
+//! A large cluster on one machine, where every message costs CPU time. It shows whether load makes more load.
+//!
+//! The daemons take turns, and the clock advances by what each turn costs. Every node renews a lock and replaces its
+//! status every five seconds, as HA does. For a while, a burst makes the machine slower, or hits some daemons.
+
+mod tally;
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use clap::ValueEnum;
+use pmxcfs::{
+    dcdb::commit::{Now, QuorumState, Request, timing::PAUSED},
+    memdb::{Op, Stamp, Tree},
+    wire::MemberId,
+};
+use rng::Rng;
+
+pub use self::tally::Tally;
+use crate::{
+    daemon::{Daemon, Input, Runtime, Turn, node_id, node_list},
+    disk::Disk,
+    objects::write,
+};
+
+/// Time between two rounds of a node.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// The costs in microseconds, on a machine for 50 nodes. A packet to the group is paid for each member.
+const TURN: u64 = 20;
+const PACKET: u64 = 25;
+const DATAGRAM: u64 = 10;
+const TRANSACTION: u64 = 100;
+const PACKET_BYTES: usize = 1400;
+
+/// What happens to the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Burst {
+    /// The machine is ten times slower
+    Slow,
+    /// All nodes write without a pause
+    Writes,
+    /// One daemon hangs
+    Hang,
+    /// A third of the daemons restarts, one right after the other
+    Restarts,
+}
+
+#[derive(Debug)]
+struct Node {
+    daemon: Daemon,
+    disk: Disk,
+    ran_at: Duration,
+    wakes_at: Duration,
+    /// When its round has begun, or the next one begins.
+    round_at: Duration,
+    /// The rest of that round. The first change is under way.
+    round: VecDeque<Op>,
+}
+
+/// The cluster and its machine.
+#[derive(Debug)]
+pub struct Load {
+    nodes: Vec<Node>,
+    count: usize,
+    origin: Instant,
+    elapsed: Duration,
+    processes: u32,
+    burst: Option<Burst>,
+    rng: Rng,
+    tally: Tally,
+}
+
+fn lock_of(node: usize) -> Bytes {
+    format!("priv/lock/n{node}").into()
+}
+
+fn round_of(node: usize, time: Duration) -> VecDeque<Op> {
+    let to = Bytes::from(format!("status-{node}"));
+    let from = Bytes::from(format!("status-{node}.tmp.{}", time.as_micros()));
+    let (path, mtime) = (lock_of(node), u32::MAX);
+    [
+        Op::Mtime { path, mtime },
+        Op::Create { path: from.clone() },
+        write(from.clone(), "active".into()),
+        Op::Rename { from, to },
+    ]
+    .into()
+}
+
+impl Load {
+    /// So many nodes, whose daemons are about to start with the same tree.
+    #[must_use]
+    pub fn new(count: usize, seed: u64) -> Self {
+        let mut tree = Tree::new();
+        let dirs = ["priv", "priv/lock"].map(|it| (it.into(), 1)).into_iter();
+        for (path, writer) in dirs.chain((0..count).map(|it| (lock_of(it), node_id(it)))) {
+            tree.apply(&Op::Mkdir { path }, Stamp { writer, mtime: 1 });
+        }
+        let mut load = Self {
+            nodes: Vec::new(),
+            count,
+            origin: corosync_os::clock::now(),
+            elapsed: Duration::ZERO,
+            processes: 0,
+            burst: None,
+            rng: Rng::new(seed),
+            tally: Tally::default(),
+        };
+        load.nodes = (0..count)
+            .map(|at| load.start(at, Disk::new(tree.clone())))
+            .collect();
+        load
+    }
+
+    fn now(&self) -> Now {
+        Now {
+            at: self.origin + self.elapsed,
+            steady: self.elapsed.as_secs(),
+            unix: 1,
+        }
+    }
+
+    fn start(&mut self, at: usize, disk: Disk) -> Node {
+        self.processes += 1;
+        let member = MemberId {
+            node: node_id(at),
+            pid: self.processes,
+        };
+        let nodes = node_list(self.count, |_| 1);
+        let mut daemon = Daemon::start(self.now(), nodes, member, &disk, &mut Runtime::default());
+        daemon.receive(Input::Quorum(QuorumState {
+            is_quorate: true,
+            is_forced: false,
+            ring: (0..self.count).map(node_id).collect(),
+        }));
+        Node {
+            daemon,
+            disk,
+            ran_at: self.elapsed,
+            wakes_at: self.elapsed,
+            round_at: self.next_slot(at),
+            round: VecDeque::new(),
+        }
+    }
+
+    /// The rounds of all nodes are spread evenly over the interval.
+    fn next_slot(&self, at: usize) -> Duration {
+        let mut slot = INTERVAL * node_id(at) / node_id(self.count - 1);
+        while slot < self.elapsed {
+            slot += INTERVAL;
+        }
+        slot
+    }
+
+    /// Lets so many seconds pass, and returns what has happened in them.
+    pub fn run(&mut self, burst: Option<Burst>, seconds: u64) -> Tally {
+        let end = self.elapsed + Duration::from_secs(seconds);
+        self.burst = burst;
+        for at in (0..self.count / 3).filter(|_| burst == Some(Burst::Restarts)) {
+            self.nodes[at] = self.start(at, self.nodes[at].disk.clone());
+            self.regroup();
+        }
+        let running = usize::from(burst == Some(Burst::Hang))..self.count;
+        while self.elapsed < end {
+            let is_due = |it: &Node| it.daemon.is_runnable() || it.wakes_at <= self.elapsed;
+            let mut due = Vec::from_iter(running.clone().filter(|at| is_due(&self.nodes[*at])));
+            if due.is_empty() {
+                let timers = running.clone().map(|at| self.nodes[at].wakes_at);
+                self.elapsed = timers.fold(end, Duration::min);
+            }
+            while !due.is_empty() {
+                let at = due.swap_remove(self.rng.index(due.len()));
+                // No scheduler is quite fair.
+                if self.rng.chance(800) {
+                    self.turn(at);
+                }
+            }
+        }
+        for node in &self.nodes[running] {
+            self.tally.round(self.elapsed.saturating_sub(node.round_at));
+        }
+        std::mem::take(&mut self.tally)
+    }
+
+    fn turn(&mut self, at: usize) {
+        let (now, node) = (self.now(), &mut self.nodes[at]);
+        if self.elapsed - std::mem::replace(&mut node.ran_at, self.elapsed) > PAUSED {
+            node.daemon.core.handle_pause();
+        }
+        let was_joined = node.daemon.is_joined;
+        let turn = node.daemon.turn(now, &mut node.disk);
+        node.wakes_at = node.daemon.core.deadline(now) - self.origin;
+        let has_regrouped = node.daemon.is_joined != was_joined;
+        let (from, members) = (node.daemon.member, node.daemon.listed.clone());
+        turn.transmit(
+            from,
+            &members,
+            self.nodes.iter_mut().map(|it| &mut it.daemon),
+        );
+        if has_regrouped {
+            self.regroup();
+        }
+        self.call(at, &turn);
+        self.pay(&turn);
+    }
+
+    /// Makes the next change of a node's round, if that is due.
+    fn call(&mut self, at: usize, turn: &Turn) {
+        let (now, slot) = (self.now(), self.next_slot(at));
+        let node = &mut self.nodes[at];
+        let mut may_call = turn.answer.is_some();
+        if may_call && node.round.pop_front().is_some() && node.round.is_empty() {
+            self.tally.round(self.elapsed - node.round_at);
+            node.round_at = if self.burst == Some(Burst::Writes) {
+                self.elapsed
+            } else {
+                slot
+            };
+        }
+        if node.round_at > self.elapsed {
+            node.wakes_at = node.wakes_at.min(node.round_at);
+        } else if node.round.is_empty() && node.daemon.has_write_bits() {
+            (node.round, may_call) = (round_of(at, self.elapsed), true);
+        }
+        if let Some(op) = node.round.front().filter(|_| may_call) {
+            let request = Request::Change(op.clone(), node.daemon.shown.generation());
+            node.daemon.core.handle_request(now, 1, request);
+            node.daemon.is_woken = true;
+        }
+    }
+
+    /// Advances the clock. The usual work grows with the square of the nodes, and so does the machine.
+    fn pay(&mut self, turn: &Turn) {
+        let count = self.count as u64;
+        let bytes: usize = turn.messages.iter().map(Bytes::len).sum();
+        let cost = TURN
+            + PACKET * (count - 1) * bytes.div_ceil(PACKET_BYTES) as u64
+            + DATAGRAM * turn.datagrams.len() as u64
+            + TRANSACTION * u64::from(turn.has_acted);
+        let slowness = if self.burst == Some(Burst::Slow) {
+            10
+        } else {
+            1
+        };
+        self.elapsed += Duration::from_nanos(1000 * cost * slowness * 50 * 50 / (count * count));
+        self.tally.count(turn);
+    }
+
+    fn regroup(&mut self) {
+        let joined = self.nodes.iter().filter(|it| it.daemon.is_joined);
+        let all = Vec::from_iter(joined.map(|it| it.daemon.member));
+        self.nodes.iter_mut().for_each(|it| it.daemon.list(&all));
+    }
+}
