@@ -499,11 +499,13 @@ impl App for Participant {
         self.end_session();
         self.return_to_base(now);
         self.candidacy.activity_mut().is_merging |= self.merge_queue.has_changes();
-        Some(
-            self.candidacy
-                .claim(self.replica.tree(), &self.standing)
-                .encode(),
-        )
+        let mut claim = self.candidacy.claim(self.replica.tree(), &self.standing);
+        claim.index = self.replica.index_digest();
+        Some(claim.encode())
+    }
+
+    fn state_digests(&self, _: &[(MemberId, Opening)]) -> Option<Vec<Digest>> {
+        self.election.as_ref()?.state_digests()
     }
 
     fn state_among(

@@ -13,12 +13,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 
 use super::update::{drops_unexplained, entry_from, holds_the_same, is_blank, update_of};
 use crate::{
     dfsm::{App, Delivery, Evaluation, Violation},
     memdb::{
-        Change, Digest, Inode, LockEffect, LockTable, Op, OpError, Root, Stamp, Tree, is_lock_path,
+        Change, Content, Digest, Inode, LockEffect, LockTable, Op, OpError, Root, Stamp, Tree,
+        is_lock_path,
     },
     wire::{
         DecodeError, MemberId,
@@ -213,9 +215,16 @@ impl Replica {
             MemdbIndex::decode(blob.clone())
                 .map_err(|error| Violation(format!("state of {member}: {error}")))
         };
-        let indices: Vec<MemdbIndex> = states.iter().map(decode).collect::<Result<_, _>>()?;
-        let best = leader_of(&indices);
-        let (Some((leader, blob)), Some(index)) = (states.get(best), indices.get(best)) else {
+        // Of equal states, only the first can lead.
+        let is_first =
+            |(at, (_, blob)): &(usize, &(_, Bytes))| states.iter().take(*at).all(|it| it.1 != blob);
+        let distinct = Vec::from_iter(states.iter().enumerate().filter(is_first));
+        let indices: Vec<MemdbIndex> = distinct
+            .iter()
+            .map(|it| decode(it.1))
+            .collect::<Result<_, _>>()?;
+        let best = distinct.into_iter().zip(&indices).nth(leader_of(&indices));
+        let Some(((best, (leader, blob)), index)) = best else {
             return Err(Violation("a synchronization without members".into()));
         };
         let synced: Vec<bool> = states.iter().map(|(_, state)| state == blob).collect();
@@ -298,6 +307,13 @@ impl Replica {
             mtime: root.mtime,
             entries: self.tree.digests().map(entry).collect(),
         }
+    }
+
+    /// Identifies the state of this member. `None` if the lowest member would fill files before it sends that.
+    pub(super) fn index_digest(&self) -> Option<Digest> {
+        let mut entries = self.tree.entries().values();
+        let is_sparse = entries.any(|entry| matches!(entry.content, Content::Sparse(_)));
+        (!is_sparse).then(|| Sha256::digest(self.index().encode()).into())
     }
 
     fn update_for(&self, inode: Inode) -> Option<Bytes> {

@@ -1,7 +1,8 @@
 //! Claims and notes: the messages that members without them ignore.
 //!
 //! A member that makes a claim holds back its state until every member has sent a claim or a state.
-//! All of them reach that point with the same message, and so with the same knowledge.
+//! All of them reach that point with the same message, and so with the same knowledge. If the claims show that
+//! some states are equal, each is sent only once.
 
 use bytes::Bytes;
 
@@ -40,7 +41,7 @@ impl<A: App> Dfsm<A> {
             Mode::StartSync if self.owes_state => {
                 (1, members(&|it| it.claim.is_none() && it.state.is_none()))
             }
-            Mode::StartSync => (2, members(&|it| it.state.is_none())),
+            Mode::StartSync => (2, members(&|it| it.state.is_none() && it.twin.is_none())),
             Mode::Update => (UPDATE_STEP, self.updater_of(self.own).into_iter().collect()),
             _ => (UPDATE_STEP + 1, Vec::new()),
         }
@@ -83,7 +84,9 @@ impl<A: App> Dfsm<A> {
     }
 
     pub(super) fn state_if_opened(&mut self, now: u64) {
-        if !self.owes_state || self.mode != Mode::StartSync {
+        let has_opened = |it: &Member| it.claim.is_some() || it.state.is_some();
+        if !self.owes_state || self.mode != Mode::StartSync || !self.members.iter().all(has_opened)
+        {
             return;
         }
         let opening = |member: &Member| {
@@ -97,9 +100,22 @@ impl<A: App> Dfsm<A> {
             return;
         };
         self.owes_state = false;
-        match self.app.state_among(now, &openings, own) {
-            Ok(blob) => self.send_state(now, blob),
-            Err(Violation(reason)) => self.leave(reason),
+        let blob = match self.app.state_among(now, &openings, own) {
+            Ok(blob) => blob,
+            Err(Violation(reason)) => return self.leave(reason),
+        };
+        let digests = self.app.state_digests(&openings).unwrap_or_default();
+        for (at, (member, digest)) in self.members.iter_mut().zip(&digests).enumerate() {
+            member.twin = digests
+                .iter()
+                .take(at)
+                .position(|earlier| earlier == digest);
+        }
+        if self.members.iter().skip(1).all(|it| it.twin == Some(0)) {
+            let states = Vec::from_iter(self.members().map(|id| (id, blob.clone())));
+            self.evaluate(now, &states);
+        } else if self.members.get(own).is_some_and(|it| it.twin.is_none()) {
+            self.send_state(now, blob);
         }
     }
 }

@@ -101,6 +101,14 @@ pub trait App {
         Ok(self.state(now))
     }
 
+    /// Called after [`Self::state_among`]. If the claims show which states are equal: for each member, a digest that
+    /// equal states share. Only the first member with each digest then sends its state, and none if all are equal. All
+    /// members must return the same.
+    #[doc(hidden)]
+    fn state_digests(&self, _openings: &[(MemberId, Opening)]) -> Option<Vec<Digest>> {
+        None
+    }
+
     /// Whether all members drop the messages that have waited for the last evaluation.
     fn drops_waiting(&self) -> bool {
         false

@@ -60,6 +60,8 @@ struct Member {
     synced: bool,
     claim: Option<Bytes>,
     state: Option<Bytes>,
+    /// The position of an earlier member that sends the same state for both.
+    twin: Option<usize>,
 }
 
 /// The state machine of one member of a group, with its application `A`.
@@ -244,6 +246,7 @@ impl<A: App> Dfsm<A> {
             synced: false,
             claim: None,
             state: None,
+            twin: None,
         };
         self.members = sorted.iter().copied().map(new).collect();
         self.is_member = sorted.contains(&self.own);
@@ -456,7 +459,12 @@ impl<A: App> Dfsm<A> {
         }
         self.state_timer.extend(now);
         self.state_if_opened(now);
-        let collected = |member: &Member| Some((member.id, member.state.clone()?));
+        let collected = |member: &Member| {
+            let sender = member
+                .twin
+                .map_or(Some(member), |at| self.members.get(at))?;
+            Some((member.id, sender.state.clone()?))
+        };
         let states: Option<Vec<_>> = self.members.iter().map(collected).collect();
         if let Some(states) = states {
             self.evaluate(now, &states);
@@ -630,6 +638,7 @@ impl<A: App> Dfsm<A> {
         for member in &mut self.members {
             member.claim = None;
             member.state = None;
+            member.twin = None;
         }
     }
 

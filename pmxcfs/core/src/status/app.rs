@@ -1,11 +1,13 @@
 //! The status group as an [`App`] of the state machine: every member is in sync after each
-//! synchronization; there are no updates and no verifications.
+//! synchronization; there are no updates and no verifications. A claim is the digest of its member's log.
 
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 
 use super::{Outgoing, Status};
 use crate::{
-    dfsm::{App, Delivery, Evaluation, Violation},
+    dfsm::{App, Delivery, Evaluation, Opening, Violation},
+    memdb::Digest,
     wire::MemberId,
 };
 
@@ -18,6 +20,28 @@ impl App for Status {
 
     fn state(&mut self, _now: u64) -> Bytes {
         self.build_state()
+    }
+
+    fn claim(&mut self, _now: u64) -> Option<Bytes> {
+        self.claimed = self.build_state();
+        Some(Bytes::copy_from_slice(&Sha256::digest(&self.claimed)))
+    }
+
+    fn state_among(
+        &mut self,
+        _: u64,
+        _: &[(MemberId, Opening)],
+        _: usize,
+    ) -> Result<Bytes, Violation> {
+        Ok(std::mem::take(&mut self.claimed))
+    }
+
+    fn state_digests(&self, openings: &[(MemberId, Opening)]) -> Option<Vec<Digest>> {
+        let digest = |(_, opening): &(_, Opening)| match opening {
+            Opening::Claim(claim) => claim.first_chunk().copied(),
+            Opening::State(_) => None,
+        };
+        openings.iter().map(digest).collect()
     }
 
     fn evaluate(

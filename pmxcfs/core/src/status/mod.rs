@@ -105,6 +105,8 @@ pub struct Status {
     own_address: Option<Bytes>,
     kv: KvStore,
     log: ClusterLog,
+    /// The state whose digest this member has claimed, until the others have answered.
+    claimed: Bytes,
 }
 
 impl Status {
@@ -136,6 +138,7 @@ impl Status {
             own_address: address.map(|address| format!("{address}\0").into()),
             kv: KvStore::default(),
             log,
+            claimed: Bytes::new(),
         }
     }
 

@@ -147,6 +147,8 @@ pub(crate) struct Claim {
     pub(crate) activity: Option<Activity>,
     /// If the tree has offline changes, and that record of them. It follows `activity`.
     pub(crate) departure: Option<Departure>,
+    /// The digest of the tree's index, unless the tree may change before its state is sent. It follows `departure`.
+    pub(crate) index: Option<[u8; 32]>,
 }
 
 impl Departure {
@@ -297,9 +299,11 @@ impl Claim {
                     out.put_u8(
                         u8::from(activity.is_serving)
                             | u8::from(activity.is_merging) << 1
-                            | u8::from(self.departure.is_some()) << 2,
+                            | u8::from(self.departure.is_some()) << 2
+                            | u8::from(self.index.is_some()) << 3,
                     );
                     self.departure.iter().for_each(|it| it.encode(&mut out));
+                    out.extend(self.index.iter().flatten());
                 }
             }
         }
@@ -342,6 +346,7 @@ impl Claim {
             },
             activity: None,
             departure: None,
+            index: None,
         };
         if let Ok(flags) = reader.u8() {
             claim.activity = Some(Activity {
@@ -350,6 +355,7 @@ impl Claim {
             });
             let departure = (flags & 4 != 0).then(|| Departure::decode(reader));
             claim.departure = departure.transpose()?;
+            claim.index = (flags & 8 != 0).then(|| reader.array()).transpose()?;
         }
         Ok(claim)
     }
@@ -423,6 +429,7 @@ mod tests {
                 is_serving: false,
                 is_merging: true,
             }),
+            index: Some([7; 32]),
             departure: Some(Departure {
                 base: 25,
                 has_erased: true,

@@ -15,7 +15,7 @@ use crate::{
     confwatch::TREE_NAME,
     dcdb::{replica::Replica, update::is_blank},
     dfsm::{App as _, Opening, Violation},
-    memdb::{Inode, Tree},
+    memdb::{Digest, Inode, Tree},
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
@@ -176,6 +176,7 @@ impl Candidacy {
             is_slow: Some(self.is_slow),
             activity: Some(self.activity),
             departure: standing.departure().cloned(),
+            index: None,
         }
     }
 }
@@ -215,6 +216,13 @@ impl Election {
     ) -> Result<Bytes, Violation> {
         let winner = self.winner().and_then(|at| self.claim(at));
         let leads = self.leads(own);
+        if self
+            .state_digests()
+            .is_some_and(|it| it.get(own).copied() != replica.index_digest())
+        {
+            // Its disk has refused a change, and the others rely on the claim.
+            return Err(Violation("the tree has changed during the election".into()));
+        }
         if let (Some(winner), Some(rival), true) = (winner, self.best_legacy(), leads)
             && self.is_live(winner)
             && rival.version >= winner.version
@@ -237,6 +245,17 @@ impl Election {
         let mut index = MemdbIndex::decode(blob).map_err(|error| Violation(error.to_string()))?;
         (index.version, index.mtime) = (0, 0);
         Ok(index.encode())
+    }
+
+    /// The digests of the members' trees, if those with the same one are certain to present the same state. That is not so
+    /// if one of them is about to leave, or may withdraw changes.
+    pub(in crate::dcdb) fn state_digests(&self) -> Option<Vec<Digest>> {
+        let digest = |at| {
+            self.claim(at)?
+                .index
+                .filter(|_| self.foreign(at).is_none() && !self.overrules(at))
+        };
+        (0..self.members.len()).map(digest).collect()
     }
 
     /// The member that sends the updates: the `leader`, unless it is slow and one that keeps up has the same tree.

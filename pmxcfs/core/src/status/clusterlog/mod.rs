@@ -140,6 +140,13 @@ impl ClusterLog {
             .filter_map(|(at, blob)| {
                 if at == own {
                     Some(self.ring.walk())
+                } else if blobs
+                    .iter()
+                    .take(at)
+                    .enumerate()
+                    .any(|it| it.0 != own && it.1 == blob)
+                {
+                    None
                 } else {
                     walk_blob(blob).ok()
                 }

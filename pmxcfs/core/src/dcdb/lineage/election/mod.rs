@@ -427,7 +427,7 @@ impl Election {
         };
         let is_overruled = |(_, other): (usize, &Claim)| {
             let base = other.lineage.offline.map_or(u64::MAX, |it| it.base);
-            other.maybe_confirmed > fork_of(own, other).unwrap_or(0).max(base)
+            other.maybe_confirmed > base && Some(other.maybe_confirmed) > fork_of(own, other)
         };
         self.has_current_rules() && self.best_legacy().is_none() && self.claims().any(is_overruled)
     }
