@@ -271,7 +271,9 @@ impl Session {
         };
         let before = peer.reported;
         peer.take_report(report, &self.chain);
-        if (before.applied, before.stored) != (peer.reported.applied, peer.reported.stored) {
+        if (before.applied, before.stored) != (peer.reported.applied, peer.reported.stored)
+            && self.unanimous() > self.committed
+        {
             self.update_committed();
         }
     }
@@ -307,7 +309,9 @@ impl Session {
                 } else {
                     peer.noted = progress;
                 }
-                self.update_committed();
+                if progress.stored > self.committed {
+                    self.update_committed();
+                }
             }
             Note::Skip {
                 session,
@@ -346,13 +350,8 @@ impl Session {
             .chain(presumed.map(|member| (self.presumed, member.node)))
             .collect();
         all.sort_unstable_by(|a, b| b.cmp(a));
-        let lacks = |count: &usize| {
-            !self
-                .votes
-                .is_majority(all[..*count].iter().map(|(_, node)| *node))
-        };
-        let counts: Vec<usize> = (1..=all.len()).collect();
-        all.get(counts.partition_point(lacks))
+        let last = self.votes.majority_at(all.iter().map(|(_, node)| *node));
+        last.and_then(|at| all.get(at))
             .map_or(0, |(version, _)| *version)
     }
 

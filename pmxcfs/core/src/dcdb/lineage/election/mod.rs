@@ -57,7 +57,23 @@ impl Votes {
     /// Whether these nodes have more than half of the votes. A quorum device has no copy of the tree,
     /// so it does not count.
     pub(in crate::dcdb) fn is_majority(&self, nodes: impl IntoIterator<Item = u32>) -> bool {
-        2 * self.of(nodes) > self.0.values().map(|votes| u64::from(*votes)).sum()
+        self.majority_at(nodes.into_iter()).is_some()
+    }
+
+    /// The position of the node with which these nodes become a majority.
+    pub(in crate::dcdb) fn majority_at(
+        &self,
+        mut nodes: impl Iterator<Item = u32>,
+    ) -> Option<usize> {
+        let all: u64 = self.0.values().map(|votes| u64::from(*votes)).sum();
+        let (mut counted, mut sum) = (Vec::with_capacity(self.0.len()), 0);
+        nodes.position(|node| {
+            if !counted.contains(&node) {
+                counted.push(node);
+                sum += self.0.get(&node).map_or(0, |votes| u64::from(*votes));
+            }
+            2 * sum > all
+        })
     }
 
     /// Whether a change can be committed without some node.
