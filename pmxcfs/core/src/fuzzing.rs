@@ -115,7 +115,7 @@ pub fn note_seeds() -> Vec<Bytes> {
         Control::Probe {
             count,
             resumes: true,
-            is_roll_call: true,
+            called: crate::wire::control::Called::ALL,
         },
         Control::Revoke { member, id: count },
         Control::Exclude { member, among: 1 },

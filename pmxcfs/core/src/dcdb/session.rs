@@ -58,6 +58,15 @@ pub(super) enum Owed {
     Sync,
 }
 
+/// What the members report, one after the other; with the version that they must have reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    Promise,
+    Apply(u64),
+    Show(u64),
+    Sync(u64),
+}
+
 /// Tells whether a member holds a read lease.
 pub(super) trait HasLease: Fn(MemberId) -> bool + Copy {}
 
@@ -439,6 +448,19 @@ impl Session {
         late.map(|(id, _)| id)
             .filter(|id| *id != self.own)
             .collect()
+    }
+
+    /// How many members have yet to report this.
+    pub(super) fn lacking(&self, stage: Stage) -> usize {
+        let lacks = |peer: &&Peer| match stage {
+            Stage::Promise => !peer.noted.has_promised,
+            Stage::Apply(version) => {
+                peer.progress().stored.max(peer.reported.applied.version) < version
+            }
+            Stage::Show(version) => peer.progress().shown < version,
+            Stage::Sync(version) => peer.progress().synced < version,
+        };
+        self.peers.values().filter(lacks).count()
     }
 
     /// The members that have begun the session on their disks, and have stored this version.

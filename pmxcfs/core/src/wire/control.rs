@@ -15,6 +15,24 @@ pub(crate) enum LeaseState {
     Lost,
 }
 
+/// The nodes that must answer a probe, as one bit for each ID modulo 128.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Called(u128);
+
+impl Called {
+    pub(crate) const NONE: Self = Self(0);
+    pub(crate) const ALL: Self = Self(u128::MAX);
+
+    pub(crate) fn of(members: impl IntoIterator<Item = MemberId>) -> Self {
+        let bits = members.into_iter().map(|it| 1 << (it.node % u128::BITS));
+        Self(bits.fold(0, |all, bit| all | bit))
+    }
+
+    pub(crate) fn contains(self, member: MemberId) -> bool {
+        self.0 & Self::of([member]).0 != 0
+    }
+}
+
 /// A note that concerns the members of the group, whatever their trees are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Control {
@@ -25,11 +43,12 @@ pub(crate) enum Control {
         is_current: bool,
     },
     /// Shows its sender that it has read all earlier messages. If it `resumes`, the sender holds a lease
-    /// from here on. All other members answer a roll call with a probe of their own.
+    /// from here on. It is a roll call if members are `called`, who answer with a probe of their own. Those of release
+    /// 0.1.2 and older answer every roll call.
     Probe {
         count: u64,
         resumes: bool,
-        is_roll_call: bool,
+        called: Called,
     },
     /// The member must give up its lease.
     Revoke { member: MemberId, id: u64 },
@@ -68,11 +87,14 @@ impl Control {
             Self::Probe {
                 count,
                 resumes,
-                is_roll_call,
+                called,
             } => {
                 out.put_u8(5);
                 out.put_u64_le(*count);
-                out.put_slice(&[(*resumes).into(), (*is_roll_call).into()]);
+                out.put_slice(&[(*resumes).into(), (*called != Called::NONE).into()]);
+                if ![Called::NONE, Called::ALL].contains(called) {
+                    out.put_u128_le(called.0);
+                }
             }
             Self::Revoke { member, id } => {
                 about(out, 6, member);
@@ -104,7 +126,11 @@ impl Control {
             5 => Self::Probe {
                 count: reader.u64()?,
                 resumes: reader.u8()? != 0,
-                is_roll_call: reader.u8()? != 0,
+                called: match (reader.u8()?, reader.remaining()) {
+                    (0, _) => Called::NONE,
+                    (_, 0) => Called::ALL,
+                    _ => Called(u128::from_le_bytes(reader.array()?)),
+                },
             },
             6 => Self::Revoke {
                 member: reader.member()?,

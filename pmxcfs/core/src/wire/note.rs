@@ -351,7 +351,7 @@ mod tests {
             Note::Control(Control::Probe {
                 count: 3,
                 resumes: true,
-                is_roll_call: false,
+                called: crate::wire::control::Called::ALL,
             }),
             Note::Control(Control::Revoke { member, id: 4 }),
             Note::Control(Control::Expire { member, id: 4 }),

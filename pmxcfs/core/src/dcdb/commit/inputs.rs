@@ -200,7 +200,8 @@ impl Committer {
     /// the rest.
     #[doc(hidden)]
     pub fn handle_unfinished(&mut self, from: MemberId, len: usize) {
-        self.liveness.handle_unfinished(from, len);
+        self.liveness
+            .handle_unfinished(self.pulse.last(), from, len);
     }
 
     /// The members of the group have changed.
@@ -248,7 +249,7 @@ impl Committer {
         if !self.group.is_joined() || self.liveness.is_excluded(from) {
             return;
         }
-        self.liveness.heard(from, message.len());
+        self.liveness.heard(now.at, from, message.len());
         if self.mode() == Mode::StartSync
             && from != self.member.own()
             && self.member.dfsm.awaited().1.contains(&from)

@@ -34,6 +34,11 @@ impl Pulse {
         }
     }
 
+    /// When the commit rules last ran.
+    pub(super) fn last(self) -> Instant {
+        self.last
+    }
+
     pub(super) fn tick_at(self) -> Instant {
         self.tick_at
     }

@@ -48,6 +48,7 @@ impl Committer {
         self.activate(now);
         self.settle(now);
         self.merge(now);
+        self.liveness.note_answers(now.at, facts!(self));
         // Then the notes about the result. A probe is queued only if no other note is.
         self.report(now);
         self.watch_members(now, beat);

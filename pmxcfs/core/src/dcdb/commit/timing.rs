@@ -107,6 +107,23 @@ pub(super) fn spacing(members: usize) -> Duration {
     Duration::from_micros(12_500) * u32::try_from(members.clamp(4, 20)).unwrap_or(20)
 }
 
+// Large groups
+
+/// With more other members than this, a group is a *crowd*: what all of them send at once can slow it down.
+pub(super) const FEW: usize = 4;
+
+/// By how many members a group is a crowd; 0 if it is none.
+pub(super) fn crowd(members: usize) -> u32 {
+    u32::try_from(members.saturating_sub(FEW + 1)).unwrap_or(u32::MAX)
+}
+
+/// Roll calls spare a member that owes nothing, and was heard within this time multiplied by the [`crowd`]. So all such
+/// members together give about one answer in this time.
+pub(super) const ANSWER_SPACING: Duration = Duration::from_millis(50);
+
+/// If most members were late, the rest get twice their time, but at most this.
+pub(super) const CONGESTION_MAX: Duration = Duration::from_secs(5);
+
 // Disks
 
 /// How long callers wait for this node's disk if a majority has stored their change without it. Also how long they wait
@@ -150,9 +167,6 @@ pub(super) const EXCLUDED_PAUSE: [Duration; 2] =
 
 /// A note that has not come back after this time is retransmitted.
 pub(super) const REPEAT: Duration = Duration::from_secs(2);
-
-/// A report that has not come back by then is repeated. An overloaded Corosync may have dropped it.
-pub(super) const DISK_REPEAT: Duration = Duration::from_secs(1);
 
 /// An overloaded Corosync drops messages, so a piece is sent again after this time, which doubles with each attempt.
 pub(super) const RESEND_AFTER: Duration = Duration::from_secs(2);

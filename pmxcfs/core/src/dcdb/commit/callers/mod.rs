@@ -220,6 +220,12 @@ impl Callers {
         self.delivered.front().map(|it| it.version)
     }
 
+    /// The version for which an `fsync` waits, if that has waited longer than any change.
+    pub(super) fn first_sync(&self) -> Option<u64> {
+        let first = self.syncing.first()?;
+        (Some(first.since) == self.waiting_since()).then_some(first.version)
+    }
+
     /// The version for which the last caller waits.
     pub(super) fn last_version(&self) -> Option<u64> {
         self.delivered.back().map(|it| it.version)

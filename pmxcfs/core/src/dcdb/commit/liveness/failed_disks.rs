@@ -4,27 +4,11 @@
 //! from every member. So while another daemon hangs, it stays, and the others degrade the session instead. It tells
 //! them of its disk, so that `fsync` does not wait for a copy that cannot come.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Instant,
-};
+use std::{collections::BTreeSet, time::Instant};
 
 use super::{Facts, Liveness};
-use crate::dcdb::commit::timing::{DISK_REPEAT, PATIENCE};
+use crate::dcdb::commit::timing::REPEAT;
 use crate::wire::{MemberId, control::Control};
-
-/// The first and the last roll call that a member has not answered.
-#[derive(Clone, Copy, Debug)]
-struct Missed {
-    first: Instant,
-    last: Instant,
-}
-
-impl Missed {
-    fn hangs(self) -> bool {
-        self.last >= self.first + PATIENCE
-    }
-}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct FailedDisks {
@@ -32,7 +16,6 @@ pub(super) struct FailedDisks {
     members: BTreeSet<MemberId>,
     /// When the report of this member was sent that has yet to come back.
     reported_at: Option<Instant>,
-    missed: BTreeMap<MemberId, Missed>,
     /// Whether this member has to stay, and when it last had to.
     stays: bool,
     stayed_at: Option<Instant>,
@@ -50,31 +33,8 @@ impl FailedDisks {
         };
     }
 
-    pub(super) fn roll_called(&mut self, now: Instant, facts: Facts<'_>, from: MemberId) {
-        let called = |member: &MemberId| *member != from && *member != facts.own();
-        for member in facts.members().filter(called) {
-            // A member may leave the last roll call of a series unanswered, if it has just sent a probe.
-            let series = self.missed.get(&member);
-            let series = series.filter(|it| it.hangs() || now < it.last + PATIENCE);
-            let first = series.map_or(now, |it| it.first);
-            self.missed.insert(member, Missed { first, last: now });
-        }
-    }
-
-    pub(super) fn heard(&mut self, from: MemberId) {
-        self.missed.remove(&from);
-    }
-
     pub(super) fn retain(&mut self, stays: impl Fn(&MemberId) -> bool) {
-        self.members.retain(&stays);
-        self.missed.retain(|member, _| stays(member));
-    }
-
-    /// Whether one of the other members hangs, and another one would have to wait for it in a synchronization.
-    fn would_block_others(&self, facts: Facts<'_>) -> bool {
-        let hangs = |member| self.missed.get(&member).is_some_and(|it| it.hangs());
-        let others = || facts.members().filter(|member| *member != facts.own());
-        others().any(hangs) && !others().all(hangs)
+        self.members.retain(stays);
     }
 
     /// Whether the session is degraded, and enough disks work to restore it.
@@ -90,7 +50,7 @@ impl Liveness {
         let disks = &mut self.failed_disks;
         if disks.contains(facts.own()) == has_failed || facts.members().count() < 2 {
             disks.reported_at = None;
-        } else if disks.reported_at.is_none_or(|at| now >= at + DISK_REPEAT) {
+        } else if disks.reported_at.is_none_or(|at| now >= at + REPEAT) {
             disks.reported_at = Some(now);
             self.send(Control::Disk { has_failed });
         }
@@ -102,7 +62,7 @@ impl Liveness {
     pub(crate) fn weigh_staying(&mut self, now: Instant, facts: Facts<'_>, has_failed: bool) {
         let disks = &self.failed_disks;
         let stays = has_failed
-            && (disks.would_block_others(facts) && self.all_are_current(facts)
+            && (self.watch.roll.would_block_others(facts) && self.all_are_current(facts)
                 || disks.stays && disks.awaits_restore(facts));
         self.failed_disks.stays = stays;
         if stays {
@@ -118,7 +78,6 @@ impl Liveness {
 
     /// Whether this other member stays in the group although its disk has failed, as far as this one can tell.
     pub(super) fn stays_without_disk(&self, member: MemberId) -> bool {
-        let disks = &self.failed_disks;
-        disks.contains(member) && (disks.missed.values()).any(|it| it.hangs())
+        self.failed_disks.contains(member) && self.watch.roll.is_any_hanging()
     }
 }

@@ -253,7 +253,11 @@ impl Liveness {
 
     /// Sends the probe that readers, the lease or the watch need.
     pub(crate) fn probe_if_due(&mut self, now: Instant, facts: Facts<'_>) {
-        let is_watch_due = self.watch.next_probe().is_some_and(|at| at <= now);
+        let mut is_watch_due = self.watch.next_probe().is_some_and(|at| at <= now);
+        if is_watch_due && self.is_watched_by_others(now, facts) {
+            self.watch.probed(now, facts.members().count());
+            is_watch_due = false;
+        }
         let lease = &mut self.lease;
         if lease.is_probing(now) {
             return;
@@ -270,7 +274,7 @@ impl Liveness {
             let probe = Control::Probe {
                 count,
                 resumes,
-                is_roll_call: self.is_calling_roll(),
+                called: self.called(now, facts),
             };
             self.send(probe);
             self.watch.probed(now, facts.members().count());

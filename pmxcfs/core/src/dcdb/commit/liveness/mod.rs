@@ -7,15 +7,19 @@
 //! | `roster` | which members take part, and for which of them callers wait |
 //! | `absent` | which daemons have gone, and are expected back |
 //! | `watch` | for how long each member has held this one up |
+//! | `roll` | who has answered the roll calls |
+//! | `congestion` | whether most members are late, so that none is to blame |
 //! | `degraded` | when the members continue with fewer copies than a majority, and when they stop doing so |
 //! | `failed_disks` | which members cannot store, and when this one stays in the group all the same |
 //! | `lease` | this member's read lease, and what its readers wait for without one |
 //! | `stall` | for how long this member has been unable to commit |
 
 mod absent;
+mod congestion;
 mod degraded;
 mod failed_disks;
 mod lease;
+mod roll;
 mod roster;
 mod stall;
 mod watch;
@@ -28,8 +32,8 @@ use std::{
 
 pub use self::lease::Reads;
 use self::{
-    absent::Absent, degraded::Degraded, failed_disks::FailedDisks, lease::OwnLease, roster::Roster,
-    stall::Stall, watch::Watch,
+    absent::Absent, congestion::Congestion, degraded::Degraded, failed_disks::FailedDisks,
+    lease::OwnLease, roll::Roll, roster::Roster, stall::Stall, watch::Watch,
 };
 use super::{Outputs, Severity, callers::Callers, member::Member};
 use crate::{
@@ -109,6 +113,7 @@ pub(super) struct Liveness {
     roster: Roster,
     absent: Absent,
     watch: Watch,
+    congestion: Congestion,
     degraded: Degraded,
     failed_disks: FailedDisks,
     lease: OwnLease,
@@ -128,10 +133,10 @@ impl Liveness {
     }
 
     /// A message of so many bytes has arrived.
-    pub(super) fn heard(&mut self, from: MemberId, len: usize) {
+    pub(super) fn heard(&mut self, now: Instant, from: MemberId, len: usize) {
         self.roster.heard(from);
         self.watch.heard(from, len);
-        self.failed_disks.heard(from);
+        self.watch.roll.heard(now, from);
     }
 
     /// The ring has changed, or its quorum.
@@ -153,6 +158,7 @@ impl Liveness {
         self.absent.start_over();
         self.lease.start_over();
         self.failed_disks = FailedDisks::default();
+        self.watch.roll = Roll::default();
     }
 
     /// Tracks whether this member is stalled. `published`: the version that readers see; `is_unpublished`: whether a

@@ -17,7 +17,7 @@ use super::{Decision, Facts, Finding, Liveness};
 use crate::dcdb::commit::timing::SILENCE;
 use crate::wire::{
     MemberId,
-    control::{Control, LeaseState},
+    control::{Called, Control, LeaseState},
 };
 
 /// The state of a member that has no lease, or is about to lose it.
@@ -38,6 +38,8 @@ pub(super) struct Revocation {
     pub(super) age: Duration,
     /// Whether this member has revoked the lease, and so has to send `Expire`.
     pub(super) is_own: bool,
+    /// The member that has revoked it first.
+    pub(super) by: MemberId,
     is_answered: bool,
 }
 
@@ -283,21 +285,19 @@ impl Liveness {
         control: Control,
     ) {
         let own = facts.own();
-        if let Control::Probe { is_roll_call, .. } = control
-            && is_roll_call
+        if let Control::Probe { called, .. } = control
+            && called != Called::NONE
         {
-            self.failed_disks.roll_called(now, facts, from);
+            self.watch.roll.called(now, facts, from, called);
         }
         match control {
             Control::Probe { count, resumes, .. } if from == own => {
                 self.probe_returned(now, facts, count, resumes);
             }
             Control::Probe {
-                resumes,
-                is_roll_call,
-                ..
+                resumes, called, ..
             } => {
-                if is_roll_call {
+                if called.contains(own) {
                     self.answer_roll_call(now, facts);
                 }
                 if resumes {
@@ -309,7 +309,7 @@ impl Liveness {
                 }
             }
             Control::Revoke { member, .. } if member == own => self.lose_lease(now),
-            Control::Revoke { member, id } => self.revoke(member, id, from == own),
+            Control::Revoke { member, id } => self.revoke(member, id, from, from == own),
             Control::Expire { member, id } => {
                 if let Some(Lease::Revoked(revocation)) = self.roster.lease(member)
                     && revocation.id == id
@@ -329,7 +329,7 @@ impl Liveness {
         }
     }
 
-    fn revoke(&mut self, member: MemberId, id: u64, is_own: bool) {
+    fn revoke(&mut self, member: MemberId, id: u64, by: MemberId, is_own: bool) {
         let lease = match self.roster.lease(member) {
             Some(Lease::Revoked(earlier)) => Revocation {
                 is_own: earlier.is_own || is_own,
@@ -342,6 +342,7 @@ impl Liveness {
                     id,
                     age: Duration::ZERO,
                     is_own,
+                    by,
                     is_answered: false,
                 }
             }

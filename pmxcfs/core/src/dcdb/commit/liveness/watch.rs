@@ -3,7 +3,7 @@
 //! While this member waits, it sends one probe after another through the ring. Time counts against
 //! another member only between two probes that have come back. So a ring that is slow or fails over, or
 //! a pause of this process, is blamed on nobody. While one member is late, the probes are roll calls, which
-//! all others answer. That tells a slow member from a silent one, and lets the waits for several overlap.
+//! the others answer. That tells a slow member from a silent one, and lets the waits for several overlap.
 //!
 //! | when a member | then |
 //! |---|---|
@@ -22,22 +22,22 @@ use std::{
 
 use super::{
     Decision, Facts, Liveness,
+    roll::Roll,
     roster::{Lease, checksum},
     stall::unforgiven,
 };
 use crate::dcdb::commit::timing::{
-    HUNG_DISK, JITTER, LEASE, PATIENCE, SILENCE, SLOW_DISK, SLOW_PROBE, STUCK, STUCK_IF_SLOW,
-    spacing,
+    ANSWER_SPACING, HUNG_DISK, JITTER, LEASE, PATIENCE, SILENCE, SLOW_DISK, SLOW_PROBE, STUCK,
+    STUCK_IF_SLOW, crowd, spacing,
 };
 use crate::{
     dcdb::session::Owed,
     dfsm::{Mode, UPDATE_STEP},
-    wire::{MemberId, control::Control},
+    wire::{
+        MemberId,
+        control::{Called, Control},
+    },
 };
-
-/// If more members than this owe a step of a synchronization, and their answers keep coming, the whole
-/// synchronization is slow and no member is blamed.
-const FEW: usize = 4;
 
 /// A member that has sent this many bytes is not late: its note is queued behind them.
 const BUSY_BYTES: usize = 64 << 10;
@@ -76,8 +76,7 @@ struct Suspect {
 pub(super) struct Watch {
     /// Since when this member has been in no session, or in one that is not established.
     inactive_since: Option<Instant>,
-    /// The step of the synchronization, and how many members have yet to take it.
-    outstanding: (u8, usize),
+    pub(super) roll: Roll,
     next_probe: Option<Instant>,
     last_return: Option<Instant>,
     suspects: BTreeMap<MemberId, Suspect>,
@@ -94,6 +93,11 @@ impl Watch {
         self.next_probe = self.next_probe.map(|_| now + spacing(members));
     }
 
+    /// The time since the last probe counts against nobody.
+    pub(super) fn interrupt(&mut self) {
+        self.last_return = None;
+    }
+
     pub(super) fn heard(&mut self, from: MemberId, len: usize) {
         if let Some(suspect) = self.suspects.get_mut(&from) {
             suspect.has_spoken = true;
@@ -102,6 +106,7 @@ impl Watch {
     }
 
     pub(super) fn retain(&mut self, stays: impl Fn(&MemberId) -> bool) {
+        self.roll.retain(&stays);
         self.suspects.retain(|member, _| stays(member));
         self.lateness.retain(|member, _| stays(member));
     }
@@ -154,14 +159,14 @@ impl Watch {
 impl Liveness {
     /// `len` bytes of a long message have arrived. That is a sign of life: its sender cannot answer until it has sent
     /// the rest.
-    pub(crate) fn handle_unfinished(&mut self, from: MemberId, len: usize) {
+    pub(crate) fn handle_unfinished(&mut self, now: Instant, from: MemberId, len: usize) {
         let Some(suspect) = self.watch.suspects.get_mut(&from) else {
             return;
         };
         let before = std::mem::replace(&mut suspect.unfinished, len);
         if len != before {
             // If the count has dropped, the next message has begun.
-            self.heard(from, len.checked_sub(before).unwrap_or(len));
+            self.heard(now, from, len.checked_sub(before).unwrap_or(len));
         }
     }
 
@@ -171,17 +176,8 @@ impl Liveness {
         // An inactive minority waits for its grace period to end, not for any of its members.
         let is_inactive =
             is_member && !facts.is_active() && !(facts.has_entered() && facts.is_minority());
-        let (step, awaited) = facts.dfsm.awaited();
-        let members = facts.members().count();
-        let (watch, outstanding) = (&mut self.watch, (step, awaited.len()));
-        if std::mem::replace(&mut watch.outstanding, outstanding) != outstanding
-            && awaited.len() > FEW
-        {
-            // Many members are still answering one by one, so postpone the probes. They would slow the synchronization
-            // down further, and an exclusion would restart it.
-            watch.last_return = None;
-            watch.probed(now, members);
-        }
+        let (members, calm) = (facts.members().count(), self.congested_until());
+        let watch = &mut self.watch;
         watch.inactive_since = is_inactive.then(|| watch.inactive_since.unwrap_or(now));
         let revoking = self.roster.is_revoking().then_some(now);
         let waits = [
@@ -195,11 +191,12 @@ impl Liveness {
                 let first = since + usual;
                 let is_running = watch.last_return.is_some() || revoking.is_some();
                 let planned = watch.next_probe.unwrap_or(first);
-                watch.next_probe = Some(if is_running {
+                let next = if is_running {
                     planned
                 } else {
                     planned.max(first)
-                });
+                };
+                watch.next_probe = Some(next).max(calm.map(|at| at + spacing(members)));
             }
             _ => {
                 (watch.next_probe, watch.last_return) = (None, None);
@@ -224,7 +221,7 @@ impl Liveness {
     }
 
     /// Whether this member has been waiting for another one for so long that it checks on all.
-    pub(super) fn is_calling_roll(&self) -> bool {
+    fn is_calling_roll(&self) -> bool {
         let is_late = |suspect: &Suspect| match suspect.due {
             None | Some(Due::Answer) => false,
             Some(_) => suspect.owing.max(suspect.silent) >= PATIENCE / 2,
@@ -232,12 +229,42 @@ impl Liveness {
         self.roster.is_revoking() || self.watch.suspects.values().any(is_late)
     }
 
+    /// The members that must answer this one's next probe.
+    pub(super) fn called(&self, now: Instant, facts: Facts<'_>) -> Called {
+        match crowd(facts.members().count()) {
+            _ if !self.is_calling_roll() => Called::NONE,
+            0 => Called::ALL,
+            _ => Called::of(self.watched(now, facts).into_keys()),
+        }
+    }
+
+    /// Whether this member of a crowd waits only for leases that others have revoked, and will let expire.
+    pub(super) fn is_watched_by_others(&self, now: Instant, facts: Facts<'_>) -> bool {
+        let members = facts.members().count();
+        let is_at_work = |by| {
+            by != facts.own()
+                && self
+                    .watch
+                    .roll
+                    .was_heard(now, by, 2 * spacing(members) + JITTER)
+        };
+        let is_watched = |member| matches!(self.roster.lease(member), Some(Lease::Revoked(it)) if is_at_work(it.by));
+        crowd(members) > 0 && {
+            let awaited = self.awaited(facts);
+            !awaited.is_empty() && awaited.into_keys().all(is_watched)
+        }
+    }
+
     /// The members that owe this one something: those for which it waits, and during a roll call all that know roll
-    /// calls.
-    fn watched(&self, facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
+    /// calls. In a crowd, an answer to any member counts for a while.
+    fn watched(&self, now: Instant, facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
         let mut watched = self.awaited(facts);
         if self.is_calling_roll() {
-            for member in facts.members().filter(|member| self.has_greeted(*member)) {
+            let valid = ANSWER_SPACING * crowd(facts.members().count());
+            let is_called = |it: &MemberId| {
+                self.has_greeted(*it) && !self.watch.roll.was_heard(now, *it, valid)
+            };
+            for member in facts.members().filter(is_called) {
                 watched.entry(member).or_insert(Due::Answer);
             }
         }
@@ -285,7 +312,7 @@ impl Liveness {
 
     /// A probe has come back after `round_trip`, so this member has read what the others sent before it.
     pub(super) fn judge_members(&mut self, now: Instant, facts: Facts<'_>, round_trip: Duration) {
-        if self.watch.next_probe.is_none() {
+        if self.watch.next_probe.is_none() || Some(now) < self.congested_until() {
             return;
         }
         let mut most = spacing(facts.members().count());
@@ -295,7 +322,7 @@ impl Liveness {
         let last = self.watch.last_return.replace(now);
         let time = last.map_or(Duration::ZERO, |at| most.min(now - at));
         self.age_revocations(time);
-        let watched = self.watched(facts);
+        let watched = self.watched(now, facts);
         for (member, suspect) in &mut self.watch.suspects {
             suspect.due.take_if(|_| !watched.contains_key(member));
         }

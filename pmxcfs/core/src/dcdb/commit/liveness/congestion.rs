@@ -1,0 +1,125 @@
+//! When most members are late, the ring or their machines are slow, and nobody is blamed.
+//!
+//! Probes, roll calls and polls would only make them later. So a member sends none while many answers are arriving.
+//! The members that answer last are no sicker than the others, so they get twice the time that most have needed. In a
+//! healthy group that is a few milliseconds, and a member that hangs is found as soon as ever.
+
+use std::time::{Duration, Instant};
+
+use super::{Facts, Liveness};
+use crate::dcdb::{
+    commit::timing::{CONGESTION_MAX, FEW, crowd, spacing},
+    session::Stage,
+};
+
+/// What this member has been waiting for the longest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wait {
+    /// This step of a synchronization.
+    Step(u8),
+    Session(Stage),
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Congestion {
+    /// The wait, and how many members have yet to answer.
+    wait: Option<(Wait, usize)>,
+    /// When that last changed.
+    moved_at: Option<Instant>,
+    /// For how long most members have owed their answer.
+    took: Duration,
+    until: Option<Instant>,
+}
+
+impl Congestion {
+    /// Returns whether one of many outstanding answers has arrived.
+    fn observe(&mut self, now: Instant, wait: Option<(Wait, usize)>, members: usize) -> bool {
+        if self.wait == wait {
+            return false;
+        }
+        // One long gap is a failover or a pause of this process, and says nothing about the others.
+        let gap = self
+            .moved_at
+            .replace(now)
+            .map_or(Duration::ZERO, |at| spacing(members).min(now - at));
+        let before = std::mem::replace(&mut self.wait, wait);
+        let many = before.filter(|(_, count)| *count > FEW);
+        if let Some((what, count)) = many {
+            let is_for_disks = matches!(what, Wait::Session(Stage::Promise | Stage::Sync(_)));
+            if 2 * count > members && !is_for_disks {
+                self.took += gap;
+            }
+            self.until = self
+                .until
+                .max(Some(now + CONGESTION_MAX.min(2 * self.took)));
+        }
+        if before.map(|it| it.0) != wait.map(|it| it.0) {
+            self.took = Duration::ZERO;
+        }
+        many.is_some()
+    }
+}
+
+impl Liveness {
+    /// Until when no time counts against any member.
+    pub(crate) fn congested_until(&self) -> Option<Instant> {
+        self.congestion.until
+    }
+
+    /// Notes how the answers arrive for which this member waits.
+    pub(crate) fn note_answers(&mut self, now: Instant, facts: Facts<'_>) {
+        let members = facts.members().count();
+        let wait = (crowd(members) > 0)
+            .then(|| self.longest_wait(facts))
+            .flatten();
+        if self.congestion.observe(now, wait, members) {
+            self.watch.interrupt();
+        }
+    }
+
+    fn longest_wait(&self, facts: Facts<'_>) -> Option<(Wait, usize)> {
+        let Some(session) = facts.entered() else {
+            let (step, members) = facts.dfsm.awaited();
+            return Some((Wait::Step(step), members.len()));
+        };
+        let barrier = self.lease.barrier_waits().map(|(_, version)| version);
+        let stage = match facts.callers.first_sync() {
+            _ if !facts.is_active() => Stage::Promise,
+            Some(version) => Stage::Sync(version),
+            None => match facts.callers.first_version().or(barrier)? {
+                version if version > session.committed() => Stage::Apply(version),
+                version => Stage::Show(version),
+            },
+        };
+        Some((Wait::Session(stage), session.lacking(stage)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// For how many milliseconds after the last of these times nobody of 20 members is blamed. Each time comes with the
+    /// number of answers that are outstanding then.
+    fn allowance(answers: &[(u64, usize)]) -> u128 {
+        let (mut congestion, start) = (Congestion::default(), corosync_os::clock::now());
+        let mut now = start;
+        for (ms, count) in [(0, 20)].iter().chain(answers) {
+            now = start + Duration::from_millis(*ms);
+            congestion.observe(now, Some((Wait::Step(1), *count)), 20);
+        }
+        (congestion.until.unwrap() - now).as_millis()
+    }
+
+    #[test]
+    fn last_members_get_twice_the_time_of_most() {
+        assert_eq!(allowance(&[(2, 12), (4, 1)]), 8);
+        assert_eq!(allowance(&[(200, 16), (400, 12), (600, 1)]), 1200);
+    }
+
+    #[test]
+    fn late_minority_and_a_single_stall_give_little_time() {
+        assert_eq!(allowance(&[(2, 9), (1000, 8), (2000, 7)]), 4);
+        assert_eq!(allowance(&[(9000, 1)]), 500);
+    }
+}

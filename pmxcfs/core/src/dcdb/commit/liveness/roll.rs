@@ -1,0 +1,79 @@
+//! Who has answered the roll calls, whichever member has sent them.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use super::Facts;
+use crate::{
+    dcdb::commit::timing::PATIENCE,
+    wire::{MemberId, control::Called},
+};
+
+/// The first and the last roll call that a member has not answered.
+#[derive(Clone, Copy, Debug)]
+struct Missed {
+    first: Instant,
+    last: Instant,
+}
+
+impl Missed {
+    fn hangs(self) -> bool {
+        self.last >= self.first + PATIENCE
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Roll {
+    heard_at: BTreeMap<MemberId, Instant>,
+    missed: BTreeMap<MemberId, Missed>,
+}
+
+impl Roll {
+    pub(super) fn called(
+        &mut self,
+        now: Instant,
+        facts: Facts<'_>,
+        from: MemberId,
+        called: Called,
+    ) {
+        let is_called = |member: &MemberId| {
+            called.contains(*member) && *member != from && *member != facts.own()
+        };
+        for member in facts.members().filter(is_called) {
+            // A member may leave the last roll call of a series unanswered, if it has just sent a probe.
+            let series = self.missed.get(&member);
+            let series = series.filter(|it| it.hangs() || now < it.last + PATIENCE);
+            let first = series.map_or(now, |it| it.first);
+            self.missed.insert(member, Missed { first, last: now });
+        }
+    }
+
+    pub(super) fn heard(&mut self, now: Instant, from: MemberId) {
+        self.heard_at.insert(from, now);
+        self.missed.remove(&from);
+    }
+
+    pub(super) fn was_heard(&self, now: Instant, member: MemberId, within: Duration) -> bool {
+        self.heard_at
+            .get(&member)
+            .is_some_and(|at| now < *at + within)
+    }
+
+    pub(super) fn retain(&mut self, stays: impl Fn(&MemberId) -> bool) {
+        self.heard_at.retain(|member, _| stays(member));
+        self.missed.retain(|member, _| stays(member));
+    }
+
+    pub(super) fn is_any_hanging(&self) -> bool {
+        self.missed.values().any(|it| it.hangs())
+    }
+
+    /// Whether one of the other members hangs, and another one would have to wait for it in a synchronization.
+    pub(super) fn would_block_others(&self, facts: Facts<'_>) -> bool {
+        let hangs = |member| self.missed.get(&member).is_some_and(|it| it.hangs());
+        let others = || facts.members().filter(|member| *member != facts.own());
+        others().any(hangs) && !others().all(hangs)
+    }
+}
