@@ -130,6 +130,8 @@ pub(super) struct Session {
     presumed: u64,
     /// The progress in this member's last note that the ring has delivered back to it.
     pub(super) returned: Progress,
+    /// The number of that note.
+    pub(super) returned_count: u64,
     /// The version of the tree at the start of the session.
     start: u64,
     chain: Chain,
@@ -169,6 +171,7 @@ impl Session {
             legacy,
             presumed: 0,
             returned: Progress::default(),
+            returned_count: 0,
             start: 0,
             chain: Chain::default(),
             committed: 0,
@@ -306,7 +309,9 @@ impl Session {
     pub(super) fn handle(&mut self, from: MemberId, note: &Note) {
         match *note {
             Note::Ack {
-                session, progress, ..
+                session,
+                count,
+                progress,
             } if session == self.id => {
                 let Some(peer) = self.peers.get_mut(&from) else {
                     return;
@@ -314,7 +319,7 @@ impl Session {
                 peer.skipped = peer.skipped.filter(|version| progress.shown < *version);
                 self.presumed = self.presumed.max(progress.stored);
                 if from == self.own {
-                    self.returned = progress;
+                    (self.returned, self.returned_count) = (progress, count);
                 } else {
                     peer.noted = progress;
                 }

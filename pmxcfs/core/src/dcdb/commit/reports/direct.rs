@@ -17,12 +17,12 @@ use std::{
 
 use super::{
     Facts, Reports,
-    paths::{Datagram, Obstacle, Paths},
+    paths::{Datagram, Found, Obstacle, Paths},
 };
 use crate::dcdb::commit::{
     group::GroupMembership,
     member::Member,
-    timing::{DISK_WAIT, FALLBACK_PAUSE, REPEAT, spacing},
+    timing::{DISK_WAIT, FALLBACK_PAUSE, REPEAT, crowd, spacing},
 };
 use crate::wire::{
     MemberId,
@@ -83,6 +83,8 @@ pub(super) struct Direct {
     /// This member's endpoints, and the secret from which each session's secret is derived.
     own: Option<Contact>,
     exchange: Exchange,
+    /// The paths that have worked in the last session.
+    found: Found,
     pause: Duration,
     paused_until: Option<Instant>,
     since_fallback: u32,
@@ -121,7 +123,9 @@ impl Direct {
 
 impl Reports {
     pub(crate) fn end_session(&mut self) {
-        self.direct.exchange = Exchange::default();
+        if let Some(paths) = std::mem::take(&mut self.direct.exchange).paths {
+            self.direct.found = paths.into_found();
+        }
     }
 
     /// So many changes of this member were sent with direct notes.
@@ -214,9 +218,10 @@ impl Reports {
     pub(crate) fn route(&self, now: Instant, facts: Facts<'_>) -> Route {
         let others = facts.members().count().saturating_sub(1);
         let paths = self.direct.exchange.paths.as_ref();
-        // A slow member would hold up a commit that needs all.
+        // A slow member would hold up a commit that needs all. A crowd risks that while the member answers pings: its
+        // notes in the ring can keep a machine so busy that the member never gets its lease back.
         let is_direct = paths.is_some_and(|paths| paths.reaches_all(others))
-            && facts.liveness.all_keep_up()
+            && (facts.liveness.all_keep_up() || crowd(others + 1) > 0)
             && self.direct.paused_until.is_none_or(|at| at <= now);
         if is_direct {
             Route::Direct
@@ -303,7 +308,10 @@ impl Reports {
             endpoints: own.endpoints.clone(),
         };
         exchange.paths.get_or_insert_with(|| {
-            let mut paths = Paths::new(session, facts.own(), contact.clone());
+            // A crowd would send the square of its size in pings after each synchronization.
+            let mut found = std::mem::take(&mut self.direct.found);
+            found.retain(|_, _| crowd(facts.members().count()) > 0);
+            let mut paths = Paths::new(session, facts.own(), contact.clone(), found);
             for (member, contact) in &exchange.contacts {
                 paths.add(now, *member, contact);
             }
@@ -334,24 +342,33 @@ impl Reports {
         }
     }
 
+    /// When the direct notes for a caller are overdue. Those that are merely late would be later still in the ring.
+    fn overdue_at(&self, since: Instant, facts: Facts<'_>) -> Instant {
+        let calm = facts.liveness.congested_until();
+        calm.map_or(since, |at| at.max(since)) + self.direct_timeout(facts)
+    }
+
     /// When a sync that was asked for directly is overdue.
     fn sync_due(&self, facts: Facts<'_>) -> Option<Instant> {
         let since = facts.callers.syncing_since(self.direct.wanted_in_ring());
-        since.map(|since| since + self.direct_timeout(facts))
+        since.map(|since| self.overdue_at(since, facts))
     }
 
     /// When a change of this member is overdue.
     fn change_due(&self, facts: Facts<'_>) -> Option<Instant> {
         let since = facts.callers.delivered_since(self.notes.required);
-        since.map(|since| since + self.direct_timeout(facts))
+        since.map(|since| self.overdue_at(since, facts))
     }
 
     /// When this member polls the others, if it is waiting for direct notes or a proof. A writer does so
-    /// first; the others must only cope with a writer that hangs.
+    /// first; the others must only cope with a writer that hangs. One poll serves all, so a crowd takes turns.
     fn poll_due(&self, facts: Facts<'_>) -> Option<Instant> {
         let exchange = &self.direct.exchange;
         let commit = exchange.uncommitted.map(|(since, _)| since);
-        let commit = commit.map(|since| since + 4 * self.direct_timeout(facts));
+        let commit = commit.map(|since| {
+            let rank = facts.members().take_while(|it| *it <= facts.own()).count();
+            self.overdue_at(since, facts) + (3 + crowd(rank)) * self.direct_timeout(facts)
+        });
         let due = self
             .change_due(facts)
             .into_iter()

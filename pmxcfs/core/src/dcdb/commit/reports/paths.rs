@@ -83,8 +83,13 @@ struct Peer {
     round_trip: Duration,
 }
 
+/// For each member that has answered: the own end of the path, the other end, and the round trip.
+pub(super) type Found = BTreeMap<MemberId, ((Endpoint, SocketAddr), Duration)>;
+
 #[derive(Clone, Debug)]
 pub(super) struct Paths {
+    /// The paths of an earlier session, which need no search.
+    found: Found,
     session: u64,
     own: MemberId,
     contact: Contact,
@@ -97,8 +102,9 @@ pub(super) struct Paths {
 
 impl Paths {
     /// `contact`: this member's, for that session.
-    pub(super) fn new(session: u64, own: MemberId, contact: Contact) -> Self {
+    pub(super) fn new(session: u64, own: MemberId, contact: Contact, found: Found) -> Self {
         Self {
+            found,
             session,
             own,
             key: Key::new(&contact.secret),
@@ -107,6 +113,13 @@ impl Paths {
             unanswered: BTreeMap::new(),
             outbox: VecDeque::new(),
         }
+    }
+
+    pub(super) fn into_found(self) -> Found {
+        let answered = self.peers.into_iter().filter(|(_, it)| it.search.is_none());
+        let path =
+            |(member, it): (_, Peer)| Some((member, (*it.paths.get(it.in_use)?, it.round_trip)));
+        answered.filter_map(path).collect()
     }
 
     pub(super) fn contact(&self) -> &Contact {
@@ -123,7 +136,7 @@ impl Paths {
             let theirs = contact.endpoints.iter().find(|it| it.path() == own.path());
             Some((*own, theirs?.address))
         };
-        let peer = Peer {
+        let mut peer = Peer {
             key: Key::new(&contact.secret),
             paths: self.contact.endpoints.iter().filter_map(path).collect(),
             in_use: 0,
@@ -132,6 +145,11 @@ impl Paths {
             has_pong: false,
             round_trip: Duration::ZERO,
         };
+        if let Some((path, round_trip)) = self.found.remove(&member)
+            && let Some(at) = peer.paths.iter().position(|it| *it == path)
+        {
+            (peer.in_use, peer.search, peer.round_trip) = (at, None, round_trip);
+        }
         self.peers.insert(member, peer);
         if let Some(path) = self.unanswered.remove(&member) {
             self.answer(member, path);

@@ -20,6 +20,10 @@ use crate::{
     },
 };
 
+/// How many notes of a member may be under way: enough for the steps of one change. The next one covers all that has
+/// happened meanwhile, so the slower the ring is, the more changes share a note.
+const UNDER_WAY_MAX: u64 = 2;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct ProgressSender {
     /// The last progress that was sent, and when.
@@ -110,17 +114,17 @@ impl Reports {
         let may_defer = session.commits_in_pairs()
             && sent.stored >= notes.written
             && notes.deferred.is_none_or(|since| now < since + BUSY_TICK);
-        let is_lost =
-            notes.sent_at.is_some_and(|at| now >= at + REPEAT) && session.returned != sent;
+        let is_lost = notes.sent_at.is_some_and(|at| now >= at + REPEAT)
+            && session.returned_count < notes.count;
         // Only one note is queued at a time. Notes are cumulative, so while Corosync is busy, one replaces many.
         let is_due = (is_stored && !may_defer)
             || (progress.shown > sent.shown && sent.shown < awaited)
             || (progress.synced > sent.synced && sent.synced < session.wanted())
             || progress.wanted > sent.wanted
-            || (progress.has_promised && !sent.has_promised)
-            || is_lost;
+            || (progress.has_promised && !sent.has_promised);
+        let has_room = notes.count < session.returned_count.saturating_add(UNDER_WAY_MAX);
         notes.deferred = is_stored.then(|| notes.deferred.unwrap_or(now));
-        if is_due && !group.has_unsent() {
+        if (is_due && has_room || is_lost) && !group.has_unsent() {
             notes.count += 1;
             (notes.sent, notes.sent_at, notes.deferred) = (progress, Some(now), None);
             let (session, count) = (session.id, notes.count);
