@@ -15,16 +15,35 @@ use super::{
 };
 use crate::{
     dcdb::participant::Participant,
-    dfsm::Dfsm,
+    dfsm::{App as _, Dfsm},
     group::{
         McastError,
         retry::{self, Busy},
     },
-    wire::{control::Control, note::Note, piece::Lane},
+    wire::{
+        control::Control,
+        dfsm::Message,
+        note::{Aside, Note},
+        piece::Lane,
+    },
 };
 
 fn encoded(note: &Note) -> Bytes {
     Dfsm::<Participant>::make_note(note.encode())
+}
+
+/// Whether a message opens a synchronization, and is sent again for the next.
+fn is_opening(message: &Bytes) -> bool {
+    let Ok(message) = Message::decode(Participant::PROTOCOL, message.clone()) else {
+        return false;
+    };
+    match Aside::of(&message) {
+        Some(Aside::Claim(..)) => true,
+        Some(Aside::Note(note)) => {
+            matches!(Note::decode(note), Ok(Note::Control(Control::Hello { .. })))
+        }
+        None => matches!(message, Message::SyncStart { .. }),
+    }
 }
 
 /// A message that could not be sent, and is given up.
@@ -68,7 +87,7 @@ pub(super) struct GroupMembership {
     outbox: VecDeque<Outgoing>,
     updates: Updates,
     busy: Busy,
-    /// Nothing is sent before this time, because the messaging daemon was busy.
+    /// Nothing is sent before this time, because the messaging daemon was busy, or more members may be about to join.
     retry_at: Instant,
     /// The pause of a member that is about to leave for being refused.
     refusal: Option<Duration>,
@@ -140,6 +159,15 @@ impl GroupMembership {
     /// No member waits for the unsent updates any more.
     pub(super) fn end_session(&mut self) {
         self.updates = Updates::default();
+    }
+
+    /// The members have changed, so what has not been sent for the last synchronization is of no use. Nothing is sent
+    /// for the time `gather`, unless that is so already.
+    pub(super) fn regroup(&mut self, now: Instant, gather: Duration) {
+        self.outbox.retain(|it| !is_opening(&it.message));
+        if now >= self.retry_at {
+            self.retry_at = now + gather;
+        }
     }
 
     pub(super) fn start_over(&mut self, join_at: Instant) {

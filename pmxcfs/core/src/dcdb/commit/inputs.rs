@@ -9,6 +9,7 @@ use super::{
     callers::{Proposal, Who},
     member::Phase,
     readiness::AwaitedMerges,
+    timing::{GATHER, crowd},
 };
 use crate::{
     dcdb::{
@@ -210,6 +211,9 @@ impl Committer {
             return;
         }
         self.settle(now);
+        let interrupts = matches!(self.mode(), Mode::StartSync | Mode::Update);
+        self.group
+            .regroup(now.at, GATHER * crowd(members.len()) * interrupts.into());
         let is_ready = self.member.is_ready;
         let is_left_alone = self.liveness.is_left_alone(facts!(self), members);
         let is_gone = |old: &MemberId| members.iter().all(|member| member.node != old.node);

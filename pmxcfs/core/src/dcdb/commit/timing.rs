@@ -121,6 +121,10 @@ pub(super) fn crowd(members: usize) -> u32 {
 /// members together give about one answer in this time.
 pub(super) const ANSWER_SPACING: Duration = Duration::from_millis(50);
 
+/// A change of membership that interrupts a synchronization is seldom the last. The members wait for more, for this time
+/// multiplied by the [`crowd`].
+pub(super) const GATHER: Duration = Duration::from_millis(5);
+
 /// If most members were late, the rest get twice their time, but at most this.
 pub(super) const CONGESTION_MAX: Duration = Duration::from_secs(5);
 
