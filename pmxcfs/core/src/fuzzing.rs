@@ -11,7 +11,7 @@ use crate::{
     },
     wire::{
         MemberId,
-        control::{Control, LeaseState},
+        control::{Called, Control, LeaseState},
         direct::{Contact, DirectNote, Endpoint, Envelope, Key, Report, Secret},
         lineage::{Claim, Lineage, Span},
         note::{Note, Progress},
@@ -115,7 +115,7 @@ pub fn note_seeds() -> Vec<Bytes> {
         Control::Probe {
             count,
             resumes: true,
-            called: crate::wire::control::Called::ALL,
+            called: Called::of([member]),
         },
         Control::Revoke { member, id: count },
         Control::Exclude { member, among: 1 },

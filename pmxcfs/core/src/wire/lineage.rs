@@ -485,9 +485,9 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                35 | 36 | 52 | 60 | 76 => Some((Some(17), Some(19))),
-                80 => Some((Some(17), None)),
-                88 => Some((None, None)),
+                67 | 68 | 84 | 92 | 108 => Some((Some(17), Some(19))),
+                112 => Some((Some(17), None)),
+                120 => Some((None, None)),
                 _ => None,
             };
             assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");

@@ -305,6 +305,7 @@ fn mark_field(message: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::control::Called;
     use crate::wire::{
         control::LeaseState,
         direct::{Endpoint, Secret},
@@ -351,7 +352,12 @@ mod tests {
             Note::Control(Control::Probe {
                 count: 3,
                 resumes: true,
-                called: crate::wire::control::Called::ALL,
+                called: Called::NONE,
+            }),
+            Note::Control(Control::Probe {
+                count: 3,
+                resumes: false,
+                called: Called::of([member]),
             }),
             Note::Control(Control::Revoke { member, id: 4 }),
             Note::Control(Control::Expire { member, id: 4 }),
@@ -375,6 +381,17 @@ mod tests {
         assert_eq!(hello(true).encode(), [4, 2, 1][..]);
         assert_eq!(Note::decode(hello(true).encode()), Ok(hello(true)));
         assert_eq!(Note::decode(Bytes::from_static(&[4, 2])), Ok(hello(false)));
+    }
+
+    #[test]
+    fn roll_call_of_all_members_is_that_of_earlier_releases() {
+        let note = Note::Control(Control::Probe {
+            count: 3,
+            resumes: false,
+            called: Called::ALL,
+        });
+        assert_eq!(note.encode(), [5, 3, 0, 0, 0, 0, 0, 0, 0, 0, 1][..]);
+        assert_eq!(Note::decode(note.encode()), Ok(note));
     }
 
     #[test]

@@ -79,6 +79,8 @@ pub(super) struct Watch {
     pub(super) roll: Roll,
     next_probe: Option<Instant>,
     last_return: Option<Instant>,
+    /// Whether the next probe follows at once.
+    has_more_to_exclude: bool,
     suspects: BTreeMap<MemberId, Suspect>,
     /// By how much each member has been late, as of when.
     lateness: BTreeMap<MemberId, (Duration, Instant)>,
@@ -90,6 +92,7 @@ impl Watch {
     }
 
     pub(super) fn probed(&mut self, now: Instant, members: usize) {
+        self.has_more_to_exclude = false;
         self.next_probe = self.next_probe.map(|_| now + spacing(members));
     }
 
@@ -180,11 +183,15 @@ impl Liveness {
         let watch = &mut self.watch;
         watch.inactive_since = is_inactive.then(|| watch.inactive_since.unwrap_or(now));
         let revoking = self.roster.is_revoking().then_some(now);
+        // Until a poll, only the writer sees that the reports of a crowd are arriving.
+        let is_visible =
+            |version| crowd(members) == 0 || facts.proven().is_none_or(|it| it >= version);
+        let barrier = self.lease.barrier_waits().filter(|it| is_visible(it.1));
         let waits = [
             watch.inactive_since,
             facts.callers.waiting_since(),
             revoking,
-            self.lease.barrier_waits().map(|(since, _)| since),
+            barrier.map(|(since, _)| since),
         ];
         match waits.into_iter().flatten().min() {
             Some(since) if is_member && members > 1 => {
@@ -196,7 +203,8 @@ impl Liveness {
                 } else {
                     planned.max(first)
                 };
-                watch.next_probe = Some(next).max(calm.map(|at| at + spacing(members)));
+                let next = calm.map_or(next, |at| next.max(at + spacing(members)));
+                watch.next_probe = Some(if watch.has_more_to_exclude { now } else { next });
             }
             _ => {
                 (watch.next_probe, watch.last_return) = (None, None);
@@ -312,7 +320,7 @@ impl Liveness {
 
     /// A probe has come back after `round_trip`, so this member has read what the others sent before it.
     pub(super) fn judge_members(&mut self, now: Instant, facts: Facts<'_>, round_trip: Duration) {
-        if self.watch.next_probe.is_none() || Some(now) < self.congested_until() {
+        if self.watch.next_probe.is_none() {
             return;
         }
         let mut most = spacing(facts.members().count());
@@ -320,6 +328,7 @@ impl Liveness {
             most += JITTER;
         }
         let last = self.watch.last_return.replace(now);
+        let last = last.filter(|at| Some(*at) >= self.congested_until());
         let time = last.map_or(Duration::ZERO, |at| most.min(now - at));
         self.age_revocations(time);
         let watched = self.watched(now, facts);
@@ -342,7 +351,7 @@ impl Liveness {
                 }
                 None | Some(Lease::Revoked(_)) => {}
                 Some(_) if self.may_exclude(facts, member, due) => {
-                    excluded.get_or_insert(member);
+                    self.watch.has_more_to_exclude = *excluded.get_or_insert(member) != member;
                 }
                 Some(_) => given_up.extend(is_given_up.then_some(member)),
             }

@@ -6,7 +6,7 @@ use super::*;
 
 impl Cluster {
     /// Nodes 1 to `count`, of which the first `direct` take direct notes.
-    fn with_direct(count: u32, direct: u32) -> Self {
+    pub(super) fn with_direct(count: u32, direct: u32) -> Self {
         let mut c = Self::new(count);
         for id in 1..=direct {
             let address = SocketAddr::from((Ipv4Addr::from(id), 5404));

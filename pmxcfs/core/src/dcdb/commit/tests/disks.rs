@@ -106,6 +106,19 @@ fn full_disk_and_hanging_daemon() -> Cluster {
 }
 
 #[test]
+fn lost_report_of_a_failed_disk_is_repeated() {
+    let mut c = Cluster::new(3);
+    c.node(3).disk = FULL;
+    c.node(3).core.disk.try_again();
+    c.is_dropping = true;
+    c.wait(1);
+    assert_eq!(c.messages, 1);
+    c.is_dropping = false;
+    c.wait(10);
+    assert_eq!(c.messages, 1);
+}
+
+#[test]
 fn member_with_failed_disk_stays_while_another_daemon_hangs() {
     let mut c = full_disk_and_hanging_daemon();
     let events = c.mkdir(1, "b").wait(4);

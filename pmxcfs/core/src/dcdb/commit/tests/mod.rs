@@ -2,6 +2,7 @@
 //! gets, and what the shell and the administrator are told.
 
 mod answers;
+mod crowds;
 mod direct;
 mod disks;
 mod dropouts;
@@ -161,6 +162,8 @@ struct Cluster {
     /// Whether they are too busy for the entries of the leader's tree.
     refuses_updates: bool,
     messages: usize,
+    /// How many of them were states.
+    states: usize,
     /// The length of the longest message.
     longest: usize,
     /// The node to which no datagram gets through.
@@ -215,6 +218,7 @@ impl Cluster {
             is_dropping: false,
             refuses_updates: false,
             messages: 0,
+            states: 0,
             longest: 0,
             blocked: None,
             datagrams: 0,
@@ -326,6 +330,7 @@ impl Cluster {
             }
         }
         self.messages += sent.len();
+        self.states += sent.iter().filter(|it| it.1.starts_with(&[2, 0])).count();
         let lengths = sent.iter().map(|(_, message)| message.len());
         self.longest = lengths.fold(self.longest, usize::max);
         for (from, message) in sent.iter().filter(|_| !self.is_dropping) {
@@ -366,7 +371,7 @@ impl Cluster {
     fn run(&mut self, time: Duration) -> String {
         let (start, steady, mut lines) = (self.now.at, self.now.steady, Vec::new());
         let end = start + time;
-        (self.messages, self.datagrams) = (0, 0);
+        (self.messages, self.states, self.datagrams) = (0, 0, 0);
         loop {
             let (elapsed, mut events) = (self.now.at - start, Vec::new());
             self.now.steady = steady + elapsed.as_secs();

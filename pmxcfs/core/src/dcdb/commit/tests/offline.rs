@@ -294,19 +294,13 @@ fn intact_node_keeps_what_repaired_cluster_lacks() {
 fn intact_node_keeps_copy_of_file_that_was_made_again_after_repair() {
     let mut c = Cluster::new(3);
     c.create(1, "a").create(1, "base").wait(1);
-    let spans = c
-        .node(3)
-        .core
-        .member
-        .dfsm
-        .app()
-        .standing()
-        .lineage()
-        .spans
-        .clone();
+    let intact = c.node(3).core.member.standing().lineage().clone();
     for id in [1, 2] {
         repair(&mut c, id, &["a"]);
-        c.restart(id, |_, it| it.lineage_mut().spans.clone_from(&spans));
+        c.restart(id, |_, it| {
+            it.lineage_mut().spans.clone_from(&intact.spans);
+            it.lineage_mut().promised = intact.promised;
+        });
     }
     c.form(&[3], &[3]).form(&[1, 2], &[1, 2]);
     c.mkdir(1, "a").wait(1);

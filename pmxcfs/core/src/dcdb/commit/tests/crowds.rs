@@ -1,0 +1,82 @@
+//! What large groups send.
+
+use super::*;
+
+fn all(count: u32) -> Vec<u32> {
+    (1..=count).collect()
+}
+
+#[test]
+fn synchronization_sends_only_the_states_that_differ() {
+    for (has_missed_a_change, states) in [(false, 0), (true, 2)] {
+        let mut c = Cluster::new(8);
+        c.mkdir(1, "a").wait(1);
+        c.form(&[8], &[8]).form(&all(7), &all(7)).wait(1);
+        assert_eq!(c.states, 0);
+        if has_missed_a_change {
+            c.mkdir(1, "b").wait(1);
+        }
+        assert!(c.form(&all(8), &all(8)).wait(1).contains("n8 rw"));
+        assert_eq!(
+            (c.states, c.node(8).shows("b")),
+            (states, has_missed_a_change)
+        );
+    }
+}
+
+#[test]
+fn paths_outlast_a_synchronization() {
+    let mut c = Cluster::with_direct(8, 8);
+    c.form(&[8], &[8]).form(&all(7), &all(7)).wait(1);
+    assert_eq!(c.datagrams, 0);
+    c.mkdir(1, "a").expect(1, "0: n1 done");
+    assert_eq!(c.messages, 1);
+}
+
+#[test]
+fn hanging_members_delay_a_crowd_for_less_than_5_s() {
+    for (hanging, has_regrouped) in [(1, false), (8, false), (1, true), (8, true)] {
+        let mut c = Cluster::with_direct(20, 20);
+        for id in 2..2 + hanging {
+            c.pause(id);
+        }
+        if has_regrouped {
+            c.form(&[20], &[20]).form(&all(19), &all(19));
+        }
+        let events = c.mkdir(1, "a").run(Duration::from_millis(4999));
+        assert!(
+            events.contains("n1 done"),
+            "{hanging}, {has_regrouped}: {}",
+            c.wait(9)
+        );
+    }
+}
+
+#[test]
+fn members_that_wait_for_the_same_one_share_the_roll_call() {
+    let mut c = Cluster::with_direct(20, 20);
+    c.pause(20);
+    for id in 1..20 {
+        c.mkdir(id, "a");
+    }
+    c.wait(2);
+    c.wait(2);
+    assert!((8..=50).contains(&c.messages), "{}", c.messages);
+    assert_eq!(c.wait(1).matches("EEXIST").count(), 18);
+}
+
+#[test]
+fn nobody_is_blamed_while_most_members_are_late() {
+    let mut c = Cluster::with_direct(20, 20);
+    for id in 2..=20 {
+        c.pause(id);
+    }
+    c.mkdir(1, "a");
+    let mut events = String::new();
+    for id in 2..=20 {
+        events += &c.run(Duration::from_millis(if id < 20 { 200 } else { 2000 }));
+        c.resume(id);
+    }
+    assert_eq!(events + &c.wait(1), "0: n1 done");
+    assert_eq!(c.node(1).core.fallbacks(), 0);
+}
