@@ -7,8 +7,10 @@ use std::{
     fs::File,
     io::Write as _,
     path::Path,
+    time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use corosync_client::config::hazard::Programs;
 use corosync_os::file::{self, Durability};
 use serde_json::{Value, json};
@@ -23,14 +25,25 @@ use crate::{
 /// Name of the file in the runtime directory.
 pub(crate) const REPORT_FILE: &str = "replication.json";
 
+/// A writable node announces a synchronization only if it lasts longer than this. All members take part in it, and
+/// their announcements would only slow it down.
+const BRIEF: Duration = Duration::from_secs(5);
+
 /// Keeps the file and the status key of a cluster member up to date.
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
     written: Option<(Summary, Option<String>, Vec<Value>)>,
+    /// Since when this node has been synchronizing.
+    unsynced_since: Option<Instant>,
+    /// What the last list of nodes was made from.
+    sources: Option<Sources>,
     online: BTreeSet<u32>,
     /// When each node last left, in seconds since 1970.
     left_at: BTreeMap<u32, u64>,
 }
+
+/// The summary, the counter of the configuration and membership, and each node's [`announcements`].
+type Sources = (Summary, u32, Vec<(Option<Bytes>, bool)>);
 
 impl Reporter {
     /// `detour`: why changes are confirmed in the ring.
@@ -43,7 +56,20 @@ impl Reporter {
         status: &StatusService,
     ) {
         let own = status.lock().own().node;
-        let state = own_state(&summary, own, programs).to_string();
+        let now = clock::monotonic();
+        self.unsynced_since = (!summary.is_synced).then(|| self.unsynced_since.unwrap_or(now));
+        let is_synced = self
+            .unsynced_since
+            .is_none_or(|since| summary.is_writable && now < since + BRIEF);
+        let state = own_state(
+            &Summary {
+                is_synced,
+                ..summary.clone()
+            },
+            own,
+            programs,
+        )
+        .to_string();
         if status
             .value(b"", STATE_KEY)
             .is_none_or(|known| known != state)
@@ -51,7 +77,20 @@ impl Reporter {
         {
             tracing::warn!("cannot announce the state of this node: {error}");
         }
-        let nodes = self.nodes(&summary, status.lock().app());
+        let dfsm = status.lock();
+        let status = dfsm.app();
+        let all = status.cluster().into_iter().flat_map(|it| &it.nodes);
+        let sources = Some((
+            summary.clone(),
+            status.clinfo(),
+            all.map(|it| announcements(status, &it.name)).collect(),
+        ));
+        if self.sources == sources && self.written.as_ref().is_some_and(|it| it.1 == detour) {
+            return;
+        }
+        self.sources = sources;
+        let nodes = self.nodes(&summary, own, status);
+        drop(dfsm);
         let known = self
             .written
             .as_ref()
@@ -67,7 +106,7 @@ impl Reporter {
         }
     }
 
-    fn nodes(&mut self, summary: &Summary, status: &Status) -> Vec<Value> {
+    fn nodes(&mut self, summary: &Summary, own: u32, status: &Status) -> Vec<Value> {
         let all = status.cluster().map_or(&[][..], |cluster| &cluster.nodes);
         let ids = all.iter().map(|node| node.id);
         let online: BTreeSet<u32> = ids.filter(|id| status.is_online(*id)).collect();
@@ -83,12 +122,13 @@ impl Reporter {
             // A disk that no caller waits for can hang without the other nodes noticing, so its node says so.
             let is_behind = is_online && summary.left_behind.contains(&node.id)
                 || flag("left_behind") == Some(true);
+            let is_unsynced = is_behind || is_online && node.id == own && !summary.is_synced;
             json!({
                 "name": node.name,
                 "id": node.id,
                 "mounted": is_online,
                 "writable": flag("writable"),
-                "in_sync": is_behind.then_some(false).or(flag("in_sync")),
+                "in_sync": is_unsynced.then_some(false).or(flag("in_sync")),
                 "left_behind": is_behind,
                 "read_only": state["read_only"].as_str().filter(|_| is_online),
                 "version": state["version"].as_str(),
@@ -100,14 +140,20 @@ impl Reporter {
     }
 }
 
+/// The state that a node has announced, and whether it has a key that Proxmox VE's statistics service sets.
+fn announcements(status: &Status, node: &str) -> (Option<Bytes>, bool) {
+    (
+        status.value(node, STATE_KEY),
+        status.value(node, b"kv/version-info").is_some(),
+    )
+}
+
 /// What a node has announced about its programs that read `corosync.conf`. Next to a daemon that announces
 /// nothing, Proxmox VE shows by a key that its statistics service sets.
 pub(super) fn programs_of(status: &Status, node: &str) -> Programs {
-    let announced = status.value(node, STATE_KEY).unwrap_or_default();
-    let state: Value = serde_json::from_slice(&announced).unwrap_or_default();
-    let shown = status
-        .value(node, b"kv/version-info")
-        .map(|_| "proxmox-ve=yes");
+    let (announced, has_key) = announcements(status, node);
+    let state: Value = serde_json::from_slice(&announced.unwrap_or_default()).unwrap_or_default();
+    let shown = has_key.then_some("proxmox-ve=yes");
     Programs::parse(state["programs"].as_str().or(shown).unwrap_or_default())
 }
 

@@ -1,15 +1,18 @@
 //! The status group as an [`App`] of the state machine: every member is in sync after each
 //! synchronization; there are no updates and no verifications. A claim is the digest of its member's log.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use sha2::{Digest as _, Sha256};
 
-use super::{Outgoing, Status};
+use super::{BUNDLE_SUBTYPE, Outgoing, Status};
 use crate::{
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
     memdb::Digest,
-    wire::MemberId,
+    wire::{MemberId, bundle},
 };
+
+/// No bundle is longer than the longest value, unless it has only that.
+const BUNDLE_MAX: usize = 32 << 10;
 
 impl App for Status {
     const PROTOCOL: u32 = 0;
@@ -30,9 +33,10 @@ impl App for Status {
     fn state_among(
         &mut self,
         _: u64,
-        _: &[(MemberId, Opening)],
+        openings: &[(MemberId, Opening)],
         _: usize,
     ) -> Result<Bytes, Violation> {
+        self.takes_bundles = self.state_digests(openings).is_some();
         Ok(std::mem::take(&mut self.claimed))
     }
 
@@ -51,7 +55,9 @@ impl App for Status {
         own: usize,
     ) -> Result<Evaluation, Violation> {
         let blobs: Vec<Bytes> = states.iter().map(|(_, blob)| blob.clone()).collect();
-        let messages = Self::evaluate(self, &blobs, own);
+        let mut messages = Self::evaluate(self, &blobs, own);
+        // Bundles follow once they have the address too.
+        messages.retain(|_| !self.takes_bundles);
         Ok(Evaluation {
             synced: vec![true; states.len()],
             updates: None,
@@ -78,11 +84,27 @@ impl App for Status {
     }
 
     fn synced(&mut self, now: u64) -> Vec<(u16, Bytes)> {
-        self.announce(seconds(now))
-            .into_iter()
-            .map(into_parts)
-            .collect()
+        let address = self.announce(seconds(now));
+        if std::mem::take(&mut self.takes_bundles) {
+            return bundled(self.own_keys().into_iter().chain(address));
+        }
+        address.into_iter().map(into_parts).collect()
     }
+}
+
+fn bundled(keys: impl Iterator<Item = Outgoing>) -> Vec<(u16, Bytes)> {
+    let mut bundles: Vec<BytesMut> = Vec::new();
+    for Outgoing { payload, .. } in keys {
+        let mut open = bundles
+            .pop_if(|it| it.len() + payload.len() <= BUNDLE_MAX)
+            .unwrap_or_default();
+        bundle::put(&mut open, &payload);
+        bundles.push(open);
+    }
+    bundles
+        .into_iter()
+        .map(|it| (BUNDLE_SUBTYPE, it.freeze()))
+        .collect()
 }
 
 fn into_parts(message: Outgoing) -> (u16, Bytes) {

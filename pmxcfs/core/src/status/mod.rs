@@ -33,11 +33,14 @@ pub use self::{
 use crate::{
     samples::Samples,
     wire::{
-        DecodeError, MemberId,
+        DecodeError, MemberId, bundle,
         clusterlog::{self as wire_log, LogEntry},
         kv::{self, KvUpdate},
     },
 };
+
+/// Number of the message that has a bundle of keys.
+const BUNDLE_SUBTYPE: u16 = 0x8001;
 
 /// A message for the group: number and payload.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,6 +110,8 @@ pub struct Status {
     log: ClusterLog,
     /// The state whose digest this member has claimed, until the others have answered.
     claimed: Bytes,
+    /// Whether all members have made a claim, and so understand bundles of keys.
+    takes_bundles: bool,
 }
 
 impl Status {
@@ -139,6 +144,7 @@ impl Status {
             kv: KvStore::default(),
             log,
             claimed: Bytes::new(),
+            takes_bundles: false,
         }
     }
 
@@ -221,6 +227,10 @@ impl Status {
     /// this node's keys, to be sent right afterwards.
     pub fn evaluate(&mut self, states: &[Bytes], own: usize) -> Vec<Outgoing> {
         self.log.merge(states, own);
+        self.own_keys()
+    }
+
+    fn own_keys(&self) -> Vec<Outgoing> {
         let rows = self.kv.own().rows();
         rows.map(|(key, row)| key_message(key, row.value.clone()))
             .collect()
@@ -251,6 +261,14 @@ impl Status {
         }
         match subtype {
             kv::SUBTYPE => self.deliver_key(now, from.node, &KvUpdate::decode(payload)?),
+            BUNDLE_SUBTYPE => {
+                // A key that is refused does not keep out the others.
+                let mut result = Ok(());
+                for key in bundle::decode(payload)? {
+                    result = result.and(self.deliver(now, from, kv::SUBTYPE, key));
+                }
+                result
+            }
             wire_log::SUBTYPE => {
                 let entry = LogEntry::decode(payload)?;
                 if self.log.insert(&entry) {

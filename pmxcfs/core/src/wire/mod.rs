@@ -21,6 +21,7 @@
 
 #![warn(clippy::indexing_slicing)]
 
+pub(crate) mod bundle;
 pub mod clusterlog;
 pub(crate) mod control;
 pub mod dfsm;
