@@ -455,6 +455,17 @@ impl Session {
             .collect()
     }
 
+    /// Whether the other members' notes in the ring commit this version without this member.
+    pub(super) fn is_stored_by_others(&self, version: u64) -> bool {
+        let others = self.holders(version).filter(|member| *member != self.own);
+        self.allows_direct() && self.votes.is_majority(others.map(|member| member.node))
+    }
+
+    /// Whether the other members' promises establish the term without this member.
+    pub(super) fn is_promised_by_others(&self) -> bool {
+        self.is_stored_by_others(0)
+    }
+
     /// How many members have yet to report this.
     pub(super) fn lacking(&self, stage: Stage) -> usize {
         let lacks = |peer: &&Peer| match stage {

@@ -449,7 +449,8 @@ impl Committer {
         let mut sending = Sending {
             accepts: self.accepts(),
             merge_step: self.merging.step(),
-            lacks_merges: self.lacks_merges(now),
+            holds_callers: self.lacks_merges(now)
+                || self.reports.awaits_paths(now.at, report_facts!(self)),
             may_split: may_split(&self.liveness, facts!(self)),
             route: self.reports.route(now.at, report_facts!(self)),
             shown: self.publisher.tree(),

@@ -59,8 +59,8 @@ pub(in crate::dcdb::commit) struct Sending<'a> {
     pub(crate) accepts: Result<(), ProposeError>,
     /// The changes of earlier steps of the merge are dropped.
     pub(crate) merge_step: u64,
-    /// Whether callers have to wait for a merge.
-    pub(crate) lacks_merges: bool,
+    /// Whether callers have to wait for a merge, or for the paths of direct notes.
+    pub(crate) holds_callers: bool,
     /// Whether all members can put pieces together.
     pub(crate) may_split: bool,
     pub(crate) route: Route,
@@ -209,7 +209,7 @@ impl Sending<'_> {
             && self.shown.generation() == self.member.tree().generation()
             && self.group.may_send(now.at)
             && !self.group.has_unsent()
-            && (matches!(who, Who::Merge(..)) || !self.lacks_merges)
+            && (matches!(who, Who::Merge(..)) || !self.holds_callers)
     }
 
     fn message_for(&mut self, proposal: &Proposal) -> Result<FuseMessage, ProposeError> {

@@ -65,6 +65,8 @@ struct Exchange {
     paths: Option<Paths>,
     /// When this member has sent its contact, until that has returned.
     announced_at: Option<Instant>,
+    /// When the last contact has arrived.
+    contact_at: Option<Instant>,
     writers: BTreeMap<MemberId, Writer>,
     /// The last commit that each member was told of.
     told: BTreeMap<MemberId, u64>,
@@ -191,6 +193,7 @@ impl Reports {
                 paths.add(now, from, &contact);
             }
             exchange.contacts.insert(from, contact);
+            exchange.contact_at = Some(now);
         }
     }
 
@@ -228,6 +231,20 @@ impl Reports {
         } else {
             Route::Ring
         }
+    }
+
+    /// Whether changes wait for the paths of a new session. In a crowd, that is quicker than notes in the ring.
+    pub(crate) fn awaits_paths(&self, now: Instant, facts: Facts<'_>) -> bool {
+        let exchange = &self.direct.exchange;
+        let members = facts.members().count();
+        crowd(members) > 0
+            && exchange
+                .paths
+                .as_ref()
+                .is_some_and(|it| !it.reaches_all(members - 1))
+            && exchange
+                .contact_at
+                .is_some_and(|at| now < self.overdue_at(at, facts))
     }
 
     /// Sends the direct notes that are due, and falls back to the ring if those of others are overdue.

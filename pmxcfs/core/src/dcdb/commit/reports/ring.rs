@@ -12,7 +12,7 @@ use crate::{
         Outputs, Severity,
         group::GroupMembership,
         member::Member,
-        timing::{BUSY_TICK, LAG_TIMEOUT, REPEAT},
+        timing::{BUSY_TICK, LAG_TIMEOUT, REPEAT, crowd},
     },
     wire::{
         MemberId,
@@ -110,7 +110,18 @@ impl Reports {
         let notes = &mut self.notes;
         let sent = notes.sent;
         let awaited = notes.awaited.max(session.skipped().unwrap_or(0));
-        let is_stored = progress.stored > sent.stored && sent.stored < notes.required;
+        // In a crowd, those that come after a majority say so only with their next note.
+        let is_crowd = crowd(facts.members().count()) > 0;
+        let is_stored = progress.stored > sent.stored
+            && sent.stored < notes.required
+            && !(is_crowd && session.is_stored_by_others(progress.stored));
+        let has_promised = progress.has_promised
+            && !sent.has_promised
+            && !(is_crowd && session.is_promised_by_others());
+        // No caller is answered before its change is committed in this session.
+        let is_shown = progress.shown > sent.shown
+            && sent.shown < awaited
+            && !(is_crowd && session.allows_direct() && session.committed() == 0);
         let may_defer = session.commits_in_pairs()
             && sent.stored >= notes.written
             && notes.deferred.is_none_or(|since| now < since + BUSY_TICK);
@@ -118,10 +129,10 @@ impl Reports {
             && session.returned_count < notes.count;
         // Only one note is queued at a time. Notes are cumulative, so while Corosync is busy, one replaces many.
         let is_due = (is_stored && !may_defer)
-            || (progress.shown > sent.shown && sent.shown < awaited)
+            || is_shown
             || (progress.synced > sent.synced && sent.synced < session.wanted())
             || progress.wanted > sent.wanted
-            || (progress.has_promised && !sent.has_promised);
+            || has_promised;
         let has_room = notes.count < session.returned_count.saturating_add(UNDER_WAY_MAX);
         notes.deferred = is_stored.then(|| notes.deferred.unwrap_or(now));
         if (is_due && has_room || is_lost) && !group.has_unsent() {
