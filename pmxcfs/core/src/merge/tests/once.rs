@@ -3,10 +3,10 @@
 use super::*;
 use crate::merge::{Caution, companions::guests_of, paths::RECEIPTS};
 
-const GUEST: &str = "nodes/n3/qemu-server/101.conf";
+pub(super) const GUEST: &str = "nodes/n3/qemu-server/101.conf";
 
 /// A node that has added a guest and a token, and changed a file, in one session.
-fn away() -> World {
+pub(super) fn away() -> World {
     let mut base = Tree::new();
     Editor(&mut base, 1)
         .put("a", "old")
@@ -291,7 +291,7 @@ fn change_that_was_merged_into_both_trees_is_a_conflict() {
 }
 
 /// The node gives up the tree into which it has merged, for one that is as it was at the fork.
-fn give_up_cluster(w: &mut World, cluster: Tree) {
+pub(super) fn give_up_cluster(w: &mut World, cluster: Tree) {
     w.own = std::mem::replace(&mut w.cluster, cluster);
     w.session = Some(8);
     w.add(Scope::All, true);
@@ -517,7 +517,7 @@ fn file_of_a_conflict_that_a_dropout_has_filled_alone_is_not_lost() {
 }
 
 /// Whether a file that a node has deleted is in the cluster, and no conflict says so.
-fn is_silently_back(w: &World, path: &str) -> bool {
+pub(super) fn is_silently_back(w: &World, path: &str) -> bool {
     w.text(path).is_some() && !w.records().iter().any(|record| record.path == path)
 }
 

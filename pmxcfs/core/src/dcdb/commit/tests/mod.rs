@@ -5,15 +5,18 @@ mod answers;
 mod direct;
 mod disks;
 mod dropouts;
+mod lost_databases;
 mod members;
 mod offline;
 mod pieces;
 mod readiness;
 mod receipts;
 mod released;
+mod resent;
 mod returns;
 mod sick;
 mod slow;
+mod unproven;
 
 use super::*;
 use crate::{

@@ -1,0 +1,143 @@
+//! Nodes that have the last copy of a change, because the others have lost their databases or gone back to old ones.
+
+use super::*;
+use crate::{
+    dcdb::after_repair,
+    test_support::{apply_all, create, delete, stamp},
+};
+
+fn with_files(count: u32) -> Cluster {
+    let mut c = Cluster::new(count);
+    c.make(1, ["base", "other"].map(create));
+    c
+}
+
+/// These nodes lose their databases, and become a majority with another identity.
+fn start_over(c: &mut Cluster, ids: &[u32]) {
+    let empty = (Tree::new(), Ledger::load(Tree::new(), &[]).1);
+    for id in ids {
+        c.put_back(*id, &empty);
+    }
+    c.form(ids, ids).make(ids[0], ["x", "y"].map(create));
+}
+
+/// Restarts a node after a repair that has saved its ledger, and all entries but the `lost` one.
+fn repair_with_ledger(c: &mut Cluster, id: u32, lost: Option<&str>) {
+    c.restart(id, |tree, standing| {
+        let rows = written(Ledger::load(tree.clone(), &[]).0.next(tree, standing).1);
+        let mut saved = Vec::from_iter(tree.entries().values().cloned());
+        saved.retain(|entry| lost.is_none_or(|name| *entry.name != *name.as_bytes()));
+        *tree = Tree::load(tree.root(), saved).unwrap().0;
+        let rows = written(after_repair(tree, tree.root().version, &rows));
+        *standing = Ledger::load(tree.clone(), &rows).1;
+    });
+}
+
+#[test]
+fn repaired_node_brings_its_files_to_a_cluster_that_has_started_over() {
+    let mut c = with_files(3);
+    c.form(&[1, 2], &[1, 2])
+        .force(&[3])
+        .make(3, [create("forced")]);
+    repair_with_ledger(&mut c, 3, None);
+    start_over(&mut c, &[1, 2]);
+    for id in [1, 2] {
+        c.restart(id, |_, _| {});
+    }
+    assert_eq!(c.meet(["base", "forced", "x"]), ([true; 3], vec![]));
+}
+
+#[test]
+fn change_of_two_different_trees_reaches_a_cluster_that_has_started_over_once() {
+    let mut c = with_files(5);
+    c.form(&[1, 2, 3], &[1, 2, 3])
+        .force(&[4, 5])
+        .make(4, [create("shared")]);
+    c.form(&[4], &[4]).force(&[5]).make(5, [create("later")]);
+    start_over(&mut c, &[1, 2, 3]);
+    c.form(&[1, 2, 3, 4], &[1, 2, 3, 4]).wait(2);
+    c.make(1, [delete("shared")]);
+    assert_eq!(c.meet(["shared", "later"]), ([false, true], vec![]));
+}
+
+/// Nodes 2 and 3 begin a later term with a longer tree from before the upgrade, which has no session of node 1.
+#[test]
+fn committed_change_is_listed_if_a_later_lineage_has_another_in_its_place() {
+    let mut c = with_files(3);
+    let (mut longer, _) = c.image(3);
+    apply_all(&mut longer, stamp(3, 1), &["x", "y", "z"].map(create));
+    c.make(1, [create("committed")]).form(&[1], &[1]);
+    for id in [2, 3] {
+        c.restart(id, |tree, standing| {
+            *tree = longer.clone();
+            standing.lineage_mut().spans.clear();
+        });
+    }
+    c.form(&[2, 3], &[2, 3]).wait(1);
+    assert_eq!(c.meet(["z"]), ([true], vec!["committed".into()]));
+}
+
+/// Node 2 has the change of node 1 before it accepts any itself. Node 1 then goes back to an image.
+#[test]
+fn member_of_a_minority_keeps_a_change_that_only_its_writer_has_accepted() {
+    let mut c = with_files(5);
+    let before = c.image(1);
+    c.form(&[3, 4, 5], &[3, 4, 5])
+        .form(&[1, 2], &[1, 2, 3])
+        .wait(1);
+    assert!(c.pause(2).create(1, "new").wait(10).contains("n1 done"));
+    assert_eq!(c.resume(2).image(2).1.accepted(), None);
+    c.restart(2, |_, _| {});
+    c.put_back(1, &before);
+    assert_eq!(c.meet(["new"]), ([true], vec![]));
+}
+
+/// Node 2 gets the forced change with the tree of node 1, and so has no base. No tree has had a term.
+#[test]
+fn member_without_a_base_merges_the_forced_changes_of_an_unverified_tree() {
+    let mut c = with_files(5);
+    let (tree, _) = c.image(1);
+    let upgraded = (tree.clone(), Ledger::load(tree, &[]).1);
+    for id in 1..=5 {
+        c.put_back(id, &upgraded);
+    }
+    c.force(&[1]).make(1, [create("forced")]).force(&[1, 2]);
+    c.form(&[3, 4, 5], &[3, 4, 5])
+        .make(3, ["x", "y"].map(create));
+    c.put_back(1, &upgraded);
+    assert_eq!(c.meet(["forced"]), ([true], vec![]));
+}
+
+/// A legacy member may have answered the change, and lost its disk since.
+#[test]
+fn tentative_change_is_kept_in_a_copy_only_next_to_legacy_members() {
+    for is_mixed in [true, false] {
+        let mut c = with_files(3);
+        c.restart(1, |tree, standing| {
+            standing.lineage_mut().is_mixed = is_mixed;
+            standing.change_offline(7, tree, false);
+            apply_all(tree, stamp(2, 1), &[create("tentative")]);
+        });
+        let events = c.form(&[1, 2, 3], &[1, 2, 3]).wait(2);
+        assert_eq!(events.contains("n1 copy"), is_mixed, "{events}");
+        assert_eq!(c.meet(["tentative"]), ([false], vec![]));
+    }
+}
+
+/// Nodes 1 and 2 commit a change on what their repairs have left, and then lose to the later term of node 3.
+#[test]
+fn repaired_majority_does_not_delete_what_it_has_lost() {
+    let mut c = with_files(3);
+    for id in [1, 2] {
+        repair_with_ledger(&mut c, id, Some("base"));
+    }
+    c.form(&[3], &[3])
+        .form(&[1, 2], &[1, 2])
+        .make(1, [create("new")]);
+    c.restart(3, |_, standing| {
+        let lineage = standing.lineage_mut();
+        (lineage.term, lineage.promised) = (9, 9);
+    });
+    c.form(&[2], &[2]).form(&[1, 3], &[1, 3]).wait(2);
+    assert_eq!(c.meet(["base", "new"]), ([true, true], vec!["base".into()]));
+}
