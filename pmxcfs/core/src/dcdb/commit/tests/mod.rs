@@ -6,15 +6,18 @@ mod crowds;
 mod direct;
 mod disks;
 mod dropouts;
+mod lost_databases;
 mod members;
 mod offline;
 mod pieces;
 mod readiness;
 mod receipts;
 mod released;
+mod resent;
 mod returns;
 mod sick;
 mod slow;
+mod unproven;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
