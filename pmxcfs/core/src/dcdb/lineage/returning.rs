@@ -165,7 +165,9 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
                 .then_some((fork, Scope::Unverified { until: version }))
         }
         Case::Repaired { until } => {
-            let is_behind = leader.is_live || new.root().version >= until;
+            // A cluster that has started over has had none of these changes, however far it has come.
+            let is_behind =
+                (leader.is_live || new.root().version >= until) && !is_recreated(lineage, theirs);
             let fork = kept.max(estimate);
             let fork = match known.is_none() && is_behind {
                 true => before_local_changes(own, fork, until),

@@ -141,3 +141,19 @@ fn repaired_majority_does_not_delete_what_it_has_lost() {
     c.form(&[2], &[2]).form(&[1, 3], &[1, 3]).wait(2);
     assert_eq!(c.meet(["base", "new"]), ([true, true], vec!["base".into()]));
 }
+
+#[test]
+fn repaired_node_meets_running_cluster_that_has_started_over() {
+    let mut c = with_files(3);
+    c.form(&[1, 2], &[1, 2])
+        .force(&[3])
+        .make(3, [create("forced")]);
+    repair_with_ledger(&mut c, 3, None);
+    start_over(&mut c, &[1, 2]);
+    let events = c.form(&[1, 2, 3], &[1, 2, 3]).wait(2);
+    let (shown, listed) = c.meet(["forced", "base"]);
+    assert!(
+        shown[0] || listed.contains(&"forced".into()),
+        "{shown:?} {listed:?} {events}"
+    );
+}
