@@ -22,7 +22,7 @@
 //! - no tree with other changes in place of committed ones wins an election. Either *every* member has
 //!   reported directly that it has applied them, or a majority has stored that they are proven.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     chain::Chain,
@@ -125,6 +125,10 @@ pub(super) struct Session {
     own: MemberId,
     /// The members that confirm changes, this one included.
     peers: BTreeMap<MemberId, Peer>,
+    /// Those whose last direct report has a version that they do not show yet, or that this member lacks.
+    reporting: BTreeSet<MemberId>,
+    /// The highest version that another member wants to be durable.
+    wanted: u64,
     legacy: Vec<MemberId>,
     /// The version that legacy members are assumed to have stored.
     presumed: u64,
@@ -169,6 +173,8 @@ impl Session {
             own,
             peers: confirming.iter().map(|id| (*id, Peer::default())).collect(),
             legacy,
+            reporting: BTreeSet::new(),
+            wanted: 0,
             presumed: 0,
             returned: Progress::default(),
             returned_count: 0,
@@ -247,8 +253,10 @@ impl Session {
         self.chain
             .extend(version, from, count, self.proven.unwrap_or(0));
         let mut has_news = false;
-        for peer in self.peers.values_mut() {
-            if let Some(report) = peer.early.take_if(|it| it.applied.version <= version) {
+        for member in &self.reporting {
+            if let Some(peer) = self.peers.get_mut(member)
+                && let Some(report) = peer.early.take_if(|it| it.applied.version <= version)
+            {
                 peer.take_report(report, &self.chain);
                 has_news = true;
             }
@@ -272,7 +280,9 @@ impl Session {
         let before = (peer.reported.stored, peer.noted.stored);
         peer.noted = noted;
         (peer.reported.stored, peer.reported.synced) = (progress.stored, progress.synced);
-        if before != (progress.stored, noted.stored) {
+        // A change of another writer is committed when that says so.
+        let is_counted = before.0 != progress.stored && self.has_direct_reports();
+        if is_counted || before.1 != noted.stored {
             self.update_committed();
         }
     }
@@ -283,8 +293,12 @@ impl Session {
         };
         let before = peer.reported;
         peer.take_report(report, &self.chain);
+        match peer.early.is_some() || peer.reported.shown < peer.reported.applied.version {
+            true => self.reporting.insert(from),
+            false => self.reporting.remove(&from),
+        };
         if (before.applied, before.stored) != (peer.reported.applied, peer.reported.stored)
-            && self.unanimous() > self.committed
+            && self.has_direct_reports()
         {
             self.update_committed();
         }
@@ -299,7 +313,8 @@ impl Session {
     /// The members that do not show a committed version yet, each with the version to announce to it as committed. That
     /// is never above the version that the member has reported directly.
     pub(super) fn unaware(&self) -> impl Iterator<Item = (MemberId, u64)> {
-        self.peers.iter().filter_map(|(member, peer)| {
+        self.reporting.iter().filter_map(|member| {
+            let peer = self.peers.get(member)?;
             let version = self.committed.min(peer.reported.applied.version);
             (version > peer.progress().shown).then_some((*member, version))
         })
@@ -320,8 +335,9 @@ impl Session {
                 self.presumed = self.presumed.max(progress.stored);
                 if from == self.own {
                     (self.returned, self.returned_count) = (progress, count);
-                } else {
-                    peer.noted = progress;
+                } else if std::mem::replace(&mut peer.noted, progress).wanted != progress.wanted {
+                    let others = self.peers.iter().filter(|(id, _)| **id != self.own);
+                    self.wanted = others.map(|(_, it)| it.noted.wanted).max().unwrap_or(0);
                 }
                 if progress.stored > self.committed {
                     self.update_committed();
@@ -380,6 +396,12 @@ impl Session {
             let stored = self.of_majority(|it| it.progress().stored);
             self.committed = self.committed.max(stored.min(unanimous));
         }
+    }
+
+    /// Whether all other members have directly reported a version that is not committed.
+    fn has_direct_reports(&self) -> bool {
+        let mut others = self.peers.iter().filter(|(id, _)| **id != self.own);
+        others.all(|(_, it)| it.reported.applied.version > self.committed)
     }
 
     /// The highest version that all other members have reported directly.
@@ -443,8 +465,8 @@ impl Session {
 
     /// The highest version that a member wants to be durable.
     pub(super) fn wanted(&self) -> u64 {
-        let peers = self.peers.values();
-        peers.map(|peer| peer.noted.wanted).max().unwrap_or(0)
+        let own = self.peers.get(&self.own);
+        own.map_or(0, |it| it.noted.wanted).max(self.wanted)
     }
 
     /// The other members for which a caller of this version waits.

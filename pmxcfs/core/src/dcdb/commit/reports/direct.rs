@@ -11,7 +11,7 @@
 //! everything about slow and silent members is decided there.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -68,6 +68,10 @@ struct Exchange {
     /// When the last contact has arrived.
     contact_at: Option<Instant>,
     writers: BTreeMap<MemberId, Writer>,
+    /// Those of them that may still wait for a report.
+    waiting: BTreeSet<MemberId>,
+    /// The highest version that one of them has asked for as durable.
+    asked: u64,
     /// The last commit that each member was told of.
     told: BTreeMap<MemberId, u64>,
     /// The last version that was asked for as durable directly, and in the ring.
@@ -96,10 +100,7 @@ pub(super) struct Direct {
 impl Direct {
     /// The highest version that a member has asked for directly as durable.
     pub(super) fn asked(&self) -> u64 {
-        let writers = self.exchange.writers.values();
-        writers
-            .map(|writer| writer.wanted)
-            .fold(self.exchange.wanted, u64::max)
+        self.exchange.asked.max(self.exchange.wanted)
     }
 
     /// The highest version for which another member has asked for direct reports.
@@ -166,6 +167,8 @@ impl Reports {
             DirectNote::Sync(version) => {
                 let writer = exchange.writers.entry(from).or_default();
                 writer.wanted = writer.wanted.max(version);
+                exchange.asked = exchange.asked.max(version);
+                exchange.waiting.insert(from);
             }
             DirectNote::Ping(_) | DirectNote::Pong(_) => {}
         }
@@ -200,6 +203,7 @@ impl Reports {
     /// Another member waits for direct reports up to this version.
     pub(super) fn owe_reports(&mut self, now: Instant, to: MemberId, version: u64, own: &Member) {
         let members = u32::try_from(own.members().count()).unwrap_or(u32::MAX);
+        self.direct.exchange.waiting.insert(to);
         let writer = self.direct.exchange.writers.entry(to).or_default();
         let sent = writer.reported;
         if sent.stored >= writer.version {
@@ -272,11 +276,14 @@ impl Reports {
                 paths.send(member, DirectNote::Commit(version));
             }
         }
-        for (member, writer) in &mut exchange.writers {
+        exchange.waiting.retain(|member| {
+            let Some(writer) = exchange.writers.get_mut(member) else {
+                return false;
+            };
             let last = writer.version.max(writer.wanted);
             let sent = writer.reported;
             if sent.stored.min(sent.shown) >= writer.version && sent.synced >= writer.wanted {
-                continue;
+                return false;
             }
             let applied = session.position(last);
             let Progress {
@@ -296,7 +303,8 @@ impl Reports {
                 (writer.reported, writer.report_at) = (report, None);
                 paths.send(*member, DirectNote::Report(report));
             }
-        }
+            true
+        });
         if exchange.announced_at.is_none() {
             paths.ping(now, timeout);
         }
@@ -435,7 +443,10 @@ impl Reports {
     /// When [`Self::exchange_directly`] is due if nothing happens before.
     pub(crate) fn direct_deadline(&self, now: Instant, facts: Facts<'_>) -> Option<Instant> {
         let exchange = &self.direct.exchange;
-        let reports = exchange.writers.values().filter_map(|it| it.report_at);
+        let reports = exchange
+            .waiting
+            .iter()
+            .filter_map(|it| exchange.writers.get(it)?.report_at);
         let ping = exchange.paths.as_ref().and_then(Paths::next_ping);
         let timers = [ping, self.poll_due(facts), self.sync_due(facts)];
         let timers = timers.into_iter().flatten().chain(reports);

@@ -75,11 +75,8 @@ struct Peer {
     paths: Vec<(Endpoint, SocketAddr)>,
     /// The position of the path on which notes are sent.
     in_use: usize,
-    search: Option<Search>,
     /// By position, when each path was last pinged.
     pinged: BTreeMap<usize, Instant>,
-    /// Whether a pong has arrived on the path in use that has yet to be timed.
-    has_pong: bool,
     round_trip: Duration,
 }
 
@@ -95,6 +92,11 @@ pub(super) struct Paths {
     contact: Contact,
     key: Key,
     peers: BTreeMap<MemberId, Peer>,
+    searches: BTreeMap<MemberId, Search>,
+    /// The members whose pong on the path in use has yet to be timed.
+    pongs: Vec<MemberId>,
+    /// The longest round trip to another member.
+    round_trip: Duration,
     /// Pings that have overtaken the contact of their sender.
     unanswered: BTreeMap<MemberId, Path>,
     outbox: VecDeque<Datagram>,
@@ -110,13 +112,19 @@ impl Paths {
             key: Key::new(&contact.secret),
             contact,
             peers: BTreeMap::new(),
+            searches: BTreeMap::new(),
+            pongs: Vec::new(),
+            round_trip: Duration::ZERO,
             unanswered: BTreeMap::new(),
             outbox: VecDeque::new(),
         }
     }
 
     pub(super) fn into_found(self) -> Found {
-        let answered = self.peers.into_iter().filter(|(_, it)| it.search.is_none());
+        let answered = self
+            .peers
+            .into_iter()
+            .filter(|(member, _)| !self.searches.contains_key(member));
         let path =
             |(member, it): (_, Peer)| Some((member, (*it.paths.get(it.in_use)?, it.round_trip)));
         answered.filter_map(path).collect()
@@ -140,15 +148,16 @@ impl Paths {
             key: Key::new(&contact.secret),
             paths: self.contact.endpoints.iter().filter_map(path).collect(),
             in_use: 0,
-            search: Some(Search::new(now)),
             pinged: BTreeMap::new(),
-            has_pong: false,
             round_trip: Duration::ZERO,
         };
         if let Some((path, round_trip)) = self.found.remove(&member)
             && let Some(at) = peer.paths.iter().position(|it| *it == path)
         {
-            (peer.in_use, peer.search, peer.round_trip) = (at, None, round_trip);
+            (peer.in_use, peer.round_trip) = (at, round_trip);
+            self.round_trip = self.round_trip.max(round_trip);
+        } else {
+            self.searches.insert(member, Search::new(now));
         }
         self.peers.insert(member, peer);
         if let Some(path) = self.unanswered.remove(&member) {
@@ -158,7 +167,7 @@ impl Paths {
 
     /// Whether all of so many other members have answered.
     pub(super) fn reaches_all(&self, others: usize) -> bool {
-        self.peers.len() == others && self.peers.values().all(|peer| peer.search.is_none())
+        self.peers.len() == others && self.searches.is_empty()
     }
 
     pub(super) fn obstacle(&self, now: Instant, member: MemberId) -> Option<Obstacle> {
@@ -168,47 +177,51 @@ impl Paths {
         if peer.paths.is_empty() {
             return Some(Obstacle::PortsTaken);
         }
-        (now >= peer.search?.since + UNREACHABLE).then_some(Obstacle::Silent)
+        (now >= self.searches.get(&member)?.since + UNREACHABLE).then_some(Obstacle::Silent)
     }
 
-    /// The longest round trip to another member.
     pub(super) fn round_trip(&self) -> Duration {
-        let round_trips = self.peers.values().map(|peer| peer.round_trip);
-        round_trips.max().unwrap_or_default()
+        self.round_trip
     }
 
     /// Times the pongs that have just arrived. Pings end with the first pong, so the last pong answers the last ping.
     pub(super) fn time_pongs(&mut self, now: Instant) {
-        for peer in self.peers.values_mut() {
-            if std::mem::take(&mut peer.has_pong)
+        for member in self.pongs.drain(..) {
+            if let Some(peer) = self.peers.get_mut(&member)
                 && let Some(pinged) = peer.pinged.get(&peer.in_use)
                 && now <= *pinged + ROUND_TRIP_MAX
             {
                 peer.round_trip = now.saturating_duration_since(*pinged);
+                let round_trips = self.peers.values().map(|peer| peer.round_trip);
+                self.round_trip = round_trips.max().unwrap_or_default();
             }
         }
     }
 
     /// A path may have failed.
     pub(super) fn search_again(&mut self, now: Instant) {
-        for peer in self.peers.values_mut() {
-            peer.search.get_or_insert(Search::new(now));
+        for member in self.peers.keys() {
+            self.searches.entry(*member).or_insert(Search::new(now));
         }
     }
 
     pub(super) fn next_ping(&self) -> Option<Instant> {
-        let peers = self.peers.values().filter(|peer| !peer.paths.is_empty());
-        peers.filter_map(|peer| Some(peer.search?.next)).min()
+        let has_path = |member| {
+            self.peers
+                .get(member)
+                .is_some_and(|it| !it.paths.is_empty())
+        };
+        let searches = self.searches.iter().filter(|(member, _)| has_path(member));
+        searches.map(|(_, search)| search.next).min()
     }
 
     /// Sends the pings that are due. `timeout`: how long an answer may take.
     pub(super) fn ping(&mut self, now: Instant, timeout: Duration) {
         let mut due = Vec::new();
-        for (member, peer) in &mut self.peers {
-            let count = u32::try_from(peer.paths.len()).unwrap_or(0);
-            if let Some(Search { pings, next, .. }) = &mut peer.search
-                && *next <= now
-                && count > 0
+        for (member, Search { pings, next, .. }) in &mut self.searches {
+            if *next <= now
+                && let Some(peer) = self.peers.get_mut(member)
+                && let Ok(count @ 1..) = u32::try_from(peer.paths.len())
             {
                 let doublings = (*pings / count).saturating_sub(ROUNDS).min(8);
                 let at = (*pings % count) as usize;
@@ -258,10 +271,11 @@ impl Paths {
                 self.unanswered.insert(from, path);
             }
             (DirectNote::Pong(path), Some(peer)) => {
-                if let Some((at, _)) = peer.position(path).zip(peer.search) {
-                    (peer.in_use, peer.search) = (at, None);
+                let at = peer.position(path)?;
+                if self.searches.remove(&from).is_some() {
+                    peer.in_use = at;
                 }
-                peer.has_pong |= peer.position(path) == Some(peer.in_use);
+                self.pongs.extend((at == peer.in_use).then_some(from));
             }
             (_, Some(_)) => return Some((from, note)),
             (_, None) => {}
