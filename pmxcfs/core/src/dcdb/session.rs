@@ -488,9 +488,9 @@ impl Session {
         self.is_stored_by_others(0)
     }
 
-    /// How many members have yet to report this.
-    pub(super) fn lacking(&self, stage: Stage) -> usize {
-        let lacks = |peer: &&Peer| match stage {
+    /// The members that have yet to report this.
+    pub(super) fn lacking(&self, stage: Stage) -> impl Iterator<Item = MemberId> {
+        let lacks = move |peer: &Peer| match stage {
             Stage::Promise => !peer.noted.has_promised,
             Stage::Apply(version) => {
                 peer.progress().stored.max(peer.reported.applied.version) < version
@@ -498,7 +498,18 @@ impl Session {
             Stage::Show(version) => peer.progress().shown < version,
             Stage::Sync(version) => peer.progress().synced < version,
         };
-        self.peers.values().filter(lacks).count()
+        self.peers
+            .iter()
+            .filter(move |(_, peer)| lacks(peer))
+            .map(|(member, _)| *member)
+    }
+
+    /// What the caller of this version waits for.
+    pub(super) fn stage(&self, version: u64) -> Stage {
+        match version > self.committed {
+            true => Stage::Apply(version),
+            false => Stage::Show(version),
+        }
     }
 
     /// The members that have begun the session on their disks, and have stored this version.

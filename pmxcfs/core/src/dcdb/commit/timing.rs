@@ -125,6 +125,9 @@ pub(super) const ANSWER_SPACING: Duration = Duration::from_millis(50);
 /// multiplied by the [`crowd`].
 pub(super) const GATHER: Duration = Duration::from_millis(5);
 
+/// A crowd waits this much longer for direct notes, unless its probes show that some member is late.
+pub(super) const CROWD_PATIENCE: Duration = Duration::from_secs(2);
+
 /// If most members were late, the rest get twice their time, but at most this.
 pub(super) const CONGESTION_MAX: Duration = Duration::from_secs(5);
 

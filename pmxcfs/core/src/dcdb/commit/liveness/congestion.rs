@@ -86,12 +86,9 @@ impl Liveness {
         let stage = match facts.callers.first_sync() {
             _ if !facts.is_active() => Stage::Promise,
             Some(version) => Stage::Sync(version),
-            None => match facts.callers.first_version().or(barrier)? {
-                version if version > session.committed() => Stage::Apply(version),
-                version => Stage::Show(version),
-            },
+            None => session.stage(facts.callers.first_version().or(barrier)?),
         };
-        Some((Wait::Session(stage), session.lacking(stage)))
+        Some((Wait::Session(stage), session.lacking(stage).count()))
     }
 }
 

@@ -27,17 +27,19 @@ impl Missed {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Roll {
     heard_at: BTreeMap<MemberId, Instant>,
+    probed_at: BTreeMap<MemberId, Instant>,
     missed: BTreeMap<MemberId, Missed>,
 }
 
 impl Roll {
-    pub(super) fn called(
+    pub(super) fn probed(
         &mut self,
         now: Instant,
         facts: Facts<'_>,
         from: MemberId,
         called: Called,
     ) {
+        self.probed_at.insert(from, now);
         let is_called = |member: &MemberId| {
             called.contains(*member) && *member != from && *member != facts.own()
         };
@@ -61,8 +63,17 @@ impl Roll {
             .is_some_and(|at| now < *at + within)
     }
 
+    /// How many members have sent a probe within this time.
+    pub(super) fn probing(&self, now: Instant, within: Duration) -> usize {
+        self.probed_at
+            .values()
+            .filter(|at| now < **at + within)
+            .count()
+    }
+
     pub(super) fn retain(&mut self, stays: impl Fn(&MemberId) -> bool) {
         self.heard_at.retain(|member, _| stays(member));
+        self.probed_at.retain(|member, _| stays(member));
         self.missed.retain(|member, _| stays(member));
     }
 

@@ -17,7 +17,7 @@ use super::{Decision, Facts, Finding, Liveness};
 use crate::dcdb::commit::timing::SILENCE;
 use crate::wire::{
     MemberId,
-    control::{Called, Control, LeaseState},
+    control::{Control, LeaseState},
 };
 
 /// The state of a member that has no lease, or is about to lose it.
@@ -285,10 +285,8 @@ impl Liveness {
         control: Control,
     ) {
         let own = facts.own();
-        if let Control::Probe { called, .. } = control
-            && called != Called::NONE
-        {
-            self.watch.roll.called(now, facts, from, called);
+        if let Control::Probe { called, .. } = control {
+            self.watch.roll.probed(now, facts, from, called);
         }
         match control {
             Control::Probe { count, resumes, .. } if from == own => {

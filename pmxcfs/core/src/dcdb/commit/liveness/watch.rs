@@ -27,8 +27,8 @@ use super::{
     stall::unforgiven,
 };
 use crate::dcdb::commit::timing::{
-    ANSWER_SPACING, HUNG_DISK, JITTER, LEASE, PATIENCE, SILENCE, SLOW_DISK, SLOW_PROBE, STUCK,
-    STUCK_IF_SLOW, crowd, spacing,
+    ANSWER_SPACING, CROWD_PATIENCE, FEW, HUNG_DISK, JITTER, LEASE, PATIENCE, SILENCE, SLOW_DISK,
+    SLOW_PROBE, STUCK, STUCK_IF_SLOW, crowd, spacing,
 };
 use crate::{
     dcdb::session::Owed,
@@ -77,6 +77,8 @@ pub(super) struct Watch {
     /// Since when this member has been in no session, or in one that is not established.
     inactive_since: Option<Instant>,
     pub(super) roll: Roll,
+    /// When the first probe of this wait is due, and the next one.
+    first_probe: Option<Instant>,
     next_probe: Option<Instant>,
     last_return: Option<Instant>,
     /// Whether the next probe follows at once.
@@ -196,6 +198,7 @@ impl Liveness {
         match waits.into_iter().flatten().min() {
             Some(since) if is_member && members > 1 => {
                 let first = since + usual;
+                watch.first_probe = Some(first).max(calm);
                 let is_running = watch.last_return.is_some() || revoking.is_some();
                 let planned = watch.next_probe.unwrap_or(first);
                 let next = if is_running {
@@ -229,7 +232,7 @@ impl Liveness {
     }
 
     /// Whether this member has been waiting for another one for so long that it checks on all.
-    fn is_calling_roll(&self) -> bool {
+    pub(crate) fn is_calling_roll(&self) -> bool {
         let is_late = |suspect: &Suspect| match suspect.due {
             None | Some(Due::Answer) => false,
             Some(_) => suspect.owing.max(suspect.silent) >= PATIENCE / 2,
@@ -246,7 +249,8 @@ impl Liveness {
         }
     }
 
-    /// Whether this member of a crowd waits only for leases that others have revoked, and will let expire.
+    /// Whether this member of a crowd can leave the watch to others: if a few of them have begun it first, or if it
+    /// waits only for leases that they have revoked, and will let expire.
     pub(super) fn is_watched_by_others(&self, now: Instant, facts: Facts<'_>) -> bool {
         let members = facts.members().count();
         let is_at_work = |by| {
@@ -258,8 +262,15 @@ impl Liveness {
         };
         let is_watched = |member| matches!(self.roster.lease(member), Some(Lease::Revoked(it)) if is_at_work(it.by));
         crowd(members) > 0 && {
+            let is_taken = self.watch.last_return.is_none()
+                && !self.is_calling_roll()
+                && self
+                    .watch
+                    .first_probe
+                    .is_some_and(|at| now < at + CROWD_PATIENCE)
+                && self.watch.roll.probing(now, 2 * spacing(members)) >= FEW;
             let awaited = self.awaited(facts);
-            !awaited.is_empty() && awaited.into_keys().all(is_watched)
+            is_taken || !awaited.is_empty() && awaited.into_keys().all(is_watched)
         }
     }
 
@@ -388,7 +399,7 @@ impl Liveness {
     fn weigh(&self, member: MemberId, due: Due, suspect: &Suspect) -> (Duration, bool) {
         let limit = match due {
             Due::Step(_) | Due::Answer => return (suspect.silent, false),
-            Due::Show(_) => return (suspect.owing, false),
+            Due::Show(_) => return (suspect.owing.max(suspect.silent), false),
             Due::Disk(Owed::Change, _) => SILENCE,
             Due::Disk(..) if self.stays_without_disk(member) => SILENCE,
             // Each session that fails in this way gives the next one twice the time.

@@ -7,7 +7,7 @@
 //! | 2 | the writer | `Commit`, once all have applied it and a majority has stored it |
 //! | 3 | each member | `Report`: it shows the change |
 //!
-//! Nothing is retransmitted. A member that has waited for too long polls all others in the ring, and
+//! A ping makes a member repeat its last report. A member that has waited for too long polls all others in the ring, and
 //! everything about slow and silent members is decided there.
 
 use std::{
@@ -22,7 +22,7 @@ use super::{
 use crate::dcdb::commit::{
     group::GroupMembership,
     member::Member,
-    timing::{DISK_WAIT, FALLBACK_PAUSE, REPEAT, crowd, spacing},
+    timing::{CROWD_PATIENCE, DISK_WAIT, FALLBACK_PAUSE, FEW, REPEAT, crowd, spacing},
 };
 use crate::wire::{
     MemberId,
@@ -82,6 +82,7 @@ struct Exchange {
     /// Since when a caller of this member has waited for notes in the ring that need a proof.
     unproven_since: Option<Instant>,
     polled_at: Option<Instant>,
+    reminded_at: Option<Instant>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -122,6 +123,19 @@ impl Direct {
             paths.search_again(now);
         }
     }
+}
+
+/// The members for which the first caller waits.
+fn lacking(facts: Facts<'_>) -> impl Iterator<Item = MemberId> {
+    let first = facts.member.entered().zip(facts.callers.first_version());
+    first
+        .into_iter()
+        .flat_map(|(session, version)| session.lacking(session.stage(version)))
+}
+
+/// How much longer a poll is put off, because of what all the answers would cost.
+fn patience(facts: Facts<'_>) -> Duration {
+    CROWD_PATIENCE * crowd(facts.members().count()).min(1)
 }
 
 impl Reports {
@@ -170,7 +184,14 @@ impl Reports {
                 exchange.asked = exchange.asked.max(version);
                 exchange.waiting.insert(from);
             }
-            DirectNote::Ping(_) | DirectNote::Pong(_) => {}
+            DirectNote::Ping(_) => {
+                if let Some((writer, paths)) =
+                    exchange.writers.get(&from).zip(exchange.paths.as_mut())
+                {
+                    paths.send(from, DirectNote::Report(writer.reported));
+                }
+            }
+            DirectNote::Pong(_) => {}
         }
     }
 
@@ -248,7 +269,7 @@ impl Reports {
                 .is_some_and(|it| !it.reaches_all(members - 1))
             && exchange
                 .contact_at
-                .is_some_and(|at| now < self.overdue_at(at, facts))
+                .is_some_and(|at| now < at + self.direct_timeout(facts))
     }
 
     /// Sends the direct notes that are due, and falls back to the ring if those of others are overdue.
@@ -262,6 +283,7 @@ impl Reports {
         if let Some(paths) = &mut self.direct.exchange.paths {
             paths.time_pongs(now);
         }
+        self.remind(now, facts);
         self.ask_for_syncs(now, facts);
         self.poll_if_overdue(now, facts, group);
         let (progress, timeout) = (self.progress(facts), self.direct_timeout(facts));
@@ -379,10 +401,41 @@ impl Reports {
         since.map(|since| self.overdue_at(since, facts))
     }
 
-    /// When a change of this member is overdue.
+    /// When a change of this member is late.
+    fn change_late(&self, facts: Facts<'_>) -> Option<Instant> {
+        let since = facts.callers.delivered_since(self.notes.required)?;
+        Some(self.overdue_at(since, facts))
+    }
+
+    /// When this member falls back on the ring for that change.
     fn change_due(&self, facts: Facts<'_>) -> Option<Instant> {
-        let since = facts.callers.delivered_since(self.notes.required);
-        since.map(|since| self.overdue_at(since, facts))
+        let late = self.change_late(facts)?;
+        let has_culprit = facts.liveness.is_calling_roll()
+            || !lacking(facts).any(|it| facts.liveness.keeps_up(it));
+        Some(if has_culprit {
+            late
+        } else {
+            late + patience(facts)
+        })
+    }
+
+    /// If a few members of a crowd are late, a datagram may be lost. Repeats the commit, and has them repeat their
+    /// reports.
+    fn remind(&mut self, now: Instant, facts: Facts<'_>) {
+        let is_due =
+            self.change_late(facts).is_some_and(|at| at <= now) && !patience(facts).is_zero();
+        let (timeout, exchange) = (self.direct_timeout(facts), &mut self.direct.exchange);
+        if let Some(paths) = &mut exchange.paths
+            && is_due
+            && exchange.reminded_at.is_none_or(|at| now >= at + timeout)
+            && lacking(facts).count() <= FEW
+        {
+            exchange.reminded_at = Some(now);
+            for member in lacking(facts) {
+                exchange.told.remove(&member);
+                paths.ping_again(now, member);
+            }
+        }
     }
 
     /// When this member polls the others, if it is waiting for direct notes or a proof. A writer does so
@@ -392,7 +445,9 @@ impl Reports {
         let commit = exchange.uncommitted.map(|(since, _)| since);
         let commit = commit.map(|since| {
             let rank = facts.members().take_while(|it| *it <= facts.own()).count();
-            self.overdue_at(since, facts) + (3 + crowd(rank)) * self.direct_timeout(facts)
+            self.overdue_at(since, facts)
+                + patience(facts)
+                + (3 + crowd(rank)) * self.direct_timeout(facts)
         });
         let due = self
             .change_due(facts)
@@ -448,7 +503,12 @@ impl Reports {
             .iter()
             .filter_map(|it| exchange.writers.get(it)?.report_at);
         let ping = exchange.paths.as_ref().and_then(Paths::next_ping);
-        let timers = [ping, self.poll_due(facts), self.sync_due(facts)];
+        let timers = [
+            ping,
+            self.change_late(facts),
+            self.poll_due(facts),
+            self.sync_due(facts),
+        ];
         let timers = timers.into_iter().flatten().chain(reports);
         timers.filter(|at| *at > now).min()
     }

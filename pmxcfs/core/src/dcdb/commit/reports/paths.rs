@@ -236,6 +236,15 @@ impl Paths {
         }
     }
 
+    /// Pings a member on the path in use.
+    pub(super) fn ping_again(&mut self, now: Instant, member: MemberId) {
+        if let Some(peer) = self.peers.get_mut(&member) {
+            let at = peer.in_use;
+            peer.pinged.insert(at, now);
+            self.send_on(member, at, DirectNote::Ping);
+        }
+    }
+
     pub(super) fn send(&mut self, to: MemberId, note: DirectNote) {
         if let Some(peer) = self.peers.get(&to) {
             self.send_on(to, peer.in_use, |_| note);
@@ -266,7 +275,10 @@ impl Paths {
         let Envelope { from, note, .. } = Envelope::open(datagram, &self.key)
             .filter(|it| (it.session, it.to) == (self.session, self.own))?;
         match (note, self.peers.get_mut(&from)) {
-            (DirectNote::Ping(path), Some(_)) => self.answer(from, path),
+            (DirectNote::Ping(path), Some(_)) => {
+                self.answer(from, path);
+                return Some((from, note));
+            }
             (DirectNote::Ping(path), None) if self.unanswered.len() < MEMBERS_MAX => {
                 self.unanswered.insert(from, path);
             }

@@ -61,7 +61,8 @@ fn members_that_wait_for_the_same_one_share_the_roll_call() {
     }
     c.wait(2);
     c.wait(2);
-    assert!((8..=50).contains(&c.messages), "{}", c.messages);
+    // Four probes a second, and an answer of each member every 750 ms.
+    assert!((8..=8 + 18 * 3).contains(&c.messages), "{}", c.messages);
     assert_eq!(c.wait(1).matches("EEXIST").count(), 18);
 }
 
@@ -79,4 +80,28 @@ fn nobody_is_blamed_while_most_members_are_late() {
     }
     assert_eq!(events + &c.wait(1), "0: n1 done");
     assert_eq!(c.node(1).core.fallbacks(), 0);
+}
+
+#[test]
+fn lost_datagram_is_repeated_without_a_poll() {
+    let mut c = Cluster::with_direct(8, 8);
+    c.blocked = Some(5);
+    c.mkdir(1, "a").expect(0, "");
+    c.blocked = None;
+    c.expect(1, "100: n1 done");
+    assert_eq!(c.node(1).core.fallbacks(), 0);
+}
+
+#[test]
+fn blocked_datagrams_delay_a_crowd_once_and_cost_no_lease() {
+    for (count, blocked) in [(8, 1), (8, 5), (20, 1), (20, 5)] {
+        let mut c = Cluster::with_direct(count, count);
+        c.blocked = Some(blocked);
+        let events = c.mkdir(1, "a").wait(1);
+        assert!(
+            events.ends_with(": n1 done") && !events.contains("Warning"),
+            "{events}"
+        );
+        c.mkdir(1, "b").expect(5, "0: n1 done");
+    }
 }
