@@ -46,6 +46,9 @@ const REST: Duration = Duration::from_secs(2);
 /// The most bytes that a background fetch asks for at once. Such a fetch can take minutes, and a link that was fast may
 /// become congested in that time.
 const BACKGROUND_ROOM: usize = 16 << 10;
+/// In a large cluster, a background fetch asks only so many nodes, or a few more. Each answer goes to all nodes, and
+/// when they start together, each of them fetches.
+const ASKED_MIN: usize = 4;
 /// The time between two batches of notes.
 const NOTES_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of notes in a batch, and of notes that wait for a later one. Other nodes can fetch the rest.
@@ -472,14 +475,28 @@ impl Exchange {
         let windows = catalog.windows();
         let sums = windows.iter().map(|it| (it.0, catalog.sum(*it, horizon)));
         (self.is_due, self.number) = (false, self.number.wrapping_add(1));
-        self.send(0, self.number, Body::Ask(horizon, sums.collect()));
+        let sums = Vec::from_iter(sums);
+        let step = if matches!(phase, Phase::Urgent) {
+            1
+        } else {
+            self.others.len() / ASKED_MIN
+        };
+        let awaited = BTreeSet::from_iter(self.others.iter().copied().step_by(step.max(1)));
+        let all = BTreeSet::from([0]);
+        for to in if awaited == self.others {
+            &all
+        } else {
+            &awaited
+        } {
+            self.send(*to, self.number, Body::Ask(horizon, sums.clone()));
+        }
         self.fetch = Some(Fetch {
             horizon,
             windows,
             known: catalog.known,
             forgotten: catalog.forgotten,
             bytes_left: room.bytes,
-            awaited: self.others.clone(),
+            awaited,
             silent: BTreeSet::new(),
             offers: BTreeSet::new(),
             asking: None,

@@ -171,3 +171,27 @@ fn fetch_that_starts_over_is_urgent_only_for_a_reader() {
         assert_eq!(pair.longest > 17 << 10, has_reader, "{}", pair.longest);
     }
 }
+
+#[test]
+fn only_a_reader_asks_all_nodes_of_a_large_cluster() {
+    for (nodes, has_reader, asked) in [
+        (7, false, &[0][..]),
+        (40, false, &[1, 11, 21, 31]),
+        (40, true, &[0]),
+    ] {
+        let mut exchange = Exchange::default();
+        exchange.set_others((1..=nodes).collect());
+        if has_reader {
+            exchange.fetch_now();
+        }
+        exchange.advance(Some(&mut Memory::default()), clock::monotonic());
+        let to = |output| match output {
+            Output::Send(message) => Some(message.to),
+            _ => None,
+        };
+        assert_eq!(
+            Vec::from_iter(exchange.take_outputs().into_iter().filter_map(to)),
+            asked
+        );
+    }
+}
