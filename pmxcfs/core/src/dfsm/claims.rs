@@ -6,8 +6,12 @@
 
 use bytes::Bytes;
 
-use super::{App, Dfsm, Member, Message, Mode, Opening, Violation, seconds};
-use crate::wire::{MemberId, note::Aside};
+use super::{Action, App, Dfsm, Member, Message, Mode, Opening, Violation, seconds};
+use crate::wire::{
+    MemberId,
+    control::Control,
+    note::{Aside, Note},
+};
 
 /// The last step of a synchronization: the leader sends its updates.
 pub(crate) const UPDATE_STEP: u8 = 3;
@@ -16,6 +20,29 @@ impl<A: App> Dfsm<A> {
     /// Creates a message for [`App::note`].
     pub(crate) fn make_note(note: Bytes) -> Bytes {
         Aside::Note(note).into_message().encode(A::PROTOCOL)
+    }
+
+    /// Whether a message opens a synchronization, and is sent again for the next.
+    pub(crate) fn is_opening(message: &Bytes) -> bool {
+        let Ok(message) = Message::decode(A::PROTOCOL, message.clone()) else {
+            return false;
+        };
+        match Aside::of(&message) {
+            Some(Aside::Claim(..)) => true,
+            Some(Aside::Note(note)) => {
+                matches!(Note::decode(note), Ok(Note::Control(Control::Hello { .. })))
+            }
+            None => matches!(message, Message::SyncStart { .. }),
+        }
+    }
+
+    /// The members have changed again before the shell has taken these messages.
+    pub(super) fn drop_openings(&mut self) {
+        if self.has_claimed {
+            self.actions.retain(
+                |it| !matches!(it, Action::Send { message, .. } if Self::is_opening(message)),
+            );
+        }
     }
 
     /// Starts a synchronization without a change of membership. All members must make claims: a C

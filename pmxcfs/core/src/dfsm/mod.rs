@@ -75,6 +75,8 @@ pub struct Dfsm<A> {
     is_member: bool,
     /// Whether this process has sent a claim, and not yet its state.
     owes_state: bool,
+    /// Whether it has ever sent a claim. Without claims, it sends exactly what a C daemon does.
+    has_claimed: bool,
     epoch: Epoch,
     epoch_counter: u32,
     count: u64,
@@ -106,6 +108,7 @@ impl<A: App> Dfsm<A> {
             members: Vec::new(),
             is_member: false,
             owes_state: false,
+            has_claimed: false,
             epoch: Epoch::default(),
             epoch_counter: 0,
             count: 0,
@@ -238,6 +241,7 @@ impl<A: App> Dfsm<A> {
             return;
         }
         self.drop_round();
+        self.drop_openings();
         let mut sorted: Vec<MemberId> = members.to_vec();
         sorted.sort_unstable();
         sorted.dedup();
@@ -435,7 +439,7 @@ impl<A: App> Dfsm<A> {
         self.state_timer.started();
         self.drop_round();
         if let Some(claim) = self.app.claim(now) {
-            self.owes_state = true;
+            (self.owes_state, self.has_claimed) = (true, true);
             return self.send(&Aside::Claim(epoch, claim).into_message(), true);
         }
         let blob = self.app.state(now);

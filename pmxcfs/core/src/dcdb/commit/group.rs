@@ -15,35 +15,16 @@ use super::{
 };
 use crate::{
     dcdb::participant::Participant,
-    dfsm::{App as _, Dfsm},
+    dfsm::Dfsm,
     group::{
         McastError,
         retry::{self, Busy},
     },
-    wire::{
-        control::Control,
-        dfsm::Message,
-        note::{Aside, Note},
-        piece::Lane,
-    },
+    wire::{control::Control, note::Note, piece::Lane},
 };
 
 fn encoded(note: &Note) -> Bytes {
     Dfsm::<Participant>::make_note(note.encode())
-}
-
-/// Whether a message opens a synchronization, and is sent again for the next.
-fn is_opening(message: &Bytes) -> bool {
-    let Ok(message) = Message::decode(Participant::PROTOCOL, message.clone()) else {
-        return false;
-    };
-    match Aside::of(&message) {
-        Some(Aside::Claim(..)) => true,
-        Some(Aside::Note(note)) => {
-            matches!(Note::decode(note), Ok(Note::Control(Control::Hello { .. })))
-        }
-        None => matches!(message, Message::SyncStart { .. }),
-    }
 }
 
 /// A message that could not be sent, and is given up.
@@ -164,7 +145,8 @@ impl GroupMembership {
     /// The members have changed, so what has not been sent for the last synchronization is of no use. Nothing is sent
     /// for the time `gather`, unless that is so already.
     pub(super) fn regroup(&mut self, now: Instant, gather: Duration) {
-        self.outbox.retain(|it| !is_opening(&it.message));
+        self.outbox
+            .retain(|it| !Dfsm::<Participant>::is_opening(&it.message));
         if now >= self.retry_at {
             self.retry_at = now + gather;
         }
