@@ -265,6 +265,7 @@ impl Committer {
             return;
         };
         if Message::is_update(&message) {
+            self.reports.near_paths(now.at);
             self.callers.moved(now.at);
             if from == self.member.own() {
                 self.pieces.pace(Lane::Update).returned(now.at);

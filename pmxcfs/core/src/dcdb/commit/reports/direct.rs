@@ -65,8 +65,8 @@ struct Exchange {
     paths: Option<Paths>,
     /// When this member has sent its contact, until that has returned.
     announced_at: Option<Instant>,
-    /// When the last contact has arrived.
-    contact_at: Option<Instant>,
+    /// When the first and the last message has arrived that brings the paths closer.
+    nearing: Option<(Instant, Instant)>,
     writers: BTreeMap<MemberId, Writer>,
     /// Those of them that may still wait for a report.
     waiting: BTreeSet<MemberId>,
@@ -217,7 +217,7 @@ impl Reports {
                 paths.add(now, from, &contact);
             }
             exchange.contacts.insert(from, contact);
-            exchange.contact_at = Some(now);
+            self.near_paths(now);
         }
     }
 
@@ -258,6 +258,11 @@ impl Reports {
         }
     }
 
+    /// A contact has arrived, or an update for a member that will then send its own.
+    pub(crate) fn near_paths(&mut self, now: Instant) {
+        self.direct.exchange.nearing.get_or_insert((now, now)).1 = now;
+    }
+
     /// Whether changes wait for the paths of a new session. In a crowd, that is quicker than notes in the ring.
     pub(crate) fn awaits_paths(&self, now: Instant, facts: Facts<'_>) -> bool {
         let exchange = &self.direct.exchange;
@@ -267,9 +272,9 @@ impl Reports {
                 .paths
                 .as_ref()
                 .is_some_and(|it| !it.reaches_all(members - 1))
-            && exchange
-                .contact_at
-                .is_some_and(|at| now < at + self.direct_timeout(facts))
+            && exchange.nearing.is_some_and(|(first, last)| {
+                now < (last + self.direct_timeout(facts)).min(first + CROWD_PATIENCE)
+            })
     }
 
     /// Sends the direct notes that are due, and falls back to the ring if those of others are overdue.
