@@ -1,7 +1,7 @@
-//! Sequences that have failed, and a shallow search.
+//! Sequences that have failed, a shallow search, and large clusters under load.
 
 use clap::ValueEnum as _;
-use explorer::{Cluster, Search, Shape, random_script};
+use explorer::{Burst, Cluster, Load, Search, Shape, random_script};
 
 /// Each of these once rolled a working node back.
 const EVENINGS: [(Shape, &str); 11] = [
@@ -63,6 +63,14 @@ fn ordinary_evenings_go_forward() {
     }
 }
 
+/// Local mode grants the lock that n2 holds. Afterwards, its removal on n1 frees it for n3, as with the C daemon.
+#[test]
+fn removal_releases_a_lock_that_two_sides_have_granted() {
+    let events = "stop 1, work 2, local 1, start 1, work 1, work 3";
+    let mut cluster = Cluster::new(Shape::Three).unwrap();
+    assert_eq!(cluster.play_all(&events.parse().unwrap()), Ok(()));
+}
+
 /// Returns how many sequences it has played.
 fn search(shape: Shape, after: &str, events: usize, interrupts: bool) -> u64 {
     let search = Search {
@@ -106,4 +114,36 @@ fn scripts_have_calls_and_end_with_all_nodes_writable() {
         let writable = sights.take(3).filter(|it| it.contains(" writable "));
         assert_eq!(writable.count(), 3, "{script}");
     }
+}
+
+fn returns_to_normal_after_each_burst(nodes: usize) {
+    let mut load = Load::new(nodes, 1);
+    for burst in [None]
+        .into_iter()
+        .chain(Burst::value_variants().iter().copied().map(Some))
+    {
+        for tally in [load.run(burst, 15), load.run(None, 15)] {
+            let blamed = tally.of("revoke") * usize::from(burst != Some(Burst::Hang));
+            assert_eq!(
+                [tally.failed, tally.of("switch"), blamed],
+                [0; 3],
+                "{burst:?}: {tally}"
+            );
+        }
+        let after = load.run(None, 5);
+        assert!(after.longest.as_secs() < 1, "{burst:?}: {after}");
+        assert!(after.messages.keys().eq(&["change"]), "{burst:?}: {after}");
+    }
+}
+
+#[test]
+fn busy_cluster_returns_to_normal() {
+    returns_to_normal_after_each_burst(16);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn busy_clusters_of_50_and_100_nodes_return_to_normal() {
+    returns_to_normal_after_each_burst(50);
+    returns_to_normal_after_each_burst(100);
 }

@@ -29,12 +29,12 @@ use crate::{
 /// Time between two rounds of a node.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The costs in microseconds, on a machine for 50 nodes. A packet to the group is paid for each member.
-const TURN: u64 = 20;
-const PACKET: u64 = 25;
+/// The costs in microseconds, on a machine for 50 nodes. A message in the ring is paid for each member, and includes the
+/// rounds of the token. They keep the machine about as busy as two cores are in `bench large`.
+const TURN: u64 = 30;
+const MESSAGE: u64 = 120;
 const DATAGRAM: u64 = 10;
 const TRANSACTION: u64 = 100;
-const PACKET_BYTES: usize = 1400;
 
 /// What happens to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -236,9 +236,8 @@ impl Load {
     /// Advances the clock. The usual work grows with the square of the nodes, and so does the machine.
     fn pay(&mut self, turn: &Turn) {
         let count = self.count as u64;
-        let bytes: usize = turn.messages.iter().map(Bytes::len).sum();
         let cost = TURN
-            + PACKET * (count - 1) * bytes.div_ceil(PACKET_BYTES) as u64
+            + MESSAGE * (count - 1) * turn.messages.len() as u64
             + DATAGRAM * turn.datagrams.len() as u64
             + TRANSACTION * u64::from(turn.has_acted);
         let slowness = if self.burst == Some(Burst::Slow) {
