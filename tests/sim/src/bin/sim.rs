@@ -34,8 +34,8 @@ struct Arguments {
     /// Simulate complete corosync-lite daemons instead of pmxcfs on a model of Corosync
     #[arg(long)]
     rings: bool,
-    /// Number of nodes of each history (with --rings); the seed determines it if not given
-    #[arg(long, requires = "rings", value_parser = clap::value_parser!(u32).range(1..=128))]
+    /// Number of nodes of each history; the seed determines it if not given
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=128))]
     nodes: Option<u32>,
     /// Only histories of a whole ring with slow and paused members
     #[arg(long, conflicts_with = "rings")]
@@ -97,7 +97,11 @@ fn run(seed: u64, arguments: &Arguments) -> Outcome {
         (report.steps, report.hash, report.failure_text())
     } else {
         let drawn = replication::Options::draw_with(arguments.generator, seed);
-        let world = replication::World::new(if arguments.slow { drawn.slow() } else { drawn });
+        let mut options = if arguments.slow { drawn.slow() } else { drawn };
+        if let Some(nodes) = arguments.nodes {
+            options = options.with_nodes(nodes as usize);
+        }
+        let world = replication::World::new(options);
         let report = if arguments.log { world.loud() } else { world }.run();
         counts.replicas = report.counts;
         (report.steps, report.hash, report.failure_text())

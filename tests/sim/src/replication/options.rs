@@ -159,7 +159,7 @@ pub struct Options {
     pub seed: u64,
     /// What has drawn the parameters.
     pub generator: Generator,
-    /// Number of nodes, 1 to 9.
+    /// Number of nodes.
     pub nodes: usize,
     /// Their votes.
     pub votes: Votes,
@@ -312,12 +312,25 @@ impl Options {
         }
     }
 
+    /// The same history with so many nodes.
+    #[must_use]
+    pub fn with_nodes(self, nodes: usize) -> Self {
+        Self {
+            nodes,
+            legacy: self.legacy.min(nodes - 1),
+            ..self
+        }
+    }
+
     /// What the command `sim` needs to run this history again.
     pub(super) fn arguments(&self) -> String {
         let is_forced_slow = self.is_whole && !Self::draw_with(self.generator, self.seed).is_whole;
         let generator = format!("{:?}", self.generator).to_lowercase();
         let slow = if is_forced_slow { "--slow " } else { "" };
-        format!("--generator {generator} {slow}{}", self.seed)
+        format!(
+            "--generator {generator} --nodes {} {slow}{}",
+            self.nodes, self.seed
+        )
     }
 
     /// Turns a history into one of small clusters whose nodes are changed while they are away, and

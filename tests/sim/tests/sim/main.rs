@@ -42,6 +42,16 @@ fn histories_keep_rules() {
     assert!(counts.strict > HISTORIES / 5, "{counts:?}");
 }
 
+/// From six members on, a group sends fewer notes and probes.
+#[test]
+fn large_groups_keep_rules() {
+    let counts = run_all(|at| Options::draw(at).with_nodes(7), 60);
+    assert!(
+        counts.acknowledged > 300 && counts.datagrams > 6000,
+        "{counts:?}"
+    );
+}
+
 #[test]
 fn old_failures_stay_fixed() {
     replay(include_str!("seeds.txt"), |seed, generator| {
@@ -189,7 +199,7 @@ fn sick_node_delays_the_others_once_and_for_less_than_5_s() {
         DiskFull, DiskHangs, Hang, HangAndRestart, NeededDisksHang, NeededStutter, RestartLoop,
         Stutter,
     };
-    let any: &[usize] = &[2, 3, 5];
+    let any: &[usize] = &[2, 3, 5, 2, 3, 5, 7];
     let mut wrong = Vec::new();
     for (sickness, sizes) in [
         (Hang, any),
@@ -201,7 +211,7 @@ fn sick_node_delays_the_others_once_and_for_less_than_5_s() {
         (NeededDisksHang, &[5]),
         (NeededStutter, &[3]),
     ] {
-        for (seed, nodes) in (0..24).zip(sizes.iter().cycle()) {
+        for (seed, nodes) in (0..28).zip(sizes.iter().cycle()) {
             let waits = waits(seed, *nodes, sickness).unwrap_or_else(|it| {
                 panic!("{sickness:?}, seed {seed}: {}: {}", it.checker, it.text)
             });
