@@ -103,6 +103,7 @@ impl<A: App> Dfsm<A> {
             Aside::Claim(epoch, claim) if epoch == self.epoch && self.owes_state => {
                 if let Some(member) = self.members.iter_mut().find(|member| member.id == from) {
                     member.claim = Some(claim);
+                    self.state_timer.extend(now);
                 }
                 self.state_if_opened(now);
             }

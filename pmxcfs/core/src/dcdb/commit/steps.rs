@@ -370,7 +370,7 @@ impl Committer {
         let cannot_show = has_failed && self.member.is_minority();
         let has_lapsed = beat.gap > LAPSE || self.disk.is_overdue(now.at) || cannot_show;
         let may_send = self.group.is_joined() && !self.group.has_unsent();
-        let usual_wait = self.reports.direct_timeout(report_facts!(self));
+        let usual_wait = self.reports.usual_wait(report_facts!(self));
         self.consult(|liveness, facts| {
             liveness.note_stall(now.at, facts, published, is_unpublished);
             liveness.plan_watch(now.at, facts, usual_wait);

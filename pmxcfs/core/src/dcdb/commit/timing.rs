@@ -128,6 +128,9 @@ pub(super) const GATHER: Duration = Duration::from_millis(5);
 /// A crowd waits this much longer for direct notes, unless its probes show that some member is late.
 pub(super) const CROWD_PATIENCE: Duration = Duration::from_secs(2);
 
+/// How much longer than for the others a crowd waits for the direct notes of members without a lease.
+pub(super) const ON_PROBATION: Duration = Duration::from_millis(20);
+
 /// If most members were late, the rest get twice their time, but at most this.
 pub(super) const CONGESTION_MAX: Duration = Duration::from_secs(5);
 

@@ -63,12 +63,13 @@ impl Roll {
             .is_some_and(|at| now < *at + within)
     }
 
-    /// How many members have sent a probe within this time.
-    pub(super) fn probing(&self, now: Instant, within: Duration) -> usize {
-        self.probed_at
-            .values()
-            .filter(|at| now < **at + within)
-            .count()
+    /// The members that have sent a probe within this time.
+    pub(super) fn probing(&self, now: Instant, within: Duration) -> impl Iterator<Item = MemberId> {
+        let recent = self
+            .probed_at
+            .iter()
+            .filter(move |(_, at)| now < **at + within);
+        recent.map(|(member, _)| *member)
     }
 
     pub(super) fn retain(&mut self, stays: impl Fn(&MemberId) -> bool) {

@@ -262,13 +262,15 @@ impl Liveness {
         };
         let is_watched = |member| matches!(self.roster.lease(member), Some(Lease::Revoked(it)) if is_at_work(it.by));
         crowd(members) > 0 && {
+            // Members without a lease also probe for their readers.
+            let probing = self.watch.roll.probing(now, 2 * spacing(members));
             let is_taken = self.watch.last_return.is_none()
                 && !self.is_calling_roll()
                 && self
                     .watch
                     .first_probe
                     .is_some_and(|at| now < at + CROWD_PATIENCE)
-                && self.watch.roll.probing(now, 2 * spacing(members)) >= FEW;
+                && probing.filter(|it| self.keeps_up(*it)).count() >= FEW;
             let awaited = self.awaited(facts);
             is_taken || !awaited.is_empty() && awaited.into_keys().all(is_watched)
         }

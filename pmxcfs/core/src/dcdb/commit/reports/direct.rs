@@ -22,7 +22,10 @@ use super::{
 use crate::dcdb::commit::{
     group::GroupMembership,
     member::Member,
-    timing::{CROWD_PATIENCE, DISK_WAIT, FALLBACK_PAUSE, FEW, REPEAT, crowd, spacing},
+    timing::{
+        CROWD_PATIENCE, DISK_WAIT, FALLBACK_PAUSE, FEW, ON_PROBATION, REPEAT, SLOW_PROBE, crowd,
+        spacing,
+    },
 };
 use crate::wire::{
     MemberId,
@@ -338,10 +341,19 @@ impl Reports {
     }
 
     /// How long a member waits for direct notes. A change takes two round trips after its delivery, and the third is a
-    /// margin. The member's first probe is delayed by the same time, so that no member is blamed for a lost note.
-    pub(crate) fn direct_timeout(&self, facts: Facts<'_>) -> Duration {
+    /// margin.
+    fn direct_timeout(&self, facts: Facts<'_>) -> Duration {
         let paths = self.direct.exchange.paths.as_ref();
         spacing(facts.members().count()) + 3 * paths.map_or(Duration::ZERO, Paths::round_trip)
+    }
+
+    /// How long the first probe is put off, so that no member is blamed for a lost note. A crowd polls before it blames
+    /// one, and its probes are far apart.
+    pub(crate) fn usual_wait(&self, facts: Facts<'_>) -> Duration {
+        match crowd(facts.members().count()) {
+            0 => self.direct_timeout(facts),
+            _ => self.direct_timeout(facts).min(SLOW_PROBE),
+        }
     }
 
     fn announce(&mut self, now: Instant, facts: Facts<'_>, group: &mut GroupMembership) {
@@ -415,12 +427,15 @@ impl Reports {
     /// When this member falls back on the ring for that change.
     fn change_due(&self, facts: Facts<'_>) -> Option<Instant> {
         let late = self.change_late(facts)?;
-        let has_culprit = facts.liveness.is_calling_roll()
-            || !lacking(facts).any(|it| facts.liveness.keeps_up(it));
-        Some(if has_culprit {
-            late
-        } else {
-            late + patience(facts)
+        let patience = patience(facts);
+        Some(match () {
+            () if patience.is_zero() => late,
+            // They have delayed the others once already.
+            () if !lacking(facts).any(|it| facts.liveness.keeps_up(it)) => {
+                late + ON_PROBATION - self.direct_timeout(facts)
+            }
+            () if facts.liveness.is_calling_roll() => late,
+            () => late + patience,
         })
     }
 

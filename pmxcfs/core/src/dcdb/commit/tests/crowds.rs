@@ -105,3 +105,34 @@ fn blocked_datagrams_delay_a_crowd_once_and_cost_no_lease() {
         c.mkdir(1, "b").expect(5, "0: n1 done");
     }
 }
+
+/// These members have lost their leases, and answer again.
+fn with_probation(ids: &[u32]) -> Cluster {
+    let mut c = Cluster::with_direct(20, 20);
+    ids.iter().for_each(|id| _ = c.pause(*id));
+    c.mkdir(1, "first").wait(5);
+    ids.iter().for_each(|id| _ = c.resume(*id));
+    c.wait(1);
+    c
+}
+
+#[test]
+fn member_without_a_lease_takes_direct_notes_only_while_it_is_prompt() {
+    let mut c = with_probation(&[5]);
+    c.mkdir(1, "a").expect(1, "0: n1 done");
+    assert_eq!(c.messages, 1);
+    c.pause(5).mkdir(1, "b").expect(1, "20: n1 done");
+    c.mkdir(1, "c").expect(1, "0: n1 done");
+}
+
+#[test]
+fn barriers_of_readers_do_not_put_off_the_watch() {
+    let mut c = with_probation(&[2, 3, 4, 5]);
+    c.pause(6).mkdir(1, "a");
+    let mut events = String::new();
+    for _ in 0..49 {
+        (2..=5).for_each(|id| _ = c.node(id).core.barrier());
+        events += &c.run(Duration::from_millis(100));
+    }
+    assert!(events.contains("n1 done"), "{events}");
+}
