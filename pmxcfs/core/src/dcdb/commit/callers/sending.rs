@@ -127,7 +127,13 @@ impl Sending<'_> {
     /// several changes, and each would otherwise wait for a whole file.
     fn take_parked(&mut self, now: Now) -> Option<(usize, Proposal)> {
         if !self.pieces.is_under_way(now.at, Lane::Change) {
-            return Some((0, self.callers.parked.pop_front()?));
+            // Callers wait for the merge, so it must never wait for one that was parked again ahead of it.
+            let is_merge = |it: &Proposal| matches!(it.who, Who::Merge(..));
+            let at = self
+                .holds_callers
+                .then(|| self.callers.parked.iter().position(is_merge));
+            let at = at.flatten().unwrap_or(0);
+            return Some((at, self.callers.parked.remove(at)?));
         }
         let parked = &self.callers.parked;
         let may_pass = |(at, proposal): (usize, &Proposal)| {

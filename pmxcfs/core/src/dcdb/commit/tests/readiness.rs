@@ -94,3 +94,25 @@ fn daemon_is_not_expected_back_once_its_host_has_left_the_ring() {
     c.form(&[2, 3], &ALL).wait(1);
     c.form(&[2, 3], &[2, 3]).expect(0, "0: n2 rw, n3 rw");
 }
+
+#[test]
+fn step_of_a_merge_that_is_sent_again_passes_the_callers_that_wait_for_it() {
+    let mut c = with_stuck_merge();
+    c.form(&ALL, &ALL).wait(1);
+    c.mkdir(1, "c").wait(1);
+    let (now, node) = (c.now, c.node(1));
+    node.syncs_left = u32::MAX;
+    node.serve(now, &mut Vec::new());
+    let sent = node.step_unheard(now);
+    assert!(sent.iter().any(|it| it.starts_with(&[0, 0])));
+    // Its node is left alone before the step comes back, and so puts it off.
+    c.form(&[1], &ALL).form(&[2, 3], &ALL).wait(0);
+    for message in &sent {
+        c.node(1).core.handle_message(now, member(1), message);
+    }
+    let events = c.form(&ALL, &ALL).wait(2);
+    assert!(
+        events.contains("n1 done") && c.node(2).shows("a"),
+        "{events}"
+    );
+}
