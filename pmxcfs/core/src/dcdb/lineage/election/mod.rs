@@ -279,7 +279,16 @@ impl Election {
             if let (Some(term), Some((_, Candidate::Claim(claim)))) =
                 (term, self.members.get_mut(at))
             {
-                (claim.lineage.term, claim.lineage.trust) = (term, Trust::Verified);
+                let lineage = &mut claim.lineage;
+                (lineage.term, lineage.trust) = (term, Trust::Verified);
+                // With the term, the offline changes before its session become ordinary ones.
+                let last = lineage
+                    .spans
+                    .last()
+                    .filter(|span| span.term == term && self.rules == Rules::Current);
+                lineage
+                    .offline
+                    .take_if(|it| last.is_some_and(|span| it.base < span.start));
             }
         }
     }

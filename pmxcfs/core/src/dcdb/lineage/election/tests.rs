@@ -177,6 +177,27 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
 }
 
 #[test]
+fn member_that_was_killed_before_it_stored_the_term_has_no_offline_changes_left() {
+    let span = |(session, start, term)| Span {
+        session,
+        start,
+        term,
+    };
+    let in_session = |term, version| {
+        with(claim(term, version), |it| {
+            (it.is_slow, it.activity) = (Some(false), Some(Activity::default()));
+            (it.committed, it.proven, it.lineage.promised) = (Some(39), version, 3);
+            it.lineage.spans = [(1, 3, 1), (2, 30, 0), (3, 39, 3)].map(span).into();
+        })
+    };
+    let killed = with(in_session(1, 40), |it| {
+        let kind = OfflineKind::Forced;
+        it.lineage.offline = Some(Offline { kind, base: 30 });
+    });
+    assert_eq!(winner([killed, in_session(3, 41)]), Some(1));
+}
+
+#[test]
 fn running_majority_leads() {
     let live = || with(claim(5, 20), |it| it.continuous_members = vec![1, 2]);
     assert_eq!(winner([live(), live(), claim(9, 500)]), Some(0));
