@@ -469,8 +469,11 @@ impl Daemon {
         env.trace.add(env.now_ms, self.node, "disconnected", [0, 0]);
         self.connected = false;
         self.connect_ms = env.now_ms;
-        (self.quorate, self.was_cut_off) = (false, true);
+        self.was_cut_off = true;
         self.with_committer(env, Committer::handle_disconnected);
+        if std::mem::take(&mut self.quorate) {
+            self.take_settled();
+        }
         if let Engine::Legacy(legacy) = &mut self.config {
             legacy.dfsm.app_mut().set_quorate(false);
             legacy.dfsm.restart();
