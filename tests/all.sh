@@ -8,7 +8,7 @@
 #   tests/all.sh ARGUMENTS                  one run of 'cargo test' with these arguments
 set -eu
 cd "$(dirname "$0")/.."
-. tests/setup.sh
+. tests/scripts/setup.sh
 
 # Missing requirements fail the tests instead of skipping them.
 require_all() {
@@ -67,19 +67,19 @@ esac
 
 # Cluster tests mostly wait for tokens, timeouts and locks, so they run in parallel lanes. The output of
 # each lane is shown when it has finished.
-. tests/lanes.sh
+. tests/scripts/lanes.sh
 export PMXCFS_LAB_SHARED=1 TEST_PROGRAMS="$logs/programs"
 
 if [ "$*" = --quick ]; then
     # The two longest simulations would take a quarter of the time.
     lane units <<'END'
-tests/units.sh --skip keys_agree_after_any_history --skip knet_delivers_once_and_recovers
+tests/scripts/units.sh --skip keys_agree_after_any_history --skip knet_delivers_once_and_recovers
 END
     await_lanes
     exit
 fi
 
-# build TARGETS: builds them, and lists the suites among them for tests/program.sh. Every build selects
+# build TARGETS: builds them, and lists the suites among them for tests/scripts/program.sh. Every build selects
 # the whole workspace: another selection has other features, for which Cargo compiles everything again.
 build() {
     cargo build --locked --workspace "$@" --message-format json-render-diagnostics >"$logs/build"
@@ -98,40 +98,40 @@ timed "build: programs and suites" build --bins --test '*'
 timed "build: unit tests" cargo test --no-run --locked --workspace --lib --bin pages
 
 if [ "$*" = --long ]; then
-    . tests/long.sh
+    . tests/scripts/long.sh
     await_lanes
     exit
 fi
 
 lane pvecm <<'END'
-tests/program.sh pvecm --test-threads=3 --skip page:: --skip remedies:: --skip five::
+tests/scripts/program.sh pvecm --test-threads=3 --skip page:: --skip remedies:: --skip five::
 END
 lane nodes <<'END'
-tests/program.sh nodes cluster:: $NOT_APART
-COROSYNC_BIN=corosync-lite tests/program.sh nodes cluster:: $NOT_APART
+tests/scripts/program.sh nodes cluster:: $NOT_APART
+COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes cluster:: $NOT_APART
 # On a mixed ring, each test meets both messaging daemons.
-COROSYNC_BIN=corosync-lite:corosync tests/program.sh nodes $NOT_APART
-tests/program.sh pvecm five::
+COROSYNC_BIN=corosync-lite:corosync tests/scripts/program.sh nodes $NOT_APART
+tests/scripts/program.sh pvecm five::
 END
 lane simulations <<'END'
 # These have no time limits, and get the CPU time that the other lanes leave. Linux shares that by session.
 echo 15 2>/dev/null >/proc/self/autogroup || :
-nice tests/program.sh sim
-nice tests/program.sh explorer
-nice tests/program.sh fuzz
+nice tests/scripts/program.sh sim
+nice tests/scripts/program.sh explorer
+nice tests/scripts/program.sh fuzz
 END
 cat >"$logs/first.commands" <<'END'
 # The tests of the messaging daemons leave them their real-time priority.
-PMXCFS_LAB_SHARED= tests/program.sh ring --test-threads=3
-tests/program.sh pvecm page:: remedies::
-tests/program.sh nodes $APART
-tests/units.sh
+PMXCFS_LAB_SHARED= tests/scripts/program.sh ring --test-threads=3
+tests/scripts/program.sh pvecm page:: remedies::
+tests/scripts/program.sh nodes $APART
+tests/scripts/units.sh
 END
 {
     cat "$logs/first.commands"
     # All suites that are not named above.
     while read -r name _; do
-        grep -qE "program.sh $name( |$)" "$logs"/*.commands || echo "tests/program.sh $name"
+        grep -qE "program.sh $name( |$)" "$logs"/*.commands || echo "tests/scripts/program.sh $name"
     done <"$TEST_PROGRAMS"
 } >"$logs/rest"
 lane others <"$logs/rest"

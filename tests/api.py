@@ -34,7 +34,7 @@ def document() -> dict[str, Json]:
     # With the features of the whole workspace, for which the dependencies are checked already.
     packages = [f"--package={name.replace('_', '-')}" for name in [*names, "features"]]
     flags = "-D warnings -Z unstable-options --output-format json --document-hidden-items"
-    env = os.environ | {"RUSTDOC": str(HERE / "rustdoc.sh"), "RUSTDOCFLAGS": flags}
+    env = os.environ | {"RUSTDOC": str(HERE / "scripts/rustdoc.sh"), "RUSTDOCFLAGS": flags}
     subprocess.run(
         ["cargo", "doc", "--locked", "--no-deps", "--lib", *packages], env=env, check=True
     )

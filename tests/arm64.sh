@@ -14,7 +14,7 @@
 # Like 'systemd/packages/build.sh --arch arm64', this adds that architecture to dpkg.
 set -eu
 cd "$(dirname "$0")/.."
-. tests/setup.sh
+. tests/scripts/setup.sh
 . tests/kernels/machine.sh
 dir=${ARM64_DIR:-/var/tmp/pmxcfs-arm64}
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")

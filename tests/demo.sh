@@ -3,7 +3,7 @@
 # For the options see 'tests/demo.sh --help'.
 set -eu
 cd "$(dirname "$0")/.."
-. tests/setup.sh
+. tests/scripts/setup.sh
 # Debian's Corosync would stay in use if the packages were installed on this host afterwards.
 case " $* " in
     *[\ =:]corosync[\ :]*) install_missing demo-corosync ;;

@@ -12,7 +12,7 @@
 # The machine has no network card, and sees this one's files read-only.
 set -eu
 cd "$(dirname "$0")/.."
-. tests/setup.sh
+. tests/scripts/setup.sh
 . tests/kernels/machine.sh
 dir=${KERNELS_DIR:-/var/tmp/pmxcfs-kernels}
 

@@ -3,7 +3,7 @@
 # missing, including large ones. Requires root.
 set -eu
 cd "$(dirname "$0")/.."
-. tests/setup.sh
+. tests/scripts/setup.sh
 install_missing mount
 missing=""
 need_package 7z p7zip-full

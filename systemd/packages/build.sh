@@ -8,7 +8,7 @@
 #   --debug        for tests: the programs of target/debug, not compressed
 set -eu
 cd "$(dirname "$0")/../.."
-. tests/setup.sh
+. tests/scripts/setup.sh
 
 version="" build=1 profile=release folder=release compression=xz
 own_arch=$(dpkg --print-architecture)

@@ -5,7 +5,7 @@ log "install on a new host"
 boot n1
 await 60 "n1 is up" n1 'systemctl is-active --quiet multi-user.target'
 mkdir "$dir/n1/root/source"
-cp --parents Cargo.toml tests/setup.sh systemd/packages/build.sh "$dir/n1/root/source"
+cp --parents Cargo.toml tests/scripts/setup.sh systemd/packages/build.sh "$dir/n1/root/source"
 check "with Debian's default Rust, the build first says how to get another" n1 \
     'printf "#!/bin/sh\necho rustc 1.63.0\n" >/usr/bin/rustc && chmod +x /usr/bin/rustc && ln /usr/bin/rustc /usr/bin/cargo && \
     setpriv --reuid nobody /source/systemd/packages/build.sh 2>&1 | grep -E "apt install rustc-web|^run: .*rustup"'

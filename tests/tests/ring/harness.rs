@@ -318,7 +318,7 @@ test result: FAILED. 3 passed; 1 failed; 1 ignored; 0 measured
     let output = Command::new("sh")
         .args([
             "-c",
-            "printf %s \"$0\" | awk -f counts.awk | LC_ALL=C sort",
+            "printf %s \"$0\" | awk -f scripts/counts.awk | LC_ALL=C sort",
             log,
         ])
         .output()
@@ -332,7 +332,7 @@ test result: FAILED. 3 passed; 1 failed; 1 ignored; 0 measured
 
 #[test]
 fn lane_runs_all_commands_and_names_those_that_fail() {
-    let script = "set -eu; . tests/lanes.sh
+    let script = "set -eu; . tests/scripts/lanes.sh
 timed build true
 lane one <<'END'
 false first

@@ -2,7 +2,7 @@
 //!
 //! Most of it is a tour of programs that are used on `/etc/pve`, each in a separate directory. A
 //! stop passes if the program reports no failure, the files are as expected, and nothing else is
-//! left. The programs in `tests/setup.sh` must be installed; `tests/tour.sh` installs the heavier
+//! left. The programs in `tests/scripts/setup.sh` must be installed; `tests/tour.sh` installs the heavier
 //! ones and requires all of them.
 
 mod stops;

@@ -9,7 +9,7 @@ pub struct Stop {
     pub name: &'static str,
     /// Programs that must be installed.
     pub needs: &'static [&'static str],
-    /// Whether the program is not installed by `tests/setup.sh`.
+    /// Whether the program is not installed by `tests/scripts/setup.sh`.
     pub is_heavy: bool,
     pub script: &'static str,
     /// All files at the end, with their content; not checked if empty.

@@ -1,5 +1,5 @@
 #!/bin/sh
-# tests/program.sh SUITE [ARGUMENTS]: runs a suite that tests/all.sh has built, as
+# tests/scripts/program.sh SUITE [ARGUMENTS]: runs a suite that tests/all.sh has built, as
 # 'cargo test --test SUITE -- ARGUMENTS' would. Cargo itself would wait for the builds that run meanwhile.
 set -eu
 found=$(sed -n "s|^$1 ||p" "$TEST_PROGRAMS")

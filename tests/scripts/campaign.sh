@@ -1,5 +1,5 @@
 #!/bin/sh
-# tests/campaign.sh COMMAND...: runs a command that counts as one test of tests/all.sh.
+# tests/scripts/campaign.sh COMMAND...: runs a command that counts as one test of tests/all.sh.
 echo "--- $*"
 if "$@"; then
     echo "test result: ok. 1 passed; 0 failed; 0 ignored"

@@ -33,32 +33,32 @@ fi
 # These tests judge how long daemons are silent and calls wait, so they need the cores for themselves.
 largest=largest_tree_is_adopted_within_the_limit_of_the_watchdog
 lane_alone timed <<END
-tests/program.sh nodes --ignored $largest
-COROSYNC_BIN=corosync-lite:corosync tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 3,5 --faults 20
+tests/scripts/program.sh nodes --ignored $largest
+COROSYNC_BIN=corosync-lite:corosync tests/scripts/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 3,5 --faults 20
 END
 lane peers <<'END'
-COROSYNC_BIN=corosync tests/program.sh nodes $NOT_APART
-COROSYNC_BIN=corosync-lite tests/program.sh nodes $NOT_APART
-PMXCFS_PEER_BIN=$LAST_RELEASE COROSYNC_BIN=corosync-lite tests/program.sh nodes mixed::
+COROSYNC_BIN=corosync tests/scripts/program.sh nodes $NOT_APART
+COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes $NOT_APART
+PMXCFS_PEER_BIN=$LAST_RELEASE COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes mixed::
 END
 # This test compares the costs of two daemons, so it needs a release build and has its own lane.
 cost=idle_node_needs_no_more_memory_than_peer
 lane stack <<END
-tests/program.sh nodes stack:: --skip $cost
+tests/scripts/program.sh nodes stack:: --skip $cost
 END
 lane cost <<END
-PMXCFS_BIN=\$BIN/release/pmxcfs tests/program.sh nodes --ignored $cost
-tests/campaign.sh "\$BIN/debug/fuzz" --seed $SEED --seconds 3
+PMXCFS_BIN=\$BIN/release/pmxcfs tests/scripts/program.sh nodes --ignored $cost
+tests/scripts/campaign.sh "\$BIN/debug/fuzz" --seed $SEED --seconds 3
 END
 while read -r name package program; do
     if (cd "$package" && "$program" --list --ignored --skip $cost --skip $largest) | grep ': test$' >/dev/null; then
-        echo "tests/program.sh $name --ignored --skip $cost --skip $largest --test-threads=3"
+        echo "tests/scripts/program.sh $name --ignored --skip $cost --skip $largest --test-threads=3"
     fi
 done <"$TEST_PROGRAMS" >"$logs/ignored"
 {
     grep -v 'program.sh sim ' "$logs/ignored"
     cat <<'END'
-COROSYNC_BIN=corosync-lite tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 2,3 --faults 16 --offline
+COROSYNC_BIN=corosync-lite tests/scripts/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 2,3 --faults 16 --offline
 END
 } >"$logs/waiting"
 lane clusters <"$logs/waiting"
@@ -67,15 +67,15 @@ cp Cargo.lock tests/fuzz
 lane simulations <<'END'
 # These have no time limits, and get the CPU time that the other lanes leave. Linux shares that by session.
 echo 15 2>/dev/null >/proc/self/autogroup || :
-tests/campaign.sh nice "$BIN/debug/sim" --from $SEED --histories 10000
-tests/campaign.sh nice "$BIN/debug/sim" --rings --from $SEED --histories 2000
-tests/campaign.sh nice "$BIN/debug/explorer" --events 5
+tests/scripts/campaign.sh nice "$BIN/debug/sim" --from $SEED --histories 10000
+tests/scripts/campaign.sh nice "$BIN/debug/sim" --rings --from $SEED --histories 2000
+tests/scripts/campaign.sh nice "$BIN/debug/explorer" --events 5
 END
 {
     cat <<'END'
 echo 15 2>/dev/null >/proc/self/autogroup || :
-nice tests/units.sh --ignored
-tests/campaign.sh nice cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir "$BIN"
+nice tests/scripts/units.sh --ignored
+tests/scripts/campaign.sh nice cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir "$BIN"
 END
     grep 'program.sh sim ' "$logs/ignored" | sed 's/^/nice /'
 } >"$logs/rest"

@@ -58,7 +58,7 @@ await_lanes() {
     echo "$(($(date +%s) - begun)) in all" >>"$logs/seconds"
     echo "=== seconds"
     awk '{ $1 = sprintf("%5d", $1); print }' "$logs/seconds"
-    awk -f tests/counts.awk "$logs/output"
+    awk -f tests/scripts/counts.awk "$logs/output"
     failed=""
     for lane in $lanes; do
         name=${lane%:*}
