@@ -52,7 +52,7 @@ Exit codes:
   4    cannot start a background process
   7    invalid logging section
   8    the configuration is invalid or cannot be read
-  15   cannot open sockets
+  15   cannot open sockets; cannot find this node without a name server
   16   the state directory cannot be used
   17   the lock file cannot be written
   18   a daemon is already running on this host

@@ -28,6 +28,9 @@ const STATE_DIR_VARIABLE: &str = "STATE_DIRECTORY";
 const RINGS: &str = "/dev/shm";
 /// Pause between lookups while the daemon cannot start without a name server.
 const NAMES_PAUSE: Duration = Duration::from_secs(3);
+/// How long a start waits for a name server. The service manager then starts the daemon again, but
+/// holds up neither the boot nor `systemctl start` any longer.
+const NAMES_PATIENCE: Duration = Duration::from_secs(60);
 /// How long the service manager should wait for the next lookup, in microseconds.
 const NAMES_TIMEOUT_US: u32 = 60_000_000;
 
@@ -77,7 +80,7 @@ pub fn run(cli: &Cli) -> u8 {
     };
     let start = match Start::read(cli) {
         Ok(start) => start,
-        Err(error) => return refuse(&error),
+        Err(code) => return code,
     };
     let config = &start.config;
     let settings = Settings::read(&config.keys);
@@ -153,14 +156,15 @@ struct Start {
 }
 
 impl Start {
-    /// Reads the configuration. Waits as long as only a name server can tell which node this one
-    /// is.
-    fn read(cli: &Cli) -> Result<Self, ReadError> {
-        let mut is_told = false;
+    /// Reads the configuration, or reports why not and returns the exit code. Waits for a while if
+    /// only a name server can tell which node this one is.
+    fn read(cli: &Cli) -> Result<Self, u8> {
+        let (until, mut is_told) = (clock::now() + NAMES_PATIENCE, false);
         loop {
-            let keys = load::keys(&cli.config, &ThisHost)?;
+            let keys = load::keys(&cli.config, &ThisHost).map_err(|error| refuse(&error))?;
             let last_names = StateStore::last_names(&state_directory(cli, &keys));
             let names = Names::for_start(&keys, last_names.clone());
+            let unresolved = unresolved_addresses(&keys, &names);
             let error = match Config::from_keys(keys, &names).and_then(Config::checked) {
                 Ok(config) => {
                     return Ok(Self {
@@ -169,9 +173,18 @@ impl Start {
                         last_names,
                     });
                 }
-                Err(error) if may_pass(&error, &names) => error,
-                Err(error) => return Err(ReadError::invalid(&cli.config, error)),
+                Err(error) if may_pass(&error, &unresolved) => error,
+                Err(error) => return Err(refuse(&ReadError::invalid(&cli.config, error))),
             };
+            if clock::now() >= until {
+                refuse(&ReadError::invalid(&cli.config, error));
+                complain(&format!(
+                    "corosync-lite: cannot resolve '{}'; start the name server, or add the names to \
+                     /etc/hosts\n",
+                    unresolved.join("', '")
+                ));
+                return Err(code::FATAL);
+            }
             if !std::mem::replace(&mut is_told, true) {
                 eprintln!("corosync-lite: cannot start yet: {error}; waiting for a name server");
             }
@@ -205,11 +218,21 @@ fn pause() {
     std::thread::sleep(NAMES_PAUSE);
 }
 
-/// Whether the configuration may be valid and only a name could not be resolved.
-fn may_pass(error: &ConfigError, names: &Names) -> bool {
+/// The names that are given as addresses of nodes, and may resolve later. The `name` of a node does
+/// not count: a host that has none of its addresses cannot be that node.
+fn unresolved_addresses(keys: &Keys, names: &Names) -> Vec<String> {
+    keys.with_prefix("nodelist.node.")
+        .filter(|(key, _)| key.ends_with("_addr"))
+        .map(|(_, entry)| entry.value.to_text())
+        .filter(|name| names.unresolved(name).is_some())
+        .collect()
+}
+
+/// Whether the configuration may be valid once these names resolve.
+fn may_pass(error: &ConfigError, unresolved: &[String]) -> bool {
     match &error.problem {
-        Problem::NoLocalNode => names.is_incomplete(),
-        Problem::BadAddress(name) => names.unresolved(name).is_some(),
+        Problem::NoLocalNode => !unresolved.is_empty(),
+        Problem::BadAddress(name) => unresolved.contains(name),
         _ => false,
     }
 }

@@ -1,7 +1,10 @@
 //! Nodes that are configured by name, and name servers that start after them.
 
+use std::time::Duration;
+
 use tests::expect::await_true;
-use tests::lab::corosync::Messaging;
+use tests::lab::Lab;
+use tests::lab::corosync::{Corosync, Messaging};
 use tests::or_skip;
 use tests::ring::Ring;
 
@@ -59,4 +62,40 @@ fn nodes_start_while_name_server_is_down() {
     for id in [1, 2, 3] {
         ring.stop_daemon(id).unwrap();
     }
+}
+
+/// Starts the daemon without a name server on a host that is not in the node list. Returns its exit
+/// code and its log.
+fn start_unlisted(by_name: bool, deadline: Duration) -> (Option<i32>, String) {
+    let lab = Lab::new(1).unwrap();
+    let mut settings = encrypted(3);
+    (settings.nodes, settings.by_name) = (vec![2, 3], by_name);
+    settings.install(lab.host(1)).unwrap();
+    lab.host(1).run(HIDE);
+    let daemon = Corosync::start_program(lab.host(1), &L.binary().unwrap()).unwrap();
+    let status = daemon.program().wait(deadline).unwrap();
+    (status.code(), daemon.program().log())
+}
+
+#[test]
+fn unlisted_host_is_rejected_without_name_server() {
+    or_skip!(can_run());
+    let (code, log) = start_unlisted(false, DEADLINE);
+    assert_eq!(code, Some(8), "{log}");
+    assert!(
+        log.contains("add a node with the name of this host"),
+        "{log}"
+    );
+    assert!(!log.contains("name server"), "{log}");
+}
+
+#[test]
+#[ignore = "waits for a minute"]
+fn wait_for_name_server_ends() {
+    or_skip!(can_run());
+    let (code, log) = start_unlisted(true, Duration::from_secs(60) + DEADLINE);
+    // After this code, systemd starts it again.
+    assert_eq!(code, Some(15), "{log}");
+    assert!(log.contains("waiting for a name server"), "{log}");
+    assert!(log.contains("cannot resolve 'n2'"), "{log}");
 }
