@@ -6,6 +6,7 @@
 //! | below FOLDER | what |
 //! |---|---|
 //! | `man/` | `NAME.SECTION`: one page for each daemon; for `pvecm` one, and one for each of its commands |
+//! | `man/corosync.conf.5lite` | the configuration file; the package `corosync` owns the name without the suffix |
 //! | `bash/NAME`, `zsh/_NAME`, `fish/NAME.fish` | completions |
 //! | `proxmox-ve/` | the same for `pvecm` under its name on Proxmox VE |
 
@@ -57,6 +58,8 @@ fn write(folder: &Path) -> Result<()> {
         completions(&command, folder)?;
         page(&command, section, &folder.join("man"))?;
     }
+    let conf = include_bytes!("corosync.conf.5");
+    save(&folder.join("man/corosync.conf.5lite"), conf)?;
     let beside = pvecm::cli::Cli::command().name(pvecm::host::name::BESIDE);
     let folder = folder.join("proxmox-ve");
     completions(&beside, &folder)?;
@@ -160,6 +163,25 @@ fn save(path: &Path, text: &[u8]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn units_cite_only_pages_that_exist() {
+        let folder = tempfile::tempdir().unwrap();
+        write(folder.path()).unwrap();
+        let entries = |path: PathBuf| fs::read_dir(path).unwrap().map(Result::unwrap);
+        let pages: Vec<_> = entries(folder.path().join("man"))
+            .chain(entries(folder.path().join("proxmox-ve/man")))
+            .map(|page| page.file_name().into_string().unwrap())
+            .collect();
+        let units: String = entries(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))
+            .filter_map(|unit| fs::read_to_string(unit.path()).ok())
+            .collect();
+        assert!(units.contains("man:"));
+        for cited in units.split("man:").skip(1) {
+            let name = cited.split_once(')').unwrap().0.replace('(', ".");
+            assert!(pages.iter().any(|page| page.starts_with(&name)), "{name}");
+        }
+    }
 
     #[test]
     fn pages_cover_all_programs_and_commands() {
