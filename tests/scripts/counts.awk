@@ -6,6 +6,7 @@
 /^---- / { counted = 0 }
 passing && /^skipped: / && !counted++ { reasons[substr($0, 10)]++; passed--; skipped++ }
 /^test .* \.\.\. ignored, / { sub(/.* \.\.\. ignored, /, ""); reasons["left to --long: " $0]++ }
+/^test .* \.\.\. ignored \(/ { sub(/.* \.\.\. ignored \(/, ""); sub(/\)$/, ""); reasons[$0]++ }
 /^test result: / { passing = 0; passed += $4; failed += $6; skipped += $8 }
 
 END {

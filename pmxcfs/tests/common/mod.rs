@@ -177,11 +177,7 @@ pub fn run(command: &mut Command) -> String {
 
 /// Reports that a test cannot run here; with `PMXCFS_TEST_ALL`, fails it.
 pub fn skip(missing: &str) {
-    assert!(
-        std::env::var_os("PMXCFS_TEST_ALL").is_none(),
-        "this test cannot run here: it needs {missing}"
-    );
-    eprintln!("skipped: needs {missing}");
+    skip::report(&format!("this needs {missing}"));
 }
 
 /// Whether a program is in the search path, or at that absolute path.
@@ -190,16 +186,11 @@ pub fn is_installed(program: &str) -> bool {
     std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
 
-/// Panics with the reason if real mounts are not possible.
+/// Skips the test if real mounts are not possible.
 pub fn require_mounts() {
-    assert!(
-        nix::unistd::geteuid().is_root(),
-        "this test mounts a file system: run it as root"
-    );
-    assert!(
-        Path::new("/dev/fuse").exists(),
-        "this test mounts a file system: /dev/fuse is missing (modprobe fuse)"
-    );
+    if !(skip::machine::is_privileged() && skip::machine::has_fuse()) {
+        skip::exit("this needs root with permission to mount, and /dev/fuse");
+    }
 }
 
 /// Waits for a condition for which there is no event.

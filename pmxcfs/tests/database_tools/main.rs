@@ -39,6 +39,8 @@ use pmxcfs::{
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
+skip::report_as_ignored!();
+
 const BINARY: &str = env!("CARGO_BIN_EXE_pmxcfs");
 
 /// A daemon in local mode with all its files in one directory.

@@ -6,5 +6,5 @@
 mod common;
 mod group_corosync;
 mod rrd;
-#[path = "../../../tests/lab/src/skip.rs"]
-mod skip;
+
+skip::report_as_ignored!();

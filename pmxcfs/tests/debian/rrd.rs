@@ -2,6 +2,7 @@
 //!
 //! Needs `rrdtool`, `rrdcached` and librrd; if one is missing, reports that and passes.
 
+use skip::or_skip;
 use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},
@@ -14,7 +15,6 @@ use std::{
 };
 
 use crate::common::{eventually, is_installed, run, skip};
-use crate::or_skip;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,

@@ -9,3 +9,5 @@ mod callers;
 mod common;
 mod cost;
 mod tools;
+
+skip::report_as_ignored!();

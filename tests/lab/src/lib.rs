@@ -54,7 +54,6 @@ pub mod ring;
 pub mod sample;
 pub mod services;
 pub mod shape;
-pub mod skip;
 pub mod statistics;
 mod syncs;
 pub mod tenants;
@@ -70,6 +69,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 pub use rng;
+pub use skip::or_skip;
 
 use dir::LabDir;
 pub use disk::{Disk, Format, Frozen};

@@ -27,8 +27,8 @@ pub enum Requirement {
 impl Requirement {
     fn is_met(self) -> bool {
         match self {
-            Self::Root => nix::unistd::geteuid().is_root(),
-            Self::Fuse => Path::new("/dev/fuse").exists(),
+            Self::Root => skip::machine::allows_hosts(),
+            Self::Fuse => skip::machine::has_fuse(),
             Self::Network => ["ip", "nft", "mount", "bash"].into_iter().all(is_installed),
             Self::Corosync => ["corosync", "corosync-quorumtool"]
                 .into_iter()
@@ -49,8 +49,8 @@ impl Requirement {
 impl fmt::Display for Requirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Root => "root privileges",
-            Self::Fuse => "/dev/fuse (load the kernel module 'fuse')",
+            Self::Root => "root with permission to create test hosts",
+            Self::Fuse => "access to /dev/fuse (kernel module 'fuse')",
             Self::Network => {
                 "the programs ip, nft, mount and bash (packages iproute2, nftables, mount, bash)"
             }
@@ -80,8 +80,7 @@ pub fn available(requirements: &[Requirement]) -> bool {
     let Some(text) = missing(requirements) else {
         return true;
     };
-    assert!(std::env::var_os("PMXCFS_TEST_ALL").is_none(), "{text}");
-    eprintln!("skipped: {text}");
+    skip::report(&text);
     false
 }
 

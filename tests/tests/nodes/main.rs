@@ -34,3 +34,5 @@ mod stack;
 mod support;
 mod undo;
 mod watchdog;
+
+skip::report_as_ignored!();

@@ -21,3 +21,5 @@ mod rules;
 mod slow;
 mod support;
 mod tools;
+
+skip::report_as_ignored!();
