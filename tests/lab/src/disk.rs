@@ -19,6 +19,7 @@ use nix::errno::Errno;
 use nix::fcntl::posix_fallocate;
 
 use super::Host;
+use super::lifeline::Lifeline;
 use super::namespaces::{command, run};
 use crate::wait::eventually;
 
@@ -85,7 +86,7 @@ impl Format {
 
 /// A disk on which all writes wait, until this is dropped.
 #[derive(Debug)]
-pub struct Frozen(Child);
+pub struct Frozen(Child, Option<Lifeline>);
 
 impl Disk {
     /// Creates an empty disk for these directories of a running host, and mounts it.
@@ -214,8 +215,9 @@ impl Disk {
     pub fn freeze(&self, host: &Host) -> Result<Frozen> {
         let mut shell = command("bash");
         shell.args(["-c", FREEZE]).arg(host.path(MOUNTED));
-        shell.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut frozen = Frozen(shell.process_group(0).spawn()?);
+        let (lifeline, input) = Lifeline::new()?;
+        shell.stdin(input).stdout(Stdio::piped());
+        let mut frozen = Frozen(shell.process_group(0).spawn()?, Some(lifeline));
         let mut line = String::new();
         BufReader::new(frozen.0.stdout.take().context("no output")?).read_line(&mut line)?;
         ensure!(line == "frozen\n", "cannot freeze {}", self.image.display());
@@ -241,7 +243,7 @@ impl Disk {
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        // `wait` closes the input first.
+        drop(self.1.take());
         if !self.0.wait().is_ok_and(|status| status.success()) {
             eprintln!("cannot thaw the disk of a test host");
         }

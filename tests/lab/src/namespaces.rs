@@ -8,7 +8,8 @@
 //! then kills all processes in the namespace.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, PipeWriter, pipe};
+use std::io::{BufRead, BufReader, pipe};
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -18,6 +19,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::SigSet;
 
+use super::lifeline::Lifeline;
 use super::requirements::PATH;
 
 /// Process 1 waits until the pipe closes; the shell reaps orphans automatically.
@@ -43,7 +45,7 @@ pub(super) struct Namespaces {
 #[derive(Debug)]
 struct Alive {
     init: Child,
-    _lifeline: PipeWriter,
+    _lifeline: Lifeline,
     _stdout: BufReader<ChildStdout>,
     files: Vec<(CloneFlags, File)>,
 }
@@ -51,7 +53,7 @@ struct Alive {
 impl Namespaces {
     /// Creates new namespaces. `setup` runs inside, before anything else.
     pub(super) fn new(setup: impl FnOnce() -> Result<()> + Send) -> Result<Self> {
-        let (reader, lifeline) = pipe()?;
+        let (lifeline, reader) = Lifeline::new()?;
         let mut init = in_thread(move || {
             let all = KINDS
                 .iter()

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tests::expect::{await_ok, await_true};
 use tests::lab::corosync::{Corosync, Settings, await_quorate};
+use tests::lab::daemon::Pmxcfs;
 use tests::lab::{Host, LINKS, Lab, Limit, Limited, Program, available, needs};
 use tests::or_skip;
 use tests::ring::is_complaint;
@@ -208,7 +209,7 @@ fn lab_leaves_nothing_behind() {
 
 #[test]
 fn killed_test_leaves_nothing_behind() {
-    or_skip!(available(&needs::HOSTS));
+    or_skip!(available(&needs::MOUNTS));
     let mut owner = Command::new(std::env::current_exe().unwrap())
         .args([
             "--exact",
@@ -229,10 +230,10 @@ fn killed_test_leaves_nothing_behind() {
     let namespaces = open(&paths);
     assert!(in_use(&namespaces) > 2);
     owner.kill().unwrap();
-    owner.wait().unwrap();
     await_true(Duration::from_secs(10), "end of all processes", || {
         in_use(&namespaces) == 0
     });
+    owner.wait().unwrap();
 }
 
 /// Not a test itself: the process that the test above starts and kills.
@@ -244,6 +245,10 @@ fn lab_owner_waits_for_kill() {
     let lab = Lab::new(2).unwrap();
     let program = sleeper(lab.host(1));
     lab.host(2).run("setsid sleep 1000 > /dev/null 2>&1 &");
+    // The kernel cannot close this file, and so end this process, while the daemon is paused.
+    let daemon = Pmxcfs::start(lab.host(1), &["-l"]).unwrap();
+    let _open = File::create(daemon.path("open")).unwrap();
+    daemon.program().freeze().unwrap();
     println!("namespaces: {}", namespaces_of(&lab).join(" "));
     std::io::stdin().read_line(&mut String::new()).unwrap();
     drop(program);

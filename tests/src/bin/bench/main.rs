@@ -12,18 +12,17 @@ mod wear;
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use nix::sys::signal::{SigSet, Signal};
 
 use tests::bench::files::{Op, Plan, Target, TargetSpec, run};
 use tests::bench::wear::{STATISTICS_OPTION, run_statistics};
 use tests::bench::{STREAM_OPTION, run_stream, services, sizes, waits};
 use tests::lab::agent::run_if_asked;
+use tests::lab::signals::stop_on_signal;
 use tests::print;
 use tests::ring::{CLIENT_OPTION, run_client};
 
@@ -136,7 +135,9 @@ fn compare(arguments: Arguments) -> Result<()> {
 }
 
 fn measure(arguments: Arguments, round_trip: Duration) -> Result<()> {
-    let stop = stop_on_signal()?;
+    // Ctrl-C ends the run after the current measurement, with the report so far.
+    static STOP: AtomicBool = AtomicBool::new(false);
+    stop_on_signal(|| STOP.store(true, Ordering::Relaxed))?;
     let targets: Vec<_> = arguments
         .targets
         .iter()
@@ -163,24 +164,7 @@ fn measure(arguments: Arguments, round_trip: Duration) -> Result<()> {
             time,
             kinds,
         },
-        &stop,
+        &STOP,
     )?;
     print(&report, arguments.json)
-}
-
-/// Ctrl-C ends the run after the current measurement; the report so far is printed and nothing is
-/// left behind.
-fn stop_on_signal() -> Result<Arc<AtomicBool>> {
-    let mut signals = SigSet::empty();
-    signals.add(Signal::SIGINT);
-    signals.add(Signal::SIGTERM);
-    signals.thread_block()?;
-    let stop = Arc::new(AtomicBool::new(false));
-    let flag = Arc::clone(&stop);
-    std::thread::spawn(move || {
-        if signals.wait().is_ok() {
-            flag.store(true, Ordering::Relaxed);
-        }
-    });
-    Ok(stop)
 }
