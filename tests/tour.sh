@@ -6,7 +6,6 @@ cd "$(dirname "$0")/.."
 . tests/scripts/setup.sh
 install_missing mount
 missing=""
-need_package 7z p7zip-full
 need_package borg borgbackup
 need_package busybox busybox
 need_package ci rcs
@@ -19,5 +18,5 @@ need_package unison unison
 install_packages
 python3 -m venv target/tour
 target/tour/bin/pip install --quiet --disable-pip-version-check ansible-core
-PATH="$PWD/target/tour/bin:$PATH" PMXCFS_TOUR_ALL=1 \
+PATH="$PWD/target/tour/bin:$PATH" PMXCFS_TOUR_ALL=1 PMXCFS_TEST_ALL=1 \
     cargo test --locked --workspace --test mount tools:: -- --nocapture

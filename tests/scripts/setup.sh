@@ -186,6 +186,7 @@ need_group() {
             need_package patch patch
             need_package python3 python3
             need_package rsync rsync
+            need_package /usr/lib/openssh/sftp-server openssh-sftp-server
             need_package sponge moreutils
             need_package vim vim-tiny
             ;;

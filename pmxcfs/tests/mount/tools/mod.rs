@@ -1,9 +1,8 @@
 //! Common programs on a real mount.
 //!
 //! Most of it is a tour of programs that are used on `/etc/pve`, each in a separate directory. A
-//! stop passes if the program reports no failure, the files are as expected, and nothing else is
-//! left. The programs in `tests/scripts/setup.sh` must be installed; `tests/tour.sh` installs the heavier
-//! ones and requires all of them.
+//! stop passes if the program reports no failure, and leaves the same files as in a plain directory.
+//! The heavy programs run only under `tests/tour.sh`, which installs them.
 
 mod stops;
 
@@ -11,10 +10,11 @@ use std::{
     collections::BTreeMap,
     env, fs,
     path::Path,
-    process::{Command, Output, Stdio},
+    process::{Command, Stdio},
+    thread,
 };
 
-use crate::common::{Mounted, is_installed, run, text};
+use crate::common::{Mounted, is_installed, run, skip, text};
 use stops::{STOPS, Stop};
 
 /// Creates source files outside the mount.
@@ -29,118 +29,113 @@ const TYPE: &str = concat!(
     "/tests/mount/tools/type.py"
 );
 
-/// Whether a program that is not installed makes the test fail.
-fn requires(stop: &Stop) -> bool {
-    let is_set = |name| env::var_os(name).is_some_and(|value| value == "1");
-    is_set("PMXCFS_TOUR_ALL") || !stop.is_heavy && is_set("PMXCFS_TEST_ALL")
+/// Contents by path.
+type Files = BTreeMap<String, String>;
+
+/// Runs a stop in a new directory; returns what went wrong.
+fn run_in(dir: &Path, stop: &Stop) -> Result<(), String> {
+    let outside = tempfile::tempdir().unwrap();
+    let src = outside.path().join("src");
+    fs::create_dir(&src).unwrap();
+    fs::create_dir(dir).unwrap();
+    run(Command::new("bash")
+        .args(["-ec", SOURCES])
+        .current_dir(&src));
+    let output = Command::new("bash")
+        .args(["-ec", stop.script])
+        .current_dir(dir)
+        .env("SRC", src)
+        .env("TMP", outside.path().join("tmp"))
+        .env("HOME", outside.path().join("home"))
+        .env("TYPE", TYPE)
+        .env("TERM", "xterm")
+        .env("LC_ALL", "C.UTF-8")
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    let said = text(&output);
+    if !output.status.success() {
+        return Err(format!("{}\n{said}", output.status));
+    }
+    if said.contains("ermitted") || said.contains("not supported") {
+        return Err(format!("it complains:\n{said}"));
+    }
+    Ok(())
 }
 
-struct Tour {
-    mounted: Mounted,
-    outside: tempfile::TempDir,
+/// The files that a stop publishes.
+fn on_mount(mounted: &Mounted, stop: &Stop) -> Result<Files, String> {
+    let dir = stop.name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    run_in(&mounted.path(&dir), stop)?;
+    let tree = pmxcfs::dcdb::Backend::snapshot(&*mounted.backend);
+    let files = tree.entries().iter().filter(|(_, entry)| !entry.is_dir());
+    let files = files.filter_map(|(inode, entry)| {
+        let path = String::from_utf8(tree.path_of(*inode)?).ok()?;
+        let path = path.strip_prefix(&dir)?.strip_prefix('/')?.to_owned();
+        Some((path, String::from_utf8_lossy(&entry.data()).into_owned()))
+    });
+    Ok(files.collect())
 }
 
-impl Tour {
-    fn new() -> Self {
-        let outside = tempfile::tempdir().unwrap();
-        fs::create_dir(outside.path().join("src")).unwrap();
-        let src = outside.path().join("src");
-        run(Command::new("bash").args(["-ec", SOURCES]).current_dir(src));
-        Self {
-            mounted: Mounted::new(),
-            outside,
-        }
+/// The files that a stop leaves on an ordinary file system.
+fn in_plain_directory(stop: &Stop) -> Result<Files, String> {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("plain");
+    run_in(&dir, stop)?;
+    let paths = run(Command::new("find")
+        .arg(&dir)
+        .args(["-type", "f", "-printf", "%P\n"]));
+    let read = |path: &str| (path.to_owned(), fs::read_to_string(dir.join(path)).unwrap());
+    let files: Files = paths.lines().map(read).collect();
+    // Two runs of a script that does nothing would be equal too.
+    let found = files.iter().map(|(path, data)| (&**path, data.trim_end()));
+    let meant = stop
+        .files
+        .iter()
+        .map(|(path, data)| (*path, data.trim_end()));
+    if BTreeMap::from_iter(found) != BTreeMap::from_iter(meant) {
+        return Err(format!("found {files:?}\n instead of {:?}", stop.files));
     }
+    Ok(files)
+}
 
-    /// Runs a stop; returns what went wrong.
-    fn visit(&self, stop: &Stop) -> Result<(), String> {
-        let name: String = stop
-            .name
-            .chars()
-            .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' })
-            .collect();
-        let dir = self.mounted.path(&name);
-        fs::create_dir(&dir).map_err(|error| error.to_string())?;
-        let output = self.run(stop, &dir);
-        let said = text(&output);
-        if !output.status.success() {
-            return Err(format!("{}\n{said}", output.status));
-        }
-        if said.contains("ermitted") || said.contains("not supported") {
-            return Err(format!("it complains:\n{said}"));
-        }
-        let found = self.files(&name);
-        let expected: BTreeMap<String, String> = stop
-            .files
-            .iter()
-            .map(|(path, data)| ((*path).to_owned(), (*data).to_owned()))
-            .collect();
-        if stop.files.is_empty() || found == expected {
-            return Ok(());
-        }
-        Err(format!("found {found:?}\n instead of {expected:?}\n{said}"))
+fn visit(mounted: &Mounted, stop: &Stop) -> Result<(), String> {
+    if stop.files.is_empty() {
+        return on_mount(mounted, stop).map(drop);
     }
-
-    fn run(&self, stop: &Stop, dir: &Path) -> Output {
-        let outside = self.outside.path();
-        Command::new("bash")
-            .args(["-ec", stop.script])
-            .current_dir(dir)
-            .env("SRC", outside.join("src"))
-            .env("TMP", outside.join("tmp"))
-            .env("HOME", outside.join("home"))
-            .env("TYPE", TYPE)
-            .env("TERM", "xterm")
-            .env("LC_ALL", "C.UTF-8")
-            .stdin(Stdio::null())
-            .output()
-            .unwrap()
-    }
-
-    /// Published files in a directory, with their content.
-    fn files(&self, dir: &str) -> BTreeMap<String, String> {
-        let tree = pmxcfs::dcdb::Backend::snapshot(&*self.mounted.backend);
-        let files = tree.entries().iter().filter(|(_, entry)| !entry.is_dir());
-        files
-            .filter_map(|(inode, entry)| {
-                let path = String::from_utf8(tree.path_of(*inode)?).ok()?;
-                let path = path.strip_prefix(dir)?.strip_prefix('/')?.to_owned();
-                Some((path, String::from_utf8_lossy(&entry.data()).into_owned()))
-            })
-            .collect()
+    let (found, plain) = thread::scope(|scope| {
+        let plain = scope.spawn(|| in_plain_directory(stop));
+        (on_mount(mounted, stop), plain.join().unwrap())
+    });
+    let plain = plain.map_err(|error| format!("in a plain directory: {error}"))?;
+    match found? {
+        found if found == plain => Ok(()),
+        found => Err(format!("found {found:?}\n instead of {plain:?}")),
     }
 }
 
 #[test]
 fn common_programs_write_without_errors() {
-    let tour = Tour::new();
-    let (mut failed, mut left_out) = (Vec::new(), Vec::new());
-    for stop in STOPS {
-        let missing: Vec<_> = stop
-            .needs
-            .iter()
-            .filter(|program| !is_installed(program))
-            .collect();
-        if !missing.is_empty() {
-            if requires(stop) {
-                failed.push(format!("{}: {missing:?} is not installed", stop.name));
-            }
-            left_out.push(stop.name);
-        } else if let Err(error) = tour.visit(stop) {
+    let mounted = Mounted::new();
+    let with_heavy = env::var_os("PMXCFS_TOUR_ALL").is_some();
+    let (mut failed, mut missing) = (Vec::new(), Vec::new());
+    for stop in STOPS.iter().filter(|stop| with_heavy || !stop.is_heavy) {
+        if let Some(program) = stop.needs.iter().find(|it| !is_installed(it)) {
+            missing.push(*program);
+        } else if let Err(error) = visit(&mounted, stop) {
             failed.push(format!("{}: {error}", stop.name));
         }
     }
-    eprintln!(
-        "{} of {} stops visited; left out, not installed: {left_out:?}",
-        STOPS.len() - left_out.len(),
-        STOPS.len()
-    );
     assert!(
         failed.is_empty(),
         "{} failed\n{}",
         failed.len(),
         failed.join("\n")
     );
+    if !missing.is_empty() {
+        missing.dedup();
+        skip(&missing.join(", "));
+    }
 }
 
 #[test]

@@ -12,7 +12,8 @@ pub struct Stop {
     /// Whether the program is not installed by `tests/scripts/setup.sh`.
     pub is_heavy: bool,
     pub script: &'static str,
-    /// All files at the end, with their content; not checked if empty.
+    /// All files at the end, with their content apart from a last newline. Empty if they differ from
+    /// run to run; the script then checks them itself.
     pub files: &'static [(&'static str, &'static str)],
 }
 
@@ -86,7 +87,7 @@ pub const STOPS: &[Stop] = &[
     light("zip", &["zip", "unzip"], "(cd $SRC; zip -qr $TMP/z.zip .); unzip -q $TMP/z.zip; zip -q a.zip f; zip -q a.zip g; unzip -tq a.zip; rm a.zip", COPIED),
     light("gzip, bzip2, xz", &["gzip", "bzip2", "xz"], "cp $SRC/f .; for p in gzip bzip2 xz; do $p f; $p -d f.*; done", &[("f", "hello\n")]),
     light("dpkg-deb -x", &["dpkg-deb"], "mkdir -p $TMP/p/DEBIAN; cp -a $SRC/. $TMP/p; printf 'Package: p\\nVersion: 1\\nArchitecture: all\\nMaintainer: a <a@b.c>\\nDescription: d\\n' > $TMP/p/DEBIAN/control; dpkg-deb -b $TMP/p $TMP/p.deb >/dev/null; dpkg-deb -x $TMP/p.deb .", COPIED),
-    heavy("7z", &["7z"], "7z a $TMP/a.7z $SRC/* >/dev/null; 7z x $TMP/a.7z >/dev/null", COPIED),
+    light("7z", &["7z"], "7z a $TMP/a.7z $SRC/* >/dev/null; 7z x $TMP/a.7z >/dev/null", COPIED),
     // Editors.
     light("vim", &["vim"], "echo one > f; vim -u NONE -N -i NONE -n -es -c 'set backup backupskip= backupcopy=no' -c '%s/one/two/' -c wq f", EDITED_WITH_BACKUP),
     light("vim, copying", &["vim"], "echo one > f; vim -u NONE -N -i NONE -n -es -c 'set backup backupskip= backupcopy=yes' -c '%s/one/two/' -c wq f", EDITED_WITH_BACKUP),
