@@ -3,8 +3,9 @@
 #
 # tests/kernels.sh [--kernel VERSION] [--part PART] [-- ARGUMENTS]
 #   --kernel VERSION  only this one; default: 6.1 and 6.12, which Debian 12 has
-#   --part PART       only 'mount' (tests of the mount and of full disks), 'guarantees', 'memory', 'power' or
+#   --part PART       only 'mount' (tests of the mount and of full disks), 'guarantees', 'memory', 'power',
 #                     'zfs' (power cuts and a full pool; builds Debian's modules, which is possible for 6.1)
+#                     or 'demo' (as an ordinary user)
 #   ARGUMENTS         for the test programs of 'mount', such as '--skip NAME'
 #
 # KERNELS_DIR  directory of the kernels, which are kept, and of the logs; default /var/tmp/pmxcfs-kernels
@@ -16,11 +17,11 @@ cd "$(dirname "$0")/.."
 . tests/kernels/machine.sh
 dir=${KERNELS_DIR:-/var/tmp/pmxcfs-kernels}
 
-kernels="6.1 6.12" parts="mount guarantees memory power zfs"
+kernels="6.1 6.12" parts="mount guarantees memory power zfs demo"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--kernel "?*) kernels=$2 ;;
-        "--part mount" | "--part guarantees" | "--part memory" | "--part power" | "--part zfs") parts=$2 ;;
+        "--part mount" | "--part guarantees" | "--part memory" | "--part power" | "--part zfs" | "--part demo") parts=$2 ;;
         "-- "*) shift; break ;;
         *) sed -n '2,/^set/s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
     esac
@@ -37,10 +38,15 @@ install_packages
 
 # Copies, so that a build meanwhile does not change them under the machine.
 mkdir -p "$dir/bin"
-cargo build --locked --workspace --bins --test mount --test nodes \
+case $parts in
+    demo) targets="" ;;
+    *) targets="--bin guarantees --test mount --test nodes" ;;
+esac
+# shellcheck disable=SC2086 # several options
+cargo build --locked --workspace --bin corosync-lite --bin pmxcfs --bin pvecm --bin lab $targets \
     --message-format json-render-diagnostics >"$dir/build"
 jq --raw-output 'select(.executable) | "\(.target.name) \(.executable)"' "$dir/build" |
-    grep -E '^(mount|nodes|pmxcfs|corosync-lite|guarantees) ' |
+    grep -E '^(mount|nodes|pmxcfs|corosync-lite|guarantees|lab|pvecm) ' |
     while read -r name program; do strip -o "$dir/bin/$name" "$program"; done
 
 # Unpacks the newest package of kernel $1, and makes the file system that it starts with.
@@ -86,7 +92,7 @@ for kernel in $kernels; do
         drives=""
         case $part in
             mount) boot mount "" "$arguments" ;;
-            guarantees | memory) boot "$part" ;;
+            guarantees | memory | demo) boot "$part" ;;
             power) cut_power ext4 xfs btrfs ;;
             zfs)
                 [ "$kernel" = 6.1 ] || continue

@@ -43,6 +43,11 @@ case $part in
     guarantees)
         "$bin/guarantees" --nodes 3 --faults 3 --token 10000 --beat 2000 --only cut,kill-pmxcfs,kill-all
         ;;
+    demo)
+        # As udev sets it.
+        chmod 666 /dev/fuse
+        tests/kernels/demo.sh "$bin"
+        ;;
     memory)
         modprobe zram
         echo 1G >/sys/block/zram0/disksize

@@ -8,7 +8,7 @@ remove n3
 fresh 1
 source=$dir/n1/root/source
 mkdir -p "$source/target/debug"
-cp --parents Cargo.toml tests/demo.sh tests/scripts/setup.sh "$source"
+cp --parents Cargo.toml tests/demo.sh tests/scripts/setup.sh tests/scripts/hosts.sh "$source"
 cp "$target/debug/lab" "$source/target/debug"
 # The host has no compiler, so the demo gets the programs of the packages.
 check "the programs are built" n1 'for deb in /packages/*.deb; do dpkg-deb --extract "$deb" /source/built; done && \

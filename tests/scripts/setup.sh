@@ -3,6 +3,9 @@
 # Call 'install_missing PURPOSE'; 'groups_for' lists the purposes.
 set -eu
 
+# Debian leaves these out of an ordinary user's path.
+PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
+
 need_package() {
     # $1: a file or command of the package; $2: the package
     case "$1" in
@@ -21,11 +24,11 @@ need_pkgconfig() {
 
 install_packages() {
     if [ -n "$missing" ]; then
-        echo "installing:$missing"
         if [ "$(id -u)" != 0 ]; then
-            echo "run this script as root, or first: sudo apt install$missing" >&2
+            echo "packages are missing; run this script as root, or first: sudo apt install$missing" >&2
             exit 1
         fi
+        echo "installing:$missing"
         apt-get update
         # shellcheck disable=SC2086 # one word per package
         DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends $missing

@@ -12,10 +12,10 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::mount::{MsFlags, mount};
 use nix::unistd::sethostname;
 
-use super::namespaces::{Namespaces, command};
+use super::namespaces::{Namespaces, bind, command};
 use super::program::{Program, Programs};
 use super::syncs::{Listener, SyncTime};
-use super::{LINKS, SharedNamespaces, address, below_root};
+use super::{LINKS, SharedNamespaces, address, below_root, rootless};
 
 /// Directories of the machine of which a host has a private copy-on-write view.
 const COPIED: [&str; 4] = ["/etc", "/var/lib", "/var/log", "/root"];
@@ -231,13 +231,8 @@ impl Host {
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn interactive(&self, program: &str, args: &[&str], env: &[(&str, &str)]) -> Result<()> {
-        let mut child = self.namespaces()?.inside(|| {
-            Ok(command(program)
-                .args(args)
-                .envs(env.iter().copied())
-                .spawn()?)
-        })?;
+    pub fn interactive(&self, program: &str, args: &[&str]) -> Result<()> {
+        let mut child = self.inside(|| Ok(command(program).args(args).spawn()?))?;
         child.wait()?;
         Ok(())
     }
@@ -273,8 +268,10 @@ impl Host {
     /// Sets up the host; runs inside the new namespaces.
     fn set_up(&self) -> Result<()> {
         sethostname(self.name()).context("cannot set the host name")?;
-        for dir in COPIED {
-            self.mount_copy(dir)?;
+        if rootless::is_active() {
+            rootless::mount_views(&COPIED, &self.dir.join("copy"))?;
+        } else {
+            COPIED.iter().try_for_each(|dir| self.mount_copy(dir))?;
         }
         for path in DISKS {
             let at = Path::new("/").join(path);
@@ -337,17 +334,6 @@ fn renew_boot_id() -> Result<()> {
     let (random, own) = (Path::new("/proc/sys/kernel/random"), "/run/boot_id");
     fs::write(own, fs::read(random.join("uuid"))?)?;
     bind(own.as_ref(), &random.join("boot_id"))
-}
-
-fn bind(source: &Path, at: &Path) -> Result<()> {
-    mount(
-        Some(source),
-        at,
-        None::<&str>,
-        MsFlags::MS_BIND,
-        None::<&str>,
-    )
-    .with_context(|| format!("cannot mount {} at {}", source.display(), at.display()))
 }
 
 fn mount_tmpfs(at: &str, options: &str) -> Result<()> {

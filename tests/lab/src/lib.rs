@@ -52,6 +52,7 @@ pub mod quorum;
 mod relay;
 mod requirements;
 pub mod ring;
+pub mod rootless;
 pub mod sample;
 pub mod services;
 pub mod shape;

@@ -153,6 +153,13 @@ impl Namespaces {
     }
 }
 
+/// Shows a file or directory at another path too, with all that is mounted in it.
+pub(super) fn bind(source: &Path, at: &Path) -> Result<()> {
+    let (none, flags) = (None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC);
+    mount(Some(source), at, none, flags, none)
+        .with_context(|| format!("cannot mount {} at {}", source.display(), at.display()))
+}
+
 /// A command with the environment of a host.
 pub(super) fn command(program: &str) -> Command {
     let mut command = Command::new(program);

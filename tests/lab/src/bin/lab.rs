@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use corosync_client::client::quorum::Quorum;
-use nix::sys::signal::{SigSet, Signal};
 
 use lab::cluster::Cluster;
 use lab::compare::{read_database, read_tree};
 use lab::corosync::{Corosync, FORM_DEADLINE, Settings};
 use lab::daemon::{self, MOUNT_POINT};
 use lab::sample::write_sample_tree;
+use lab::signals::{INTERRUPTED, stop_on_signal};
 use lab::statistics::{millis, percentile};
 use lab::wait::{eventually_ok, interrupt, is_interrupted, measure_until, now};
-use lab::{Lab, needs, require};
+use lab::{Lab, needs, require, rootless};
 
 /// Number of nodes in the cluster.
 const NODES: usize = 3;
@@ -28,13 +28,13 @@ const LONELY: usize = 3;
 const WRITES: usize = 50;
 /// Time limit for a write to reach all nodes; normally it takes much less.
 const ARRIVAL_DEADLINE: Duration = Duration::from_secs(10);
-/// Exit status of a program interrupted from the terminal.
-const INTERRUPTED: u8 = 130;
+/// What the shell of a node reads at its start.
+const BASHRC: &str = "/run/bashrc";
 
 /// Start a three-node cluster on this machine and demonstrate its behavior.
 ///
 /// The nodes run in network and mount namespaces. Nothing outside of them is changed, and
-/// everything is removed at the end. Requires root.
+/// everything is removed at the end. Without root, start it with tests/demo.sh.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Open a shell on node n1 after the demonstration
@@ -47,11 +47,14 @@ struct Arguments {
         default_value = "corosync-lite"
     )]
     messaging: String,
+    /// Milliseconds after which a silent node counts as lost; raise it on a slow machine
+    #[arg(long, value_name = "MS", default_value_t = 1000)]
+    token: u64,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let result = end_on_signals().and_then(|()| show(&arguments));
+    let result = stop_on_signal(interrupt).and_then(|()| show(&arguments));
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) if is_interrupted() => {
@@ -65,28 +68,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// The first signal stops the program cleanly. The second one ends it immediately; the next lab
-/// then removes the files of this one.
-fn end_on_signals() -> Result<()> {
-    let mut signals = SigSet::empty();
-    for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
-        signals.add(signal);
-    }
-    signals.thread_block()?;
-    std::thread::spawn(move || {
-        while signals.wait().is_ok() {
-            if is_interrupted() {
-                std::process::exit(i32::from(INTERRUPTED));
-            }
-            interrupt();
-        }
-    });
-    Ok(())
-}
-
 fn show(arguments: &Arguments) -> Result<()> {
     require(&needs::MOUNTS)?;
-    let mut cluster = start(&arguments.messaging)?;
+    let mut cluster = start(&arguments.messaging, Duration::from_millis(arguments.token))?;
     fill(&cluster)?;
     travel(&cluster)?;
     cut_off(&mut cluster)?;
@@ -124,7 +108,7 @@ fn form_ring(lab: &Lab, settings: &Settings) -> Result<Vec<Corosync>> {
     Ok(daemons)
 }
 
-fn start(messaging: &str) -> Result<Cluster> {
+fn start(messaging: &str, token: Duration) -> Result<Cluster> {
     step("Three nodes");
     let binary = daemon::binary()?;
     let start = now();
@@ -137,7 +121,8 @@ fn start(messaging: &str) -> Result<Cluster> {
             host.address(1)
         ));
     }
-    let settings = Settings::new(NODES).with_messaging(messaging);
+    let mut settings = Settings::new(NODES).with_messaging(messaging);
+    settings.token = token;
     let corosync = form_ring(&lab, &settings)?;
     report(&format!(
         "{messaging} formed an encrypted ring over two links ({})",
@@ -265,20 +250,26 @@ fn heal(cluster: &mut Cluster) -> Result<()> {
 fn shell(cluster: &Cluster) -> Result<()> {
     step("A shell on n1");
     report("the tree is in /etc/pve; /etc/pve/.members lists the nodes");
+    report("try 'pvecm status', 'corosync-lite status' and 'pmxcfs history'");
     report("to open a shell on a node, run in another terminal on this machine:");
+    let programs = std::env::current_exe()?.with_file_name("");
+    let programs = programs.to_string_lossy().replace('\'', r"'\''");
+    let settings = format!("PATH='{programs}':$PATH PS1='\\h:\\w# ' HISTFILE=\n");
+    let user = match rootless::is_active() {
+        true => " -U --preserve-credentials",
+        false => "",
+    };
     for host in cluster.lab.hosts() {
+        fs::write(host.path(BASHRC), &settings)?;
         report(&format!(
-            "  {}: nsenter --target {} --all bash",
+            "  {}: nsenter -t {}{user} -i -m -n -p -u bash --rcfile {BASHRC}",
             host.name(),
             host.pid()?
         ));
     }
     report("type 'exit' or press Ctrl-D to remove the cluster\n");
-    let prompt = [("PS1", "n1:\\w# "), ("HISTFILE", "")];
-    cluster
-        .lab
-        .host(1)
-        .interactive("bash", &["--norc", "-i"], &prompt)
+    let first = cluster.lab.host(1);
+    first.interactive("bash", &["--rcfile", BASHRC, "-i"])
 }
 
 fn step(text: &str) {
