@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs the tests, and ends with the seconds of each step and their counts.
-#   tests/all.sh                            those that every change has to pass; requires root
+#   tests/all.sh                            those that every change has to pass; skips those that cannot run here
 #   tests/all.sh --long                     all the rest, with new random seeds; requires root
 #   tests/all.sh --quick                    nearly all unit tests, which need neither root nor a cluster
 #   tests/all.sh --unit PACKAGE [FILTER]    the unit tests of one package
@@ -9,11 +9,22 @@
 set -eu
 cd "$(dirname "$0")/.."
 . tests/scripts/setup.sh
+. tests/scripts/hosts.sh
 
-# Missing requirements fail the tests instead of skipping them.
-require_all() {
-    install_missing "$1"
-    export PMXCFS_TEST_ALL=1
+# prepare PURPOSE. Where clusters can run, or PMXCFS_TEST_ALL is set, a test fails instead of being skipped.
+prepare() {
+    prepare_hosts "$1"
+    if [ -z "$lacks" ]; then
+        export PMXCFS_TEST_ALL=1
+        return
+    fi
+    [ -z "${PMXCFS_TEST_ALL+set}" ] || exit 1
+    echo "Skipping the tests that need this." >&2
+    export PMXCFS_TEST_NO_HOSTS=1
+    case $1 in
+        sim | explorer | fuzz | serve | command) install_missing "$1" ;;
+        *) install_missing no-hosts ;;
+    esac
 }
 
 # one_suite NAME [ARGUMENTS]. The larger modules of a suite can be named like one.
@@ -30,9 +41,9 @@ one_suite() {
         *) suite=$1 module="" ;;
     esac
     shift
-    require_all "$suite"
+    prepare "$suite"
     case $suite in
-        sim | explorer | fuzz | mount | debian | database_tools) ;;
+        sim | explorer | fuzz | mount | debian | database_tools | check_config) ;;
         nodes | ring) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs ;;
         *) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs --bin pvecm ;;
     esac
@@ -44,7 +55,12 @@ one_suite() {
 }
 
 case "$*" in
-    "" | --long) require_all tests ;;
+    "") prepare tests ;;
+    --help | -h) exec sed -n '2,/^set/s/^# //p' tests/all.sh ;;
+    --long)
+        export PMXCFS_TEST_ALL=1
+        prepare tests
+        ;;
     --quick) install_missing units ;;
     "--unit "*)
         case $2 in
@@ -59,7 +75,7 @@ case "$*" in
         one_suite "$@"
         ;;
     *)
-        require_all tests
+        prepare tests
         cargo build --locked --workspace --bins
         exec cargo test --no-fail-fast --locked --workspace "$@"
         ;;
@@ -137,3 +153,4 @@ END
 lane others <"$logs/rest"
 
 await_lanes
+[ -z "$lacks" ] || printf 'The tests with real nodes were skipped:\n%s\n' "$lacks"

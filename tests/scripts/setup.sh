@@ -85,6 +85,7 @@ groups_for() {
         compiler | sim | explorer) ;;
         demo) echo hosts ;;
         demo-corosync) echo hosts corosync ;;
+        no-hosts) echo pvecm archives ssh json ;;
         packages) echo pvecm debs ;;
         arm64) echo pvecm archives debs hosts corosync ssh emulation ;;
         units | fuzz) echo pvecm ;;
@@ -200,8 +201,9 @@ need_group() {
             need_package mmdebstrap mmdebstrap
             need_package qemu-system-aarch64 qemu-system-arm
             ;;
+        json) need_package jq jq ;;
         scripts)
-            need_package jq jq
+            need_group json
             need_package shellcheck shellcheck
             ;;
     esac
