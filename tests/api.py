@@ -1,12 +1,10 @@
 #!/usr/bin/env python3
-"""Checks that the libraries still have the public items of the last release.
-
-    tests/api.py            compares them with tests/vectors/released/api.txt.gz
-    tests/api.py --print    prints them; after a release, compress this output into that file
+"""Checks that the libraries have all public items of the last release, and no unlisted ones.
 
 An item may move if its old path still leads to it. Types are compared by their names.
 """
 
+import argparse
 import gzip
 import json
 import os
@@ -20,6 +18,8 @@ LIBRARIES = ["corosync_client", "corosync_lite", "corosync_os", "pmxcfs", "pvecm
 # Libraries whose items are released only under the paths by which the others export them.
 INNER = ["pmxcfs_core"]
 HERE = Path(__file__).resolve().parent
+RELEASED = HERE / "vectors/released/api.txt.gz"
+ADDED = HERE / "vectors/released/api-added.txt"
 # Entry points for this workspace's tests, which are no part of a release.
 UNRELEASED = {"fuzzing", "testing"}
 # Of the traits that the compiler implements by itself, these can be named.
@@ -183,18 +183,53 @@ class Libraries:
         return {fact.strip() for name, root in roots for fact in self.module(name, root, name)}
 
 
+def additions(facts: set[str], released: set[str]) -> set[str]:
+    """The new facts, without the traits and the number of parts of new types."""
+    old_items = {fact.split()[0] for fact in released}
+    return {
+        fact
+        for fact in facts - released
+        if fact.split()[0] in old_items or fact.split()[1] not in ("is", "has")
+    }
+
+
+def lines(facts: set[str]) -> str:
+    return "".join(f"{fact}\n" for fact in sorted(facts))
+
+
+def report(problem: str, facts: set[str]) -> None:
+    sys.stderr.write(lines({f"{problem}: {fact}" for fact in facts}))
+
+
 def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    modes = parser.add_mutually_exclusive_group()
+    modes.add_argument("--update", action="store_true", help=f"list the new items in {ADDED.name}")
+    modes.add_argument("--release", action="store_true", help=f"freeze all in {RELEASED.name}")
+    modes.add_argument("--print", action="store_true", help="print all items")
+    options = parser.parse_args()
+    os.chdir(HERE.parent)
     facts = Libraries(document()).facts()
-    if sys.argv[1:] == ["--print"]:
-        print(*sorted(facts), sep="\n")
+    if options.print:
+        sys.stdout.write(lines(facts))
         return 0
-    with gzip.open(HERE / "vectors/released/api.txt.gz", "rt") as file:
-        released = file.read().splitlines()
-    broken = [fact for fact in released if fact not in facts]
-    for fact in broken:
-        print(f"not true any more: {fact}", file=sys.stderr)
-    print(f"{len(released) - len(broken)} of {len(released)} facts about released items hold")
-    return int(bool(broken))
+    released = set(gzip.decompress(RELEASED.read_bytes()).decode().splitlines())
+    report("not true any more", released - facts)
+    print(f"{len(released & facts)} of {len(released)} facts about released items hold")
+    if released - facts:
+        return 1
+    if options.release:
+        RELEASED.write_bytes(gzip.compress(lines(facts).encode(), mtime=0))
+        released = facts
+    added = additions(facts, released)
+    if options.update or options.release:
+        ADDED.write_text(lines(added))
+    listed = set(ADDED.read_text().splitlines())
+    report("new and not listed", added - listed)
+    report("listed but gone", listed - added)
+    if added != listed:
+        print("make private what can be, and then run: tests/api.py --update", file=sys.stderr)
+    return int(added != listed)
 
 
 if __name__ == "__main__":
