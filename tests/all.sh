@@ -95,11 +95,12 @@ END
     exit
 fi
 
-# build TARGETS: builds them, and lists the suites among them for tests/scripts/program.sh. Every build selects
-# the whole workspace: another selection has other features, for which Cargo compiles everything again.
+# Builds the tests with the programs of their packages, and lists the suites for tests/scripts/program.sh. Every
+# build selects the whole workspace: another selection has other features, for which Cargo compiles everything again.
 build() {
-    cargo build --locked --workspace "$@" --message-format json-render-diagnostics >"$logs/build"
-    jq --raw-output --arg root "$(pwd -P)/" 'select(.profile.test and .executable)
+    cargo test --no-run --locked --workspace --lib --bin pages --test '*' \
+        --message-format json-render-diagnostics >"$logs/build"
+    jq --raw-output --arg root "$(pwd -P)/" 'select(.executable and .target.kind == ["test"])
         | "\(.target.name) \(.manifest_path | ltrimstr($root) | rtrimstr("/Cargo.toml")) \(.executable)"' \
         "$logs/build" >"$TEST_PROGRAMS.new"
     mv "$TEST_PROGRAMS.new" "$TEST_PROGRAMS"
@@ -110,8 +111,8 @@ export APART="daemon:: crash:: guarantees:: stack::"
 export NOT_APART="--skip daemon:: --skip crash:: --skip guarantees:: --skip stack::"
 
 # Everything is built first: next to the compiler, the tests of real daemons would run into their time limits.
-timed "build: programs and suites" build --bins --test '*'
-timed "build: unit tests" cargo test --no-run --locked --workspace --lib --bin pages
+# It is one build, so that no core is idle while the last crates of a part are compiled.
+timed build build
 
 if [ "$*" = --long ]; then
     . tests/scripts/long.sh
