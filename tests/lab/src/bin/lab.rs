@@ -71,10 +71,14 @@ fn main() -> ExitCode {
 fn show(arguments: &Arguments) -> Result<()> {
     require(&needs::MOUNTS)?;
     let mut cluster = start(&arguments.messaging, Duration::from_millis(arguments.token))?;
-    fill(&cluster)?;
-    travel(&cluster)?;
-    cut_off(&mut cluster)?;
-    heal(&mut cluster)?;
+    demonstrate(&mut cluster).inspect_err(|_| {
+        // The logs are removed with the hosts.
+        if !is_interrupted() {
+            for daemon in cluster.pmxcfs.iter().flatten() {
+                eprintln!("{}", daemon.program().log_tail());
+            }
+        }
+    })?;
     if arguments.shell {
         shell(&cluster)?;
     }
@@ -86,6 +90,13 @@ fn show(arguments: &Arguments) -> Result<()> {
         since(start)
     ));
     Ok(())
+}
+
+fn demonstrate(cluster: &mut Cluster) -> Result<()> {
+    fill(cluster)?;
+    travel(cluster)?;
+    cut_off(cluster)?;
+    heal(cluster)
 }
 
 /// Like [`Corosync::start_cluster`], but without the tools of Corosync, which need not be installed.
