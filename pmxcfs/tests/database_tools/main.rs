@@ -51,6 +51,8 @@ struct Daemon {
 
 impl Daemon {
     fn start() -> Self {
+        // A skipped test would leave the directory behind.
+        require_mounts();
         Self::start_in(tempfile::tempdir().unwrap())
     }
 
