@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs the tests, and ends with the seconds of each step and their counts.
-#   tests/all.sh                            those that every change has to pass; requires root
+#   tests/all.sh                            those that every change has to pass; skips those that cannot run here
 #   tests/all.sh --long                     all the rest, with new random seeds; requires root
 #   tests/all.sh --quick                    nearly all unit tests, which need neither root nor a cluster
 #   tests/all.sh --unit PACKAGE [FILTER]    the unit tests of one package
@@ -8,12 +8,23 @@
 #   tests/all.sh ARGUMENTS                  one run of 'cargo test' with these arguments
 set -eu
 cd "$(dirname "$0")/.."
-. tests/setup.sh
+. tests/scripts/setup.sh
+. tests/scripts/hosts.sh
 
-# Missing requirements fail the tests instead of skipping them.
-require_all() {
-    install_missing "$1"
-    export PMXCFS_TEST_ALL=1
+# prepare PURPOSE. Where clusters can run, or PMXCFS_TEST_ALL is set, a test fails instead of being skipped.
+prepare() {
+    prepare_hosts "$1"
+    if [ -z "$lacks" ]; then
+        export PMXCFS_TEST_ALL=1
+        return
+    fi
+    [ -z "${PMXCFS_TEST_ALL+set}" ] || exit 1
+    echo "Skipping the tests that need this." >&2
+    export PMXCFS_TEST_NO_HOSTS=1
+    case $1 in
+        sim | explorer | fuzz | serve | command) install_missing "$1" ;;
+        *) install_missing no-hosts ;;
+    esac
 }
 
 # one_suite NAME [ARGUMENTS]. The larger modules of a suite can be named like one.
@@ -30,9 +41,9 @@ one_suite() {
         *) suite=$1 module="" ;;
     esac
     shift
-    require_all "$suite"
+    prepare "$suite"
     case $suite in
-        sim | explorer | fuzz | mount | debian | database_tools) ;;
+        sim | explorer | fuzz | mount | debian | database_tools | check_config) ;;
         nodes | ring) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs ;;
         *) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs --bin pvecm ;;
     esac
@@ -44,7 +55,12 @@ one_suite() {
 }
 
 case "$*" in
-    "" | --long) require_all tests ;;
+    "") prepare tests ;;
+    --help | -h) exec sed -n '2,/^set/s/^# //p' tests/all.sh ;;
+    --long)
+        export PMXCFS_TEST_ALL=1
+        prepare tests
+        ;;
     --quick) install_missing units ;;
     "--unit "*)
         case $2 in
@@ -59,7 +75,7 @@ case "$*" in
         one_suite "$@"
         ;;
     *)
-        require_all tests
+        prepare tests
         cargo build --locked --workspace --bins
         exec cargo test --no-fail-fast --locked --workspace "$@"
         ;;
@@ -67,23 +83,24 @@ esac
 
 # Cluster tests mostly wait for tokens, timeouts and locks, so they run in parallel lanes. The output of
 # each lane is shown when it has finished.
-. tests/lanes.sh
+. tests/scripts/lanes.sh
 export PMXCFS_LAB_SHARED=1 TEST_PROGRAMS="$logs/programs"
 
 if [ "$*" = --quick ]; then
     # The two longest simulations would take a quarter of the time.
     lane units <<'END'
-tests/units.sh --skip keys_agree_after_any_history --skip knet_delivers_once_and_recovers
+tests/scripts/units.sh --skip keys_agree_after_any_history --skip knet_delivers_once_and_recovers
 END
     await_lanes
     exit
 fi
 
-# build TARGETS: builds them, and lists the suites among them for tests/program.sh. Every build selects
-# the whole workspace: another selection has other features, for which Cargo compiles everything again.
+# Builds the tests with the programs of their packages, and lists the suites for tests/scripts/program.sh. Every
+# build selects the whole workspace: another selection has other features, for which Cargo compiles everything again.
 build() {
-    cargo build --locked --workspace "$@" --message-format json-render-diagnostics >"$logs/build"
-    jq --raw-output --arg root "$(pwd -P)/" 'select(.profile.test and .executable)
+    cargo test --no-run --locked --workspace --lib --bin pages --test '*' \
+        --message-format json-render-diagnostics >"$logs/build"
+    jq --raw-output --arg root "$(pwd -P)/" 'select(.executable and .target.kind == ["test"])
         | "\(.target.name) \(.manifest_path | ltrimstr($root) | rtrimstr("/Cargo.toml")) \(.executable)"' \
         "$logs/build" >"$TEST_PROGRAMS.new"
     mv "$TEST_PROGRAMS.new" "$TEST_PROGRAMS"
@@ -94,46 +111,47 @@ export APART="daemon:: crash:: guarantees:: stack::"
 export NOT_APART="--skip daemon:: --skip crash:: --skip guarantees:: --skip stack::"
 
 # Everything is built first: next to the compiler, the tests of real daemons would run into their time limits.
-timed "build: programs and suites" build --bins --test '*'
-timed "build: unit tests" cargo test --no-run --locked --workspace --lib --bin pages
+# It is one build, so that no core is idle while the last crates of a part are compiled.
+timed build build
 
 if [ "$*" = --long ]; then
-    . tests/long.sh
+    . tests/scripts/long.sh
     await_lanes
     exit
 fi
 
 lane pvecm <<'END'
-tests/program.sh pvecm --test-threads=3 --skip page:: --skip remedies:: --skip five::
+tests/scripts/program.sh pvecm --test-threads=3 --skip page:: --skip remedies:: --skip five::
 END
 lane nodes <<'END'
-tests/program.sh nodes cluster:: $NOT_APART
-COROSYNC_BIN=corosync-lite tests/program.sh nodes cluster:: $NOT_APART
+tests/scripts/program.sh nodes cluster:: $NOT_APART
+COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes cluster:: $NOT_APART
 # On a mixed ring, each test meets both messaging daemons.
-COROSYNC_BIN=corosync-lite:corosync tests/program.sh nodes $NOT_APART
-tests/program.sh pvecm five::
+COROSYNC_BIN=corosync-lite:corosync tests/scripts/program.sh nodes $NOT_APART
+tests/scripts/program.sh pvecm five::
 END
 lane simulations <<'END'
 # These have no time limits, and get the CPU time that the other lanes leave. Linux shares that by session.
 echo 15 2>/dev/null >/proc/self/autogroup || :
-nice tests/program.sh sim
-nice tests/program.sh explorer
-nice tests/program.sh fuzz
+nice tests/scripts/program.sh sim
+nice tests/scripts/program.sh explorer
+nice tests/scripts/program.sh fuzz
 END
 cat >"$logs/first.commands" <<'END'
 # The tests of the messaging daemons leave them their real-time priority.
-PMXCFS_LAB_SHARED= tests/program.sh ring --test-threads=3
-tests/program.sh pvecm page:: remedies::
-tests/program.sh nodes $APART
-tests/units.sh
+PMXCFS_LAB_SHARED= tests/scripts/program.sh ring --test-threads=3
+tests/scripts/program.sh pvecm page:: remedies::
+tests/scripts/program.sh nodes $APART
+tests/scripts/units.sh
 END
 {
     cat "$logs/first.commands"
     # All suites that are not named above.
     while read -r name _; do
-        grep -qE "program.sh $name( |$)" "$logs"/*.commands || echo "tests/program.sh $name"
+        grep -qE "program.sh $name( |$)" "$logs"/*.commands || echo "tests/scripts/program.sh $name"
     done <"$TEST_PROGRAMS"
 } >"$logs/rest"
 lane others <"$logs/rest"
 
 await_lanes
+[ -z "$lacks" ] || printf 'The tests with real nodes were skipped:\n%s\n' "$lacks"

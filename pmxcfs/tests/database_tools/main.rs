@@ -39,6 +39,8 @@ use pmxcfs::{
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
+skip::report_as_ignored!();
+
 const BINARY: &str = env!("CARGO_BIN_EXE_pmxcfs");
 
 /// A daemon in local mode with all its files in one directory.
@@ -49,6 +51,8 @@ struct Daemon {
 
 impl Daemon {
     fn start() -> Self {
+        // A skipped test would leave the directory behind.
+        require_mounts();
         Self::start_in(tempfile::tempdir().unwrap())
     }
 

@@ -39,6 +39,7 @@ mod disk;
 pub mod expect;
 pub mod files;
 mod host;
+mod lifeline;
 mod memory;
 mod namespaces;
 pub mod needs;
@@ -51,10 +52,11 @@ pub mod quorum;
 mod relay;
 mod requirements;
 pub mod ring;
+pub mod rootless;
 pub mod sample;
 pub mod services;
 pub mod shape;
-pub mod skip;
+pub mod signals;
 pub mod statistics;
 mod syncs;
 pub mod tenants;
@@ -70,6 +72,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 pub use rng;
+pub use skip::or_skip;
 
 use dir::LabDir;
 pub use disk::{Disk, Format, Frozen};

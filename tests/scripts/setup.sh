@@ -3,6 +3,9 @@
 # Call 'install_missing PURPOSE'; 'groups_for' lists the purposes.
 set -eu
 
+# Debian leaves these out of an ordinary user's path.
+PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
+
 need_package() {
     # $1: a file or command of the package; $2: the package
     case "$1" in
@@ -21,11 +24,11 @@ need_pkgconfig() {
 
 install_packages() {
     if [ -n "$missing" ]; then
-        echo "installing:$missing"
         if [ "$(id -u)" != 0 ]; then
-            echo "run this script as root, or first: sudo apt install$missing" >&2
+            echo "packages are missing; run this script as root, or first: sudo apt install$missing" >&2
             exit 1
         fi
+        echo "installing:$missing"
         apt-get update
         # shellcheck disable=SC2086 # one word per package
         DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends $missing
@@ -82,6 +85,7 @@ groups_for() {
         compiler | sim | explorer) ;;
         demo) echo hosts ;;
         demo-corosync) echo hosts corosync ;;
+        no-hosts) echo pvecm archives ssh json ;;
         packages) echo pvecm debs ;;
         arm64) echo pvecm archives debs hosts corosync ssh emulation ;;
         units | fuzz) echo pvecm ;;
@@ -186,6 +190,7 @@ need_group() {
             need_package patch patch
             need_package python3 python3
             need_package rsync rsync
+            need_package /usr/lib/openssh/sftp-server openssh-sftp-server
             need_package sponge moreutils
             need_package vim vim-tiny
             ;;
@@ -196,8 +201,9 @@ need_group() {
             need_package mmdebstrap mmdebstrap
             need_package qemu-system-aarch64 qemu-system-arm
             ;;
+        json) need_package jq jq ;;
         scripts)
-            need_package jq jq
+            need_group json
             need_package shellcheck shellcheck
             ;;
     esac
