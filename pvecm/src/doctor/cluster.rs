@@ -99,24 +99,7 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
             )
         });
     }
-    let own = messaging.status.config_version;
-    for (id, peer) in &messaging.peers {
-        let name = messaging.status.nodes.iter().find(|node| node.id == *id);
-        let name = name.map_or_else(|| format!("node {id}"), display_name);
-        // For an offline node, this is its last known state.
-        let is_here = messaging.status.ring.members.contains(id);
-        if let (Some(own), Some(its)) = (own, peer.config_version)
-            && own != its
-            && is_here
-        {
-            let what = format!("runs version {its} of corosync.conf, this node version {own}");
-            let remedy = format!(
-                "{} has all nodes read their files again; else restart corosync on the node with the older one",
-                facts.reload()
-            );
-            findings.push(Check::new(CHECK, &name).fail(what, remedy));
-        }
-    }
+    findings.extend(super::in_force::of_members(facts));
     findings.extend(wires(messaging));
     if findings.is_empty() {
         let count = messaging.status.ring.members.len();

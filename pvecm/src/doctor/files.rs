@@ -21,16 +21,16 @@ const LOCK_SLACK: Duration = Duration::from_secs(60);
 /// Valid key sizes in bytes.
 const KEY_SIZES: std::ops::RangeInclusive<u64> = 128..=4096;
 
-const CONFIGURATION: &str = "configuration";
+pub(super) const CONFIGURATION: &str = "configuration";
 const AUTHKEY: &str = "/etc/corosync/authkey";
-const LOCAL: &str = "/etc/corosync/corosync.conf";
-const SHARED: &str = "/etc/pve/corosync.conf";
+pub(super) const LOCAL: &str = "/etc/corosync/corosync.conf";
+pub(super) const SHARED: &str = "/etc/pve/corosync.conf";
 pub(super) const EDIT: &str =
     "edit a copy, raise config_version, and move it over '/etc/pve/corosync.conf'";
 
 impl Text {
     /// The content, if it could be read.
-    fn found(&self) -> Option<&[u8]> {
+    pub(super) fn found(&self) -> Option<&[u8]> {
         match self {
             Self::Found(text) => Some(text),
             Self::Absent | Self::Unreadable(_) => None,
@@ -231,25 +231,6 @@ fn content(facts: &Facts, conf: &ClusterConf) -> Vec<Finding> {
         findings.push(check.warn(warning, EDIT));
     }
     findings.extend(majority(conf, check));
-    let messaging = facts.messaging.as_ref().ok();
-    let in_force = messaging.and_then(|it| it.status.config_version);
-    let local = facts
-        .local_conf
-        .found()
-        .and_then(|text| ClusterConf::parse(text).ok());
-    if let (Some(in_force), Some(local)) = (in_force, local)
-        && in_force != local.version()
-    {
-        let what = format!(
-            "version {} is on disk, corosync runs {in_force}",
-            local.version()
-        );
-        let remedy = format!(
-            "{}, and see 'journalctl -u corosync -u corosync-lite'; else restart corosync",
-            facts.reload()
-        );
-        findings.push(Check::new(CONFIGURATION, LOCAL).fail(what, remedy));
-    }
     match conf.node(&facts.node) {
         None => findings.push(unknown(facts, conf, check)),
         Some(own) => {

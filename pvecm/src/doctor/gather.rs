@@ -22,6 +22,7 @@ use super::facts::{
 use super::{access, certificates, services};
 use crate::cluster::conf::ClusterConf;
 use crate::host::command::{is_installed, program};
+use crate::host::corosync::addresses::{self, Resolved};
 use crate::host::corosync::state::{self, State};
 use crate::host::corosync::{qdevice, running};
 use crate::host::health::free_space;
@@ -87,7 +88,7 @@ pub fn gather(host: &Host) -> Facts {
         let host = host.clone();
         facts.access = wait::with_timeout(TIMEOUT, move || access::gather(&host)).flatten();
     }
-    facts.resolved = resolved(&facts);
+    facts.resolved = resolved(&facts, TIMEOUT);
     facts.lost_packets = lost_packets(&facts);
     facts.services = services::query(others(&facts));
     facts.device = facts.conf().and_then(|conf| device(paths, &conf));
@@ -347,15 +348,9 @@ fn resolve_within(name: &str) -> Result<Vec<IpAddr>, String> {
 }
 
 /// Resolves the host names in the active configuration.
-fn resolved(facts: &Facts) -> BTreeMap<String, Vec<IpAddr>> {
-    let nodes = facts.conf().map(|conf| conf.nodes()).unwrap_or_default();
-    let names = nodes
-        .iter()
-        .flat_map(|node| node.addresses.values())
-        .filter(|text| text.parse::<IpAddr>().is_err());
-    names
-        .map(|name| (name.clone(), resolve_within(name).unwrap_or_default()))
-        .collect()
+fn resolved(facts: &Facts, limit: Duration) -> Resolved {
+    let found = facts.conf().map(|conf| addresses::resolved(&conf, limit));
+    found.unwrap_or_default()
 }
 
 /// Addresses of this node's interfaces.

@@ -13,6 +13,7 @@
 //! | `watches` | asking systemd for the services that reload others, and checking them |
 //! | `ha` | checking what HA makes of members without Proxmox VE |
 //! | `hazards` | checking `corosync.conf` against the programs of each node |
+//! | `in_force` | comparing `corosync.conf` with what runs |
 //! | `needed` | finding and reporting missing files of the cluster |
 //! | `moved`, `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
 //!
@@ -28,6 +29,7 @@ mod files;
 mod gather;
 pub(crate) mod ha;
 pub(crate) mod hazards;
+mod in_force;
 mod moved;
 mod needed;
 mod node;
@@ -161,7 +163,7 @@ pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResul
 /// Runs all checks.
 #[must_use]
 pub fn examine(facts: &Facts) -> Vec<Finding> {
-    let checks: [fn(&Facts) -> Vec<Finding>; 23] = [
+    let checks: [fn(&Facts) -> Vec<Finding>; 24] = [
         moved::check,
         node::mount,
         replication::check,
@@ -171,6 +173,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         backup::check,
         node::journal,
         node::programs,
+        in_force::check,
         files::configuration,
         files::authkey,
         access::check,

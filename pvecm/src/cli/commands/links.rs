@@ -1,6 +1,7 @@
 //! `link list`: the links of the cluster, as this node sees them.
 
-use corosync_client::status::Node;
+use std::time::Duration;
+
 use corosync_os::cli::colour;
 use serde::Serialize;
 
@@ -8,8 +9,11 @@ use super::conf;
 use crate::cluster::conf::ClusterConf;
 use crate::error::CommandResult;
 use crate::host::Host;
+use crate::host::corosync::addresses::{self, End};
 use crate::host::corosync::state::{self, summary::LATENCY_WARN_MS};
 use crate::host::terminal::output::{Format, notice, show_as_is, show_coloured};
+
+const RESOLVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node on a link.
 #[derive(Debug, Serialize)]
@@ -18,47 +22,69 @@ struct Row {
     priority: u8,
     node: String,
     address: String,
+    /// What `corosync.conf` says, if Corosync runs with another address.
+    configured: Option<String>,
     /// `local`, `up`, `slow`, `lossy`, `down` or `unknown`.
     state: &'static str,
     latency_ms: Option<f64>,
 }
 
+impl Row {
+    fn addresses(&self) -> String {
+        match &self.configured {
+            Some(other) => format!("{} (configured: {other})", self.address),
+            None => self.address.clone(),
+        }
+    }
+}
+
 /// Prints the links; without Corosync, their state is unknown.
 pub(crate) fn run(host: &Host, format: Format) -> CommandResult {
     let found = conf::read(&host.paths)?;
-    let nodes = state::query().map(|(_, nodes)| nodes);
-    let nodes = nodes.inspect_err(|error| notice(&format!("warning: {error}")));
-    let rows = rows(&found.conf, host.name.as_str(), &nodes.unwrap_or_default());
+    let asked = state::query().inspect_err(|error| notice(&format!("warning: {error}")));
+    let (state, nodes) = asked.unwrap_or_default();
+    let resolved = addresses::resolved(&found.conf, RESOLVER_TIMEOUT);
+    let ends = addresses::ends(&found.conf, &resolved, state.node, &nodes);
+    let rows = rows(&found.conf, host.name.as_str(), ends);
+    if rows.iter().any(|row| row.configured.is_some()) {
+        notice(
+            "warning: Corosync does not use the configured addresses; run 'pvecm doctor' before you restart a node",
+        );
+    }
     match format {
         Format::Text => show_coloured(&table(&rows), stressed),
         Format::Json => show_as_is(&format!("{:#}\n", serde_json::json!(rows))),
     }
 }
 
-fn rows(conf: &ClusterConf, own: &str, nodes: &[Node]) -> Vec<Row> {
+fn rows(conf: &ClusterConf, own: &str, ends: Vec<End<'_>>) -> Vec<Row> {
     let mut rows = Vec::new();
-    for entry in conf.nodes() {
-        let known = nodes.iter().find(|node| Some(node.id) == entry.id);
-        for (link, address) in entry.addresses {
-            let seen = known.and_then(|node| node.links.get(&link));
-            let latency_ms = seen.filter(|it| it.up).and_then(|it| it.latency_ms);
-            let state = match seen {
-                _ if entry.name == own => "local",
-                None => "unknown",
-                Some(it) if !it.up => "down",
-                Some(it) if it.loss_percent.is_some() => "lossy",
-                Some(_) if latency_ms.is_some_and(|ms| ms >= LATENCY_WARN_MS) => "slow",
-                Some(_) => "up",
-            };
-            rows.push(Row {
-                link,
-                priority: conf.priority(link).unwrap_or_default(),
-                node: entry.name.clone(),
-                address,
-                state,
-                latency_ms,
-            });
-        }
+    for End {
+        node,
+        link,
+        configured,
+        instead,
+        seen,
+    } in ends
+    {
+        let latency_ms = seen.filter(|it| it.up).and_then(|it| it.latency_ms);
+        let state = match seen {
+            _ if node == own => "local",
+            None => "unknown",
+            Some(it) if !it.up => "down",
+            Some(it) if it.loss_percent.is_some() => "lossy",
+            Some(_) if latency_ms.is_some_and(|ms| ms >= LATENCY_WARN_MS) => "slow",
+            Some(_) => "up",
+        };
+        rows.push(Row {
+            link,
+            priority: conf.priority(link).unwrap_or_default(),
+            node,
+            configured: instead.map(|_| configured.clone()),
+            address: instead.map_or(configured, |at| at.to_string()),
+            state,
+            latency_ms,
+        });
     }
     rows.sort_by_key(|row| row.link);
     rows
@@ -68,7 +94,7 @@ fn table(rows: &[Row]) -> String {
     let width =
         |head: &str, of: fn(&Row) -> usize| rows.iter().map(of).fold(head.len(), usize::max);
     let name = width("NODE", |row| row.node.len());
-    let at = width("ADDRESS", |row| row.address.len());
+    let at = width("ADDRESS", |row| row.addresses().len());
     let mut text = format!(
         "LINK  PRIORITY  {:name$}  {:at$}   LATENCY  STATE\n",
         "NODE", "ADDRESS"
@@ -80,7 +106,7 @@ fn table(rows: &[Row]) -> String {
             row.link,
             row.priority,
             row.node,
-            row.address,
+            row.addresses(),
             latency.as_deref().unwrap_or("-"),
             row.state
         );
@@ -102,14 +128,34 @@ fn stressed(line: &str) -> colour::Part {
 
 #[cfg(test)]
 mod tests {
+    use corosync_client::status::Node;
+
     use super::*;
     use crate::host::corosync::state::tests::nodes;
-    use crate::test_support::conf;
+    use crate::test_support::{AssertText as _, conf, text};
+
+    fn rows_in(network: &str, nodes: &[Node]) -> Vec<Row> {
+        let text = text(&conf(1..=3, "")).replace("10.0.0", network);
+        let conf = ClusterConf::parse(text.as_bytes()).unwrap();
+        rows(&conf, "n1", addresses::ends(&conf, &[].into(), 1, nodes))
+    }
+
+    #[test]
+    fn state_belongs_to_running_address() {
+        let mut nodes = nodes(3, &[]);
+        nodes
+            .iter_mut()
+            .for_each(|node| drop(node.links.remove(&1)));
+        table(&rows_in("10.77.0", &nodes)).assert_lacks("configured");
+        let text = table(&rows_in("10.7.0", &nodes));
+        text.assert_contains("10.77.0.1 (configured: 10.7.0.1)");
+        text.assert_contains("10.77.0.2 (configured: 10.7.0.2)   0.20 ms  up");
+    }
 
     #[test]
     fn each_node_has_its_state() {
         let states = |nodes: &[Node]| {
-            let rows = rows(&conf(1..=3, ""), "n1", nodes);
+            let rows = rows_in("10.77.0", nodes);
             assert_eq!(table(&rows).lines().count(), 1 + rows.len());
             let first = rows.iter().filter(|row| row.link == 0);
             first.map(|row| row.state).collect::<Vec<_>>()

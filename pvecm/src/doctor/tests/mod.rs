@@ -75,6 +75,7 @@ fn healthy_ring() -> Messaging {
     Messaging {
         status: Status {
             node: 1,
+            transport: "knet".to_owned(),
             config_version: Some(4),
             ring: Ring {
                 id: "1.1e".to_owned(),

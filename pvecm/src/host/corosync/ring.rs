@@ -114,7 +114,7 @@ fn is_at(shown: &str, address: &str) -> bool {
     shown == address || ip(shown).is_some_and(|shown| ip(address) == Some(shown))
 }
 
-fn without_zone(address: &str) -> &str {
+pub(super) fn without_zone(address: &str) -> &str {
     address
         .split_once('%')
         .map_or(address, |(address, _)| address)
