@@ -89,7 +89,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Names the keys that a replacement of root's file was perhaps meant to revoke.
-pub(crate) fn returned_keys(host: &Host) -> Option<Finding> {
+pub(super) fn returned_keys(host: &Host) -> Option<Finding> {
     let path = returned_path(&host.paths);
     let returned = files::read(&path).ok()??;
     let own = files::read(&host.paths.ssh("authorized_keys")).ok()??;

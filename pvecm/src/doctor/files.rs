@@ -13,6 +13,7 @@ use super::facts::{Facts, Interface, Mode, Text};
 use super::{Check, Finding};
 use crate::cluster::conf::{ClusterConf, NodeEntry, verify};
 use crate::cluster::value::{NodeName, listed};
+use crate::host::corosync::addresses::ends;
 
 /// Age at which the cluster file system releases locks.
 const LOCK_LIFETIME: Duration = Duration::from_secs(120);
@@ -236,7 +237,9 @@ fn content(facts: &Facts, conf: &ClusterConf) -> Vec<Finding> {
         Some(own) => {
             for (link, text) in &own.addresses {
                 let found = conf.ip_version().choose(&facts.resolve(text));
-                if found.is_some_and(|at| facts.has_address(at)) {
+                if found.is_some_and(|at| facts.has_address(at))
+                    || runs_on_other_address(facts, conf, *link)
+                {
                     continue;
                 }
                 let what = format!(
@@ -248,6 +251,15 @@ fn content(facts: &Facts, conf: &ClusterConf) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Whether a link still works, with another address than the configured one. That has its own finding.
+fn runs_on_other_address(facts: &Facts, conf: &ClusterConf, link: u8) -> bool {
+    let running = facts.messaging.iter().map(|it| &it.status);
+    running
+        .flat_map(|it| ends(conf, &facts.resolved, it.node, &it.nodes))
+        .filter(|end| end.node == facts.node && end.link == link)
+        .any(|end| end.instead.is_some_and(|at| facts.has_address(at)))
 }
 
 /// The finding if this node is not in the configuration: it was removed or renamed.
@@ -318,8 +330,8 @@ fn set_address(facts: &Facts, conf: &ClusterConf, link: u8, lost: Option<IpAddr>
     )
 }
 
-/// Checks the cluster's key.
-pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
+/// Reports a key with which Corosync would not start.
+pub(super) fn unusable_key(facts: &Facts) -> Vec<Finding> {
     let check = Check::new("key", AUTHKEY);
     let Some(conf) = facts.conf() else {
         return Vec::new();
@@ -328,11 +340,31 @@ pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
     let is_needed = conf.setting("totem", "secauth") == Some("on")
         || is_set("crypto_cipher")
         || is_set("crypto_hash");
+    let file = conf.setting("totem", "keyfile");
+    if conf.setting("totem", "key").is_some() || file.is_some_and(|file| file != AUTHKEY) {
+        return vec![check.unknown("not checked: corosync.conf names another key")];
+    }
     let copy = "copy it from another node, then 'chmod 0400 /etc/corosync/authkey' and 'systemctl restart \
                 corosync'";
     match facts.authkey {
         None if is_needed => vec![check.fail("not found", copy)],
-        None => Vec::new(),
+        Some(key) if !KEY_SIZES.contains(&key.size) => {
+            let what = format!("{} bytes are not a valid key", key.size);
+            vec![check.fail(what, copy)]
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Checks the cluster's key.
+pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
+    let check = Check::new("key", AUTHKEY);
+    let unusable = unusable_key(facts);
+    match facts
+        .authkey
+        .filter(|_| unusable.is_empty() && facts.conf().is_some())
+    {
+        None => unusable,
         Some(key) if key.mode & 0o077 != 0 || key.uid != 0 => {
             let what = format!(
                 "owner {} and mode {:04o}: who reads it can join the cluster",
@@ -343,10 +375,6 @@ pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
                 "'chown root:root /etc/corosync/authkey; chmod 0400 /etc/corosync/authkey'",
             )]
         }
-        Some(key) if !KEY_SIZES.contains(&key.size) => {
-            let what = format!("{} bytes are not a valid key", key.size);
-            vec![check.fail(what, copy)]
-        }
         Some(key) if key.mode & 0o200 != 0 => {
             let what = format!("mode {:04o}, no program has to write it", key.mode);
             vec![check.warn(what, "'chmod 0400 /etc/corosync/authkey'")]
@@ -356,7 +384,7 @@ pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Proxmox VE's own join leaves the key readable for all. That is worth changing, but no fault of this node.
-pub(crate) fn excuse_key_of_proxmox_ve(facts: &Facts, findings: &mut [Finding]) {
+pub(super) fn excuse_key_of_proxmox_ve(facts: &Facts, findings: &mut [Finding]) {
     let is_usual = |key: &Mode| key.mode == 0o644 && key.uid == 0 && KEY_SIZES.contains(&key.size);
     if !facts.authkey.as_ref().is_some_and(is_usual) {
         return;

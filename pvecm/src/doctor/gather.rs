@@ -10,16 +10,17 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use corosync_client::status::Status;
 use ipnet::IpNet;
 use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use pmxcfs::address::is_connected;
 
 use super::facts::{
-    ClusterFiles, Database, Facts, Interface, Journal, Lock, Messaging, Mode, Mount, Program,
-    QDevice, Storage, Text,
+    AuthorityKey, ClusterFiles, Database, Facts, Interface, Journal, Lock, Messaging, Mode, Mount,
+    Program, QDevice, Storage, Text,
 };
-use super::{access, certificates, services};
+use super::{access, certificates, damage, services};
 use crate::cluster::conf::ClusterConf;
 use crate::host::command::{is_installed, program};
 use crate::host::corosync::addresses::{self, Resolved};
@@ -37,6 +38,8 @@ use crate::host::{Host, Paths, files, unix_time, wait};
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for reading the mount, checking the database, and resolving names.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// Time limit for resolving names at a glance.
+const GLANCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of files whose times are checked.
 const ENTRIES_MAX: usize = 5000;
 /// How often the database is checked if it changes during the check.
@@ -56,30 +59,10 @@ pub fn gather(host: &Host) -> Facts {
         let paths = paths.clone();
         wait::with_timeout(MOUNT_TIMEOUT, move || look_at_mount(&paths))
     };
-    let name = host.name.as_str();
     let mut facts = Facts {
-        node: name.to_owned(),
-        now: unix_time(),
-        addresses: resolve_within(name),
-        interfaces: interfaces(),
-        mount: mount.unwrap_or(Mount::Hanging),
-        files: None,
-        replication: Replication::default(),
-        local_conf: Text::Absent,
-        authkey: None,
-        access: None,
-        resolved: BTreeMap::new(),
         messaging: messaging(),
-        lost_packets: BTreeMap::new(),
-        hosts: Text::Absent,
-        database: Database::Absent,
-        disk: free_space(paths),
-        backup: None,
-        journal: None,
-        device: None,
-        services: BTreeMap::new(),
         programs: programs(),
-        request_limit: None,
+        ..basics(host, mount.unwrap_or(Mount::Hanging), TIMEOUT)
     };
     read_files(paths, &mut facts);
     // A file that was written while the others were read is not from the future.
@@ -93,6 +76,70 @@ pub fn gather(host: &Host) -> Facts {
     facts.services = services::query(others(&facts));
     facts.device = facts.conf().and_then(|conf| device(paths, &conf));
     facts
+}
+
+/// Gathers only the facts that the checks for risks need. The mount has just answered; the caller sets the time
+/// limit.
+pub(super) fn glance(
+    host: &Host,
+    replication: Replication,
+    status: Result<Status, String>,
+) -> Facts {
+    let paths = &host.paths;
+    let mut facts = Facts {
+        files: Some(ClusterFiles {
+            members: pve::members(paths).ok(),
+            conf: text(&paths.cluster_conf()),
+            certificates: Vec::new(),
+            authority_key: AuthorityKey::Good,
+            locks: Vec::new(),
+            directories: BTreeMap::new(),
+            storages: Vec::new(),
+            newest: None,
+        }),
+        messaging: status.map(with_peers),
+        database: damage::recall(paths, replication.pid),
+        replication,
+        // Advice only needs to know whether its tools exist.
+        programs: vec![Program {
+            name: "corosync".to_owned(),
+            version: is_installed("corosync").then(String::new),
+            outdated: Vec::new(),
+        }],
+        ..basics(host, look_at_mount(paths), GLANCE_TIMEOUT)
+    };
+    read_settings(paths, &mut facts);
+    facts.resolved = resolved(&facts, GLANCE_TIMEOUT);
+    facts
+}
+
+/// The facts before any file is read; `limit` is for the name server.
+fn basics(host: &Host, mount: Mount, limit: Duration) -> Facts {
+    let name = host.name.as_str();
+    Facts {
+        node: name.to_owned(),
+        now: unix_time(),
+        addresses: resolve_within(name, limit),
+        interfaces: interfaces(),
+        mount,
+        files: None,
+        replication: Replication::default(),
+        local_conf: Text::Absent,
+        authkey: None,
+        access: None,
+        resolved: BTreeMap::new(),
+        messaging: Err("not asked".to_owned()),
+        lost_packets: BTreeMap::new(),
+        hosts: Text::Absent,
+        database: Database::Absent,
+        disk: free_space(&host.paths),
+        backup: None,
+        journal: None,
+        device: None,
+        services: BTreeMap::new(),
+        programs: Vec::new(),
+        request_limit: None,
+    }
 }
 
 /// The external vote, as seen by this node.
@@ -116,13 +163,18 @@ pub(super) fn read_files(paths: &Paths, facts: &mut Facts) {
     });
     facts.files = files.flatten();
     facts.replication = Replication::read(paths, facts.files.is_some());
+    read_settings(paths, facts);
+    facts.database = database(&paths.database("config.db"));
+    facts.backup = super::backup::newest(&paths.database("config.db"));
+    facts.request_limit = request_limit(paths);
+}
+
+/// Reads the small local files on which the next start depends.
+fn read_settings(paths: &Paths, facts: &mut Facts) {
     facts.local_conf = text(&paths.local_conf());
     facts.authkey = mode(&paths.corosync("authkey"));
     facts.hosts = text(&paths.at("etc/hosts"));
-    facts.database = database(&paths.database("config.db"));
-    facts.backup = super::backup::newest(&paths.database("config.db"));
     facts.journal = journal(paths);
-    facts.request_limit = request_limit(paths);
 }
 
 /// The kernel's default time limit for FUSE requests.
@@ -340,9 +392,9 @@ fn each_below(root: &Path, most: usize, mut look: impl FnMut(&Path, &fs::Metadat
     }
 }
 
-fn resolve_within(name: &str) -> Result<Vec<IpAddr>, String> {
+fn resolve_within(name: &str, limit: Duration) -> Result<Vec<IpAddr>, String> {
     let owned = name.to_owned();
-    let found = wait::with_timeout(TIMEOUT, move || resolve(&owned));
+    let found = wait::with_timeout(limit, move || resolve(&owned));
     let found = found.ok_or_else(|| "the resolver does not answer".to_owned())?;
     found.map_err(|error| error.to_string())
 }
@@ -372,18 +424,21 @@ pub fn interfaces() -> Vec<Interface> {
 
 fn messaging() -> Result<Messaging, String> {
     let mut status = corosync_client::status::ask().map_err(|error| state::described(&error))?;
+    status.nodes = state::without_departures(&status.nodes);
+    if let Ok(state) = State::read(&status) {
+        running::mark_running(&state, &mut status.nodes);
+    }
+    Ok(with_peers(status))
+}
+
+fn with_peers(status: Status) -> Messaging {
     let others = status.nodes.iter().map(|node| node.id);
     let others: Vec<u32> = others.filter(|id| *id != status.node).collect();
-    let state = State::read(&status).ok();
-    status.nodes = state::without_departures(&status.nodes);
-    if let Some(state) = &state {
-        running::mark_running(state, &mut status.nodes);
-    }
-    Ok(Messaging {
-        state,
+    Messaging {
+        state: State::read(&status).ok(),
         peers: state::query_peers(&others).unwrap_or_default(),
         status,
-    })
+    }
 }
 
 /// Tries whether packets of the interface's size reach the other members. Corosync tries that too,
@@ -434,7 +489,10 @@ fn check(path: &Path) -> Database {
 
 /// An interrupted change, or one in progress.
 fn journal(paths: &Paths) -> Option<Journal> {
-    let broken = journal::interrupted(&journal::directory(paths));
+    let directory = journal::directory(paths);
+    // Only root may look, and others can ask for the verdict.
+    fs::read_dir(&directory).ok()?;
+    let broken = journal::interrupted(&directory);
     let broken = broken.transpose()?.ok();
     let lock = File::open(paths.at("var/lock/pvecm.lock")).ok();
     let goes_on = lock.is_some_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)));

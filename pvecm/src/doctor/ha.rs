@@ -15,7 +15,7 @@ use crate::host::{Host, Paths, pve, wait};
 const CHECK: &str = "ha";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
+pub(super) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
     if facts.members().is_none() {
         return Vec::new();
     }

@@ -13,7 +13,7 @@ use crate::host::wait;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Looks at this machine; the daemons of the other nodes have announced their programs.
-pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
+pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let Some(conf) = facts.conf() else {
         return Vec::new();
     };

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | [`facts`] | the gathered facts |
 //! | `gather` | gathering them from files, Corosync and other nodes |
+//! | `risks`, `damage` | the failures that count for the verdict; the note on a damaged database |
+//! | `verdict`, `monitor`, `metrics` | the verdict without the slow checks: once, repeatedly, and for Prometheus |
 //! | `services` | queries to the API services of other nodes |
 //! | `certificates` | reading and checking certificates |
 //! | `access` | finding and checking who has access besides root |
@@ -17,32 +19,38 @@
 //! | `needed` | finding and reporting missing files of the cluster |
 //! | `moved`, `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
 //!
-//! Invariants: checks are pure functions of the facts; nothing is changed; every wait has a time
+//! Invariants: checks are pure functions of the facts; only that note is written; every wait has a time
 //! limit; what could not be checked is reported as unknown, never as good.
 
-pub(crate) mod access;
+mod access;
 mod backup;
 mod certificates;
 mod cluster;
+mod damage;
 pub mod facts;
 mod files;
 mod gather;
-pub(crate) mod ha;
-pub(crate) mod hazards;
+mod ha;
+mod hazards;
 mod in_force;
+pub(crate) mod metrics;
+pub(crate) mod monitor;
 mod moved;
 mod needed;
 mod node;
 mod qdevice;
 mod replication;
-pub(crate) mod root_login;
+mod risks;
+mod root_login;
 mod services;
-pub(crate) mod storage;
-pub(crate) mod strays;
+mod storage;
+mod strays;
+mod units;
+pub(crate) mod verdict;
+mod watches;
+
 #[cfg(test)]
 mod tests;
-pub(crate) mod units;
-pub(crate) mod watches;
 
 use std::fmt;
 use std::net::IpAddr;
@@ -52,13 +60,14 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 pub use facts::Facts;
-pub(crate) use files::excuse_key_of_proxmox_ve;
+use files::excuse_key_of_proxmox_ve;
 pub use gather::{gather, interfaces};
-pub(crate) use needed::add_missing_files;
+use needed::add_missing_files;
 
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::health::Health;
+use crate::host::terminal::output::notice;
 
 /// Severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -209,8 +218,37 @@ impl Report {
         Self {
             node: facts.node.clone(),
             cluster: conf.and_then(|conf| conf.cluster_name().map(str::to_owned)),
-            health: facts.health(),
+            health: facts.health_with(&risks::find(facts, &[])),
             findings,
+        }
+    }
+
+    /// Runs all checks on a node.
+    pub(crate) fn of_host(host: &Host) -> Self {
+        let facts = gather(host);
+        if let Err(failure) = damage::remember(&host.paths, &facts) {
+            notice(&format!(
+                "warning: 'pvecm status' will not know the state of the database: {failure}"
+            ));
+        }
+        // These come first: they explain why a daemon has not started.
+        let mut findings = risks::of_machine(host, &facts);
+        let health = facts.health_with(&risks::find(&facts, &findings));
+        findings.extend(examine(&facts));
+        add_missing_files(host, &facts, &mut findings);
+        if host.has_proxmox_ve() {
+            excuse_key_of_proxmox_ve(&facts, &mut findings);
+        }
+        findings.extend(ha::check(host, &facts));
+        findings.extend(access::returned_keys(host));
+        findings.extend(root_login::check(host, &facts));
+        findings.extend(storage::check(host, &facts));
+        findings.extend(strays::check(host));
+        findings.extend(units::check(host, &facts));
+        findings.extend(watches::check(host));
+        Self {
+            health,
+            ..Self::new(&facts, findings)
         }
     }
 

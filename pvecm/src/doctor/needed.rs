@@ -41,7 +41,7 @@ struct Needed {
 }
 
 /// Adds a finding for each missing file. It replaces others on that file, which would create a new one.
-pub(crate) fn add_missing_files(host: &Host, facts: &Facts, findings: &mut Vec<Finding>) {
+pub(super) fn add_missing_files(host: &Host, facts: &Facts, findings: &mut Vec<Finding>) {
     for found in missing_files(host, facts) {
         findings.retain(|it| found.level != Level::Fail || it.subject != found.subject);
         findings.push(found);

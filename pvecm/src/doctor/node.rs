@@ -8,6 +8,7 @@ use pmxcfs::cluster::PROPOSE_LIMIT;
 
 use super::facts::{Database, Facts, Mount, Program, Text};
 use super::{Check, Finding};
+use crate::host::Paths;
 use crate::host::health::disk::MAKE_ROOM;
 use crate::host::network::hosts;
 use crate::host::services::{RESTART_FILE_SYSTEM, START_FILE_SYSTEM};
@@ -64,6 +65,19 @@ pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
         findings.push(check.warn(what, remedy));
     }
     findings
+}
+
+/// Reports a missing FUSE device, without which the cluster file system does not start.
+pub(super) fn fuse(paths: &Paths) -> Option<Finding> {
+    let check = Check::new("mount", "/dev/fuse");
+    match paths.at("dev/fuse").try_exists() {
+        Ok(true) => None,
+        Ok(false) => Some(check.fail(
+            "not found: pve-cluster cannot start without it",
+            "'modprobe fuse'; in a container, have its host pass the device in",
+        )),
+        Err(error) => Some(check.unknown(error.to_string())),
+    }
 }
 
 /// Checks the name of the node.

@@ -6,8 +6,13 @@ use crate::host::health::{Health, Kind, Problem, Seen, judge};
 use crate::host::pve::Response;
 
 impl Facts {
-    /// The verdict, as all other views have it.
+    /// The verdict on what runs, on which checks can build.
     pub(super) fn health(&self) -> Health {
+        self.health_with(&[])
+    }
+
+    /// The verdict, as all other views have it.
+    pub(super) fn health_with(&self, risks: &[Problem]) -> Health {
         let ring = self
             .messaging
             .as_ref()
@@ -27,6 +32,7 @@ impl Facts {
             ring,
             replication: &self.replication,
             disk: self.disk.clone().ok(),
+            risks,
         })
     }
 }

@@ -10,7 +10,7 @@ use crate::host::keys::ssh::sshd::{REMOVAL, RootLogin, root_login};
 const FILE: &str = "/etc/ssh/sshd_config";
 
 /// A setting of the admin's is no finding.
-pub(crate) fn check(host: &Host, facts: &Facts) -> Option<Finding> {
+pub(super) fn check(host: &Host, facts: &Facts) -> Option<Finding> {
     const OWN: &str = "pvecm has added 'PermitRootLogin yes'";
     let Ok(RootLogin::Own { overruled }) = root_login(host) else {
         return None;

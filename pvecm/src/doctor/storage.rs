@@ -7,7 +7,7 @@ use super::{Check, Finding};
 use crate::host::Host;
 use crate::host::storage::{OF_FORMER_CLUSTER, of_former_cluster};
 
-pub(crate) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
+pub(super) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
     // Only a mount that responds has given these facts.
     let names = facts
         .files

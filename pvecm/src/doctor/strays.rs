@@ -5,7 +5,7 @@ use corosync_os::text::ShellCommand;
 use super::{Check, Finding};
 use crate::host::{Host, files};
 
-pub(crate) fn check(host: &Host) -> Vec<Finding> {
+pub(super) fn check(host: &Host) -> Vec<Finding> {
     let names = files::names(&host.paths.at("etc")).unwrap_or_default();
     let names = names.iter().filter_map(|name| name.to_str());
     let finding = |name: &str| {

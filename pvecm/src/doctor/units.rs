@@ -12,7 +12,7 @@ const SERVE: &str = "pvecm-serve.service";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Proxmox VE has services of its own for both purposes, and a standalone node shares no keys.
-pub(crate) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
+pub(super) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
     if host.has_proxmox_ve()
         || facts.conf().is_none()
         || !host.paths.at("run/systemd/system").is_dir()

@@ -12,7 +12,7 @@ const UNITS: &str = "pmxcfs-watch@*.service";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Asks systemd; a host without it has no such services.
-pub(crate) fn check(host: &Host) -> Vec<Finding> {
+pub(super) fn check(host: &Host) -> Vec<Finding> {
     if !host.paths.at("run/systemd/system").is_dir() {
         return Vec::new();
     }

@@ -6,10 +6,10 @@ use serde_json::{Map, Value, json};
 
 use crate::change::need_root;
 use crate::cli::Metrics;
+use crate::doctor::metrics::text;
+use crate::doctor::monitor::Monitor;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
-use crate::host::health::metrics::text;
-use crate::host::health::monitor::Monitor;
 use crate::host::network::listen;
 use crate::host::terminal::output::show_as_is;
 use crate::host::wait::now;

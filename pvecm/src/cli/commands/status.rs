@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use super::conf::{self, ActiveConf};
 use super::nodes;
 use crate::cli::Status;
+use crate::doctor::verdict::verdict;
 use crate::error::{CommandError, CommandResult, code};
-use crate::host::corosync::running;
 use crate::host::corosync::state::{self, NoState, State, summary};
-use crate::host::health::{Health, Kind, Level, Seen, free_space, judge};
+use crate::host::health::{Health, Kind, Level, Problem};
 use crate::host::pve::Response;
 use crate::host::replication::{Daemon, LEAVE_LOCAL_MODE, LOCAL_MODE, Replication};
 use crate::host::services::START_FILE_SYSTEM;
@@ -97,7 +97,7 @@ fn stressed(line: &str, level: Level) -> colour::Part {
         ("Quorate", "Yes", _) | ("Health", _, Level::Ok) => colour::GOOD,
         ("Quorate", ..) | ("Health", _, Level::Fail) => colour::BAD,
         ("Missing nodes", "none", _) | ("Missing nodes", _, Level::Ok) => return None,
-        ("Missing nodes" | "Links" | "Files" | "Health", ..) => colour::WARN,
+        ("Missing nodes" | "Links" | "Files" | "Risks" | "Health", ..) => colour::WARN,
         _ => return None,
     };
     Some((line.len() - value.len()..line.len(), style))
@@ -136,11 +136,7 @@ impl View {
         })?;
         let replication = Replication::read(&host.paths, found.is_mounted());
         let header = state::header(&found.conf);
-        let mut asked = state::query();
-        if let Ok((state, nodes)) = &mut asked {
-            running::mark_running(state, nodes);
-        }
-        let health = health(host, &found, &asked, &replication);
+        let (health, asked) = verdict(host, found.mount, Some(&found.conf), &replication);
         let mut view = Self {
             text: header,
             complaints: Vec::new(),
@@ -165,12 +161,15 @@ impl View {
                         || it.kind == Kind::Disk && has_words
                         || it.kind == Kind::Mount && (has_words || it.node != host.name.as_str())
                 });
-                let notes = notes.map(|it| format!("{}; {}", it.note.what, it.note.remedy));
+                let notes = notes.map(with_remedy);
+                let risks = health.problems.iter().filter(|it| it.kind == Kind::Risk);
+                let risks = risks.map(with_remedy);
                 let back_off = Vec::from_iter(state::back_off(state));
                 if has_words {
                     view.words = summarize(state, nodes, &found, &health).block();
                     view.words += &summary::labelled("Ring:", &back_off);
                     view.words += &summary::labelled("Files:", &Vec::from_iter(notes));
+                    view.words += &summary::labelled("Risks:", &Vec::from_iter(risks));
                     view.words += &summary::labelled(
                         "Nodes:",
                         &Vec::from_iter(health.nodes.iter().map(described)),
@@ -178,7 +177,8 @@ impl View {
                     view.words +=
                         &summary::labelled("Health:", std::slice::from_ref(&health.sentence));
                 } else {
-                    view.complaints.extend(back_off.into_iter().chain(notes));
+                    view.complaints
+                        .extend(back_off.into_iter().chain(notes).chain(risks));
                 }
             }
             (Format::Text, Err(_)) => {}
@@ -201,24 +201,8 @@ impl View {
     }
 }
 
-fn health(
-    host: &Host,
-    found: &ActiveConf,
-    asked: &Result<(State, Vec<Node>), NoState>,
-    replication: &Replication,
-) -> Health {
-    let ring = asked.as_ref().map_err(NoState::to_string);
-    judge(Seen {
-        node: host.name.as_str(),
-        conf: Some(&found.conf),
-        mount: found.mount,
-        ring: ring
-            .as_ref()
-            .map(|it| (&it.0, &*it.1))
-            .map_err(String::as_str),
-        replication,
-        disk: free_space(&host.paths).ok(),
-    })
+fn with_remedy(problem: &Problem) -> String {
+    format!("{}; {}", problem.note.what, problem.note.remedy)
 }
 
 /// The summary, which does not blame links for nodes that were shut down or sleep.

@@ -10,8 +10,8 @@ use serde_json::json;
 
 use crate::change::need_root;
 use crate::cli::Watch;
+use crate::doctor::monitor::Monitor;
 use crate::error::{CommandError, CommandResult};
-use crate::host::health::monitor::Monitor;
 use crate::host::health::{Health, Kind, Problem};
 use crate::host::terminal::output::{Format, notice, show_as_is};
 use crate::host::{Host, unix_time, wait};
@@ -19,8 +19,12 @@ use crate::host::{Host, unix_time, wait};
 /// Polling interval. Corosync announces changes of quorum, but not those of links.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Problems by kind, node, title, and whether packets are lost.
-type Problems = BTreeMap<(Kind, String, String, bool), Problem>;
+/// Number of polls that a problem has to last if a change or a boot also causes it for a moment.
+const GRACE: u32 = 30;
+
+/// Kind, node, title, and whether packets are lost.
+type Key = (Kind, String, String, bool);
+type Problems = BTreeMap<Key, Problem>;
 
 /// Follows the problems. One begins or ends when two polls in a row agree, so that a ring that
 /// merely forms again is not reported.
@@ -28,6 +32,8 @@ type Problems = BTreeMap<(Kind, String, String, bool), Problem>;
 struct Follower {
     open: Problems,
     last: Option<Problems>,
+    /// How many more polls each problem has to last.
+    waits: BTreeMap<Key, u32>,
 }
 
 impl Follower {
@@ -39,7 +45,18 @@ impl Follower {
                 it.clone(),
             )
         };
-        let now: Problems = problems.iter().map(keyed).collect();
+        // Of several with one key, the most urgent one stays.
+        let now: Problems = problems.iter().rev().map(keyed).collect();
+        let wait = |(key, problem): (&Key, &Problem)| {
+            let polls = match self.waits.get(key) {
+                Some(left) => left.saturating_sub(1),
+                None if self.last.is_none() => 0,
+                None if problem.may_pass => GRACE,
+                None => 1,
+            };
+            (key.clone(), polls)
+        };
+        self.waits = now.iter().map(wait).collect();
         let last = self.last.take().unwrap_or_else(|| now.clone());
         // While this node cannot look, nothing is known to have ended.
         let is_blind = now
@@ -64,7 +81,10 @@ impl Follower {
             changes.extend((!lasts).then(|| (false, problem.clone())));
             lasts
         });
-        for (key, problem) in now.iter().filter(|(key, _)| last.contains_key(key)) {
+        for (key, problem) in now
+            .iter()
+            .filter(|(key, _)| self.waits.get(key) == Some(&0))
+        {
             if self.open.insert(key.clone(), problem.clone()).is_none() {
                 changes.push((true, problem.clone()));
             }
@@ -135,6 +155,18 @@ fn run_command(program: &str, args: &[String], health: &Health, text: &str) -> C
 mod tests {
     use super::*;
     use crate::host::replication::Note;
+
+    #[test]
+    fn risk_counts_once_it_outlasts_reload() {
+        let risk = [Problem::new(Kind::Risk, "n1", Note::new(false, "", "", ""))];
+        let mut follower = Follower::default();
+        for _ in 0..2 {
+            assert_eq!(follower.follow(&[]), []);
+            assert!((0..GRACE).all(|_| follower.follow(&risk).is_empty()));
+        }
+        assert_eq!(follower.follow(&risk).len(), 1);
+        assert_eq!(Follower::default().follow(&risk).len(), 1);
+    }
 
     #[test]
     fn problem_counts_after_two_looks() {

@@ -5,6 +5,7 @@ mod files;
 mod node;
 mod qdevice;
 mod remedies;
+mod verdict;
 
 use std::collections::BTreeMap;
 use std::fmt;

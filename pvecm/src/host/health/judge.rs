@@ -24,6 +24,8 @@ pub(crate) struct Seen<'a> {
     pub replication: &'a Replication,
     /// The space for the database, if it is known.
     pub disk: Option<Disk>,
+    /// What the checks of `doctor` have found, of the kind [`Kind::Risk`].
+    pub risks: &'a [Problem],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -46,6 +48,8 @@ pub(crate) enum Kind {
     Quorum,
     Node,
     Qdevice,
+    /// Costs a node or quorum at the next restart or partition.
+    Risk,
     Link,
     Disk,
 }
@@ -59,6 +63,7 @@ impl From<Kind> for &str {
             Kind::Quorum => "quorum",
             Kind::Node => "node",
             Kind::Qdevice => "qdevice",
+            Kind::Risk => "risk",
             Kind::Link => "link",
             Kind::Disk => "disk",
         }
@@ -75,6 +80,9 @@ pub(crate) struct Problem {
     /// Tells a link that loses packets from one that is only slow, which has the same title.
     #[serde(skip)]
     pub is_lossy: bool,
+    /// Whether it also appears for a moment when all goes well, as between a change and its reload.
+    #[serde(skip)]
+    pub may_pass: bool,
 }
 
 impl Problem {
@@ -84,6 +92,7 @@ impl Problem {
             node: node.to_owned(),
             note,
             is_lossy: false,
+            may_pass: kind == Kind::Risk,
         }
     }
 }
@@ -112,6 +121,7 @@ pub(crate) fn judge(seen: Seen<'_>) -> Health {
         .collect();
     problems.extend(of_this_node(seen));
     problems.extend(of_disk(seen));
+    problems.extend_from_slice(seen.risks);
     let (mut asleep, mut spare_votes) = (Vec::new(), None);
     if let (Some(conf), Ok((state, nodes))) = (seen.conf, seen.ring) {
         let (sleeping, offline): (Vec<&Node>, _) = summary::offline(state, nodes, seen.conf)
@@ -252,7 +262,7 @@ fn of_disk(seen: Seen<'_>) -> Option<Problem> {
 const ISOLATED: &str = "Isolated";
 
 /// The name of a node in verdicts and metrics.
-pub(super) fn name_of(node: &Node) -> String {
+pub(crate) fn name_of(node: &Node) -> String {
     node.name
         .clone()
         .unwrap_or_else(|| format!("node {}", node.id))
@@ -285,7 +295,7 @@ fn of_daemon(daemon: &Daemon, is_own: bool) -> Option<Problem> {
     const SEE_LOG: &str = "see 'journalctl -u pve-cluster' on that node";
     let name = &daemon.name;
     let (title, what, remedy) = if let Some(why) = &daemon.read_only {
-        // For this node, the notes of the replication report it.
+        // `Replication::notes` already reports that this node is read-only.
         (!is_own).then(|| {
             (
                 "Node read-only",
@@ -306,7 +316,9 @@ fn of_daemon(daemon: &Daemon, is_own: bool) -> Option<Problem> {
             format!("{name} does not keep up with the changes"),
             SEE_LOG,
         )
-    } else if is_own && (!daemon.mounted || daemon.in_sync == Some(false)) {
+    } else if is_own
+        && (!daemon.mounted || [daemon.in_sync, daemon.writable].contains(&Some(false)))
+    {
         let remedy = "if that lasts, 'journalctl -u pve-cluster' names the node that it waits for";
         (
             "Synchronizing",
@@ -372,6 +384,7 @@ fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
     let title = match (kind, names.len()) {
         (Kind::Node, 1) => "1 node offline".to_owned(),
         (Kind::Node, count) => format!("{count} nodes offline"),
+        (Kind::Risk, _) => "At risk".to_owned(),
         (Kind::Link, _) => "Link problem".to_owned(),
         _ => note.title.clone(),
     };
@@ -385,6 +398,7 @@ fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
         Kind::Quorum => format!("{cluster} has no quorum and is read-only"),
         Kind::Node => format!("{cluster} continues without {}", names.join(", ")),
         Kind::Qdevice => format!("The QDevice gives no vote to {}", names.join(", ")),
+        Kind::Risk => format!("{node} is at risk: {}", note.title.to_lowercase()),
         Kind::Link => format!("{cluster} has a link problem"),
         Kind::Disk => format!("The disk of {node} is nearly full"),
     };

@@ -4,15 +4,11 @@
 //! |---|---|
 //! | `judge` | the judgement, a pure function |
 //! | [`disk`] | the space for the database |
-//! | [`monitor`] | repeated looks at the node |
-//! | [`metrics`] | the text for Prometheus |
 
 pub(crate) mod disk;
 mod judge;
-pub(crate) mod metrics;
-pub(crate) mod monitor;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use disk::free_space;
-pub(crate) use judge::{Health, Kind, Level, Problem, Seen, judge};
+pub(crate) use judge::{Health, Kind, Level, Problem, Seen, judge, name_of};

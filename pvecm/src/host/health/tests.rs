@@ -1,7 +1,7 @@
 use corosync_client::status::Node;
 
-use super::metrics::GAUGES;
 use super::*;
+use crate::doctor::metrics::GAUGES;
 use crate::host::corosync::state::tests::{nodes, state};
 use crate::host::corosync::state::{State, flags, summary};
 use crate::host::marks::Mark;
@@ -41,6 +41,7 @@ impl Cluster {
         judge(Seen {
             node: "n1",
             disk: self.disk,
+            risks: &[],
             conf: Some(&conf(1..=3, "")),
             mount: crate::host::pve::Response::Answers,
             ring: Ok((&self.state, &self.nodes)),

@@ -27,7 +27,9 @@ use corosync_client::status::Node;
 pub(crate) use print::mixed_membership;
 pub use print::{Form, blocks, complaints, date, flag_names, header, membership};
 pub use query::{NoState, Peer, query, query_peers, set_expected};
-pub(crate) use query::{back_off, described, force_expected, hangs, revival, without_departures};
+pub(crate) use query::{
+    back_off, described, force_expected, hangs, query_all, revival, without_departures,
+};
 
 #[doc(hidden)]
 pub use crate::released::in_state::*;

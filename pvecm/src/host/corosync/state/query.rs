@@ -124,9 +124,13 @@ pub(super) fn code(status: i32) -> String {
 /// # Errors
 /// If it is not running, or does not respond in time.
 pub fn query() -> Result<(State, Vec<Node>), NoState> {
+    query_all().map(|(state, status)| (state, status.nodes))
+}
+
+/// Like [`query`], with all that Corosync reports.
+pub(crate) fn query_all() -> Result<(State, status::Status), NoState> {
     let status = status::ask()?;
-    let state = State::read(&status)?;
-    Ok((state, status.nodes))
+    Ok((State::read(&status)?, status))
 }
 
 /// Says so if this node is alone because its daemon is backing off.

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use nix::sys::statvfs::{Statvfs, statvfs};
 
-use super::judge::{Level, name_of};
 use super::monitor::Look;
 use crate::host::corosync::state::summary;
+use crate::host::health::{Level, name_of};
 use crate::host::{Paths, database, unix_time};
 
 /// Time limit for the metrics of the daemon.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All metrics, without their prefix `pvecm_`.
-pub(super) const GAUGES: [(&str, &str); 24] = [
+pub(crate) const GAUGES: [(&str, &str); 24] = [
     (
         "health",
         "0 if all is well, 1 with a warning, 2 if this node does not work as a member",

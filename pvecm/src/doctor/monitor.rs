@@ -7,10 +7,11 @@ use std::time::Duration;
 use corosync_client::status::Node;
 use nix::sys::statvfs::{Statvfs, statvfs};
 
-use super::judge::{Health, Seen, judge};
+use super::verdict::verdict;
 use crate::cluster::conf::ClusterConf;
 use crate::host::corosync::conf_file;
-use crate::host::corosync::state::{self, State};
+use crate::host::corosync::state::State;
+use crate::host::health::Health;
 use crate::host::keys::cert::list::{Shown, list};
 use crate::host::pve::Response;
 use crate::host::replication::Replication;
@@ -66,22 +67,12 @@ impl Monitor {
             }
         };
 
-        let ring = state::query().map_err(|error| error.to_string());
-        let health = judge(Seen {
-            node: self.host.name.as_str(),
-            conf: conf.as_ref(),
-            mount: match (&mounted, &self.reading) {
-                (Some(_), _) => Response::Answers,
-                (None, None) => Response::Stopped,
-                (None, Some(_)) => Response::Hangs,
-            },
-            ring: ring
-                .as_ref()
-                .map(|it| (&it.0, &*it.1))
-                .map_err(String::as_str),
-            replication: &replication,
-            disk: super::free_space(paths).ok(),
-        });
+        let mount = match (&mounted, &self.reading) {
+            (Some(_), _) => Response::Answers,
+            (None, None) => Response::Stopped,
+            (None, Some(_)) => Response::Hangs,
+        };
+        let (health, ring) = verdict(&self.host, mount, conf.as_ref(), &replication);
         Look {
             health,
             conf,
