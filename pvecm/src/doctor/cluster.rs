@@ -85,7 +85,7 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
         } else if node.reachable == Some(true) {
             check.fail("is reachable, but not in the ring",
                 "on that node: 'journalctl -u corosync -u corosync-lite'; compare authkey and corosync.conf with \
-                 those of this node",
+                 those of this node, and check that UDP ports 5405 to 5412 are open",
             )
         } else {
             let at: Vec<_> = node.links.values().map(|link| link.to.as_str()).collect();

@@ -28,6 +28,7 @@ use crate::host::corosync::state::{self, State};
 use crate::host::corosync::{qdevice, running};
 use crate::host::health::free_space;
 use crate::host::keys::cert::days_left;
+use crate::host::marks::Mark;
 use crate::host::network::{interface_mtu, ip, packets, resolve};
 use crate::host::pve::{self, State as Mounted};
 use crate::host::replication::Replication;
@@ -70,6 +71,15 @@ pub fn gather(host: &Host) -> Facts {
     if facts.files.is_some() {
         let host = host.clone();
         facts.access = wait::with_timeout(TIMEOUT, move || access::gather(&host)).flatten();
+    }
+    if let Ok(Messaging {
+        state: Some(state),
+        status,
+        ..
+    }) = &mut facts.messaging
+    {
+        let sleeps = |id| facts.replication.is_marked(id, Mark::Sleeps);
+        running::mark_awake(state, &mut status.nodes, sleeps);
     }
     facts.resolved = resolved(&facts, TIMEOUT);
     facts.lost_packets = lost_packets(&facts);
@@ -425,9 +435,6 @@ pub fn interfaces() -> Vec<Interface> {
 fn messaging() -> Result<Messaging, String> {
     let mut status = corosync_client::status::ask().map_err(|error| state::described(&error))?;
     status.nodes = state::without_departures(&status.nodes);
-    if let Ok(state) = State::read(&status) {
-        running::mark_running(&state, &mut status.nodes);
-    }
     Ok(with_peers(status))
 }
 

@@ -9,6 +9,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::host::corosync::running;
 use crate::host::corosync::state::{self, NoState, State};
 use crate::host::health::{Health, Problem, Seen, free_space, judge};
+use crate::host::marks::Mark;
 use crate::host::pve::Response;
 use crate::host::replication::Replication;
 use crate::host::{Host, wait};
@@ -25,7 +26,9 @@ pub(crate) fn verdict(
 ) -> (Health, Result<(State, Vec<Node>), NoState>) {
     let mut asked = state::query_all();
     if let Ok((state, status)) = &mut asked {
-        running::mark_running(state, &mut status.nodes);
+        running::mark_awake(state, &mut status.nodes, |id| {
+            replication.is_marked(id, Mark::Sleeps)
+        });
     }
     let ring = asked.as_ref().map_err(NoState::to_string);
     let ring = ring.as_ref().map_err(String::as_str);

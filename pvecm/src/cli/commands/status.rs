@@ -13,7 +13,7 @@ use crate::cli::Status;
 use crate::doctor::verdict::verdict;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::corosync::state::{self, NoState, State, summary};
-use crate::host::health::{Health, Kind, Level, Problem};
+use crate::host::health::{AWAKE, Health, Kind, Level, Problem};
 use crate::host::pve::Response;
 use crate::host::replication::{Daemon, LEAVE_LOCAL_MODE, LOCAL_MODE, Replication};
 use crate::host::services::START_FILE_SYSTEM;
@@ -216,7 +216,10 @@ fn summarize(
     for node in nodes.iter_mut().filter(|it| health.asleep.contains(&it.id)) {
         node.links.clear();
     }
-    summary::summarize(state, &nodes, Some(&found.conf))
+    let mut summary = summary::summarize(state, &nodes, Some(&found.conf));
+    let awake = health.problems.iter().filter(|it| it.note.title == AWAKE);
+    summary.possible.splice(..0, awake.map(with_remedy));
+    summary
 }
 
 /// A line on the file system of a node.

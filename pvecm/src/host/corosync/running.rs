@@ -6,30 +6,45 @@ use std::time::Duration;
 
 use corosync_client::status::Node;
 
+use super::ring::without_zone;
 use super::state::State;
 use crate::host::network::reach::{self, Reach};
 use crate::host::wait;
 
 /// Time limit for an answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a node that sleeps, for which each look at a healthy cluster waits.
+const SLEEP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Without quorum, marks the offline nodes whose hosts answer as reachable.
 pub fn mark_running(state: &State, nodes: &mut [Node]) {
-    if state.quorate {
-        return;
-    }
-    let is_silent = |node: &Node| !node.member && node.reachable == Some(false);
+    mark_awake(state, nodes, |_| false);
+}
+
+/// Like [`mark_running`]; with quorum, it asks the nodes that are supposed to sleep.
+pub(crate) fn mark_awake(state: &State, nodes: &mut [Node], sleeps: impl Fn(u32) -> bool) {
+    let is_silent = |node: &Node| {
+        !node.member && node.reachable == Some(false) && (!state.quorate || sleeps(node.id))
+    };
     let mut pairs: Vec<(IpAddr, IpAddr)> = Vec::new();
     let mut owners = Vec::new();
     for (position, node) in nodes.iter().enumerate().filter(|(_, it)| is_silent(it)) {
         for link in node.links.values() {
-            if let (Ok(from), Ok(to)) = (link.from.parse(), link.to.parse()) {
+            if let (Ok(from), Ok(to)) = (
+                without_zone(&link.from).parse(),
+                without_zone(&link.to).parse(),
+            ) {
                 pairs.push((from, to));
                 owners.push(position);
             }
         }
     }
-    let end = wait::now() + TIMEOUT;
+    let end = wait::now()
+        + if state.quorate {
+            SLEEP_TIMEOUT
+        } else {
+            TIMEOUT
+        };
     let answers = reach::all(&pairs, &|| wait::now() >= end);
     for (position, answer) in owners.into_iter().zip(answers) {
         if let (Reach::Answered, Some(node)) = (answer, nodes.get_mut(position)) {

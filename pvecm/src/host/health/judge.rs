@@ -171,7 +171,7 @@ fn is_safe(state: &State, conf: &ClusterConf) -> bool {
     state.quorate && (is_majority || state.votes.flags & flags::TWO_NODE != 0)
 }
 
-/// A node whose Corosync answers is awake, and belongs in the ring.
+/// A node whose host answers is awake, and belongs in the ring.
 fn sleeps(seen: Seen<'_>, node: &Node) -> bool {
     seen.replication.is_marked(node.id, Mark::Sleeps) && node.reachable != Some(true)
 }
@@ -259,6 +259,8 @@ fn of_disk(seen: Seen<'_>) -> Option<Problem> {
     ))
 }
 
+/// The title for a node that is marked as one that sleeps, but runs.
+pub(crate) const AWAKE: &str = "Awake";
 const ISOLATED: &str = "Isolated";
 
 /// The name of a node in verdicts and metrics.
@@ -271,6 +273,20 @@ pub(crate) fn name_of(node: &Node) -> String {
 fn of_nodes(seen: Seen<'_>, state: &State, offline: &[&Node]) -> Vec<Problem> {
     let offline = offline.iter().map(|node| {
         let name = name_of(node);
+        if seen.replication.is_marked(node.id, Mark::Sleeps) && !sleeps(seen, node) {
+            let what = format!("{name} is awake, but not in the ring");
+            return Problem {
+                // It is in that state whenever it boots or shuts down.
+                may_pass: true,
+                ..warning(
+                    Kind::Node,
+                    &name,
+                    AWAKE,
+                    what,
+                    "run 'pvecm doctor' on that node",
+                )
+            };
+        }
         let what = format!("{name} is offline");
         warning(
             Kind::Node,

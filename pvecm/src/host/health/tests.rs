@@ -84,6 +84,10 @@ fn sleep_is_healthy_while_quorum_is_safe() {
 
     it.nodes[2].reachable = Some(true);
     assert_eq!(it.verdict().1, "lab continues without n3");
+    it.health().problems[0]
+        .note
+        .what
+        .assert_is("n3 is awake, but not in the ring");
     let mut awake = marked(&[1, 2, 3], Mark::Sleeps);
     awake.replication.nodes[2].mounted = false;
     assert_eq!(awake.verdict().1, "pve-cluster is not running on n3");
