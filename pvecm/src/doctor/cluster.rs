@@ -1,12 +1,11 @@
 //! Checks of the cluster as seen by Corosync, of its networks and clocks.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use corosync_client::status::{BACKING_OFF, Link, Node, Status};
 use corosync_os::text::ShellCommand;
 
-use super::facts::{Facts, Interface, Messaging, Storage};
+use super::facts::{Facts, Messaging};
 use super::{Check, Finding, Level};
 use crate::cluster::value::listed;
 use crate::host::corosync::state::summary::{self, DOWNS_MANY, LATENCY_BAD_MS, LATENCY_WARN_MS};
@@ -199,7 +198,7 @@ pub(super) fn links(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Whether the transport supports more than one link.
-fn has_knet(facts: &Facts) -> bool {
+pub(super) fn has_knet(facts: &Facts) -> bool {
     let conf = facts.conf();
     let transport = conf
         .as_ref()
@@ -291,54 +290,6 @@ pub(super) fn packets(facts: &Facts) -> Vec<Finding> {
         findings.push(Check::new(CHECK, &facts.node).ok(what));
     }
     findings
-}
-
-/// Checks that the cluster's only network is not a storage network.
-pub(super) fn networks(facts: &Facts) -> Vec<Finding> {
-    let check = Check::new("networks", &facts.node);
-    let Some(conf) = facts.conf() else {
-        return Vec::new();
-    };
-    let Some(own) = conf.node(&facts.node) else {
-        return Vec::new();
-    };
-    let interface = |text: &String| {
-        let address: IpAddr = text.parse().ok()?;
-        facts.interfaces.iter().find(|it| it.address == address)
-    };
-    let used: Vec<&Interface> = own.addresses.values().filter_map(interface).collect();
-    let storages = facts.files.iter().flat_map(|files| &files.storages);
-    let mut findings = Vec::new();
-    for storage in storages {
-        if is_on_all(storage, &used) {
-            let what = format!(
-                "storage '{}' is on the only network of the cluster",
-                storage.name
-            );
-            let remedy = match has_knet(facts) {
-                true => "give the cluster a link on a network without storage: 'pvecm link add'",
-                false => "give the storage a dedicated network",
-            };
-            findings.push(check.warn(what, remedy));
-        }
-    }
-    if findings.is_empty() {
-        let what = "no storage is on the only network of the cluster";
-        findings.push(check.ok(what));
-    }
-    findings
-}
-
-/// Whether a storage is on the networks of all of these interfaces.
-pub(super) fn is_on_all(storage: &Storage, used: &[&Interface]) -> bool {
-    !used.is_empty() && used.iter().all(|it| is_in(storage.address, it))
-}
-
-fn is_in(address: IpAddr, interface: &Interface) -> bool {
-    let network = interface.network;
-    network.map_or(address == interface.address, |network| {
-        network.contains(&address)
-    })
 }
 
 /// Checks that the clocks are synchronized.

@@ -18,9 +18,9 @@ use pmxcfs::address::is_connected;
 
 use super::facts::{
     AuthorityKey, ClusterFiles, Database, Facts, Interface, Journal, Lock, Messaging, Mode, Mount,
-    Program, QDevice, Storage, Text,
+    Program, QDevice, Text,
 };
-use super::{access, certificates, damage, services};
+use super::{access, certificates, damage, servers, services};
 use crate::cluster::conf::ClusterConf;
 use crate::host::command::{is_installed, program};
 use crate::host::corosync::addresses::{self, Resolved};
@@ -55,6 +55,11 @@ const PROGRAMS: [(&str, &str); 3] = [
 /// Gathers all facts.
 #[must_use]
 pub fn gather(host: &Host) -> Facts {
+    gather_with_gaps(host).0
+}
+
+/// Also says which storages are missing from the facts, and why.
+pub(super) fn gather_with_gaps(host: &Host) -> (Facts, Vec<String>) {
     let paths = &host.paths;
     let mount = {
         let paths = paths.clone();
@@ -85,7 +90,15 @@ pub fn gather(host: &Host) -> Facts {
     facts.lost_packets = lost_packets(&facts);
     facts.services = services::query(others(&facts));
     facts.device = facts.conf().and_then(|conf| device(paths, &conf));
-    facts
+    let mut gaps = Vec::new();
+    if let Some(files) = &mut facts.files {
+        let (paths, own) = (paths.clone(), facts.interfaces.clone());
+        match wait::with_timeout(TIMEOUT, move || servers::find(&paths, &own)) {
+            Some(found) => (files.storages, gaps) = found,
+            None => gaps.push("/etc/pve or the name server does not answer".to_owned()),
+        }
+    }
+    (facts, gaps)
 }
 
 /// Gathers only the facts that the checks for risks need. The mount has just answered; the caller sets the time
@@ -271,11 +284,7 @@ fn cluster_files(paths: &Paths) -> ClusterFiles {
         certificates: found,
         locks: locks(&paths.pve("priv/lock"), now),
         directories,
-        storages: [
-            storages(&paths.pve("storage.cfg")),
-            own_ceph(&paths.pve("ceph.conf")),
-        ]
-        .concat(),
+        storages: Vec::new(),
         newest: newest(&paths.pve("")),
     }
 }
@@ -313,61 +322,6 @@ fn locks(directory: &Path, now: Duration) -> Vec<Lock> {
 
 fn changed(found: &fs::Metadata) -> Option<Duration> {
     found.modified().ok()?.duration_since(UNIX_EPOCH).ok()
-}
-
-/// Storages whose server is given by address.
-pub(super) fn storages(path: &Path) -> Vec<Storage> {
-    let text = files::read(path).ok().flatten().unwrap_or_default();
-    storages_of(&String::from_utf8_lossy(&text))
-}
-
-/// The cluster's own Ceph, whose storages name no server.
-fn own_ceph(path: &Path) -> Vec<Storage> {
-    let text = files::read(path).ok().flatten().unwrap_or_default();
-    ceph_of(&String::from_utf8_lossy(&text))
-}
-
-pub(super) fn ceph_of(text: &str) -> Vec<Storage> {
-    let mut found = Vec::new();
-    for (key, value) in text.lines().filter_map(|line| line.split_once('=')) {
-        let key = key.trim().replace(' ', "_");
-        if ["public_network", "cluster_network"].contains(&key.as_str()) {
-            let networks = value
-                .split([' ', ','])
-                .filter_map(|it| it.split('/').next()?.parse().ok());
-            let name = format!("Ceph ({key})");
-            found.extend(networks.map(|address| Storage {
-                name: name.clone(),
-                address,
-            }));
-        }
-    }
-    found
-}
-
-pub(super) fn storages_of(text: &str) -> Vec<Storage> {
-    let mut name = String::new();
-    let mut found = Vec::new();
-    for line in text.lines() {
-        let is_head = !line.starts_with(char::is_whitespace);
-        match line.split_once(':') {
-            Some((_, rest)) if is_head => rest.trim().clone_into(&mut name),
-            _ => {
-                let mut words = line
-                    .split([' ', '\t', ',', ';'])
-                    .filter(|it| !it.is_empty());
-                let is_server = words
-                    .next()
-                    .is_some_and(|key| ["server", "server2", "portal", "monhost"].contains(&key));
-                let addresses = words.filter_map(|word| word.parse().ok());
-                found.extend(addresses.filter(|_| is_server).map(|address| Storage {
-                    name: name.clone(),
-                    address,
-                }));
-            }
-        }
-    }
-    found
 }
 
 /// The last modified file in the mount.

@@ -16,6 +16,7 @@
 //! | `ha` | checking what HA makes of members without Proxmox VE |
 //! | `hazards` | checking `corosync.conf` against the programs of each node |
 //! | `in_force` | comparing `corosync.conf` with what runs |
+//! | `servers`, `networks` | locating storages; checking that the cluster has a network without them |
 //! | `needed` | finding and reporting missing files of the cluster |
 //! | `moved`, `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
 //!
@@ -37,11 +38,13 @@ pub(crate) mod metrics;
 pub(crate) mod monitor;
 mod moved;
 mod needed;
+mod networks;
 mod node;
 mod qdevice;
 mod replication;
 mod risks;
 mod root_login;
+mod servers;
 mod services;
 mod storage;
 mod strays;
@@ -157,8 +160,8 @@ pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResul
     let interfaces = interfaces();
     let is_used = |it: &&facts::Interface| addresses.contains(&it.address);
     let used: Vec<&facts::Interface> = interfaces.iter().filter(is_used).collect();
-    let storages = gather::storages(&host.paths.pve("storage.cfg"));
-    match storages.iter().find(|it| cluster::is_on_all(it, &used)) {
+    let storages = servers::by_address(&host.paths);
+    match storages.iter().find(|it| networks::is_on_all(it, &used)) {
         None => Ok(()),
         Some(storage) => Err(CommandError::refused(format!(
             "the cluster would have no link but on the network of storage '{}' ({}), whose traffic keeps \
@@ -195,7 +198,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         replication::daemons,
         cluster::links,
         cluster::packets,
-        cluster::networks,
+        networks::check,
         cluster::clocks,
     ];
     checks.iter().flat_map(|check| check(facts)).collect()
@@ -225,7 +228,7 @@ impl Report {
 
     /// Runs all checks on a node.
     pub(crate) fn of_host(host: &Host) -> Self {
-        let facts = gather(host);
+        let (facts, gaps) = gather::gather_with_gaps(host);
         if let Err(failure) = damage::remember(&host.paths, &facts) {
             notice(&format!(
                 "warning: 'pvecm status' will not know the state of the database: {failure}"
@@ -235,6 +238,7 @@ impl Report {
         let mut findings = risks::of_machine(host, &facts);
         let health = facts.health_with(&risks::find(&facts, &findings));
         findings.extend(examine(&facts));
+        networks::admit_gaps(&gaps, &mut findings);
         add_missing_files(host, &facts, &mut findings);
         if host.has_proxmox_ve() {
             excuse_key_of_proxmox_ve(&facts, &mut findings);

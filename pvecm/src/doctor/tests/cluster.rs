@@ -149,8 +149,24 @@ fn clock_differences_are_found() {
 
 #[test]
 fn own_ceph_counts_as_storage() {
-    let conf = "[global]\n\tcluster network = 10.1.0.1/24, fd00::/64\n\tfsid = 10.2.0.1\n\tpublic_network = 10.0.0.0/24\n";
-    let found = gather::ceph_of(conf).into_iter();
-    let addresses: Vec<String> = found.map(|it| it.address.to_string()).collect();
-    assert_eq!(addresses, ["10.1.0.1", "fd00::", "10.0.0.0"]);
+    let host = crate::host::test_node::TestNode::new("n1", &["etc/pve"]);
+    for (line, wanted) in [
+        ("public_network = 10.77.0.2/24", "10.77.0.1"),
+        (
+            "cluster network = fd00::/64, 10.0.0.0/8 # wide",
+            "10.77.0.1",
+        ),
+        ("public_network = 10.1.0.0/24\n# mon_host = 10.77.0.1", ""),
+        (
+            "mon_host = [v2:10.1.0.2:3300/0,v1:[fd00::2]:6789] fd00::3",
+            "10.1.0.2 fd00::2 fd00::3",
+        ),
+    ] {
+        host.write("etc/pve/ceph.conf", format!("[global]\n\t{line}\n"));
+        let (found, gaps) = servers::find(&host.paths, &[interface(0)]);
+        Vec::from_iter(found.iter().map(|it| it.address.to_string()))
+            .join(" ")
+            .assert_is(wanted);
+        assert_eq!(gaps, [""; 0]);
+    }
 }
