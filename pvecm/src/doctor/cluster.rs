@@ -36,6 +36,9 @@ pub(super) fn quorum(facts: &Facts) -> Vec<Finding> {
             );
             return vec![check.fail(why.clone(), remedy)];
         }
+        Err(_) if !facts.is_standalone() || facts.files.is_none() => {
+            return vec![check.unknown("not checked: corosync.conf cannot be read")];
+        }
         Err(_) => return vec![check.ok("not in a cluster: none is required")],
     };
     let Some(state) = &messaging.state else {
@@ -100,6 +103,16 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
     }
     findings.extend(super::in_force::of_members(facts));
     findings.extend(wires(messaging));
+    for node in others(messaging).filter(|node| node.member) {
+        if messaging
+            .peers
+            .get(&node.id)
+            .is_none_or(|it| it.config_version.is_none())
+        {
+            let what = "Corosync does not report its version of corosync.conf";
+            findings.push(Check::new(CHECK, &display_name(node)).unknown(what));
+        }
+    }
     if findings.is_empty() {
         let count = messaging.status.ring.members.len();
         let what = format!("all {count} configured nodes are in the ring, with one configuration");

@@ -77,6 +77,11 @@ impl Facts {
         self.messaging.as_ref().ok()?.state.as_ref()
     }
 
+    /// Whether there is no `corosync.conf`, not even an unreadable one.
+    pub(super) fn is_standalone(&self) -> bool {
+        self.local_conf == Text::Absent && self.files.iter().all(|it| it.conf == Text::Absent)
+    }
+
     /// Whether the mount responds.
     pub(super) fn is_served(&self) -> bool {
         matches!(self.mount, Mount::ReadOnly | Mount::Writable)

@@ -120,7 +120,7 @@ fn copies(facts: &Facts) -> Vec<Finding> {
     let local = parsed(own, &facts.local_conf);
     let Some(files) = &facts.files else {
         return vec![match local {
-            Ok(None) => own.ok(STANDALONE),
+            Ok(None) => own.unknown("not found; not compared, /etc/pve is not mounted"),
             Ok(Some((conf, _))) => own.unknown(format!(
                 "version {}; not compared, /etc/pve is not mounted",
                 conf.version()

@@ -419,7 +419,7 @@ fn lost_packets(facts: &Facts) -> BTreeMap<String, usize> {
 
 /// Checks the database as the daemon does before opening it.
 fn database(path: &Path) -> Database {
-    if !path.exists() {
+    if let Ok(false) = path.try_exists() {
         return Database::Absent;
     }
     let owned = path.to_owned();

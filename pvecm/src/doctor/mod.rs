@@ -17,6 +17,7 @@
 //! | `hazards` | checking `corosync.conf` against the programs of each node |
 //! | `in_force` | comparing `corosync.conf` with what runs |
 //! | `servers`, `networks` | locating storages; checking that the cluster has a network without them |
+//! | `skipped` | naming the checks that could not look |
 //! | `needed` | finding and reporting missing files of the cluster |
 //! | `moved`, `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
 //!
@@ -46,6 +47,7 @@ mod risks;
 mod root_login;
 mod servers;
 mod services;
+mod skipped;
 mod storage;
 mod strays;
 mod units;
@@ -175,7 +177,7 @@ pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResul
 /// Runs all checks.
 #[must_use]
 pub fn examine(facts: &Facts) -> Vec<Finding> {
-    let checks: [fn(&Facts) -> Vec<Finding>; 24] = [
+    let checks: [fn(&Facts) -> Vec<Finding>; 25] = [
         moved::check,
         node::mount,
         replication::check,
@@ -200,6 +202,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         cluster::packets,
         networks::check,
         cluster::clocks,
+        skipped::check,
     ];
     checks.iter().flat_map(|check| check(facts)).collect()
 }

@@ -41,8 +41,11 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
         _ => {}
     }
     if findings.is_empty() {
-        let what = "the server responds, and this node has its vote";
-        findings.push(Check::new(CHECK, &device.host).ok(what));
+        let check = Check::new(CHECK, &device.host);
+        findings.push(match state {
+            Some(_) => check.ok("the server responds, and this node has its vote"),
+            None => check.unknown("its vote is unknown: Corosync reports no votes"),
+        });
     }
     findings
 }

@@ -81,3 +81,30 @@ fn damage_is_remembered_for_one_daemon() {
         assert_ne!(damage::recall(&host.paths, 8), bad);
     }
 }
+
+#[test]
+fn blind_check_is_not_ok() {
+    let mut facts = healthy();
+    (facts.mount, facts.files) = (Mount::Hanging, None);
+    facts.messaging = Err("no daemon".to_owned());
+    for conf in [facts.local_conf.clone(), Text::Unreadable(String::new())] {
+        facts.local_conf = conf;
+        let found = examine(&facts);
+        for check in [
+            "networks",
+            "locks",
+            "certificates",
+            "quorum",
+            "members",
+            "links",
+        ] {
+            let best = found
+                .iter()
+                .filter(|it| it.check == check)
+                .map(|it| it.level)
+                .min();
+            assert!(best > Some(Level::Ok), "{check}: {best:?}");
+        }
+    }
+    after(|facts| peer(facts, 2).config_version = None).assert_one("unknown members n2");
+}
