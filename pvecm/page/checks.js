@@ -1,11 +1,11 @@
 // The findings of `pvecm doctor`.
 
 import { get } from './api.js';
-import { badge, element, message, prose } from './element.js';
+import { advised, badge, element, message } from './element.js';
 
 /**
  * @typedef {{level: 'ok' | 'warn' | 'fail' | 'unknown', check: string, subject: string, what: string,
- *   remedy: string | null}} Finding
+ *   advice: import('./element.js').Advice}} Finding
  */
 
 const WORDS = { ok: 'OK', warn: 'Warning', fail: 'Failure', unknown: 'Not checked' };
@@ -62,7 +62,7 @@ function findings(all) {
 }
 
 /** @param {Finding} finding */
-function entry({ level, check, subject, what, remedy }) {
+function entry({ level, check, subject, what, advice }) {
   return element(
     'li',
     {},
@@ -71,8 +71,8 @@ function entry({ level, check, subject, what, remedy }) {
       'div',
       {},
       element('p', {}, element('strong', {}, `${check}: ${subject}`)),
-      element('p', {}, ...prose(what)),
-      remedy ? element('p', { class: 'fix' }, 'Fix: ', ...prose(remedy)) : null,
+      element('p', {}, what),
+      advice.length > 0 ? element('p', { class: 'fix' }, 'Fix: ', ...advised(advice)) : null,
     ),
   );
 }

@@ -2,7 +2,7 @@
 
 import { get, post } from './api.js';
 import { diffOf } from './diff.js';
-import { ask, element, message, moment, pathOf, prose, table } from './element.js';
+import { advised, ask, element, message, moment, pathOf, table } from './element.js';
 
 /**
  * @typedef {{id: string, secret: boolean, path?: string, change?: string, node?: string,
@@ -24,7 +24,7 @@ export function conflictsView(id) {
   /** @param {string} [failed] Why the last attempt has changed nothing. */
   const read = async (failed) => {
     const failure = (/** @type {string} */ text) =>
-      element('p', { class: 'failure', role: 'alert' }, ...prose(text));
+      element('p', { class: 'failure', role: 'alert' }, text);
     try {
       const found = await get(`/pvecm/conflicts/${encodeURIComponent(id ?? '')}`);
       place.replaceChildren(...(id ? comparison(found, read) : list(found)));
@@ -84,7 +84,7 @@ function list(all) {
       ? []
       : [`${change} on ${node}`, element('p', { class: 'hint' }, when(time, timed))],
     secret
-      ? prose(`Secret: run 'pmxcfs conflicts show ${id}'`)
+      ? advised([{ text: 'Secret: run ' }, { command: `pmxcfs conflicts show ${id}` }])
       : [
           element(
             'a',

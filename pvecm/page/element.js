@@ -2,6 +2,7 @@
 
 /** @typedef {Node | string | number | false | null | undefined} Child */
 /** @typedef {{level: 'ok' | 'warn' | 'fail' | 'unknown', text: string}} Mark */
+/** @typedef {{text?: string, command?: string}[]} Advice */
 
 let lastId = 0;
 
@@ -40,14 +41,14 @@ export function nodes(children) {
 }
 
 /**
- * A text in which the commands and names between quotes are set as code.
- * @param {string} text
+ * Advice, with its commands set as code.
+ * @param {Advice} parts
  * @returns {Child[]}
  */
-export function prose(text) {
-  return text
-    .split(/(?<![\p{L}\p{N}])'([^'\n]+)'(?![\p{L}\p{N}])/u)
-    .map((part, index) => (index % 2 === 1 ? element('code', {}, part) : part));
+export function advised(parts) {
+  return parts.map(({ text, command }) =>
+    command ? element('code', { class: 'command' }, command) : text,
+  );
 }
 
 /**
@@ -96,7 +97,7 @@ export function showErrors(form, failure) {
   if (failure && !first) rest.unshift(message(failure));
   const place = form.querySelector('.failure');
   if (place instanceof HTMLElement) {
-    place.replaceChildren(...nodes(prose(rest.join('\n'))));
+    place.replaceChildren(rest.join('\n'));
     place.hidden = rest.length === 0;
   }
   first?.focus();

@@ -2,7 +2,7 @@
 
 import { ApiError, get, put } from './api.js';
 import { conflictNotice } from './conflicts.js';
-import { element, failurePlace, message, prose, showErrors } from './element.js';
+import { element, failurePlace, message, showErrors } from './element.js';
 import { common, withLineEnds } from './lines.js';
 import { fileLink, nameActions } from './names.js';
 
@@ -178,7 +178,7 @@ function conflict(path, before, after) {
     'text too, then save it again.';
   const lines = difference(before.split('\n'), after.split('\n'));
   return [
-    element('p', { class: 'notice', role: 'alert' }, ...prose(notice)),
+    element('p', { class: 'notice', role: 'alert' }, notice),
     element('div', { class: 'log' }, ...lines.map(([kind, line]) => element(kind, {}, line))),
   ];
 }

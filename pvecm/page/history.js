@@ -2,7 +2,7 @@
 
 import { get, post } from './api.js';
 import { diffOf } from './diff.js';
-import { ask, element, message, moment, pathOf, prose, table } from './element.js';
+import { ask, element, message, moment, pathOf, table } from './element.js';
 
 /**
  * @typedef {{path: string, version: string | null, time: number, node: string, user: string,
@@ -21,7 +21,7 @@ export function historyView(names) {
   /** @param {() => Promise<unknown>} action */
   const run = (action) =>
     action().catch((failure) => {
-      result.replaceChildren(element('p', { class: 'failure' }, ...prose(message(failure))));
+      result.replaceChildren(element('p', { class: 'failure' }, message(failure)));
       result.scrollIntoView({ block: 'nearest' });
     });
   const read = async () => {

@@ -2,7 +2,7 @@
 
 import { post } from './api.js';
 import { checksSection } from './checks.js';
-import { ask, badge, element, message, prose } from './element.js';
+import { advised, ask, badge, element, message } from './element.js';
 import { condition } from './state.js';
 
 /** @typedef {import('./state.js').State} State */
@@ -55,12 +55,12 @@ function summaryOf(state) {
   // The summary covers the other kinds.
   const kinds = ['replication', 'messaging', 'mount', 'qdevice', 'risk', 'disk'];
   const problems = state.health?.problems.filter(({ kind }) => kinds.includes(kind)) ?? [];
-  const notes = problems.map(({ what, remedy }) =>
-    remedy.includes("'pmxcfs conflicts'")
+  const notes = problems.map(({ what, advice }) =>
+    advice.some(({ command }) => command === 'pmxcfs conflicts')
       ? [`${what}. `, element('a', { href: '#/conflicts' }, 'Compare and resolve')]
-      : prose(`${what}; ${remedy}`),
+      : [`${what}; `, ...advised(advice)],
   );
-  const steps = [...notes, ...[...summary.links, ...summary.possible].map(prose)];
+  const steps = [...notes, ...summary.links, ...summary.advice.map(advised)];
   return [
     element('h1', {}, sentence),
     element('p', {}, summary.quorum),

@@ -1,7 +1,7 @@
 // Shows a task as it runs, and its result.
 
 import { ApiError, get, logout, Unreachable } from './api.js';
-import { element, message, prose } from './element.js';
+import { advised, element, message } from './element.js';
 
 /**
  * @typedef {object} Task
@@ -141,8 +141,9 @@ function success(task, close) {
   if (task.next === 'stay') return [actions];
   const notice =
     'This node has a new certificate, issued by the cluster. Your browser may ask you to accept it, ' +
-    "and you have to log in again. 'pvecm certs' on the node shows the fingerprint.";
-  return [element('p', { class: 'notice' }, ...prose(notice)), actions];
+    'and you have to log in again. ';
+  const fingerprint = advised([{ command: 'pvecm certs' }, { text: ' on the node shows the fingerprint.' }]);
+  return [element('p', { class: 'notice' }, notice, fingerprint), actions];
 }
 
 /**
@@ -151,7 +152,7 @@ function success(task, close) {
  */
 function failed(result, back) {
   return [
-    element('p', { class: 'failure', role: 'alert' }, ...prose(result)),
+    element('p', { class: 'failure', role: 'alert' }, result),
     element(
       'div',
       { class: 'actions' },

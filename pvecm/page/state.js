@@ -3,13 +3,14 @@
 import { ApiError, get, Unreachable } from './api.js';
 
 /**
+ * @typedef {import('./element.js').Advice} Advice
  * @typedef {{to: string, up: boolean, latency_ms?: number | null}} Link
  * @typedef {{node_id: number, name: string | null, address: string | null, votes: number,
  *   local: boolean, online: boolean, links: Record<string, Link>,
  *   qdevice: {name: string, votes: number, casts_vote: boolean} | null}} ClusterNode
- * @typedef {{quorum: string, missing: string[], links: string[], possible: string[]}} Summary
+ * @typedef {{quorum: string, missing: string[], links: string[], advice: Advice[]}} Summary
  * @typedef {{expected: number, total: number, needed: number}} Votes
- * @typedef {{kind: string, node: string, what: string, remedy: string}} Problem
+ * @typedef {{kind: string, node: string, what: string, advice: Advice}} Problem
  * @typedef {{id: number, mounted: boolean, writable: boolean | null, in_sync: boolean | null,
  *   version: string | null, last_seen: number | null, marks: string[]}} Daemon
  * @typedef {{level: 'ok' | 'warn' | 'fail', title: string, sentence: string, problems: Problem[],
@@ -27,7 +28,7 @@ import { ApiError, get, Unreachable } from './api.js';
  */
 
 const NO_VOTES = { expected: 0, total: 0, needed: 0 };
-const NO_SUMMARY = { quorum: '', missing: [], links: [], possible: [] };
+const NO_SUMMARY = { quorum: '', missing: [], links: [], advice: [] };
 
 /**
  * @param {State | null} last The previous state, whose names stay known if the node fails.

@@ -70,9 +70,9 @@ pub use gather::{gather, interfaces};
 use needed::add_missing_files;
 
 use crate::error::{CommandError, CommandResult};
-use crate::host::Host;
 use crate::host::health::Health;
 use crate::host::terminal::output::notice;
+use crate::host::{Host, advice};
 
 /// Severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -273,7 +273,7 @@ impl Report {
     /// The report as JSON.
     #[must_use]
     pub fn document(&self) -> Value {
-        json!({
+        let mut document = json!({
             "node": self.node,
             "cluster": self.cluster,
             "healthy": self.is_healthy(),
@@ -285,7 +285,10 @@ impl Report {
                 "unknown": self.count(Level::Unknown),
             },
             "findings": self.findings,
-        })
+        });
+        advice::add_to_each(&mut document["findings"]);
+        advice::add_to_each(&mut document["health"]["problems"]);
+        document
     }
 }
 

@@ -18,8 +18,10 @@
 //! | `paths`, [`files`], [`changes`] | paths; atomic writes; writes only if something must change |
 //! | [`lock`] | one change at a time |
 //! | [`terminal`], [`name`] | messages to the user, and answers; this program's name in them |
+//! | `advice` | the commands in advice, as data |
 //! | [`stop`], [`wait`], `parallel` | signals; polling for conditions; many blocking calls at once |
 
+pub(crate) mod advice;
 pub mod changes;
 pub mod clusterconf;
 pub mod command;

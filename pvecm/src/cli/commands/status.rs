@@ -18,7 +18,7 @@ use crate::host::pve::Response;
 use crate::host::replication::{Daemon, LEAVE_LOCAL_MODE, LOCAL_MODE, Replication};
 use crate::host::services::START_FILE_SYSTEM;
 use crate::host::terminal::output::{Format, notice, show_as_is, show_coloured, waiting};
-use crate::host::{Host, marks, unix_time, wait};
+use crate::host::{Host, advice, marks, unix_time, wait};
 
 /// Polling interval of `--watch`.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -269,6 +269,7 @@ fn document(
         "health": health,
     });
     value["replication"]["notes"] = json!(replication.notes());
+    advice::add_to_each(&mut value["health"]["problems"]);
     match asked {
         Err(error) if replication.is_local() => value["error"] = in_local_mode(error).into(),
         Err(error) => value["error"] = error.to_string().into(),
@@ -276,7 +277,13 @@ fn document(
             value["quorum"] = quorum(state);
             value["votes"] = votes(state);
             value["nodes"] = nodes::document(state, nodes);
-            value["words"] = json!(summarize(state, nodes, found, health));
+            let summary = summarize(state, nodes, found, health);
+            value["words"] = json!(summary);
+            value["words"]["advice"] = summary
+                .possible
+                .iter()
+                .map(|step| json!(advice::parts(step)))
+                .collect();
         }
     }
     value

@@ -14,7 +14,7 @@ use crate::doctor::monitor::Monitor;
 use crate::error::{CommandError, CommandResult};
 use crate::host::health::{Health, Kind, Problem};
 use crate::host::terminal::output::{Format, notice, show_as_is};
-use crate::host::{Host, unix_time, wait};
+use crate::host::{Host, advice, unix_time, wait};
 
 /// Polling interval. Corosync announces changes of quorum, but not those of links.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -119,6 +119,7 @@ fn line(format: Format, (has_begun, problem): &(bool, Problem)) -> String {
     } = problem;
     if format == Format::Json {
         let mut value = json!(problem);
+        advice::add_to(&mut value);
         (value["event"], value["time"]) = (event.into(), unix_time().as_secs().into());
         return format!("{value}\n");
     }

@@ -30,19 +30,6 @@ const DIRECTORIES: [&str; 8] = [
     "var/lib/pve-cluster",
     "var/lock",
 ];
-/// Programs that are recognized as the first word of a command.
-const PROGRAMS: [&str; 10] = [
-    "chmod",
-    "chown",
-    "mv",
-    "pmxcfs",
-    "pvecm",
-    "rm",
-    "rmdir",
-    "sysctl",
-    "systemctl",
-    "touch",
-];
 const KEY: &str = "etc/corosync/authkey";
 /// Paths that are replaced with those of the test node.
 const PLACES: [&str; 4] = ["/etc/", "/proc/", "/root/", "/var/lib/"];
@@ -158,8 +145,11 @@ impl Node {
                 // An alternative that needs a backup.
                 Some("pmxcfs") => {}
                 // There are no services here.
-                Some("systemctl") => {}
-                _ => self.shell(&command),
+                Some("systemctl" | "journalctl" | "chronyc") => {}
+                Some("chmod" | "chown" | "mv" | "rm" | "rmdir" | "sysctl" | "touch") => {
+                    self.shell(&command)
+                }
+                _ => panic!("unexpected command: {command}"),
             }
         }
     }
@@ -223,19 +213,14 @@ impl Node {
 
 /// The commands in a text.
 fn commands(text: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    let mut rest = text;
-    while let Some(begin) = rest.find(['\'', '"', '`']) {
-        let (quote, inner) = rest[begin..].split_at(1);
-        let Some((quoted, after)) = inner.split_once(quote) else {
-            break;
-        };
-        if PROGRAMS.contains(&quoted.split(' ').next().unwrap()) {
-            found.push(quoted.to_owned());
-        }
-        rest = after;
-    }
-    found
+    let command = |part| match part {
+        advice::Part::Command(command) => Some(command.to_owned()),
+        advice::Part::Text(_) => None,
+    };
+    advice::parts(text)
+        .into_iter()
+        .filter_map(command)
+        .collect()
 }
 
 /// Breaks a node, follows the fix of the finding with these `excerpts` (separated by ` ... `), and

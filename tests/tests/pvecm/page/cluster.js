@@ -166,7 +166,7 @@ async function fitsPhone(page, name) {
 
 /** The verdict becomes the heading. */
 async function notes(page) {
-  const problems = [{ kind: 'replication', node: 'n1', what: 'what', remedy: 'remedy' }];
+  const problems = [{ kind: 'replication', node: 'n1', what: 'what', advice: [{ text: 'remedy' }] }];
   const verdict = { level: 'warn', title: '1 open conflict', sentence: 'lab: 1 open conflict' };
   // Only the browser has accepted the certificate.
   const json = await page.evaluate(async () => (await fetch('/api2/json/pvecm/status')).json());
