@@ -28,7 +28,7 @@ use crate::change;
 use crate::error::{CommandResult, code};
 use crate::host::Host;
 use crate::host::keys::token::JoinToken;
-use crate::host::terminal::output::{notice, prompt, show};
+use crate::host::terminal::output::{fatal, notice, prompt, show};
 
 #[doc(hidden)]
 pub use crate::released::in_cli::*;
@@ -90,7 +90,7 @@ pub fn main(args: &[String]) -> u8 {
     };
     let text = failure.to_string();
     if !text.is_empty() {
-        notice(&text);
+        fatal(&text);
     }
     failure.code()
 }

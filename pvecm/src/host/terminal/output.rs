@@ -26,6 +26,10 @@ pub enum Format {
     Json,
 }
 
+/// The journal takes the priority of each line from such a prefix.
+const WARNING: &str = "<4>";
+const ERROR: &str = "<3>";
+
 /// A log that receives a copy of all messages.
 static COPY: Mutex<Option<File>> = Mutex::new(None);
 
@@ -46,15 +50,22 @@ fn write_copy(line: &str) {
 
 /// Prints a message on standard error, separate from the result.
 pub fn notice(line: &str) {
+    let is_warning = line.starts_with("warning: ");
+    to_stderr(if is_warning { WARNING } else { "" }, line);
+}
+
+/// Prints the error with which the program ends.
+pub(crate) fn fatal(text: &str) {
+    to_stderr(ERROR, text);
+}
+
+fn to_stderr(priority: &str, line: &str) {
     let line = &in_commands(line);
-    // The journal takes the priority from there.
-    let priority = match line.starts_with("warning: ") && stderr_is_journal() {
-        true => "<4>",
-        false => "",
-    };
+    let priority = if stderr_is_journal() { priority } else { "" };
+    let lines = line.split('\n').map(|it| format!("{priority}{it}\n"));
     drop(text::write(
         &mut std::io::stderr(),
-        &format!("{priority}{line}\n"),
+        &String::from_iter(lines),
     ));
     write_copy(line);
 }
