@@ -38,8 +38,10 @@ pub(super) fn of_quorum(log: &QuorumLog) -> Line {
             let text = format!("quorum: {votes} of {expected} votes");
             (Level::Info, text)
         }
-        QuorumLog::Changed(status) | QuorumLog::StillInquorate(status) => {
-            (Level::Warn, format!("quorum: {}", inquorate(status)))
+        QuorumLog::Changed(status) => (Level::Warn, format!("quorum: {}", inquorate(status))),
+        // Every node starts in a ring of its own.
+        QuorumLog::StillInquorate(status) => {
+            (Level::Info, format!("quorum: {}", inquorate(status)))
         }
         // The ring has already logged this.
         QuorumLog::Members { members, .. } => {
