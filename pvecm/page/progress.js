@@ -142,7 +142,10 @@ function success(task, close) {
   const notice =
     'This node has a new certificate, issued by the cluster. Your browser may ask you to accept it, ' +
     'and you have to log in again. ';
-  const fingerprint = advised([{ command: 'pvecm certs' }, { text: ' on the node shows the fingerprint.' }]);
+  const fingerprint = advised([
+    { command: 'pvecm certs' },
+    { text: ' on the node shows the fingerprint.' },
+  ]);
   return [element('p', { class: 'notice' }, notice, fingerprint), actions];
 }
 
