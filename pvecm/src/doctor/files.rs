@@ -242,6 +242,12 @@ fn content(facts: &Facts, conf: &ClusterConf) -> Vec<Finding> {
                 {
                     continue;
                 }
+                if found.is_none() && text.parse::<IpAddr>().is_err() {
+                    let what =
+                        format!("cannot resolve '{text}', this node's address on link {link}");
+                    findings.push(check.fail(what, "add it to /etc/hosts on all nodes"));
+                    continue;
+                }
                 let what = format!(
                     "this node's address {text} on link {link} is on none of its interfaces"
                 );

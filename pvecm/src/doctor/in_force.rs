@@ -22,7 +22,10 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
 /// Checks the settings that a reload does not change, and without which nodes do not find each other. An edit
 /// may keep the version.
 fn settings(facts: &Facts, Messaging { status, .. }: &Messaging) -> Option<Finding> {
-    let conf = facts.conf()?;
+    // On a node that is catching up, the file is the outdated one.
+    let conf = facts
+        .conf()
+        .filter(|conf| Some(conf.version()) >= status.config_version)?;
     let mut found = Vec::new();
     let transport = conf.setting("totem", "transport").unwrap_or("knet");
     if transport != status.transport {
@@ -54,7 +57,8 @@ fn settings(facts: &Facts, Messaging { status, .. }: &Messaging) -> Option<Findi
         found.join(", ")
     );
     let remedy = format!(
-        "restart no node, and restore what runs: {EDIT}; 'pvecm link set-address' changes an address safely"
+        "restart no node, and restore what runs: {EDIT}; or, if the file is right, stop HA and restart \
+         Corosync on all nodes at once"
     );
     (!found.is_empty()).then(|| Check::new(CONFIGURATION, SHARED).fail(what, remedy))
 }

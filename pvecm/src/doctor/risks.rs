@@ -3,13 +3,13 @@
 
 use super::{Facts, Finding, Level, files, hazards, in_force, node};
 use crate::host::Host;
-use crate::host::health::{Kind, Problem};
+use crate::host::health::{Kind, Problem, UNCHECKED};
 use crate::host::replication::Note;
 
 const CHECKS: [fn(&Facts) -> Vec<Finding>; 7] = [
+    files::configuration,
     in_force::check,
     in_force::of_members,
-    files::configuration,
     files::unusable_key,
     node::names,
     node::database,
@@ -39,15 +39,10 @@ pub(super) fn find(facts: &Facts, of_machine: &[Finding]) -> Vec<Problem> {
         .collect()
 }
 
-/// Stands for risks that could not be looked for.
+/// The problem if the checks do not end in time.
 pub(super) fn unknown(node: &str) -> Problem {
     let what =
         "the configuration was not checked: a disk, /etc/pve or Corosync does not answer in time";
-    let note = Note::new(
-        false,
-        "Its checks time out",
-        what,
-        "'pvecm doctor' waits longer",
-    );
+    let note = Note::new(false, UNCHECKED, what, "'pvecm doctor' waits longer");
     Problem::new(Kind::Risk, node, note)
 }

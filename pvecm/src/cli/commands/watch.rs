@@ -12,7 +12,7 @@ use crate::change::need_root;
 use crate::cli::Watch;
 use crate::doctor::monitor::Monitor;
 use crate::error::{CommandError, CommandResult};
-use crate::host::health::{Health, Kind, Problem};
+use crate::host::health::{Health, Kind, Problem, UNCHECKED};
 use crate::host::terminal::output::{Format, notice, show_as_is};
 use crate::host::{Host, advice, unix_time, wait};
 
@@ -68,6 +68,7 @@ impl Follower {
             let hides = |it: &Problem| match (it.kind, problem.kind) {
                 (Kind::Node, Kind::Link | Kind::Mount) => it.node == problem.node,
                 (Kind::Quorum, Kind::Mount) => !problem.note.is_failure,
+                (Kind::Risk, Kind::Risk) => it.note.title == UNCHECKED,
                 _ => false,
             };
             now.values().chain(last.values()).any(hides)
@@ -166,6 +167,12 @@ mod tests {
             assert!((0..GRACE).all(|_| follower.follow(&risk).is_empty()));
         }
         assert_eq!(follower.follow(&risk).len(), 1);
+        let blind = [Problem::new(
+            Kind::Risk,
+            "n1",
+            Note::new(false, UNCHECKED, "", ""),
+        )];
+        assert!((0..3).all(|_| follower.follow(&blind).is_empty()));
         assert_eq!(Follower::default().follow(&risk).len(), 1);
     }
 

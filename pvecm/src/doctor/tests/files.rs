@@ -66,11 +66,19 @@ fn configuration_faults_are_found() {
     removed.assert_contains("'pvecm leave' here separates it");
     removed.assert_lacks("rm -r");
     removed.assert_lacks("--force-local");
-    let found = after(both("ring1_addr: 10.78.0.1", "ring1_addr: 10.78.0.9"));
+    let found = after(both("ring1_addr: 10.78.0.1", "ring1_addr: ring"));
+    found.assert_contains("cannot resolve 'ring', this node's address on link 1");
+    let lose_address = |facts: &mut Facts| {
+        both("ring1_addr: 10.78.0.1", "ring1_addr: 10.78.0.9")(facts);
+        for node in &mut messaging(facts).status.nodes[1..] {
+            node.links.get_mut(&1).unwrap().from = "10.78.0.9".to_owned();
+        }
+    };
+    let found = after(lose_address);
     found.assert_contains("address 10.78.0.9 on link 1 is on none of its interfaces");
     // Every interface has a link-local address, too.
     let found = after(|facts| {
-        both("ring1_addr: 10.78.0.1", "ring1_addr: 10.78.0.9")(facts);
+        lose_address(facts);
         let mut link_local = interface(1);
         link_local.address = "fe80::1".parse().unwrap();
         link_local.network = Some("fe80::1/64".parse().unwrap());

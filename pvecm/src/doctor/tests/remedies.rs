@@ -294,7 +294,10 @@ fn directory_with_guests_is_never_removed() {
         node.write(&format!("etc/pve/nodes/{path}/777.conf"), "x");
         let finding = node.only();
         finding.what.assert_contains("guests are in it: 777");
-        assert_eq!(commands(finding.remedy.as_ref().unwrap()), [""; 0]);
+        let list = corosync_os::text::ShellCommand::new("find")
+            .arg(&finding.subject)
+            .words("-name '*.conf'");
+        assert_eq!(commands(finding.remedy.as_ref().unwrap()), [list.as_str()]);
     }
 }
 

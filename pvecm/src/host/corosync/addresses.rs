@@ -28,7 +28,7 @@ pub(crate) struct End<'a> {
     pub seen: Option<&'a Link>,
 }
 
-/// Resolves the host names of a configuration; one that takes too long has no entry.
+/// Resolves the host names of a configuration; the result is empty if that takes too long.
 pub(crate) fn resolved(conf: &ClusterConf, limit: Duration) -> Resolved {
     let all = conf
         .nodes()

@@ -261,6 +261,8 @@ fn of_disk(seen: Seen<'_>) -> Option<Problem> {
 
 /// The title for a node that is marked as one that sleeps, but runs.
 pub(crate) const AWAKE: &str = "Awake";
+/// The title for risks that are unknown.
+pub(crate) const UNCHECKED: &str = "Its checks time out";
 const ISOLATED: &str = "Isolated";
 
 /// The name of a node in verdicts and metrics.

@@ -11,4 +11,4 @@ mod judge;
 mod tests;
 
 pub(crate) use disk::free_space;
-pub(crate) use judge::{AWAKE, Health, Kind, Level, Problem, Seen, judge, name_of};
+pub(crate) use judge::{AWAKE, Health, Kind, Level, Problem, Seen, UNCHECKED, judge, name_of};

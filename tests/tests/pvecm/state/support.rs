@@ -48,7 +48,7 @@ pub(crate) fn document(host: &Host, args: &str) -> Value {
 /// Makes `/etc/pve` look mounted, quorate and equipped with the host's configuration, without
 /// pmxcfs. For tests that only need Corosync.
 pub(crate) fn pretend_mount(host: &Host) {
-    let script = "ln -sfn nodes/$(hostname) /etc/pve/local && \
+    let script = "ln -sfn nodes/$(hostname) /etc/pve/local && touch /var/lib/pve-cluster/config.db && \
                   cp /etc/corosync/corosync.conf /etc/pve/corosync.conf";
     host.run(script);
 }
