@@ -10,7 +10,7 @@ use tests::expect::{assert_contains, await_ok};
 use tests::lab::Disk;
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
-use tests::lab::services::PveLab;
+use tests::lab::services::{LOGS, PveLab};
 use tests::or_skip;
 
 use crate::joining::{PASSWORD, serve};
@@ -120,15 +120,20 @@ const SMALL_DISK: &str = "systemctl stop pve-cluster && mkdir /run/disk && \
                           mount -t tmpfs -o size=32m disk /run/disk && cp -a /var/lib/pve-cluster/. /run/disk && \
                           mount --bind /run/disk /var/lib/pve-cluster && systemctl start pve-cluster";
 
+fn start_watch(nodes: &PveLab) {
+    let watch = "[Service]\nExecStart=/usr/bin/pvecm watch -- tee -a /run/alerts\n";
+    nodes.install_unit(1, "watch", watch).unwrap();
+    nodes.host(1).run("systemctl start watch");
+}
+
 /// Starts the services of node 1. Returns a ticket for the API.
 fn prepare(nodes: &PveLab) -> String {
     nodes.await_online(&[1, 2, 3]).unwrap();
     serve(nodes, 1);
     let metrics = include_str!("../../../systemd/pvecm-metrics.service");
     nodes.install_unit(1, "metrics", metrics).unwrap();
-    let watch = "[Service]\nExecStart=/usr/bin/pvecm watch -- tee -a /run/alerts\n";
-    nodes.install_unit(1, "watch", watch).unwrap();
-    nodes.host(1).run("systemctl start metrics watch");
+    nodes.host(1).run("systemctl start metrics");
+    start_watch(nodes);
     let login = format!(
         "curl -sk -d username=root@pam --data-urlencode 'password={PASSWORD}' \
          https://127.0.0.1:8006/api2/json/access/ticket"
@@ -192,7 +197,7 @@ fn await_excused(nodes: &PveLab, mark: &str, [kind, text]: [&str; 2], spare: u8)
 }
 
 #[test]
-fn marks_excuse_an_absence() {
+fn marks_excuse_only_an_absence() {
     let mut nodes = or_skip!(cluster(&[Lite, Corosync, Lite], 1));
     fails_with(&nodes, 1, "node mark n4 sleeps", 2, "nodes are n1, n2, n3");
     fails_with(&nodes, 1, "node mark n3 naps", 64, "only-votes");
@@ -200,11 +205,125 @@ fn marks_excuse_an_absence() {
     let stopped = ["mount", "pve-cluster is not running on n3"];
     await_problem(&nodes, 1, stopped, true);
     await_excused(&nodes, "only-votes", stopped, 1);
+    step("awake", || sleeper_is_locked_out(&nodes));
     nodes.power_off(3);
     let offline = ["node", "n3 is offline"];
     await_problem(&nodes, 1, offline, true);
     nodes.await_online(&[1, 2]).unwrap();
     await_excused(&nodes, "sleeps", offline, 0);
+}
+
+#[test]
+fn faults_that_do_no_harm_yet_are_shown() {
+    let nodes = or_skip!(cluster(&[Lite, Corosync], 1));
+    step("storage", || ceph_is_on_only_network(&nodes));
+    step("fuse", || fuse_is_missing(&nodes));
+    step("addresses", || network_is_mistyped(&nodes));
+}
+
+/// Node 3 is marked as a node that sleeps, but runs with another key.
+fn sleeper_is_locked_out(nodes: &PveLab) {
+    nodes.pvecm(1, "node mark n3 sleeps");
+    nodes
+        .host(3)
+        .run("head -c 256 /dev/urandom >/etc/corosync/authkey && systemctl restart corosync");
+    let awake = ["node", "n3 is awake, but not in the ring"];
+    for id in [1, 2] {
+        await_ok(SYNC_DEADLINE, "a node that is awake without a link", || {
+            let status = json(nodes, id, "pvecm status --json")?;
+            let is_down = status["nodes"][2]["links"]["0"]["up"] == false;
+            ensure!(
+                is_down && has(&status["health"], awake[0], awake[1]),
+                "{status:#}"
+            );
+            Ok(())
+        });
+        assert_contains(
+            &doctor(nodes, id),
+            "n3 (node 3): is reachable, but not in the ring",
+        );
+        assert_contains(&nodes.pvecm(id, "metrics"), "asleep{node=\"n3\"} 0\n");
+    }
+    nodes.pvecm(1, "node unmark n3");
+}
+
+fn doctor(nodes: &PveLab, id: usize) -> String {
+    nodes.try_pvecm(id, "doctor").unwrap().stdout
+}
+
+fn ceph_is_on_only_network(nodes: &PveLab) {
+    fs::write(
+        nodes.path(1, "storage.cfg"),
+        "nfs: nas\n\tserver nas.invalid\n",
+    )
+    .unwrap();
+    assert_contains(
+        &doctor(nodes, 1),
+        "not checked: cannot resolve 'nas.invalid'",
+    );
+    fs::write(
+        nodes.path(1, "ceph.conf"),
+        "[global]\n\tpublic_network = 10.0.0.0/8\n",
+    )
+    .unwrap();
+    assert_contains(&doctor(nodes, 1), "storage 'Ceph' is on the only network");
+}
+
+fn fuse_is_missing(nodes: &PveLab) {
+    for command in ["doctor", "status"] {
+        let script = format!(
+            "mkdir -p /run/dev/shm && touch /run/dev/null && unshare --mount sh -ec 'for name in shm null; do \
+             mount --bind /dev/$name /run/dev/$name; done; mount --rbind /run/dev /dev; pvecm {command} --json'"
+        );
+        let report = json(nodes, 1, &script).unwrap();
+        assert!(
+            has(&report["health"], "risk", "/dev/fuse: not found"),
+            "{report:#}"
+        );
+    }
+}
+
+/// All addresses are edited, which both daemons refuse to apply.
+fn network_is_mistyped(nodes: &PveLab) {
+    let edit = |script: &str| {
+        nodes
+            .host(1)
+            .run(&format!("sed -i '{script}' /etc/pve/corosync.conf"))
+    };
+    let risk = ["risk", "10.77.0.2 for n2 on link 0 (configured: 10.7.0.2)"];
+    for script in [
+        "s/10.77.0/10.7.0/",
+        "s/config_version: .*/config_version: 90/",
+    ] {
+        edit(script);
+        for id in [1, 2] {
+            await_problem(nodes, id, risk, true);
+        }
+    }
+    await_text(
+        nodes,
+        &[1],
+        &format!("{LOGS}/pve-cluster.log"),
+        "cannot reload",
+    );
+    for id in [1, 2] {
+        let links = nodes.pvecm(id, "link list");
+        for node in [1, 2] {
+            assert_contains(
+                &links,
+                &format!("10.77.0.{node} (configured: 10.7.0.{node})"),
+            );
+        }
+        let sample = format!("pvecm_problem{{kind=\"risk\",node=\"n{id}\"}} 1\n");
+        assert_contains(&nodes.pvecm(id, "metrics"), &sample);
+    }
+    start_watch(nodes);
+    await_alert(nodes, risk[1]);
+    edit("s/10.7.0/10.77.0/; s/config_version: .*/config_version: 91/");
+    for id in [1, 2] {
+        await_problem(nodes, id, ["risk", ""], false);
+    }
+    await_alert(nodes, "resolved risk n1");
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod health;
 mod join;
 mod joining;
 mod link;
+mod logs;
 mod nodes;
 mod outages;
 mod page;

@@ -166,7 +166,9 @@ async function fitsPhone(page, name) {
 
 /** The verdict becomes the heading. */
 async function notes(page) {
-  const problems = [{ kind: 'replication', node: 'n1', what: 'what', advice: [{ text: 'remedy' }] }];
+  const problems = [
+    { kind: 'replication', node: 'n1', what: 'what', advice: [{ text: 'remedy' }] },
+  ];
   const verdict = { level: 'warn', title: '1 open conflict', sentence: 'lab: 1 open conflict' };
   // Only the browser has accepted the certificate.
   const json = await page.evaluate(async () => (await fetch('/api2/json/pvecm/status')).json());
@@ -380,6 +382,9 @@ async function isolated([own]) {
   await open(page, own);
   await heading(page, 'n3 is isolated and read-only');
   await page.getByRole('status').getByText('Isolated').waitFor();
+  const fix = page.locator('code', { hasText: /^sed / });
+  await fix.click();
+  execFileSync('sh', ['-c', await page.evaluate(() => String(getSelection()))]);
   await fitsPhone(page, 'isolated');
 }
 
@@ -398,6 +403,21 @@ async function remove([member]) {
   await page.getByRole('dialog').getByRole('button', { name: 'Remove n3' }).click();
   await heading(page, 'n3 was removed');
   await button(page, 'Continue');
+  await heading(page, 'All 2 nodes of lab online');
+  await mistype(page);
+}
+
+/** Edits all addresses to a network that does not exist, and back. */
+async function mistype(page) {
+  const edit = (script) => execFileSync('sed', ['-i', script, '/etc/pve/corosync.conf']);
+  edit('s/10.77.0/10.7.0/');
+  await heading(page, 'n1 is at risk: the configuration check fails');
+  await page.getByRole('status').getByText('At risk').waitFor();
+  for (const list of ['.steps', '.findings']) {
+    await page.locator(list).getByText('10.77.0.2 for n2 on link 0 (configured: 10.7').waitFor();
+  }
+  await fitsPhone(page, 'risk');
+  edit('s/10.7.0/10.77.0/');
   await heading(page, 'All 2 nodes of lab online');
 }
 

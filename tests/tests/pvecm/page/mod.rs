@@ -131,6 +131,8 @@ fn page_creates_cluster_and_removes_node() {
     });
     nodes.lab.isolate(3).unwrap();
     step("isolation", || browser.run(&nodes, 3, "isolated", &[3]));
+    // The command that the page suggests there was pasted into a shell.
+    assert_eq!(nodes.host(3).run("cat /etc/ssh/sshd_config").trim(), "");
     step("removal", || browser.run(&nodes, 1, "remove", &[1]));
     let conf = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
     assert!(
