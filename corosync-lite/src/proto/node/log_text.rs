@@ -39,7 +39,7 @@ pub(super) fn of_quorum(log: &QuorumLog) -> Line {
             (Level::Info, text)
         }
         QuorumLog::Changed(status) => (Level::Warn, format!("quorum: {}", inquorate(status))),
-        // Every node starts in a ring of its own.
+        // Every node is alone when it starts.
         QuorumLog::StillInquorate(status) => {
             (Level::Info, format!("quorum: {}", inquorate(status)))
         }
