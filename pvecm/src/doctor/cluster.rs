@@ -1,12 +1,11 @@
 //! Checks of the cluster as seen by Corosync, of its networks and clocks.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use corosync_client::status::{BACKING_OFF, Link, Node, Status};
 use corosync_os::text::ShellCommand;
 
-use super::facts::{Facts, Interface, Messaging, Storage};
+use super::facts::{Facts, Messaging};
 use super::{Check, Finding, Level};
 use crate::cluster::value::listed;
 use crate::host::corosync::state::summary::{self, DOWNS_MANY, LATENCY_BAD_MS, LATENCY_WARN_MS};
@@ -36,6 +35,9 @@ pub(super) fn quorum(facts: &Facts) -> Vec<Finding> {
                 revival(why)
             );
             return vec![check.fail(why.clone(), remedy)];
+        }
+        Err(_) if !facts.is_standalone() || facts.files.is_none() => {
+            return vec![check.unknown("not checked: corosync.conf cannot be read")];
         }
         Err(_) => return vec![check.ok("not in a cluster: none is required")],
     };
@@ -85,7 +87,7 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
         } else if node.reachable == Some(true) {
             check.fail("is reachable, but not in the ring",
                 "on that node: 'journalctl -u corosync -u corosync-lite'; compare authkey and corosync.conf with \
-                 those of this node",
+                 those of this node, and check that UDP ports 5405 to 5412 are open",
             )
         } else {
             let at: Vec<_> = node.links.values().map(|link| link.to.as_str()).collect();
@@ -99,25 +101,18 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
             )
         });
     }
-    let own = messaging.status.config_version;
-    for (id, peer) in &messaging.peers {
-        let name = messaging.status.nodes.iter().find(|node| node.id == *id);
-        let name = name.map_or_else(|| format!("node {id}"), display_name);
-        // For an offline node, this is its last known state.
-        let is_here = messaging.status.ring.members.contains(id);
-        if let (Some(own), Some(its)) = (own, peer.config_version)
-            && own != its
-            && is_here
+    findings.extend(super::in_force::of_members(facts));
+    findings.extend(wires(messaging));
+    for node in others(messaging).filter(|node| node.member) {
+        if messaging
+            .peers
+            .get(&node.id)
+            .is_none_or(|it| it.config_version.is_none())
         {
-            let what = format!("runs version {its} of corosync.conf, this node version {own}");
-            let remedy = format!(
-                "{} has all nodes read their files again; else restart corosync on the node with the older one",
-                facts.reload()
-            );
-            findings.push(Check::new(CHECK, &name).fail(what, remedy));
+            let what = "Corosync does not report its version of corosync.conf";
+            findings.push(Check::new(CHECK, &display_name(node)).unknown(what));
         }
     }
-    findings.extend(wires(messaging));
     if findings.is_empty() {
         let count = messaging.status.ring.members.len();
         let what = format!("all {count} configured nodes are in the ring, with one configuration");
@@ -216,7 +211,7 @@ pub(super) fn links(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Whether the transport supports more than one link.
-fn has_knet(facts: &Facts) -> bool {
+pub(super) fn has_knet(facts: &Facts) -> bool {
     let conf = facts.conf();
     let transport = conf
         .as_ref()
@@ -308,54 +303,6 @@ pub(super) fn packets(facts: &Facts) -> Vec<Finding> {
         findings.push(Check::new(CHECK, &facts.node).ok(what));
     }
     findings
-}
-
-/// Checks that the cluster's only network is not a storage network.
-pub(super) fn networks(facts: &Facts) -> Vec<Finding> {
-    let check = Check::new("networks", &facts.node);
-    let Some(conf) = facts.conf() else {
-        return Vec::new();
-    };
-    let Some(own) = conf.node(&facts.node) else {
-        return Vec::new();
-    };
-    let interface = |text: &String| {
-        let address: IpAddr = text.parse().ok()?;
-        facts.interfaces.iter().find(|it| it.address == address)
-    };
-    let used: Vec<&Interface> = own.addresses.values().filter_map(interface).collect();
-    let storages = facts.files.iter().flat_map(|files| &files.storages);
-    let mut findings = Vec::new();
-    for storage in storages {
-        if is_on_all(storage, &used) {
-            let what = format!(
-                "storage '{}' is on the only network of the cluster",
-                storage.name
-            );
-            let remedy = match has_knet(facts) {
-                true => "give the cluster a link on a network without storage: 'pvecm link add'",
-                false => "give the storage a dedicated network",
-            };
-            findings.push(check.warn(what, remedy));
-        }
-    }
-    if findings.is_empty() {
-        let what = "no storage is on the only network of the cluster";
-        findings.push(check.ok(what));
-    }
-    findings
-}
-
-/// Whether a storage is on the networks of all of these interfaces.
-pub(super) fn is_on_all(storage: &Storage, used: &[&Interface]) -> bool {
-    !used.is_empty() && used.iter().all(|it| is_in(storage.address, it))
-}
-
-fn is_in(address: IpAddr, interface: &Interface) -> bool {
-    let network = interface.network;
-    network.map_or(address == interface.address, |network| {
-        network.contains(&address)
-    })
 }
 
 /// Checks that the clocks are synchronized.

@@ -13,6 +13,7 @@ use super::facts::{Facts, Interface, Mode, Text};
 use super::{Check, Finding};
 use crate::cluster::conf::{ClusterConf, NodeEntry, verify};
 use crate::cluster::value::{NodeName, listed};
+use crate::host::corosync::addresses::ends;
 
 /// Age at which the cluster file system releases locks.
 const LOCK_LIFETIME: Duration = Duration::from_secs(120);
@@ -21,16 +22,16 @@ const LOCK_SLACK: Duration = Duration::from_secs(60);
 /// Valid key sizes in bytes.
 const KEY_SIZES: std::ops::RangeInclusive<u64> = 128..=4096;
 
-const CONFIGURATION: &str = "configuration";
+pub(super) const CONFIGURATION: &str = "configuration";
 const AUTHKEY: &str = "/etc/corosync/authkey";
-const LOCAL: &str = "/etc/corosync/corosync.conf";
-const SHARED: &str = "/etc/pve/corosync.conf";
+pub(super) const LOCAL: &str = "/etc/corosync/corosync.conf";
+pub(super) const SHARED: &str = "/etc/pve/corosync.conf";
 pub(super) const EDIT: &str =
     "edit a copy, raise config_version, and move it over '/etc/pve/corosync.conf'";
 
 impl Text {
     /// The content, if it could be read.
-    fn found(&self) -> Option<&[u8]> {
+    pub(super) fn found(&self) -> Option<&[u8]> {
         match self {
             Self::Found(text) => Some(text),
             Self::Absent | Self::Unreadable(_) => None,
@@ -119,7 +120,7 @@ fn copies(facts: &Facts) -> Vec<Finding> {
     let local = parsed(own, &facts.local_conf);
     let Some(files) = &facts.files else {
         return vec![match local {
-            Ok(None) => own.ok(STANDALONE),
+            Ok(None) => own.unknown("not found; not compared, /etc/pve is not mounted"),
             Ok(Some((conf, _))) => own.unknown(format!(
                 "version {}; not compared, /etc/pve is not mounted",
                 conf.version()
@@ -231,31 +232,20 @@ fn content(facts: &Facts, conf: &ClusterConf) -> Vec<Finding> {
         findings.push(check.warn(warning, EDIT));
     }
     findings.extend(majority(conf, check));
-    let messaging = facts.messaging.as_ref().ok();
-    let in_force = messaging.and_then(|it| it.status.config_version);
-    let local = facts
-        .local_conf
-        .found()
-        .and_then(|text| ClusterConf::parse(text).ok());
-    if let (Some(in_force), Some(local)) = (in_force, local)
-        && in_force != local.version()
-    {
-        let what = format!(
-            "version {} is on disk, corosync runs {in_force}",
-            local.version()
-        );
-        let remedy = format!(
-            "{}, and see 'journalctl -u corosync -u corosync-lite'; else restart corosync",
-            facts.reload()
-        );
-        findings.push(Check::new(CONFIGURATION, LOCAL).fail(what, remedy));
-    }
     match conf.node(&facts.node) {
         None => findings.push(unknown(facts, conf, check)),
         Some(own) => {
             for (link, text) in &own.addresses {
                 let found = conf.ip_version().choose(&facts.resolve(text));
-                if found.is_some_and(|at| facts.has_address(at)) {
+                if found.is_some_and(|at| facts.has_address(at))
+                    || runs_on_other_address(facts, conf, *link)
+                {
+                    continue;
+                }
+                if found.is_none() && text.parse::<IpAddr>().is_err() {
+                    let what =
+                        format!("cannot resolve '{text}', this node's address on link {link}");
+                    findings.push(check.fail(what, "add it to /etc/hosts on all nodes"));
                     continue;
                 }
                 let what = format!(
@@ -267,6 +257,15 @@ fn content(facts: &Facts, conf: &ClusterConf) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Whether a link still works, with another address than the configured one. That has its own finding.
+fn runs_on_other_address(facts: &Facts, conf: &ClusterConf, link: u8) -> bool {
+    let running = facts.messaging.iter().map(|it| &it.status);
+    running
+        .flat_map(|it| ends(conf, &facts.resolved, it.node, &it.nodes))
+        .filter(|end| end.node == facts.node && end.link == link)
+        .any(|end| end.instead.is_some_and(|at| facts.has_address(at)))
 }
 
 /// The finding if this node is not in the configuration: it was removed or renamed.
@@ -337,8 +336,8 @@ fn set_address(facts: &Facts, conf: &ClusterConf, link: u8, lost: Option<IpAddr>
     )
 }
 
-/// Checks the cluster's key.
-pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
+/// Reports a key with which Corosync would not start.
+pub(super) fn unusable_key(facts: &Facts) -> Vec<Finding> {
     let check = Check::new("key", AUTHKEY);
     let Some(conf) = facts.conf() else {
         return Vec::new();
@@ -347,11 +346,31 @@ pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
     let is_needed = conf.setting("totem", "secauth") == Some("on")
         || is_set("crypto_cipher")
         || is_set("crypto_hash");
+    let file = conf.setting("totem", "keyfile");
+    if conf.setting("totem", "key").is_some() || file.is_some_and(|file| file != AUTHKEY) {
+        return vec![check.unknown("not checked: corosync.conf names another key")];
+    }
     let copy = "copy it from another node, then 'chmod 0400 /etc/corosync/authkey' and 'systemctl restart \
                 corosync'";
     match facts.authkey {
         None if is_needed => vec![check.fail("not found", copy)],
-        None => Vec::new(),
+        Some(key) if !KEY_SIZES.contains(&key.size) => {
+            let what = format!("{} bytes are not a valid key", key.size);
+            vec![check.fail(what, copy)]
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Checks the cluster's key.
+pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
+    let check = Check::new("key", AUTHKEY);
+    let unusable = unusable_key(facts);
+    match facts
+        .authkey
+        .filter(|_| unusable.is_empty() && facts.conf().is_some())
+    {
+        None => unusable,
         Some(key) if key.mode & 0o077 != 0 || key.uid != 0 => {
             let what = format!(
                 "owner {} and mode {:04o}: who reads it can join the cluster",
@@ -362,10 +381,6 @@ pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
                 "'chown root:root /etc/corosync/authkey; chmod 0400 /etc/corosync/authkey'",
             )]
         }
-        Some(key) if !KEY_SIZES.contains(&key.size) => {
-            let what = format!("{} bytes are not a valid key", key.size);
-            vec![check.fail(what, copy)]
-        }
         Some(key) if key.mode & 0o200 != 0 => {
             let what = format!("mode {:04o}, no program has to write it", key.mode);
             vec![check.warn(what, "'chmod 0400 /etc/corosync/authkey'")]
@@ -375,7 +390,7 @@ pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Proxmox VE's own join leaves the key readable for all. That is worth changing, but no fault of this node.
-pub(crate) fn excuse_key_of_proxmox_ve(facts: &Facts, findings: &mut [Finding]) {
+pub(super) fn excuse_key_of_proxmox_ve(facts: &Facts, findings: &mut [Finding]) {
     let is_usual = |key: &Mode| key.mode == 0o644 && key.uid == 0 && KEY_SIZES.contains(&key.size);
     if !facts.authkey.as_ref().is_some_and(is_usual) {
         return;

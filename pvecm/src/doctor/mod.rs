@@ -4,6 +4,8 @@
 //! |---|---|
 //! | [`facts`] | the gathered facts |
 //! | `gather` | gathering them from files, Corosync and other nodes |
+//! | `risks`, `damage` | the failures that count for the verdict; the note on a damaged database |
+//! | `verdict`, `monitor`, `metrics` | the verdict without the slow checks: once, repeatedly, and for Prometheus |
 //! | `services` | queries to the API services of other nodes |
 //! | `certificates` | reading and checking certificates |
 //! | `access` | finding and checking who has access besides root |
@@ -13,34 +15,47 @@
 //! | `watches` | asking systemd for the services that reload others, and checking them |
 //! | `ha` | checking what HA makes of members without Proxmox VE |
 //! | `hazards` | checking `corosync.conf` against the programs of each node |
+//! | `in_force` | comparing `corosync.conf` with what runs |
+//! | `servers`, `networks` | locating storages; checking that the cluster has a network without them |
+//! | `skipped` | naming the checks that could not look |
 //! | `needed` | finding and reporting missing files of the cluster |
 //! | `moved`, `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
 //!
-//! Invariants: checks are pure functions of the facts; nothing is changed; every wait has a time
+//! Invariants: checks are pure functions of the facts; only that note is written; every wait has a time
 //! limit; what could not be checked is reported as unknown, never as good.
 
-pub(crate) mod access;
+mod access;
 mod backup;
 mod certificates;
 mod cluster;
+mod damage;
 pub mod facts;
 mod files;
 mod gather;
-pub(crate) mod ha;
-pub(crate) mod hazards;
+mod ha;
+mod hazards;
+mod in_force;
+pub(crate) mod metrics;
+pub(crate) mod monitor;
 mod moved;
 mod needed;
+mod networks;
 mod node;
 mod qdevice;
 mod replication;
-pub(crate) mod root_login;
+mod risks;
+mod root_login;
+mod servers;
 mod services;
-pub(crate) mod storage;
-pub(crate) mod strays;
+mod skipped;
+mod storage;
+mod strays;
+mod units;
+pub(crate) mod verdict;
+mod watches;
+
 #[cfg(test)]
 mod tests;
-pub(crate) mod units;
-pub(crate) mod watches;
 
 use std::fmt;
 use std::net::IpAddr;
@@ -50,13 +65,14 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 pub use facts::Facts;
-pub(crate) use files::excuse_key_of_proxmox_ve;
+use files::excuse_key_of_proxmox_ve;
 pub use gather::{gather, interfaces};
-pub(crate) use needed::add_missing_files;
+use needed::add_missing_files;
 
 use crate::error::{CommandError, CommandResult};
-use crate::host::Host;
 use crate::host::health::Health;
+use crate::host::terminal::output::notice;
+use crate::host::{Host, advice};
 
 /// Severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -146,8 +162,8 @@ pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResul
     let interfaces = interfaces();
     let is_used = |it: &&facts::Interface| addresses.contains(&it.address);
     let used: Vec<&facts::Interface> = interfaces.iter().filter(is_used).collect();
-    let storages = gather::storages(&host.paths.pve("storage.cfg"));
-    match storages.iter().find(|it| cluster::is_on_all(it, &used)) {
+    let storages = servers::by_address(&host.paths);
+    match storages.iter().find(|it| networks::is_on_all(it, &used)) {
         None => Ok(()),
         Some(storage) => Err(CommandError::refused(format!(
             "the cluster would have no link but on the network of storage '{}' ({}), whose traffic keeps \
@@ -161,7 +177,7 @@ pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResul
 /// Runs all checks.
 #[must_use]
 pub fn examine(facts: &Facts) -> Vec<Finding> {
-    let checks: [fn(&Facts) -> Vec<Finding>; 23] = [
+    let checks: [fn(&Facts) -> Vec<Finding>; 25] = [
         moved::check,
         node::mount,
         replication::check,
@@ -172,6 +188,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         node::journal,
         node::programs,
         files::configuration,
+        in_force::check,
         files::authkey,
         access::check,
         certificates::check,
@@ -183,8 +200,9 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         replication::daemons,
         cluster::links,
         cluster::packets,
-        cluster::networks,
+        networks::check,
         cluster::clocks,
+        skipped::check,
     ];
     checks.iter().flat_map(|check| check(facts)).collect()
 }
@@ -206,8 +224,38 @@ impl Report {
         Self {
             node: facts.node.clone(),
             cluster: conf.and_then(|conf| conf.cluster_name().map(str::to_owned)),
-            health: facts.health(),
+            health: facts.health_with(&risks::find(facts, &[])),
             findings,
+        }
+    }
+
+    /// Runs all checks on a node.
+    pub(crate) fn of_host(host: &Host) -> Self {
+        let (facts, gaps) = gather::gather_with_gaps(host);
+        if let Err(failure) = damage::remember(&host.paths, &facts) {
+            notice(&format!(
+                "warning: 'pvecm status' will not know the state of the database: {failure}"
+            ));
+        }
+        // These come first: they explain why a daemon has not started.
+        let mut findings = risks::of_machine(host, &facts);
+        let health = facts.health_with(&risks::find(&facts, &findings));
+        findings.extend(examine(&facts));
+        networks::admit_gaps(&gaps, &mut findings);
+        add_missing_files(host, &facts, &mut findings);
+        if host.has_proxmox_ve() {
+            excuse_key_of_proxmox_ve(&facts, &mut findings);
+        }
+        findings.extend(ha::check(host, &facts));
+        findings.extend(access::returned_keys(host));
+        findings.extend(root_login::check(host, &facts));
+        findings.extend(storage::check(host, &facts));
+        findings.extend(strays::check(host));
+        findings.extend(units::check(host, &facts));
+        findings.extend(watches::check(host));
+        Self {
+            health,
+            ..Self::new(&facts, findings)
         }
     }
 
@@ -225,7 +273,7 @@ impl Report {
     /// The report as JSON.
     #[must_use]
     pub fn document(&self) -> Value {
-        json!({
+        let mut document = json!({
             "node": self.node,
             "cluster": self.cluster,
             "healthy": self.is_healthy(),
@@ -237,7 +285,10 @@ impl Report {
                 "unknown": self.count(Level::Unknown),
             },
             "findings": self.findings,
-        })
+        });
+        advice::add_to_each(&mut document["findings"]);
+        advice::add_to_each(&mut document["health"]["problems"]);
+        document
     }
 }
 

@@ -24,6 +24,8 @@ pub(crate) struct Seen<'a> {
     pub replication: &'a Replication,
     /// The space for the database, if it is known.
     pub disk: Option<Disk>,
+    /// What the checks of `doctor` have found, of the kind [`Kind::Risk`].
+    pub risks: &'a [Problem],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -46,6 +48,8 @@ pub(crate) enum Kind {
     Quorum,
     Node,
     Qdevice,
+    /// Costs a node or quorum at the next restart or partition.
+    Risk,
     Link,
     Disk,
 }
@@ -59,6 +63,7 @@ impl From<Kind> for &str {
             Kind::Quorum => "quorum",
             Kind::Node => "node",
             Kind::Qdevice => "qdevice",
+            Kind::Risk => "risk",
             Kind::Link => "link",
             Kind::Disk => "disk",
         }
@@ -75,6 +80,9 @@ pub(crate) struct Problem {
     /// Tells a link that loses packets from one that is only slow, which has the same title.
     #[serde(skip)]
     pub is_lossy: bool,
+    /// Whether it also appears for a moment when all goes well, as between a change and its reload.
+    #[serde(skip)]
+    pub may_pass: bool,
 }
 
 impl Problem {
@@ -84,6 +92,7 @@ impl Problem {
             node: node.to_owned(),
             note,
             is_lossy: false,
+            may_pass: kind == Kind::Risk,
         }
     }
 }
@@ -112,6 +121,7 @@ pub(crate) fn judge(seen: Seen<'_>) -> Health {
         .collect();
     problems.extend(of_this_node(seen));
     problems.extend(of_disk(seen));
+    problems.extend_from_slice(seen.risks);
     let (mut asleep, mut spare_votes) = (Vec::new(), None);
     if let (Some(conf), Ok((state, nodes))) = (seen.conf, seen.ring) {
         let (sleeping, offline): (Vec<&Node>, _) = summary::offline(state, nodes, seen.conf)
@@ -161,7 +171,7 @@ fn is_safe(state: &State, conf: &ClusterConf) -> bool {
     state.quorate && (is_majority || state.votes.flags & flags::TWO_NODE != 0)
 }
 
-/// A node whose Corosync answers is awake, and belongs in the ring.
+/// A node whose host answers is awake, and belongs in the ring.
 fn sleeps(seen: Seen<'_>, node: &Node) -> bool {
     seen.replication.is_marked(node.id, Mark::Sleeps) && node.reachable != Some(true)
 }
@@ -249,10 +259,14 @@ fn of_disk(seen: Seen<'_>) -> Option<Problem> {
     ))
 }
 
+/// The title for a node that is marked as one that sleeps, but runs.
+pub(crate) const AWAKE: &str = "Awake";
+/// The title for risks that are unknown.
+pub(crate) const UNCHECKED: &str = "Its checks time out";
 const ISOLATED: &str = "Isolated";
 
 /// The name of a node in verdicts and metrics.
-pub(super) fn name_of(node: &Node) -> String {
+pub(crate) fn name_of(node: &Node) -> String {
     node.name
         .clone()
         .unwrap_or_else(|| format!("node {}", node.id))
@@ -261,6 +275,20 @@ pub(super) fn name_of(node: &Node) -> String {
 fn of_nodes(seen: Seen<'_>, state: &State, offline: &[&Node]) -> Vec<Problem> {
     let offline = offline.iter().map(|node| {
         let name = name_of(node);
+        if seen.replication.is_marked(node.id, Mark::Sleeps) && !sleeps(seen, node) {
+            let what = format!("{name} is awake, but not in the ring");
+            return Problem {
+                // It is in that state whenever it boots or shuts down.
+                may_pass: true,
+                ..warning(
+                    Kind::Node,
+                    &name,
+                    AWAKE,
+                    what,
+                    "run 'pvecm doctor' on that node",
+                )
+            };
+        }
         let what = format!("{name} is offline");
         warning(
             Kind::Node,
@@ -285,7 +313,7 @@ fn of_daemon(daemon: &Daemon, is_own: bool) -> Option<Problem> {
     const SEE_LOG: &str = "see 'journalctl -u pve-cluster' on that node";
     let name = &daemon.name;
     let (title, what, remedy) = if let Some(why) = &daemon.read_only {
-        // For this node, the notes of the replication report it.
+        // `Replication::notes` already reports that this node is read-only.
         (!is_own).then(|| {
             (
                 "Node read-only",
@@ -306,7 +334,9 @@ fn of_daemon(daemon: &Daemon, is_own: bool) -> Option<Problem> {
             format!("{name} does not keep up with the changes"),
             SEE_LOG,
         )
-    } else if is_own && (!daemon.mounted || daemon.in_sync == Some(false)) {
+    } else if is_own
+        && (!daemon.mounted || [daemon.in_sync, daemon.writable].contains(&Some(false)))
+    {
         let remedy = "if that lasts, 'journalctl -u pve-cluster' names the node that it waits for";
         (
             "Synchronizing",
@@ -372,6 +402,7 @@ fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
     let title = match (kind, names.len()) {
         (Kind::Node, 1) => "1 node offline".to_owned(),
         (Kind::Node, count) => format!("{count} nodes offline"),
+        (Kind::Risk, _) => "At risk".to_owned(),
         (Kind::Link, _) => "Link problem".to_owned(),
         _ => note.title.clone(),
     };
@@ -385,6 +416,7 @@ fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
         Kind::Quorum => format!("{cluster} has no quorum and is read-only"),
         Kind::Node => format!("{cluster} continues without {}", names.join(", ")),
         Kind::Qdevice => format!("The QDevice gives no vote to {}", names.join(", ")),
+        Kind::Risk => format!("{node} is at risk: {}", note.title.to_lowercase()),
         Kind::Link => format!("{cluster} has a link problem"),
         Kind::Disk => format!("The disk of {node} is nearly full"),
     };
