@@ -15,6 +15,7 @@
 
 mod abandoned;
 mod drive;
+mod events;
 mod freshness;
 mod readers;
 mod report;

@@ -157,9 +157,19 @@ pub(super) fn programs_of(status: &Status, node: &str) -> Programs {
     Programs::parse(state["programs"].as_str().or(shown).unwrap_or_default())
 }
 
+/// Whether the daemon of a node is connected, and writes [events](super::events) to the cluster log.
+pub(super) fn logs_events(status: &Status, id: u32) -> bool {
+    let mut nodes = status.cluster().into_iter().flat_map(|it| &it.nodes);
+    let node = nodes.find(|node| node.id == id && status.is_online(id));
+    let announced = node.and_then(|node| status.value(&node.name, STATE_KEY));
+    serde_json::from_slice(&announced.unwrap_or_default())
+        .is_ok_and(|state: Value| state["logs_events"] == true)
+}
+
 fn own_state(summary: &Summary, own: u32, programs: Programs) -> Value {
     json!({
         "programs": programs.to_string(),
+        "logs_events": true,
         "version": env!("CARGO_PKG_VERSION"),
         "writable": summary.is_writable,
         "in_sync": summary.is_synced && summary.read_only.is_none() && summary.refused.is_none(),

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use super::{
     BEHIND, Core, Shared,
     drive::{self, Leaving},
-    report::Reporter,
+    events::{Events, unconnected},
+    report::{Reporter, logs_events},
     sockets::SocketState,
     starts::Start,
     workers::SyncJob,
@@ -47,6 +48,15 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// How often the file for `pvecm` is looked at while messages arrive.
 const REPORT: Duration = Duration::from_millis(100);
+
+/// How long after the start a lack of Corosync or quorum is no reason for a warning.
+const START_GRACE: Duration = Duration::from_secs(30);
+
+/// How long an entry of the cluster log waits for the status group; its time is that of the writing.
+const EVENT_DELAY_MAX: Duration = Duration::from_secs(5);
+
+const RETRYING: &str = "retrying until it responds";
+const READ_ONLY: &str = "/etc/pve is read-only until a majority of the nodes is connected again";
 
 struct Queued {
     message: Bytes,
@@ -89,6 +99,11 @@ pub(super) struct Runner<G> {
     connect_failure: Option<String>,
     nodes: NodeList,
     is_quorate: bool,
+    /// The end of [`START_GRACE`], until the first quorum.
+    starts_until: Option<Instant>,
+    events: Events,
+    /// When those are written at the latest.
+    events_at: Option<Instant>,
 }
 
 impl<G: Group> Runner<G> {
@@ -107,6 +122,9 @@ impl<G: Group> Runner<G> {
             connect_failure: None,
             nodes: NodeList::default(),
             is_quorate: false,
+            starts_until: Some(now + START_GRACE),
+            events: Events::default(),
+            events_at: None,
         }
     }
 
@@ -144,6 +162,7 @@ impl<G: Group> Runner<G> {
                 shared.freshness.drained(at);
             }
             self.tick();
+            self.log_events();
             self.drain_status();
         }
         // Log entries of the shutdown.
@@ -256,7 +275,10 @@ impl<G: Group> Runner<G> {
             Err(error) => {
                 let text = error.to_string();
                 if self.connect_failure.as_ref() != Some(&text) {
-                    tracing::warn!("{text}; retrying until it responds");
+                    match self.starts_until {
+                        Some(_) => tracing::info!("{text}; {RETRYING}"),
+                        None => tracing::warn!("{text}; {RETRYING}"),
+                    }
                 }
                 self.connect_failure = Some(text);
             }
@@ -300,6 +322,7 @@ impl<G: Group> Runner<G> {
             GroupEvent::Quorum { quorate, members } => self.log_quorum(*quorate, members),
             GroupEvent::NodeList(nodes) => {
                 status.lock().app_mut().set_cluster(cluster_config(nodes));
+                self.events.handle_nodes(&self.nodes, nodes);
                 self.nodes = nodes.clone();
             }
             GroupEvent::Disconnected { reason } => {
@@ -309,6 +332,7 @@ impl<G: Group> Runner<G> {
                 status.restart();
                 status.app_mut().disconnected();
                 self.is_quorate = false;
+                self.events.handle_disconnected();
                 self.connect_at = clock::monotonic();
                 self.status = Membership::new(self.connect_at);
             }
@@ -361,24 +385,50 @@ impl<G: Group> Runner<G> {
     }
 
     fn log_quorum(&mut self, quorate: bool, online: &[u32]) {
+        self.events.handle_quorum(&self.nodes, quorate, online);
         if std::mem::replace(&mut self.is_quorate, quorate) == quorate {
             return;
         }
         if quorate {
+            self.starts_until = None;
             return tracing::info!("node has quorum");
         }
-        let missing = self.nodes.nodes.iter();
-        let missing = missing.filter(|node| !online.contains(&node.id));
-        let missing: Vec<&str> = missing.map(|node| node.name.as_str()).collect();
         tracing::warn!(
-            "node lost quorum: no connection to {}; /etc/pve is read-only until a majority of the \
-             nodes is connected again",
-            if missing.is_empty() {
-                "a majority".to_owned()
-            } else {
-                missing.join(", ")
-            }
+            "node lost quorum: {}; {READ_ONLY}",
+            unconnected(&self.nodes, online)
         );
+    }
+
+    /// Reports a start that has not led to quorum. A healthy one also lacks Corosync and the other nodes at first.
+    fn log_slow_start(&mut self, now: Instant) {
+        if self.starts_until.take_if(|until| now >= *until).is_some() {
+            match &self.connect_failure {
+                Some(text) => tracing::warn!("{text}; {RETRYING}"),
+                None => tracing::warn!("node has no quorum yet; {READ_ONLY}"),
+            }
+        }
+    }
+
+    /// An entry that is written during a synchronization reaches the others only with the next one, so this waits
+    /// for its end.
+    fn log_events(&mut self) {
+        if self.events.is_empty() {
+            return;
+        }
+        let (now, status) = (clock::monotonic(), self.shared.status.lock());
+        if status.mode() != Mode::Synced
+            && now < *self.events_at.get_or_insert(now + EVENT_DELAY_MAX)
+        {
+            return;
+        }
+        self.events_at = None;
+        let entries = self
+            .events
+            .take(status.own().node, |id| logs_events(status.app(), id));
+        drop(status);
+        for (priority, text) in entries {
+            self.shared.status.log(priority, "cluster", &text);
+        }
     }
 
     fn tick(&mut self) {
@@ -387,6 +437,7 @@ impl<G: Group> Runner<G> {
             return;
         }
         self.tick_at = now + TICK;
+        self.log_slow_start(now);
         if let Some(start) = self.start.take_if(|start| start.has_settled(now)) {
             start.forget();
         }

@@ -405,6 +405,11 @@ async function remove([member]) {
   await button(page, 'Continue');
   await heading(page, 'All 2 nodes of lab online');
   await mistype(page);
+  await page.getByRole('link', { name: 'Log', exact: true }).click();
+  for (const event of ['added n3 to', 'n3 went offline', 'removed n3 from']) {
+    await page.getByText(event).first().waitFor();
+  }
+  await fitsPhone(page, 'events');
 }
 
 /** Edits all addresses to a network that does not exist, and back. */
