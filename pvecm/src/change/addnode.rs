@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
 
+use super::rollout;
 use super::step::{self, Change, Node, Step, print_plan};
 use crate::change::join::member;
 use crate::change::{self, need_root};
@@ -126,7 +127,7 @@ pub fn admit(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResul
     let Addition { decision, .. } = addition;
     Ok(Admitted {
         authkey,
-        conf: decision.text,
+        conf: decision.new.text(),
         warnings: decision.warnings,
     })
 }
@@ -142,7 +143,8 @@ impl<'a> Change<'a> for Addition<'a> {
     fn steps(&self) -> Vec<Step<'a, Self>> {
         let name = self.name;
         let conf = self.node.host.paths.cluster_conf();
-        let text = String::from_utf8_lossy(&self.decision.text);
+        let text = self.decision.new.text();
+        let text = String::from_utf8_lossy(&text);
         let mut steps = vec![
             Step::repeatable(
                 "merge this node's SSH key into the list of the cluster",
@@ -189,9 +191,9 @@ impl Addition<'_> {
 
     /// Adds the node to the configuration, and waits until the ring has applied it.
     fn write_conf(&mut self, transaction: &mut Transaction) -> CommandResult {
-        let Node { host, machine } = self.node;
-        transaction.write_conf(host, &self.decision.text)?;
-        await_version(machine, self.decision.version, IN_FORCE)
+        let Decision { old, new, .. } = &self.decision;
+        rollout::write(self.node, transaction, old, new)?;
+        await_version(self.node.machine, new.version(), IN_FORCE)
     }
 }
 
@@ -330,13 +332,14 @@ struct Decision {
     admission: Admission,
     /// It gets its vote once it is online, and does not confirm that itself.
     is_watched: bool,
-    text: Vec<u8>,
-    version: u64,
+    old: ClusterConf,
+    new: ClusterConf,
     warnings: Vec<String>,
 }
 
 fn decide(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<Decision> {
-    let (mut conf, mut warnings) = clusterconf::verified(host)?;
+    let (old, mut warnings) = clusterconf::verified(host)?;
+    let mut conf = old.clone();
     let links = clusterconf::resolved(&conf, ClusterConf::addresses(&args.links.given()))?;
     let present = online_nodes(machine, &conf)?;
     let joiner = Joiner {
@@ -365,8 +368,8 @@ fn decide(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<D
     Ok(Decision {
         is_watched: held && !args.probation,
         admission,
-        text: conf.text(),
-        version: conf.version(),
+        old,
+        new: conf,
         warnings,
     })
 }

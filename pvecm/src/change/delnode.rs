@@ -12,6 +12,7 @@ use std::time::Duration;
 use corosync_os::text::ShellCommand;
 
 use super::leftovers::Leftovers;
+use super::rollout;
 use super::step::{self, Change, Node, Step, print_plan};
 use crate::change::qdevice::DepartingNode;
 use crate::change::{self, dependents, need_root};
@@ -114,8 +115,8 @@ struct Removal<'a> {
 /// The entry of the node in the cluster configuration.
 struct Entry {
     node: NodeEntry,
-    /// All nodes before the removal.
-    before: Vec<NodeEntry>,
+    /// The configuration before the removal.
+    before: ClusterConf,
     /// The configuration without it.
     conf: ClusterConf,
 }
@@ -132,7 +133,7 @@ impl<'a> Removal<'a> {
                 for line in dependents::of_node(host, &node)? {
                     machine.report(&line);
                 }
-                let before = conf.nodes();
+                let before = conf.clone();
                 conf.remove_node(&node.name)
                     .map_err(CommandError::refused)?;
                 Some(Entry { node, before, conf })
@@ -166,14 +167,16 @@ impl<'a> Removal<'a> {
 impl<'a> Change<'a> for Removal<'a> {
     fn steps(&self) -> Vec<Step<'a, Self>> {
         let mut steps = Vec::new();
-        if let Some(Entry { conf, .. }) = &self.entry {
+        if let Some(Entry { before, conf, .. }) = &self.entry {
             let path = self.node.host.paths.cluster_conf();
-            let text = conf.text();
-            let shown = String::from_utf8_lossy(&text).into_owned();
+            let (before, conf) = (before.clone(), conf.clone());
+            let shown = String::from_utf8_lossy(&conf.text()).into_owned();
             steps.extend([
                 Step::new(
                     format!("write '{}':\n{shown}", path.display()),
-                    move |it: &mut Self, transaction| transaction.write_conf(it.node.host, &text),
+                    move |it: &mut Self, transaction| {
+                        rollout::write(it.node, transaction, &before, &conf)
+                    },
                 ),
                 Step::new("wait until its votes are not needed", |it: &mut Self, _| {
                     it.wait_until_unneeded()
@@ -200,7 +203,7 @@ impl Removal<'_> {
     fn wait_until_unneeded(&mut self) -> CommandResult {
         let machine = self.node.machine;
         if let Some(Entry { node, before, conf }) = &self.entry {
-            self.running = running_id(machine, conf, node, before);
+            self.running = running_id(machine, conf, node, &before.nodes());
         }
         // The interruption may have caused the failure.
         machine.checkpoint()
@@ -234,7 +237,7 @@ impl Removal<'_> {
                 ));
             }
         }
-        if let Err(failure) = settle(self.node, before, conf) {
+        if let Err(failure) = settle(self.node, &before.nodes(), conf) {
             removed.remains.push(format!("warning: {failure}"));
         }
         // Without its Corosync, the service of the QDevice ends at once.

@@ -117,7 +117,7 @@ fn drop_entry(Node { host, machine }: Node<'_>) -> CommandResult<(ClusterConf, V
     for line in ssh::purge_own(host)? {
         machine.report(&format!("removed: {line}"));
     }
-    clusterconf::write(host, &silent.text())?;
+    clusterconf::replace(host, &old, &silent)?;
     let (before, after) = (
         NodeEntry::votes_of(&old.nodes()),
         NodeEntry::votes_of(&new.nodes()),
@@ -129,9 +129,8 @@ fn drop_entry(Node { host, machine }: Node<'_>) -> CommandResult<(ClusterConf, V
         if after < before {
             lower_expected(machine, before, after)?;
         }
-        clusterconf::unchanged(host, &silent)?;
     }
-    clusterconf::write(host, &new.text())?;
+    clusterconf::replace(host, &silent, &new)?;
     Ok((new, others))
 }
 

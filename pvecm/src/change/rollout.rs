@@ -165,7 +165,7 @@ impl<'a> Change<'a> for Rollout<'a> {
 }
 
 /// Writes a configuration, unless the one before it was modified concurrently.
-fn write(
+pub(super) fn write(
     node: Node<'_>,
     transaction: &mut Transaction,
     before: &ClusterConf,

@@ -57,11 +57,13 @@ pub fn unchanged(host: &Host, last: &ClusterConf) -> CommandResult {
     if current.text() == last.text() {
         return Ok(());
     }
+    let found = match (current.version(), last.version()) {
+        (found, known) if found == known => format!("another text with version {found}"),
+        (found, known) => format!("version {found} instead of {known}"),
+    };
     Err(CommandError::failed(format!(
-        "'{}' was modified concurrently: it has version {} instead of {}, and was not overwritten",
-        host.paths.cluster_conf().display(),
-        current.version(),
-        last.version()
+        "'{}' was modified concurrently: it has {found}, and was not overwritten",
+        host.paths.cluster_conf().display()
     )))
 }
 

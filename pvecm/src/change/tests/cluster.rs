@@ -233,6 +233,16 @@ fn lost_lock_prevents_write() {
 }
 
 #[test]
+fn concurrent_edit_with_same_version_is_kept() {
+    for command in [add, delete] {
+        let (node, edited) = (member(), CONF.replace("ipv4-6", "ipv4"));
+        node.edited_conf.replace(Some(edited.clone()));
+        command(&node).assert_fails("another text with version 4");
+        assert_eq!(node.host.read("etc/pve/corosync.conf"), edited);
+    }
+}
+
+#[test]
 fn addnode_watches_node_that_costs_quorum() {
     let node = member();
     add_and_watch(&node).unwrap();

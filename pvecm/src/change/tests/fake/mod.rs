@@ -65,6 +65,8 @@ pub struct Fake {
     is_in_local_mode: Cell<bool>,
     /// A configuration that another process writes while the node's files are created.
     pub concurrent_conf: RefCell<Option<String>>,
+    /// One that it writes before the next step.
+    pub edited_conf: RefCell<Option<String>>,
     pub ring: FakeRing,
     pub network: parts::FakeNetwork,
     pub cluster: joining::Cluster,
@@ -116,6 +118,7 @@ impl Fake {
             effect: Self::control_file_system,
             is_in_local_mode: Cell::new(false),
             concurrent_conf: RefCell::default(),
+            edited_conf: RefCell::default(),
             ring: FakeRing {
                 id: 1,
                 applied: Cell::new(4),
@@ -229,6 +232,9 @@ impl Machine for Fake {
     }
 
     fn checkpoint(&self) -> CommandResult {
+        if let Some(text) = self.edited_conf.take() {
+            self.host.write("etc/pve/corosync.conf", text);
+        }
         self.pass(Point::Checkpoint)?;
         match self.is_interrupted() {
             true => Err(interrupted()),
