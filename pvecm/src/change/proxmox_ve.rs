@@ -10,12 +10,16 @@
 //! A reload executes a daemon again, and leaves its tasks and the guests running.
 
 use std::fs;
+use std::iter::once;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use super::step::Node;
 use crate::error::{CommandError, CommandResult};
+use crate::host::keys::cert;
 use crate::host::lock::NodeLock;
-use crate::host::system::reload_api;
+use crate::host::network::API_PORT;
+use crate::host::system::{poll_for, reload_api};
 use crate::host::terminal::output::waiting;
 use crate::host::{Host, services, wait};
 
@@ -37,6 +41,8 @@ const PID_FILES: [&str; 6] = [
 ];
 /// How long they may take to load on a busy node.
 const LOADING: Duration = Duration::from_secs(120);
+/// The old workers of `pveproxy` accept connections for 5 s after the new ones have started.
+const OLD_WORKERS: Duration = Duration::from_secs(6);
 /// Services that keep only the name, and cannot reload.
 const NAMED: [&str; 3] = [
     "proxmox-firewall.service",
@@ -48,9 +54,48 @@ const FIREWALL_RELOAD: Duration = Duration::from_secs(30);
 
 /// Reloads the services that keep the node's name, address or keys; reports what fails.
 pub(super) fn reload(node: Node<'_>) {
+    reload_with_api(node, &DAEMONS);
+}
+
+/// Reloads the API and `units`, and waits for `pveproxy`: other nodes cannot reach this one while that shows
+/// another certificate than the file has.
+fn reload_with_api(node: Node<'_>, units: &[&str]) {
     await_earlier_reloads(node);
+    let is_outdated = proxy_is_current(node) == Some(false);
     warn(node, reload_api(node.machine));
-    reload_these(node, &DAEMONS);
+    reload_these(node, units);
+    if is_outdated {
+        await_proxy(node);
+    }
+}
+
+/// Whether `pveproxy` shows the node's certificate; nothing if it does not respond.
+fn proxy_is_current(Node { host, machine }: Node<'_>) -> Option<bool> {
+    if !host.has_proxmox_ve() {
+        return None;
+    }
+    // It may listen on one address only.
+    let network = machine.network();
+    let mut addresses = once(Ipv4Addr::LOCALHOST.into()).chain(network.own_address(host));
+    let shown = addresses.find_map(|it| network.certificate_at(SocketAddr::new(it, API_PORT)))?;
+    Some(cert::fingerprints(host, host.name.as_str()).contains(&shown))
+}
+
+/// The change is complete by now, so a `pveproxy` that does not follow is no error.
+fn await_proxy(node: Node<'_>) {
+    let _waiting = waiting("pveproxy to serve the new certificate");
+    let mut since = None;
+    let is_steady = || {
+        let is_current = proxy_is_current(node) == Some(true);
+        since = is_current.then(|| since.unwrap_or_else(wait::now));
+        (since?.elapsed() >= node.machine.time_limit(OLD_WORKERS)).then_some(())
+    };
+    if poll_for(node.machine, LOADING, is_steady) != Ok(Some(())) {
+        node.machine.report(
+            "warning: pveproxy does not serve the new certificate yet, so other nodes get error 596 for this \
+             one; if that lasts, run 'systemctl restart pveproxy'",
+        );
+    }
 }
 
 /// A reload is a SIGHUP, which kills a daemon that is still loading after the last one.
@@ -84,10 +129,9 @@ fn warn(node: Node<'_>, failures: Vec<CommandError>) {
     }
 }
 
-/// Runs `work`, and reloads the API if the node has another certificate afterwards. Other nodes compare
-/// the one that `pveproxy` shows with the file, and it reads that only when it starts.
+/// Runs `work`, and reloads the API if the node has another certificate afterwards.
 pub(crate) fn following_certificate<T>(node: Node<'_>, work: impl FnOnce() -> T) -> T {
-    let Node { host, machine } = node;
+    let host = node.host;
     if !host.has_proxmox_ve() {
         return work();
     }
@@ -95,13 +139,12 @@ pub(crate) fn following_certificate<T>(node: Node<'_>, work: impl FnOnce() -> T)
     let before = fs::read(&path).ok();
     let done = work();
     if fs::read(&path).ok() != before {
-        await_earlier_reloads(node);
-        warn(node, reload_api(machine));
+        reload_with_api(node, &[]);
     }
     done
 }
 
-/// Keeps the rules of `pve-firewall` as they are, by holding the lock of its updates. It would remove all
+/// Keeps the rules of `pve-firewall` as they are, by holding the lock of its updates. It may remove all
 /// rules while `/etc/pve` is not mounted, and those of guests that are under another name of the node.
 #[derive(Debug)]
 pub(super) struct Firewall {

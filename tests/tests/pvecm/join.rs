@@ -13,10 +13,11 @@ use tests::threads::{End, in_background};
 use crate::joining::{
     PASSWORD, cluster_of_one, fingerprint, secret, serve, token, with_password, with_token,
 };
+use crate::stand_in::start_proxy;
 use crate::support::{fails_with, fresh};
 
 /// Drops everything that a host sends to the ring.
-const MUTE: &str = "nft 'add table inet mute' && \
+pub(crate) const MUTE: &str = "nft 'add table inet mute' && \
                     nft 'add chain inet mute out { type filter hook output priority 0; }' && \
                     nft 'add rule inet mute out udp dport 5405-5412 drop'";
 
@@ -344,4 +345,23 @@ fn failed_join_rolls_back_both_nodes() {
     assert_contains(&text, "was interrupted earlier");
     nodes.await_online(&[1, 2]).unwrap();
     nodes.await_equal(&[1, 2]).unwrap();
+}
+
+#[test]
+#[ignore = "waits for two reloads"]
+fn join_and_rollover_wait_for_pveproxy() {
+    let nodes = or_skip!(fresh(&[Lite, Lite]));
+    cluster_of_one(&nodes, 1);
+    nodes.pvecm(1, "certs rollover announce");
+    start_proxy(&nodes, 2);
+    let add = format!("add {}", with_token(&nodes, 1, 2));
+    for command in [&add, "certs rollover switch"] {
+        let said = nodes.pvecm(2, command);
+        assert!(!said.contains("does not serve"), "{said}");
+        // An old worker would take one of two connections.
+        nodes.host(2).run(
+            "for _ in 1 2; do openssl s_client -connect 127.0.0.1:8006 | openssl x509 | \
+             cmp - /etc/pve/local/pve-ssl.pem || exit; done",
+        );
+    }
 }

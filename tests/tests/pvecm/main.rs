@@ -23,6 +23,7 @@ mod remedies;
 mod restore;
 mod root_keys;
 mod serve;
+mod stand_in;
 mod state;
 mod support;
 mod watch;

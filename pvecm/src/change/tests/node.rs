@@ -5,6 +5,7 @@ use crate::change::create::Creation;
 use crate::change::leave::{LeavePlan, Separation};
 use crate::change::proxmox_ve::following_certificate;
 use crate::change::step::{plan, run_on_node};
+use crate::cluster::value::Fingerprint;
 use crate::error::CommandResult;
 use crate::test_support::{conf, text};
 
@@ -112,6 +113,20 @@ fn proxy_of_proxmox_ve_is_reloaded_for_a_new_certificate_only() {
             .iter()
             .any(|call| call.ends_with("pveproxy.service"));
         assert_eq!(reloads, is_new);
+    }
+}
+
+#[test]
+fn proxy_that_keeps_old_certificate_is_named() {
+    for shown in [Some(Fingerprint::new([1; 32])), None] {
+        let mut node = single();
+        node.install_proxmox_ve();
+        node.network.certificate = shown;
+        following_certificate(node.node(), || node.node().update_files()).unwrap();
+        assert_eq!(
+            node.said().contains("'systemctl restart pveproxy'"),
+            shown.is_some()
+        );
     }
 }
 

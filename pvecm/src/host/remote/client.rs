@@ -205,6 +205,15 @@ impl<'a> Client<'a> {
         self.connect(trust).map(drop)
     }
 
+    /// The fingerprint of the server's certificate, which is not verified.
+    pub(crate) fn certificate(&self) -> Result<Fingerprint, CallError> {
+        // No certificate has this fingerprint, so the error names the one that the server has.
+        match self.verify_certificate(Trust::Pinned(Fingerprint::new([0; 32]))) {
+            Err(CallError::Untrusted(found)) => Ok(found),
+            other => Err(other.err().unwrap_or(CallError::Late)),
+        }
+    }
+
     fn connect(&self, trust: Trust) -> Result<SslStream<TcpStream>, CallError> {
         let Target { host, port } = &self.target;
         let found = (host.as_str(), *port).to_socket_addrs();

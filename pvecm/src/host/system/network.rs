@@ -6,10 +6,12 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use ipnet::IpNet;
 
 use super::{Machine as _, ThisMachine};
+use crate::cluster::value::Fingerprint;
 use crate::error::CommandResult;
 use crate::host::Host;
 use crate::host::network::reach::{self, Reach};
 use crate::host::network::{local_addresses, local_networks, packets, resolve};
+use crate::host::remote::client::{Client, Target};
 
 /// Lists addresses, resolves names, and probes other hosts.
 pub trait Network {
@@ -40,6 +42,11 @@ pub trait Network {
     /// For each pair, the packet size that does not get from the first address to the second, if
     /// shorter packets do.
     fn too_large(&self, pairs: &[(IpAddr, IpAddr)]) -> Vec<Option<usize>>;
+
+    /// The certificate that a TLS server shows, if it responds.
+    fn certificate_at(&self, _server: SocketAddr) -> Option<Fingerprint> {
+        None
+    }
 }
 
 impl Network for ThisMachine {
@@ -70,5 +77,13 @@ impl Network for ThisMachine {
 
     fn too_large(&self, pairs: &[(IpAddr, IpAddr)]) -> Vec<Option<usize>> {
         packets::too_large(pairs)
+    }
+
+    fn certificate_at(&self, server: SocketAddr) -> Option<Fingerprint> {
+        let target = Target::new(&server.ip().to_string(), server.port());
+        Client::new(target, &|| self.is_interrupted())
+            .ok()?
+            .certificate()
+            .ok()
     }
 }

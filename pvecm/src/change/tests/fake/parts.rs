@@ -10,6 +10,7 @@ use super::{Fake, Point};
 use crate::change::tests::qdevice;
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::quorum;
+use crate::cluster::value::Fingerprint;
 use crate::error::CommandResult;
 use crate::host::keys::{ssh, updatecerts::UpdateOptions};
 use crate::host::network::reach::Reach;
@@ -196,6 +197,8 @@ pub struct FakeNetwork {
     pub reach: Reach,
     /// Packets of this size are lost.
     pub too_large: Option<usize>,
+    /// What the API of the node shows.
+    pub certificate: Option<Fingerprint>,
 }
 
 impl FakeNetwork {
@@ -208,6 +211,7 @@ impl FakeNetwork {
             is_port_busy: false,
             reach: Reach::Answered,
             too_large: None,
+            certificate: None,
         }
     }
 }
@@ -229,6 +233,10 @@ impl Network for FakeNetwork {
     fn resolve(&self, name: &str) -> Vec<IpAddr> {
         let own = (name == self.name.0).then_some(self.name.1);
         own.or(name.parse().ok()).into_iter().collect()
+    }
+
+    fn certificate_at(&self, _: SocketAddr) -> Option<Fingerprint> {
+        self.certificate
     }
 
     fn is_free(&self, _: SocketAddr) -> bool {
