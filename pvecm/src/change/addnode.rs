@@ -361,8 +361,10 @@ fn decide(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<D
     let there = present
         .iter()
         .filter(|node| node.name != args.node.as_str());
-    let held = NodeEntry::votes_of(there) <= expected / 2;
-    if held || args.probation {
+    let there = NodeEntry::votes_of(there);
+    let may_wait = !needs_votes_at_once(&conf, args, there)?;
+    let held = may_wait && there <= expected / 2;
+    if held || may_wait && args.probation {
         conf.set_probation(args.node.as_str());
     }
     Ok(Decision {
@@ -372,6 +374,30 @@ fn decide(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<D
         new: conf,
         warnings,
     })
+}
+
+/// Whether the other nodes, which have `present` votes, are only quorate with their QDevice. The new node gets
+/// that vote after the join, so on probation it would never have quorum. The QDevice keeps the others quorate instead.
+///
+/// # Errors
+/// If too few nodes are online for that.
+fn needs_votes_at_once(conf: &ClusterConf, args: &Addnode, present: u64) -> CommandResult<bool> {
+    let name = args.node.as_str();
+    let mut waiting = conf.clone();
+    waiting.set_probation(name);
+    if !conf.has_device() || waiting.is_majority(present) {
+        return Ok(false);
+    }
+    // An admin who joins a node by hand can give it the QDevice first.
+    let gets_in =
+        !args.probation || conf.is_majority(present + NodeEntry::votes_of(&conf.node(name)));
+    if gets_in && conf.is_majority(present + conf.device_votes()) {
+        return Ok(true);
+    }
+    Err(CommandError::refused(format!(
+        "cannot add node '{name}': too few nodes are online for quorum during the join, even with the QDevice; \
+         start the others, or remove them with 'pvecm delnode'"
+    )))
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@
 //! | runs this command | the node itself: it requests probation, and confirms when it is online |
 //! | runs another one | the member that added it waits for it: [`grant_votes`](crate::change::addnode::grant_votes) |
 //!
+//! There is no probation if the members need their QDevice for quorum.
+//!
 //! Invariant: the entry of a node on probation contains `quorum_votes: 0`. An entry without that
 //! key has one vote, as in Corosync.
 

@@ -5,14 +5,16 @@ use std::fs;
 use serde_json::Value;
 use tests::expect::{assert_contains, await_quorum};
 use tests::lab::corosync::Messaging::{self, Corosync, Lite};
-use tests::lab::services::PveLab;
+use tests::lab::services::{LOGS, PveLab};
 use tests::lab::{Requirement, available};
 use tests::or_skip;
 
 use crate::hardened::harden;
 use crate::health::await_problem;
+use crate::join::MUTE;
 use crate::joining::{answering_ssh, serve, set_password, with_token};
 use crate::remedies::{follow, remedy};
+use crate::stand_in::start_proxy;
 use crate::support::{all_vote, await_text, create, fails_with, fresh, join, link_args, step};
 
 /// The end of `pvecm status`, as Proxmox VE's documentation shows it.
@@ -377,6 +379,88 @@ fn qdevice_needs_no_ssh_between_nodes() {
     step("left", || nodes.pvecm(1, "leave --yes"));
     nodes.await_online(&[2]).unwrap();
     assert_eq!(left(&nodes, 1), "");
+}
+
+#[test]
+fn qdevice_key_goes_only_to_proven_member() {
+    let nodes = or_skip!(fresh(&[Lite]));
+    start_proxy(&nodes, 1);
+    fails_with(
+        &nodes,
+        1,
+        "qdevice on 127.0.0.1 receive <<<secret",
+        1,
+        "does not prove",
+    );
+    let log = nodes.host(1).run(&format!("cat {LOGS}/pveproxy.log"));
+    assert!(
+        log.contains("task=look") && !log.contains("secret"),
+        "{log}"
+    );
+}
+
+/// The second of two hardened nodes is removed and added, then reinstalled; then a third one comes and goes.
+fn replace_partner(messaging: &[Messaging]) {
+    let nodes = or_skip!(cluster_and_server(messaging));
+    set_up(&nodes, 1, 3, "");
+    await_votes(&nodes, &[1, 2], 3);
+    install(&nodes, 3, "corosync-qdevice");
+    for id in 1..=3 {
+        harden(&nodes, id);
+        serve(&nodes, id);
+    }
+    let add = |command: &str, id: usize| {
+        let line = format!("{command} {}", with_token(&nodes, 1, id));
+        let said = step(command, || nodes.pvecm(id, &line));
+        assert!(
+            said.contains("start corosync-qdevice") && !said.contains("qdevice repair"),
+            "{said}"
+        );
+        await_votes(&nodes, &[1, 2, 3][..id], id + 1);
+    };
+    let remove = |id: usize| {
+        let said = step("delnode", || {
+            nodes.pvecm(1, &format!("delnode n{id} --purge 2>&1"))
+        });
+        await_votes(&nodes, &[1, 2][..id - 1], id);
+        assert!(
+            !nodes.host(id).path("/etc/corosync/qdevice").exists(),
+            "{said}"
+        );
+    };
+    remove(2);
+    nodes.pvecm(2, "leave --yes");
+    // A join that fails leaves the first node with quorum.
+    nodes.host(2).run(MUTE);
+    let muted = format!("add {} --timeout 5", with_token(&nodes, 1, 2));
+    fails_with(&nodes, 2, &muted, 1, "no quorum within");
+    await_votes(&nodes, &[1], 2);
+    nodes.host(2).run("nft delete table inet mute");
+    add("add", 2);
+
+    nodes.host(2).run(
+        "systemctl stop corosync-qdevice corosync pve-cluster && \
+         rm -r /etc/corosync/* /var/lib/pve-cluster/* && systemctl start pve-cluster",
+    );
+    await_votes(&nodes, &[1], 2);
+    nodes.await_online(&[1]).unwrap();
+    let third = format!("add {}", with_token(&nodes, 1, 3));
+    fails_with(&nodes, 3, &third, 2, "too few nodes are online");
+    add("readd", 2);
+    add("add", 3);
+    remove(3);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn hardened_nodes_join_corosync_with_qdevice() {
+    replace_partner(&[Corosync, Lite]);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn hardened_nodes_join_lite_with_qdevice() {
+    replace_partner(&[Lite, Corosync]);
 }
 
 #[test]

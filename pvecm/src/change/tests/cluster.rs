@@ -19,7 +19,9 @@ use crate::host::undo::journal;
 use crate::host::undo::rollback::recover;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{clusterconf, wait};
-use crate::test_support::{AssertResult as _, AssertText as _, assert_error, command, text};
+use crate::test_support::{
+    AssertResult as _, AssertText as _, assert_error, command, conf, ip, text,
+};
 
 const CONF: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_version: 4\n  ip_version: \
                     ipv4-6\n  interface {\n    linknumber: 0\n  }\n}\nnodelist {\n  node {\n    name: \
@@ -247,6 +249,41 @@ fn addnode_watches_node_that_costs_quorum() {
     let node = member();
     add_and_watch(&node).unwrap();
     assert_eq!(*node.ring.awaited.borrow(), ["n3"]);
+}
+
+#[test]
+fn node_votes_at_once_if_members_need_qdevice() {
+    // The nodes at the setup of the QDevice, those that are left and online, the one that joins, and its votes.
+    for (set_up, left, online, new, votes) in [
+        (2, 2, 2, 3, Some(0)),
+        (2, 1, 1, 2, Some(1)),
+        (2, 2, 1, 2, Some(1)),
+        (2, 2, 1, 3, None),
+        (4, 3, 2, 4, Some(1)),
+        (3, 3, 3, 4, Some(0)),
+        (3, 3, 2, 4, None),
+    ] {
+        let (node, mut old) = (member(), conf(1..=set_up, ""));
+        old.put_device(ip("10.0.0.99"));
+        (left + 1..=set_up).for_each(|id| old.remove_node(&format!("n{id}")).unwrap());
+        node.host.write("etc/pve/corosync.conf", old.text());
+        node.ring.joined.replace((1..=online).collect());
+        let added = admit(
+            &node,
+            &format!("addnode n{new} --new_node_ip 10.0.0.{new} --probation --force"),
+        );
+        let found = clusterconf::read(&node.host)
+            .unwrap()
+            .node(&format!("n{new}"));
+        assert_eq!(
+            found.map(|it| it.votes),
+            votes,
+            "{online} of {left}: {added:?}"
+        );
+        if votes.is_none() {
+            added.assert_fails("too few nodes are online");
+        }
+    }
 }
 
 #[test]

@@ -108,6 +108,21 @@ impl ClusterConf {
         })
     }
 
+    /// The votes of the QDevice; 0 without one.
+    pub(crate) fn device_votes(&self) -> u64 {
+        match self.device() {
+            Some(device) if device.is_for_last_nodes() => {
+                NodeEntry::votes_of(&self.nodes()).saturating_sub(1)
+            }
+            device => device.is_some().into(),
+        }
+    }
+
+    /// Whether `votes` are more than half of those of the nodes and the QDevice.
+    pub(crate) fn is_majority(&self, votes: u64) -> bool {
+        2 * votes > NodeEntry::votes_of(&self.nodes()) + self.device_votes()
+    }
+
     /// Removes the QDevice.
     pub fn remove_device(&mut self) {
         self.unset_device();
@@ -129,7 +144,7 @@ impl ClusterConf {
         {
             return;
         }
-        let votes = NodeEntry::votes_of(&self.nodes()).saturating_sub(1);
+        let votes = self.device_votes();
         let quorum = self.document.root_mut().named_mut("quorum");
         for device in quorum.flat_map(|quorum| quorum.named_mut("device")) {
             device.set("votes", &votes.to_string());
