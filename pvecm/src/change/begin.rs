@@ -3,15 +3,19 @@
 //! Invariant: only one change runs on a node at a time. It never starts on top of an interrupted
 //! one, unless the user has decided what to do with that.
 
+use std::path::PathBuf;
+
 use nix::unistd::geteuid;
 
 use super::unfinished::give_back_votes;
 use crate::error::{CommandError, CommandResult};
-use crate::host::Host;
+use crate::host::keys::ssh::REVOKE;
+use crate::host::keys::ssh::keys::gained;
 use crate::host::lock::NodeLock;
 use crate::host::terminal::output::notice;
 use crate::host::undo::journal::{self, InterruptedCommand};
-use crate::host::undo::rollback::{self, Recovered};
+use crate::host::undo::rollback::{self, Control, Recovered};
+use crate::host::{Host, files, services};
 
 /// Checks that the caller is root.
 ///
@@ -43,11 +47,8 @@ pub fn begin(host: &Host) -> CommandResult<NodeLock> {
     let directory = journal::directory(&host.paths);
     match journal::interrupted(&directory)? {
         Some(broken) if broken.is_stale => return Err(CommandError::refused(stale(&broken))),
-        Some(_) => give_back_votes(host),
+        Some(_) => roll_back(host, &services::control_uninterrupted)?,
         None => {}
-    }
-    if let Some(recovered) = rollback::recover(&directory)? {
-        report(host, &recovered)?;
     }
     Ok(lock)
 }
@@ -64,11 +65,27 @@ pub fn begin_unless(dry_run: bool, host: &Host) -> CommandResult<Option<NodeLock
     begin(host).map(Some)
 }
 
-/// Reports the rollback of an interrupted command.
+/// Rolls back an interrupted command, and reports that.
 ///
 /// # Errors
 /// If the rollback was incomplete.
-pub(crate) fn report(host: &Host, recovered: &Recovered) -> CommandResult {
+pub(crate) fn roll_back(host: &Host, control: Control<'_>) -> CommandResult {
+    give_back_votes(host);
+    let read = |path: PathBuf| files::read(&path).ok().flatten().unwrap_or_default();
+    let own = || read(host.paths.ssh("authorized_keys"));
+    let before = own();
+    let recovered = rollback::recover_with(&journal::directory(&host.paths), control)?;
+    // A restored database has keys that are about to be copied.
+    let after = [own(), read(host.paths.pve("priv/authorized_keys"))].join(&b'\n');
+    if let Some(keys) = gained(&before, &after) {
+        notice(&format!(
+            "warning: these SSH keys log in as root again: {keys}; {REVOKE}"
+        ));
+    }
+    recovered.map_or(Ok(()), |recovered| report(host, &recovered))
+}
+
+fn report(host: &Host, recovered: &Recovered) -> CommandResult {
     let command = &recovered.command;
     if recovered.failures.is_empty() {
         notice(&format!(

@@ -38,5 +38,5 @@ pub mod unfinished;
 pub mod updatecerts;
 
 pub use begin::{begin, begin_unless, need_root, warn_interrupted};
-pub(crate) use begin::{node_lock, report};
+pub(crate) use begin::{node_lock, roll_back};
 pub use step::show_plan;

@@ -2,14 +2,12 @@
 
 use crate::change::{self, need_root, show_plan};
 use crate::error::CommandResult;
-use crate::host::keys::ssh::REVOKE;
-use crate::host::keys::ssh::keys::gained;
 use crate::host::system::ThisMachine;
 use crate::host::terminal::output::{notice, progress, show};
 use crate::host::terminal::question::confirm;
 use crate::host::undo::journal::{self, InterruptedCommand};
-use crate::host::undo::rollback::{Control, recover_with};
-use crate::host::{Host, files, services};
+use crate::host::undo::rollback::Control;
+use crate::host::{Host, services};
 use clap::Args;
 
 /// `undo`.
@@ -109,26 +107,5 @@ pub(crate) fn undo<W>(
         ));
         return Ok(());
     }
-    change::unfinished::give_back_votes(host);
-    let before = authorized_keys(host);
-    let recovered = recover_with(&directory, control)?;
-    if let Some(keys) = gained(&before, &authorized_keys(host)) {
-        notice(&format!(
-            "warning: these SSH keys log in as root again: {keys}; {REVOKE}"
-        ));
-    }
-    match recovered {
-        Some(recovered) => change::report(host, &recovered),
-        None => Ok(()),
-    }
-}
-
-/// Root's file and the tree's: a restored database has keys that are about to be copied.
-fn authorized_keys(host: &Host) -> Vec<u8> {
-    let paths = [
-        host.paths.ssh("authorized_keys"),
-        host.paths.pve("priv/authorized_keys"),
-    ];
-    let texts = paths.map(|path| files::read(&path).ok().flatten().unwrap_or_default());
-    texts.join(&b'\n')
+    change::roll_back(host, control)
 }

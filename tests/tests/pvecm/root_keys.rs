@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::ensure;
-use tests::expect::{assert_contains, await_ok};
+use tests::expect::{assert_contains, await_ok, await_path};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
 use tests::lab::services::{LOGS, PveLab};
@@ -13,7 +13,7 @@ use tests::rng::Rng;
 
 use crate::joining::{serve, with_token};
 use crate::remedies::{findings, remedy};
-use crate::support::{all_vote, await_text, cluster, step};
+use crate::support::{all_vote, await_text, cluster, fails_with, fresh, step};
 
 const UNIT: &str = include_str!("../../../systemd/pvecm-ssh-keys.service");
 const OWN: &str = "/root/.ssh/authorized_keys";
@@ -257,4 +257,67 @@ fn revoked_key_stays_revoked_in_random_history() {
         );
         step(&format!("n{id}: {event:?}"), || keys.round(id, event));
     }
+}
+
+const GRANT: &str = "ssh-keygen -q -t ed25519 -N '' -C ann -f /root/ann && \
+                     cat /root/ann.pub >>/root/.ssh/authorized_keys";
+const REVOKE: &str = "sed -i --follow-symlinks '/ ann$/d' /root/.ssh/authorized_keys";
+
+/// Checks that a script brings the revoked key back, and names only that.
+fn assert_readmits(nodes: &PveLab, script: &str) {
+    let said = nodes.host(1).run(&format!("exec 2>&1; {script}"));
+    let line = said.lines().find(|it| it.contains("log in as root"));
+    let is_named = line.is_some_and(|it| it.contains("(ann)") && !it.contains("root@"));
+    assert!(is_named, "{script}: {said}");
+    assert_contains(&nodes.host(1).run(&format!("cat {OWN}")), " ann\n");
+}
+
+#[test]
+fn restores_name_readmitted_keys() {
+    let nodes = or_skip!(fresh(&[Lite]));
+    let host = nodes.host(1);
+    host.run(GRANT);
+    host.run(
+        "pvecm updatecerts && pmxcfs backup --full /root/old.tar.gz && pmxcfs backup /root/old.db",
+    );
+    let stopped = |verb| {
+        format!(
+            "systemctl stop pve-cluster && pmxcfs {verb} /root/old.db && systemctl start pve-cluster"
+        )
+    };
+    for script in [
+        &stopped("restore"),
+        &stopped("import"),
+        "pmxcfs replace --yes /root/old.db",
+        "pmxcfs restore-host /root/old.tar.gz",
+    ] {
+        host.run(REVOKE);
+        assert_readmits(&nodes, script);
+    }
+}
+
+#[test]
+fn rollback_names_readmitted_keys() {
+    let nodes = or_skip!(fresh(&[Lite]));
+    let host = nodes.host(1);
+    host.run(&format!("{GRANT} && pvecm updatecerts"));
+    let kill_and_revoke = || {
+        // The command waits for this lock to create the certificate.
+        host.run("rm -f /etc/pve/local/pve-ssl.pem; mkdir -p /etc/pve/priv/lock/updatecerts");
+        let command = host
+            .start("create", "/usr/bin/pvecm".as_ref(), &["create", "lab"])
+            .unwrap();
+        await_path(SYNC_DEADLINE, &nodes.path(1, "corosync.conf"));
+        command.kill();
+        host.run(REVOKE);
+    };
+    // Root's file is a link, so the key returns with the database.
+    kill_and_revoke();
+    assert_readmits(&nodes, "pvecm catch-up; true");
+
+    nodes.pvecm(1, "ssh-keys");
+    kill_and_revoke();
+    fails_with(&nodes, 1, "catch-up", 2, "you must decide");
+    assert_contains(&nodes.pvecm(1, "undo --dry-run"), "(ann)");
+    assert_readmits(&nodes, "pvecm undo --yes");
 }
