@@ -41,6 +41,16 @@ pub struct Leave {
     pub dry_run: bool,
 }
 
+/// Why a node is separated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Leave,
+    /// It leaves, and disables the shared storages.
+    SeparateStorage,
+    /// It joins again at once, so nothing that depends on it must change.
+    Rejoin,
+}
+
 /// Directory for backups.
 const BACKUP: &str = "/var/lib/pve-cluster/backup";
 /// The lock of the key that signs tickets.
@@ -59,7 +69,11 @@ pub fn run(host: &Host, args: &Leave) -> CommandResult {
 
 /// Like [`run`], with the value of `--separate-storage`.
 pub(crate) fn run_disabling(host: &Host, args: &Leave, disables_storage: bool) -> CommandResult {
-    let is_out = separated(host, args, disables_storage)?;
+    let purpose = match disables_storage {
+        true => Purpose::SeparateStorage,
+        false => Purpose::Leave,
+    };
+    let is_out = separated(host, args, purpose)?;
     if !is_out && !args.dry_run {
         notice(&format!(
             "the other nodes still expect this one: run {} on one of them (if they have no quorum, \
@@ -79,13 +93,16 @@ fn removal(host: &Host) -> ShellCommand {
 ///
 /// # Errors
 /// As for [`run`].
-pub(crate) fn separated(host: &Host, args: &Leave, disables_storage: bool) -> CommandResult<bool> {
+pub(crate) fn separated(host: &Host, args: &Leave, purpose: Purpose) -> CommandResult<bool> {
     need_root()?;
     let mut leave_plan = LeavePlan::new(host, &|id| ring::is_joined(id).unwrap_or(false))?;
-    leave_plan.disables_storage = disables_storage;
+    leave_plan.disables_storage = purpose == Purpose::SeparateStorage;
+    if purpose == Purpose::Rejoin {
+        leave_plan.storages.clear();
+    }
     let own = leave_plan.conf.node(host.name.as_str());
     let found = own
-        .filter(|own| !leave_plan.is_last(&own.name))
+        .filter(|own| purpose != Purpose::Rejoin && !leave_plan.is_last(&own.name))
         .map(|own| dependents::of_node(host, &own));
     let found = found.transpose()?.unwrap_or_default();
     for line in [found, leave_plan.consequences(host.name.as_str())].concat() {

@@ -9,7 +9,7 @@ use clap::Args;
 use std::cell::Cell;
 
 use super::add::Add;
-use super::leave::Leave;
+use super::leave::{Leave, Purpose};
 use super::{add, leave};
 use crate::change::join::faults::UNCHANGED;
 use crate::change::need_root;
@@ -54,7 +54,7 @@ pub(crate) fn run_keeping(host: &Host, args: &Readd, keeps_sshd_config: bool) ->
     let has_left = Cell::new(false);
     let leave = || {
         // The old entry is reused, so no other node must remove it.
-        leave::separated(host, &leaving, false)?;
+        leave::separated(host, &leaving, Purpose::Rejoin)?;
         has_left.set(!leaving.dry_run);
         Ok(())
     };

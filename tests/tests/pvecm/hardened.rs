@@ -108,9 +108,14 @@ fn every_command_works_or_refuses() {
     nodes.await_online(&[1, 2, 3]).unwrap();
     all_vote(&nodes, 2);
 
+    fs::write(nodes.path(3, "storage.cfg"), "rbd: pool\n\tnodes n3\n").unwrap();
     nodes.host(3).run("systemctl stop corosync");
     nodes.pvecm(1, "delnode n3 --purge");
-    nodes.pvecm(3, &format!("readd --yes {}", with_token(&nodes, 1, 3)));
+    let said = nodes.pvecm(3, &format!("readd --yes {} 2>&1", with_token(&nodes, 1, 3)));
+    assert!(
+        !said.contains("storage"),
+        "advice for a node that stays away: {said}"
+    );
     nodes.power_off(3);
     nodes.await_online(&[1, 2]).unwrap();
     let said = nodes.host(2).run("pvecm leave --yes 2>&1");
