@@ -6,6 +6,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 
+use super::ceph::{self, Fate};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::CommandResult;
 use crate::host::{Host, files, pve};
@@ -23,8 +24,8 @@ const OWN: [&str; 10] = [
     "ssh_root_keys",
     ".",
 ];
-/// Most lines of a report, and most characters of each.
-const SHOWN_MAX: (usize, usize) = (40, 160);
+/// Most characters that are shown of a line.
+const SHOWN_MAX: usize = 160;
 
 /// The lines that match, each as `FILE:NUMBER: TEXT`.
 pub(super) fn search(host: &Host, is_named: &dyn Fn(&str) -> bool) -> CommandResult<Vec<String>> {
@@ -59,7 +60,7 @@ pub(super) fn search(host: &Host, is_named: &dyn Fn(&str) -> bool) -> CommandRes
         let is_secret =
             shown.iter().any(|part| part == "priv") || shown.extension() == Some("key".as_ref());
         for (line, number) in text.lines().zip(1..).filter(|(line, _)| is_named(line)) {
-            let line: String = line.trim().chars().take(SHOWN_MAX.1).collect();
+            let line: String = line.trim().chars().take(SHOWN_MAX).collect();
             let line = if is_secret { "(secret)" } else { &line };
             found.push(format!("{}:{number}: {line}", shown.display()));
         }
@@ -76,50 +77,37 @@ fn is_own(path: &Path) -> bool {
         .any(|own| path.starts_with(own) || name.starts_with(own))
 }
 
-/// Says where these names and addresses are used, and what that means for Ceph; `what` is about to happen.
+/// Says where these names and addresses are used, and what that means for Ceph.
 pub(super) fn report(
     host: &Host,
     names: &[&str],
     addresses: &[IpAddr],
-    what: &str,
+    fate: Fate,
 ) -> CommandResult<Vec<String>> {
     if names.is_empty() && addresses.is_empty() {
         return Ok(Vec::new());
     }
-    let found = search(host, &|line| {
+    let is_named = |line: &str| {
         names.iter().any(|name| has_name(line, name))
             || addresses.iter().any(|it| has_address(line, *it))
-    })?;
+    };
+    let found = search(host, &is_named)?;
     if found.is_empty() {
         return Ok(found);
     }
-    let mut lines = vec![format!("{what} is used in these lines of /etc/pve:")];
-    lines.extend(
-        found
-            .iter()
-            .take(SHOWN_MAX.0)
-            .map(|line| format!("  {line}")),
-    );
-    if found.len() > SHOWN_MAX.0 {
-        lines.push(format!("  and in {} more", found.len() - SHOWN_MAX.0));
-    }
-    let is_monitor = |line: &String| {
-        let text = line
-            .strip_prefix("ceph.conf:")
-            .and_then(|it| it.split_once(": "));
-        text.is_some_and(|(_, text)| {
-            ["[mon.", "mon_host", "mon host"]
-                .iter()
-                .any(|it| text.starts_with(it))
-        })
+    let what = match fate {
+        Fate::Moved | Fate::Renumbered => "an old address",
+        Fate::Renamed => "the old name",
+        Fate::Removed => "the name or an address of the node",
     };
-    if found.iter().any(is_monitor) {
-        lines.push(
-            "warning: a Ceph monitor depends on that, and cannot follow: remove it first ('pveceph mon destroy \
-             NAME' on its node), while the other monitors are up"
-                .to_owned(),
-        );
-    }
+    let mut lines = vec![format!("{what} is used in these lines of /etc/pve:")];
+    lines.extend(found.iter().map(|line| format!("  {line}")));
+    let conf = files::read(&host.paths.pve("ceph.conf"))?.unwrap_or_default();
+    lines.extend(ceph::advice(
+        &String::from_utf8_lossy(&conf),
+        &is_named,
+        fate,
+    ));
     Ok(lines)
 }
 
@@ -130,12 +118,7 @@ pub(super) fn of_node(host: &Host, node: &NodeEntry) -> CommandResult<Vec<String
         .ok()
         .and_then(|it| it.address(&node.name));
     let addresses = Vec::from_iter(links.chain(announced));
-    report(
-        host,
-        &[&node.name],
-        &addresses,
-        &format!("the name or an address of '{}'", node.name),
-    )
+    report(host, &[&node.name], &addresses, Fate::Removed)
 }
 
 /// The report for the addresses that only the `old` configuration has.
@@ -143,6 +126,7 @@ pub(super) fn of_links(
     host: &Host,
     old: &ClusterConf,
     new: &ClusterConf,
+    fate: Fate,
 ) -> CommandResult<Vec<String>> {
     let all = |conf: &ClusterConf| {
         let texts = conf
@@ -153,12 +137,12 @@ pub(super) fn of_links(
     };
     let (mut gone, kept) = (all(old), all(new));
     gone.retain(|address| !kept.contains(address));
-    report(host, &[], &gone, "an old address")
+    report(host, &[], &gone, fate)
 }
 
-/// Whether a line contains the name as a separate word.
+/// Whether a line contains the name as a separate word, also in the `FABRIC_NODE` of SDN.
 pub(super) fn has_name(line: &str, name: &str) -> bool {
-    let inner = |ch: char| ch.is_ascii_alphanumeric() || ch == '-' || ch == '_';
+    let inner = |ch: char| ch.is_ascii_alphanumeric() || ch == '-';
     line.split(|ch| !inner(ch)).any(|word| word == name)
 }
 
@@ -183,10 +167,11 @@ mod tests {
             "\tnodes n3:2,n2:1",
             "local/n2 x",
             "[mon.n2]",
+            "ospf_node: x_n2",
         ] {
             assert!(has_name(line, "n2"), "{line}");
         }
-        for line in ["nodes n22", "an2", "n2-x", "x_n2", ""] {
+        for line in ["nodes n22", "an2", "n2-x", ""] {
             assert!(!has_name(line, "n2"), "{line}");
         }
     }
@@ -220,9 +205,9 @@ mod tests {
         ] {
             host.write(&format!("etc/pve/{file}"), text);
         }
-        let lines = report(&host, &[], &[ip("10.0.0.1")], "it").unwrap();
+        let lines = report(&host, &[], &[ip("10.0.0.1")], Fate::Moved).unwrap();
         let wanted = [
-            "it is used in these lines of /etc/pve:",
+            "an old address is used in these lines of /etc/pve:",
             "  ceph.conf:2: mon_host = 10.0.0.2 10.0.0.1",
             "  firewall/cluster.fw:2: 10.0.0.1",
             "  priv/ceph/far.conf:1: (secret)",
@@ -230,6 +215,6 @@ mod tests {
         ];
         assert_eq!(lines[..5], wanted);
         lines[5].assert_contains("a Ceph monitor");
-        assert_eq!(report(&host, &["n7"], &[], "it").unwrap(), [""; 0]);
+        assert_eq!(report(&host, &["n7"], &[], Fate::Renamed).unwrap(), [""; 0]);
     }
 }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
 
+use super::ceph::Fate;
 use super::rollout::{Rollout, report_offline};
 use super::step::{Node, print_plan};
 use crate::change::{self, dependents, need_root};
@@ -111,7 +112,7 @@ pub fn run(host: &Host, args: &LinkChange) -> CommandResult {
         if confs.is_empty() {
             return show(NOTHING);
         }
-        let found = dependents::of_links(host, &conf, confs.last().unwrap_or(&conf))?;
+        let found = dependents::of_links(host, &conf, confs.last().unwrap_or(&conf), Fate::Moved)?;
         found.iter().for_each(|line| progress(line));
         let online = online_nodes(machine, &conf)?;
         let rollout = Rollout {

@@ -8,6 +8,7 @@ pub mod add;
 pub mod addnode;
 mod begin;
 pub mod catch_up;
+mod ceph;
 pub mod certs;
 pub mod create;
 pub mod delnode;

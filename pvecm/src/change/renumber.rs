@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::ceph::Fate;
 use super::diff::version_change;
 use super::proxmox_ve::{self, Firewall};
 use super::step::{self, Change, Node, Step, print_plan};
@@ -78,7 +79,7 @@ impl<'a> Renumbered<'a> {
                  set-address'",
             ));
         }
-        for line in super::dependents::of_links(host, &old, &new)? {
+        for line in super::dependents::of_links(host, &old, &new, Fate::Renumbered)? {
             machine.report(&line);
         }
         check_addresses(node, &moves, &new)?;

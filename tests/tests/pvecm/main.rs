@@ -6,6 +6,7 @@
 )]
 
 mod accidents;
+mod ceph;
 mod certificates;
 mod conflicts;
 mod create;

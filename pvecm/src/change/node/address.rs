@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use corosync_os::text::ShellCommand;
 
 use super::{Ring, named, restart};
+use crate::change::ceph::Fate;
 use crate::change::dependents;
 use crate::change::link::{NewAddress, moved, refuse_taken};
 use crate::change::proxmox_ve::{self, Firewall};
@@ -82,7 +83,7 @@ impl<'a> Move<'a> {
         let told = members.address(name);
         let old = from.or(told).filter(|old| *old != new);
         // Before the admin is asked to prepare the host.
-        for line in dependents::report(host, &[], old.as_slice(), "the old address")? {
+        for line in dependents::report(host, &[], old.as_slice(), Fate::Moved)? {
             machine.report(&line);
         }
         named(host, name, new, machine)?;
@@ -215,10 +216,8 @@ impl Move<'_> {
         let Some(old) = self.old else {
             return Ok(());
         };
-        let mentions = dependents::search(host, &|line| dependents::has_address(line, old))?;
-        for mention in &mentions {
-            machine.report(&format!("the old address is still named in {mention}"));
-        }
+        let mentions = dependents::report(host, &[], &[old], Fate::Moved)?;
+        mentions.iter().for_each(|line| machine.report(line));
         let when = match mentions.is_empty() {
             true => "",
             false => ", but only when those lines are changed and applied",

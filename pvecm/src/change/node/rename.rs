@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use corosync_os::text::ShellCommand;
 
 use super::{Ring, named, references, restart};
+use crate::change::ceph::Fate;
 use crate::change::leftovers::Leftovers;
 use crate::change::proxmox_ve::Firewall;
 use crate::change::rollout::{await_applied, pending};
@@ -88,12 +89,12 @@ impl<'a> Rename<'a> {
         if old == new {
             return Err(CommandError::usage("the two names are the same"));
         }
+        for line in dependents::report(host, &[old.as_str()], &[], Fate::Renamed)? {
+            machine.report(&line);
+        }
         // No guest starts once the host has another name, so all that can refuse comes first.
         if host.name == *old {
             refuse_early(host, old, new)?;
-        }
-        for line in dependents::report(host, &[old.as_str()], &[], "the old name")? {
-            machine.report(&line);
         }
         refuse_hostname(node, new)?;
         let served = pve::members(&host.paths)?.nodename;

@@ -116,7 +116,7 @@ fn set_address_moves_only_link() {
     assert_eq!(steps[..4], versions);
     assert_eq!(steps[4..], ["restart", "files", "reload"]);
     assert_eq!(conf(&fake).node("n1").unwrap().addresses[&0], "10.0.0.9");
-    fake.assert_said("still named in storage.cfg:2: server 10.0.0.1");
+    fake.assert_said("  storage.cfg:2: server 10.0.0.1\non the other nodes");
 
     // Run again: completed steps are kept, the others are checked.
     run(&fake, MOVE).unwrap();
