@@ -2,6 +2,8 @@
 //!
 //! Corosync does not join a ring with a newer configuration, and `/etc/pve` would bring that only after
 //! the join. So it comes from the API of another node, or else over SSH, with the keys that the nodes have exchanged.
+//!
+//! Of two texts with the same version, the cluster's is that of a node with quorum.
 
 use std::net::IpAddr;
 
@@ -15,17 +17,18 @@ use crate::change::{self, need_root, show_plan};
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::program_line;
+use crate::host::corosync::conf_file;
 use crate::host::files::{self, PUBLIC};
 use crate::host::keys::ssh;
 use crate::host::network::resolve;
-use crate::host::remote::member::{Member, SharedKey};
+use crate::host::remote::member::{Answer, Member, SharedKey};
 use crate::host::services::{self, MESSAGING, Verb};
 use crate::host::terminal::output::{progress, show};
 use crate::host::{Host, clusterconf, parallel, pve};
 
-/// Prints the configuration of a member, unless somebody is just editing it there.
-const READ: &str =
-    "cmp -s /etc/pve/corosync.conf /etc/corosync/corosync.conf && cat /etc/pve/corosync.conf";
+/// Prints the state of a member, a NUL and its configuration, unless that is being edited there.
+const READ: &str = "cd /etc/pve && cmp -s corosync.conf /etc/corosync/corosync.conf && \
+                    head -c 1 /dev/zero | cat .members - corosync.conf";
 /// Most addresses that are asked at once.
 const AT_ONCE: usize = 8;
 
@@ -48,6 +51,13 @@ pub(crate) struct Newer {
     conf: ClusterConf,
 }
 
+/// The configuration of another node.
+struct Offer {
+    from: String,
+    conf: ClusterConf,
+    is_quorate: bool,
+}
+
 /// Runs the command.
 pub(crate) fn run(host: &Host, args: CatchUp) -> CommandResult {
     need_root()?;
@@ -61,7 +71,8 @@ pub(crate) fn run(host: &Host, args: CatchUp) -> CommandResult {
     }
 }
 
-/// Asks the other nodes. Fails if none answers, or if the cluster has removed this one.
+/// Asks the other nodes. Fails if none answers, if the cluster has removed this one, or if it is unknown whose
+/// text is the cluster's.
 pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
     // The host keys of the others are there.
     pve::need_mount(&host.paths)?;
@@ -78,19 +89,30 @@ pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
             .flat_map(|text| resolve(text).unwrap_or_default());
         places.extend(addresses.map(|address| (node.name.clone(), address)));
     }
-    let mut failures = Vec::new();
+    let stored = conf_file::read(&host.paths.cluster_conf()).unwrap_or_default();
+    let is_quorate = pve::is_quorate(&host.paths);
+    // If only Corosync's copy differs, this node has missed nothing: an admin has edited that.
+    let is_rival = |conf: &ClusterConf| {
+        !is_quorate
+            && conf.version() == own.version()
+            && *conf != own
+            && Some(conf) != stored.as_ref()
+    };
+    let (mut found, mut failures) = (Vec::new(), Vec::new());
     for some in places.chunks(AT_ONCE) {
-        let mut found = Vec::new();
         let answers = parallel::map(some, |(name, at)| ask(host, name, *at));
-        for ((from, _), answer) in some.iter().cloned().zip(answers) {
+        for ((from, _), answer) in some.iter().zip(answers) {
             match answer.unwrap_or_else(|| Err(CommandError::failed("it could not be asked"))) {
-                Ok(conf) if conf.cluster_name() == own.cluster_name() => found.push((from, conf)),
+                Ok(offer) if offer.conf.cluster_name() == own.cluster_name() => found.push(offer),
                 Ok(_) => failures.push(format!("{from}: it is in another cluster")),
                 Err(failure) => failures.push(format!("{from}: {failure}")),
             }
         }
-        let newest = found.into_iter().max_by_key(|(_, conf)| conf.version());
-        if let Some((from, conf)) = newest.filter(|(_, conf)| conf.version() > own.version()) {
+        let is_newer =
+            |it: &&Offer| it.conf.version() > own.version() || it.is_quorate && is_rival(&it.conf);
+        let newer = found.iter().filter(is_newer);
+        if let Some(newest) = newer.max_by_key(|it| (it.conf.version(), it.is_quorate)) {
+            let (from, conf) = (newest.from.clone(), newest.conf.clone());
             return Newer { from, own, conf }
                 .checked(host.name.as_str())
                 .map(Some);
@@ -103,23 +125,47 @@ pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
             failures.join("\n")
         )));
     }
-    Ok(None)
+    let rival = found.iter().find(|it| is_rival(&it.conf));
+    match rival.filter(|_| !found.iter().any(|it| it.is_quorate)) {
+        None => Ok(None),
+        Some(Offer { from, .. }) => Err(CommandError::refused(format!(
+            "'{from}' has another corosync.conf with version {}, and no node with quorum has answered; \
+             start more nodes, or copy the right text to /etc/corosync/corosync.conf on the node that lacks \
+             it, and run 'systemctl restart corosync' there",
+            own.version()
+        ))),
+    }
 }
 
 /// Reads the configuration of another node. Older versions, and Proxmox VE's API, only give it over SSH.
-fn ask(host: &Host, name: &str, address: IpAddr) -> CommandResult<ClusterConf> {
+fn ask(host: &Host, name: &str, address: IpAddr) -> CommandResult<Offer> {
     let path = "/pvecm/member/corosync.conf";
-    let text = Member::reach(host, address, SharedKey::Ring, (&Method::GET, path, &[]))
-        .map(|(_, text)| text)
-        .or_else(|api| {
-            let mut line = ssh::command_line(host, name, address);
-            line.insert(1, "-oServerAliveInterval=5".to_owned());
-            line.push(format!("timeout 10 sh -c '{READ}'"));
-            let ssh = program_line(&line).shown_as(corosync_os::text::ShellCommand::new("ssh"));
-            ssh.output()
-                .map_err(|ssh| CommandError::failed(format!("https: {api}; {ssh}")))
-        })?;
-    ClusterConf::parse(text.as_bytes()).map_err(CommandError::failed)
+    let Answer { text, is_quorate } =
+        Member::reach(host, address, SharedKey::Ring, (&Method::GET, path, &[]))
+            .map(|(_, answer)| answer)
+            .or_else(|api| {
+                let mut line = ssh::command_line(host, name, address);
+                line.insert(1, "-oServerAliveInterval=5".to_owned());
+                line.push(format!("timeout 10 sh -c '{READ}'"));
+                let ssh = program_line(&line).shown_as(corosync_os::text::ShellCommand::new("ssh"));
+                ssh.output()
+                    .map(|output| answer_in(&output))
+                    .map_err(|ssh| CommandError::failed(format!("https: {api}; {ssh}")))
+            })?;
+    Ok(Offer {
+        from: name.to_owned(),
+        conf: ClusterConf::parse(text.as_bytes()).map_err(CommandError::failed)?,
+        is_quorate,
+    })
+}
+
+/// Splits the output of [`READ`].
+fn answer_in(output: &str) -> Answer {
+    let (members, text) = output.split_once('\0').unwrap_or(("", output));
+    Answer {
+        text: text.to_owned(),
+        is_quorate: serde_json::from_str(members).is_ok_and(|it: pve::Members| it.is_quorate()),
+    }
 }
 
 impl Newer {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tests::expect::{assert_contains, await_log};
+use tests::expect::{assert_contains, await_key, await_log};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::{LOGS, PveLab};
@@ -113,6 +113,59 @@ fn node_that_missed_a_change_returns_unless_removed() {
     assert_contains(&text, "listening on");
     nodes.await_writable(2, false).unwrap();
     nodes.await_online(&[1, 3]).unwrap();
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn node_takes_same_version_only_from_quorum() {
+    let mut nodes = or_skip!(cluster(&[Corosync, Lite, Corosync], 1));
+    for id in 1..=3 {
+        nodes.pvecm(id, "updatecerts");
+    }
+    // With another hash, the node that was off cannot join: Corosync on n1 drops the old one at once.
+    let edit_without = |nodes: &mut PveLab, id: usize, hash: &str| {
+        nodes.power_off(id);
+        nodes.await_online(&[1, 5 - id]).unwrap();
+        nodes.host(1).run(&format!(
+            "sed -i -e /crypto_hash/d -e '/config_version/a crypto_hash: {hash}' /etc/pve/corosync.conf"
+        ));
+        await_key(SYNC_DEADLINE, nodes.host(5 - id), "totem.crypto_hash", hash);
+    };
+    step("over SSH", || {
+        nodes.host(1).run("systemctl start ssh");
+        edit_without(&mut nodes, 3, "sha512");
+        boot_as_proxmox_ve(&mut nodes, 3);
+        nodes.await_online(&[1, 2, 3]).unwrap();
+        await_text(&nodes, &[1, 2, 3], CONF, "sha512");
+        await_text(&nodes, &[3], &format!("{LOGS}/catch-up.log"), "take from");
+    });
+    step("through the API", || {
+        nodes.host(1).run("systemctl stop ssh");
+        serve(&nodes, 1);
+        edit_without(&mut nodes, 2, "sha256");
+        boot(&mut nodes, 2);
+        nodes.await_online(&[1, 2, 3]).unwrap();
+        await_text(&nodes, &[1, 2, 3], CONF, "sha256");
+    });
+    step("without quorum", || {
+        edit_without(&mut nodes, 2, "sha384");
+        nodes.power_off(3);
+        nodes.await_writable(1, false).unwrap();
+        boot(&mut nodes, 2);
+        for id in [1, 2] {
+            fails_with(
+                &nodes,
+                id,
+                "catch-up",
+                2,
+                "no node with quorum has answered",
+            );
+        }
+        fs::copy(nodes.host(1).path(CONF), nodes.host(2).path(CONF)).unwrap();
+        nodes.host(2).run("systemctl restart corosync");
+        nodes.await_online(&[1, 2]).unwrap();
+        await_text(&nodes, &[1, 2], CONF, "sha384");
+    });
 }
 
 #[test]

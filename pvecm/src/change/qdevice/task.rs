@@ -243,7 +243,7 @@ impl On {
             )
         };
         if self.task != Task::Receive {
-            return show_as_is(&reach(&self.task)?.1);
+            return show_as_is(&reach(&self.task)?.1.text);
         }
         let input = files::read_limited(io::stdin(), files::CONTENT_MAX);
         let input = input.map_err(CommandError::failed)?;
@@ -253,7 +253,11 @@ impl On {
             "input".to_owned(),
             String::from_utf8_lossy(&input).into_owned(),
         );
-        show_as_is(&member.call(host, (post, path, &[field(&self.task), input]))?)
+        show_as_is(
+            &member
+                .call(host, (post, path, &[field(&self.task), input]))?
+                .text,
+        )
     }
 }
 

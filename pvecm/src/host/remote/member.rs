@@ -2,7 +2,8 @@
 //!
 //! Each side proves that it has a key of the cluster, with an HMAC over a random number of the caller and the
 //! fingerprint of the server's certificate. So neither a clock nor a current copy of that certificate is needed,
-//! and a proof is useless on a connection to anybody else. The server's proof also covers its answer.
+//! and a proof is useless on a connection to anybody else. The server's proof also covers its answer,
+//! which says whether it has quorum.
 
 use std::net::IpAddr;
 
@@ -19,7 +20,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::keys::cert;
 use crate::host::network::{API_PORT, PAGE_PORT};
 use crate::host::terminal::secret::Secret;
-use crate::host::{Host, files};
+use crate::host::{Host, files, pve};
 
 /// Requests carry `Authorization: PVEMember=KEY:NUMBER:PROOF`.
 pub(crate) const SCHEME: &str = "PVEMember";
@@ -50,6 +51,22 @@ pub struct Exchange {
     number: String,
 }
 
+/// What a member has answered.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Answer {
+    pub(crate) text: String,
+    /// Whether it speaks for the cluster.
+    pub(crate) is_quorate: bool,
+}
+
+fn answer_part(is_quorate: bool) -> &'static str {
+    if is_quorate {
+        "quorate answer"
+    } else {
+        "answer"
+    }
+}
+
 impl Exchange {
     /// On the server: the call with this value of [`SCHEME`], if its proof is right.
     pub(crate) fn accept(host: &Host, value: &str) -> Option<Self> {
@@ -70,7 +87,9 @@ impl Exchange {
 
     /// On the server: the answer with its proof.
     pub(crate) fn answer(&self, host: &Host, text: &str) -> CommandResult<Value> {
-        Ok(json!({"text": text, "proof": self.proof(host, "answer", text)?}))
+        let is_quorate = pve::is_quorate(&host.paths);
+        let proof = self.proof(host, answer_part(is_quorate), text)?;
+        Ok(json!({"text": text, "quorate": is_quorate, "proof": proof}))
     }
 
     fn request(&self, host: &Host) -> CommandResult<String> {
@@ -78,13 +97,14 @@ impl Exchange {
         Ok(format!("{}:{}:{proof}", self.key.word(), self.number))
     }
 
-    fn text_of(&self, host: &Host, answer: &Value) -> Option<String> {
+    fn verified(&self, host: &Host, answer: &Value) -> Option<Answer> {
         let (text, proof) = (
             answer.get("text")?.as_str()?,
             answer.get("proof")?.as_str()?,
         );
-        self.proves(host, "answer", text, proof)
-            .then(|| text.to_owned())
+        let (text, is_quorate) = (text.to_owned(), answer["quorate"] == true);
+        self.proves(host, answer_part(is_quorate), &text, proof)
+            .then_some(Answer { text, is_quorate })
     }
 
     fn proves(&self, host: &Host, part: &str, text: &str, proof: &str) -> bool {
@@ -127,7 +147,7 @@ fn failed_at(port: u16, error: &CallError) -> CommandError {
 }
 
 impl Member {
-    /// Runs a first call on the member at `address`, and returns its text. The form goes out before the server has
+    /// Runs a first call on the member at `address`, and returns its answer. The form goes out before the server has
     /// proved anything, so it must hold no secret.
     ///
     /// # Errors
@@ -137,14 +157,12 @@ impl Member {
         address: IpAddr,
         key: SharedKey,
         (method, path, form): (&Method, &str, &Form),
-    ) -> CommandResult<(Self, String)> {
+    ) -> CommandResult<(Self, Answer)> {
         let at = |port: u16| -> CommandResult<_> {
             let client = Client::new(Target::new(&address.to_string(), port), &|| false)?;
-            // No certificate has this fingerprint, so the error names the one that the server has.
-            let server = match client.verify_certificate(Trust::Pinned(Fingerprint::new([0; 32]))) {
-                Err(CallError::Untrusted(server)) => server,
-                other => return Err(failed_at(port, &other.err().unwrap_or(CallError::Late))),
-            };
+            let server = client
+                .certificate()
+                .map_err(|error| failed_at(port, &error))?;
             let member = Self {
                 address,
                 port,
@@ -158,7 +176,7 @@ impl Member {
         if answered.1.status == 401 {
             (member, answered) = at(PAGE_PORT).unwrap_or((member, answered));
         }
-        Ok((member, proven_text(host, &answered)?))
+        Ok((member, proven(host, &answered)?))
     }
 
     /// Runs another call, on a connection to the certificate that has proved itself.
@@ -169,8 +187,8 @@ impl Member {
         self,
         host: &Host,
         (method, path, form): (&Method, &str, &Form),
-    ) -> CommandResult<String> {
-        proven_text(host, &self.send(host, method, path, form)?)
+    ) -> CommandResult<Answer> {
+        proven(host, &self.send(host, method, path, form)?)
     }
 
     fn send(
@@ -206,9 +224,9 @@ impl Member {
     }
 }
 
-fn proven_text(host: &Host, (exchange, reply): &(Exchange, Reply)) -> CommandResult<String> {
-    let text = exchange.text_of(host, &reply.body["data"]);
-    text.ok_or_else(|| {
+fn proven(host: &Host, (exchange, reply): &(Exchange, Reply)) -> CommandResult<Answer> {
+    let answer = exchange.verified(host, &reply.body["data"]);
+    answer.ok_or_else(|| {
         CommandError::failed(match reply.status {
             200 => "its answer does not prove that it is in this cluster".to_owned(),
             401 => "it has another key, or a version without calls between nodes".to_owned(),
@@ -260,14 +278,17 @@ mod tests {
         }
 
         let mut answer = asked.answer(&host, "text").unwrap();
-        assert_eq!(asked.text_of(&host, &answer).unwrap(), "text");
+        assert_eq!(asked.verified(&host, &answer).unwrap().text, "text");
+        let mut raised = answer.clone();
+        raised["quorate"] = true.into();
+        assert_eq!(asked.verified(&host, &raised), None);
         let later = Exchange {
             number: "02".to_owned(),
             ..asked.clone()
         };
-        assert_eq!(later.text_of(&host, &answer), None);
+        assert_eq!(later.verified(&host, &answer), None);
         answer["text"] = "other".into();
-        assert_eq!(asked.text_of(&host, &answer), None);
+        assert_eq!(asked.verified(&host, &answer), None);
         host.write("etc/corosync/authkey", "another key");
         assert_eq!(Exchange::accept(&host, &request), None);
     }
