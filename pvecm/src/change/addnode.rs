@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
 
+use super::rollout;
 use super::step::{self, Change, Node, Step, print_plan};
 use crate::change::join::member;
 use crate::change::{self, need_root};
@@ -126,7 +127,7 @@ pub fn admit(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResul
     let Addition { decision, .. } = addition;
     Ok(Admitted {
         authkey,
-        conf: decision.text,
+        conf: decision.new.text(),
         warnings: decision.warnings,
     })
 }
@@ -142,7 +143,8 @@ impl<'a> Change<'a> for Addition<'a> {
     fn steps(&self) -> Vec<Step<'a, Self>> {
         let name = self.name;
         let conf = self.node.host.paths.cluster_conf();
-        let text = String::from_utf8_lossy(&self.decision.text);
+        let text = self.decision.new.text();
+        let text = String::from_utf8_lossy(&text);
         let mut steps = vec![
             Step::repeatable(
                 "merge this node's SSH key into the list of the cluster",
@@ -189,9 +191,9 @@ impl Addition<'_> {
 
     /// Adds the node to the configuration, and waits until the ring has applied it.
     fn write_conf(&mut self, transaction: &mut Transaction) -> CommandResult {
-        let Node { host, machine } = self.node;
-        transaction.write_conf(host, &self.decision.text)?;
-        await_version(machine, self.decision.version, IN_FORCE)
+        let Decision { old, new, .. } = &self.decision;
+        rollout::write(self.node, transaction, old, new)?;
+        await_version(self.node.machine, new.version(), IN_FORCE)
     }
 }
 
@@ -330,13 +332,14 @@ struct Decision {
     admission: Admission,
     /// It gets its vote once it is online, and does not confirm that itself.
     is_watched: bool,
-    text: Vec<u8>,
-    version: u64,
+    old: ClusterConf,
+    new: ClusterConf,
     warnings: Vec<String>,
 }
 
 fn decide(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<Decision> {
-    let (mut conf, mut warnings) = clusterconf::verified(host)?;
+    let (old, mut warnings) = clusterconf::verified(host)?;
+    let mut conf = old.clone();
     let links = clusterconf::resolved(&conf, ClusterConf::addresses(&args.links.given()))?;
     let present = online_nodes(machine, &conf)?;
     let joiner = Joiner {
@@ -358,17 +361,43 @@ fn decide(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<D
     let there = present
         .iter()
         .filter(|node| node.name != args.node.as_str());
-    let held = NodeEntry::votes_of(there) <= expected / 2;
-    if held || args.probation {
+    let there = NodeEntry::votes_of(there);
+    let may_wait = !needs_votes_at_once(&conf, args, there)?;
+    let held = may_wait && there <= expected / 2;
+    if held || may_wait && args.probation {
         conf.set_probation(args.node.as_str());
     }
     Ok(Decision {
         is_watched: held && !args.probation,
         admission,
-        text: conf.text(),
-        version: conf.version(),
+        old,
+        new: conf,
         warnings,
     })
+}
+
+/// Whether the other nodes, which have `present` votes, are only quorate with their QDevice. The new node gets
+/// that vote after the join, so on probation it would never have quorum. The QDevice keeps the others quorate instead.
+///
+/// # Errors
+/// If too few nodes are online for that.
+fn needs_votes_at_once(conf: &ClusterConf, args: &Addnode, present: u64) -> CommandResult<bool> {
+    let name = args.node.as_str();
+    let mut waiting = conf.clone();
+    waiting.set_probation(name);
+    if !conf.has_device() || waiting.is_majority(present) {
+        return Ok(false);
+    }
+    // An admin who joins a node by hand can give it the QDevice first.
+    let gets_in =
+        !args.probation || conf.is_majority(present + NodeEntry::votes_of(&conf.node(name)));
+    if gets_in && conf.is_majority(present + conf.device_votes()) {
+        return Ok(true);
+    }
+    Err(CommandError::refused(format!(
+        "cannot add node '{name}': too few nodes are online for quorum during the join, even with the QDevice; \
+         start the others, or remove them with 'pvecm delnode'"
+    )))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ pub mod add;
 pub mod addnode;
 mod begin;
 pub mod catch_up;
+mod ceph;
 pub mod certs;
 pub mod create;
 pub mod delnode;
@@ -38,5 +39,5 @@ pub mod unfinished;
 pub mod updatecerts;
 
 pub use begin::{begin, begin_unless, need_root, warn_interrupted};
-pub(crate) use begin::{node_lock, report};
+pub(crate) use begin::{node_lock, roll_back};
 pub use step::show_plan;

@@ -6,6 +6,7 @@
 )]
 
 mod accidents;
+mod ceph;
 mod certificates;
 mod conflicts;
 mod create;
@@ -24,6 +25,7 @@ mod remedies;
 mod restore;
 mod root_keys;
 mod serve;
+mod stand_in;
 mod state;
 mod support;
 mod watch;
