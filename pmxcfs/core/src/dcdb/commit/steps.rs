@@ -314,7 +314,8 @@ impl Committer {
             durable_on_prompt: session.map_or(0, |it| it.durable(|peer| liveness.is_awaited(peer))),
             has_majority: session.is_some() && !member.is_minority(),
             is_cut_off: !member.quorum.is_quorate || member.refused.is_some(),
-            is_withheld: self.publisher.is_withheld(),
+            is_unmerged: self.publisher.is_withheld()
+                || self.merging.is_unfinished() && self.disk.trouble().is_some(),
             trouble: self.disk.trouble().cloned().map(ProposeError::from),
         }
     }

@@ -12,9 +12,9 @@
 //!
 //! | the version is | and | answer |
 //! |---|---|---|
-//! | durable in the session | on this disk, or that has failed or taken [`LAG_TIMEOUT`] | success |
+//! | durable in the session, with all that this node merges | on this disk, or that has failed or taken [`LAG_TIMEOUT`] | success |
 //! | on this disk | the node is cut off | success; `EBUSY` if the others may not have synced it, or for a merge |
-//! | | this disk has failed, and no majority can take its place | the disk's error |
+//! | | this disk has failed, and no majority can take its place, or a merge needs it | the disk's error |
 //! | | | none yet |
 //!
 //! Without a majority, the third row does not wait for the other members even if this disk had synced the version
@@ -71,8 +71,8 @@ pub(crate) struct SyncFacts {
     pub(crate) has_majority: bool,
     /// Without quorum no change is under way, and only this node's disk can be asked.
     pub(crate) is_cut_off: bool,
-    /// Whether readers still see the tree from before a merge.
-    pub(crate) is_withheld: bool,
+    /// Whether readers have seen changes that a merge has yet to bring.
+    pub(crate) is_unmerged: bool,
     /// Why this node's disk cannot be written.
     pub(crate) trouble: Option<ProposeError>,
 }
@@ -95,7 +95,7 @@ impl SyncFacts {
             self.durable
         };
         // Its caller means the old tree, whose changes have yet to arrive.
-        let is_early = self.is_withheld && !is_merge;
+        let is_early = self.is_unmerged && !is_merge;
         if durable >= version && (is_here || is_slow) && !is_early {
             Some(Ok(0))
         } else if self.is_cut_off && is_here {
@@ -104,7 +104,7 @@ impl SyncFacts {
                     .then_some(0)
                     .ok_or(ProposeError::Busy),
             )
-        } else if self.is_cut_off || !self.has_majority {
+        } else if self.is_cut_off || !self.has_majority || is_early {
             self.trouble.clone().map(Err)
         } else {
             None
@@ -188,8 +188,9 @@ mod tests {
             ("majority durable trouble", 0, &done),
             ("majority here", 59, &None),
             ("majority trouble", 59, &None),
-            ("majority durable here withheld", 59, &None),
-            ("majority durable here withheld merge", 0, &done),
+            ("majority durable here unmerged", 59, &None),
+            ("majority durable here unmerged merge", 0, &done),
+            ("majority durable unmerged trouble", 0, &failed),
             ("prompt here", 44, &None),
             ("prompt here", 45, &done),
             ("trouble", 0, &failed),
@@ -200,14 +201,14 @@ mod tests {
             ("cut here merge", 0, &busy),
             ("cut majority trouble", 0, &failed),
         ] {
-            let has = |word| words.contains(word);
+            let has = |word| words.split(' ').any(|it| it == word);
             let facts = SyncFacts {
                 synced: Some(has("here").into()),
                 durable: has("durable").into(),
                 durable_on_prompt: (has("durable") || has("prompt")).into(),
                 has_majority: has("majority"),
                 is_cut_off: has("cut"),
-                is_withheld: has("withheld"),
+                is_unmerged: has("unmerged"),
                 trouble: has("trouble").then(|| full.clone()),
             };
             let who = if has("merge") {
