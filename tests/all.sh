@@ -60,6 +60,7 @@ case "$*" in
     --long)
         export PMXCFS_TEST_ALL=1
         prepare tests
+        install_missing ceph
         ;;
     --quick) install_missing units ;;
     "--unit "*)

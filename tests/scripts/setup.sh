@@ -92,6 +92,7 @@ groups_for() {
         serve | command) echo pvecm mounts ssh ;;
         mount) echo mounts archives ssh writers ;;
         database_tools) echo mounts archives ;;
+        ceph) echo ceph ;;
         debian) echo hosts corosync rrd ;;
         ring) echo pvecm hosts corosync qdevice pacemaker ;;
         nodes) echo pvecm hosts corosync archives faults "${PMXCFS_PVE_PERL:+qdevice rrd}" ;;
@@ -121,6 +122,7 @@ need_group() {
             need_package nft nftables
             need_package mkfs.ext4 e2fsprogs
             ;;
+        ceph) need_package ceph-mon ceph-mon ;;
         corosync) need_package corosync corosync ;;
         qdevice)
             need_package corosync-qdevice corosync-qdevice

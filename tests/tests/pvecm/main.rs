@@ -29,3 +29,5 @@ mod stand_in;
 mod state;
 mod support;
 mod watch;
+
+skip::report_as_ignored!();
