@@ -132,7 +132,7 @@ impl Arrival {
         let mut of_nodes = keys_of_nodes(changes.host())?;
         if let Some(keys) = named(&self.text, &(&(&came - &listed) - &of_nodes)) {
             changes.notice(&format!(
-                "these SSH keys of this node are dropped, as the cluster has revoked them: {keys}; to authorize one \
+                "warning: these SSH keys of this node are dropped, as the cluster has revoked them: {keys}; to authorize one \
                  again, add it to /etc/pve/priv/authorized_keys"
             ));
         }

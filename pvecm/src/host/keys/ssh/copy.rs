@@ -329,7 +329,9 @@ impl KeyFiles {
         let mut again = &(&fingerprints(&update.seen) - &fingerprints(self.record())) - &of_nodes;
         again.retain(|key| self.memory.ledger.has(key) && !self.memory.is_joining);
         if let Some(keys) = named(&update.seen, &again) {
-            changes.notice(&format!("revoked keys are authorized again: {keys}"));
+            changes.notice(&format!(
+                "warning: revoked keys are authorized again: {keys}"
+            ));
         }
         let path = returned_path(&host.paths);
         let (text, keys) = match &update.returned {
