@@ -387,7 +387,7 @@ impl Link {
         self.has_backlog = is_ready && self.dispatch_group(GroupName::Config, events)?;
         let all = [ready.quorum, ready.map, ready.config, ready.status];
         if all.contains(&Ready::HungUp) {
-            // Taking events normally finds that out; never poll a dead descriptor in a loop.
+            // Reading events normally reports this. If it has not, polling again would spin.
             return Err(Lost("connection closed".to_owned()));
         }
         Ok(())
