@@ -376,6 +376,7 @@ impl<'a, C: Change<'a>> Work<'a, '_, C> {
             none => {
                 let directory = journal::directory(&self.node.host.paths);
                 let mut begun = Transaction::begin(&directory, self.command)?;
+                begun.note_keys(&self.node.host.paths.ssh("authorized_keys"));
                 begun.hold(self.lock.take());
                 Ok(none.insert(begun))
             }

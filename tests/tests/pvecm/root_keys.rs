@@ -310,14 +310,12 @@ fn rollback_names_readmitted_keys() {
         await_path(SYNC_DEADLINE, &nodes.path(1, "corosync.conf"));
         command.kill();
         host.run(REVOKE);
+        fails_with(&nodes, 1, "catch-up", 2, "you must decide");
+        assert_contains(&nodes.pvecm(1, "undo --dry-run"), "(ann)");
+        assert_readmits(&nodes, "pvecm undo --yes");
     };
     // Root's file is a link, so the key returns with the database.
     kill_and_revoke();
-    assert_readmits(&nodes, "pvecm catch-up; true");
-
     nodes.pvecm(1, "ssh-keys");
     kill_and_revoke();
-    fails_with(&nodes, 1, "catch-up", 2, "you must decide");
-    assert_contains(&nodes.pvecm(1, "undo --dry-run"), "(ann)");
-    assert_readmits(&nodes, "pvecm undo --yes");
 }

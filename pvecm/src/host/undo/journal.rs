@@ -33,6 +33,9 @@ pub(super) struct Journal {
     #[serde(default)]
     pub(super) at: u64,
     pub(super) undo: Vec<Undo>,
+    /// Root's file of keys with its text at the start, if it is a link into the tree.
+    #[serde(default)]
+    pub(super) linked_keys: Option<(PathBuf, String)>,
 }
 
 /// How to roll back one change.
@@ -96,6 +99,7 @@ impl Journal {
             boot: boot(),
             at: 0,
             undo: Vec::new(),
+            linked_keys: None,
         }
     }
 
@@ -119,15 +123,19 @@ impl Journal {
 
     /// The keys that have left root's file since it was saved. Only the user may let them in again.
     fn readmitted_keys(&self, directory: &Path) -> Option<String> {
-        let (path, copy) = self.undo.iter().find_map(|undo| match undo {
+        let saved = self.undo.iter().filter_map(|undo| match undo {
             Undo::File { path, copy, .. } if path.ends_with(".ssh/authorized_keys") => {
-                Some((path, copy))
+                Some((path, files::read(&directory.join(copy)).ok()??))
+            }
+            Undo::File { path, .. } if path.ends_with("config.db") => {
+                let (link, text) = self.linked_keys.as_ref()?;
+                Some((link, text.clone().into_bytes()))
             }
             _ => None,
-        })?;
+        });
         // It may be a link into a mount that is gone.
-        let current = files::read(path).ok()??;
-        gained(&current, &files::read(&directory.join(copy)).ok()??)
+        let mut gone = saved.filter_map(|(path, text)| gained(&files::read(path).ok()??, &text));
+        gone.next()
     }
 
     /// The services that were stopped when files were changed: these files can only be restored

@@ -57,6 +57,13 @@ impl Transaction {
         Ok(transaction)
     }
 
+    /// Notes root's keys if their file is a link into the tree, since they would return with a saved database.
+    pub(crate) fn note_keys(&mut self, path: &Path) {
+        let text = path.is_symlink().then(|| fs::read(path).ok()).flatten();
+        self.journal.linked_keys =
+            text.map(|it| (path.to_owned(), String::from_utf8_lossy(&it).into_owned()));
+    }
+
     /// Saves what is at `path` before it is changed.
     ///
     /// # Errors
