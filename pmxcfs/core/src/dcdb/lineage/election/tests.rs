@@ -123,7 +123,12 @@ fn offline_changes_do_not_lead_a_tree_that_has_them_all_and_more() {
         let killed = with(offline(OfflineKind::Forced, 5, 20), |it| {
             (it.version, it.maybe_confirmed) = (version, version);
         });
-        let members = [member(killed, is_slow), member(claim(6, 42), Some(false))];
+        let mut killed = member(killed, is_slow);
+        killed
+            .lineage
+            .spans
+            .extend((version > 38).then_some(span(4, 38, 0)));
+        let members = [killed, member(claim(6, 42), Some(false))];
         winner(members.map(|claim| Claim { activity, ..claim }))
     };
     // By a handover, and by the rule of 0.1.2.
