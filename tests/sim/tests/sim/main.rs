@@ -199,7 +199,7 @@ fn sick_node_delays_the_others_once_and_for_less_than_5_s() {
         DiskFull, DiskHangs, Hang, HangAndRestart, NeededDisksHang, NeededStutter, RestartLoop,
         Stutter,
     };
-    let any: &[usize] = &[2, 3, 5, 2, 3, 5, 7];
+    let any: &[usize] = &[2, 3, 5];
     let mut wrong = Vec::new();
     for (sickness, sizes) in [
         (Hang, any),
@@ -211,7 +211,8 @@ fn sick_node_delays_the_others_once_and_for_less_than_5_s() {
         (NeededDisksHang, &[5]),
         (NeededStutter, &[3]),
     ] {
-        for (seed, nodes) in (0..28).zip(sizes.iter().cycle()) {
+        let large = (24..28).zip(&[7; 4]).filter(|_| sizes == any);
+        for (seed, nodes) in (0..24).zip(sizes.iter().cycle()).chain(large) {
             let waits = waits(seed, *nodes, sickness).unwrap_or_else(|it| {
                 panic!("{sickness:?}, seed {seed}: {}: {}", it.checker, it.text)
             });

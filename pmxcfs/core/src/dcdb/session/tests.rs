@@ -1,4 +1,3 @@
-
 use super::*;
 
 fn member(node: u32) -> MemberId {
