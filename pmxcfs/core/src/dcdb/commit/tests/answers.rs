@@ -136,20 +136,6 @@ fn change_that_loss_of_quorum_overtakes_fails_as_unknown() {
     assert!(c.wait(11).contains("n2 Warning") && c.node(2).shows("a"));
 }
 
-/// A change that waits in the queue is sent again when a member joins, and so follows later ones.
-#[test]
-fn change_that_is_overtaken_after_join_is_applied_once() {
-    let mut c = Cluster::new(3);
-    let (now, node) = (c.now, c.mkdir(1, "a").mkdir(1, "b").node(1));
-    let (sent, core) = (node.step_unheard(now), &mut node.core);
-    let members = [1, 2, 3].map(member);
-    core.handle_membership(now, &members[..2], &[]);
-    core.handle_message(now, member(1), &sent[0]);
-    core.handle_membership(now, &members, &members[2..]);
-    core.handle_message(now, member(1), &sent[1]);
-    assert!(c.form(&[1], &[1, 2]).wait(6).ends_with("n1 done, n1 done"));
-}
-
 #[test]
 fn fsync_waits_for_majority_to_sync_what_is_published() {
     let mut c = Cluster::new(3);

@@ -33,14 +33,20 @@ fn repair_with_ledger(c: &mut Cluster, id: u32, lost: Option<&str>) {
     });
 }
 
-#[test]
-fn repaired_node_brings_its_files_to_a_cluster_that_has_started_over() {
+/// Node 3 is repaired after a forced change, and the other two start over.
+fn started_over_without_repaired_node() -> Cluster {
     let mut c = with_files(3);
     c.form(&[1, 2], &[1, 2])
         .force(&[3])
         .make(3, [create("forced")]);
     repair_with_ledger(&mut c, 3, None);
     start_over(&mut c, &[1, 2]);
+    c
+}
+
+#[test]
+fn repaired_node_brings_its_files_to_a_cluster_that_has_started_over() {
+    let mut c = started_over_without_repaired_node();
     for id in [1, 2] {
         c.restart(id, |_, _| {});
     }
@@ -144,12 +150,7 @@ fn repaired_majority_does_not_delete_what_it_has_lost() {
 
 #[test]
 fn repaired_node_meets_running_cluster_that_has_started_over() {
-    let mut c = with_files(3);
-    c.form(&[1, 2], &[1, 2])
-        .force(&[3])
-        .make(3, [create("forced")]);
-    repair_with_ledger(&mut c, 3, None);
-    start_over(&mut c, &[1, 2]);
+    let mut c = started_over_without_repaired_node();
     let events = c.form(&[1, 2, 3], &[1, 2, 3]).wait(2);
     let (shown, listed) = c.meet(["forced", "base"]);
     assert!(

@@ -27,7 +27,10 @@ use crate::{
     dfsm::Dfsm,
     group::{McastError, NodeInfo, NodeList},
     memdb::{Op, Stamp},
-    wire::{dfsm::Message, lineage::OfflineKind},
+    wire::{
+        dfsm::Message,
+        lineage::{Lineage, OfflineKind},
+    },
 };
 
 /// What the messaging daemon has for a process.
@@ -152,6 +155,10 @@ impl Node {
             }
         }
         self.held.len() < count
+    }
+
+    fn lineage(&self) -> &Lineage {
+        self.core.member.dfsm.app().standing().lineage()
     }
 }
 

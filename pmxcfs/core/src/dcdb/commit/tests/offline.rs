@@ -319,16 +319,7 @@ fn damage_is_no_deletion_after_majority_took_repaired_tree() {
         .create(1, "b")
         .change(1, delete("old"))
         .wait(6);
-    let spans = c
-        .node(1)
-        .core
-        .member
-        .dfsm
-        .app()
-        .standing()
-        .lineage()
-        .spans
-        .clone();
+    let spans = c.node(1).lineage().spans.clone();
     c.restart(3, |_, standing| {
         let lineage = standing.lineage_mut();
         (lineage.term, lineage.promised) = (9, 9);
@@ -351,15 +342,7 @@ fn what_repaired_majority_has_committed_is_kept_if_it_loses() {
     c.form(&[3], &[3]).form(&[1, 2], &[1, 2]);
     c.create(1, "b").wait(1);
     // Under another identity, the change would be merged.
-    let cluster = c
-        .node(1)
-        .core
-        .member
-        .dfsm
-        .app()
-        .standing()
-        .lineage()
-        .cluster;
+    let cluster = c.node(1).lineage().cluster;
     c.restart(3, |_, standing| {
         let lineage = standing.lineage_mut();
         (lineage.cluster, lineage.term, lineage.promised) = (cluster, 9, 9);

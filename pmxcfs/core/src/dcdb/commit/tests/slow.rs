@@ -8,7 +8,7 @@ fn is_offline(c: &mut Cluster, id: u32) -> bool {
 }
 
 fn term(c: &mut Cluster, id: u32) -> u64 {
-    c.node(id).core.member.dfsm.app().standing().lineage().term
+    c.node(id).lineage().term
 }
 
 #[track_caller]
@@ -54,16 +54,7 @@ fn restored_session_has_the_next_term_and_no_offline_changes() {
     let mut c = Cluster::new(2);
     let before = term(&mut c, 1);
     c.pause(2).mkdir(1, "a").wait(5);
-    let lineage = |c: &mut Cluster, id| {
-        c.node(id)
-            .core
-            .member
-            .dfsm
-            .app()
-            .standing()
-            .lineage()
-            .clone()
-    };
+    let lineage = |c: &mut Cluster, id| c.node(id).lineage().clone();
     let kind = lineage(&mut c, 1).offline.map(|offline| offline.kind);
     assert_eq!(kind, Some(OfflineKind::Forced));
     c.resume(2).wait(3);
