@@ -10,6 +10,7 @@ set -eu
 cd "$(dirname "$0")/.."
 . tests/scripts/setup.sh
 . tests/scripts/hosts.sh
+export RUSTC_WRAPPER="${RUSTC_WRAPPER-$PWD/tests/scripts/unoptimized.sh}"
 
 # prepare PURPOSE. Where clusters can run, or PMXCFS_TEST_ALL is set, a test fails instead of being skipped.
 prepare() {

@@ -19,7 +19,7 @@ fn example_of_man_page_is_valid() {
         .replace("name: n1", &format!("name: {}", host.display()))
         .replace("totem {", &format!("totem {{\nkeyfile: {}", key.display()));
     fs::write(&file, text).unwrap();
-    // The shell of `tests/unoptimized.sh` drops Cargo's variable for this path, as its name has a dash.
+    // The shell of `tests/scripts/unoptimized.sh` drops Cargo's variable for this path, as its name has a dash.
     let suite = std::env::current_exe().unwrap();
     let mut check = Command::new(suite.with_file_name("../corosync-lite"));
     check.args(["-t", "-c"]).arg(file);

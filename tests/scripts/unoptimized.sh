@@ -1,5 +1,5 @@
 #!/bin/sh
-# Cargo calls the compiler through this script; see .cargo/config.toml. It compiles the test programs of the
+# tests/all.sh has Cargo call the compiler through this script. It compiles the test programs of the
 # development profile without optimization, which takes longer than it then saves. A profile would apply to
 # the libraries as well, and Cargo would build them a second time.
 case " $* " in
