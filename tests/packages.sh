@@ -27,7 +27,7 @@ dir=${PACKAGES_DIR:-/var/tmp/pmxcfs-packages}
 target=${CARGO_TARGET_DIR:-target}
 
 # The commit from which hosts are upgraded, and the version that they get.
-released=9658c4a3
+released=df551163
 # shellcheck disable=SC2034 # the parts use it
 own_version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 
