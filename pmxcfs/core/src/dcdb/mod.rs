@@ -1,4 +1,4 @@
-//! The replicated configuration database: orders, applies, stores and publishes changes.
+//! The replicated configuration database: orders, applies, stores and shows changes.
 
 mod author;
 mod backend;

@@ -1,7 +1,7 @@
 //! This node's replica of the configuration tree: applies delivered messages, describes its tree
 //! for synchronization, chooses the leader and adopts the leader's tree.
 //!
-//! A core without I/O: what must be stored, published or sent is returned by
+//! A core without I/O: what must be stored, shown or sent is returned by
 //! [`Replica::poll_effect`], in order.
 //!
 //! Invariant: the working tree is never behind the database, and equals the tree of every other
@@ -33,7 +33,7 @@ use crate::{
 /// Effect of a message or a synchronization.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// A change to store and publish.
+    /// A change to store and show.
     Applied {
         /// What changed.
         change: Change,

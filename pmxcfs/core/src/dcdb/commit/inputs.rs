@@ -45,8 +45,8 @@ impl Committer {
                 .push(Output::Answer(ticket, Err(ProposeError::Busy))),
             Request::Sync => {
                 // If the tree was replaced, wait for all of the new one, which has what the cluster kept of the old.
-                let version = match self.publisher.follows(self.tree()) {
-                    true => self.publisher.version(),
+                let version = match self.view.follows(self.tree()) {
+                    true => self.view.version(),
                     false => self.member.version(),
                 };
                 self.callers
@@ -86,9 +86,9 @@ impl Committer {
         self.liveness.barrier()
     }
 
-    /// All readers see the published tree of this generation and version, or a later one.
+    /// All readers see the tree of this generation and version, or a later one.
     pub fn handle_seen(&mut self, generation: u64, version: u64) {
-        self.publisher.handle_seen(generation, version);
+        self.view.handle_seen(generation, version);
     }
 
     /// The job has finished.
@@ -98,7 +98,7 @@ impl Committer {
         };
         if let Some(tree) = self.disk.roll_back(self.member.tree()) {
             // No other node has these changes, so they can be refused, as on a standalone node.
-            self.publisher.roll_back(&tree);
+            self.view.roll_back(&tree);
             self.callers
                 .fail_after(tree.root().version, &error.clone().into(), &mut self.out);
             self.member.dfsm.app_mut().roll_back(tree, now.steady);
@@ -409,7 +409,7 @@ impl Committer {
                     .session()
                     .is_some_and(|it| it.legacy().contains(&from))
                 {
-                    self.publisher.show_uncommitted(version);
+                    self.view.show_uncommitted(version);
                 }
                 if self.awaited_merges.contains(from) {
                     self.callers.moved(now.at);
@@ -427,7 +427,7 @@ impl Committer {
                 warning,
                 is_continued,
             } => self.replace_tree(*tree, warning, is_continued),
-            Event::Conf { reload } => self.publisher.conf_changed(reload),
+            Event::Conf { reload } => self.view.conf_changed(reload),
             Event::GrantUnlock { path, checksum } => {
                 self.send_aside(now, &FuseMessage::Unlock { checksum, path });
             }
@@ -503,7 +503,7 @@ impl Committer {
             self.disk.keep_copy();
         }
         let ticket = own.and_then(|count| self.callers.ticket(count));
-        self.publisher.applied(change, ticket, tree);
+        self.view.applied(change, ticket, tree);
     }
 
     /// See [`Event::Ended`].
@@ -527,7 +527,7 @@ impl Committer {
             .interrupt(self.member.dfsm.app_mut().merge_queue_mut());
         self.announce_merge();
         self.disk.replaced();
-        self.publisher.replaced(tree, is_continued);
+        self.view.replaced(tree, is_continued);
         if let Some(text) = warning {
             self.disk.keep_copy();
             self.out.log(Severity::Warning, text);

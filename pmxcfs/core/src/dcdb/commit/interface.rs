@@ -32,7 +32,7 @@ pub enum Request {
     Change(Op, u64),
     /// A write at the end of the file, wherever that is when it is applied.
     Append(Op),
-    /// That everything published so far survives a power cut.
+    /// That everything shown so far survives a power cut.
     Sync,
 }
 

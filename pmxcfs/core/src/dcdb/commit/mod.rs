@@ -1,4 +1,4 @@
-//! The path of a change through a cluster node: when it is sent, stored, published and answered.
+//! The path of a change through a cluster node: when it is sent, stored, shown and answered.
 //!
 //! A core without socket, clock, thread or random source, which the daemon and the simulator both
 //! run. Input comes in through the `handle_*` methods; [`Committer::advance`] then takes every step
@@ -15,7 +15,7 @@
 //! | `liveness` | which members keep up, and what readers on this node wait for |
 //! | `group` | when this process joins the group, and which message it sends next |
 //! | `pace`, `pieces` | how fast a leader sends its tree; how a long message is split and put together |
-//! | `publisher` | which tree readers see |
+//! | `view` | which tree readers see |
 //! | `merging` | the steps by which offline changes reach the cluster |
 //! | `readiness` | for whose merges this node waits before it gets its write bits |
 //! | `pulse` | for how long this process was paused |
@@ -42,7 +42,7 @@ macro_rules! report_facts {
             callers: &$committer.callers,
             liveness: &$committer.liveness,
             disk: &$committer.disk,
-            publisher: &$committer.publisher,
+            view: &$committer.view,
         }
     };
 }
@@ -61,7 +61,6 @@ mod member;
 mod merging;
 mod pace;
 mod pieces;
-mod publisher;
 mod pulse;
 mod readiness;
 mod reports;
@@ -72,6 +71,7 @@ mod tests;
 pub mod timing;
 #[doc(hidden)]
 pub mod unconfirmed;
+mod view;
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -86,11 +86,11 @@ use self::{
     member::Member,
     merging::Merging,
     pieces::Pieces,
-    publisher::Publisher,
     pulse::Pulse,
     readiness::AwaitedMerges,
     reports::Reports,
     timing::BUSY_TICK,
+    view::View,
 };
 pub use self::{
     interface::{Now, Output, Publication, QuorumState, Request, Severity, Summary, Ticket},
@@ -118,7 +118,7 @@ pub struct Committer {
     group: GroupMembership,
     callers: Callers,
     disk: Disk,
-    publisher: Publisher,
+    view: View,
     reports: Reports,
     liveness: Liveness,
     pieces: Pieces,
@@ -143,7 +143,7 @@ impl Committer {
             group: GroupMembership::new(now.at),
             callers: Callers::default(),
             disk: Disk::new(stored),
-            publisher: Publisher::new(&tree),
+            view: View::new(&tree),
             reports: Reports::default(),
             liveness: Liveness::default(),
             pieces: Pieces::default(),
@@ -157,8 +157,8 @@ impl Committer {
     /// To be called at the start: readers see this tree, of an earlier generation, until the one from the
     /// database is committed or replaced.
     pub fn begin_with(&mut self, shown: &Tree) {
-        self.publisher = Publisher::new(shown);
-        self.publisher.replaced(self.tree().clone(), false);
+        self.view = View::new(shown);
+        self.view.replaced(self.tree().clone(), false);
         // Amid a merge, it may be the tree that this member has given up.
         if !self.merging.is_unfinished() {
             self.member.dfsm.app_mut().restore_shown(shown);
@@ -177,7 +177,7 @@ impl Committer {
     /// the cluster's would stay there permanently.
     #[doc(hidden)]
     pub fn conf_at_start(&mut self, has_own: bool) -> Option<Bytes> {
-        self.publisher.conf_at_start(&self.member, has_own)
+        self.view.conf_at_start(&self.member, has_own)
     }
 
     /// Makes messages of a few bytes count as long, for the simulator.
@@ -261,14 +261,14 @@ impl Committer {
         self.callers.has_parked() || self.unsent() > 0 || self.reports.is_deferring()
     }
 
-    /// Whether this node is in sync, and has nothing left to send, store, publish or answer.
+    /// Whether this node is in sync, and has nothing left to send, store, show or answer.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.member.is_active()
             && !self.is_waiting()
             && self.callers.is_empty()
             && self.disk.is_idle()
-            && self.publisher.is_empty()
+            && self.view.is_empty()
             && !self.merging.is_active()
     }
 
@@ -408,8 +408,7 @@ impl Committer {
         let version = self.member.version();
         self.member.validate()?;
         ensure!(
-            self.publisher.generation() < self.tree().generation()
-                || self.publisher.version() <= version,
+            self.view.generation() < self.tree().generation() || self.view.version() <= version,
             "readers see nothing that the working tree lacks"
         );
         self.callers.validate(version)?;

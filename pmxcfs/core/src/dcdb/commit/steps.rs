@@ -224,7 +224,7 @@ impl Committer {
         } else {
             OfflineKind::Forced
         };
-        let is_adopted = !self.publisher.follows(self.tree());
+        let is_adopted = !self.view.follows(self.tree());
         if is_adopted {
             // This member adopted its tree from a majority whose session ended before the tree was committed.
             // It has no earlier state of that tree to use as a base, so it could not merge the last changes.
@@ -235,9 +235,8 @@ impl Committer {
                 &mut self.out,
             );
         }
-        let is_awaited =
-            !is_adopted && self.callers.last_version() > Some(self.publisher.version());
-        let shown = is_awaited.then(|| self.publisher.tree().clone());
+        let is_awaited = !is_adopted && self.callers.last_version() > Some(self.view.version());
+        let shown = is_awaited.then(|| self.view.tree().clone());
         self.drive(now, |dfsm| {
             dfsm.app_mut()
                 .open_offline(kind, now.steady, shown.as_ref())
@@ -263,10 +262,10 @@ impl Committer {
         }
     }
 
-    /// Publishes what is committed and answers what is confirmed, also before a session ends.
+    /// Shows what is committed and answers what is confirmed, also before a session ends.
     pub(super) fn settle(&mut self, now: Now) {
         self.note_progress();
-        self.publish();
+        self.show();
         if self.callers.first_version().is_some()
             && let Some(facts) = self.change_facts(now)
         {
@@ -278,7 +277,7 @@ impl Committer {
         }
     }
 
-    fn publish(&mut self) {
+    fn show(&mut self) {
         let Self {
             member,
             merging,
@@ -286,8 +285,8 @@ impl Committer {
             out,
             ..
         } = self;
-        if self.publisher.publish(member, merging, disk, out) {
-            self.callers.sync_at_least(self.publisher.version());
+        if self.view.show(member, merging, disk, out) {
+            self.callers.sync_at_least(self.view.version());
         }
     }
 
@@ -314,7 +313,7 @@ impl Committer {
             durable_on_prompt: session.map_or(0, |it| it.durable(|peer| liveness.is_awaited(peer))),
             has_majority: session.is_some() && !member.is_minority(),
             is_cut_off: !member.quorum.is_quorate || member.refused.is_some(),
-            is_unmerged: self.publisher.is_withheld()
+            is_unmerged: self.view.is_withheld()
                 || self.merging.is_unfinished() && self.disk.trouble().is_some(),
             trouble: self.disk.trouble().cloned().map(ProposeError::from),
         }
@@ -322,9 +321,8 @@ impl Committer {
 
     /// Takes the steps of the merge that are possible, and shows its result once it has finished.
     fn merge(&mut self, now: Now) {
-        let may_submit = self.member.is_active()
-            && self.accepts().is_ok()
-            && self.publisher.follows(self.tree());
+        let may_submit =
+            self.member.is_active() && self.accepts().is_ok() && self.view.follows(self.tree());
         let mut parts = Parts {
             member: &mut self.member,
             disk: &mut self.disk,
@@ -332,7 +330,7 @@ impl Committer {
             out: &mut self.out,
         };
         if self.merging.advance(now, may_submit, &mut parts) {
-            self.publish();
+            self.show();
         }
     }
 
@@ -364,8 +362,8 @@ impl Committer {
 
     /// Notes what this member waits for, and sends the probe that is due.
     fn watch_members(&mut self, now: Now, beat: Beat) {
-        let (published, is_unpublished) = (self.publisher.version(), !self.publisher.is_empty());
-        let shown = self.publisher.shown(self.tree().generation());
+        let (visible, has_unshown) = (self.view.version(), !self.view.is_empty());
+        let shown = self.view.shown(self.tree().generation());
         let has_failed = self.disk.has_failed();
         // Without a majority, a member shows only what it has stored itself.
         let cannot_show = has_failed && self.member.is_minority();
@@ -373,7 +371,7 @@ impl Committer {
         let may_send = self.group.is_joined() && !self.group.has_unsent();
         let usual_wait = self.reports.usual_wait(report_facts!(self));
         self.consult(|liveness, facts| {
-            liveness.note_stall(now.at, facts, published, is_unpublished);
+            liveness.note_stall(now.at, facts, visible, has_unshown);
             liveness.plan_watch(now.at, facts, usual_wait);
             liveness.keep_lease(now.at, shown, has_lapsed);
             if may_send {
@@ -433,7 +431,7 @@ impl Committer {
             && !self.lacks_merges(now)
         {
             self.member.is_ready = true;
-            self.publish();
+            self.show();
         }
         if self.member.is_ready && self.member.has_entered() {
             self.consult(|liveness, facts| liveness.handle_serving(facts));
@@ -454,7 +452,7 @@ impl Committer {
                 || self.reports.awaits_paths(now.at, report_facts!(self)),
             may_split: may_split(&self.liveness, facts!(self)),
             route: self.reports.route(now.at, report_facts!(self)),
-            shown: self.publisher.tree(),
+            shown: self.view.tree(),
             callers: &mut self.callers,
             member: &mut self.member,
             group: &mut self.group,

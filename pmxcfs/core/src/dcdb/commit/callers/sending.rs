@@ -209,7 +209,7 @@ impl Sending<'_> {
             // The change waits for the session, so this time does not count as Corosync being busy.
             self.group.end_busy();
         }
-        // Changes wait until an adopted tree is published. Otherwise an answer could refer to files that the
+        // Changes wait until an adopted tree is shown. Otherwise an answer could refer to files that the
         // caller cannot see yet.
         is_active
             && self.shown.generation() == self.member.tree().generation()

@@ -161,17 +161,17 @@ impl Liveness {
         self.watch.roll = Roll::default();
     }
 
-    /// Tracks whether this member is stalled. `published`: the version that readers see; `is_unpublished`: whether a
+    /// Tracks whether this member is stalled. `visible`: the version that readers see; `has_unshown`: whether a
     /// later one waits.
     pub(super) fn note_stall(
         &mut self,
         now: Instant,
         facts: Facts<'_>,
-        published: u64,
-        is_unpublished: bool,
+        visible: u64,
+        has_unshown: bool,
     ) {
-        let is_busy = !facts.is_active() || is_unpublished || facts.callers.wanted() > 0;
-        let waits_at = (facts.is_member() && is_busy).then_some(published);
+        let is_busy = !facts.is_active() || has_unshown || facts.callers.wanted() > 0;
+        let waits_at = (facts.is_member() && is_busy).then_some(visible);
         self.stall.update(now, waits_at, facts.is_active());
     }
 

@@ -17,7 +17,7 @@ pub(super) fn unforgiven(delay: Duration, passed: Duration) -> Duration {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stall {
-    /// When it began, and the version that was published then.
+    /// When it began, and the version that was shown then.
     current: Option<(Instant, u64)>,
     /// Whether this member has lacked an active session during the stall. A stall caused only by slow disks is not
     /// added to `earlier`.
@@ -44,7 +44,7 @@ impl Stall {
         self.earlier = Some((GRACE, self.since().unwrap_or(now)));
     }
 
-    /// Begins or ends a stall. `waits_at` is the published version if something waits. If the session `is_active`, a
+    /// Begins or ends a stall. `waits_at` is the shown version if something waits. If the session `is_active`, a
     /// newer version is progress and ends the stall.
     pub(super) fn update(&mut self, now: Instant, waits_at: Option<u64>, is_active: bool) {
         let goes_on =

@@ -19,7 +19,7 @@ use super::{
     disk::{Demand, Disk, DiskPosition},
     liveness::Liveness,
     member::Member,
-    publisher::Publisher,
+    view::View,
 };
 use crate::wire::note::Progress;
 
@@ -30,7 +30,7 @@ pub(super) struct Facts<'a> {
     pub(super) callers: &'a Callers,
     pub(super) liveness: &'a Liveness,
     pub(super) disk: &'a Disk,
-    pub(super) publisher: &'a Publisher,
+    pub(super) view: &'a View,
 }
 
 impl Deref for Facts<'_> {
@@ -75,7 +75,7 @@ impl Reports {
             }
             _ => 0,
         };
-        let shown = facts.publisher.shown(facts.tree().generation());
+        let shown = facts.view.shown(facts.tree().generation());
         // A majority commits without this member's disk; a minority relies on all of its members.
         let is_shown = facts.is_active() || !is_minority;
         Progress {

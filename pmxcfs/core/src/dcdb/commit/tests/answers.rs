@@ -99,7 +99,7 @@ fn special_paths_have_their_effects() {
 }
 
 #[test]
-fn published_change_names_its_caller_on_own_node_only() {
+fn shown_change_names_its_caller_on_own_node_only() {
     let mut c = Cluster::new(2);
     c.mkdir(2, "a").wait(1);
     let ticket = |node: &mut Node| node.shown.take().unwrap().changes.unwrap()[0].1;
@@ -137,7 +137,7 @@ fn change_that_loss_of_quorum_overtakes_fails_as_unknown() {
 }
 
 #[test]
-fn fsync_waits_for_majority_to_sync_what_is_published() {
+fn fsync_waits_for_majority_to_sync_what_is_shown() {
     let mut c = Cluster::new(3);
     c.mkdir(1, "a").wait(1);
     // What was synced with the promise of a session does not count for its term.

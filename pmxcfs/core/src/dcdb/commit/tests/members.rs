@@ -146,7 +146,7 @@ fn members_return_one_by_one_after_tie_with_other_cluster() {
 }
 
 #[test]
-fn restarted_member_publishes_what_it_had_only_stored() {
+fn restarted_member_shows_what_it_had_only_stored() {
     let mut c = Cluster::new(3);
     let shown = c.node(1).core.tree().clone();
     c.mkdir(1, "a").wait(1);

@@ -36,7 +36,7 @@ fn minority_shows_committed_tree_and_writes_at_once_if_forced() {
     c.mkdir(1, "a").wait(1);
     c.form(&[2, 3, 5], &[2, 3, 5]).form(&[1, 4], &[1, 4]);
     c.wait(1);
-    assert!(c.node(4).core.publisher.is_empty() && c.node(4).core.tree().find(b"a").is_some());
+    assert!(c.node(4).core.view.is_empty() && c.node(4).core.tree().find(b"a").is_some());
     for node in c.nodes.iter_mut().filter(|it| it.reaches == [1, 4]) {
         let mut quorum = node.core.member.quorum.clone();
         (quorum.is_quorate, quorum.is_forced) = (true, true);

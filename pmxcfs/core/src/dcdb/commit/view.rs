@@ -17,7 +17,7 @@ use crate::{
     memdb::{Change, Tree},
 };
 
-/// A state of the working tree that is not published yet.
+/// A state of the working tree that is not shown yet.
 #[derive(Clone, Debug)]
 struct Pending {
     tree: Tree,
@@ -35,27 +35,27 @@ struct HeldConf {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Publisher {
+pub(super) struct View {
     pending: VecDeque<Pending>,
-    published: Tree,
-    /// Whether the shell has yet to get `published`.
+    tree: Tree,
+    /// Whether the shell has yet to get `tree`.
     is_withheld: bool,
     /// Generation and version of the tree that all readers see.
     shown: (u64, u64),
     /// Changes of legacy members up to this version do not wait for a commit.
     unconfirmed_until: u64,
-    /// A published `corosync.conf` that is not written to the host yet, for example because another version
+    /// A committed `corosync.conf` that is not written to the host yet, for example because another version
     /// waits to be merged.
     held_conf: Option<HeldConf>,
     /// Whether the host gets the `corosync.conf` of the working tree as soon as that is known to be committed.
     is_conf_withheld: bool,
 }
 
-impl Publisher {
+impl View {
     pub(super) fn new(tree: &Tree) -> Self {
         Self {
             pending: VecDeque::new(),
-            published: tree.clone(),
+            tree: tree.clone(),
             is_withheld: false,
             shown: place(tree),
             unconfirmed_until: 0,
@@ -65,7 +65,7 @@ impl Publisher {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.pending.is_empty() && self.shown == place(&self.published)
+        self.pending.is_empty() && self.shown == place(&self.tree)
     }
 
     pub(super) fn is_withheld(&self) -> bool {
@@ -73,15 +73,15 @@ impl Publisher {
     }
 
     pub(super) fn tree(&self) -> &Tree {
-        &self.published
+        &self.tree
     }
 
     pub(super) fn generation(&self) -> u64 {
-        self.published.generation()
+        self.tree.generation()
     }
 
     pub(super) fn version(&self) -> u64 {
-        self.published.root().version
+        self.tree.root().version
     }
 
     /// How far readers see the tree of this generation.
@@ -102,7 +102,7 @@ impl Publisher {
     }
 
     /// The working tree was replaced. If the new tree continues the old one, the old tree's pending changes are
-    /// published first, so that the mount learns which of its callers' writes were applied.
+    /// shown first, so that the mount learns which of its callers' writes were applied.
     pub(super) fn replaced(&mut self, tree: Tree, is_continued: bool) {
         self.unconfirmed_until = 0;
         if !is_continued {
@@ -142,7 +142,7 @@ impl Publisher {
                         .is_some_and(|earlier| earlier.reload);
                 self.held_conf = Some(HeldConf { content, reload });
             }
-            self.published = tree.clone();
+            self.tree = tree.clone();
             let Some(change) = change else {
                 let changes = None;
                 return Some(Publication { tree, changes });
@@ -172,13 +172,13 @@ impl Publisher {
         member.tree().file(TREE_NAME.as_bytes()).filter(|_| is_due)
     }
 
-    /// All readers see the published tree of this generation and version, or a later one.
+    /// All readers see the tree of this generation and version, or a later one.
     pub(super) fn handle_seen(&mut self, generation: u64, version: u64) {
         self.shown = self.shown.max((generation, version));
     }
 
     /// Shows what is committed. Returns whether that ends the wait for a merge.
-    pub(super) fn publish(
+    pub(super) fn show(
         &mut self,
         member: &mut Member,
         merging: &Merging,
