@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{
     lineage::{
-        MinorityPeers, SetAside, Standing,
+        OfflinePeers, SetAside, Standing,
         candidacy::{Candidacy, Elected},
         election::{Candidate, Election, Foreign, Votes},
         ledger,
@@ -396,11 +396,10 @@ impl Participant {
             return;
         };
         session.begin(version);
-        let is_minority = session.kind == Kind::Minority;
         let peers = match session.legacy() {
-            _ if !is_minority || session.is_alone() => MinorityPeers::None,
-            [] => MinorityPeers::Current,
-            _ => MinorityPeers::Legacy,
+            _ if !session.kind.is_offline() || session.is_alone() => OfflinePeers::None,
+            [] => OfflinePeers::Current,
+            _ => OfflinePeers::Legacy,
         };
         self.standing
             .begin(elected, version, term_of(session.kind), peers);
@@ -409,9 +408,7 @@ impl Participant {
             // record shows a returning member that the others had those changes.
             self.standing.enter(session.id, version);
         }
-        let nodes = session
-            .members()
-            .filter(|_| !is_minority || session.is_degraded());
+        let nodes = session.members().filter(|_| session.kind != Kind::Minority);
         self.candidacy
             .set_continuous(nodes.map(|member| member.node).collect());
         self.events.push_back(event(version));
@@ -471,7 +468,7 @@ impl Participant {
 fn term_of(kind: Kind) -> Option<u64> {
     match kind {
         Kind::Majority(term) => Some(term),
-        Kind::Mixed | Kind::Minority => None,
+        Kind::Mixed | Kind::Degraded(_) | Kind::Minority => None,
     }
 }
 
@@ -630,7 +627,7 @@ impl App for Participant {
         self.replica
             .set_quorate(self.admission == Admission::Applied || is_safe);
         let start = self.version();
-        let before = (kind == Kind::Minority).then(|| self.tree().clone());
+        let before = kind.is_offline().then(|| self.tree().clone());
         let receipts = self.tree().find(RECEIPTS).cloned();
         let (route, count) = std::mem::take(&mut self.announced);
         let route = (message.0 != subtype::UNLOCK_REQUEST).then_some(route);

@@ -130,9 +130,9 @@ impl Disk {
         self.synced.sequence < self.wanted_synced
     }
 
-    /// Whether a power cut could undo the record that this minority has shown its changes.
+    /// Whether a power cut could undo the record that this offline session has shown its changes.
     pub(super) fn may_drop_record(&self, member: &Member) -> bool {
-        member.is_minority() && self.awaits_sync()
+        member.is_offline() && self.awaits_sync()
     }
 
     /// Whether a job is under way whose end is likely to be near.

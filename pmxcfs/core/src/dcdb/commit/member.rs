@@ -146,8 +146,9 @@ impl Member {
         self.phase.active_from().is_some()
     }
 
-    pub(super) fn is_minority(&self) -> bool {
-        self.session().is_some_and(|it| it.kind == Kind::Minority)
+    /// See [`Kind::is_offline`].
+    pub(super) fn is_offline(&self) -> bool {
+        self.session().is_some_and(|it| it.kind.is_offline())
     }
 
     pub(super) fn is_degraded(&self) -> bool {
@@ -159,7 +160,7 @@ impl Member {
     }
 
     pub(super) fn is_alone_and_inactive(&self) -> bool {
-        matches!(self.phase, Phase::Entering { .. }) && self.is_minority() && self.is_alone()
+        matches!(self.phase, Phase::Entering { .. }) && self.is_offline() && self.is_alone()
     }
 
     /// Whether this node has quorum, and this process is in the group.
@@ -220,7 +221,7 @@ impl Member {
     /// A minority that has gained or lost quorum waits for the missing daemons again.
     pub(super) fn restart_grace(&mut self, now: Instant, was_quorate: bool) {
         if let Some(entry) = self.phase.entry()
-            && self.is_minority()
+            && self.is_offline()
             && !(was_quorate && self.quorum.is_quorate && self.is_active())
         {
             let grace_ends = now + GRACE;

@@ -376,7 +376,7 @@ impl Committer {
                 .iter()
                 .map(|it| self.member.name_of(it.node))
                 .collect(),
-            is_offline: self.member.is_minority() && self.member.is_active(),
+            is_offline: self.member.is_offline() && self.member.is_active(),
             unmerged: self.member.merge_queue().len(),
             read_only: read_only.filter(|_| self.member.refused.is_none()),
             refused: self.member.refused.clone(),

@@ -183,7 +183,7 @@ impl Committer {
             return;
         };
         let kind = session.kind;
-        if kind == Kind::Minority {
+        if kind.is_offline() {
             let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
             let is_whole = self.member.quorum.ring.iter().all(has_copy);
             let has_waited =
@@ -204,7 +204,7 @@ impl Committer {
             return;
         }
         let from = self.disk.begin_session(self.member.standing().lineage());
-        if kind == Kind::Minority {
+        if kind.is_offline() {
             self.disk.want_synced(from);
         }
         entry.start = entry.start.min(self.member.version());
@@ -311,7 +311,7 @@ impl Committer {
             synced: is_current.then_some(synced.version),
             durable: session.map_or(0, |it| it.durable(|peer| liveness.must_sync(it, peer))),
             durable_on_prompt: session.map_or(0, |it| it.durable(|peer| liveness.is_awaited(peer))),
-            has_majority: session.is_some() && !member.is_minority(),
+            has_majority: session.is_some() && !member.is_offline(),
             is_cut_off: !member.quorum.is_quorate || member.refused.is_some(),
             is_unmerged: self.view.is_withheld()
                 || self.merging.is_unfinished() && self.disk.trouble().is_some(),
@@ -366,7 +366,7 @@ impl Committer {
         let shown = self.view.shown(self.tree().generation());
         let has_failed = self.disk.has_failed();
         // Without a majority, a member shows only what it has stored itself.
-        let cannot_show = has_failed && self.member.is_minority();
+        let cannot_show = has_failed && self.member.is_offline();
         let has_lapsed = beat.gap > LAPSE || self.disk.is_overdue(now.at) || cannot_show;
         let may_send = self.group.is_joined() && !self.group.has_unsent();
         let usual_wait = self.reports.usual_wait(report_facts!(self));

@@ -186,12 +186,12 @@ impl View {
         out: &mut Outputs,
     ) -> bool {
         let session = member.entered();
-        let is_minority = session.is_some() && member.is_minority();
+        let is_offline = session.is_some() && member.is_offline();
         let committed = session.map_or(0, Session::committed);
         let mut version = committed.max(self.unconfirmed_until);
         // Members without quorum show the newest committed tree that they have, unless that would hide
         // changes that wait to be merged.
-        if is_minority
+        if is_offline
             && !member.quorum.is_quorate
             && (member.merge_queue().is_empty() || member.merge_queue().is_waiting())
             && let Some(first @ Pending { change: None, .. }) = self.pending.front_mut()
@@ -203,9 +203,9 @@ impl View {
                 self.is_conf_withheld |= first.conf.take().is_some();
             }
         }
-        // In a minority's session, the tree that the daemon started with counts as shown only once the node reports
+        // In an offline session, the tree that the daemon started with counts as shown only once the node reports
         // quorum or merges.
-        let mut is_seen = !is_minority || member.is_ready || merging.is_active();
+        let mut is_seen = !is_offline || member.is_ready || merging.is_active();
         // A merge needs the disk. Without it the node is read-only, and its readers follow the cluster.
         let withholds = merging.is_unfinished() && disk.trouble().is_none();
         while let Some(publication) = self.take(version) {
@@ -226,7 +226,7 @@ impl View {
             let shown = self.version().min(committed);
             let standing = member.standing();
             let base = standing.lineage().offline.map(|offline| offline.base);
-            let first = base.or(is_minority.then(|| standing.committed()));
+            let first = base.or(is_offline.then(|| standing.committed()));
             if first.is_some_and(|first| (standing.committed()..shown).contains(&first)) {
                 // Store the committed version now: the next election depends on it, and there may be no
                 // later transaction.

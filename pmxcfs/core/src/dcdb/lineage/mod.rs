@@ -51,9 +51,9 @@ pub(super) struct Standing {
     is_left_behind: bool,
 }
 
-/// The other members of a minority's session.
+/// The other members of an offline session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MinorityPeers {
+pub(super) enum OfflinePeers {
     /// This member is alone, or the session is a majority's.
     None,
     /// All of them make claims.
@@ -233,7 +233,7 @@ impl Standing {
         elected: Elected,
         version: u64,
         term: Option<u64>,
-        peers: MinorityPeers,
+        peers: OfflinePeers,
     ) {
         self.is_left_behind &= term.is_none();
         let own = std::mem::take(&mut self.lineage);
@@ -266,8 +266,8 @@ impl Standing {
             self.base = None;
         }
         lineage.promised = lineage.promised.max(own.promised).max(lineage.term);
-        lineage.is_mixed |= peers == MinorityPeers::Legacy;
-        lineage.is_shared |= peers != MinorityPeers::None;
+        lineage.is_mixed |= peers == OfflinePeers::Legacy;
+        lineage.is_shared |= peers != OfflinePeers::None;
         if let Some(term) = term {
             if lineage.cluster != elected.cluster {
                 // The new identity counts only once a majority has stored it. With term 0, no member is

@@ -42,9 +42,17 @@ pub(super) enum Kind {
     /// The members are a majority only if legacy members are counted. Legacy members confirm nothing, so they are
     /// assumed to have a change once a note sent after it has been delivered.
     Mixed,
-    /// The members are no majority, or too few of them keep up. If they have quorum anyway, their changes are
-    /// offline changes.
+    /// The members are a majority, but too few of them keep up; with the term of their session before this one.
+    Degraded(u64),
+    /// The members are no majority.
     Minority,
+}
+
+impl Kind {
+    /// Whether no majority confirms changes. Those that the members accept anyway are offline changes.
+    pub(super) fn is_offline(self) -> bool {
+        matches!(self, Self::Degraded(_) | Self::Minority)
+    }
 }
 
 /// What the disk of a member has yet to get.
@@ -117,8 +125,6 @@ impl Peer {
 pub(super) struct Session {
     pub(super) id: u64,
     pub(super) kind: Kind,
-    /// For a degraded session, the term of the majority's session before it.
-    degraded_from: Option<u64>,
     /// Whether its members record proven versions.
     know_proofs: bool,
     pub(super) votes: Votes,
@@ -167,7 +173,6 @@ impl Session {
         Self {
             id,
             kind,
-            degraded_from: None,
             know_proofs: members.know_proofs,
             votes,
             own,
@@ -195,21 +200,20 @@ impl Session {
             know_proofs: self.know_proofs,
         };
         let with_term = |term| Self::new(id, term, self.own, members, self.votes.clone());
-        match (self.kind, self.degraded_from) {
-            (Kind::Majority(term), _) if self.legacy.is_empty() => Some(Self {
-                kind: Kind::Minority,
-                degraded_from: Some(term),
+        match self.kind {
+            Kind::Majority(term) if self.legacy.is_empty() => Some(Self {
+                kind: Kind::Degraded(term),
                 proven: None,
                 ..with_term(term)
             }),
-            (_, Some(term)) => Some(with_term(term.saturating_add(1))),
+            Kind::Degraded(term) => Some(with_term(term.saturating_add(1))),
             _ => None,
         }
     }
 
     /// Whether its members are a majority, but too few of them keep up.
     pub(super) fn is_degraded(&self) -> bool {
-        self.degraded_from.is_some()
+        matches!(self.kind, Kind::Degraded(_))
     }
 
     pub(super) fn members(&self) -> impl Iterator<Item = MemberId> + '_ {
@@ -386,7 +390,7 @@ impl Session {
     }
 
     fn update_committed(&mut self) {
-        if self.kind == Kind::Minority {
+        if self.kind.is_offline() {
             self.committed = self.peers.get(&self.own).map_or(0, |own| own.noted.stored);
             return;
         }
@@ -411,15 +415,15 @@ impl Session {
         applied.min().unwrap_or(0)
     }
 
-    /// In a minority's session, the other nodes, each with the version that it has reported. Up to that version the
+    /// In an offline session, the other nodes, each with the version that it has reported. Up to that version the
     /// node has the same changes as this one, even if the ring breaks.
     pub(super) fn reports(&self) -> impl Iterator<Item = (u32, u64)> {
-        let is_wanted = |id: &MemberId| self.kind == Kind::Minority && *id != self.own;
+        let is_wanted = |id: &MemberId| self.kind.is_offline() && *id != self.own;
         let others = self.peers.iter().filter(move |(id, _)| is_wanted(id));
         others.map(|(id, it)| (id.node, it.noted.stored.max(self.start)))
     }
 
-    /// In a minority's session, the highest version that all other nodes have reported.
+    /// In an offline session, the highest version that all other nodes have reported.
     pub(super) fn reported(&self) -> Option<u64> {
         self.reports().map(|(_, version)| version).min()
     }
@@ -451,7 +455,7 @@ impl Session {
     /// The highest version that survives a power cut of all nodes.
     pub(super) fn durable(&self, has_lease: impl HasLease) -> u64 {
         match self.kind {
-            Kind::Minority => {
+            Kind::Degraded(_) | Kind::Minority => {
                 let synced = self.awaited(has_lease).map(|(_, progress)| progress.synced);
                 synced.min().unwrap_or(0)
             }
@@ -533,10 +537,10 @@ impl Session {
         wanted: u64,
         must_sync: impl HasLease,
     ) -> impl Iterator<Item = (MemberId, Owed, u64)> {
-        let is_minority = self.kind == Kind::Minority;
+        let is_offline = self.kind.is_offline();
         let has_term = matches!(self.kind, Kind::Majority(_));
         let is_unpromised = has_term && !self.is_promised();
-        let is_uncommitted = !is_minority && self.committed() < version;
+        let is_uncommitted = !is_offline && self.committed() < version;
         let durable = self.durable(must_sync);
         let is_polled = self.proven >= Some(version.max(wanted));
         self.peers.iter().filter_map(move |(member, peer)| {
@@ -546,9 +550,8 @@ impl Session {
                 peer.progress()
             };
             let lacks_change = is_uncommitted && progress.stored < version;
-            let lacks_sync = durable < wanted
-                && progress.synced < wanted
-                && (!is_minority || must_sync(*member));
+            let lacks_sync =
+                durable < wanted && progress.synced < wanted && (!is_offline || must_sync(*member));
             if has_term && !progress.has_promised && (is_unpromised || lacks_change || lacks_sync) {
                 Some((*member, Owed::Promise, 0))
             } else if is_unpromised {

@@ -40,7 +40,7 @@ impl Liveness {
     /// Whether the session may be degraded. Not before the leader's last update is delivered: a silent member would
     /// find changes in its queue without the tree on which they build.
     pub(super) fn may_degrade(&self, facts: Facts<'_>) -> bool {
-        !facts.is_minority() && facts.dfsm.are_all_synced() && self.all_are_current(facts)
+        !facts.is_offline() && facts.dfsm.are_all_synced() && self.all_are_current(facts)
     }
 
     /// The session was degraded, at this version.

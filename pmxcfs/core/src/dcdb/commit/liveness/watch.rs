@@ -180,7 +180,7 @@ impl Liveness {
         let is_member = facts.is_member();
         // An inactive minority waits for its grace period to end, not for any of its members.
         let is_inactive =
-            is_member && !facts.is_active() && !(facts.has_entered() && facts.is_minority());
+            is_member && !facts.is_active() && !(facts.has_entered() && facts.is_offline());
         let (members, calm) = (facts.members().count(), self.congested_until());
         let watch = &mut self.watch;
         watch.inactive_since = is_inactive.then(|| watch.inactive_since.unwrap_or(now));
@@ -302,7 +302,7 @@ impl Liveness {
             return members.into_iter().map(owes_step).collect();
         };
         let version = callers.first_version().unwrap_or(0);
-        let is_inactive = !facts.is_active() && !facts.is_minority();
+        let is_inactive = !facts.is_active() && !facts.is_offline();
         let mut due = BTreeMap::new();
         // Readers without a lease wait for the commit of other members' changes.
         let to_commit = version.max(self.lease.barrier_waits().map_or(0, |(_, version)| version));

@@ -65,10 +65,10 @@ impl Reports {
         let Some(entry) = facts.phase.entry() else {
             return Progress::default();
         };
-        let is_minority = facts.is_minority();
+        let is_offline = facts.is_offline();
         // A minority answers the callers of changes that the last session left uncommitted, so its ledger must be
         // synced first. If a power cut undid that record, those changes would be dropped although the disk has them.
-        let is_safe = |active_from| !is_minority || facts.disk.synced().sequence >= active_from;
+        let is_safe = |active_from| !is_offline || facts.disk.synced().sequence >= active_from;
         let counts = |position: DiskPosition| match facts.phase.active_from() {
             Some(active_from) if position.sequence >= active_from && is_safe(active_from) => {
                 version(position)
@@ -77,7 +77,7 @@ impl Reports {
         };
         let shown = facts.view.shown(facts.tree().generation());
         // A majority commits without this member's disk; a minority relies on all of its members.
-        let is_shown = facts.is_active() || !is_minority;
+        let is_shown = facts.is_active() || !is_offline;
         Progress {
             has_promised: facts.disk.synced().sequence >= entry.promise,
             stored: counts(facts.disk.stored()),
