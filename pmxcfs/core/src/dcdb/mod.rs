@@ -8,6 +8,7 @@ pub mod guard;
 mod lineage;
 mod participant;
 mod published;
+mod release;
 mod replica;
 mod session;
 mod storage;

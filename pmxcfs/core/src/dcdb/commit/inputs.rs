@@ -15,6 +15,7 @@ use crate::{
     dcdb::{
         ProposeError, StorageError,
         participant::{Event, Participant},
+        release::Release,
     },
     dfsm::{Action, App as _, Dfsm, Mode},
     group::NodeList,
@@ -317,7 +318,7 @@ impl Committer {
         let own = self.member.own();
         match control {
             Control::Hello { lease, is_current } => {
-                self.liveness.greet(from, is_current);
+                self.liveness.greet(from, Release::from_hello(is_current));
                 if from == own {
                     return;
                 }

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     dcdb::{
         ProposeError,
+        release::Feature,
         session::{Kind, Session},
     },
     group::McastError,
@@ -32,7 +33,7 @@ use crate::{
 /// Whether a long message is sent in pieces.
 fn may_split(liveness: &Liveness, facts: Facts<'_>) -> bool {
     let has_peers = |session: &Session| !session.is_alone() && session.legacy().is_empty();
-    facts.session().is_some_and(has_peers) && liveness.all_are_current(facts)
+    facts.session().is_some_and(has_peers) && liveness.all_know(facts, Feature::Pieces)
 }
 
 impl Committer {
@@ -123,7 +124,10 @@ impl Committer {
         self.disk.watch(now.at, &mut self.out);
         self.liveness
             .weigh_staying(now.at, facts!(self), self.disk.has_failed());
-        let can_degrade = || self.liveness.all_are_current(facts!(self));
+        let can_degrade = || {
+            self.liveness
+                .all_know(facts!(self), Feature::DegradedSessions)
+        };
         let is_blocked = |it: &Session| !it.is_alone() && it.committed() < self.member.version();
         if let Some(patience) = self.disk.patience(can_degrade)
             && self.member.session().is_some_and(is_blocked)

@@ -277,8 +277,9 @@ impl Election {
 
     pub(in crate::dcdb) fn session_members(&self) -> Members {
         let mut members = Members {
-            know_proofs: self.has_current_rules(),
-            ..Members::default()
+            confirming: Vec::new(),
+            legacy: Vec::new(),
+            oldest: self.oldest,
         };
         for (member, said) in &self.members {
             match said {
@@ -347,7 +348,7 @@ impl Election {
                 is_takeover: self.claim(leader).is_none()
                     && self.claim(own).is_some_and(is_takeover),
                 earlier_mergers: self.earlier_mergers(own),
-                has_receipts: self.has_current_rules(),
+                oldest: self.oldest,
                 has_older_status: self.is_served(own) && !self.is_served(leader),
                 members: self.members.iter().map(|(member, _)| member.node).collect(),
             },

@@ -21,6 +21,7 @@ use self::{
 };
 use crate::{
     confwatch::TREE_NAME,
+    dcdb::release::Feature,
     memdb::{Digest, GuestPath, Tree, TreeEntry},
     merge::{Divergence, MergeQueue, Returner, Rows, Scope, Stretch, Uncertainty, lost_receipts},
     wire::lineage::{Departure, Lineage, Offline, OfflineKind, Span, Trust},
@@ -603,7 +604,7 @@ impl Standing {
             false => 0,
         };
         // A member that is not the first to merge needs a receipt to learn that an earlier one has merged the changes.
-        let has_receipt = leader.has_receipts && !plan.sessions.is_empty();
+        let has_receipt = leader.oldest.knows(Feature::Receipts) && !plan.sessions.is_empty();
         let merges = earlier == 0 || has_receipt || !queue.is_empty();
         if let Some((fork, scope)) = plan.merge.filter(|_| merges) {
             let divergence = Divergence {

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     confwatch::TREE_NAME,
+    dcdb::release::Release,
     memdb::Tree,
     merge::{Caution, Scope, Stretch, Uncertainty, earliest_fork, estimate_fork},
     wire::lineage::{Claim, Lineage, OfflineKind, Span, Trust},
@@ -27,8 +28,8 @@ pub(in crate::dcdb) struct Leader {
     pub(in crate::dcdb) is_takeover: bool,
     /// How many members give up the same tree, and merge before this one.
     pub(in crate::dcdb) earlier_mergers: usize,
-    /// Whether all members that make claims leave receipts of their merges.
-    pub(in crate::dcdb) has_receipts: bool,
+    /// The oldest release among the members that make claims.
+    pub(in crate::dcdb) oldest: Release,
     /// Whether this member's tree was being served until now, and the leader's was not.
     pub(in crate::dcdb) has_older_status: bool,
     /// The nodes in the session.

@@ -27,6 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     chain::Chain,
     lineage::election::{Members, Votes},
+    release::{Feature, Release},
 };
 use crate::wire::{
     MemberId,
@@ -125,8 +126,8 @@ impl Peer {
 pub(super) struct Session {
     pub(super) id: u64,
     pub(super) kind: Kind,
-    /// Whether its members record proven versions.
-    know_proofs: bool,
+    /// See [`Members::oldest`].
+    oldest: Release,
     pub(super) votes: Votes,
     own: MemberId,
     /// The members that confirm changes, this one included.
@@ -169,11 +170,12 @@ impl Session {
         };
         // Proofs guard against dropouts. If a commit needs every member, no member can have other changes in its place.
         let is_spare = |spare| votes.is_majority(nodes().filter(|node| *node != spare));
-        let needs_proofs = members.know_proofs && legacy.is_empty() && nodes().any(is_spare);
+        let needs_proofs =
+            members.oldest.knows(Feature::Proofs) && legacy.is_empty() && nodes().any(is_spare);
         Self {
             id,
             kind,
-            know_proofs: members.know_proofs,
+            oldest: members.oldest,
             votes,
             own,
             peers: confirming.iter().map(|id| (*id, Peer::default())).collect(),
@@ -197,7 +199,7 @@ impl Session {
         let members = Members {
             confirming: self.peers.keys().copied().collect(),
             legacy: Vec::new(),
-            know_proofs: self.know_proofs,
+            oldest: self.oldest,
         };
         let with_term = |term| Self::new(id, term, self.own, members, self.votes.clone());
         match self.kind {

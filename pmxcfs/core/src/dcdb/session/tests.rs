@@ -11,7 +11,7 @@ fn session(confirming: &[u32], legacy: &[u32]) -> Session {
     let members = Members {
         confirming,
         legacy,
-        know_proofs: true,
+        oldest: Release::CURRENT,
     };
     let votes = Votes((1..=5).map(|node| (node, 1)).collect());
     Session::new(7, 2, member(1), members, votes)

@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use super::{Decision, Facts, Liveness};
 use crate::dcdb::commit::timing::DEGRADED_FOR;
+use crate::dcdb::release::Feature;
 use crate::{
     dcdb::{commit::backoff::Backoff, session::Session},
     wire::MemberId,
@@ -40,7 +41,9 @@ impl Liveness {
     /// Whether the session may be degraded. Not before the leader's last update is delivered: a silent member would
     /// find changes in its queue without the tree on which they build.
     pub(super) fn may_degrade(&self, facts: Facts<'_>) -> bool {
-        !facts.is_offline() && facts.dfsm.are_all_synced() && self.all_are_current(facts)
+        !facts.is_offline()
+            && facts.dfsm.are_all_synced()
+            && self.all_know(facts, Feature::DegradedSessions)
     }
 
     /// The session was degraded, at this version.

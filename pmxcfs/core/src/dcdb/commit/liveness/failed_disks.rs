@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, time::Instant};
 
 use super::{Facts, Liveness};
 use crate::dcdb::commit::timing::REPEAT;
+use crate::dcdb::release::Feature;
 use crate::wire::{MemberId, control::Control};
 
 #[derive(Clone, Debug, Default)]
@@ -62,7 +63,8 @@ impl Liveness {
     pub(crate) fn weigh_staying(&mut self, now: Instant, facts: Facts<'_>, has_failed: bool) {
         let disks = &self.failed_disks;
         let stays = has_failed
-            && (self.watch.roll.would_block_others(facts) && self.all_are_current(facts)
+            && (self.watch.roll.would_block_others(facts)
+                && self.all_know(facts, Feature::DegradedSessions)
                 || disks.stays && disks.awaits_restore(facts));
         self.failed_disks.stays = stays;
         if stays {

@@ -15,6 +15,7 @@ use std::{
 
 use super::{Decision, Facts, Finding, Liveness};
 use crate::dcdb::commit::timing::SILENCE;
+use crate::dcdb::release::{Feature, Release};
 use crate::wire::{
     MemberId,
     control::{Control, LeaseState},
@@ -48,8 +49,8 @@ pub(super) struct Roster {
     /// The members as the messaging daemon lists them, excluded ones included.
     listed: Vec<MemberId>,
     excluded: BTreeSet<MemberId>,
-    /// By node, the last process that has said hello, and whether it runs 0.1.2 or later.
-    greeted: BTreeMap<u32, (MemberId, bool)>,
+    /// By node, the last process that has said hello, and its release.
+    greeted: BTreeMap<u32, (MemberId, Release)>,
     /// Members that have sent nothing since they joined.
     unheard: BTreeSet<MemberId>,
     /// By node, the process that was listed last.
@@ -64,26 +65,24 @@ pub(super) struct Roster {
 }
 
 impl Roster {
-    /// Whether the member is known to understand leases and exclusions.
-    pub(super) fn has_greeted(&self, member: MemberId) -> bool {
+    /// Whether the member is known to understand this.
+    pub(super) fn knows(&self, member: MemberId, feature: Feature) -> bool {
         let greeted = self.greeted.get(&member.node);
-        greeted.is_some_and(|(process, _)| *process == member)
+        greeted.is_some_and(|(process, release)| *process == member && release.knows(feature))
     }
 
     /// Whether the member is known to expect a synchronization. A C daemon misses one if Corosync has not reported a
     /// change of membership, but a process that has just started always sees its own join.
     pub(super) fn expects_synchronization(&self, member: MemberId) -> bool {
-        self.has_greeted(member) || self.restarted.contains(&member)
-    }
-
-    fn is_current(&self, member: MemberId) -> bool {
-        self.greeted.get(&member.node) == Some(&(member, true))
+        self.knows(member, Feature::Leases) || self.restarted.contains(&member)
     }
 
     /// Forgets which version these members run. After a reboot, an older daemon may have the same process ID.
     fn doubt_versions(&mut self, may_be_new: impl Fn(&MemberId) -> bool) {
-        for (process, is_current) in self.greeted.values_mut() {
-            *is_current &= !may_be_new(process);
+        for (process, release) in self.greeted.values_mut() {
+            if may_be_new(process) {
+                *release = Release::V0_1_1;
+            }
         }
     }
 
@@ -189,14 +188,14 @@ impl Liveness {
         self.roster.excluded.contains(&member)
     }
 
-    /// Whether the member is known to understand leases and exclusions.
-    pub(crate) fn has_greeted(&self, member: MemberId) -> bool {
-        self.roster.has_greeted(member)
+    /// Whether the member is known to understand this.
+    pub(crate) fn knows(&self, member: MemberId, feature: Feature) -> bool {
+        self.roster.knows(member, feature)
     }
 
-    /// Whether all members know degraded sessions and pieces, which came with version 0.1.2.
-    pub(crate) fn all_are_current(&self, facts: Facts<'_>) -> bool {
-        facts.members().all(|member| self.roster.is_current(member))
+    /// Whether all members are known to understand this.
+    pub(crate) fn all_know(&self, facts: Facts<'_>, feature: Feature) -> bool {
+        facts.members().all(|member| self.knows(member, feature))
     }
 
     /// Whether the member holds a lease that no other one has revoked.
@@ -220,7 +219,7 @@ impl Liveness {
     /// synchronize, because it may have applied them.
     pub(crate) fn is_left_alone(&self, facts: Facts<'_>, members: &[MemberId]) -> bool {
         let has_dropped_them =
-            |member| self.has_greeted(member) || self.roster.unheard.contains(&member);
+            |member| self.knows(member, Feature::Leases) || self.roster.unheard.contains(&member);
         members == [facts.own()]
             && !facts.is_majority(members.iter().copied())
             && facts.members().all(has_dropped_them)
@@ -250,8 +249,8 @@ impl Liveness {
     }
 
     /// A member has said hello.
-    pub(crate) fn greet(&mut self, from: MemberId, is_current: bool) {
-        self.roster.greeted.insert(from.node, (from, is_current));
+    pub(crate) fn greet(&mut self, from: MemberId, release: Release) {
+        self.roster.greeted.insert(from.node, (from, release));
         self.failed_disks.set(from, false);
     }
 

@@ -30,6 +30,7 @@ use crate::dcdb::commit::timing::{
     ANSWER_SPACING, CROWD_PATIENCE, FEW, HUNG_DISK, JITTER, LEASE, PATIENCE, SILENCE, SLOW_DISK,
     SLOW_PROBE, STUCK, STUCK_IF_SLOW, crowd, spacing,
 };
+use crate::dcdb::release::Feature;
 use crate::{
     dcdb::session::Owed,
     dfsm::{Mode, UPDATE_STEP},
@@ -222,7 +223,7 @@ impl Liveness {
     pub(crate) fn is_merely_slow(&self, facts: Facts<'_>) -> bool {
         let is_stuck = |(member, suspect): (&MemberId, &Suspect)| {
             // A legacy daemon answers no roll call, so its silence does not show that it hangs.
-            let hangs = suspect.silent * u32::from(self.has_greeted(*member));
+            let hangs = suspect.silent * u32::from(self.knows(*member, Feature::Leases));
             matches!(suspect.due, Some(Due::Step(_)))
                 && (suspect.answering >= STUCK || suspect.owing >= STUCK_IF_SLOW + hangs)
         };
@@ -283,7 +284,7 @@ impl Liveness {
         if self.is_calling_roll() {
             let valid = ANSWER_SPACING * crowd(facts.members().count());
             let is_called = |it: &MemberId| {
-                self.has_greeted(*it) && !self.watch.roll.was_heard(now, *it, valid)
+                self.knows(*it, Feature::Leases) && !self.watch.roll.was_heard(now, *it, valid)
             };
             for member in facts.members().filter(is_called) {
                 watched.entry(member).or_insert(Due::Answer);
@@ -357,7 +358,7 @@ impl Liveness {
             let (late, is_given_up) = self.weigh(member, due, &suspect);
             let is_late = late >= PATIENCE || self.watch.is_often_late(member, now);
             match self.roster.lease(member) {
-                _ if !self.has_greeted(member) => {}
+                _ if !self.knows(member, Feature::Leases) => {}
                 None if is_late => {
                     let id = u64::from(facts.own().node) << 32 ^ self.lease.probes_sent();
                     self.send(Control::Revoke { member, id });
@@ -428,7 +429,7 @@ impl Liveness {
             && facts.dfsm.app().has_running_tree()
             && facts.is_majority(others())
             // A daemon that has not said hello would ignore the exclusion, and keep waiting.
-            && others().all(|other| self.has_greeted(other))
+            && others().all(|other| self.knows(other, Feature::Leases))
     }
 }
 

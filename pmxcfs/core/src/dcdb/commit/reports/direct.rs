@@ -27,6 +27,7 @@ use crate::dcdb::commit::{
         spacing,
     },
 };
+use crate::dcdb::release::Feature;
 use crate::wire::{
     MemberId,
     direct::{Contact, DirectNote, Endpoint, Report, Secret},
@@ -545,8 +546,8 @@ impl Reports {
             let others = facts.members().filter(|it| *it != facts.own());
             let hit = others.filter(|it| {
                 // One that has said hello is about to announce its endpoints.
-                let is_about_to =
-                    obstacle == Obstacle::Unannounced && facts.liveness.has_greeted(*it);
+                let is_about_to = obstacle == Obstacle::Unannounced
+                    && facts.liveness.knows(*it, Feature::DirectNotes);
                 let is_slow = !facts.liveness.keeps_up(*it);
                 paths.obstacle(now, *it) == Some(obstacle) && !is_about_to && !is_slow
             });

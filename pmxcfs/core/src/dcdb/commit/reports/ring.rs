@@ -8,11 +8,14 @@ use std::time::Instant;
 
 use super::{Facts, Reports};
 use crate::{
-    dcdb::commit::{
-        Outputs, Severity,
-        group::GroupMembership,
-        member::Member,
-        timing::{BUSY_TICK, LAG_TIMEOUT, REPEAT, crowd},
+    dcdb::{
+        commit::{
+            Outputs, Severity,
+            group::GroupMembership,
+            member::Member,
+            timing::{BUSY_TICK, LAG_TIMEOUT, REPEAT, crowd},
+        },
+        release::Feature,
     },
     wire::{
         MemberId,
@@ -165,7 +168,7 @@ impl Reports {
         if now < since + LAG_TIMEOUT || is_repeated {
             return;
         }
-        let is_old = |member| !facts.liveness.has_greeted(member);
+        let is_old = |member| !facts.liveness.knows(member, Feature::Leases);
         let (late, session) = (session.late(version, is_old), session.id);
         for member in late {
             self.notes.skipped_at = Some(now);

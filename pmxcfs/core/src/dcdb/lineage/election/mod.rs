@@ -15,7 +15,10 @@ use std::{
 use self::continuation::{continues, tier_in_0_1_2};
 use super::recent::has_branched_off;
 use crate::{
-    dcdb::update::is_blank,
+    dcdb::{
+        release::{Feature, Release},
+        update::is_blank,
+    },
     wire::{
         MemberId,
         index::MemdbIndex,
@@ -32,13 +35,13 @@ pub(in crate::dcdb) enum Candidate {
 }
 
 /// The members of a session.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(in crate::dcdb) struct Members {
     /// Those that make claims, and confirm changes.
     pub(in crate::dcdb) confirming: Vec<MemberId>,
     pub(in crate::dcdb) legacy: Vec<MemberId>,
-    /// Whether the members that make claims record which versions are proven.
-    pub(in crate::dcdb) know_proofs: bool,
+    /// The oldest release among those that make claims.
+    pub(in crate::dcdb) oldest: Release,
 }
 
 /// The votes of all nodes, by node ID.
@@ -123,30 +126,6 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
         && fork >= Some(start.max(offline.base))
 }
 
-/// The rules of an election. All members must reach the same result, so the oldest release among them sets the rules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Rules {
-    Current,
-    /// Release 0.1.2 hands no lead over, and has two more rules for the tier instead.
-    WithoutHandover,
-    /// Release 0.1.1 has neither.
-    WithoutContinuations,
-    /// The first releases compare the writers' clocks, and take a stored change for an answered one.
-    FirstReleases,
-}
-
-impl Rules {
-    /// Each release has added fields to the claim.
-    fn of(claim: &Claim) -> Self {
-        match claim {
-            Claim { recent: None, .. } => Self::FirstReleases,
-            Claim { is_slow: None, .. } => Self::WithoutContinuations,
-            Claim { activity: None, .. } => Self::WithoutHandover,
-            _ => Self::Current,
-        }
-    }
-}
-
 /// Why a member must leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::dcdb) enum Foreign {
@@ -210,7 +189,8 @@ enum Rest {
 pub(in crate::dcdb) struct Election {
     pub(in crate::dcdb) members: Vec<(MemberId, Candidate)>,
     pub(in crate::dcdb) votes: Votes,
-    rules: Rules,
+    /// All members must reach the same result, so the oldest release among them sets the rules.
+    pub(super) oldest: Release,
     winner: Option<usize>,
 }
 
@@ -219,12 +199,15 @@ impl Election {
         let mut election = Self {
             members,
             votes: Votes::default(),
-            rules: Rules::Current,
+            oldest: Release::CURRENT,
             winner: None,
         };
-        let oldest = election.claims().map(|(_, claim)| Rules::of(claim)).max();
-        election.rules = oldest.unwrap_or(Rules::Current);
-        if election.has_current_rules() {
+        let oldest = election
+            .claims()
+            .map(|(_, claim)| Release::from_claim(claim))
+            .min();
+        election.oldest = oldest.unwrap_or(Release::CURRENT);
+        if election.oldest.knows(Feature::Ancestry) {
             election.complete_terms();
         }
         let newest = election
@@ -237,7 +220,7 @@ impl Election {
                 .collect(),
         );
         election.winner = election.best();
-        if election.rules == Rules::Current {
+        if election.oldest.knows(Feature::Handover) {
             election.hand_over();
         }
         election
@@ -285,7 +268,7 @@ impl Election {
                 let last = lineage
                     .spans
                     .last()
-                    .filter(|span| span.term == term && self.rules == Rules::Current);
+                    .filter(|span| span.term == term && self.oldest.knows(Feature::Handover));
                 lineage
                     .offline
                     .take_if(|it| last.is_some_and(|span| it.base < span.start));
@@ -355,7 +338,9 @@ impl Election {
             Ordering::Greater => true,
             Ordering::Equal => {
                 let is_offline = theirs.lineage.offline.is_some();
-                is_offline && theirs.continuous_members.is_empty() && self.has_current_rules()
+                is_offline
+                    && theirs.continuous_members.is_empty()
+                    && self.oldest.knows(Feature::Ancestry)
             }
             Ordering::Less => false,
         };
@@ -383,7 +368,7 @@ impl Election {
                 && theirs.cluster != claim.lineage.cluster
                 && theirs.nodes.contains(&self.node(at))
         };
-        self.has_current_rules() && claim.lineage.term == 0 && self.claims().any(knows)
+        self.oldest.knows(Feature::Ancestry) && claim.lineage.term == 0 && self.claims().any(knows)
     }
 
     /// How many members merge before this one if its tree loses: those with the same tree, trust and offline state that
@@ -454,7 +439,9 @@ impl Election {
             let base = other.lineage.offline.map_or(u64::MAX, |it| it.base);
             other.maybe_confirmed > base && Some(other.maybe_confirmed) > fork_of(own, other)
         };
-        self.has_current_rules() && self.best_legacy().is_none() && self.claims().any(is_overruled)
+        self.oldest.knows(Feature::Ancestry)
+            && self.best_legacy().is_none()
+            && self.claims().any(is_overruled)
     }
 
     fn have_same_tree(&self, one: usize, other: usize) -> bool {
@@ -501,24 +488,20 @@ impl Election {
         mergers.map(|(at, _)| self.members[at].0).collect()
     }
 
-    pub(super) fn has_current_rules(&self) -> bool {
-        self.rules != Rules::FirstReleases
-    }
-
     /// The proven version of a tree without offline changes, if all trees of its term record one. It ranks above the
     /// tree's version, because unproven changes may be those of a dropout.
     fn proven(&self, claim: &Claim) -> Option<u64> {
         let mut rivals = self
             .claims()
             .filter(|(_, other)| other.lineage.term == claim.lineage.term);
-        let is_known =
-            self.has_current_rules() && rivals.all(|(_, it)| it.proven > 0 || !has_term(it));
+        let is_known = self.oldest.knows(Feature::Proofs)
+            && rivals.all(|(_, it)| it.proven > 0 || !has_term(it));
         (is_known && claim.lineage.offline.is_none()).then_some(claim.proven)
     }
 
     /// The time that breaks a tie.
     fn clock(&self, claim: &Claim) -> Option<u32> {
-        (self.rules == Rules::FirstReleases).then_some(claim.mtime)
+        (!self.oldest.knows(Feature::Ancestry)).then_some(claim.mtime)
     }
 
     /// Whether a tree from before the upgrade loses to that of a majority, whatever its version.
@@ -528,12 +511,12 @@ impl Election {
             .offline
             .is_some_and(|it| it.kind == OfflineKind::Witnessed);
         let is_unknown = lineage.term == 0 && lineage.trust != Trust::Verified && !is_witnessed;
-        let is_earlier = || match self.rules {
-            Rules::FirstReleases => {
+        let is_earlier = || match self.oldest.knows(Feature::Ancestry) {
+            false => {
                 majority.lineage.offline.is_none()
                     && claim.newest.is_some_and(|time| time < majority.mtime)
             }
-            _ => has_branched_off(claim, majority),
+            true => has_branched_off(claim, majority),
         };
         is_unknown && is_earlier()
     }
@@ -548,10 +531,10 @@ impl Election {
             let is_answered = claim.maybe_confirmed > offline.base;
             let committed = other
                 .committed
-                .filter(|_| self.has_current_rules() && is_answered);
+                .filter(|_| self.oldest.knows(Feature::Ancestry) && is_answered);
             let reached = other.maybe_confirmed.min(committed.unwrap_or(u64::MAX));
             let is_rival = other.lineage.term == claim.lineage.term;
-            let common = fork_of(claim, other).filter(|_| self.has_current_rules());
+            let common = fork_of(claim, other).filter(|_| self.oldest.knows(Feature::Ancestry));
             is_rival
                 && other.lineage.offline.is_none()
                 && reached > common.unwrap_or(0).max(offline.base)
@@ -567,13 +550,15 @@ impl Election {
             OfflineKind::Witnessed => Tier::Witnessed,
             OfflineKind::Tentative | OfflineKind::Local => Tier::Merged,
             OfflineKind::Forced if self.claims().any(is_ahead) => Tier::Merged,
-            OfflineKind::Forced if has_shown_offline(claim) || !self.has_current_rules() => {
+            OfflineKind::Forced
+                if has_shown_offline(claim) || !self.oldest.knows(Feature::Ancestry) =>
+            {
                 Tier::Forced
             }
             OfflineKind::Forced => Tier::MaybeShown,
         };
-        match self.rules {
-            Rules::WithoutHandover => tier_in_0_1_2(claim, tier, self.claims().map(|it| it.1)),
+        match self.oldest {
+            Release::V0_1_2 => tier_in_0_1_2(claim, tier, self.claims().map(|it| it.1)),
             _ => tier,
         }
     }

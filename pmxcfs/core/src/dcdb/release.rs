@@ -1,0 +1,70 @@
+//! What the members of each release understand.
+//!
+//! No message names a release. It shows in the fields that each one has added to the hello and the claim.
+
+use crate::wire::lineage::Claim;
+
+/// The release that a member is known to run at least.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Release {
+    #[default]
+    V0_1_0,
+    V0_1_1,
+    V0_1_2,
+    V0_1_3,
+}
+
+/// A part of the protocol that older members lack.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Feature {
+    /// Read leases, roll calls and exclusions.
+    Leases,
+    DirectNotes,
+    /// Members record which versions are proven.
+    Proofs,
+    /// Merges leave receipts.
+    Receipts,
+    /// An election compares the pasts of the trees. Otherwise it compares the writers' clocks, and takes a stored change
+    /// for an answered one.
+    Ancestry,
+    DegradedSessions,
+    /// Long messages are sent in pieces.
+    Pieces,
+    /// A tree that continues the winner's leads in its place.
+    Handover,
+}
+
+impl Release {
+    pub(super) const CURRENT: Self = Self::V0_1_3;
+
+    pub(super) fn knows(self, feature: Feature) -> bool {
+        let since = match feature {
+            Feature::Leases
+            | Feature::DirectNotes
+            | Feature::Proofs
+            | Feature::Receipts
+            | Feature::Ancestry => Self::V0_1_1,
+            Feature::DegradedSessions | Feature::Pieces => Self::V0_1_2,
+            Feature::Handover => Self::V0_1_3,
+        };
+        self >= since
+    }
+
+    pub(super) fn from_claim(claim: &Claim) -> Self {
+        match claim {
+            Claim { recent: None, .. } => Self::V0_1_0,
+            Claim { is_slow: None, .. } => Self::V0_1_1,
+            Claim { activity: None, .. } => Self::V0_1_2,
+            _ => Self::V0_1_3,
+        }
+    }
+
+    /// Release 0.1.0 sends no hello, and that of 0.1.3 is the same as that of 0.1.2.
+    pub(super) fn from_hello(is_current: bool) -> Self {
+        if is_current {
+            Self::V0_1_2
+        } else {
+            Self::V0_1_1
+        }
+    }
+}
