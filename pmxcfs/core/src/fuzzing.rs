@@ -192,6 +192,7 @@ pub fn merge_seeds() -> Vec<Bytes> {
         own: &own,
         cluster: &base,
         fork: base.root().version,
+        estimate: merge::estimate_fork(&own, &base),
         doubt: Uncertainty::NONE,
         base: Some(&base),
         scope: Scope::All,

@@ -133,10 +133,7 @@ pub(super) fn reverted(trees: &Divergence<'_>, now: u32) -> Vec<OfflineChange> {
         !entry.is_dir() && trees.is_own_change(entry)
     })
     .filter(|(path, own)| {
-        !is_status(path)
-            && !record::is_part(path)
-            && trees.is_unchanged(path, own)
-            && !trees.may_take_back(path, own)
+        !is_status(path) && !record::is_part(path) && trees.has_changed(path, own) == Some(false)
     })
     .map(|(path, own)| OfflineChange {
         phase: Phase::Reverted,
@@ -161,6 +158,28 @@ fn find<'a>(tree: &'a Tree, path: &[u8]) -> Option<&'a TreeEntry> {
 
 fn is_alike(one: &TreeEntry, other: &TreeEntry) -> bool {
     one.is_dir() == other.is_dir() && one.data() == other.data()
+}
+
+/// What was at a path at the fork.
+#[derive(Clone, Copy)]
+enum Common<'a> {
+    /// One of the trees still has it.
+    Entry(&'a TreeEntry),
+    /// This was there once, but the base is from before the fork, and lacks the changes in between.
+    Unknown(&'a TreeEntry),
+    /// None of the trees has an entry from then.
+    NotFound,
+    /// Nothing, whatever the base has: the cluster has had exactly the local tree, and made its entry later.
+    Vacant,
+}
+
+impl<'a> Common<'a> {
+    fn entry(self) -> Option<&'a TreeEntry> {
+        match self {
+            Self::Entry(entry) | Self::Unknown(entry) => Some(entry),
+            Self::NotFound | Self::Vacant => None,
+        }
+    }
 }
 
 impl Divergence<'_> {
@@ -225,46 +244,65 @@ impl Divergence<'_> {
         entry.version <= self.fork && self.own.get(entry.inode).is_some_and(|own| **own == *entry)
     }
 
-    /// What was at a path at the fork, if one of the trees still has that.
-    fn common(&self, path: &[u8]) -> Option<&TreeEntry> {
+    /// Whether the local tree has this path, or its guest at another one.
+    fn is_in_own(&self, path: &[u8]) -> bool {
+        self.own.find(path).is_some() || guest_elsewhere(self.own, path).is_some()
+    }
+
+    fn common(&self, path: &[u8]) -> Common<'_> {
+        let (theirs, is_intact) = (find(self.cluster, path), self.scope == Scope::All);
+        if is_intact
+            && self.doubt.above == u64::MAX
+            && self.own.root().version <= self.fork
+            && theirs.is_some_and(|entry| entry.version > self.fork)
+            && !self.is_in_own(path)
+        {
+            return Common::Vacant;
+        }
         // It is exact, whereas a version in the cluster's tree may be from another history.
         if let Some(base) = self.base.filter(|base| base.root().version == self.fork) {
-            return find(base, path);
+            return find(base, path).map_or(Common::NotFound, Common::Entry);
         }
-        let theirs = find(self.cluster, path).filter(|entry| entry.version <= self.doubt.shared);
+        let theirs = theirs.filter(|entry| entry.version <= self.doubt.shared);
         // A dropout may never have had it. If it has, its base shows that.
         let theirs = theirs.filter(|entry| self.base.is_none() || !self.is_unproven(entry.version));
         let own = [Some(self.own), self.base].map(|tree| find(tree?, path));
         let mut entries = [theirs].into_iter().chain(own).flatten();
-        entries.find(|entry| entry.version <= self.fork)
+        let has_gap = self
+            .base
+            .is_some_and(|base| base.root().version < self.fork);
+        match entries.find(|entry| entry.version <= self.fork) {
+            Some(entry) if is_intact && has_gap => Common::Unknown(entry),
+            Some(entry) => Common::Entry(entry),
+            None => Common::NotFound,
+        }
     }
 
     /// Whether an entry has the content that its path had at the fork.
     fn is_unchanged(&self, path: &[u8], entry: &TreeEntry) -> bool {
-        self.common(path).is_some_and(|old| is_alike(old, entry))
+        let old = self.common(path).entry();
+        old.is_some_and(|old| is_alike(old, entry))
     }
 
-    /// Whether a file that was written after the fork only seems unchanged. A base from before the fork lacks the
-    /// changes in between, and the cluster may have one that this write has undone.
-    fn may_take_back(&self, path: &[u8], own: &TreeEntry) -> bool {
+    /// Whether a local entry that was written after the fork differs from what was there. `None` if it only seems
+    /// unchanged: the cluster may have a change that this write has undone.
+    fn has_changed(&self, path: &[u8], own: &TreeEntry) -> Option<bool> {
         let differs = || {
             let place = guest_elsewhere(self.cluster, path);
             let theirs = find(self.cluster, place.as_deref().unwrap_or(path));
             theirs.is_none_or(|theirs| !is_alike(own, theirs))
         };
-        self.scope == Scope::All
-            && self
-                .base
-                .is_some_and(|base| base.root().version < self.fork)
-            && !own.is_dir()
-            && self.is_unchanged(path, own)
-            && differs()
+        match self.common(path) {
+            Common::Unknown(old) if is_alike(old, own) && !own.is_dir() && differs() => None,
+            common => Some(common.entry().is_none_or(|old| !is_alike(old, own))),
+        }
     }
 
     /// Whether the path, or the guest, of a local entry that the cluster lacks existed at the fork.
     fn existed(&self, path: &[u8], own: &TreeEntry) -> bool {
         let moved_from = self.base.and_then(|base| guest_elsewhere(base, path));
-        if self.common(moved_from.as_deref().unwrap_or(path)).is_some() {
+        let common = self.common(moved_from.as_deref().unwrap_or(path));
+        if common.entry().is_some() {
             return true;
         }
         // An old inode that had another path at the fork was renamed to this one.
@@ -283,12 +321,6 @@ impl Divergence<'_> {
     fn is_unproven(&self, version: u64) -> bool {
         let (after, end) = self.doubt.unproven;
         self.scope == Scope::All && (after + 1..=end.min(self.fork)).contains(&version)
-    }
-
-    /// Whether the cluster is known to have had exactly the local tree.
-    fn ends_in_common(&self) -> bool {
-        let is_known = self.scope == Scope::All && self.doubt.above == u64::MAX;
-        is_known && self.own.root().version <= self.fork
     }
 
     /// Whether the local tree had, and then lost, an entry of the cluster whose path it lacks.
@@ -367,14 +399,11 @@ impl<'a> Search<'a> {
         if !own.is_dir() && (path == RECEIPTS || is_temporary(path) && !trees.node.brings(own)) {
             return;
         }
-        if trees.may_take_back(path, own) {
-            return self.conflict(path, Some(own), TAKEN_BACK);
-        }
-        if trees.is_unchanged(path, own) {
-            if self.is_takeover() {
-                self.restore(path, own);
-            }
-            return;
+        match trees.has_changed(path, own) {
+            None => return self.conflict(path, Some(own), TAKEN_BACK),
+            Some(false) if self.is_takeover() => return self.restore(path, own),
+            Some(false) => return,
+            Some(true) => {}
         }
         let from = guest_elsewhere(trees.cluster, path);
         let place = from.as_ref().unwrap_or(path);
@@ -400,7 +429,7 @@ impl<'a> Search<'a> {
         if !trees.is_unchanged(place, theirs) {
             if !(self.is_takeover() || is_status(path) && trees.node.has_newer_status) {
                 let reason = from.as_deref().map_or(CHANGED.to_owned(), vmid_taken);
-                let change = self.change(path, trees.common(path), Some(own));
+                let change = self.change(path, trees.common(path).entry(), Some(own));
                 return self.found.push(change.as_conflict(reason));
             }
             self.conflict(place, Some(theirs), OVERRULED);
@@ -454,9 +483,8 @@ impl<'a> Search<'a> {
     /// The local tree may lack an entry of the cluster.
     fn deleted(&mut self, path: &Bytes, theirs: &TreeEntry) {
         let trees = self.trees;
-        let is_there = trees.own.find(path).is_some() || guest_elsewhere(trees.own, path).is_some();
         // A base from before the fork would make a deletion that both trees have had look like that of a later file.
-        if is_there || trees.ends_in_common() && theirs.version > trees.fork {
+        if trees.is_in_own(path) || matches!(trees.common(path), Common::Vacant) {
             return;
         }
         if !trees.has_deleted(path, theirs) {
@@ -496,7 +524,7 @@ impl<'a> Search<'a> {
     fn unproven(&mut self, merged: &Receipt, has_merged_alone: bool) {
         let trees = self.trees;
         let agreed = match has_merged_alone && trees.scope == Scope::All {
-            true => estimate_fork(trees.own, trees.cluster),
+            true => trees.estimate,
             false => trees.fork,
         };
         let may_differ = |entry: &TreeEntry| {

@@ -39,6 +39,8 @@ pub(crate) struct Divergence<'a> {
     pub cluster: &'a Tree,
     /// The last version that both have in common.
     pub fork: u64,
+    /// See [`estimate_fork`].
+    pub estimate: u64,
     /// Which differences may or may not be changes.
     pub doubt: Uncertainty,
     /// `own` when it went offline, if known. Its entries above `fork` are not common history.

@@ -23,7 +23,10 @@ use crate::{
     confwatch::TREE_NAME,
     dcdb::release::Feature,
     memdb::{Digest, GuestPath, Tree, TreeEntry},
-    merge::{Divergence, MergeQueue, Returner, Rows, Scope, Stretch, Uncertainty, lost_receipts},
+    merge::{
+        Divergence, MergeQueue, Returner, Rows, Scope, Stretch, Uncertainty, estimate_fork,
+        lost_receipts,
+    },
     wire::lineage::{Departure, Lineage, Offline, OfflineKind, Span, Trust},
 };
 
@@ -535,6 +538,7 @@ impl Standing {
                 own: tree,
                 cluster: before,
                 fork,
+                estimate: estimate_fork(tree, before),
                 doubt: Uncertainty::NONE,
                 base: Some(before),
                 scope: Scope::All,
@@ -578,15 +582,16 @@ impl Standing {
             proven: self.watermarks.proven,
         };
         let mut plan = returning::plan(own, new, leader);
-        let is_contained = std::mem::take(&mut self.is_left_behind) && plan.kept == version;
+        let is_contained = std::mem::take(&mut self.is_left_behind)
+            && plan.kept == version
+            && returning::builds_on(new, old);
         // A member that was too slow to report may have followed a degraded session, which the lineages cannot show.
         // But any majority that has gone on since includes a node that was with this member and had its changes, so
         // there is nothing to merge.
         let has_later_term = leader
             .lineage()
             .is_some_and(|it| it.term > self.lineage.term);
-        let has_followed =
-            is_contained && (leader.is_live || has_later_term) && returning::builds_on(new, old);
+        let has_followed = is_contained && (leader.is_live || has_later_term);
         // The leader's session must have ended with this tree. It may not have: a member that missed the change of
         // membership applies further changes before it joins the synchronization.
         let is_continued = is_contained && leader.has_stayed && plan.ends_alike;
@@ -611,6 +616,7 @@ impl Standing {
                 own: old,
                 cluster: new,
                 fork,
+                estimate: plan.estimate,
                 doubt: plan.doubt,
                 base: self.base.as_ref(),
                 scope,

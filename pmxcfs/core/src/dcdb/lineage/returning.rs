@@ -60,6 +60,8 @@ pub(in crate::dcdb) struct LocalTree<'a> {
 pub(in crate::dcdb) struct MergePlan {
     /// The fork, and which of the changes after it are merged.
     pub(in crate::dcdb) merge: Option<(u64, Scope)>,
+    /// See [`estimate_fork`].
+    pub(in crate::dcdb) estimate: u64,
     /// Which other differences become conflicts.
     pub(in crate::dcdb) doubt: Uncertainty,
     /// The sessions that made the changes to merge.
@@ -68,8 +70,7 @@ pub(in crate::dcdb) struct MergePlan {
     pub(in crate::dcdb) caution: Option<Caution>,
     /// The new tree is known to have all changes of the old one up to this version.
     pub(in crate::dcdb) kept: u64,
-    /// Whether the new tree builds on exactly the old one: their last common session has ended at the same
-    /// version in both.
+    /// Whether the new tree has left their last common session at the version of the old one.
     pub(in crate::dcdb) ends_alike: bool,
     /// Whether the lineages show that every change which a caller may know of is kept.
     is_lossless: bool,
@@ -199,11 +200,12 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
             && old.maybe_confirmed.min(version) <= kept,
         is_ahead: is_verified && (merge.is_some() || known.is_some()),
         merge: merge.or(nothing),
+        estimate,
         doubt,
         sessions: sessions(old, case, merge),
         caution: caution(case, lineage.last_online(version), leader, estimate),
         kept,
-        ends_alike: known.is_some_and(|fork| fork.other_end == version) && builds_on(new, own),
+        ends_alike: known.is_some_and(|fork| fork.other_end == version),
     }
 }
 
@@ -406,6 +408,7 @@ impl MergePlan {
     pub(super) fn nothing(version: u64) -> Self {
         Self {
             merge: None,
+            estimate: version,
             doubt: Uncertainty::NONE,
             sessions: Vec::new(),
             caution: None,

@@ -141,6 +141,7 @@ impl World {
             own: &self.own,
             cluster: &self.cluster,
             fork: self.base.root().version,
+            estimate: super::estimate_fork(&self.own, &self.cluster),
             doubt: self.doubt,
             base: has_base.then_some(&self.base),
             scope,

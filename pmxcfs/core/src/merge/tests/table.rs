@@ -396,6 +396,7 @@ fn merged_file_is_not_taken_for_its_namesake_in_another_directory() {
             own: &w.own,
             cluster: &w.cluster,
             fork: w.own.root().version,
+            estimate: estimate_fork(&w.own, &w.cluster),
             doubt: Uncertainty::NONE,
             base: None,
             scope: Scope::All,
