@@ -9,6 +9,7 @@ use crate::{
     merge::{
         self, Context, Divergence, MergeQueue, Outcome, Scope, Step, Uncertainty, record::Version,
     },
+    numbers::SessionId,
     wire::{
         MemberId,
         control::{Called, Control, LeaseState},
@@ -78,7 +79,7 @@ pub fn notes(input: Bytes) -> impl Debug {
 }
 
 pub fn note_seeds() -> Vec<Bytes> {
-    let (session, count, start, term, version) = (1, 2, 3, 4, 5);
+    let (session, count, start, term, version) = (SessionId(1), 2, 3, 4, 5);
     let lineage = Lineage {
         spans: vec![Span {
             session,
@@ -196,7 +197,7 @@ pub fn merge_seeds() -> Vec<Bytes> {
         doubt: Uncertainty::NONE,
         base: Some(&base),
         scope: Scope::All,
-        sessions: &[merge::Stretch::new(1, own.root().version)],
+        sessions: &[merge::Stretch::new(SessionId(1), own.root().version)],
         past: &[],
         lost_receipts: None,
         caution: None,

@@ -29,6 +29,7 @@ pub mod group;
 pub mod memdb;
 #[doc(hidden)]
 pub mod merge;
+mod numbers;
 #[doc(hidden)]
 mod released;
 pub mod samples;

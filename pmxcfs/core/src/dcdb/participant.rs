@@ -20,6 +20,7 @@ use crate::{
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
     memdb::{Change, Digest, GuestPath, Tree},
     merge::{Context, MergeQueue, Step, paths::RECEIPTS},
+    numbers::SessionId,
     wire::{
         MemberId,
         control::Control,
@@ -310,7 +311,7 @@ impl Participant {
         if self.standing.has_local_changes() {
             self.return_to_base(now);
         }
-        let session = self.session.as_ref().map_or(0, |it| it.id);
+        let session = self.session.as_ref().map_or(SessionId::OUTSIDE, |it| it.id);
         self.standing
             .open_offline(kind, session, self.replica.tree(), shown);
     }
@@ -619,7 +620,7 @@ impl App for Participant {
         let (id, kind) = self
             .session
             .as_ref()
-            .map_or((0, Kind::Minority), |it| (it.id, it.kind));
+            .map_or((SessionId::OUTSIDE, Kind::Minority), |it| (it.id, it.kind));
         // A majority's or a degraded session applies a change even without quorum, because the loss of quorum may be
         // reported before a change that the others commit. The members' notes decide whether it is committed.
         let is_degraded = self.session.as_ref().is_some_and(Session::is_degraded);

@@ -6,6 +6,7 @@ use sha2::{Digest as _, Sha256};
 use super::paths::{is_lock, is_status};
 use super::record::{self, Version};
 use crate::memdb::{Digest, Op, TreeEntry};
+use crate::numbers::SessionId;
 
 /// First byte of a row without an origin, and of one with it.
 const FORMAT: u8 = 1;
@@ -51,7 +52,7 @@ pub(super) enum Phase {
 pub(super) struct Origin {
     /// The last version that its tree had in common with the cluster's.
     pub fork: u64,
-    pub session: u64,
+    pub session: SessionId,
     /// The version that it made; for a deletion, the last one that it may have made.
     pub version: u64,
 }
@@ -178,7 +179,7 @@ impl OfflineChange {
         }
         if let Some(origin) = self.origin {
             row.put_u64_le(origin.fork);
-            row.put_u64_le(origin.session);
+            row.put_u64_le(origin.session.0);
             row.put_u64_le(origin.version);
         }
         seal(row)
@@ -225,7 +226,7 @@ impl OfflineChange {
             FORMAT => None,
             WITH_ORIGIN => Some(Origin {
                 fork: row.try_get_u64_le().ok()?,
-                session: row.try_get_u64_le().ok()?,
+                session: SessionId(row.try_get_u64_le().ok()?),
                 version: row.try_get_u64_le().ok()?,
             }),
             _ => return None,

@@ -28,7 +28,10 @@ pub(crate) use self::detect::{earliest_fork, estimate_fork};
 pub(crate) use self::locks::held;
 pub(crate) use self::queue::MergeQueue;
 pub(crate) use self::receipts::{key_of, lost_receipts};
-use crate::memdb::{Digest, Op, Tree};
+use crate::{
+    memdb::{Digest, Op, Tree},
+    numbers::SessionId,
+};
 
 /// Two trees with a common past.
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +93,7 @@ pub(crate) struct Caution {
 /// The changes of one session, which follow those of the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stretch {
-    pub session: u64,
+    pub session: SessionId,
     /// Version of the last change.
     pub end: u64,
     /// Other trees may have other changes of this session under later versions.
@@ -99,7 +102,7 @@ pub(crate) struct Stretch {
 
 impl Stretch {
     /// One whose changes are all proven.
-    pub(crate) fn new(session: u64, end: u64) -> Self {
+    pub(crate) fn new(session: SessionId, end: u64) -> Self {
         Self {
             session,
             end,
@@ -108,13 +111,13 @@ impl Stretch {
     }
 
     /// The session that identifies the change of a version. An unproven one goes by the session that follows it.
-    fn name_of(stretches: &[Self], version: u64) -> Option<u64> {
+    fn name_of(stretches: &[Self], version: u64) -> Option<SessionId> {
         let at = stretches.partition_point(|stretch| stretch.proven < version);
         stretches.get(at).map(|stretch| stretch.session)
     }
 
     /// The session that made a version.
-    fn session_of(stretches: &[Self], version: u64) -> Option<u64> {
+    fn session_of(stretches: &[Self], version: u64) -> Option<SessionId> {
         let at = stretches.partition_point(|stretch| stretch.end < version);
         stretches.get(at).map(|stretch| stretch.session)
     }

@@ -13,7 +13,10 @@ use super::{
     paths::{RECEIPTS, ancestors},
     record::{escape, unescape},
 };
-use crate::memdb::{GuestPath, Op, Tree, TreeEntry};
+use crate::{
+    memdb::{GuestPath, Op, Tree, TreeEntry},
+    numbers::SessionId,
+};
 
 /// The oldest receipts are forgotten when the file would be longer.
 const BYTES_MAX: usize = 64 << 10;
@@ -49,7 +52,7 @@ pub(super) struct Receipt {
     pub(super) is_closed: bool,
     /// The files that this step creates.
     pub(super) creating: Vec<Bytes>,
-    sessions: BTreeMap<u64, Session>,
+    sessions: BTreeMap<SessionId, Session>,
     /// Whether it has too many files to name them.
     pub(super) is_abridged: bool,
 }
@@ -65,7 +68,7 @@ impl Receipt {
         receipt
     }
 
-    pub(super) fn add_file(&mut self, key: u32, session: u64, version: u64) {
+    pub(super) fn add_file(&mut self, key: u32, session: SessionId, version: u64) {
         let files = &mut self.sessions.entry(session).or_default().files;
         let first = files.entry(key).or_insert(version);
         *first = version.min(*first);
@@ -99,11 +102,11 @@ impl Receipt {
         sessions.flat_map(|session| session.files.keys().copied())
     }
 
-    pub(super) fn has_seen(&self, session: u64, version: u64) -> bool {
+    pub(super) fn has_seen(&self, session: SessionId, version: u64) -> bool {
         self.sessions.get(&session).map(|it| it.seen) >= Some(version)
     }
 
-    pub(super) fn has_merged(&self, session: u64, version: u64) -> bool {
+    pub(super) fn has_merged(&self, session: SessionId, version: u64) -> bool {
         self.is_closed && self.sessions.get(&session).map(|it| it.merged) >= Some(version)
     }
 
@@ -126,7 +129,7 @@ impl Receipt {
 
     /// Whether it has gone on without the `other` merge from a session in which that one may have had this file.
     pub(super) fn may_have_undone(&self, other: &Self, key: u32) -> bool {
-        let has_file = |(id, session): (&u64, &Session)| {
+        let has_file = |(id, session): (&SessionId, &Session)| {
             self.sessions.contains_key(id)
                 && (other.is_abridged || session.files.contains_key(&key))
         };
@@ -154,7 +157,7 @@ impl Receipt {
     pub(super) fn line(&self) -> String {
         let state = if self.is_closed { "closed" } else { "open" };
         let mut line = format!("{} {} {:x} {state}", self.version, self.node, self.step);
-        for (id, session) in &self.sessions {
+        for (SessionId(id), session) in &self.sessions {
             write!(line, " {id:x}:{}:{}", session.seen, session.merged).unwrap_or_default();
             for (key, version) in &session.files {
                 write!(line, " {key:x}:{version}").unwrap_or_default();
@@ -185,7 +188,7 @@ impl Receipt {
             match word.split(':').collect::<Vec<_>>()[..] {
                 ["*"] => receipt.is_abridged = true,
                 [id, seen, merged] => {
-                    last = hex(id);
+                    last = hex(id).map(SessionId);
                     let session = receipt.sessions.entry(last?).or_default();
                     (session.seen, session.merged) = (seen.parse().ok()?, merged.parse().ok()?);
                 }

@@ -13,6 +13,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 
 use super::{DecodeError, MemberId, Reader};
+use crate::numbers::SessionId;
 
 /// Length of the truncated HMAC-SHA-256 that ends a datagram.
 const TAG: usize = 16;
@@ -67,8 +68,8 @@ impl fmt::Debug for Secret {
 
 impl Secret {
     /// The secret for one session, which reveals nothing about those of others.
-    pub(crate) fn for_session(&self, session: u64) -> Self {
-        let mac = Key::new(self).0.chain_update(session.to_le_bytes());
+    pub(crate) fn for_session(&self, session: SessionId) -> Self {
+        let mac = Key::new(self).0.chain_update(session.0.to_le_bytes());
         Self(mac.finalize().into_bytes().into())
     }
 }
@@ -155,7 +156,7 @@ pub(crate) enum DirectNote {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Envelope {
-    pub(crate) session: u64,
+    pub(crate) session: SessionId,
     pub(crate) from: MemberId,
     pub(crate) to: MemberId,
     pub(crate) note: DirectNote,
@@ -179,7 +180,7 @@ impl Envelope {
 
     pub(crate) fn encode(&self) -> BytesMut {
         let mut out = BytesMut::with_capacity(DATAGRAM_MAX);
-        out.put_u64_le(self.session);
+        out.put_u64_le(self.session.0);
         for member in [self.from, self.to] {
             out.put_u32_le(member.node);
             out.put_u32_le(member.pid);
@@ -221,7 +222,7 @@ impl Envelope {
             Ok(Position { version, digest })
         };
         Ok(Self {
-            session: reader.u64()?,
+            session: SessionId(reader.u64()?),
             from: reader.member()?,
             to: reader.member()?,
             note: match reader.u8()? {
@@ -248,7 +249,7 @@ mod tests {
     #[test]
     fn only_unchanged_datagram_opens_and_only_with_its_key() {
         let secret = Secret([7; 32]);
-        let [key, other] = [1, 2].map(|session| Key::new(&secret.for_session(session)));
+        let [key, other] = [1, 2].map(|session| Key::new(&secret.for_session(SessionId(session))));
         let path = Path { link: 1, port: 2 };
         let (version, digest) = (3, 4);
         let applied = Position { version, digest };
@@ -263,7 +264,7 @@ mod tests {
         for note in [&paths[..], &versions, &[DirectNote::Report(report)]].concat() {
             let [from, to] = [1, 2].map(|node| MemberId { node, pid: 9 });
             let envelope = Envelope {
-                session: 1,
+                session: SessionId(1),
                 from,
                 to,
                 note,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{DecodeError, Reader, length_field};
+use crate::numbers::SessionId;
 
 /// Where a tree comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +34,7 @@ pub(crate) struct Lineage {
     pub(crate) repaired: u64,
     /// Sessions whose last changes are not proven, each with the version that those follow. A majority's session is
     /// listed once the tree has gone on offline.
-    pub(crate) unproven: BTreeMap<u64, u64>,
+    pub(crate) unproven: BTreeMap<SessionId, u64>,
     /// The receipts of merges up to this version were deleted from the tree, or overwritten.
     pub(crate) lost_receipts: Option<u64>,
 }
@@ -41,7 +42,7 @@ pub(crate) struct Lineage {
 /// The versions that one session made: from its start to that of the next span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
-    pub(crate) session: u64,
+    pub(crate) session: SessionId,
     /// Version of the tree before its first change.
     pub(crate) start: u64,
     /// Term of the session; 0 if it had none of its own.
@@ -196,7 +197,7 @@ impl Lineage {
         out.put_u8(self.offline.map_or(0, |offline| offline.kind as u8 + 1));
         out.put_u64_le(self.offline.map_or(0, |offline| offline.base));
         put_list(&mut out, &self.spans, |out, span| {
-            out.put_u64_le(span.session);
+            out.put_u64_le(span.session.0);
             out.put_u64_le(span.start);
             out.put_u64_le(span.term);
         });
@@ -207,7 +208,7 @@ impl Lineage {
         }
         if has_unproven {
             put_list(&mut out, &self.unproven, |out, (session, version)| {
-                out.put_u64_le(*session);
+                out.put_u64_le(session.0);
                 out.put_u64_le(*version);
             });
         }
@@ -237,7 +238,7 @@ impl Lineage {
         let base = reader.u64()?;
         let span = |reader: &mut Reader| {
             Ok(Span {
-                session: reader.u64()?,
+                session: SessionId(reader.u64()?),
                 start: reader.u64()?,
                 term: reader.u64()?,
             })
@@ -254,7 +255,7 @@ impl Lineage {
             spans: list(reader, span)?,
             nodes: list(reader, Reader::u32)?,
             repaired: reader.u64().unwrap_or(0),
-            unproven: list(reader, |it| Ok((it.u64()?, it.u64()?))).unwrap_or_default(),
+            unproven: list(reader, |it| Ok((SessionId(it.u64()?), it.u64()?))).unwrap_or_default(),
             lost_receipts: reader.u64().ok(),
         })
     }
@@ -410,7 +411,7 @@ mod tests {
                     base: 11,
                 }),
                 spans: vec![Span {
-                    session: 12,
+                    session: SessionId(12),
                     start: 13,
                     term: 14,
                 }],
@@ -457,7 +458,7 @@ mod tests {
             ),
             (
                 0,
-                Some((12, 23)),
+                Some((SessionId(12), 23)),
                 None,
                 "0000000000000000 01000000 0c00000000000000 1700000000000000",
             ),

@@ -13,6 +13,7 @@ use super::{
     dfsm::{Epoch, Message},
     direct::Contact,
 };
+use crate::numbers::SessionId;
 
 /// Real epochs name a node, and no node has ID 0.
 pub(super) const EPOCH: Epoch = Epoch {
@@ -104,14 +105,14 @@ pub(crate) struct Progress {
 pub(crate) enum Note {
     /// The sender's progress. `count` numbers its notes in the session, from 1.
     Ack {
-        session: u64,
+        session: SessionId,
         count: u64,
         progress: Progress,
     },
     /// No caller waits for that member any more, until it has seen this version. Takes the place of a
     /// revocation if the sender or that member runs version 0.1.0.
     Skip {
-        session: u64,
+        session: SessionId,
         member: MemberId,
         version: u64,
     },
@@ -120,17 +121,17 @@ pub(crate) enum Note {
     Control(Control),
     /// The sender takes direct notes in this session.
     Contact {
-        session: u64,
+        session: SessionId,
         contact: Contact,
     },
     /// Direct notes are overdue: all members report their progress up to this version in the ring.
     Poll {
-        session: u64,
+        session: SessionId,
         version: u64,
     },
     /// That session ends, and its members continue in a degraded one, or else in a majority's.
     Switch {
-        session: u64,
+        session: SessionId,
         degrades: bool,
     },
 }
@@ -145,7 +146,7 @@ impl Note {
                 progress,
             } => {
                 out.put_u8(1);
-                out.put_u64_le(*session);
+                out.put_u64_le(session.0);
                 out.put_u64_le(*count);
                 out.put_u8(progress.has_promised.into());
                 out.put_u64_le(progress.stored);
@@ -159,7 +160,7 @@ impl Note {
                 version,
             } => {
                 out.put_u8(2);
-                out.put_u64_le(*session);
+                out.put_u64_le(session.0);
                 out.put_u32_le(member.node);
                 out.put_u32_le(member.pid);
                 out.put_u64_le(*version);
@@ -168,17 +169,17 @@ impl Note {
             Self::Control(control) => control.encode(&mut out),
             Self::Contact { session, contact } => {
                 out.put_u8(9);
-                out.put_u64_le(*session);
+                out.put_u64_le(session.0);
                 contact.encode(&mut out);
             }
             Self::Poll { session, version } => {
                 out.put_u8(10);
-                out.put_u64_le(*session);
+                out.put_u64_le(session.0);
                 out.put_u64_le(*version);
             }
             Self::Switch { session, degrades } => {
                 out.put_u8(11);
-                out.put_u64_le(*session);
+                out.put_u64_le(session.0);
                 out.put_u8((*degrades).into());
             }
         }
@@ -190,7 +191,7 @@ impl Note {
         let mut reader = Reader::new(bytes);
         Ok(match reader.u8()? {
             1 => Self::Ack {
-                session: reader.u64()?,
+                session: SessionId(reader.u64()?),
                 count: reader.u64()?,
                 progress: Progress {
                     has_promised: reader.u8()? != 0,
@@ -201,21 +202,21 @@ impl Note {
                 },
             },
             2 => Self::Skip {
-                session: reader.u64()?,
+                session: SessionId(reader.u64()?),
                 member: reader.member()?,
                 version: reader.u64()?,
             },
             3 => Self::Refused,
             9 => Self::Contact {
-                session: reader.u64()?,
+                session: SessionId(reader.u64()?),
                 contact: Contact::decode(&mut reader)?,
             },
             10 => Self::Poll {
-                session: reader.u64()?,
+                session: SessionId(reader.u64()?),
                 version: reader.u64()?,
             },
             11 => Self::Switch {
-                session: reader.u64()?,
+                session: SessionId(reader.u64()?),
                 degrades: reader.u8()? != 0,
             },
             kind => Self::Control(Control::decode(kind, &mut reader)?),
@@ -320,7 +321,7 @@ mod tests {
             synced: 2,
             wanted: 5,
         };
-        let (session, version) = (7, 9);
+        let (session, version) = (SessionId(7), 9);
         let member = MemberId { node: 2, pid: 8 };
         let endpoint = |address: &str| Endpoint::new(1, address.parse().unwrap());
         let contact = Contact {

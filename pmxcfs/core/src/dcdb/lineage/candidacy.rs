@@ -16,6 +16,7 @@ use crate::{
     dcdb::{replica::Replica, update::is_blank},
     dfsm::{App as _, Opening, Violation},
     memdb::{Digest, Inode, Tree},
+    numbers::SessionId,
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
@@ -35,7 +36,7 @@ pub(in crate::dcdb) struct Candidacy {
     /// See [`Claim::continuous_members`].
     continuous_members: Vec<u32>,
     /// A session that has ended, and its [`Claim::reports`].
-    reports: Option<(u64, Vec<(u32, u64)>)>,
+    reports: Option<(SessionId, Vec<(u32, u64)>)>,
     /// See [`Claim::is_slow`].
     is_slow: bool,
     activity: Activity,
@@ -45,7 +46,7 @@ pub(in crate::dcdb) struct Candidacy {
 #[derive(Clone, Debug)]
 pub(in crate::dcdb) struct Elected {
     /// Identifies the session that follows.
-    pub(in crate::dcdb) session: u64,
+    pub(in crate::dcdb) session: SessionId,
     /// Above the promises of all members.
     pub(in crate::dcdb) term: u64,
     pub(in crate::dcdb) leader: Leader,
@@ -95,7 +96,7 @@ impl Candidacy {
     /// Keeps how far the other members have reported, for a minority's session that has ended with unproven changes.
     pub(in crate::dcdb) fn set_reports(
         &mut self,
-        session: u64,
+        session: SessionId,
         reports: impl Iterator<Item = (u32, u64)>,
     ) {
         self.reports = Some((session, reports.collect()));
@@ -121,7 +122,7 @@ impl Candidacy {
     /// The outcome for a `session` that follows the last one without an election: this member's tree goes on.
     pub(in crate::dcdb) fn succeed(
         &mut self,
-        session: u64,
+        session: SessionId,
         tree: &Tree,
         standing: &Standing,
     ) -> Elected {
@@ -337,7 +338,7 @@ impl Election {
             self.is_live(mine) && !mine.continuous_members.contains(&self.node(leader))
         };
         Elected {
-            session,
+            session: SessionId(session),
             term: promised.saturating_add(1),
             leader: Leader {
                 claim: claim.map(|it| self.with_proofs(it)),

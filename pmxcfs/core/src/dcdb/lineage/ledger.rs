@@ -16,6 +16,7 @@ use crate::{
         update::{entry_from, update_of},
     },
     memdb::{Digest, Root, Tree, TreeEntry},
+    numbers::SessionId,
     wire::{
         DecodeError, Reader,
         index::UpdateEntry,
@@ -115,10 +116,10 @@ pub(super) fn name_of(sum: u128, version: u64) -> u64 {
 }
 
 /// The ID of the session that follows `session` without a synchronization, derived from the tree at that point.
-pub(in crate::dcdb) fn name_after(session: u64, tree: &Tree) -> u64 {
+pub(in crate::dcdb) fn name_after(session: SessionId, tree: &Tree) -> SessionId {
     // A step of a congruential generator: sessions without changes must not lead back to an earlier number.
-    let mixed = session ^ name_of(sum_of(tree), tree.root().version);
-    (mixed.wrapping_mul(0x5851_F42D_4C95_7F2D).wrapping_add(1)).rotate_left(29)
+    let mixed = session.0 ^ name_of(sum_of(tree), tree.root().version);
+    SessionId((mixed.wrapping_mul(0x5851_F42D_4C95_7F2D).wrapping_add(1)).rotate_left(29))
 }
 
 /// The earlier trees that are kept, each with the kind of its rows.
@@ -198,7 +199,11 @@ impl Ledger {
             }
             (Some(seal), Some(lineage)) => {
                 (standing.lineage, standing.watermarks.committed) = (lineage, seal.committed);
-                standing.outdate(seal.version, version, name_of(ledger.sum, version));
+                standing.outdate(
+                    seal.version,
+                    version,
+                    SessionId(name_of(ledger.sum, version)),
+                );
             }
             _ => standing.lineage.trust = Trust::Unverified { until: 0 },
         }

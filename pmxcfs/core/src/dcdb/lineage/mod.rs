@@ -27,6 +27,7 @@ use crate::{
         Divergence, MergeQueue, Returner, Rows, Scope, Stretch, Uncertainty, estimate_fork,
         lost_receipts,
     },
+    numbers::SessionId,
     wire::lineage::{Departure, Lineage, Offline, OfflineKind, Span, Trust},
 };
 
@@ -169,7 +170,7 @@ impl Standing {
     }
 
     /// The session that has made the last changes, if some of them are not proven.
-    pub(super) fn unproven_session(&self) -> Option<u64> {
+    pub(super) fn unproven_session(&self) -> Option<SessionId> {
         let last = self.lineage.spans.last()?.session;
         self.lineage.unproven.contains_key(&last).then_some(last)
     }
@@ -214,7 +215,7 @@ impl Standing {
     }
 
     /// Another program has changed the tree, which had the version `sealed`. `session` names its changes.
-    fn outdate(&mut self, sealed: u64, version: u64, session: u64) {
+    fn outdate(&mut self, sealed: u64, version: u64, session: SessionId) {
         let lineage = &mut self.lineage;
         let committed = std::mem::take(&mut self.watermarks.committed);
         let until = match (lineage.trust, lineage.offline.take()) {
@@ -294,7 +295,7 @@ impl Standing {
     }
 
     /// Records that a session without a term begins at this version.
-    pub(super) fn enter(&mut self, session: u64, start: u64) {
+    pub(super) fn enter(&mut self, session: SessionId, start: u64) {
         let term = 0;
         self.lineage.enter(Span {
             session,
@@ -319,7 +320,7 @@ impl Standing {
     pub(super) fn open_offline(
         &mut self,
         kind: OfflineKind,
-        session: u64,
+        session: SessionId,
         tree: &Tree,
         shown: Option<&Tree>,
     ) {
@@ -371,7 +372,7 @@ impl Standing {
     }
 
     /// The tree was changed in this session, after the version `start`.
-    pub(super) fn change(&mut self, session: u64, start: u64) {
+    pub(super) fn change(&mut self, session: SessionId, start: u64) {
         self.is_left_behind = false;
         self.enter(session, start);
     }
@@ -385,7 +386,7 @@ impl Standing {
 
     /// The tree `before` was changed in a session without a majority. `is_accepted`: whether the writer is known
     /// to accept offline changes, and so may answer its caller before this member does.
-    pub(super) fn change_offline(&mut self, session: u64, before: &Tree, is_accepted: bool) {
+    pub(super) fn change_offline(&mut self, session: SessionId, before: &Tree, is_accepted: bool) {
         self.leave_unproven(before);
         self.change(session, before.root().version);
         let least = if is_accepted {
@@ -422,7 +423,12 @@ impl Standing {
 
     /// In this session of a minority, all other members have reported the changes up to `reported`. Returns whether the
     /// last unproven changes of the tree, which is at `version`, have just become proven.
-    pub(super) fn mark_reported(&mut self, session: u64, reported: u64, version: u64) -> bool {
+    pub(super) fn mark_reported(
+        &mut self,
+        session: SessionId,
+        reported: u64,
+        version: u64,
+    ) -> bool {
         if reported < version {
             self.lineage.unproven.insert(session, reported);
             return false;
@@ -431,7 +437,7 @@ impl Standing {
     }
 
     /// The tree `before` was changed in local mode. That leaves earlier offline changes as they are.
-    pub(super) fn change_locally(&mut self, session: u64, before: &Tree) {
+    pub(super) fn change_locally(&mut self, session: SessionId, before: &Tree) {
         self.leave_unproven(before);
         match self.lineage.offline {
             None => self.go_offline(OfflineKind::Local, before),

@@ -8,6 +8,7 @@ use crate::{
     confwatch::TREE_NAME,
     dcdb::storage::{BusyTimeout, Storage, StorageError, Syncer},
     memdb::{Change, Tree},
+    numbers::SessionId,
 };
 
 struct OfflineStorage {
@@ -15,7 +16,7 @@ struct OfflineStorage {
     ledger: Ledger,
     standing: Standing,
     /// Identifies the changes of this process in the lineage.
-    session: u64,
+    session: SessionId,
 }
 
 /// The storage for changes to `tree` that the cluster does not order. A node that has never been in
@@ -41,7 +42,7 @@ pub fn offline_storage(
         storage,
         ledger,
         standing,
-        session,
+        session: SessionId(session),
     }))
 }
 

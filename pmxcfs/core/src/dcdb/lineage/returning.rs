@@ -11,6 +11,7 @@ use crate::{
     dcdb::release::Release,
     memdb::Tree,
     merge::{Caution, Scope, Stretch, Uncertainty, earliest_fork, estimate_fork},
+    numbers::SessionId,
     wire::lineage::{Claim, Lineage, OfflineKind, Span, Trust},
 };
 
@@ -267,7 +268,7 @@ fn sessions(own: LocalTree<'_>, case: Case, merge: Option<(u64, Scope)>) -> Vec<
     // tree is recognized as merged.
     let whole = || {
         let name = name_of(sum_of(own.tree), version) ^ until.rotate_left(32);
-        Stretch::new(name, version)
+        Stretch::new(SessionId(name), version)
     };
     let mut named = match case {
         Case::Overruled => Vec::new(),
@@ -457,7 +458,7 @@ mod tests {
         Lineage {
             term,
             spans: vec![Span {
-                session,
+                session: SessionId(session),
                 start,
                 term,
             }],

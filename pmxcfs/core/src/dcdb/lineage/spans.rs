@@ -4,6 +4,7 @@
 
 use crate::{
     merge::Stretch,
+    numbers::SessionId,
     wire::lineage::{Lineage, Offline, Span},
 };
 
@@ -86,7 +87,7 @@ impl Lineage {
     }
 
     /// Notes that all members of a session have its changes up to `proven`. It has ended at `end`.
-    pub(super) fn prove(&mut self, session: u64, proven: u64, end: u64) {
+    pub(super) fn prove(&mut self, session: SessionId, proven: u64, end: u64) {
         if proven >= end {
             self.unproven.remove(&session);
         } else if let Some(after) = self.unproven.get_mut(&session) {
@@ -212,7 +213,7 @@ mod tests {
         for (session, start) in spans {
             lineage.term = session;
             lineage.enter(Span {
-                session,
+                session: SessionId(session),
                 start,
                 term: session,
             });

@@ -29,10 +29,13 @@ use super::{
     lineage::election::{Members, Votes},
     release::{Feature, Release},
 };
-use crate::wire::{
-    MemberId,
-    direct::{Position, Report},
-    note::{Note, Progress},
+use crate::{
+    numbers::SessionId,
+    wire::{
+        MemberId,
+        direct::{Position, Report},
+        note::{Note, Progress},
+    },
 };
 
 /// What the members of a session can vouch for.
@@ -124,7 +127,7 @@ impl Peer {
 /// The members since the last synchronization, and how far each has come.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
-    pub(super) id: u64,
+    pub(super) id: SessionId,
     pub(super) kind: Kind,
     /// See [`Members::oldest`].
     oldest: Release,
@@ -156,7 +159,13 @@ pub(super) struct Session {
 
 impl Session {
     /// `term`: above the promises of all members.
-    pub(super) fn new(id: u64, term: u64, own: MemberId, members: Members, votes: Votes) -> Self {
+    pub(super) fn new(
+        id: SessionId,
+        term: u64,
+        own: MemberId,
+        members: Members,
+        votes: Votes,
+    ) -> Self {
         let Members {
             confirming, legacy, ..
         } = members;
@@ -195,7 +204,7 @@ impl Session {
 
     /// The next session of the same members, begun without a synchronization. A majority's session is followed by a
     /// degraded one, and a degraded one by a majority's with the next term. No other session has a successor.
-    pub(super) fn successor(&self, id: u64) -> Option<Self> {
+    pub(super) fn successor(&self, id: SessionId) -> Option<Self> {
         let members = Members {
             confirming: self.peers.keys().copied().collect(),
             legacy: Vec::new(),

@@ -1,4 +1,5 @@
 use super::*;
+use crate::numbers::SessionId;
 
 fn member(node: u32) -> MemberId {
     MemberId { node, pid: 1 }
@@ -14,7 +15,7 @@ fn session(confirming: &[u32], legacy: &[u32]) -> Session {
         oldest: Release::CURRENT,
     };
     let votes = Votes((1..=5).map(|node| (node, 1)).collect());
-    Session::new(7, 2, member(1), members, votes)
+    Session::new(SessionId(7), 2, member(1), members, votes)
 }
 
 fn ack(session: &mut Session, node: u32, [stored, shown, synced]: [u64; 3]) {
@@ -30,7 +31,7 @@ fn ack(session: &mut Session, node: u32, [stored, shown, synced]: [u64; 3]) {
     }
     let note = Note::Ack {
         count: 1,
-        session: 7,
+        session: SessionId(7),
         progress,
     };
     session.handle(member(node), &note);
@@ -63,15 +64,15 @@ fn skipped_member_is_awaited_again_when_it_has_caught_up() {
         member: member(4),
         version: 10,
     };
-    session.handle(member(2), &skip(6));
+    session.handle(member(2), &skip(SessionId(6)));
     assert_eq!(session.confirmed(|_| true), 0);
-    session.handle(member(2), &skip(7));
+    session.handle(member(2), &skip(SessionId(7)));
     assert_eq!(session.confirmed(|_| true), 20);
     ack(&mut session, 4, [9, 9, 0]);
     assert_eq!(session.confirmed(|_| true), 20);
     ack(&mut session, 4, [10, 10, 0]);
     // Too late: it has that version.
-    session.handle(member(2), &skip(7));
+    session.handle(member(2), &skip(SessionId(7)));
     assert_eq!(session.confirmed(|_| true), 10);
 }
 
@@ -152,7 +153,7 @@ fn report_that_overtakes_its_change_counts_when_that_arrives() {
 #[test]
 fn notes_of_other_sessions_do_not_count() {
     let mut session = session(&[1, 2, 3], &[]);
-    session.id = 8;
+    session.id = SessionId(8);
     for node in 1..=3 {
         ack(&mut session, node, [10, 10, 10]);
     }

@@ -4,7 +4,7 @@ use super::{
     once::{GUEST, away, give_up_cluster, is_silently_back},
     *,
 };
-use crate::test_support::create;
+use crate::{numbers::SessionId, test_support::create};
 
 /// The node has created a file under forced quorum, and deleted it in local mode. It begins to merge the deletion into
 /// its own tree, and then adopts the cluster's. Another member of the forced session merges at the same time.
@@ -89,7 +89,7 @@ fn file_that_a_dropout_has_deleted_does_not_return_through_a_third_tree() {
     w.merge(Scope::All, true);
     w.past = vec![Stretch {
         proven,
-        ..Stretch::new(7, proven + 1)
+        ..Stretch::new(SessionId(7), proven + 1)
     }];
     give_up_cluster(&mut w, dropout);
     w.finish();

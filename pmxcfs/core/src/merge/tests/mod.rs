@@ -19,6 +19,7 @@ use super::{
     Context, Divergence, MergeQueue, Outcome, Returner, Rows, Scope, Step, Stretch, Uncertainty,
 };
 use crate::memdb::{Op, Stamp, Tree};
+use crate::numbers::SessionId;
 
 /// Node ID of the node that returns, n3.
 const OWN: u32 = 3;
@@ -135,7 +136,7 @@ impl World {
 
     fn add(&mut self, scope: Scope, has_base: bool) {
         let end = self.own.root().version;
-        let stretch = self.session.map(|session| Stretch::new(session, end));
+        let stretch = self.session.map(|id| Stretch::new(SessionId(id), end));
         let sessions = [&self.earlier, stretch.as_slice()].concat();
         let trees = Divergence {
             own: &self.own,

@@ -1,7 +1,10 @@
 //! Copies of one node that return more than once, and guests with the files that name them.
 
 use super::*;
-use crate::merge::{Caution, companions::guests_of, paths::RECEIPTS};
+use crate::{
+    merge::{Caution, companions::guests_of, paths::RECEIPTS},
+    numbers::SessionId,
+};
 
 pub(super) const GUEST: &str = "nodes/n3/qemu-server/101.conf";
 
@@ -324,7 +327,10 @@ fn waiting_change_that_was_merged_and_undone_in_a_tree_that_is_given_up_is_a_con
 fn waiting_change_that_a_tree_has_had_all_along_and_undone_is_a_conflict() {
     let mut w = away();
     w.add(Scope::All, true);
-    (w.cluster, w.earlier) = (w.own.clone(), vec![Stretch::new(7, w.own.root().version)]);
+    (w.cluster, w.earlier) = (
+        w.own.clone(),
+        vec![Stretch::new(SessionId(7), w.own.root().version)],
+    );
     w.online().rm(GUEST);
     let base = w.base.clone();
     give_up_cluster(&mut w, base);
@@ -605,7 +611,7 @@ fn tree_that_has_had_the_changes_all_along_meets_one_that_has_merged_them() {
             &mut w.cluster
         };
         Editor(tree, 1).rm(GUEST);
-        w.past = vec![Stretch::new(7, end)];
+        w.past = vec![Stretch::new(SessionId(7), end)];
         give_up_cluster(&mut w, cluster);
         w.finish();
         assert!(!is_silently_back(&w, GUEST), "{is_deleted_in_cluster}");
@@ -618,7 +624,7 @@ fn guest_that_one_member_replaces_and_another_destroys_is_a_conflict() {
     let [mut editor, mut destroyer] = [OWN, 2].map(|node| {
         let mut w = World { node, ..away() };
         let end = w.own.root().version;
-        w.earlier = vec![Stretch::new(7, end)];
+        w.earlier = vec![Stretch::new(SessionId(7), end)];
         w.session = Some(u64::from(node));
         w
     });
@@ -683,7 +689,7 @@ fn conflict_that_the_cluster_may_have_had_is_not_dropped() {
 #[test]
 fn deletion_of_a_file_that_the_first_leader_lacks_reaches_the_next() {
     let member = away();
-    let shared = Stretch::new(7, member.own.root().version);
+    let shared = Stretch::new(SessionId(7), member.own.root().version);
     let mut w = World::new(member.own.clone());
     (w.cluster, w.doubt.shared) = (member.base.clone(), member.base.root().version);
     (w.session, w.before) = (Some(9), vec![shared]);

@@ -5,6 +5,7 @@ use super::super::{
     receipts::{Receipt, key_of},
 };
 use super::*;
+use crate::numbers::SessionId;
 
 const GUEST_1: &str = "nodes/n1/qemu-server/100.conf";
 const MOVED_2: &str = "nodes/n2/qemu-server/100.conf";
@@ -407,7 +408,7 @@ fn merged_file_is_not_taken_for_its_namesake_in_another_directory() {
             node: &w.returner,
         };
         let mut merged = Receipt::default();
-        merged.add_file(key_of(b"dir/new"), 1, 1);
+        merged.add_file(key_of(b"dir/new"), SessionId(1), 1);
         let found = detect::changes(&trees, &merged, true, 1000);
         let own = found.iter().filter(|change| change.path == "dir/new");
         assert_eq!(

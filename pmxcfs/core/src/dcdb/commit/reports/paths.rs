@@ -13,6 +13,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::dcdb::commit::timing::{PING_PAUSE_MAX, ROUND_TRIP_MAX, UNREACHABLE};
+use crate::numbers::SessionId;
 use crate::wire::{
     MemberId,
     direct::{Contact, DirectNote, Endpoint, Envelope, Key, Path},
@@ -87,7 +88,7 @@ pub(super) type Found = BTreeMap<MemberId, ((Endpoint, SocketAddr), Duration)>;
 pub(super) struct Paths {
     /// The paths of an earlier session, which need no search.
     found: Found,
-    session: u64,
+    session: SessionId,
     own: MemberId,
     contact: Contact,
     key: Key,
@@ -104,7 +105,7 @@ pub(super) struct Paths {
 
 impl Paths {
     /// `contact`: this member's, for that session.
-    pub(super) fn new(session: u64, own: MemberId, contact: Contact, found: Found) -> Self {
+    pub(super) fn new(session: SessionId, own: MemberId, contact: Contact, found: Found) -> Self {
         Self {
             found,
             session,

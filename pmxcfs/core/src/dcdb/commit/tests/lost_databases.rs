@@ -3,6 +3,7 @@
 use super::*;
 use crate::{
     dcdb::after_repair,
+    numbers::SessionId,
     test_support::{apply_all, create, delete, stamp},
 };
 
@@ -121,7 +122,7 @@ fn tentative_change_is_kept_in_a_copy_only_next_to_legacy_members() {
         let mut c = with_files(3);
         c.restart(1, |tree, standing| {
             standing.lineage_mut().is_mixed = is_mixed;
-            standing.change_offline(7, tree, false);
+            standing.change_offline(SessionId(7), tree, false);
             apply_all(tree, stamp(2, 1), &[create("tentative")]);
         });
         let events = c.form(&[1, 2, 3], &[1, 2, 3]).wait(2);

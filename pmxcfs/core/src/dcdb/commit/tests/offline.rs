@@ -5,6 +5,7 @@ use crate::{
     dcdb::after_repair,
     memdb::TreeEntry,
     merge::record::{DATA_SUFFIX, DIR, Record},
+    numbers::SessionId,
     test_support::{apply_all, delete, mkdir, put, stamp, touch},
 };
 
@@ -115,7 +116,7 @@ fn conf_from_local_mode_stays_on_host_until_it_is_merged() {
     let mut c = Cluster::new(3);
     c.create(1, "corosync.conf").wait(1);
     c.restart(1, |tree, standing| {
-        standing.change_locally(1, tree);
+        standing.change_locally(SessionId(1), tree);
         // The merge takes fewer changes, so the tree ends with a lower version.
         for text in ["totem {", CONF] {
             tree.apply(

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use super::{offline::conflicts, *};
 use crate::{
     dcdb::lineage::ledger,
+    numbers::SessionId,
     test_support::{apply_all, create, delete, new_file, stamp},
 };
 
@@ -36,7 +37,7 @@ impl Cluster {
     pub(super) fn change_locally(&mut self, id: u32, ops: &[Op]) {
         let session = self.now.steady;
         self.restart(id, |tree, standing| {
-            standing.change_locally(session, tree);
+            standing.change_locally(SessionId(session), tree);
             apply_all(tree, stamp(0, 1), ops);
         });
     }
@@ -548,7 +549,7 @@ fn forced_change_before_the_first_term_is_not_taken_for_committed() {
     let mut tree = Tree::new();
     apply_all(&mut tree, stamp(1, 1), &[create("base")]);
     let (base, mut standing) = (tree.root().version, Ledger::load(tree.clone(), &[]).1);
-    standing.change_offline(7, &tree, true);
+    standing.change_offline(SessionId(7), &tree, true);
     apply_all(&mut tree, stamp(1, 1), &[create("new")]);
     assert_eq!(standing.known_committed(&tree), base);
     standing.mark_committed(base + 1);

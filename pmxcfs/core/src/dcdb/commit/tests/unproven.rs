@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{
+    numbers::SessionId,
     test_support::{apply_all, built, create, delete, put, stamp},
     wire::lineage::Span,
 };
@@ -93,7 +94,7 @@ fn change_that_is_stored_before_the_first_term_is_not_taken_for_committed() {
     let mut tree = built(stamp(1, 1), &[create("base")]);
     let (start, mut standing) = (tree.root().version, Ledger::load(tree.clone(), &[]).1);
     let promised = Span {
-        session: 7,
+        session: SessionId(7),
         start,
         term: 1,
     };

@@ -1,7 +1,10 @@
 use super::*;
-use crate::wire::{
-    index::IndexEntry,
-    lineage::{Activity, Departure, Lineage, Offline, Span},
+use crate::{
+    numbers::SessionId,
+    wire::{
+        index::IndexEntry,
+        lineage::{Activity, Departure, Lineage, Offline, Span},
+    },
 };
 
 fn claim(term: u64, version: u64) -> Claim {
@@ -108,7 +111,7 @@ fn proven_version_counts_before_version() {
 #[test]
 fn offline_changes_do_not_lead_a_tree_that_has_them_all_and_more() {
     let span = |session, start, term| Span {
-        session,
+        session: SessionId(session),
         start,
         term,
     };
@@ -145,7 +148,7 @@ fn offline_changes_do_not_lead_a_tree_that_has_them_all_and_more() {
 fn offline_changes_lead_the_term_that_their_node_has_promised() {
     let spans = |list: &[(u64, u64)]| {
         let span = |&(session, start)| Span {
-            session,
+            session: SessionId(session),
             start,
             term: session % 10,
         };
@@ -184,7 +187,7 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
 #[test]
 fn member_that_was_killed_before_it_stored_the_term_has_no_offline_changes_left() {
     let span = |(session, start, term)| Span {
-        session,
+        session: SessionId(session),
         start,
         term,
     };
@@ -304,7 +307,7 @@ fn version_without_term_does_not_count_if_tree_has_no_change_of_the_majority() {
     let majority = with(claim(5, 20), |it| {
         (it.committed, it.recent) = (Some(0), Some(vec![(20, 1), (18, 1), (3, 1)]));
         it.lineage.spans = vec![Span {
-            session: 1,
+            session: SessionId(1),
             start: 17,
             term: 1,
         }];
@@ -383,7 +386,7 @@ fn slow_leader_sends_the_updates_if_a_member_expects_them_from_it() {
 /// The claims of a member whose tree has had a later term without changes, and of one that has gone on from it.
 fn idle_and_continuation() -> [Claim; 2] {
     let span = |session, start, term| Span {
-        session,
+        session: SessionId(session),
         start,
         term,
     };
