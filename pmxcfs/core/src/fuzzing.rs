@@ -9,7 +9,7 @@ use crate::{
     merge::{
         self, Context, Divergence, MergeQueue, Outcome, Scope, Step, Uncertainty, record::Version,
     },
-    numbers::SessionId,
+    numbers::{SessionId, Term},
     wire::{
         MemberId,
         control::{Called, Control, LeaseState},
@@ -79,7 +79,7 @@ pub fn notes(input: Bytes) -> impl Debug {
 }
 
 pub fn note_seeds() -> Vec<Bytes> {
-    let (session, count, start, term, version) = (SessionId(1), 2, 3, 4, 5);
+    let (session, count, start, term, version) = (SessionId(1), 2, 3, Term::new(4), 5);
     let lineage = Lineage {
         spans: vec![Span {
             session,

@@ -2,6 +2,8 @@
 //!
 //! They are plain integers only in codecs, digests and public signatures.
 
+use std::num::NonZeroU64;
+
 /// Identifies a session, or other changes that were made in one go. The order of two IDs has no meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SessionId(pub(crate) u64);
@@ -9,4 +11,26 @@ pub(crate) struct SessionId(pub(crate) u64);
 impl SessionId {
     /// What a lineage records for changes outside any session.
     pub(crate) const OUTSIDE: Self = Self(0);
+}
+
+/// Orders the sessions of majorities. As an `Option`, no term is less than any term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Term(NonZeroU64);
+
+impl Term {
+    pub(crate) const FIRST: Self = Self(NonZeroU64::MIN);
+
+    /// The formats have 0 for no term.
+    pub(crate) fn new(number: u64) -> Option<Self> {
+        NonZeroU64::new(number).map(Self)
+    }
+
+    /// The inverse of [`Self::new`].
+    pub(crate) fn number(term: Option<Self>) -> u64 {
+        term.map_or(0, |term| term.0.get())
+    }
+
+    pub(crate) fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
 }

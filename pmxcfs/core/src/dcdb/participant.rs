@@ -20,7 +20,7 @@ use crate::{
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
     memdb::{Change, Digest, GuestPath, Tree},
     merge::{Context, MergeQueue, Step, paths::RECEIPTS},
-    numbers::SessionId,
+    numbers::{SessionId, Term},
     wire::{
         MemberId,
         control::Control,
@@ -380,7 +380,8 @@ impl Participant {
     fn conclude(&mut self, election: &Election, leader: usize, synced: &[bool], own: usize) {
         let elected = election.conclude(leader, synced, own);
         let (members, votes) = (election.session_members(), election.votes.clone());
-        let session = Session::new(elected.session, elected.term, self.own, members, votes);
+        let term = election.next_term();
+        let session = Session::new(elected.session, term, self.own, members, votes);
         (self.session, self.elected) = (Some(session), Some(elected));
         let mut mergers = election.mergers();
         mergers.retain(|_| !self.is_alone);
@@ -466,7 +467,7 @@ impl Participant {
     }
 }
 
-fn term_of(kind: Kind) -> Option<u64> {
+fn term_of(kind: Kind) -> Option<Term> {
     match kind {
         Kind::Majority(term) => Some(term),
         Kind::Mixed | Kind::Degraded(_) | Kind::Minority => None,

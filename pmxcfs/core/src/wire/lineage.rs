@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{DecodeError, Reader, length_field};
-use crate::numbers::SessionId;
+use crate::numbers::{SessionId, Term};
 
 /// Where a tree comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,9 +15,9 @@ pub(crate) struct Lineage {
     /// Identifies the cluster, whatever its name; 0 if unknown.
     pub(crate) cluster: u64,
     /// The highest term that this node has agreed to.
-    pub(crate) promised: u64,
-    /// Term of the last majority whose tree this is; 0 if there was none.
-    pub(crate) term: u64,
+    pub(crate) promised: Option<Term>,
+    /// Term of the last majority whose tree this is.
+    pub(crate) term: Option<Term>,
     /// Whether daemons that keep no terms may have changed the tree since.
     pub(crate) is_mixed: bool,
     /// Whether the tree has served a standalone node since.
@@ -45,8 +45,8 @@ pub(crate) struct Span {
     pub(crate) session: SessionId,
     /// Version of the tree before its first change.
     pub(crate) start: u64,
-    /// Term of the session; 0 if it had none of its own.
-    pub(crate) term: u64,
+    /// Term of the session, if it was a majority's.
+    pub(crate) term: Option<Term>,
 }
 
 /// Whether the lineage describes all of the tree.
@@ -180,8 +180,8 @@ impl Lineage {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64_le(self.cluster);
-        out.put_u64_le(self.promised);
-        out.put_u64_le(self.term);
+        out.put_u64_le(Term::number(self.promised));
+        out.put_u64_le(Term::number(self.term));
         out.put_u8(
             u8::from(self.is_mixed)
                 | u8::from(self.is_detached) << 1
@@ -199,7 +199,7 @@ impl Lineage {
         put_list(&mut out, &self.spans, |out, span| {
             out.put_u64_le(span.session.0);
             out.put_u64_le(span.start);
-            out.put_u64_le(span.term);
+            out.put_u64_le(Term::number(span.term));
         });
         put_list(&mut out, &self.nodes, |out, node| out.put_u32_le(*node));
         let has_unproven = !self.unproven.is_empty() || self.lost_receipts.is_some();
@@ -219,7 +219,8 @@ impl Lineage {
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let reader = &mut Reader::new(bytes);
-        let (cluster, promised, term) = (reader.u64()?, reader.u64()?, reader.u64()?);
+        let cluster = reader.u64()?;
+        let (promised, term) = (Term::new(reader.u64()?), Term::new(reader.u64()?));
         let flags = reader.u8()?;
         let trust = match (reader.u8()?, reader.u64()?) {
             (0, _) => Trust::Verified,
@@ -240,7 +241,7 @@ impl Lineage {
             Ok(Span {
                 session: SessionId(reader.u64()?),
                 start: reader.u64()?,
-                term: reader.u64()?,
+                term: Term::new(reader.u64()?),
             })
         };
         Ok(Self {
@@ -400,8 +401,8 @@ mod tests {
             continuous_members: vec![2],
             lineage: Lineage {
                 cluster: 7,
-                promised: 9,
-                term: 8,
+                promised: Term::new(9),
+                term: Term::new(8),
                 is_mixed: false,
                 is_detached: true,
                 is_shared: false,
@@ -413,7 +414,7 @@ mod tests {
                 spans: vec![Span {
                     session: SessionId(12),
                     start: 13,
-                    term: 14,
+                    term: Term::new(14),
                 }],
                 nodes: vec![15],
                 repaired: 0,

@@ -265,11 +265,11 @@ impl Member {
             let lineage = self.standing().lineage();
             if let Kind::Majority(term) = session.kind {
                 ensure!(
-                    lineage.promised == term,
+                    lineage.promised == Some(term),
                     "a member of a majority's session has promised its term"
                 );
                 ensure!(
-                    !self.is_active() || lineage.term == term && lineage.offline.is_none(),
+                    !self.is_active() || lineage.term == Some(term) && lineage.offline.is_none(),
                     "a member counts in a majority's session once its tree has that term"
                 );
             }

@@ -16,7 +16,7 @@ use crate::{
     dcdb::{replica::Replica, update::is_blank},
     dfsm::{App as _, Opening, Violation},
     memdb::{Digest, Inode, Tree},
-    numbers::SessionId,
+    numbers::{SessionId, Term},
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
@@ -47,8 +47,6 @@ pub(in crate::dcdb) struct Candidacy {
 pub(in crate::dcdb) struct Elected {
     /// Identifies the session that follows.
     pub(in crate::dcdb) session: SessionId,
-    /// Above the promises of all members.
-    pub(in crate::dcdb) term: u64,
     pub(in crate::dcdb) leader: Leader,
     pub(super) cluster: u64,
     pub(super) nodes: Vec<u32>,
@@ -129,7 +127,6 @@ impl Candidacy {
         let lineage = &standing.lineage;
         Elected {
             session,
-            term: lineage.promised,
             leader: Leader {
                 claim: Some(self.claim(tree, standing)),
                 ..Leader::default()
@@ -142,7 +139,7 @@ impl Candidacy {
     /// Whether some node has not been in a majority's session yet, and so may run a legacy daemon.
     pub(in crate::dcdb) fn is_upgrading(&self, standing: &Standing) -> bool {
         let (lineage, mut nodes) = (&standing.lineage, self.votes.0.keys());
-        lineage.term == 0 || nodes.any(|node| !lineage.nodes.contains(node))
+        lineage.term.is_none() || nodes.any(|node| !lineage.nodes.contains(node))
     }
 
     pub(in crate::dcdb) fn claim(&mut self, tree: &Tree, standing: &Standing) -> Claim {
@@ -313,11 +310,16 @@ impl Election {
         claim
     }
 
+    /// A term above the promises of all members.
+    pub(in crate::dcdb) fn next_term(&self) -> Term {
+        let promises = self.claims().filter_map(|(_, it)| it.lineage.promised);
+        promises.max().map_or(Term::FIRST, Term::next)
+    }
+
     /// The outcome for the member `own`. `synced`: who has the leader's tree.
     pub(in crate::dcdb) fn conclude(&self, leader: usize, synced: &[bool], own: usize) -> Elected {
         let claims = || self.claims().map(|(_, claim)| claim);
         let session = claims().fold(0u64, |id, it| id.rotate_left(7).wrapping_add(it.nonce));
-        let promised = claims().map(|it| it.lineage.promised).max().unwrap_or(0);
 
         // A legacy leader has no lineage, so use that of a member with the same tree.
         let has_tree = |at: &usize| synced.get(*at) == Some(&true);
@@ -339,7 +341,6 @@ impl Election {
         };
         Elected {
             session: SessionId(session),
-            term: promised.saturating_add(1),
             leader: Leader {
                 claim: claim.map(|it| self.with_proofs(it)),
                 is_live: claim.is_some_and(|it| self.is_live(it)),

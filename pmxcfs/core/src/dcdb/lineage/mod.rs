@@ -27,7 +27,7 @@ use crate::{
         Divergence, MergeQueue, Returner, Rows, Scope, Stretch, Uncertainty, estimate_fork,
         lost_receipts,
     },
-    numbers::SessionId,
+    numbers::{SessionId, Term},
     wire::lineage::{Departure, Lineage, Offline, OfflineKind, Span, Trust},
 };
 
@@ -237,7 +237,7 @@ impl Standing {
         &mut self,
         elected: Elected,
         version: u64,
-        term: Option<u64>,
+        term: Option<Term>,
         peers: OfflinePeers,
     ) {
         self.is_left_behind &= term.is_none();
@@ -273,11 +273,11 @@ impl Standing {
         lineage.promised = lineage.promised.max(own.promised).max(lineage.term);
         lineage.is_mixed |= peers == OfflinePeers::Legacy;
         lineage.is_shared |= peers != OfflinePeers::None;
-        if let Some(term) = term {
+        if term.is_some() {
             if lineage.cluster != elected.cluster {
-                // The new identity counts only once a majority has stored it. With term 0, no member is
+                // The new identity counts only once a majority has stored it. Without a term, no member is
                 // refused because of it.
-                lineage.term = 0;
+                lineage.term = None;
             }
             // The other members may commit all of this tree, so its unshown changes can no longer be withdrawn.
             (lineage.promised, self.shown) = (term, None);
@@ -287,7 +287,7 @@ impl Standing {
             lineage.enter(Span {
                 session: elected.session,
                 start: version,
-                term: term.unwrap_or(0),
+                term,
             });
         }
         self.lineage = lineage;
@@ -296,7 +296,7 @@ impl Standing {
 
     /// Records that a session without a term begins at this version.
     pub(super) fn enter(&mut self, session: SessionId, start: u64) {
-        let term = 0;
+        let term = None;
         self.lineage.enter(Span {
             session,
             start,
@@ -306,9 +306,9 @@ impl Standing {
 
     /// The tree becomes a majority's: it counts as verified, and its offline changes become ordinary ones. `term` is
     /// `None` if the majority needs legacy members.
-    pub(super) fn establish(&mut self, term: Option<u64>) {
+    pub(super) fn establish(&mut self, term: Option<Term>) {
         let lineage = &mut self.lineage;
-        lineage.term = term.unwrap_or(lineage.term);
+        lineage.term = term.or(lineage.term);
         (lineage.is_mixed, lineage.is_shared) = (term.is_none(), false);
         lineage.trust = Trust::Verified;
         lineage.offline = None;
@@ -478,7 +478,7 @@ impl Standing {
             let since = version.min(last.start + 1);
             last.start <= version && (since..=version).contains(&self.watermarks.committed)
         };
-        let last = lineage.spans.last().filter(|it| it.term == 0);
+        let last = lineage.spans.last().filter(|it| it.term.is_none());
         if lineage.offline.is_some() && !lineage.is_shared && last.is_some_and(is_shown_in) {
             (self.watermarks.maybe_confirmed, self.shown) = (version, Some(shown.clone()));
         }

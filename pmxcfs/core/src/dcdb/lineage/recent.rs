@@ -44,7 +44,11 @@ pub(super) fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
         };
         is_other && (listed..=committed).contains(version)
     };
-    let first_term = majority.lineage.spans.iter().find(|span| span.term > 0);
+    let first_term = majority
+        .lineage
+        .spans
+        .iter()
+        .find(|span| span.term.is_some());
     let since = first_term.map_or(u64::MAX, |span| listed.max(span.start.saturating_add(1)));
     let in_terms = Vec::from_iter(own.iter().filter(|it| (since..=answered).contains(&it.0)));
     let is_shared = |(version, sum): &&(u64, u32)| theirs.get(version) == Some(sum);

@@ -104,7 +104,7 @@ enum Case {
 
 /// Whether the other nodes have lost their databases, and started over.
 fn is_recreated(own: &Lineage, theirs: Option<&Lineage>) -> bool {
-    own.term > 0 && theirs.is_some_and(|it| it.cluster != 0 && it.cluster != own.cluster)
+    own.term.is_some() && theirs.is_some_and(|it| it.cluster != 0 && it.cluster != own.cluster)
 }
 
 fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
@@ -125,7 +125,9 @@ fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
         (Trust::Verified, None, Some(fork)) => {
             // A majority that reuses a term has lost its databases. Any other majority would have kept every change
             // whose caller was answered.
-            let has_forgotten = fork.next_term.is_some_and(|term| term <= lineage.term);
+            let has_forgotten = fork
+                .next_term
+                .is_some_and(|term| Some(term) <= lineage.term);
             let may_be_answered = own.maybe_confirmed > fork.version;
             if own.committed > fork.version || (may_be_answered && has_forgotten) {
                 Case::Ahead(fork)
@@ -317,13 +319,13 @@ fn doubt(
             let has_other_past = |it: &Lineage| {
                 let is_other = |first: &Span| {
                     first.start < own.committed.max(own.maybe_confirmed)
-                        || (1..=own.lineage.term).contains(&first.term)
+                        || first.has_term_up_to(own.lineage.term)
                 };
-                it.term == 0
+                it.term.is_none()
                     || it.spans.first().is_some_and(is_other)
                     || has_other_changes(own.tree, new, common + 1..=own.committed)
             };
-            let is_overruled = own.lineage.term > 0 && theirs.is_some_and(has_other_past);
+            let is_overruled = own.lineage.term.is_some() && theirs.is_some_and(has_other_past);
             fork.is_none() && (is_overruled || is_cluster_damaged || is_own_damaged)
         }
         // A higher version suggests changes that the leader lacks.
@@ -442,6 +444,7 @@ impl MergePlan {
 mod tests {
     use super::*;
     use crate::{
+        numbers::Term,
         test_support::{apply_all, mkdir, new_file, stamp},
         wire::lineage::Offline,
     };
@@ -455,6 +458,7 @@ mod tests {
     }
 
     fn lineage(session: u64, start: u64, term: u64) -> Lineage {
+        let term = Term::new(term);
         Lineage {
             term,
             spans: vec![Span {

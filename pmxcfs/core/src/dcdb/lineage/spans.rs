@@ -4,7 +4,7 @@
 
 use crate::{
     merge::Stretch,
-    numbers::SessionId,
+    numbers::{SessionId, Term},
     wire::lineage::{Lineage, Offline, Span},
 };
 
@@ -26,7 +26,7 @@ pub(super) struct Fork {
     /// Whether this tree has been that of a majority in a later session.
     pub(super) has_later_term: bool,
     /// The first term in which the other tree went on from there.
-    pub(super) next_term: Option<u64>,
+    pub(super) next_term: Option<Term>,
     /// Whether the other lineage has forgotten the sessions that would show a later fork.
     pub(super) is_forgotten: bool,
     /// The start of the last common session, if it was a majority's and this tree has begun another term since.
@@ -41,6 +41,13 @@ pub(super) struct Fork {
     /// Whether the last common session began at the fork. The trees were then known to be equal: a synchronization has
     /// compared them, or the ID of a degraded session, which is derived from the tree, shows it.
     pub(super) is_at_start: bool,
+}
+
+impl Span {
+    /// Whether the session had a term, and no later one than `last`.
+    pub(super) fn has_term_up_to(&self, last: Option<Term>) -> bool {
+        self.term.is_some() && self.term <= last
+    }
 }
 
 impl Lineage {
@@ -58,7 +65,7 @@ impl Lineage {
         if let [earlier @ .., _, _] = &self.spans[..]
             && (earlier.iter().rev())
                 .take_while(|it| it.start == span.start)
-                .any(|it| it.term > 0)
+                .any(|it| it.term.is_some())
         {
             self.spans.remove(self.spans.len() - 2);
         }
@@ -79,7 +86,9 @@ impl Lineage {
 
     /// Notes that the changes of majorities after `proven` are unproven, in a tree of this version.
     pub(super) fn leave_unproven(&mut self, proven: u64, version: u64) {
-        let spans = self.with_ends(version).filter(|(span, _)| span.term > 0);
+        let spans = self
+            .with_ends(version)
+            .filter(|(span, _)| span.term.is_some());
         let open = spans.map(|(span, end)| (span.session, proven.max(span.start), end));
         for (session, after, _) in Vec::from_iter(open.filter(|(_, after, end)| after < end)) {
             self.unproven.entry(session).or_insert(after);
@@ -102,7 +111,8 @@ impl Lineage {
             return version;
         };
         let mut spans = self.with_ends(version);
-        let first = spans.find(|(span, end)| span.term == 0 && (base..*end).contains(&span.start));
+        let first =
+            spans.find(|(span, end)| span.term.is_none() && (base..*end).contains(&span.start));
         first.map_or(version, |(span, _)| span.start)
     }
 
@@ -112,7 +122,7 @@ impl Lineage {
         let online = self.offline.map_or(version, |offline| offline.base);
         let is_offline = |span: &&Span| self.offline.is_some() && span.start >= online;
         let spans = self.spans.iter().rev().skip_while(is_offline);
-        let first = spans.take_while(|span| span.term > 0).last();
+        let first = spans.take_while(|span| span.term.is_some()).last();
         let last = first.map_or(online, |span| span.start);
         last.max(self.repaired).min(version)
     }
@@ -147,9 +157,9 @@ impl Lineage {
         let Some((own, theirs)) = common else {
             return self.fork_before(version, other);
         };
-        let mut later = other.spans.iter().skip(theirs + 1).map(|span| span.term);
+        let mut later = other.spans.iter().skip(theirs + 1);
         let (last, since) = self.spans.get(own..)?.split_first()?;
-        let has_other_term = last.term > 0 && since.iter().any(|span| span.term > 0);
+        let has_other_term = last.term.is_some() && since.iter().any(|span| span.term.is_some());
         let session_end = end(&self.spans, own, version);
         let other_end = end(&other.spans, theirs, other_version);
         let version = session_end.min(other_end);
@@ -157,23 +167,21 @@ impl Lineage {
             [self, other].map(|it| it.unproven.get(&last.session).copied());
         let disputed = match last.term {
             // A change is in both trees if either side knows that all members have reported it.
-            0 => own_open.zip(other_open).map(|(own, other)| own.max(other)),
-            _ => own_open.filter(|_| self.is_shared),
+            None => own_open.zip(other_open).map(|(own, other)| own.max(other)),
+            Some(_) => own_open.filter(|_| self.is_shared),
         };
         Some(Fork {
             version,
             session_end,
             other_end,
             has_other_gone_on: other_version > version,
-            has_later_term: since
-                .iter()
-                .any(|span| (1..=self.term).contains(&span.term)),
-            next_term: later.find(|term| *term > 0),
+            has_later_term: since.iter().any(|span| span.has_term_up_to(self.term)),
+            next_term: later.find_map(|span| span.term),
             is_forgotten: false,
             unproven_after: has_other_term.then_some(last.start),
             other_unproven_after: other_open,
             disputed_after: disputed.filter(|it| *it < version),
-            is_offline: last.term == 0 && own > 0,
+            is_offline: last.term.is_none() && own > 0,
             is_at_start: own > 0 && last.start == version,
         })
     }
@@ -192,7 +200,7 @@ impl Lineage {
             other_end: version,
             has_other_gone_on: true,
             has_later_term: false,
-            next_term: Some(other.term),
+            next_term: other.term,
             is_forgotten,
             unproven_after: None,
             other_unproven_after: None,
@@ -211,11 +219,11 @@ mod tests {
     fn lineage(spans: impl IntoIterator<Item = (u64, u64)>) -> Lineage {
         let mut lineage = Lineage::default();
         for (session, start) in spans {
-            lineage.term = session;
+            lineage.term = Term::new(session);
             lineage.enter(Span {
                 session: SessionId(session),
                 start,
-                term: session,
+                term: Term::new(session),
             });
         }
         lineage
@@ -229,7 +237,7 @@ mod tests {
         );
         let fork = |version| away.fork(version, &cluster, 40).unwrap();
         assert_eq!((fork(12).version, fork(17).version), (12, 15));
-        assert_eq!(fork(17).next_term, Some(3));
+        assert_eq!(fork(17).next_term, Term::new(3));
         let offline = lineage([(1, 3), (2, 10), (9, 12)]);
         assert_eq!(offline.fork(50, &cluster, 40).unwrap().version, 12);
         assert_eq!(lineage([(8, 3)]).fork(5, &cluster, 40), None);
@@ -238,7 +246,7 @@ mod tests {
     #[test]
     fn offline_changes_begin_with_the_first_session_without_a_term_that_has_changes() {
         let mut lineage = lineage([(1, 15), (2, 15), (3, 17), (4, 18)]);
-        (lineage.spans[0].term, lineage.spans[3].term) = (0, 0);
+        (lineage.spans[0].term, lineage.spans[3].term) = (None, None);
         let kind = OfflineKind::Forced;
         lineage.offline = Some(Offline { kind, base: 15 });
         assert_eq!(lineage.last_online(30), 18);
@@ -247,9 +255,9 @@ mod tests {
     #[test]
     fn other_programs_have_made_nothing_since_the_last_terms_began() {
         let mut lineage = lineage([(1, 3), (2, 10), (3, 15), (4, 17), (5, 20)]);
-        lineage.spans[1].term = 0;
+        lineage.spans[1].term = None;
         assert_eq!(lineage.last_unrecorded(30), 15);
-        lineage.spans[4].term = 0;
+        lineage.spans[4].term = None;
         assert_eq!(lineage.last_unrecorded(30), 30);
         let kind = OfflineKind::Forced;
         lineage.offline = Some(Offline { kind, base: 20 });
@@ -263,7 +271,7 @@ mod tests {
         let away = lineage([(1, 3)]);
         let cluster = lineage([(1, 3)].into_iter().chain((2..500).map(|it| (it, 7))));
         let fork = away.fork(9, &cluster, 7).unwrap();
-        assert_eq!((fork.version, fork.next_term), (7, Some(2)));
+        assert_eq!((fork.version, fork.next_term), (7, Term::new(2)));
     }
 
     #[test]

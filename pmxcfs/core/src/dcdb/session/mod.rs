@@ -30,7 +30,7 @@ use super::{
     release::{Feature, Release},
 };
 use crate::{
-    numbers::SessionId,
+    numbers::{SessionId, Term},
     wire::{
         MemberId,
         direct::{Position, Report},
@@ -42,12 +42,12 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// Members that confirm changes are a majority; with the term of the session.
-    Majority(u64),
+    Majority(Term),
     /// The members are a majority only if legacy members are counted. Legacy members confirm nothing, so they are
     /// assumed to have a change once a note sent after it has been delivered.
     Mixed,
     /// The members are a majority, but too few of them keep up; with the term of their session before this one.
-    Degraded(u64),
+    Degraded(Term),
     /// The members are no majority.
     Minority,
 }
@@ -161,7 +161,7 @@ impl Session {
     /// `term`: above the promises of all members.
     pub(super) fn new(
         id: SessionId,
-        term: u64,
+        term: Term,
         own: MemberId,
         members: Members,
         votes: Votes,
@@ -217,7 +217,7 @@ impl Session {
                 proven: None,
                 ..with_term(term)
             }),
-            Kind::Degraded(term) => Some(with_term(term.saturating_add(1))),
+            Kind::Degraded(term) => Some(with_term(term.next())),
             _ => None,
         }
     }

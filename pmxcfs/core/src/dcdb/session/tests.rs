@@ -1,5 +1,5 @@
 use super::*;
-use crate::numbers::SessionId;
+use crate::numbers::{SessionId, Term};
 
 fn member(node: u32) -> MemberId {
     MemberId { node, pid: 1 }
@@ -15,7 +15,7 @@ fn session(confirming: &[u32], legacy: &[u32]) -> Session {
         oldest: Release::CURRENT,
     };
     let votes = Votes((1..=5).map(|node| (node, 1)).collect());
-    Session::new(SessionId(7), 2, member(1), members, votes)
+    Session::new(SessionId(7), Term::FIRST.next(), member(1), members, votes)
 }
 
 fn ack(session: &mut Session, node: u32, [stored, shown, synced]: [u64; 3]) {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     dcdb::after_repair,
-    numbers::SessionId,
+    numbers::{SessionId, Term},
     test_support::{apply_all, create, delete, stamp},
 };
 
@@ -143,7 +143,7 @@ fn repaired_majority_does_not_delete_what_it_has_lost() {
         .make(1, [create("new")]);
     c.restart(3, |_, standing| {
         let lineage = standing.lineage_mut();
-        (lineage.term, lineage.promised) = (9, 9);
+        (lineage.term, lineage.promised) = (Term::new(9), Term::new(9));
     });
     c.form(&[2], &[2]).form(&[1, 3], &[1, 3]).wait(2);
     assert_eq!(c.meet(["base", "new"]), ([true, true], vec!["base".into()]));

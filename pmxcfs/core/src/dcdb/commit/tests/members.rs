@@ -1,6 +1,7 @@
 //! Members that come and go, or do not belong.
 
 use super::*;
+use crate::numbers::Term;
 
 #[test]
 fn notes_do_not_wait_long_for_readers() {
@@ -35,7 +36,7 @@ fn paused_member_is_catching_up_until_its_note_returns() {
 fn term_needs_promises_of_majority() {
     let mut c = Cluster::new(3);
     c.node(2).syncs_left = 0;
-    let term = |c: &mut Cluster| c.node(1).lineage().term;
+    let term = |c: &mut Cluster| Term::number(c.node(1).lineage().term);
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]);
     c.mkdir(1, "a").wait(1);
     assert!(c.node(1).core.tree().find(b"a").is_none());

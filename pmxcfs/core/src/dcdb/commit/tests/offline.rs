@@ -5,7 +5,7 @@ use crate::{
     dcdb::after_repair,
     memdb::TreeEntry,
     merge::record::{DATA_SUFFIX, DIR, Record},
-    numbers::SessionId,
+    numbers::{SessionId, Term},
     test_support::{apply_all, delete, mkdir, put, stamp, touch},
 };
 
@@ -323,7 +323,7 @@ fn damage_is_no_deletion_after_majority_took_repaired_tree() {
     let spans = c.node(1).lineage().spans.clone();
     c.restart(3, |_, standing| {
         let lineage = standing.lineage_mut();
-        (lineage.term, lineage.promised) = (9, 9);
+        (lineage.term, lineage.promised) = (Term::new(9), Term::new(9));
         lineage.spans = spans[..1].to_vec();
     });
     c.form(&[1, 3], &[1, 3]).wait(1);
@@ -346,7 +346,7 @@ fn what_repaired_majority_has_committed_is_kept_if_it_loses() {
     let cluster = c.node(1).lineage().cluster;
     c.restart(3, |_, standing| {
         let lineage = standing.lineage_mut();
-        (lineage.cluster, lineage.term, lineage.promised) = (cluster, 9, 9);
+        (lineage.cluster, lineage.term, lineage.promised) = (cluster, Term::new(9), Term::new(9));
     });
     c.form(&[2], &[2]).form(&[1, 3], &[1, 3]).wait(1);
     assert!(c.node(3).shows("a"));

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use super::{offline::conflicts, *};
 use crate::{
     dcdb::lineage::ledger,
-    numbers::SessionId,
+    numbers::{SessionId, Term},
     test_support::{apply_all, create, delete, new_file, stamp},
 };
 
@@ -629,7 +629,10 @@ fn change_of_a_term_that_the_leader_lacks_is_listed() {
     let images = [1, 2].map(|id| c.image(id));
     for _ in 0..3 {
         c.form(&[1], &[1]).form(&[2], &[2]).form(&[3], &[3]).wait(0);
-        c.restart(2, |_, standing| standing.lineage_mut().promised += 9);
+        c.restart(2, |_, standing| {
+            let promised = &mut standing.lineage_mut().promised;
+            *promised = Term::new(Term::number(*promised) + 9);
+        });
         c.meet([]);
     }
     c.form(&[3], &[3]).put_back(1, &images[0]);

@@ -1,14 +1,14 @@
 //! Slow is not gone: whoever is slow or paused stays in the order, and nothing is granted twice.
 
 use super::*;
-use crate::{dcdb::release::Release, test_support::put};
+use crate::{dcdb::release::Release, numbers::Term, test_support::put};
 
 fn is_offline(c: &mut Cluster, id: u32) -> bool {
     c.node(id).core.summary().is_offline
 }
 
 fn term(c: &mut Cluster, id: u32) -> u64 {
-    c.node(id).lineage().term
+    Term::number(c.node(id).lineage().term)
 }
 
 #[track_caller]

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    numbers::SessionId,
+    numbers::{SessionId, Term},
     test_support::{apply_all, built, create, delete, put, stamp},
     wire::lineage::Span,
 };
@@ -96,7 +96,7 @@ fn change_that_is_stored_before_the_first_term_is_not_taken_for_committed() {
     let promised = Span {
         session: SessionId(7),
         start,
-        term: 1,
+        term: Term::new(1),
     };
     standing.lineage_mut().spans.push(promised);
     apply_all(&mut tree, stamp(2, 1), &[create("stored")]);

@@ -19,6 +19,7 @@ use crate::{
         release::{Feature, Release},
         update::is_blank,
     },
+    numbers::Term,
     wire::{
         MemberId,
         index::MemdbIndex,
@@ -91,7 +92,7 @@ impl Votes {
 fn has_term(claim: &Claim) -> bool {
     let lineage = &claim.lineage;
     let is_known = lineage.trust == Trust::Verified && !lineage.is_mixed;
-    is_known && lineage.term > 0 && !claim.is_blank
+    is_known && lineage.term.is_some() && !claim.is_blank
 }
 
 /// Whether a member is known to have shown an offline change to its readers.
@@ -119,10 +120,11 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
     let span = theirs.spans.iter().find(|span| span.term >= theirs.term);
     let start = span.map_or(other.version, |span| span.start);
     let fork = fork_of(claim, other);
-    (has_term(claim) || own.term == 0)
+    (has_term(claim) || own.term.is_none())
         && has_term(other)
         && theirs.offline.is_none_or(|it| fork > Some(it.base))
-        && (own.term + 1..=own.promised).contains(&theirs.term)
+        && own.term < theirs.term
+        && theirs.term <= own.promised
         && fork >= Some(start.max(offline.base))
 }
 
@@ -138,7 +140,7 @@ pub(in crate::dcdb) enum Foreign {
 /// Orders the trees that have a term; greater is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    term: u64,
+    term: Option<Term>,
     tier: Tier,
     proven: Option<u64>,
     version: u64,
@@ -303,7 +305,7 @@ impl Election {
     /// Whether a member must leave, because it meets another cluster.
     pub(in crate::dcdb) fn foreign(&self, at: usize) -> Option<Foreign> {
         let cluster_of = |claim: &Claim| {
-            let is_known = claim.lineage.term > 0 && !claim.is_blank;
+            let is_known = claim.lineage.term.is_some() && !claim.is_blank;
             is_known.then_some(claim.lineage.cluster)
         };
         let weight = |cluster| {
@@ -368,7 +370,9 @@ impl Election {
                 && theirs.cluster != claim.lineage.cluster
                 && theirs.nodes.contains(&self.node(at))
         };
-        self.oldest.knows(Feature::Ancestry) && claim.lineage.term == 0 && self.claims().any(knows)
+        self.oldest.knows(Feature::Ancestry)
+            && claim.lineage.term.is_none()
+            && self.claims().any(knows)
     }
 
     /// How many members merge before this one if its tree loses: those with the same tree, trust and offline state that
@@ -510,7 +514,8 @@ impl Election {
         let is_witnessed = lineage
             .offline
             .is_some_and(|it| it.kind == OfflineKind::Witnessed);
-        let is_unknown = lineage.term == 0 && lineage.trust != Trust::Verified && !is_witnessed;
+        let is_unknown =
+            lineage.term.is_none() && lineage.trust != Trust::Verified && !is_witnessed;
         let is_earlier = || match self.oldest.knows(Feature::Ancestry) {
             false => {
                 majority.lineage.offline.is_none()

@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    numbers::SessionId,
+    numbers::{SessionId, Term},
     wire::{
         index::IndexEntry,
         lineage::{Activity, Departure, Lineage, Offline, Span},
@@ -16,8 +16,8 @@ fn claim(term: u64, version: u64) -> Claim {
         votes: vec![(1, 1), (2, 1), (3, 1)],
         lineage: Lineage {
             cluster: 7,
-            promised: term,
-            term,
+            promised: Term::new(term),
+            term: Term::new(term),
             nodes: vec![1, 2, 3],
             ..Lineage::default()
         },
@@ -69,7 +69,7 @@ fn term_counts_before_version() {
 #[test]
 fn longer_tree_with_an_identity_that_no_majority_has_stored_loses() {
     let upgraded = with(claim(0, 500), |it| {
-        (it.lineage.cluster, it.lineage.promised) = (9, 1);
+        (it.lineage.cluster, it.lineage.promised) = (9, Term::new(1));
         it.lineage.trust = Trust::Unverified { until: 0 };
     });
     assert_eq!(winner([upgraded, claim(1, 20)]), Some(1));
@@ -113,12 +113,12 @@ fn offline_changes_do_not_lead_a_tree_that_has_them_all_and_more() {
     let span = |session, start, term| Span {
         session: SessionId(session),
         start,
-        term,
+        term: Term::new(term),
     };
     let spans = vec![span(1, 3, 5), span(2, 20, 0), span(3, 38, 6)];
     let member = |claim, is_slow| {
         with(claim, |it| {
-            (it.lineage.promised, it.lineage.spans) = (6, spans.clone());
+            (it.lineage.promised, it.lineage.spans) = (Term::new(6), spans.clone());
             (it.committed, it.is_slow) = (Some(38), is_slow);
         })
     };
@@ -150,7 +150,7 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
         let span = |&(session, start)| Span {
             session: SessionId(session),
             start,
-            term: session % 10,
+            term: Term::new(session % 10),
         };
         list.iter().map(span).collect()
     };
@@ -161,7 +161,7 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
     };
     let forced = |promised| {
         with(offline(OfflineKind::Forced, 5, 20), |it| {
-            it.lineage.promised = promised;
+            it.lineage.promised = Term::new(promised);
             it.lineage.spans = spans(&[(5, 3), (6, 20), (10, 20)]);
         })
     };
@@ -169,7 +169,7 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
     assert_eq!(winner([excluded(21), forced(6)]), Some(0));
     assert_eq!(winner([excluded(20), forced(5)]), Some(0));
     let without_term = with(forced(6), |it| {
-        (it.lineage.term, it.lineage.trust) = (0, Trust::Unverified { until: 0 });
+        (it.lineage.term, it.lineage.trust) = (None, Trust::Unverified { until: 0 });
     });
     assert_eq!(winner([excluded(20), without_term]), Some(1));
 
@@ -189,12 +189,12 @@ fn member_that_was_killed_before_it_stored_the_term_has_no_offline_changes_left(
     let span = |(session, start, term)| Span {
         session: SessionId(session),
         start,
-        term,
+        term: Term::new(term),
     };
     let in_session = |term, version| {
         with(claim(term, version), |it| {
             (it.is_slow, it.activity) = (Some(false), Some(Activity::default()));
-            (it.committed, it.proven, it.lineage.promised) = (Some(39), version, 3);
+            (it.committed, it.proven, it.lineage.promised) = (Some(39), version, Term::new(3));
             it.lineage.spans = [(1, 3, 1), (2, 30, 0), (3, 39, 3)].map(span).into();
         })
     };
@@ -309,7 +309,7 @@ fn version_without_term_does_not_count_if_tree_has_no_change_of_the_majority() {
         it.lineage.spans = vec![Span {
             session: SessionId(1),
             start: 17,
-            term: 1,
+            term: Term::new(1),
         }];
     });
     let forced = with(majority.clone(), |it| {
@@ -343,7 +343,7 @@ fn next_to_first_releases_version_without_term_counts_only_if_tree_is_as_recent(
         (it.mtime, it.recent) = (7, None)
     });
     assert_eq!(winner([upgraded(6), forced]), Some(0));
-    let downgraded = with(upgraded(6), |it| it.lineage.term = 5);
+    let downgraded = with(upgraded(6), |it| it.lineage.term = Term::new(5));
     assert_eq!(winner([downgraded, majority()]), Some(0));
 }
 
@@ -388,7 +388,7 @@ fn idle_and_continuation() -> [Claim; 2] {
     let span = |session, start, term| Span {
         session: SessionId(session),
         start,
-        term,
+        term: Term::new(term),
     };
     let mut claims = [claim(6, 20), offline(OfflineKind::Forced, 5, 20)];
     for (claim, last) in claims.iter_mut().zip([span(2, 20, 6), span(3, 20, 0)]) {
@@ -406,7 +406,7 @@ fn idle_and_continuation() -> [Claim; 2] {
 fn continuation_leads_with_the_term_of_the_winner() {
     let election = election(idle_and_continuation(), None);
     assert_eq!(election.winner(), Some(1));
-    assert_eq!(election.claim(1).unwrap().lineage.term, 6);
+    assert_eq!(election.claim(1).unwrap().lineage.term, Term::new(6));
     assert_eq!(election.mergers(), []);
 }
 
