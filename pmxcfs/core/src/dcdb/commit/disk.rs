@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use super::{
     Job, Output, Outputs, Severity,
     member::Member,
+    sequence::Sequence,
     timing::{DEAD_DISK, DISK_RETRY, LAG_TIMEOUT, SLOW_DISK, TICK, WHOLE_TIMEOUT},
 };
 use crate::{
@@ -32,8 +33,7 @@ pub(super) struct Demand {
 /// A state of the database.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DiskPosition {
-    /// Grows with everything that has to be stored.
-    pub(super) sequence: u64,
+    pub(super) sequence: Sequence,
     pub(super) generation: u64,
     pub(super) version: u64,
     pub(super) proven: u64,
@@ -55,9 +55,9 @@ struct Running {
 pub(super) struct Disk {
     ledger: Ledger,
     /// The state that the database is to have.
-    wanted: u64,
+    wanted: Sequence,
     /// The last state with a change that other members may have.
-    shared: u64,
+    shared: Sequence,
     /// The lineage when a session last asked for it.
     lineage: Option<Lineage>,
     edits: Vec<LedgerEdit>,
@@ -66,7 +66,7 @@ pub(super) struct Disk {
     stored: DiskPosition,
     committed: u64,
     /// The state that has to be on the disk.
-    wanted_synced: u64,
+    wanted_synced: Sequence,
     syncing: Option<(DiskPosition, Instant)>,
     synced: DiskPosition,
     trouble: Option<StorageError>,
@@ -80,7 +80,7 @@ pub(super) struct Disk {
 impl Disk {
     pub(super) fn new(ledger: Ledger) -> Self {
         let stored = DiskPosition {
-            sequence: 1,
+            sequence: Sequence::LOADED,
             generation: ledger.tree.generation(),
             version: ledger.tree.root().version,
             proven: 0,
@@ -88,14 +88,14 @@ impl Disk {
         Self {
             lineage: ledger.lineage().cloned(),
             ledger,
-            wanted: 1,
-            shared: 0,
+            wanted: Sequence::LOADED,
+            shared: Sequence::default(),
             edits: Vec::new(),
             keeps_copy: false,
             running: None,
             stored,
             committed: 0,
-            wanted_synced: 0,
+            wanted_synced: Sequence::default(),
             syncing: None,
             synced: DiskPosition::default(),
             trouble: None,
@@ -179,7 +179,7 @@ impl Disk {
 
     /// The working tree has changed.
     pub(super) fn changed(&mut self, is_shared: bool) {
-        self.wanted += 1;
+        self.wanted.advance();
         self.lineage = None;
         if is_shared {
             self.shared = self.wanted;
@@ -194,7 +194,9 @@ impl Disk {
     /// transaction is due anyway.
     pub(super) fn prove(&mut self, version: u64) {
         let last = self.running.as_ref().map_or(self.stored, |it| it.position);
-        self.wanted += u64::from(last.sequence == self.wanted && last.proven < version);
+        if last.sequence == self.wanted && last.proven < version {
+            self.wanted.advance();
+        }
     }
 
     pub(super) fn keep_copy(&mut self) {
@@ -202,24 +204,24 @@ impl Disk {
     }
 
     /// Returns the state of the database that has these edits.
-    pub(super) fn edit(&mut self, edits: Vec<LedgerEdit>) -> u64 {
+    pub(super) fn edit(&mut self, edits: Vec<LedgerEdit>) -> Sequence {
         self.edits.extend(edits);
-        self.wanted += 1;
+        self.wanted.advance();
         self.wanted
     }
 
     /// Returns the state of the database that has the working tree, with this lineage. What is not
     /// stored by now is never rolled back.
-    pub(super) fn begin_session(&mut self, lineage: &Lineage) -> u64 {
+    pub(super) fn begin_session(&mut self, lineage: &Lineage) -> Sequence {
         if self.lineage.as_ref() != Some(lineage) {
             self.lineage = Some(lineage.clone());
-            self.wanted += 1;
+            self.wanted.advance();
         }
         self.shared = self.wanted;
         self.wanted
     }
 
-    pub(super) fn want_synced(&mut self, state: u64) {
+    pub(super) fn want_synced(&mut self, state: Sequence) {
         self.wanted_synced = self.wanted_synced.max(state);
     }
 
@@ -243,8 +245,8 @@ impl Disk {
 
     /// The daemon is stopping. Requests a last transaction if the committed version in the seal is outdated.
     pub(super) fn finish(&mut self, committed: u64) {
-        if committed > self.committed && self.stored.sequence > 1 {
-            self.wanted += 1;
+        if committed > self.committed && self.stored.sequence > Sequence::LOADED {
+            self.wanted.advance();
         }
         self.retry_at = None;
     }
@@ -256,7 +258,7 @@ impl Disk {
 
     /// How many changes wait for the database.
     pub(super) fn unstored(&self) -> u64 {
-        self.wanted - self.stored.sequence
+        self.wanted.since(self.stored.sequence)
     }
 
     /// The job has finished. Returns its error.
@@ -300,7 +302,7 @@ impl Disk {
 
     /// Requests a job even if nothing has changed: only one that succeeds makes the node writable again.
     pub(super) fn try_again(&mut self) {
-        self.wanted += 1;
+        self.wanted.advance();
     }
 
     pub(super) fn fail(&mut self, now: Instant, error: StorageError, out: &mut Outputs) {
@@ -381,7 +383,7 @@ impl Disk {
         if self.retry_at.is_some_and(|at| now < at) {
             return;
         }
-        let active_from = member.phase.active_from().unwrap_or(0);
+        let active_from = member.phase.active_from().unwrap_or_default();
         let is_ready = |(version, proven): (u64, u64)| {
             let has = |position: DiskPosition| {
                 let is_current = position.generation == member.tree().generation()

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{QuorumState, timing::GRACE};
+use super::{QuorumState, sequence::Sequence, timing::GRACE};
 use crate::{
     dcdb::{
         ProposeError, StorageError,
@@ -21,7 +21,7 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
     /// The sequence number of the database state that holds this member's promise.
-    pub(super) promise: u64,
+    pub(super) promise: Sequence,
     /// The version of the tree at the start of the session.
     pub(super) start: u64,
 }
@@ -35,7 +35,7 @@ pub(super) enum Phase {
     /// minority until `grace_ends` for the nodes that are in the ring but not in the session.
     Entering { entry: Entry, grace_ends: Instant },
     /// The database states count from the one with the sequence number `from`.
-    Active { entry: Entry, from: u64 },
+    Active { entry: Entry, from: Sequence },
 }
 
 impl Phase {
@@ -46,7 +46,7 @@ impl Phase {
         }
     }
 
-    pub(super) fn active_from(self) -> Option<u64> {
+    pub(super) fn active_from(self) -> Option<Sequence> {
         match self {
             Self::Active { from, .. } => Some(from),
             _ => None,

@@ -5,6 +5,7 @@ use super::{
     callers::{Callers, Proposal, Who},
     disk::Disk,
     member::Member,
+    sequence::Sequence,
 };
 use crate::{
     dcdb::{ProposeError, lineage::ledger},
@@ -20,7 +21,7 @@ enum State {
     /// Nothing was possible with the tree of this version.
     Idle(u64),
     /// Waits until the database state with this sequence number is synced.
-    Saving(u64),
+    Saving(Sequence),
     Submitting(Vec<Option<Outcome>>),
     Syncing(Option<bool>),
 }

@@ -64,6 +64,7 @@ mod pieces;
 mod pulse;
 mod readiness;
 mod reports;
+mod sequence;
 mod steps;
 #[cfg(test)]
 mod tests;
