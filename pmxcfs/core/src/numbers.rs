@@ -34,3 +34,13 @@ impl Term {
         Self(self.0.saturating_add(1))
     }
 }
+
+/// `None` for 0, which stands for it in the formats.
+pub(crate) fn non_zero<T: Default + PartialEq>(number: T) -> Option<T> {
+    (number != T::default()).then_some(number)
+}
+
+/// The lower of a number and a limit, if there is one.
+pub(crate) fn capped<T: Copy + Ord>(number: T, limit: Option<T>) -> T {
+    limit.map_or(number, |limit| number.min(limit))
+}

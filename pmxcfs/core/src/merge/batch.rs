@@ -110,9 +110,7 @@ impl Batch {
             .inherit(&Receipt::of_sessions(trees.sessions), true);
         if trees.has_all_writes() {
             // What the cluster may lack of its earlier sessions can arrive with another tree.
-            let unshared = trees
-                .past
-                .partition_point(|it| it.end <= trees.doubt.shared);
+            let unshared = trees.past.partition_point(|it| trees.doubt.shares(it.end));
             let seen = Receipt::of_sessions(trees.past.get(unshared..).unwrap_or_default());
             self.receipt.inherit(&seen, false);
         }
@@ -130,8 +128,8 @@ impl Batch {
             let key = key_of(&change.path);
             // It may have replaced a file of the first session in which its path may have existed.
             let base = trees.base.filter(|_| !trees.is_in_base(&change.path));
-            let absent_at = base.map_or(0, |base| base.root().version);
-            if let Some(first) = trees.sessions.iter().find(|it| it.end > absent_at) {
+            let absent_at = base.map(|base| base.root().version);
+            if let Some(first) = trees.sessions.iter().find(|it| Some(it.end) > absent_at) {
                 self.receipt
                     .add_file(key, first.session, first.end.saturating_add(1));
             }

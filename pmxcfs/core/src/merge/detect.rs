@@ -94,7 +94,9 @@ pub(super) fn changes(
     {
         // A conflict that was resolved may open again; one that was lost would be gone for good.
         let is_meant = |it: &OfflineChange| {
-            it.origin.is_none_or(|origin| origin.version <= until)
+            it.origin
+                .zip(until)
+                .is_none_or(|(origin, until)| origin.version <= until)
                 && !record::is_part(&it.path)
                 && !it.is_repeatable()
         };
@@ -103,7 +105,8 @@ pub(super) fn changes(
             .filter(|it| !it.is_conflict() && is_meant(it))
         {
             let theirs = find(trees.cluster, change.from.as_ref().unwrap_or(&change.path));
-            let is_new = theirs.is_none() && trees.is_first_at(&change.path, new_after);
+            let is_new =
+                theirs.is_none() && new_after.is_some_and(|it| trees.is_first_at(&change.path, it));
             if theirs.is_none_or(|theirs| theirs.version > trees.fork) && !is_new {
                 change.phase = Phase::Conflict(reason.to_owned());
             }
@@ -227,10 +230,10 @@ impl Divergence<'_> {
     /// Why an entry that is not known to be a change is kept all the same.
     fn doubt_about(&self, entry: &TreeEntry) -> Option<&'static str> {
         let is_made_up = matches!(self.scope, Scope::Repaired { until } if entry.version > until);
-        let is_local = entry.writer == 0 && entry.version > self.doubt.shared;
+        let is_local = entry.writer == 0 && !self.doubt.shares(entry.version);
         if is_made_up || self.is_own_change(entry) {
             None
-        } else if entry.version > self.doubt.above || is_local {
+        } else if self.doubt.above.is_some_and(|it| entry.version > it) || is_local {
             Some(DOUBTFUL)
         } else {
             let is_missing =
@@ -252,7 +255,7 @@ impl Divergence<'_> {
     fn common(&self, path: &[u8]) -> Common<'_> {
         let (theirs, is_intact) = (find(self.cluster, path), self.scope == Scope::All);
         if is_intact
-            && self.doubt.above == u64::MAX
+            && self.doubt.above.is_none()
             && self.own.root().version <= self.fork
             && theirs.is_some_and(|entry| entry.version > self.fork)
             && !self.is_in_own(path)
@@ -263,7 +266,7 @@ impl Divergence<'_> {
         if let Some(base) = self.base.filter(|base| base.root().version == self.fork) {
             return find(base, path).map_or(Common::NotFound, Common::Entry);
         }
-        let theirs = theirs.filter(|entry| entry.version <= self.doubt.shared);
+        let theirs = theirs.filter(|entry| self.doubt.shares(entry.version));
         // A dropout may never have had it. If it has, its base shows that.
         let theirs = theirs.filter(|entry| self.base.is_none() || !self.is_unproven(entry.version));
         let own = [Some(self.own), self.base].map(|tree| find(tree?, path));
@@ -319,8 +322,8 @@ impl Divergence<'_> {
 
     /// Whether the other tree may have another change under this version, before the fork.
     fn is_unproven(&self, version: u64) -> bool {
-        let (after, end) = self.doubt.unproven;
-        self.scope == Scope::All && (after + 1..=end.min(self.fork)).contains(&version)
+        let is_within = |(after, end)| after < version && version <= self.fork.min(end);
+        self.scope == Scope::All && self.doubt.unproven.is_some_and(is_within)
     }
 
     /// Whether the local tree had, and then lost, an entry of the cluster whose path it lacks.
@@ -336,7 +339,8 @@ impl Divergence<'_> {
 
     /// Whether a dropout may have had an entry of the cluster under a lower version, and deleted it since.
     fn may_have_had(&self, theirs: &TreeEntry) -> bool {
-        (self.fork + 1..=self.doubt.renumbered).contains(&theirs.inode.0)
+        theirs.inode.0 > self.fork
+            && Some(theirs.inode.0) <= self.doubt.renumbered
             && self.own.root().version > self.fork
     }
 }

@@ -82,10 +82,10 @@ pub(crate) struct Returner {
 /// Changes that are applied only to an entry which the cluster has not touched since the fork.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caution {
-    /// Those up to this version.
-    pub until: u64,
+    /// Those up to this version; `None` for all.
+    pub until: Option<u64>,
     /// Not files that are known to be the first at their paths, and to have been made after this version.
-    pub new_after: u64,
+    pub new_after: Option<u64>,
     /// Why the others are conflicts.
     pub reason: &'static str,
 }
@@ -127,30 +127,35 @@ impl Stretch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Uncertainty {
     /// Local entries above this version may be outdated, or the only copy.
-    pub above: u64,
+    pub above: Option<u64>,
     /// Above this version, the cluster's entries and those of local mode may be from another history, although they
     /// precede the fork.
-    pub shared: u64,
+    pub shared: Option<u64>,
     /// What the cluster lacks may have been lost in a repair.
     pub is_cluster_damaged: bool,
     /// So may what the local tree lacks.
     pub is_own_damaged: bool,
     /// After the first of these versions and up to the second, the node may have missed changes as it dropped
     /// out of the ring.
-    pub unproven: (u64, u64),
+    pub unproven: Option<(u64, u64)>,
     /// It may have had what the cluster created after the fork, up to this version, under lower versions.
-    pub renumbered: u64,
+    pub renumbered: Option<u64>,
 }
 
 impl Uncertainty {
     pub(crate) const NONE: Self = Self {
-        above: u64::MAX,
-        shared: u64::MAX,
+        above: None,
+        shared: None,
         is_cluster_damaged: false,
         is_own_damaged: false,
-        unproven: (0, 0),
-        renumbered: 0,
+        unproven: None,
+        renumbered: None,
     };
+
+    /// Whether a version is not above [`Self::shared`].
+    fn shares(&self, version: u64) -> bool {
+        self.shared.is_none_or(|shared| version <= shared)
+    }
 }
 
 /// How far the local tree can be trusted.

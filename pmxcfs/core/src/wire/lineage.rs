@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{DecodeError, Reader, length_field};
-use crate::numbers::{SessionId, Term};
+use crate::numbers::{SessionId, Term, non_zero};
 
 /// Where a tree comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lineage {
-    /// Identifies the cluster, whatever its name; 0 if unknown.
-    pub(crate) cluster: u64,
+    /// Identifies the cluster, whatever its name; `None` if unknown.
+    pub(crate) cluster: Option<u64>,
     /// The highest term that this node has agreed to.
     pub(crate) promised: Option<Term>,
     /// Term of the last majority whose tree this is.
@@ -30,8 +30,8 @@ pub(crate) struct Lineage {
     pub(crate) spans: Vec<Span>,
     /// Nodes that have stored this lineage.
     pub(crate) nodes: Vec<u32>,
-    /// The version at the last repair, in which the tree may have lost entries; 0 if there was none.
-    pub(crate) repaired: u64,
+    /// The version at the last repair, in which the tree may have lost entries.
+    pub(crate) repaired: Option<u64>,
     /// Sessions whose last changes are not proven, each with the version that those follow. A majority's session is
     /// listed once the tree has gone on offline.
     pub(crate) unproven: BTreeMap<SessionId, u64>,
@@ -134,9 +134,9 @@ pub(crate) struct Claim {
     /// majority. It follows `newest`. A member whose claim ends before it elects by the rules of the
     /// first releases.
     pub(crate) recent: Option<Vec<(u64, u32)>>,
-    /// The changes up to this version are known to be in the order of the ring; 0 if that is not recorded. It
+    /// The changes up to this version are known to be in the order of the ring, if that is recorded. It
     /// follows `recent`.
-    pub(crate) proven: u64,
+    pub(crate) proven: Option<u64>,
     /// If the tree ends with unproven changes of a minority's session: the other nodes of that session, each with the
     /// version that it has reported to this member. It follows `proven`.
     pub(crate) reports: Vec<(u32, u64)>,
@@ -179,7 +179,7 @@ impl Departure {
 impl Lineage {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        out.put_u64_le(self.cluster);
+        out.put_u64_le(self.cluster.unwrap_or_default());
         out.put_u64_le(Term::number(self.promised));
         out.put_u64_le(Term::number(self.term));
         out.put_u8(
@@ -203,8 +203,8 @@ impl Lineage {
         });
         put_list(&mut out, &self.nodes, |out, node| out.put_u32_le(*node));
         let has_unproven = !self.unproven.is_empty() || self.lost_receipts.is_some();
-        if self.repaired != 0 || has_unproven {
-            out.put_u64_le(self.repaired);
+        if self.repaired.is_some() || has_unproven {
+            out.put_u64_le(self.repaired.unwrap_or_default());
         }
         if has_unproven {
             put_list(&mut out, &self.unproven, |out, (session, version)| {
@@ -219,7 +219,7 @@ impl Lineage {
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let reader = &mut Reader::new(bytes);
-        let cluster = reader.u64()?;
+        let cluster = non_zero(reader.u64()?);
         let (promised, term) = (Term::new(reader.u64()?), Term::new(reader.u64()?));
         let flags = reader.u8()?;
         let trust = match (reader.u8()?, reader.u64()?) {
@@ -255,7 +255,7 @@ impl Lineage {
             offline: kind.map(|kind| Offline { kind, base }),
             spans: list(reader, span)?,
             nodes: list(reader, Reader::u32)?,
-            repaired: reader.u64().unwrap_or(0),
+            repaired: reader.u64().ok().and_then(non_zero),
             unproven: list(reader, |it| Ok((SessionId(it.u64()?), it.u64()?))).unwrap_or_default(),
             lost_receipts: reader.u64().ok(),
         })
@@ -291,7 +291,7 @@ impl Claim {
                     out.put_u64_le(*version);
                     out.put_u32_le(*sum);
                 });
-                out.put_u64_le(self.proven);
+                out.put_u64_le(self.proven.unwrap_or_default());
                 put_list(&mut out, &self.reports, |out, (node, version)| {
                     out.put_u32_le(*node);
                     out.put_u64_le(*version);
@@ -335,8 +335,8 @@ impl Claim {
                 .then(|| list(reader, |reader| Ok((reader.u64()?, reader.u32()?))))
                 .transpose()?,
             proven: match reader.remaining() {
-                0 => 0,
-                _ => reader.u64()?,
+                0 => None,
+                _ => non_zero(reader.u64()?),
             },
             reports: match reader.remaining() {
                 0 => Vec::new(),
@@ -400,7 +400,7 @@ mod tests {
             votes: vec![(1, 1), (2, 3)],
             continuous_members: vec![2],
             lineage: Lineage {
-                cluster: 7,
+                cluster: Some(7),
                 promised: Term::new(9),
                 term: Term::new(8),
                 is_mixed: false,
@@ -417,14 +417,14 @@ mod tests {
                     term: Term::new(14),
                 }],
                 nodes: vec![15],
-                repaired: 0,
+                repaired: None,
                 unproven: BTreeMap::new(),
                 lost_receipts: None,
             },
             committed: Some(17),
             newest: Some(19),
             recent: Some(vec![(20, 21)]),
-            proven: 22,
+            proven: Some(22),
             reports: vec![(23, 24)],
             is_slow: Some(true),
             activity: Some(Activity {
@@ -450,15 +450,15 @@ mod tests {
                       0e00000000000000 01000000 0f000000";
         assert_eq!(text, fields.replace(' ', ""));
         for (repaired, unproven, lost_receipts, rest) in [
-            (18, None, None, "1200000000000000"),
+            (Some(18), None, None, "1200000000000000"),
             (
-                0,
+                None,
                 None,
                 Some(24),
                 "0000000000000000 00000000 1800000000000000",
             ),
             (
-                0,
+                None,
                 Some((SessionId(12), 23)),
                 None,
                 "0000000000000000 01000000 0c00000000000000 1700000000000000",

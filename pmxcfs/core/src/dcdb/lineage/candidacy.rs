@@ -16,7 +16,7 @@ use crate::{
     dcdb::{replica::Replica, update::is_blank},
     dfsm::{App as _, Opening, Violation},
     memdb::{Digest, Inode, Tree},
-    numbers::{SessionId, Term},
+    numbers::{SessionId, Term, non_zero},
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
@@ -48,7 +48,7 @@ pub(in crate::dcdb) struct Elected {
     /// Identifies the session that follows.
     pub(in crate::dcdb) session: SessionId,
     pub(in crate::dcdb) leader: Leader,
-    pub(super) cluster: u64,
+    pub(super) cluster: Option<u64>,
     pub(super) nodes: Vec<u32>,
 }
 
@@ -166,7 +166,7 @@ impl Candidacy {
             } else {
                 Vec::new()
             }),
-            proven: standing.watermarks.proven,
+            proven: non_zero(standing.watermarks.proven),
             reports: match &self.reports {
                 Some((id, reports)) if standing.unproven_session() == Some(*id) => reports.clone(),
                 _ => Vec::new(),
@@ -326,9 +326,9 @@ impl Election {
         let holders = self.claims().map(|(at, _)| at).filter(has_tree);
         let holder = self.winner().into_iter().chain(holders).find(has_tree);
         let claim = holder.and_then(|at| self.claim(at));
-        let named = claims().filter(|it| it.lineage.cluster != 0);
+        let named = claims().filter(|it| it.lineage.cluster.is_some());
         let newest = named.max_by_key(|it| (!it.is_blank, it.lineage.term, it.lineage.promised));
-        let named = claim.filter(|it| it.lineage.cluster != 0).or(newest);
+        let named = claim.filter(|it| it.lineage.cluster.is_some()).or(newest);
         let known = named.iter().flat_map(|it| it.lineage.nodes.clone());
         let mut nodes: Vec<u32> = known.collect();
         nodes.extend(self.claims().map(|(at, _)| self.node(at)));
@@ -354,7 +354,7 @@ impl Election {
                 has_older_status: self.is_served(own) && !self.is_served(leader),
                 members: self.members.iter().map(|(member, _)| member.node).collect(),
             },
-            cluster: named.map_or(session | 1, |it| it.lineage.cluster),
+            cluster: named.map_or(Some(session | 1), |it| it.lineage.cluster),
             nodes,
         }
     }

@@ -44,7 +44,7 @@ impl Departure {
                 let first = self
                     .replaced
                     .entry(if has_room { key } else { 0 })
-                    .or_insert(u64::MAX);
+                    .or_insert(old.inode.0);
                 *first = old.inode.0.min(*first);
             }
             match GuestPath::parse(&path) {

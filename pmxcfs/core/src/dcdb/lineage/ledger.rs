@@ -340,7 +340,7 @@ mod tests {
         }
         let (mut ledger, mut standing) = Ledger::load(base.clone(), &[]);
         let lineage = &mut standing.lineage;
-        (lineage.cluster, lineage.trust, lineage.is_detached) = (7, Trust::Verified, true);
+        (lineage.cluster, lineage.trust, lineage.is_detached) = (Some(7), Trust::Verified, true);
         standing.go_offline(OfflineKind::Local, &base);
         let (mut tree, mut rows) = (base.clone(), BTreeMap::new());
         for (path, text) in [("a", "new"), (TREE_NAME, conf)] {
@@ -404,17 +404,17 @@ mod tests {
         let standing = Ledger::load(edited, &rows).1;
         let until = tree.root().version;
         assert_eq!(standing.lineage.trust, Trust::Unverified { until });
-        assert_eq!(standing.lineage.cluster, 7);
+        assert_eq!(standing.lineage.cluster, Some(7));
     }
 
     #[test]
     fn separated_node_returns_only_with_its_old_configuration() {
-        for (conf, cluster) in [("old", 7), ("new", 0)] {
+        for (conf, cluster) in [("old", Some(7)), ("new", None)] {
             let (_, tree, rows) = changed_offline(conf);
             let mut standing = Ledger::load(tree.clone(), &rows).1;
             standing.attach(&tree);
             assert_eq!(standing.lineage.cluster, cluster);
-            assert_eq!(standing.base.is_some(), cluster != 0);
+            assert_eq!(standing.base.is_some(), cluster.is_some());
         }
     }
 }

@@ -27,7 +27,7 @@ use crate::{
         Divergence, MergeQueue, Returner, Rows, Scope, Stretch, Uncertainty, estimate_fork,
         lost_receipts,
     },
-    numbers::{SessionId, Term},
+    numbers::{SessionId, Term, non_zero},
     wire::lineage::{Departure, Lineage, Offline, OfflineKind, Span, Trust},
 };
 
@@ -209,7 +209,7 @@ impl Standing {
     /// A repair has made `tree` from what was left at this version.
     fn repair(&mut self, tree: &Tree, version: u64) {
         self.lineage.trust = Trust::Repaired { until: version };
-        self.lineage.repaired = tree.root().version;
+        self.lineage.repaired = non_zero(tree.root().version);
         self.lineage.offline = None;
         (self.base, self.before_local) = (None, None);
     }
@@ -244,8 +244,8 @@ impl Standing {
         let own = std::mem::take(&mut self.lineage);
         let claimed = elected.leader.claim.as_ref().and_then(|it| it.committed);
         self.watermarks.leader_committed = claimed.unwrap_or(version).min(version);
-        let proven = elected.leader.claim.as_ref().map_or(0, |it| it.proven);
-        self.watermarks.proven = term.map_or(proven.min(version), |_| version);
+        let proven = elected.leader.claim.as_ref().and_then(|it| it.proven);
+        self.watermarks.proven = term.map_or(proven.unwrap_or_default().min(version), |_| version);
         let mut lineage = match elected.leader.claim {
             Some(claim) => {
                 let answered = claim.maybe_confirmed.min(version);
@@ -258,7 +258,7 @@ impl Standing {
                 trust: Trust::Verified,
                 offline: None,
                 spans: Vec::new(),
-                repaired: 0,
+                repaired: None,
                 ..own.clone()
             },
         };
@@ -585,7 +585,7 @@ impl Standing {
                 self.watermarks.known_committed(version)
             },
             maybe_confirmed: self.watermarks.maybe_confirmed,
-            proven: self.watermarks.proven,
+            proven: non_zero(self.watermarks.proven),
         };
         let mut plan = returning::plan(own, new, leader);
         let is_contained = std::mem::take(&mut self.is_left_behind)

@@ -29,9 +29,11 @@ pub(super) fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
     let (Some(own), Some(theirs)) = (&claim.recent, &majority.recent) else {
         return false;
     };
-    let oldest = theirs.iter().map(|(version, _)| *version).min();
-    let is_whole = (1..RECENT_MAX).contains(&theirs.len());
-    let listed = oldest.map_or(u64::MAX, |oldest| if is_whole { 0 } else { oldest });
+    let Some(oldest) = theirs.iter().map(|(version, _)| *version).min() else {
+        return false;
+    };
+    let is_whole = theirs.len() < RECENT_MAX;
+    let listed = if is_whole { 0 } else { oldest };
     let theirs = BTreeMap::from_iter(theirs.iter().copied());
     let offline = majority.lineage.offline;
     let answered = offline.map_or(majority.maybe_confirmed, |it| it.base);
@@ -49,8 +51,9 @@ pub(super) fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
         .spans
         .iter()
         .find(|span| span.term.is_some());
-    let since = first_term.map_or(u64::MAX, |span| listed.max(span.start.saturating_add(1)));
-    let in_terms = Vec::from_iter(own.iter().filter(|it| (since..=answered).contains(&it.0)));
+    let since = first_term.map(|span| listed.max(span.start.saturating_add(1)));
+    let is_in_terms = |version| since.is_some_and(|since| (since..=answered).contains(&version));
+    let in_terms = Vec::from_iter(own.iter().filter(|it| is_in_terms(it.0)));
     let is_shared = |(version, sum): &&(u64, u32)| theirs.get(version) == Some(sum);
     own.iter().any(replaces_committed) || !(in_terms.is_empty() || in_terms.iter().any(is_shared))
 }

@@ -11,7 +11,7 @@ use crate::{
     dcdb::release::Release,
     memdb::Tree,
     merge::{Caution, Scope, Stretch, Uncertainty, earliest_fork, estimate_fork},
-    numbers::SessionId,
+    numbers::{SessionId, capped, non_zero},
     wire::lineage::{Claim, Lineage, OfflineKind, Span, Trust},
 };
 
@@ -52,8 +52,8 @@ pub(in crate::dcdb) struct LocalTree<'a> {
     pub(in crate::dcdb) committed: u64,
     /// No caller was told of a later change.
     pub(in crate::dcdb) maybe_confirmed: u64,
-    /// The changes up to this version are known to be in the order of the ring; 0 if that is not recorded.
-    pub(in crate::dcdb) proven: u64,
+    /// The changes up to this version are known to be in the order of the ring, if that is recorded.
+    pub(in crate::dcdb) proven: Option<u64>,
 }
 
 /// See [`plan`].
@@ -104,7 +104,7 @@ enum Case {
 
 /// Whether the other nodes have lost their databases, and started over.
 fn is_recreated(own: &Lineage, theirs: Option<&Lineage>) -> bool {
-    own.term.is_some() && theirs.is_some_and(|it| it.cluster != 0 && it.cluster != own.cluster)
+    own.term.is_some() && theirs.is_some_and(|it| it.cluster.is_some() && it.cluster != own.cluster)
 }
 
 fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
@@ -165,7 +165,8 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
             let fork = base.min(new.root().version);
             // The others may have started over before this member had a term.
             let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
-            let is_member = lineage.cluster != 0 || conf(own).is_some() && conf(own) == conf(new);
+            let is_member =
+                lineage.cluster.is_some() || conf(own).is_some() && conf(own) == conf(new);
             (is_related(estimate) || is_member)
                 .then_some((fork, Scope::Unverified { until: version }))
         }
@@ -194,7 +195,7 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         doubt_dropout(&mut doubt, old, leader, fork, estimate);
     }
     // Both trees may have gone on from an earlier version than the fork that is assumed.
-    doubt.shared = doubt.shared.min(earliest);
+    doubt.shared = Some(capped(earliest, doubt.shared));
     MergePlan {
         is_lossless: is_verified
             && known.is_some()
@@ -222,29 +223,29 @@ pub(super) fn builds_on(new: &Tree, old: &Tree) -> bool {
 fn caution(case: Case, last_online: u64, leader: &Leader, estimate: u64) -> Option<Caution> {
     let may_be_dropout = |fork: Fork| {
         let proven = leader.claim.as_ref().filter(|_| fork.next_term.is_none());
-        proven.map_or(0, |it| it.proven).max(estimate) < fork.version
+        estimate < fork.version && proven.and_then(|it| it.proven) < Some(fork.version)
     };
-    let mut new_after = u64::MAX;
+    let mut new_after = None;
     let (until, reason) = match case {
         Case::LeftOpen(_) => (
-            u64::MAX,
+            None,
             "the node went down before it knew whether this change was committed",
         ),
         Case::Ahead(fork) if fork.is_forgotten => (
-            u64::MAX,
+            None,
             "the node was away for too long to know whether the cluster has had this change",
         ),
         // This member's base is older than the fork, so it does not show which paths existed at the fork.
         Case::Ahead(fork) if fork.version > last_online && fork.has_other_gone_on => {
-            new_after = fork.session_end;
+            new_after = Some(fork.session_end);
             (
-                u64::MAX,
+                None,
                 "it may replace a file that the node had in common with the cluster, which has deleted it",
             )
         }
         // A dropout has missed changes, so it has the later ones under lower versions than the cluster.
         Case::Ahead(fork) if may_be_dropout(fork) => (
-            fork.session_end,
+            Some(fork.session_end),
             "the cluster may have had this change as the node lost its connection, and undone it",
         ),
         _ => return None,
@@ -294,13 +295,13 @@ fn doubt(
     fork: Option<Fork>,
     (earliest, estimate): (u64, u64),
 ) -> Uncertainty {
-    let repaired = theirs.map_or(0, |it| it.repaired);
-    let is_settled = |fork: &Fork| fork.version > repaired.max(own.lineage.repaired);
+    let repaired = theirs.and_then(|it| it.repaired);
+    let is_settled = |fork: &Fork| Some(fork.version) > repaired.max(own.lineage.repaired);
     if let (Trust::Verified, Some(fork)) = (own.lineage.trust, fork.filter(is_settled)) {
         // The leader lacks a term of this tree. Either nothing was committed in it, or its disks were lost.
         let is_open = fork.has_later_term && own.maybe_confirmed > fork.version;
         return Uncertainty {
-            above: if is_open { fork.version } else { u64::MAX },
+            above: is_open.then_some(fork.version),
             ..Uncertainty::NONE
         };
     }
@@ -309,8 +310,8 @@ fn doubt(
         // These trees never had a common base.
         return Uncertainty::NONE;
     }
-    let is_cluster_damaged = common <= repaired;
-    let is_own_damaged = common <= own.lineage.repaired;
+    let is_cluster_damaged = Some(common) <= repaired;
+    let is_own_damaged = Some(common) <= own.lineage.repaired;
     let is_uncertain = match own.lineage.trust {
         // A repair forgets which changes were offline.
         Trust::Repaired { .. } => true,
@@ -332,7 +333,7 @@ fn doubt(
         Trust::Unverified { .. } => own.tree.root().version > new.root().version,
     };
     Uncertainty {
-        above: if is_uncertain { earliest } else { u64::MAX },
+        above: is_uncertain.then_some(earliest),
         is_cluster_damaged,
         is_own_damaged,
         ..Uncertainty::NONE
@@ -359,11 +360,11 @@ fn doubt_dropout(
 ) {
     let (lineage, version) = (own.lineage, own.tree.root().version);
     let base = lineage.offline.map_or(version, |offline| offline.base);
-    let proven = Some(own.proven).filter(|it| (1..base).contains(it));
+    let proven = own.proven.filter(|it| *it < base);
     let last_online = lineage.last_online(version);
     let agreed = fork.disputed_after.or(proven).unwrap_or(base);
-    doubt.unproven = (agreed, last_online);
-    let claimed = leader.claim.as_ref().map(|it| it.proven);
+    doubt.unproven = Some((agreed, last_online));
+    let claimed = leader.claim.as_ref().and_then(|it| it.proven);
     let theirs = fork.other_unproven_after.or(claimed);
     let not_before_estimate = |start: u64| start.max(estimate);
     // After these versions, the leader may lack changes that callers were told of.
@@ -380,18 +381,19 @@ fn doubt_dropout(
             .map(not_before_estimate),
         // The leader is the dropout.
         theirs
-            .filter(|it| (1..own.proven.min(fork.version)).contains(it))
+            .and_then(non_zero)
+            .filter(|it| *it < fork.version && Some(*it) < own.proven)
             .map(not_before_estimate),
     ];
     if let Some(common) = starts.into_iter().flatten().min() {
-        (doubt.above, doubt.shared) = (doubt.above.min(common), common);
-        doubt.unproven = (doubt.unproven.0.min(common), version);
-        doubt.renumbered = fork.other_end;
+        (doubt.above, doubt.shared) = (Some(capped(common, doubt.above)), Some(common));
+        doubt.unproven = Some((agreed.min(common), version));
+        doubt.renumbered = Some(fork.other_end);
     }
     // This member may never have had the leader's unproven changes, so it must not overwrite them.
     let unproven = fork.other_unproven_after.map(not_before_estimate);
     if let Some(after) = unproven.filter(|it| *it < fork.version) {
-        doubt.shared = doubt.shared.min(after);
+        doubt.shared = Some(capped(after, doubt.shared));
     }
 }
 
@@ -480,12 +482,12 @@ mod tests {
             lineage: &lineage(1, common, 3),
             committed: 0,
             maybe_confirmed: common + 1,
-            proven: 0,
+            proven: None,
         };
         for (start, term, above) in [
-            (common, 4, common),
-            (common + 1, 3, common),
-            (common + 1, 4, u64::MAX),
+            (common, 4, Some(common)),
+            (common + 1, 3, Some(common)),
+            (common + 1, 4, None),
         ] {
             let mut leader = Leader::default();
             leader.claim.get_or_insert_default().lineage = lineage(2, start, term);
@@ -513,11 +515,11 @@ mod tests {
             lineage: &forced,
             committed: base + 2,
             maybe_confirmed: base + 2,
-            proven: base,
+            proven: Some(base),
         };
         let mut leader = Leader::default();
         leader.claim.get_or_insert_default().lineage = lineage(1, 0, 1);
-        assert_eq!(plan(own, &new, &leader).doubt.above, base);
+        assert_eq!(plan(own, &new, &leader).doubt.above, Some(base));
     }
 
     /// The node has never been in a majority, and its tree shares no entry with the leader's.
@@ -529,9 +531,11 @@ mod tests {
             tree
         };
         let old = with_conf(&["own"], "ours");
-        for (cluster, conf, is_merged) in
-            [(0, "ours", true), (7, "other", true), (0, "other", false)]
-        {
+        for (cluster, conf, is_merged) in [
+            (None, "ours", true),
+            (Some(7), "other", true),
+            (None, "other", false),
+        ] {
             let (kind, base) = (OfflineKind::Forced, 1);
             let own = LocalTree {
                 tree: &old,
@@ -543,12 +547,12 @@ mod tests {
                 },
                 committed: old.root().version,
                 maybe_confirmed: old.root().version,
-                proven: 0,
+                proven: None,
             };
             let mut leader = Leader::default();
             leader.claim.get_or_insert_default().lineage = lineage(2, 0, 1);
             let merge = plan(own, &with_conf(&[], conf), &leader).merge;
-            assert_eq!(merge.is_some(), is_merged, "{cluster} {conf}");
+            assert_eq!(merge.is_some(), is_merged, "{cluster:?} {conf}");
         }
     }
 
@@ -567,11 +571,14 @@ mod tests {
             lineage: &promised,
             committed: fork + 1,
             maybe_confirmed: fork + 1,
-            proven: fork + 1,
+            proven: Some(fork + 1),
         };
         let mut leader = Leader::default();
         leader.claim.get_or_insert_default().lineage = lineage(1, 0, 1);
         let doubt = plan(own, &new, &leader).doubt;
-        assert_eq!((doubt.above, doubt.unproven.0), (fork - 1, fork - 1));
+        assert_eq!(
+            (doubt.above.unwrap(), doubt.unproven.unwrap().0),
+            (fork - 1, fork - 1)
+        );
     }
 }

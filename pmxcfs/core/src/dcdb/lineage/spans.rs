@@ -124,14 +124,15 @@ impl Lineage {
         let spans = self.spans.iter().rev().skip_while(is_offline);
         let first = spans.take_while(|span| span.term.is_some()).last();
         let last = first.map_or(online, |span| span.start);
-        last.max(self.repaired).min(version)
+        last.max(self.repaired.unwrap_or(last)).min(version)
     }
 
     /// The sessions that have changed the tree between two versions, except those from before the last repair.
     pub(super) fn stretches(&self, after: u64, version: u64) -> Vec<Stretch> {
         let spans = self.with_ends(version);
-        let later =
-            spans.filter(|(span, end)| *end > span.start.max(after) && span.start >= self.repaired);
+        let later = spans.filter(|(span, end)| {
+            *end > span.start.max(after) && Some(span.start) >= self.repaired
+        });
         let stretch = |(span, end): (&Span, u64)| Stretch {
             session: span.session,
             end,
@@ -262,7 +263,7 @@ mod tests {
         let kind = OfflineKind::Forced;
         lineage.offline = Some(Offline { kind, base: 20 });
         assert_eq!(lineage.last_unrecorded(30), 15);
-        lineage.repaired = 18;
+        lineage.repaired = Some(18);
         assert_eq!(lineage.last_unrecorded(30), 18);
     }
 

@@ -30,7 +30,7 @@ use super::{
     release::{Feature, Release},
 };
 use crate::{
-    numbers::{SessionId, Term},
+    numbers::{SessionId, Term, capped},
     wire::{
         MemberId,
         direct::{Position, Report},
@@ -460,7 +460,7 @@ impl Session {
     /// The highest committed version that legacy members are assumed to have too.
     pub(super) fn received(&self) -> u64 {
         let presumed = (!self.legacy.is_empty()).then_some(self.presumed);
-        self.committed().min(presumed.unwrap_or(u64::MAX))
+        capped(self.committed(), presumed)
     }
 
     /// The highest version that survives a power cut of all nodes.

@@ -20,7 +20,7 @@ pub(super) struct Turn {
     /// The version of the tree that it has adopted, unless it has restarted since.
     adopted: Option<u64>,
     /// The version of the receipts.
-    receipts: u64,
+    receipts: Option<u64>,
     /// Seconds with quorum since they last changed.
     stalled: u64,
 }
@@ -46,8 +46,7 @@ impl MergeQueue {
 
     /// Whether an earlier member has taken a step since the last [`Self::next`].
     pub(crate) fn has_news(&self, tree: &Tree) -> bool {
-        self.is_waiting()
-            && tree.find(RECEIPTS).map_or(0, |entry| entry.version) != self.turn.receipts
+        self.is_waiting() && tree.find(RECEIPTS).map(|entry| entry.version) != self.turn.receipts
     }
 
     /// Ends the wait if the earlier members have finished or stalled.
@@ -56,7 +55,7 @@ impl MergeQueue {
             return;
         };
         let turn = &mut self.turn;
-        let version = tree.find(RECEIPTS).map_or(0, |entry| entry.version);
+        let version = tree.find(RECEIPTS).map(|entry| entry.version);
         let has_changed = std::mem::replace(&mut turn.receipts, version) != version;
         turn.stalled = if has_changed { 0 } else { turn.stalled + 1 };
         let is_finished = batch.rivals(tree).all.iter().any(|rival| {

@@ -495,7 +495,7 @@ fn finish_merge_alone(is_dropout: bool) {
         let mut back = World::new(w.cluster.clone());
         (back.own, back.cluster, back.session) = (alone.cluster, cluster, Some(8));
         if is_dropout {
-            back.doubt.unproven = unproven;
+            back.doubt.unproven = Some(unproven);
         }
         back.merge(Scope::All, true);
         for path in [GUEST, "priv/token.cfg", "a"] {
@@ -514,7 +514,7 @@ fn file_of_a_conflict_that_a_dropout_has_filled_alone_is_not_lost() {
     let mut base = cluster.clone();
     Editor(&mut base, OWN).run(&Op::Create { path: bytes(&part) });
     let mut w = World::new(base);
-    w.doubt.unproven = (cluster.root().version, w.base.root().version);
+    w.doubt.unproven = Some((cluster.root().version, w.base.root().version));
     w.cluster = cluster;
     w.online().mkdir("other");
     w.offline().put(&part, "kept");
@@ -677,8 +677,8 @@ fn conflict_that_the_cluster_may_have_had_is_not_dropped() {
     let part = format!("{DIR}/0123456789abcdef{DATA_SUFFIX}");
     w.offline().put(&part, "kept");
     w.caution = Some(Caution {
-        new_after: u64::MAX,
-        until: u64::MAX,
+        new_after: None,
+        until: None,
         reason: "unknown",
     });
     w.merge(Scope::All, true);
@@ -691,7 +691,7 @@ fn deletion_of_a_file_that_the_first_leader_lacks_reaches_the_next() {
     let member = away();
     let shared = Stretch::new(SessionId(7), member.own.root().version);
     let mut w = World::new(member.own.clone());
-    (w.cluster, w.doubt.shared) = (member.base.clone(), member.base.root().version);
+    (w.cluster, w.doubt.shared) = (member.base.clone(), Some(member.base.root().version));
     (w.session, w.before) = (Some(9), vec![shared]);
     w.offline().rm(GUEST);
     w.merge(Scope::All, true);

@@ -287,7 +287,7 @@ fn damage_is_no_change() {
 fn doubtful_versions_are_kept_but_not_applied() {
     let mut w = world();
     w.offline().put("b", "certainly outdated");
-    w.doubt.above = w.own.root().version;
+    w.doubt.above = Some(w.own.root().version);
     let mut own = w.offline();
     own.put("nodes/n3/lrm_status", "status")
         .put("alike", "same");

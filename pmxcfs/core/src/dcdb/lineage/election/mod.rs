@@ -19,7 +19,7 @@ use crate::{
         release::{Feature, Release},
         update::is_blank,
     },
-    numbers::Term,
+    numbers::{Term, capped},
     wire::{
         MemberId,
         index::MemdbIndex,
@@ -357,7 +357,7 @@ impl Election {
     /// Whether a member of this cluster comes with a database that has never been in it.
     pub(in crate::dcdb) fn has_lost_identity(&self, at: usize) -> bool {
         let knows = |(_, other): (usize, &Claim)| other.lineage.nodes.contains(&self.node(at));
-        let is_unknown = |claim: &Claim| claim.lineage.cluster == 0 && !claim.is_blank;
+        let is_unknown = |claim: &Claim| claim.lineage.cluster.is_none() && !claim.is_blank;
         self.claim(at).is_some_and(is_unknown) && self.claims().any(knows)
     }
 
@@ -440,8 +440,9 @@ impl Election {
             return false;
         };
         let is_overruled = |(_, other): (usize, &Claim)| {
-            let base = other.lineage.offline.map_or(u64::MAX, |it| it.base);
-            other.maybe_confirmed > base && Some(other.maybe_confirmed) > fork_of(own, other)
+            let offline = other.lineage.offline;
+            offline.is_some_and(|it| other.maybe_confirmed > it.base)
+                && Some(other.maybe_confirmed) > fork_of(own, other)
         };
         self.oldest.knows(Feature::Ancestry)
             && self.best_legacy().is_none()
@@ -499,8 +500,8 @@ impl Election {
             .claims()
             .filter(|(_, other)| other.lineage.term == claim.lineage.term);
         let is_known = self.oldest.knows(Feature::Proofs)
-            && rivals.all(|(_, it)| it.proven > 0 || !has_term(it));
-        (is_known && claim.lineage.offline.is_none()).then_some(claim.proven)
+            && rivals.all(|(_, it)| it.proven.is_some() || !has_term(it));
+        (is_known && claim.lineage.offline.is_none()).then_some(claim.proven.unwrap_or_default())
     }
 
     /// The time that breaks a tie.
@@ -537,18 +538,20 @@ impl Election {
             let committed = other
                 .committed
                 .filter(|_| self.oldest.knows(Feature::Ancestry) && is_answered);
-            let reached = other.maybe_confirmed.min(committed.unwrap_or(u64::MAX));
+            let reached = capped(other.maybe_confirmed, committed);
             let is_rival = other.lineage.term == claim.lineage.term;
             let common = fork_of(claim, other).filter(|_| self.oldest.knows(Feature::Ancestry));
             is_rival
                 && other.lineage.offline.is_none()
-                && reached > common.unwrap_or(0).max(offline.base)
+                && reached > offline.base
+                && Some(reached) > common
         };
         // The member with `claim` may be a dropout, with other changes in place of those that `other` has proven.
         let is_outproven = |(_, other): (usize, &Claim)| {
             let is_rival = other.lineage.term == claim.lineage.term;
-            let is_unproven = (1..claim.lineage.last_online(claim.version)).contains(&claim.proven);
-            is_rival && is_unproven && self.proven(other) > Some(claim.proven)
+            let last_online = claim.lineage.last_online(claim.version);
+            let is_unproven = claim.proven.is_some_and(|it| it < last_online);
+            is_rival && is_unproven && self.proven(other) > claim.proven
         };
         let tier = match offline.kind {
             _ if self.votes.can_spare_one() && self.claims().any(is_outproven) => Tier::Merged,

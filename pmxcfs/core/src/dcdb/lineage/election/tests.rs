@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    numbers::{SessionId, Term},
+    numbers::{SessionId, Term, non_zero},
     wire::{
         index::IndexEntry,
         lineage::{Activity, Departure, Lineage, Offline, Span},
@@ -15,7 +15,7 @@ fn claim(term: u64, version: u64) -> Claim {
         recent: Some(Vec::new()),
         votes: vec![(1, 1), (2, 1), (3, 1)],
         lineage: Lineage {
-            cluster: 7,
+            cluster: Some(7),
             promised: Term::new(term),
             term: Term::new(term),
             nodes: vec![1, 2, 3],
@@ -69,7 +69,7 @@ fn term_counts_before_version() {
 #[test]
 fn longer_tree_with_an_identity_that_no_majority_has_stored_loses() {
     let upgraded = with(claim(0, 500), |it| {
-        (it.lineage.cluster, it.lineage.promised) = (9, Term::new(1));
+        (it.lineage.cluster, it.lineage.promised) = (Some(9), Term::new(1));
         it.lineage.trust = Trust::Unverified { until: 0 };
     });
     assert_eq!(winner([upgraded, claim(1, 20)]), Some(1));
@@ -98,10 +98,12 @@ fn offline_changes_lead_only_those_who_stood_still() {
 
 #[test]
 fn proven_version_counts_before_version() {
-    let proven = |proven, version| with(claim(5, version), |it| it.proven = proven);
+    let proven = |proven, version| with(claim(5, version), |it| it.proven = non_zero(proven));
     assert_eq!(winner([proven(20, 23), proven(21, 21)]), Some(1));
     assert_eq!(winner([proven(21, 21), proven(21, 22)]), Some(1));
-    let forced = with(offline(OfflineKind::Forced, 5, 23), |it| it.proven = 20);
+    let forced = with(offline(OfflineKind::Forced, 5, 23), |it| {
+        it.proven = Some(20)
+    });
     assert_eq!(winner([forced.clone(), proven(21, 21)]), Some(1));
     assert_eq!(winner([forced, proven(20, 21)]), Some(0));
     // Version 0.1.0 has stored one of the trees.
@@ -194,7 +196,8 @@ fn member_that_was_killed_before_it_stored_the_term_has_no_offline_changes_left(
     let in_session = |term, version| {
         with(claim(term, version), |it| {
             (it.is_slow, it.activity) = (Some(false), Some(Activity::default()));
-            (it.committed, it.proven, it.lineage.promised) = (Some(39), version, Term::new(3));
+            (it.committed, it.proven, it.lineage.promised) =
+                (Some(39), Some(version), Term::new(3));
             it.lineage.spans = [(1, 3, 1), (2, 30, 0), (3, 39, 3)].map(span).into();
         })
     };
@@ -263,7 +266,7 @@ fn forced_changes_that_were_shown_lead_those_that_may_not_have_been() {
 fn one_of_two_nodes_has_missed_no_committed_change() {
     let of_two = |claim, proven| {
         with(claim, |it| {
-            (it.votes, it.proven, it.committed) = (vec![(1, 1), (2, 1)], proven, Some(20));
+            (it.votes, it.proven, it.committed) = (vec![(1, 1), (2, 1)], Some(proven), Some(20));
         })
     };
     let forced = of_two(offline(OfflineKind::Forced, 5, 20), 19);
@@ -357,7 +360,11 @@ fn unanswered_changes_do_not_overrule_legacy_member() {
 
 #[test]
 fn other_cluster_is_refused() {
-    let other = || with(claim(50, 500), |it| (it.lineage.cluster, it.conf) = (8, 1));
+    let other = || {
+        with(claim(50, 500), |it| {
+            (it.lineage.cluster, it.conf) = (Some(8), 1)
+        })
+    };
     let foreign = |election: Election| [0, 1, 2].map(|at| election.foreign(at));
     let three = election([other(), claim(5, 20), claim(5, 20)], None);
     assert_eq!(foreign(three), [Some(Foreign::Outvoted), None, None]);
