@@ -9,7 +9,7 @@ use crate::{
     merge::{
         self, Context, Divergence, MergeQueue, Outcome, Scope, Step, Uncertainty, record::Version,
     },
-    numbers::{SessionId, Term},
+    numbers::{SessionId, Term, TreeVersion},
     wire::{
         MemberId,
         control::{Called, Control, LeaseState},
@@ -79,11 +79,11 @@ pub fn notes(input: Bytes) -> impl Debug {
 }
 
 pub fn note_seeds() -> Vec<Bytes> {
-    let (session, count, start, term, version) = (SessionId(1), 2, 3, Term::new(4), 5);
+    let (session, count, term, version) = (SessionId(1), 2, Term::new(4), TreeVersion(5));
     let lineage = Lineage {
         spans: vec![Span {
             session,
-            start,
+            start: TreeVersion(3),
             term,
         }],
         nodes: vec![1, 2],
@@ -192,12 +192,12 @@ pub fn merge_seeds() -> Vec<Bytes> {
     let trees = Divergence {
         own: &own,
         cluster: &base,
-        fork: base.root().version,
+        fork: base.version(),
         estimate: merge::estimate_fork(&own, &base),
         doubt: Uncertainty::NONE,
         base: Some(&base),
         scope: Scope::All,
-        sessions: &[merge::Stretch::new(SessionId(1), own.root().version)],
+        sessions: &[merge::Stretch::new(SessionId(1), own.version())],
         past: &[],
         lost_receipts: None,
         caution: None,

@@ -2,7 +2,49 @@
 //!
 //! They are plain integers only in codecs, digests and public signatures.
 
-use std::num::NonZeroU64;
+use std::{
+    fmt,
+    num::{NonZeroU64, ParseIntError},
+    str::FromStr,
+};
+
+/// Counts the changes of a tree. An entry has the version of its last change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TreeVersion(pub(crate) u64);
+
+impl TreeVersion {
+    /// Precedes all changes: none are up to it, and all are after it.
+    pub(crate) const ZERO: Self = Self(0);
+    /// The version of a path without an entry, in the condition of a change.
+    pub(crate) const ABSENT: Self = Self(0);
+
+    pub(crate) fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+
+    pub(crate) fn previous(self) -> Self {
+        Self(self.0.saturating_sub(1))
+    }
+
+    /// How many changes follow an `earlier` version, up to this one.
+    pub(crate) fn since(self, earlier: Self) -> u64 {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
+impl fmt::Display for TreeVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl FromStr for TreeVersion {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIntError> {
+        text.parse().map(Self)
+    }
+}
 
 /// Identifies a session, or other changes that were made in one go. The order of two IDs has no meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -20,7 +20,7 @@ use crate::{
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
     memdb::{Change, Digest, GuestPath, Tree},
     merge::{Context, MergeQueue, Step, paths::RECEIPTS},
-    numbers::{SessionId, Term},
+    numbers::{SessionId, Term, TreeVersion},
     wire::{
         MemberId,
         control::Control,
@@ -42,7 +42,7 @@ pub(super) enum Event {
         from: MemberId,
         own: Option<u64>,
         delivery: Delivery,
-        version: u64,
+        version: TreeVersion,
         /// How the members report the change to its writer; `None` if no caller waits for the message.
         route: Option<Route>,
     },
@@ -73,14 +73,14 @@ pub(super) enum Event {
         has_serving_majority: bool,
     },
     /// This member has the tree of a new session, at this version.
-    Began(u64),
+    Began(TreeVersion),
     /// A member asks to degrade the session, or else to restore it.
     Switch {
         from: MemberId,
         degrades: bool,
     },
     /// A switch has begun a new session, at this version.
-    Switched(u64),
+    Switched(TreeVersion),
     /// This member must leave, because its database is from another cluster. `is_tie`: both clusters have equal votes
     /// here, so it is unknown which side is the foreign one.
     Refused {
@@ -92,7 +92,7 @@ pub(super) enum Event {
     /// A member of the session takes direct notes.
     Contact(MemberId, Contact),
     /// A member asks for the progress up to this version in the ring.
-    Polled(MemberId, u64),
+    Polled(MemberId, TreeVersion),
 }
 
 /// What becomes of a change that is delivered outside the session of a majority.
@@ -165,8 +165,8 @@ impl Participant {
         self.replica.tree()
     }
 
-    pub(super) fn version(&self) -> u64 {
-        self.tree().root().version
+    pub(super) fn version(&self) -> TreeVersion {
+        self.tree().version()
     }
 
     pub(super) fn standing(&self) -> &Standing {
@@ -174,7 +174,7 @@ impl Participant {
     }
 
     /// See [`Standing::known_committed`].
-    pub(super) fn known_committed(&self) -> u64 {
+    pub(super) fn known_committed(&self) -> TreeVersion {
         self.standing.known_committed(self.tree())
     }
 
@@ -330,7 +330,7 @@ impl Participant {
         self.standing.restore_shown(shown);
     }
 
-    pub(super) fn mark_committed(&mut self, version: u64) {
+    pub(super) fn mark_committed(&mut self, version: TreeVersion) {
         self.standing.mark_committed(version);
     }
 
@@ -392,7 +392,7 @@ impl Participant {
     }
 
     /// This member has the leader's tree.
-    fn begin(&mut self, event: fn(u64) -> Event) {
+    fn begin(&mut self, event: fn(TreeVersion) -> Event) {
         let version = self.version();
         let (Some(elected), Some(session)) = (self.elected.take(), &mut self.session) else {
             return;

@@ -8,6 +8,8 @@ use std::{
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
+use crate::numbers::TreeVersion;
+
 /// SHA-256 value.
 pub type Digest = [u8; 32];
 
@@ -120,6 +122,16 @@ impl TreeEntry {
             Arc::clone(&self.name),
             self.content.clone(),
         )
+    }
+
+    /// The version of the tree in which it was created, which is the number of its inode.
+    pub(crate) fn created(&self) -> TreeVersion {
+        TreeVersion(self.inode.0)
+    }
+
+    /// The version of the tree in which it was last changed.
+    pub(crate) fn changed(&self) -> TreeVersion {
+        TreeVersion(self.version)
     }
 
     /// Whether this is a directory.

@@ -11,6 +11,7 @@ use super::{
     observed::ObservedCounters,
     path::components,
 };
+use crate::numbers::TreeVersion;
 
 /// State of the whole tree: version and last change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +79,10 @@ impl Tree {
     /// Sets the time of the last change.
     pub fn touch(&mut self, mtime: u32) {
         self.root.mtime = mtime;
+    }
+
+    pub(crate) fn version(&self) -> TreeVersion {
+        TreeVersion(self.root.version)
     }
 
     /// Skips versions, up to this one.

@@ -18,7 +18,10 @@ use super::{
     receipts::{Receipt, Receipts, key_of},
     record::{self, Version},
 };
-use crate::memdb::{Op, Tree, TreeEntry};
+use crate::{
+    memdb::{Op, Tree, TreeEntry},
+    numbers::TreeVersion,
+};
 
 /// First bytes of its two rows. The steps are saved often, and the rest can be long.
 const CONTENT: u8 = b'M';
@@ -56,7 +59,7 @@ pub(super) struct Batch {
     /// What tells the guests that this node had from others under their VMIDs, if a change may name one.
     pub(super) marks: BTreeSet<u32>,
     /// Its steps, each with the version of the tree on which it was planned.
-    steps: BTreeMap<u64, u64>,
+    steps: BTreeMap<u64, TreeVersion>,
     /// How many members it waits for, because they bring the same changes.
     pub(super) earlier: u64,
 }
@@ -86,7 +89,7 @@ impl Batch {
             let mut entries = [trees.own, trees.cluster]
                 .into_iter()
                 .flat_map(|it| it.find(path));
-            entries.any(|entry| entry.inode.0 > trees.fork)
+            entries.any(|entry| entry.created() > trees.fork)
         };
         let (earlier, had) = (self.receipt.clone(), std::mem::take(&mut self.files));
         let merges = || own.iter().filter(|it| is_later(it)).chain([&earlier]);
@@ -128,12 +131,11 @@ impl Batch {
             let key = key_of(&change.path);
             // It may have replaced a file of the first session in which its path may have existed.
             let base = trees.base.filter(|_| !trees.is_in_base(&change.path));
-            let absent_at = base.map(|base| base.root().version);
+            let absent_at = base.map(|base| base.version());
             if let Some(first) = trees.sessions.iter().find(|it| Some(it.end) > absent_at) {
-                self.receipt
-                    .add_file(key, first.session, first.end.saturating_add(1));
+                self.receipt.add_file(key, first.session, first.end.next());
             }
-            for version in [entry.inode.0, entry.version] {
+            for version in [entry.created(), entry.changed()] {
                 let session = Stretch::session_of(trees.sessions, version);
                 if let Some(session) = session.filter(|_| version > trees.fork) {
                     self.receipt.add_file(key, session, version);
@@ -166,7 +168,7 @@ impl Batch {
         &self,
         tree: &Tree,
         sessions: &[Stretch],
-        lost: Option<u64>,
+        lost: Option<TreeVersion>,
     ) -> impl Fn(&OfflineChange) -> Past {
         let (own, rivals) = (&self.receipt, self.rivals(tree));
         let lineage = Receipt::of_sessions(sessions);
@@ -229,13 +231,14 @@ impl Batch {
             rivals.iter().any(|rival| {
                 let is_its = |entry: &TreeEntry| {
                     entry.writer == rival.node
-                        && (!rival.is_closed || entry.inode.0 <= rival.version)
+                        && (!rival.is_closed || entry.created() <= rival.version)
                 };
                 own.may_have_undone(rival, key_of(path))
                     && (!rival.is_abridged || entry.is_none_or(is_its))
             })
         };
-        let is_seen = |&TreeEntry { version, .. }: &TreeEntry| {
+        let is_seen = |entry: &TreeEntry| {
+            let version = entry.changed();
             Stretch::session_of(sessions, version).is_some_and(|it| own.has_seen(it, version))
         };
         let is_undone = |(path, entry): &(Bytes, Option<&TreeEntry>)| {
@@ -265,9 +268,9 @@ impl Batch {
             let versions = tree
                 .entries()
                 .values()
-                .flat_map(|it| [it.inode.0, it.version]);
-            let later: BTreeSet<u64> = versions.filter(|it| *it > own.version).collect();
-            tree.root().version.saturating_sub(own.version) >= later.len() as u64 + 2
+                .flat_map(|it| [it.created(), it.changed()]);
+            let later: BTreeSet<TreeVersion> = versions.filter(|it| *it > own.version).collect();
+            tree.version().since(own.version) >= later.len() as u64 + 2
         };
         if own.creating.is_empty() || !has_gap() {
             return Vec::new();
@@ -284,11 +287,11 @@ impl Batch {
         creating: Option<Vec<Bytes>>,
     ) -> Receipt {
         let mut receipt = self.receipt.clone();
-        receipt.step = node.nonce.wrapping_add(tree.root().version);
+        receipt.step = node.nonce.wrapping_add(tree.version().0);
         while self.owns(&receipt) {
             receipt.step = receipt.step.wrapping_add(1);
         }
-        self.steps.insert(receipt.step, tree.root().version);
+        self.steps.insert(receipt.step, tree.version());
         (receipt.node, receipt.is_closed) = (node.id, creating.is_none());
         receipt.creating = creating.unwrap_or_default();
         receipt
@@ -300,7 +303,7 @@ impl Batch {
         tree: &Tree,
         node: &Context,
         mut receipt: Receipt,
-    ) -> Vec<(Op, Option<u64>)> {
+    ) -> Vec<(Op, Option<TreeVersion>)> {
         let mut receipts = Receipts::of(tree);
         // For members of earlier releases, whose lineage does not tell them.
         receipts.forgotten = receipts.forgotten.max(node.lost_receipts);
@@ -313,7 +316,7 @@ impl Batch {
             return Vec::new();
         }
         receipts.all.retain(|it| !self.owns(it));
-        receipt.version = tree.root().version;
+        receipt.version = tree.version();
         receipts.all.push(receipt);
         receipts.store(tree)
     }
@@ -337,7 +340,7 @@ impl Batch {
         let mut row = vec![STEPS];
         for (step, version) in &self.steps {
             row.put_u64_le(*step);
-            row.put_u64_le(*version);
+            row.put_u64_le(version.0);
         }
         row.put_u64_le(self.earlier);
         (self.rows()[1], Some(seal(row)))
@@ -365,7 +368,8 @@ impl Batch {
                 earlier: earlier.first().copied().map_or(0, u64::from_le_bytes),
                 steps: steps
                     .iter()
-                    .map(|pair| pair.map(u64::from_le_bytes).into())
+                    .map(|pair| pair.map(u64::from_le_bytes))
+                    .map(|[step, version]| (step, TreeVersion(version)))
                     .collect(),
             })
         })?;

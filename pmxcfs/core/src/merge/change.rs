@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 use super::paths::{is_lock, is_status};
 use super::record::{self, Version};
 use crate::memdb::{Digest, Op, TreeEntry};
-use crate::numbers::SessionId;
+use crate::numbers::{SessionId, TreeVersion};
 
 /// First byte of a row without an origin, and of one with it.
 const FORMAT: u8 = 1;
@@ -37,10 +37,13 @@ pub(super) enum Phase {
     Pending,
     /// The empty file may have been created, after that version of the tree; the content was not
     /// submitted.
-    Creating { since: u64 },
-    /// The change may have been applied to the entry of version `seen` (0: none), after version
+    Creating { since: TreeVersion },
+    /// The change may have been applied to the entry of version `seen` (or `ABSENT`), after version
     /// `since` of the tree.
-    Attempted { seen: u64, since: u64 },
+    Attempted {
+        seen: TreeVersion,
+        since: TreeVersion,
+    },
     /// It will not be applied, for this reason.
     Conflict(String),
     /// It restores the content from before the fork, so there is nothing to apply.
@@ -51,10 +54,10 @@ pub(super) enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Origin {
     /// The last version that its tree had in common with the cluster's.
-    pub fork: u64,
+    pub fork: TreeVersion,
     pub session: SessionId,
     /// The version that it made; for a deletion, the last one that it may have made.
-    pub version: u64,
+    pub version: TreeVersion,
 }
 
 /// A change of one path.
@@ -126,9 +129,9 @@ impl OfflineChange {
         matches!(self.phase, Phase::Conflict(_))
     }
 
-    /// Whether an entry of this version (0: none) is from before the fork, and so cannot have had the change.
-    pub(super) fn is_untouched(&self, version: u64) -> bool {
-        (1..=self.origin.map_or(0, |origin| origin.fork)).contains(&version)
+    /// Whether an entry of this version (or `ABSENT`) is from before the fork, and so cannot have had the change.
+    pub(super) fn is_untouched(&self, version: TreeVersion) -> bool {
+        version != TreeVersion::ABSENT && self.origin.is_some_and(|origin| version <= origin.fork)
     }
 
     pub(super) fn encode(&self) -> Bytes {
@@ -164,12 +167,12 @@ impl OfflineChange {
             Phase::Pending => row.put_u8(0),
             Phase::Creating { since } => {
                 row.put_u8(1);
-                row.put_u64_le(*since);
+                row.put_u64_le(since.0);
             }
             Phase::Attempted { seen, since } => {
                 row.put_u8(2);
-                row.put_u64_le(*seen);
-                row.put_u64_le(*since);
+                row.put_u64_le(seen.0);
+                row.put_u64_le(since.0);
             }
             Phase::Conflict(reason) => {
                 row.put_u8(3);
@@ -178,9 +181,9 @@ impl OfflineChange {
             Phase::Reverted => row.put_u8(4),
         }
         if let Some(origin) = self.origin {
-            row.put_u64_le(origin.fork);
+            row.put_u64_le(origin.fork.0);
             row.put_u64_le(origin.session.0);
-            row.put_u64_le(origin.version);
+            row.put_u64_le(origin.version.0);
         }
         seal(row)
     }
@@ -212,11 +215,11 @@ impl OfflineChange {
         let phase = match row.try_get_u8().ok()? {
             0 => Phase::Pending,
             1 => Phase::Creating {
-                since: row.try_get_u64_le().ok()?,
+                since: TreeVersion(row.try_get_u64_le().ok()?),
             },
             2 => Phase::Attempted {
-                seen: row.try_get_u64_le().ok()?,
-                since: row.try_get_u64_le().ok()?,
+                seen: TreeVersion(row.try_get_u64_le().ok()?),
+                since: TreeVersion(row.try_get_u64_le().ok()?),
             },
             3 => Phase::Conflict(String::from_utf8(take_bytes(&mut row)?.into()).ok()?),
             4 => Phase::Reverted,
@@ -225,9 +228,9 @@ impl OfflineChange {
         let origin = match format {
             FORMAT => None,
             WITH_ORIGIN => Some(Origin {
-                fork: row.try_get_u64_le().ok()?,
+                fork: TreeVersion(row.try_get_u64_le().ok()?),
                 session: SessionId(row.try_get_u64_le().ok()?),
-                version: row.try_get_u64_le().ok()?,
+                version: TreeVersion(row.try_get_u64_le().ok()?),
             }),
             _ => return None,
         };

@@ -4,7 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{paths::listed, record::Record};
-use crate::memdb::{GuestPath, Tree, TreeEntry, VMID_MIN, components, split};
+use crate::{
+    memdb::{GuestPath, Tree, TreeEntry, VMID_MIN, components, split},
+    numbers::TreeVersion,
+};
 
 /// The files in which lines about guests stand among others.
 const SHARED: [&[u8]; 6] = [
@@ -40,20 +43,24 @@ fn is_identifier(word: &[u8]) -> bool {
 
 /// The marks of a guest's configuration, none of them 0. Two files are of one guest if they have a mark in common: the
 /// content, an identifier, or an inode from before the fork. Proxmox VE replaces the inode with each edit.
-fn marks(id: u32, entry: &TreeEntry, fork: u64) -> Vec<u32> {
+fn marks(id: u32, entry: &TreeEntry, fork: TreeVersion) -> Vec<u32> {
     let (data, inode) = (entry.data(), entry.inode.0.to_le_bytes());
     let words = data.split(|byte| b",= \n".contains(byte));
     let mut parts = Vec::from_iter(words.filter(|word| is_identifier(word)));
     parts.push(&data);
-    parts.extend((entry.inode.0 <= fork).then_some(&inode[..]));
+    parts.extend((entry.created() <= fork).then_some(&inode[..]));
     let mark = |part: &[u8]| crc32fast::hash(&[&id.to_le_bytes(), part].concat()).max(1);
     parts.into_iter().map(mark).collect()
 }
 
 /// The guests whose files are newer than a version, each with its marks.
-fn guests_after(tree: &Tree, version: u64, fork: u64) -> impl Iterator<Item = (u32, Vec<u32>)> {
+fn guests_after(
+    tree: &Tree,
+    version: TreeVersion,
+    fork: TreeVersion,
+) -> impl Iterator<Item = (u32, Vec<u32>)> {
     let is_candidate =
-        move |entry: &TreeEntry| entry.version > version && entry.name.ends_with(b".conf");
+        move |entry: &TreeEntry| entry.changed() > version && entry.name.ends_with(b".conf");
     listed(tree, is_candidate).filter_map(move |(path, entry)| {
         let id = GuestPath::parse(&path)?.id;
         Some((id, marks(id, entry, fork)))
@@ -61,12 +68,12 @@ fn guests_after(tree: &Tree, version: u64, fork: u64) -> impl Iterator<Item = (u
 }
 
 /// The marks of all guests of a tree.
-pub(super) fn marks_of(tree: &Tree, fork: u64) -> impl Iterator<Item = u32> {
-    guests_after(tree, 0, fork).flat_map(|(_, marks)| marks)
+pub(super) fn marks_of(tree: &Tree, fork: TreeVersion) -> impl Iterator<Item = u32> {
+    guests_after(tree, TreeVersion::ZERO, fork).flat_map(|(_, marks)| marks)
 }
 
 /// The VMIDs under which the cluster has got a guest since the fork that has none of the node's marks.
-pub(super) fn reassigned(cluster: &Tree, fork: u64, own: &BTreeSet<u32>) -> BTreeSet<u32> {
+pub(super) fn reassigned(cluster: &Tree, fork: TreeVersion, own: &BTreeSet<u32>) -> BTreeSet<u32> {
     let guests = guests_after(cluster, fork, fork);
     let others = guests.filter(|(_, marks)| !marks.iter().any(|mark| own.contains(mark)));
     others.map(|(id, _)| id).collect()

@@ -9,6 +9,7 @@ use super::record::{self, Version};
 use super::{Context, companions};
 use crate::confwatch;
 use crate::memdb::{GuestPath, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, printable, split};
+use crate::numbers::TreeVersion;
 
 pub(super) const REPEATED: &str = "the cluster may have had this change already, and undone it";
 pub(super) const UNCERTAIN: &str = "the cluster may have changed it while it was merged";
@@ -30,7 +31,9 @@ impl Verdict {
         let is_creating = matches!(change.phase, Phase::Creating { .. });
         match (past, &self) {
             // An empty file that was created for the change must not stay empty.
-            (_, Self::Submit(_, attempt)) if is_creating && attempt.seen != 0 => self,
+            (_, Self::Submit(_, attempt)) if is_creating && attempt.seen != TreeVersion::ABSENT => {
+                self
+            }
             (Past::Merged, _) => Self::Done,
             (Past::Unknown, Self::Submit(_, attempt)) if !change.is_untouched(attempt.seen) => {
                 Self::Conflict(REPEATED.to_owned())
@@ -59,8 +62,8 @@ impl Verdict {
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub op: Op,
-    /// Version of the entry that it is meant for; 0 if there must be none.
-    pub seen: u64,
+    /// Version of the entry that it is meant for; `ABSENT` if there must be none.
+    pub seen: TreeVersion,
     /// Whether it completes the change.
     pub is_last: bool,
 }
@@ -100,12 +103,15 @@ fn decide_lock(change: &OfflineChange, tree: &Tree, node: &Context) -> Verdict {
         }
         Some(lock) if lock.writer == node.id => (Op::Delete { path }, true),
         // It has expired on this side, and was granted again.
-        Some(lock) if is_wanted && change.is_untouched(lock.version) => {
+        Some(lock) if is_wanted && change.is_untouched(lock.changed()) => {
             (Op::Delete { path }, false)
         }
         _ => return Verdict::Done,
     };
-    let (seen, since) = (found.map_or(0, |lock| lock.version), tree.root().version);
+    let (seen, since) = (
+        found.map_or(TreeVersion::ABSENT, |lock| lock.changed()),
+        tree.version(),
+    );
     let change = OfflineChange {
         phase: Phase::Attempted { seen, since },
         ..change.clone()
@@ -138,7 +144,10 @@ fn examine(
     if found.is_some_and(|entry| is_placeholder(&change, entry, node)) {
         change.expected = State::new(found);
     }
-    let (seen, since) = (found.map_or(0, |entry| entry.version), tree.root().version);
+    let (seen, since) = (
+        found.map_or(TreeVersion::ABSENT, |entry| entry.changed()),
+        tree.version(),
+    );
     if State::new(found) != change.expected {
         let reason = match (found, &change.phase) {
             (Some(_), _) => CHANGED,
@@ -152,7 +161,7 @@ fn examine(
         seen: was,
         since: then,
     } = change.phase
-        && (was != seen || (seen == 0 && then != since))
+        && (was != seen || (seen == TreeVersion::ABSENT && then != since))
     {
         return Err(UNCERTAIN.to_owned());
     }
@@ -179,9 +188,9 @@ fn examine(
 
 /// Whether an entry is the empty file that was created for this change.
 fn is_placeholder(change: &OfflineChange, entry: &TreeEntry, node: &Context) -> bool {
-    let is_fresh = !entry.is_dir() && entry.size() == 0 && entry.inode.0 == entry.version;
+    let is_fresh = !entry.is_dir() && entry.size() == 0 && entry.created() == entry.changed();
     let is_ours = match change.phase {
-        Phase::Creating { since } if entry.writer == node.id && entry.version > since => true,
+        Phase::Creating { since } if entry.writer == node.id && entry.changed() > since => true,
         Phase::Pending | Phase::Creating { .. } => change.is_takeover,
         Phase::Attempted { .. } | Phase::Conflict(_) | Phase::Reverted => false,
     };

@@ -17,6 +17,7 @@ use super::receipts::{Receipt, key_of};
 use super::record::{self, Version};
 use super::{Caution, Divergence, Scope, Stretch};
 use crate::memdb::{GuestPath, Tree, TreeEntry, components, printable, split};
+use crate::numbers::TreeVersion;
 
 pub(super) const CHANGED: &str = "the cluster changed it too";
 pub(super) const DELETED: &str = "the cluster deleted it";
@@ -36,15 +37,21 @@ pub(super) fn vmid_taken(place: &[u8]) -> String {
 }
 
 /// The highest version of an entry that is identical in both trees; 0 if there is none.
-pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree) -> u64 {
+pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree) -> TreeVersion {
     let common = identical(own, cluster);
-    common.map(|entry| entry.version).max().unwrap_or(0)
+    common
+        .map(|entry| entry.changed())
+        .max()
+        .unwrap_or_default()
 }
 
 /// The same without the entries of local mode. Those do not name their node, so two nodes can make the same one.
-pub(crate) fn earliest_fork(own: &Tree, cluster: &Tree) -> u64 {
+pub(crate) fn earliest_fork(own: &Tree, cluster: &Tree) -> TreeVersion {
     let ordered = identical(own, cluster).filter(|entry| entry.writer != 0);
-    ordered.map(|entry| entry.version).max().unwrap_or(0)
+    ordered
+        .map(|entry| entry.changed())
+        .max()
+        .unwrap_or_default()
 }
 
 fn identical<'a>(own: &'a Tree, cluster: &Tree) -> impl Iterator<Item = &'a Arc<TreeEntry>> {
@@ -72,7 +79,7 @@ pub(super) fn changes(
     }
     if trees.scope == Scope::Takeover {
         let is_lost = |entry: &TreeEntry| {
-            entry.version <= trees.fork
+            entry.changed() <= trees.fork
                 && trees.cluster.get(entry.inode).is_none_or(|e| **e != *entry)
         };
         for (path, entry) in listed(trees.own, is_lost) {
@@ -107,7 +114,7 @@ pub(super) fn changes(
             let theirs = find(trees.cluster, change.from.as_ref().unwrap_or(&change.path));
             let is_new =
                 theirs.is_none() && new_after.is_some_and(|it| trees.is_first_at(&change.path, it));
-            if theirs.is_none_or(|theirs| theirs.version > trees.fork) && !is_new {
+            if theirs.is_none_or(|theirs| theirs.changed() > trees.fork) && !is_new {
                 change.phase = Phase::Conflict(reason.to_owned());
             }
         }
@@ -190,26 +197,28 @@ impl Divergence<'_> {
     pub(super) fn has_all_writes(&self) -> bool {
         let is_offline = self.scope
             == Scope::Unverified {
-                until: self.own.root().version,
+                until: self.own.version(),
             };
         (self.scope == Scope::All || is_offline) && !self.doubt.is_own_damaged
     }
 
     /// Whether the local tree is known to have had no file at a path between its base and this version.
-    fn is_first_at(&self, path: &[u8], version: u64) -> bool {
+    fn is_first_at(&self, path: &[u8], version: TreeVersion) -> bool {
         let (Some(own), Some(replaced)) = (find(self.own, path), &self.node.replaced) else {
             return false;
         };
         let earlier = [key_of(path), 0]
             .into_iter()
             .filter_map(|key| replaced.get(&key));
-        earlier.chain([&own.inode.0]).all(|inode| *inode > version)
+        earlier
+            .chain([&own.created()])
+            .all(|inode| *inode > version)
     }
 
     /// Where a change comes from.
     fn origin(&self, path: &[u8]) -> Option<Origin> {
         let last = self.sessions.last()?;
-        let made = find(self.own, path).map(|entry| entry.version);
+        let made = find(self.own, path).map(|entry| entry.changed());
         let version = made.filter(|made| *made > self.fork).unwrap_or(last.end);
         Some(Origin {
             fork: self.fork,
@@ -219,21 +228,21 @@ impl Divergence<'_> {
     }
 
     fn is_own_change(&self, entry: &TreeEntry) -> bool {
-        entry.version > self.fork
+        entry.changed() > self.fork
             && match self.scope {
                 Scope::All | Scope::Takeover => true,
-                Scope::Repaired { until } => entry.version <= until,
-                Scope::Unverified { until } => entry.version <= until || entry.writer == 0,
+                Scope::Repaired { until } => entry.changed() <= until,
+                Scope::Unverified { until } => entry.changed() <= until || entry.writer == 0,
             }
     }
 
     /// Why an entry that is not known to be a change is kept all the same.
     fn doubt_about(&self, entry: &TreeEntry) -> Option<&'static str> {
-        let is_made_up = matches!(self.scope, Scope::Repaired { until } if entry.version > until);
-        let is_local = entry.writer == 0 && !self.doubt.shares(entry.version);
+        let is_made_up = matches!(self.scope, Scope::Repaired { until } if entry.changed() > until);
+        let is_local = entry.writer == 0 && !self.doubt.shares(entry.changed());
         if is_made_up || self.is_own_change(entry) {
             None
-        } else if self.doubt.above.is_some_and(|it| entry.version > it) || is_local {
+        } else if self.doubt.above.is_some_and(|it| entry.changed() > it) || is_local {
             Some(DOUBTFUL)
         } else {
             let is_missing =
@@ -244,7 +253,7 @@ impl Divergence<'_> {
 
     /// Whether neither side has touched an entry of the cluster.
     fn is_shared(&self, entry: &TreeEntry) -> bool {
-        entry.version <= self.fork && self.own.get(entry.inode).is_some_and(|own| **own == *entry)
+        entry.changed() <= self.fork && self.own.get(entry.inode).is_some_and(|own| **own == *entry)
     }
 
     /// Whether the local tree has this path, or its guest at another one.
@@ -256,25 +265,24 @@ impl Divergence<'_> {
         let (theirs, is_intact) = (find(self.cluster, path), self.scope == Scope::All);
         if is_intact
             && self.doubt.above.is_none()
-            && self.own.root().version <= self.fork
-            && theirs.is_some_and(|entry| entry.version > self.fork)
+            && self.own.version() <= self.fork
+            && theirs.is_some_and(|entry| entry.changed() > self.fork)
             && !self.is_in_own(path)
         {
             return Common::Vacant;
         }
         // It is exact, whereas a version in the cluster's tree may be from another history.
-        if let Some(base) = self.base.filter(|base| base.root().version == self.fork) {
+        if let Some(base) = self.base.filter(|base| base.version() == self.fork) {
             return find(base, path).map_or(Common::NotFound, Common::Entry);
         }
-        let theirs = theirs.filter(|entry| self.doubt.shares(entry.version));
+        let theirs = theirs.filter(|entry| self.doubt.shares(entry.changed()));
         // A dropout may never have had it. If it has, its base shows that.
-        let theirs = theirs.filter(|entry| self.base.is_none() || !self.is_unproven(entry.version));
+        let theirs =
+            theirs.filter(|entry| self.base.is_none() || !self.is_unproven(entry.changed()));
         let own = [Some(self.own), self.base].map(|tree| find(tree?, path));
         let mut entries = [theirs].into_iter().chain(own).flatten();
-        let has_gap = self
-            .base
-            .is_some_and(|base| base.root().version < self.fork);
-        match entries.find(|entry| entry.version <= self.fork) {
+        let has_gap = self.base.is_some_and(|base| base.version() < self.fork);
+        match entries.find(|entry| entry.changed() <= self.fork) {
             Some(entry) if is_intact && has_gap => Common::Unknown(entry),
             Some(entry) => Common::Entry(entry),
             None => Common::NotFound,
@@ -310,9 +318,11 @@ impl Divergence<'_> {
         }
         // An old inode that had another path at the fork was renamed to this one.
         let mut trees = [Some(self.cluster), self.base].into_iter().flatten();
-        let was_elsewhere =
-            |tree: &Tree| tree.get(own.inode).is_some_and(|e| e.version <= self.fork);
-        own.inode.0 <= self.fork && !trees.any(was_elsewhere)
+        let was_elsewhere = |tree: &Tree| {
+            tree.get(own.inode)
+                .is_some_and(|e| e.changed() <= self.fork)
+        };
+        own.created() <= self.fork && !trees.any(was_elsewhere)
     }
 
     pub(super) fn is_in_base(&self, path: &[u8]) -> bool {
@@ -321,27 +331,27 @@ impl Divergence<'_> {
     }
 
     /// Whether the other tree may have another change under this version, before the fork.
-    fn is_unproven(&self, version: u64) -> bool {
+    fn is_unproven(&self, version: TreeVersion) -> bool {
         let is_within = |(after, end)| after < version && version <= self.fork.min(end);
         self.scope == Scope::All && self.doubt.unproven.is_some_and(is_within)
     }
 
     /// Whether the local tree had, and then lost, an entry of the cluster whose path it lacks.
     fn has_deleted(&self, path: &[u8], theirs: &TreeEntry) -> bool {
-        let is_old = theirs.version <= self.fork
+        let is_old = theirs.changed() <= self.fork
             || (self
                 .base
-                .is_none_or(|base| base.root().version < theirs.inode.0)
-                && theirs.inode.0 <= self.fork
+                .is_none_or(|base| base.version() < theirs.created())
+                && theirs.created() <= self.fork
                 && self.own.get(theirs.inode).is_none());
         self.is_in_base(path) || (is_old && matches!(self.scope, Scope::All | Scope::Takeover))
     }
 
     /// Whether a dropout may have had an entry of the cluster under a lower version, and deleted it since.
     fn may_have_had(&self, theirs: &TreeEntry) -> bool {
-        theirs.inode.0 > self.fork
-            && Some(theirs.inode.0) <= self.doubt.renumbered
-            && self.own.root().version > self.fork
+        theirs.created() > self.fork
+            && Some(theirs.created()) <= self.doubt.renumbered
+            && self.own.version() > self.fork
     }
 }
 
@@ -413,7 +423,7 @@ impl<'a> Search<'a> {
         let place = from.as_ref().unwrap_or(path);
         let Some(theirs) = find(trees.cluster, place) else {
             // The cluster has not resolved a conflict whose creation it may have missed.
-            let is_missed = record::is_part(path) && trees.is_unproven(own.inode.0);
+            let is_missed = record::is_part(path) && trees.is_unproven(own.created());
             let existed = !is_missed && trees.existed(path, own);
             if existed && !self.is_takeover() {
                 return self.conflict(path, Some(own), DELETED);
@@ -451,7 +461,7 @@ impl<'a> Search<'a> {
     fn locks(&mut self) {
         let trees = self.trees;
         for (path, own) in locks(trees.own) {
-            if own.version > trees.fork && trees.node.brings(own) {
+            if own.changed() > trees.fork && trees.node.brings(own) {
                 self.apply(&path, None, Some(own));
             }
         }
@@ -502,7 +512,7 @@ impl<'a> Search<'a> {
             || matches!(trees.scope, Scope::Repaired { .. });
         // A tree that ends at the fork has deleted nothing since.
         let may_have_missed =
-            trees.is_unproven(theirs.version) || trees.own.root().version <= trees.fork;
+            trees.is_unproven(theirs.changed()) || trees.own.version() <= trees.fork;
         if !theirs.is_dir() && is_status(path) {
             // It only goes with its directory, which could not be removed otherwise.
             if !is_repaired && trees.own.lookup(split(path).0).is_none() {
@@ -533,13 +543,13 @@ impl<'a> Search<'a> {
         };
         let may_differ = |entry: &TreeEntry| {
             // A file that is merely created in both trees has nothing to lose.
-            let is_common = entry.version == entry.inode.0
+            let is_common = entry.changed() == entry.created()
                 && trees
                     .cluster
                     .get(entry.inode)
                     .is_some_and(|it| it.parent == entry.parent && it.name == entry.name);
-            trees.is_unproven(entry.version)
-                || (agreed + 1..=trees.fork).contains(&entry.version) && !is_common
+            trees.is_unproven(entry.changed())
+                || (agreed.next()..=trees.fork).contains(&entry.changed()) && !is_common
         };
         for (path, own) in listed(trees.own, |it| !it.is_dir() && may_differ(it)) {
             let theirs = find(trees.cluster, &path);

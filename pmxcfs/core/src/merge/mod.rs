@@ -30,7 +30,7 @@ pub(crate) use self::queue::MergeQueue;
 pub(crate) use self::receipts::{key_of, lost_receipts};
 use crate::{
     memdb::{Digest, Op, Tree},
-    numbers::SessionId,
+    numbers::{SessionId, TreeVersion},
 };
 
 /// Two trees with a common past.
@@ -41,9 +41,9 @@ pub(crate) struct Divergence<'a> {
     /// The tree that replaces it.
     pub cluster: &'a Tree,
     /// The last version that both have in common.
-    pub fork: u64,
+    pub fork: TreeVersion,
     /// See [`estimate_fork`].
-    pub estimate: u64,
+    pub estimate: TreeVersion,
     /// Which differences may or may not be changes.
     pub doubt: Uncertainty,
     /// `own` when it went offline, if known. Its entries above `fork` are not common history.
@@ -55,7 +55,7 @@ pub(crate) struct Divergence<'a> {
     /// All known sessions that made `own`.
     pub past: &'a [Stretch],
     /// `own` may have lost the receipts up to this version.
-    pub lost_receipts: Option<u64>,
+    pub lost_receipts: Option<TreeVersion>,
     /// Which of the changes the cluster may have had already.
     pub caution: Option<Caution>,
     /// The node that gives up `own`.
@@ -76,16 +76,16 @@ pub(crate) struct Returner {
     /// The guests that its side has deleted on the node which had them by then.
     pub destroyed: BTreeSet<u32>,
     /// See [`Departure::replaced`](crate::wire::lineage::Departure::replaced); `None` if that is not recorded.
-    pub replaced: Option<BTreeMap<u32, u64>>,
+    pub replaced: Option<BTreeMap<u32, TreeVersion>>,
 }
 
 /// Changes that are applied only to an entry which the cluster has not touched since the fork.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caution {
     /// Those up to this version; `None` for all.
-    pub until: Option<u64>,
+    pub until: Option<TreeVersion>,
     /// Not files that are known to be the first at their paths, and to have been made after this version.
-    pub new_after: Option<u64>,
+    pub new_after: Option<TreeVersion>,
     /// Why the others are conflicts.
     pub reason: &'static str,
 }
@@ -95,14 +95,14 @@ pub(crate) struct Caution {
 pub(crate) struct Stretch {
     pub session: SessionId,
     /// Version of the last change.
-    pub end: u64,
+    pub end: TreeVersion,
     /// Other trees may have other changes of this session under later versions.
-    pub proven: u64,
+    pub proven: TreeVersion,
 }
 
 impl Stretch {
     /// One whose changes are all proven.
-    pub(crate) fn new(session: SessionId, end: u64) -> Self {
+    pub(crate) fn new(session: SessionId, end: TreeVersion) -> Self {
         Self {
             session,
             end,
@@ -111,13 +111,13 @@ impl Stretch {
     }
 
     /// The session that identifies the change of a version. An unproven one goes by the session that follows it.
-    fn name_of(stretches: &[Self], version: u64) -> Option<SessionId> {
+    fn name_of(stretches: &[Self], version: TreeVersion) -> Option<SessionId> {
         let at = stretches.partition_point(|stretch| stretch.proven < version);
         stretches.get(at).map(|stretch| stretch.session)
     }
 
     /// The session that made a version.
-    fn session_of(stretches: &[Self], version: u64) -> Option<SessionId> {
+    fn session_of(stretches: &[Self], version: TreeVersion) -> Option<SessionId> {
         let at = stretches.partition_point(|stretch| stretch.end < version);
         stretches.get(at).map(|stretch| stretch.session)
     }
@@ -127,19 +127,19 @@ impl Stretch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Uncertainty {
     /// Local entries above this version may be outdated, or the only copy.
-    pub above: Option<u64>,
+    pub above: Option<TreeVersion>,
     /// Above this version, the cluster's entries and those of local mode may be from another history, although they
     /// precede the fork.
-    pub shared: Option<u64>,
+    pub shared: Option<TreeVersion>,
     /// What the cluster lacks may have been lost in a repair.
     pub is_cluster_damaged: bool,
     /// So may what the local tree lacks.
     pub is_own_damaged: bool,
     /// After the first of these versions and up to the second, the node may have missed changes as it dropped
     /// out of the ring.
-    pub unproven: Option<(u64, u64)>,
+    pub unproven: Option<(TreeVersion, TreeVersion)>,
     /// It may have had what the cluster created after the fork, up to this version, under lower versions.
-    pub renumbered: Option<u64>,
+    pub renumbered: Option<TreeVersion>,
 }
 
 impl Uncertainty {
@@ -153,7 +153,7 @@ impl Uncertainty {
     };
 
     /// Whether a version is not above [`Self::shared`].
-    fn shares(&self, version: u64) -> bool {
+    fn shares(&self, version: TreeVersion) -> bool {
         self.shared.is_none_or(|shared| version <= shared)
     }
 }
@@ -165,10 +165,10 @@ pub(crate) enum Scope {
     All,
     /// It was repaired: only versions up to `until` are changes. A path that only `base` has may
     /// have been deleted or lost, so it becomes a conflict.
-    Repaired { until: u64 },
+    Repaired { until: TreeVersion },
     /// Another program changed it: versions up to `until` are changes, and those of local mode.
     /// Only `base` shows deletions.
-    Unverified { until: u64 },
+    Unverified { until: TreeVersion },
     /// It was the quorate cluster's, and lost to a higher counter: its changes stand, and those of
     /// the other tree become the conflicts.
     Takeover,
@@ -190,7 +190,7 @@ pub(crate) struct Context {
     /// The sessions that made its current tree, oldest first.
     pub past: Vec<Stretch>,
     /// That tree may have lost the receipts up to this version.
-    pub lost_receipts: Option<u64>,
+    pub lost_receipts: Option<TreeVersion>,
 }
 
 /// Rows to put (`Some`) or delete (`None`), in one transaction.
@@ -201,9 +201,9 @@ pub(crate) type Rows = Vec<(u64, Option<Bytes>)>;
 pub(crate) enum Step {
     /// Store these rows on this node, and sync them.
     Save(Rows),
-    /// Submit these in order, each only if the entry at its path has that version (0: is absent).
+    /// Submit these in order, each only if the entry at its path has that version (or is `ABSENT`).
     /// Then call [`MergeQueue::submitted`].
-    Submit(Vec<(Op, Option<u64>)>),
+    Submit(Vec<(Op, Option<TreeVersion>)>),
     /// Wait until a quorum has everything so far on disk.
     Sync,
     /// Write this to the daemon's log and the cluster log.

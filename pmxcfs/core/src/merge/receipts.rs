@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     memdb::{GuestPath, Op, Tree, TreeEntry},
-    numbers::SessionId,
+    numbers::{SessionId, TreeVersion},
 };
 
 /// The oldest receipts are forgotten when the file would be longer.
@@ -32,19 +32,19 @@ pub(crate) fn key_of(path: &[u8]) -> u32 {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Session {
     /// The node may have had, and undone, the changes up to this version.
-    seen: u64,
+    seen: TreeVersion,
     /// Those up to this version are applied, listed or superseded when the receipt is closed; 0 if none are. It
     /// leaves out unproven changes: another node may have others under their versions.
-    merged: u64,
+    merged: TreeVersion,
     /// The version that names each file, by key.
-    files: BTreeMap<u32, u64>,
+    files: BTreeMap<u32, TreeVersion>,
 }
 
 /// One merge.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Receipt {
     /// Version of the tree before the receipt was last written.
-    pub(super) version: u64,
+    pub(super) version: TreeVersion,
     /// ID of the node that merges.
     pub(super) node: u32,
     /// Identifies the step that wrote it, among all copies of all nodes.
@@ -68,7 +68,7 @@ impl Receipt {
         receipt
     }
 
-    pub(super) fn add_file(&mut self, key: u32, session: SessionId, version: u64) {
+    pub(super) fn add_file(&mut self, key: u32, session: SessionId, version: TreeVersion) {
         let files = &mut self.sessions.entry(session).or_default().files;
         let first = files.entry(key).or_insert(version);
         *first = version.min(*first);
@@ -102,11 +102,11 @@ impl Receipt {
         sessions.flat_map(|session| session.files.keys().copied())
     }
 
-    pub(super) fn has_seen(&self, session: SessionId, version: u64) -> bool {
+    pub(super) fn has_seen(&self, session: SessionId, version: TreeVersion) -> bool {
         self.sessions.get(&session).map(|it| it.seen) >= Some(version)
     }
 
-    pub(super) fn has_merged(&self, session: SessionId, version: u64) -> bool {
+    pub(super) fn has_merged(&self, session: SessionId, version: TreeVersion) -> bool {
         self.is_closed && self.sessions.get(&session).map(|it| it.merged) >= Some(version)
     }
 
@@ -123,7 +123,7 @@ impl Receipt {
         other.sessions.iter().any(|(id, theirs)| {
             let own = self.sessions.get(id).filter(|own| own.merged < own.seen);
             let made = own.zip(theirs.files.get(&key));
-            made.is_some_and(|(own, version)| (own.merged + 1..=theirs.seen).contains(version))
+            made.is_some_and(|(own, version)| (own.merged.next()..=theirs.seen).contains(version))
         })
     }
 
@@ -204,11 +204,12 @@ impl Receipt {
 
 /// The version of the newest receipt that a change has lost, given their file `before` it: it has deleted the file,
 /// or put another one in its place. A merge loses none, and shows that by a receipt that is newer than the old file.
-pub(crate) fn lost_receipts(before: &TreeEntry, after: &Tree) -> Option<u64> {
+pub(crate) fn lost_receipts(before: &TreeEntry, after: &Tree) -> Option<TreeVersion> {
     let keeps = |file: &TreeEntry| {
-        file.version == before.version
+        file.changed() == before.changed()
             || file.data() == before.data()
-            || (Receipts::parse(file).all.last()).is_some_and(|last| last.version >= before.version)
+            || (Receipts::parse(file).all.last())
+                .is_some_and(|last| last.version >= before.changed())
     };
     match after.find(RECEIPTS) {
         Some(file) if keeps(file) => None,
@@ -220,7 +221,7 @@ pub(crate) fn lost_receipts(before: &TreeEntry, after: &Tree) -> Option<u64> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Receipts {
     /// Receipts that were written up to this version of the tree may be missing.
-    pub(super) forgotten: Option<u64>,
+    pub(super) forgotten: Option<TreeVersion>,
     pub(super) all: Vec<Receipt>,
 }
 
@@ -238,7 +239,7 @@ impl Receipts {
                 let version = line
                     .strip_prefix("forgotten ")
                     .and_then(|it| it.parse().ok());
-                receipts.forgotten = receipts.forgotten.max(version.or(Some(entry.version)));
+                receipts.forgotten = receipts.forgotten.max(version.or(Some(entry.changed())));
                 continue;
             };
             receipts.all.push(receipt);
@@ -247,7 +248,7 @@ impl Receipts {
     }
 
     /// The version of the tree on which the newest one was written.
-    fn newest(&self) -> Option<u64> {
+    fn newest(&self) -> Option<TreeVersion> {
         let versions = self.all.iter().map(|receipt| receipt.version);
         versions.max().max(self.forgotten)
     }
@@ -266,13 +267,14 @@ impl Receipts {
     }
 
     /// The operations that replace those of the tree, unless they change first; or that create their file.
-    pub(super) fn store(self, tree: &Tree) -> Vec<(Op, Option<u64>)> {
+    pub(super) fn store(self, tree: &Tree) -> Vec<(Op, Option<TreeVersion>)> {
         let path = Bytes::from_static(RECEIPTS);
         if let Some(entry) = tree.find(RECEIPTS) {
-            return vec![(write(path, self.text().into()), Some(entry.version))];
+            return vec![(write(path, self.text().into()), Some(entry.changed()))];
         }
         let missing = ancestors(RECEIPTS).filter(|dir| tree.find(dir).is_none());
         let dirs = missing.map(|dir| (Op::Mkdir { path: dir.into() }, None));
-        dirs.chain([(Op::Create { path }, Some(0))]).collect()
+        dirs.chain([(Op::Create { path }, Some(TreeVersion::ABSENT))])
+            .collect()
     }
 }

@@ -3,6 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::{DecodeError, MemberId, Reader};
+use crate::numbers::TreeVersion;
 
 /// What a member says about its own read lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +62,7 @@ pub(crate) enum Control {
     /// The sender's disk has failed, or works again. After a hello, it counts as working.
     Disk { has_failed: bool },
     /// The tree of this version has all that the sender has brought to the last synchronization, or can merge of it.
-    Merged { version: u64 },
+    Merged { version: TreeVersion },
     /// The sender has given up its lease, because its readers wait for its merge.
     Merging,
 }
@@ -82,7 +83,7 @@ impl Control {
             Self::Disk { has_failed } => out.put_slice(&[13, (*has_failed).into()]),
             Self::Merged { version } => {
                 out.put_u8(14);
-                out.put_u64_le(*version);
+                out.put_u64_le(version.0);
             }
             Self::Probe {
                 count,
@@ -149,7 +150,7 @@ impl Control {
                 has_failed: reader.u8()? != 0,
             },
             14 => Self::Merged {
-                version: reader.u64()?,
+                version: reader.version()?,
             },
             15 => Self::Merging,
             kind => return Err(DecodeError::UnknownSubtype(kind.into())),

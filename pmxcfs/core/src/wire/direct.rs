@@ -13,7 +13,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 
 use super::{DecodeError, MemberId, Reader};
-use crate::numbers::SessionId;
+use crate::numbers::{SessionId, TreeVersion};
 
 /// Length of the truncated HMAC-SHA-256 that ends a datagram.
 const TAG: usize = 16;
@@ -129,7 +129,7 @@ impl Contact {
 /// A version of a session's tree, with a digest of the changes that have led to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Position {
-    pub(crate) version: u64,
+    pub(crate) version: TreeVersion,
     pub(crate) digest: u64,
 }
 
@@ -137,9 +137,9 @@ pub(crate) struct Position {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) applied: Position,
-    pub(crate) stored: u64,
-    pub(crate) shown: u64,
-    pub(crate) synced: u64,
+    pub(crate) stored: TreeVersion,
+    pub(crate) shown: TreeVersion,
+    pub(crate) synced: TreeVersion,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,9 +149,9 @@ pub(crate) enum DirectNote {
     Pong(Path),
     Report(Report),
     /// This version is committed, and the receiver has reported the sender's digest for it.
-    Commit(u64),
+    Commit(TreeVersion),
     /// Asks for a report when this version is on the receiver's disk.
-    Sync(u64),
+    Sync(TreeVersion),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,11 +201,11 @@ impl Envelope {
                 numbers(
                     &mut out,
                     3,
-                    &[version, digest, it.stored, it.shown, it.synced],
+                    &[version.0, digest, it.stored.0, it.shown.0, it.synced.0],
                 );
             }
-            DirectNote::Commit(version) => numbers(&mut out, 4, &[version]),
-            DirectNote::Sync(version) => numbers(&mut out, 5, &[version]),
+            DirectNote::Commit(version) => numbers(&mut out, 4, &[version.0]),
+            DirectNote::Sync(version) => numbers(&mut out, 5, &[version.0]),
         }
         out
     }
@@ -218,7 +218,7 @@ impl Envelope {
             Ok(Path { link, port })
         };
         let position = |reader: &mut Reader| -> Result<_, DecodeError> {
-            let (version, digest) = (reader.u64()?, reader.u64()?);
+            let (version, digest) = (reader.version()?, reader.u64()?);
             Ok(Position { version, digest })
         };
         Ok(Self {
@@ -230,12 +230,12 @@ impl Envelope {
                 2 => DirectNote::Pong(path(reader)?),
                 3 => DirectNote::Report(Report {
                     applied: position(reader)?,
-                    stored: reader.u64()?,
-                    shown: reader.u64()?,
-                    synced: reader.u64()?,
+                    stored: reader.version()?,
+                    shown: reader.version()?,
+                    synced: reader.version()?,
                 }),
-                4 => DirectNote::Commit(reader.u64()?),
-                5 => DirectNote::Sync(reader.u64()?),
+                4 => DirectNote::Commit(reader.version()?),
+                5 => DirectNote::Sync(reader.version()?),
                 kind => return Err(DecodeError::UnknownSubtype(kind.into())),
             },
         })
@@ -252,15 +252,18 @@ mod tests {
         let [key, other] = [1, 2].map(|session| Key::new(&secret.for_session(SessionId(session))));
         let path = Path { link: 1, port: 2 };
         let (version, digest) = (3, 4);
-        let applied = Position { version, digest };
+        let applied = Position {
+            version: TreeVersion(version),
+            digest,
+        };
         let report = Report {
             applied,
-            stored: 5,
-            shown: 6,
-            synced: 7,
+            stored: TreeVersion(5),
+            shown: TreeVersion(6),
+            synced: TreeVersion(7),
         };
         let paths = [DirectNote::Ping, DirectNote::Pong].map(|it| it(path));
-        let versions = [DirectNote::Commit, DirectNote::Sync].map(|it| it(8));
+        let versions = [DirectNote::Commit, DirectNote::Sync].map(|it| it(TreeVersion(8)));
         for note in [&paths[..], &versions, &[DirectNote::Report(report)]].concat() {
             let [from, to] = [1, 2].map(|node| MemberId { node, pid: 9 });
             let envelope = Envelope {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{DecodeError, Reader, length_field};
-use crate::numbers::{SessionId, Term, non_zero};
+use crate::numbers::{SessionId, Term, TreeVersion, non_zero};
 
 /// Where a tree comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,12 +31,12 @@ pub(crate) struct Lineage {
     /// Nodes that have stored this lineage.
     pub(crate) nodes: Vec<u32>,
     /// The version at the last repair, in which the tree may have lost entries.
-    pub(crate) repaired: Option<u64>,
+    pub(crate) repaired: Option<TreeVersion>,
     /// Sessions whose last changes are not proven, each with the version that those follow. A majority's session is
     /// listed once the tree has gone on offline.
-    pub(crate) unproven: BTreeMap<SessionId, u64>,
+    pub(crate) unproven: BTreeMap<SessionId, TreeVersion>,
     /// The receipts of merges up to this version were deleted from the tree, or overwritten.
-    pub(crate) lost_receipts: Option<u64>,
+    pub(crate) lost_receipts: Option<TreeVersion>,
 }
 
 /// The versions that one session made: from its start to that of the next span.
@@ -44,7 +44,7 @@ pub(crate) struct Lineage {
 pub(crate) struct Span {
     pub(crate) session: SessionId,
     /// Version of the tree before its first change.
-    pub(crate) start: u64,
+    pub(crate) start: TreeVersion,
     /// Term of the session, if it was a majority's.
     pub(crate) term: Option<Term>,
 }
@@ -55,9 +55,9 @@ pub(crate) enum Trust {
     #[default]
     Verified,
     /// Another program has changed the database after this version.
-    Unverified { until: u64 },
+    Unverified { until: TreeVersion },
     /// The database was damaged at this version; entries may be missing.
-    Repaired { until: u64 },
+    Repaired { until: TreeVersion },
 }
 
 /// Changes that were made without a majority of the copies.
@@ -65,7 +65,7 @@ pub(crate) enum Trust {
 pub(crate) struct Offline {
     pub(crate) kind: OfflineKind,
     /// Version of the tree before the first of them.
-    pub(crate) base: u64,
+    pub(crate) base: TreeVersion,
 }
 
 /// How offline changes were made, in ascending order of their authority.
@@ -92,7 +92,7 @@ pub(crate) struct Departure {
     pub(crate) deleted: BTreeMap<u32, bool>,
     /// For each path at which they have made a file and then replaced or removed it: its checksum, and the inode of the
     /// first such file. The checksum 0 stands for all paths that have found no room.
-    pub(crate) replaced: BTreeMap<u32, u64>,
+    pub(crate) replaced: BTreeMap<u32, TreeVersion>,
 }
 
 /// What a member is doing when a synchronization begins.
@@ -109,7 +109,7 @@ pub(crate) struct Activity {
 pub(crate) struct Claim {
     /// Differs from that of every other claim.
     pub(crate) nonce: u64,
-    pub(crate) version: u64,
+    pub(crate) version: TreeVersion,
     pub(crate) mtime: u32,
     /// Combined digests of all entries.
     pub(crate) sum: u128,
@@ -118,7 +118,7 @@ pub(crate) struct Claim {
     /// Whether the tree has nothing but the configuration that a first start imports.
     pub(crate) is_blank: bool,
     /// No caller was told of the success of a later change.
-    pub(crate) maybe_confirmed: u64,
+    pub(crate) maybe_confirmed: TreeVersion,
     /// Version of the `corosync.conf` that lists the votes.
     pub(crate) config_version: u64,
     /// Node ID and votes of all nodes.
@@ -127,19 +127,19 @@ pub(crate) struct Claim {
     pub(crate) continuous_members: Vec<u32>,
     pub(crate) lineage: Lineage,
     /// The changes up to this version are known to be committed. A claim may end before this field.
-    pub(crate) committed: Option<u64>,
+    pub(crate) committed: Option<TreeVersion>,
     /// The latest time of the root or an entry; `utime` sets that of the root too. It follows `committed`.
     pub(crate) newest: Option<u32>,
     /// Version and checksum of the newest entries before any offline changes, while some node has not been in a
     /// majority. It follows `newest`. A member whose claim ends before it elects by the rules of the
     /// first releases.
-    pub(crate) recent: Option<Vec<(u64, u32)>>,
+    pub(crate) recent: Option<Vec<(TreeVersion, u32)>>,
     /// The changes up to this version are known to be in the order of the ring, if that is recorded. It
     /// follows `recent`.
-    pub(crate) proven: Option<u64>,
+    pub(crate) proven: Option<TreeVersion>,
     /// If the tree ends with unproven changes of a minority's session: the other nodes of that session, each with the
     /// version that it has reported to this member. It follows `proven`.
-    pub(crate) reports: Vec<(u32, u64)>,
+    pub(crate) reports: Vec<(u32, TreeVersion)>,
     /// Whether this member has lost its lease for being slow. It follows `reports`. A member whose claim ends before it
     /// expects the updates from the leader.
     pub(crate) is_slow: Option<bool>,
@@ -162,7 +162,7 @@ impl Departure {
         });
         put_list(out, &self.replaced, |out, (path, inode)| {
             out.put_u32_le(*path);
-            out.put_u64_le(*inode);
+            out.put_u64_le(inode.0);
         });
     }
 
@@ -171,7 +171,7 @@ impl Departure {
             base: reader.u64()?,
             has_erased: reader.u8()? != 0,
             deleted: list(reader, |it| Ok((it.u32()?, it.u8()? != 0)))?,
-            replaced: list(reader, |it| Ok((it.u32()?, it.u64()?)))?,
+            replaced: list(reader, |it| Ok((it.u32()?, it.version()?)))?,
         })
     }
 }
@@ -189,31 +189,31 @@ impl Lineage {
         );
         let (trust, until) = match self.trust {
             Trust::Verified => (0, 0),
-            Trust::Unverified { until } => (1, until),
-            Trust::Repaired { until } => (2, until),
+            Trust::Unverified { until } => (1, until.0),
+            Trust::Repaired { until } => (2, until.0),
         };
         out.put_u8(trust);
         out.put_u64_le(until);
         out.put_u8(self.offline.map_or(0, |offline| offline.kind as u8 + 1));
-        out.put_u64_le(self.offline.map_or(0, |offline| offline.base));
+        out.put_u64_le(self.offline.map_or(0, |offline| offline.base.0));
         put_list(&mut out, &self.spans, |out, span| {
             out.put_u64_le(span.session.0);
-            out.put_u64_le(span.start);
+            out.put_u64_le(span.start.0);
             out.put_u64_le(Term::number(span.term));
         });
         put_list(&mut out, &self.nodes, |out, node| out.put_u32_le(*node));
         let has_unproven = !self.unproven.is_empty() || self.lost_receipts.is_some();
         if self.repaired.is_some() || has_unproven {
-            out.put_u64_le(self.repaired.unwrap_or_default());
+            out.put_u64_le(self.repaired.unwrap_or_default().0);
         }
         if has_unproven {
             put_list(&mut out, &self.unproven, |out, (session, version)| {
                 out.put_u64_le(session.0);
-                out.put_u64_le(*version);
+                out.put_u64_le(version.0);
             });
         }
         self.lost_receipts
-            .inspect(|version| out.put_u64_le(*version));
+            .inspect(|version| out.put_u64_le(version.0));
         out.freeze()
     }
 
@@ -222,7 +222,7 @@ impl Lineage {
         let cluster = non_zero(reader.u64()?);
         let (promised, term) = (Term::new(reader.u64()?), Term::new(reader.u64()?));
         let flags = reader.u8()?;
-        let trust = match (reader.u8()?, reader.u64()?) {
+        let trust = match (reader.u8()?, reader.version()?) {
             (0, _) => Trust::Verified,
             (1, until) => Trust::Unverified { until },
             (2, until) => Trust::Repaired { until },
@@ -236,11 +236,11 @@ impl Lineage {
             4 => Some(OfflineKind::Witnessed),
             _ => return Err(DecodeError::Malformed("unknown kind of offline changes")),
         };
-        let base = reader.u64()?;
+        let base = reader.version()?;
         let span = |reader: &mut Reader| {
             Ok(Span {
                 session: SessionId(reader.u64()?),
-                start: reader.u64()?,
+                start: reader.version()?,
                 term: Term::new(reader.u64()?),
             })
         };
@@ -255,9 +255,10 @@ impl Lineage {
             offline: kind.map(|kind| Offline { kind, base }),
             spans: list(reader, span)?,
             nodes: list(reader, Reader::u32)?,
-            repaired: reader.u64().ok().and_then(non_zero),
-            unproven: list(reader, |it| Ok((SessionId(it.u64()?), it.u64()?))).unwrap_or_default(),
-            lost_receipts: reader.u64().ok(),
+            repaired: reader.version().ok().and_then(non_zero),
+            unproven: list(reader, |it| Ok((SessionId(it.u64()?), it.version()?)))
+                .unwrap_or_default(),
+            lost_receipts: reader.version().ok(),
         })
     }
 }
@@ -266,12 +267,12 @@ impl Claim {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64_le(self.nonce);
-        out.put_u64_le(self.version);
+        out.put_u64_le(self.version.0);
         out.put_u32_le(self.mtime);
         out.put_u128_le(self.sum);
         out.put_u32_le(self.conf);
         out.put_u8(self.is_blank.into());
-        out.put_u64_le(self.maybe_confirmed);
+        out.put_u64_le(self.maybe_confirmed.0);
         out.put_u64_le(self.config_version);
         put_list(&mut out, &self.votes, |out, (node, votes)| {
             out.put_u32_le(*node);
@@ -284,17 +285,17 @@ impl Claim {
         out.put_u32_le(length_field(lineage.len()));
         out.put_slice(&lineage);
         if let Some(version) = self.committed {
-            out.put_u64_le(version);
+            out.put_u64_le(version.0);
             self.newest.inspect(|time| out.put_u32_le(*time));
             if let (Some(_), Some(recent)) = (self.newest, &self.recent) {
                 put_list(&mut out, recent, |out, (version, sum)| {
-                    out.put_u64_le(*version);
+                    out.put_u64_le(version.0);
                     out.put_u32_le(*sum);
                 });
-                out.put_u64_le(self.proven.unwrap_or_default());
+                out.put_u64_le(self.proven.unwrap_or_default().0);
                 put_list(&mut out, &self.reports, |out, (node, version)| {
                     out.put_u32_le(*node);
-                    out.put_u64_le(*version);
+                    out.put_u64_le(version.0);
                 });
                 out.extend(self.is_slow.map(u8::from));
                 if let (Some(_), Some(activity)) = (self.is_slow, self.activity) {
@@ -316,12 +317,12 @@ impl Claim {
         let reader = &mut Reader::new(bytes);
         let mut claim = Self {
             nonce: reader.u64()?,
-            version: reader.u64()?,
+            version: reader.version()?,
             mtime: reader.u32()?,
             sum: u128::from_le_bytes(reader.array()?),
             conf: reader.u32()?,
             is_blank: reader.u8()? != 0,
-            maybe_confirmed: reader.u64()?,
+            maybe_confirmed: reader.version()?,
             config_version: reader.u64()?,
             votes: list(reader, |reader| Ok((reader.u32()?, reader.u32()?)))?,
             continuous_members: list(reader, Reader::u32)?,
@@ -329,18 +330,20 @@ impl Claim {
                 let len = super::size_of_field(reader.u32()?);
                 Lineage::decode(reader.take(len)?)?
             },
-            committed: (reader.remaining() > 0).then(|| reader.u64()).transpose()?,
+            committed: (reader.remaining() > 0)
+                .then(|| reader.version())
+                .transpose()?,
             newest: (reader.remaining() > 0).then(|| reader.u32()).transpose()?,
             recent: (reader.remaining() > 0)
-                .then(|| list(reader, |reader| Ok((reader.u64()?, reader.u32()?))))
+                .then(|| list(reader, |reader| Ok((reader.version()?, reader.u32()?))))
                 .transpose()?,
             proven: match reader.remaining() {
                 0 => None,
-                _ => non_zero(reader.u64()?),
+                _ => non_zero(reader.version()?),
             },
             reports: match reader.remaining() {
                 0 => Vec::new(),
-                _ => list(reader, |reader| Ok((reader.u32()?, reader.u64()?)))?,
+                _ => list(reader, |reader| Ok((reader.u32()?, reader.version()?)))?,
             },
             is_slow: match reader.remaining() {
                 0 => None,
@@ -390,12 +393,12 @@ mod tests {
     fn sample() -> Claim {
         Claim {
             nonce: 1,
-            version: 2,
+            version: TreeVersion(2),
             mtime: 3,
             sum: 4,
             conf: 16,
             is_blank: false,
-            maybe_confirmed: 5,
+            maybe_confirmed: TreeVersion(5),
             config_version: 6,
             votes: vec![(1, 1), (2, 3)],
             continuous_members: vec![2],
@@ -406,14 +409,16 @@ mod tests {
                 is_mixed: false,
                 is_detached: true,
                 is_shared: false,
-                trust: Trust::Repaired { until: 10 },
+                trust: Trust::Repaired {
+                    until: TreeVersion(10),
+                },
                 offline: Some(Offline {
                     kind: OfflineKind::Forced,
-                    base: 11,
+                    base: TreeVersion(11),
                 }),
                 spans: vec![Span {
                     session: SessionId(12),
-                    start: 13,
+                    start: TreeVersion(13),
                     term: Term::new(14),
                 }],
                 nodes: vec![15],
@@ -421,11 +426,11 @@ mod tests {
                 unproven: BTreeMap::new(),
                 lost_receipts: None,
             },
-            committed: Some(17),
+            committed: Some(TreeVersion(17)),
             newest: Some(19),
-            recent: Some(vec![(20, 21)]),
-            proven: Some(22),
-            reports: vec![(23, 24)],
+            recent: Some(vec![(TreeVersion(20), 21)]),
+            proven: Some(TreeVersion(22)),
+            reports: vec![(23, TreeVersion(24))],
             is_slow: Some(true),
             activity: Some(Activity {
                 is_serving: false,
@@ -436,7 +441,7 @@ mod tests {
                 base: 25,
                 has_erased: true,
                 deleted: [(26, true)].into(),
-                replaced: [(27, 28)].into(),
+                replaced: [(27, TreeVersion(28))].into(),
             }),
         }
     }
@@ -450,16 +455,16 @@ mod tests {
                       0e00000000000000 01000000 0f000000";
         assert_eq!(text, fields.replace(' ', ""));
         for (repaired, unproven, lost_receipts, rest) in [
-            (Some(18), None, None, "1200000000000000"),
+            (Some(TreeVersion(18)), None, None, "1200000000000000"),
             (
                 None,
                 None,
-                Some(24),
+                Some(TreeVersion(24)),
                 "0000000000000000 00000000 1800000000000000",
             ),
             (
                 None,
-                Some((SessionId(12), 23)),
+                Some((SessionId(12), TreeVersion(23))),
                 None,
                 "0000000000000000 01000000 0c00000000000000 1700000000000000",
             ),
@@ -487,8 +492,8 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                67 | 68 | 84 | 92 | 108 => Some((Some(17), Some(19))),
-                112 => Some((Some(17), None)),
+                67 | 68 | 84 | 92 | 108 => Some((Some(TreeVersion(17)), Some(19))),
+                112 => Some((Some(TreeVersion(17)), None)),
                 120 => Some((None, None)),
                 _ => None,
             };

@@ -40,6 +40,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use crate::numbers::TreeVersion;
+
 /// Why bytes from a peer were rejected.
 ///
 /// Each variant has its own reaction, described there.
@@ -154,6 +156,10 @@ impl Reader {
 
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
         self.array().map(u64::from_le_bytes)
+    }
+
+    pub(crate) fn version(&mut self) -> Result<TreeVersion, DecodeError> {
+        self.u64().map(TreeVersion)
     }
 
     /// Bytes not yet read.

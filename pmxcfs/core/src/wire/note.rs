@@ -13,7 +13,7 @@ use super::{
     dfsm::{Epoch, Message},
     direct::Contact,
 };
-use crate::numbers::SessionId;
+use crate::numbers::{SessionId, TreeVersion};
 
 /// Real epochs name a node, and no node has ID 0.
 pub(super) const EPOCH: Epoch = Epoch {
@@ -91,13 +91,13 @@ pub(crate) struct Progress {
     /// Whether its promise for the term of the session is on its disk.
     pub(crate) has_promised: bool,
     /// In its database, under that term.
-    pub(crate) stored: u64,
+    pub(crate) stored: TreeVersion,
     /// Shown to all of its readers.
-    pub(crate) shown: u64,
+    pub(crate) shown: TreeVersion,
     /// On its disk.
-    pub(crate) synced: u64,
+    pub(crate) synced: TreeVersion,
     /// What it asks all members to have on their disks.
-    pub(crate) wanted: u64,
+    pub(crate) wanted: TreeVersion,
 }
 
 /// A message about a session.
@@ -114,7 +114,7 @@ pub(crate) enum Note {
     Skip {
         session: SessionId,
         member: MemberId,
-        version: u64,
+        version: TreeVersion,
     },
     /// The sender leaves, because its tree is not from this cluster.
     Refused,
@@ -127,7 +127,7 @@ pub(crate) enum Note {
     /// Direct notes are overdue: all members report their progress up to this version in the ring.
     Poll {
         session: SessionId,
-        version: u64,
+        version: TreeVersion,
     },
     /// That session ends, and its members continue in a degraded one, or else in a majority's.
     Switch {
@@ -149,10 +149,10 @@ impl Note {
                 out.put_u64_le(session.0);
                 out.put_u64_le(*count);
                 out.put_u8(progress.has_promised.into());
-                out.put_u64_le(progress.stored);
-                out.put_u64_le(progress.shown);
-                out.put_u64_le(progress.synced);
-                out.put_u64_le(progress.wanted);
+                out.put_u64_le(progress.stored.0);
+                out.put_u64_le(progress.shown.0);
+                out.put_u64_le(progress.synced.0);
+                out.put_u64_le(progress.wanted.0);
             }
             Self::Skip {
                 session,
@@ -163,7 +163,7 @@ impl Note {
                 out.put_u64_le(session.0);
                 out.put_u32_le(member.node);
                 out.put_u32_le(member.pid);
-                out.put_u64_le(*version);
+                out.put_u64_le(version.0);
             }
             Self::Refused => out.put_u8(3),
             Self::Control(control) => control.encode(&mut out),
@@ -175,7 +175,7 @@ impl Note {
             Self::Poll { session, version } => {
                 out.put_u8(10);
                 out.put_u64_le(session.0);
-                out.put_u64_le(*version);
+                out.put_u64_le(version.0);
             }
             Self::Switch { session, degrades } => {
                 out.put_u8(11);
@@ -195,16 +195,16 @@ impl Note {
                 count: reader.u64()?,
                 progress: Progress {
                     has_promised: reader.u8()? != 0,
-                    stored: reader.u64()?,
-                    shown: reader.u64()?,
-                    synced: reader.u64()?,
-                    wanted: reader.u64()?,
+                    stored: reader.version()?,
+                    shown: reader.version()?,
+                    synced: reader.version()?,
+                    wanted: reader.version()?,
                 },
             },
             2 => Self::Skip {
                 session: SessionId(reader.u64()?),
                 member: reader.member()?,
-                version: reader.u64()?,
+                version: reader.version()?,
             },
             3 => Self::Refused,
             9 => Self::Contact {
@@ -213,7 +213,7 @@ impl Note {
             },
             10 => Self::Poll {
                 session: SessionId(reader.u64()?),
-                version: reader.u64()?,
+                version: reader.version()?,
             },
             11 => Self::Switch {
                 session: SessionId(reader.u64()?),
@@ -316,12 +316,12 @@ mod tests {
     fn notes_survive_their_envelope() {
         let progress = Progress {
             has_promised: true,
-            stored: 4,
-            shown: 3,
-            synced: 2,
-            wanted: 5,
+            stored: TreeVersion(4),
+            shown: TreeVersion(3),
+            synced: TreeVersion(2),
+            wanted: TreeVersion(5),
         };
-        let (session, version) = (SessionId(7), 9);
+        let (session, version) = (SessionId(7), TreeVersion(9));
         let member = MemberId { node: 2, pid: 8 };
         let endpoint = |address: &str| Endpoint::new(1, address.parse().unwrap());
         let contact = Contact {
@@ -348,7 +348,9 @@ mod tests {
             },
             Note::Control(Control::Away),
             Note::Control(Control::Merging),
-            Note::Control(Control::Merged { version: 6 }),
+            Note::Control(Control::Merged {
+                version: TreeVersion(6),
+            }),
             Note::Control(Control::Disk { has_failed: true }),
             Note::Control(Control::Probe {
                 count: 3,

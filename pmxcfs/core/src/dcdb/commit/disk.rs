@@ -16,6 +16,7 @@ use super::{
 use crate::{
     dcdb::{LedgerEdit, StorageError, lineage::ledger::Ledger, session::Session},
     memdb::Tree,
+    numbers::TreeVersion,
     wire::lineage::Lineage,
 };
 
@@ -23,11 +24,11 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
     /// To be synced, for the callers of this node.
-    pub(super) by_callers: u64,
+    pub(super) by_callers: TreeVersion,
     /// To be synced, for the members that have asked in direct notes.
-    pub(super) direct: u64,
+    pub(super) direct: TreeVersion,
     /// To be reported in the ring.
-    pub(super) in_ring: u64,
+    pub(super) in_ring: TreeVersion,
 }
 
 /// A state of the database.
@@ -35,8 +36,8 @@ pub(super) struct Demand {
 pub(super) struct DiskPosition {
     pub(super) sequence: Sequence,
     pub(super) generation: u64,
-    pub(super) version: u64,
-    pub(super) proven: u64,
+    pub(super) version: TreeVersion,
+    pub(super) proven: TreeVersion,
 }
 
 #[derive(Clone, Debug)]
@@ -46,7 +47,7 @@ struct Running {
     /// How many of the pending ledger edits the job includes.
     edits: usize,
     keeps_copy: bool,
-    committed: u64,
+    committed: TreeVersion,
     since: Instant,
     limit: Duration,
 }
@@ -64,7 +65,7 @@ pub(super) struct Disk {
     keeps_copy: bool,
     running: Option<Running>,
     stored: DiskPosition,
-    committed: u64,
+    committed: TreeVersion,
     /// The state that has to be on the disk.
     wanted_synced: Sequence,
     syncing: Option<(DiskPosition, Instant)>,
@@ -82,8 +83,8 @@ impl Disk {
         let stored = DiskPosition {
             sequence: Sequence::LOADED,
             generation: ledger.tree.generation(),
-            version: ledger.tree.root().version,
-            proven: 0,
+            version: ledger.tree.version(),
+            proven: TreeVersion::ZERO,
         };
         Self {
             lineage: ledger.lineage().cloned(),
@@ -94,7 +95,7 @@ impl Disk {
             keeps_copy: false,
             running: None,
             stored,
-            committed: 0,
+            committed: TreeVersion::ZERO,
             wanted_synced: Sequence::default(),
             syncing: None,
             synced: DiskPosition::default(),
@@ -192,7 +193,7 @@ impl Disk {
 
     /// Requests a transaction that writes this proven version to the seal, unless the seal has it or a
     /// transaction is due anyway.
-    pub(super) fn prove(&mut self, version: u64) {
+    pub(super) fn prove(&mut self, version: TreeVersion) {
         let last = self.running.as_ref().map_or(self.stored, |it| it.position);
         if last.sequence == self.wanted && last.proven < version {
             self.wanted.advance();
@@ -244,7 +245,7 @@ impl Disk {
     }
 
     /// The daemon is stopping. Requests a last transaction if the committed version in the seal is outdated.
-    pub(super) fn finish(&mut self, committed: u64) {
+    pub(super) fn finish(&mut self, committed: TreeVersion) {
         if committed > self.committed && self.stored.sequence > Sequence::LOADED {
             self.wanted.advance();
         }
@@ -373,24 +374,27 @@ impl Disk {
         demand: Demand,
         out: &mut Outputs,
     ) {
-        let in_ring = member.session().map_or(0, Session::wanted);
+        let in_ring = member.session().map_or(TreeVersion::ZERO, Session::wanted);
         // Versions that must be on the disk, each with how much of it must be proven there.
         let asked = match member.proven() {
-            Some(_) => [(in_ring, in_ring), (demand.direct, 0)],
-            None => [(in_ring.max(demand.by_callers), 0), (demand.direct, 0)],
+            Some(_) => [(in_ring, in_ring), (demand.direct, TreeVersion::ZERO)],
+            None => [
+                (in_ring.max(demand.by_callers), TreeVersion::ZERO),
+                (demand.direct, TreeVersion::ZERO),
+            ],
         };
         let awaits_proof = self.awaits_proof(member, demand);
         if self.retry_at.is_some_and(|at| now < at) {
             return;
         }
         let active_from = member.phase.active_from().unwrap_or_default();
-        let is_ready = |(version, proven): (u64, u64)| {
+        let is_ready = |(version, proven): (TreeVersion, TreeVersion)| {
             let has = |position: DiskPosition| {
                 let is_current = position.generation == member.tree().generation()
                     && position.sequence >= active_from;
                 is_current && position.version >= version && position.proven >= proven
             };
-            version > 0 && !has(self.synced) && has(self.stored)
+            version > TreeVersion::ZERO && !has(self.synced) && has(self.stored)
         };
         let is_due = asked.into_iter().any(is_ready)
             || (self.awaits_sync() && self.wanted_synced <= self.stored.sequence);

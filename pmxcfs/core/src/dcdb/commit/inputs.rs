@@ -20,6 +20,7 @@ use crate::{
     dfsm::{Action, App as _, Dfsm, Mode},
     group::NodeList,
     memdb::{Change, Op, Tree, is_lock_path},
+    numbers::TreeVersion,
     wire::{
         MemberId,
         control::Control,
@@ -89,7 +90,7 @@ impl Committer {
 
     /// All readers see the tree of this generation and version, or a later one.
     pub fn handle_seen(&mut self, generation: u64, version: u64) {
-        self.view.handle_seen(generation, version);
+        self.view.handle_seen(generation, TreeVersion(version));
     }
 
     /// The job has finished.
@@ -101,7 +102,7 @@ impl Committer {
             // No other node has these changes, so they can be refused, as on a standalone node.
             self.view.roll_back(&tree);
             self.callers
-                .fail_after(tree.root().version, &error.clone().into(), &mut self.out);
+                .fail_after(tree.version(), &error.clone().into(), &mut self.out);
             self.member.dfsm.app_mut().roll_back(tree, now.steady);
             let text = format!("the database could not be written: {error}");
             self.out.log(Severity::Detail, text);
@@ -518,12 +519,8 @@ impl Committer {
     /// See [`Event::Replaced`].
     fn replace_tree(&mut self, tree: Tree, warning: Option<String>, is_continued: bool) {
         let lacks_nothing = warning.is_none() && self.member.merge_queue().is_empty();
-        self.callers.outlast_tree(
-            tree.root().version,
-            is_continued,
-            lacks_nothing,
-            &mut self.out,
-        );
+        self.callers
+            .outlast_tree(tree.version(), is_continued, lacks_nothing, &mut self.out);
         self.merging
             .interrupt(self.member.dfsm.app_mut().merge_queue_mut());
         self.announce_merge();

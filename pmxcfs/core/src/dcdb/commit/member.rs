@@ -14,6 +14,7 @@ use crate::{
     group::{NodeInfo, NodeList},
     memdb::Tree,
     merge::MergeQueue,
+    numbers::TreeVersion,
     wire::MemberId,
 };
 
@@ -23,7 +24,7 @@ pub(super) struct Entry {
     /// The sequence number of the database state that holds this member's promise.
     pub(super) promise: Sequence,
     /// The version of the tree at the start of the session.
-    pub(super) start: u64,
+    pub(super) start: TreeVersion,
 }
 
 /// This member's own steps in a session.
@@ -111,11 +112,11 @@ impl Member {
         self.dfsm.app().tree()
     }
 
-    pub(super) fn version(&self) -> u64 {
+    pub(super) fn version(&self) -> TreeVersion {
         self.dfsm.app().version()
     }
 
-    pub(super) fn known_committed(&self) -> u64 {
+    pub(super) fn known_committed(&self) -> TreeVersion {
         self.dfsm.app().known_committed()
     }
 
@@ -174,7 +175,7 @@ impl Member {
     }
 
     /// See [`Session::proven`].
-    pub(super) fn proven(&self) -> Option<u64> {
+    pub(super) fn proven(&self) -> Option<TreeVersion> {
         self.session()?.proven()
     }
 

@@ -10,6 +10,7 @@ use super::{
 use crate::{
     dcdb::{ProposeError, lineage::ledger},
     merge::{Context, MergeQueue, Outcome, Step},
+    numbers::TreeVersion,
     wire::note::Mark,
 };
 
@@ -19,7 +20,7 @@ enum State {
     #[default]
     Ready,
     /// Nothing was possible with the tree of this version.
-    Idle(u64),
+    Idle(TreeVersion),
     /// Waits until the database state with this sequence number is synced.
     Saving(Sequence),
     Submitting(Vec<Option<Outcome>>),
@@ -69,7 +70,7 @@ impl Merging {
 
     /// Wakes an idle merge if the tree has changed, which may have made room for what could not be merged. Also wakes
     /// one that waits for other members, since its turn may have come.
-    pub(super) fn look_again(&mut self, version: u64, queue: &MergeQueue) {
+    pub(super) fn look_again(&mut self, version: TreeVersion, queue: &MergeQueue) {
         if queue.is_waiting() || !matches!(self.state, State::Idle(tried) if tried == version) {
             self.wake();
         }
@@ -187,8 +188,8 @@ impl Merging {
             }
             Step::Submit(ops) => {
                 let step = self.step;
-                let proposal = |(at, (op, condition)): (usize, (_, Option<u64>))| {
-                    let mark = condition.map_or(Mark::None, Mark::if_version);
+                let proposal = |(at, (op, condition)): (usize, (_, Option<TreeVersion>))| {
+                    let mark = condition.map_or(Mark::None, |it| Mark::if_version(it.0));
                     Proposal::new(now.at, Who::Merge(step, at), op, mark)
                 };
                 let outcomes = ops.iter().map(|_| None).collect();

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, time::Instant};
 
 use super::{Outputs, Severity, callers::Callers, member::Member, timing::MERGE_WAIT};
-use crate::wire::MemberId;
+use crate::{numbers::TreeVersion, wire::MemberId};
 
 /// The merges that a node waits for.
 #[derive(Clone, Debug, Default)]
@@ -16,7 +16,7 @@ pub(super) struct AwaitedMerges {
     /// Whether the others wait for this one.
     owes_note: bool,
     /// The version that has the merges which have finished.
-    version: u64,
+    version: TreeVersion,
     /// Since when they can merge.
     since: Option<Instant>,
 }
@@ -36,7 +36,7 @@ impl AwaitedMerges {
     }
 
     /// The tree of this version has all that the member has brought.
-    pub(super) fn finished(&mut self, member: MemberId, version: u64) {
+    pub(super) fn finished(&mut self, member: MemberId, version: TreeVersion) {
         if self.members.remove(&member) {
             self.version = self.version.max(version);
         }
@@ -47,7 +47,7 @@ impl AwaitedMerges {
     }
 
     /// The version that has the merges which have finished.
-    pub(super) fn version(&self) -> u64 {
+    pub(super) fn version(&self) -> TreeVersion {
         self.version
     }
 

@@ -22,6 +22,7 @@ use crate::{
     },
     group::McastError,
     memdb::Digest,
+    numbers::TreeVersion,
     wire::{
         control::Control,
         fuse_msg::FuseMessage,
@@ -139,7 +140,7 @@ impl Committer {
     }
 
     /// This member has the tree of a new session, at this version.
-    pub(super) fn begin(&mut self, now: Now, version: u64) {
+    pub(super) fn begin(&mut self, now: Now, version: TreeVersion) {
         let Some(kind) = self.member.session().map(|session| session.kind) else {
             return;
         };
@@ -313,8 +314,12 @@ impl Committer {
             synced.generation == self.tree().generation() && !self.disk.may_drop_record(member);
         SyncFacts {
             synced: is_current.then_some(synced.version),
-            durable: session.map_or(0, |it| it.durable(|peer| liveness.must_sync(it, peer))),
-            durable_on_prompt: session.map_or(0, |it| it.durable(|peer| liveness.is_awaited(peer))),
+            durable: session.map_or(TreeVersion::ZERO, |it| {
+                it.durable(|peer| liveness.must_sync(it, peer))
+            }),
+            durable_on_prompt: session.map_or(TreeVersion::ZERO, |it| {
+                it.durable(|peer| liveness.is_awaited(peer))
+            }),
             has_majority: session.is_some() && !member.is_offline(),
             is_cut_off: !member.quorum.is_quorate || member.refused.is_some(),
             is_unmerged: self.view.is_withheld()

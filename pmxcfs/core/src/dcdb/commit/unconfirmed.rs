@@ -13,6 +13,7 @@ use crate::{
         update::{entry_from, update_of},
     },
     memdb::{Inode, Root, Tree},
+    numbers::TreeVersion,
     wire::{DecodeError, Reader, index::UpdateEntry, length_field, size_of_field},
 };
 
@@ -23,8 +24,8 @@ const LEN_MAX: usize = 32 << 20;
 pub const CANCELLED: [u8; 8] = [0; 8];
 
 /// Orders the trees of one process.
-pub(super) fn place(tree: &Tree) -> (u64, u64) {
-    (tree.generation(), tree.root().version)
+pub(super) fn place(tree: &Tree) -> (u64, TreeVersion) {
+    (tree.generation(), tree.version())
 }
 
 /// The record that leads from each of the `stored` trees to `shown`; `None` if none of them is ahead.

@@ -15,6 +15,7 @@ use crate::{
     confwatch::TREE_NAME,
     dcdb::session::Session,
     memdb::{Change, Tree},
+    numbers::TreeVersion,
 };
 
 /// A state of the working tree that is not shown yet.
@@ -41,9 +42,9 @@ pub(super) struct View {
     /// Whether the shell has yet to get `tree`.
     is_withheld: bool,
     /// Generation and version of the tree that all readers see.
-    shown: (u64, u64),
+    shown: (u64, TreeVersion),
     /// Changes of legacy members up to this version do not wait for a commit.
-    unconfirmed_until: u64,
+    unconfirmed_until: TreeVersion,
     /// A committed `corosync.conf` that is not written to the host yet, for example because another version
     /// waits to be merged.
     held_conf: Option<HeldConf>,
@@ -58,7 +59,7 @@ impl View {
             tree: tree.clone(),
             is_withheld: false,
             shown: place(tree),
-            unconfirmed_until: 0,
+            unconfirmed_until: TreeVersion::ZERO,
             held_conf: None,
             is_conf_withheld: false,
         }
@@ -80,16 +81,16 @@ impl View {
         self.tree.generation()
     }
 
-    pub(super) fn version(&self) -> u64 {
-        self.tree.root().version
+    pub(super) fn version(&self) -> TreeVersion {
+        self.tree.version()
     }
 
     /// How far readers see the tree of this generation.
-    pub(super) fn shown(&self, generation: u64) -> u64 {
+    pub(super) fn shown(&self, generation: u64) -> TreeVersion {
         if self.shown.0 == generation {
             self.shown.1
         } else {
-            0
+            TreeVersion::ZERO
         }
     }
 
@@ -104,7 +105,7 @@ impl View {
     /// The working tree was replaced. If the new tree continues the old one, the old tree's pending changes are
     /// shown first, so that the mount learns which of its callers' writes were applied.
     pub(super) fn replaced(&mut self, tree: Tree, is_continued: bool) {
-        self.unconfirmed_until = 0;
+        self.unconfirmed_until = TreeVersion::ZERO;
         if !is_continued {
             self.pending.clear();
         }
@@ -126,11 +127,11 @@ impl View {
     }
 
     /// Takes what is pending up to a version: a replaced tree, or else all changes.
-    fn take(&mut self, version: u64) -> Option<Publication> {
+    fn take(&mut self, version: TreeVersion) -> Option<Publication> {
         let mut last = None;
         let mut changes = Vec::new();
         while let Some(first) = self.pending.front()
-            && first.tree.root().version <= version
+            && first.tree.version() <= version
             && (first.change.is_some() || changes.is_empty())
             && let Some(Pending { tree, change, conf }) = self.pending.pop_front()
         {
@@ -160,20 +161,20 @@ impl View {
     }
 
     /// A legacy member answers its caller without waiting for a commit, so its change is shown at once.
-    pub(super) fn show_uncommitted(&mut self, version: u64) {
+    pub(super) fn show_uncommitted(&mut self, version: TreeVersion) {
         self.unconfirmed_until = version;
     }
 
     /// See [`super::Committer::conf_at_start`].
     pub(super) fn conf_at_start(&mut self, member: &Member, has_own: bool) -> Option<Bytes> {
         let conf = member.tree().find(TREE_NAME.as_bytes())?;
-        self.is_conf_withheld = has_own && conf.version > member.known_committed();
+        self.is_conf_withheld = has_own && conf.changed() > member.known_committed();
         let is_due = !self.is_conf_withheld && !member.merge_queue().has_conf();
         member.tree().file(TREE_NAME.as_bytes()).filter(|_| is_due)
     }
 
     /// All readers see the tree of this generation and version, or a later one.
-    pub(super) fn handle_seen(&mut self, generation: u64, version: u64) {
+    pub(super) fn handle_seen(&mut self, generation: u64, version: TreeVersion) {
         self.shown = self.shown.max((generation, version));
     }
 
@@ -187,7 +188,7 @@ impl View {
     ) -> bool {
         let session = member.entered();
         let is_offline = session.is_some() && member.is_offline();
-        let committed = session.map_or(0, Session::committed);
+        let committed = session.map_or(TreeVersion::ZERO, Session::committed);
         let mut version = committed.max(self.unconfirmed_until);
         // Members without quorum show the newest committed tree that they have, unless that would hide
         // changes that wait to be merged.
@@ -196,8 +197,8 @@ impl View {
             && (member.merge_queue().is_empty() || member.merge_queue().is_waiting())
             && let Some(first @ Pending { change: None, .. }) = self.pending.front_mut()
         {
-            if first.tree.root().version <= member.known_committed() {
-                version = version.max(first.tree.root().version);
+            if first.tree.version() <= member.known_committed() {
+                version = version.max(first.tree.version());
             } else {
                 // The node may need the configuration in it to get quorum.
                 self.is_conf_withheld |= first.conf.take().is_some();
@@ -247,7 +248,7 @@ impl View {
     fn release_conf(&mut self, member: &Member, disk: &Disk, out: &mut Outputs) {
         if self.is_conf_withheld
             && let Some(conf) = member.tree().find(TREE_NAME.as_bytes())
-            && conf.version <= member.known_committed()
+            && conf.changed() <= member.known_committed()
         {
             self.is_conf_withheld = false;
             self.held_conf = member

@@ -16,7 +16,7 @@ use crate::{
     dcdb::{replica::Replica, update::is_blank},
     dfsm::{App as _, Opening, Violation},
     memdb::{Digest, Inode, Tree},
-    numbers::{SessionId, Term, non_zero},
+    numbers::{SessionId, Term, TreeVersion, non_zero},
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
@@ -36,7 +36,7 @@ pub(in crate::dcdb) struct Candidacy {
     /// See [`Claim::continuous_members`].
     continuous_members: Vec<u32>,
     /// A session that has ended, and its [`Claim::reports`].
-    reports: Option<(SessionId, Vec<(u32, u64)>)>,
+    reports: Option<(SessionId, Vec<(u32, TreeVersion)>)>,
     /// See [`Claim::is_slow`].
     is_slow: bool,
     activity: Activity,
@@ -95,7 +95,7 @@ impl Candidacy {
     pub(in crate::dcdb) fn set_reports(
         &mut self,
         session: SessionId,
-        reports: impl Iterator<Item = (u32, u64)>,
+        reports: impl Iterator<Item = (u32, TreeVersion)>,
     ) {
         self.reports = Some((session, reports.collect()));
     }
@@ -149,12 +149,12 @@ impl Candidacy {
         let times = tree.entries().values().map(|entry| entry.mtime);
         Claim {
             nonce: self.nonce,
-            version: root.version,
+            version: tree.version(),
             mtime: root.mtime,
             sum: ledger::sum_of(tree),
             conf: crc32fast::hash(&tree.file(TREE_NAME.as_bytes()).unwrap_or_default()),
             is_blank: is_blank(root.version, tree.entries().len()),
-            maybe_confirmed: standing.watermarks.maybe_confirmed.min(root.version),
+            maybe_confirmed: standing.watermarks.maybe_confirmed.min(tree.version()),
             config_version: self.config_version,
             votes: self.votes.0.iter().map(|(id, it)| (*id, *it)).collect(),
             continuous_members: self.continuous_members.clone(),
@@ -223,7 +223,7 @@ impl Election {
         }
         if let (Some(winner), Some(rival), true) = (winner, self.best_legacy(), leads)
             && self.is_live(winner)
-            && rival.version >= winner.version
+            && TreeVersion(rival.version) >= winner.version
             && rival.entries.len().min(replica.tree().entries().len()) >= UNRELATED_MIN
             && is_unrelated(replica.tree(), rival)
         {
@@ -298,7 +298,7 @@ impl Election {
         let key = |it: &Claim| (last(it), it.version, it.sum);
         let equals = || self.claims().filter(|(_, it)| key(it) == key(leader));
         let has_tree: BTreeSet<u32> = equals().map(|(at, _)| self.node(at)).collect();
-        let reached = |(node, version): &(u32, u64)| match has_tree.contains(node) {
+        let reached = |(node, version): &(u32, TreeVersion)| match has_tree.contains(node) {
             true => leader.version,
             false => *version,
         };

@@ -7,6 +7,7 @@ use crate::{
         key_of,
         paths::{CONF, is_volatile},
     },
+    numbers::TreeVersion,
     wire::lineage::Departure,
 };
 
@@ -17,7 +18,7 @@ impl Departure {
     /// The record for offline changes that begin with this tree.
     pub(super) fn new(base: &Tree) -> Self {
         Self {
-            base: name_of(sum_of(base), base.root().version),
+            base: name_of(sum_of(base), base.version()),
             ..Self::default()
         }
     }
@@ -26,7 +27,7 @@ impl Departure {
     /// something that the other nodes need. `is_owner`: whether the writer is entitled to delete that guest.
     pub(super) fn note_removals(
         &mut self,
-        base: u64,
+        base: TreeVersion,
         (before, after): (&Tree, &Tree),
         is_owner: impl Fn(&GuestPath) -> bool,
     ) -> bool {
@@ -37,15 +38,15 @@ impl Departure {
         for old in differences(before, after).filter_map(|(old, _)| old) {
             let path = before.path_of(old.inode).unwrap_or_default();
             let successor = after.find(&path).map(|entry| entry.inode);
-            if successor != Some(old.inode) && old.version > base && !is_volatile(&path) {
+            if successor != Some(old.inode) && old.changed() > base && !is_volatile(&path) {
                 let key = key_of(&path);
                 let has_room =
                     self.replaced.len() < REPLACED_MAX || self.replaced.contains_key(&key);
                 let first = self
                     .replaced
                     .entry(if has_room { key } else { 0 })
-                    .or_insert(old.inode.0);
-                *first = old.inode.0.min(*first);
+                    .or_insert(old.created());
+                *first = old.created().min(*first);
             }
             match GuestPath::parse(&path) {
                 _ if successor.is_some() => {}
@@ -88,7 +89,7 @@ mod tests {
             tree.apply(&Op::Mkdir { path: path.into() }, stamp(1, 1));
         }
         tree.apply(&create(THEIRS), stamp(1, 1));
-        let (mut departure, base) = (Departure::new(&tree), tree.root().version);
+        let (mut departure, base) = (Departure::new(&tree), tree.version());
         let mut has_erased = false;
         for op in ops {
             let before = tree.clone();

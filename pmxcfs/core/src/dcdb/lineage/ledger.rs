@@ -16,7 +16,7 @@ use crate::{
         update::{entry_from, update_of},
     },
     memdb::{Digest, Root, Tree, TreeEntry},
-    numbers::SessionId,
+    numbers::{SessionId, TreeVersion},
     wire::{
         DecodeError, Reader,
         index::UpdateEntry,
@@ -48,21 +48,21 @@ pub(in crate::dcdb) struct Ledger {
 
 #[derive(Clone, Copy, Debug)]
 struct Seal {
-    version: u64,
+    version: TreeVersion,
     sum: u128,
-    committed: u64,
+    committed: TreeVersion,
     /// Writer and time of the last change of the base, if there is one.
     base: Option<(u32, u32)>,
     before_local: Option<Root>,
-    proven: u64,
+    proven: TreeVersion,
 }
 
 impl Seal {
     fn encode(self) -> Bytes {
         let mut out = BytesMut::with_capacity(65);
-        out.put_u64_le(self.version);
+        out.put_u64_le(self.version.0);
         out.put_u128_le(self.sum);
-        out.put_u64_le(self.committed);
+        out.put_u64_le(self.committed.0);
         out.put_u8(self.base.is_some().into());
         if let Some((writer, mtime)) = self.base {
             out.put_u32_le(writer);
@@ -73,16 +73,16 @@ impl Seal {
             out.put_u32_le(root.writer);
             out.put_u32_le(root.mtime);
         }
-        out.put_u64_le(self.proven);
+        out.put_u64_le(self.proven.0);
         out.freeze()
     }
 
     fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         Ok(Self {
-            version: reader.u64()?,
+            version: reader.version()?,
             sum: u128::from_le_bytes(reader.array()?),
-            committed: reader.u64()?,
+            committed: reader.version()?,
             // Seals of earlier releases end after the flag. Their base gets writer and time 0, so it loses every tie.
             base: (reader.u8()? != 0)
                 .then(|| (reader.u32().unwrap_or(0), reader.u32().unwrap_or(0))),
@@ -94,7 +94,7 @@ impl Seal {
                     mtime: reader.u32()?,
                 }),
             },
-            proven: reader.u64().unwrap_or(0),
+            proven: reader.version().unwrap_or_default(),
         })
     }
 }
@@ -111,14 +111,14 @@ pub(in crate::dcdb) fn sum_of(tree: &Tree) -> u128 {
 }
 
 /// A number for the tree with this sum and version. Nodes with the same number have the same entries.
-pub(super) fn name_of(sum: u128, version: u64) -> u64 {
-    u64::try_from(sum >> 64).unwrap_or(0) ^ version
+pub(super) fn name_of(sum: u128, version: TreeVersion) -> u64 {
+    u64::try_from(sum >> 64).unwrap_or(0) ^ version.0
 }
 
 /// The ID of the session that follows `session` without a synchronization, derived from the tree at that point.
 pub(in crate::dcdb) fn name_after(session: SessionId, tree: &Tree) -> SessionId {
     // A step of a congruential generator: sessions without changes must not lead back to an earlier number.
-    let mixed = session.0 ^ name_of(sum_of(tree), tree.root().version);
+    let mixed = session.0 ^ name_of(sum_of(tree), tree.version());
     SessionId((mixed.wrapping_mul(0x5851_F42D_4C95_7F2D).wrapping_add(1)).rotate_left(29))
 }
 
@@ -177,11 +177,11 @@ impl Ledger {
             has_departure: value(DEPARTURE).is_some(),
         };
         let mut standing = Standing::default();
-        let version = ledger.tree.root().version;
+        let version = ledger.tree.version();
         match (seal, lineage) {
             (Some(seal), Some(lineage)) if (seal.version, seal.sum) == (version, ledger.sum) => {
                 let root = |(offline, (writer, mtime)): (Offline, _)| Root {
-                    version: offline.base,
+                    version: offline.base.0,
                     writer,
                     mtime,
                 };
@@ -205,13 +205,17 @@ impl Ledger {
                     SessionId(name_of(ledger.sum, version)),
                 );
             }
-            _ => standing.lineage.trust = Trust::Unverified { until: 0 },
+            _ => {
+                standing.lineage.trust = Trust::Unverified {
+                    until: TreeVersion::ZERO,
+                }
+            }
         }
         (ledger, standing)
     }
 
     fn name(&self) -> u64 {
-        name_of(self.sum, self.tree.root().version)
+        name_of(self.sum, self.tree.version())
     }
 
     /// The record in a row, if that was written with this tree.
@@ -272,7 +276,7 @@ impl Ledger {
             edits.push(LedgerEdit::Clear(DEPARTURE));
         }
         let seal = Seal {
-            version: tree.root().version,
+            version: tree.version(),
             sum: next.sum,
             committed: standing.watermarks.committed,
             base: next.bases[0].map(|root| (root.writer, root.mtime)),
@@ -307,7 +311,7 @@ fn base_of(tree: &Tree, root: Root, kind: u8, rows: &[LedgerRow]) -> Option<Tree
 #[must_use]
 pub fn after_repair(tree: &Tree, version: u64, rows: &[LedgerRow]) -> Vec<LedgerEdit> {
     let (mut ledger, mut standing) = Ledger::load(tree.clone(), rows);
-    standing.repair(tree, version);
+    standing.repair(tree, TreeVersion(version));
     ledger.lineage = None;
     let mut edits = ledger.next(tree, &standing).1;
     edits.extend(unmerged(rows).map(|(number, value)| put(UNMERGED, number, value)));
@@ -392,7 +396,7 @@ mod tests {
         seal.value.truncate(33);
         let rebuilt = Ledger::load(tree, &rows).1.base.unwrap();
         assert_eq!(rebuilt.entries(), base.entries());
-        assert_eq!(rebuilt.root().version, base.root().version);
+        assert_eq!(rebuilt.version(), base.version());
     }
 
     #[test]
@@ -402,7 +406,7 @@ mod tests {
         let others = tree.entries().values().filter(|it| *it.name != *b"b");
         let (edited, _) = Tree::load(tree.root(), others.cloned().collect()).unwrap();
         let standing = Ledger::load(edited, &rows).1;
-        let until = tree.root().version;
+        let until = tree.version();
         assert_eq!(standing.lineage.trust, Trust::Unverified { until });
         assert_eq!(standing.lineage.cluster, Some(7));
     }

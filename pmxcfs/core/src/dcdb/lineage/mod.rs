@@ -27,7 +27,7 @@ use crate::{
         Divergence, MergeQueue, Returner, Rows, Scope, Stretch, Uncertainty, estimate_fork,
         lost_receipts,
     },
-    numbers::{SessionId, Term, non_zero},
+    numbers::{SessionId, Term, TreeVersion, non_zero},
     wire::lineage::{Departure, Lineage, Offline, OfflineKind, Span, Trust},
 };
 
@@ -112,7 +112,7 @@ impl Standing {
     }
 
     /// Checks the invariants, for a tree of this version.
-    pub(super) fn validate(&self, version: u64) -> Result<(), &'static str> {
+    pub(super) fn validate(&self, version: TreeVersion) -> Result<(), &'static str> {
         let (lineage, marks) = (&self.lineage, self.watermarks);
         ensure!(
             lineage.term <= lineage.promised,
@@ -142,23 +142,23 @@ impl Standing {
 
     /// The sessions that have made the tree.
     pub(super) fn past(&self, tree: &Tree) -> Vec<Stretch> {
-        self.lineage.stretches(0, tree.root().version)
+        self.lineage.stretches(TreeVersion::ZERO, tree.version())
     }
 
     /// The changes up to this version have been shown to readers.
-    pub(super) fn committed(&self) -> u64 {
+    pub(super) fn committed(&self) -> TreeVersion {
         self.watermarks.committed
     }
 
     /// The changes up to this version are known to be in the order of the ring.
-    pub(super) fn proven(&self) -> u64 {
+    pub(super) fn proven(&self) -> TreeVersion {
         self.watermarks.proven
     }
 
     /// The version up to which the changes are known to be committed. Local mode and other programs
     /// leave no change open.
-    pub(super) fn known_committed(&self, tree: &Tree) -> u64 {
-        let version = tree.root().version;
+    pub(super) fn known_committed(&self, tree: &Tree) -> TreeVersion {
+        let version = tree.version();
         if self.has_local_changes() {
             return version;
         }
@@ -190,13 +190,18 @@ impl Standing {
         let is_same = left.is_some_and(|left| conf(left) == conf(tree));
         if std::mem::take(&mut self.lineage.is_detached) && !is_same {
             *self = Self::default();
-            self.lineage.trust = Trust::Unverified { until: 0 };
+            self.lineage.trust = Trust::Unverified {
+                until: TreeVersion::ZERO,
+            };
         }
-        self.watermarks.maybe_confirmed = tree.root().version;
+        self.watermarks.maybe_confirmed = tree.version();
         if self.lineage.trust != Trust::Verified && tree.root().writer == 0 {
             // Another daemon has changed it in local mode.
             let ordered = tree.entries().values().filter(|entry| entry.writer != 0);
-            self.watermarks.maybe_confirmed = ordered.map(|entry| entry.version).max().unwrap_or(0);
+            self.watermarks.maybe_confirmed = ordered
+                .map(|entry| entry.changed())
+                .max()
+                .unwrap_or_default();
         }
         self.mark_committed(self.watermarks.committed);
     }
@@ -207,15 +212,15 @@ impl Standing {
     }
 
     /// A repair has made `tree` from what was left at this version.
-    fn repair(&mut self, tree: &Tree, version: u64) {
+    fn repair(&mut self, tree: &Tree, version: TreeVersion) {
         self.lineage.trust = Trust::Repaired { until: version };
-        self.lineage.repaired = non_zero(tree.root().version);
+        self.lineage.repaired = non_zero(tree.version());
         self.lineage.offline = None;
         (self.base, self.before_local) = (None, None);
     }
 
     /// Another program has changed the tree, which had the version `sealed`. `session` names its changes.
-    fn outdate(&mut self, sealed: u64, version: u64, session: SessionId) {
+    fn outdate(&mut self, sealed: TreeVersion, version: TreeVersion, session: SessionId) {
         let lineage = &mut self.lineage;
         let committed = std::mem::take(&mut self.watermarks.committed);
         let until = match (lineage.trust, lineage.offline.take()) {
@@ -236,7 +241,7 @@ impl Standing {
     pub(super) fn begin(
         &mut self,
         elected: Elected,
-        version: u64,
+        version: TreeVersion,
         term: Option<Term>,
         peers: OfflinePeers,
     ) {
@@ -295,7 +300,7 @@ impl Standing {
     }
 
     /// Records that a session without a term begins at this version.
-    pub(super) fn enter(&mut self, session: SessionId, start: u64) {
+    pub(super) fn enter(&mut self, session: SessionId, start: TreeVersion) {
         let term = None;
         self.lineage.enter(Span {
             session,
@@ -351,7 +356,7 @@ impl Standing {
             (self.base, self.departure) = (Some(tree.clone()), Some(Departure::new(tree)));
             Offline {
                 kind,
-                base: tree.root().version,
+                base: tree.version(),
             }
         });
         offline.kind = offline.kind.max(kind);
@@ -372,7 +377,7 @@ impl Standing {
     }
 
     /// The tree was changed in this session, after the version `start`.
-    pub(super) fn change(&mut self, session: SessionId, start: u64) {
+    pub(super) fn change(&mut self, session: SessionId, start: TreeVersion) {
         self.is_left_behind = false;
         self.enter(session, start);
     }
@@ -388,7 +393,7 @@ impl Standing {
     /// to accept offline changes, and so may answer its caller before this member does.
     pub(super) fn change_offline(&mut self, session: SessionId, before: &Tree, is_accepted: bool) {
         self.leave_unproven(before);
-        self.change(session, before.root().version);
+        self.change(session, before.version());
         let least = if is_accepted {
             OfflineKind::Forced
         } else {
@@ -412,7 +417,7 @@ impl Standing {
     /// Records which changes of a majority's session are unproven. Called when the tree is changed offline or given up,
     /// after which they can no longer be proven.
     fn leave_unproven(&mut self, tree: &Tree) {
-        let (lineage, version) = (&mut self.lineage, tree.root().version);
+        let (lineage, version) = (&mut self.lineage, tree.version());
         let mut proven = self.watermarks.known_committed(version);
         if lineage.promised == lineage.term {
             // A term that was merely promised proves nothing.
@@ -426,8 +431,8 @@ impl Standing {
     pub(super) fn mark_reported(
         &mut self,
         session: SessionId,
-        reported: u64,
-        version: u64,
+        reported: TreeVersion,
+        version: TreeVersion,
     ) -> bool {
         if reported < version {
             self.lineage.unproven.insert(session, reported);
@@ -444,7 +449,7 @@ impl Standing {
             Some(offline) if offline.kind == OfflineKind::Local => {}
             Some(_) => drop(self.before_local.get_or_insert_with(|| before.clone())),
         }
-        self.change(session, before.root().version);
+        self.change(session, before.version());
     }
 
     /// Records what a change in local mode has removed. It has no writer, so a guest counts as taken over if it has
@@ -462,7 +467,7 @@ impl Standing {
 
     /// Readers are shown this tree, so its callers may be answered.
     pub(super) fn mark_shown(&mut self, tree: &Tree) {
-        let version = tree.root().version;
+        let version = tree.version();
         if version >= self.watermarks.maybe_confirmed {
             self.watermarks.maybe_confirmed = version;
             self.shown = self.accepted.map(|_| tree.clone());
@@ -472,10 +477,10 @@ impl Standing {
     /// `shown` is the tree that readers saw when the last daemon was killed. If that daemon made the later changes
     /// offline and alone, no caller knows of them, so they can still be withdrawn.
     pub(super) fn restore_shown(&mut self, shown: &Tree) {
-        let (lineage, version) = (&self.lineage, shown.root().version);
+        let (lineage, version) = (&self.lineage, shown.version());
         // `shown` must belong to the last session. Otherwise it may be a tree that the stored one has replaced.
         let is_shown_in = |last: &Span| {
-            let since = version.min(last.start + 1);
+            let since = version.min(last.start.next());
             last.start <= version && (since..=version).contains(&self.watermarks.committed)
         };
         let last = lineage.spans.last().filter(|it| it.term.is_none());
@@ -484,11 +489,11 @@ impl Standing {
         }
     }
 
-    pub(super) fn mark_proven(&mut self, version: u64) {
+    pub(super) fn mark_proven(&mut self, version: TreeVersion) {
         self.watermarks.proven = self.watermarks.proven.max(version);
     }
 
-    pub(super) fn mark_committed(&mut self, version: u64) {
+    pub(super) fn mark_committed(&mut self, version: TreeVersion) {
         self.watermarks.committed = self.watermarks.committed.max(version);
         self.watermarks.maybe_confirmed = self.watermarks.maybe_confirmed.max(version);
     }
@@ -496,14 +501,14 @@ impl Standing {
     /// The tree without the last offline changes, if no reader has seen those.
     pub(super) fn withdraw_unshown(&mut self, tree: &Tree) -> Option<Tree> {
         let version = self.watermarks.maybe_confirmed;
-        let is_last = |it: &mut Tree| it.root().version == version && version < tree.root().version;
+        let is_last = |it: &mut Tree| it.version() == version && version < tree.version();
         let shown = self.shown.take_if(is_last)?;
         Some(self.rewind(shown, tree))
     }
 
     /// An `earlier` state replaces `tree`.
     fn rewind(&mut self, mut earlier: Tree, tree: &Tree) -> Tree {
-        let version = earlier.root().version;
+        let version = earlier.version();
         self.lineage.spans.retain(|span| span.start <= version);
         let marks = &mut self.watermarks;
         marks.committed = marks.committed.min(version);
@@ -539,7 +544,7 @@ impl Standing {
         }
         if has_local_changes {
             let before = before_local.as_ref().unwrap_or(&base);
-            let fork = before.root().version;
+            let fork = before.version();
             let divergence = Divergence {
                 own: tree,
                 cluster: before,
@@ -548,7 +553,7 @@ impl Standing {
                 doubt: Uncertainty::NONE,
                 base: Some(before),
                 scope: Scope::All,
-                sessions: &self.lineage.stretches(fork, tree.root().version),
+                sessions: &self.lineage.stretches(fork, tree.version()),
                 past: &self.past(tree),
                 lost_receipts: self.lineage.lost_receipts,
                 caution: None,
@@ -558,7 +563,7 @@ impl Standing {
             aside.warning = Some(MergePlan::merging(queue.len()));
             // While alone, this member has claimed its whole tree as committed, but the base may end in
             // uncommitted changes.
-            self.watermarks.leader_committed = 0;
+            self.watermarks.leader_committed = TreeVersion::ZERO;
         }
         Some((self.rewind(base, tree), aside))
     }
@@ -573,9 +578,9 @@ impl Standing {
         now: u32,
     ) -> SetAside {
         self.leave_unproven(old);
-        let version = old.root().version;
+        let version = old.version();
         // Local mode has shown all of the tree, and its changes build on that.
-        let was_shown = !queue.on_top_of(version.saturating_sub(1)).is_empty();
+        let was_shown = !queue.on_top_of(version.previous()).is_empty();
         let own = LocalTree {
             tree: old,
             lineage: &self.lineage,
@@ -605,7 +610,7 @@ impl Standing {
             plan = MergePlan::nothing(version);
         }
         let verified = leader.lineage().filter(|it| it.trust == Trust::Verified);
-        let past = verified.map(|it| it.stretches(0, new.root().version));
+        let past = verified.map(|it| it.stretches(TreeVersion::ZERO, new.version()));
         let mut rows = queue.drop_contained(&past.unwrap_or_default());
         let waiting = queue.len();
         // A member whose own merge is under way does not wait for earlier mergers: its queued changes may build on the
@@ -638,11 +643,11 @@ impl Standing {
         (self.base, self.shown) = (None, None);
         self.watermarks = Watermarks {
             committed: self.watermarks.committed.min(plan.kept),
-            leader_committed: 0,
-            maybe_confirmed: new.root().version,
-            proven: 0,
+            leader_committed: TreeVersion::ZERO,
+            maybe_confirmed: new.version(),
+            proven: TreeVersion::ZERO,
         };
-        self.watermarks.assert_order(new.root().version);
+        self.watermarks.assert_order(new.version());
         let warning = plan.warning(is_doubtful, queue.len().saturating_sub(waiting));
         SetAside {
             rows,
@@ -659,7 +664,7 @@ impl Standing {
         self.accepted
     }
 
-    pub(super) fn set_committed(&mut self, version: u64) {
+    pub(super) fn set_committed(&mut self, version: TreeVersion) {
         self.watermarks.committed = version;
     }
 

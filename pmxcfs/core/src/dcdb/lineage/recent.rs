@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     memdb::{Tree, TreeEntry},
+    numbers::TreeVersion,
     wire::lineage::Claim,
 };
 
@@ -11,16 +12,16 @@ use crate::{
 const RECENT_MAX: usize = 1024;
 
 /// See [`Claim::recent`].
-pub(super) fn recent_entries(tree: &Tree) -> Vec<(u64, u32)> {
+pub(super) fn recent_entries(tree: &Tree) -> Vec<(TreeVersion, u32)> {
     let mut entries: Vec<&TreeEntry> = tree.entries().values().map(|entry| &**entry).collect();
-    entries.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.version));
+    entries.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.changed()));
     // Not the content: a file that has a length but no data is filled without a new version.
     let sum = |entry: &TreeEntry| {
         let ids = [entry.inode.0, entry.parent.0, entry.writer.into()].map(u64::to_le_bytes);
         crc32fast::hash(&[ids.as_flattened(), &entry.name[..]].concat())
     };
     let newest = entries.into_iter().take(RECENT_MAX);
-    newest.map(|entry| (entry.version, sum(entry))).collect()
+    newest.map(|entry| (entry.changed(), sum(entry))).collect()
 }
 
 /// Whether a tree without a term has left the history of a majority's tree, however high its version is: it has
@@ -33,12 +34,12 @@ pub(super) fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
         return false;
     };
     let is_whole = theirs.len() < RECENT_MAX;
-    let listed = if is_whole { 0 } else { oldest };
+    let listed = if is_whole { TreeVersion::ZERO } else { oldest };
     let theirs = BTreeMap::from_iter(theirs.iter().copied());
     let offline = majority.lineage.offline;
     let answered = offline.map_or(majority.maybe_confirmed, |it| it.base);
-    let committed = majority.committed.unwrap_or(0).min(answered);
-    let replaces_committed = |(version, sum): &(u64, u32)| {
+    let committed = majority.committed.unwrap_or_default().min(answered);
+    let replaces_committed = |(version, sum): &(TreeVersion, u32)| {
         let is_other = match theirs.get(version) {
             Some(their_sum) => their_sum != sum,
             // A later change may have replaced the entry.
@@ -51,9 +52,9 @@ pub(super) fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
         .spans
         .iter()
         .find(|span| span.term.is_some());
-    let since = first_term.map(|span| listed.max(span.start.saturating_add(1)));
+    let since = first_term.map(|span| listed.max(span.start.next()));
     let is_in_terms = |version| since.is_some_and(|since| (since..=answered).contains(&version));
     let in_terms = Vec::from_iter(own.iter().filter(|it| is_in_terms(it.0)));
-    let is_shared = |(version, sum): &&(u64, u32)| theirs.get(version) == Some(sum);
+    let is_shared = |(version, sum): &&(TreeVersion, u32)| theirs.get(version) == Some(sum);
     own.iter().any(replaces_committed) || !(in_terms.is_empty() || in_terms.iter().any(is_shared))
 }

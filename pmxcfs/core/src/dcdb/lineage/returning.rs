@@ -11,7 +11,7 @@ use crate::{
     dcdb::release::Release,
     memdb::Tree,
     merge::{Caution, Scope, Stretch, Uncertainty, earliest_fork, estimate_fork},
-    numbers::{SessionId, capped, non_zero},
+    numbers::{SessionId, TreeVersion, capped, non_zero},
     wire::lineage::{Claim, Lineage, OfflineKind, Span, Trust},
 };
 
@@ -49,20 +49,20 @@ pub(in crate::dcdb) struct LocalTree<'a> {
     pub(in crate::dcdb) tree: &'a Tree,
     pub(in crate::dcdb) lineage: &'a Lineage,
     /// The changes up to this version are known to be committed.
-    pub(in crate::dcdb) committed: u64,
+    pub(in crate::dcdb) committed: TreeVersion,
     /// No caller was told of a later change.
-    pub(in crate::dcdb) maybe_confirmed: u64,
+    pub(in crate::dcdb) maybe_confirmed: TreeVersion,
     /// The changes up to this version are known to be in the order of the ring, if that is recorded.
-    pub(in crate::dcdb) proven: Option<u64>,
+    pub(in crate::dcdb) proven: Option<TreeVersion>,
 }
 
 /// See [`plan`].
 #[derive(Debug)]
 pub(in crate::dcdb) struct MergePlan {
     /// The fork, and which of the changes after it are merged.
-    pub(in crate::dcdb) merge: Option<(u64, Scope)>,
+    pub(in crate::dcdb) merge: Option<(TreeVersion, Scope)>,
     /// See [`estimate_fork`].
-    pub(in crate::dcdb) estimate: u64,
+    pub(in crate::dcdb) estimate: TreeVersion,
     /// Which other differences become conflicts.
     pub(in crate::dcdb) doubt: Uncertainty,
     /// The sessions that made the changes to merge.
@@ -70,7 +70,7 @@ pub(in crate::dcdb) struct MergePlan {
     /// Why only some of those changes can be applied.
     pub(in crate::dcdb) caution: Option<Caution>,
     /// The new tree is known to have all changes of the old one up to this version.
-    pub(in crate::dcdb) kept: u64,
+    pub(in crate::dcdb) kept: TreeVersion,
     /// Whether the new tree has left their last common session at the version of the old one.
     pub(in crate::dcdb) ends_alike: bool,
     /// Whether the lineages show that every change which a caller may know of is kept.
@@ -93,12 +93,12 @@ enum Case {
     /// The other nodes have lost their databases, and started over.
     Recreated,
     /// It has offline changes after this version, and no known past in common with the leader's.
-    OfflineAfter(u64),
+    OfflineAfter(TreeVersion),
     Repaired {
-        until: u64,
+        until: TreeVersion,
     },
     Unverified {
-        until: u64,
+        until: TreeVersion,
     },
 }
 
@@ -148,12 +148,12 @@ fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
 /// Compares a member's tree with the leader's.
 pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> MergePlan {
     let (own, lineage, theirs) = (old.tree, old.lineage, leader.lineage());
-    let version = own.root().version;
-    let known = theirs.and_then(|theirs| lineage.fork(version, theirs, new.root().version));
-    let kept = known.map_or(0, |fork| fork.version);
+    let version = own.version();
+    let known = theirs.and_then(|theirs| lineage.fork(version, theirs, new.version()));
+    let kept = known.map_or(TreeVersion::ZERO, |fork| fork.version);
     let (estimate, earliest) = (estimate_fork(own, new), earliest_fork(own, new).max(kept));
     // Without a common entry, these are two trees that never had a common base.
-    let is_related = |fork| fork > 0 || is_recreated(lineage, theirs);
+    let is_related = |fork| fork > TreeVersion::ZERO || is_recreated(lineage, theirs);
     let case = classify(old, leader, known);
     let merge = match case {
         Case::Overruled => Some((estimate, Scope::Takeover)),
@@ -162,7 +162,7 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         Case::Recreated => Some((estimate, Scope::Unverified { until: version })),
         Case::OfflineAfter(base) => {
             // Of the changes up to the base, the leader cannot have more than its version.
-            let fork = base.min(new.root().version);
+            let fork = base.min(new.version());
             // The others may have started over before this member had a term.
             let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
             let is_member =
@@ -173,7 +173,7 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         Case::Repaired { until } => {
             // A cluster that has started over has had none of these changes, however far it has come.
             let is_behind =
-                (leader.is_live || new.root().version >= until) && !is_recreated(lineage, theirs);
+                (leader.is_live || new.version() >= until) && !is_recreated(lineage, theirs);
             let fork = kept.max(estimate);
             let fork = match known.is_none() && is_behind {
                 true => before_local_changes(own, fork, until),
@@ -183,7 +183,11 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         }
         Case::Unverified { until } => {
             let fork = kept.max(estimate);
-            let until = if known.is_some() { until } else { 0 };
+            let until = if known.is_some() {
+                until
+            } else {
+                TreeVersion::ZERO
+            };
             is_related(fork).then_some((fork, Scope::Unverified { until }))
         }
     };
@@ -216,11 +220,16 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
 /// Whether `new` has no entry that contradicts `old`. A dropout has other changes under the same versions.
 pub(super) fn builds_on(new: &Tree, old: &Tree) -> bool {
     let mut entries = new.entries().values();
-    entries.all(|entry| entry.version > old.root().version || old.get(entry.inode) == Some(entry))
+    entries.all(|entry| entry.changed() > old.version() || old.get(entry.inode) == Some(entry))
 }
 
 /// Which changes the cluster may have had and undone. `estimate`: see [`estimate_fork`].
-fn caution(case: Case, last_online: u64, leader: &Leader, estimate: u64) -> Option<Caution> {
+fn caution(
+    case: Case,
+    last_online: TreeVersion,
+    leader: &Leader,
+    estimate: TreeVersion,
+) -> Option<Caution> {
     let may_be_dropout = |fork: Fork| {
         let proven = leader.claim.as_ref().filter(|_| fork.next_term.is_none());
         estimate < fork.version && proven.and_then(|it| it.proven) < Some(fork.version)
@@ -258,19 +267,19 @@ fn caution(case: Case, last_online: u64, leader: &Leader, estimate: u64) -> Opti
 }
 
 /// The sessions and versions that identify the changes to merge, for the receipt.
-fn sessions(own: LocalTree<'_>, case: Case, merge: Option<(u64, Scope)>) -> Vec<Stretch> {
-    let version = own.tree.root().version;
+fn sessions(own: LocalTree<'_>, case: Case, merge: Option<(TreeVersion, Scope)>) -> Vec<Stretch> {
+    let version = own.tree.version();
     let after = |fork| own.lineage.stretches(fork, version);
     let (estimate, scope) = merge.unzip();
     let estimate = estimate.unwrap_or(version);
     let until = match scope {
         Some(Scope::Repaired { until } | Scope::Unverified { until }) => until,
-        _ => 0,
+        _ => TreeVersion::ZERO,
     };
     // Changes without a known session are identified by the digest of the whole tree, so only an identical copy of the
     // tree is recognized as merged.
     let whole = || {
-        let name = name_of(sum_of(own.tree), version) ^ until.rotate_left(32);
+        let name = name_of(sum_of(own.tree), version) ^ until.0.rotate_left(32);
         Stretch::new(SessionId(name), version)
     };
     let mut named = match case {
@@ -293,10 +302,11 @@ fn doubt(
     new: &Tree,
     theirs: Option<&Lineage>,
     fork: Option<Fork>,
-    (earliest, estimate): (u64, u64),
+    (earliest, estimate): (TreeVersion, TreeVersion),
 ) -> Uncertainty {
     let repaired = theirs.and_then(|it| it.repaired);
-    let is_settled = |fork: &Fork| Some(fork.version) > repaired.max(own.lineage.repaired);
+    let last_repair = repaired.max(own.lineage.repaired).unwrap_or_default();
+    let is_settled = |fork: &Fork| fork.version > last_repair;
     if let (Trust::Verified, Some(fork)) = (own.lineage.trust, fork.filter(is_settled)) {
         // The leader lacks a term of this tree. Either nothing was committed in it, or its disks were lost.
         let is_open = fork.has_later_term && own.maybe_confirmed > fork.version;
@@ -305,8 +315,10 @@ fn doubt(
             ..Uncertainty::NONE
         };
     }
-    let common = fork.map_or(0, |it| it.version).max(estimate);
-    if common == 0 {
+    let common = fork
+        .map_or(TreeVersion::ZERO, |it| it.version)
+        .max(estimate);
+    if common == TreeVersion::ZERO {
         // These trees never had a common base.
         return Uncertainty::NONE;
     }
@@ -324,13 +336,13 @@ fn doubt(
                 };
                 it.term.is_none()
                     || it.spans.first().is_some_and(is_other)
-                    || has_other_changes(own.tree, new, common + 1..=own.committed)
+                    || has_other_changes(own.tree, new, common.next()..=own.committed)
             };
             let is_overruled = own.lineage.term.is_some() && theirs.is_some_and(has_other_past);
             fork.is_none() && (is_overruled || is_cluster_damaged || is_own_damaged)
         }
         // A higher version suggests changes that the leader lacks.
-        Trust::Unverified { .. } => own.tree.root().version > new.root().version,
+        Trust::Unverified { .. } => own.tree.version() > new.version(),
     };
     Uncertainty {
         above: is_uncertain.then_some(earliest),
@@ -342,10 +354,10 @@ fn doubt(
 
 /// Whether the entries of `new` show that it had other changes than `own` in `versions`. The range must lie above the
 /// versions of all common entries.
-fn has_other_changes(own: &Tree, new: &Tree, versions: RangeInclusive<u64>) -> bool {
+fn has_other_changes(own: &Tree, new: &Tree, versions: RangeInclusive<TreeVersion>) -> bool {
     new.entries().values().any(|entry| {
-        let is_unknown = versions.contains(&entry.inode.0) && own.get(entry.inode).is_none();
-        is_unknown || versions.contains(&entry.version)
+        let is_unknown = versions.contains(&entry.created()) && own.get(entry.inode).is_none();
+        is_unknown || versions.contains(&entry.changed())
     })
 }
 
@@ -356,9 +368,9 @@ fn doubt_dropout(
     own: LocalTree<'_>,
     leader: &Leader,
     fork: Fork,
-    estimate: u64,
+    estimate: TreeVersion,
 ) {
-    let (lineage, version) = (own.lineage, own.tree.root().version);
+    let (lineage, version) = (own.lineage, own.tree.version());
     let base = lineage.offline.map_or(version, |offline| offline.base);
     let proven = own.proven.filter(|it| *it < base);
     let last_online = lineage.last_online(version);
@@ -366,12 +378,13 @@ fn doubt_dropout(
     doubt.unproven = Some((agreed, last_online));
     let claimed = leader.claim.as_ref().and_then(|it| it.proven);
     let theirs = fork.other_unproven_after.or(claimed);
-    let not_before_estimate = |start: u64| start.max(estimate);
+    let not_before_estimate = |start: TreeVersion| start.max(estimate);
     // After these versions, the leader may lack changes that callers were told of.
     let starts = [
         // A minority has answered what the session before it left open.
-        Some(base)
-            .filter(|base| !fork.is_at_start && (base + 1..=last_online).contains(&fork.version)),
+        Some(base).filter(|base| {
+            !fork.is_at_start && (base.next()..=last_online).contains(&fork.version)
+        }),
         // Another member of a minority may have answered changes that are not proven.
         fork.disputed_after,
         // A new term proves the tree with which it begins, but the leader has not taken part in this
@@ -399,10 +412,10 @@ fn doubt_dropout(
 
 /// The version between `fork` and `until` after which only local mode has changed the tree. No other tree can have
 /// those later changes, however high its version.
-fn before_local_changes(own: &Tree, fork: u64, until: u64) -> u64 {
+fn before_local_changes(own: &Tree, fork: TreeVersion, until: TreeVersion) -> TreeVersion {
     let entries = own.entries().values();
-    let ordered = entries.filter(|it| it.version <= until && it.writer != 0);
-    ordered.map(|it| it.version).fold(fork, u64::max)
+    let ordered = entries.filter(|it| it.changed() <= until && it.writer != 0);
+    ordered.map(|it| it.changed()).fold(fork, TreeVersion::max)
 }
 
 impl MergePlan {
@@ -410,7 +423,7 @@ impl MergePlan {
         cluster's tree replaces it, a copy of the old database is kept in the backup directory";
 
     /// The plan for a tree of this version if the leader's tree has all of its changes.
-    pub(super) fn nothing(version: u64) -> Self {
+    pub(super) fn nothing(version: TreeVersion) -> Self {
         Self {
             merge: None,
             estimate: version,
@@ -459,7 +472,7 @@ mod tests {
         tree
     }
 
-    fn lineage(session: u64, start: u64, term: u64) -> Lineage {
+    fn lineage(session: u64, start: TreeVersion, term: u64) -> Lineage {
         let term = Term::new(term);
         Lineage {
             term,
@@ -476,18 +489,18 @@ mod tests {
     #[test]
     fn stored_change_that_no_common_session_explains_is_doubted() {
         let (old, new) = (tree(&["common", "own"]), tree(&["common", "theirs"]));
-        let common = old.root().version - 1;
+        let common = old.version().previous();
         let own = LocalTree {
             tree: &old,
             lineage: &lineage(1, common, 3),
-            committed: 0,
-            maybe_confirmed: common + 1,
+            committed: TreeVersion::ZERO,
+            maybe_confirmed: common.next(),
             proven: None,
         };
         for (start, term, above) in [
             (common, 4, Some(common)),
-            (common + 1, 3, Some(common)),
-            (common + 1, 4, None),
+            (common.next(), 3, Some(common)),
+            (common.next(), 4, None),
         ] {
             let mut leader = Leader::default();
             leader.claim.get_or_insert_default().lineage = lineage(2, start, term);
@@ -506,19 +519,19 @@ mod tests {
             tree(&["common", "own", "same"]),
             tree(&["common", "missed", "same"]),
         );
-        let base = new.root().version - 2;
-        let mut forced = lineage(1, 0, 1);
+        let base = new.version().previous().previous();
+        let mut forced = lineage(1, TreeVersion::ZERO, 1);
         let kind = OfflineKind::Forced;
         forced.offline = Some(Offline { kind, base });
         let own = LocalTree {
             tree: &old,
             lineage: &forced,
-            committed: base + 2,
-            maybe_confirmed: base + 2,
+            committed: base.next().next(),
+            maybe_confirmed: base.next().next(),
             proven: Some(base),
         };
         let mut leader = Leader::default();
-        leader.claim.get_or_insert_default().lineage = lineage(1, 0, 1);
+        leader.claim.get_or_insert_default().lineage = lineage(1, TreeVersion::ZERO, 1);
         assert_eq!(plan(own, &new, &leader).doubt.above, Some(base));
     }
 
@@ -536,21 +549,23 @@ mod tests {
             (Some(7), "other", true),
             (None, "other", false),
         ] {
-            let (kind, base) = (OfflineKind::Forced, 1);
+            let (kind, base) = (OfflineKind::Forced, TreeVersion(1));
             let own = LocalTree {
                 tree: &old,
                 lineage: &Lineage {
                     cluster,
-                    trust: Trust::Unverified { until: 0 },
+                    trust: Trust::Unverified {
+                        until: TreeVersion::ZERO,
+                    },
                     offline: Some(Offline { kind, base }),
                     ..lineage(1, base, 0)
                 },
-                committed: old.root().version,
-                maybe_confirmed: old.root().version,
+                committed: old.version(),
+                maybe_confirmed: old.version(),
                 proven: None,
             };
             let mut leader = Leader::default();
-            leader.claim.get_or_insert_default().lineage = lineage(2, 0, 1);
+            leader.claim.get_or_insert_default().lineage = lineage(2, TreeVersion::ZERO, 1);
             let merge = plan(own, &with_conf(&[], conf), &leader).merge;
             assert_eq!(merge.is_some(), is_merged, "{cluster:?} {conf}");
         }
@@ -563,22 +578,22 @@ mod tests {
             tree(&["common", "own", "later"]),
             tree(&["common", "missed"]),
         );
-        let fork = new.root().version;
-        let mut promised = lineage(1, 0, 1);
-        promised.spans.extend(lineage(2, fork + 1, 2).spans);
+        let fork = new.version();
+        let mut promised = lineage(1, TreeVersion::ZERO, 1);
+        promised.spans.extend(lineage(2, fork.next(), 2).spans);
         let own = LocalTree {
             tree: &old,
             lineage: &promised,
-            committed: fork + 1,
-            maybe_confirmed: fork + 1,
-            proven: Some(fork + 1),
+            committed: fork.next(),
+            maybe_confirmed: fork.next(),
+            proven: Some(fork.next()),
         };
         let mut leader = Leader::default();
-        leader.claim.get_or_insert_default().lineage = lineage(1, 0, 1);
+        leader.claim.get_or_insert_default().lineage = lineage(1, TreeVersion::ZERO, 1);
         let doubt = plan(own, &new, &leader).doubt;
         assert_eq!(
             (doubt.above.unwrap(), doubt.unproven.unwrap().0),
-            (fork - 1, fork - 1)
+            (fork.previous(), fork.previous())
         );
     }
 }

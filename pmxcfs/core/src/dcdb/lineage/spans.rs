@@ -4,7 +4,7 @@
 
 use crate::{
     merge::Stretch,
-    numbers::{SessionId, Term},
+    numbers::{SessionId, Term, TreeVersion},
     wire::lineage::{Lineage, Offline, Span},
 };
 
@@ -16,11 +16,11 @@ const SPANS_MIN: usize = 64;
 /// The last state that two trees have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fork {
-    pub(super) version: u64,
+    pub(super) version: TreeVersion,
     /// The last version that this tree has from the last common session.
-    pub(super) session_end: u64,
+    pub(super) session_end: TreeVersion,
     /// The same for the other tree.
-    pub(super) other_end: u64,
+    pub(super) other_end: TreeVersion,
     /// Whether the other tree has changes after the fork.
     pub(super) has_other_gone_on: bool,
     /// Whether this tree has been that of a majority in a later session.
@@ -30,12 +30,12 @@ pub(super) struct Fork {
     /// Whether the other lineage has forgotten the sessions that would show a later fork.
     pub(super) is_forgotten: bool,
     /// The start of the last common session, if it was a majority's and this tree has begun another term since.
-    pub(super) unproven_after: Option<u64>,
+    pub(super) unproven_after: Option<TreeVersion>,
     /// The version after which the other tree has unproven changes of that session.
-    pub(super) other_unproven_after: Option<u64>,
+    pub(super) other_unproven_after: Option<TreeVersion>,
     /// The version after which this tree has unproven changes of that session, if it is before the fork and another
     /// member of a minority may have answered their callers.
-    pub(super) disputed_after: Option<u64>,
+    pub(super) disputed_after: Option<TreeVersion>,
     /// Whether the last common session had no majority, or was degraded.
     pub(super) is_offline: bool,
     /// Whether the last common session began at the fork. The trees were then known to be equal: a synchronization has
@@ -79,13 +79,13 @@ impl Lineage {
     }
 
     /// The spans of a tree with this version, each with its last version.
-    fn with_ends(&self, version: u64) -> impl Iterator<Item = (&Span, u64)> {
+    fn with_ends(&self, version: TreeVersion) -> impl Iterator<Item = (&Span, TreeVersion)> {
         let ends = self.spans.iter().skip(1).map(|next| next.start);
         self.spans.iter().zip(ends.chain([version]))
     }
 
     /// Notes that the changes of majorities after `proven` are unproven, in a tree of this version.
-    pub(super) fn leave_unproven(&mut self, proven: u64, version: u64) {
+    pub(super) fn leave_unproven(&mut self, proven: TreeVersion, version: TreeVersion) {
         let spans = self
             .with_ends(version)
             .filter(|(span, _)| span.term.is_some());
@@ -96,7 +96,7 @@ impl Lineage {
     }
 
     /// Notes that all members of a session have its changes up to `proven`. It has ended at `end`.
-    pub(super) fn prove(&mut self, session: SessionId, proven: u64, end: u64) {
+    pub(super) fn prove(&mut self, session: SessionId, proven: TreeVersion, end: TreeVersion) {
         if proven >= end {
             self.unproven.remove(&session);
         } else if let Some(after) = self.unproven.get_mut(&session) {
@@ -106,7 +106,7 @@ impl Lineage {
 
     /// The last version that was made before the node went offline, for a tree of this version. It is above
     /// the base if a minority has acknowledged changes that the session before it left open.
-    pub(super) fn last_online(&self, version: u64) -> u64 {
+    pub(super) fn last_online(&self, version: TreeVersion) -> TreeVersion {
         let Some(Offline { base, .. }) = self.offline else {
             return version;
         };
@@ -118,7 +118,7 @@ impl Lineage {
 
     /// The last version that a repair or another program may have made, in an unverified tree of this version.
     /// Majorities and offline changes have made the rest.
-    pub(super) fn last_unrecorded(&self, version: u64) -> u64 {
+    pub(super) fn last_unrecorded(&self, version: TreeVersion) -> TreeVersion {
         let online = self.offline.map_or(version, |offline| offline.base);
         let is_offline = |span: &&Span| self.offline.is_some() && span.start >= online;
         let spans = self.spans.iter().rev().skip_while(is_offline);
@@ -128,12 +128,12 @@ impl Lineage {
     }
 
     /// The sessions that have changed the tree between two versions, except those from before the last repair.
-    pub(super) fn stretches(&self, after: u64, version: u64) -> Vec<Stretch> {
+    pub(super) fn stretches(&self, after: TreeVersion, version: TreeVersion) -> Vec<Stretch> {
         let spans = self.with_ends(version);
         let later = spans.filter(|(span, end)| {
             *end > span.start.max(after) && Some(span.start) >= self.repaired
         });
-        let stretch = |(span, end): (&Span, u64)| Stretch {
+        let stretch = |(span, end): (&Span, TreeVersion)| Stretch {
             session: span.session,
             end,
             proven: self
@@ -145,8 +145,13 @@ impl Lineage {
     }
 
     /// Where the tree with this lineage and version forked from another one, if the lineages show it.
-    pub(super) fn fork(&self, version: u64, other: &Self, other_version: u64) -> Option<Fork> {
-        let end = |spans: &[Span], at: usize, version: u64| {
+    pub(super) fn fork(
+        &self,
+        version: TreeVersion,
+        other: &Self,
+        other_version: TreeVersion,
+    ) -> Option<Fork> {
+        let end = |spans: &[Span], at: usize, version: TreeVersion| {
             spans
                 .get(at + 1)
                 .map_or(version, |next| next.start.min(version))
@@ -188,7 +193,7 @@ impl Lineage {
     }
 
     /// The fork if the other lineage has forgotten all sessions of this one.
-    fn fork_before(&self, version: u64, other: &Self) -> Option<Fork> {
+    fn fork_before(&self, version: TreeVersion, other: &Self) -> Option<Fork> {
         let oldest = other.spans.first()?;
         let version = self.offline.map_or(version, |offline| offline.base);
         let is_forgotten = other.spans.len() >= SPANS_MIN
@@ -215,7 +220,7 @@ impl Lineage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::lineage::OfflineKind;
+    use crate::{numbers::TreeVersion as V, wire::lineage::OfflineKind};
 
     fn lineage(spans: impl IntoIterator<Item = (u64, u64)>) -> Lineage {
         let mut lineage = Lineage::default();
@@ -223,7 +228,7 @@ mod tests {
             lineage.term = Term::new(session);
             lineage.enter(Span {
                 session: SessionId(session),
-                start,
+                start: V(start),
                 term: Term::new(session),
             });
         }
@@ -236,12 +241,12 @@ mod tests {
             lineage([(1, 3), (2, 10)]),
             lineage([(1, 3), (2, 10), (3, 15)]),
         );
-        let fork = |version| away.fork(version, &cluster, 40).unwrap();
-        assert_eq!((fork(12).version, fork(17).version), (12, 15));
-        assert_eq!(fork(17).next_term, Term::new(3));
+        let fork = |version| away.fork(version, &cluster, V(40)).unwrap();
+        assert_eq!((fork(V(12)).version, fork(V(17)).version), (V(12), V(15)));
+        assert_eq!(fork(V(17)).next_term, Term::new(3));
         let offline = lineage([(1, 3), (2, 10), (9, 12)]);
-        assert_eq!(offline.fork(50, &cluster, 40).unwrap().version, 12);
-        assert_eq!(lineage([(8, 3)]).fork(5, &cluster, 40), None);
+        assert_eq!(offline.fork(V(50), &cluster, V(40)).unwrap().version, V(12));
+        assert_eq!(lineage([(8, 3)]).fork(V(5), &cluster, V(40)), None);
     }
 
     #[test]
@@ -249,30 +254,30 @@ mod tests {
         let mut lineage = lineage([(1, 15), (2, 15), (3, 17), (4, 18)]);
         (lineage.spans[0].term, lineage.spans[3].term) = (None, None);
         let kind = OfflineKind::Forced;
-        lineage.offline = Some(Offline { kind, base: 15 });
-        assert_eq!(lineage.last_online(30), 18);
+        lineage.offline = Some(Offline { kind, base: V(15) });
+        assert_eq!(lineage.last_online(V(30)), V(18));
     }
 
     #[test]
     fn other_programs_have_made_nothing_since_the_last_terms_began() {
         let mut lineage = lineage([(1, 3), (2, 10), (3, 15), (4, 17), (5, 20)]);
         lineage.spans[1].term = None;
-        assert_eq!(lineage.last_unrecorded(30), 15);
+        assert_eq!(lineage.last_unrecorded(V(30)), V(15));
         lineage.spans[4].term = None;
-        assert_eq!(lineage.last_unrecorded(30), 30);
+        assert_eq!(lineage.last_unrecorded(V(30)), V(30));
         let kind = OfflineKind::Forced;
-        lineage.offline = Some(Offline { kind, base: 20 });
-        assert_eq!(lineage.last_unrecorded(30), 15);
-        lineage.repaired = Some(18);
-        assert_eq!(lineage.last_unrecorded(30), 18);
+        lineage.offline = Some(Offline { kind, base: V(20) });
+        assert_eq!(lineage.last_unrecorded(V(30)), V(15));
+        lineage.repaired = Some(V(18));
+        assert_eq!(lineage.last_unrecorded(V(30)), V(18));
     }
 
     #[test]
     fn idle_sessions_push_out_nothing() {
         let away = lineage([(1, 3)]);
         let cluster = lineage([(1, 3)].into_iter().chain((2..500).map(|it| (it, 7))));
-        let fork = away.fork(9, &cluster, 7).unwrap();
-        assert_eq!((fork.version, fork.next_term), (7, Term::new(2)));
+        let fork = away.fork(V(9), &cluster, V(7)).unwrap();
+        assert_eq!((fork.version, fork.next_term), (V(7), Term::new(2)));
     }
 
     #[test]
@@ -280,7 +285,7 @@ mod tests {
         let away = lineage([(1, 10)]);
         let cluster = lineage((1..900).map(|session| (session, 10 * session)));
         assert_eq!(cluster.spans.len(), SPANS_MAX);
-        assert_eq!(away.fork(15, &cluster, 9000).unwrap().version, 15);
-        assert_eq!(away.fork(8990, &cluster, 9000), None);
+        assert_eq!(away.fork(V(15), &cluster, V(9000)).unwrap().version, V(15));
+        assert_eq!(away.fork(V(8990), &cluster, V(9000)), None);
     }
 }

@@ -30,7 +30,7 @@ use super::{
     release::{Feature, Release},
 };
 use crate::{
-    numbers::{SessionId, Term, capped},
+    numbers::{SessionId, Term, TreeVersion, capped},
     wire::{
         MemberId,
         direct::{Position, Report},
@@ -74,9 +74,9 @@ pub(super) enum Owed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     Promise,
-    Apply(u64),
-    Show(u64),
-    Sync(u64),
+    Apply(TreeVersion),
+    Show(TreeVersion),
+    Sync(TreeVersion),
 }
 
 /// Tells whether a member holds a read lease.
@@ -93,7 +93,7 @@ struct Peer {
     /// A report about a version that this member has yet to reach.
     early: Option<Report>,
     /// Set while the peer is skipped: the version that it must show before callers wait for it again.
-    skipped: Option<u64>,
+    skipped: Option<TreeVersion>,
 }
 
 impl Peer {
@@ -138,23 +138,23 @@ pub(super) struct Session {
     /// Those whose last direct report has a version that they do not show yet, or that this member lacks.
     reporting: BTreeSet<MemberId>,
     /// The highest version that another member wants to be durable.
-    wanted: u64,
+    wanted: TreeVersion,
     legacy: Vec<MemberId>,
     /// The version that legacy members are assumed to have stored.
-    presumed: u64,
+    presumed: TreeVersion,
     /// The progress in this member's last note that the ring has delivered back to it.
     pub(super) returned: Progress,
     /// The number of that note.
     pub(super) returned_count: u64,
     /// The version of the tree at the start of the session.
-    start: u64,
+    start: TreeVersion,
     chain: Chain,
     /// The highest version that may be shown to readers.
-    committed: u64,
+    committed: TreeVersion,
     /// The highest version that a writer has called committed.
-    told: u64,
+    told: TreeVersion,
     /// The highest proven version; `None` if notes in the ring count without a proof.
-    proven: Option<u64>,
+    proven: Option<TreeVersion>,
 }
 
 impl Session {
@@ -190,15 +190,15 @@ impl Session {
             peers: confirming.iter().map(|id| (*id, Peer::default())).collect(),
             legacy,
             reporting: BTreeSet::new(),
-            wanted: 0,
-            presumed: 0,
+            wanted: TreeVersion::ZERO,
+            presumed: TreeVersion::ZERO,
             returned: Progress::default(),
             returned_count: 0,
-            start: 0,
+            start: TreeVersion::ZERO,
             chain: Chain::default(),
-            committed: 0,
-            told: 0,
-            proven: needs_proofs.then_some(0),
+            committed: TreeVersion::ZERO,
+            told: TreeVersion::ZERO,
+            proven: needs_proofs.then_some(TreeVersion::ZERO),
         }
     }
 
@@ -245,28 +245,28 @@ impl Session {
     }
 
     /// This member has the leader's tree, at this version.
-    pub(super) fn begin(&mut self, version: u64) {
+    pub(super) fn begin(&mut self, version: TreeVersion) {
         (self.start, self.chain) = (version, Chain::starting_at(version));
         self.prove(version);
     }
 
     /// A poll has named this version.
-    pub(super) fn prove(&mut self, version: u64) {
+    pub(super) fn prove(&mut self, version: TreeVersion) {
         self.proven = self.proven.map(|proven| proven.max(version));
     }
 
     /// The highest proven version; `None` if this session needs no proofs.
-    pub(super) fn proven(&self) -> Option<u64> {
+    pub(super) fn proven(&self) -> Option<TreeVersion> {
         self.proven
     }
 
     /// The message with this sender and sequence number has led to a new version.
-    pub(super) fn applied(&mut self, version: u64, from: MemberId, count: u64) {
+    pub(super) fn applied(&mut self, version: TreeVersion, from: MemberId, count: u64) {
         if !self.allows_direct() {
             return;
         }
         self.chain
-            .extend(version, from, count, self.proven.unwrap_or(0));
+            .extend(version, from, count, self.proven.unwrap_or_default());
         let mut has_news = false;
         for member in &self.reporting {
             if let Some(peer) = self.peers.get_mut(member)
@@ -282,7 +282,7 @@ impl Session {
     }
 
     /// See [`Chain::near`].
-    pub(super) fn position(&self, version: u64) -> Position {
+    pub(super) fn position(&self, version: TreeVersion) -> Position {
         self.chain.near(version)
     }
 
@@ -320,14 +320,14 @@ impl Session {
     }
 
     /// A writer has announced that this version is committed, after checking this member's digest.
-    pub(super) fn handle_commit(&mut self, version: u64) {
+    pub(super) fn handle_commit(&mut self, version: TreeVersion) {
         self.told = self.told.max(version.min(self.chain.last().version));
         self.committed = self.committed.max(self.told);
     }
 
     /// The members that do not show a committed version yet, each with the version to announce to it as committed. That
     /// is never above the version that the member has reported directly.
-    pub(super) fn unaware(&self) -> impl Iterator<Item = (MemberId, u64)> {
+    pub(super) fn unaware(&self) -> impl Iterator<Item = (MemberId, TreeVersion)> {
         self.reporting.iter().filter_map(|member| {
             let peer = self.peers.get(member)?;
             let version = self.committed.min(peer.reported.applied.version);
@@ -352,7 +352,10 @@ impl Session {
                     (self.returned, self.returned_count) = (progress, count);
                 } else if std::mem::replace(&mut peer.noted, progress).wanted != progress.wanted {
                     let others = self.peers.iter().filter(|(id, _)| **id != self.own);
-                    self.wanted = others.map(|(_, it)| it.noted.wanted).max().unwrap_or(0);
+                    self.wanted = others
+                        .map(|(_, it)| it.noted.wanted)
+                        .max()
+                        .unwrap_or_default();
                 }
                 if progress.stored > self.committed {
                     self.update_committed();
@@ -387,22 +390,25 @@ impl Session {
     }
 
     /// The highest version that a majority has reached.
-    fn of_majority(&self, reached: impl Fn(&Peer) -> u64) -> u64 {
+    fn of_majority(&self, reached: impl Fn(&Peer) -> TreeVersion) -> TreeVersion {
         let presumed = self.legacy.iter().filter(|_| self.kind == Kind::Mixed);
         let peers = self.peers.iter();
-        let mut all: Vec<(u64, u32)> = peers
+        let mut all: Vec<(TreeVersion, u32)> = peers
             .map(|(member, peer)| (reached(peer), member.node))
             .chain(presumed.map(|member| (self.presumed, member.node)))
             .collect();
         all.sort_unstable_by(|a, b| b.cmp(a));
         let last = self.votes.majority_at(all.iter().map(|(_, node)| *node));
         last.and_then(|at| all.get(at))
-            .map_or(0, |(version, _)| *version)
+            .map_or(TreeVersion::ZERO, |(version, _)| *version)
     }
 
     fn update_committed(&mut self) {
         if self.kind.is_offline() {
-            self.committed = self.peers.get(&self.own).map_or(0, |own| own.noted.stored);
+            self.committed = self
+                .peers
+                .get(&self.own)
+                .map_or(TreeVersion::ZERO, |own| own.noted.stored);
             return;
         }
         self.committed = self.told.max(self.of_majority(|it| it.noted.stored));
@@ -420,27 +426,27 @@ impl Session {
     }
 
     /// The highest version that all other members have reported directly.
-    fn unanimous(&self) -> u64 {
+    fn unanimous(&self) -> TreeVersion {
         let others = self.peers.iter().filter(|(id, _)| **id != self.own);
         let applied = others.map(|(_, it)| it.reported.applied.version);
-        applied.min().unwrap_or(0)
+        applied.min().unwrap_or_default()
     }
 
     /// In an offline session, the other nodes, each with the version that it has reported. Up to that version the
     /// node has the same changes as this one, even if the ring breaks.
-    pub(super) fn reports(&self) -> impl Iterator<Item = (u32, u64)> {
+    pub(super) fn reports(&self) -> impl Iterator<Item = (u32, TreeVersion)> {
         let is_wanted = |id: &MemberId| self.kind.is_offline() && *id != self.own;
         let others = self.peers.iter().filter(move |(id, _)| is_wanted(id));
         others.map(|(id, it)| (id.node, it.noted.stored.max(self.start)))
     }
 
     /// In an offline session, the highest version that all other nodes have reported.
-    pub(super) fn reported(&self) -> Option<u64> {
+    pub(super) fn reported(&self) -> Option<TreeVersion> {
         self.reports().map(|(_, version)| version).min()
     }
 
     /// The highest version that may be shown to readers.
-    pub(super) fn committed(&self) -> u64 {
+    pub(super) fn committed(&self) -> TreeVersion {
         self.committed
     }
 
@@ -452,23 +458,23 @@ impl Session {
     }
 
     /// The highest version whose callers may be answered.
-    pub(super) fn confirmed(&self, has_lease: impl HasLease) -> u64 {
+    pub(super) fn confirmed(&self, has_lease: impl HasLease) -> TreeVersion {
         let shown = self.awaited(has_lease).map(|(_, progress)| progress.shown);
-        shown.fold(self.received(), u64::min)
+        shown.fold(self.received(), TreeVersion::min)
     }
 
     /// The highest committed version that legacy members are assumed to have too.
-    pub(super) fn received(&self) -> u64 {
+    pub(super) fn received(&self) -> TreeVersion {
         let presumed = (!self.legacy.is_empty()).then_some(self.presumed);
         capped(self.committed(), presumed)
     }
 
     /// The highest version that survives a power cut of all nodes.
-    pub(super) fn durable(&self, has_lease: impl HasLease) -> u64 {
+    pub(super) fn durable(&self, has_lease: impl HasLease) -> TreeVersion {
         match self.kind {
             Kind::Degraded(_) | Kind::Minority => {
                 let synced = self.awaited(has_lease).map(|(_, progress)| progress.synced);
-                synced.min().unwrap_or(0)
+                synced.min().unwrap_or_default()
             }
             Kind::Majority(_) | Kind::Mixed => {
                 let reported = self.of_majority(|it| it.progress().synced);
@@ -479,13 +485,14 @@ impl Session {
     }
 
     /// The highest version that a member wants to be durable.
-    pub(super) fn wanted(&self) -> u64 {
+    pub(super) fn wanted(&self) -> TreeVersion {
         let own = self.peers.get(&self.own);
-        own.map_or(0, |it| it.noted.wanted).max(self.wanted)
+        own.map_or(TreeVersion::ZERO, |it| it.noted.wanted)
+            .max(self.wanted)
     }
 
     /// The other members for which a caller of this version waits.
-    pub(super) fn late(&self, version: u64, has_lease: impl HasLease) -> Vec<MemberId> {
+    pub(super) fn late(&self, version: TreeVersion, has_lease: impl HasLease) -> Vec<MemberId> {
         let late = self.awaited(has_lease).filter(|(_, it)| it.shown < version);
         late.map(|(id, _)| id)
             .filter(|id| *id != self.own)
@@ -493,14 +500,14 @@ impl Session {
     }
 
     /// Whether the other members' notes in the ring commit this version without this member.
-    pub(super) fn is_stored_by_others(&self, version: u64) -> bool {
+    pub(super) fn is_stored_by_others(&self, version: TreeVersion) -> bool {
         let others = self.holders(version).filter(|member| *member != self.own);
         self.allows_direct() && self.votes.is_majority(others.map(|member| member.node))
     }
 
     /// Whether the other members' promises establish the term without this member.
     pub(super) fn is_promised_by_others(&self) -> bool {
-        self.is_stored_by_others(0)
+        self.is_stored_by_others(TreeVersion::ZERO)
     }
 
     /// The members that have yet to report this.
@@ -520,7 +527,7 @@ impl Session {
     }
 
     /// What the caller of this version waits for.
-    pub(super) fn stage(&self, version: u64) -> Stage {
+    pub(super) fn stage(&self, version: TreeVersion) -> Stage {
         match version > self.committed {
             true => Stage::Apply(version),
             false => Stage::Show(version),
@@ -528,7 +535,7 @@ impl Session {
     }
 
     /// The members that have begun the session on their disks, and have stored this version.
-    pub(super) fn holders(&self, version: u64) -> impl Iterator<Item = MemberId> {
+    pub(super) fn holders(&self, version: TreeVersion) -> impl Iterator<Item = MemberId> {
         let peers = self.peers.iter();
         peers
             .filter(move |(_, peer)| peer.noted.has_promised && peer.noted.stored >= version)
@@ -537,15 +544,15 @@ impl Session {
 
     /// Whether the member's disk counts as a copy: it has promised the term, and stored something since.
     pub(super) fn is_counted(&self, member: MemberId) -> bool {
-        self.holders(1).any(|holder| holder == member)
+        self.holders(TreeVersion(1)).any(|holder| holder == member)
     }
 
     /// The members whose disks are needed to establish the term, to commit `version`, or to make `wanted` durable. Each
     /// comes with what it owes, and with a counter that grows whenever its disk or the majority makes progress.
     pub(super) fn storing(
         &self,
-        version: u64,
-        wanted: u64,
+        version: TreeVersion,
+        wanted: TreeVersion,
         must_sync: impl HasLease,
     ) -> impl Iterator<Item = (MemberId, Owed, u64)> {
         let is_offline = self.kind.is_offline();
@@ -568,16 +575,20 @@ impl Session {
             } else if is_unpromised {
                 None
             } else if lacks_change {
-                let mark = self.committed().wrapping_add(progress.stored);
+                let mark = self.committed().0.wrapping_add(progress.stored.0);
                 Some((*member, Owed::Change, mark))
             } else {
-                lacks_sync.then_some((*member, Owed::Sync, durable.wrapping_add(progress.synced)))
+                lacks_sync.then_some((
+                    *member,
+                    Owed::Sync,
+                    durable.0.wrapping_add(progress.synced.0),
+                ))
             }
         })
     }
 
     /// The version that this member has to see before callers wait for it again.
-    pub(super) fn skipped(&self) -> Option<u64> {
+    pub(super) fn skipped(&self) -> Option<TreeVersion> {
         self.peers.get(&self.own)?.skipped
     }
 

@@ -18,6 +18,7 @@ use crate::{
         receipts::{Receipt, key_of},
         record::{self, DIR, Version},
     },
+    numbers::TreeVersion,
 };
 
 impl MergeQueue {
@@ -40,7 +41,7 @@ impl MergeQueue {
         }
 
         // Without changes too: an earlier copy of the tree may have some that were undone.
-        let may_undo = trees.has_all_writes() && trees.fork < trees.own.root().version;
+        let may_undo = trees.has_all_writes() && trees.fork < trees.own.version();
         let needs_receipt = !trees.sessions.is_empty() && (may_undo || !found.is_empty());
         if needs_receipt {
             self.next_row = self.next_row.max(batch.rows()[1].saturating_add(1));
@@ -85,7 +86,7 @@ impl MergeQueue {
         let past = batch.past(tree, trees.past, trees.lost_receipts);
         let repeated = self.changes.iter().filter(|(_, change)| {
             let entry = tree.find(change.from.as_ref().unwrap_or(&change.path));
-            let version = entry.map_or(0, |it| it.version);
+            let version = entry.map_or(TreeVersion::ABSENT, |it| it.changed());
             match change.phase {
                 _ if record::is_part(&change.path) => false,
                 Phase::Pending => past(change) != Past::New && !change.is_untouched(version),
@@ -166,7 +167,7 @@ impl MergeQueue {
     }
 
     /// The rows of the waiting changes that were made on top of later versions than this one.
-    pub(crate) fn on_top_of(&self, version: u64) -> Vec<u64> {
+    pub(crate) fn on_top_of(&self, version: TreeVersion) -> Vec<u64> {
         let is_on_top = |change: &OfflineChange| change.origin.is_some_and(|it| it.fork > version);
         let on_top = self.changes.iter().filter(|(_, change)| is_on_top(change));
         on_top.map(|(row, _)| *row).collect()
@@ -177,7 +178,9 @@ impl MergeQueue {
         self.changes.iter().filter_map(|(row, change)| {
             let entry = tree.find(change.from.as_ref().unwrap_or(&change.path));
             let is_unapplied = match change.phase {
-                Phase::Attempted { seen, .. } => seen == entry.map_or(0, |it| it.version),
+                Phase::Attempted { seen, .. } => {
+                    seen == entry.map_or(TreeVersion::ABSENT, |it| it.changed())
+                }
                 Phase::Creating { .. } => entry.is_none(),
                 Phase::Pending | Phase::Conflict(_) | Phase::Reverted => true,
             };
@@ -201,7 +204,7 @@ impl MergeQueue {
 fn is_echo(old: &OfflineChange, new: &OfflineChange, own: &Tree) -> bool {
     let is_fresh = |path| {
         let entry = own.find(path);
-        entry.is_some_and(|e| !e.is_dir() && e.inode.0 == e.version && e.writer != 0)
+        entry.is_some_and(|e| !e.is_dir() && e.created() == e.changed() && e.writer != 0)
     };
     let is_same = old.wanted == new.wanted && (old.expected == new.expected || new.is_conflict());
     let is_written = old.phase != Phase::Pending && old.wanted != Version::Absent;

@@ -13,6 +13,7 @@ use crate::{
         paths::ancestors,
         record::Version,
     },
+    numbers::TreeVersion,
 };
 
 /// Most changes in a chunk.
@@ -25,7 +26,7 @@ const CHUNK_PATH_BYTES: usize = 8 << 10;
 #[derive(Clone, Debug)]
 pub(super) struct Planned {
     pub(super) op: Op,
-    pub(super) condition: Option<u64>,
+    pub(super) condition: Option<TreeVersion>,
     /// The row that the outcome matters to.
     pub(super) row: Option<u64>,
     /// Whether success finishes the row.

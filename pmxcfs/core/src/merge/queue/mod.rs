@@ -24,6 +24,7 @@ use super::receipts::{Receipt, Receipts};
 use super::record::{DIR, Record, Version, is_part};
 use super::{Context, Outcome, Rows, Step, detect};
 use crate::memdb::{Op, Tree, components, printable};
+use crate::numbers::TreeVersion;
 
 /// A refusal can be due to a concurrent change. After this many, it is taken as final.
 const MAX_REFUSALS: u8 = 3;
@@ -316,7 +317,7 @@ impl MergeQueue {
     /// A creation is known to have had no effect, which the tree cannot show.
     fn withdraw(&mut self, planned: &Planned) {
         let change = planned.row.and_then(|row| self.changes.get_mut(&row));
-        if let Some(change) = change.filter(|_| planned.condition == Some(0)) {
+        if let Some(change) = change.filter(|_| planned.condition == Some(TreeVersion::ABSENT)) {
             change.phase = Phase::Pending;
         }
     }
@@ -381,7 +382,7 @@ impl MergeQueue {
         let conflicts = self.conflicts.iter().map(|(_, change)| change);
         let open = conflicts.filter(|it| !it.is_takeover && !is_moot(it, tree));
         let fork = origins.iter().flatten().map(|origin| origin.fork).min();
-        let others = |(fork, batch): (u64, &Batch)| reassigned(tree, fork, &batch.marks);
+        let others = |(fork, batch): (TreeVersion, &Batch)| reassigned(tree, fork, &batch.marks);
         Disputed {
             listed: open.filter_map(guest_of).collect(),
             reassigned: fork
@@ -529,7 +530,9 @@ impl MergeQueue {
     /// Leaves out what has changed since the plan: not all members may honour conditions.
     fn submit(&mut self, mut ops: Vec<Planned>, tree: &Tree) -> Option<Step> {
         ops.retain(|planned| {
-            let version = tree.find(planned.op.path()).map_or(0, |e| e.version);
+            let version = tree
+                .find(planned.op.path())
+                .map_or(TreeVersion::ABSENT, |e| e.changed());
             let is_current = planned.condition.is_none_or(|seen| seen == version);
             if !is_current {
                 self.withdraw(planned);

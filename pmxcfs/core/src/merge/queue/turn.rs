@@ -7,6 +7,7 @@ use super::MergeQueue;
 use crate::{
     memdb::Tree,
     merge::{Rows, paths::RECEIPTS},
+    numbers::TreeVersion,
 };
 
 /// Seconds without a new receipt after which the earlier members count as failed. A daemon restarts in less.
@@ -18,9 +19,9 @@ const STAGGER: u64 = 2;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turn {
     /// The version of the tree that it has adopted, unless it has restarted since.
-    adopted: Option<u64>,
+    adopted: Option<TreeVersion>,
     /// The version of the receipts.
-    receipts: Option<u64>,
+    receipts: Option<TreeVersion>,
     /// Seconds with quorum since they last changed.
     stalled: u64,
 }
@@ -33,7 +34,7 @@ impl MergeQueue {
         };
         batch.earlier = earlier as u64;
         self.turn = Turn {
-            adopted: Some(tree.root().version),
+            adopted: Some(tree.version()),
             ..Turn::default()
         };
         vec![batch.steps_row()]
@@ -46,7 +47,7 @@ impl MergeQueue {
 
     /// Whether an earlier member has taken a step since the last [`Self::next`].
     pub(crate) fn has_news(&self, tree: &Tree) -> bool {
-        self.is_waiting() && tree.find(RECEIPTS).map(|entry| entry.version) != self.turn.receipts
+        self.is_waiting() && tree.find(RECEIPTS).map(|entry| entry.changed()) != self.turn.receipts
     }
 
     /// Ends the wait if the earlier members have finished or stalled.
@@ -55,7 +56,7 @@ impl MergeQueue {
             return;
         };
         let turn = &mut self.turn;
-        let version = tree.find(RECEIPTS).map(|entry| entry.version);
+        let version = tree.find(RECEIPTS).map(|entry| entry.changed());
         let has_changed = std::mem::replace(&mut turn.receipts, version) != version;
         turn.stalled = if has_changed { 0 } else { turn.stalled + 1 };
         let is_finished = batch.rivals(tree).all.iter().any(|rival| {

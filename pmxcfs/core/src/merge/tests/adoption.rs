@@ -82,14 +82,14 @@ fn deletion_is_listed_if_another_merge_brings_the_file_beyond_a_split() {
 #[test]
 fn file_that_a_dropout_has_deleted_does_not_return_through_a_third_tree() {
     let mut w = World::new(away().base);
-    let (mut dropout, proven) = (w.base.clone(), w.base.root().version);
+    let (mut dropout, proven) = (w.base.clone(), w.base.version());
     Editor(&mut dropout, 1).run(&create("file")).rm("file");
     w.session = Some(7);
     w.offline().mkdir("missed").run(&create("file"));
     w.merge(Scope::All, true);
     w.past = vec![Stretch {
         proven,
-        ..Stretch::new(SessionId(7), proven + 1)
+        ..Stretch::new(SessionId(7), proven.next())
     }];
     give_up_cluster(&mut w, dropout);
     w.finish();

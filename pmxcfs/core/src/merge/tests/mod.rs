@@ -19,7 +19,7 @@ use super::{
     Context, Divergence, MergeQueue, Outcome, Returner, Rows, Scope, Step, Stretch, Uncertainty,
 };
 use crate::memdb::{Op, Stamp, Tree};
-use crate::numbers::SessionId;
+use crate::numbers::{SessionId, TreeVersion};
 
 /// Node ID of the node that returns, n3.
 const OWN: u32 = 3;
@@ -135,13 +135,13 @@ impl World {
     }
 
     fn add(&mut self, scope: Scope, has_base: bool) {
-        let end = self.own.root().version;
+        let end = self.own.version();
         let stretch = self.session.map(|id| Stretch::new(SessionId(id), end));
         let sessions = [&self.earlier, stretch.as_slice()].concat();
         let trees = Divergence {
             own: &self.own,
             cluster: &self.cluster,
-            fork: self.base.root().version,
+            fork: self.base.version(),
             estimate: super::estimate_fork(&self.own, &self.cluster),
             doubt: self.doubt,
             base: has_base.then_some(&self.base),
@@ -178,9 +178,9 @@ impl World {
         self.queue.next(&self.cluster, &node)
     }
 
-    fn apply(&mut self, op: &Op, condition: Option<u64>) -> Outcome {
+    fn apply(&mut self, op: &Op, condition: Option<TreeVersion>) -> Outcome {
         let version = self.cluster.find(op.path()).map_or(0, |e| e.version);
-        if condition.is_none_or(|c| c == version)
+        if condition.is_none_or(|c| c == TreeVersion(version))
             && Editor(&mut self.cluster, self.node).attempt(op)
         {
             return Outcome::Done;

@@ -329,7 +329,7 @@ fn waiting_change_that_a_tree_has_had_all_along_and_undone_is_a_conflict() {
     w.add(Scope::All, true);
     (w.cluster, w.earlier) = (
         w.own.clone(),
-        vec![Stretch::new(SessionId(7), w.own.root().version)],
+        vec![Stretch::new(SessionId(7), w.own.version())],
     );
     w.online().rm(GUEST);
     let base = w.base.clone();
@@ -372,7 +372,7 @@ fn waiting_change_takes_the_earlier_fork_of_the_next_tree() {
     (w.own, w.cluster) = (w.base.clone(), w.base.clone());
     w.offline().put("a", "own");
     w.add(Scope::All, true);
-    let fork = early.root().version;
+    let fork = early.version();
     assert!(!w.queue.on_top_of(fork).is_empty());
     w.base = early.clone();
     give_up_cluster(&mut w, early);
@@ -452,7 +452,7 @@ fn rest_of_a_merge_follows_what_it_has_made_in_a_tree_that_is_given_up() {
     local.offline().rm(GUEST);
     local.add(Scope::All, true);
     (w.queue, w.rows) = (local.queue, local.rows);
-    while w.cluster.root().version <= w.own.root().version {
+    while w.cluster.version() <= w.own.version() {
         w.online().put("user.cfg", "other");
     }
     w.add(Scope::All, true);
@@ -486,8 +486,8 @@ fn finish_merge_alone(is_dropout: bool) {
     while !w.queue.is_empty() {
         let mut cluster = w.cluster.clone();
         w.run_steps(1);
-        let unproven = (cluster.root().version, w.cluster.root().version);
-        while cluster.root().version < unproven.1 {
+        let unproven = (cluster.version(), w.cluster.version());
+        while cluster.version() < unproven.1 {
             Editor(&mut cluster, 1).put("user.cfg", "other");
         }
         let mut alone = w.clone();
@@ -514,7 +514,7 @@ fn file_of_a_conflict_that_a_dropout_has_filled_alone_is_not_lost() {
     let mut base = cluster.clone();
     Editor(&mut base, OWN).run(&Op::Create { path: bytes(&part) });
     let mut w = World::new(base);
-    w.doubt.unproven = Some((cluster.root().version, w.base.root().version));
+    w.doubt.unproven = Some((cluster.version(), w.base.version()));
     w.cluster = cluster;
     w.online().mkdir("other");
     w.offline().put(&part, "kept");
@@ -603,7 +603,7 @@ fn step_that_reaches_both_sides_of_a_split_is_applied_once() {
 fn tree_that_has_had_the_changes_all_along_meets_one_that_has_merged_them() {
     for is_deleted_in_cluster in [false, true] {
         let mut w = away();
-        let (mut cluster, end) = (w.own.clone(), w.own.root().version);
+        let (mut cluster, end) = (w.own.clone(), w.own.version());
         w.merge(Scope::All, true);
         let tree = if is_deleted_in_cluster {
             &mut cluster
@@ -623,7 +623,7 @@ fn tree_that_has_had_the_changes_all_along_meets_one_that_has_merged_them() {
 fn guest_that_one_member_replaces_and_another_destroys_is_a_conflict() {
     let [mut editor, mut destroyer] = [OWN, 2].map(|node| {
         let mut w = World { node, ..away() };
-        let end = w.own.root().version;
+        let end = w.own.version();
         w.earlier = vec![Stretch::new(SessionId(7), end)];
         w.session = Some(u64::from(node));
         w
@@ -689,9 +689,9 @@ fn conflict_that_the_cluster_may_have_had_is_not_dropped() {
 #[test]
 fn deletion_of_a_file_that_the_first_leader_lacks_reaches_the_next() {
     let member = away();
-    let shared = Stretch::new(SessionId(7), member.own.root().version);
+    let shared = Stretch::new(SessionId(7), member.own.version());
     let mut w = World::new(member.own.clone());
-    (w.cluster, w.doubt.shared) = (member.base.clone(), Some(member.base.root().version));
+    (w.cluster, w.doubt.shared) = (member.base.clone(), Some(member.base.version()));
     (w.session, w.before) = (Some(9), vec![shared]);
     w.offline().rm(GUEST);
     w.merge(Scope::All, true);

@@ -8,6 +8,7 @@ use rand_pcg::Pcg64Mcg;
 use super::super::paths::guest_elsewhere;
 use super::super::record::Version;
 use super::*;
+use crate::numbers::TreeVersion;
 
 const PATHS: [&str; 10] = [
     "a",
@@ -130,7 +131,7 @@ impl History {
         }
     }
 
-    fn apply(&mut self, op: &Op, condition: Option<u64>) -> Outcome {
+    fn apply(&mut self, op: &Op, condition: Option<TreeVersion>) -> Outcome {
         self.disturb();
         let path = op.path();
         let before = self.world.cluster.file(path).unwrap_or_default();

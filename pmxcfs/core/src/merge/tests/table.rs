@@ -5,7 +5,7 @@ use super::super::{
     receipts::{Receipt, key_of},
 };
 use super::*;
-use crate::numbers::SessionId;
+use crate::numbers::{SessionId, TreeVersion};
 
 const GUEST_1: &str = "nodes/n1/qemu-server/100.conf";
 const MOVED_2: &str = "nodes/n2/qemu-server/100.conf";
@@ -274,7 +274,7 @@ fn damage_is_no_change() {
     for has_base in [false, true] {
         let mut w = world();
         w.offline().put("a", "own");
-        let until = w.own.root().version;
+        let until = w.own.version();
         w.offline().rm(GUEST_3).put("b", "from a backup");
         w.merge(Scope::Repaired { until }, has_base);
         let texts = ["a", "b", GUEST_3].map(|path| w.text(path).unwrap());
@@ -287,7 +287,7 @@ fn damage_is_no_change() {
 fn doubtful_versions_are_kept_but_not_applied() {
     let mut w = world();
     w.offline().put("b", "certainly outdated");
-    w.doubt.above = Some(w.own.root().version);
+    w.doubt.above = Some(w.own.version());
     let mut own = w.offline();
     own.put("nodes/n3/lrm_status", "status")
         .put("alike", "same");
@@ -298,7 +298,7 @@ fn doubtful_versions_are_kept_but_not_applied() {
     w.base = w.own.clone();
     w.offline().put("later", "own");
     w.online().put("alike", "same").put(&conflict, "whole");
-    let until = w.own.root().version;
+    let until = w.own.version();
     w.offline().put("made up", "by the repair");
     w.merge(Scope::Repaired { until }, false);
     assert_eq!(
@@ -322,7 +322,12 @@ fn what_repaired_cluster_lacks_is_kept() {
     cluster
         .rm(GUEST_3)
         .put(GUEST_3.replace("n3", "n1"), "restored");
-    w.merge(Scope::Unverified { until: 0 }, false);
+    w.merge(
+        Scope::Unverified {
+            until: TreeVersion::ZERO,
+        },
+        false,
+    );
     assert_eq!(w.conflicts(), ["write dir/file old"]);
     let texts = ["new", &conflict].map(|path| w.text(path).unwrap());
     assert_eq!(texts, ["own", "kept earlier"]);
@@ -331,7 +336,7 @@ fn what_repaired_cluster_lacks_is_kept() {
 #[test]
 fn unverified_tree_gives_local_changes_only() {
     let mut w = world();
-    let until = w.own.root().version;
+    let until = w.own.version();
     Editor(&mut w.own, 2).put("b", "stale");
     w.offline().put("a", "own").rm(GUEST_3);
     w.merge(Scope::Unverified { until }, false);
@@ -345,7 +350,7 @@ fn base_overrules_versions_of_other_history() {
     w.offline().put("a", "own").put("new", "own");
     w.cluster = Tree::new();
     w.online().put("a", "theirs").put("new", "theirs");
-    let until = w.own.root().version;
+    let until = w.own.version();
     w.merge(Scope::Unverified { until }, true);
     assert_eq!(w.conflicts(), ["write a own", "write new own"]);
 }
@@ -396,7 +401,7 @@ fn merged_file_is_not_taken_for_its_namesake_in_another_directory() {
         let trees = Divergence {
             own: &w.own,
             cluster: &w.cluster,
-            fork: w.own.root().version,
+            fork: w.own.version(),
             estimate: estimate_fork(&w.own, &w.cluster),
             doubt: Uncertainty::NONE,
             base: None,
@@ -408,7 +413,7 @@ fn merged_file_is_not_taken_for_its_namesake_in_another_directory() {
             node: &w.returner,
         };
         let mut merged = Receipt::default();
-        merged.add_file(key_of(b"dir/new"), SessionId(1), 1);
+        merged.add_file(key_of(b"dir/new"), SessionId(1), TreeVersion(1));
         let found = detect::changes(&trees, &merged, true, 1000);
         let own = found.iter().filter(|change| change.path == "dir/new");
         assert_eq!(
@@ -424,6 +429,6 @@ fn fork_is_highest_common_entry() {
     let mut w = world();
     w.offline().put("a", "own");
     w.online().put("c", "theirs");
-    assert_eq!(estimate_fork(&w.own, &w.cluster), w.base.root().version);
-    assert_eq!(estimate_fork(&w.own, &Tree::new()), 0);
+    assert_eq!(estimate_fork(&w.own, &w.cluster), w.base.version());
+    assert_eq!(estimate_fork(&w.own, &Tree::new()), TreeVersion::ZERO);
 }

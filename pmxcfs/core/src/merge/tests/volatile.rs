@@ -128,7 +128,7 @@ fn node_releases_and_refreshes_only_its_own_locks() {
         [None, Some(1)]
     );
     let kept = w.cluster.find(b"priv/lock/kept").unwrap();
-    assert!(kept.version > w.base.root().version);
+    assert!(kept.changed() > w.base.version());
 }
 
 #[test]

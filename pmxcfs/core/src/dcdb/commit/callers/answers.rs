@@ -25,30 +25,33 @@
 use std::time::{Duration, Instant};
 
 use super::{Callers, Who};
-use crate::dcdb::{
-    ProposeError,
-    commit::{
-        Outputs,
-        timing::{HUNG_DISK, LAG_TIMEOUT},
+use crate::{
+    dcdb::{
+        ProposeError,
+        commit::{
+            Outputs,
+            timing::{HUNG_DISK, LAG_TIMEOUT},
+        },
     },
+    numbers::TreeVersion,
 };
 
 /// How far the changes of the session have come, in versions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChangeFacts {
-    pub(crate) committed: u64,
+    pub(crate) committed: TreeVersion,
     /// Committed, and assumed to have reached the legacy members too.
-    pub(crate) received: u64,
+    pub(crate) received: TreeVersion,
     /// Also shown by every member with a read lease.
-    pub(crate) confirmed: u64,
+    pub(crate) confirmed: TreeVersion,
     /// Stored on this node; `None` if its disk has failed, or is behind.
-    pub(crate) stored: Option<u64>,
+    pub(crate) stored: Option<TreeVersion>,
     pub(crate) is_merging: bool,
 }
 
 impl ChangeFacts {
     /// The highest version whose caller is answered.
-    fn answered(self) -> u64 {
+    fn answered(self) -> TreeVersion {
         let version = if self.is_merging {
             self.received
         } else {
@@ -62,11 +65,11 @@ impl ChangeFacts {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SyncFacts {
     /// On this node's disk.
-    pub(crate) synced: Option<u64>,
+    pub(crate) synced: Option<TreeVersion>,
     /// In the session.
-    pub(crate) durable: u64,
+    pub(crate) durable: TreeVersion,
     /// In the session, without the members that have lost their lease. That is enough after [`HUNG_DISK`].
-    pub(crate) durable_on_prompt: u64,
+    pub(crate) durable_on_prompt: TreeVersion,
     /// Whether the session is a majority's.
     pub(crate) has_majority: bool,
     /// Without quorum no change is under way, and only this node's disk can be asked.
@@ -82,7 +85,7 @@ impl SyncFacts {
     fn answer(
         &self,
         who: Who,
-        version: u64,
+        version: TreeVersion,
         waited: Duration,
         may_be_unsynced: bool,
     ) -> Option<Result<u32, ProposeError>> {
@@ -163,13 +166,13 @@ mod tests {
             (Some(6), true, 6),
         ] {
             let facts = ChangeFacts {
-                committed: 8,
-                received: 7,
-                confirmed: 5,
-                stored,
+                committed: TreeVersion(8),
+                received: TreeVersion(7),
+                confirmed: TreeVersion(5),
+                stored: stored.map(TreeVersion),
                 is_merging,
             };
-            assert_eq!(facts.answered(), answered, "{facts:?}");
+            assert_eq!(facts.answered(), TreeVersion(answered), "{facts:?}");
         }
     }
 
@@ -203,9 +206,9 @@ mod tests {
         ] {
             let has = |word| words.split(' ').any(|it| it == word);
             let facts = SyncFacts {
-                synced: Some(has("here").into()),
-                durable: has("durable").into(),
-                durable_on_prompt: (has("durable") || has("prompt")).into(),
+                synced: Some(TreeVersion(has("here").into())),
+                durable: TreeVersion(has("durable").into()),
+                durable_on_prompt: TreeVersion((has("durable") || has("prompt")).into()),
                 has_majority: has("majority"),
                 is_cut_off: has("cut"),
                 is_unmerged: has("unmerged"),
@@ -216,7 +219,12 @@ mod tests {
             } else {
                 Who::Caller(0)
             };
-            let given = facts.answer(who, 1, Duration::from_secs(seconds), has("unsynced"));
+            let given = facts.answer(
+                who,
+                TreeVersion(1),
+                Duration::from_secs(seconds),
+                has("unsynced"),
+            );
             assert_eq!(given, *answer, "{words}, after {seconds} s");
         }
     }

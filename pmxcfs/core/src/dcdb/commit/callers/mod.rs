@@ -22,6 +22,7 @@ use super::{
 use crate::{
     dcdb::{ProposeError, participant::Admission},
     memdb::{Op, OpError},
+    numbers::TreeVersion,
     wire::note::Mark,
 };
 
@@ -82,7 +83,7 @@ impl Proposal {
 #[derive(Clone, Debug)]
 struct Awaiting {
     who: Who,
-    version: u64,
+    version: TreeVersion,
     result: Result<u32, ProposeError>,
     since: Instant,
     deadline: Instant,
@@ -99,7 +100,7 @@ pub(super) struct Callers {
     delivered: VecDeque<Awaiting>,
     syncing: Vec<Awaiting>,
     /// The version for which the first caller waits, and when it was committed.
-    held: Option<(u64, Instant)>,
+    held: Option<(TreeVersion, Instant)>,
     /// When a change of this node was last answered.
     answered_at: Option<Instant>,
     /// When something slow last made progress: the leader's tree, a large file, a member for whose state all wait, or
@@ -167,7 +168,7 @@ impl Callers {
     }
 
     /// What readers have seen here is in the tree only from this version on, so `fsync` must cover that.
-    pub(super) fn sync_at_least(&mut self, version: u64) {
+    pub(super) fn sync_at_least(&mut self, version: TreeVersion) {
         for caller in &mut self.syncing {
             caller.version = caller.version.max(version);
         }
@@ -216,18 +217,18 @@ impl Callers {
     }
 
     /// The version for which the first caller waits.
-    pub(super) fn first_version(&self) -> Option<u64> {
+    pub(super) fn first_version(&self) -> Option<TreeVersion> {
         self.delivered.front().map(|it| it.version)
     }
 
     /// The version for which an `fsync` waits, if that has waited longer than any change.
-    pub(super) fn first_sync(&self) -> Option<u64> {
+    pub(super) fn first_sync(&self) -> Option<TreeVersion> {
         let first = self.syncing.first()?;
         (Some(first.since) == self.waiting_since()).then_some(first.version)
     }
 
     /// The version for which the last caller waits.
-    pub(super) fn last_version(&self) -> Option<u64> {
+    pub(super) fn last_version(&self) -> Option<TreeVersion> {
         self.delivered.back().map(|it| it.version)
     }
 
@@ -242,19 +243,19 @@ impl Callers {
     }
 
     /// Since when a caller waits for a version above this one to be confirmed.
-    pub(super) fn delivered_since(&self, version: u64) -> Option<Instant> {
+    pub(super) fn delivered_since(&self, version: TreeVersion) -> Option<Instant> {
         let at = self.delivered.partition_point(|it| it.version <= version);
         self.delivered.get(at).map(|it| it.since)
     }
 
     /// Since when a caller waits for a version above this one to be durable.
-    pub(super) fn syncing_since(&self, version: u64) -> Option<Instant> {
+    pub(super) fn syncing_since(&self, version: TreeVersion) -> Option<Instant> {
         let first = self.syncing.iter().find(|it| it.version > version);
         first.map(|it| it.since)
     }
 
     /// Checks the invariants. `version` is that of the working tree.
-    pub(super) fn validate(&self, version: u64) -> Result<(), &'static str> {
+    pub(super) fn validate(&self, version: TreeVersion) -> Result<(), &'static str> {
         let versions = self.delivered.iter().map(|caller| caller.version);
         ensure!(
             versions.chain([version]).is_sorted(),
@@ -264,12 +265,16 @@ impl Callers {
     }
 
     /// The highest version that a caller wants to be durable.
-    pub(super) fn wanted(&self) -> u64 {
-        self.syncing.iter().map(|it| it.version).max().unwrap_or(0)
+    pub(super) fn wanted(&self) -> TreeVersion {
+        self.syncing
+            .iter()
+            .map(|it| it.version)
+            .max()
+            .unwrap_or_default()
     }
 
     /// The version for which the first caller waits, and when it was committed.
-    pub(super) fn held(&self) -> Option<(u64, Instant)> {
+    pub(super) fn held(&self) -> Option<(TreeVersion, Instant)> {
         self.held
     }
 
@@ -281,7 +286,7 @@ impl Callers {
         self.parked.push_back(proposal);
     }
 
-    pub(super) fn await_durable(&mut self, now: Instant, who: Who, version: u64) {
+    pub(super) fn await_durable(&mut self, now: Instant, who: Who, version: TreeVersion) {
         self.syncing.push(Awaiting {
             who,
             version,
@@ -333,7 +338,7 @@ impl Callers {
     /// that the new tree `lacks_nothing` that readers saw here.
     pub(super) fn outlast_tree(
         &mut self,
-        version: u64,
+        version: TreeVersion,
         is_continued: bool,
         lacks_nothing: bool,
         out: &mut Outputs,
@@ -354,7 +359,12 @@ impl Callers {
     }
 
     /// Fails the changes after this version that wait for confirmation.
-    pub(super) fn fail_after(&mut self, version: u64, error: &ProposeError, out: &mut Outputs) {
+    pub(super) fn fail_after(
+        &mut self,
+        version: TreeVersion,
+        error: &ProposeError,
+        out: &mut Outputs,
+    ) {
         let kept = self.delivered.partition_point(|it| it.version <= version);
         for lost in self.delivered.split_off(kept) {
             self.reply(lost.who, Err(error.clone()), out);
@@ -375,7 +385,7 @@ impl Callers {
         member: &Member,
         count: u64,
         result: Result<u32, OpError>,
-        version: u64,
+        version: TreeVersion,
         out: &mut Outputs,
     ) {
         let lost = self.sent.range(..count).count();

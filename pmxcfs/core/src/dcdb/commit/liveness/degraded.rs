@@ -13,6 +13,7 @@ use std::time::Instant;
 use super::{Decision, Facts, Liveness};
 use crate::dcdb::commit::timing::DEGRADED_FOR;
 use crate::dcdb::release::Feature;
+use crate::numbers::TreeVersion;
 use crate::{
     dcdb::{commit::backoff::Backoff, session::Session},
     wire::MemberId,
@@ -24,7 +25,7 @@ pub(super) struct Degraded {
     restore_at: Option<Instant>,
     /// The version that a majority must have stored to count as having caught up; `None` while this member's
     /// own disk does not count.
-    mark: Option<u64>,
+    mark: Option<TreeVersion>,
     /// How many sessions were degraded since a majority's was last established.
     count: u32,
 }
@@ -47,7 +48,7 @@ impl Liveness {
     }
 
     /// The session was degraded, at this version.
-    pub(crate) fn handle_degraded(&mut self, now: Instant, version: u64) {
+    pub(crate) fn handle_degraded(&mut self, now: Instant, version: TreeVersion) {
         let degraded = &mut self.degraded;
         degraded.restore_at = Some(now + degraded.pauses.next(now, DEGRADED_FOR));
         (degraded.mark, degraded.count) = (Some(version), degraded.count.saturating_add(1));

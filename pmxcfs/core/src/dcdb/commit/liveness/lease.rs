@@ -14,6 +14,7 @@ use std::{
 
 use super::{Decision, Facts, Finding, Liveness};
 use crate::dcdb::commit::timing::{CACHES_EMPTY, PROBATION, PULSE, REPEAT, spacing};
+use crate::numbers::TreeVersion;
 use crate::{
     dcdb::commit::backoff::Backoff,
     wire::control::{Control, LeaseState},
@@ -41,7 +42,7 @@ struct Return {
     count: u64,
     at: Instant,
     /// The version that readers must see.
-    version: u64,
+    version: TreeVersion,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -113,7 +114,7 @@ impl OwnLease {
     }
 
     /// Since when readers wait for a version to be shown, and that version.
-    pub(super) fn barrier_waits(&self) -> Option<(Instant, u64)> {
+    pub(super) fn barrier_waits(&self) -> Option<(Instant, TreeVersion)> {
         let first = self.returns.front().filter(|_| self.passed < self.wanted)?;
         Some((first.at, first.version))
     }
@@ -238,7 +239,7 @@ impl Liveness {
 
     /// Passes the barriers up to the version `shown`, and tracks the probation. `has_lapsed`: whether the
     /// probation starts over.
-    pub(crate) fn keep_lease(&mut self, now: Instant, shown: u64, has_lapsed: bool) {
+    pub(crate) fn keep_lease(&mut self, now: Instant, shown: TreeVersion, has_lapsed: bool) {
         let lease = &mut self.lease;
         while let Some(&Return { count, version, .. }) = lease.returns.front()
             && version <= shown

@@ -38,6 +38,7 @@ use self::{
 use super::{Outputs, Severity, callers::Callers, member::Member};
 use crate::{
     dfsm::Mode,
+    numbers::TreeVersion,
     wire::{MemberId, control::Control},
 };
 
@@ -167,10 +168,11 @@ impl Liveness {
         &mut self,
         now: Instant,
         facts: Facts<'_>,
-        visible: u64,
+        visible: TreeVersion,
         has_unshown: bool,
     ) {
-        let is_busy = !facts.is_active() || has_unshown || facts.callers.wanted() > 0;
+        let is_busy =
+            !facts.is_active() || has_unshown || facts.callers.wanted() > TreeVersion::ZERO;
         let waits_at = (facts.is_member() && is_busy).then_some(visible);
         self.stall.update(now, waits_at, facts.is_active());
     }

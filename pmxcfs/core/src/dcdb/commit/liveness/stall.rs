@@ -5,7 +5,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::dcdb::commit::timing::{GRACE, NOTABLE_STALL};
+use crate::{
+    dcdb::commit::timing::{GRACE, NOTABLE_STALL},
+    numbers::TreeVersion,
+};
 
 /// An earlier delay counts one second less for every `FORGIVEN` seconds that pass.
 const FORGIVEN: u32 = 10;
@@ -18,7 +21,7 @@ pub(super) fn unforgiven(delay: Duration, passed: Duration) -> Duration {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stall {
     /// When it began, and the version that was shown then.
-    current: Option<(Instant, u64)>,
+    current: Option<(Instant, TreeVersion)>,
     /// Whether this member has lacked an active session during the stall. A stall caused only by slow disks is not
     /// added to `earlier`.
     was_inactive: bool,
@@ -46,9 +49,10 @@ impl Stall {
 
     /// Begins or ends a stall. `waits_at` is the shown version if something waits. If the session `is_active`, a
     /// newer version is progress and ends the stall.
-    pub(super) fn update(&mut self, now: Instant, waits_at: Option<u64>, is_active: bool) {
-        let goes_on =
-            |(_, then): &(Instant, u64)| waits_at.is_some_and(|it| it == *then || !is_active);
+    pub(super) fn update(&mut self, now: Instant, waits_at: Option<TreeVersion>, is_active: bool) {
+        let goes_on = |(_, then): &(Instant, TreeVersion)| {
+            waits_at.is_some_and(|it| it == *then || !is_active)
+        };
         let since = self.current.filter(goes_on).map(|(since, _)| since);
         if since.is_none()
             && std::mem::take(&mut self.was_inactive)

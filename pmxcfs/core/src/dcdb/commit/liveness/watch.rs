@@ -31,6 +31,7 @@ use crate::dcdb::commit::timing::{
     SLOW_PROBE, STUCK, STUCK_IF_SLOW, crowd, spacing,
 };
 use crate::dcdb::release::Feature;
+use crate::numbers::TreeVersion;
 use crate::{
     dcdb::session::Owed,
     dfsm::{Mode, UPDATE_STEP},
@@ -53,7 +54,7 @@ enum Due {
     /// Write to its disk, for a majority; with a number that grows as it does so.
     Disk(Owed, u64),
     /// Show this version, which is committed.
-    Show(u64),
+    Show(TreeVersion),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -302,12 +303,16 @@ impl Liveness {
             let owes_step = |member| (member, Due::Step(step));
             return members.into_iter().map(owes_step).collect();
         };
-        let version = callers.first_version().unwrap_or(0);
+        let version = callers.first_version().unwrap_or_default();
         let is_inactive = !facts.is_active() && !facts.is_offline();
         let mut due = BTreeMap::new();
         // Readers without a lease wait for the commit of other members' changes.
-        let to_commit = version.max(self.lease.barrier_waits().map_or(0, |(_, version)| version));
-        if is_inactive || to_commit > 0 || callers.wanted() > 0 {
+        let to_commit = version.max(
+            self.lease
+                .barrier_waits()
+                .map_or(TreeVersion::ZERO, |(_, version)| version),
+        );
+        if is_inactive || to_commit > TreeVersion::ZERO || callers.wanted() > TreeVersion::ZERO {
             let must_sync = |member| self.must_sync(session, member);
             let storing = session.storing(to_commit, callers.wanted(), must_sync);
             due.extend(storing.map(|(member, owed, mark)| (member, Due::Disk(owed, mark))));

@@ -28,6 +28,7 @@ use crate::dcdb::commit::{
     },
 };
 use crate::dcdb::release::Feature;
+use crate::numbers::TreeVersion;
 use crate::wire::{
     MemberId,
     direct::{Contact, DirectNote, Endpoint, Report, Secret},
@@ -41,11 +42,11 @@ const HALVED_AFTER: u32 = 64;
 #[derive(Clone, Copy, Debug, Default)]
 struct Writer {
     /// The version of the writer's last change, and the version that it wants to be durable.
-    version: u64,
-    wanted: u64,
+    version: TreeVersion,
+    wanted: TreeVersion,
     /// The lowest versions for which a report of `stored`, and of `shown`, is news to the writer.
-    unstored: u64,
-    unshown: u64,
+    unstored: TreeVersion,
+    unshown: TreeVersion,
     reported: Report,
     /// When a change is reported even if it is not stored.
     report_at: Option<Instant>,
@@ -57,7 +58,7 @@ impl Writer {
         let is_news = |new, old, first, last| new > old && new >= first && old < last;
         is_news(report.stored, sent.stored, self.unstored, self.version)
             || is_news(report.shown, sent.shown, self.unshown, self.version)
-            || is_news(report.synced, sent.synced, 0, self.wanted)
+            || is_news(report.synced, sent.synced, TreeVersion::ZERO, self.wanted)
             || self.report_at.is_some_and(|at| at <= now)
     }
 }
@@ -75,14 +76,14 @@ struct Exchange {
     /// Those of them that may still wait for a report.
     waiting: BTreeSet<MemberId>,
     /// The highest version that one of them has asked for as durable.
-    asked: u64,
+    asked: TreeVersion,
     /// The last commit that each member was told of.
-    told: BTreeMap<MemberId, u64>,
+    told: BTreeMap<MemberId, TreeVersion>,
     /// The last version that was asked for as durable directly, and in the ring.
-    wanted: u64,
-    wanted_in_ring: u64,
+    wanted: TreeVersion,
+    wanted_in_ring: TreeVersion,
     /// Since when a change of another member has waited for its commit, and what was committed then.
-    uncommitted: Option<(Instant, u64)>,
+    uncommitted: Option<(Instant, TreeVersion)>,
     /// Since when a caller of this member has waited for notes in the ring that need a proof.
     unproven_since: Option<Instant>,
     polled_at: Option<Instant>,
@@ -104,18 +105,21 @@ pub(super) struct Direct {
 
 impl Direct {
     /// The highest version that a member has asked for directly as durable.
-    pub(super) fn asked(&self) -> u64 {
+    pub(super) fn asked(&self) -> TreeVersion {
         self.exchange.asked.max(self.exchange.wanted)
     }
 
     /// The highest version for which another member has asked for direct reports.
-    pub(super) fn owed(&self) -> u64 {
+    pub(super) fn owed(&self) -> TreeVersion {
         let writers = self.exchange.writers.values();
-        writers.map(|writer| writer.version).max().unwrap_or(0)
+        writers
+            .map(|writer| writer.version)
+            .max()
+            .unwrap_or_default()
     }
 
     /// The highest version that this member asks for as durable in the ring, rather than directly.
-    pub(super) fn wanted_in_ring(&self) -> u64 {
+    pub(super) fn wanted_in_ring(&self) -> TreeVersion {
         self.exchange.wanted_in_ring
     }
 
@@ -226,7 +230,13 @@ impl Reports {
     }
 
     /// Another member waits for direct reports up to this version.
-    pub(super) fn owe_reports(&mut self, now: Instant, to: MemberId, version: u64, own: &Member) {
+    pub(super) fn owe_reports(
+        &mut self,
+        now: Instant,
+        to: MemberId,
+        version: TreeVersion,
+        own: &Member,
+    ) {
         let members = u32::try_from(own.members().count()).unwrap_or(u32::MAX);
         self.direct.exchange.waiting.insert(to);
         let writer = self.direct.exchange.writers.entry(to).or_default();
@@ -503,7 +513,7 @@ impl Reports {
         }
     }
 
-    pub(crate) fn handle_poll(&mut self, from: MemberId, version: u64, own: &Member) {
+    pub(crate) fn handle_poll(&mut self, from: MemberId, version: TreeVersion, own: &Member) {
         self.notes.require(version.min(own.version()));
         self.notes.awaited = match from == own.own() {
             true => self.notes.awaited.max(self.direct.owed()),

@@ -21,7 +21,7 @@ use super::{
     member::Member,
     view::View,
 };
-use crate::wire::note::Progress;
+use crate::{numbers::TreeVersion, wire::note::Progress};
 
 /// A read-only view of the rest of the member, on which [`Reports`] bases its decisions.
 #[derive(Clone, Copy)]
@@ -61,7 +61,7 @@ impl Reports {
         }
     }
 
-    fn progress_of(&self, version: fn(DiskPosition) -> u64, facts: Facts<'_>) -> Progress {
+    fn progress_of(&self, version: fn(DiskPosition) -> TreeVersion, facts: Facts<'_>) -> Progress {
         let Some(entry) = facts.phase.entry() else {
             return Progress::default();
         };
@@ -73,7 +73,7 @@ impl Reports {
             Some(active_from) if position.sequence >= active_from && is_safe(active_from) => {
                 version(position)
             }
-            _ => 0,
+            _ => TreeVersion::ZERO,
         };
         let shown = facts.view.shown(facts.tree().generation());
         // A majority commits without this member's disk; a minority relies on all of its members.
@@ -81,7 +81,7 @@ impl Reports {
         Progress {
             has_promised: facts.disk.synced().sequence >= entry.promise,
             stored: counts(facts.disk.stored()),
-            shown: if is_shown { shown } else { 0 },
+            shown: if is_shown { shown } else { TreeVersion::ZERO },
             synced: counts(facts.disk.synced()),
             wanted: facts.callers.wanted().min(self.direct.wanted_in_ring()),
         }

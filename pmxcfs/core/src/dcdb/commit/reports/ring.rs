@@ -17,6 +17,7 @@ use crate::{
         },
         release::Feature,
     },
+    numbers::TreeVersion,
     wire::{
         MemberId,
         note::{Note, Progress, Route},
@@ -35,11 +36,11 @@ pub(super) struct ProgressSender {
     /// How many progress notes were sent in this session.
     count: u64,
     /// Up to this version, this member must report in the ring what it has stored.
-    pub(super) required: u64,
+    pub(super) required: TreeVersion,
     /// Up to this version, callers on other nodes wait for this member to report in the ring what it shows.
-    pub(super) awaited: u64,
+    pub(super) awaited: TreeVersion,
     /// The version of this member's last change.
-    pub(super) written: u64,
+    pub(super) written: TreeVersion,
     /// When `stored` was first held back, to be sent with `shown`.
     deferred: Option<Instant>,
     /// When members were last skipped.
@@ -47,14 +48,14 @@ pub(super) struct ProgressSender {
 }
 
 impl ProgressSender {
-    pub(super) fn require(&mut self, version: u64) {
+    pub(super) fn require(&mut self, version: TreeVersion) {
         self.required = self.required.max(version);
     }
 }
 
 impl Reports {
     /// A session begins at this version.
-    pub(crate) fn begin(&mut self, version: u64) {
+    pub(crate) fn begin(&mut self, version: TreeVersion) {
         self.notes = ProgressSender {
             required: version,
             awaited: version,
@@ -74,7 +75,7 @@ impl Reports {
         now: Instant,
         from: MemberId,
         route: Option<Route>,
-        version: u64,
+        version: TreeVersion,
         own: &Member,
     ) {
         let is_own = from == own.own();
@@ -112,7 +113,7 @@ impl Reports {
         let progress = self.proven_progress(facts);
         let notes = &mut self.notes;
         let sent = notes.sent;
-        let awaited = notes.awaited.max(session.skipped().unwrap_or(0));
+        let awaited = notes.awaited.max(session.skipped().unwrap_or_default());
         // In a crowd, those that come after a majority say so only with their next note.
         let is_crowd = crowd(facts.members().count()) > 0;
         let is_stored = progress.stored > sent.stored
@@ -124,7 +125,7 @@ impl Reports {
         // No caller is answered before its change is committed in this session.
         let is_shown = progress.shown > sent.shown
             && sent.shown < awaited
-            && !(is_crowd && session.allows_direct() && session.committed() == 0);
+            && !(is_crowd && session.allows_direct() && session.committed() == TreeVersion::ZERO);
         let may_defer = session.commits_in_pairs()
             && sent.stored >= notes.written
             && notes.deferred.is_none_or(|since| now < since + BUSY_TICK);

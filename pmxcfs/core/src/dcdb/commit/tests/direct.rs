@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::*;
+use crate::numbers::TreeVersion;
 
 impl Cluster {
     /// Nodes 1 to `count`, of which the first `direct` take direct notes.
@@ -136,7 +137,8 @@ fn poll_of_another_member_causes_no_second_one() {
     c.wait(0);
     assert!(c.messages > 0);
     let core = &mut c.node(1).core;
-    core.reports.handle_poll(member(2), 0, &core.member);
+    core.reports
+        .handle_poll(member(2), TreeVersion::ZERO, &core.member);
     c.wait(0);
     assert_eq!(c.messages, 0);
 }

@@ -66,7 +66,7 @@ fn ledger_records_that_a_single_offline_change_was_shown() {
     node.rows.reverse();
     let (ledger, standing) = Ledger::load(node.core.tree().clone(), &node.rows);
     assert!(node.shows("a"));
-    assert_eq!(standing.committed(), ledger.tree.root().version);
+    assert_eq!(standing.committed(), ledger.tree.version());
 }
 
 #[test]
@@ -93,10 +93,7 @@ fn minority_stores_adopted_tree_of_same_lineage() {
     c.form(&[1, 2], &[1, 2]).wait(1);
     let node = c.node(2);
     assert!(node.shows("a"));
-    assert_eq!(
-        node.core.disk.stored().version,
-        node.core.tree().root().version
-    );
+    assert_eq!(node.core.disk.stored().version, node.core.tree().version());
 }
 
 #[test]

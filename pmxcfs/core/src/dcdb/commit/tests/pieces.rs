@@ -88,7 +88,7 @@ fn large_file_is_written_once_whenever_the_members_change() {
     for steps in 0..15 {
         for ring in [&[1, 2][..], &[1]] {
             let (mut c, all, mut events) = (with_file(3), [1, 2, 3], Vec::new());
-            let version = c.node(1).core.tree().root().version;
+            let version = c.node(1).core.tree().version();
             c.change(1, write_large(1));
             for _ in 0..steps {
                 c.step(&mut events);
@@ -101,7 +101,7 @@ fn large_file_is_written_once_whenever_the_members_change() {
             let events = events.concat();
             assert!(events.contains("n1 done"), "{steps}, {ring:?}: {events}");
             assert_all_have(&c, 1);
-            assert_eq!(c.node(3).core.tree().root().version, version + 1);
+            assert_eq!(c.node(3).core.tree().version(), version.next());
         }
     }
 }

@@ -450,7 +450,7 @@ fn adopted_tree_is_not_withdrawn_after_a_kill() {
     let adopted = c.image(1);
     let core = c.restart(2, |tree, standing| {
         (*tree, *standing) = adopted;
-        standing.set_committed(shown.root().version);
+        standing.set_committed(shown.version());
         tree.continue_counters(&shown);
     });
     core.begin_with(&shown);
@@ -491,7 +491,7 @@ fn merge_commits_the_change_that_it_finds_before_it_forgets_it() {
     while c.node(1).core.summary().unmerged > 0 {
         assert!(c.step(&mut Vec::new()));
     }
-    assert!(c.image(1).1.committed() >= tree.root().version);
+    assert!(c.image(1).1.committed() >= tree.version());
 }
 
 #[test]
@@ -548,12 +548,12 @@ fn member_in_the_middle_of_a_merge_relies_on_no_other() {
 fn forced_change_before_the_first_term_is_not_taken_for_committed() {
     let mut tree = Tree::new();
     apply_all(&mut tree, stamp(1, 1), &[create("base")]);
-    let (base, mut standing) = (tree.root().version, Ledger::load(tree.clone(), &[]).1);
+    let (base, mut standing) = (tree.version(), Ledger::load(tree.clone(), &[]).1);
     standing.change_offline(SessionId(7), &tree, true);
     apply_all(&mut tree, stamp(1, 1), &[create("new")]);
     assert_eq!(standing.known_committed(&tree), base);
-    standing.mark_committed(base + 1);
-    assert_eq!(standing.known_committed(&tree), base + 1);
+    standing.mark_committed(base.next());
+    assert_eq!(standing.known_committed(&tree), base.next());
 }
 
 /// The nodes from 5 on have made forced changes together. One of them is a conflict.

@@ -92,7 +92,7 @@ fn stored_change_overrules_nothing_until_its_node_has_reported_quorum() {
 #[test]
 fn change_that_is_stored_before_the_first_term_is_not_taken_for_committed() {
     let mut tree = built(stamp(1, 1), &[create("base")]);
-    let (start, mut standing) = (tree.root().version, Ledger::load(tree.clone(), &[]).1);
+    let (start, mut standing) = (tree.version(), Ledger::load(tree.clone(), &[]).1);
     let promised = Span {
         session: SessionId(7),
         start,

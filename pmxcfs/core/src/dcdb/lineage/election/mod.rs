@@ -19,7 +19,7 @@ use crate::{
         release::{Feature, Release},
         update::is_blank,
     },
-    numbers::{Term, capped},
+    numbers::{Term, TreeVersion, capped},
     wire::{
         MemberId,
         index::MemdbIndex,
@@ -102,7 +102,7 @@ fn has_shown_offline(claim: &Claim) -> bool {
 }
 
 /// The last version that two trees have in common, if their lineages show it.
-fn fork_of(claim: &Claim, other: &Claim) -> Option<u64> {
+fn fork_of(claim: &Claim, other: &Claim) -> Option<TreeVersion> {
     let fork = claim
         .lineage
         .fork(claim.version, &other.lineage, other.version);
@@ -142,8 +142,8 @@ pub(in crate::dcdb) enum Foreign {
 struct Rank {
     term: Option<Term>,
     tier: Tier,
-    proven: Option<u64>,
-    version: u64,
+    proven: Option<TreeVersion>,
+    version: TreeVersion,
 }
 
 /// Orders the trees of one term; greater is better.
@@ -163,9 +163,9 @@ enum Tier {
 struct Strength {
     condition: Condition,
     /// The version up to which the changes count.
-    counted: u64,
+    counted: TreeVersion,
     rest: Rest,
-    version: u64,
+    version: TreeVersion,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -495,7 +495,7 @@ impl Election {
 
     /// The proven version of a tree without offline changes, if all trees of its term record one. It ranks above the
     /// tree's version, because unproven changes may be those of a dropout.
-    fn proven(&self, claim: &Claim) -> Option<u64> {
+    fn proven(&self, claim: &Claim) -> Option<TreeVersion> {
         let mut rivals = self
             .claims()
             .filter(|(_, other)| other.lineage.term == claim.lineage.term);
@@ -608,9 +608,9 @@ fn legacy_strength(index: &MemdbIndex) -> Strength {
         } else {
             Condition::Sound
         },
-        counted: index.version,
+        counted: TreeVersion(index.version),
         rest: Rest::Nothing,
-        version: index.version,
+        version: TreeVersion(index.version),
     }
 }
 

@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    numbers::{SessionId, Term, non_zero},
+    numbers::{SessionId, Term, TreeVersion as V, non_zero},
     wire::{
         index::IndexEntry,
         lineage::{Activity, Departure, Lineage, Offline, Span},
@@ -8,6 +8,7 @@ use crate::{
 };
 
 fn claim(term: u64, version: u64) -> Claim {
+    let version = V(version);
     Claim {
         version,
         maybe_confirmed: version,
@@ -25,6 +26,11 @@ fn claim(term: u64, version: u64) -> Claim {
     }
 }
 
+/// For [`Claim::recent`].
+fn listing(entries: &[(u64, u32)]) -> Option<Vec<(V, u32)>> {
+    Some(entries.iter().map(|it| (V(it.0), it.1)).collect())
+}
+
 fn with(mut claim: Claim, change: impl FnOnce(&mut Claim)) -> Claim {
     change(&mut claim);
     claim
@@ -32,7 +38,10 @@ fn with(mut claim: Claim, change: impl FnOnce(&mut Claim)) -> Claim {
 
 fn offline(kind: OfflineKind, term: u64, base: u64) -> Claim {
     with(claim(term, 900), |it| {
-        it.lineage.offline = Some(Offline { kind, base });
+        it.lineage.offline = Some(Offline {
+            kind,
+            base: V(base),
+        });
     })
 }
 
@@ -70,7 +79,7 @@ fn term_counts_before_version() {
 fn longer_tree_with_an_identity_that_no_majority_has_stored_loses() {
     let upgraded = with(claim(0, 500), |it| {
         (it.lineage.cluster, it.lineage.promised) = (Some(9), Term::new(1));
-        it.lineage.trust = Trust::Unverified { until: 0 };
+        it.lineage.trust = Trust::Unverified { until: V(0) };
     });
     assert_eq!(winner([upgraded, claim(1, 20)]), Some(1));
 }
@@ -78,7 +87,7 @@ fn longer_tree_with_an_identity_that_no_majority_has_stored_loses() {
 #[test]
 fn member_that_was_not_told_of_a_split_is_no_running_majority() {
     let unaware = with(claim(5, 22), |it| {
-        (it.committed, it.continuous_members) = (Some(20), vec![1, 2]);
+        (it.committed, it.continuous_members) = (Some(V(20)), vec![1, 2]);
     });
     let forced = offline(OfflineKind::Forced, 5, 20);
     assert_eq!(winner([unaware, forced]), Some(1));
@@ -98,11 +107,11 @@ fn offline_changes_lead_only_those_who_stood_still() {
 
 #[test]
 fn proven_version_counts_before_version() {
-    let proven = |proven, version| with(claim(5, version), |it| it.proven = non_zero(proven));
+    let proven = |proven, version| with(claim(5, version), |it| it.proven = non_zero(V(proven)));
     assert_eq!(winner([proven(20, 23), proven(21, 21)]), Some(1));
     assert_eq!(winner([proven(21, 21), proven(21, 22)]), Some(1));
     let forced = with(offline(OfflineKind::Forced, 5, 23), |it| {
-        it.proven = Some(20)
+        it.proven = Some(V(20))
     });
     assert_eq!(winner([forced.clone(), proven(21, 21)]), Some(1));
     assert_eq!(winner([forced, proven(20, 21)]), Some(0));
@@ -114,19 +123,19 @@ fn proven_version_counts_before_version() {
 fn offline_changes_do_not_lead_a_tree_that_has_them_all_and_more() {
     let span = |session, start, term| Span {
         session: SessionId(session),
-        start,
+        start: V(start),
         term: Term::new(term),
     };
     let spans = vec![span(1, 3, 5), span(2, 20, 0), span(3, 38, 6)];
     let member = |claim, is_slow| {
         with(claim, |it| {
             (it.lineage.promised, it.lineage.spans) = (Term::new(6), spans.clone());
-            (it.committed, it.is_slow) = (Some(38), is_slow);
+            (it.committed, it.is_slow) = (Some(V(38)), is_slow);
         })
     };
     let elect = |version, is_slow, activity| {
         let killed = with(offline(OfflineKind::Forced, 5, 20), |it| {
-            (it.version, it.maybe_confirmed) = (version, version);
+            (it.version, it.maybe_confirmed) = (V(version), V(version));
         });
         let mut killed = member(killed, is_slow);
         killed
@@ -151,14 +160,14 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
     let spans = |list: &[(u64, u64)]| {
         let span = |&(session, start)| Span {
             session: SessionId(session),
-            start,
+            start: V(start),
             term: Term::new(session % 10),
         };
         list.iter().map(span).collect()
     };
     let excluded = |committed| {
         with(claim(6, 21), |it| {
-            (it.committed, it.lineage.spans) = (Some(committed), spans(&[(5, 3), (6, 20)]));
+            (it.committed, it.lineage.spans) = (Some(V(committed)), spans(&[(5, 3), (6, 20)]));
         })
     };
     let forced = |promised| {
@@ -171,14 +180,14 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
     assert_eq!(winner([excluded(21), forced(6)]), Some(0));
     assert_eq!(winner([excluded(20), forced(5)]), Some(0));
     let without_term = with(forced(6), |it| {
-        (it.lineage.term, it.lineage.trust) = (None, Trust::Unverified { until: 0 });
+        (it.lineage.term, it.lineage.trust) = (None, Trust::Unverified { until: V(0) });
     });
     assert_eq!(winner([excluded(20), without_term]), Some(1));
 
     // It has stored the term just before the session was degraded, and was stopped during that one.
     let stopped = |degraded| {
         with(offline(OfflineKind::Forced, 6, 20), |it| {
-            (it.version, it.maybe_confirmed, it.committed) = (30, 30, Some(30));
+            (it.version, it.maybe_confirmed, it.committed) = (V(30), V(30), Some(V(30)));
             it.lineage.spans = spans(&[(5, 3), (6, 20), (degraded, 20)]);
         })
     };
@@ -190,20 +199,20 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
 fn member_that_was_killed_before_it_stored_the_term_has_no_offline_changes_left() {
     let span = |(session, start, term)| Span {
         session: SessionId(session),
-        start,
+        start: V(start),
         term: Term::new(term),
     };
     let in_session = |term, version| {
         with(claim(term, version), |it| {
             (it.is_slow, it.activity) = (Some(false), Some(Activity::default()));
             (it.committed, it.proven, it.lineage.promised) =
-                (Some(39), Some(version), Term::new(3));
+                (Some(V(39)), Some(V(version)), Term::new(3));
             it.lineage.spans = [(1, 3, 1), (2, 30, 0), (3, 39, 3)].map(span).into();
         })
     };
     let killed = with(in_session(1, 40), |it| {
         let kind = OfflineKind::Forced;
-        it.lineage.offline = Some(Offline { kind, base: 30 });
+        it.lineage.offline = Some(Offline { kind, base: V(30) });
     });
     assert_eq!(winner([killed, in_session(3, 41)]), Some(1));
 }
@@ -220,7 +229,7 @@ fn running_majority_leads() {
 #[test]
 fn doubtful_trees_lead_only_blank_ones() {
     let repaired = with(claim(5, 500), |it| {
-        it.lineage.trust = Trust::Repaired { until: 500 };
+        it.lineage.trust = Trust::Repaired { until: V(500) };
     });
     let restored = with(claim(0, 500), |it| it.lineage = Lineage::default());
     let blank = with(claim(9, 3), |it| it.is_blank = true);
@@ -233,7 +242,7 @@ fn doubtful_trees_lead_only_blank_ones() {
 #[test]
 fn stored_change_overrules_forced_ones_only_if_it_is_known_to_be_committed() {
     let forced = || offline(OfflineKind::Forced, 5, 20);
-    let restarted = with(claim(5, 21), |it| it.committed = Some(20));
+    let restarted = with(claim(5, 21), |it| it.committed = Some(V(20)));
     assert_eq!(winner([restarted.clone(), forced()]), Some(1));
     let first_release = with(restarted, |it| it.recent = None);
     assert_eq!(winner([first_release, forced()]), Some(0));
@@ -243,10 +252,10 @@ fn stored_change_overrules_forced_ones_only_if_it_is_known_to_be_committed() {
 fn forced_changes_that_were_never_answered_overrule_no_stored_change() {
     let unanswered = || {
         with(offline(OfflineKind::Forced, 5, 20), |it| {
-            it.maybe_confirmed = 20
+            it.maybe_confirmed = V(20)
         })
     };
-    let restarted = with(claim(5, 21), |it| it.committed = Some(20));
+    let restarted = with(claim(5, 21), |it| it.committed = Some(V(20)));
     assert_eq!(winner([unanswered(), restarted]), Some(1));
     assert_eq!(winner([claim(5, 20), unanswered()]), Some(1));
 }
@@ -255,7 +264,7 @@ fn forced_changes_that_were_never_answered_overrule_no_stored_change() {
 fn forced_changes_that_were_shown_lead_those_that_may_not_have_been() {
     let forced = |version, committed| {
         with(offline(OfflineKind::Forced, 5, 20), |it| {
-            (it.version, it.committed) = (version, Some(committed));
+            (it.version, it.committed) = (V(version), Some(V(committed)));
         })
     };
     assert_eq!(winner([forced(23, 20), forced(21, 21)]), Some(1));
@@ -266,7 +275,8 @@ fn forced_changes_that_were_shown_lead_those_that_may_not_have_been() {
 fn one_of_two_nodes_has_missed_no_committed_change() {
     let of_two = |claim, proven| {
         with(claim, |it| {
-            (it.votes, it.proven, it.committed) = (vec![(1, 1), (2, 1)], Some(proven), Some(20));
+            (it.votes, it.proven, it.committed) =
+                (vec![(1, 1), (2, 1)], Some(V(proven)), Some(V(20)));
         })
     };
     let forced = of_two(offline(OfflineKind::Forced, 5, 20), 19);
@@ -277,14 +287,14 @@ fn one_of_two_nodes_has_missed_no_committed_change() {
 fn version_without_term_counts_unless_tree_has_branched_off() {
     let upgraded = |entry| {
         with(claim(0, 500), |it| {
-            (it.newest, it.lineage.trust) = (Some(1), Trust::Unverified { until: 0 });
-            it.recent = Some(vec![(500, 1), entry]);
+            (it.newest, it.lineage.trust) = (Some(1), Trust::Unverified { until: V(0) });
+            it.recent = listing(&[(500, 1), entry]);
         })
     };
     let majority = |committed| {
         with(claim(5, 20), |it| {
-            (it.mtime, it.committed) = (3600, Some(committed));
-            it.recent = Some(vec![(20, 1), (18, 1), (3, 1)]);
+            (it.mtime, it.committed) = (3600, Some(V(committed)));
+            it.recent = listing(&[(20, 1), (18, 1), (3, 1)]);
         })
     };
     for (entry, committed, leader) in [
@@ -304,19 +314,19 @@ fn version_without_term_counts_unless_tree_has_branched_off() {
 fn version_without_term_does_not_count_if_tree_has_no_change_of_the_majority() {
     let upgraded = |recent: &[(u64, u32)]| {
         with(claim(0, 500), |it| {
-            (it.recent, it.lineage.trust) = (Some(recent.into()), Trust::Unverified { until: 0 });
+            (it.recent, it.lineage.trust) = (listing(recent), Trust::Unverified { until: V(0) });
         })
     };
     let majority = with(claim(5, 20), |it| {
-        (it.committed, it.recent) = (Some(0), Some(vec![(20, 1), (18, 1), (3, 1)]));
+        (it.committed, it.recent) = (Some(V(0)), listing(&[(20, 1), (18, 1), (3, 1)]));
         it.lineage.spans = vec![Span {
             session: SessionId(1),
-            start: 17,
+            start: V(17),
             term: Term::new(1),
         }];
     });
     let forced = with(majority.clone(), |it| {
-        let (kind, base) = (OfflineKind::Forced, 19);
+        let (kind, base) = (OfflineKind::Forced, V(19));
         it.lineage.offline = Some(Offline { kind, base });
     });
     for (recent, leader) in [
@@ -337,7 +347,7 @@ fn next_to_first_releases_version_without_term_counts_only_if_tree_is_as_recent(
     let majority = || with(claim(5, 20), |it| (it.mtime, it.recent) = (7, None));
     let upgraded = |mtime| {
         with(claim(0, 500), |it| {
-            (it.newest, it.lineage.trust) = (Some(mtime), Trust::Unverified { until: 0 });
+            (it.newest, it.lineage.trust) = (Some(mtime), Trust::Unverified { until: V(0) });
         })
     };
     assert_eq!(winner([upgraded(6), majority()]), Some(1));
@@ -352,7 +362,7 @@ fn next_to_first_releases_version_without_term_counts_only_if_tree_is_as_recent(
 
 #[test]
 fn unanswered_changes_do_not_overrule_legacy_member() {
-    let cut_off = || with(claim(5, 24), |it| it.maybe_confirmed = 20);
+    let cut_off = || with(claim(5, 24), |it| it.maybe_confirmed = V(20));
     assert_eq!(election([cut_off()], Some(21)).winner(), None);
     assert_eq!(election([cut_off()], Some(19)).winner(), Some(0));
     assert_eq!(election([claim(5, 24)], Some(21)).winner(), Some(0));
@@ -394,7 +404,7 @@ fn slow_leader_sends_the_updates_if_a_member_expects_them_from_it() {
 fn idle_and_continuation() -> [Claim; 2] {
     let span = |session, start, term| Span {
         session: SessionId(session),
-        start,
+        start: V(start),
         term: Term::new(term),
     };
     let mut claims = [claim(6, 20), offline(OfflineKind::Forced, 5, 20)];
@@ -403,7 +413,7 @@ fn idle_and_continuation() -> [Claim; 2] {
         claim.lineage.spans = vec![span(1, 3, 5), last];
     }
     claims[1].departure = Some(Departure {
-        base: super::super::ledger::name_of(0, 20),
+        base: super::super::ledger::name_of(0, V(20)),
         ..Departure::default()
     });
     claims
@@ -420,13 +430,13 @@ fn continuation_leads_with_the_term_of_the_winner() {
 #[test]
 fn tree_that_is_no_safe_continuation_is_merged() {
     let changes: [fn(&mut Claim, &mut Claim); 6] = [
-        |idle, _| idle.version += 1,
+        |idle, _| idle.version = idle.version.next(),
         // A dropout has other changes under the same versions.
         |idle, _| idle.sum = u128::MAX,
         |_, later| later.departure.as_mut().unwrap().has_erased = true,
         |_, later| later.departure = None,
         // No caller was answered.
-        |_, later| later.committed = Some(20),
+        |_, later| later.committed = Some(V(20)),
         // It runs 0.1.2.
         |idle, _| idle.activity = None,
     ];
