@@ -40,6 +40,9 @@ struct Arguments {
     /// Only histories of a whole ring with slow and paused members
     #[arg(long, conflicts_with = "rings")]
     slow: bool,
+    /// A fault of each history, in place of those that the seed determines; can be repeated
+    #[arg(long, conflicts_with = "rings", value_enum, value_delimiter = ',')]
+    fault: Vec<replication::Fault>,
     /// What draws the parameters of a history
     #[arg(long, conflicts_with = "rings", value_enum, default_value_t)]
     generator: replication::Generator,
@@ -100,6 +103,9 @@ fn run(seed: u64, arguments: &Arguments) -> Outcome {
         let mut options = if arguments.slow { drawn.slow() } else { drawn };
         if let Some(nodes) = arguments.nodes {
             options = options.with_nodes(nodes as usize);
+        }
+        if !arguments.fault.is_empty() {
+            options.faults.clone_from(&arguments.fault);
         }
         let world = replication::World::new(options);
         let report = if arguments.log { world.loud() } else { world }.run();

@@ -41,7 +41,7 @@ impl Defect {
 }
 
 /// A fault injected in the first phase.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Fault {
     /// The network is partitioned.
     Partition,
@@ -327,8 +327,10 @@ impl Options {
         let is_forced_slow = self.is_whole && !Self::draw_with(self.generator, self.seed).is_whole;
         let generator = format!("{:?}", self.generator).to_lowercase();
         let slow = if is_forced_slow { "--slow " } else { "" };
+        let faults = self.faults.iter().filter_map(Fault::to_possible_value);
+        let faults = String::from_iter(faults.map(|it| format!("--fault {} ", it.get_name())));
         format!(
-            "--generator {generator} --nodes {} {slow}{}",
+            "--generator {generator} --nodes {} {faults}{slow}{}",
             self.nodes, self.seed
         )
     }
