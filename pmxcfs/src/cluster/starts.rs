@@ -9,14 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::dcdb::commit::timing::start_pause;
+
 /// Name of the file in the runtime directory.
 pub(super) const STARTS_FILE: &str = "starts";
 
 /// A daemon that has handled messages for this long is not part of a loop.
 const SETTLED: Duration = Duration::from_secs(10);
-
-/// The pause in seconds, by the number of daemons that have died.
-const PAUSES: [u64; 6] = [0, 0, 0, 1, 2, 4];
 
 /// A start that counts as failed until it is [forgotten](Self::forget).
 #[derive(Debug)]
@@ -50,7 +49,7 @@ impl Start {
     }
 
     pub(super) fn join_at(&self) -> Instant {
-        self.at + Duration::from_secs(PAUSES[self.failed.min(PAUSES.len() - 1)])
+        self.at + start_pause(self.failed)
     }
 
     pub(super) fn has_settled(&self, now: Instant) -> bool {

@@ -4,7 +4,7 @@
 //! node's doing. The rules of every history are checked as well.
 
 use bytes::Bytes;
-use pmxcfs::memdb::Op;
+use pmxcfs::{dcdb::commit::timing::start_pause, memdb::Op};
 
 use super::{Fault, Options, World, net::Node, node::Answer, workload::Operation};
 use crate::report::{Failure, with_seed};
@@ -14,6 +14,7 @@ const SICK_MS: u64 = 15_000;
 const ONSET_MS: u64 = 5_000;
 /// Time between two calls.
 const PAUSE_MS: u64 = 400;
+const FAST_LOOP_MS: u64 = 200;
 
 /// What is wrong with one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,8 +25,10 @@ pub enum Sickness {
     Stutter,
     /// Its daemon does not run, and that of the next node restarts once.
     HangAndRestart,
-    /// Its daemon dies soon after each start.
+    /// Its daemon dies soon after each start, and the next one joins at once.
     RestartLoop,
+    /// It dies five times a second, faster than a large group synchronizes. Only its pauses before it joins help then.
+    FastRestartLoop,
     /// Its disk hangs.
     DiskHangs,
     /// Its disk is full.
@@ -159,7 +162,14 @@ impl World {
                 daemon.crash(&mut self.env);
                 self.restart(node);
             }
-            Sickness::RestartLoop => {}
+            Sickness::FastRestartLoop if now >= *restarted + FAST_LOOP_MS => {
+                *restarted = now;
+                daemon.crash(&mut self.env);
+                self.restart(node);
+                let died = usize::try_from((now - start) / FAST_LOOP_MS).unwrap_or(usize::MAX);
+                self.daemons[node].connect_ms += start_pause(died - 1).as_secs() * 1000;
+            }
+            Sickness::RestartLoop | Sickness::FastRestartLoop => {}
         }
     }
 }

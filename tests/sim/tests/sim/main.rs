@@ -196,8 +196,8 @@ fn returning_nodes_bring_back_only_what_is_new() {
 #[test]
 fn sick_node_delays_the_others_once_and_for_less_than_5_s() {
     use Sickness::{
-        DiskFull, DiskHangs, Hang, HangAndRestart, NeededDisksHang, NeededStutter, RestartLoop,
-        Stutter,
+        DiskFull, DiskHangs, FastRestartLoop, Hang, HangAndRestart, NeededDisksHang, NeededStutter,
+        RestartLoop, Stutter,
     };
     let any: &[usize] = &[2, 3, 5];
     let mut wrong = Vec::new();
@@ -206,6 +206,7 @@ fn sick_node_delays_the_others_once_and_for_less_than_5_s() {
         (Stutter, any),
         (HangAndRestart, &[5]),
         (RestartLoop, &[2, 2, 2, 3, 5]),
+        (FastRestartLoop, any),
         (DiskHangs, any),
         (DiskFull, any),
         (NeededDisksHang, &[5]),

@@ -15,6 +15,16 @@ pub const KERNEL_CACHE: Duration = Duration::from_secs(1);
 /// node that cannot renew its lock for 60 s is fenced.
 pub const WATCHDOG: Duration = Duration::from_secs(20);
 
+/// How long a daemon that the watchdog ends may take to read the changes in its queue, and again to store them.
+pub const LAST_READ: Duration = Duration::from_secs(2);
+
+/// How long a daemon waits before it joins, if so many in a row have died right after their start. No synchronization
+/// ends while the members change faster than one takes.
+#[must_use]
+pub fn start_pause(died: usize) -> Duration {
+    Duration::from_secs([0, 0, 0, 1, 2, 4][died.min(5)])
+}
+
 /// How often the daemon notifies systemd that it runs.
 pub const ALIVE: Duration = Duration::from_secs(3);
 
@@ -258,7 +268,7 @@ assert_within!(
     "a daemon that hangs amid its merge is expected back"
 );
 assert_within!(
-    WATCHDOG + AWAY < PROPOSE_LIMIT,
+    WATCHDOG + LAST_READ + LAST_READ + AWAY < PROPOSE_LIMIT,
     "no call fails while a daemon is restarted"
 );
 assert_within!(

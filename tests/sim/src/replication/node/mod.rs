@@ -113,7 +113,7 @@ pub struct Daemon {
     /// Stands for the start of the simulation.
     origin: Instant,
     connected: bool,
-    connect_ms: u64,
+    pub(super) connect_ms: u64,
     quorate: bool,
     /// Whether it has lacked quorum at some point of this run, and so when an answer was decided.
     was_cut_off: bool,
