@@ -22,6 +22,7 @@ use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
     sys::{
         eventfd::{EfdFlags, EventFd},
+        signal::Signal,
         stat::{Mode, umask},
     },
     unistd::{Gid, geteuid},
@@ -32,6 +33,7 @@ use super::{
     logging::LogControl,
     signals::{ShutdownReason, Signals},
     texts::Texts,
+    watchdog,
 };
 use crate::{
     address, clock,
@@ -146,6 +148,9 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
     let end = signals
         .wait(unmounted.as_fd())
         .context("cannot wait for signals")?;
+    if end == ShutdownReason::Signal(Signal::SIGABRT) {
+        database.abort();
+    }
     save_keys(&status, &keys);
     stop(cli, gid, service, session, &database)?;
     drop(history);
@@ -568,6 +573,13 @@ impl Database {
         if let Self::Cluster(database) = self {
             database.refuse();
         }
+    }
+
+    fn abort(&self) -> ! {
+        if let Self::Cluster(database) = self {
+            watchdog::save_queue(database);
+        }
+        std::process::abort()
     }
 
     fn stop(&self) {

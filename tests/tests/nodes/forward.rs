@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use tests::expect::await_true;
 use tests::files::{self, unshared};
 use tests::lab::cluster::SYNC_DEADLINE;
@@ -222,5 +224,21 @@ fn watchdog_makes_no_second_grant() {
         keeps_work(&mut stage, &[1, 2], "watchdog 1");
     });
     assert_eq!(granted, [None, None]);
+    keeps_lock(&mut stage);
+}
+
+/// n2 has the work only in its queue when n1 is lost. A C daemon would read it when it resumes.
+#[test]
+fn daemon_reads_its_queue_before_the_watchdog_ends_it() {
+    let mut stage = or_skip!(worked(Layout::TwoNode, false, "stall 2"));
+    stage.run("power-loss 1").unwrap();
+    // As systemd does.
+    let daemon = stage.cluster.pmxcfs(2).unwrap();
+    daemon.signal(Signal::SIGABRT).unwrap();
+    daemon.thaw().unwrap();
+    let status = daemon.wait(SYNC_DEADLINE).unwrap();
+    assert_eq!(status.signal(), Some(libc::SIGABRT));
+    let script = format!("kill 2\nstart 2\nsee 2 writable {AFTER}");
+    stage.run(&script).unwrap();
     keeps_lock(&mut stage);
 }

@@ -176,6 +176,11 @@ impl World {
         if daemon.member != member || !daemon.paused {
             return;
         }
+        // The real daemon reads its queue first, if it can run. Here it cannot, unless that queue has the last copy of
+        // a change.
+        if self.env.check.is_on_no_disk() {
+            daemon.read_queue(&mut self.env);
+        }
         if daemon.is_amid_offline_changes() {
             self.env.check.allow_conflicts();
         }

@@ -253,6 +253,17 @@ impl Daemon {
         }
     }
 
+    /// Resumes, and stores the changes that were delivered during its pause.
+    pub(super) fn read_queue(&mut self, env: &mut Env) {
+        self.paused = false;
+        while env.net.has_events(self.node) {
+            self.run(env);
+        }
+        while self.has_items(env.now_ms) {
+            self.store(env);
+        }
+    }
+
     /// Kills the process.
     pub fn crash(&mut self, env: &mut Env) {
         self.is_up = false;
