@@ -160,7 +160,7 @@ impl ClusterDb {
         status: Arc<StatusService>,
         options: ClusterOptions,
     ) -> io::Result<Self> {
-        Self::start_with(tree, storage, status, options, None)
+        Self::start_with(tree, storage, status, options, None, false)
     }
 
     /// The same; what the next daemon must know about this one is kept in `runtime_dir`.
@@ -170,6 +170,7 @@ impl ClusterDb {
         status: Arc<StatusService>,
         options: ClusterOptions,
         runtime_dir: Option<&Path>,
+        follows_killed: bool,
     ) -> io::Result<Self> {
         let opened = runtime_dir.map(|dir| ShownFile::open(&dir.join(SHOWN_FILE), &tree));
         let (shown_file, shown) = opened.transpose()?.unzip();
@@ -183,6 +184,9 @@ impl ClusterDb {
         let (now, seed) = (drive::now(), getrandom::u64().map_err(io::Error::other)?);
         let mut committer = Committer::new(now, &options.node_name, tree.clone(), &rows, seed);
         let shown = shown.inspect(|it| committer.begin_with(it));
+        if follows_killed {
+            committer.follow_killed();
+        }
         if let Some(dir) = runtime_dir {
             committer.set_abandoned(&abandoned_at_boot(dir, &tree));
         }

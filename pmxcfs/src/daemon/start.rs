@@ -532,8 +532,17 @@ impl Database {
             alive,
         };
         let (storage, status) = (Box::new(storage), Arc::clone(status));
-        let cluster = ClusterDb::start_with(tree, storage, status, options, Some(&cli.runtime_dir))
-            .context("cannot start the threads of the cluster")?;
+        // A daemon that stops in good order removes the file.
+        let follows_killed = cli.pid_path().exists();
+        let cluster = ClusterDb::start_with(
+            tree,
+            storage,
+            status,
+            options,
+            Some(&cli.runtime_dir),
+            follows_killed,
+        )
+        .context("cannot start the threads of the cluster")?;
         cluster.report_to(report);
         Ok(Self::Cluster(Arc::new(cluster)))
     }

@@ -67,10 +67,11 @@ pub(super) enum Event {
     },
     /// A synchronization begins.
     Ended,
-    /// An election has ended. See [`Election::mergers`] and [`Election::has_serving_majority`].
+    /// An election has ended. The fields are named after methods of [`Election`].
     Elected {
         mergers: Vec<MemberId>,
         has_serving_majority: bool,
+        is_in_service: bool,
     },
     /// This member has the tree of a new session, at this version.
     Began(TreeVersion),
@@ -381,13 +382,17 @@ impl Participant {
         let elected = election.conclude(leader, synced, own);
         let (members, votes) = (election.session_members(), election.votes.clone());
         let term = election.next_term();
-        let session = Session::new(elected.session, term, self.own, members, votes);
+        let mut session = Session::new(elected.session, term, self.own, members, votes);
+        if let Some(by) = election.adjourned_by().filter(|_| !self.is_alone) {
+            session.adjourn(by);
+        }
         (self.session, self.elected) = (Some(session), Some(elected));
         let mut mergers = election.mergers();
         mergers.retain(|_| !self.is_alone);
         self.events.push_back(Event::Elected {
             mergers,
             has_serving_majority: !self.is_alone && election.has_serving_majority(),
+            is_in_service: !self.is_alone && election.is_in_service(),
         });
     }
 
@@ -410,7 +415,8 @@ impl Participant {
             // record shows a returning member that the others had those changes.
             self.standing.enter(session.id, version);
         }
-        let nodes = session.members().filter(|_| session.kind != Kind::Minority);
+        let is_running = !matches!(session.kind, Kind::Adjourned(_) | Kind::Minority);
+        let nodes = session.members().filter(|_| is_running);
         self.candidacy
             .set_continuous(nodes.map(|member| member.node).collect());
         self.events.push_back(event(version));
@@ -470,7 +476,7 @@ impl Participant {
 fn term_of(kind: Kind) -> Option<Term> {
     match kind {
         Kind::Majority(term) => Some(term),
-        Kind::Mixed | Kind::Degraded(_) | Kind::Minority => None,
+        Kind::Mixed | Kind::Degraded(_) | Kind::Adjourned(_) | Kind::Minority => None,
     }
 }
 

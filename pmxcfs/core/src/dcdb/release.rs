@@ -32,6 +32,8 @@ pub(super) enum Feature {
     Pieces,
     /// A tree that continues the winner's leads in its place.
     Handover,
+    /// A majority begins no term while it expects a daemon back.
+    Adjournment,
 }
 
 impl Release {
@@ -45,7 +47,7 @@ impl Release {
             | Feature::Receipts
             | Feature::Ancestry => Self::V0_1_1,
             Feature::DegradedSessions | Feature::Pieces => Self::V0_1_2,
-            Feature::Handover => Self::V0_1_3,
+            Feature::Handover | Feature::Adjournment => Self::V0_1_3,
         };
         self >= since
     }

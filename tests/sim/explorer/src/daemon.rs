@@ -34,6 +34,8 @@ pub(crate) struct Runtime {
     pub(crate) unconfirmed: Option<Bytes>,
     /// See [`abandoned`].
     pub(crate) abandoned: Option<Vec<u8>>,
+    /// Whether the last daemon was killed.
+    pub(crate) was_killed: bool,
 }
 
 impl Runtime {
@@ -139,6 +141,9 @@ impl Daemon {
         let name = format!("n{}", member.node);
         let mut core = Committer::new(now, &name, tree.clone(), &disk.ledger(), seed);
         shown.iter().for_each(|it| core.begin_with(it));
+        if runtime.was_killed {
+            core.follow_killed();
+        }
         core.set_abandoned(runtime.open(&tree));
         core.handle_connected(now, member);
         core.handle_nodes(now, nodes);

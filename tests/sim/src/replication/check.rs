@@ -12,8 +12,7 @@
 //!
 //! While the ring is whole and the tree stays with a running daemon, a history is *ordered*. The same rules then
 //! hold however slow the members are, except that a change may have fewer copies, and nothing becomes a conflict.
-//! No call fails for want of an answer either, unless it has waited for a minute, its daemon has just started, or
-//! that returns from an exclusion while another member is missing.
+//! No call fails for want of an answer either, unless it has waited for a minute, or its daemon has just started.
 //!
 //! In every history:
 //!
@@ -203,7 +202,7 @@ impl Checker {
         self.allows_conflicts = true;
     }
 
-    /// The ring is about to be broken, or several daemons are dead.
+    /// The ring is about to be broken.
     pub(super) fn allow_errors(&mut self) {
         self.forbids_errors = false;
     }

@@ -185,11 +185,6 @@ impl World {
             self.env.check.allow_conflicts();
         }
         daemon.crash(&mut self.env);
-        // Two dead daemons are more than slowness: they may return with a later term than the one that goes on
-        // alone. Its tree is merged then, and a call that is under way there cannot tell its outcome.
-        if self.daemons.iter().filter(|it| !it.is_up).count() > 1 {
-            self.env.check.allow_errors();
-        }
         let now = self.env.now_ms;
         self.env
             .trace

@@ -147,6 +147,16 @@ fn slow_members_keep_the_order() {
 }
 
 #[test]
+fn daemons_that_the_watchdog_kills_count_as_paused() {
+    let history = |at| Options {
+        faults: vec![Fault::Watchdog, Fault::Rejoin, Fault::Rejoin, Fault::Pause],
+        ..Options::draw(at).slow().with_nodes(3)
+    };
+    let counts = run_all(history, 500);
+    assert!(counts.replaced > 500, "{counts:?}");
+}
+
+#[test]
 fn member_that_stored_a_term_first_does_not_overrule_the_one_that_went_on() {
     run_all(
         |_| Options::draw_with(Generator::Slow, 40_000_101_115).slow(),

@@ -218,9 +218,12 @@ impl Committer {
             .regroup(now.at, GATHER * crowd(members.len()) * interrupts.into());
         let is_ready = self.member.is_ready;
         let is_left_alone = self.liveness.is_left_alone(facts!(self), members);
+        // An excluded member keeps its write bits, but knows that it lacks changes.
+        let is_serving = is_ready && !self.member.standing().is_left_behind();
+        self.liveness.end_gap(now.at);
         let is_gone = |old: &MemberId| members.iter().all(|member| member.node != old.node);
         for member in Vec::from_iter(self.members().filter(is_gone)) {
-            let state = (self.awaited_merges.contains(member), is_ready);
+            let state = (self.awaited_merges.contains(member), is_serving);
             self.consult(|liveness, facts| liveness.handle_gone(now.at, facts, member, state));
         }
         self.consult(|liveness, facts| {
@@ -276,7 +279,8 @@ impl Committer {
         // The message may start a synchronization, and so need this member's claim.
         let activity = Activity {
             is_serving: self.member.is_ready,
-            is_merging: self.expects_changes(now),
+            is_merging: false,
+            is_expecting: self.expects_changes(now),
         };
         self.member
             .dfsm
@@ -451,10 +455,13 @@ impl Committer {
             Event::Elected {
                 mergers,
                 has_serving_majority,
+                is_in_service,
             } => {
                 self.awaited_merges = AwaitedMerges::new(mergers, self.member.own());
                 if has_serving_majority {
                     self.liveness.expect_nobody();
+                } else if is_in_service {
+                    self.liveness.forget_gap();
                 }
             }
             Event::Began(version) => {
@@ -574,6 +581,7 @@ impl Committer {
         let (last, pause) = self.group.farewell(has_timed_out);
         self.out.push(Output::Leave(last));
         self.start_over(now.at + pause);
+        self.liveness.begin_gap();
         // A timeout says nothing against this member's tree, so its callers keep waiting. They are answered if the next
         // session begins with that tree.
         if has_timed_out && !self.merging.is_active() {
@@ -597,6 +605,7 @@ impl Committer {
         let is_ready = self.member.is_ready;
         self.start_over(now.at + pause);
         self.member.is_ready = is_ready;
+        self.liveness.begin_gap();
         // The changes of a merge do not wait: the merge must look at the new tree before it continues.
         if self.member.standing().is_left_behind() && !self.merging.is_active() {
             self.callers.await_return();

@@ -24,6 +24,7 @@ use crate::{
     memdb::Digest,
     numbers::TreeVersion,
     wire::{
+        MemberId,
         control::Control,
         fuse_msg::FuseMessage,
         lineage::OfflineKind,
@@ -167,6 +168,7 @@ impl Committer {
             Kind::Mixed => Phase::Active { entry, from: state },
             _ => Phase::Entering { entry, grace_ends },
         };
+        self.member.reconvened_at = None;
         self.reports.begin(version);
         let nodes = self.member.dfsm.members().map(|member| member.node);
         self.liveness.handle_met(nodes);
@@ -188,6 +190,9 @@ impl Committer {
             return;
         };
         let kind = session.kind;
+        if let Kind::Adjourned(by) = kind {
+            return self.reconvene(now, by);
+        }
         if kind.is_offline() {
             let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
             let is_whole = self.member.quorum.ring.iter().all(has_copy);
@@ -214,6 +219,16 @@ impl Committer {
         }
         entry.start = entry.start.min(self.member.version());
         self.member.phase = Phase::Active { entry, from };
+    }
+
+    /// Ends an adjourned session with a synchronization, once its member `by` has given up waiting.
+    fn reconvene(&mut self, now: Now, by: MemberId) {
+        if by == self.member.own()
+            && !self.expects_changes(now)
+            && self.member.may_reconvene(now.at)
+        {
+            self.drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+        }
     }
 
     /// Accepts changes without a majority of the copies.

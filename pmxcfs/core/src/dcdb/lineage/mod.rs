@@ -605,7 +605,7 @@ impl Standing {
         let has_followed = is_contained && (leader.is_live || has_later_term);
         // The leader's session must have ended with this tree. It may not have: a member that missed the change of
         // membership applies further changes before it joins the synchronization.
-        let is_continued = is_contained && leader.has_stayed && plan.ends_alike;
+        let is_continued = is_contained && (leader.has_stayed || has_later_term) && plan.ends_alike;
         if has_followed {
             plan = MergePlan::nothing(version);
         }

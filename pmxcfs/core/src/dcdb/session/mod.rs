@@ -48,6 +48,9 @@ pub(super) enum Kind {
     Mixed,
     /// The members are a majority, but too few of them keep up; with the term of their session before this one.
     Degraded(Term),
+    /// The members are a majority, but this one expects a daemon back. They change nothing and begin no term, which
+    /// would outrank that daemon's tree.
+    Adjourned(MemberId),
     /// The members are no majority.
     Minority,
 }
@@ -55,7 +58,10 @@ pub(super) enum Kind {
 impl Kind {
     /// Whether no majority confirms changes. Those that the members accept anyway are offline changes.
     pub(super) fn is_offline(self) -> bool {
-        matches!(self, Self::Degraded(_) | Self::Minority)
+        matches!(
+            self,
+            Self::Degraded(_) | Self::Adjourned(_) | Self::Minority
+        )
     }
 }
 
@@ -199,6 +205,13 @@ impl Session {
             committed: TreeVersion::ZERO,
             told: TreeVersion::ZERO,
             proven: needs_proofs.then_some(TreeVersion::ZERO),
+        }
+    }
+
+    /// See [`Kind::Adjourned`]. A minority begins no term anyway.
+    pub(super) fn adjourn(&mut self, by: MemberId) {
+        if let Kind::Majority(_) = self.kind {
+            (self.kind, self.proven) = (Kind::Adjourned(by), None);
         }
     }
 
@@ -472,7 +485,7 @@ impl Session {
     /// The highest version that survives a power cut of all nodes.
     pub(super) fn durable(&self, has_lease: impl HasLease) -> TreeVersion {
         match self.kind {
-            Kind::Degraded(_) | Kind::Minority => {
+            Kind::Degraded(_) | Kind::Adjourned(_) | Kind::Minority => {
                 let synced = self.awaited(has_lease).map(|(_, progress)| progress.synced);
                 synced.min().unwrap_or_default()
             }

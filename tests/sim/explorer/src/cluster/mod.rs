@@ -244,6 +244,7 @@ impl Cluster {
             if is_orderly {
                 daemon.stop(now, &mut host.disk);
             }
+            host.runtime.was_killed = !is_orderly;
             daemon.leave_record(&host.disk, &mut host.runtime);
         }
         self.caller.take_if(|caller| caller.client.node == node);

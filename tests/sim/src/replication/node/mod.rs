@@ -160,11 +160,15 @@ impl Daemon {
             && !env.options.is_legacy(self.node)
             && self.stored.as_ref().is_some_and(is_ahead);
         let shown = has_record.then(|| self.published.clone());
-        Self {
+        let mut next = Self {
             answers: self.answers.clone(),
             sync_ms: self.sync_ms,
             ..Self::start_showing(self.node, self.disk.clone(), env, self.clock_ahead, shown)
+        };
+        if let (Engine::Current(committer), Some(_)) = (&mut next.config, &self.stored) {
+            committer.follow_killed();
         }
+        next
     }
 
     /// The host of this stopped process goes down.

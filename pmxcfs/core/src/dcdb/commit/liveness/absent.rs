@@ -9,11 +9,20 @@ use std::{
 };
 
 use super::{Facts, Liveness};
-use crate::dcdb::commit::timing::AWAY;
+use crate::dcdb::commit::timing::{AWAY, GRACE};
 use crate::{dfsm::Mode, wire::MemberId};
+
+/// A time in which this node has missed changes, because its daemon was killed or out of the group. The daemons that
+/// have them may have been killed meanwhile, so each node of the ring that lacks one gets the time of a restart.
+#[derive(Clone, Copy, Debug)]
+enum Gap {
+    Open,
+    Ended(Instant),
+}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Absent {
+    gap: Option<Gap>,
     /// By node, until when its daemon is expected. An entry outlasts that time, so that a daemon which keeps dying is
     /// waited for only once.
     until: BTreeMap<u32, Instant>,
@@ -46,9 +55,27 @@ impl Liveness {
         self.absent.met.extend(nodes);
     }
 
+    /// See [`Gap`].
+    pub(crate) fn begin_gap(&mut self) {
+        self.absent.gap = Some(Gap::Open);
+    }
+
+    /// This process is in the group.
+    pub(crate) fn end_gap(&mut self, now: Instant) {
+        if let Some(gap @ Gap::Open) = &mut self.absent.gap {
+            *gap = Gap::Ended(now);
+        }
+    }
+
+    /// Some member has the changes that this node has missed.
+    pub(crate) fn forget_gap(&mut self) {
+        self.absent.gap = None;
+    }
+
     /// A majority that is serving has won the election, and goes on without the absent.
     pub(crate) fn expect_nobody(&mut self) {
         self.absent.until.clear();
+        self.forget_gap();
     }
 
     /// A member is gone, and no other process of its node is left. `was_merging`: whether this one has waited for its
@@ -81,6 +108,11 @@ impl Liveness {
     pub(crate) fn expected_back(&self, facts: Facts<'_>) -> Option<Instant> {
         let is_away = |node: &u32| facts.members().all(|member| member.node != *node);
         let away = self.absent.until.iter().filter(|(node, _)| is_away(node));
-        away.map(|(_, until)| *until).max()
+        let is_unknown = |node| !self.absent.met.contains(node) && is_away(node);
+        let restarted = match self.absent.gap {
+            Some(Gap::Ended(at)) if self.absent.ring.iter().any(is_unknown) => Some(at + GRACE),
+            _ => None,
+        };
+        away.map(|(_, until)| *until).max().max(restarted)
     }
 }

@@ -51,12 +51,13 @@ pub(super) struct Roster {
     excluded: BTreeSet<MemberId>,
     /// By node, the last process that has said hello, and its release.
     greeted: BTreeMap<u32, (MemberId, Release)>,
-    /// Members that have sent nothing since they joined.
+    /// Members that have sent nothing since they joined, or since this process did.
     unheard: BTreeSet<MemberId>,
     /// By node, the process that was listed last.
     processes: BTreeMap<u32, MemberId>,
-    /// Those of the unheard members that have replaced another process of their node.
-    restarted: BTreeSet<MemberId>,
+    /// Those of the unheard members that have a join in their queue: that of this process, or their own after a
+    /// restart.
+    notified: BTreeSet<MemberId>,
     leases: BTreeMap<MemberId, Lease>,
     /// For each silent member, the least time for which it has been silent; `Duration::MAX` once it is excluded.
     silent: BTreeMap<MemberId, Duration>,
@@ -72,9 +73,9 @@ impl Roster {
     }
 
     /// Whether the member is known to expect a synchronization. A C daemon misses one if Corosync has not reported a
-    /// change of membership, but a process that has just started always sees its own join.
+    /// change of membership, but Corosync always reports that a process has joined the group.
     pub(super) fn expects_synchronization(&self, member: MemberId) -> bool {
-        self.knows(member, Feature::Leases) || self.restarted.contains(&member)
+        self.knows(member, Feature::Leases) || self.notified.contains(&member)
     }
 
     /// Forgets which version these members run. After a reboot, an older daemon may have the same process ID.
@@ -135,7 +136,7 @@ impl Roster {
 
     pub(super) fn heard(&mut self, from: MemberId) {
         self.unheard.remove(&from);
-        self.restarted.remove(&from);
+        self.notified.remove(&from);
         self.silent.remove(&from);
         if let Some(Lease::Revoked(revocation)) = self.leases.get_mut(&from) {
             revocation.is_answered = true;
@@ -229,6 +230,7 @@ impl Liveness {
     pub(crate) fn handle_membership(&mut self, members: &[MemberId], joined: &[MemberId]) {
         let stays = |member: &MemberId| members.contains(member) && !joined.contains(member);
         let roster = &mut self.roster;
+        let is_own_join = roster.listed.is_empty() && joined.len() == 1;
         roster.listed = members.to_vec();
         // New members do not know of earlier exclusions, so all exclusions end and must be repeated.
         roster.excluded.clear();
@@ -236,12 +238,16 @@ impl Liveness {
         roster.silent.retain(|member, _| stays(member));
         roster.unheard.retain(stays);
         roster.unheard.extend(joined);
-        roster.restarted.retain(stays);
+        roster.notified.retain(stays);
         for member in members {
             let last = roster.processes.insert(member.node, *member);
             if joined.contains(member) && last.is_some_and(|last| last != *member) {
-                roster.restarted.insert(*member);
+                roster.notified.insert(*member);
             }
+        }
+        if is_own_join {
+            roster.unheard.extend(members);
+            roster.notified.extend(members);
         }
         roster.doubt_versions(|member| joined.contains(member));
         self.watch.retain(stays);

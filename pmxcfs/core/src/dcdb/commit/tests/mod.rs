@@ -18,6 +18,7 @@ mod returns;
 mod sick;
 mod slow;
 mod unproven;
+mod watchdog;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

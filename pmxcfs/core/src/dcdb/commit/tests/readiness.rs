@@ -92,7 +92,8 @@ fn daemon_is_not_expected_back_once_its_host_has_left_the_ring() {
     restart(&mut c, 3);
     c.form(&ALL, &ALL).wait(5);
     c.form(&[2, 3], &ALL).wait(1);
-    c.form(&[2, 3], &[2, 3]).expect(0, "0: n2 rw, n3 rw");
+    let events = c.form(&[2, 3], &[2, 3]).wait(0);
+    assert_eq!(events, "0: n2 rw, n2 session, n3 rw, n3 session");
 }
 
 #[test]
