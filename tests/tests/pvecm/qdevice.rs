@@ -335,8 +335,11 @@ fn qdevice_vote_follows_joins_and_leaves() {
         with_token(&nodes, 1, 3),
         link_args(&nodes, 3, 1)
     );
+    // The member's API then has no report of the QDevice.
+    nodes.host(1).run("systemctl stop corosync-qdevice");
     let shown = step("joined", || nodes.pvecm(3, &join));
     assert_contains(&shown, "start corosync-qdevice");
+    nodes.host(1).run("systemctl start corosync-qdevice");
     await_votes(&nodes, &[1, 2, 3], 4);
     let state = status(&nodes, 3);
     assert_eq!(state["votes"], true, "{state} {shown}");

@@ -44,6 +44,8 @@ const OVERTAKEN: usize = 3;
 /// Quorum is polled this many times for each check whether Corosync has exited.
 const LOOKS_PER_QUESTION: u32 = 5;
 
+const TAKE_DEVICE: &str = "copy the key of the cluster's QDevice, and start corosync-qdevice";
+
 /// Result of waiting for quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Waited {
@@ -151,12 +153,18 @@ impl<'a> Change<'a> for Join<'a> {
             ),
             Step::new(
                 "create this node's certificate, directories and keys in the cluster",
-                Self::certify,
+                |it: &mut Self, transaction| {
+                    it.certify(transaction)?;
+                    // Proxmox VE and older releases announce a QDevice only while its service runs there.
+                    match it.facts.has_device {
+                        true => Ok(()),
+                        false => it.take_device(transaction),
+                    }
+                },
             ),
         ]);
         if self.facts.has_device {
-            let description = "copy the key of the cluster's QDevice, and start corosync-qdevice";
-            steps.push(Step::new(description, Self::take_device).reports(description));
+            steps.push(Step::new(TAKE_DEVICE, Self::take_device));
         }
         if let Some(guests) = plan.import.as_ref().filter(|all| !all.is_empty()) {
             let ids = listed(guests.iter().map(|guest| guest.id));
@@ -487,11 +495,15 @@ impl Join<'_> {
         Ok(())
     }
 
-    /// Gives this node the service of the cluster's QDevice. Without it, the node has its own vote.
+    /// Gives this node the service of the QDevice, if the configuration has one. Without it, the node has
+    /// its own vote.
     fn take_device(&mut self, transaction: &mut Transaction) -> CommandResult {
-        if let Some((_, conf)) = &self.admitted
-            && let Err(failure) = qdevice::install(self.node, transaction, conf)
-        {
+        let conf = self.admitted.as_ref().map(|(_, conf)| conf);
+        let Some(conf) = conf.filter(|conf| conf.has_device()) else {
+            return Ok(());
+        };
+        self.node.machine.report(TAKE_DEVICE);
+        if let Err(failure) = qdevice::install(self.node, transaction, conf) {
             self.node.machine.report(&format!(
                 "warning: this node does not have the vote of the QDevice: {failure}; then run 'pvecm qdevice \
                  repair'"

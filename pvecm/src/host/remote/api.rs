@@ -299,9 +299,10 @@ impl Peer for Session<'_> {
             }
         }
         let device = self.get("/cluster/config/qdevice")?;
-        facts.has_device = data(&device)
+        let is_running = data(&device)
             .and_then(Value::as_object)
             .is_some_and(|device| !device.is_empty());
+        facts.has_device = is_running || boolean(&found["qdevice"]);
         Ok(facts)
     }
 

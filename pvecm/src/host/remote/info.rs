@@ -113,6 +113,11 @@ impl ConfView {
         }
         totem
     }
+
+    fn has_device(&self) -> bool {
+        let mut quorum = self.document.root().named("quorum");
+        quorum.any(|section| section.named("device").next().is_some())
+    }
 }
 
 fn items(section: &Section) -> Map<String, Value> {
@@ -143,12 +148,17 @@ pub fn join_info(host: &Host, conf: &ConfView, preferred: &str) -> CommandResult
             Err(_) => {}
         }
     }
-    Ok(json!({
+    let mut info = json!({
         "nodelist": nodes.into_values().collect::<Vec<_>>(),
         "preferred_node": preferred,
         "totem": conf.totem(),
         "config_digest": conf.digest,
-    }))
+    });
+    // The call `qdevice` cannot say this: its answer is empty while the service is stopped.
+    if conf.has_device() {
+        info["qdevice"] = 1.into();
+    }
+    Ok(info)
 }
 
 /// The single line, built from the API's JSON.
@@ -294,6 +304,12 @@ mod tests {
 
         let unknown = join_info(&host, &conf, "n9").unwrap_err();
         unknown.assert_is("unknown node 'n9'");
+
+        assert_eq!(info.get("qdevice"), None);
+        let with_device = format!("{CONF}quorum {{\n  device {{\n  }}\n}}\n");
+        host.write("etc/pve/corosync.conf", with_device);
+        let conf = ConfView::read(&host.paths).unwrap().unwrap();
+        assert_eq!(join_info(&host, &conf, "n1").unwrap()["qdevice"], 1);
     }
 
     #[test]

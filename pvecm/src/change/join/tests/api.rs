@@ -128,6 +128,21 @@ fn session_reads_program_and_version() {
 }
 
 #[test]
+fn session_finds_configured_or_running_qdevice() {
+    for (line, answer) in [
+        ("GET /api2/json/cluster/config/join", r#"{"qdevice":1}"#),
+        (
+            "GET /api2/json/cluster/config/qdevice",
+            r#"{"Model":"Net"}"#,
+        ),
+    ] {
+        let member = answering(line, ok(answer));
+        let found = token_session(&member, TOKEN).facts().unwrap();
+        assert!(found.has_device, "{line}");
+    }
+}
+
+#[test]
 fn token_session_adds_node() {
     let member = usual();
     let mut session = token_session(&member, TOKEN);

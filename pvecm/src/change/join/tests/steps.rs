@@ -6,7 +6,7 @@ use std::fs;
 use std::time::Duration;
 
 use super::{ADDRESS, CONF, Step, again, facts, own_entry, plan};
-use crate::change::join::{Plan, is_member, join, refuse_self, unfinished};
+use crate::change::join::{Plan, is_member, join, refuse_self, steps, unfinished};
 use crate::change::tests::fake::{Break, Fake, KEYS, Point};
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::NodeName;
@@ -144,6 +144,32 @@ fn join_backs_up_old_database_as_text() {
     machine.assert_said("waiting for quorum...");
     machine.assert_said("OK");
     machine.assert_said("stopping pve-cluster service");
+}
+
+#[test]
+fn received_configuration_decides_about_qdevice() {
+    for (is_announced, is_configured) in
+        [(true, true), (false, true), (true, false), (false, false)]
+    {
+        let (machine, mut peer) = (Fake::joining(), FakePeer::new());
+        let mut sent = admitted(true);
+        if is_configured {
+            sent.conf
+                .extend(b"quorum {\n  device {\n    model: net\n  }\n}\n");
+        }
+        peer.admit = Box::new(move |_| Ok(sent.clone()));
+        let mut facts = facts();
+        facts.has_device = is_announced;
+        steps::run(&machine.host, &plan(), &facts, &mut peer, &machine).unwrap();
+        // The fake lacks the package, so each attempt ends with this advice.
+        let said = machine.said();
+        let attempts = said.matches("'pvecm qdevice repair'").count();
+        assert_eq!(
+            attempts,
+            usize::from(is_configured),
+            "{is_announced}: {said}"
+        );
+    }
 }
 
 #[test]
