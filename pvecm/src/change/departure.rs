@@ -179,7 +179,7 @@ fn request_removal(
     Ok(false)
 }
 
-/// Has another node remove this one. On Proxmox VE this program has another name; if it is not there,
+/// Has another node remove this one. On Proxmox VE this program has another name; if it is missing,
 /// Proxmox VE's own does what it can.
 fn remove_on(
     name: &str,

@@ -111,7 +111,7 @@ pub(super) fn report(
     Ok(lines)
 }
 
-/// The report for a node that is to be removed.
+/// The report for the removal of a node.
 pub(super) fn of_node(host: &Host, node: &NodeEntry) -> CommandResult<Vec<String>> {
     let links = node.addresses.values().filter_map(|text| text.parse().ok());
     let announced = pve::members(&host.paths)

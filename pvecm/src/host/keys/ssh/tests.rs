@@ -106,7 +106,7 @@ impl Node {
         }
     }
 
-    /// Gives it a tree of its own.
+    /// Gives it its own tree.
     fn disconnect(&mut self, place: Place) {
         let tree = self.host.paths.pve("");
         if let Ok(shared) = fs::read_link(&tree) {
