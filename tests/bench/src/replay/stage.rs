@@ -371,12 +371,12 @@ impl Stage {
     fn force(&mut self, id: usize) -> Result<()> {
         let force = || {
             let mut service = Votequorum::connect(ANSWER_TIMEOUT)?;
-            match service.force_expected(1, ANSWER_TIMEOUT) {
-                Err(error) if error.is_busy() || error.status().is_none() => Err(error.into()),
-                _ => service.info(0)?.context("no votes"),
-            }
+            // Votequorum refuses to expect fewer votes than are present.
+            let present = service.info(0)?.context("no votes")?.total_votes;
+            service.force_expected(present, ANSWER_TIMEOUT)?;
+            service.info(0)?.context("no votes")
         };
-        let own = patiently(FORM_DEADLINE, "an answer", || self.host(id).inside(force))?;
+        let own = patiently(FORM_DEADLINE, "quorum", || self.host(id).inside(force))?;
         if own.device_votes == 0 {
             // A QDevice whose vote is suspended exits.
             self.devices.remove(&id);
