@@ -12,6 +12,7 @@ mod watch;
 mod wear;
 
 use std::fs;
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 
-use tests::bench::files::{Op, Plan, Target, TargetSpec, run};
+use tests::bench::files::{Batch, Op, Plan, Target, TargetSpec, run};
 use tests::bench::wear::{STATISTICS_OPTION, run_statistics};
 use tests::bench::{STREAM_OPTION, run_stream, services, sizes, waits};
 use tests::lab::agent::run_if_asked;
@@ -82,6 +83,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Other {
+    #[command(hide = true)]
+    Batch(Batch),
     Large(large::Arguments),
     Replay(replay::Arguments),
     Ring(ring::Arguments),
@@ -105,6 +108,7 @@ fn main() -> Result<()> {
     let mut arguments = Arguments::parse();
     match arguments.other.take() {
         None => compare(arguments),
+        Some(Other::Batch(batch)) => Ok(serde_json::to_writer(io::stdout(), &batch.run()?)?),
         Some(Other::Large(arguments)) => large::measure(arguments),
         Some(Other::Replay(arguments)) => replay::run(&arguments),
         Some(Other::Ring(arguments)) => ring::measure(arguments),

@@ -4,6 +4,7 @@
 //! and starts with a different directory, so that noise affects all of them equally. Everything
 //! happens in a dedicated directory in each target, which is removed at the end.
 
+mod batch;
 mod etcd;
 mod nodes;
 mod op;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+pub use batch::{Batch, Times};
 pub(super) use nodes::Nodes;
 pub use op::Op;
 pub use report::Report;
@@ -74,29 +76,25 @@ fn measure(target: &Target, kind: Op, ops: u32, series: &mut Series) -> Result<(
     let count = kind.count(ops);
     let Some(etcd) = target.etcd() else {
         kind.prepare(target.work())?;
-        record(target, series, || kind.run(target.work(), count))?;
+        record(target, series, || target.run(kind, count))?;
         kind.check(target.work(), count)?;
         return kind.tidy(target.work());
     };
     // Its only way to change a key is synced.
     if matches!(kind, Op::Overwrite | Op::Fsync) {
         let put = |i| op::timed(|| etcd.put(&op::content(i)));
-        record(target, series, || (0..count).map(put).collect())?;
+        let puts = || (0..count).map(put).collect();
+        record(target, series, || Times::of(puts))?;
         etcd.check(&op::content(count - 1))?;
     }
     Ok(())
 }
 
 /// Adds the durations that `run` returns, and what the daemon needs for it.
-fn record(
-    target: &Target,
-    series: &mut Series,
-    run: impl FnOnce() -> Result<Vec<Duration>>,
-) -> Result<()> {
+fn record(target: &Target, series: &mut Series, run: impl FnOnce() -> Result<Times>) -> Result<()> {
     let before = target.usage()?;
-    let start = now();
-    let latencies = run()?;
-    series.wall += start.elapsed();
+    let Times { latencies, wall } = run()?;
+    series.wall += wall;
     let used = target.usage()?.since(&before);
     series.latencies.extend(latencies);
     series.usage.write_bytes += used.write_bytes;

@@ -9,6 +9,8 @@ use anyhow::{Context, Error, Result, bail};
 
 use super::etcd::Etcd;
 use super::nodes::Nodes;
+use super::{Batch, Op, Times};
+use crate::lab::daemon::MOUNT_POINT;
 use crate::lab::process::Usage;
 
 /// Number of files for the reading operations.
@@ -179,6 +181,16 @@ impl Target {
     /// Directory in which the operations work.
     pub(super) fn work(&self) -> &Path {
         &self.work
+    }
+
+    /// Performs an operation `count` times, on the host of the daemon.
+    pub(super) fn run(&self, kind: Op, count: u32) -> Result<Times> {
+        let batch = |work| Batch { kind, count, work };
+        let Some(nodes) = &self.nodes else {
+            return batch(self.work.clone()).run();
+        };
+        let name = self.work.strip_prefix(nodes.dir())?;
+        batch(Path::new(MOUNT_POINT).join(name)).run_on(nodes.host())
     }
 
     /// Resources used by the daemon so far; zeros without a PID.
