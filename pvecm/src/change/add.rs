@@ -25,7 +25,7 @@ use crate::host::terminal::secret::{self, Prompt, Secret};
 use crate::host::{Host, clusterconf};
 
 /// `add`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Add {
     /// Address or host name of a member (not needed with --info or --token-file)
     pub hostname: Option<String>,

@@ -25,7 +25,7 @@ use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, files, pve, wait};
 
 /// `addnode`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Addnode {
     /// Name of the new node
     pub node: NodeName,

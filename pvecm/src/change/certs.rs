@@ -20,7 +20,7 @@ use crate::host::terminal::output::{Format, show, show_as_is};
 use crate::host::{Host, pve, unix_time, wait};
 
 /// `certs`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Certs {
     /// Action; lists all certificates if omitted.
     #[command(subcommand)]

@@ -29,7 +29,7 @@ use crate::host::{Host, clusterconf, pve};
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `create`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Create {
     /// Cluster name, at most 15 characters; cannot be changed later
     pub clustername: ClusterName,

@@ -25,7 +25,7 @@ use crate::host::terminal::output::{notice, progress, waiting};
 use crate::host::{Host, clusterconf, pve, wait};
 
 /// `delnode`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Delnode {
     /// Name of the node
     pub node: NodeName,

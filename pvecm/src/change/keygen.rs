@@ -12,7 +12,7 @@ use crate::host::files::{self, KEY};
 use crate::host::terminal::output::show;
 
 /// `keygen`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Keygen {
     /// File for the key, which must not exist; or - for standard output
     pub filename: PathBuf,

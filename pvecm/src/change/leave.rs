@@ -31,7 +31,7 @@ use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, storage, unix_time};
 
 /// `leave`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Leave {
     /// Skip the confirmation prompt
     #[arg(long)]

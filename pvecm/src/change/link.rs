@@ -20,7 +20,7 @@ use crate::host::terminal::output::{progress, show};
 use crate::host::{Host, clusterconf, pve};
 
 /// `link`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct LinkChange {
     /// The change.
     #[command(subcommand)]
@@ -31,7 +31,7 @@ pub struct LinkChange {
 }
 
 /// Changes of links.
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub enum LinkAction {
     /// Add a link with the address of each node on it.
     Add {

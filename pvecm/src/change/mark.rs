@@ -29,7 +29,7 @@ pub(crate) struct Marking {
 }
 
 /// Gives a node these marks and no others. That is one write, so it needs no lock and no rollback.
-pub(crate) fn run(host: &Host, args: &Marking, dry_run: bool) -> CommandResult {
+pub(crate) fn run(host: &Host, marked: &Marked, marks: &[Mark], dry_run: bool) -> CommandResult {
     need_root()?;
     pve::need_quorum(&host.paths)?;
     if !host.paths.cluster_conf().exists() {
@@ -37,14 +37,14 @@ pub(crate) fn run(host: &Host, args: &Marking, dry_run: bool) -> CommandResult {
             "this node is not in a cluster: create one with 'pvecm create', or join one with 'pvecm add'",
         ));
     }
-    let (conf, name) = (clusterconf::read(host)?, args.marked.node.as_str());
+    let (conf, name) = (clusterconf::read(host)?, marked.node.as_str());
     if conf.node(name).is_none() {
         return Err(CommandError::refused(format!(
             "there is no node '{name}' in the cluster; its nodes are {}",
             listed(conf.nodes().iter().map(|node| &node.name))
         )));
     }
-    let wanted: BTreeSet<Mark> = args.marks.iter().copied().collect();
+    let wanted: BTreeSet<Mark> = marks.iter().copied().collect();
     let words = marks::words(&wanted).join(" and ");
     let path = marks::path(&host.paths, name);
     if dry_run {

@@ -1,7 +1,7 @@
 //! Changes of a node and its cluster, one module each.
 //!
 //! A change is a list of steps: see [`step`]. To add one, write a module with its options and a type
-//! that implements [`Change`](step::Change), and name it in `cli::args` and `cli::run`. `begin` takes
+//! that implements [`Change`](step::Change), and name it in `cli::tree` and `cli::dispatch`. `begin` takes
 //! the node's lock before the steps run.
 
 pub mod add;

@@ -17,7 +17,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::{Host, pve};
 
 /// `readd`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Readd {
     /// How to join.
     #[command(flatten)]

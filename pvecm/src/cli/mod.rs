@@ -2,31 +2,34 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | `args` | commands and their options |
+//! | `tree` | all commands, and the options that their public structs lack |
+//! | `args` | the public options of `commands` |
+//! | `dispatch` | which code runs each command |
 //! | `commands` | the commands that change nothing of the node |
 //! | `legacy_args` | spellings accepted for compatibility with Proxmox VE and its older versions |
 //! | `usage` | help and error messages |
-//! | `views` | requests that [`Command`] cannot express |
+//! | `public` | [`Cli`] and [`Command`], the part of the tree that other programs see |
 
 mod args;
 pub(crate) mod commands;
+mod dispatch;
 mod legacy_args;
+mod public;
 #[cfg(test)]
 mod tests;
+mod tree;
 mod usage;
-mod views;
 
-use clap::CommandFactory as _;
 use clap::error::ErrorKind;
+use clap::{CommandFactory as _, FromArgMatches as _};
 
 pub use args::*;
+pub use public::{Cli, Command};
 
 use self::legacy_args::LegacyArgs;
+use self::tree::Request;
 use self::usage::Fault;
-use self::views::Request;
-use crate::change;
 use crate::error::{CommandResult, code};
-use crate::host::Host;
 use crate::host::keys::token::JoinToken;
 use crate::host::terminal::output::{fatal, notice, prompt, show};
 
@@ -85,7 +88,7 @@ pub fn main(args: &[String]) -> u8 {
     for warning in &warnings {
         notice(warning);
     }
-    let Err(failure) = request.run() else {
+    let Err(failure) = dispatch::run(request) else {
         return code::OK;
     };
     let text = failure.to_string();
@@ -100,13 +103,12 @@ pub fn main(args: &[String]) -> u8 {
 /// # Errors
 /// If it requests help, is invalid, or can only be run by [`main`].
 pub fn parse(args: &[String]) -> Result<Parsed, Stop> {
-    match request(args)? {
-        (Request::Command(cli), warnings) => Ok(Parsed {
-            cli: *cli,
-            warnings,
-        }),
-        _ => Err(Stop::usage("only the program pvecm runs this command\n")),
-    }
+    let (request, warnings) = request(args)?;
+    let is_complete = !request.has_later_options();
+    let command = request.into_command().filter(|_| is_complete);
+    let command = command.ok_or_else(|| Stop::usage(public::PROGRAM_ONLY))?;
+    let cli = Cli { command };
+    Ok(Parsed { cli, warnings })
 }
 
 /// What a command line asks for, with notes about outdated spellings.
@@ -156,7 +158,7 @@ fn understand(command: &clap::Command, mut words: LegacyArgs) -> Result<Request,
             .into_iter()
             .chain(spelt.iter().map(String::as_str));
         let matches = Cli::command().try_get_matches_from(line);
-        let error = match matches.and_then(|matches| Request::new(&matches)) {
+        let error = match matches.and_then(|matches| Request::from_arg_matches(&matches)) {
             Ok(request) if faults.is_empty() => return Ok(request),
             Ok(_) => break,
             Err(error) => error,
@@ -223,43 +225,5 @@ fn help(all: &clap::Command, given: &[String]) -> Stop {
 /// # Errors
 /// The error for the user, with the exit code.
 pub fn run(cli: &Cli) -> CommandResult {
-    match &cli.command {
-        Command::Add(args) => change::add::run(&Host::this()?, args),
-        Command::Status(args) => commands::status::run(&Host::this()?, *args),
-        Command::Quorum(args) => commands::quorum::run(&Host::this()?, args),
-        Command::Nodes(args) => commands::nodes::run(&Host::this()?, *args),
-        Command::Expected(args) => commands::expected::run(&Host::this()?, args),
-        Command::Doctor(args) => commands::doctor::run(&Host::this()?, *args),
-        Command::Watch(args) => commands::watch::run(&Host::this()?, args),
-        Command::Metrics(args) => commands::metrics::run(&Host::this()?, *args),
-        Command::Renumber(args) => change::renumber::run(&Host::this()?, args),
-        Command::CatchUp(args) if args.watch => commands::upkeep::keep_up(Host::this()?),
-        Command::CatchUp(args) => change::catch_up::run(&Host::this()?, *args),
-        Command::Readd(args) => change::readd::run(&Host::this()?, args),
-        Command::Certs(args) => change::certs::run(&Host::this()?, args),
-        // A number is the same in both formats.
-        Command::Apiver(_) => commands::apiver(),
-        Command::Keygen(args) => change::keygen::run(args),
-        Command::Updatecerts(args) => change::updatecerts::run(&Host::this()?, args),
-        Command::JoinInfo(args) => commands::join_info::run(&Host::this()?, args),
-        Command::Serve(args) => commands::serve::run(&Host::this()?, args),
-        Command::Token(args) => commands::token::run(&Host::this()?, args),
-        Command::Mtunnel(args) => commands::mtunnel::run(&Host::this()?, args),
-        Command::Nextid(args) => commands::nextid::run(&Host::this()?, args),
-        Command::WaitQuorum(args) => commands::wait_quorum::run(&Host::this()?, args),
-        Command::Create(args) => change::create::run(&Host::this()?, args),
-        Command::Leave(args) => change::leave::run(&Host::this()?, args),
-        Command::SshKeys(args) => change::ssh_keys::run(&Host::this()?, *args),
-        Command::Undo(args) => change::undo::run(&Host::this()?, *args),
-        Command::Qdevice(args) => match &args.action {
-            QdeviceAction::Setup(args) => change::qdevice::setup(&Host::this()?, args),
-            QdeviceAction::Remove(args) => change::qdevice::remove(&Host::this()?, *args),
-            QdeviceAction::Repair(args) => change::qdevice::repair(&Host::this()?, *args),
-            QdeviceAction::Status(args) => commands::qdevice::run(&Host::this()?, *args),
-        },
-        Command::Link(args) => change::link::run(&Host::this()?, args),
-        Command::Node(args) => change::node::run(&Host::this()?, args),
-        Command::Addnode(args) => change::addnode::run(&Host::this()?, args),
-        Command::Delnode(args) => change::delnode::run(&Host::this()?, args),
-    }
+    dispatch::run(cli.command.to_request())
 }

@@ -1,3 +1,5 @@
+use clap::Parser as _;
+
 use super::*;
 use crate::change::add::Add;
 use crate::cluster::value::Link;
@@ -6,6 +8,12 @@ use crate::test_support::{AssertText as _, command};
 fn parsed(line: &str) -> Result<Parsed, Stop> {
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     parse(&words)
+}
+
+/// What the program would run.
+fn asked(line: &str) -> String {
+    let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+    format!("{:?}", request(&words).unwrap().0)
 }
 
 fn refused(line: &str) -> String {
@@ -245,6 +253,51 @@ fn released_command_lines_are_still_accepted() {
     assert_eq!(refused.collect::<Vec<_>>(), [""; 0]);
 }
 
+#[test]
+fn public_command_runs_same_request() {
+    for line in [
+        "create c --votes 2",
+        "add h --force",
+        "readd h --yes",
+        "leave --dry-run",
+        "metrics --listen 127.0.0.1:9106",
+        "link --dry-run remove 1",
+        "node rename a b --dry-run",
+        "qdevice remove --dry-run",
+        "token list --json",
+    ] {
+        assert_eq!(format!("{:?}", command(line).to_request()), asked(line));
+    }
+}
+
+#[test]
+fn parse_rejects_later_options_and_actions() {
+    for (line, is_option) in [
+        ("create c --keep-sshd-config", true),
+        ("add h --keep-sshd-config", true),
+        ("readd h --keep-sshd-config", true),
+        ("leave --separate-storage", true),
+        ("metrics --json", true),
+        ("link list", false),
+        ("node mark n1 sleeps", false),
+        ("node unmark n1", false),
+        ("qdevice on 10.0.0.1 look", false),
+    ] {
+        refused(line).assert_is(public::PROGRAM_ONLY);
+        let by_clap = Cli::try_parse_from(format!("pvecm {line}").split(' '));
+        assert_eq!(by_clap.is_ok(), is_option, "{line}");
+    }
+}
+
+#[test]
+fn public_command_can_be_updated() {
+    let mut cli = parsed("create c --link0 10.0.0.1").unwrap().cli;
+    cli.try_update_from(["pvecm", "create", "c", "--nodeid=3"])
+        .unwrap();
+    let updated = format!("{:?}", cli.command.to_request());
+    assert_eq!(updated, asked("create c --link0 10.0.0.1 --nodeid 3"));
+}
+
 /// Commands without a result, or with a protocol of their own.
 const SILENT: [&str; 4] = ["mtunnel", "on", "serve", "wait-quorum"];
 
@@ -335,10 +388,6 @@ fn new_commands_take_no_abbreviation_away() {
 
 #[test]
 fn json_has_two_spellings() {
-    let asked = |line: &str| {
-        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        format!("{:?}", request(&words).unwrap().0)
-    };
     for line in [
         "status",
         "nodes",

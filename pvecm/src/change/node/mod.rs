@@ -35,7 +35,7 @@ use crate::host::terminal::output::waiting;
 use crate::host::{Host, clusterconf, files, pve};
 
 /// `node`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct NodeChange {
     /// The change.
     #[command(subcommand)]
@@ -46,7 +46,7 @@ pub struct NodeChange {
 }
 
 /// Changes of a node.
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub enum NodeAction {
     /// Change the address of this node.
     ///

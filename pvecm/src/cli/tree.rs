@@ -1,0 +1,214 @@
+//! The command tree, from which the parser, the help and the manual pages are made. The comments of variants
+//! and options are their text.
+//!
+//! It is private, so it can grow: a new command or action is a variant, and a new option of a released command
+//! is a field in the second part of [`With`].
+
+use clap::{Args, Subcommand};
+
+use super::args::{
+    Doctor, Expected, JoinInfo, Metrics, Mtunnel, Nextid, QdeviceAction, Quorum, Serve, Show,
+    Status, Token, WaitQuorum, Watch,
+};
+use crate::change::add::Add;
+use crate::change::addnode::Addnode;
+use crate::change::catch_up::CatchUp;
+use crate::change::certs::Certs;
+use crate::change::create::Create;
+use crate::change::delnode::Delnode;
+use crate::change::keygen::Keygen;
+use crate::change::leave::Leave;
+use crate::change::link::LinkAction;
+use crate::change::mark::{Marked, Marking};
+use crate::change::node::NodeAction;
+use crate::change::qdevice;
+use crate::change::readd::Readd;
+use crate::change::renumber::Renumber;
+use crate::change::ssh_keys::SshKeys;
+use crate::change::undo::Undo;
+use crate::change::updatecerts::Updatecerts;
+use crate::host::terminal::output::Format;
+
+/// What a command line asks for.
+#[derive(Debug, Subcommand)]
+pub(super) enum Request {
+    /// Create a cluster with this node as its first member.
+    Create(With<Create, SshdOptions>),
+    /// Join this node to an existing cluster.
+    Add(With<Add, SshdOptions>),
+    /// Rejoin this node to the cluster that it was in.
+    ///
+    /// A node that was reinstalled under the same name takes over its old entry, node ID and votes, and the
+    /// guests that the cluster still lists for it; the old node must be offline. A node that was removed
+    /// while it was powered off first leaves its old cluster, as with 'pvecm leave', once all checks have
+    /// passed.
+    Readd(With<Readd, SshdOptions>),
+    /// Add a node to the configuration (run on a member by the joining node).
+    Addnode(Addnode),
+    /// Remove a node from the cluster.
+    Delnode(Delnode),
+    /// Separate this node from its cluster without reinstalling it.
+    Leave(With<Leave, LeaveOptions>),
+    /// Set the expected votes until the offline nodes are back online.
+    ///
+    /// Fewer expected votes lower the quorum, so that the remaining nodes can continue without the others.
+    /// Make sure that those are powered off: in a split-brain, guests run twice and the copies of /etc/pve
+    /// diverge. The configured value applies again when the offline nodes return or Corosync restarts.
+    /// Waits until /etc/pve is writable.
+    Expected(Expected),
+    /// Make this partition quorate without the offline nodes.
+    ///
+    /// Same as 'pvecm expected' with the votes that are present, after asking whether the offline nodes are
+    /// powered off. Denied while one of them answers on a link. The configured value applies again when the
+    /// offline nodes return.
+    Quorum(Quorum),
+    /// List the members.
+    ///
+    /// Lists the nodes that are online, in the format of Proxmox VE. On a terminal the offline nodes follow;
+    /// --output-format json includes all nodes and the state of their links.
+    Nodes(Show),
+    /// Show the cluster, its quorum, and which nodes are offline.
+    ///
+    /// The output is that of Proxmox VE, byte for byte. A summary (offline nodes, links that are down, next
+    /// steps) follows on a terminal, and is part of --output-format json. Exit codes: 0 quorate, 2 not
+    /// quorate or not in a cluster, 1 error, also when /etc/pve is not mounted.
+    Status(Status),
+    /// Create and repair the certificates, keys and directories of this node.
+    ///
+    /// Runs when a cluster is created or joined, and at each start of the service 'pvecm-serve'. Exit
+    /// codes: 0 done, nothing to do, or no quorum in time with --silent; 1 something could not be
+    /// created, the rest was; 2 /etc/pve is not mounted, or another update does not finish, nothing was
+    /// changed; 3 no quorum in time, only files of the node itself were changed.
+    Updatecerts(Updatecerts),
+    /// List the cluster's certificates, or replace the key of the cluster CA.
+    Certs(Certs),
+    /// Generate an authentication key for Corosync.
+    Keygen(Keygen),
+    /// Show the join API version.
+    Apiver(Show),
+    /// Tunnel for migration over SSH.
+    Mtunnel(Mtunnel),
+    /// Create, list and revoke one-time join tokens.
+    Token(Token),
+    /// Show the join information of this cluster.
+    JoinInfo(JoinInfo),
+    /// Serve the cluster's API over HTTPS.
+    Serve(Serve),
+    /// List or change the links of the running cluster.
+    Link(Changes<LinkRequest>),
+    /// Change the address or name of this node, or mark a node as one that sleeps.
+    Node(Changes<NodeRequest>),
+    /// Give the cluster an external vote, from a server with corosync-qnetd.
+    ///
+    /// With it, a cluster of two nodes continues when one of them fails. If the network between two halves
+    /// of a cluster fails, the server decides which one continues.
+    #[command(subcommand)]
+    Qdevice(QdeviceRequest),
+    /// Check this node and the cluster, and suggest a fix for each problem.
+    ///
+    /// Works without /etc/pve, without Corosync and without a cluster, and changes nothing. Exit codes:
+    /// 0 no failure (there may be warnings), 1 at least one failure.
+    Doctor(Doctor),
+    /// Roll back the changes of an interrupted command, or keep them.
+    ///
+    /// The next command that changes something rolls them back automatically, within 15 minutes and before
+    /// a reboot. Later, the saved copies, the database among them, could overwrite newer changes.
+    Undo(Undo),
+    /// Show the next free VMID.
+    Nextid(Nextid),
+    /// Wait until the cluster is quorate and /etc/pve is writable.
+    WaitQuorum(WaitQuorum),
+    /// Keep root's authorized SSH keys equal to those of the cluster.
+    ///
+    /// Makes /root/.ssh/authorized_keys a regular file with the keys of /etc/pve/priv/authorized_keys, so
+    /// that they work while /etc/pve is not mounted. Keys that are added to or removed from one of the
+    /// files are added to or removed from the other. The service 'pvecm-ssh-keys' does this all the time.
+    SshKeys(SshKeys),
+    /// Report when a problem begins or ends: quorum, nodes, mounts, links, QDevice.
+    ///
+    /// Starts with the problems that there are, and continues until it is stopped. A problem counts when it
+    /// has lasted for a second.
+    Watch(Watch),
+    /// Print the health of the cluster as metrics for Prometheus, with those of pmxcfs.
+    Metrics(With<Metrics, MetricsOptions>),
+    /// Bring a cluster back whose hosts all have other addresses already.
+    ///
+    /// Run the same command on each node, in any order; it needs no quorum. It changes corosync.conf and
+    /// /etc/hosts, and restarts the services. Can be repeated, and undone with OLD and NEW exchanged.
+    Renumber(Renumber),
+    /// Fetch a corosync.conf that this node has missed, and restart Corosync.
+    ///
+    /// Asks the API of the other nodes, or else SSH. A node that was removed takes nothing. The service 'pvecm-serve' does
+    /// this by itself while the node has no quorum.
+    CatchUp(CatchUp),
+}
+
+/// The options of a public struct, which cannot get new fields, with those that came later.
+#[derive(Args, Debug)]
+pub(super) struct With<Released: Args, Added: Args> {
+    #[command(flatten)]
+    pub args: Released,
+    #[command(flatten)]
+    pub added: Added,
+}
+
+#[derive(Args, Debug, Default, PartialEq)]
+pub(super) struct SshdOptions {
+    /// Do not add 'PermitRootLogin yes' to an SSH server that runs on its default
+    #[arg(long, id = "keep-sshd-config")]
+    pub keep_sshd_config: bool,
+}
+
+#[derive(Args, Debug, Default, PartialEq)]
+pub(super) struct LeaveOptions {
+    /// Disable the storages that this node shares with the cluster, on this node only
+    #[arg(long)]
+    pub separate_storage: bool,
+}
+
+#[derive(Args, Debug, Default, PartialEq)]
+pub(super) struct MetricsOptions {
+    /// Output format
+    #[arg(long, value_enum, default_value_t, conflicts_with = "listen")]
+    pub output_format: Format,
+}
+
+/// A command whose actions share `--dry-run`.
+#[derive(Args, Debug)]
+pub(super) struct Changes<Action: Subcommand> {
+    #[command(subcommand)]
+    pub action: Action,
+    /// Print the steps without changing anything
+    #[arg(long, global = true)]
+    pub dry_run: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum LinkRequest {
+    #[command(flatten)]
+    Released(LinkAction),
+    /// List the links, with the address and state of each node.
+    #[command(display_order = 0)]
+    List(Show),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum NodeRequest {
+    #[command(flatten)]
+    Released(NodeAction),
+    /// Mark a node as one that sleeps, or only votes.
+    ///
+    /// While the cluster has quorum, 'status', 'doctor', 'watch', the metrics and the web page then do not report
+    /// that the node is off, or that it does not run pve-cluster. Its votes count as before. Run it on any member.
+    Mark(Marking),
+    /// Remove the marks of a node.
+    Unmark(Marked),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum QdeviceRequest {
+    #[command(flatten)]
+    Released(QdeviceAction),
+    #[command(hide = true)]
+    On(qdevice::On),
+}
