@@ -36,4 +36,6 @@ pub mod samples;
 pub mod status;
 #[cfg(test)]
 mod test_support;
+#[doc(hidden)]
+pub mod timing;
 pub mod wire;

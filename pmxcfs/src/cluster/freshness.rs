@@ -10,15 +10,11 @@ use std::{
 
 use corosync_os::locks::Unpoisoned as _;
 
-use crate::dcdb::commit::{Committer, Reads, timing::PAUSED};
+use crate::dcdb::commit::{Committer, Reads};
+use pmxcfs_core::timing::{BARRIER_WAIT, PAUSED};
 
 /// Readers wait for a read barrier in steps, so that a pause of the process counts as only one of them.
 const STEP: Duration = Duration::from_millis(100);
-
-/// They give up after so many steps: soon if the messaging daemon does not answer, and otherwise only after a
-/// slow link has carried the largest file, or a slow disk has synced.
-const STEPS_IF_STALLED: u32 = 20;
-const STEPS: u32 = 200;
 
 #[derive(Debug)]
 struct State {
@@ -145,7 +141,8 @@ impl Freshness {
         state.asked += 1;
         let reader = state.asked;
         wake();
-        for step in 1..=STEPS {
+        let ends = (1..).map(|steps| STEP * steps);
+        for end in ends.take_while(|end| *end <= BARRIER_WAIT) {
             let is_held = |state: &mut State| state.served < reader && !state.is_behind;
             let waited = self.served.wait_timeout_while(state, STEP, is_held);
             let (woken, waited) = waited.unpoisoned();
@@ -153,7 +150,7 @@ impl Freshness {
             if !waited.timed_out() {
                 return true;
             }
-            if state.is_stalled && step >= STEPS_IF_STALLED {
+            if state.is_stalled && end >= PAUSED {
                 break;
             }
         }

@@ -20,13 +20,14 @@ use super::{
 };
 use crate::{
     clock,
-    dcdb::commit::{Now, QuorumState, timing::ALIVE},
+    dcdb::commit::{Now, QuorumState},
     dfsm::{Action, Mode},
     group::{Group, GroupEvent, GroupName, McastError, NodeList, retry, retry::Busy},
     metrics::METRICS,
     status::{ClusterConfig, NodeInfo, Outgoing},
     wire::MemberId,
 };
+use pmxcfs_core::timing::ALIVE;
 
 /// Interval between attempts to connect to Corosync. Both services start together, and everything
 /// that needs quorum waits for the first successful attempt.

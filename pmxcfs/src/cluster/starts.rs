@@ -3,19 +3,12 @@
 //! Each one that joins the cluster makes all writers wait for two synchronizations, so in a restart loop
 //! the next one waits before it joins. The count is in the runtime directory, and does not outlast a boot.
 
-use std::{
-    fs, io,
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::{fs, io, path::PathBuf, time::Instant};
 
-use crate::dcdb::commit::timing::start_pause;
+use pmxcfs_core::timing::{SETTLED, start_pause};
 
 /// Name of the file in the runtime directory.
 pub(super) const STARTS_FILE: &str = "starts";
-
-/// A daemon that has handled messages for this long is not part of a loop.
-const SETTLED: Duration = Duration::from_secs(10);
 
 /// A start that counts as failed until it is [forgotten](Self::forget).
 #[derive(Debug)]

@@ -41,11 +41,7 @@ use crate::{
         ClusterDb, ClusterOptions, REPORT_FILE, StatusService, abandoned_at_boot, write_report,
     },
     confwatch,
-    dcdb::{
-        Backend, LocalDb, Observer,
-        commit::{Summary, timing::WATCHDOG},
-        offline_storage,
-    },
+    dcdb::{Backend, LocalDb, Observer, commit::Summary, offline_storage},
     files::sidecar,
     fs::{Fs, FsConfig},
     fuse::{self, MountConfig},
@@ -58,6 +54,7 @@ use crate::{
     watch::{self, Notifier},
     wire::MemberId,
 };
+use pmxcfs_core::timing::WATCHDOG;
 
 /// How long to wait for another instance to exit.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);

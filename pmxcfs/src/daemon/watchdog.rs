@@ -8,10 +8,8 @@ use std::{
     thread,
 };
 
-use crate::{
-    cluster::ClusterDb,
-    dcdb::{Backend as _, commit::timing::LAST_READ},
-};
+use crate::{cluster::ClusterDb, dcdb::Backend as _};
+use pmxcfs_core::timing::LAST_READ;
 
 /// Reads and stores the queue, as far as that is possible in time.
 pub(super) fn save_queue(database: &Arc<ClusterDb>) {

@@ -15,9 +15,9 @@ use super::{
 };
 use crate::{
     clock,
-    dcdb::commit::timing::KERNEL_CACHE,
     memdb::{Inode, Tree, TreeEntry},
 };
+use pmxcfs_core::timing::KERNEL_CACHE;
 
 /// How long the kernel caches a name in a cluster. No call waits longer, since it may hold the parent's lock itself.
 pub(crate) const NAME_LIFETIME: Duration = KERNEL_CACHE;

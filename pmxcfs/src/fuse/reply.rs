@@ -7,8 +7,8 @@ use fuser::{
     ReplyEntry,
 };
 
-use crate::dcdb::commit::timing::KERNEL_CACHE;
 use crate::fs::{Attr, Fs, FsError, Kind, NAME_LIFETIME, Opened};
+use pmxcfs_core::timing::KERNEL_CACHE;
 
 /// How long the kernel caches what may be cached.
 #[derive(Clone, Copy, Debug)]

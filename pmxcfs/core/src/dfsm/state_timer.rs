@@ -1,13 +1,6 @@
 //! How long a member waits for others that do not send their state.
 
-/// Seconds after which members that have not sent their state are logged.
-pub const SILENT_MEMBER_SECS: u64 = 5;
-
-/// Seconds after which the lowest node leaves the group and rejoins it, if members have not sent their
-/// state. A C daemon whose Corosync left out a change of membership ignores the synchronization until
-/// it sees another change. The next node follows after twice the time, and so on. Members that are
-/// merely slow get more time with each attempt.
-pub const STATE_TIMEOUT_SECS: u64 = 15;
+pub use crate::timing::{SILENT_MEMBER_SECS, STATE_TIMEOUT_SECS};
 
 /// How often the time for silent members is doubled at most.
 const DOUBLED_MAX: u32 = 5;

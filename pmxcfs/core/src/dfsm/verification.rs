@@ -2,12 +2,7 @@
 
 use super::{App, Dfsm, Digest, Epoch, MemberId, Message, seconds};
 
-/// Seconds between two verifications.
-pub const VERIFY_INTERVAL_SECS: u64 = 3600;
-
-/// Seconds after a synchronization before a verification may be requested: members that are still
-/// finishing would take the request for a protocol violation.
-pub const VERIFY_SETTLE_SECS: u64 = 10;
+pub use crate::timing::{VERIFY_INTERVAL_SECS, VERIFY_SETTLE_SECS};
 
 /// Checksum computed for a verification request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,12 +5,10 @@ use std::time::{Duration, Instant};
 
 #[doc(hidden)]
 pub use crate::released::in_retry::*;
+use crate::timing::BUSY_LIMIT;
 
 /// Pause between two attempts.
 pub const PAUSE: Duration = Duration::from_millis(100);
-
-/// How long Corosync may be busy before a sender gives up. At 0.5 Mbit/s, one large file takes it 17 s.
-const LIMIT: Duration = Duration::from_secs(50);
 
 /// When Corosync began to refuse all messages because it is busy; `None` if it accepts them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,7 +35,7 @@ impl Busy {
     #[must_use]
     pub fn is_hopeless(&self, now: Instant) -> bool {
         self.0
-            .is_some_and(|since| now.saturating_duration_since(since) > LIMIT)
+            .is_some_and(|since| now.saturating_duration_since(since) > BUSY_LIMIT)
     }
 }
 
@@ -52,10 +50,10 @@ mod tests {
         for _ in 0..1000 {
             busy.refused(start);
         }
-        assert!(busy.is_busy() && !busy.is_hopeless(start + LIMIT));
-        assert!(busy.is_hopeless(start + 2 * LIMIT));
+        assert!(busy.is_busy() && !busy.is_hopeless(start + BUSY_LIMIT));
+        assert!(busy.is_hopeless(start + 2 * BUSY_LIMIT));
         busy.end();
-        busy.refused(start + 2 * LIMIT);
-        assert!(!busy.is_hopeless(start + 2 * LIMIT));
+        busy.refused(start + 2 * BUSY_LIMIT);
+        assert!(!busy.is_hopeless(start + 2 * BUSY_LIMIT));
     }
 }

@@ -20,7 +20,7 @@ use super::{
 use rng::Rng;
 
 /// When systemd kills a daemon that hangs, and how long the next one takes to start.
-const WATCHDOG_MS: u64 = pmxcfs::dcdb::commit::timing::WATCHDOG.as_secs() * 1000;
+const WATCHDOG_MS: u64 = pmxcfs::timing::WATCHDOG.as_secs() * 1000;
 const RESTART_MS: u64 = 1500;
 
 /// The end of a fault.

@@ -4,7 +4,7 @@
 //! node's doing. The rules of every history are checked as well.
 
 use bytes::Bytes;
-use pmxcfs::{dcdb::commit::timing::start_pause, memdb::Op};
+use pmxcfs::{memdb::Op, timing::start_pause};
 
 use super::{Fault, Options, World, net::Node, node::Answer, workload::Operation};
 use crate::report::{Failure, with_seed};

@@ -7,16 +7,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::{
-    Job, Output, Outputs, Severity,
-    member::Member,
-    sequence::Sequence,
-    timing::{DEAD_DISK, DISK_RETRY, LAG_TIMEOUT, SLOW_DISK, TICK, WHOLE_TIMEOUT},
-};
+use super::{Job, Output, Outputs, Severity, member::Member, sequence::Sequence};
 use crate::{
     dcdb::{LedgerEdit, StorageError, lineage::ledger::Ledger, session::Session},
     memdb::Tree,
     numbers::TreeVersion,
+    timing::{DEAD_DISK, DISK_RETRY, LAG_TIMEOUT, SLOW_DISK, TICK, WHOLE_TIMEOUT},
     wire::lineage::Lineage,
 };
 

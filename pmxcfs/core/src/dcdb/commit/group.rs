@@ -7,12 +7,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    Mcast,
-    backoff::Backoff,
-    pieces::Pieces,
-    timing::{EXCLUDED_PAUSE, REFUSED_PAUSE, REJOIN_PAUSE, TIE_STAGGER},
-};
+use super::{Mcast, backoff::Backoff, pieces::Pieces};
 use crate::{
     dcdb::participant::Participant,
     dfsm::Dfsm,
@@ -20,6 +15,7 @@ use crate::{
         McastError,
         retry::{self, Busy},
     },
+    timing::{EXCLUDED_PAUSE, REFUSED_PAUSE, REJOIN_PAUSE, TIE_STAGGER},
     wire::{control::Control, note::Note, piece::Lane},
 };
 

@@ -9,7 +9,6 @@ use super::{
     callers::{Proposal, Who},
     member::Phase,
     readiness::AwaitedMerges,
-    timing::{GATHER, crowd},
 };
 use crate::{
     dcdb::{
@@ -21,6 +20,7 @@ use crate::{
     group::NodeList,
     memdb::{Change, Op, Tree, is_lock_path},
     numbers::TreeVersion,
+    timing::{GATHER, crowd},
     wire::{
         MemberId,
         control::Control,

@@ -2,11 +2,7 @@
 
 use std::time::Instant;
 
-use super::{
-    QuorumState,
-    sequence::Sequence,
-    timing::{GRACE, STUCK},
-};
+use super::{QuorumState, sequence::Sequence};
 use crate::{
     dcdb::{
         ProposeError, StorageError,
@@ -19,6 +15,7 @@ use crate::{
     memdb::Tree,
     merge::MergeQueue,
     numbers::TreeVersion,
+    timing::{GRACE, STUCK},
     wire::MemberId,
 };
 

@@ -19,7 +19,6 @@
 //! | `merging` | the steps by which offline changes reach the cluster |
 //! | `readiness` | for whose merges this node waits before it gets its write bits |
 //! | `pulse` | for how long this process was paused |
-//! | `timing` | all time limits, and how they depend on each other |
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
 
@@ -69,8 +68,6 @@ mod steps;
 #[cfg(test)]
 mod tests;
 #[doc(hidden)]
-pub mod timing;
-#[doc(hidden)]
 pub mod unconfirmed;
 mod view;
 
@@ -90,7 +87,6 @@ use self::{
     pulse::Pulse,
     readiness::AwaitedMerges,
     reports::Reports,
-    timing::BUSY_TICK,
     view::View,
 };
 pub use self::{
@@ -99,7 +95,6 @@ pub use self::{
     liveness::Reads,
     pace::Pace,
     reports::Datagram,
-    timing::PROPOSE_LIMIT,
 };
 use super::{
     ProposeError,
@@ -109,8 +104,9 @@ use super::{
     session::Session,
     storage::LedgerRow,
 };
+pub use crate::timing::PROPOSE_LIMIT;
 pub use crate::wire::direct::Endpoint;
-use crate::{dfsm::Mode, memdb::Tree, merge::MergeQueue, wire::MemberId};
+use crate::{dfsm::Mode, memdb::Tree, merge::MergeQueue, timing::BUSY_TICK, wire::MemberId};
 
 /// The commit rules of one node.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::timing::{BATCH_HORIZON, LOST_BATCH};
+use crate::timing::{BATCH_HORIZON, LOST_BATCH};
 
 /// The smallest and the largest size of a batch, in bytes. The first batch has the smallest. The last message of a
 /// batch can exceed its size.

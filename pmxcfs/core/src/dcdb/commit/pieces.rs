@@ -12,10 +12,11 @@ use std::{collections::BTreeMap, time::Instant};
 
 use bytes::Bytes;
 
-use super::{pace::Pace, timing::RESEND_AFTER};
+use super::pace::Pace;
 use crate::{
     dcdb::participant::Participant,
     dfsm::App as _,
+    timing::RESEND_AFTER,
     wire::{
         MemberId,
         piece::{Lane, Piece},

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::timing::TICK;
+use crate::timing::TICK;
 
 /// One run of the commit rules.
 #[derive(Clone, Copy, Debug)]

@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeSet, time::Instant};
 
-use super::{Outputs, Severity, callers::Callers, member::Member, timing::MERGE_WAIT};
-use crate::{numbers::TreeVersion, wire::MemberId};
+use super::{Outputs, Severity, callers::Callers, member::Member};
+use crate::{numbers::TreeVersion, timing::MERGE_WAIT, wire::MemberId};
 
 /// The merges that a node waits for.
 #[derive(Clone, Debug, Default)]

@@ -12,7 +12,6 @@ use super::{
     member::{Entry, Phase},
     merging::Parts,
     pulse::Beat,
-    timing::{GRACE, LAPSE, LONG_PAUSE, TICK},
 };
 use crate::{
     dcdb::{
@@ -23,6 +22,7 @@ use crate::{
     group::McastError,
     memdb::Digest,
     numbers::TreeVersion,
+    timing::{GRACE, LAPSE, LONG_PAUSE, TICK},
     wire::{
         MemberId,
         control::Control,

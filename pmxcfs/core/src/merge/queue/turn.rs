@@ -8,12 +8,8 @@ use crate::{
     memdb::Tree,
     merge::{Rows, paths::RECEIPTS},
     numbers::TreeVersion,
+    timing::{MERGE_STAGGER_SECS, MERGE_STALL_SECS},
 };
-
-/// Seconds without a new receipt after which the earlier members count as failed. A daemon restarts in less.
-const STALL: u64 = 30;
-/// Further seconds for each of them, so that one member takes over, and not all.
-const STAGGER: u64 = 2;
 
 /// What a member has seen while it waits.
 #[derive(Clone, Copy, Debug, Default)]
@@ -63,7 +59,9 @@ impl MergeQueue {
             let is_new = turn.adopted.is_some_and(|it| rival.version >= it);
             rival.is_closed && (is_new || rival.includes(batch.receipt()))
         });
-        if is_finished || turn.stalled.saturating_sub(STALL) / STAGGER >= batch.earlier {
+        if is_finished
+            || turn.stalled.saturating_sub(MERGE_STALL_SECS) / MERGE_STAGGER_SECS >= batch.earlier
+        {
             batch.earlier = 0;
         }
     }

@@ -13,8 +13,9 @@ use std::{
 use bytes::Bytes;
 use clap::ValueEnum;
 use pmxcfs::{
-    dcdb::commit::{Now, QuorumState, Request, timing::PAUSED},
+    dcdb::commit::{Now, QuorumState, Request},
     memdb::{Op, Stamp, Tree},
+    timing::PAUSED,
     wire::MemberId,
 };
 use rng::Rng;

@@ -15,12 +15,13 @@ use bytes::Bytes;
 use pmxcfs::{
     dcdb::{
         Storage as _,
-        commit::{Committer, Job, Now, Output, Summary, Ticket, timing::PAUSED},
+        commit::{Committer, Job, Now, Output, Summary, Ticket},
     },
     dfsm::{Dfsm, Mode},
     group::{self, NodeList},
     memdb::Tree,
     status::{ClusterConfig, NodeInfo, Status},
+    timing::PAUSED,
     wire::MemberId,
 };
 

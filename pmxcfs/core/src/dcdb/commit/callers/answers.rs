@@ -26,14 +26,9 @@ use std::time::{Duration, Instant};
 
 use super::{Callers, Who};
 use crate::{
-    dcdb::{
-        ProposeError,
-        commit::{
-            Outputs,
-            timing::{HUNG_DISK, LAG_TIMEOUT},
-        },
-    },
+    dcdb::{ProposeError, commit::Outputs},
     numbers::TreeVersion,
+    timing::{HUNG_DISK, LAG_TIMEOUT},
 };
 
 /// How far the changes of the session have come, in versions.

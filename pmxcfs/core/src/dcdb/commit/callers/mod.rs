@@ -14,15 +14,12 @@ pub(super) use self::{
     answers::{ChangeFacts, SyncFacts},
     sending::Sending,
 };
-use super::{
-    Output, Outputs, Severity, Ticket,
-    member::Member,
-    timing::{LATE_CHANGE, PROPOSE_LIMIT, SYNCED_AFTER},
-};
+use super::{Output, Outputs, Severity, Ticket, member::Member};
 use crate::{
     dcdb::{ProposeError, participant::Admission},
     memdb::{Op, OpError},
     numbers::TreeVersion,
+    timing::{LATE_CHANGE, PROPOSE_LIMIT, SYNCED_AFTER},
     wire::note::Mark,
 };
 

@@ -9,8 +9,11 @@ use std::{
 };
 
 use super::{Facts, Liveness};
-use crate::dcdb::commit::timing::{AWAY, GRACE};
-use crate::{dfsm::Mode, wire::MemberId};
+use crate::{
+    dfsm::Mode,
+    timing::{AWAY, GRACE},
+    wire::MemberId,
+};
 
 /// A time in which this node has missed changes, because its daemon was killed or out of the group. The daemons that
 /// have them may have been killed meanwhile, so each node of the ring that lacks one gets the time of a restart.

@@ -7,9 +7,9 @@
 use std::time::{Duration, Instant};
 
 use super::{Facts, Liveness};
-use crate::dcdb::{
-    commit::timing::{CONGESTION_MAX, FEW, crowd, spacing},
-    session::Stage,
+use crate::{
+    dcdb::session::Stage,
+    timing::{CONGESTION_MAX, FEW, crowd, spacing},
 };
 
 /// What this member has been waiting for the longest.

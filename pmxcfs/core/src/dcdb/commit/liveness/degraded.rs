@@ -11,9 +11,8 @@
 use std::time::Instant;
 
 use super::{Decision, Facts, Liveness};
-use crate::dcdb::commit::timing::DEGRADED_FOR;
-use crate::dcdb::release::Feature;
 use crate::numbers::TreeVersion;
+use crate::{dcdb::release::Feature, timing::DEGRADED_FOR};
 use crate::{
     dcdb::{commit::backoff::Backoff, session::Session},
     wire::MemberId,

@@ -7,9 +7,8 @@
 use std::{collections::BTreeSet, time::Instant};
 
 use super::{Facts, Liveness};
-use crate::dcdb::commit::timing::REPEAT;
-use crate::dcdb::release::Feature;
 use crate::wire::{MemberId, control::Control};
+use crate::{dcdb::release::Feature, timing::REPEAT};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct FailedDisks {

@@ -13,11 +13,13 @@ use std::{
 };
 
 use super::{Decision, Facts, Finding, Liveness};
-use crate::dcdb::commit::timing::{CACHES_EMPTY, PROBATION, PULSE, REPEAT, spacing};
-use crate::numbers::TreeVersion;
 use crate::{
     dcdb::commit::backoff::Backoff,
     wire::control::{Control, LeaseState},
+};
+use crate::{
+    numbers::TreeVersion,
+    timing::{CACHES_EMPTY, PROBATION, PULSE, REPEAT, spacing},
 };
 
 /// What a reader must do before it is answered.

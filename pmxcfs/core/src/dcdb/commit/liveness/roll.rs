@@ -7,7 +7,7 @@ use std::{
 
 use super::Facts;
 use crate::{
-    dcdb::commit::timing::PATIENCE,
+    timing::PATIENCE,
     wire::{MemberId, control::Called},
 };
 

@@ -14,11 +14,13 @@ use std::{
 };
 
 use super::{Decision, Facts, Finding, Liveness};
-use crate::dcdb::commit::timing::SILENCE;
-use crate::dcdb::release::{Feature, Release};
 use crate::wire::{
     MemberId,
     control::{Control, LeaseState},
+};
+use crate::{
+    dcdb::release::{Feature, Release},
+    timing::SILENCE,
 };
 
 /// The state of a member that has no lease, or is about to lose it.

@@ -6,8 +6,8 @@
 use std::time::{Duration, Instant};
 
 use crate::{
-    dcdb::commit::timing::{GRACE, NOTABLE_STALL},
     numbers::TreeVersion,
+    timing::{GRACE, NOTABLE_STALL},
 };
 
 /// An earlier delay counts one second less for every `FORGIVEN` seconds that pass.

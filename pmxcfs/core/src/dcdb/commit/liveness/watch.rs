@@ -26,12 +26,14 @@ use super::{
     roster::{Lease, checksum},
     stall::unforgiven,
 };
-use crate::dcdb::commit::timing::{
-    ANSWER_SPACING, CROWD_PATIENCE, FEW, HUNG_DISK, JITTER, LEASE, PATIENCE, SILENCE, SLOW_DISK,
-    SLOW_PROBE, STUCK, STUCK_IF_SLOW, crowd, spacing,
-};
-use crate::dcdb::release::Feature;
 use crate::numbers::TreeVersion;
+use crate::{
+    dcdb::release::Feature,
+    timing::{
+        ANSWER_SPACING, CROWD_PATIENCE, FEW, HUNG_DISK, JITTER, LEASE, PATIENCE, SILENCE,
+        SLOW_DISK, SLOW_PROBE, STUCK, STUCK_IF_SLOW, crowd, spacing,
+    },
+};
 use crate::{
     dcdb::session::Owed,
     dfsm::{Mode, UPDATE_STEP},

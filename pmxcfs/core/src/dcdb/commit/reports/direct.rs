@@ -19,20 +19,19 @@ use super::{
     Facts, Reports,
     paths::{Datagram, Found, Obstacle, Paths},
 };
-use crate::dcdb::commit::{
-    group::GroupMembership,
-    member::Member,
-    timing::{
-        CROWD_PATIENCE, DISK_WAIT, FALLBACK_PAUSE, FEW, ON_PROBATION, REPEAT, SLOW_PROBE, crowd,
-        spacing,
-    },
-};
 use crate::dcdb::release::Feature;
 use crate::numbers::TreeVersion;
 use crate::wire::{
     MemberId,
     direct::{Contact, DirectNote, Endpoint, Report, Secret},
     note::{Note, Progress, Route},
+};
+use crate::{
+    dcdb::commit::{group::GroupMembership, member::Member},
+    timing::{
+        CROWD_PATIENCE, DISK_WAIT, FALLBACK_PAUSE, FEW, ON_PROBATION, REPEAT, SLOW_PROBE, crowd,
+        spacing,
+    },
 };
 
 /// The pause after a fallback halves after so many changes without one.

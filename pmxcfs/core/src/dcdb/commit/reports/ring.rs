@@ -9,15 +9,11 @@ use std::time::Instant;
 use super::{Facts, Reports};
 use crate::{
     dcdb::{
-        commit::{
-            Outputs, Severity,
-            group::GroupMembership,
-            member::Member,
-            timing::{BUSY_TICK, LAG_TIMEOUT, REPEAT, crowd},
-        },
+        commit::{Outputs, Severity, group::GroupMembership, member::Member},
         release::Feature,
     },
     numbers::TreeVersion,
+    timing::{BUSY_TICK, LAG_TIMEOUT, REPEAT, crowd},
     wire::{
         MemberId,
         note::{Note, Progress, Route},
