@@ -458,11 +458,8 @@ impl Committer {
                 is_in_service,
             } => {
                 self.awaited_merges = AwaitedMerges::new(mergers, self.member.own());
-                if has_serving_majority {
-                    self.liveness.expect_nobody();
-                } else if is_in_service {
-                    self.liveness.forget_gap();
-                }
+                self.liveness
+                    .handle_elected(has_serving_majority, is_in_service);
             }
             Event::Began(version) => {
                 self.begin(now, version);

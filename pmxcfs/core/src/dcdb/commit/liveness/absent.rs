@@ -70,15 +70,15 @@ impl Liveness {
         }
     }
 
-    /// Some member has the changes that this node has missed.
-    pub(crate) fn forget_gap(&mut self) {
-        self.absent.gap = None;
-    }
-
-    /// A majority that is serving has won the election, and goes on without the absent.
-    pub(crate) fn expect_nobody(&mut self) {
-        self.absent.until.clear();
-        self.forget_gap();
+    /// An election has ended. A majority that is serving goes on without the absent, and any member that is in service
+    /// has the changes that this node has missed.
+    pub(crate) fn handle_elected(&mut self, has_serving_majority: bool, is_in_service: bool) {
+        if has_serving_majority {
+            self.absent.until.clear();
+        }
+        if has_serving_majority || is_in_service {
+            self.absent.gap = None;
+        }
     }
 
     /// A member is gone, and no other process of its node is left. `was_merging`: whether this one has waited for its
