@@ -169,6 +169,8 @@ impl Ledger {
         let value = |kind| Some(rows.iter().find(|row| row.kind == kind)?.value.clone());
         let seal = value(SEAL).and_then(|value| Seal::decode(value).ok());
         let lineage = value(LINEAGE).and_then(|value| Lineage::decode(value).ok());
+        // A long row still decodes after a sector in its middle has been lost.
+        let lineage = lineage.filter(|it| it.validate().is_ok());
         let mut ledger = Self {
             sum: sum_of(&tree),
             tree,
@@ -326,7 +328,7 @@ mod tests {
     use crate::{
         confwatch::TREE_NAME,
         test_support::{new_file, stamp},
-        wire::lineage::OfflineKind,
+        wire::lineage::{OfflineKind, Span},
     };
 
     /// Writes a file, which may exist.
@@ -397,6 +399,32 @@ mod tests {
         let rebuilt = Ledger::load(tree, &rows).1.base.unwrap();
         assert_eq!(rebuilt.entries(), base.entries());
         assert_eq!(rebuilt.version(), base.version());
+    }
+
+    #[test]
+    fn lineage_with_a_zeroed_sector_counts_as_missing() {
+        let (_, tree, mut rows) = changed_offline("new");
+        let at = rows.iter().position(|row| row.kind == LINEAGE).unwrap();
+        let mut lineage = Lineage::decode(rows[at].value.clone()).unwrap();
+        let span = |session| Span {
+            session: SessionId(session),
+            start: TreeVersion(1),
+            term: None,
+        };
+        lineage.spans = (1..100).map(span).collect();
+        let mut trust = |value: &[u8]| {
+            rows[at].value = Bytes::copy_from_slice(value);
+            Ledger::load(tree.clone(), &rows).1.lineage.trust
+        };
+        let mut value = lineage.encode().to_vec();
+        assert_eq!(trust(&value), Trust::Verified);
+        value[512..1024].fill(0);
+        assert_eq!(
+            trust(&value),
+            Trust::Unverified {
+                until: TreeVersion::ZERO
+            }
+        );
     }
 
     #[test]

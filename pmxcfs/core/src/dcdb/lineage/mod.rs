@@ -114,21 +114,7 @@ impl Standing {
     /// Checks the invariants, for a tree of this version.
     pub(super) fn validate(&self, version: TreeVersion) -> Result<(), &'static str> {
         let (lineage, marks) = (&self.lineage, self.watermarks);
-        ensure!(
-            lineage.term <= lineage.promised,
-            "a tree has only a term that its node has promised"
-        );
-        ensure!(
-            lineage.spans.is_sorted_by_key(|span| span.start),
-            "spans begin at ascending versions"
-        );
-        ensure!(
-            lineage
-                .spans
-                .iter()
-                .all(|span| span.term <= lineage.promised),
-            "no span has a term above the promise"
-        );
+        lineage.validate()?;
         ensure!(
             lineage.offline.is_none_or(|it| it.base <= version),
             "offline changes follow their base"

@@ -51,6 +51,23 @@ impl Span {
 }
 
 impl Lineage {
+    /// Checks the invariants that hold whatever the tree is.
+    pub(super) fn validate(&self) -> Result<(), &'static str> {
+        ensure!(
+            self.term <= self.promised,
+            "a tree has only a term that its node has promised"
+        );
+        ensure!(
+            self.spans.is_sorted_by_key(|span| span.start),
+            "spans begin at ascending versions"
+        );
+        ensure!(
+            self.spans.iter().all(|span| span.term <= self.promised),
+            "no span has a term above the promise"
+        );
+        Ok(())
+    }
+
     /// Notes that the changes after `span.start` are made in that session. Does nothing if the last
     /// ones were made in it as well.
     pub(super) fn enter(&mut self, span: Span) {
