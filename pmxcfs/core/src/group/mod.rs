@@ -238,6 +238,11 @@ pub trait Group {
         false
     }
 
+    /// How long the messaging daemon may be silent before the other nodes give it up; zero if that is unknown.
+    fn token_timeout(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// A handle for sending. It remains valid without a connection: it then returns
     /// [`McastError::Disconnected`].
     fn sender(&self) -> Sender;

@@ -64,6 +64,7 @@ struct Link {
     votes: Votes,
     map: NodeMap,
     nodes: NodeList,
+    token_timeout: Duration,
     /// Whether the map changed, but could not be read because Corosync was busy.
     nodes_stale: bool,
     /// The last known state of quorum.
@@ -157,6 +158,10 @@ impl Group for CorosyncGroup {
         let is_stalled =
             |link: &mut Link| link.quorum.ping().is_ok_and(|has_answered| !has_answered);
         self.link.as_mut().is_some_and(is_stalled)
+    }
+
+    fn token_timeout(&self) -> Duration {
+        (self.link.as_ref()).map_or(Duration::ZERO, |link| link.token_timeout)
     }
 
     fn sender(&self) -> Sender {
@@ -307,6 +312,7 @@ impl Link {
             local: cpg::local_node(RESPONSE_TIMEOUT)?,
             quorum,
             votes,
+            token_timeout: map.token_timeout()?,
             map,
             nodes,
             nodes_stale: false,
@@ -463,7 +469,11 @@ impl Link {
 
     fn dispatch_map(&mut self, events: &mut Vec<GroupEvent>) -> Result<(), Error> {
         self.map.take_changes()?;
-        let nodes = match self.map.read() {
+        let read = self.map.token_timeout().and_then(|timeout| {
+            self.token_timeout = timeout;
+            self.map.read()
+        });
+        let nodes = match read {
             Ok(nodes) => nodes,
             Err(error) if error.is_busy() => {
                 self.nodes_stale = true;

@@ -1,6 +1,7 @@
-//! The node list, read from the daemon's configuration map (cmap) and watched for changes.
+//! The node list and the token timeout, read from the daemon's configuration map (cmap) and watched for changes.
 
 use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Duration;
 
 use corosync_client::client::Error;
 use corosync_client::client::cmap::Map;
@@ -11,7 +12,10 @@ use crate::group::{NodeInfo, NodeList};
 /// Nodes after this position are ignored; Corosync supports far fewer.
 const NODES_MAX: u32 = 4096;
 
-/// A connection to the map, with trackers on what the node list is made of.
+/// The timeout in effect, which grows with the number of nodes.
+const TOKEN: &str = "runtime.config.totem.token";
+
+/// A connection to the map, with trackers on all that is read from it.
 pub(super) struct NodeMap(Map);
 
 impl NodeMap {
@@ -19,7 +23,7 @@ impl NodeMap {
     pub(super) fn open() -> Result<Self, Error> {
         let mut map = Map::configuration(RESPONSE_TIMEOUT)?;
         map.track("nodelist.node.", true)?;
-        for key in ["totem.config_version", "totem.cluster_name"] {
+        for key in ["totem.config_version", "totem.cluster_name", TOKEN] {
             map.track(key, false)?;
         }
         Ok(Self(map))
@@ -62,6 +66,10 @@ impl NodeMap {
             config_version: self.number("totem.config_version")?.unwrap_or(0),
             nodes,
         })
+    }
+
+    pub(super) fn token_timeout(&mut self) -> Result<Duration, Error> {
+        Ok(Duration::from_millis(self.number(TOKEN)?.unwrap_or(0)))
     }
 
     /// A number, also one that stands there as text.
