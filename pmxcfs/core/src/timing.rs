@@ -12,7 +12,7 @@ pub const PAUSED: Duration = Duration::from_secs(2);
 pub const KERNEL_CACHE: Duration = Duration::from_secs(1);
 
 /// How long a reader without a lease waits for a barrier: until a slow link has carried the largest file, or a slow
-/// disk has synced. If the messaging daemon does not answer, it waits only for [`PAUSED`].
+/// disk has synced. If the ring has lost the messaging daemon, it waits only for [`PAUSED`].
 pub const BARRIER_WAIT: Duration = Duration::from_secs(20);
 
 /// systemd restarts a daemon that has hung for this long. Next to a C daemon, a synchronization waits for it, and a

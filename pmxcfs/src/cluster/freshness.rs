@@ -22,8 +22,8 @@ struct State {
     drained_at: Instant,
     /// Whether there was a pause that the commit rules do not know of.
     was_paused: bool,
-    /// Whether the messaging daemon has not answered.
-    is_stalled: bool,
+    /// While the messaging daemon does not answer: when the ring gives it up. A shorter pause must fail no call.
+    lost_at: Option<Instant>,
     reads: Reads,
     may_cache: bool,
     /// Readers are numbered: the last one that has asked for a barrier, and the last one that may go on.
@@ -58,7 +58,7 @@ impl Freshness {
         let state = State {
             drained_at: now,
             was_paused: false,
-            is_stalled: false,
+            lost_at: None,
             reads: Reads::Direct,
             may_cache: true,
             asked: 0,
@@ -82,8 +82,10 @@ impl Freshness {
         state.drained_at = state.drained_at.max(at);
     }
 
-    pub(super) fn set_stalled(&self, is_stalled: bool) {
-        self.lock().is_stalled = is_stalled;
+    /// `None` if the messaging daemon answers. Otherwise the first time that is given counts.
+    pub(super) fn set_stalled(&self, lost_at: Option<Instant>) {
+        let mut state = self.lock();
+        state.lost_at = lost_at.map(|at| state.lost_at.unwrap_or(at));
     }
 
     /// Tells the commit rules of a pause, and of readers that wait.
@@ -150,7 +152,7 @@ impl Freshness {
             if !waited.timed_out() {
                 return true;
             }
-            if state.is_stalled && end >= PAUSED {
+            if end >= PAUSED && state.lost_at.is_some_and(|at| at <= now + end) {
                 break;
             }
         }

@@ -452,7 +452,9 @@ impl<G: Group> Runner<G> {
         }
         drop(core);
         let is_stalled = self.group.is_stalled();
-        self.shared.freshness.set_stalled(is_stalled);
+        // It was asked at the last tick.
+        let lost_at = now + self.group.token_timeout().saturating_sub(TICK);
+        (self.shared.freshness).set_stalled(is_stalled.then_some(lost_at));
         if is_stalled {
             // The others may go on without this node, which then hears nothing of it.
             self.shared.drive(|core, _| core.committer.handle_pause());

@@ -11,6 +11,7 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::shape::Shape;
 use tests::lab::{available, needs};
 use tests::or_skip;
+use tests::wait::now;
 
 use crate::support::{log, three_nodes, write};
 
@@ -53,6 +54,18 @@ fn one_of_two_nodes_goes_on_while_the_other_hangs() {
     await_text(&cluster, 2, "priv/f", "new");
     cluster.await_in_sync().unwrap();
     cluster.await_equal().unwrap();
+}
+
+#[test]
+fn node_whose_messaging_daemon_hangs_is_read_only_after_token_timeout() {
+    let cluster = or_skip!(three_nodes());
+    let (daemon, begun) = (cluster.corosync(3).unwrap(), now());
+    daemon.freeze().unwrap();
+    cluster.await_writable(3, false).unwrap();
+    // After 20 s, readers give up in any case.
+    assert!(begun.elapsed() < Duration::from_secs(20));
+    daemon.thaw().unwrap();
+    cluster.await_writable(3, true).unwrap();
 }
 
 #[test]

@@ -12,7 +12,7 @@ use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::daemon::{Pmxcfs, binary};
 use tests::lab::shape::Shape;
-use tests::lab::{Lab, Limit, Limited, available, conflicts, needs};
+use tests::lab::{Lab, Limit, Limited, Program, available, conflicts, needs};
 use tests::or_skip;
 use tests::threads::{End, in_background};
 use tests::wait::{now, rest};
@@ -145,9 +145,9 @@ fn slow_disks_of_the_majority_keep_what_was_synced() {
     assert_eq!(fs::read(cluster.path(2, guest(1))).unwrap(), b"synced");
 }
 
-/// Does `work` while a node's daemon is suspended. It resumes when that ends, or after `time`.
-fn while_paused<T>(cluster: &Cluster, id: usize, time: Duration, work: impl FnOnce() -> T) -> T {
-    let (daemon, begun) = (cluster.pmxcfs(id).unwrap(), now());
+/// Does `work` while a daemon is suspended. It resumes when that ends, or after `time`.
+fn while_paused<T>(daemon: &Program, time: Duration, work: impl FnOnce() -> T) -> T {
+    let begun = now();
     let resume = |(), end: &End| {
         while !end.is_reached() && begun.elapsed() < time {
             rest(BEAT);
@@ -164,7 +164,7 @@ fn pauses_in_turn_grant_nothing_twice(shape: Shape) {
     second.freeze().unwrap();
     assert!(take(&cluster, 1).iter().all(Result::is_ok));
     rest(Duration::from_secs(6).saturating_sub(begun.elapsed()));
-    let results = while_paused(&cluster, 1, Duration::from_secs(8), || {
+    let results = while_paused(cluster.pmxcfs(1).unwrap(), Duration::from_secs(8), || {
         second.thaw().unwrap();
         // It may refuse changes while it catches up.
         await_ok(SYNC_DEADLINE, "a save on n2", || Ok(save(&cluster, 2)?));
@@ -183,6 +183,21 @@ fn two_nodes_that_pause_in_turn_grant_nothing_twice() {
 #[test]
 fn two_of_three_nodes_that_pause_in_turn_grant_nothing_twice() {
     pauses_in_turn_grant_nothing_twice(Shape::OneOff(3));
+}
+
+#[test]
+fn pause_of_messaging_daemon_within_token_timeout_fails_no_save() {
+    or_skip!(available(&needs::CLUSTER));
+    let mut settings = Shape::Whole(2).settings();
+    settings.token = Duration::from_secs(12);
+    let cluster = Cluster::with_settings(&settings).unwrap();
+    let write = || files::unshared(|| fs::write(cluster.path(1, "f"), "text")).unwrap();
+    write();
+    while_paused(cluster.corosync(1).unwrap(), Duration::from_secs(7), || {
+        // By then, pmxcfs has noticed the pause.
+        rest(Duration::from_secs(3));
+        write();
+    });
 }
 
 #[test]
