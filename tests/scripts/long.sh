@@ -21,9 +21,9 @@ if [ -z "${PMXCFS_PEER_BIN:-}" ]; then
     # Without a C daemon, the other implementation is the last release with its protocol.
     PMXCFS_PEER_BIN=$(build_release fcf0c29)
 fi
-LAST_RELEASE=$(build_release df551163)
-export PMXCFS_PEER_BIN LAST_RELEASE
-echo "mixed clusters run $PMXCFS_PEER_BIN and $LAST_RELEASE"
+PMXCFS_RELEASE_BIN=${PMXCFS_RELEASE_BIN:-$(build_release df551163)}
+export PMXCFS_PEER_BIN PMXCFS_RELEASE_BIN
+echo "mixed clusters run $PMXCFS_PEER_BIN and $PMXCFS_RELEASE_BIN"
 if [ -n "${PMXCFS_PVE_PERL:-}" ]; then
     # The packages as systemd/packages/build.sh selects them, so that both builds share the libraries.
     timed "build: release" cargo build --locked --release --bin pmxcfs \
@@ -39,7 +39,7 @@ END
 lane peers <<'END'
 COROSYNC_BIN=corosync tests/scripts/program.sh nodes $NOT_APART
 COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes $NOT_APART
-PMXCFS_PEER_BIN=$LAST_RELEASE COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes mixed::
+PMXCFS_PEER_BIN=$PMXCFS_RELEASE_BIN COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes mixed::
 END
 # This test compares the costs of two daemons, so it needs a release build and has its own lane.
 cost=idle_node_needs_no_more_memory_than_peer
