@@ -5,12 +5,12 @@
 #   --arch         arm64 on an amd64 machine; the packages go into target/debian-arm64
 #   --deb-version  instead of that of the workspace with the time of the last commit
 #   --no-build     pack the programs that are in target/release already
-#   --debug        for tests: the programs of target/debug, not compressed
+#   --debug        for tests: the programs of target/debug, hardly compressed
 set -eu
 cd "$(dirname "$0")/../.."
 . tests/scripts/setup.sh
 
-version="" build=1 profile=release folder=release compression=xz
+version="" build=1 profile=release folder=release compression=xz level=6
 own_arch=$(dpkg --print-architecture)
 arch=$own_arch
 while [ $# -gt 0 ]; do
@@ -18,7 +18,7 @@ while [ $# -gt 0 ]; do
         "--deb-version "?*) version=$2; shift ;;
         "--arch $own_arch" | "--arch arm64") arch=$2; shift ;;
         "--no-build "*) build="" ;;
-        "--debug "*) profile=dev folder=debug compression=none ;;
+        "--debug "*) profile=dev folder=debug compression=gzip level=1 ;;
         *) sed -n '2,8s/^# //p' "$0" >&2; exit 64 ;;
     esac
     shift
@@ -97,7 +97,7 @@ pack() { # DIRECTORY NAME OPTION...
     add_rest "$name" "$work/$name"
     mkdir -p "$to"
     rm -f "$to/$name"_*.deb
-    dpkg-deb --root-owner-group -Z$compression --build "$work/$name" "$to"
+    dpkg-deb --root-owner-group -Z$compression -z$level --build "$work/$name" "$to"
 }
 umask 022
 for package in corosync-lite pmxcfs pvecm; do
