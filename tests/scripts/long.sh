@@ -36,10 +36,13 @@ lane_alone timed <<END
 tests/scripts/program.sh nodes --ignored $largest
 COROSYNC_BIN=corosync-lite:corosync tests/scripts/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 3,5 --faults 20
 END
-lane peers <<'END'
+lane corosync <<'END'
 COROSYNC_BIN=corosync tests/scripts/program.sh nodes $NOT_APART
-COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes $NOT_APART
 PMXCFS_PEER_BIN=$PMXCFS_RELEASE_BIN COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes mixed::
+END
+lane lite <<'END'
+COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes $NOT_APART
+COROSYNC_BIN=corosync-lite tests/scripts/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 2,3 --faults 16 --offline
 END
 # This test compares the costs of two daemons, so it needs a release build and has its own lane.
 cost=idle_node_needs_no_more_memory_than_peer
@@ -52,15 +55,11 @@ tests/scripts/campaign.sh "\$BIN/debug/fuzz" --seed $SEED --seconds 3
 END
 while read -r name package program; do
     if (cd "$package" && "$program" --list --ignored --skip $cost --skip $largest) | grep ': test$' >/dev/null; then
-        echo "tests/scripts/program.sh $name --ignored --skip $cost --skip $largest --test-threads=3"
+        echo "tests/scripts/program.sh $name --ignored --skip $cost --skip $largest --test-threads=5"
     fi
 done <"$TEST_PROGRAMS" >"$logs/ignored"
-{
-    grep -v 'program.sh sim ' "$logs/ignored"
-    cat <<'END'
-COROSYNC_BIN=corosync-lite tests/scripts/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 2,3 --faults 16 --offline
-END
-} >"$logs/waiting"
+computing='program.sh (sim|explorer|fuzz) '
+grep -vE "$computing" "$logs/ignored" >"$logs/waiting"
 lane clusters <"$logs/waiting"
 # The fuzzer is a workspace of its own, and gets the same versions of the libraries.
 cp Cargo.lock tests/fuzz
@@ -77,6 +76,6 @@ echo 15 2>/dev/null >/proc/self/autogroup || :
 nice tests/scripts/units.sh --ignored
 tests/scripts/campaign.sh nice cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir "$BIN"
 END
-    grep 'program.sh sim ' "$logs/ignored" | sed 's/^/nice /'
+    grep -E "$computing" "$logs/ignored" | sed 's/^/nice /'
 } >"$logs/rest"
 lane others <"$logs/rest"
