@@ -9,9 +9,9 @@ use std::{
 };
 
 use corosync_os::locks::Unpoisoned as _;
+use pmxcfs_core::timing::{BARRIER_WAIT, PAUSED};
 
 use crate::dcdb::commit::{Committer, Reads};
-use pmxcfs_core::timing::{BARRIER_WAIT, PAUSED};
 
 /// Readers wait for a read barrier in steps, so that a pause of the process counts as only one of them.
 const STEP: Duration = Duration::from_millis(100);

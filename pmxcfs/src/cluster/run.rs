@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use pmxcfs_core::timing::ALIVE;
 
 use super::{
     BEHIND, Core, Shared,
@@ -27,7 +28,6 @@ use crate::{
     status::{ClusterConfig, NodeInfo, Outgoing},
     wire::MemberId,
 };
-use pmxcfs_core::timing::ALIVE;
 
 /// Interval between attempts to connect to Corosync. Both services start together, and everything
 /// that needs quorum waits for the first successful attempt.

@@ -27,6 +27,7 @@ use nix::{
     },
     unistd::{Gid, geteuid},
 };
+use pmxcfs_core::timing::WATCHDOG;
 
 use super::{
     cli::Cli,
@@ -54,7 +55,6 @@ use crate::{
     watch::{self, Notifier},
     wire::MemberId,
 };
-use pmxcfs_core::timing::WATCHDOG;
 
 /// How long to wait for another instance to exit.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,8 +8,9 @@ use std::{
     thread,
 };
 
-use crate::{cluster::ClusterDb, dcdb::Backend as _};
 use pmxcfs_core::timing::LAST_READ;
+
+use crate::{cluster::ClusterDb, dcdb::Backend as _};
 
 /// Reads and stores the queue, as far as that is possible in time.
 pub(super) fn save_queue(database: &Arc<ClusterDb>) {

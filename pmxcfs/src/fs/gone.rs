@@ -8,6 +8,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use corosync_os::locks::Unpoisoned as _;
+use pmxcfs_core::timing::KERNEL_CACHE;
 
 use super::{
     Fs, InvalidationQueue, Node, ROOT_INO,
@@ -17,7 +18,6 @@ use crate::{
     clock,
     memdb::{Inode, Tree, TreeEntry},
 };
-use pmxcfs_core::timing::KERNEL_CACHE;
 
 /// How long the kernel caches a name in a cluster. No call waits longer, since it may hold the parent's lock itself.
 pub(crate) const NAME_LIFETIME: Duration = KERNEL_CACHE;

@@ -6,9 +6,9 @@ use fuser::{
     Errno, FileAttr, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyData, ReplyEmpty,
     ReplyEntry,
 };
+use pmxcfs_core::timing::KERNEL_CACHE;
 
 use crate::fs::{Attr, Fs, FsError, Kind, NAME_LIFETIME, Opened};
-use pmxcfs_core::timing::KERNEL_CACHE;
 
 /// How long the kernel caches what may be cached.
 #[derive(Clone, Copy, Debug)]
