@@ -324,6 +324,13 @@ impl Participant {
     /// See [`Standing::mark_shown`].
     pub(super) fn mark_shown(&mut self, tree: &Tree) {
         self.standing.mark_shown(tree);
+        if self
+            .session
+            .as_ref()
+            .is_some_and(|it| it.is_alone() && !it.kind.is_offline())
+        {
+            self.standing.keep_shown(tree);
+        }
     }
 
     /// See [`Standing::restore_shown`].

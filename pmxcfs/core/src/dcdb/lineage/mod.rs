@@ -48,7 +48,7 @@ pub(super) struct Standing {
     node: u32,
     abandoned: BTreeSet<Digest>,
     watermarks: Watermarks,
-    /// The tree at the version `maybe_confirmed`, once this member has accepted offline changes.
+    /// The tree at the version `maybe_confirmed`, if the changes after it can be withdrawn.
     shown: Option<Tree>,
     /// The kind of offline changes that this member accepts; `None` while it accepts none.
     accepted: Option<OfflineKind>,
@@ -460,6 +460,16 @@ impl Standing {
         }
     }
 
+    /// This member is a majority on its own. No other can commit its later changes, so they can be withdrawn too.
+    pub(super) fn keep_shown(&mut self, tree: &Tree) {
+        let is_of_session = self
+            .lineage
+            .spans
+            .last()
+            .is_some_and(|it| it.start <= tree.version());
+        self.shown = is_of_session.then(|| tree.clone());
+    }
+
     /// `shown` is the tree that readers saw when the last daemon was killed. If that daemon made the later changes
     /// offline and alone, no caller knows of them, so they can still be withdrawn.
     pub(super) fn restore_shown(&mut self, shown: &Tree) {
@@ -484,7 +494,7 @@ impl Standing {
         self.watermarks.maybe_confirmed = self.watermarks.maybe_confirmed.max(version);
     }
 
-    /// The tree without the last offline changes, if no reader has seen those.
+    /// The tree without the last changes, if no reader has seen those.
     pub(super) fn withdraw_unshown(&mut self, tree: &Tree) -> Option<Tree> {
         let version = self.watermarks.maybe_confirmed;
         let is_last = |it: &mut Tree| it.version() == version && version < tree.version();

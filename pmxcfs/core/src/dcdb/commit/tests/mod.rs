@@ -271,6 +271,16 @@ impl Cluster {
         &mut node.core
     }
 
+    /// Gives n1 a second vote, in all daemons that are running.
+    fn favor_first(&mut self) -> &mut Self {
+        let mut list = node_list(self.nodes.len().try_into().unwrap());
+        list.nodes[0].votes = 2;
+        for node in &mut self.nodes {
+            node.core.handle_nodes(self.now, list.clone());
+        }
+        self
+    }
+
     fn pause(&mut self, id: u32) -> &mut Self {
         self.node(id).paused.get_or_insert_default();
         self

@@ -665,3 +665,19 @@ fn forced_changes_do_not_hide_that_a_longer_tree_has_followed_the_majority() {
         .wait(2);
     assert!(["a", "b", "c"].iter().all(|path| c.node(1).shows(path)));
 }
+
+#[test]
+fn unseen_change_of_a_majority_of_one_node_overrules_no_forced_one() {
+    let mut c = Cluster::new(2);
+    c.favor_first().make(1, ["base", "f"].map(create));
+    c.form(&[1], &[1, 2])
+        .force(&[2])
+        .make(1, [create("seen")])
+        .make(2, [put("f", "answered")]);
+    c.node(1).disk = None;
+    c.change(1, put("f", "unseen")).wait(1);
+    c.form(&[1, 2], &[1, 2]).wait(0);
+    c.node(1).disk = Some(Ok(()));
+    assert_eq!(c.meet(["seen"]), ([true], vec![]));
+    assert_eq!(c.node(1).core.tree().file(b"f"), Some("answered".into()));
+}
