@@ -390,7 +390,7 @@ impl Participant {
         let (members, votes) = (election.session_members(), election.votes.clone());
         let term = election.next_term();
         let mut session = Session::new(elected.session, term, self.own, members, votes);
-        if let Some(by) = election.adjourned_by().filter(|_| !self.is_alone) {
+        if let Some(by) = election.adjourned_by() {
             session.adjourn(by);
         }
         (self.session, self.elected) = (Some(session), Some(elected));

@@ -246,6 +246,9 @@ impl Committer {
         };
         self.member.dfsm.app_mut().retain_continuous(stays);
         self.pieces.forget();
+        // A sole member holds its election at once.
+        let is_member = |node| members.iter().any(|member| member.node == node);
+        self.describe(self.liveness.expects_back(now.at, is_member));
         self.member.admit(is_alone);
         self.drive(now, |dfsm| {
             dfsm.handle_membership(now.steady, members, !joined.is_empty());
@@ -277,18 +280,23 @@ impl Committer {
             }
         }
         // The message may start a synchronization, and so need this member's claim.
+        self.describe(self.expects_changes(now));
+        self.member.admit(self.member.is_alone_and_inactive());
+        self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, &message));
+        self.member.admit(false);
+    }
+
+    /// Sets what the next claim says about this member.
+    pub(super) fn describe(&mut self, is_expecting: bool) {
         let activity = Activity {
             is_serving: self.member.is_ready,
             is_merging: false,
-            is_expecting: self.expects_changes(now),
+            is_expecting,
         };
         self.member
             .dfsm
             .app_mut()
             .describe(self.liveness.is_on_probation(), activity);
-        self.member.admit(self.member.is_alone_and_inactive());
-        self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, &message));
-        self.member.admit(false);
     }
 
     /// The message to deliver: `message` itself if it is no piece, or the whole message if it is a head. `None` for a

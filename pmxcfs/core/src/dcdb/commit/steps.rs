@@ -89,10 +89,14 @@ impl Committer {
     }
 
     pub(super) fn resync_if_votes_changed(&mut self, now: Now) {
-        if !self.member.takes_new_votes() {
-            return;
+        if self.member.takes_new_votes() {
+            self.synchronize_again(now);
         }
+    }
+
+    fn synchronize_again(&mut self, now: Now) {
         if self.member.is_alone() {
+            self.describe(self.expects_changes(now));
             let own = [self.member.own()];
             self.drive(now, |dfsm| dfsm.handle_membership(now.steady, &own, false));
         } else {
@@ -227,7 +231,7 @@ impl Committer {
             && !self.expects_changes(now)
             && self.member.may_reconvene(now.at)
         {
-            self.drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+            self.synchronize_again(now);
         }
     }
 
@@ -407,7 +411,8 @@ impl Committer {
 
     /// Whether a daemon that has died may come back with changes that the members lack.
     pub(super) fn expects_changes(&self, now: Now) -> bool {
-        Some(now.at) < self.liveness.expected_back(facts!(self))
+        let is_member = |node| self.members().any(|member| member.node == node);
+        self.liveness.expects_back(now.at, is_member)
     }
 
     /// Whether the working tree may still lack offline changes that callers on this node have to build on.

@@ -107,15 +107,15 @@ impl Liveness {
         self.absent.until.retain(|node, _| !is_back(node));
     }
 
-    /// Until when a daemon is expected back that may have changes which the members lack.
-    pub(crate) fn expected_back(&self, facts: Facts<'_>) -> Option<Instant> {
-        let is_away = |node: &u32| facts.members().all(|member| member.node != *node);
+    /// Whether a daemon is expected back that may have changes which the members lack.
+    pub(crate) fn expects_back(&self, now: Instant, is_member: impl Fn(u32) -> bool) -> bool {
+        let is_away = |node: &u32| !is_member(*node);
         let away = self.absent.until.iter().filter(|(node, _)| is_away(node));
         let is_unknown = |node| !self.absent.met.contains(node) && is_away(node);
         let restarted = match self.absent.gap {
             Some(Gap::Ended(at)) if self.absent.ring.iter().any(is_unknown) => Some(at + GRACE),
             _ => None,
         };
-        away.map(|(_, until)| *until).max().max(restarted)
+        Some(now) < away.map(|(_, until)| *until).max().max(restarted)
     }
 }

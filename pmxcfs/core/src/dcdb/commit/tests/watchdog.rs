@@ -123,3 +123,18 @@ fn daemon_that_joins_a_paused_one_stays_in_the_group() {
     let events = c.wait(30);
     assert!(!events.contains("leaves"), "{events}");
 }
+
+#[test]
+fn majority_of_one_node_waits_too() {
+    for does_return in [true, false] {
+        let (mut c, both) = (Cluster::new(2), [1, 2]);
+        c.favor_first().mkdir(1, "base").mkdir(1, "other").wait(1);
+        let before = c.node(1).lineage().promised;
+        c.restart(1, |_, _| {}).follow_killed();
+        c.restart(2, |_, _| {});
+        c.favor_first().form(&[1], &both).wait(3);
+        assert_eq!(c.node(1).lineage().promised, before);
+        let members = if does_return { &both[..] } else { &[1] };
+        assert!(c.form(members, &both).wait(1).contains("n1 rw"));
+    }
+}
