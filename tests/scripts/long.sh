@@ -69,6 +69,7 @@ echo 15 2>/dev/null >/proc/self/autogroup || :
 tests/scripts/campaign.sh nice "$BIN/debug/sim" --from $SEED --histories 10000
 tests/scripts/campaign.sh nice "$BIN/debug/sim" --rings --from $SEED --histories 2000
 tests/scripts/campaign.sh nice "$BIN/debug/explorer" --events 5
+tests/scripts/campaign.sh nice "$BIN/debug/explorer" --events 3 --interrupts
 END
 {
     cat <<'END'

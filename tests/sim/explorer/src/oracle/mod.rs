@@ -207,6 +207,8 @@ impl Oracle {
         if loses_power {
             self.known[node] &= self.durable;
             self.floors[node].changes &= self.durable;
+            // Only `fsync` protects a change from a power cut of all nodes that have it.
+            self.committed &= self.pasts(self.known.iter().fold(self.durable, |all, it| all | it));
         }
     }
 
