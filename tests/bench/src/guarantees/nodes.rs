@@ -37,8 +37,8 @@ pub(super) struct Nodes {
     pub(super) peers: Vec<usize>,
     /// The nodes whose pmxcfs did not end when it was killed.
     pub(super) survivors: Vec<usize>,
-    /// How many large files were written. A daemon that hardly runs takes minutes for each.
-    pub(super) large_files: Arc<AtomicU64>,
+    /// Counts what a long round has finished: large files, and the sessions of `ancient-image`.
+    pub(super) steps: Arc<AtomicU64>,
 }
 
 impl Nodes {
@@ -79,7 +79,7 @@ impl Nodes {
             memory,
             peers,
             survivors: Vec::new(),
-            large_files: Arc::default(),
+            steps: Arc::default(),
         })
     }
 

@@ -16,7 +16,7 @@ use super::report::Report;
 use super::{judge, round};
 use crate::lab::{Host, in_time_by_steps};
 
-/// Maximum time of a round, unless it is still writing large files. Usually, something else times out before.
+/// Maximum time of a round, or of one of its `Nodes::steps`. Usually, something else times out before.
 const ROUND: Duration = Duration::from_secs(300);
 
 /// A cluster and its results so far.
@@ -96,7 +96,7 @@ impl<'a> Run<'a> {
         self.journal.clear();
         let hosts = self.nodes.cluster.lab.hosts();
         let programs: Vec<_> = hosts.iter().map(Host::programs).collect();
-        let steps = Arc::clone(&self.nodes.large_files);
+        let steps = Arc::clone(&self.nodes.steps);
         let work = || work(&mut self.nodes, &mut self.journal);
         let result = in_time_by_steps(ROUND, &programs, &steps, work);
         if let Some(id) = std::mem::take(&mut self.nodes.survivors).first() {

@@ -4,6 +4,7 @@ mod ledger;
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -315,6 +316,7 @@ impl Round<'_> {
             eventually_ok(SYNC_DEADLINE, &format!("a change on n{id}"), || {
                 Ok(files::replace(&path, session.to_string().as_bytes())?)
             })?;
+            self.nodes.steps.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
     }

@@ -102,7 +102,7 @@ impl Round<'_> {
                 .path(id, format!("{LARGE_DIRECTORY}/{number}"));
             files::unshared(|| files::replace(&path, &vec![b'x'; LARGE_FILE_BYTES as usize]))
                 .with_context(|| format!("cannot write a large file on n{id}"))?;
-            self.nodes.large_files.fetch_add(1, Ordering::Relaxed);
+            self.nodes.steps.fetch_add(1, Ordering::Relaxed);
         }
         self.note("large files are written");
         Ok(())
