@@ -324,13 +324,6 @@ impl Participant {
     /// See [`Standing::mark_shown`].
     pub(super) fn mark_shown(&mut self, tree: &Tree) {
         self.standing.mark_shown(tree);
-        if self
-            .session
-            .as_ref()
-            .is_some_and(|it| it.is_alone() && !it.kind.is_offline())
-        {
-            self.standing.keep_shown(tree);
-        }
     }
 
     /// See [`Standing::restore_shown`].
@@ -531,7 +524,9 @@ impl App for Participant {
             return Err(self.refuse(foreign == Foreign::Tied));
         }
         if election.overrules(own)
-            && let Some(shown) = self.standing.withdraw_unshown(self.replica.tree())
+            && let Some(shown) = self
+                .standing
+                .withdraw_unshown(self.replica.tree(), election.is_sole_holder(own))
         {
             self.rewind(shown, SetAside::default(), now);
         }

@@ -48,8 +48,10 @@ pub(super) struct Standing {
     node: u32,
     abandoned: BTreeSet<Digest>,
     watermarks: Watermarks,
-    /// The tree at the version `maybe_confirmed`, if the changes after it can be withdrawn.
+    /// The tree at the version `maybe_confirmed`, once this member has accepted offline changes.
     shown: Option<Tree>,
+    /// The same in any session.
+    last_shown: Option<Tree>,
     /// The kind of offline changes that this member accepts; `None` while it accepts none.
     accepted: Option<OfflineKind>,
     /// Whether the running majority has gone on without this member, whose tree has not changed since.
@@ -457,17 +459,8 @@ impl Standing {
         if version >= self.watermarks.maybe_confirmed {
             self.watermarks.maybe_confirmed = version;
             self.shown = self.accepted.map(|_| tree.clone());
+            self.last_shown = Some(tree.clone());
         }
-    }
-
-    /// This member is a majority on its own. No other can commit its later changes, so they can be withdrawn too.
-    pub(super) fn keep_shown(&mut self, tree: &Tree) {
-        let is_of_session = self
-            .lineage
-            .spans
-            .last()
-            .is_some_and(|it| it.start <= tree.version());
-        self.shown = is_of_session.then(|| tree.clone());
     }
 
     /// `shown` is the tree that readers saw when the last daemon was killed. If that daemon made the later changes
@@ -494,11 +487,17 @@ impl Standing {
         self.watermarks.maybe_confirmed = self.watermarks.maybe_confirmed.max(version);
     }
 
-    /// The tree without the last changes, if no reader has seen those.
-    pub(super) fn withdraw_unshown(&mut self, tree: &Tree) -> Option<Tree> {
+    /// The tree without the last changes, if no reader has seen those. `is_sole_holder`: see
+    /// [`election::Election::is_sole_holder`].
+    pub(super) fn withdraw_unshown(&mut self, tree: &Tree, is_sole_holder: bool) -> Option<Tree> {
         let version = self.watermarks.maybe_confirmed;
         let is_last = |it: &mut Tree| it.version() == version && version < tree.version();
-        let shown = self.shown.take_if(is_last)?;
+        let shown = if is_sole_holder {
+            self.last_shown
+                .take_if(|it| is_last(it) && it.generation() == tree.generation())?
+        } else {
+            self.shown.take_if(is_last)?
+        };
         Some(self.rewind(shown, tree))
     }
 
@@ -636,7 +635,7 @@ impl Standing {
             rows.extend(queue.add(&divergence, now));
             rows.extend(queue.wait_for(earlier, new));
         }
-        (self.base, self.shown) = (None, None);
+        (self.base, self.shown, self.last_shown) = (None, None, None);
         self.watermarks = Watermarks {
             committed: self.watermarks.committed.min(plan.kept),
             leader_committed: TreeVersion::ZERO,

@@ -6,7 +6,7 @@ use super::{offline::conflicts, *};
 use crate::{
     dcdb::lineage::ledger,
     numbers::{SessionId, Term},
-    test_support::{apply_all, create, delete, new_file, stamp},
+    test_support::{apply_all, create, delete, new_file, put, stamp},
 };
 
 const RECEIPTS: &[u8] = b"priv/.merged";
@@ -456,7 +456,7 @@ fn adopted_tree_is_not_withdrawn_after_a_kill() {
     core.begin_with(&shown);
     let (tree, mut standing) = c.image(2);
     assert!(standing.lineage().offline.is_some());
-    assert_eq!(standing.withdraw_unshown(&tree), None);
+    assert_eq!(standing.withdraw_unshown(&tree, false), None);
 }
 
 /// Node 1 has only stored a merged change when it loses power, and then finds that change in its tree.
