@@ -392,12 +392,12 @@ impl Session {
         }
     }
 
-    /// Whether a majority has promised the term.
+    /// Whether a majority has promised the term. A member stores only after its promise, and its direct report of that
+    /// can overtake the note in the ring.
     pub(super) fn is_promised(&self) -> bool {
-        let promised = self
-            .peers
-            .iter()
-            .filter(|(_, peer)| peer.noted.has_promised);
+        let promised = self.peers.iter().filter(|(_, peer)| {
+            peer.noted.has_promised || peer.reported.stored > TreeVersion::ZERO
+        });
         self.votes
             .is_majority(promised.map(|(member, _)| member.node))
     }

@@ -168,3 +168,17 @@ fn notes_of_other_sessions_do_not_count() {
         (V(0), V(0))
     );
 }
+
+#[test]
+fn direct_report_of_a_stored_change_shows_a_promise() {
+    let mut session = writing();
+    let report = Report {
+        applied: session.position(V(10)),
+        stored: V(10),
+        ..Report::default()
+    };
+    for node in 2..=5 {
+        session.handle_report(member(node), report);
+    }
+    assert_eq!((session.committed(), session.validate()), (V(10), Ok(())));
+}
