@@ -391,7 +391,11 @@ impl Committer {
     /// Notes what this member waits for, and sends the probe that is due.
     fn watch_members(&mut self, now: Now, beat: Beat) {
         let (visible, has_unshown) = (self.view.version(), !self.view.is_empty());
-        let shown = self.view.shown(self.tree().generation());
+        // While a minority waits for the other daemons, its tree may lack their changes, and passes no barrier.
+        let shown = match self.member.is_ready {
+            true => self.progress().shown,
+            false => self.view.shown(self.tree().generation()),
+        };
         let has_failed = self.disk.has_failed();
         // Without a majority, a member shows only what it has stored itself.
         let cannot_show = has_failed && self.member.is_offline();

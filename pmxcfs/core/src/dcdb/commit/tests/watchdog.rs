@@ -90,7 +90,12 @@ fn excluded_member_waits_for_daemons_that_are_killed_as_it_returns() {
     for id in [2, 3] {
         c.restart(id, |_, _| {});
     }
-    assert_waits_for_all(c.form(&[1], &ALL), 15);
+    c.form(&[1], &ALL).wait(1);
+    let barrier = c.node(1).core.barrier();
+    c.wait(1);
+    assert!(!c.node(1).core.has_passed(barrier));
+    assert_waits_for_all(&mut c, 15);
+    assert!(c.node(1).core.has_passed(barrier));
 }
 
 #[test]
