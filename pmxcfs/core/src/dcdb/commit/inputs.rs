@@ -343,7 +343,8 @@ impl Committer {
                 self.liveness.set_lease(from, lease);
             }
             Control::Merged { version } => self.awaited_merges.finished(from, version),
-            // This member leaves even if the others ignore the note, because its sender has stopped waiting.
+            Control::Exclude { among, .. } if self.liveness.is_outdated(from, among) => {}
+            // This member leaves even if it lists other members than the sender, which may have stopped waiting.
             Control::Exclude { member, .. } if member == own => self.leave_excluded(now, from),
             Control::Exclude { member, among } => {
                 if facts!(self).is_among(member, among) {

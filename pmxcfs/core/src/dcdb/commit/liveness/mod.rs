@@ -31,6 +31,8 @@ use std::{
 };
 
 pub use self::lease::Reads;
+#[cfg(test)]
+pub(super) use self::roster::checksum;
 use self::{
     absent::Absent, congestion::Congestion, degraded::Degraded, failed_disks::FailedDisks,
     lease::OwnLease, roll::Roll, roster::Roster, stall::Stall, watch::Watch,

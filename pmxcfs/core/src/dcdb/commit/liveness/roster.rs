@@ -9,7 +9,7 @@
 //! knows nothing about is waited for.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::{Duration, Instant},
 };
 
@@ -55,6 +55,10 @@ pub(super) struct Roster {
     greeted: BTreeMap<u32, (MemberId, Release)>,
     /// Members that have sent nothing since they joined, or since this process did.
     unheard: BTreeSet<MemberId>,
+    /// The latest earlier states, as checksums of the listed members and of those that took part.
+    earlier: VecDeque<(u32, u32)>,
+    /// How many of those an exclusion has ended since the last hello, with which its sender has forgotten all.
+    excluded_since_hello: usize,
     /// By node, the process that was listed last.
     processes: BTreeMap<u32, MemberId>,
     /// Those of the unheard members that have a join in their queue: that of this process, or their own after a
@@ -136,6 +140,20 @@ impl Roster {
         slow.map(|(member, _)| member.node)
     }
 
+    /// The checksums of the listed members, and of those that take part.
+    fn checksums(&self) -> (u32, u32) {
+        let listed = BTreeSet::from_iter(self.listed.iter().copied());
+        let taking_part = checksum(listed.difference(&self.excluded).copied());
+        (checksum(listed.into_iter()), taking_part)
+    }
+
+    /// The members are about to change.
+    fn remember(&mut self) {
+        const KEPT: usize = 64;
+        self.earlier.push_front(self.checksums());
+        self.earlier.truncate(KEPT);
+    }
+
     pub(super) fn heard(&mut self, from: MemberId) {
         self.unheard.remove(&from);
         self.notified.remove(&from);
@@ -169,7 +187,7 @@ impl Roster {
 }
 
 /// Identifies a list of members.
-pub(super) fn checksum(members: impl Iterator<Item = MemberId>) -> u32 {
+pub(crate) fn checksum(members: impl Iterator<Item = MemberId>) -> u32 {
     let mut sum = crc32fast::Hasher::new();
     for member in members {
         sum.update(&member.node.to_le_bytes());
@@ -189,6 +207,18 @@ impl Facts<'_> {
 impl Liveness {
     pub(crate) fn is_excluded(&self, member: MemberId) -> bool {
         self.roster.excluded.contains(&member)
+    }
+
+    /// Whether a note is from before a change of the members that none can have missed, so that all ignore it.
+    /// Corosync leaves out only changes that end with the same members.
+    pub(crate) fn is_outdated(&self, from: MemberId, among: u32) -> bool {
+        let (listed, taking_part) = self.roster.checksums();
+        let was_then = |(age, then): (usize, &(u32, u32))| {
+            then.1 == among && (then.0 != listed || age < self.roster.excluded_since_hello)
+        };
+        self.knows(from, Feature::DegradedSessions)
+            && among != taking_part
+            && self.roster.earlier.iter().enumerate().any(was_then)
     }
 
     /// Whether the member is known to understand this.
@@ -232,10 +262,12 @@ impl Liveness {
     pub(crate) fn handle_membership(&mut self, members: &[MemberId], joined: &[MemberId]) {
         let stays = |member: &MemberId| members.contains(member) && !joined.contains(member);
         let roster = &mut self.roster;
+        roster.remember();
         let is_own_join = roster.listed.is_empty() && joined.len() == 1;
         roster.listed = members.to_vec();
         // New members do not know of earlier exclusions, so all exclusions end and must be repeated.
         roster.excluded.clear();
+        roster.excluded_since_hello = 0;
         roster.leases.retain(|member, _| stays(member));
         roster.silent.retain(|member, _| stays(member));
         roster.unheard.retain(stays);
@@ -259,6 +291,7 @@ impl Liveness {
     /// A member has said hello.
     pub(crate) fn greet(&mut self, from: MemberId, release: Release) {
         self.roster.greeted.insert(from.node, (from, release));
+        self.roster.excluded_since_hello = 0;
         self.failed_disks.set(from, false);
     }
 
@@ -359,6 +392,8 @@ impl Liveness {
     /// The member takes no further part.
     pub(crate) fn exclude(&mut self, member: MemberId) {
         let roster = &mut self.roster;
+        roster.remember();
+        roster.excluded_since_hello += 1;
         roster.excluded.insert(member);
         roster.leases.insert(member, Lease::Expired);
         // A change of membership makes the members repeat an exclusion, which counts once.

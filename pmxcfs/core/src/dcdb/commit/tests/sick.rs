@@ -1,6 +1,7 @@
 //! Members that are slow or silent hold up nobody for long, and serve no old file as current.
 
 use super::*;
+use crate::wire::control::Control;
 use crate::{
     dfsm::Action,
     wire::{dfsm::Message, fuse_msg::FuseMessage},
@@ -451,4 +452,34 @@ fn member_that_missed_change_of_membership_learns_of_it_from_hello() {
     let (now, all) = (c.now, [1, 2, 3].map(member));
     c.node(2).core.handle_membership(now, &all, &all[..1]);
     assert!(c.mkdir(2, "a").wait(0).ends_with("n2 done"));
+}
+
+#[test]
+fn exclusion_from_before_a_change_of_membership_is_ignored_by_its_target_too() {
+    let (mut c, four) = (Cluster::new(5), [1, 2, 3, 4]);
+    let among = liveness::checksum(c.node(1).core.members());
+    c.form(&four, &four).form(&[5], &[5]).wait(1);
+    let member = member(2);
+    c.node(1)
+        .core
+        .group
+        .send_control(Control::Exclude { member, among });
+    c.mkdir(2, "a").expect(1, "0: n2 done");
+}
+
+#[test]
+fn second_of_two_simultaneous_exclusions_is_ignored_by_its_target_too() {
+    let mut c = Cluster::new(5);
+    let among = liveness::checksum(c.node(1).core.members());
+    for (by, member) in [(1, member(5)), (2, member(4))] {
+        c.node(by)
+            .core
+            .group
+            .send_control(Control::Exclude { member, among });
+    }
+    let events = c.wait(1);
+    assert!(
+        events.contains("n5 leaves") && !events.contains("n4 leaves"),
+        "{events}"
+    );
 }
