@@ -286,6 +286,7 @@ impl World {
             return;
         };
         env.check.relax();
+        env.check.published(&tree);
         for _ in 0..env.rng.between(1, 30) {
             let token = env.rng.chance(300).then(|| env.check.token());
             let undoes = env.options.undoes && token.is_none() && env.rng.chance(300);
