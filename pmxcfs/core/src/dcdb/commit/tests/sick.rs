@@ -1,10 +1,9 @@
 //! Members that are slow or silent hold up nobody for long, and serve no old file as current.
 
 use super::*;
-use crate::wire::control::Control;
 use crate::{
     dfsm::Action,
-    wire::{dfsm::Message, fuse_msg::FuseMessage},
+    wire::{control::Control, dfsm::Message, fuse_msg::FuseMessage},
 };
 
 fn left_behind(c: &mut Cluster, id: u32) -> Vec<u32> {

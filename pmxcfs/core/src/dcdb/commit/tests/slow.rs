@@ -609,3 +609,22 @@ fn call_waits_for_as_long_as_the_updates_arrive() {
     c.refuses_updates = false;
     assert!(c.wait(1).contains("n1 done"));
 }
+
+#[test]
+fn slow_member_leads_if_the_restarted_one_has_reported_what_a_silent_one_has_not() {
+    let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
+    c.mkdir(1, "common").create(1, "common/f").wait(1);
+    c.pause(1).pause(3).mkdir(2, "a").wait(6);
+    c.mkdir(2, "b").wait(1);
+    c.node(1).syncs_left = 0;
+    c.resume(1).wait(0);
+    c.pause(2).mkdir(1, "c").wait(0);
+    c.restart(2, |_, _| {});
+    c.form(&[1, 3], &all).wait(0);
+    c.node(1).syncs_left = u32::MAX;
+    let events = c.form(&[1, 2], &[1, 2]).wait(5);
+    assert!(
+        events.contains("n1 done") && !events.contains("n1 copy"),
+        "{events}"
+    );
+}

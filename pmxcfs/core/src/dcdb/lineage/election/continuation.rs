@@ -15,14 +15,17 @@ fn fork_at_end(claim: &Claim, earlier: &Claim) -> Option<Fork> {
     fork.filter(|fork| claim.version > earlier.version && fork.version == earlier.version)
 }
 
-/// Whether the tree of `claim` may lead in place of the `earlier` one.
-pub(super) fn continues(claim: &Claim, earlier: &Claim) -> bool {
+/// Whether the tree of `claim` may lead in place of the `earlier` one, which this `node` has.
+pub(super) fn continues(claim: &Claim, earlier: &Claim, node: u32) -> bool {
     let (own, theirs) = (&claim.lineage, &earlier.lineage);
     let departure = claim.departure.as_ref();
+    let [own_last, their_last] = [own, theirs].map(|it| it.spans.last().map(|span| span.session));
+    let is_reported = own_last == their_last && claim.reports.contains(&(node, earlier.version));
     // A dropout has other changes under the same versions, so equal versions are not enough.
     let is_same = |fork: Fork| {
         departure.is_some_and(|it| it.base == name_of(earlier.sum, earlier.version))
             || fork.is_at_start
+            || is_reported
             || fork.is_offline && fork.disputed_after.is_none()
     };
     // A majority with a later term has dropped what was left open. And it has never had what was deleted in place.

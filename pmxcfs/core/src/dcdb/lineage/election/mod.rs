@@ -237,7 +237,8 @@ impl Election {
             if !has_term(winner) || is_defended || self.has_serving_majority() {
                 return;
             }
-            let heirs = self.claims().filter(|(_, it)| continues(it, winner));
+            let node = self.winner.map_or(0, |at| self.node(at));
+            let heirs = self.claims().filter(|(_, it)| continues(it, winner, node));
             let heir = heirs.max_by_key(|it| self.rank(it)).map(|(at, _)| at);
             let term = winner.lineage.term;
             let Some((_, Candidate::Claim(claim))) = heir.and_then(|at| self.members.get_mut(at))
