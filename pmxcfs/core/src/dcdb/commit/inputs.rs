@@ -220,7 +220,6 @@ impl Committer {
         let is_left_alone = self.liveness.is_left_alone(facts!(self), members);
         // An excluded member keeps its write bits, but knows that it lacks changes.
         let is_serving = is_ready && !self.member.standing().is_left_behind();
-        self.liveness.end_gap(now.at);
         let is_gone = |old: &MemberId| members.iter().all(|member| member.node != old.node);
         for member in Vec::from_iter(self.members().filter(is_gone)) {
             let state = (self.awaited_merges.contains(member), is_serving);
@@ -228,6 +227,7 @@ impl Committer {
         }
         self.consult(|liveness, facts| {
             liveness.handle_membership(members, joined);
+            liveness.handle_regrouped(now.at);
             if members.len() > 1 && members.contains(&facts.own()) {
                 liveness.say_hello(now.at, is_ready);
             }

@@ -11,7 +11,7 @@ use std::{
 use super::{Facts, Liveness};
 use crate::{
     dfsm::Mode,
-    timing::{AWAY, GRACE},
+    timing::{AWAY, GRACE, STUCK},
     wire::MemberId,
 };
 
@@ -26,6 +26,8 @@ enum Gap {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Absent {
     gap: Option<Gap>,
+    /// When the members last changed.
+    regrouped_at: Option<Instant>,
     /// By node, until when its daemon is expected. An entry outlasts that time, so that a daemon which keeps dying is
     /// waited for only once.
     until: BTreeMap<u32, Instant>,
@@ -63,8 +65,9 @@ impl Liveness {
         self.absent.gap = Some(Gap::Open);
     }
 
-    /// This process is in the group.
-    pub(crate) fn end_gap(&mut self, now: Instant) {
+    /// The members have changed, and this process is one of them.
+    pub(crate) fn handle_regrouped(&mut self, now: Instant) {
+        self.absent.regrouped_at = Some(now);
         if let Some(gap @ Gap::Open) = &mut self.absent.gap {
             *gap = Gap::Ended(now);
         }
@@ -95,8 +98,12 @@ impl Liveness {
         if !absent.ring.contains(&node) || !(is_unknown || was_merging && !is_serving) {
             return;
         }
+        // A member that is slow itself may not have found it silent.
+        let has_lasted = absent.regrouped_at.is_some_and(|at| now >= at + STUCK);
         // A node that is serving waits only for a daemon that has held it up anyway.
-        if self.roster.is_silent(member) || !is_serving && !absent.until.contains_key(&node) {
+        if self.roster.is_silent(member)
+            || !is_serving && (has_lasted || !absent.until.contains_key(&node))
+        {
             absent.expect(now, node);
         }
     }

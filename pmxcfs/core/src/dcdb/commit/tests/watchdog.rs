@@ -143,3 +143,18 @@ fn majority_of_one_node_waits_too() {
         assert!(c.form(members, &both).wait(1).contains("n1 rw"));
     }
 }
+
+#[test]
+fn daemon_that_hangs_again_is_expected_back_again_by_a_paused_one() {
+    let mut c = with_unread_lock();
+    c.restart(1, |_, _| {});
+    for _ in 0..2 {
+        c.pause(2).pause(3).form(&ALL, &ALL).wait(0);
+        c.pause(1).wait(20);
+        for id in [2, 3] {
+            c.restart(id, |_, _| {});
+        }
+        c.resume(1).form(&[1], &ALL).wait(1);
+    }
+    assert_waits_for_all(&mut c, 10);
+}
