@@ -450,8 +450,8 @@ impl Election {
             && self.claims().any(is_overruled)
     }
 
-    /// Whether a member is a majority on its own, and no other node has the changes that it has not shown. Nobody can
-    /// have seen those, although they are no offline changes.
+    /// Whether a member is a majority on its own, and no other node relies on it for the changes that it has not shown.
+    /// Each either lacks them, or has gone on offline with them, and so merges them itself.
     pub(in crate::dcdb) fn is_sole_holder(&self, at: usize) -> bool {
         let Some(own) = self.claim(at).filter(|it| it.lineage.offline.is_none()) else {
             return false;
@@ -460,7 +460,8 @@ impl Election {
             |other| fork_of(own, other).is_some_and(|fork| fork <= own.maybe_confirmed);
         let is_cleared = |node: &u32| {
             self.claims().any(|(other, claim)| {
-                self.node(other) == *node && (other == at || lacks_them(claim))
+                self.node(other) == *node
+                    && (other == at || lacks_them(claim) || has_shown_offline(claim))
             })
         };
         self.votes.is_majority([self.node(at)]) && self.votes.0.keys().all(is_cleared)
