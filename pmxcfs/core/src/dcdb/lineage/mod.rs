@@ -563,6 +563,15 @@ impl Standing {
         Some((self.rewind(base, tree), aside))
     }
 
+    /// The last changes of this tree are proven to a leader that has this node's report of them.
+    fn take_proof(&mut self, leader: &Leader, version: TreeVersion) {
+        if let (Some(session), Some(claim)) = (self.unproven_session(), &leader.claim)
+            && claim.has_report(self.node, &self.lineage, version)
+        {
+            self.lineage.unproven.remove(&session);
+        }
+    }
+
     /// The leader's tree replaces this member's. `is_doubtful`: whether the trees suggest a loss.
     pub(super) fn replace(
         &mut self,
@@ -574,6 +583,7 @@ impl Standing {
     ) -> SetAside {
         self.leave_unproven(old);
         let version = old.version();
+        self.take_proof(leader, version);
         // Local mode has shown all of the tree, and its changes build on that.
         let was_shown = !queue.on_top_of(version.previous()).is_empty();
         let own = LocalTree {

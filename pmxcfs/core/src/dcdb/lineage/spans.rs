@@ -5,7 +5,7 @@
 use crate::{
     merge::Stretch,
     numbers::{SessionId, Term, TreeVersion},
-    wire::lineage::{Lineage, Offline, Span},
+    wire::lineage::{Claim, Lineage, Offline, Span},
 };
 
 /// How many spans a lineage keeps.
@@ -47,6 +47,15 @@ impl Span {
     /// Whether the session had a term, and no later one than `last`.
     pub(super) fn has_term_up_to(&self, last: Option<Term>) -> bool {
         self.term.is_some() && self.term <= last
+    }
+}
+
+impl Claim {
+    /// Whether `node` has reported to this member all of its tree, which has that lineage and version. It was no
+    /// dropout then, even if a third member has left the changes unproven.
+    pub(super) fn has_report(&self, node: u32, lineage: &Lineage, version: TreeVersion) -> bool {
+        let last = |it: &Lineage| it.spans.last().map(|span| span.session);
+        last(&self.lineage) == last(lineage) && self.reports.contains(&(node, version))
     }
 }
 

@@ -615,10 +615,10 @@ fn slow_member_leads_if_the_restarted_one_has_reported_what_a_silent_one_has_not
     let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
     c.mkdir(1, "common").create(1, "common/f").wait(1);
     c.pause(1).pause(3).mkdir(2, "a").wait(6);
-    c.mkdir(2, "b").wait(1);
+    c.change(2, put("common/f", "old")).wait(1);
     c.node(1).syncs_left = 0;
     c.resume(1).wait(0);
-    c.pause(2).mkdir(1, "c").wait(0);
+    c.pause(2).change(1, put("common/f", "new")).wait(0);
     c.restart(2, |_, _| {});
     c.form(&[1, 3], &all).wait(0);
     c.node(1).syncs_left = u32::MAX;
@@ -627,4 +627,5 @@ fn slow_member_leads_if_the_restarted_one_has_reported_what_a_silent_one_has_not
         events.contains("n1 done") && !events.contains("n1 copy"),
         "{events}"
     );
+    assert!(!c.node(1).shows("priv"));
 }

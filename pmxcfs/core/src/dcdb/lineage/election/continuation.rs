@@ -19,8 +19,7 @@ fn fork_at_end(claim: &Claim, earlier: &Claim) -> Option<Fork> {
 pub(super) fn continues(claim: &Claim, earlier: &Claim, node: u32) -> bool {
     let (own, theirs) = (&claim.lineage, &earlier.lineage);
     let departure = claim.departure.as_ref();
-    let [own_last, their_last] = [own, theirs].map(|it| it.spans.last().map(|span| span.session));
-    let is_reported = own_last == their_last && claim.reports.contains(&(node, earlier.version));
+    let is_reported = claim.has_report(node, theirs, earlier.version);
     // A dropout has other changes under the same versions, so equal versions are not enough.
     let is_same = |fork: Fork| {
         departure.is_some_and(|it| it.base == name_of(earlier.sum, earlier.version))
