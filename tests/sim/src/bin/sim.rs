@@ -105,7 +105,7 @@ fn run(seed: u64, arguments: &Arguments) -> Outcome {
             options = options.with_nodes(nodes as usize);
         }
         if !arguments.fault.is_empty() {
-            options.faults.clone_from(&arguments.fault);
+            options = options.with_faults(&arguments.fault);
         }
         let world = replication::World::new(options);
         let report = if arguments.log { world.loud() } else { world }.run();

@@ -204,6 +204,17 @@ pub struct Options {
     pub defect: Option<(Defect, usize)>,
 }
 
+/// The faults of a whole ring with slow members.
+const SLOWNESS: [Fault; 7] = [
+    Fault::Pause,
+    Fault::Hang,
+    Fault::Stutter,
+    Fault::DiskHangs,
+    Fault::SlowDisk,
+    Fault::SlowLink,
+    Fault::Rejoin,
+];
+
 impl Options {
     /// Draws the parameters for a seed.
     #[must_use]
@@ -287,18 +298,9 @@ impl Options {
     #[must_use]
     pub fn slow(self) -> Self {
         let mut rng = Rng::new(self.seed ^ 0x736c_6f77_6e65_7373);
-        let faults = [
-            Fault::Pause,
-            Fault::Hang,
-            Fault::Stutter,
-            Fault::DiskHangs,
-            Fault::SlowDisk,
-            Fault::SlowLink,
-            Fault::Rejoin,
-        ];
         Self {
             nodes: *rng.pick(&[2, 2, 3, 3, 3, 4, 5]),
-            faults: faults.into_iter().filter(|_| rng.chance(600)).collect(),
+            faults: SLOWNESS.into_iter().filter(|_| rng.chance(600)).collect(),
             fault_gap: *rng.pick(&[200, 400, 800]),
             status: false,
             legacy: 0,
@@ -308,6 +310,17 @@ impl Options {
             // With direct notes the clock mostly stands still, and few limits run out.
             direct: self.direct.filter(|_| rng.chance(300)),
             is_whole: true,
+            ..self
+        }
+    }
+
+    /// The same history with these faults.
+    #[must_use]
+    pub fn with_faults(self, faults: &[Fault]) -> Self {
+        let is_slowness = |it| SLOWNESS.contains(it) || *it == Fault::Watchdog;
+        Self {
+            faults: faults.to_vec(),
+            is_whole: self.is_whole && faults.iter().all(is_slowness),
             ..self
         }
     }
