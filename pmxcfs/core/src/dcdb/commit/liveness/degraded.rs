@@ -11,10 +11,10 @@
 use std::time::Instant;
 
 use super::{Decision, Facts, Liveness};
-use crate::numbers::TreeVersion;
-use crate::{dcdb::release::Feature, timing::DEGRADED_FOR};
 use crate::{
-    dcdb::{commit::backoff::Backoff, session::Session},
+    dcdb::{commit::backoff::Backoff, release::Feature, session::Session},
+    numbers::TreeVersion,
+    timing::DEGRADED_FOR,
     wire::MemberId,
 };
 

@@ -7,8 +7,11 @@
 use std::{collections::BTreeSet, time::Instant};
 
 use super::{Facts, Liveness};
-use crate::wire::{MemberId, control::Control};
-use crate::{dcdb::release::Feature, timing::REPEAT};
+use crate::{
+    dcdb::release::Feature,
+    timing::REPEAT,
+    wire::{MemberId, control::Control},
+};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct FailedDisks {

@@ -15,11 +15,9 @@ use std::{
 use super::{Decision, Facts, Finding, Liveness};
 use crate::{
     dcdb::commit::backoff::Backoff,
-    wire::control::{Control, LeaseState},
-};
-use crate::{
     numbers::TreeVersion,
     timing::{CACHES_EMPTY, PROBATION, PULSE, REPEAT, spacing},
+    wire::control::{Control, LeaseState},
 };
 
 /// What a reader must do before it is answered.

@@ -14,13 +14,13 @@ use std::{
 };
 
 use super::{Decision, Facts, Finding, Liveness};
-use crate::wire::{
-    MemberId,
-    control::{Control, LeaseState},
-};
 use crate::{
     dcdb::release::{Feature, Release},
     timing::SILENCE,
+    wire::{
+        MemberId,
+        control::{Control, LeaseState},
+    },
 };
 
 /// The state of a member that has no lease, or is about to lose it.
@@ -57,7 +57,7 @@ pub(super) struct Roster {
     unheard: BTreeSet<MemberId>,
     /// The latest earlier states, as checksums of the listed members and of those that took part.
     earlier: VecDeque<(u32, u32)>,
-    /// How many of those an exclusion has ended since the last hello, with which its sender has forgotten all.
+    /// The number of exclusions since the last hello. Its sender has forgotten the earlier ones.
     excluded_since_hello: usize,
     /// By node, the process that was listed last.
     processes: BTreeMap<u32, MemberId>,

@@ -26,17 +26,14 @@ use super::{
     roster::{Lease, checksum},
     stall::unforgiven,
 };
-use crate::numbers::TreeVersion;
 use crate::{
-    dcdb::release::Feature,
+    dcdb::{release::Feature, session::Owed},
+    dfsm::{Mode, UPDATE_STEP},
+    numbers::TreeVersion,
     timing::{
         ANSWER_SPACING, CROWD_PATIENCE, FEW, HUNG_DISK, JITTER, LEASE, PATIENCE, SILENCE,
         SLOW_DISK, SLOW_PROBE, STUCK, STUCK_IF_SLOW, crowd, spacing,
     },
-};
-use crate::{
-    dcdb::session::Owed,
-    dfsm::{Mode, UPDATE_STEP},
     wire::{
         MemberId,
         control::{Called, Control},

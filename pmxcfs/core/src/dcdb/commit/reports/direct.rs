@@ -19,18 +19,20 @@ use super::{
     Facts, Reports,
     paths::{Datagram, Found, Obstacle, Paths},
 };
-use crate::dcdb::release::Feature;
-use crate::numbers::TreeVersion;
-use crate::wire::{
-    MemberId,
-    direct::{Contact, DirectNote, Endpoint, Report, Secret},
-    note::{Note, Progress, Route},
-};
 use crate::{
-    dcdb::commit::{group::GroupMembership, member::Member},
+    dcdb::{
+        commit::{group::GroupMembership, member::Member},
+        release::Feature,
+    },
+    numbers::TreeVersion,
     timing::{
         CROWD_PATIENCE, DISK_WAIT, FALLBACK_PAUSE, FEW, ON_PROBATION, REPEAT, SLOW_PROBE, crowd,
         spacing,
+    },
+    wire::{
+        MemberId,
+        direct::{Contact, DirectNote, Endpoint, Report, Secret},
+        note::{Note, Progress, Route},
     },
 };
 

@@ -12,13 +12,13 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::wire::{
-    MemberId,
-    direct::{Contact, DirectNote, Endpoint, Envelope, Key, Path},
-};
 use crate::{
     numbers::SessionId,
     timing::{PING_PAUSE_MAX, ROUND_TRIP_MAX, UNREACHABLE},
+    wire::{
+        MemberId,
+        direct::{Contact, DirectNote, Endpoint, Envelope, Key, Path},
+    },
 };
 
 /// After this many pings on each path, the pause between pings doubles with each round.
