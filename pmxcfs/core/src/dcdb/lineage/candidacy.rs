@@ -294,8 +294,7 @@ impl Election {
     /// Slow members may not have reported the last changes of a node before it left. A member that claims the leader's
     /// tree counts as having reported all of it, and the node that left has reported for itself.
     fn with_proofs(&self, leader: &Claim) -> Claim {
-        let last = |it: &Claim| it.lineage.spans.last().map(|span| span.session);
-        let key = |it: &Claim| (last(it), it.version, it.sum);
+        let key = |it: &Claim| (it.lineage.last_session(), it.version, it.sum);
         let equals = || self.claims().filter(|(_, it)| key(it) == key(leader));
         let has_tree: BTreeSet<u32> = equals().map(|(at, _)| self.node(at)).collect();
         let reached = |(node, version): &(u32, TreeVersion)| match has_tree.contains(node) {
@@ -304,7 +303,7 @@ impl Election {
         };
         let proven = equals().filter_map(|(_, it)| it.reports.iter().map(reached).min());
         let mut claim = leader.clone();
-        if let (Some(session), Some(proven)) = (last(leader), proven.max()) {
+        if let (Some(session), Some(proven)) = (leader.lineage.last_session(), proven.max()) {
             claim.lineage.prove(session, proven, leader.version);
         }
         claim

@@ -159,7 +159,7 @@ impl Standing {
 
     /// The session that has made the last changes, if some of them are not proven.
     pub(super) fn unproven_session(&self) -> Option<SessionId> {
-        let last = self.lineage.spans.last()?.session;
+        let last = self.lineage.last_session()?;
         self.lineage.unproven.contains_key(&last).then_some(last)
     }
 
@@ -324,11 +324,7 @@ impl Standing {
             self.go_offline(kind, shown);
         }
         // Another member may have made offline changes in this session before this one accepted any.
-        let has_changes = self
-            .lineage
-            .spans
-            .last()
-            .is_some_and(|it| it.session == session);
+        let has_changes = self.lineage.last_session() == Some(session);
         if let Some(offline) = &mut self.lineage.offline
             && (offline.kind == OfflineKind::Tentative || has_changes)
         {

@@ -54,12 +54,16 @@ impl Claim {
     /// Whether `node` has reported to this member all of its tree, which has that lineage and version. It was no
     /// dropout then, even if a third member has left the changes unproven.
     pub(super) fn has_report(&self, node: u32, lineage: &Lineage, version: TreeVersion) -> bool {
-        let last = |it: &Lineage| it.spans.last().map(|span| span.session);
-        last(&self.lineage) == last(lineage) && self.reports.contains(&(node, version))
+        self.lineage.last_session() == lineage.last_session()
+            && self.reports.contains(&(node, version))
     }
 }
 
 impl Lineage {
+    pub(super) fn last_session(&self) -> Option<SessionId> {
+        self.spans.last().map(|span| span.session)
+    }
+
     /// Checks the invariants that hold whatever the tree is.
     pub(super) fn validate(&self) -> Result<(), &'static str> {
         ensure!(

@@ -15,9 +15,8 @@ fn with_files(count: u32) -> Cluster {
 
 /// These nodes lose their databases, and become a majority with another identity.
 fn start_over(c: &mut Cluster, ids: &[u32]) {
-    let empty = (Tree::new(), Ledger::load(Tree::new(), &[]).1);
     for id in ids {
-        c.put_back(*id, &empty);
+        c.wipe(*id);
     }
     c.form(ids, ids).make(ids[0], ["x", "y"].map(create));
 }

@@ -52,6 +52,11 @@ impl Cluster {
         self.restart(id, |tree, standing| (*tree, *standing) = image.clone());
     }
 
+    /// Restarts a node without its database.
+    pub(super) fn wipe(&mut self, id: u32) {
+        self.put_back(id, &(Tree::new(), Ledger::load(Tree::new(), &[]).1));
+    }
+
     /// All nodes meet. Returns which of these paths they have, and their conflicts.
     pub(super) fn meet<const N: usize>(&mut self, paths: [&str; N]) -> ([bool; N], Vec<Bytes>) {
         let all: Vec<u32> = self.nodes.iter().map(|node| node.id).collect();

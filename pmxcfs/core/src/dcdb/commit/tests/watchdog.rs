@@ -27,10 +27,6 @@ fn with_excluded_member() -> Cluster {
     c
 }
 
-fn wipe(c: &mut Cluster, id: u32) {
-    c.put_back(id, &(Tree::new(), Ledger::load(Tree::new(), &[]).1));
-}
-
 /// A caller on n1 asks for the lock, and gets its answer only when all daemons are back. Nothing has to be merged.
 #[track_caller]
 fn assert_waits_for_all(c: &mut Cluster, seconds: u64) {
@@ -50,7 +46,7 @@ fn assert_waits_for_all(c: &mut Cluster, seconds: u64) {
 fn majority_begins_no_term_while_it_expects_a_daemon_back() {
     let mut c = with_unread_lock();
     c.pause(2).restart(1, |_, _| {});
-    wipe(&mut c, 3);
+    c.wipe(3);
     c.form(&ALL, &ALL).wait(5);
     c.restart(2, |_, _| {});
     assert_waits_for_all(c.form(&[1, 3], &ALL), 15);
@@ -60,7 +56,7 @@ fn majority_begins_no_term_while_it_expects_a_daemon_back() {
 fn successor_of_a_killed_daemon_gives_the_others_the_time_of_a_restart() {
     for does_return in [true, false] {
         let mut c = with_unread_lock();
-        wipe(&mut c, 3);
+        c.wipe(3);
         for id in [1, 2] {
             c.restart(id, |_, _| {}).follow_killed();
         }
