@@ -8,6 +8,7 @@ mod disks;
 mod dropouts;
 mod lost_databases;
 mod members;
+mod missed_terms;
 mod offline;
 mod pieces;
 mod readiness;

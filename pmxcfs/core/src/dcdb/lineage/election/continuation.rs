@@ -1,14 +1,14 @@
 //! Whether one tree continues another: it has all of its changes, and more. Such a tree takes the lead, since nothing
 //! has to be merged then.
 
-use super::{Tier, has_shown_offline, has_term};
+use super::{has_shown_offline, has_term};
 use crate::{
     dcdb::lineage::{ledger::name_of, spans::Fork},
     wire::lineage::{Claim, OfflineKind},
 };
 
 /// The fork of two trees, if the lineages say that the tree of `claim` goes on from where the `earlier` one ends.
-fn fork_at_end(claim: &Claim, earlier: &Claim) -> Option<Fork> {
+pub(super) fn fork_at_end(claim: &Claim, earlier: &Claim) -> Option<Fork> {
     let fork = claim
         .lineage
         .fork(claim.version, &earlier.lineage, earlier.version);
@@ -35,30 +35,4 @@ pub(super) fn continues(claim: &Claim, earlier: &Claim, node: u32) -> bool {
         && own.offline.is_none_or(|it| it.kind >= OfflineKind::Forced)
         && may_inherit
         && fork_at_end(claim, earlier).is_some_and(is_same)
-}
-
-/// The tier that release 0.1.2 gives a tree with offline changes. In place of a handover, it has two exceptions within a
-/// term.
-pub(super) fn tier_in_0_1_2<'a>(
-    claim: &Claim,
-    tier: Tier,
-    mut others: impl Iterator<Item = &'a Claim> + Clone,
-) -> Tier {
-    let fork = |later: &Claim, earlier: &Claim| {
-        fork_at_end(later, earlier).filter(|_| later.lineage.term == earlier.lineage.term)
-    };
-    let has_established = |other: &Claim| {
-        has_term(other)
-            && other.lineage.offline.is_none()
-            && fork(other, claim).is_some_and(|it| it.is_at_start && !it.is_offline)
-    };
-    let is_extended = |other: &Claim| {
-        has_shown_offline(other)
-            && fork(claim, other).is_some_and(|it| it.is_offline && it.disputed_after.is_none())
-    };
-    match tier {
-        _ if others.clone().any(has_established) => Tier::Plain,
-        Tier::MaybeShown if others.any(is_extended) => Tier::Forced,
-        tier => tier,
-    }
 }

@@ -6,13 +6,17 @@
 //! Invariant: the result depends only on what the members have said, so all of them reach it.
 
 mod continuation;
+mod older;
 
 use std::{
     cmp::{Ordering, Reverse},
     collections::BTreeMap,
 };
 
-use self::continuation::{continues, tier_in_0_1_2};
+use self::{
+    continuation::continues,
+    older::{has_missed_term, tier_in_0_1_2},
+};
 use super::recent::has_branched_off;
 use crate::{
     dcdb::{
@@ -23,7 +27,7 @@ use crate::{
     wire::{
         MemberId,
         index::MemdbIndex,
-        lineage::{Claim, OfflineKind, Trust},
+        lineage::{Claim, Offline, OfflineKind, Span, Trust},
     },
 };
 
@@ -109,23 +113,19 @@ fn fork_of(claim: &Claim, other: &Claim) -> Option<TreeVersion> {
     fork.filter(|it| !it.is_forgotten).map(|it| it.version)
 }
 
-/// Whether the member with `claim` promised the term of the `other` tree, but made forced changes before it learned
-/// that the term was established. The `other` tree must have no offline changes, or share its first ones with `claim`
-/// from a degraded session.
-fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
+/// Whether the tree of `claim` has gone through the session that established the term of the `other` one, but lacks that
+/// term: its member was isolated or killed before it could store that, or its disk was slow.
+fn has_followed_term(claim: &Claim, other: &Claim) -> bool {
     let (own, theirs) = (&claim.lineage, &other.lineage);
-    let Some(offline) = own.offline.filter(|it| it.kind == OfflineKind::Forced) else {
-        return false;
+    let session = theirs.spans.iter().find(|span| span.term == theirs.term);
+    let is_recorded = has_term(claim) || own.term.is_none() && own.offline.is_some();
+    let is_followed = |span: &Span| {
+        // Witnessed changes from before that session would lend their tier to forced ones after it.
+        let is_stale = |it: Offline| it.kind == OfflineKind::Witnessed && it.base < span.start;
+        own.spans.last() == Some(span)
+            || own.spans.contains(span) && !own.offline.is_some_and(is_stale)
     };
-    let span = theirs.spans.iter().find(|span| span.term >= theirs.term);
-    let start = span.map_or(other.version, |span| span.start);
-    let fork = fork_of(claim, other);
-    (has_term(claim) || own.term.is_none())
-        && has_term(other)
-        && theirs.offline.is_none_or(|it| fork > Some(it.base))
-        && own.term < theirs.term
-        && theirs.term <= own.promised
-        && fork >= Some(start.max(offline.base))
+    is_recorded && has_term(other) && own.term < theirs.term && session.is_some_and(is_followed)
 }
 
 /// Why a member must leave.
@@ -250,13 +250,16 @@ impl Election {
         }
     }
 
-    /// Credits a tree with a term that its member has missed. An excluded member may have seen the last promise of a
-    /// session and stored the term, while the others went on without it.
+    /// Credits each tree with the term that its member has missed, and another one has stored.
     fn complete_terms(&mut self) {
+        let is_current = self.oldest.knows(Feature::Handover);
+        let is_owed = match is_current {
+            true => has_followed_term,
+            false => has_missed_term,
+        };
         for at in 0..self.members.len() {
-            let missed = |(_, other): &(usize, &Claim)| {
-                self.claim(at).is_some_and(|it| has_missed_term(it, other))
-            };
+            let missed =
+                |(_, other): &(usize, &Claim)| self.claim(at).is_some_and(|it| is_owed(it, other));
             let term = self
                 .claims()
                 .filter(missed)
@@ -271,7 +274,7 @@ impl Election {
                 let last = lineage
                     .spans
                     .last()
-                    .filter(|span| span.term == term && self.oldest.knows(Feature::Handover));
+                    .filter(|span| span.term == term && is_current);
                 lineage
                     .offline
                     .take_if(|it| last.is_some_and(|span| it.base < span.start));
