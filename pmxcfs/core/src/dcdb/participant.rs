@@ -12,6 +12,7 @@ use super::{
         election::{Candidate, Election, Foreign, Votes},
         ledger,
     },
+    release::Feature,
     replica::{Effect, Replica},
     session::{Kind, Session},
     storage::LedgerEdit,
@@ -636,6 +637,9 @@ impl App for Participant {
         let is_safe = (matches!(kind, Kind::Majority(_)) || is_degraded) && self.drops_waiting();
         self.replica
             .set_quorate(self.admission == Admission::Applied || is_safe);
+        let is_atomic = |it: &Session| it.all_know(Feature::AtomicRenames);
+        self.replica
+            .set_atomic_renames(self.session.as_ref().is_some_and(is_atomic));
         let start = self.version();
         let before = kind.is_offline().then(|| self.tree().clone());
         let receipts = self.tree().find(RECEIPTS).cloned();

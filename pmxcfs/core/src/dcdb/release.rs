@@ -34,6 +34,8 @@ pub(super) enum Feature {
     Handover,
     /// A majority begins no term while it expects a daemon back.
     Adjournment,
+    /// A rename that fails leaves its target in place.
+    AtomicRenames,
 }
 
 impl Release {
@@ -47,7 +49,7 @@ impl Release {
             | Feature::Receipts
             | Feature::Ancestry => Self::V0_1_1,
             Feature::DegradedSessions | Feature::Pieces => Self::V0_1_2,
-            Feature::Handover | Feature::Adjournment => Self::V0_1_3,
+            Feature::Handover | Feature::Adjournment | Feature::AtomicRenames => Self::V0_1_3,
         };
         self >= since
     }

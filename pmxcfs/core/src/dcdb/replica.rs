@@ -19,8 +19,8 @@ use super::update::{drops_unexplained, entry_from, holds_the_same, is_blank, upd
 use crate::{
     dfsm::{App, Delivery, Evaluation, Violation},
     memdb::{
-        Change, Content, Digest, Inode, LockEffect, LockTable, Op, OpError, Root, Stamp, Tree,
-        is_lock_path,
+        Change, Content, Digest, Inode, LockEffect, LockTable, Op, OpError, Outcome, Root, Stamp,
+        Tree, is_lock_path,
     },
     wire::{
         DecodeError, MemberId,
@@ -89,6 +89,7 @@ pub struct Replica {
     /// Whether this process is the only member of its group.
     is_alone: bool,
     lowest: bool,
+    has_atomic_renames: bool,
     round: Option<Round>,
     mark: Mark,
     effects: VecDeque<Effect>,
@@ -105,6 +106,7 @@ impl Replica {
             quorate: false,
             is_alone: false,
             lowest: false,
+            has_atomic_renames: false,
             round: None,
             mark: Mark::None,
             effects: VecDeque::new(),
@@ -128,6 +130,12 @@ impl Replica {
     /// Sets whether this node is part of a majority.
     pub fn set_quorate(&mut self, quorate: bool) {
         self.quorate = quorate;
+    }
+
+    /// Older daemons remove the target of a rename before they find that its source is not empty, without a new version.
+    /// All members must do the same while one of those is among them.
+    pub(super) fn set_atomic_renames(&mut self, are_atomic: bool) {
+        self.has_atomic_renames = are_atomic;
     }
 
     /// Whether this node is part of a majority.
@@ -167,7 +175,16 @@ impl Replica {
     }
 
     fn apply(&mut self, now: u64, op: &Op, stamp: Stamp, own: Option<u64>) -> Delivery {
-        let outcome = self.tree.apply(op, stamp);
+        let is_filled = |path| {
+            let entry = self.tree.find(path);
+            entry.is_some_and(|it| self.tree.has_children(it.inode))
+        };
+        let outcome = match op {
+            Op::Rename { from, .. } if self.has_atomic_renames && is_filled(from) => {
+                Outcome::refused(OpError::NotEmpty)
+            }
+            _ => self.tree.apply(op, stamp),
+        };
         tracing::debug!("{op}, from node {}: {:?}", stamp.writer, outcome.result);
         if let Some(effect) = &outcome.lock {
             self.follow_lock(effect, now);

@@ -248,6 +248,10 @@ impl Session {
         &self.legacy
     }
 
+    pub(super) fn all_know(&self, feature: Feature) -> bool {
+        self.legacy.is_empty() && self.oldest.knows(feature)
+    }
+
     pub(super) fn is_alone(&self) -> bool {
         self.peers.len() + self.legacy.len() == 1
     }

@@ -151,3 +151,14 @@ fn fsync_waits_for_majority_to_sync_what_is_shown() {
     c.mkdir(1, "b").wait(1);
     c.ask(1, Request::Sync).expect(1, "0: n1 done");
 }
+
+/// The directory is still empty when n2 checks its rename.
+#[test]
+fn rename_that_fails_leaves_its_target() {
+    let mut c = Cluster::new(2);
+    c.mkdir(1, "source").mkdir(1, "target").wait(1);
+    let rename = crate::test_support::rename("source", "target");
+    let events = c.create(1, "source/file").change(2, rename).wait(1);
+    assert!(events.contains("n2 ENOTEMPTY"), "{events}");
+    assert!(c.nodes.iter().all(|node| node.shows("target")));
+}
