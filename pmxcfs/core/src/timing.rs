@@ -19,8 +19,11 @@ pub const BARRIER_WAIT: Duration = Duration::from_secs(20);
 /// node that cannot renew its lock for 60 s is fenced.
 pub const WATCHDOG: Duration = Duration::from_secs(20);
 
-/// How long a daemon that the watchdog ends may take to read the changes in its queue, and again to store them.
-pub const LAST_READ: Duration = Duration::from_secs(2);
+/// A daemon that the watchdog ends first reads and stores its queue, unless it handles no message or timer for this long.
+pub const LAST_READ: Duration = Duration::from_secs(4);
+
+/// How long it may take for that in all.
+pub const LAST_STORE: Duration = DEAD_DISK;
 
 /// How long a daemon waits before it joins, if so many in a row have died right after their start. No synchronization
 /// ends while the members change faster than one takes.
@@ -303,7 +306,11 @@ assert_within!(
     "a daemon that hangs amid its merge is expected back"
 );
 assert_within!(
-    WATCHDOG + LAST_READ + LAST_READ + AWAY < PROPOSE_LIMIT,
+    TICK < LAST_READ,
+    "an idle daemon is not taken for a deadlocked one"
+);
+assert_within!(
+    WATCHDOG + LAST_READ + AWAY < PROPOSE_LIMIT,
     "no call fails while a daemon is restarted"
 );
 assert_within!(

@@ -30,7 +30,11 @@ mod workers;
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, RwLock, Weak, mpsc},
+    sync::{
+        Arc, Condvar, Mutex, MutexGuard, OnceLock, RwLock, Weak,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
     thread::JoinHandle,
 };
 
@@ -97,6 +101,9 @@ struct Shared {
     /// Those of this node that read `corosync.conf`.
     programs: Mutex<Programs>,
     wake: Arc<EventFd>,
+    /// Set by the cluster thread in each turn of its loop, and at its end.
+    has_turned: AtomicBool,
+    has_left: AtomicBool,
 }
 
 impl Shared {
@@ -213,6 +220,8 @@ impl ClusterDb {
             report: OnceLock::new(),
             programs: Mutex::default(),
             wake,
+            has_turned: AtomicBool::new(false),
+            has_left: AtomicBool::new(false),
         });
         // Before connecting to Corosync: a node that was offline has an outdated file.
         if let Some(content) = conf {
@@ -248,6 +257,12 @@ impl ClusterDb {
     /// Sets the observer of the published trees.
     pub fn observe(&self, observer: Arc<dyn Observer>) {
         self.shared.published.observe(observer);
+    }
+
+    /// Whether the cluster thread has run since the last call, or has finished. Takes no lock.
+    pub(crate) fn has_run(&self) -> bool {
+        self.shared.has_turned.swap(false, Ordering::Relaxed)
+            || self.shared.has_left.load(Ordering::Relaxed)
     }
 
     /// Rejects changes from now on, and answers the waiting callers.

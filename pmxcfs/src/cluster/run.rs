@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     os::fd::AsFd as _,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -165,10 +165,12 @@ impl<G: Group> Runner<G> {
             self.tick();
             self.log_events();
             self.drain_status();
+            shared.has_turned.store(true, Ordering::Relaxed);
         }
         // Log entries of the shutdown.
         self.drain_status();
         self.group.disconnect();
+        shared.has_left.store(true, Ordering::Relaxed);
         if let Some(start) = self.start {
             start.forget();
         }

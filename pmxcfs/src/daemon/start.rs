@@ -583,7 +583,9 @@ impl Database {
 
     fn abort(&self) -> ! {
         if let Self::Cluster(database) = self {
-            watchdog::save_queue(database);
+            watchdog::save_queue(database, |time| {
+                notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(micros(time))]);
+            });
         }
         std::process::abort()
     }
@@ -634,9 +636,13 @@ fn remove_if_there(path: &Path) -> Result<()> {
 /// Makes systemd restart the daemon if this is not called again within [`WATCHDOG`].
 fn alive() {
     notify(&[
-        sd_notify::NotifyState::WatchdogUsec(WATCHDOG.as_micros().try_into().unwrap_or(u32::MAX)),
+        sd_notify::NotifyState::WatchdogUsec(micros(WATCHDOG)),
         sd_notify::NotifyState::Watchdog,
     ]);
+}
+
+fn micros(time: Duration) -> u32 {
+    time.as_micros().try_into().unwrap_or(u32::MAX)
 }
 
 fn notify(states: &[sd_notify::NotifyState<'_>]) {

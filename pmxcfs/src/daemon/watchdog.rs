@@ -1,26 +1,39 @@
 //! Ends a daemon that has hung for so long that systemd restarts it.
 //!
 //! A daemon that was merely paused has changes in its queue, of which it may have the last copy. A C daemon would read
-//! them when it resumes. systemd sends `SIGCONT` with its `SIGABRT`, so this one reads them too, if it can run at all.
+//! and store them when it resumes, however slow its disk is. systemd sends `SIGCONT` with its `SIGABRT`, so this one
+//! does too, if it can run at all.
 
 use std::{
-    sync::{Arc, mpsc},
+    sync::{
+        Arc,
+        mpsc::{self, RecvTimeoutError},
+    },
     thread,
+    time::Duration,
 };
 
-use pmxcfs_core::timing::LAST_READ;
+use pmxcfs_core::timing::{LAST_READ, LAST_STORE, WATCHDOG};
 
-use crate::{cluster::ClusterDb, dcdb::Backend as _};
+use crate::{clock, cluster::ClusterDb, dcdb::Backend as _};
 
-/// Reads and stores the queue, as far as that is possible in time.
-pub(super) fn save_queue(database: &Arc<ClusterDb>) {
-    for step in [ClusterDb::catch_up, ClusterDb::stop] {
-        // Any lock may be held for good, so this thread takes none.
-        let (database, (done, is_done)) = (Arc::clone(database), mpsc::channel::<()>());
-        drop(thread::Builder::new().spawn(move || {
-            step(&database);
-            drop(done);
-        }));
-        is_done.recv_timeout(LAST_READ).ok();
+/// Reads and stores the queue, unless the daemon is deadlocked. `extend` asks systemd for more time.
+pub(super) fn save_queue(database: &Arc<ClusterDb>, extend: impl Fn(Duration)) {
+    // Any lock may be held for good, so this thread takes none.
+    let (saver, (done, is_done)) = (Arc::clone(database), mpsc::channel::<()>());
+    database.has_run();
+    drop(thread::Builder::new().spawn(move || {
+        saver.catch_up();
+        // While it is still a member, another one can take the tree in place of a disk that hangs.
+        drop(saver.sync());
+        saver.stop();
+        drop(done);
+    }));
+    let end = clock::monotonic() + LAST_STORE;
+    while is_done.recv_timeout(LAST_READ) == Err(RecvTimeoutError::Timeout)
+        && database.has_run()
+        && clock::monotonic() < end
+    {
+        extend(WATCHDOG);
     }
 }

@@ -5,28 +5,15 @@ use std::time::Duration;
 
 use tests::expect::{assert_contains, await_true};
 use tests::files;
-use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
-use tests::lab::corosync::{Corosync, Settings};
-use tests::lab::daemon::binary;
-use tests::lab::{Disk, Lab, available, needs};
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::corosync::Settings;
 use tests::or_skip;
 use tests::wait::rest;
 
-use crate::support::{NODES, guest, holds_on_all, log};
+use crate::support::{guest, holds_on_all, log, with_disk};
 
 /// A node with a full disk tries it again several times in this time.
 const PROBES: Duration = Duration::from_secs(8);
-
-/// Three nodes, and the disk of node 3.
-fn with_disk(settings: &Settings, dirs: &[&'static str]) -> Option<(Cluster, Disk)> {
-    available(&needs::CLUSTER).then(|| {
-        let lab = Lab::new(NODES.len()).unwrap();
-        let disk = Disk::new(lab.host(3), dirs).unwrap();
-        let corosync = Corosync::start_cluster(&lab, settings).unwrap();
-        let binaries = NODES.map(|_| binary().unwrap());
-        (Cluster::over(lab, corosync, &binaries).unwrap(), disk)
-    })
-}
 
 #[test]
 fn node_with_frozen_disk_follows_in_memory() {

@@ -13,9 +13,9 @@ use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::equal_trees;
 use tests::lab::conflicts::{self, Conflict, await_merged};
-use tests::lab::corosync::Settings;
+use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::binary;
-use tests::lab::{Requirement, available, needs};
+use tests::lab::{Disk, Lab, Requirement, available, needs};
 use tests::replay::{Layout, Options, Stage};
 use tests::writers::{Progress, Writers};
 
@@ -31,6 +31,17 @@ pub(crate) fn three_nodes() -> Option<Cluster> {
 /// As [`three_nodes`], with custom Corosync settings.
 pub(crate) fn three_nodes_with(settings: &Settings) -> Option<Cluster> {
     available(&needs::CLUSTER).then(|| Cluster::with_settings(settings).unwrap())
+}
+
+/// Three nodes, and the disk of node 3.
+pub(crate) fn with_disk(settings: &Settings, dirs: &[&'static str]) -> Option<(Cluster, Disk)> {
+    available(&needs::CLUSTER).then(|| {
+        let lab = Lab::new(NODES.len()).unwrap();
+        let disk = Disk::new(lab.host(3), dirs).unwrap();
+        let corosync = Corosync::start_cluster(&lab, settings).unwrap();
+        let binaries = NODES.map(|_| binary().unwrap());
+        (Cluster::over(lab, corosync, &binaries).unwrap(), disk)
+    })
 }
 
 /// A cluster for scripts. Returns `None` if this machine cannot run it.
