@@ -71,6 +71,18 @@ fn removal_releases_a_lock_that_two_sides_have_granted() {
     assert_eq!(cluster.play_all(&events.parse().unwrap()), Ok(()));
 }
 
+/// One of the two holders releases the lock while the other is out of reach. The other one keeps it.
+#[test]
+fn release_does_not_have_to_end_the_grant_of_the_other_side() {
+    for events in [
+        "stop 1, work 2, local 1, start 1, stop 1, local 1, start 1",
+        "kill 1, stop 2, local 2, local 1, start 2, work 2, start 1",
+    ] {
+        let mut cluster = Cluster::new(Shape::Three).unwrap();
+        assert_eq!(cluster.play_all(&events.parse().unwrap()), Ok(()));
+    }
+}
+
 /// Returns how many sequences it has played.
 fn search(shape: Shape, after: &str, events: usize, interrupts: bool) -> u64 {
     let search = Search {

@@ -68,6 +68,8 @@ pub(crate) struct Oracle {
     durable: Changes,
     /// Changes that were refused, and locks whose holder's host has gone down.
     void: Changes,
+    /// Grants of the lock whose directory another holder has removed.
+    broken: Changes,
     /// Whether all work has seen all earlier work.
     is_linear: bool,
 }
@@ -86,6 +88,7 @@ impl Oracle {
             committed: 0,
             durable: 0,
             void: 0,
+            broken: 0,
             is_linear: true,
         }
     }
@@ -162,7 +165,18 @@ impl Oracle {
         let alike = self.value_in(object, tree);
         let known = alike & self.known_to(node.as_slice());
         let has_all = object != Object::Lock || self.unseen_work(tree) & !(1 << at) == 0;
-        self.changes[at].past |= self.pasts(if has_all { alike } else { known });
+        let replaced = if has_all { alike } else { known };
+        // If two sides have each granted the lock, one directory stands for both. A holder that removes it may free it
+        // for a third, but is not owed that: the other holder has not let go, and its grant stays a rival.
+        let is_release = object == Object::Lock && self.changes[at].value.is_none();
+        let held = replaced & self.all(|it| is_release && it.node != node) & !self.released(object);
+        self.broken |= held;
+        self.changes[at].past |= self.pasts(replaced & !held);
+    }
+
+    /// The removals of an object, and the changes that they have ended.
+    fn released(&self, object: Object) -> Changes {
+        self.pasts(self.with_value(object, &None))
     }
 
     /// A message has led from one tree to the next, while this change is under way.
@@ -190,7 +204,7 @@ impl Oracle {
     /// Checks a change that has granted a lock or VMID, on a node which has to know what these `members` do.
     pub(crate) fn grants(&self, node: usize, at: usize, members: &[usize]) -> Verdict {
         let object = self.changes[at].object;
-        let released = self.pasts(self.with_value(object, &None));
+        let released = self.released(object) | self.broken;
         let held = self.known_to(members) & self.all(|it| it.object == object) & !(1 << at);
         match held & !released & !self.void {
             0 => Ok(()),
@@ -286,8 +300,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A node shows the changes of these members, also where one of its own has the same value. If two sides have each
-    /// granted the lock, one directory stands for both, and whoever removes it releases both.
+    /// A node shows the changes of these members, also where one of its own has the same value.
     fn shares(&mut self, node: usize, tree: &Tree, members: &[usize]) {
         self.known[node] |= self.values_in(tree) & self.known_to(members);
     }

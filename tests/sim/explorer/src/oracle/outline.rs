@@ -33,7 +33,7 @@ impl Oracle {
         };
         let mut hasher = DefaultHasher::new();
         (
-            [self.real, self.committed, self.void].map(packed),
+            [self.real, self.committed, self.void, self.broken].map(packed),
             self.is_linear,
         )
             .hash(&mut hasher);
