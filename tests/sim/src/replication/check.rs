@@ -307,9 +307,14 @@ impl Checker {
         self.overruled.iter_mut().for_each(|it| it.show(tree));
     }
 
-    /// Checks a node that has given up a tree for another one.
-    pub fn replaced(&mut self, node: Node, old: &Tree, new: &Tree) {
-        if let Some(token) = self.overruled.as_ref().and_then(|it| it.find(old, new)) {
+    /// This tree has won an election.
+    pub(super) fn elected(&mut self, tree: &Tree) {
+        self.overruled.iter_mut().for_each(|it| it.elect(tree));
+    }
+
+    /// Checks a node that has given up a tree for an earlier one of its own, or else for the elected one.
+    pub(super) fn replaced(&mut self, node: Node, old: &Tree, earlier: Option<&Tree>) {
+        if let Some(token) = self.overruled.as_ref().and_then(|it| it.find(old, earlier)) {
             let text = format!("node {} gives up {}", node + 1, token.escape_ascii());
             self.fail("nothing unacknowledged overrules", text);
         }

@@ -17,6 +17,8 @@ use super::workload::JOURNAL;
 pub(super) struct Overruled {
     shown: BTreeSet<Bytes>,
     acknowledged: BTreeSet<Bytes>,
+    /// Those of the last winner, at its election. A majority that is serving adds more while the other node is updated.
+    elected: BTreeSet<Bytes>,
 }
 
 fn lines(tree: &Tree) -> BTreeSet<Bytes> {
@@ -36,9 +38,13 @@ impl Overruled {
         self.acknowledged.insert(token);
     }
 
-    /// An acknowledged line of `old` that loses to lines of `new` which no reader has seen.
-    pub(super) fn find(&self, old: &Tree, new: &Tree) -> Option<Bytes> {
-        let (old, new) = (lines(old), lines(new));
+    pub(super) fn elect(&mut self, tree: &Tree) {
+        self.elected = lines(tree);
+    }
+
+    /// An acknowledged line of `old` that loses to lines which no reader has seen, in `new` or else the elected tree.
+    pub(super) fn find(&self, old: &Tree, new: Option<&Tree>) -> Option<Bytes> {
+        let (old, new) = (lines(old), new.map_or_else(|| self.elected.clone(), lines));
         let mut rivals = new.difference(&old).peekable();
         let is_unknown = rivals.peek().is_some() && !rivals.any(|line| self.shown.contains(line));
         let mut lost = old.difference(&new).filter(|_| is_unknown);

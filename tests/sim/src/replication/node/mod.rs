@@ -258,17 +258,6 @@ impl Daemon {
         }
     }
 
-    /// Resumes, and stores the changes that were delivered during its pause.
-    pub(super) fn read_queue(&mut self, env: &mut Env) {
-        self.paused = false;
-        while env.net.has_events(self.node) {
-            self.run(env);
-        }
-        while self.has_items(env.now_ms) {
-            self.store(env);
-        }
-    }
-
     /// Kills the process.
     pub fn crash(&mut self, env: &mut Env) {
         self.is_up = false;
@@ -305,6 +294,10 @@ impl Daemon {
     /// Whether it has offline changes, and is still busy with them or with its session.
     pub(super) fn is_amid_offline_changes(&self) -> bool {
         matches!(&self.config, Engine::Current(it) if it.has_offline_changes() && !it.is_idle())
+    }
+
+    pub(super) fn is_stored(&self) -> bool {
+        !matches!(&self.config, Engine::Current(it) if !it.is_stored())
     }
 
     pub(super) fn members(&self) -> Vec<MemberId> {
@@ -470,10 +463,17 @@ impl Daemon {
         let next = |group| Some((group, env.net.next_event(self.node, group)?));
         match groups.into_iter().find_map(next) {
             Some((Group::Config, event)) => {
-                let old = self.tree().clone();
+                let (old, mode) = (self.tree().clone(), self.mode());
                 self.handle_config(env, event);
+                if (mode, self.mode()) == (Mode::StartSync, Mode::Synced)
+                    && self.members().len() > 1
+                {
+                    env.check.elected(self.tree());
+                }
                 if old.generation() != self.tree().generation() {
-                    env.check.replaced(self.node, &old, self.tree());
+                    let is_adopted = (mode, self.mode()) == (Mode::Update, Mode::Synced);
+                    env.check
+                        .replaced(self.node, &old, (!is_adopted).then(|| self.tree()));
                 }
             }
             Some((Group::Status, event)) => self.handle_status(env, event),
