@@ -110,7 +110,7 @@ fn largest_tree_is_adopted_within_the_limit_of_the_watchdog() {
     }
 }
 
-/// Only n1 has stored a file when its daemon dies for good. The watchdog then ends that of n3, whose disk hangs.
+/// Only n1 has stored a file when its daemon is killed. The watchdog then ends that of n3, whose disk hangs.
 #[test]
 fn daemon_waits_for_its_disk_before_the_watchdog_ends_it() {
     let (mut cluster, disk) = or_skip!(with_disk(&Settings::new(3), &["/var/lib/pve-cluster"]));

@@ -214,7 +214,9 @@ impl KeyFiles {
         };
         if self.tree == Tree::Offline {
             // An old database lacks keys that were never revoked.
-            let is_meant = |key: &String| !known.is_ahead(&self.ledger, key);
+            let is_meant = |key: &String| {
+                !known.is_ahead(&self.ledger, key) || self.memory.unnumbered.contains(key)
+            };
             withdrawn.extend((&had - &listed).into_iter().filter(is_meant));
         }
         let mut outdated = &(&has - &had) - &listed;
@@ -243,6 +245,8 @@ impl KeyFiles {
             changed.retain(|key| !self.ledger.is_ahead(&self.memory.ledger, key));
             memory.ledger = memory.ledger.noting(&listed, changed);
         }
+        let is_unnumbered = |key: &&String| memory.ledger.is_ahead(&self.ledger, key);
+        memory.unnumbered = listed.iter().filter(is_unnumbered).cloned().collect();
         if self.tree == Tree::Current {
             memory.withdrawn = &memory.withdrawn & &listed;
         }
@@ -307,12 +311,15 @@ impl KeyFiles {
             changes.file(&record_path(paths), &update.seen, SECRET)?;
             self.report(changes, update)?;
         }
-        let memory = self.memory_after(update);
+        let mut memory = self.memory_after(update);
         memory.write(changes)?;
-        match self.tree == Tree::Current && self.shared.is_some() {
-            true => memory.ledger.publish(changes),
-            false => Ok(()),
+        if self.tree == Tree::Current && self.shared.is_some() {
+            memory.ledger.publish(changes)?;
+            if !std::mem::take(&mut memory.unnumbered).is_empty() {
+                memory.write(changes)?;
+            }
         }
+        Ok(())
     }
 
     /// Names the keys with which root's file differs from what the admin may expect.

@@ -103,6 +103,8 @@ pub(super) struct Memory {
     pub(super) withdrawn: Keys,
     /// Keys that are being copied in either direction. After a kill, they must not count as added here.
     pub(super) in_flight: Keys,
+    /// Keys that the tree listed before its ledger had their number. That lack does not make it an old database.
+    pub(super) unnumbered: Keys,
     /// The tree is being replaced by another cluster's.
     pub(super) is_joining: bool,
 }

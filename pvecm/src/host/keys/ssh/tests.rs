@@ -392,6 +392,12 @@ fn joining_node_lifts_no_restriction() {
     assert_eq!(keys_in(&history.nodes[1].host, OWN), expected);
 }
 
+/// The service is killed before it has published the number of a new key.
+#[test]
+fn local_mode_revokes_a_key_that_the_ledger_lacks() {
+    assert!(History::run(1_588_697_790) > 0);
+}
+
 #[test]
 fn revoked_key_never_returns() {
     assert!((1..=20).map(History::run).sum::<usize>() > 20);
