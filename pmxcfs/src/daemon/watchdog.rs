@@ -2,7 +2,7 @@
 //!
 //! A daemon that was merely paused has changes in its queue, of which it may have the last copy. A C daemon would read
 //! and store them when it resumes, however slow its disk is. systemd sends `SIGCONT` with its `SIGABRT`, so this one
-//! does too, if it can run at all.
+//! does too, for up to [`LAST_STORE`], if it can run at all.
 
 use std::{
     sync::{
@@ -19,8 +19,9 @@ use crate::{clock, cluster::ClusterDb, dcdb::Backend as _};
 
 /// Reads and stores the queue, unless the daemon is deadlocked. `extend` asks systemd for more time.
 pub(super) fn save_queue(database: &Arc<ClusterDb>, extend: impl Fn(Duration)) {
-    // Any lock may be held for good, so this thread takes none.
+    // Any lock may be held permanently, so this thread takes none.
     let (saver, (done, is_done)) = (Arc::clone(database), mpsc::channel::<()>());
+    // Turns from before the signal do not count.
     database.has_run();
     drop(thread::Builder::new().spawn(move || {
         saver.catch_up();
