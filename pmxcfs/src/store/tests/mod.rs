@@ -439,10 +439,10 @@ fn probe_writes_but_changes_nothing() {
     assert_eq!(store.reload().unwrap().root(), root);
 }
 
-/// The tests of the core merge these two, but read them without the store.
+/// The tests of the core merge these, but read them without the store.
 #[test]
 fn released_databases_open_with_their_ledger() {
-    for name in ["cluster.db", "returning.db"] {
+    for name in ["cluster.db", "returning.db", "stayed.db", "departed.db"] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(DB_FILE);
         fs::copy(vector(name), &path).unwrap();

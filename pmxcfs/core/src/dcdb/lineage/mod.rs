@@ -94,7 +94,7 @@ impl Standing {
     }
 
     /// The record of the offline changes, if the tree has any.
-    fn departure(&self) -> Option<&Departure> {
+    pub(in crate::dcdb) fn departure(&self) -> Option<&Departure> {
         self.lineage.offline.and(self.departure.as_ref())
     }
 

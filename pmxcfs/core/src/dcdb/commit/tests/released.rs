@@ -11,10 +11,11 @@ use crate::{
 
 const KIND_DIRECTORY: u8 = 4;
 
-pub(super) fn read(database: &Path) -> (Tree, Vec<LedgerRow>) {
+pub(super) fn read(name: &str) -> (Tree, Vec<LedgerRow>) {
+    let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/vectors/config-db");
     let dir = tempfile::tempdir().unwrap();
     let copy = dir.path().join("config.db");
-    fs::copy(database, &copy).unwrap();
+    fs::copy(vectors.join(name), &copy).unwrap();
     let conn = Connection::open(copy).unwrap();
     let mut entries = select(&conn, "SELECT * FROM tree ORDER BY inode", entry);
     let first = entries.remove(0);

@@ -1,6 +1,6 @@
 //! Recoveries after which a node must bring back only what is new.
 
-use std::{collections::BTreeMap, path::Path};
+use std::collections::BTreeMap;
 
 use super::{offline::conflicts, *};
 use crate::{
@@ -296,7 +296,6 @@ fn clock_of_a_stale_node_does_not_elect_it() {
 /// See `tests/vectors/config-db/README.md`.
 #[test]
 fn released_databases_merge_whole() {
-    let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/vectors/config-db");
     let mut c = Cluster::new(4);
     for id in 1..=4 {
         let name = if id == 4 {
@@ -304,7 +303,7 @@ fn released_databases_merge_whole() {
         } else {
             "cluster.db"
         };
-        let (tree, rows) = released::read(&vectors.join(name));
+        let (tree, rows) = released::read(name);
         assert_eq!(ledger::unmerged(&rows).count() > 0, id == 4);
         *c.node(id) = Node::new(c.now, id, 4, tree, &rows);
     }
@@ -320,6 +319,29 @@ fn released_databases_merge_whole() {
     ] {
         assert_eq!(tree.file(path.as_bytes()), Some(text.into()), "{path}");
     }
+}
+
+/// See `tests/vectors/config-db/README.md`.
+#[test]
+fn released_departure_is_read_and_merged() {
+    let [stayed, departed] = ["stayed.db", "departed.db"].map(released::read);
+    let standing = Ledger::load(departed.0.clone(), &departed.1).1;
+    let departure = standing.departure().unwrap();
+    assert_eq!(departure.deleted, [(300, true)].into());
+    assert!(
+        departure
+            .replaced
+            .keys()
+            .eq([&crate::merge::key_of(b"notes")])
+    );
+    let mut c = Cluster::new(3);
+    for (id, (tree, rows)) in (1..).zip([stayed.clone(), stayed, departed]) {
+        *c.node(id) = Node::new(c.now, id, 3, tree, &rows);
+    }
+    assert_eq!(c.meet(["nodes/n3/qemu-server/300.conf"]), ([false], vec![]));
+    let tree = c.node(1).core.tree();
+    assert_eq!(tree.file(b"motd"), Some("later".into()));
+    assert_eq!(tree.file(b"notes"), Some("offline".into()));
 }
 
 /// The cluster has never had a majority, so no tree is verified.
