@@ -50,11 +50,12 @@ impl From<FsError> for Halt {
 }
 
 impl Fs {
-    /// Like [`Self::getattr`], for the kernel. `is_reader` tells whether the caller is one of the
+    /// Like [`Self::getattr`], for the thread `pid`. `is_reader` tells whether that is one of the
     /// threads that have opened the file, and must not wait for itself.
     pub(crate) fn stat(
         &self,
         ino: u64,
+        pid: u32,
         is_reader: impl FnOnce(&[u32]) -> bool,
     ) -> Result<Attr, Halt> {
         if Virtual::from_ino(ino).is_some() {
@@ -65,17 +66,17 @@ impl Fs {
             return Err(Halt::GoneNames(ino));
         }
         known.confirm(ino);
-        let attr = self.attr_in(&known, ino);
-        let Some(it) = known.get(ino).filter(|it| it.is_contested()) else {
-            return Ok(attr?);
-        };
-        let is_recent = clock::monotonic() < it.opened_at + READ_WITHIN;
-        drop(known);
-        let readers = self.open.through(ino).into_iter().map(|handle| handle.pid);
-        if is_recent && is_reader(&readers.collect::<Vec<_>>()) {
-            return Ok(attr?);
+        let attr = self.attr_in(&known, ino)?;
+        let contested = known.get(ino).filter(|it| it.is_contested());
+        let is_recent = contested.map(|it| clock::monotonic() < it.opened_at + READ_WITHIN);
+        known.tell(ino, pid);
+        self.collect_answers(known, ino, pid);
+        let readers = || self.open.through(ino).into_iter().map(|handle| handle.pid);
+        match is_recent {
+            None => Ok(attr),
+            Some(true) if is_reader(&readers().collect::<Vec<_>>()) => Ok(attr),
+            Some(_) => Err(Halt::Contested(ino)),
         }
-        Err(Halt::Contested(ino))
     }
 
     /// Like [`Self::getattr`], for a read that asks for the end of its version.

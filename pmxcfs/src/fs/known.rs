@@ -27,7 +27,9 @@ use std::{
 };
 
 use super::{
-    FsError, Node, ino_of,
+    FsError, Node,
+    answers::Answers,
+    ino_of,
     open::{FileHandle, OpenFile, can_write},
 };
 use crate::{
@@ -38,10 +40,7 @@ use crate::{
 /// Numbers for further inodes of an entry count down from here, below those of virtual entries.
 const SPARE_MAX: u64 = u64::MAX - 1024;
 
-/// How many threads are remembered as informed about an inode.
-const INFORMED_MAX: usize = 64;
-
-/// How many are remembered as sent back.
+/// How many threads are remembered as sent back.
 const SENT_BACK_MAX: usize = 4096;
 
 /// How long a name may be cached after the reply. Far beyond its lifetime, which only starts when the
@@ -49,9 +48,12 @@ const SENT_BACK_MAX: usize = 4096;
 const NAME_CACHED_MAX: Duration = Duration::from_secs(60);
 
 /// Notifications that take no lock in the kernel for which a caller of the file system could wait.
-pub(crate) trait Kernel: fmt::Debug + Send {
+pub(crate) trait Kernel: fmt::Debug + Send + Sync {
     /// Drops the attributes of an inode, and ignores those in replies that are under way.
     fn drop_attributes(&self, ino: u64);
+
+    /// Whether a thread may still be taking in an answer that was sent to it.
+    fn is_running(&self, thread: u32) -> bool;
 }
 
 /// What a retired inode shows.
@@ -110,8 +112,7 @@ pub(super) struct KnownInode {
     pub(super) has_stale_pages: bool,
     /// Whether it has been open ever since it became shared.
     has_old_handles: bool,
-    /// Threads that have looked it up since it was last changed, and so have corrected its size.
-    informed: Vec<u32>,
+    pub(super) answers: Answers,
     /// Whether the kernel has used it, and so will not miss a notification about it.
     is_confirmed: bool,
     /// When it was last opened.
@@ -145,7 +146,7 @@ pub(super) struct Known {
     /// The one of them that lookups get.
     current: BTreeMap<Inode, u64>,
     spares: u64,
-    kernel: Option<Box<dyn Kernel>>,
+    kernel: Option<Arc<dyn Kernel>>,
     /// Threads whose open was answered with `ESTALE`, and the inode that they had come to.
     sent_back: BTreeMap<u32, u64>,
     /// By the inode of their directory.
@@ -153,8 +154,12 @@ pub(super) struct Known {
 }
 
 impl Known {
-    pub(super) fn attach(&mut self, kernel: Option<Box<dyn Kernel>>) {
+    pub(super) fn attach(&mut self, kernel: Option<Arc<dyn Kernel>>) {
         self.kernel = kernel;
+    }
+
+    pub(super) fn kernel(&self) -> Option<Arc<dyn Kernel>> {
+        self.kernel.clone()
     }
 
     pub(super) fn get(&self, ino: u64) -> Option<&KnownInode> {
@@ -240,7 +245,7 @@ impl Known {
             is_shared,
             has_stale_pages: is_shared,
             has_old_handles: false,
-            informed: Vec::new(),
+            answers: Answers::default(),
             is_confirmed: false,
             opened_at: clock::monotonic(),
             named: None,
@@ -287,6 +292,9 @@ impl Known {
         let old = known.retired.take_if(|old| is_last && old.is_outdated());
         if old.is_some() {
             self.share_inode(handle.ino);
+        } else if handle.reads_pages || can_write(handle.flags) {
+            // The kernel also takes a size from the reads and writes of its pages.
+            self.cancel_answers(handle.ino);
         }
         self.forget(handle.ino, 0);
         old.is_some()
@@ -366,31 +374,45 @@ impl Known {
 
     fn share_inode(&mut self, ino: u64) {
         if let Some(known) = self.get_mut(ino).filter(|it| it.retired.is_none()) {
-            known.informed.clear();
             known.has_stale_pages = true;
             known.has_old_handles = known.handles > 0;
-            if !std::mem::replace(&mut known.is_shared, true) {
+            let was_plain = !std::mem::replace(&mut known.is_shared, true);
+            if was_plain || known.answers.are_under_way() {
                 self.drop_attributes(ino);
             }
         }
     }
 
-    /// A thread is told the latest attributes of an inode.
-    pub(super) fn looked_up(&mut self, ino: u64, thread: u32) {
-        if let Some(known) = self.get_mut(ino)
-            && known.is_shared
-            && thread != 0
-            && !known.informed.contains(&thread)
-        {
-            known.informed.insert(0, thread);
-            known.informed.truncate(INFORMED_MAX);
+    /// A thread is about to get the attributes of an inode, in an answer that a notification cancels.
+    pub(super) fn tell(&mut self, ino: u64, thread: u32) {
+        // The kernel has the size of a plain inode already.
+        let is_plain = |it: &KnownInode| !it.is_shared && it.retired.is_none();
+        if !self.get(ino).is_none_or(is_plain) {
+            self.note_answer(ino, thread);
+        }
+    }
+
+    pub(super) fn note_answer(&mut self, ino: u64, thread: u32) {
+        if self.get(ino).is_some_and(|it| it.answers.is_round_full()) {
+            self.drop_attributes(ino);
+        }
+        if let Some(known) = self.get_mut(ino) {
+            known.answers.note(thread);
+        }
+    }
+
+    /// The answers so far prove nothing about the size of a shared inode.
+    pub(super) fn cancel_answers(&mut self, ino: u64) {
+        let is_due = |it: &KnownInode| it.is_shared && it.answers.are_under_way();
+        if self.get(ino).is_some_and(is_due) {
+            self.drop_attributes(ino);
         }
     }
 
     /// Lets the kernel cache a shared inode again, if the thread that opens it has corrected its size.
     pub(super) fn end_sharing(&mut self, ino: u64, thread: u32) {
         let can_end = self.get(ino).is_some_and(|it| {
-            it.informed.contains(&thread)
+            it.answers.are_settled_for(thread)
                 && it.retired.is_none()
                 && !it.has_old_handles
                 && self.current(it.inode) == Some(ino)
@@ -398,7 +420,6 @@ impl Known {
         });
         if let Some(known) = self.get_mut(ino).filter(|_| can_end) {
             known.is_shared = false;
-            known.informed = Vec::new();
         }
     }
 
@@ -421,6 +442,13 @@ impl Known {
         self.sent_back.insert(thread, ino);
     }
 
+    /// A thread has found an inode by name. If it was sent back from one with that number, that was another one.
+    pub(super) fn found_by_name(&mut self, ino: u64, thread: u32) {
+        if let Some(before) = self.sent_back.get_mut(&thread).filter(|it| **it == ino) {
+            *before = 0;
+        }
+    }
+
     pub(super) fn take_sent_back(&mut self, thread: u32) -> Option<u64> {
         self.sent_back.remove(&thread)
     }
@@ -438,7 +466,10 @@ impl Known {
         named.is_some_and(|at| clock::monotonic() - at < NAME_CACHED_MAX)
     }
 
-    pub(super) fn drop_attributes(&self, ino: u64) {
+    pub(super) fn drop_attributes(&mut self, ino: u64) {
+        if let Some(known) = self.get_mut(ino) {
+            known.answers.begin_round();
+        }
         if let Some(kernel) = &self.kernel {
             kernel.drop_attributes(ino);
         }

@@ -12,6 +12,7 @@
 //!
 //! Lock order: `known` before the locks of `open`; `shown` last.
 
+mod answers;
 mod attr;
 mod change;
 mod contest;
@@ -166,7 +167,7 @@ impl Fs {
     }
 
     /// Connects the kernel before its first request, or disconnects it.
-    pub(crate) fn attach(&self, kernel: Option<Box<dyn Kernel>>) {
+    pub(crate) fn attach(&self, kernel: Option<Arc<dyn Kernel>>) {
         let mut known = self.known();
         if kernel.is_some() {
             // Trees may have been published before this became their observer.

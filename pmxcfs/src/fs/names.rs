@@ -48,7 +48,8 @@ impl Fs {
         let Some(attr) = self.lookup_in(&mut known, dir, name)? else {
             return Ok(None);
         };
-        known.looked_up(attr.ino, pid);
+        known.tell(attr.ino, pid);
+        known.found_by_name(attr.ino, pid);
         let lasts = match known.node(attr.ino) {
             Node::Virtual(_) => true,
             Node::Entry(_) if self.is_standalone => true,
@@ -58,6 +59,7 @@ impl Fs {
         if lasts {
             known.name(attr.ino);
         }
+        self.collect_answers(known, attr.ino, pid);
         Ok(Some((attr, lasts)))
     }
 

@@ -81,6 +81,7 @@ impl Fs {
         stale: Invalidation,
         invalidate: impl Fn(u64, Invalidation),
     ) {
+        let invalidate = |ino, stale| self.disturbing(ino, None, || invalidate(ino, stale));
         let all = self.known().all_of(Inode(ino.wrapping_sub(1)));
         for ino in all {
             let known = self.known();

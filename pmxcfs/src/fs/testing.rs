@@ -41,6 +41,17 @@ enum Place {
     End,
 }
 
+/// A point at which the mount consults its backend while it serves a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Moment {
+    /// The request has arrived.
+    Request,
+    /// An answer with attributes is ready, and has not been sent.
+    Answer,
+}
+
+type Hook = Arc<dyn Fn(Moment) + Send + Sync>;
+
 /// An in-memory tree that accepts operations.
 #[derive(Default)]
 pub struct MemBackend {
@@ -54,6 +65,7 @@ pub struct MemBackend {
     unlocks: Mutex<Vec<Bytes>>,
     syncs: AtomicU32,
     clock: AtomicU32,
+    hook: Mutex<Option<Hook>>,
     me: Weak<Self>,
 }
 
@@ -141,6 +153,11 @@ impl MemBackend {
         while orders.waiting < count {
             orders = self.changed.wait(orders).unpoisoned();
         }
+    }
+
+    /// Has the mount call `hook` at each [`Moment`], in place of an earlier one. It may block.
+    pub fn intercept(&self, hook: impl Fn(Moment) + Send + Sync + 'static) {
+        *lock(&self.hook) = Some(Arc::new(hook));
     }
 
     /// Applies a change of another node.
@@ -309,6 +326,13 @@ impl MemBackend {
         observers.iter().filter_map(Weak::upgrade).collect()
     }
 
+    fn reach(&self, moment: Moment) {
+        let hook = lock(&self.hook).clone();
+        if let Some(hook) = hook {
+            hook(moment);
+        }
+    }
+
     fn pass_gate(&self) -> Result<(), ProposeError> {
         let mut orders = lock(&self.orders);
         if orders.blocked {
@@ -372,6 +396,15 @@ impl Backend for MemBackend {
             return done(Err(OpError::Exists.into()));
         }
         self.submit_for(seen, op, done);
+    }
+
+    fn catch_up(&self) {
+        self.reach(Moment::Request);
+    }
+
+    fn may_cache(&self) -> bool {
+        self.reach(Moment::Answer);
+        true
     }
 
     fn settle(&self) {

@@ -163,16 +163,16 @@ impl Adapter {
     }
 
     fn set_attr(&self, ino: u64, handle: Option<u64>, set: SetAttr, reply: ReplyAttr) {
+        let answer = move |fs: &Fs| {
+            fs.disturbing(ino, Some(set.pid), || {
+                reply::attr(reply, fs.setattr(ino, handle, &set), Lifetimes::of(fs));
+            });
+        };
         if set.mtime.is_none() && (set.size.is_none() || handle.is_some()) {
-            return reply::attr(
-                reply,
-                self.fs.setattr(ino, handle, &set),
-                Lifetimes::of(&self.fs),
-            );
+            return answer(&self.fs);
         }
         let fs = Arc::clone(&self.fs);
-        self.blocking
-            .run(move || reply::attr(reply, fs.setattr(ino, handle, &set), Lifetimes::of(&fs)));
+        self.blocking.run(move || answer(&fs));
     }
 
     fn close(&self, handle: u64, pid: u32, reply: ReplyEmpty) {
@@ -253,7 +253,7 @@ impl Filesystem for Adapter {
         let pid = from.pid();
         let stat = move |fs: &Fs| match handle {
             Some(handle) => Ok(fs.attr_for_read(ino.0, handle.0)?),
-            None => fs.stat(ino.0, |readers| {
+            None => fs.stat(ino.0, pid, |readers| {
                 let is_caller = |reader: &u32| descriptors::is_same_process(*reader, pid);
                 readers.contains(&pid) || readers.iter().any(is_caller)
             }),

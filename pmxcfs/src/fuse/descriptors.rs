@@ -335,6 +335,15 @@ pub(super) fn is_copying(pid: u32) -> bool {
     name.is_ok_and(|name| matches!(&name[..], b"cp\n" | b"mv\n"))
 }
 
+/// Whether a thread is ready to run, or waits for something brief in the kernel; true if that is unknown.
+pub(super) fn is_running(thread: u32) -> bool {
+    let is_busy = |state: &str| state.starts_with(['R', 'D']);
+    let status = unless_gone(fs::read(of(thread, "status")));
+    status.map_or(true, |it| {
+        field(&String::from_utf8_lossy(&it), "State:").is_some_and(is_busy)
+    })
+}
+
 /// Reads a number from the status of a process.
 fn status(pid: u32, key: &str) -> io::Result<Option<u32>> {
     // The name of a process need not be UTF-8.

@@ -339,7 +339,7 @@ fn serve(
     options.n_threads = Some(config.threads.max(THREADS_MIN));
     let connection = fuser::Session::from_fd(adapter, device, SessionACL::All, options)?;
     let notifier = connection.notifier();
-    fs.attach(Some(Box::new(AtOnce(notifier.clone()))));
+    fs.attach(Some(Arc::new(AtOnce(notifier.clone()))));
     let life = Arc::new(Life::default());
     let on_unmount = OnUnmount::new(on_unmount);
     let workers = run_workers(|| connection.run(), &life, &on_unmount)?;

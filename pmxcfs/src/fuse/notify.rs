@@ -24,6 +24,7 @@ use std::{
 
 use fuser::{INodeNo, Notifier};
 
+use super::descriptors;
 use crate::{
     fs::{
         Fs, Invalidation, InvalidationQueue, Kernel, NameBatch, differences, differing_names,
@@ -45,6 +46,10 @@ pub(super) struct AtOnce(pub(super) Notifier);
 impl Kernel for AtOnce {
     fn drop_attributes(&self, ino: u64) {
         inval_inode(&self.0, ino, Invalidation::Attributes);
+    }
+
+    fn is_running(&self, thread: u32) -> bool {
+        descriptors::is_running(thread)
     }
 }
 

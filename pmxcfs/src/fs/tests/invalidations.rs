@@ -4,14 +4,14 @@ use std::sync::Mutex;
 
 use super::*;
 
-/// Records inodes whose attributes are dropped.
+/// Records inodes whose attributes are dropped, and knows the threads that are running.
 #[derive(Clone, Debug, Default)]
-struct Notified(Arc<Mutex<Vec<u64>>>);
+struct Notified(Arc<Mutex<Vec<u64>>>, Arc<Mutex<Vec<u32>>>);
 
 impl Notified {
     fn attached_to(fs: &Fs) -> Self {
         let kernel = Self::default();
-        fs.attach(Some(Box::new(kernel.clone())));
+        fs.attach(Some(Arc::new(kernel.clone())));
         kernel.take();
         kernel
     }
@@ -24,6 +24,10 @@ impl Notified {
 impl Kernel for Notified {
     fn drop_attributes(&self, ino: u64) {
         self.0.lock().unwrap().push(ino);
+    }
+
+    fn is_running(&self, thread: u32) -> bool {
+        self.1.lock().unwrap().contains(&thread)
     }
 }
 
@@ -40,7 +44,15 @@ fn name_lasts(fs: &Fs, name: &str) -> bool {
 fn open_by_name(fs: &Fs, name: &str) -> (u64, Opened) {
     let found = fs.lookup_name(ROOT_INO, name.as_bytes(), THREAD);
     let ino = found.unwrap().unwrap().0.ino;
+    fs.stat(ino, THREAD, |_| false).unwrap();
     (ino, open_inode(fs, ino).unwrap())
+}
+
+/// Whether a reader that comes by name uses the kernel's pages.
+fn is_cached(fs: &Fs, name: &str) -> bool {
+    let (_, file) = open_by_name(fs, name);
+    release(fs, file);
+    !file.uncached
 }
 
 fn open_inode(fs: &Fs, ino: u64) -> Result<Opened, Halt> {
@@ -69,6 +81,65 @@ fn changed_file_keeps_its_inode_and_is_cached_again() {
     assert!(after == before && !second.uncached && !fs.keeps_pages(after));
     release(&fs, second);
     assert!(fs.keeps_pages(after) && !name_lasts(&fs, "f"));
+}
+
+#[test]
+fn pages_are_bypassed_while_a_thread_may_cut_them_at_an_old_size() {
+    let (backend, fs) = setup();
+    let kernel = Notified::attached_to(&fs);
+    backend.remote_write("f", b"1");
+    let file = ino(&fs, "f");
+    backend.remote_write("f", b"22");
+    fs.stat(file, THREAD + 1, |_| false).unwrap();
+    kernel.1.lock().unwrap().push(THREAD + 1);
+    assert!(is_cached(&fs, "f"), "it has the right size");
+    backend.remote_write("f", b"333");
+    assert!(!is_cached(&fs, "f") && !is_cached(&fs, "f"));
+    kernel.1.lock().unwrap().clear();
+    assert!(is_cached(&fs, "f"));
+}
+
+#[test]
+fn pages_are_used_again_after_any_number_of_finished_threads() {
+    let (backend, fs) = setup();
+    backend.remote_write("f", b"1");
+    let file = ino(&fs, "f");
+    backend.remote_write("f", b"22");
+    for thread in 100..1000 {
+        fs.stat(file, thread, |_| false).unwrap();
+    }
+    assert!(is_cached(&fs, "f"));
+}
+
+#[test]
+fn pages_are_bypassed_after_an_answer_to_an_unknown_thread() {
+    let (backend, fs) = setup();
+    backend.remote_write("f", b"1");
+    let file = ino(&fs, "f");
+    backend.remote_write("f", b"22");
+    fs.stat(file, 0, |_| false).unwrap();
+    backend.remote_write("f", b"333");
+    assert!(!is_cached(&fs, "f"));
+}
+
+#[test]
+fn slow_reader_is_not_disturbed_by_a_reused_number() {
+    let (backend, fs) = setup();
+    backend.remote_write("f", b"first");
+    let (number, slow) = open_by_name(&fs, "f");
+    backend.remote_write("f", b"second");
+    fs.decide(number, |_| false);
+    assert_eq!(open_inode(&fs, number), Err(FsError::Stale.into()));
+    release(&fs, slow);
+    fs.forget(number, 1);
+    // The thread that was sent back finds the number again, and is late once more.
+    let found = fs.lookup_name(ROOT_INO, b"f", THREAD).unwrap().unwrap();
+    assert_eq!(found.0.ino, number);
+    let _slow = open(&fs, "f", libc::O_RDONLY);
+    backend.remote_write("f", b"the third");
+    fs.decide(number, |_| false);
+    open_inode(&fs, number).unwrap();
+    assert_eq!(fs.getattr(number).unwrap().size, 6);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The kernel's cache is never stale, and invalidating it never causes a deadlock.
 
 mod held;
+mod late;
 mod seen;
 
 use std::{
@@ -128,6 +129,14 @@ fn repeatedly(rounds: usize) -> impl Iterator<Item = usize> {
     let limit = std::env::var("PMXCFS_STRESS_SECONDS").ok();
     let end = limit.map(|secs| clock::monotonic() + Duration::from_secs(secs.parse().unwrap()));
     (0..rounds).take_while(move |_| end.is_none_or(|end| clock::monotonic() < end))
+}
+
+/// Describes how a text that was read differs from the whole version.
+fn difference(text: &[u8], whole: &[u8]) -> String {
+    let same = text.iter().zip(whole).take_while(|(a, b)| a == b).count();
+    let zeros = text.iter().filter(|byte| **byte == 0).count();
+    let (read, len) = (text.len(), whole.len());
+    format!("{read} bytes of {len}; the first {same} are right, and {zeros} are zero")
 }
 
 /// Runs `change` on a thread until the backend blocks it, and then `meanwhile`.

@@ -15,7 +15,7 @@ use super::{
         Mounted, eventually,
         ops::{delete, mkdir, rename, touch},
     },
-    repeatedly, while_blocked,
+    difference, repeatedly, while_blocked,
 };
 
 /// Checks a path by `stat` and by reading it, often enough for the kernel to cache all it may.
@@ -253,7 +253,8 @@ fn read_while_replaced(mounted: &Mounted, replace: impl Fn(&[u8]) + Sync) {
         }
         let number: usize = std::str::from_utf8(&text[..6]).unwrap().parse().unwrap();
         assert!(number >= least, "version {number} after {least}");
-        assert!(text == version(number).as_bytes(), "mixed, way {way}");
+        let whole = version(number).into_bytes();
+        assert!(text == whole, "way {way}: {}", difference(&text, &whole));
     };
     thread::scope(|scope| {
         scope.spawn(|| {
