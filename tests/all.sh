@@ -17,6 +17,9 @@ prepare() {
     prepare_hosts "$1"
     if [ -z "$lacks" ]; then
         export PMXCFS_TEST_ALL=1
+        case $1 in
+            tests | pvecm) install_clients ;;
+        esac
         return
     fi
     [ -z "${PMXCFS_TEST_ALL+set}" ] || exit 1
@@ -84,7 +87,7 @@ case "$*" in
 esac
 
 # Cluster tests mostly wait for tokens, timeouts and locks, so they run in parallel lanes. The output of
-# each lane is shown when it has finished.
+# the lanes is shown when all have finished.
 . tests/scripts/lanes.sh
 export PMXCFS_LAB_SHARED=1 TEST_PROGRAMS="$logs/programs"
 

@@ -16,7 +16,6 @@ need_package restic restic
 need_package ruby ruby
 need_package unison unison
 install_packages
-python3 -m venv target/tour
-target/tour/bin/pip install --quiet --disable-pip-version-check ansible-core
+install_from_pypi target/tour ansible-core
 PATH="$PWD/target/tour/bin:$PATH" PMXCFS_TOUR_ALL=1 PMXCFS_TEST_ALL=1 \
     cargo test --locked --workspace --test mount tools:: -- --nocapture

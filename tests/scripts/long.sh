@@ -2,6 +2,10 @@
 # The lanes of 'tests/all.sh --long'.
 # shellcheck disable=SC2154 # logs is set by lanes.sh
 
+# A campaign prints nothing until it ends.
+# shellcheck disable=SC2034 # for lanes.sh
+silence_max=${PMXCFS_SILENCE_SECONDS:-7200}
+
 SEED=${SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}
 export SEED PMXCFS_TEST_SEED="$SEED" BIN="${CARGO_TARGET_DIR:-$PWD/target}"
 echo "seed $SEED; repeat with: SEED=$SEED tests/all.sh --long"
@@ -21,7 +25,7 @@ if [ -z "${PMXCFS_PEER_BIN:-}" ]; then
     # Without a C daemon, the other implementation is the last release with its protocol.
     PMXCFS_PEER_BIN=$(build_release fcf0c29)
 fi
-PMXCFS_RELEASE_BIN=${PMXCFS_RELEASE_BIN:-$(build_release df551163)}
+PMXCFS_RELEASE_BIN=${PMXCFS_RELEASE_BIN:-$(build_release a644e675)}
 export PMXCFS_PEER_BIN PMXCFS_RELEASE_BIN
 echo "mixed clusters run $PMXCFS_PEER_BIN and $PMXCFS_RELEASE_BIN"
 if [ -n "${PMXCFS_PVE_PERL:-}" ]; then

@@ -6,6 +6,25 @@ set -eu
 # Debian leaves these out of an ordinary user's path.
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 
+# download WHAT COMMAND...: runs a command that downloads, and exits if that fails or stalls.
+download() {
+    download_what=$1 download_limit=${PMXCFS_DOWNLOAD_SECONDS:-900}
+    shift
+    echo "downloading $download_what"
+    # In the foreground, so that Ctrl-C reaches it.
+    timeout --foreground --kill-after 10 "$download_limit" "$@" </dev/null && return
+    case $? in
+        124 | 137) echo "downloading $download_what took more than $download_limit s; check the network and try again, \
+or allow more with PMXCFS_DOWNLOAD_SECONDS" ;;
+        *) echo "cannot download $download_what; check the messages above and the network, and try again" ;;
+    esac >&2
+    exit 1
+}
+
+update_package_lists() {
+    download "Debian's package lists" apt-get update
+}
+
 need_package() {
     # $1: a file or command of the package; $2: the package
     case "$1" in
@@ -29,7 +48,10 @@ install_packages() {
             exit 1
         fi
         echo "installing:$missing"
-        apt-get update
+        update_package_lists
+        # Apart from the installation, which must not be interrupted.
+        # shellcheck disable=SC2086 # one word per package
+        download "Debian's packages" apt-get install -y --no-install-recommends --download-only $missing
         # shellcheck disable=SC2086 # one word per package
         DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends $missing
     fi
@@ -53,7 +75,7 @@ need_rust() {
         exit 1
     fi
     if [ "$(id -u)" = 0 ]; then
-        apt-get update
+        update_package_lists
     fi
     # A toolchain from elsewhere would hide Debian's.
     case "$(command -v rustc || :)" in
@@ -219,6 +241,34 @@ install_missing() {
         need_group "$group"
     done
     install_packages
+}
+
+# install_from_pypi DIRECTORY ARGUMENTS...: installs packages into a virtual environment there.
+install_from_pypi() {
+    venv=$1
+    shift
+    python3 -m venv "$venv"
+    download "packages from PyPI" "$venv/bin/pip" install --disable-pip-version-check "$@"
+}
+
+# Installs the tools for the web page and the API client where their tests look for them; no test downloads
+# anything. A copy of the list of packages shows that an installation is complete. Call 'install_missing' first.
+install_clients() {
+    clients=${CARGO_TARGET_DIR:-target}/tmp
+    list=tests/tests/pvecm/page/package-lock.json
+    if ! cmp -s $list "$clients/page/installed"; then
+        rm -rf "$clients/page"
+        mkdir -p "$clients/page"
+        cp tests/tests/pvecm/page/package*.json "$clients/page"
+        download "packages from npm" npm ci --no-audit --no-fund --loglevel http --prefix "$clients/page"
+        cp $list "$clients/page/installed"
+    fi
+    list=tests/tests/pvecm/serve/requirements.txt
+    if ! cmp -s $list "$clients/api-client/installed"; then
+        rm -rf "$clients/api-client"
+        install_from_pypi "$clients/api-client" --requirement $list
+        cp $list "$clients/api-client/installed"
+    fi
 }
 
 arm64_triple=aarch64-unknown-linux-gnu

@@ -22,6 +22,8 @@ pub enum Requirement {
     Pacemaker,
     /// OpenSSH, client and server.
     Ssh,
+    /// Chromium and Node.js.
+    Browser,
 }
 
 impl Requirement {
@@ -39,6 +41,7 @@ impl Requirement {
             Self::Pacemaker => ["pacemakerd", "crm_mon", "crm_node", "crm_resource"]
                 .into_iter()
                 .all(is_installed),
+            Self::Browser => ["chromium", "node"].into_iter().all(is_installed),
             Self::Ssh => ["sshd", "ssh", "ssh-keygen", "openssl"]
                 .into_iter()
                 .all(is_installed),
@@ -60,6 +63,7 @@ impl fmt::Display for Requirement {
                 "pacemakerd, crm_mon, crm_node and crm_resource (packages pacemaker, \
                  pacemaker-cli-utils)"
             }
+            Self::Browser => "the programs chromium and node (packages chromium, nodejs)",
             Self::Ssh => {
                 "the programs sshd, ssh, ssh-keygen and openssl (packages openssh-server, \
                  openssh-client, openssl)"

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -21,6 +22,19 @@ const COPIED: [(&str, &str); 2] = [
     ("/etc/corosync/authkey", "/etc/corosync/authkey"),
     ("/etc/pve/corosync.conf", "/etc/corosync/corosync.conf"),
 ];
+
+/// The directory into which `tests/all.sh` has installed the packages of a list. Skips the test if it has not.
+pub(crate) fn downloaded(name: &str, list: &str) -> Option<PathBuf> {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let lists = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/pvecm");
+    if fs::read(directory.join("installed")).ok() == Some(fs::read(lists.join(list)).unwrap()) {
+        return Some(directory);
+    }
+    skip::report(&format!(
+        "this needs the packages of {list}, which tests/all.sh downloads"
+    ));
+    None
+}
 
 /// Starts nodes that are not in a cluster. Returns `None` if this machine cannot run them.
 pub(crate) fn fresh(messaging: &[Messaging]) -> Option<PveLab> {

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tests::expect::{await_ok, await_true};
+use tests::expect::{assert_contains, await_ok, await_true};
 use tests::lab::corosync::{Corosync, Settings, await_quorate};
 use tests::lab::daemon::Pmxcfs;
 use tests::lab::{Host, LINKS, Lab, Limit, Limited, Program, available, needs};
@@ -335,6 +335,43 @@ test result: FAILED. 3 passed; 1 failed; 1 ignored; 0 measured
     );
 }
 
+/// Runs a script in the repository; it must exit with code 1.
+fn failing_script(script: &str) -> std::process::Output {
+    let output = Command::new("sh")
+        .args(["-c", script])
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    output
+}
+
+#[test]
+fn lane_that_hangs_is_killed_and_named() {
+    let script = "set -eu; PMXCFS_SILENCE_SECONDS=1; . tests/scripts/lanes.sh
+lane stuck <<'END'
+touch \"$0.begun\"; sleep infinity
+END
+until [ -e \"$logs/stuck.begun\" ]; do sleep 0.1; done
+await_lanes";
+    let said = String::from_utf8(failing_script(script).stderr).unwrap();
+    assert_contains(
+        &said,
+        "failed in stuck: killed after 1 s without output: stuck: touch",
+    );
+}
+
+#[test]
+fn download_that_stalls_ends_with_the_next_step() {
+    let script =
+        "PMXCFS_DOWNLOAD_SECONDS=1; . tests/scripts/setup.sh; download tools sleep infinity";
+    let said = String::from_utf8(failing_script(script).stderr).unwrap();
+    assert_contains(
+        &said,
+        "downloading tools took more than 1 s; check the network",
+    );
+}
+
 #[test]
 fn lane_runs_all_commands_and_names_those_that_fail() {
     let script = "set -eu; . tests/scripts/lanes.sh
@@ -350,12 +387,7 @@ lane two <<'END'
 echo fourth
 END
 await_lanes";
-    let output = Command::new("sh")
-        .args(["-c", script])
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-        .output()
-        .unwrap();
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let output = failing_script(script);
     let without_seconds: String = String::from_utf8_lossy(&output.stdout)
         .split_inclusive('\n')
         .map(|line| line.trim_start_matches(|ch: char| ch == ' ' || ch.is_ascii_digit()))

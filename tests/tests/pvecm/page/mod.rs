@@ -1,16 +1,16 @@
 //! The web page of `pvecm serve`, used in a browser as an administrator does.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::PathBuf;
 
 use tests::lab::corosync::Messaging;
 use tests::lab::services::PveLab;
+use tests::lab::{Requirement, available};
 use tests::or_skip;
 use tests::threads::in_parallel;
 
 use crate::joining::{PASSWORD, serve};
-use crate::support::{fresh, step};
+use crate::support::{downloaded, fresh, step};
 
 /// The browser script, and the packages that it needs.
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/pvecm/page");
@@ -21,24 +21,10 @@ struct Browser {
 }
 
 impl Browser {
-    /// Installs the library. If something is missing, prints a notice, or fails if
-    /// `PMXCFS_TEST_ALL` is set.
-    fn install() -> Option<Self> {
-        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("page");
-        fs::create_dir_all(&directory).unwrap();
-        let lock = fs::File::create(directory.join("lock")).unwrap();
-        lock.lock().unwrap();
+    fn find() -> Option<Self> {
+        let directory = downloaded("page", "page/package-lock.json")?;
         let library = directory.join("node_modules/playwright-core/index.mjs");
-        let packages = fs::read(Path::new(SCRIPTS).join("package-lock.json")).unwrap();
-        let installed = directory.join("package-lock.json");
-        let is_current = library.exists() && fs::read(&installed).ok().as_ref() == Some(&packages);
-        if Path::new("/usr/bin/chromium").exists() && (is_current || install(&directory)) {
-            return Some(Self { library });
-        }
-        let text = "this needs packages from npm, and chromium";
-        assert!(std::env::var_os("PMXCFS_TEST_ALL").is_none(), "{text}");
-        eprintln!("skipped: {text}");
-        None
+        available(&[Requirement::Browser]).then_some(Self { library })
     }
 
     /// Runs a part of the script on a node; it must succeed.
@@ -57,18 +43,6 @@ impl Browser {
         let logs = || (1..=3).map(|id| nodes.logs(id)).collect::<String>();
         assert!(output.status.success(), "{}\n{}", output.stderr, logs());
     }
-}
-
-fn install(directory: &Path) -> bool {
-    for name in ["package.json", "package-lock.json"] {
-        fs::copy(Path::new(SCRIPTS).join(name), directory.join(name)).unwrap();
-    }
-    let status = Command::new("npm")
-        .args(["ci", "--silent"])
-        .current_dir(directory)
-        .stdin(Stdio::null())
-        .status();
-    status.is_ok_and(|status| status.success())
 }
 
 /// Changes four files on both sides of local mode, and removes a directory.
@@ -101,8 +75,7 @@ fn cause_conflicts(nodes: &PveLab) {
 
 #[test]
 fn page_creates_cluster_and_removes_node() {
-    // Before any host is created, so that all hosts see the installed files.
-    let browser = or_skip!(Browser::install());
+    let browser = or_skip!(Browser::find());
     let Some(mut nodes) = fresh(&[Messaging::Lite; 3]) else {
         return;
     };

@@ -177,6 +177,5 @@ fn only_usable_password_of_root_logs_in() {
 }
 
 fn client_and(needed: &[Requirement]) -> Option<Client> {
-    // Before any host is created, so that all hosts see the installed files.
-    available(needed).then(Client::install).flatten()
+    available(needed).then(Client::find).flatten()
 }
