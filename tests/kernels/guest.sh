@@ -33,7 +33,8 @@ case $part in
     arm64)
         echo "checked on $(uname -rm), with pages of $(getconf PAGESIZE) bytes"
         status=0
-        "$bin/corosync_client" --color never qb:: "$@" || status=1
+        # This machine has no compiler.
+        "$bin/corosync_client" --color never qb:: --skip libqb_clients_work_unmodified "$@" || status=1
         ip link set lo up
         "$bin/corosync_lite" --color never net::bind:: "$@" || status=1
         "$bin/debian" --color never group_corosync:: "$@" || status=1

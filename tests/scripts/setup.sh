@@ -119,7 +119,7 @@ groups_for() {
         ring) echo pvecm hosts corosync qdevice pacemaker ;;
         nodes) echo pvecm hosts corosync archives faults "${PMXCFS_PVE_PERL:+qdevice rrd}" ;;
         pvecm) echo pvecm hosts corosync qdevice ssh web ;;
-        *) echo pvecm hosts corosync qdevice pacemaker archives faults rrd ssh web writers scripts ;;
+        *) echo pvecm hosts corosync qdevice pacemaker archives faults libqb rrd ssh web writers scripts ;;
     esac
 }
 
@@ -144,6 +144,7 @@ need_group() {
             need_package nft nftables
             need_package mkfs.ext4 e2fsprogs
             ;;
+        libqb) need_package /usr/include/qb/qbipcc.h libqb-dev ;;
         ceph) need_package ceph-mon ceph-mon ;;
         corosync) need_package corosync corosync ;;
         qdevice)

@@ -78,7 +78,9 @@ impl Format {
         ));
         let is_available = run(probe, "").is_ok();
         if !is_available {
-            eprintln!("skipped: this needs loop devices, mkfs.{name} and a kernel with {name}");
+            skip::report(&format!(
+                "this needs loop devices, mkfs.{name} and a kernel with {name}"
+            ));
         }
         is_available
     }

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
@@ -495,19 +495,20 @@ fn service_name_is_used_once() {
 
 /// Builds the client linked with libqb; `None` if libqb is not installed.
 fn libqb_client(directory: &Path) -> Option<PathBuf> {
+    if !Path::new("/usr/include/qb/qbipcc.h").exists() {
+        skip::report("this needs libqb-dev");
+        return None;
+    }
     let program = directory.join("qb_client");
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/qb_client.c");
     let built = Command::new("cc")
         .args(["-Wall", "-Werror", "-o"])
         .args([&program, &source])
         .arg("-lqb")
-        .stderr(Stdio::null())
-        .status();
-    let built = built.is_ok_and(|status| status.success());
-    if !built {
-        println!("skipped: needs cc and libqb-dev");
-    }
-    built.then_some(program)
+        .output()
+        .unwrap();
+    assert!(built.status.success(), "{built:?}");
+    Some(program)
 }
 
 impl Demo {

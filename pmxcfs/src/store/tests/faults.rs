@@ -169,7 +169,7 @@ pub(super) fn on_tmpfs(size: &str, body: impl FnOnce(&Path) + Send) {
     let dir = tempfile::tempdir().unwrap();
     let run = || {
         if unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS).is_err() {
-            return eprintln!("skipped: mount namespaces need root");
+            return skip::report("mount namespaces need root");
         }
         let none = None::<&str>;
         let private = MsFlags::MS_PRIVATE | MsFlags::MS_REC;

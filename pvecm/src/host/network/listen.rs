@@ -51,7 +51,7 @@ mod tests {
     fn wildcard_takes_ipv4_despite_bindv6only() {
         let in_own_network = || {
             if unshare(CloneFlags::CLONE_NEWNET).is_err() {
-                return eprintln!("skipped: network namespaces need root");
+                return skip::report("network namespaces need root");
             }
             // Fails without IPv6, which must work as well.
             fs::write("/proc/sys/net/ipv6/bindv6only", "1").ok();

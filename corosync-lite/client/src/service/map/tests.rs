@@ -240,8 +240,7 @@ fn corosync_cmapctl_works() {
         .status()
         .is_ok();
     if !own || !there {
-        println!("skipped: needs root and corosync-cmapctl");
-        return;
+        return skip::report("this needs root and corosync-cmapctl");
     }
     let directory = tempfile::tempdir_in("/dev/shm").unwrap();
     let options = Options {
