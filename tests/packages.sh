@@ -27,7 +27,7 @@ dir=${PACKAGES_DIR:-/var/tmp/pmxcfs-packages}
 target=${CARGO_TARGET_DIR:-target}
 
 # The commit from which hosts are upgraded, and the version that they get.
-released=df551163
+released=a644e675
 # shellcheck disable=SC2034 # the parts use it
 own_version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 
