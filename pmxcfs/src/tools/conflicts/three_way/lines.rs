@@ -11,10 +11,15 @@ const CELLS_MAX: usize = 1 << 24;
 
 type Line<'a> = &'a [u8];
 
-/// The text with both edits; `None` if they overlap or touch.
-pub(super) fn merge(texts: [&[u8]; 3]) -> Option<Vec<u8>> {
-    let [base, ours, theirs] =
-        texts.map(|text| Vec::from_iter(text.split_inclusive(|byte| *byte == b'\n')));
+/// The lines of a text, with their ends.
+pub(super) fn split(text: &[u8]) -> impl Iterator<Item = Line<'_>> {
+    text.split_inclusive(|byte| *byte == b'\n')
+}
+
+/// The text with both edits; `None` if they overlap or touch. `compared`: the part of a line that counts.
+pub(super) fn merge(texts: [&[u8]; 3], compared: fn(&[u8]) -> &[u8]) -> Option<Vec<u8>> {
+    let [_, own_lines, their_lines] = texts.map(|text| Vec::from_iter(split(text)));
+    let [base, ours, theirs] = texts.map(|text| Vec::from_iter(split(text).map(compared)));
     let in_theirs = anchors(&base, &theirs);
     let common = anchors(&base, &ours).into_iter();
     let common = common.filter_map(|(at, own)| Some([at, own, *in_theirs.get(&at)?]));
@@ -22,11 +27,11 @@ pub(super) fn merge(texts: [&[u8]; 3]) -> Option<Vec<u8>> {
     for to in common.chain([[base.len(), ours.len(), theirs.len()]]) {
         let old = &base[from[0]..to[0]];
         merged.extend(match (&ours[from[1]..to[1]], &theirs[from[2]..to[2]]) {
-            (one, other) if one == old => other,
-            (one, other) if other == old || one == other => one,
+            (one, other) if other == old || one == other => &own_lines[from[1]..to[1]],
+            (one, _) if one == old => &their_lines[from[2]..to[2]],
             _ => return None,
         });
-        merged.extend(base.get(to[0]));
+        merged.extend(own_lines.get(to[1]));
         from = to.map(|at| at + 1);
     }
     Some(merged.concat())

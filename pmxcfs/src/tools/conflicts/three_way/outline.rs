@@ -2,6 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 
+use super::sets::Set;
 use crate::{
     memdb::{GuestPath, printable, split},
     merge::paths::CONF,
@@ -70,6 +71,8 @@ pub(super) struct Item {
     pub(super) gap: Option<Vec<u8>>,
     /// The line, or the heading.
     pub(super) line: Vec<u8>,
+    /// Whether the line is a [`Set`].
+    pub(super) is_set: bool,
     /// The blank lines before the first item.
     pub(super) padding: Vec<u8>,
     pub(super) items: Vec<Self>,
@@ -88,6 +91,7 @@ impl Item {
             name,
             gap: None,
             line: line.to_vec(),
+            is_set: false,
             padding: Vec::new(),
             items: Vec::new(),
             end: Vec::new(),
@@ -129,12 +133,27 @@ impl Item {
         }
     }
 
-    /// Whether two items differ in blank lines at most.
+    pub(super) fn set(&self) -> Option<Set<'_>> {
+        self.is_set.then(|| Set::parse(&self.line))?
+    }
+
+    /// Whether two lines differ at most in the blanks around them, or in the order of a set.
+    pub(super) fn has_line_of(&self, other: &Self) -> bool {
+        self.line.trim_ascii() == other.line.trim_ascii()
+            || self.set().is_some_and(|set| Some(set) == other.set())
+    }
+
+    /// Whether two items differ at most in that, in blank lines, and in the order of their keys.
     pub(super) fn is_like(&self, other: &Self) -> bool {
-        let mut pairs = self.items.iter().zip(&other.items);
-        self.line == other.line
-            && self.items.len() == other.items.len()
-            && pairs.all(|(one, two)| one.is_like(two))
+        let [own, others] = [self, other].map(|item| {
+            let mut items = Vec::from_iter(&item.items);
+            items.sort_by_key(|item| &item.key);
+            items
+        });
+        self.key == other.key
+            && self.has_line_of(other)
+            && own.len() == others.len()
+            && own.iter().zip(others).all(|(one, two)| one.is_like(two))
     }
 
     pub(super) fn text(&self, syntax: Syntax) -> Vec<u8> {
@@ -281,7 +300,8 @@ impl Reader {
     }
 
     fn add(&mut self, key: Key, line: &[u8]) {
-        let item = self.item(key, line);
+        let mut item = self.item(key, line);
+        item.is_set = self.syntax == Syntax::Typed && Set::parse(line).is_some();
         self.section().items.push(item);
     }
 

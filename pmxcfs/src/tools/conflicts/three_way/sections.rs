@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use super::{
     SAME_LINES, lines,
     outline::{Item, Key, MAIN},
+    sets::Set,
 };
 
 /// The items of a section by their keys. A key can repeat, and all its items then make one value.
@@ -38,6 +39,9 @@ pub(super) fn merge(sides: [&Item; 3], name: &str) -> Result<Item> {
             continue;
         }
         let new = match (own, other) {
+            ([own], [other]) if old.len() == 1 && is_same_section([old[0], own, other]) => {
+                vec![merge([old[0], own, other], &own.name_in(name))?]
+            }
             _ if !is_like(own, old) && *key == Key::None && !is_one_block(ours, key) => {
                 bail!("both sides have changed comments in {}", place(name))
             }
@@ -72,6 +76,10 @@ pub(super) fn merge(sides: [&Item; 3], name: &str) -> Result<Item> {
     })
 }
 
+fn is_same_section([old, own, other]: [&Item; 3]) -> bool {
+    old.is_section() && own.has_line_of(old) && other.has_line_of(old)
+}
+
 /// Whether the items with a key follow each other, so that others can take their place.
 fn is_one_block(section: &Item, key: &Key) -> bool {
     let blocks = section.items.chunk_by(|one, other| one.key == other.key);
@@ -88,24 +96,22 @@ fn place(name: &str) -> String {
 /// The items of a key that both sides have changed.
 fn combined(key: &Key, sides: [&[&Item]; 3], name: &str) -> Result<Vec<Item>> {
     let place = place(name);
+    if let Some(item) = combined_set(sides) {
+        return Ok(vec![item]);
+    }
     match (key, sides) {
-        (Key::Section(_), [[old], [own], [other]])
-            if own.line == old.line && other.line == old.line =>
-        {
-            Ok(vec![merge([old, own, other], &own.name_in(name))?])
-        }
         (Key::None, [_, own, _]) => {
             let text = |side: &[&Item]| side.iter().flat_map(|it| it.line.clone()).collect();
             let texts: [Vec<u8>; 3] = sides.map(text);
-            let merged = lines::merge(texts.each_ref().map(Vec::as_slice)).zip(own.first());
+            let merged = lines::merge(texts.each_ref().map(Vec::as_slice), <[u8]>::trim_ascii_end);
+            let merged = merged.zip(own.first());
             let (merged, first) = merged.with_context(|| format!("{SAME_LINES} in {place}"))?;
             let item = |line: &[u8]| Item {
                 line: line.to_vec(),
                 gap: None,
                 ..(*first).clone()
             };
-            let lines = merged.split_inclusive(|byte| *byte == b'\n');
-            Ok(lines.map(item).collect())
+            Ok(lines::split(&merged).map(item).collect())
         }
         (_, sides) => {
             let item = sides.into_iter().flatten().next();
@@ -118,13 +124,24 @@ fn combined(key: &Key, sides: [&[&Item]; 3], name: &str) -> Result<Vec<Item>> {
     }
 }
 
+fn combined_set(sides: [&[&Item]; 3]) -> Option<Item> {
+    let [[old], [own], [other]] = sides else {
+        return None;
+    };
+    let line = Set::merge(&[old.set()?, own.set()?, other.set()?])?.line();
+    Some(Item {
+        line,
+        ..(*own).clone()
+    })
+}
+
 /// Adds the offline side's items with these keys, each after what precedes it there. A new section comes after
 /// those that the cluster has added at the same place.
 fn with_placed(items: Vec<Item>, theirs: &Item, keys: &BTreeSet<&Key>) -> Vec<Item> {
     let known = values(theirs);
     // Comments can be anywhere, and mark a place only by their text.
     let mark = |item: &'_ Item| {
-        let line = (item.key == Key::None).then(|| item.line.clone());
+        let line = (item.key == Key::None).then(|| item.line.trim_ascii().to_vec());
         (item.key.clone(), line)
     };
     let ends: BTreeMap<_, usize> = items.iter().map(mark).zip(1..).collect();

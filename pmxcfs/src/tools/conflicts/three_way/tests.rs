@@ -55,6 +55,104 @@ fn new_sections_arrive_unless_names_clash() {
     assert_eq!(both.unwrap(), "vm: 100\n\nct: 101\n");
 }
 
+/// A file that Proxmox VE's modules have written.
+fn of_proxmox_ve(directory: &str, path: &str) -> String {
+    let all = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/proxmox");
+    fs::read_to_string(format!("{all}/{directory}/{path}")).unwrap()
+}
+
+#[test]
+fn shuffled_lists_of_proxmox_ve_are_no_edit() {
+    for (path, saves) in [
+        (STORAGE, 2..6),
+        ("ha/groups.cfg", 2..4),
+        ("sdn/zones.cfg", 2..4),
+    ] {
+        let base = of_proxmox_ve("tree", path);
+        let saves = Vec::from_iter(saves.map(|it| of_proxmox_ve(&format!("saves/{it}"), path)));
+        for ours in &saves {
+            assert!(!ours.starts_with(&base), "{path} is not shuffled");
+            for theirs in saves.iter().filter(|theirs| *theirs != ours) {
+                let (_, added) = theirs.trim_end().rsplit_once("\n\n").unwrap();
+                let found = merged(path, [&base, ours, theirs]);
+                assert_eq!(found, Ok(format!("{ours}{added}\n\n")));
+            }
+        }
+    }
+}
+
+#[test]
+fn sets_are_merged_by_member() {
+    let file = |line: &str| format!("dir: a\n\t{line}\n");
+    for (lines, wanted) in [
+        (
+            ["nodes a,b", "nodes b,c,a", "nodes d,a"],
+            Some("nodes a,c,d"),
+        ),
+        (
+            ["nodes a:1,b", "nodes b,a:2", "nodes a:1"],
+            Some("nodes a:2"),
+        ),
+        (["nodes a:1,b", "nodes b,a:2", "nodes b"], None),
+        (["nodes a,b", "nodes a", "nodes b"], None),
+        (["content iso", "content none", "content backup,iso"], None),
+        (["monhost a,b", "monhost b,a", "monhost a,b,c"], None),
+    ] {
+        let found = merged(STORAGE, lines.map(file).each_ref().map(String::as_str));
+        assert_eq!(found.ok(), wanted.map(file), "{lines:?}");
+    }
+    let texts = ["dir: a\n\tnodes a,b\n", "", "dir: a\n\tnodes b,a\n"];
+    assert_eq!(merged(STORAGE, texts).unwrap(), "");
+}
+
+#[test]
+fn line_ends_and_trailing_blanks_are_no_edit() {
+    for (path, [one, new_one], [other, new_other]) in [
+        (STORAGE, ["pool rbd", "pool fast"], ["krbd 0", "krbd 1"]),
+        (
+            STORAGE,
+            ["pool rbd", "pool fast"],
+            ["\tshared 1\n", "\tshared 1\n\ndir: x\n"],
+        ),
+        ("datacenter.cfg", ["static", "basic"], ["300", "400"]),
+        ("ceph.conf", ["10.4.0.1", "10.5.0.1"], ["5e0c", "6e0c"]),
+        (
+            "nodes/pve/qemu-server/100.conf",
+            ["web", "db"],
+            ["hook.sh", "b.sh"],
+        ),
+    ] {
+        let base = of_proxmox_ve("tree", path);
+        let (ours, theirs) = (base.replace(one, new_one), base.replace(other, new_other));
+        let wanted = ours.replace(other, new_other);
+        for end in ["\r\n", " \n", "\t\r\n"] {
+            let saved = |text: &str| text.replace('\n', end);
+            for texts in [
+                [&*base, &ours, &saved(&theirs)],
+                [&saved(&base), &ours, &theirs],
+            ] {
+                let found = merged(path, texts).unwrap();
+                let lines = found.split_terminator('\n').zip(wanted.lines());
+                // Only the offline edit may have its trailing blank.
+                let differing = Vec::from_iter(lines.filter(|(found, wanted)| found != wanted));
+                assert!(differing.len() <= 1 && !found.contains('\r'), "{found:?}");
+                assert_eq!(found.replace(" \n", "\n").replace("\t\n", "\n"), wanted);
+            }
+            let found = merged(path, [&base, &saved(&ours), &theirs]).unwrap();
+            assert_eq!(found.contains('\r'), end.contains('\r'));
+            assert!(
+                found.lines().map(str::trim_end).eq(wanted.lines()),
+                "{found:?}"
+            );
+        }
+    }
+    // In a file of another program, other line ends are kept as an edit.
+    let texts = ["a\r\nb\r\nc\r\n", "A\r\nb\r\nc\r\n", "a\nb\nC\n"];
+    assert_eq!(merged("f", texts).unwrap(), "A\nb\nC\n");
+    let texts = ["a\nb\nc\n", "A\r\nb\r\nc\r\n", "a\nb\nC\n"];
+    assert_eq!(merged("f", texts).unwrap(), "A\r\nb\r\nC\r\n");
+}
+
 #[test]
 fn rules_and_comments_keep_their_order() {
     let rules = |text: &str| format!("[RULES]\n\n{text}\n");
