@@ -73,9 +73,9 @@ fn hint(name: &str, found: &[IpAddr]) -> String {
 /// The address at which other nodes know this one, as shown in `.members`.
 ///
 /// It is the first non-loopback address that the name resolves to, as on every Proxmox VE node. If
-/// there is none (Debian's installer maps the name to `127.0.1.1`), it is the only address of this
-/// host; if there are several, it is the address of the node's first link in `conf`, the cluster
-/// configuration.
+/// there is none (Debian's installer maps the name to `127.0.1.1`), it is a link address of the node in
+/// `conf`, the cluster configuration: the first that the host has, or else the first of all. Without
+/// such a link, it is the only address of this host.
 ///
 /// # Errors
 /// If there is no address, or no way to choose among several.
@@ -99,6 +99,11 @@ pub fn choose(
     if let Some(ip) = resolved.iter().find(|ip| !ip.is_loopback()) {
         return Ok((*ip, Source::Name));
     }
+    // The host may get that address later than others, such as that of Docker's bridge.
+    let links = conf.map_or_else(Vec::new, |conf| links(name, conf));
+    if let Some(ip) = links.iter().find(|ip| host.contains(ip)).or(links.first()) {
+        return Ok((*ip, Source::Configuration));
+    }
     let of_host = |is_wanted: fn(&IpAddr) -> bool| -> BTreeSet<IpAddr> {
         host.iter().copied().filter(is_wanted).collect()
     };
@@ -111,15 +116,9 @@ pub fn choose(
             |ip| matches!(ip, IpAddr::V6(ip) if !ip.is_loopback() && !ip.is_unicast_link_local()),
         );
     }
-    if let (Some(ip), 1) = (found.first(), found.len()) {
-        return Ok((*ip, Source::Only));
-    }
-    let mut links = conf
-        .map_or_else(Vec::new, |conf| links(name, conf))
-        .into_iter();
-    match links.find(|ip| host.contains(ip)) {
-        Some(ip) => Ok((ip, Source::Configuration)),
-        None => Err(NoAddress {
+    match (found.first(), found.len()) {
+        (Some(ip), 1) => Ok((*ip, Source::Only)),
+        _ => Err(NoAddress {
             name: name.to_owned(),
             found: found.into_iter().collect(),
         }),
@@ -139,7 +138,7 @@ fn links(name: &str, conf: &[u8]) -> Vec<IpAddr> {
     let addresses = own.next().into_iter().flat_map(|node| {
         (0..8).filter_map(|link| node.value(&format!("ring{link}_addr"))?.parse().ok())
     });
-    addresses.collect()
+    addresses.filter(|ip: &IpAddr| !ip.is_loopback()).collect()
 }
 
 /// Whether other hosts can reach an interface with these flags; not a bridge without a connected
@@ -151,7 +150,7 @@ pub fn is_connected(flags: InterfaceFlags) -> bool {
 }
 
 /// Addresses at which other hosts can reach this one.
-fn host_addresses() -> Vec<IpAddr> {
+pub(crate) fn host_addresses() -> Vec<IpAddr> {
     let interfaces = getifaddrs().into_iter().flatten();
     let connected = interfaces.filter(|interface| is_connected(interface.flags));
     let ip = |address: SockaddrStorage| {
@@ -216,10 +215,32 @@ mod tests {
     }
 
     #[test]
+    fn link_address_comes_before_any_guess() {
+        let hosts: [&[&str]; 5] = [
+            &["10.0.0.1", "10.1.0.1"],
+            // Before the lease.
+            &[],
+            &["172.17.0.1"],
+            &["2001:db8::7"],
+            &["2001:db8::7", "2001:db8::8"],
+        ];
+        for host in hosts {
+            let found = chosen(&["127.0.1.1"], host, Some(CONF));
+            assert_eq!(found.unwrap(), "10.1.0.1 Configuration", "{host:?}");
+        }
+        let six = String::from_utf8_lossy(CONF).replace("n1.ring", "fd00::1");
+        for (host, wanted) in [
+            (["172.17.0.1", "fd00::1"], "fd00::1 Configuration"),
+            (["172.17.0.1", "10.1.0.1"], "10.1.0.1 Configuration"),
+        ] {
+            let found = chosen(&["127.0.1.1"], &host, Some(six.as_bytes()));
+            assert_eq!(found.unwrap(), wanted);
+        }
+    }
+
+    #[test]
     fn ambiguous_addresses_are_explained() {
         let two = ["10.0.0.1", "10.1.0.1"];
-        let known = chosen(&["127.0.1.1"], &two, Some(CONF));
-        assert_eq!(known.unwrap(), "10.1.0.1 Configuration");
         let text = chosen(&["127.0.1.1"], &two, None).unwrap_err();
         let fixed = "Unable to resolve node name 'n1' to a non-loopback IP address - missing entry in \
                      '/etc/hosts' or DNS?";

@@ -3,6 +3,7 @@
 pub mod cli;
 mod commands;
 pub mod logging;
+mod own_address;
 pub mod settings;
 mod signals;
 mod start;

@@ -49,11 +49,6 @@ impl Signals {
         )?))
     }
 
-    /// Becomes readable when a signal arrives.
-    pub fn descriptor(&self) -> BorrowedFd<'_> {
-        self.0.as_fd()
-    }
-
     /// Waits for a signal, or for `unmounted` to become readable.
     ///
     /// # Errors

@@ -3,7 +3,6 @@
 use std::{
     fs::{self, DirBuilder, OpenOptions, Permissions},
     io::{self, Write as _},
-    net::IpAddr,
     os::fd::AsFd as _,
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, chown},
     path::{Path, PathBuf},
@@ -17,9 +16,7 @@ use corosync_client::qb;
 use corosync_os::background::Parent;
 use corosync_os::file::{self, Durability};
 use corosync_os::limits::raise_descriptor_limit;
-use corosync_os::net::AddressWatch;
 use nix::{
-    poll::{PollFd, PollFlags, PollTimeout, poll},
     sys::{
         eventfd::{EfdFlags, EventFd},
         signal::Signal,
@@ -32,6 +29,7 @@ use pmxcfs_core::timing::WATCHDOG;
 use super::{
     cli::Cli,
     logging::LogControl,
+    own_address::OwnAddress,
     signals::{ShutdownReason, Signals},
     texts::Texts,
     watchdog,
@@ -53,14 +51,10 @@ use crate::{
     service::{self, Listening, Service},
     store::{self, InstanceLock, SqliteStorage, Store},
     watch::{self, Notifier},
-    wire::MemberId,
 };
 
 /// How long to wait for another instance to exit.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a cluster member waits for its address, for example from DHCP.
-const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Set by the units. The flag outlasts the daemon, and only their packages remove it again.
 const PROTECT_VARIABLE: &str = "PMXCFS_PROTECT_MOUNTPOINT";
@@ -101,18 +95,15 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
     let start = lock.start_time(clock::unix_seconds_u32());
     let (storage, tree) = open_database(cli, &name)?;
     let conf = conf_in_force(cli, &tree).filter(|_| !cli.local);
-    let address = own_address(&name, conf.as_deref(), &signals)?;
-    let own = MemberId {
-        node: 0,
-        pid: std::process::id(),
-    };
-    let status = Arc::new(StatusService::new(start, own, &name, address.as_deref()));
+    let address = OwnAddress::choose(&name, conf.as_deref())?;
+    let status = Arc::new(address.status(start));
     let keys = cli.runtime_dir.join(SAVED_KEYS);
     restore_keys(&status, &keys);
     let archive = rrd::Archive::start(rrd::Options::default())
         .context("cannot start the thread for statistics")?;
     status.archive_rrd(archive.samples());
     let database = Database::start(cli, tree, storage, &status, &name)?;
+    address.follow(Arc::clone(&status), &database.backend())?;
 
     let texts = Arc::new(Texts {
         status: Arc::clone(&status),
@@ -323,68 +314,6 @@ fn stop(
     session.unmount();
     database.stop();
     remove_if_there(&cli.pid_path())
-}
-
-/// The address announced to other nodes. `conf`: the cluster configuration, if this node is in a
-/// cluster.
-fn own_address(name: &str, conf: Option<&[u8]>, signals: &Signals) -> Result<Option<String>> {
-    let mut found = address::address(name, conf);
-    if conf.is_some() && found.as_ref().is_err_and(address::NoAddress::may_pass) {
-        tracing::warn!("this host has no address yet; waiting for the network");
-        found = await_address(name, conf, signals);
-    }
-    let (address, source) = match found {
-        Ok(found) => found,
-        // There are no other nodes: neither the first start of a node nor recovery needs a network.
-        Err(error) if conf.is_none() => {
-            tracing::warn!("{error}");
-            return Ok(None);
-        }
-        Err(error) => return Err(error.into()),
-    };
-    match source {
-        address::Source::Name => {}
-        address::Source::Only => {
-            tracing::info!("'{name}' resolves to no address of a network; this host has only one");
-        }
-        address::Source::Configuration => {
-            tracing::info!(
-                "'{name}' resolves to no address of a network; that of its first link is used"
-            );
-        }
-    }
-    tracing::info!("resolved node name '{name}' to '{address}' for default node IP");
-    Ok(Some(address.to_string()))
-}
-
-/// Checks again whenever the host's addresses change, until the timeout or a signal.
-fn await_address(
-    name: &str,
-    conf: Option<&[u8]>,
-    signals: &Signals,
-) -> Result<(IpAddr, address::Source), address::NoAddress> {
-    let end = clock::monotonic() + NETWORK_TIMEOUT;
-    let Ok(changes) = AddressWatch::new() else {
-        return address::address(name, conf);
-    };
-    let mut is_asked_to_end = false;
-    loop {
-        let found = address::address(name, conf);
-        let left = end.saturating_duration_since(clock::monotonic());
-        if is_asked_to_end
-            || left.is_zero()
-            || !found.as_ref().is_err_and(address::NoAddress::may_pass)
-        {
-            return found;
-        }
-        let left = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-        let mut both = [changes.as_fd(), signals.descriptor()]
-            .map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN));
-        // The result does not matter: the next check decides.
-        poll(&mut both, left).ok();
-        is_asked_to_end = both[1].any().unwrap_or(false);
-        changes.has_changed();
-    }
 }
 
 fn make_folder(path: &Path, gid: Option<Gid>) -> Result<()> {

@@ -116,13 +116,18 @@ pub(super) fn names(facts: &Facts) -> Vec<Finding> {
             }
         }];
     };
+    let origin = match source {
+        Source::Name => format!("the name resolves to {address}"),
+        Source::Only => format!("the only address of this host is {address}"),
+        Source::Configuration => format!("its first link is at {address}"),
+    };
     if !facts.has_address(address) {
-        let what = format!("the name resolves to {address}, which is not an address of this node");
+        let what = format!("{origin}, which is not an address of this node");
         return vec![check.fail(what, advice())];
     }
     let known = facts.members().and_then(|members| members.address(name));
     if let Some(known) = known.filter(|known| *known != address) {
-        let what = format!("the name resolves to {address}, but the other nodes know {known}");
+        let what = format!("{origin}, but the other nodes know {known}");
         let remedy = format!(
             "if {address} is right, 'systemctl restart pve-cluster' announces it; else first correct the line \
              of '{name}' in /etc/hosts"

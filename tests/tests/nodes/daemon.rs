@@ -210,17 +210,29 @@ fn host_name_may_resolve_to_loopback() {
     let elsewhere = elsewhere.replace(&host.address(1), "198.51.100.1");
     files::replace(&daemon.path("corosync.conf"), elsewhere.as_bytes()).unwrap();
     assert!(daemon.stop().unwrap().success());
-    // A cluster member needs a reachable address, and the daemon cannot know which of several to
-    // use.
+    // The address of a link comes later than another one, as from DHCP next to Docker's bridge.
+    host.run("ip link set eth1 down");
+    let daemon = Pmxcfs::start(host, &[]).unwrap();
+    let resolved = |address: &str| format!("resolved node name 'n1' to '{address}'");
+    assert_contains(&daemon.program().log(), &resolved("192.0.2.1"));
+    host.run("ip address add 198.51.100.1/24 dev eth0");
+    await_true(MOUNT_DEADLINE, "the address to be noticed", || {
+        daemon.program().log().contains(&resolved("198.51.100.1"))
+    });
+    assert!(daemon.stop().unwrap().success());
+    // If its links are given by name, the daemon cannot know which of several addresses to use.
+    let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
+    let named = elsewhere.replace("192.0.2.1", "n1.ring0");
+    let named = named.replace("198.51.100.1", "n1.ring1");
+    files::replace(&daemon.path("corosync.conf"), named.as_bytes()).unwrap();
+    assert!(daemon.stop().unwrap().success());
     let (code, log) = failing_start(host, &[], STOP_DEADLINE);
     assert_eq!(code, Some(255));
     assert_contains(&log, "write the one that other nodes reach");
     // With a single address the choice is clear.
-    host.run("ip link set eth1 down");
+    host.run("ip address del 198.51.100.1/24 dev eth0");
     let daemon = Pmxcfs::start(host, &[]).unwrap();
-    let log = daemon.program().log();
-    let found = format!("resolved node name 'n1' to '{}'", host.address(0));
-    assert_contains(&log, &found);
+    assert_contains(&daemon.program().log(), &resolved(&host.address(0)));
 }
 
 #[test]

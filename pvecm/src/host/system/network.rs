@@ -15,7 +15,7 @@ use crate::host::remote::client::{Client, Target};
 
 /// Lists addresses, resolves names, and probes other hosts.
 pub trait Network {
-    /// The address by which other nodes know this one.
+    /// The address with which this node joins a cluster, unless it is given links.
     ///
     /// # Errors
     /// If there is none.
@@ -51,7 +51,9 @@ pub trait Network {
 
 impl Network for ThisMachine {
     fn own_address(&self, host: &Host) -> CommandResult<IpAddr> {
-        host.address()
+        // A node that joins again may have lost the link address in its old configuration.
+        let alone = pmxcfs::address::address(host.name.as_str(), None);
+        alone.map_or_else(|_| host.address(), |(address, _)| Ok(address))
     }
 
     fn addresses(&self) -> CommandResult<Vec<IpAddr>> {
