@@ -27,6 +27,8 @@ log "Corosync is installed and removed next to corosync-lite"
 same='test "$(pgrep -x corosync-lite)" = "$(cat /tmp/pid)" && ! pgrep -x corosync \
     && sha256sum --quiet --check /root/conf && systemctl is-active corosync corosync-lite'
 on n3 'pgrep -x corosync-lite >/tmp/pid; sha256sum /etc/corosync/corosync.conf /etc/corosync/authkey >/root/conf'
+check "doctor reports that the next boot would start Corosync" n3 'systemctl disable --now corosync && \
+    pvecm doctor | grep "the next boot starts Corosync instead" && systemctl enable corosync-lite'
 check "an upgrade of Corosync restarts nothing" n3 "apt-get -q -y --reinstall install corosync && $same"
 check "the policy lets no disabled service start" n3 'test -e /usr/sbin/policy-rc.d && \
     systemctl disable --now ssh && invoke-rc.d ssh start && invoke-rc.d ssh restart && \
@@ -38,6 +40,17 @@ check "its purge keeps the cluster's files" n3 "apt-get -q -y purge corosync && 
 check "no policy is left" n3 'test ! -L /usr/sbin/policy-rc.d'
 check "the daemon restarts without Corosync's files" n3 'systemctl restart corosync'
 await 30 "quorum of one" n3 "$quorate && pgrep -x corosync-lite"
+
+log "The unit name 'corosync' is disabled"
+check "no start has warned of a variable" n3 '! journalctl -u corosync-lite | grep COROSYNC_OPTIONS'
+check "corosync-lite stops" n3 'systemctl disable --now corosync && ! pgrep -x corosync-lite'
+poweroff n3 60
+boot n3
+await 120 "the node is back" n3 "$quorate && pgrep -x corosync-lite"
+check "doctor reports a name that is masked too" n3 'systemctl mask corosync && \
+    pvecm doctor | grep "corosync-lite is disabled: after the next boot"'
+check "it can be enabled under that name" n3 'systemctl unmask corosync && systemctl enable --now corosync && \
+    test "$(systemctl is-enabled corosync-lite)" = enabled'
 
 log "The unit name 'corosync' is masked, or an alias of an earlier version"
 check "corosync-lite can be enabled although the name is masked" n3 'systemctl disable --now corosync-lite && \

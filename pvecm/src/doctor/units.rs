@@ -1,39 +1,86 @@
-//! Checks that the services of `pvecm` run. Nothing else shows it if they do not.
+//! Checks that the services of `pvecm` run, and that the next boot starts messaging. Nothing else shows it if not.
 
 use std::time::Duration;
 
 use super::facts::Facts;
 use super::{Check, Finding};
 use crate::host::command::program;
+use crate::host::services::MESSAGING;
 use crate::host::{Host, wait};
 
 const SSH_KEYS: &str = "pvecm-ssh-keys.service";
 const SERVE: &str = "pvecm-serve.service";
+const LITE: &str = "corosync-lite.service";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Proxmox VE has services of its own for both purposes, and a standalone node shares no keys.
 pub(super) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
-    if host.has_proxmox_ve()
-        || facts.conf().is_none()
-        || !host.paths.at("run/systemd/system").is_dir()
-    {
+    if facts.conf().is_none() || !host.paths.at("run/systemd/system").is_dir() {
         return Vec::new();
     }
-    let of_unit = |unit: &'static str| {
-        let args = ["show", "--property=ActiveState,UnitFileState", unit];
-        match wait::with_timeout(TIMEOUT, move || program("systemctl", args).output()) {
-            Some(Ok(properties)) => finding(unit, &properties),
-            Some(Err(failure)) => Check::new("services", unit).unknown(failure.to_string()),
-            None => Check::new("services", unit).unknown("systemd does not answer"),
-        }
-    };
-    [SSH_KEYS, SERVE].map(of_unit).into()
+    let of_both = show(MESSAGING).and_then(|unit| Ok(messaging(&unit, &show(LITE)?)));
+    let mut findings = vec![of_both.unwrap_or_else(|why| unknown(MESSAGING, why))];
+    // Proxmox VE has services of its own for both purposes.
+    if !host.has_proxmox_ve() {
+        findings.extend([SSH_KEYS, SERVE].map(|unit| match show(unit) {
+            Ok(properties) => finding(unit, &properties),
+            Err(why) => unknown(unit, why),
+        }));
+    }
+    findings
+}
+
+/// The properties of a unit, one in each line.
+fn show(unit: &'static str) -> Result<String, String> {
+    let args = [
+        "show",
+        "--property=Id,LoadState,ActiveState,UnitFileState",
+        unit,
+    ];
+    let shown = wait::with_timeout(TIMEOUT, move || program("systemctl", args).output());
+    let shown = shown.ok_or("systemd does not answer")?;
+    shown.map_err(|failure| failure.to_string())
+}
+
+fn unknown(unit: &str, why: String) -> Finding {
+    Check::new("services", unit).unknown(why)
+}
+
+fn property<'a>(properties: &'a str, name: &str) -> &'a str {
+    let mut pairs = properties.lines().filter_map(|line| line.split_once('='));
+    pairs
+        .find(|(it, _)| *it == name)
+        .map_or("", |(_, value)| value)
+}
+
+/// `pve-cluster` starts the unit that is called `corosync.service`, whether that is enabled or not.
+fn messaging(unit: &str, lite: &str) -> Finding {
+    let check = Check::new("services", MESSAGING);
+    let (id, state) = (property(unit, "Id"), property(unit, "LoadState"));
+    let is_lite_running = property(lite, "ActiveState") == "active";
+    let enable = "'systemctl enable corosync-lite'";
+    let lost = "after the next boot, this node has no messaging and no quorum";
+    match state {
+        _ if property(lite, "UnitFileState") == "enabled" => check.ok("starts at boot"),
+        "loaded" if is_lite_running && id != LITE => check.warn(
+            "corosync-lite is running, but disabled: the next boot starts Corosync instead",
+            format!("to keep corosync-lite, run {enable}"),
+        ),
+        "loaded" => check.ok("starts at boot"),
+        "masked" if id == LITE || !is_lite_running => check.fail(
+            format!("it is masked: {lost}"),
+            format!("'systemctl unmask {id}'"),
+        ),
+        "masked" | "not-found" => check.fail(format!("corosync-lite is disabled: {lost}"), enable),
+        _ => check.fail(
+            format!("systemd cannot load it: {lost}"),
+            "'systemctl status corosync' says why",
+        ),
+    }
 }
 
 fn finding(unit: &str, properties: &str) -> Finding {
     let check = Check::new("services", unit);
-    let has = |line: &str| properties.lines().any(|it| it == line);
-    if has("ActiveState=active") || has("ActiveState=reloading") {
+    if ["active", "reloading"].contains(&property(properties, "ActiveState")) {
         return check.ok("running");
     }
     let effect = match unit {
@@ -41,7 +88,7 @@ fn finding(unit: &str, properties: &str) -> Finding {
         _ => "this node accepts no joins, serves no API, and does not renew its certificate",
     };
     // The manual allows for that, to close the port.
-    if unit == SERVE && (has("UnitFileState=disabled") || has("UnitFileState=masked")) {
+    if unit == SERVE && ["disabled", "masked"].contains(&property(properties, "UnitFileState")) {
         return check.ok(format!("turned off: {effect}"));
     }
     check.warn(
@@ -57,6 +104,42 @@ fn finding(unit: &str, properties: &str) -> Finding {
 mod tests {
     use super::*;
     use crate::doctor::Level;
+
+    /// The states are those that systemd 257 shows.
+    #[test]
+    fn boot_without_messaging_is_a_finding() {
+        let (enable, unmask) = ("enable corosync-lite", "unmask corosync");
+        for (id, load, lite, level, remedy) in [
+            (LITE, "loaded", "active enabled", Level::Ok, ""),
+            (LITE, "loaded", "active indirect", Level::Ok, ""),
+            (MESSAGING, "loaded", "inactive disabled", Level::Ok, ""),
+            (MESSAGING, "loaded", "active disabled", Level::Warn, enable),
+            (MESSAGING, "masked", "active disabled", Level::Fail, enable),
+            (
+                MESSAGING,
+                "not-found",
+                "active disabled",
+                Level::Fail,
+                enable,
+            ),
+            (
+                MESSAGING,
+                "masked",
+                "inactive disabled",
+                Level::Fail,
+                unmask,
+            ),
+            (LITE, "masked", "active masked", Level::Fail, unmask),
+        ] {
+            let (active, file) = lite.split_once(' ').unwrap();
+            let found = messaging(
+                &format!("Id={id}\nLoadState={load}\n"),
+                &format!("ActiveState={active}\nUnitFileState={file}\n"),
+            );
+            assert_eq!(found.level, level, "{id} {load} {lite}");
+            assert!(found.remedy.unwrap_or_default().contains(remedy));
+        }
+    }
 
     #[test]
     fn stopped_service_is_a_finding() {
