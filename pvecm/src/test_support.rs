@@ -23,6 +23,14 @@ pub fn text(conf: &ClusterConf) -> String {
     String::from_utf8(conf.text()).unwrap()
 }
 
+/// Where the files are that Proxmox VE's modules have written.
+pub const PROXMOX_FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/proxmox");
+
+/// One of those files.
+pub fn proxmox_file(path: &str) -> String {
+    std::fs::read_to_string(format!("{PROXMOX_FILES}/{path}")).unwrap()
+}
+
 /// Parses an address.
 pub fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()

@@ -1,114 +1,52 @@
-//! Finds what else depends on the name or an address of a node: any line in the tree that has it.
-//!
-//! Invariant: nothing of a secret file is shown but its path and the number of the line.
+//! Reports what else depends on the name or an address of a node that changes.
 
-use std::fs;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::Path;
 
 use super::ceph::{self, Fate};
+use super::mentions::{Mention, Wanted};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::CommandResult;
 use crate::host::{Host, files, pve};
 
-/// What `pvecm` and the file system keep up to date themselves, as beginnings of a path or of a file's name.
-const OWN: [&str; 10] = [
-    "corosync.conf",
-    "priv/authorized_keys",
-    "priv/conflicts",
-    "priv/join-tokens",
-    "priv/known_hosts",
-    "priv/lock",
-    "pve-ssl.",
-    "ssh_known_hosts",
-    "ssh_root_keys",
-    ".",
-];
-/// Most characters that are shown of a line.
-const SHOWN_MAX: usize = 160;
+/// Most lines that are shown of a file in which the name means something else.
+const NAMESAKES_MAX: usize = 3;
 
-/// The lines that match, each as `FILE:NUMBER: TEXT`.
-pub(super) fn search(host: &Host, is_named: &dyn Fn(&str) -> bool) -> CommandResult<Vec<String>> {
-    let root = host.paths.pve("");
-    let (mut waiting, mut found) = (vec![root.clone()], Vec::new());
-    while let Some(path) = waiting.pop() {
-        let shown = path.strip_prefix(&root).unwrap_or(&path);
-        // Another node may have removed it.
-        let Ok(kind) = path.symlink_metadata() else {
-            continue;
-        };
-        if path != root && (kind.is_symlink() || is_own(shown)) {
-            continue;
-        }
-        if path.is_dir() {
-            let mut entries = Vec::from_iter(
-                fs::read_dir(&path)
-                    .into_iter()
-                    .flatten()
-                    .flatten()
-                    .map(|it| it.path()),
-            );
-            entries.sort();
-            waiting.extend(entries.into_iter().rev());
-            continue;
-        }
-        let text = files::read(&path)?.unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        if text.contains('\0') || text.starts_with("-----BEGIN") {
-            continue;
-        }
-        let is_secret =
-            shown.iter().any(|part| part == "priv") || shown.extension() == Some("key".as_ref());
-        for (line, number) in text.lines().zip(1..).filter(|(line, _)| is_named(line)) {
-            let line: String = line.trim().chars().take(SHOWN_MAX).collect();
-            let line = if is_secret { "(secret)" } else { &line };
-            found.push(format!("{}:{number}: {line}", shown.display()));
-        }
-    }
-    Ok(found)
-}
-
-fn is_own(path: &Path) -> bool {
-    let (name, path) = (
-        path.file_name().unwrap_or_default().to_string_lossy(),
-        path.to_string_lossy(),
-    );
-    OWN.iter()
-        .any(|own| path.starts_with(own) || name.starts_with(own))
-}
-
-/// Says where these names and addresses are used, and what that means for Ceph.
-pub(super) fn report(
-    host: &Host,
-    names: &[&str],
-    addresses: &[IpAddr],
-    fate: Fate,
-) -> CommandResult<Vec<String>> {
-    if names.is_empty() && addresses.is_empty() {
+/// Says where a name and addresses are used, and what that means for Ceph.
+fn report(host: &Host, wanted: Wanted<'_>, fate: Fate<'_>) -> CommandResult<Vec<String>> {
+    if wanted.name.is_none() && wanted.addresses.is_empty() {
         return Ok(Vec::new());
     }
-    let is_named = |line: &str| {
-        names.iter().any(|name| has_name(line, name))
-            || addresses.iter().any(|it| has_address(line, *it))
-    };
-    let found = search(host, &is_named)?;
-    if found.is_empty() {
-        return Ok(found);
-    }
+    let found = wanted.search(host)?.into_iter();
+    let (references, others): (Vec<_>, Vec<_>) = found.partition(|it| it.is_reference);
     let what = match fate {
-        Fate::Moved | Fate::Renumbered => "an old address",
+        Fate::Moved(_) | Fate::Renumbered(_) => "an old address",
         Fate::Renamed => "the old name",
         Fate::Removed => "the name or an address of the node",
     };
-    let mut lines = vec![format!("{what} is used in these lines of /etc/pve:")];
-    lines.extend(found.iter().map(|line| format!("  {line}")));
+    let mut lines = Vec::new();
+    if !references.is_empty() {
+        lines.push(format!("{what} is used in these lines of /etc/pve:"));
+        lines.extend(references.iter().map(|line| format!("  {line}")));
+    }
     let conf = files::read(&host.paths.pve("ceph.conf"))?.unwrap_or_default();
-    lines.extend(ceph::advice(
-        &String::from_utf8_lossy(&conf),
-        &is_named,
-        fate,
-    ));
+    lines.extend(ceph::advice(&String::from_utf8_lossy(&conf), wanted, fate));
+    lines.extend(namesakes(wanted.name.unwrap_or_default(), &others));
     Ok(lines)
+}
+
+/// Lists lines in which the name of a node seems to mean something else.
+pub(super) fn namesakes(name: &str, found: &[Mention]) -> Vec<String> {
+    let heading = format!("'{name}' is also in these lines, but probably does not mean the node:");
+    let mut lines = Vec::from_iter((!found.is_empty()).then_some(heading));
+    for of_file in found.chunk_by(|one, next| one.file == next.file) {
+        let (shown, rest) = of_file.split_at(of_file.len().min(NAMESAKES_MAX));
+        lines.extend(shown.iter().map(|line| format!("  {line}")));
+        if let Some(next) = rest.first() {
+            lines.push(format!("  {}: {} more", next.file.display(), rest.len()));
+        }
+    }
+    lines
 }
 
 /// The report for the removal of a node.
@@ -117,8 +55,21 @@ pub(super) fn of_node(host: &Host, node: &NodeEntry) -> CommandResult<Vec<String
     let announced = pve::members(&host.paths)
         .ok()
         .and_then(|it| it.address(&node.name));
-    let addresses = Vec::from_iter(links.chain(announced));
-    report(host, &[&node.name], &addresses, Fate::Removed)
+    let addresses = &Vec::from_iter(links.chain(announced));
+    let name = Some(node.name.as_str());
+    report(host, Wanted { name, addresses }, Fate::Removed)
+}
+
+/// The report for a node that gets another name.
+pub(super) fn of_name(host: &Host, old: &str) -> CommandResult<Vec<String>> {
+    let (name, addresses) = (Some(old), &[]);
+    report(host, Wanted { name, addresses }, Fate::Renamed)
+}
+
+/// The report for a node that gets another address.
+pub(super) fn of_address(host: &Host, old: IpAddr, new: IpAddr) -> CommandResult<Vec<String>> {
+    let (name, addresses) = (None, &[old]);
+    report(host, Wanted { name, addresses }, Fate::Moved(&[(old, new)]))
 }
 
 /// The report for the addresses that only the `old` configuration has.
@@ -126,71 +77,36 @@ pub(super) fn of_links(
     host: &Host,
     old: &ClusterConf,
     new: &ClusterConf,
-    fate: Fate,
+    fate: fn(&[(IpAddr, IpAddr)]) -> Fate<'_>,
 ) -> CommandResult<Vec<String>> {
-    let all = |conf: &ClusterConf| {
-        let texts = conf
-            .nodes()
-            .into_iter()
-            .flat_map(|node| node.addresses.into_values());
-        Vec::from_iter(texts.filter_map(|text| text.parse::<IpAddr>().ok()))
-    };
-    let (mut gone, kept) = (all(old), all(new));
-    gone.retain(|address| !kept.contains(address));
-    report(host, &[], &gone, fate)
+    let (old, new) = (links(old), links(new));
+    let (mut gone, mut moves) = (Vec::new(), Vec::new());
+    for (place, address) in old {
+        if !new.values().any(|kept| *kept == address) {
+            gone.push(address);
+            moves.extend(new.get(&place).map(|to| (address, *to)));
+        }
+    }
+    let (name, addresses) = (None, &gone);
+    report(host, Wanted { name, addresses }, fate(&moves))
 }
 
-/// Whether a line contains the name as a separate word, also in the `FABRIC_NODE` of SDN.
-pub(super) fn has_name(line: &str, name: &str) -> bool {
-    let inner = |ch: char| ch.is_ascii_alphanumeric() || ch == '-';
-    line.split(|ch| !inner(ch)).any(|word| word == name)
-}
-
-/// Whether a line contains the address as a separate word, also with a port or with Ceph's `v2:`.
-pub(super) fn has_address(line: &str, address: IpAddr) -> bool {
-    let inner = |ch: char| ch.is_ascii_hexdigit() || ch == '.' || ch == ':' && address.is_ipv6();
-    let mut words = line.split(|ch| !inner(ch));
-    words.any(|word| word.trim_end_matches(['.', ':']).parse() == Ok(address))
+/// The addresses by node and link.
+fn links(conf: &ClusterConf) -> BTreeMap<(String, u8), IpAddr> {
+    let mut all = BTreeMap::new();
+    for node in conf.nodes() {
+        for (link, text) in node.addresses {
+            all.extend(text.parse().ok().map(|at| ((node.name.clone(), link), at)));
+        }
+    }
+    all
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::host::test_node::TestNode;
-    use crate::test_support::{AssertText as _, ip};
-
-    #[test]
-    fn mentions_match_whole_names() {
-        for line in [
-            "nodes n2,n3",
-            "n2",
-            "\tnodes n3:2,n2:1",
-            "local/n2 x",
-            "[mon.n2]",
-            "ospf_node: x_n2",
-        ] {
-            assert!(has_name(line, "n2"), "{line}");
-        }
-        for line in ["nodes n22", "an2", "n2-x", ""] {
-            assert!(!has_name(line, "n2"), "{line}");
-        }
-    }
-
-    #[test]
-    fn mentions_match_whole_addresses() {
-        for line in [
-            "server 10.0.0.1",
-            "10.0.0.1:/export",
-            "a=10.0.0.1,b",
-            "[v2:10.0.0.1:3300/0]",
-        ] {
-            assert!(has_address(line, ip("10.0.0.1")), "{line}");
-        }
-        for line in ["server 10.0.0.11", "110.0.0.1", ""] {
-            assert!(!has_address(line, ip("10.0.0.1")), "{line}");
-        }
-        assert!(has_address("portal fd00::1 x", ip("fd00::1")));
-    }
+    use crate::test_support::{AssertText as _, conf, ip, text};
 
     #[test]
     fn report_covers_any_file_and_hides_secrets() {
@@ -205,7 +121,7 @@ mod tests {
         ] {
             host.write(&format!("etc/pve/{file}"), text);
         }
-        let lines = report(&host, &[], &[ip("10.0.0.1")], Fate::Moved).unwrap();
+        let lines = of_address(&host, ip("10.0.0.1"), ip("10.0.0.9")).unwrap();
         let wanted = [
             "an old address is used in these lines of /etc/pve:",
             "  ceph.conf:2: mon_host = 10.0.0.2 10.0.0.1",
@@ -214,7 +130,49 @@ mod tests {
             "  sdn/zones.cfg:2: peers 10.0.0.1,10.0.0.2",
         ];
         assert_eq!(lines[..5], wanted);
-        lines[5].assert_contains("a Ceph monitor");
-        assert_eq!(report(&host, &["n7"], &[], Fate::Renamed).unwrap(), [""; 0]);
+        lines[6].assert_contains("a Ceph monitor");
+        assert_eq!(of_name(&host, "n7").unwrap(), [""; 0]);
+    }
+
+    #[test]
+    fn references_come_before_namesakes() {
+        let host = TestNode::mounted(&[]);
+        host.write_proxmox_files();
+        for (file, text) in [
+            (".profile", "cd /etc/pve\nssh root@pve\n"),
+            ("app/corosync.conf", "name: pve\n"),
+            ("sdn/fabrics.cfg", "ospf_node: core_pve\n\tip 10.5.0.1\n"),
+        ] {
+            host.write(&format!("etc/pve/{file}"), text);
+        }
+        let said = of_name(&host, "pve").unwrap().join("\n");
+        let (references, others) = said.split_once("\n'pve' is also in these").unwrap();
+        let places = references.lines().filter_map(|it| it.strip_prefix("  "));
+        let places = places.filter_map(|line| Some(line.split_once(": ")?.0));
+        Vec::from_iter(places).join(" ").assert_is(
+            ".profile:2 app/corosync.conf:1 ceph.conf:13 ceph.conf:14 ceph.conf:23 ha/groups.cfg:2 \
+             ha/rules.cfg:2 jobs.cfg:5 mapping/pci.cfg:2 replication.cfg:2 sdn/fabrics.cfg:1 \
+             sdn/zones.cfg:4 sdn/zones.cfg:5 sdn/zones.cfg:7 storage.cfg:9 user.cfg:11",
+        );
+        references.assert_contains("monitor 'pve' cannot be renamed");
+        others.assert_contains_all(&[
+            ".profile:1: cd /etc/pve",
+            "storage.cfg:7: vgname pve",
+            "storage.cfg:13: path /mnt/pve/nas",
+            "user.cfg:1: user:anna@pve",
+            "user.cfg: 2 more",
+        ]);
+    }
+
+    #[test]
+    fn monitor_is_told_its_address_on_changed_link() {
+        let host = TestNode::mounted(&[]);
+        host.write_proxmox_files();
+        let old = conf(1..=3, "");
+        let new = text(&old).replace("10.0.0.2", "10.9.0.2");
+        let new = ClusterConf::parse(new.as_bytes()).unwrap();
+        let said = of_links(&host, &old, &new, |moves| Fate::Moved(moves));
+        let said = said.unwrap().join("\n");
+        said.assert_contains_all(&["10.9.0.2 is outside", "--mon-address 10.9.0.2'"]);
     }
 }

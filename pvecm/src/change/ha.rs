@@ -1,6 +1,7 @@
 //! Keeps a change from making Proxmox VE's HA start a guest twice, or reset the node.
 
 use super::step::{Node, Step};
+use crate::cluster::formats::sections::{self, Section};
 use crate::cluster::value::{NodeName, listed};
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, PUBLIC};
@@ -11,17 +12,14 @@ const RESOURCES: &str = "ha/resources.cfg";
 /// systemd stops the first before the second, which it may need for that.
 const UNITS: [&str; 2] = ["pve-ha-lrm", "pve-ha-crm"];
 
-/// The resource that a line of `resources.cfg` begins, such as `vm:100`, with its VMID.
-fn resource(line: &str) -> Option<(String, u32)> {
-    let (kind, id) = line.split_once(':')?;
-    let id = id.trim().parse().ok()?;
-    let is_guest = ["vm", "ct"].contains(&kind);
-    is_guest.then(|| (format!("{kind}:{id}"), id))
+/// The VMID of a section of `resources.cfg`.
+fn vmid(resource: &Section<'_>) -> Option<u32> {
+    let is_guest = ["vm", "ct"].contains(&resource.kind.as_str());
+    resource.name.parse().ok().filter(|_| is_guest)
 }
 
-fn resources(host: &Host) -> CommandResult<String> {
-    let text = files::read(&host.paths.pve(RESOURCES))?.unwrap_or_default();
-    Ok(String::from_utf8_lossy(&text).into_owned())
+fn resources(host: &Host) -> CommandResult<Vec<u8>> {
+    Ok(files::read(&host.paths.pve(RESOURCES))?.unwrap_or_default())
 }
 
 /// Rejects a change after which HA would miss a node with these names, and start its guests elsewhere.
@@ -32,10 +30,10 @@ pub(super) fn refuse_managed(host: &Host, names: &[&NodeName], afterwards: &str)
         let guest = guests.get(id);
         guest.is_some_and(|guest| names.iter().any(|name| guest.node == name.as_str()))
     };
-    let managed: Vec<String> = resources(host)?
-        .lines()
-        .filter_map(resource)
-        .filter_map(|(name, id)| is_here(&id).then_some(name))
+    let managed: Vec<String> = sections::parse(&resources(host)?)
+        .iter()
+        .filter(|it| vmid(it).as_ref().is_some_and(is_here))
+        .map(|it| format!("{}:{}", it.kind, it.name))
         .collect();
     if managed.is_empty() {
         return Ok(());
@@ -50,20 +48,15 @@ pub(super) fn refuse_managed(host: &Host, names: &[&NodeName], afterwards: &str)
 /// Removes the cluster's HA from the tree of a node that has left, except for the resources in `kept`.
 /// Its own manager would otherwise fence the other nodes, and try to recover their guests.
 pub(super) fn forget(host: &Host, kept: &[u32]) -> CommandResult {
-    let mut is_kept = false;
-    let mut text = String::new();
-    for line in resources(host)?.lines() {
-        if let Some((_, id)) = resource(line) {
-            is_kept = kept.contains(&id);
-        }
-        if is_kept {
-            text.extend([line, "\n"]);
-        }
-    }
+    let all = resources(host)?;
+    let mut resources = sections::parse(&all);
+    resources.retain(|it| vmid(it).is_some_and(|id| kept.contains(&id)));
+    let lines = resources.iter().flat_map(|it| &it.lines);
+    let text = Vec::from_iter(lines.flat_map(|line| line.bytes).copied());
     let mut gone = vec!["ha/manager_status", "ha/crm_commands"];
     match text.is_empty() {
         true => gone.extend([RESOURCES, "ha/groups.cfg", "ha/rules.cfg"]),
-        false => files::replace(&host.paths.pve(RESOURCES), text.as_bytes(), PUBLIC)?,
+        false => files::replace(&host.paths.pve(RESOURCES), &text, PUBLIC)?,
     }
     for file in gone {
         files::remove(&host.paths.pve(file))?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::dependents;
+use super::mentions::{Wanted, matching};
 use crate::cluster::value::{NodeName, listed};
 use crate::error::CommandResult;
 use crate::host::files::{self, SECRET, failed};
@@ -25,7 +26,7 @@ pub struct Leftovers {
     directory: Option<PathBuf>,
     /// Keys and host keys, one line each.
     keys: Vec<String>,
-    /// Lines of other files that refer to it.
+    /// What to say about the lines of other files that have its name.
     mentions: Vec<String>,
 }
 
@@ -39,15 +40,26 @@ impl Leftovers {
         let guests = pve::guests(&host.paths)?;
         let guests = guests.iter().filter(|(_, guest)| guest.node == name);
         let directory = host.paths.pve("nodes").join(name);
+        let wanted = Wanted {
+            name: Some(name),
+            addresses: &[],
+        };
+        let mut found = wanted.search(host)?;
+        found.retain(|it| !it.file.starts_with(Path::new("nodes").join(name)));
+        let (references, others): (Vec<_>, Vec<_>) =
+            found.into_iter().partition(|it| it.is_reference);
+        let references = references
+            .iter()
+            .map(|it| format!("it is still named in {it}"));
+        let mentions = references
+            .chain(dependents::namesakes(name, &others))
+            .collect();
         Ok(Self {
             name: node.clone(),
             guests: guests.map(|(id, _)| *id).collect(),
             directory: directory.is_dir().then_some(directory),
             keys: ssh::leftovers(host, node)?,
-            mentions: mentions(host, |line| dependents::has_name(line, name))?
-                .into_iter()
-                .filter(|line| !line.starts_with(&format!("nodes/{name}/")))
-                .collect(),
+            mentions,
         })
     }
 
@@ -68,8 +80,7 @@ impl Leftovers {
         }
         let keys = self.keys.iter();
         lines.extend(keys.map(|key| format!("remains: {key}")));
-        let mentions = self.mentions.iter();
-        lines.extend(mentions.map(|mention| format!("it is still named in {mention}")));
+        lines.extend_from_slice(&self.mentions);
         lines
     }
 
@@ -113,7 +124,8 @@ impl Leftovers {
 /// # Errors
 /// If a file cannot be read.
 pub fn mentions(host: &Host, is_named: impl Fn(&str) -> bool) -> CommandResult<Vec<String>> {
-    dependents::search(host, &is_named)
+    let found = matching(host, &is_named)?;
+    Ok(found.iter().map(ToString::to_string).collect())
 }
 
 /// Copies a directory of the cluster to one that is readable only by root.

@@ -112,7 +112,9 @@ pub fn run(host: &Host, args: &LinkChange) -> CommandResult {
         if confs.is_empty() {
             return show(NOTHING);
         }
-        let found = dependents::of_links(host, &conf, confs.last().unwrap_or(&conf), Fate::Moved)?;
+        let found = dependents::of_links(host, &conf, confs.last().unwrap_or(&conf), |moves| {
+            Fate::Moved(moves)
+        })?;
         found.iter().for_each(|line| progress(line));
         let online = online_nodes(machine, &conf)?;
         let rollout = Rollout {

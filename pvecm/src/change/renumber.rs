@@ -79,7 +79,8 @@ impl<'a> Renumbered<'a> {
                  set-address'",
             ));
         }
-        for line in super::dependents::of_links(host, &old, &new, Fate::Renumbered)? {
+        for line in super::dependents::of_links(host, &old, &new, |moves| Fate::Renumbered(moves))?
+        {
             machine.report(&line);
         }
         check_addresses(node, &moves, &new)?;

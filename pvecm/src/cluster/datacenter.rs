@@ -8,6 +8,8 @@
 
 use ipnet::IpNet;
 
+use super::formats::settings::{self, Line, parts};
+
 /// Default for the lowest VMID.
 const NEXT_ID_LOWER: u32 = 100;
 /// Default for the end of the VMID range (exclusive).
@@ -47,24 +49,24 @@ impl Datacenter {
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut read = Self::default();
-        for line in text.lines() {
-            let line = line.trim();
-            if let Some((start, _)) = line.split_once('\r') {
+        for (line, text) in settings::lines(text) {
+            let text = text.trim();
+            if let Some((start, _)) = text.split_once('\r') {
                 // As for Proxmox VE, it does not end the line.
                 read.warn(format!(
                     "'{start}' ends with CR, so what follows counts as part of it: save the file \
                      with LF line ends"
                 ));
             }
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let Some((key, value)) = line.split_once(':') else {
-                read.warn(format!("'{line}' is not 'KEY: VALUE'; ignored"));
-                continue;
+            let (key, value) = match line {
+                Line::Setting(key, value) => (key, value),
+                Line::Description(_) | Line::Comment => continue,
+                Line::Heading | Line::Invalid => {
+                    read.warn(format!("'{text}' is not 'KEY: VALUE'; ignored"));
+                    continue;
+                }
             };
-            let value = value.trim();
-            match key.trim_end() {
+            match key {
                 "next-id" => read.next_id = read.read_next_id(value),
                 "migration" => read.migration_network = read.read_transfer("migration", value),
                 // Only checked.
@@ -130,17 +132,6 @@ impl Datacenter {
     fn warn(&mut self, text: String) {
         self.warnings.push(format!("datacenter.cfg: {text}"));
     }
-}
-
-/// Splits a list `value,key=value` into its parts.
-fn parts(list: &str) -> impl Iterator<Item = (Option<&str>, &str)> {
-    let parts = list.split(',').map(str::trim);
-    parts
-        .filter(|part| !part.is_empty())
-        .map(|part| match part.split_once('=') {
-            Some((key, value)) => (Some(key.trim()), value.trim()),
-            None => (None, part),
-        })
 }
 
 #[cfg(test)]

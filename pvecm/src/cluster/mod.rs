@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`conf`] | `corosync.conf`: reading, creating, editing |
 //! | [`datacenter`] | `datacenter.cfg`: options of the whole cluster |
+//! | `formats` | the readers of Proxmox VE's files |
 //! | [`quorum`] | diagnosis of missing quorum |
 //! | `renumbering` | the move of all nodes to other addresses |
 //! | [`two_node`] | the option for clusters of two nodes |
@@ -14,6 +15,7 @@
 
 pub mod conf;
 pub mod datacenter;
+pub(crate) mod formats;
 pub mod quorum;
 pub(crate) mod renumbering;
 pub mod two_node;

@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use super::facts::Facts;
 use super::{Check, Finding};
-use crate::cluster::value::listed;
+use crate::cluster::formats::{sections, settings};
+use crate::cluster::value::{boolean, listed};
 use crate::host::{Host, Paths, pve, wait};
 
 const CHECK: &str = "ha";
@@ -52,11 +53,9 @@ fn findings(paths: &Paths) -> Vec<Finding> {
     let mut findings = Vec::new();
 
     let has_rules = senders.iter().any(|(kind, _)| *kind != "pve2-node");
-    if has_rules
-        && read("ha/groups.cfg")
-            .lines()
-            .any(|line| line.starts_with("group:"))
-    {
+    let groups = read("ha/groups.cfg");
+    let groups = sections::parse(groups.as_bytes());
+    if has_rules && groups.iter().any(|it| it.kind == "group") {
         findings.push(Check::new(CHECK, "/etc/pve/ha/groups.cfg").warn(
             format!(
                 "no HA rule can be created until these groups have become rules, and HA does not convert them \
@@ -117,14 +116,8 @@ fn stranded(manager: &Value, hosts: &[&str]) -> Vec<Finding> {
 }
 
 fn rebalances(datacenter: &str) -> bool {
-    let lines = datacenter
-        .lines()
-        .filter_map(|line| line.strip_prefix("crs:"));
-    let mut options = lines.flat_map(|line| line.trim().split(','));
-    options.any(|option| {
-        let value = option.strip_prefix("ha-rebalance-on-start=");
-        value.is_some_and(|value| ["1", "on", "yes", "true"].contains(&value))
-    })
+    let mut options = settings::parts(settings::value(datacenter, "crs").unwrap_or_default());
+    options.any(|(key, value)| key == Some("ha-rebalance-on-start") && boolean(value) == Some(true))
 }
 
 #[cfg(test)]

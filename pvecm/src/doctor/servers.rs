@@ -1,16 +1,12 @@
 //! Finds the addresses at which storages cause traffic.
 
-use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-use ipnet::IpNet;
-
 use super::facts::{Interface, Storage};
+use crate::cluster::formats::{ceph, sections};
 use crate::error::CommandResult;
 use crate::host::network::resolve_all;
 use crate::host::{Paths, files};
-
-const SEPARATORS: [char; 4] = [' ', '\t', ',', ';'];
 
 /// The storages, with the cluster's own Ceph; and why others may be missing.
 pub(super) fn find(paths: &Paths, own: &[Interface]) -> (Vec<Storage>, Vec<String>) {
@@ -55,16 +51,10 @@ fn read(path: &Path) -> CommandResult<String> {
 
 /// Names and servers in `storage.cfg`.
 pub(super) fn of_storages(text: &str) -> Vec<(String, String)> {
-    let (mut name, mut found) = ("", Vec::new());
-    for line in text.lines() {
-        if !line.starts_with([' ', '\t', '#']) {
-            name = line.split_once(':').map_or(name, |(_, name)| name.trim());
-        }
-        if let Some(("server" | "server2" | "portal" | "monhost", list)) =
-            line.trim().split_once(SEPARATORS)
-        {
-            found.extend(words(list).map(|word| (name.to_owned(), host_of(word))));
-        }
+    let mut found = Vec::new();
+    for storage in sections::parse(text.as_bytes()) {
+        let servers = storage.lines.iter().flat_map(sections::Line::servers);
+        found.extend(servers.map(|server| (storage.name.to_owned(), server)));
     }
     found
 }
@@ -72,18 +62,15 @@ pub(super) fn of_storages(text: &str) -> Vec<(String, String)> {
 /// The same for `ceph.conf`: the monitors, and this node's addresses in Ceph's networks.
 fn of_ceph(text: &str, own: &[Interface]) -> Vec<(String, String)> {
     let mut hosts = Vec::new();
-    let lines = text
-        .lines()
-        .filter_map(|line| line.split(['#', ';']).next());
-    for (key, list) in lines.filter_map(|line| line.split_once('=')) {
-        match key.trim().replace([' ', '-'], "_").as_str() {
+    for entry in ceph::parse(text) {
+        match entry.key.as_str() {
             "public_network" | "cluster_network" => {
-                for network in words(list).filter_map(|word| word.parse::<IpNet>().ok()) {
+                for network in entry.networks() {
                     let inside = own.iter().filter(|it| network.contains(&it.address));
                     hosts.extend(inside.map(|it| it.address.to_string()));
                 }
             }
-            "mon_host" | "public_addr" | "cluster_addr" => hosts.extend(words(list).map(host_of)),
+            "mon_host" | "public_addr" | "cluster_addr" => hosts.extend(entry.hosts()),
             _ => {}
         }
     }
@@ -91,23 +78,4 @@ fn of_ceph(text: &str, own: &[Interface]) -> Vec<(String, String)> {
         .into_iter()
         .map(|host| ("Ceph".to_owned(), host))
         .collect()
-}
-
-fn words(list: &str) -> impl Iterator<Item = &str> {
-    list.split(SEPARATORS).filter(|word| !word.is_empty())
-}
-
-/// A server without its port, and without what Ceph adds in `[v2:ADDRESS:PORT/0,v1:ADDRESS:PORT/0]`.
-fn host_of(word: &str) -> String {
-    let prefixes = ["[v1:", "[v2:", "v1:", "v2:"];
-    let word = prefixes
-        .iter()
-        .find_map(|it| word.strip_prefix(it))
-        .unwrap_or(word);
-    let word = word.split('/').next().unwrap_or(word).trim_end_matches(']');
-    let with_port = word.parse::<SocketAddr>().map(|it| it.ip());
-    match with_port.or_else(|_| word.trim_start_matches('[').parse::<IpAddr>()) {
-        Ok(address) => address.to_string(),
-        Err(_) => word.split(':').next().unwrap_or(word).to_owned(),
-    }
 }

@@ -12,6 +12,7 @@ use super::services::START_FILE_SYSTEM;
 use super::terminal::output::{notice, waiting};
 use super::{Paths, files, unix_time, wait};
 use crate::cluster::datacenter::Datacenter;
+use crate::cluster::formats::settings;
 use crate::error::{CommandError, CommandResult};
 use crate::host::undo::journal;
 
@@ -241,11 +242,7 @@ pub fn described(kind: &str, name: Option<&str>, node: &str) -> String {
 #[must_use]
 pub fn name_of_guest(conf: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(conf);
-    let mut lines = text.lines().take_while(|line| !line.starts_with('['));
-    let name = lines.find_map(|line| {
-        let (key, value) = line.split_once(':')?;
-        matches!(key, "name" | "hostname").then(|| value.trim())
-    })?;
+    let name = settings::value(&text, "name").or_else(|| settings::value(&text, "hostname"))?;
     let shown = name.chars().filter(|ch| !ch.is_control());
     Some(shown.take(253).collect())
 }

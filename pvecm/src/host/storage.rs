@@ -1,6 +1,8 @@
 //! The storages that several nodes use. No lock or VMID protects them from a node that has left the cluster.
 
 use super::{Host, files};
+use crate::cluster::formats::list;
+use crate::cluster::formats::sections::{self, Section};
 use crate::error::CommandResult;
 use crate::host::files::PUBLIC;
 
@@ -25,40 +27,19 @@ fn read(host: &Host, file: &str) -> CommandResult<Vec<u8>> {
     Ok(files::read(&host.paths.pve(file))?.unwrap_or_default())
 }
 
-/// Type and name, if the line begins a storage.
-fn head(line: &str) -> Option<(&str, &str)> {
-    let (kind, name) = line.split_once(':')?;
-    (!line.starts_with([' ', '\t', '#'])).then_some((kind, name.trim()))
-}
-
 /// The shared storages that are enabled on this node.
 pub(crate) fn shared(host: &Host) -> CommandResult<Vec<String>> {
     let text = read(host, FILE)?;
-    let text = String::from_utf8_lossy(&text);
-    let lines: Vec<&str> = text.lines().collect();
-    let storage = |lines: &[&str]| {
-        let (kind, name) = head(lines.first()?)?;
-        let value = |key: &str| {
-            let mut properties = lines.iter().map(|line| {
-                line.trim()
-                    .split_once([' ', '\t'])
-                    .unwrap_or((line.trim(), "1"))
-            });
-            properties
-                .find(|(it, _)| *it == key)
-                .map(|(_, value)| value.trim())
-        };
-        let is_set = |key: &str| value(key).is_some_and(|value| value != "0");
-        let is_here = value("nodes")
-            .is_none_or(|nodes| nodes.split(',').any(|it| it.trim() == host.name.as_str()));
+    let is_shared = |it: &Section<'_>| {
+        let is_here = it
+            .value("nodes")
+            .is_none_or(|nodes| list(nodes).any(|node| node == host.name.as_str()));
         // The type `zfs` is ZFS over iSCSI.
-        let is_shared = REMOTE.contains(&kind) || kind == "zfs" || is_set("shared");
-        (is_shared && is_here && !is_set("disable")).then(|| name.to_owned())
+        let is_shared = REMOTE.contains(&&*it.kind) || it.kind == "zfs" || it.is_set("shared");
+        is_shared && is_here && !it.is_set("disable")
     };
-    Ok(lines
-        .chunk_by(|_, next| head(next).is_none())
-        .filter_map(storage)
-        .collect())
+    let shared = sections::parse(&text).into_iter().filter(is_shared);
+    Ok(shared.map(|it| it.name.to_owned()).collect())
 }
 
 /// Notes the shared storages in the tree of a node that leaves, and disables them if asked to.
@@ -67,20 +48,20 @@ pub(crate) fn separate(host: &Host, disables: bool) -> CommandResult {
     if names.is_empty() {
         return Ok(());
     }
-    let list = names.join("\n") + "\n";
-    files::replace(&host.paths.pve(OF_FORMER_CLUSTER), list.as_bytes(), PUBLIC)?;
+    let lines = names.join("\n") + "\n";
+    files::replace(&host.paths.pve(OF_FORMER_CLUSTER), lines.as_bytes(), PUBLIC)?;
     if !disables {
         return Ok(());
     }
-    let (mut text, mut is_shared) = (Vec::new(), false);
-    for line in read(host, FILE)?.split_inclusive(|byte| *byte == b'\n') {
-        let words = String::from_utf8_lossy(line);
-        let begins = head(&words).map(|(_, name)| names.iter().any(|it| it == name));
-        is_shared = begins.unwrap_or(is_shared);
-        if begins == Some(true) {
-            text.extend([line.trim_ascii_end(), b"\n\tdisable\n"].concat());
-        } else if !is_shared || words.split_whitespace().next() != Some("disable") {
-            text.extend(line);
+    let (old, mut text) = (read(host, FILE)?, Vec::new());
+    for storage in sections::parse(&old) {
+        let is_shared = names.iter().any(|name| name == storage.name);
+        for (at, line) in storage.lines.iter().enumerate() {
+            if is_shared && at == 0 {
+                text.extend([line.bytes.trim_ascii_end(), b"\n\tdisable\n"].concat());
+            } else if !is_shared || line.key != "disable" {
+                text.extend(line.bytes);
+            }
         }
     }
     files::replace(&host.paths.pve(FILE), &text, PUBLIC)
@@ -102,6 +83,15 @@ pub(crate) fn of_former_cluster(host: &Host) -> CommandResult<Vec<String>> {
 mod tests {
     use super::*;
     use crate::host::test_node::TestNode;
+
+    #[test]
+    fn storages_of_proxmox_ve_are_told_apart() {
+        for (node, wanted) in [("pve", "nas ceph"), ("n2", "nas ceph san")] {
+            let host = TestNode::new(node, &[]);
+            host.write_proxmox_files();
+            assert_eq!(shared(&host).unwrap().join(" "), wanted);
+        }
+    }
 
     #[test]
     fn only_shared_storages_of_this_node_are_disabled() {

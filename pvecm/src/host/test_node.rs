@@ -9,6 +9,7 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use super::{Host, Paths};
+use crate::test_support::PROXMOX_FILES;
 
 /// Content of a directory tree by path: mode (with the file type) and content.
 pub(crate) type Tree = BTreeMap<String, (u32, Vec<u8>)>;
@@ -51,6 +52,16 @@ impl TestNode {
         let path = self.paths.at(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, content).unwrap();
+    }
+
+    /// Writes the settings of a cluster with the nodes `pve`, `n2` and `n3`, as Proxmox VE has saved them.
+    pub(crate) fn write_proxmox_files(&self) {
+        let from = format!("{PROXMOX_FILES}/tree");
+        for (path, (_, content)) in tree(from.as_ref()) {
+            if Path::new(&path).is_file() {
+                self.write(&path.replacen(&from, "etc/pve", 1), content);
+            }
+        }
     }
 
     pub(crate) fn read(&self, path: &str) -> String {

@@ -18,6 +18,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::faults::Faults;
+use crate::cluster::formats::{sections, settings};
 use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, failed};
@@ -264,16 +265,14 @@ pub(crate) fn remove(made: &[PathBuf]) -> Vec<String> {
 
 /// Storages that guests use but `storage.cfg` does not define, with those guests.
 fn unknown_storages(storages: &str, guests: &[Guest]) -> BTreeMap<String, BTreeSet<u32>> {
-    let sections = storages
-        .lines()
-        .filter(|line| !line.starts_with([' ', '\t', '#']));
-    let names = sections.filter_map(|line| Some(line.split_once(':')?.1.trim()));
+    let sections = sections::parse(storages.as_bytes());
+    let names = sections.iter().map(|it| it.name);
     // This storage always exists.
     let known: BTreeSet<&str> = names.chain(["local"]).collect();
     let mut unknown: BTreeMap<String, BTreeSet<u32>> = BTreeMap::new();
     for guest in guests {
         let text = String::from_utf8_lossy(&guest.conf);
-        for storage in text.lines().filter_map(storage_of) {
+        for storage in settings::all(&text).filter_map(storage_of) {
             if !known.contains(storage) {
                 unknown
                     .entry(storage.to_owned())
@@ -285,15 +284,11 @@ fn unknown_storages(storages: &str, guests: &[Guest]) -> BTreeMap<String, BTreeS
     unknown
 }
 
-/// The storage of the volume that a line of a guest's configuration names.
-fn storage_of(line: &str) -> Option<&str> {
-    let (key, value) = line.split_once(':')?;
+/// The storage of the volume that a setting of a guest names.
+fn storage_of<'a>((key, value): (&str, &'a str)) -> Option<&'a str> {
     let kind = key.trim_end_matches(|ch: char| ch.is_ascii_digit());
-    let volume = value.trim().split(',').next()?;
-    let volume = volume
-        .strip_prefix("volume=")
-        .or(volume.strip_prefix("file="))
-        .unwrap_or(volume);
+    let is_volume = |(key, _): &(Option<&str>, &str)| matches!(key, None | Some("volume" | "file"));
+    let (_, volume) = settings::parts(value).find(is_volume)?;
     let (storage, _) = volume.split_once(':')?;
     (VOLUMES.contains(&kind) && !storage.starts_with('/')).then_some(storage)
 }

@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use corosync_os::text::ShellCommand;
 
 use super::{Ring, named, restart};
-use crate::change::ceph::Fate;
 use crate::change::dependents;
 use crate::change::link::{NewAddress, moved, refuse_taken};
 use crate::change::proxmox_ve::{self, Firewall};
@@ -83,7 +82,8 @@ impl<'a> Move<'a> {
         let told = members.address(name);
         let old = from.or(told).filter(|old| *old != new);
         // Before the admin is asked to prepare the host.
-        for line in dependents::report(host, &[], old.as_slice(), Fate::Moved)? {
+        let mentions = old.map(|old| dependents::of_address(host, old, new));
+        for line in mentions.transpose()?.unwrap_or_default() {
             machine.report(&line);
         }
         named(host, name, new, machine)?;
@@ -216,7 +216,7 @@ impl Move<'_> {
         let Some(old) = self.old else {
             return Ok(());
         };
-        let mentions = dependents::report(host, &[], &[old], Fate::Moved)?;
+        let mentions = dependents::of_address(host, old, self.new)?;
         mentions.iter().for_each(|line| machine.report(line));
         let when = match mentions.is_empty() {
             true => "",

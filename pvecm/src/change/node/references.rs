@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use crate::cluster::formats::sections::{self, Line};
+use crate::cluster::formats::{SEPARATORS, settings};
 use crate::cluster::value::{NodeName, listed};
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, PUBLIC};
@@ -42,40 +44,29 @@ pub(super) fn follow(host: &Host, old: &str, new: &str) -> CommandResult<Vec<&'s
 
 /// Renames the node in properties like `nodes n1:2,n2`, `node n1` and `map node=n1,path=/x`.
 fn renamed(text: &[u8], old: &str, new: &str) -> Vec<u8> {
-    let of_line = |line: &str| {
-        let (key, value) = property(line)?;
-        let prefix = match key {
+    let of_line = |line: &Line<'_>| {
+        let prefix = match line.key {
             "node" | "nodes" => "",
             "map" => "node=",
-            _ => return None,
+            _ => return line.bytes.to_vec(),
         };
         let of_item = |item: &str| {
             let rest = item
                 .strip_prefix(prefix)
                 .and_then(|it| it.strip_prefix(old));
             match rest {
-                Some(rest) if rest.is_empty() || rest.starts_with(':') => {
+                Some(rest) if rest.trim_matches(SEPARATORS).is_empty() || rest.starts_with(':') => {
                     format!("{prefix}{new}{rest}")
                 }
                 _ => item.to_owned(),
             }
         };
-        let items: Vec<String> = value.split(',').map(of_item).collect();
-        let (head, tail) = line.rsplit_once(value)?;
-        Some(format!("{head}{}{tail}", items.join(",")).into_bytes())
+        let items = line.value.split_inclusive(SEPARATORS);
+        line.with_value(&String::from_iter(items.map(of_item)))
     };
-    let lines = text.split_inclusive(|byte| *byte == b'\n');
-    let lines = lines.map(|line| {
-        let edited = str::from_utf8(line).ok().and_then(of_line);
-        edited.unwrap_or_else(|| line.to_vec())
-    });
-    lines.flatten().collect()
-}
-
-/// Key and value of an indented line.
-fn property(line: &str) -> Option<(&str, &str)> {
-    let (key, value) = line.trim().split_once([' ', '\t'])?;
-    line.starts_with([' ', '\t']).then_some((key, value.trim()))
+    let sections = sections::parse(text);
+    let lines = sections.iter().flat_map(|it| &it.lines);
+    lines.flat_map(of_line).collect()
 }
 
 /// Rejects a rename while something has the old name that cannot follow.
@@ -84,11 +75,15 @@ pub(super) fn refuse_bound(host: &Host, old: &NodeName) -> CommandResult {
         let text = files::read(&host.paths.pve(file))?.unwrap_or_default();
         CommandResult::Ok(String::from_utf8_lossy(&text).into_owned())
     };
-    let is_old = |(key, value): (&str, &str)| {
-        ["source", "target", "node", "nodes", "exitnodes"].contains(&key)
-            && value.split(',').any(|name| name == old.as_str())
+    let names_old = |file| {
+        let text = read(file)?;
+        let sections = sections::parse(text.as_bytes());
+        let mut nodes = sections
+            .iter()
+            .flat_map(|it| &it.lines)
+            .flat_map(Line::nodes);
+        CommandResult::Ok(nodes.any(|node| node == old.as_str()))
     };
-    let names_old = |file| CommandResult::Ok(read(file)?.lines().filter_map(property).any(is_old));
     let mut reasons = Vec::new();
     if names_old("replication.cfg")? {
         reasons.push(format!(
@@ -116,7 +111,7 @@ pub(super) fn refuse_bound(host: &Host, old: &NodeName) -> CommandResult {
     let mut guests = pve::guests(&host.paths)?;
     guests.retain(|_, guest| guest.node == old.as_str());
     let options = read(&format!("nodes/{old}/host.fw"))?;
-    if !guests.is_empty() && options.lines().any(|line| line.trim() == "nftables: 1") {
+    if !guests.is_empty() && settings::all(&options).any(|it| it == ("nftables", "1")) {
         reasons.push(
             "the firewall with 'nftables: 1' would drop the rules of the guests for a while: migrate them, \
              or turn that option off"
@@ -148,27 +143,56 @@ pub(super) fn refuse_bound(host: &Host, old: &NodeName) -> CommandResult {
 
 /// Whether a guest's configuration has the lock of a task; the sections are snapshots.
 fn is_busy(conf: &str) -> bool {
-    let current = conf.lines().take_while(|line| !line.starts_with('['));
-    let mut locks = current.filter_map(|line| line.strip_prefix("lock:"));
-    locks.any(|lock| lock.trim() != "suspended")
+    settings::value(conf, "lock").is_some_and(|lock| lock != "suspended")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::test_node::TestNode;
+    use crate::test_support::{AssertResult as _, proxmox_file};
+
+    #[test]
+    fn files_of_proxmox_ve_follow_or_refuse() {
+        let host = TestNode::mounted(&["etc/pve/priv/lock"]);
+        host.write_proxmox_files();
+        host.write("etc/pve/.vmlist", "{}");
+        let mut changed = Vec::new();
+        for file in follow(&host, "pve", "m1").unwrap() {
+            let (old, new) = (
+                proxmox_file(&format!("tree/{file}")),
+                host.read(&format!("etc/pve/{file}")),
+            );
+            let lines = new.lines().zip(old.lines()).filter(|(new, old)| new != old);
+            changed.extend(lines.map(|(new, _)| format!("{file} {}", new.trim())));
+        }
+        let wanted = [
+            "storage.cfg nodes m1,n3,n2",
+            "jobs.cfg node m1",
+            "ha/groups.cfg nodes n2:1,n3,m1:2",
+            "ha/rules.cfg nodes n2,m1:2",
+            "mapping/pci.cfg map node=m1,path=0000:01:00.0,id=10de:2204,iommugroup=1",
+        ];
+        assert_eq!(changed, wanted);
+        for reason in ["replication jobs", "'sdn/zones.cfg' names 'pve'"] {
+            refuse_bound(&host, &"pve".parse().unwrap()).assert_fails(reason);
+        }
+    }
 
     #[test]
     fn only_lists_of_nodes_are_renamed() {
         for (line, wanted) in [
             ("\tnodes n2,n1\n", "\tnodes n2,m1\n"),
             ("\tnodes n1:2,n11:1", "\tnodes m1:2,n11:1"),
+            ("\tnodes n2; n1 n3\n", "\tnodes n2; m1 n3\n"),
             ("  node n1 \r\n", "  node m1 \r\n"),
             (
                 "\tmap id=n1,node=n1,path=n1\n",
                 "\tmap id=n1,node=m1,path=n1\n",
             ),
         ] {
-            assert_eq!(renamed(line.as_bytes(), "n1", "m1"), wanted.as_bytes());
+            let [text, wanted] = [line, wanted].map(|line| format!("dir: a\n{line}").into_bytes());
+            assert_eq!(renamed(&text, "n1", "m1"), wanted);
         }
         let others = b"dir: n1\n\tserver n1\n\tcomment nodes n1 \xff\nnodes n1\n\tnodes\n";
         assert_eq!(renamed(others, "n1", "m1"), others);

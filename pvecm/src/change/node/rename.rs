@@ -18,7 +18,6 @@ use std::path::{Path, PathBuf};
 use corosync_os::text::ShellCommand;
 
 use super::{Ring, named, references, restart};
-use crate::change::ceph::Fate;
 use crate::change::leftovers::Leftovers;
 use crate::change::proxmox_ve::Firewall;
 use crate::change::rollout::{await_applied, pending};
@@ -89,7 +88,7 @@ impl<'a> Rename<'a> {
         if old == new {
             return Err(CommandError::usage("the two names are the same"));
         }
-        for line in dependents::report(host, &[old.as_str()], &[], Fate::Renamed)? {
+        for line in dependents::of_name(host, old.as_str())? {
             machine.report(&line);
         }
         // No guest starts once the host has another name, so all that can refuse comes first.

@@ -277,10 +277,10 @@ fn standalone_node_is_healthy() {
 
 #[test]
 fn storage_and_version_formats_are_parsed() {
-    let text = "dir: local\n\tpath /var/lib/vz\n\nnfs: nas\n\tserver 10.1.0.5\n\tpath /x\n\nrbd: ceph\n\tmonhost 10.2.0.1 10.2.0.2;10.2.0.3\n\nnfs: named\n\tserver nas.lab\n";
+    let text = &crate::test_support::proxmox_file("tree/storage.cfg");
     let show = |(name, host)| format!("{name} {host}");
     let shown = Vec::from_iter(servers::of_storages(text).into_iter().map(show)).join(", ");
-    shown.assert_is("nas 10.1.0.5, ceph 10.2.0.1, ceph 10.2.0.2, ceph 10.2.0.3, named nas.lab");
+    shown.assert_is("nas 10.1.0.5, archive nas.lab, ceph 10.2.0.1, ceph 10.2.0.2, ceph 10.2.0.3");
     let corosync = "Corosync Cluster Engine, version '3.1.7'\n";
     assert_eq!(version_of(corosync), Some("3.1.7".to_owned()));
     assert_eq!(version_of("pmxcfs 0.1.0\n"), Some("0.1.0".to_owned()));

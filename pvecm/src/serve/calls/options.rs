@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use super::super::answer::ApiError;
 use super::super::params::Params;
 use crate::cluster::datacenter::{Datacenter, NextId};
+use crate::cluster::formats::settings::{self, Line};
 use crate::host::files::{self, PUBLIC};
 use crate::host::lock::ClusterLock;
 use crate::host::{Host, Paths, pve};
@@ -109,6 +110,8 @@ const KEYS: &[(&str, Kind)] = &[
 struct Config {
     description: String,
     values: BTreeMap<String, String>,
+    /// The lines that are neither.
+    ignored: String,
 }
 
 pub fn show(host: &Host, params: Params) -> Result<Value, ApiError> {
@@ -235,13 +238,18 @@ impl Config {
 
     fn parse(text: &str) -> Self {
         let mut config = Self::default();
-        for line in text.lines() {
-            if let Some(comment) = line.strip_prefix('#') {
-                config.description += &percent_decode_str(comment).decode_utf8_lossy();
-                config.description.push('\n');
-            } else if let Some((key, value)) = line.split_once(':') {
-                let key = key.trim().to_owned();
-                config.values.insert(key, value.trim().to_owned());
+        for (line, text) in settings::lines(text) {
+            match line {
+                Line::Description(comment) => {
+                    config.description += &percent_decode_str(comment).decode_utf8_lossy();
+                    config.description.push('\n');
+                }
+                Line::Setting(key, value) => {
+                    config.values.insert(key.to_owned(), value.to_owned());
+                }
+                Line::Comment | Line::Heading | Line::Invalid => {
+                    config.ignored.extend([text, "\n"])
+                }
             }
         }
         config
@@ -277,7 +285,7 @@ impl Config {
             };
             text += &format!("{key}: {value}\n");
         }
-        text
+        text + &self.ignored
     }
 
     fn shown(&self) -> Map<String, Value> {
@@ -338,7 +346,7 @@ fn encode(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::AssertText as _;
+    use crate::test_support::{AssertText as _, proxmox_file};
 
     use proptest::prelude::*;
     use serde_json::json;
@@ -366,6 +374,15 @@ mod tests {
         written.assert_contains("\nother: kept\n");
         written.assert_lacks("crs");
         assert_eq!(Config::default().text(), "\n");
+    }
+
+    #[test]
+    fn saved_file_is_that_of_proxmox_ve() {
+        let saved = proxmox_file("tree/datacenter.cfg");
+        assert_eq!(Config::parse(&saved).text(), saved);
+        let edited = Config::parse(&proxmox_file("edited/datacenter.cfg"));
+        assert_eq!(edited.description, "");
+        edited.text().assert_ends_with("\n  # next-id: lower=900\n");
     }
 
     #[test]

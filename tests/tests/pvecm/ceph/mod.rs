@@ -94,7 +94,7 @@ fn change_address(nodes: &PveLab) {
     let advice = nodes.pvecm(2, command);
     await_monitors(nodes, &["n1", "n2", "n3", "n4"], &[]);
     host.run(advised(&advice, "pveceph mon destroy"));
-    host.run(&advised(&advice, "pveceph mon create").replace("NEW", "10.77.0.22"));
+    host.run(advised(&advice, "pveceph mon create"));
     host.run(
         "echo 1 >/proc/sys/net/ipv4/conf/all/promote_secondaries && ip address del 10.77.0.2/24 dev eth0 && \
          systemctl restart monitor",

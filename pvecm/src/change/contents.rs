@@ -1,0 +1,60 @@
+//! Lists the files in the tree that are somebody else's: those that `pvecm` and the file system do not maintain.
+
+use std::path::{Path, PathBuf};
+
+use pmxcfs::memdb::VIRTUAL_NAMES;
+
+use crate::host::{Paths, files};
+
+/// What `pvecm` and the file system maintain, each also with any extension.
+const MAINTAINED: [&str; 14] = [
+    "authkey.pub",
+    "corosync.conf",
+    "priv/.merged",
+    "priv/authkey",
+    "priv/authorized_keys",
+    "priv/conflicts",
+    "priv/forget",
+    "priv/join-tokens",
+    "priv/known_hosts",
+    "priv/lock",
+    "priv/pve-root-ca",
+    "priv/pve-root-ca-next",
+    "pve-root-ca.pem",
+    "pve-www.key",
+];
+/// The same in the directory of each node.
+const OF_NODE: [&str; 3] = ["pve-ssl", "ssh_known_hosts", "ssh_root_keys"];
+
+/// The paths of those files within the tree, sorted.
+pub(super) fn list(paths: &Paths) -> Vec<PathBuf> {
+    let (mut waiting, mut found) = (vec![PathBuf::new()], Vec::new());
+    while let Some(directory) = waiting.pop() {
+        // Another node may remove anything in the meantime.
+        let names = files::names(&paths.pve(&directory)).unwrap_or_default();
+        let entries = names.iter().map(|name| directory.join(name));
+        for path in entries.filter(|path| !is_maintained(path)) {
+            match paths.pve(&path).symlink_metadata() {
+                Ok(kind) if kind.is_dir() => waiting.push(path),
+                Ok(kind) if kind.is_file() => found.push(path),
+                _ => {}
+            }
+        }
+    }
+    found.sort();
+    found
+}
+
+fn is_maintained(path: &Path) -> bool {
+    let path = path.to_string_lossy();
+    let in_node = path
+        .strip_prefix("nodes/")
+        .and_then(|it| it.split_once('/'));
+    let (name, known) = match in_node {
+        Some((_, name)) => (name, &OF_NODE[..]),
+        None => (&*path, &MAINTAINED[..]),
+    };
+    let mut ends = known.iter().filter_map(|it| name.strip_prefix(it));
+    VIRTUAL_NAMES.contains(&path.as_bytes())
+        || ends.any(|end| end.is_empty() || end.starts_with('.'))
+}
