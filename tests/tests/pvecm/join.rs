@@ -2,8 +2,9 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use tests::expect::assert_contains;
+use tests::expect::{assert_contains, await_true};
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::quorum::QuorumView;
 use tests::lab::services::PveLab;
@@ -93,6 +94,46 @@ fn token_join_never_costs_quorum() {
             the_authority_gets_a_new_key(&nodes);
         }
     }
+}
+
+/// A host as Debian installs it, with files of its own, and with Docker's bridge up before its lease.
+#[test]
+fn plain_host_keeps_its_files_and_its_address() {
+    let nodes = or_skip!(fresh(&[Lite, Lite]));
+    let (host, address) = (nodes.host(2), nodes.host(2).address(0));
+    nodes.pvecm(1, "create lab");
+    nodes.await_online(&[1]).unwrap();
+    serve(&nodes, 1);
+    fs::write(nodes.path(1, "motd"), "cluster").unwrap();
+    host.run(
+        "sed -i 's/^10.77.0.2 /127.0.1.1 /' /etc/hosts && ip link set eth1 down && pvecm updatecerts && \
+         cd /etc/pve && mkdir 'my app' && echo own | tee 'my app/a.conf' motd priv/secret",
+    );
+    let add = format!("add {}", with_token(&nodes, 1, 2));
+    let named = "':\n  motd\n  my app/a.conf\n  priv/secret\nafter the join";
+    assert_contains(&nodes.pvecm(2, &format!("{add} --dry-run")), named);
+    let said = nodes.pvecm(2, &add);
+    for command in said.lines().filter(|it| it.starts_with("  pmxcfs replace")) {
+        host.run(&format!("{command} --yes"));
+    }
+    let files = "cd /etc/pve && cat 'my app/a.conf' priv/secret motd";
+    assert_eq!(nodes.host(1).run(files), "own\nown\ncluster", "{said}");
+    let cat = said.split('\'').find(|it| it.starts_with("pmxcfs cat"));
+    assert_eq!(host.run(&cat.unwrap().replace("PATH", "motd")), "own\n");
+
+    host.run(&format!(
+        "systemctl stop pve-cluster corosync && ip address del {address}/24 dev eth0 && \
+         ip address add 172.17.0.1/16 dev eth0 && systemctl start pve-cluster && \
+         ip address add {address}/24 dev eth0 && systemctl restart corosync"
+    ));
+    nodes.await_online(&[1, 2]).unwrap();
+    await_true(
+        Duration::from_secs(60),
+        "its own view of the members",
+        || host.run("cat /etc/pve/.members").matches("\"ip\"").count() == 2,
+    );
+    let members = host.run("cat /etc/pve/.members");
+    assert_contains(&members, &format!("\"ip\": \"{address}\""));
 }
 
 /// For a join token, a member only removes a node that is offline, and needs quorum for that.

@@ -6,6 +6,7 @@
 //! | `swapped` | detection of swapped links |
 //! | [`steps`] | the changes in order, and their rollback |
 //! | [`guests`] | import of this node's guests |
+//! | `own_files` | the list of its other files, which the cluster's replace |
 //! | [`unfinished`] | interrupted joins that the cluster still knows of |
 //! | [`member`] | the member's part: nodes on probation |
 //!
@@ -26,6 +27,7 @@
 pub mod checks;
 pub mod faults;
 pub mod guests;
+mod own_files;
 pub mod steps;
 mod swapped;
 #[cfg(test)]
@@ -46,6 +48,7 @@ use crate::host::remote::peer::{Facts, Peer, Request};
 use crate::host::system::Machine;
 use crate::host::{Host, clusterconf, services};
 use guests::Guest;
+use own_files::OwnFiles;
 
 /// A planned join.
 #[derive(Clone, Debug)]
@@ -225,6 +228,10 @@ pub(crate) fn leave_and_join(
 
 /// Prints the planned steps.
 fn print_plan(host: &Host, plan: &Plan, facts: &Facts, peer: &mut dyn Peer, machine: &dyn Machine) {
+    let own = OwnFiles::read(&host.paths, plan.import.as_deref().unwrap_or_default());
+    for line in own.warning(&host.paths) {
+        machine.report(&line);
+    }
     let join = steps::Join::new(host, plan, facts, peer, machine);
     let steps = step::plan(&join).into_iter();
     for step in steps.chain([format!(

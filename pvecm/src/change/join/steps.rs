@@ -10,6 +10,7 @@ use std::time::Duration;
 use corosync_os::text::ShellCommand;
 
 use super::guests::{self, Guest};
+use super::own_files::OwnFiles;
 use super::{Plan, member, unfinished};
 use crate::change::step::{Change, FailedChange, Node, Step, run_with};
 use crate::change::{ha, proxmox_ve, qdevice};
@@ -81,6 +82,10 @@ pub(super) struct Join<'a> {
     admitted: Option<(Admitted, ClusterConf)>,
     /// Guests to import, read after nothing can change them any more.
     guests: Option<Vec<Guest>>,
+    /// Its other files, read at the same time.
+    own_files: OwnFiles,
+    /// The backup of the old database.
+    backup: Option<PathBuf>,
     /// Imported files of guests.
     imported: Vec<PathBuf>,
     /// Imported files that could not be removed again.
@@ -104,7 +109,15 @@ pub fn run(
     let told = |_: &CommandError| machine.report("the join failed; rolling back the changes");
     let command = ShellCommand::new("pvecm add").arg(join.peer.name());
     let ended = run_with(join.node, command.as_str(), &mut join, None, told);
-    ended.map_err(|undone| join.explain(undone))
+    ended.map_err(|undone| join.explain(undone))?;
+    let advice = join
+        .backup
+        .map(|it| join.own_files.advice(&host.paths, &it));
+    advice
+        .iter()
+        .flatten()
+        .for_each(|line| machine.report(line));
+    Ok(())
 }
 
 impl<'a> Change<'a> for Join<'a> {
@@ -199,6 +212,8 @@ impl<'a> Join<'a> {
             has_leftover: false,
             admitted: None,
             guests: plan.import.clone(),
+            own_files: OwnFiles::default(),
+            backup: None,
             imported: Vec::new(),
             left: Vec::new(),
             withdrawn: None,
@@ -290,6 +305,10 @@ impl Join<'_> {
         if let Some(seen) = self.guests.take() {
             self.guests = Some(guests::again(host, &seen)?);
         }
+        self.own_files = OwnFiles::read(&host.paths, self.guests.as_deref().unwrap_or_default());
+        for line in self.own_files.warning(&host.paths) {
+            machine.report(&line);
+        }
         machine.report("stopping pve-cluster service");
         self.node.stop_cluster(transaction)
     }
@@ -317,6 +336,7 @@ impl Join<'_> {
         machine.report(&format!("backup old database to '{}'", copy.display()));
         database::make_directory(&directory, transaction)?;
         transaction.save(&copy)?;
+        self.backup = Some(copy.clone());
         let error = match database::dump(&current, &copy, &journal::directory(&host.paths)) {
             Ok(()) => return Ok(()),
             Err(error) => error,
@@ -333,6 +353,7 @@ impl Join<'_> {
             whole.display()
         ));
         transaction.save(&whole)?;
+        self.backup = Some(whole.clone());
         fs::hard_link(&current, &whole).map_err(|error| failed("keep", &whole, &error))
     }
 

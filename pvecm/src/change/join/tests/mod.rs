@@ -6,6 +6,7 @@ mod checks;
 mod import;
 
 mod member;
+mod own_files;
 mod ssh;
 mod steps;
 

@@ -48,7 +48,7 @@ const OBSERVED: [&str; 7] = [
     "virtual-guest",
 ];
 /// Initial content of the backup schedule.
-const SCHEDULE: &str = "# cluster wide vzdump cron schedule\n\
+pub(crate) const SCHEDULE: &str = "# cluster wide vzdump cron schedule\n\
                         # Automatically generated file - do not edit\n\n\
                         PATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";
 

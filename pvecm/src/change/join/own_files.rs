@@ -1,0 +1,123 @@
+//! Names the files that a joining node has in its own tree, which the cluster's replaces.
+//!
+//! Guests are left out: they have [their own check](super::guests), and must not be restored over another guest
+//! with the same VMID.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+
+use corosync_os::text::{ShellCommand, printable};
+use pmxcfs::memdb::GuestPath;
+
+use super::guests::Guest;
+use crate::change::contents;
+use crate::host::keys::updatecerts::SCHEDULE;
+use crate::host::{Paths, files};
+
+/// The most entries of a list.
+const SHOWN_MAX: usize = 20;
+/// The HA services write these again.
+const STATUS: [&str; 3] = ["crm_commands", "lrm_status", "manager_status"];
+
+/// The files by their paths within the tree, each with its content if that is readable.
+#[derive(Debug, Default)]
+pub(super) struct OwnFiles(BTreeMap<PathBuf, Option<Vec<u8>>>);
+
+impl OwnFiles {
+    /// `imported`: the guests whose firewall rules come along.
+    pub(super) fn read(paths: &Paths, imported: &[Guest]) -> Self {
+        let mut own = BTreeMap::new();
+        for path in contents::list(paths) {
+            let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
+            let content = files::read(&paths.pve(&path)).ok().flatten();
+            if GuestPath::parse(path.as_os_str().as_encoded_bytes()).is_none()
+                && !STATUS.contains(&name)
+                && content.as_deref() != Some(SCHEDULE.as_bytes())
+            {
+                own.insert(path, content);
+            }
+        }
+        for guest in imported {
+            own.remove(Path::new(&format!("firewall/{}.fw", guest.id)));
+        }
+        Self(own)
+    }
+
+    /// What to say before the files are replaced.
+    pub(super) fn warning(&self, paths: &Paths) -> Vec<String> {
+        if self.0.is_empty() {
+            return Vec::new();
+        }
+        let heading = format!(
+            "warning: the cluster's files replace those in /etc/pve on this node. These are kept only in a \
+             backup in '{}':",
+            paths.database("backup").display()
+        );
+        let mut lines = list(heading, self.0.keys().map(|path| shown(path)).collect());
+        let restore = "pmxcfs replace --keep-newer BACKUP PATH";
+        lines.push(format!(
+            "after the join, '{restore}' copies a file or directory to the cluster"
+        ));
+        lines
+    }
+
+    /// What to say once the tree is the cluster's.
+    pub(super) fn advice(&self, paths: &Paths, backup: &Path) -> Vec<String> {
+        let (mut missing, mut different) = (Vec::new(), Vec::new());
+        for (path, content) in &self.0 {
+            // Another node's directory may have guests, so files in it are restored one by one.
+            let levels = if path.starts_with("nodes") {
+                1
+            } else {
+                usize::MAX
+            };
+            let lacking = path.ancestors().take(levels);
+            match lacking.take_while(|it| !paths.pve(it).exists()).last() {
+                Some(place) => missing.push(place),
+                None if files::read(&paths.pve(path)).ok().flatten() == *content => {}
+                None => different.push(shown(path)),
+            }
+        }
+        missing.dedup();
+        let restore = |place| {
+            let command = ShellCommand::new("pmxcfs replace --keep-newer").arg(backup);
+            command.arg(paths.pve(place)).as_str().to_owned()
+        };
+        let is_cut = missing.len().max(different.len()) > SHOWN_MAX;
+        let heading = "the cluster lacks files that this node had; to copy them to all nodes, run:";
+        let mut lines = list(
+            heading.to_owned(),
+            missing.into_iter().map(restore).collect(),
+        );
+        let of_backup = |command| ShellCommand::new(command).arg(backup);
+        let heading = format!(
+            "the cluster has other versions of these files; {} prints the one that this node had:",
+            of_backup("pmxcfs cat --database").words("PATH")
+        );
+        lines.extend(list(heading, different));
+        if is_cut {
+            let all = of_backup("pmxcfs ls -r --database");
+            lines.push(format!("{all} lists all files that this node had"));
+        }
+        lines
+    }
+}
+
+fn shown(path: &Path) -> String {
+    printable(&path.to_string_lossy()).into_owned()
+}
+
+/// A heading and the first entries; nothing if there are none.
+fn list(heading: String, entries: Vec<String>) -> Vec<String> {
+    let more = entries.len().saturating_sub(SHOWN_MAX);
+    let mut lines = Vec::from_iter((!entries.is_empty()).then_some(heading));
+    lines.extend(
+        entries
+            .into_iter()
+            .take(SHOWN_MAX)
+            .map(|it| format!("  {it}")),
+    );
+    lines.extend((more > 0).then(|| format!("  and {more} more")));
+    lines
+}
