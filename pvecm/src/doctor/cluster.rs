@@ -8,7 +8,7 @@ use corosync_os::text::ShellCommand;
 use super::facts::{Facts, Messaging};
 use super::{Check, Finding, Level};
 use crate::cluster::value::listed;
-use crate::host::corosync::state::summary::{self, DOWNS_MANY, LATENCY_BAD_MS, LATENCY_WARN_MS};
+use crate::host::corosync::state::summary::{self, LATENCY_BAD_MS, LATENCY_WARN_MS, LinkFault};
 use crate::host::corosync::state::{display_name, revival};
 use crate::host::marks::Mark;
 
@@ -223,19 +223,7 @@ pub(super) fn has_knet(facts: &Facts) -> bool {
 fn link_trouble(subject: &str, number: u8, link: &Link, links: usize) -> Option<Finding> {
     let check = Check::new("links", subject);
     let Link { from, to, .. } = link;
-    if !link.up {
-        let what = format!("link {number} from {from} to {to} is down");
-        let remedy = format!(
-            "check cables, switch and firewall between {from} and {to}: {}",
-            ShellCommand::new("ping").arg(to)
-        );
-        return Some(check.fail(what, remedy));
-    }
-    if let Some(percent) = link.loss_percent {
-        let what = format!("link {number} from {from} to {to} loses {percent} % of its pings");
-        let remedy = format!("check cables and switch ports between {from} and {to}");
-        return Some(check.warn(what, remedy));
-    }
+    let cables = format!("check cables and switch ports between {from} and {to}");
     let remedy = match links {
         1 => "keep other traffic (storage, migration, backups) off this network",
         _ => {
@@ -246,17 +234,25 @@ fn link_trouble(subject: &str, number: u8, link: &Link, links: usize) -> Option<
     let slow = |ms: f64, limit: f64| {
         format!("link {number} has a latency of {ms:.1} ms, the limit is {limit} ms")
     };
-    match link.latency_ms {
-        Some(ms) if ms >= LATENCY_BAD_MS => Some(check.fail(slow(ms, LATENCY_BAD_MS), remedy)),
-        Some(ms) if ms >= LATENCY_WARN_MS => Some(check.warn(slow(ms, LATENCY_WARN_MS), remedy)),
-        _ => {
-            let downs = link.downs.filter(|downs| *downs >= DOWNS_MANY)?;
-            let what =
-                format!("link {number} went down {downs} times while the node stayed in the ring");
-            let remedy = format!("check cables and switch ports between {from} and {to}");
-            Some(check.warn(what, remedy))
-        }
-    }
+    Some(match LinkFault::find(link)? {
+        LinkFault::Down => check.fail(
+            format!("link {number} from {from} to {to} is down"),
+            format!(
+                "check cables, switch and firewall between {from} and {to}: {}",
+                ShellCommand::new("ping").arg(to)
+            ),
+        ),
+        LinkFault::Lossy(percent) => check.warn(
+            format!("link {number} from {from} to {to} loses {percent} % of its pings"),
+            cables,
+        ),
+        LinkFault::Slow(ms) if ms >= LATENCY_BAD_MS => check.fail(slow(ms, LATENCY_BAD_MS), remedy),
+        LinkFault::Slow(ms) => check.warn(slow(ms, LATENCY_WARN_MS), remedy),
+        LinkFault::Flapping(downs) => check.warn(
+            format!("link {number} went down {downs} times while the node stayed in the ring"),
+            cables,
+        ),
+    })
 }
 
 /// Checks the packet sizes.

@@ -10,7 +10,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::error::CommandResult;
 use crate::host::Host;
 use crate::host::corosync::addresses::{self, End};
-use crate::host::corosync::state::{self, summary::LATENCY_WARN_MS};
+use crate::host::corosync::state::{self, summary::LinkFault};
 use crate::host::terminal::output::{Format, notice, show_as_is, show_coloured};
 
 const RESOLVER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -68,13 +68,13 @@ fn rows(conf: &ClusterConf, own: &str, ends: Vec<End<'_>>) -> Vec<Row> {
     } in ends
     {
         let latency_ms = seen.filter(|it| it.up).and_then(|it| it.latency_ms);
-        let state = match seen {
+        let state = match seen.map(LinkFault::find) {
             _ if node == own => "local",
             None => "unknown",
-            Some(it) if !it.up => "down",
-            Some(it) if it.loss_percent.is_some() => "lossy",
-            Some(_) if latency_ms.is_some_and(|ms| ms >= LATENCY_WARN_MS) => "slow",
-            Some(_) => "up",
+            Some(Some(LinkFault::Down)) => "down",
+            Some(Some(LinkFault::Lossy(_))) => "lossy",
+            Some(Some(LinkFault::Slow(_))) => "slow",
+            Some(Some(LinkFault::Flapping(_)) | None) => "up",
         };
         rows.push(Row {
             link,

@@ -118,42 +118,49 @@ fn is_waiting(state: &State) -> bool {
     state.votes.flags & flags::WAIT_FOR_ALL != 0
 }
 
+/// What is wrong with a link.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum LinkFault {
+    Down,
+    /// It loses this percentage of its pings.
+    Lossy(u64),
+    /// Its latency in milliseconds.
+    Slow(f64),
+    /// It went down this often while the node stayed in the ring.
+    Flapping(u64),
+}
+
+impl LinkFault {
+    /// The worst fault of a link, if it has any.
+    pub(crate) fn find(link: &Link) -> Option<Self> {
+        let latency = link.latency_ms.filter(|ms| *ms >= LATENCY_WARN_MS);
+        let downs = link.downs.filter(|downs| *downs >= DOWNS_MANY);
+        (!link.up)
+            .then_some(Self::Down)
+            .or(link.loss_percent.map(Self::Lossy))
+            .or(latency.map(Self::Slow))
+            .or(downs.map(Self::Flapping))
+    }
+}
+
 /// The problem of a link, if there is one.
 pub(crate) fn link_problem(node: &Node, number: u8, link: &Link) -> Option<String> {
-    let to = display_name(node);
-    if !link.up {
-        let others = node.links.values().any(|link| link.up);
-        let rest = if others {
-            "; another link to it works"
-        } else if node.links.len() > 1 {
-            "; no link to it works"
-        } else {
-            ""
-        };
-        return Some(format!(
-            "link {number} to {to} at {} is down{rest}",
-            link.to
-        ));
-    }
-    if let Some(percent) = link.loss_percent {
-        return Some(format!(
-            "link {number} to {to} at {} loses {percent} % of its pings",
-            link.to
-        ));
-    }
-    let Some(latency) = link.latency_ms.filter(|ms| *ms >= LATENCY_WARN_MS) else {
-        let downs = link.downs.filter(|downs| *downs >= DOWNS_MANY)?;
-        return Some(format!(
-            "link {number} to {to} at {} went down {downs} times while the node stayed in the ring: check cables \
-             and switch ports",
-            link.to
-        ));
+    let what = match LinkFault::find(link)? {
+        LinkFault::Down if node.links.values().any(|link| link.up) => {
+            "is down; another link to it works".to_owned()
+        }
+        LinkFault::Down if node.links.len() > 1 => "is down; no link to it works".to_owned(),
+        LinkFault::Down => "is down".to_owned(),
+        LinkFault::Lossy(percent) => format!("loses {percent} % of its pings"),
+        LinkFault::Slow(ms) => {
+            format!("has a latency of {ms:.1} ms; a cluster needs less than {LATENCY_WARN_MS} ms")
+        }
+        LinkFault::Flapping(downs) => format!(
+            "went down {downs} times while the node stayed in the ring: check cables and switch ports"
+        ),
     };
-    Some(format!(
-        "link {number} to {to} at {} has a latency of {latency:.1} ms; a cluster needs less than \
-         {LATENCY_WARN_MS} ms",
-        link.to
-    ))
+    let to = display_name(node);
+    Some(format!("link {number} to {to} at {} {what}", link.to))
 }
 
 /// Whether this node was removed from the cluster while it was running.
