@@ -1,7 +1,7 @@
 //! HTTPS client for the API of another node, with limits on the size and time of responses.
 //!
-//! Each call uses its own connection. Invariant: nothing is sent before the certificate was
-//! verified.
+//! Each call uses its own connection. Invariant: nothing but the request for the first page is sent before the
+//! certificate was verified.
 
 use std::cell::Cell;
 use std::fmt;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Bytes;
 use hyper::ext::ReasonPhrase;
-use hyper::{Method, Request};
+use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use openssl::ssl::{SslConnector, SslMethod, SslRef, SslVerifyMode, SslVersion};
 use openssl::x509::X509VerifyResult;
@@ -27,6 +27,7 @@ use crate::error::CommandError;
 use crate::host::keys::cert::fingerprint_of;
 use crate::host::terminal::output::waiting;
 use crate::host::terminal::secret::Secret;
+use crate::host::unix_time;
 
 /// Time limit for the connection, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,6 +96,16 @@ pub struct Reply {
     pub date: Option<String>,
     /// The body.
     pub body: Value,
+}
+
+/// What a server shows to anybody.
+#[derive(Debug)]
+pub(crate) struct Greeting {
+    pub(crate) fingerprint: Fingerprint,
+    /// The `Date` header, if there was a response.
+    pub(crate) date: Option<String>,
+    /// The time here, since 1970, halfway between request and response.
+    pub(crate) time: Duration,
 }
 
 /// Why there is no response.
@@ -190,9 +201,29 @@ impl<'a> Client<'a> {
     pub fn call(&self, trust: Trust, call: &Call<'_>) -> Result<Reply, CallError> {
         let _waiting = waiting(&format!("a response from '{}'", self.target.host));
         let stream = self.connect(trust)?;
-        let request = request(&self.target, call)?;
-        self.wait(ANSWER_TIMEOUT, Box::pin(exchange(stream, request)), || {
-            CallError::Late
+        let request = request(&self.target, "/api2/json", call)?;
+        let exchange = Box::pin(exchange(stream, request));
+        reply(&self.wait(ANSWER_TIMEOUT, exchange, || CallError::Late)?)
+    }
+
+    /// Requests the first page, without credentials and from whoever answers. `timeout` limits the connection,
+    /// and then the response.
+    pub(crate) fn greeting(&self, timeout: Duration) -> Result<Greeting, CallError> {
+        let stream = self.connect_unverified(timeout)?;
+        let fingerprint = fingerprint(stream.ssl())?;
+        let call = Call {
+            method: Method::GET,
+            path: "/",
+            headers: &[],
+            form: &[],
+        };
+        let exchange = Box::pin(exchange(stream, request(&self.target, "", &call)?));
+        let sent = unix_time();
+        let response = self.wait(timeout, exchange, || CallError::Late).ok();
+        Ok(Greeting {
+            fingerprint,
+            date: response.as_ref().and_then(date),
+            time: (sent + unix_time()) / 2,
         })
     }
 
@@ -207,25 +238,28 @@ impl<'a> Client<'a> {
 
     /// The fingerprint of the server's certificate, which is not verified.
     pub(crate) fn certificate(&self) -> Result<Fingerprint, CallError> {
-        // No certificate has this fingerprint, so the error names the one that the server has.
-        match self.verify_certificate(Trust::Pinned(Fingerprint::new([0; 32]))) {
-            Err(CallError::Untrusted(found)) => Ok(found),
-            other => Err(other.err().unwrap_or(CallError::Late)),
-        }
+        let _waiting = waiting(&format!("a response from '{}'", self.target.host));
+        fingerprint(self.connect_unverified(CONNECT_TIMEOUT)?.ssl())
     }
 
     fn connect(&self, trust: Trust) -> Result<SslStream<TcpStream>, CallError> {
+        let stream = self.connect_unverified(CONNECT_TIMEOUT)?;
+        check(stream.ssl(), trust)?;
+        Ok(stream)
+    }
+
+    fn connect_unverified(&self, timeout: Duration) -> Result<SslStream<TcpStream>, CallError> {
         let Target { host, port } = &self.target;
         let found = (host.as_str(), *port).to_socket_addrs();
         let found = found.map_err(|error| {
             CallError::Unreachable(format!("its name does not resolve: {error}"))
         })?;
         let addresses: Vec<SocketAddr> = found.collect();
-        let connect = connect(&self.target, &addresses, trust);
-        self.wait(CONNECT_TIMEOUT, Box::pin(connect), || {
+        let connect = connect(&self.target, &addresses);
+        self.wait(timeout, Box::pin(connect), || {
             CallError::Unreachable(format!(
                 "no connection within {} seconds",
-                CONNECT_TIMEOUT.as_secs()
+                timeout.as_secs()
             ))
         })
     }
@@ -257,7 +291,6 @@ impl<'a> Client<'a> {
 async fn connect(
     target: &Target,
     addresses: &[SocketAddr],
-    trust: Trust,
 ) -> Result<SslStream<TcpStream>, CallError> {
     let stream = TcpStream::connect(addresses).await;
     let stream = stream.map_err(|error| CallError::Unreachable(error.to_string()))?;
@@ -278,16 +311,19 @@ async fn connect(
         .connect()
         .await
         .map_err(|error| broken(&error))?;
-    check(stream.ssl(), trust)?;
     Ok(stream)
+}
+
+fn fingerprint(ssl: &SslRef) -> Result<Fingerprint, CallError> {
+    let found = ssl
+        .peer_certificate()
+        .and_then(|certificate| fingerprint_of(&certificate).ok());
+    found.ok_or_else(|| CallError::Broken("no certificate".to_owned()))
 }
 
 /// Verifies the certificate of the other side.
 fn check(ssl: &SslRef, trust: Trust) -> Result<(), CallError> {
-    let found = ssl
-        .peer_certificate()
-        .and_then(|certificate| fingerprint_of(&certificate).ok());
-    let found = found.ok_or_else(|| CallError::Broken("no certificate".to_owned()))?;
+    let found = fingerprint(ssl)?;
     let is_right = match trust {
         Trust::Pinned(wanted) => wanted == found,
         Trust::System => ssl.verify_result() == X509VerifyResult::OK,
@@ -299,7 +335,11 @@ fn check(ssl: &SslRef, trust: Trust) -> Result<(), CallError> {
     }
 }
 
-fn request(target: &Target, call: &Call<'_>) -> Result<Request<Full<Bytes>>, CallError> {
+fn request(
+    target: &Target,
+    root: &str,
+    call: &Call<'_>,
+) -> Result<Request<Full<Bytes>>, CallError> {
     let host = if target.host.contains(':') {
         format!("[{}]", target.host)
     } else {
@@ -307,7 +347,7 @@ fn request(target: &Target, call: &Call<'_>) -> Result<Request<Full<Bytes>>, Cal
     };
     let mut request = Request::builder()
         .method(call.method.clone())
-        .uri(format!("/api2/json{}", call.path))
+        .uri(format!("{root}{}", call.path))
         .header("Host", format!("{host}:{}", target.port))
         .header("User-Agent", concat!("pvecm/", env!("CARGO_PKG_VERSION")))
         .header("Connection", "close");
@@ -325,7 +365,7 @@ fn request(target: &Target, call: &Call<'_>) -> Result<Request<Full<Bytes>>, Cal
 async fn exchange(
     stream: SslStream<TcpStream>,
     request: Request<Full<Bytes>>,
-) -> Result<Reply, CallError> {
+) -> Result<Response<Bytes>, CallError> {
     let broken = |error: &dyn fmt::Display| CallError::Broken(error.to_string());
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = handshake.map_err(|error| broken(&error))?;
@@ -335,16 +375,7 @@ async fn exchange(
         let (head, body) = response.into_parts();
         let body = Limited::new(body, ANSWER_MAX).collect().await;
         let body = body.map_err(|error| broken(&error))?.to_bytes();
-        let words = head.extensions.get::<ReasonPhrase>();
-        let words = words.map(|words| String::from_utf8_lossy(words.as_bytes()).into_owned());
-        let usual = head.status.canonical_reason().unwrap_or_default();
-        let date = head.headers.get("date").and_then(|date| date.to_str().ok());
-        Ok(Reply {
-            status: head.status.as_u16(),
-            reason: words.unwrap_or_else(|| usual.to_owned()),
-            date: date.map(str::to_owned),
-            body: content(head.status.is_success(), &body)?,
-        })
+        Ok(Response::from_parts(head, body))
     };
     // The connection must be polled for the exchange to make progress; only the result of the
     // exchange counts.
@@ -356,6 +387,25 @@ async fn exchange(
         _ = &mut connection => {}
     }
     exchange.await
+}
+
+fn reply(response: &Response<Bytes>) -> Result<Reply, CallError> {
+    let (status, words) = (
+        response.status(),
+        response.extensions().get::<ReasonPhrase>(),
+    );
+    let words = words.map(|words| String::from_utf8_lossy(words.as_bytes()).into_owned());
+    let usual = status.canonical_reason().unwrap_or_default();
+    Ok(Reply {
+        status: status.as_u16(),
+        reason: words.unwrap_or_else(|| usual.to_owned()),
+        date: date(response),
+        body: content(status.is_success(), response.body())?,
+    })
+}
+
+fn date(response: &Response<Bytes>) -> Option<String> {
+    Some(response.headers().get("date")?.to_str().ok()?.to_owned())
 }
 
 /// Error responses may contain anything; successful ones must be JSON.
