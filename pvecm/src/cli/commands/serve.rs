@@ -21,7 +21,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::command::program;
 use crate::host::keys::cert;
-use crate::host::keys::updatecerts::{self, UpdateOptions};
+use crate::host::keys::updatecerts::{self, Stop, UpdateOptions};
 use crate::host::pve::{self, State};
 use crate::host::remote::info::Admitted;
 use crate::host::system::ThisMachine;
@@ -38,8 +38,10 @@ pub fn run(host: &Host, args: &Serve) -> CommandResult {
     if !host.has_proxmox_ve()
         && cert::fingerprint(host, host.name.as_str()).is_err()
         && pve::state(&host.paths) == State::ReadOnly
+        && let Err(Stop::Late(failure) | Stop::Failed(failure)) =
+            updatecerts::update_node(host, UpdateOptions::default())
     {
-        drop(updatecerts::update_node(host, UpdateOptions::default()));
+        tracing::warn!("cannot create the first certificate of this node: {failure}");
     }
     // This path works even after an upgrade has replaced the file.
     let program = PathBuf::from(format!("/proc/{}/exe", std::process::id()));
