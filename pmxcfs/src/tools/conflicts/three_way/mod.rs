@@ -33,12 +33,12 @@ pub(super) fn merge(path: &[u8], texts: [&[u8]; 3]) -> Result<Vec<u8>> {
                 ours,
             )
         }
+        None if texts.into_iter().any(has_mixed_ends) => {
+            return lines::merge(texts, |line| line).context(SAME_LINES);
+        }
         // Other line ends may matter to the program that reads it, so they are one edit of the whole file.
         None => {
-            let texts = texts.map(|text| match has_crlf(text) {
-                true => with_ends(text, b"\r\n", b"\n"),
-                false => text.to_vec(),
-            });
+            let texts = texts.map(|text| with_ends(text, b"\r\n", b"\n"));
             let merged = lines::merge(texts.each_ref().map(Vec::as_slice), |line| line);
             (
                 merged.context(SAME_LINES)?,
@@ -47,7 +47,7 @@ pub(super) fn merge(path: &[u8], texts: [&[u8]; 3]) -> Result<Vec<u8>> {
         }
     };
     Ok(match has_crlf {
-        true => with_ends(&with_ends(&merged, b"\r\n", b"\n"), b"\n", b"\r\n"),
+        true => with_ends(&merged, b"\n", b"\r\n"),
         false => merged,
     })
 }
@@ -70,6 +70,10 @@ fn merge_known(syntax: Syntax, texts: [&[u8]; 3]) -> Result<Vec<u8>> {
 fn has_crlf(text: &[u8]) -> bool {
     let mut ended = lines::split(text).filter(|line| line.ends_with(b"\n"));
     text.contains(&b'\n') && ended.all(|line| line.ends_with(b"\r\n"))
+}
+
+fn has_mixed_ends(text: &[u8]) -> bool {
+    !has_crlf(text) && lines::split(text).any(|line| line.ends_with(b"\r\n"))
 }
 
 fn with_ends(text: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {

@@ -151,6 +151,8 @@ fn line_ends_and_trailing_blanks_are_no_edit() {
     assert_eq!(merged("f", texts).unwrap(), "A\nb\nC\n");
     let texts = ["a\nb\nc\n", "A\r\nb\r\nc\r\n", "a\nb\nC\n"];
     assert_eq!(merged("f", texts).unwrap(), "A\r\nb\r\nC\r\n");
+    let texts = ["a\r\nb\r\n", "a\r\nb\r\nc\n", "A\r\nb\r\n"];
+    assert_eq!(merged("f", texts).unwrap(), "A\r\nb\r\nc\n");
 }
 
 #[test]
