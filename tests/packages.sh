@@ -10,8 +10,8 @@
 #                   corosync-lite on one host), 'page' (all commands of docs/first-cluster.md),
 #                   'proxmox' (all commands of docs/proxmox.md, with stand-ins for the packages of Proxmox
 #                   VE), 'access' (SSH logins from the released version to the purge), 'guest' (what
-#                   changes on a host, and what a purge leaves), 'demo' (the demo, then the installation)
-#                   or 'plain' (installation without packages)
+#                   changes on a host, and what a purge leaves), 'demo' (the demo, then the installation),
+#                   'watchdog' (paused and deadlocked daemons) or 'plain' (installation without packages)
 #   --shell         open a shell on the first host at the end
 #
 # PACKAGES_DIR     directory of the hosts and of the Debian base systems, which are kept for the next
@@ -36,7 +36,7 @@ usage() {
     exit 64
 }
 
-build=1 debug="" shell="" release=bookworm parts="cluster beside page proxmox access guest demo plain"
+build=1 debug="" shell="" release=bookworm parts="cluster beside page proxmox access guest demo watchdog plain"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--no-build "*) build="" ;;

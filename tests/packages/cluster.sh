@@ -87,19 +87,6 @@ for unit in pvecm-ssh-keys pvecm-serve; do
     check "doctor notices that $unit is stopped" n1 "systemctl stop $unit && \
         pvecm doctor | grep '^warn *services *$unit.service: it is not running' && systemctl start $unit"
 done
-log "frozen daemons are restarted"
-for unit in corosync-lite pve-cluster; do
-    main_pid="systemctl show --property=MainPID --value $unit"
-    check "$unit is frozen" n1 "$main_pid >/tmp/pid && kill -STOP \"\$(cat /tmp/pid)\""
-    begin=$(date +%s)
-    if [ $unit = corosync-lite ]; then
-        check "doctor says that it hangs" n1 'pvecm doctor >/tmp/said; grep "^FAIL *quorum .*hangs" /tmp/said'
-    fi
-    await 120 "$unit is running again" n1 "systemctl is-active $unit && ! $main_pid | grep -q -x -f /tmp/pid"
-    check "its watchdog has restarted it, within $(($(date +%s) - begin)) s" n1 \
-        "journalctl --unit $unit | grep 'Watchdog timeout'"
-    await 30 "quorum" n1 "$mounted && $quorate"
-done
 check "n1 writes" n1 'echo again >/etc/pve/y'
 await 10 "n2 has it" n2 'test "$(cat /etc/pve/y)" = again'
 

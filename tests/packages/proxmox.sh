@@ -213,10 +213,10 @@ await 120 "quorum with the new file" n1 "$quorate && grep 'config_version: 99' /
 check "it runs corosync-lite after the reboot" n1 'pgrep -x corosync-lite && ! pgrep -x corosync'
 check "its service has fetched that" n1 'journalctl -u pvecm-rs-catch-up | grep "take from .n2."'
 
-log "a frozen daemon is restarted"
+log "a daemon that aborts is restarted"
 main_pid="systemctl show --property=MainPID --value pve-cluster"
-check "systemd watches it" n1 'systemctl show --property=WatchdogUSec pve-cluster | grep =20s'
-check "it is frozen" n1 "$main_pid >/tmp/pid && kill -STOP \"\$(cat /tmp/pid)\""
+check "systemd has no watchdog for it" n1 'systemctl show --property=WatchdogUSec pve-cluster | grep -x WatchdogUSec=0'
+check "it aborts" n1 "$main_pid >/tmp/pid && kill -ABRT \"\$(cat /tmp/pid)\""
 await 120 "it runs again" n1 "systemctl is-active pve-cluster && ! $main_pid | grep -q -x -f /tmp/pid"
 await 60 "quorum" n1 "$mounted && $quorate"
 await 60 "quorum" n2 "$quorate"

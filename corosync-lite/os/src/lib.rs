@@ -12,3 +12,5 @@ pub mod net;
 mod sys;
 pub mod system_log;
 pub mod text;
+#[doc(hidden)]
+pub mod watchdog;

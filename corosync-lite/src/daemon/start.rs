@@ -284,6 +284,7 @@ fn serve(cli: &Cli, start: &Start, log: &Log, mut parent: Parent) -> Result<u8, 
         last_names: start.last_names.clone(),
     });
     let runtime = runtime.map_err(|error| runtime_failure(&error))?;
+    start_watchdog(log.clone()).map_err(|error| fatal(&error))?;
     let end = runtime.run(|| {
         if let Err(error) = parent.ready() {
             tracing::warn!(target: "MAIN", "cannot detach from the terminal: {error}");
@@ -390,6 +391,15 @@ fn runtime_failure(error: &RuntimeError) -> Failure {
         RuntimeError::System { .. } => code::FATAL,
     };
     Failure::new(code, error)
+}
+
+fn start_watchdog(log: Log) -> std::io::Result<()> {
+    // systemd's own watchdog would also end a daemon that is merely paused.
+    notify(sd_notify::NotifyState::WatchdogUsec(0));
+    corosync_os::watchdog::start(move |text| {
+        tracing::error!(target: "MAIN", "{text}");
+        log.finish();
+    })
 }
 
 fn notify(state: sd_notify::NotifyState<'_>) {

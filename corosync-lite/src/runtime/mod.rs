@@ -13,7 +13,6 @@
 //! | `state` | storing ring numbers, votes and names outside the loop |
 //! | `sys` | waiting for descriptors, and the scheduling of threads: the only `unsafe` code |
 //! | `waiter` | the descriptors to wait for |
-//! | `watchdog` | signs of life for systemd |
 //! | `log_text` | log lines |
 //!
 //! Each iteration of the loop processes a limited amount of input of each kind and then executes
@@ -36,7 +35,6 @@ mod signals;
 mod state;
 mod sys;
 mod waiter;
-mod watchdog;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -62,7 +60,6 @@ use outbox::Outbox;
 use reload::{Outcome, Reloads};
 pub use signals::Signals;
 use waiter::{Ready, Waiter};
-use watchdog::Watchdog;
 
 #[doc(hidden)]
 pub use crate::released::in_runtime::*;
@@ -133,7 +130,6 @@ pub struct Runtime {
     store: StateWriter,
     clients: Clients,
     waiter: Waiter,
-    watchdog: Option<Watchdog>,
     sockets: Sockets,
     outbox: Outbox,
     watch: Option<AddressWatch>,
@@ -192,7 +188,6 @@ impl Runtime {
             store: StateWriter::start(parts.store).map_err(system("cannot start a thread"))?,
             clients,
             waiter,
-            watchdog: Watchdog::start(clock::now()).map_err(system("cannot start a thread"))?,
             outbox: Outbox::default(),
             watch: watch.ok(),
             signals: parts.signals,
@@ -243,9 +238,7 @@ impl Runtime {
             let now = clock::now();
             self.report_pause(deadline, now);
             self.turn(now)?;
-            if let Some(watchdog) = &mut self.watchdog {
-                watchdog.feed(now, &self.node.config().totem.timers);
-            }
+            corosync_os::watchdog::turn();
         }
     }
 
@@ -502,7 +495,6 @@ impl Runtime {
             self.clients.poll_timeout(),
             self.bind_at,
             self.lookups.next(),
-            self.watchdog.as_ref().map(Watchdog::due),
         ];
         others
             .into_iter()

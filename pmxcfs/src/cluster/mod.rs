@@ -30,11 +30,7 @@ mod workers;
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::{
-        Arc, Condvar, Mutex, MutexGuard, OnceLock, RwLock, Weak,
-        atomic::{AtomicBool, Ordering},
-        mpsc,
-    },
+    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, RwLock, Weak, mpsc},
     thread::JoinHandle,
 };
 
@@ -74,7 +70,7 @@ pub struct ClusterOptions {
     pub node_name: String,
     /// The configuration file that Corosync reads.
     pub host_conf: PathBuf,
-    /// Called every few seconds while messages are handled.
+    /// Called by the cluster thread about once a second, as long as it handles messages.
     pub alive: fn(),
 }
 
@@ -101,9 +97,6 @@ struct Shared {
     /// Those of this node that read `corosync.conf`.
     programs: Mutex<Programs>,
     wake: Arc<EventFd>,
-    /// Set by the cluster thread in each turn of its loop, and at its end.
-    has_turned: AtomicBool,
-    has_left: AtomicBool,
 }
 
 impl Shared {
@@ -167,7 +160,7 @@ impl ClusterDb {
         status: Arc<StatusService>,
         options: ClusterOptions,
     ) -> io::Result<Self> {
-        Self::start_with(tree, storage, status, options, None, false)
+        Self::start_with(tree, storage, status, options, None)
     }
 
     /// The same; what the next daemon must know about this one is kept in `runtime_dir`.
@@ -177,7 +170,6 @@ impl ClusterDb {
         status: Arc<StatusService>,
         options: ClusterOptions,
         runtime_dir: Option<&Path>,
-        follows_killed: bool,
     ) -> io::Result<Self> {
         let opened = runtime_dir.map(|dir| ShownFile::open(&dir.join(SHOWN_FILE), &tree));
         let (shown_file, shown) = opened.transpose()?.unzip();
@@ -191,9 +183,6 @@ impl ClusterDb {
         let (now, seed) = (drive::now(), getrandom::u64().map_err(io::Error::other)?);
         let mut committer = Committer::new(now, &options.node_name, tree.clone(), &rows, seed);
         let shown = shown.inspect(|it| committer.begin_with(it));
-        if follows_killed {
-            committer.follow_killed();
-        }
         if let Some(dir) = runtime_dir {
             committer.set_abandoned(&abandoned_at_boot(dir, &tree));
         }
@@ -220,8 +209,6 @@ impl ClusterDb {
             report: OnceLock::new(),
             programs: Mutex::default(),
             wake,
-            has_turned: AtomicBool::new(false),
-            has_left: AtomicBool::new(false),
         });
         // Before connecting to Corosync: a node that was offline has an outdated file.
         if let Some(content) = conf {
@@ -257,12 +244,6 @@ impl ClusterDb {
     /// Sets the observer of the published trees.
     pub fn observe(&self, observer: Arc<dyn Observer>) {
         self.shared.published.observe(observer);
-    }
-
-    /// Whether the cluster thread has run since the last call, or has finished. Takes no lock.
-    pub(crate) fn has_run(&self) -> bool {
-        self.shared.has_turned.swap(false, Ordering::Relaxed)
-            || self.shared.has_left.load(Ordering::Relaxed)
     }
 
     /// Rejects changes from now on, and answers the waiting callers.

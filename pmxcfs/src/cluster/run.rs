@@ -3,12 +3,11 @@
 use std::{
     collections::VecDeque,
     os::fd::AsFd as _,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use pmxcfs_core::timing::ALIVE;
 
 use super::{
     BEHIND, Core, Shared,
@@ -93,7 +92,6 @@ pub(super) struct Runner<G> {
     start: Option<Start>,
     connect_at: Instant,
     tick_at: Instant,
-    alive_at: Instant,
     reporter: Reporter,
     /// When the file for `pvecm` is compared next.
     report_at: Instant,
@@ -117,7 +115,6 @@ impl<G: Group> Runner<G> {
             connect_at: start.as_ref().map_or(now, Start::join_at),
             start,
             tick_at: now,
-            alive_at: now,
             reporter: Reporter::default(),
             report_at: now,
             connect_failure: None,
@@ -165,12 +162,10 @@ impl<G: Group> Runner<G> {
             self.tick();
             self.log_events();
             self.drain_status();
-            shared.has_turned.store(true, Ordering::Relaxed);
         }
         // Log entries of the shutdown.
         self.drain_status();
         self.group.disconnect();
-        shared.has_left.store(true, Ordering::Relaxed);
         if let Some(start) = self.start {
             start.forget();
         }
@@ -444,10 +439,7 @@ impl<G: Group> Runner<G> {
         if let Some(start) = self.start.take_if(|start| start.has_settled(now)) {
             start.forget();
         }
-        if now >= self.alive_at {
-            self.alive_at = now + ALIVE;
-            (self.shared.options.alive)();
-        }
+        (self.shared.options.alive)();
         let core = self.shared.lock_core();
         if core.sockets == SocketState::Outdated {
             core.queue_sync_job(SyncJob::OpenSockets);

@@ -8,7 +8,6 @@ mod signals;
 mod start;
 mod syslog;
 mod texts;
-mod watchdog;
 
 pub use commands::{
     Command, ConflictAction, HistoryAction, Mountpoint, Named, Replace, RestoreTo, Side,

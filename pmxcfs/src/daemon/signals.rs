@@ -33,13 +33,7 @@ impl Signals {
     /// If the signals cannot be blocked or no descriptor can be created.
     pub fn take() -> io::Result<Self> {
         let mut set = SigSet::empty();
-        // `SIGABRT` is the watchdog's. A thread that aborts is not affected, since it unblocks the signal.
-        for signal in [
-            Signal::SIGHUP,
-            Signal::SIGINT,
-            Signal::SIGTERM,
-            Signal::SIGABRT,
-        ] {
+        for signal in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM] {
             set.add(signal);
         }
         set.thread_block()?;

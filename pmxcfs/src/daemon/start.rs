@@ -18,23 +18,21 @@ use corosync_os::background::Parent;
 use corosync_os::file::{self, Durability};
 use corosync_os::limits::raise_descriptor_limit;
 use corosync_os::net::AddressWatch;
+use corosync_os::watchdog;
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
     sys::{
         eventfd::{EfdFlags, EventFd},
-        signal::Signal,
         stat::{Mode, umask},
     },
     unistd::{Gid, geteuid},
 };
-use pmxcfs_core::timing::WATCHDOG;
 
 use super::{
     cli::Cli,
     logging::LogControl,
     signals::{ShutdownReason, Signals},
     texts::Texts,
-    watchdog,
 };
 use crate::{
     address, clock,
@@ -139,15 +137,14 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
     drop(flag);
     write_pid(&cli.pid_path())?;
     parent.ready().context("cannot detach from the terminal")?;
+    // systemd's own watchdog would also end a daemon that is merely paused.
+    notify(&[sd_notify::NotifyState::WatchdogUsec(0)]);
     notify(&[sd_notify::NotifyState::Ready]);
     tracing::info!("serving '{}'", cli.mountpoint.display());
 
     let end = signals
         .wait(unmounted.as_fd())
         .context("cannot wait for signals")?;
-    if end == ShutdownReason::Signal(Signal::SIGABRT) {
-        database.abort();
-    }
     save_keys(&status, &keys);
     stop(cli, gid, service, session, &database)?;
     drop(history);
@@ -526,20 +523,12 @@ impl Database {
         let options = ClusterOptions {
             node_name: name.to_owned(),
             host_conf: cli.corosync_conf.clone(),
-            alive,
+            alive: watchdog::turn,
         };
+        watchdog::start(|text| tracing::error!("{text}")).context("cannot start the watchdog")?;
         let (storage, status) = (Box::new(storage), Arc::clone(status));
-        // A daemon that stops in good order removes the file.
-        let follows_killed = cli.pid_path().exists();
-        let cluster = ClusterDb::start_with(
-            tree,
-            storage,
-            status,
-            options,
-            Some(&cli.runtime_dir),
-            follows_killed,
-        )
-        .context("cannot start the threads of the cluster")?;
+        let cluster = ClusterDb::start_with(tree, storage, status, options, Some(&cli.runtime_dir))
+            .context("cannot start the threads of the cluster")?;
         cluster.report_to(report);
         Ok(Self::Cluster(Arc::new(cluster)))
     }
@@ -579,15 +568,6 @@ impl Database {
         if let Self::Cluster(database) = self {
             database.refuse();
         }
-    }
-
-    fn abort(&self) -> ! {
-        if let Self::Cluster(database) = self {
-            watchdog::save_queue(database, |time| {
-                notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(micros(time))]);
-            });
-        }
-        std::process::abort()
     }
 
     fn stop(&self) {
@@ -631,18 +611,6 @@ fn remove_if_there(path: &Path) -> Result<()> {
         }
         _ => Ok(()),
     }
-}
-
-/// Makes systemd restart the daemon if this is not called again within [`WATCHDOG`].
-fn alive() {
-    notify(&[
-        sd_notify::NotifyState::WatchdogUsec(micros(WATCHDOG)),
-        sd_notify::NotifyState::Watchdog,
-    ]);
-}
-
-fn micros(time: Duration) -> u32 {
-    time.as_micros().try_into().unwrap_or(u32::MAX)
 }
 
 fn notify(states: &[sd_notify::NotifyState<'_>]) {

@@ -2,12 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use nix::sys::signal::Signal;
 use tests::expect::await_true;
 use tests::files::{self, unshared};
 use tests::lab::cluster::SYNC_DEADLINE;
@@ -199,12 +197,9 @@ fn idle_majority_gets_the_work_of_the_last_node() {
 }
 
 #[test]
-fn watchdog_makes_no_second_grant() {
+fn stall_during_a_boot_makes_no_second_grant() {
     let mut stage = or_skip!(worked(Layout::TwoNode, false, "shutdown 2"));
-    stage.run("stall 1").unwrap();
-    // n2 boots that far into the stall.
-    rest(Duration::from_secs(8));
-    stage.run("boot 2").unwrap();
+    stage.run("stall 1\nboot 2").unwrap();
     let root = stage.mounts().of(2);
     let compete = |name: &'static str, end: &End| {
         let take = || match name {
@@ -221,24 +216,19 @@ fn watchdog_makes_no_second_grant() {
     };
     let names = [LOCK, "nodes/n2/qemu-server/100.conf"];
     let ((), granted) = in_background(names, compete, || {
-        keeps_work(&mut stage, &[1, 2], "watchdog 1");
+        // Longer than n2 waits for a daemon that has stopped, or for a state.
+        rest(Duration::from_secs(25));
+        keeps_work(&mut stage, &[1, 2], "resume 1");
     });
     assert_eq!(granted, [None, None]);
     keeps_lock(&mut stage);
 }
 
-/// n2 has the work only in its queue when n1 is lost. A C daemon would read it when it resumes.
+/// n2 has the work only in its queue when n1 is lost.
 #[test]
-fn daemon_reads_its_queue_before_the_watchdog_ends_it() {
+fn stalled_daemon_brings_the_work_in_its_queue() {
     let mut stage = or_skip!(worked(Layout::TwoNode, false, "stall 2"));
-    stage.run("power-loss 1").unwrap();
-    // As systemd does.
-    let daemon = stage.cluster.pmxcfs(2).unwrap();
-    daemon.signal(Signal::SIGABRT).unwrap();
-    daemon.thaw().unwrap();
-    let status = daemon.wait(SYNC_DEADLINE).unwrap();
-    assert_eq!(status.signal(), Some(libc::SIGABRT));
-    let script = format!("kill 2\nstart 2\nsee 2 writable {AFTER}");
+    let script = format!("power-loss 1\nresume 2\nsee 2 writable {AFTER}");
     stage.run(&script).unwrap();
     keeps_lock(&mut stage);
 }

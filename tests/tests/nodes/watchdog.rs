@@ -1,24 +1,22 @@
-//! systemd's watchdog spares a daemon that loads, sends or adopts the largest tree, and takes no change from one that it ends.
+//! No watchdog ends a daemon that is paused, or busy with the largest tree. `tests/packages/watchdog.sh` has the deadlocks.
 
-use std::fs;
-use std::io::ErrorKind;
-use std::iter;
+use std::fs::{self, File};
+use std::io::Write as _;
 use std::os::unix::net::UnixDatagram;
-use std::os::unix::process::ExitStatusExt as _;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
+use std::{iter, thread};
 
-use nix::sys::signal::Signal;
 use tests::expect::await_ok;
 use tests::files;
-use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
-use tests::lab::corosync::Settings;
+use tests::lab::cluster::Cluster;
 use tests::lab::daemon::wrapped;
 use tests::or_skip;
-use tests::wait::machine_clock;
+use tests::wait::rest;
 
-use crate::support::{NODES, three_nodes, with_disk};
+use crate::support::{has_everywhere, three_nodes, write};
+
+/// Longer than a deadlocked daemon lives.
+const PAUSE: Duration = Duration::from_secs(25);
 
 /// With those of a new cluster, nearly as many entries and bytes as a tree may have.
 const FILES: u32 = 262_000;
@@ -46,101 +44,63 @@ fn stop_and_watch(cluster: &mut Cluster, id: usize) -> UnixDatagram {
     UnixDatagram::bind(socket).unwrap()
 }
 
-/// Listens as systemd does, until `is_over`. Returns the longest silence, and the daemon's limit for it.
-fn listen(socket: &UnixDatagram, is_over: &AtomicBool) -> (Duration, Duration) {
-    let (mut longest, mut limit, mut fed) = (Duration::ZERO, Duration::ZERO, None);
-    let mut buffer = [0; 1024];
-    let pause = Duration::from_millis(100);
-    socket.set_read_timeout(Some(pause)).unwrap();
-    while !is_over.load(Ordering::Relaxed) {
-        let length = match socket.recv(&mut buffer) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
-            length => length.unwrap(),
-        };
-        longest = longest.max(fed.map_or(Duration::ZERO, |at| machine_clock() - at));
-        for line in str::from_utf8(&buffer[..length]).unwrap().lines() {
-            match line.split_once('=') {
-                Some(("WATCHDOG_USEC", it)) => limit = Duration::from_micros(it.parse().unwrap()),
-                Some(("WATCHDOG", "1")) => fed = Some(machine_clock()),
-                _ => {}
-            }
-        }
-    }
-    (longest, limit)
-}
-
-/// Ends the listeners, also if the test fails.
-struct Over<'a>(&'a AtomicBool);
-
-impl Drop for Over<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 #[test]
 #[ignore = "takes two minutes and 1.5 GiB"]
 fn largest_tree_is_adopted_within_the_limit_of_the_watchdog() {
     let mut cluster = or_skip!(three_nodes());
-    let sockets = NODES.map(|id| stop_and_watch(&mut cluster, id));
+    for daemon in &mut cluster.pmxcfs {
+        daemon.take().unwrap().stop().unwrap();
+    }
     fill(&cluster, 1);
     fill(&cluster, 2);
-    let is_over = &AtomicBool::new(false);
-    let results = thread::scope(|scope| {
-        let over = Over(is_over);
-        let listeners = sockets
-            .each_ref()
-            .map(|it| scope.spawn(move || listen(it, is_over)));
-        cluster.start_pmxcfs(1, &[]).unwrap();
-        for id in [2, 3] {
-            cluster.start_pmxcfs(id, &[]).unwrap();
-            // A change on the new member shows that it is in sync.
-            await_ok(Duration::from_secs(300), "the largest tree", || {
-                cluster.path(id, format!("f{FILES}")).metadata()?;
-                Ok(files::rewrite(&cluster.path(id, "f1"), b"new")?)
-            });
-        }
-        cluster.await_in_sync().unwrap();
-        drop(over);
-        listeners.map(|it| it.join().unwrap())
-    });
-    for (id, (longest, limit)) in NODES.into_iter().zip(results) {
-        println!("n{id} was silent for up to {longest:.1?} of {limit:?}");
-        assert!(longest < limit, "systemd would have restarted n{id}");
+    cluster.start_pmxcfs(1, &[]).unwrap();
+    for id in [2, 3] {
+        cluster.start_pmxcfs(id, &[]).unwrap();
+        // A change on the new member shows that it is in sync.
+        await_ok(Duration::from_secs(300), "the largest tree", || {
+            cluster.path(id, format!("f{FILES}")).metadata()?;
+            Ok(files::rewrite(&cluster.path(id, "f1"), b"new")?)
+        });
     }
+    cluster.await_in_sync().unwrap();
+    cluster.check_running().unwrap();
 }
 
-/// Only n1 has stored a file when its daemon is killed. The watchdog then ends that of n3, whose disk hangs.
 #[test]
-fn daemon_waits_for_its_disk_before_the_watchdog_ends_it() {
-    let (mut cluster, disk) = or_skip!(with_disk(&Settings::new(3), &["/var/lib/pve-cluster"]));
-    let socket = stop_and_watch(&mut cluster, 3);
-    cluster.start_pmxcfs(3, &[]).unwrap();
+fn calls_outlast_a_long_pause_of_their_daemon() {
+    let mut cluster = or_skip!(three_nodes());
+    let socket = stop_and_watch(&mut cluster, 1);
+    cluster.start_pmxcfs(1, &[]).unwrap();
     cluster.await_in_sync().unwrap();
-    for id in [2, 3] {
-        cluster.pmxcfs(id).unwrap().freeze().unwrap();
-    }
-    files::replace(&cluster.path(1, "queued"), b"text").unwrap();
-    cluster.pmxcfs[..2].fill_with(|| None);
+    write(&cluster, 1, "open", "old");
+    let (lock, saved) = (cluster.path(1, "priv/lock/job"), cluster.path(1, "saved"));
+    fs::create_dir_all(&lock).unwrap();
+    let daemon = cluster.pmxcfs(1).unwrap();
+    // A program that another test starts would inherit the open file, and wait for the daemon to close it.
+    files::unshared(|| {
+        let mut open = File::create(cluster.path(1, "open")).unwrap();
+        open.write_all(b"before ").unwrap();
+        daemon.freeze().unwrap();
+        thread::scope(|scope| {
+            let save = scope.spawn(|| files::replace(&saved, b"new"));
+            let renewal = scope.spawn(|| files::set_time(&lock, 1_800_000_000));
+            rest(PAUSE);
+            daemon.thaw().unwrap();
+            save.join().unwrap().unwrap();
+            renewal.join().unwrap().unwrap();
+        });
+        open.write_all(b"after").unwrap();
+        files::close(open).unwrap();
+    });
+    has_everywhere(&cluster, "saved", "new");
+    has_everywhere(&cluster, "open", "before after");
 
-    let frozen = disk.freeze(cluster.lab.host(3)).unwrap();
-    let daemon = cluster.pmxcfs(3).unwrap();
-    daemon.signal(Signal::SIGABRT).unwrap();
-    daemon.thaw().unwrap();
-    socket.set_read_timeout(Some(SYNC_DEADLINE)).unwrap();
+    socket.set_nonblocking(true).unwrap();
     let notices = iter::from_fn(|| {
         let mut buffer = [0; 1024];
-        socket.recv(&mut buffer).ok().map(|_| buffer)
+        let length = socket.recv(&mut buffer).ok()?;
+        Some(String::from_utf8_lossy(&buffer[..length]).into_owned())
     });
-    let extensions = notices.filter(|it| it.starts_with(b"EXTEND_TIMEOUT_USEC="));
-    let extensions = extensions.take(2).count();
-    drop((frozen, socket));
-    let status = daemon.wait(SYNC_DEADLINE).unwrap();
-    assert_eq!(status.signal(), Some(libc::SIGABRT));
-
-    cluster.pmxcfs[2] = None;
-    cluster.start_pmxcfs(3, &[]).unwrap();
-    cluster.await_writable(3, true).unwrap();
-    assert_eq!(fs::read(cluster.path(3, "queued")).unwrap(), b"text");
-    assert_eq!(extensions, 2);
+    let limits = Vec::from_iter(notices.filter(|it| it.contains("WATCHDOG")));
+    assert_eq!(limits, ["WATCHDOG_USEC=0\n"]);
 }

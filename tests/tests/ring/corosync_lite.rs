@@ -74,11 +74,10 @@ fn corosync_tools_work_with_one_node() {
 }
 
 #[test]
-fn watchdog_is_fed_with_limit_above_ring_timers() {
+fn watchdog_of_systemd_is_turned_off() {
     let lab = or_skip!(lab(1));
     let host = lab.host(1);
-    let mut settings = Settings::new(1);
-    settings.install(host).unwrap();
+    Settings::new(1).install(host).unwrap();
     let socket = UnixDatagram::bind(host.disk("etc/corosync/notify")).unwrap();
     socket.set_read_timeout(Some(FORM_DEADLINE)).unwrap();
     let daemon = binary().display().to_string();
@@ -91,13 +90,8 @@ fn watchdog_is_fed_with_limit_above_ring_timers() {
             text[..length].starts_with(wanted.as_bytes())
         });
     };
+    await_message("WATCHDOG_USEC=0\n");
     await_message("READY=1");
-    await_message("WATCHDOG_USEC=20000000\nWATCHDOG=1");
-    settings.config_version += 1;
-    settings.token = Duration::from_secs(30);
-    settings.install(host).unwrap();
-    host.run("corosync-cfgtool -R");
-    await_message("WATCHDOG_USEC=69000000\nWATCHDOG=1");
 }
 
 #[test]

@@ -13,6 +13,7 @@ use std::sync::{Mutex, MutexGuard};
 use corosync_client::client::{Error, cpg};
 use corosync_client::service::Status;
 use corosync_os::locks::Unpoisoned as _;
+use corosync_os::watchdog;
 
 use crate::group::{GroupName, McastError, Multicast};
 
@@ -57,7 +58,10 @@ impl Multicast for Slots {
         match &mut *self.lock(group) {
             Slot::Disconnected => Err(McastError::Disconnected),
             Slot::NotMember => Err(McastError::NotMember),
-            Slot::Joined(sender) => sender.mcast(payload).map_err(|error| mcast_error(&error)),
+            // A long message waits for Corosync, which may be paused.
+            Slot::Joined(sender) => {
+                watchdog::outside(|| sender.mcast(payload)).map_err(|error| mcast_error(&error))
+            }
         }
     }
 }

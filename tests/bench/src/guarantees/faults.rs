@@ -245,7 +245,7 @@ impl Fault {
 }
 
 /// Whether a synchronization may wait until these faults end. It continues without a suspended pmxcfs only if the other
-/// members are a majority, and the lab has no systemd that would restart it.
+/// members are a majority.
 pub(super) fn may_block_sync(faults: &[Fault], shape: Shape) -> bool {
     let gone = || faults.iter().filter(|fault| fault.kind.removes());
     let suspended = faults.iter().filter(|fault| fault.kind.suspends());

@@ -79,6 +79,7 @@ pub(super) enum Event {
     Cut,
     Force,
     Stall,
+    Resume,
     Watchdog,
 }
 
@@ -207,6 +208,7 @@ impl Event {
             "cut" => Self::Cut,
             "force" => Self::Force,
             "stall" => Self::Stall,
+            "resume" => Self::Resume,
             "watchdog" => Self::Watchdog,
             _ => bail!("unknown event"),
         })

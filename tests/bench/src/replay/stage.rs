@@ -21,7 +21,7 @@ use crate::lab::tenants::{device, device_server, quick_device_section};
 use crate::lab::{Host, Lab, Program, Requirement, in_time, require};
 use crate::wait::{self, patiently};
 
-/// How long systemd waits for a sign of life, and then before the restart.
+/// How long a deadlocked daemon lives, and how long systemd then waits before the restart.
 const WATCHDOG: Duration = Duration::from_secs(20);
 const RESTART: Duration = Duration::from_secs(1);
 /// Time limit for rest, and for what a node shows. It outlasts the wait for a daemon that has announced its return.
@@ -261,7 +261,8 @@ impl Stage {
             }
             Event::Force => self.force(id),
             Event::Stall => self.stall(id),
-            Event::Watchdog => self.end_stall(id),
+            Event::Resume => self.resume(id),
+            Event::Watchdog => self.kill_stalled(id),
         }
     }
 
@@ -310,16 +311,23 @@ impl Stage {
         self.cluster.pmxcfs(id)?.freeze()
     }
 
-    fn end_stall(&mut self, id: usize) -> Result<()> {
-        let Some(&Daemon::Stalled { since, log_start }) = self.daemons.get(&id) else {
+    fn resume(&mut self, id: usize) -> Result<()> {
+        let Some(&Daemon::Stalled { log_start, .. }) = self.daemons.get(&id) else {
+            bail!("pmxcfs has not stalled");
+        };
+        self.daemons.insert(id, Daemon::Member { log_start });
+        self.cluster.pmxcfs(id)?.thaw()
+    }
+
+    fn kill_stalled(&mut self, id: usize) -> Result<()> {
+        let Some(&Daemon::Stalled { since, .. }) = self.daemons.get(&id) else {
             bail!("pmxcfs has not stalled");
         };
         // These two times are part of the event.
         wait::rest(WATCHDOG.saturating_sub(since.elapsed()));
         if !self.host(id).path(STATE).exists() {
             // The C daemon has no watchdog.
-            self.daemons.insert(id, Daemon::Member { log_start });
-            return self.cluster.pmxcfs(id)?.thaw();
+            return self.resume(id);
         }
         self.take_daemon(id)?.kill();
         wait::rest(RESTART);
