@@ -92,15 +92,13 @@ impl Cluster {
         }
     }
 
-    /// The nodes in the group of a daemon, as it sees that. A daemon that the watchdog has killed counts as paused.
+    /// The nodes in the group of a daemon, as it sees that.
     pub(super) fn members(&self, node: usize) -> Vec<usize> {
         let members = self
             .daemon(node)
             .into_iter()
             .flat_map(|it| it.core.members());
-        let restarting = self.ring(node).into_iter();
-        let restarting = restarting.filter(|it| self.hosts[*it].restart_at.is_some());
-        members.map(node_of).chain(restarting).collect()
+        members.map(node_of).collect()
     }
 
     /// Those of them that run and are in sync with it.
@@ -182,16 +180,8 @@ impl Cluster {
             .map(|daemon| daemon.core.deadline(now) - now.at)
             .min();
         self.elapsed += next.unwrap_or(Duration::from_secs(1)).max(TIMER_SLACK);
-        for node in 0..self.hosts.len() {
-            if self.hosts[node]
-                .restart_at
-                .is_some_and(|at| at <= self.elapsed)
-            {
-                self.moved_at = self.elapsed;
-                self.start_daemon(node);
-            }
-            (self.hosts[node].daemon.iter_mut()).for_each(|it| it.is_woken = true);
-        }
+        let daemons = self.hosts.iter_mut().filter_map(|it| it.daemon.as_mut());
+        daemons.for_each(|it| it.is_woken = true);
         Ok(true)
     }
 
