@@ -16,6 +16,7 @@ use crate::support::{NODES, log, settle, there_on_all};
 /// Packets by their type, and for messages by the next byte too: those that recover an old ring still pass.
 const TOKENS: &str = "@th,88,8 0";
 const MESSAGES: &str = "@th,88,16 0x0102";
+const JOINS: &str = "@th,88,8 3";
 
 const LOCK: &str = "priv/lock/job";
 
@@ -50,8 +51,13 @@ fn await_logged(cluster: &Cluster, nodes: &[usize], text: &str, cause: impl FnOn
 fn start(binaries: [std::path::PathBuf; 3]) -> Cluster {
     let mut settings = Settings::new(3).with_messaging("corosync");
     (settings.transport, settings.links, settings.encrypted) = (Transport::Udpu, 1, false);
-    // Otherwise a node that gets no messages soon forms a ring of its own.
-    settings.totem.push("fail_recv_const: 100000000".into());
+    // A node that gets no messages must stay in the ring, and its 30 requests for them must leave room for new ones.
+    let totem = [
+        "fail_recv_const: 100000000",
+        "max_messages: 50",
+        "window_size: 200",
+    ];
+    settings.totem.extend(totem.map(String::from));
     let cluster = Cluster::start_with(&settings, &binaries).unwrap();
     fs::create_dir_all(cluster.path(1, "priv/lock")).unwrap();
     there_on_all(&cluster, "priv/lock");
@@ -73,7 +79,12 @@ fn grant_and_break(cluster: &Cluster) {
     files::unshared(|| fs::create_dir(cluster.path(1, LOCK))).unwrap();
     drop_packets(cluster, &[1, 2], &[MESSAGES]);
     let third = cluster.corosync(3).unwrap();
-    await_logged(cluster, &[1, 2], FORMED, || third.freeze().unwrap());
+    await_logged(cluster, &[1, 2], FORMED, || {
+        // If n3 read that the others have given it up, it would form a ring alone, and report that.
+        drop_packets(cluster, &[3], &[MESSAGES, JOINS]);
+        third.freeze().unwrap();
+    });
+    drop_packets(cluster, &[3], &[MESSAGES]);
     await_logged(cluster, &NODES, FORMED, || third.thaw().unwrap());
     await_logged(cluster, &NODES, FORMED, || {
         await_logged(cluster, &[1], "A processor failed", || {
