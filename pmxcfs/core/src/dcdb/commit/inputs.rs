@@ -14,7 +14,7 @@ use crate::{
     dcdb::{
         ProposeError, StorageError,
         participant::{Event, Participant},
-        release::Release,
+        release::{Feature, Release},
     },
     dfsm::{Action, App as _, Dfsm, Mode},
     group::NodeList,
@@ -216,26 +216,39 @@ impl Committer {
         let interrupts = matches!(self.mode(), Mode::StartSync | Mode::Update);
         self.group
             .regroup(now.at, GATHER * crowd(members.len()) * interrupts.into());
-        let is_ready = self.member.is_ready;
         let is_left_alone = self.liveness.is_left_alone(facts!(self), members);
-        // An excluded member keeps its write bits, but knows that it lacks changes.
-        let is_serving = is_ready && !self.member.standing().is_left_behind();
-        let is_gone = |old: &MemberId| members.iter().all(|member| member.node != old.node);
-        for member in Vec::from_iter(self.members().filter(is_gone)) {
-            let state = (self.awaited_merges.contains(member), is_serving);
-            self.consult(|liveness, facts| liveness.handle_gone(now.at, facts, member, state));
+        self.liveness.handle_membership(members, joined);
+        if members.len() > 1 && members.contains(&self.member.own()) {
+            self.say_hello(now);
         }
-        self.consult(|liveness, facts| {
-            liveness.handle_membership(members, joined);
-            liveness.handle_regrouped(now.at);
-            if members.len() > 1 && members.contains(&facts.own()) {
-                liveness.say_hello(now.at, is_ready);
-            }
-        });
         if !joined.is_empty() {
             self.announce_merge();
         }
         self.regroup(now, members, joined, is_left_alone);
+    }
+
+    /// Corosync has skipped a ring, so the members may have got different messages, even if it reports no change.
+    ///
+    /// They synchronize at the first hello, since members of older releases do not notice the ring. Until then, this one
+    /// confirms nothing. A legacy member would ignore that synchronization, so the trees are verified instead.
+    #[doc(hidden)]
+    pub fn handle_skipped_ring(&mut self, now: Now) {
+        if !matches!(self.mode(), Mode::Synced | Mode::Update) || self.members().count() < 2 {
+            return;
+        }
+        let says_hello = |member: &MemberId| self.liveness.knows(*member, Feature::Leases);
+        if self.members().all(|member| says_hello(&member)) {
+            self.settle(now);
+            self.member.dfsm.app_mut().doubt_order();
+            self.say_hello(now);
+        } else if self.members().find(says_hello) == Some(self.member.own()) {
+            self.member.dfsm.verify_soon();
+        }
+    }
+
+    pub(super) fn say_hello(&mut self, now: Now) {
+        let is_ready = self.member.is_ready;
+        self.consult(|liveness, _| liveness.say_hello(now.at, is_ready));
     }
 
     /// Starts a synchronization of these members.
@@ -246,9 +259,6 @@ impl Committer {
         };
         self.member.dfsm.app_mut().retain_continuous(stays);
         self.pieces.forget();
-        // A sole member holds its election at once.
-        let is_member = |node| members.iter().any(|member| member.node == node);
-        self.describe(self.liveness.expects_back(now.at, is_member));
         self.member.admit(is_alone);
         self.drive(now, |dfsm| {
             dfsm.handle_membership(now.steady, members, !joined.is_empty());
@@ -280,18 +290,18 @@ impl Committer {
             }
         }
         // The message may start a synchronization, and so need this member's claim.
-        self.describe(self.expects_changes(now));
+        self.describe(now);
         self.member.admit(self.member.is_alone_and_inactive());
         self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, &message));
         self.member.admit(false);
     }
 
     /// Sets what the next claim says about this member.
-    pub(super) fn describe(&mut self, is_expecting: bool) {
+    fn describe(&mut self, now: Now) {
         let activity = Activity {
             is_serving: self.member.is_ready,
-            is_merging: false,
-            is_expecting,
+            is_merging: self.expects_changes(now),
+            is_adjourning: false,
         };
         self.member
             .dfsm
@@ -332,15 +342,15 @@ impl Committer {
         match control {
             Control::Hello { lease, is_current } => {
                 self.liveness.greet(from, Release::from_hello(is_current));
-                if from == own {
-                    return;
-                }
-                if self.mode() == Mode::Synced {
-                    // A hello precedes its sender's claim, so Corosync has left out a change of membership.
+                // A hello precedes its sender's claim, so Corosync has left out a change of membership.
+                let is_unexpected = from != own && self.mode() == Mode::Synced;
+                if is_unexpected || self.member.dfsm.app().doubts_order() {
                     let listed = self.liveness.forget_leases();
                     self.handle_membership(now, &listed, &[]);
                 }
-                self.liveness.set_lease(from, lease);
+                if from != own {
+                    self.liveness.set_lease(from, lease);
+                }
             }
             Control::Merged { version } => self.awaited_merges.finished(from, version),
             Control::Exclude { among, .. } if self.liveness.is_outdated(from, among) => {}
@@ -464,11 +474,11 @@ impl Committer {
             Event::Elected {
                 mergers,
                 has_serving_majority,
-                is_in_service,
             } => {
                 self.awaited_merges = AwaitedMerges::new(mergers, self.member.own());
-                self.liveness
-                    .handle_elected(has_serving_majority, is_in_service);
+                if has_serving_majority {
+                    self.liveness.forget_absent();
+                }
             }
             Event::Began(version) => {
                 self.begin(now, version);
@@ -554,7 +564,6 @@ impl Committer {
 
     /// See [`Event::Foreign`].
     fn meet_foreign(&mut self, node: u32) {
-        self.liveness.handle_met([node].into_iter());
         let text = format!(
             "the host at the address of {} has the database of another cluster, or of a \
              standalone node; it is refused and changes nothing",
@@ -587,7 +596,6 @@ impl Committer {
         let (last, pause) = self.group.farewell(has_timed_out);
         self.out.push(Output::Leave(last));
         self.start_over(now.at + pause);
-        self.liveness.begin_gap();
         // A timeout says nothing against this member's tree, so its callers keep waiting. They are answered if the next
         // session begins with that tree.
         if has_timed_out && !self.merging.is_active() {
@@ -611,7 +619,6 @@ impl Committer {
         let is_ready = self.member.is_ready;
         self.start_over(now.at + pause);
         self.member.is_ready = is_ready;
-        self.liveness.begin_gap();
         // The changes of a merge do not wait: the merge must look at the new tree before it continues.
         if self.member.standing().is_left_behind() && !self.merging.is_active() {
             self.callers.await_return();

@@ -24,7 +24,6 @@ use crate::{
     numbers::TreeVersion,
     timing::{GRACE, LAPSE, LONG_PAUSE, TICK},
     wire::{
-        MemberId,
         control::Control,
         fuse_msg::FuseMessage,
         lineage::OfflineKind,
@@ -84,19 +83,19 @@ impl Committer {
         self.consult(|liveness, facts| liveness.restore_if_due(now.at, facts));
         self.resync_if_votes_changed(now);
         self.look_for_lost(now);
+        if self.member.dfsm.app().doubts_order() && !self.group.has_unsent() {
+            // An overloaded Corosync drops messages.
+            self.say_hello(now);
+        }
         self.merging
             .look_again(self.member.version(), self.member.merge_queue());
     }
 
     pub(super) fn resync_if_votes_changed(&mut self, now: Now) {
-        if self.member.takes_new_votes() {
-            self.synchronize_again(now);
+        if !self.member.takes_new_votes() {
+            return;
         }
-    }
-
-    fn synchronize_again(&mut self, now: Now) {
         if self.member.is_alone() {
-            self.describe(self.expects_changes(now));
             let own = [self.member.own()];
             self.drive(now, |dfsm| dfsm.handle_membership(now.steady, &own, false));
         } else {
@@ -172,10 +171,7 @@ impl Committer {
             Kind::Mixed => Phase::Active { entry, from: state },
             _ => Phase::Entering { entry, grace_ends },
         };
-        self.member.reconvened_at = None;
         self.reports.begin(version);
-        let nodes = self.member.dfsm.members().map(|member| member.node);
-        self.liveness.handle_met(nodes);
         self.merging.wake();
     }
 
@@ -194,8 +190,8 @@ impl Committer {
             return;
         };
         let kind = session.kind;
-        if let Kind::Adjourned(by) = kind {
-            return self.reconvene(now, by);
+        if kind == Kind::Adjourned {
+            return;
         }
         if kind.is_offline() {
             let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
@@ -223,16 +219,6 @@ impl Committer {
         }
         entry.start = entry.start.min(self.member.version());
         self.member.phase = Phase::Active { entry, from };
-    }
-
-    /// Ends an adjourned session with a synchronization, once its member `by` has given up waiting.
-    fn reconvene(&mut self, now: Now, by: MemberId) {
-        if by == self.member.own()
-            && !self.expects_changes(now)
-            && self.member.may_reconvene(now.at)
-        {
-            self.synchronize_again(now);
-        }
     }
 
     /// Accepts changes without a majority of the copies.
@@ -288,6 +274,9 @@ impl Committer {
 
     /// Shows what is committed and answers what is confirmed, also before a session ends.
     pub(super) fn settle(&mut self, now: Now) {
+        if self.member.dfsm.app().doubts_order() {
+            return;
+        }
         self.note_progress();
         self.show();
         if self.callers.first_version().is_some()
@@ -413,10 +402,9 @@ impl Committer {
         });
     }
 
-    /// Whether a daemon that has died may come back with changes that the members lack.
+    /// Whether a member that has left will come back with changes that the members lack.
     pub(super) fn expects_changes(&self, now: Now) -> bool {
-        let is_member = |node| self.members().any(|member| member.node == node);
-        self.liveness.expects_back(now.at, is_member)
+        self.liveness.expects_back(now.at, facts!(self))
     }
 
     /// Whether the working tree may still lack offline changes that callers on this node have to build on.
