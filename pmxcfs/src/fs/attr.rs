@@ -414,14 +414,17 @@ impl Fs {
         if entry.is_dir() {
             return Err(FsError::IsDirectory);
         }
+        let path = Bytes::from(tree.path_of(inode).ok_or(FsError::Stale)?);
+        let mtime = (self.clock)();
         if entry.size() as usize != size {
-            let path = tree.path_of(inode).ok_or(FsError::Stale)?;
             self.backend.propose(Op::Write {
-                path: Bytes::from(path),
+                path,
                 offset: u32::try_from(size).map_err(|_| FsError::TooLarge)?,
                 data: Bytes::new(),
                 truncate: true,
             })?;
+        } else if entry.mtime != mtime {
+            self.backend.propose(Op::Mtime { path, mtime })?;
         }
         if let Some(open) = &open {
             let mut state = open.state();

@@ -55,7 +55,7 @@ type Next = ControlFlow<Result<(), FsError>, Request>;
 
 impl Steps {
     fn write(&mut self, fs: &Fs, handle: &FileHandle) -> Next {
-        let (path, planned) = fs.next_op(handle, &self.pending, &self.attempts)?;
+        let (path, planned) = fs.next_op(handle, self)?;
         self.writing = Some(path);
         match planned {
             Some(planned) => ControlFlow::Continue(Request::Write(planned)),
@@ -409,9 +409,9 @@ impl Fs {
     fn next_op(
         &self,
         handle: &FileHandle,
-        pending: &PendingWrites,
-        attempts: &Attempts,
+        steps: &Steps,
     ) -> ControlFlow<Result<(), FsError>, (Bytes, Option<Planned>)> {
+        let (pending, attempts) = (&steps.pending, &steps.attempts);
         let without_observer = self.known();
         let (tree, gone) = (self.snapshot(), handle.file.state().gone);
         drop(without_observer);
@@ -430,6 +430,9 @@ impl Fs {
         let is_fragile = matches!(entry.content, Content::Sparse(_)) || path == TREE_NAME;
         let base = entry.data();
         let op = pending.publication(path.clone(), &base, is_fragile && pending.has_extents());
+        // Writes that leave the content as it is still set the time, unless the caller has chosen one.
+        let sets_time = !pending.is_empty() && steps.mtime.is_none();
+        let op = op.or_else(|| self.time_op(&path, sets_time.then(self.clock)));
         let planned = op.map(|op| Planned {
             kind: pending.kind_of(&op, base.len()),
             seen: tree,
@@ -438,7 +441,7 @@ impl Fs {
         ControlFlow::Continue((path, planned))
     }
 
-    /// The operation that sets the time which was requested before the edits were published.
+    /// The operation that gives a file this time, if it has another one.
     fn time_op(&self, path: &Bytes, mtime: Option<u32>) -> Option<Op> {
         let mtime = mtime?;
         let tree = self.snapshot();

@@ -30,12 +30,18 @@ fn rewrite_is_atomic_replacement() {
 }
 
 #[test]
-fn rewrite_of_same_content_sends_nothing() {
+fn rewrite_of_same_content_sends_only_the_time() {
     let (backend, fs) = with_file("f", b"same");
-    let file = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
-    write(&fs, file, 0, b"same");
-    release(&fs, file);
-    assert_eq!(backend.take_log(), []);
+    let rewrite = || {
+        let file = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
+        write(&fs, file, 0, b"same");
+        fs.flush(file.handle).map(|()| backend.take_log())
+    };
+    backend.fail_next(ProposeError::NoQuorum);
+    assert_eq!(errno(rewrite()), libc::EACCES);
+    backend.take_log();
+    assert_eq!(rewrite().unwrap(), [op::touch("f", NOW)]);
+    assert_eq!(rewrite().unwrap(), []);
 }
 
 #[test]
