@@ -17,7 +17,7 @@ use tests::sample::write_sample_tree;
 use crate::faults::{apart_and_back, lose_corosync, lose_links, refuses_everything, start_later};
 use crate::operations::{
     files_from_nothing, largest_file, operations_of, races, readers_see_whole_files,
-    too_large_files,
+    rewrites_set_the_time, too_large_files,
 };
 use crate::support::{Load, NODES, holds_on_all, settle};
 
@@ -78,6 +78,7 @@ fn mixed_cluster_keeps_one_tree() {
         cluster.await_equal().unwrap();
         for id in NODES {
             operations_of(cluster, id);
+            rewrites_set_the_time(cluster, id);
             largest_file(cluster, id);
         }
         for id in mixed.own() {

@@ -26,6 +26,7 @@ fn operations_are_visible_on_all_nodes() {
     let cluster = or_skip!(three_nodes());
     for id in NODES {
         operations_of(&cluster, id);
+        rewrites_set_the_time(&cluster, id);
         files_from_nothing(&cluster, id);
     }
     for id in NODES {
@@ -38,6 +39,38 @@ fn operations_are_visible_on_all_nodes() {
     readers_see_whole_files(&cluster, 1);
     cluster.await_equal().unwrap();
     cluster.stop().unwrap();
+}
+
+/// A heartbeat file gets the same content each time.
+pub(crate) fn rewrites_set_the_time(cluster: &Cluster, id: usize) {
+    const OLD: i64 = 1_000_000_000;
+    let host = cluster.lab.host(id);
+    let time = |root: &Path| Ok::<_, anyhow::Error>(fs::metadata(root.join("beat"))?.mtime());
+    for write in [
+        "echo ok > beat",
+        "echo ok > /run/beat; cp /run/beat beat",
+        "echo ok | dd of=beat conv=notrunc",
+        ": > beat",
+        "truncate -s 0 beat",
+        "perl -e 'truncate \"beat\", 0 or die'",
+    ] {
+        host.run(&format!(
+            "set -e; cd {MOUNT_POINT}; {write}; touch -d @{OLD} beat"
+        ));
+        on_all(cluster, "the old time", |root| {
+            ensure!(time(root)? == OLD);
+            Ok(())
+        });
+        host.run(&format!("set -e; cd {MOUNT_POINT}; {write}"));
+        on_all(
+            cluster,
+            &format!("the time of '{write}' on n{id}"),
+            |root| {
+                ensure!(time(root)? > OLD);
+                Ok(())
+            },
+        );
+    }
 }
 
 pub(crate) fn operations_of(cluster: &Cluster, id: usize) {
