@@ -65,7 +65,11 @@ pub fn watch_seeds() -> Vec<Vec<u8>> {
 pub fn service() -> impl FnMut(i32, &[u8], bool) -> nix::Result<Bytes> {
     let status = Arc::new(StatusService::new(STAMP.mtime, MEMBER, "n1", None));
     let tree = Arc::new(tree());
-    let mut answers = Answers::new(status, Box::new(move || Arc::clone(&tree)));
+    let mut answers = Answers::new(
+        status,
+        Box::new(move || Arc::clone(&tree)),
+        crate::fs::Access::new(33),
+    );
     move |id, message, is_read_only| {
         let pid = MEMBER.pid;
         answers.answer(Caller { pid, is_read_only }, id, message)

@@ -167,6 +167,7 @@ need_group() {
         web)
             need_package /usr/sbin/sshd openssh-server
             need_package /usr/sbin/nginx nginx-light
+            need_package /usr/sbin/dnsmasq dnsmasq-base
             need_package curl curl
             need_package rsync rsync
             # API clients are installed from PyPI into a directory of the tests.

@@ -6,10 +6,15 @@ use std::{
     path::{self, PathBuf},
 };
 
-use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
+use clap::{
+    ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand as _, error::ErrorKind,
+};
 use corosync_os::cli::{JSON, json_option, nearest, reject_empty, with_both_spellings};
 
-use super::commands::{Command, Forgetting, HistoryAction, Listing, MergeConflicts, Reading};
+use super::{
+    commands::{Command, Forgetting, HistoryAction, Listing, MergeConflicts, Reading},
+    mount_commands::MountCommand,
+};
 
 /// Exit code for invalid options.
 pub const EXIT_USAGE: u8 = 1;
@@ -43,6 +48,7 @@ Files:
                                         history-size and history-days; the command line comes first
   /etc/pve                              the mounted tree
   /etc/pve/.debug                       write 1 for debug messages, 0 to stop them
+  /etc/pve/priv/pmxcfs-access.conf      groups and modes of directories, for 'pmxcfs access'
   /var/lib/pve-cluster/config.db        the database
   /var/lib/pve-cluster/backup           daily backups, and copies of databases that were overwritten
   /var/lib/pve-cluster/history          earlier versions of files
@@ -66,6 +72,7 @@ check' and 'pmxcfs repair'.";
     after_long_help = AFTER_HELP,
     disable_help_subcommand = true,
     args_conflicts_with_subcommands = true,
+    subcommands = MountCommand::all(),
     mut_subcommands = |command| MergeConflicts::add_to(with_both_spellings(with_json(Reading::add_to(command))))
 )]
 pub struct Cli {
@@ -152,6 +159,9 @@ pub struct Cli {
 
     #[arg(skip)]
     merge: Option<MergeConflicts>,
+
+    #[arg(skip)]
+    pub(crate) on_mount: Option<MountCommand>,
 
     /// A database command to run instead of the daemon.
     #[command(subcommand)]
@@ -270,6 +280,12 @@ fn read(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap:
     if let Some((_, matches)) = matches.subcommand() {
         cli.reading = Reading::from_matches(matches);
     }
+    if matches
+        .subcommand_name()
+        .is_some_and(MountCommand::has_subcommand)
+    {
+        cli.on_mount = Some(MountCommand::from_arg_matches(&matches)?);
+    }
     let conflicts = matches.subcommand_matches("conflicts");
     let merge = conflicts.and_then(|matches| matches.subcommand_matches("merge"));
     cli.merge = merge.map(MergeConflicts::from_arg_matches).transpose()?;
@@ -361,6 +377,7 @@ mod tests {
     #[test]
     fn json_has_two_spellings() {
         for line in [
+            "access",
             "check",
             "ls",
             "cat a",

@@ -3,6 +3,7 @@
 pub mod cli;
 mod commands;
 pub mod logging;
+mod mount_commands;
 pub mod settings;
 mod signals;
 mod start;
@@ -15,6 +16,7 @@ pub use commands::{
     WatchOptions,
 };
 pub(crate) use commands::{Forgetting, MergeConflicts, Reading};
+pub(crate) use mount_commands::{AccessAction, LockOptions, MountCommand};
 pub use start::run;
 pub use texts::Texts;
 

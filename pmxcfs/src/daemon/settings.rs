@@ -7,7 +7,7 @@ use std::{ffi::OsString, fs, io, path::Path};
 use clap::{CommandFactory as _, Parser as _, parser::ValueSource};
 
 use super::cli::Cli;
-use crate::address::group_id;
+use crate::{address::group_id, files::decode};
 
 /// The file, with lines such as `metrics = 127.0.0.1:9105`.
 pub const PATH: &str = "/etc/pmxcfs.conf";
@@ -57,20 +57,6 @@ pub fn add(cli: &mut Cli, args: impl IntoIterator<Item = OsString>, path: &Path)
         }
     }
     warnings
-}
-
-/// The text of a file as editors of other systems save it: with a byte order mark, or other line ends.
-fn decode(bytes: &[u8]) -> String {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<_> = rest.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).replace('\u{feff}', ""),
-    };
-    text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
 fn set(cli: &mut Cli, name: &str, value: &str) -> Result<(), String> {

@@ -44,7 +44,7 @@ use crate::{
     confwatch,
     dcdb::{Backend, LocalDb, Observer, commit::Summary, offline_storage},
     files::sidecar,
-    fs::{Fs, FsConfig},
+    fs::{Access, Fs, FsConfig},
     fuse::{self, MountConfig},
     history::{self, History, Limits},
     memdb::Tree,
@@ -132,9 +132,9 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
     // A program that has waited for the mount expects the service too, and the other way round.
     let options = service::Options::new(gid.as_raw());
     let clients = Listening::beside(options, Arc::clone(&status), Arc::clone(&file_system));
-    let (session, unmounted) = mount(cli, file_system)?;
+    let (session, unmounted) = mount(cli, Arc::clone(&file_system))?;
     let service = serve_clients(clients);
-    serve_watchers(cli, gid, notifier, &database);
+    serve_watchers(cli, Arc::clone(file_system.access()), notifier, &database);
     metrics::serve(&cli.runtime_dir.join(metrics::SOCKET), cli.metrics);
     drop(flag);
     write_pid(&cli.pid_path())?;
@@ -267,9 +267,9 @@ fn serve_clients(clients: io::Result<Listening>) -> Option<Service> {
 }
 
 /// Starts to serve `pmxcfs watch`. Files are served without it, too.
-fn serve_watchers(cli: &Cli, gid: Gid, notifier: Arc<Notifier>, database: &Database) {
+fn serve_watchers(cli: &Cli, access: Arc<Access>, notifier: Arc<Notifier>, database: &Database) {
     let socket = cli.runtime_dir.join(watch::SOCKET);
-    if let Err(error) = notifier.serve(&socket, gid.as_raw(), database.backend().snapshot()) {
+    if let Err(error) = notifier.serve(&socket, access, database.backend().snapshot()) {
         tracing::error!(
             "cannot serve 'pmxcfs watch' on '{}': {error}",
             socket.display()

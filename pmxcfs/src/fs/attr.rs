@@ -9,7 +9,7 @@ use super::{
     draft::changes_nothing,
     ino_of,
     known::{Known, Retired},
-    perm::{dir_mode, file_mode, link_mode},
+    perm::{dir_mode, link_mode},
 };
 use crate::memdb::{
     Inode, MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, is_lock_path, join,
@@ -147,7 +147,7 @@ impl Fs {
     pub fn setattr(&self, ino: u64, handle: Option<u64>, set: &SetAttr) -> Result<Attr, FsError> {
         let now = self.getattr(ino)?;
         let node = self.node_to_change(ino, set.size.is_some())?;
-        self.check_owner(set)?;
+        self.check_owner(set, &now)?;
         if let Some(mode) = set.mode {
             self.set_mode(node, &now, mode, set)?;
         }
@@ -229,16 +229,17 @@ impl Fs {
         } else {
             Kind::File
         };
+        let given = self.permissions(&Self::path_of(tree, entry), entry.is_dir());
         let mut attr = Attr {
             ino: ino_of(entry.inode),
             generation: 0,
             kind,
             size: u64::from(entry.size()),
-            mode: self.mode_of(tree, entry),
+            mode: given.mode,
             nlink: if kind == Kind::Directory { 2 } else { 1 },
-            gid: self.gid,
+            gid: given.gid,
             mtime: entry.mtime,
-            lasting: true,
+            lasting: given.is_settled,
         };
         if kind == Kind::File
             && let Some(open) = self.open.find(entry.inode)
@@ -260,27 +261,23 @@ impl Fs {
     pub(super) fn retired_attr(&self, old: &Retired) -> Attr {
         let written = old.written.as_ref().and_then(Weak::upgrade);
         let size = written.map(|open| open.state().len() as u64);
+        let given = self.permissions(&old.path, old.entry.is_dir());
         Attr {
             ino: ino_of(old.entry.inode),
             generation: 0,
             kind: Kind::File,
             size: size.unwrap_or(old.entry.size().into()),
-            mode: old.mode,
+            mode: given.mode,
             nlink: u32::from(!old.is_removed),
-            gid: self.gid,
+            gid: given.gid,
             mtime: old.entry.mtime,
             lasting: false,
         }
     }
 
-    /// The mode that its path gives an entry.
-    pub(super) fn mode_of(&self, tree: &Tree, entry: &TreeEntry) -> u16 {
-        let path = join(&tree.path_of(entry.parent).unwrap_or_default(), &entry.name);
-        if entry.is_dir() {
-            dir_mode(&path, self.is_writable())
-        } else {
-            file_mode(&path, self.is_writable())
-        }
+    /// The path of an entry, which need not be in the tree any more.
+    pub(super) fn path_of(tree: &Tree, entry: &TreeEntry) -> Vec<u8> {
+        join(&tree.path_of(entry.parent).unwrap_or_default(), &entry.name)
     }
 
     /// The entry that attributes are set for.
@@ -296,10 +293,12 @@ impl Fs {
         }
     }
 
-    fn check_owner(&self, set: &SetAttr) -> Result<(), FsError> {
+    fn check_owner(&self, set: &SetAttr, now: &Attr) -> Result<(), FsError> {
         let uid_ok = set.uid.is_none_or(|uid| uid == 0);
         // Files that are copied or unpacked belong to root's group. Accepting that exposes nothing.
-        let gid_ok = set.gid.is_none_or(|gid| gid == self.gid || gid == 0);
+        let gid_ok = set
+            .gid
+            .is_none_or(|gid| [now.gid, self.gid, 0].contains(&gid));
         if uid_ok && gid_ok {
             return Ok(());
         }
@@ -316,7 +315,12 @@ impl Fs {
             Node::Virtual(_) => (Inode::ROOT, Vec::new()),
             Node::Entry(inode) => (inode, tree.path_of(inode).unwrap_or_default()),
         };
-        let changes_nothing = changes_nothing(&path, now.kind == Kind::Directory, mode);
+        let changes_nothing = changes_nothing(
+            &self.access.rules(),
+            &path,
+            now.kind == Kind::Directory,
+            mode,
+        );
         if let Some(open) = self.open.find(inode)
             && let Some(draft) = open.state().draft()
             && (changes_nothing || !draft.is_finished)

@@ -14,7 +14,6 @@ use super::{
     Attr, Fs, FsError, Invalidation, Kind, ino_of,
     known::Retired,
     names::{Found, check_name, find, path_in},
-    perm::file_mode,
 };
 use crate::{
     dcdb::ProposeError,
@@ -86,7 +85,7 @@ impl Fs {
         if let Some(entry) = before.get(inode).filter(|entry| entry.is_dir())
             && let Some(ino) = known.current(inode).filter(|ino| known.was_named(*ino))
         {
-            known.retire(ino, Retired::new(entry, self.mode_of(before, entry)));
+            known.retire(ino, Retired::new(entry, Self::path_of(before, entry)));
             known.drop_attributes(ino);
         }
     }
@@ -188,10 +187,11 @@ fn plan_rename(
     }
     let from = path_in(tree, from_dir, name)?;
     let to = path_in(tree, to_dir, new_name)?;
+    let rules = fs.access.rules();
     Ok(Rename {
         ino: ino_of(entry.inode),
         dirs: [dir, new_dir],
-        mode_changes: entry.is_dir() || file_mode(&from, true) != file_mode(&to, true),
+        mode_changes: entry.is_dir() || rules.grant(&from, false) != rules.grant(&to, false),
         op: Op::Rename { from, to },
     })
 }

@@ -31,6 +31,8 @@ pub(crate) enum Halt {
     Contested(u64),
     /// Call [`Fs::await_names`] for this directory, and ask again.
     GoneNames(u64),
+    /// Call [`Fs::await_group`] for this group, and ask again.
+    Group(String),
 }
 
 /// A file whose readers stay.

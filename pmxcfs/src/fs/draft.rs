@@ -14,7 +14,7 @@ use std::{collections::VecDeque, sync::Mutex};
 
 use corosync_os::locks::Unpoisoned as _;
 
-use super::perm::{dir_mode, is_private};
+use super::access::Rules;
 use crate::memdb::{Inode, Name, TreeEntry};
 
 /// How many recently reserved names are remembered.
@@ -22,15 +22,11 @@ const RESERVED_MAX: usize = 64;
 
 /// Whether a mode takes away no access that the path grants, with or without quorum. The owner is
 /// root, who needs no write bit.
-pub(super) fn changes_nothing(path: &[u8], is_dir: bool, mode: u32) -> bool {
-    let private = is_private(path);
-    let given = match (is_dir, private) {
-        (true, _) => u32::from(dir_mode(path, false)),
-        (false, true) => 0o400,
-        (false, false) => 0o440,
-    };
-    // Clients commonly set this mode on directories, too.
-    let usual = if private { 0o600 } else { 0o640 };
+pub(super) fn changes_nothing(rules: &Rules, path: &[u8], is_dir: bool, mode: u32) -> bool {
+    let grant = rules.grant(path, is_dir);
+    let given = u32::from(grant.mode) & if is_dir { 0o555 } else { 0o444 };
+    // Clients commonly set the mode of the files on directories, too.
+    let usual = 0o600 | given & if grant.group.is_some() { 0o044 } else { 0o040 };
     mode & !0o777 == 0 && (mode & given == given || mode == usual)
 }
 
@@ -102,7 +98,8 @@ mod tests {
     fn draft_accepts_modes_without_protection() {
         let check = |path: &str, is_dir, accepted: &[u32], refused: &[u32]| {
             for mode in accepted.iter().chain(refused) {
-                let passes = changes_nothing(path.as_bytes(), is_dir, *mode);
+                let rules = Rules::parse(b"own g 0600\nbin g 0755");
+                let passes = changes_nothing(&rules, path.as_bytes(), is_dir, *mode);
                 assert_eq!(passes, accepted.contains(mode), "{path} {mode:o}");
             }
         };
@@ -113,6 +110,9 @@ mod tests {
         check("1.mount", false, &[0o640, 0o644, 0o740], &[0o700]);
         let accepted = [0o755, 0o775, 0o555, 0o640];
         check("d", true, &accepted, &[0o750, 0o700, 0o1777, 0o2755]);
+        check("own/f", false, &[0o600, 0o400, 0o644], &[0o200]);
+        check("own", true, &[0o700, 0o600], &[0o400]);
+        check("bin/f", false, &[0o755, 0o644], &[0o750, 0o640]);
         check("priv", true, &[0o700, 0o755, 0o600], &[0o400, 0]);
     }
 }

@@ -58,7 +58,8 @@ pub(crate) trait Kernel: fmt::Debug + Send {
 #[derive(Clone, Debug)]
 pub(super) struct Retired {
     pub(super) entry: Arc<TreeEntry>,
-    pub(super) mode: u16,
+    /// Where it was, which determines its group and mode.
+    pub(super) path: Vec<u8>,
     /// Whether the entry is gone from the tree.
     pub(super) is_removed: bool,
     /// Whether the inode is left to its readers until they close it.
@@ -71,10 +72,10 @@ pub(super) struct Retired {
 }
 
 impl Retired {
-    pub(super) fn new(entry: &Arc<TreeEntry>, mode: u16) -> Self {
+    pub(super) fn new(entry: &Arc<TreeEntry>, path: Vec<u8>) -> Self {
         Self {
             entry: Arc::clone(entry),
-            mode,
+            path,
             is_removed: false,
             is_decided: false,
             written: None,

@@ -12,6 +12,7 @@
 //!
 //! Lock order: `known` before the locks of `open`; `shown` last.
 
+mod access;
 mod attr;
 mod change;
 mod contest;
@@ -39,6 +40,8 @@ use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard, RwLock},
 };
 
+pub use access::Rules;
+pub(crate) use access::{Access, Grant, RULES, Rule, USUAL_GROUP, directory, edited, find_group};
 pub use attr::{Attr, Kind, SetAttr, Stats, TimeChange};
 pub use change::ChangeDone;
 pub(crate) use contest::{Contested, Halt};
@@ -80,7 +83,7 @@ pub struct FsConfig {
     pub status: Arc<dyn StatusSource>,
     /// Name of this node.
     pub node: String,
-    /// Group of all entries.
+    /// Group of the entries that have no access rule.
     pub gid: u32,
     /// Returns the seconds since 1970.
     pub clock: fn() -> u32,
@@ -92,6 +95,7 @@ pub struct Fs {
     status: Arc<dyn StatusSource>,
     node: String,
     gid: u32,
+    access: Arc<Access>,
     clock: fn() -> u32,
     open: open::OpenFiles,
     invalidations: Arc<InvalidationQueue>,
@@ -132,15 +136,17 @@ impl Fs {
     /// Creates a file system on top of a backend.
     #[must_use]
     pub fn new(config: FsConfig) -> Self {
+        let (tree, invalidations) = (config.backend.snapshot(), Arc::default());
         Self {
-            shown: RwLock::new(config.backend.snapshot()),
+            access: Access::of_mount(config.gid, &tree, &invalidations),
+            shown: RwLock::new(tree),
             backend: config.backend,
             status: config.status,
             node: config.node,
             gid: config.gid,
             clock: config.clock,
             open: open::OpenFiles::default(),
-            invalidations: Arc::new(InvalidationQueue::default()),
+            invalidations,
             changing: change::Changing::default(),
             known: Mutex::default(),
             closed: Condvar::new(),
@@ -170,7 +176,7 @@ impl Fs {
         let mut known = self.known();
         if kernel.is_some() {
             // Trees may have been published before this became their observer.
-            self.show(self.backend.snapshot());
+            self.show(&known, self.backend.snapshot());
         }
         known.attach(kernel);
     }
@@ -214,7 +220,8 @@ impl Fs {
         self.known().forget(ino, times);
     }
 
-    fn show(&self, tree: Arc<Tree>) {
+    fn show(&self, known: &known::Known, tree: Arc<Tree>) {
+        self.follow_rules(known, &tree);
         let mut shown = self.shown.write().unpoisoned();
         let _freed_without_lock = std::mem::replace(&mut *shown, tree);
         drop(shown);

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use super::{
     Attr, Fs, FsError, Halt, Kind, MAX_NAME, Node, ROOT_INO, Virtual,
     known::{Known, Retired},
-    perm::{dir_mode, file_mode},
 };
 use crate::memdb::{Content, Inode, Tree, TreeEntry, is_lock_path, join};
 
@@ -102,7 +101,11 @@ impl Fs {
             .inspect_err(|_| known.forget(ino, 1))?;
         // The kernel shows the number in this reply until it asks again. And it would keep the
         // attributes although they were dropped before it knew the inode.
-        let is_known = self.is_standalone || known.is_confirmed(ino) && !tree.is_dir(inode);
+        // On a standalone node, only a new access rule must not be missed, and the top directory guards the rest.
+        let is_known = match tree.is_dir(inode) {
+            true => self.is_standalone && parent != Inode::ROOT,
+            false => self.is_standalone || known.is_confirmed(ino),
+        };
         let lasting = attr.lasting && attr.ino == ino && is_known;
         Ok(Some(Attr {
             ino,
@@ -119,9 +122,9 @@ impl Fs {
             Ok(Some(other)) => known.forget(other.ino, 1),
             Ok(None) | Err(_) => {}
         }
-        let (content, mode) = match kind {
-            Kind::Directory => (Content::Directory, dir_mode(name, true)),
-            Kind::File | Kind::Link => (Content::File(Bytes::new()), file_mode(name, true)),
+        let content = match kind {
+            Kind::Directory => Content::Directory,
+            Kind::File | Kind::Link => Content::File(Bytes::new()),
         };
         let inode = known.spare_entry();
         let entry = TreeEntry::new(
@@ -135,7 +138,7 @@ impl Fs {
         );
         let old = Retired {
             is_removed: true,
-            ..Retired::new(&Arc::new(entry), mode)
+            ..Retired::new(&Arc::new(entry), name.to_vec())
         };
         let (ino, attr) = (known.introduce(inode), self.retired_attr(&old));
         known.retire(ino, old);

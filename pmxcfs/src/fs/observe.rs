@@ -45,7 +45,7 @@ impl Observer for Fs {
             }
             Step::Replaced => follower.replacement(new),
         }
-        self.show(Arc::clone(new));
+        self.show(&known, Arc::clone(new));
         drop(known);
         self.memory.observe(new.total_bytes() + self.open.claimed());
     }
@@ -328,7 +328,7 @@ impl Follower<'_> {
     }
 
     fn retired(&self, old: &Arc<TreeEntry>) -> Retired {
-        Retired::new(old, self.fs.mode_of(self.tree, old))
+        Retired::new(old, Fs::path_of(self.tree, old))
     }
 
     fn queue_name(&self, entry: &TreeEntry) {

@@ -1,5 +1,5 @@
-//! Modes by path. Nothing is stored: the owner is root, the group is www-data, and the mode depends
-//! on the path and on whether the tree is writable.
+//! Modes by path, where no access rule applies. Nothing is stored: the owner is root, the group is www-data, and the
+//! mode depends on the path and on whether the tree is writable.
 
 use crate::memdb::components;
 
@@ -57,7 +57,7 @@ pub fn link_mode(writable: bool) -> u16 {
     masked(0o755, writable)
 }
 
-fn masked(mode: u16, writable: bool) -> u16 {
+pub(super) fn masked(mode: u16, writable: bool) -> u16 {
     if writable { mode } else { mode & !0o222 }
 }
 

@@ -1,6 +1,7 @@
 //! Serves the kernel's requests: translates them to calls of [`Fs`].
 
 use std::{
+    cell::Cell,
     ffi::OsStr,
     io,
     os::{fd::OwnedFd, unix::ffi::OsStrExt},
@@ -125,6 +126,7 @@ impl Adapter {
                     Halt::Failed(error) => return answer(&fs, Err(error)),
                     Halt::Contested(ino) => fs.decide(ino, |file| holders::is_held(&number, file)),
                     Halt::GoneNames(dir) => fs.await_names(dir),
+                    Halt::Group(name) => fs.await_group(&name),
                 }
                 fs.catch_up();
                 match call(&fs) {
@@ -251,9 +253,11 @@ impl Filesystem for Adapter {
 
     fn getattr(&self, from: &Request, ino: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
         let pid = from.pid();
-        let stat = move |fs: &Fs| match handle {
-            Some(handle) => Ok(fs.attr_for_read(ino.0, handle.0)?),
-            None => fs.stat(ino.0, |readers| {
+        let group = Cell::new(self.fs.pending_group(ino.0));
+        let stat = move |fs: &Fs| match (group.take(), handle) {
+            (Some(name), _) => Err(Halt::Group(name)),
+            (None, Some(handle)) => Ok(fs.attr_for_read(ino.0, handle.0)?),
+            (None, None) => fs.stat(ino.0, |readers| {
                 let is_caller = |reader: &u32| descriptors::is_same_process(*reader, pid);
                 readers.contains(&pid) || readers.iter().any(is_caller)
             }),

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     cluster::StatusService,
-    fs::is_private,
+    fs::Access,
     memdb::Tree,
     status::{LogRequest, SetError},
 };
@@ -27,7 +27,7 @@ const TOKENS: &[u8] = b"priv/token.cfg";
 pub(crate) struct Caller {
     /// Process ID.
     pub(crate) pid: u32,
-    /// Whether it may neither change anything nor read private files.
+    /// Whether it is in the group of the mount: it changes nothing, and reads only what that group can.
     pub(crate) is_read_only: bool,
 }
 
@@ -38,16 +38,18 @@ pub(crate) type Source = Box<dyn Fn() -> Arc<Tree> + Send>;
 pub(crate) struct Answers {
     status: Arc<StatusService>,
     tree: Source,
+    access: Arc<Access>,
     properties: PropertyCache,
     /// Whether the log says that clients cannot receive the guest list.
     has_too_many_guests: bool,
 }
 
 impl Answers {
-    pub(crate) fn new(status: Arc<StatusService>, tree: Source) -> Self {
+    pub(crate) fn new(status: Arc<StatusService>, tree: Source, access: Arc<Access>) -> Self {
         Self {
             status,
             tree,
+            access,
             properties: PropertyCache::default(),
             has_too_many_guests: false,
         }
@@ -73,7 +75,7 @@ impl Answers {
                 return self.status.value(node, key).ok_or(Errno::ENOENT);
             }
             Request::GetFile { path } => {
-                if caller.is_read_only && is_private(path) {
+                if caller.is_read_only && !self.access.may_read(path, false, &[self.access.gid()]) {
                     return Err(Errno::EPERM);
                 }
                 return tree.file(path).ok_or(Errno::ENOENT);

@@ -19,7 +19,13 @@ use nix::{
 };
 
 use super::answer::{Answers, Caller, Source};
-use crate::{clock, cluster::StatusService, dcdb::Backend, fs::Fs, metrics::METRICS};
+use crate::{
+    clock,
+    cluster::StatusService,
+    dcdb::Backend,
+    fs::{Access, Fs},
+    metrics::METRICS,
+};
 
 /// Directory for the memory shared with clients.
 pub const SHARED_MEMORY: &str = "/dev/shm";
@@ -73,11 +79,15 @@ impl Service {
         status: Arc<StatusService>,
         backend: Arc<dyn Backend>,
     ) -> io::Result<Self> {
+        let access = Access::new(options.readers);
+        let follower = Arc::clone(&access);
         let tree = move || {
             backend.catch_up();
-            backend.snapshot()
+            let tree = backend.snapshot();
+            follower.follow(&tree);
+            tree
         };
-        Listening::new(options, status, Box::new(tree))?.serve()
+        Listening::new(options, status, Box::new(tree), access)?.serve()
     }
 
     /// Closes all connections; returns when the name is free.
@@ -109,14 +119,20 @@ impl Listening {
         status: Arc<StatusService>,
         fs: Arc<Fs>,
     ) -> io::Result<Self> {
+        let access = Arc::clone(fs.access());
         let tree = move || {
             fs.catch_up();
             fs.snapshot()
         };
-        Self::new(options, status, Box::new(tree))
+        Self::new(options, status, Box::new(tree), access)
     }
 
-    fn new(options: Options, status: Arc<StatusService>, tree: Source) -> io::Result<Self> {
+    fn new(
+        options: Options,
+        status: Arc<StatusService>,
+        tree: Source,
+        access: Arc<Access>,
+    ) -> io::Result<Self> {
         let server = Server::new(qb::Options {
             directory: options.directory.clone(),
             sends_events: false,
@@ -125,7 +141,7 @@ impl Listening {
         let mut serving = Serving {
             options,
             server,
-            answers: Answers::new(status, tree),
+            answers: Answers::new(status, tree, access),
             arrivals: VecDeque::new(),
             readers: 0,
             callers: BTreeMap::new(),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{
     inventory::{Inventory, counted},
-    members::{Body, Members, below},
+    members::{Body, Members, below, rules},
 };
 use crate::memdb::{
     GuestKind, GuestPath, OBSERVED_PATHS, components, inside, join, printable, split,
@@ -48,7 +48,15 @@ pub(super) enum Extent {
 
 /// Whether `pmxcfs export` has written an archive. Its tree may have any files.
 pub(super) fn is_export(members: &Members) -> bool {
-    !members.is_empty() && members.values().all(|member| member.is_exported)
+    let rules = rules(members);
+    !members.is_empty()
+        && members.iter().all(|(path, member)| {
+            let has_rule = rules
+                .grant(path, member.body == Body::Directory)
+                .group
+                .is_some();
+            member.is_exported && (member.access.has_group_of_mount || has_rule)
+        })
 }
 
 /// Whether a directory has the name of the mount point.

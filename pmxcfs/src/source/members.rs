@@ -17,6 +17,7 @@ use super::{
     stream::{BLOCK, Format, HEAD, Stream, UNPACKED_MAX, format, has_data, invalid},
 };
 use crate::{
+    fs::{RULES, Rules},
     memdb::{
         MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, components, inside, join, printable, split,
     },
@@ -37,7 +38,7 @@ const CONTINUED: EntryType = EntryType::__Nonexhaustive(b'M');
 const OLD_EXTENDED: EntryType = EntryType::__Nonexhaustive(b'X');
 const VOLUME_LABEL: EntryType = EntryType::__Nonexhaustive(b'V');
 
-/// The group of all files in the mount, and its ID in Debian.
+/// The group of the files in the mount that have no access rule, and its ID in Debian.
 const GROUP: &[u8] = b"www-data";
 pub(super) const GROUP_ID: u64 = 33;
 
@@ -87,11 +88,19 @@ pub(super) struct Member {
     pub(super) body: Body,
     pub(super) access: Access,
     pub(super) mtime: u32,
-    /// Whether `pmxcfs export` has written it.
+    /// Whether its header has the form that `pmxcfs export` writes.
     pub(super) is_exported: bool,
 }
 
 pub(super) type Members = BTreeMap<Vec<u8>, Member>;
+
+/// The access rules among the files of a tree.
+pub(super) fn rules(files: &Members) -> Rules {
+    match files.get(RULES.as_bytes()).map(|member| &member.body) {
+        Some(Body::File(text)) => Rules::parse(text),
+        _ => Rules::default(),
+    }
+}
 
 /// A directory and all members in it.
 pub(super) fn below<'a>(
@@ -184,7 +193,9 @@ fn is_exported(header: &Header) -> bool {
     header
         .as_gnu()
         .is_some_and(|it| it.cksum[6].is_ascii_digit())
-        && header.groupname_bytes() == Some(GROUP)
+        && header
+            .groupname_bytes()
+            .is_some_and(|name| !name.is_empty())
 }
 
 /// Refuses a member that GNU tar would read differently. Returns whether it is a file or directory at all.

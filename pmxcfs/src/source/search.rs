@@ -165,10 +165,13 @@ pub(super) fn directory(
     files.retain(|_, member| member.body != Body::Omitted);
     let omitted = listed - files.len();
     let (mut left_out, is_export) = (BTreeSet::new(), evidence::is_export(&archive.members));
+    let rules = super::members::rules(&files);
     files.retain(|path, member| {
+        // The rule says who may read it, and the check for secrets compares that with its mode.
+        let has_rule = rules.grant(path, false).group.is_some();
         let unwanted = match layout::repository(path, member).filter(|_| !is_export) {
             Some(dir) => (dir, "version control has copies of secrets"),
-            None if layout::is_stray_database(path, member) => {
+            None if !has_rule && layout::is_stray_database(path, member) => {
                 (&path[..], "a database has secrets")
             }
             None => return true,

@@ -1,6 +1,7 @@
 //! `pmxcfs export` and `pmxcfs import`: the tree as a tar archive.
 
 use std::{
+    collections::BTreeMap,
     ffi::OsStr,
     io::{self, Write},
     os::unix::ffi::OsStrExt as _,
@@ -11,25 +12,25 @@ use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use tar::{Builder, EntryType, Header};
 
-use super::{Database, output, root_keys};
+use super::{Database, access, output, root_keys};
 use crate::{
-    address::group_id,
     clock,
     dcdb::guard,
     files::is_standard_stream,
-    fs::{dir_mode, file_mode},
+    fs::{Grant, RULES, Rules, USUAL_GROUP, find_group},
     memdb::{Inode, Op, Stamp, Tree, TreeEntry, is_lock_path, join, printable},
     store::{self, Store},
 };
 
-const GROUP: &str = "www-data";
-/// ID of the group in Debian, for hosts where it does not exist.
+/// ID of the usual group in Debian, for hosts where it does not exist.
 const USUAL_GROUP_ID: u32 = 33;
 
 pub(super) fn export(database: &Database, file: &Path, out: &mut dyn Write) -> Result<()> {
     let failed = || format!("cannot export '{}'", database.path.display());
     let content = database.content().with_context(failed)?;
-    content.check_secrets(true, |_| true).with_context(failed)?;
+    content
+        .check_secrets(true, None, |_| true)
+        .with_context(failed)?;
     content.warn(database);
     let tree = &content.tree;
     if tree.entries().is_empty() && content.source.is_unpacked() {
@@ -57,10 +58,20 @@ fn walk(tree: &Tree) -> impl Iterator<Item = (Vec<u8>, &TreeEntry)> {
 }
 
 fn write(tree: &Tree, out: &mut dyn Write) -> Result<()> {
-    let gid = group_id(GROUP).map_or(USUAL_GROUP_ID, nix::unistd::Gid::as_raw);
+    let (rules, mut ids) = (Rules::of(tree), BTreeMap::new());
     let mut archive = Builder::new(out);
     for (path, entry) in walk(tree) {
-        append(&mut archive, entry, &path, gid)?;
+        let grant = rules.grant(&path, entry.is_dir());
+        let name = grant.group_name();
+        // Where the name is unknown too, `tar` uses the number. Root's gives nobody access.
+        let unknown = if name == USUAL_GROUP {
+            USUAL_GROUP_ID
+        } else {
+            0
+        };
+        let find = || find_group(name).ok().flatten().unwrap_or(unknown);
+        let gid = *ids.entry(name).or_insert_with(find);
+        append(&mut archive, entry, &path, grant, gid)?;
     }
     Ok(archive.finish()?)
 }
@@ -69,20 +80,21 @@ fn append(
     archive: &mut Builder<&mut dyn Write>,
     entry: &TreeEntry,
     path: &[u8],
+    grant: Grant<'_>,
     gid: u32,
 ) -> io::Result<()> {
     let mut header = Header::new_gnu();
-    let (kind, mode) = if entry.is_dir() {
-        (EntryType::Directory, dir_mode(path, true))
+    let kind = if entry.is_dir() {
+        EntryType::Directory
     } else {
-        (EntryType::Regular, file_mode(path, true))
+        EntryType::Regular
     };
     header.set_entry_type(kind);
-    header.set_mode(mode.into());
+    header.set_mode(grant.mode.into());
     header.set_uid(0);
     header.set_gid(gid.into());
     header.set_username("root")?;
-    header.set_groupname(GROUP)?;
+    header.set_groupname(grant.group_name())?;
     header.set_mtime(entry.mtime.into());
     header.set_size(entry.size().into());
     let data = if entry.is_dir() {
@@ -103,8 +115,14 @@ pub(super) fn import(
     let from = backup.path.display();
     let failed = || format!("cannot import '{from}'");
     let content = backup.whole_content().with_context(failed)?;
+    // A database that cannot be read is rejected below.
+    let present = database.path.exists().then(|| database.content().ok());
+    let rules = present
+        .flatten()
+        .map_or_else(Rules::default, |it| Rules::of(&it.tree));
+    let has_rules = content.tree.find(RULES.as_bytes()).is_some();
     content
-        .check_secrets(any_mode, |_| true)
+        .check_secrets(any_mode, (!has_rules).then_some(&rules), |_| true)
         .with_context(failed)?;
     content.print_findings(backup, out)?;
     if database.path.file_name() != Some(OsStr::new(store::DB_FILE)) {
@@ -143,6 +161,9 @@ pub(super) fn import(
         storage.commit(&changes)?;
         storage.syncer().sync()?;
         root_keys::warn(&before.file(root_keys::PATH).unwrap_or_default(), &tree);
+        for line in access::warnings(&rules, &Rules::of(&tree), |dir| before.find(dir).is_some()) {
+            eprintln!("{line}");
+        }
         writeln!(out, "the database as it was is in '{}'", kept.display())?;
     }
     let (count, path) = (content.tree.entries().len(), database.path.display());

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     files::is_standard_stream,
+    fs::Rules,
     memdb::{Inode, Tree},
     source::{Request, Source, UNKNOWN_FORMAT, Undecided},
     store::{self, Note, Report, StoreError},
@@ -208,13 +209,14 @@ impl Content {
     }
 
     /// Rejects files that would become more accessible than in the archive: in the tree, the path
-    /// determines the mode.
+    /// determines the mode. `staying`: the access rules of the target, if the backup does not replace them.
     pub(super) fn check_secrets(
         &self,
         any_mode: bool,
+        staying: Option<&Rules>,
         is_taken: impl Fn(&[u8]) -> bool,
     ) -> Result<()> {
-        match secrets::exposure(&self.source, &self.tree, is_taken) {
+        match secrets::exposure(&self.source, &self.tree, staying, is_taken) {
             Some(exposure) if exposure.is_certain || !any_mode => bail!(exposure.text),
             _ => Ok(()),
         }

@@ -13,7 +13,7 @@ use super::{
     time::utc,
 };
 use crate::{
-    fs::{dir_mode, file_mode},
+    fs::Rules,
     memdb::{Inode, RowRef, Tree, TreeEntry, join, printable},
     source::{Source, UNKNOWN_FORMAT, Undecided},
     store::{self, Refusal, Report, StoreError},
@@ -129,7 +129,7 @@ fn accepted(database: &Database, source: &Source, report: &Report) -> Verdict {
     let (path, version) = (database.path.display(), tree.root().version);
     let mut errors = Vec::new();
     let (lacks, choice) = lacks(database, source, tree);
-    let (code, verdict) = match secrets::exposure(source, tree, |_| true) {
+    let (code, verdict) = match secrets::exposure(source, tree, None, |_| true) {
         Some(exposure) if exposure.is_certain => {
             errors.push(exposure.text);
             (EXIT_REFUSED, "cannot be restored as it is")
@@ -275,8 +275,9 @@ fn list_tree(
     let found = tree.lookup(path);
     let found =
         found.with_context(|| format!("cannot list '{}': no such file", printable(path)))?;
+    let rules = &Rules::of(tree);
     match found {
-        Some(file) if !file.is_dir() => out(Listed::new(tree, file, false)),
+        Some(file) if !file.is_dir() => out(Listed::new(tree, rules, file, false)),
         found => {
             let dir = found.map_or(Inode::ROOT, |entry| entry.inode);
             let mut waiting = vec![dir];
@@ -287,7 +288,7 @@ fn list_tree(
                     .flat_map(|names| names.values());
                 let children: Vec<_> = children.filter_map(|inode| tree.get(*inode)).collect();
                 for entry in &children {
-                    out(Listed::new(tree, entry, is_recursive))?;
+                    out(Listed::new(tree, rules, entry, is_recursive))?;
                 }
                 if is_recursive {
                     let dirs = children.iter().rev().filter(|entry| entry.is_dir());
@@ -303,23 +304,18 @@ fn list_tree(
 pub(super) struct Listed<'a> {
     entry: &'a TreeEntry,
     path: Vec<u8>,
+    mode: u16,
     with_path: bool,
 }
 
 impl<'a> Listed<'a> {
-    fn new(tree: &Tree, entry: &'a TreeEntry, with_path: bool) -> Self {
+    fn new(tree: &Tree, rules: &Rules, entry: &'a TreeEntry, with_path: bool) -> Self {
         let path = tree.path_of(entry.inode).unwrap_or_default();
         Self {
             entry,
+            mode: rules.grant(&path, entry.is_dir()).mode,
             path,
             with_path,
-        }
-    }
-
-    fn mode(&self) -> u16 {
-        match self.entry.is_dir() {
-            true => dir_mode(&self.path, true),
-            false => file_mode(&self.path, true),
         }
     }
 
@@ -328,7 +324,7 @@ impl<'a> Listed<'a> {
         json!({
             "path": path,
             "type": if self.entry.is_dir() { "directory" } else { "file" },
-            "mode": format!("{:04o}", self.mode()),
+            "mode": format!("{:04o}", self.mode),
             "size": self.entry.size(),
             "mtime": self.entry.mtime,
             "version": self.entry.version,
@@ -338,7 +334,7 @@ impl<'a> Listed<'a> {
 
 impl fmt::Display for Listed<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (entry, mode) = (self.entry, self.mode());
+        let (entry, mode) = (self.entry, self.mode);
         let kind = if entry.is_dir() { 'd' } else { '-' };
         let bit = |at: u16| match mode >> (8 - at) & 1 {
             1 => ['r', 'w', 'x'][usize::from(at % 3)],

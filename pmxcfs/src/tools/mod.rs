@@ -3,6 +3,7 @@
 //! Read-only commands work while the daemon runs. The others take the lock of the daemon first, and
 //! keep the files that they replace; or they make ordinary changes in the mounted tree.
 
+mod access;
 mod archive;
 mod conflicts;
 mod content;
@@ -11,6 +12,7 @@ mod diff;
 mod history;
 mod host;
 mod inspect;
+mod lock;
 mod loss;
 mod mount;
 mod output;
@@ -44,7 +46,7 @@ pub use self::{
 use crate::{
     address::node_name,
     daemon::{
-        Command, Reading,
+        Command, MountCommand, Reading,
         cli::{self, Cli, EXIT_FAILURE},
     },
     files,
@@ -159,8 +161,30 @@ pub fn run(command: &Command) -> u8 {
 /// Like [`run`], for the command of a command line, if it has one, in the format that it asks for.
 #[must_use]
 pub fn run_line(cli: &Cli) -> Option<u8> {
+    if let Some(command) = &cli.on_mount {
+        let mut out = Output {
+            stdout: io::stdout().lock(),
+            needs_reader: false,
+        };
+        return Some(execute_on_mount(command, &mut out).unwrap_or_else(|error| fail(&error)));
+    }
     let command = cli.command.as_ref()?;
     Some(run_with(command, |out| execute_line(cli, command, out)))
+}
+
+fn execute_on_mount(command: &MountCommand, out: &mut dyn io::Write) -> Result<u8> {
+    let done = match command {
+        MountCommand::Lock(options) => return lock::run(options),
+        MountCommand::Access {
+            json,
+            mount,
+            action,
+        } => match action {
+            None => access::list(&mount.mountpoint, *json, out),
+            Some(action) => access::run(action),
+        },
+    };
+    done.map(|()| 0)
 }
 
 fn execute_line(cli: &Cli, command: &Command, out: &mut dyn io::Write) -> Result<u8> {
@@ -231,12 +255,15 @@ fn run_with(command: &Command, execute: impl FnOnce(&mut Output) -> Result<u8>) 
     match done.and_then(|code| Ok(out.flush().map(|()| code)?)) {
         Ok(code) => code,
         Err(error) if is_broken_pipe(&error) && !is_backup => 0,
-        Err(error) => {
-            // If standard error cannot be written, there is no other place to report it.
-            text::write(&mut io::stderr(), &format!("pmxcfs: {error:#}\n")).ok();
-            EXIT_FAILURE
-        }
+        Err(error) => fail(&error),
     }
+}
+
+/// Reports an error, and returns its exit code.
+fn fail(error: &anyhow::Error) -> u8 {
+    // If standard error cannot be written, there is no other place to report it.
+    text::write(&mut io::stderr(), &format!("pmxcfs: {error:#}\n")).ok();
+    EXIT_FAILURE
 }
 
 fn execute(command: &Command, reading: &Reading, out: &mut dyn io::Write) -> Result<u8> {

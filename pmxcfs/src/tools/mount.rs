@@ -19,6 +19,7 @@ use nix::{
 use crate::{
     address::node_name,
     confwatch,
+    fs::RULES,
     memdb::{GuestKind, GuestPath, VIRTUAL_NAMES, components, join, printable},
     merge::{
         paths::{CONF, is_status},
@@ -59,11 +60,12 @@ pub(super) fn confirm(question: &str) -> Result<()> {
 }
 
 /// Sort key under which [`Mount::put`] can apply several changes: guests move before their
-/// directories are removed, and directories are emptied before they are removed or replaced. The
-/// cluster configuration is last, because it can cost the quorum.
+/// directories are removed, and directories are emptied before they are removed or replaced. The access
+/// rules change after the deletions and before the files that they are for. The cluster configuration is last, because it can cost the quorum.
 pub(super) fn order(path: &[u8], version: &Version) -> impl Ord + use<> {
     let (rank, depth) = match version {
         _ if path == CONF => (3, 0),
+        _ if path == RULES.as_bytes() => (2, 1),
         Version::Absent => (1, components(path).count()),
         _ if GuestPath::parse(path).is_some() => (0, 0),
         _ => (2, 0),

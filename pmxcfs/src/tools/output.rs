@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::paths::in_mount;
 use crate::{
     files::{directory_of, is_standard_stream},
-    fs::is_private,
+    fs::Rules,
     sweeper,
 };
 
@@ -94,7 +94,14 @@ fn directory_for(file: &Path) -> Result<&Path> {
     }
     let dir = directory_of(file);
     let real = dir.canonicalize().with_context(failed)?;
-    if in_mount(&real).is_some_and(|path| !is_private(path.as_os_str().as_bytes())) {
+    let is_exposed = |path: &Path| {
+        let mountpoint = real.ancestors().nth(path.components().count());
+        let rules = mountpoint.and_then(|it| Rules::read(it).ok());
+        !rules
+            .unwrap_or_default()
+            .is_private(path.as_os_str().as_bytes())
+    };
+    if in_mount(&real).is_some_and(is_exposed) {
         bail!(
             "{}: it has keys, and the web server can read that directory of the cluster's files; use \
              one such as /root",

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use corosync_os::text::ShellCommand;
 
 use super::{
-    Database,
+    Database, access,
     mount::{Mount, USUAL, confirm},
     paths::tree_path,
     rollback::{Files, Plan, Scope},
@@ -17,6 +17,7 @@ use super::{
 use crate::{
     clock,
     daemon::{Reading, Replace},
+    fs::RULES,
     memdb::{Tree, inside, printable, split},
     merge::record::Version,
     source::Need,
@@ -47,8 +48,11 @@ pub(super) fn run(args: &Replace, reading: &Reading, out: &mut dyn Write) -> Res
         );
     }
     let is_taken = |file: &[u8]| inside(file, path).is_some();
+    let has_rules = content.tree.find(RULES.as_bytes()).is_some();
+    let replaces_rules = is_taken(RULES.as_bytes()) && (has_rules || !args.keep_newer);
+    let rules = access::read(&args.mount.mountpoint)?;
     content
-        .check_secrets(args.any_mode, is_taken)
+        .check_secrets(args.any_mode, (!replaces_rules).then_some(&rules), is_taken)
         .with_context(failed)?;
     let scope = Scope {
         path,

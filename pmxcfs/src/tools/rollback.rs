@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     confwatch::with_version,
+    fs::{RULES, Rules},
     history::forget,
     memdb::{GuestPath, inside, printable},
     merge::{
@@ -115,6 +116,17 @@ impl Plan {
         if let Some(new) = changes.find(|it| it.path == super::root_keys::PATH) {
             let old = mount.read(&new.path)?;
             plan.new_keys = super::root_keys::warning(&new.path, old.data(), new.wanted.data());
+        }
+        if let Some(new) = plan.changes.iter().find(|it| it.path == RULES.as_bytes()) {
+            let [old, new] =
+                [&mount.read(&new.path)?, &new.wanted].map(|it| Rules::parse(it.data()));
+            let is_deleted = |dir: &[u8]| {
+                let mut changes = plan.changes.iter();
+                changes.any(|it| it.path == dir && it.wanted == Version::Absent)
+            };
+            let stays = |dir: &[u8]| mount.at(dir).is_dir() && !is_deleted(dir);
+            let warnings = super::access::warnings(&old, &new, stays);
+            plan.notes.extend(warnings);
         }
         Ok(plan)
     }

@@ -1,9 +1,12 @@
-//! Keeps the secrets of an archive from the web server, which can read all files outside of `priv`.
+//! Keeps the secrets of an archive from the web server, which can read the files outside of `priv`, and from those
+//! whom an access rule lets in.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use crate::{
-    fs::{dir_mode, file_mode, is_private},
+    fs::{Grant, Rules},
     memdb::{Tree, TreeEntry, components, printable, split},
     source::{Access, Source},
 };
@@ -31,40 +34,109 @@ pub(super) struct Exposure {
     pub(super) text: String,
 }
 
-/// Looks at the paths of `tree`, the content of `source`, for which `is_taken` holds.
+/// Looks at the paths of `tree`, the content of `source`, for which `is_taken` holds. `staying`: the access rules
+/// of the target, if those in `tree` do not replace them.
 pub(super) fn exposure(
     source: &Source,
     tree: &Tree,
+    staying: Option<&Rules>,
     is_taken: impl Fn(&[u8]) -> bool,
 ) -> Option<Exposure> {
+    let own = Rules::of(tree);
+    let rules = staying.unwrap_or(&own);
     let files = source.access.iter().filter(|(path, _)| is_taken(path));
-    let files = files.filter_map(|(path, access)| Some((&path[..], *access, &**tree.find(path)?)));
-    let files: Vec<_> = files.filter(|(path, ..)| !is_private(path)).collect();
-    let mut secrets = files.iter().filter(|(path, access, entry)| {
-        !entry.is_dir() && !access.is_shared() && has_name_of_secret(path)
+    let files = files.filter_map(|(path, access)| {
+        let entry = &**tree.find(path)?;
+        let [had, grant] = [&own, rules].map(|it| it.grant(path, entry.is_dir()));
+        (!grant.is_private()).then(|| Member::new(path, *access, entry, had, grant))
     });
-    if let Some((path, ..)) = secrets.next() {
+    let files: Vec<_> = files.collect();
+    let mut secrets = files
+        .iter()
+        .filter(|it| !it.entry.is_dir() && !it.has_same_readers && has_name_of_secret(it.path));
+    if let Some(first) = secrets.next() {
         let text = format!(
-            "the secret '{}'{} would be outside of 'priv', where the group www-data can read it; move it \
+            "the secret '{}'{} would be outside of 'priv', where {} can read it; move it \
              into 'priv' or leave it out, and pack the files again",
-            printable(path),
-            and_more(secrets.count())
+            printable(first.path),
+            and_more(secrets.count()),
+            first.grant.readers()
         );
         let is_certain = true;
         return Some(Exposure { is_certain, text });
     }
-    let suspects = files.iter();
-    let mut suspects =
-        suspects.filter_map(|(path, access, entry)| Some((path, suspicion(path, *access, entry)?)));
-    let (path, why) = suspects.next()?;
-    let text = format!(
-        "'{}' ({why}){} would become readable by the group www-data; put them into a 'priv' \
-         directory, or add --any-mode",
-        printable(path),
-        and_more(suspects.count())
-    );
+    let mut suspects = files.iter().filter_map(|it| Some((it, suspicion(it)?)));
+    let text = match suspects.next() {
+        Some((first, why)) => format!(
+            "'{}' ({why}){} would become readable by {}; put them into a 'priv' \
+             directory, or add --any-mode",
+            printable(first.path),
+            and_more(suspects.count()),
+            first.grant.readers()
+        ),
+        None => lost_rule(tree, &own, staying?, is_taken)?,
+    };
     let is_certain = false;
     Some(Exposure { is_certain, text })
+}
+
+/// A file or directory of an archive, and what it gets in the tree.
+struct Member<'a> {
+    path: &'a [u8],
+    access: Access,
+    entry: &'a TreeEntry,
+    grant: Grant<'a>,
+    /// Whether those who can read it in the tree could read it where it was packed.
+    has_same_readers: bool,
+}
+
+impl<'a> Member<'a> {
+    /// `had` is what the archive's own rules give it.
+    fn new(
+        path: &'a [u8],
+        access: Access,
+        entry: &'a TreeEntry,
+        had: Grant<'_>,
+        grant: Grant<'a>,
+    ) -> Self {
+        let usual = Grant {
+            group: None,
+            mode: 0o640,
+        };
+        let keeps_rule = had.group.is_some() && !grant.widens(had) && access.mode & 0o040 != 0;
+        Self {
+            path,
+            access,
+            entry,
+            grant,
+            has_same_readers: keeps_rule || access.is_shared() && !grant.widens(usual),
+        }
+    }
+}
+
+/// Names a directory of the backup that had a stricter rule there than it has in the target.
+fn lost_rule(
+    tree: &Tree,
+    own: &Rules,
+    staying: &Rules,
+    is_taken: impl Fn(&[u8]) -> bool,
+) -> Option<String> {
+    let mut widened = BTreeMap::from_iter(staying.widened(own));
+    // Without a rule in the backup, the target's rule is the only one that was ever chosen.
+    widened.retain(|dir, _| own.grant(dir.as_bytes(), true).group.is_some());
+    let files = tree
+        .entries()
+        .values()
+        .filter(|it| !it.is_dir() && !widened.is_empty());
+    let paths = files.filter_map(|entry| tree.path_of(entry.inode));
+    paths.filter(|path| is_taken(path)).find_map(|path| {
+        let (dir, grant) = widened.get_key_value(str::from_utf8(components(&path).next()?).ok()?)?;
+        Some(format!(
+            "'{dir}' has a stricter access rule in the backup, and would become readable by {}; give it a \
+             rule with 'pmxcfs access set', or add --any-mode",
+            grant.readers()
+        ))
+    })
 }
 
 fn and_more(count: usize) -> String {
@@ -94,15 +166,18 @@ fn has_name_of_secret(path: &[u8]) -> bool {
 }
 
 /// Why a file outside of `priv` may be a secret.
-fn suspicion(path: &[u8], access: Access, entry: &TreeEntry) -> Option<String> {
-    let given = match entry.is_dir() {
-        true => dir_mode(path, true),
-        false => file_mode(path, true),
-    };
-    if u32::from(given) & !access.mode & 0o044 != 0 {
+fn suspicion(member: &Member<'_>) -> Option<String> {
+    let Member {
+        path,
+        access,
+        entry,
+        grant,
+        ..
+    } = *member;
+    if u32::from(grant.mode) & !access.mode & 0o044 != 0 {
         return Some(format!("mode {:04o}", access.mode & 0o7777));
     }
-    let why = if entry.is_dir() || access.is_shared() {
+    let why = if entry.is_dir() || member.has_same_readers {
         return None;
     } else if names(path).any(|name| name.eq_ignore_ascii_case(b"priv")) {
         "from another 'priv'"

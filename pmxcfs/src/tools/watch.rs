@@ -13,8 +13,9 @@ use std::{
 use anyhow::{Context as _, Result, anyhow, ensure};
 use corosync_os::text::{self, ShellCommand};
 use nix::{
+    errno::Errno,
     sys::memfd::{MFdFlags, memfd_create},
-    unistd::geteuid,
+    unistd::{AccessFlags, access, geteuid},
 };
 use serde_json::json;
 
@@ -24,7 +25,7 @@ use crate::{
     clock,
     daemon::WatchOptions,
     fs::is_private,
-    memdb::{VIRTUAL_NAMES, printable},
+    memdb::{VIRTUAL_NAMES, components, printable},
     watch::{Event, Kind, REQUEST_MAX, SOCKET, Watch},
 };
 
@@ -73,6 +74,14 @@ fn begin(options: &WatchOptions) -> Result<(Watch, Vec<Event>)> {
         ensure!(
             geteuid().is_root() || !is_private(&path),
             "cannot watch '{shown}': only root can read it"
+        );
+        let top = components(&path).next().unwrap_or_default();
+        let top = options.mount.mountpoint.join(OsStr::from_bytes(top));
+        ensure!(
+            geteuid().is_root()
+                || !top.is_dir()
+                || access(&top, AccessFlags::R_OK) != Err(Errno::EACCES),
+            "cannot watch '{shown}': this user cannot read it; root can change that with 'pmxcfs access set'"
         );
         paths.push(path);
     }

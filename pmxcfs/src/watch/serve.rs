@@ -34,12 +34,13 @@ use nix::{
 
 use super::{
     REQUEST_MAX,
+    peer::supplementary_groups,
     record::{self, State},
 };
 use crate::{
     clock,
     dcdb::{Observer, Step},
-    fs::is_private,
+    fs::Access,
     memdb::{Inode, Name, Tree, inside, join},
 };
 
@@ -72,11 +73,11 @@ impl Notifier {
         Ok(Arc::new(Self { latest, wake }))
     }
 
-    /// Starts to serve root and the group `gid`. `tree` is one that was taken after this became an observer.
+    /// Starts to serve root and the group of the mount. `tree` is one that was taken after this became an observer.
     pub(crate) fn serve(
         self: Arc<Self>,
         socket: &Path,
-        gid: u32,
+        access: Arc<Access>,
         tree: Arc<Tree>,
     ) -> io::Result<()> {
         self.lock().tree.get_or_insert(tree);
@@ -84,10 +85,11 @@ impl Notifier {
         fs::remove_file(socket).ok();
         let listener = UnixListener::bind(socket)?;
         listener.set_nonblocking(true)?;
-        chown(socket, None, Some(gid))?;
+        chown(socket, None, Some(access.gid()))?;
         fs::set_permissions(socket, Permissions::from_mode(0o660))?;
         let server = Server {
             notifier: self,
+            access,
             listener,
             watchers: Vec::new(),
             sent: None,
@@ -128,6 +130,7 @@ impl Observer for Notifier {
 
 struct Server {
     notifier: Arc<Notifier>,
+    access: Arc<Access>,
     listener: UnixListener,
     watchers: Vec<Watcher>,
     /// The tree that the watchers were told of; none without watchers.
@@ -184,12 +187,13 @@ impl Server {
 
     fn accept(&mut self) {
         while let Ok((stream, _)) = self.listener.accept() {
-            let is_root = getsockopt(&stream, PeerCredentials).is_ok_and(|it| it.uid() == 0);
-            let alike = self.watchers.iter().filter(|it| it.is_root == is_root);
+            let user = User::new(&stream, &self.access);
+            let is_alike = |it: &&Watcher| it.user.is_some() == user.is_some();
+            let alike = self.watchers.iter().filter(is_alike);
             if alike.count() < WATCHERS_MAX && stream.set_nonblocking(true).is_ok() {
                 self.watchers.push(Watcher {
                     stream,
-                    is_root,
+                    user,
                     request: Vec::new(),
                     paths: None,
                     unlisted: None,
@@ -233,9 +237,44 @@ impl Server {
     }
 }
 
+/// A watcher other than root.
+struct User {
+    access: Arc<Access>,
+    groups: Vec<u32>,
+    /// [`Access::changes`] when it connected.
+    changes: u64,
+}
+
+impl User {
+    fn new(stream: &UnixStream, access: &Arc<Access>) -> Option<Self> {
+        let peer = getsockopt(stream, PeerCredentials).ok();
+        if peer.is_some_and(|it| it.uid() == 0) {
+            return None;
+        }
+        // Only the group of the mount can connect.
+        let mut groups = vec![access.gid()];
+        groups.extend(peer.map(|it| it.gid()));
+        groups.extend(supplementary_groups(stream));
+        Some(Self {
+            access: Arc::clone(access),
+            groups,
+            changes: access.changes(),
+        })
+    }
+
+    fn may_read(&self, path: &[u8], is_dir: bool) -> bool {
+        self.access.may_read(path, is_dir, &self.groups)
+    }
+
+    /// Whether it may have to be told of files that were hidden from it, or the other way round.
+    fn is_outdated(&self) -> bool {
+        self.changes != self.access.changes()
+    }
+}
+
 struct Watcher {
     stream: UnixStream,
-    is_root: bool,
+    user: Option<User>,
     request: Vec<u8>,
     /// Set once the request is complete.
     paths: Option<Vec<Vec<u8>>>,
@@ -257,6 +296,9 @@ impl Watcher {
     fn advance(&mut self, tree: &Tree) -> io::Result<()> {
         match self.read_request(tree).and_then(|()| self.flush(tree)) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
+            Ok(()) if self.user.as_ref().is_some_and(User::is_outdated) => {
+                Err(ErrorKind::ConnectionReset.into())
+            }
             done => done,
         }
     }
@@ -332,8 +374,14 @@ impl Watcher {
         let is_watched = |path: &&Vec<u8>| watched.iter().any(|dir| inside(path, dir).is_some());
         let before = self.backlog.len();
         for path in paths.filter(is_watched) {
-            if self.is_root || !is_private(path) {
-                let state = tree.find(path).map(|entry| State::new(entry));
+            let entry = tree.find(path);
+            let is_dir = entry.is_some_and(|entry| entry.is_dir());
+            if self
+                .user
+                .as_ref()
+                .is_none_or(|it| it.may_read(path, is_dir))
+            {
+                let state = entry.map(|entry| State::new(entry));
                 self.backlog.extend(record::encode(path, state));
             }
         }

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::{Kind::*, *};
 use crate::{
     dcdb::Backend as _,
-    fs::testing::MemBackend,
+    fs::{Access, testing::MemBackend},
     test_support::{create, delete, mkdir, rename, stamp},
 };
 
@@ -30,7 +30,9 @@ impl Daemon {
         let notifier = Notifier::new().unwrap();
         daemon.tree.observe(&notifier);
         let (gid, tree) = (getegid().as_raw(), daemon.tree.snapshot());
-        notifier.serve(&daemon.socket(), gid, tree).unwrap();
+        notifier
+            .serve(&daemon.socket(), Access::new(gid), tree)
+            .unwrap();
         daemon
     }
 

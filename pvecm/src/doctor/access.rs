@@ -1,12 +1,14 @@
-//! Who can get at the cluster besides root: readers of its keys, and SSH keys that were removed.
+//! Who can get at the cluster besides root: readers of its keys, the access rules, and SSH keys that were removed.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
 use nix::unistd::{Gid, Group};
+use pmxcfs::fs::Rules;
 
 use super::facts::{Access, Facts};
 use super::{Check, Finding};
@@ -17,6 +19,8 @@ use crate::host::{Host, files, wait};
 const CHECK: &str = "access";
 /// The group of Debian's web servers, and the default of the file system.
 const WEB: &str = "www-data";
+/// How long the groups of the access rules may take to look up.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Gathers the facts from a mount that responds. On Proxmox VE, its own services need the group.
 pub(super) fn gather(host: &Host) -> Option<Access> {
@@ -72,7 +76,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
             let names: Vec<&str> = access.readers.iter().map(String::as_str).collect();
             let what = format!("{what}; programs that run in it: {}", names.join(", "));
             let remedy = "write 'group = root' to /etc/pmxcfs.conf, or another group, and run 'systemctl \
-                          restart pve-cluster'";
+                          restart pve-cluster'; 'pmxcfs access set' lets a service read its own directory";
             match group {
                 WEB => check.warn(what, remedy),
                 _ => check.ok(what),
@@ -86,6 +90,26 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
         ));
     }
     findings
+}
+
+/// Checks the rules of `pmxcfs access`, if there are any.
+pub(super) fn rules(host: &Host, facts: &Facts) -> Vec<Finding> {
+    if facts.files.is_none() {
+        return Vec::new();
+    }
+    let mountpoint = host.paths.pve("");
+    let look = move || Rules::read(&mountpoint).map(|rules| (rules.problems(&mountpoint), rules));
+    let check = Check::new(CHECK, "rules");
+    match wait::with_timeout(LOOKUP_TIMEOUT, look) {
+        Some(Ok((_, rules))) if rules == Rules::default() => Vec::new(),
+        Some(Ok((problems, _))) if problems.is_empty() => vec![check.ok("all apply on this host")],
+        Some(Ok((problems, _))) => {
+            let warn = |(what, remedy): (String, String)| check.warn(what, remedy);
+            problems.into_iter().map(warn).collect()
+        }
+        Some(Err(error)) => vec![check.unknown(format!("cannot read them: {error}"))],
+        None => vec![check.unknown("the lookup of a group does not end; check the name service")],
+    }
 }
 
 /// Names the keys that a replacement of root's file was perhaps meant to revoke.

@@ -247,6 +247,7 @@ impl Report {
             excuse_key_of_proxmox_ve(&facts, &mut findings);
         }
         findings.extend(ha::check(host, &facts));
+        findings.extend(access::rules(host, &facts));
         findings.extend(access::returned_keys(host));
         findings.extend(root_login::check(host, &facts));
         findings.extend(storage::check(host, &facts));

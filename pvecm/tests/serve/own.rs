@@ -97,6 +97,8 @@ fn secrets_and_outside_files_are_hidden() {
     let (api, login) = Api::logged_in();
     std::os::unix::fs::symlink("/etc", api.host.paths.pve("out")).unwrap();
     fs::write(api.host.paths.pve("image"), b"\xff\x00").unwrap();
+    let rules = api.host.paths.pve("priv/pmxcfs-access.conf");
+    fs::write(rules, "vpn root 0600\ndns dns 0640").unwrap();
     let get = |path: &str| api.get(&format!("/pvecm/files?path={path}"), &login);
     let listed = get("").body["data"]["entries"].clone();
     let secret = |name: &str| {
@@ -110,6 +112,8 @@ fn secrets_and_outside_files_are_hidden() {
         ("priv/authkey.key", 403),
         ("local/pve-ssl.key", 403),
         ("local/pve-ssl.pem", 200),
+        ("vpn/any", 403),
+        ("dns/any", 404),
         ("out/passwd", 400),
         ("../../etc/passwd", 400),
         ("/etc/passwd", 400),
@@ -200,4 +204,7 @@ fn history_is_listed_and_compared_without_secrets() {
     ] {
         assert_eq!(get(call).status, status, "{call}");
     }
+    let rules = api.host.paths.pve("priv/pmxcfs-access.conf");
+    fs::write(rules, "vpn root 0600").unwrap();
+    assert_eq!(get("diff?path=vpn/any").status, 403);
 }

@@ -1,6 +1,6 @@
 //! Locks: acquiring, refreshing, releasing, and taking over expired ones.
 //!
-//! The tests run in alphabetical order. This one mostly waits, so it comes first.
+//! The tests run in alphabetical order. These mostly wait, so they come first.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -9,16 +9,49 @@ use std::time::Duration;
 
 use anyhow::bail;
 use nix::errno::Errno;
-use tests::expect::{await_ok, await_true};
+use tests::expect::{assert_contains, await_ok, await_true};
 use tests::files;
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::or_skip;
 use tests::wait::now;
 
-use crate::support::{gone_on_all, there_on_all, three_nodes};
+use crate::jobs::{is_running, start_job};
+use crate::support::{gone_on_all, sh, stop, there_on_all, three_nodes};
 
 /// A lock that was not refreshed for this long can be taken over.
 const LOCK_LIFETIME: Duration = Duration::from_secs(120);
+
+/// The daemon of one job is restarted. That of the other hangs, on a node that is isolated.
+#[test]
+fn job_ends_before_its_lock_expires() {
+    let mut cluster = or_skip!(three_nodes());
+    let waits = "begun; exec sleep 600";
+    let kept = start_job(cluster.lab.host(2), "kept", waits);
+    let stubborn = "trap '' TERM; sleep 600 & echo $! > /run/step; begun; wait";
+    let lost = start_job(cluster.lab.host(3), "lost", stubborn);
+    cluster.lab.isolate(3).unwrap();
+    // Its refresh never returns.
+    cluster.pmxcfs(3).unwrap().freeze().unwrap();
+    stop(&mut cluster, 2);
+    cluster.start_pmxcfs(2, &[]).unwrap();
+
+    let isolated = cluster.lab.host(3);
+    assert!(is_running(isolated, "/run/step"));
+    sh(&cluster, 1, "pmxcfs lock --timeout 200 lost -- true");
+    assert!(!is_running(isolated, "/run/step"));
+    cluster.pmxcfs(3).unwrap().thaw().unwrap();
+    assert_eq!(lost.wait(SYNC_DEADLINE).unwrap().code(), Some(255));
+    assert_contains(&lost.log(), "cannot keep the lock 'lost'");
+
+    // This lock is older than the one that has expired.
+    let other = sh(
+        &cluster,
+        1,
+        "pmxcfs lock --timeout 3 kept -- true || echo $?",
+    );
+    assert_eq!(other, "75\n");
+    assert_eq!(kept.stop(SYNC_DEADLINE).unwrap().code(), Some(143));
+}
 
 #[test]
 fn locks_belong_to_one_node_until_expiry() {

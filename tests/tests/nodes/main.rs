@@ -5,6 +5,7 @@
     reason = "functions that tests share fail the test as tests do"
 )]
 
+mod access;
 mod acknowledged;
 mod age_of_locks;
 mod archives;
@@ -21,6 +22,7 @@ mod faults;
 mod forget;
 mod forward;
 mod guarantees;
+mod jobs;
 mod mixed;
 mod once;
 mod operations;

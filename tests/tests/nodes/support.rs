@@ -15,7 +15,7 @@ use tests::lab::compare::equal_trees;
 use tests::lab::conflicts::{self, Conflict, await_merged};
 use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::binary;
-use tests::lab::{Disk, Lab, Requirement, available, needs};
+use tests::lab::{Disk, Host, Lab, Requirement, available, needs};
 use tests::replay::{Layout, Options, Stage};
 use tests::writers::{Progress, Writers};
 
@@ -129,9 +129,14 @@ pub(crate) fn write_often(cluster: &Cluster, id: usize, path: &str, text: &str) 
 
 /// Runs a script on a node, with the `pmxcfs` under test, and returns its output.
 pub(crate) fn sh(cluster: &Cluster, id: usize, script: &str) -> String {
+    sh_on(cluster.lab.host(id), script)
+}
+
+/// As [`sh`], on any host.
+pub(crate) fn sh_on(host: &Host, script: &str) -> String {
     let pmxcfs = format!("pmxcfs() {{ '{}' \"$@\"; }}", binary().unwrap().display());
     let script = format!("set -e; {pmxcfs}; {script}");
-    cluster.lab.host(id).run(&script)
+    host.run(&script)
 }
 
 /// The log of a node's pmxcfs.

@@ -1,9 +1,9 @@
-//! `pmxcfs watch`, and the manual's recipe for nginx.
+//! `pmxcfs watch`, and the manual's recipes for nginx and dnsmasq.
 
 use std::fs;
 
 use anyhow::ensure;
-use tests::expect::await_ok;
+use tests::expect::{assert_contains, await_ok};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
 use tests::lab::services::{LOGS, PveLab};
@@ -14,12 +14,17 @@ use crate::support::{await_text, cluster};
 /// Debian's unit, without the quotes that test hosts do not know.
 const NGINX: &str = "[Service]\nType=forking\nPIDFile=/run/nginx.pid\nExecStart=/usr/sbin/nginx\n\
                      ExecReload=/usr/sbin/nginx -s reload\n";
+/// As in Debian, it reads its directory of settings and drops root's rights.
+const DNSMASQ: &str = "[Service]\nType=forking\nPIDFile=/run/dnsmasq.pid\nExecStart=/usr/sbin/dnsmasq \
+                       -x /run/dnsmasq.pid -u dnsmasq -7 /etc/dnsmasq.d --no-resolv\n\
+                       ExecReload=/bin/kill -HUP $MAINPID\n";
 const UNIT: &str = include_str!("../../../systemd/pmxcfs-watch@.service");
 
-/// The commands of the recipe; test hosts know no templates, and start nothing on `enable`.
-fn recipe() -> String {
+/// The commands of a recipe; test hosts know no templates, and start nothing on `enable`.
+fn recipe(title: &str) -> String {
     let manual = include_str!("../../../docs/file-system.md");
-    let (_, section) = manual.split_once("### Reload a service").unwrap();
+    let (_, section) = manual.split_once(&format!("\n### {title}\n")).unwrap();
+    let section = section.split("\n#").next().unwrap();
     let commands = section.lines().filter_map(|line| line.strip_prefix("    "));
     commands
         .collect::<Vec<_>>()
@@ -27,8 +32,10 @@ fn recipe() -> String {
         .replace("enable --now", "start")
 }
 
+/// The site is read by nginx's master process, as root, and the page by a worker.
 fn publish(nodes: &PveLab, id: usize, text: &str) {
-    let site = format!("server {{ listen 8080; return 200 {text}; }}\n");
+    fs::write(nodes.path(id, format!("nginx/{text}.html")), text).unwrap();
+    let site = format!("server {{ listen 8080; root /etc/pve/nginx; index {text}.html; }}\n");
     fs::write(nodes.path(id, "nginx/site.conf"), site).unwrap();
 }
 
@@ -61,6 +68,7 @@ fn watchers_see_what_they_may(nodes: &PveLab) {
         let unit = format!("[Service]\nExecStart={command}\n");
         nodes.install_unit(2, name, &unit).unwrap();
     }
+    publish(nodes, 1, "first");
     nodes.host(2).run("systemctl start user names");
     let [user, names] = ["user", "names"].map(|name| format!("{LOGS}/{name}.log"));
     for log in [&user, &names] {
@@ -75,24 +83,85 @@ fn watchers_see_what_they_may(nodes: &PveLab) {
     await_text(nodes, &[2], &user, event);
     let seen = fs::read_to_string(nodes.host(2).path(user)).unwrap();
     assert!(!seen.contains("/priv"), "{seen}");
+    nodes.host(2).run("systemctl stop user names");
+}
+
+/// The lines of `pvecm doctor` about who can read the files.
+fn access_findings(nodes: &PveLab, id: usize) -> String {
+    let report = nodes.try_pvecm(id, "doctor").unwrap().stdout;
+    let is_about_it = |line: &&str| {
+        let words = Vec::from_iter(line.split_whitespace().skip(1).take(2));
+        matches!(words[..], ["access", "/etc/pve:" | "rules:"])
+    };
+    Vec::from_iter(report.lines().filter(is_about_it)).join("\n")
+}
+
+/// The third node does not run it, and so lacks the group.
+fn dnsmasq_reads_its_directory(nodes: &PveLab) {
+    for id in [1, 2] {
+        nodes.install_unit(id, "dnsmasq", DNSMASQ).unwrap();
+        let unit = UNIT.replace("%i", "dnsmasq");
+        nodes
+            .install_unit(id, "pmxcfs-watch@dnsmasq", &unit)
+            .unwrap();
+        let host = nodes.host(id);
+        host.run("mkdir -p /etc/dnsmasq.d; rm -f /etc/resolv.conf; echo nameserver 127.0.0.1 > /etc/resolv.conf");
+        host.run(&recipe("A service with its own user"));
+    }
+    for address in ["192.0.2.1", "192.0.2.2"] {
+        fs::write(
+            nodes.path(3, "dnsmasq/hosts"),
+            format!("{address} printer.test\n"),
+        )
+        .unwrap();
+        for id in [1, 2] {
+            await_ok(SYNC_DEADLINE, &format!("{address} from n{id}"), || {
+                let found = nodes.host(id).sh_ok("getent ahostsv4 printer.test")?;
+                ensure!(found.starts_with(address), "{found}");
+                Ok(())
+            });
+        }
+    }
+    assert!(!access_findings(nodes, 1).contains("warn"));
+    nodes
+        .host(3)
+        .run("sed -i /^dnsmasq:/d /etc/group; echo 'd g 0666' >> /etc/pve/priv/pmxcfs-access.conf");
+    let found = access_findings(nodes, 3);
+    assert_contains(&found, "this host has no group 'dnsmasq'");
+    assert_contains(&found, "line 3 is not a rule");
 }
 
 #[test]
-fn nginx_follows_changes_from_all_nodes() {
+fn services_follow_changes_from_all_nodes() {
     let mut nodes = or_skip!(cluster(&[Lite, Lite, Lite], 1));
     for id in 1..=3 {
         nodes.install_unit(id, "nginx", NGINX).unwrap();
         let unit = UNIT.replace("%i", "nginx");
         nodes.install_unit(id, "pmxcfs-watch@nginx", &unit).unwrap();
         let own = "mount -t tmpfs nginx /var/log/nginx && mount -t tmpfs nginx /var/lib/nginx";
-        let start = format!("{own} && systemctl start nginx && {}", recipe());
-        nodes.host(id).run(&start);
+        nodes
+            .host(id)
+            .run(&format!("{own} && systemctl start nginx"));
+        if id == 2 {
+            assert_contains(&access_findings(&nodes, id), "warn");
+            watchers_see_what_they_may(&nodes);
+        }
+        nodes.host(id).run(&recipe("nginx"));
+        nodes.await_online(&[1, 2, 3]).unwrap();
     }
     for (id, text) in [(1, "one"), (2, "two")] {
         publish(&nodes, id, text);
         await_served(&nodes, &[1, 2, 3], text);
     }
-    watchers_see_what_they_may(&nodes);
+    let found = access_findings(&nodes, 2);
+    assert!(
+        found.contains("all apply") && !found.contains("warn"),
+        "{found}"
+    );
+    let key =
+        "setpriv --reuid www-data --regid www-data --clear-groups cat /etc/pve/local/pve-ssl.key";
+    assert_contains(&nodes.host(1).sh(key).unwrap().stderr, "Permission denied");
+    dnsmasq_reads_its_directory(&nodes);
 
     nodes.host(2).run("systemctl stop pve-cluster");
     publish(&nodes, 1, "stopped");

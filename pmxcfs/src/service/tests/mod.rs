@@ -5,14 +5,14 @@ mod clients;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use corosync_client::qb::wire::{RESPONSE_HEADER_LEN, ResponseHeader};
+use corosync_client::qb::wire::{REQUEST_HEADER_LEN, RESPONSE_HEADER_LEN, ResponseHeader};
 use nix::errno::Errno;
 
 use super::answer::{Answers, Caller};
 use crate::{
     cluster::StatusService,
     dcdb::Backend,
-    fs::testing::MemBackend,
+    fs::{Access, RULES, testing::MemBackend},
     memdb::Tree,
     status::{ClusterConfig, NodeInfo},
     test_support::{create, mkdir},
@@ -38,7 +38,36 @@ fn service(address: Option<&str>) -> Arc<StatusService> {
 }
 
 fn answers_from(status: Arc<StatusService>, backend: Arc<MemBackend>) -> Answers {
-    Answers::new(status, Box::new(move || backend.snapshot()))
+    Answers::new(
+        status,
+        Box::new(move || backend.snapshot()),
+        Access::new(33),
+    )
+}
+
+#[test]
+fn group_of_mount_reads_what_access_rules_allow() {
+    let (backend, access) = (files(), Access::new(33));
+    let dirs = ["hidden", "other", "own", "public", "plain"];
+    for dir in dirs {
+        backend.remote(mkdir(dir));
+        backend.remote_write(&format!("{dir}/f"), b"x");
+    }
+    backend.remote_write(
+        RULES,
+        b"hidden 33 600\nother 7 640\nown 33 640\npublic 7 644",
+    );
+    access.follow(&backend.snapshot());
+    let mut answers = Answers::new(service(None), Box::new(move || backend.snapshot()), access);
+    let mut readable = |caller| {
+        dirs.map(|dir| {
+            let message = [&[0; REQUEST_HEADER_LEN][..], dir.as_bytes(), b"/f\0"].concat();
+            answers.answer(caller, 6, &message).map(drop)
+        })
+    };
+    assert_eq!(readable(ROOT), [Ok(()); 5]);
+    let denied = Err(Errno::EPERM);
+    assert_eq!(readable(WWW_DATA), [denied, denied, Ok(()), Ok(()), Ok(())]);
 }
 
 /// The files that the captured daemon had.

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use pmxcfs::daemon::Side;
+use pmxcfs::fs::Rules;
 use pmxcfs::tools::{Comparison, Conflicts, Resolution};
 use serde_json::{Value, json};
 
@@ -21,7 +22,8 @@ const ID_MAX: usize = 64;
 pub(super) fn list(host: &Host, params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let listed = conflicts(host).list().map_err(failed(500))?;
-    Ok(listed.into_iter().map(marked).collect())
+    let rules = files::rules(host)?;
+    Ok(listed.into_iter().map(|it| marked(&rules, it)).collect())
 }
 
 pub(super) fn show(host: &Host, mut params: Params) -> Result<Value, ApiError> {
@@ -29,7 +31,7 @@ pub(super) fn show(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let comparison = compare(host, &id)?;
     let digest = digest(&comparison);
-    let mut conflict = marked(comparison.conflict);
+    let mut conflict = marked(&files::rules(host)?, comparison.conflict);
     conflict["text"] = comparison.text.into();
     conflict["merge"] = comparison.merge.into();
     conflict["digest"] = digest.into();
@@ -79,12 +81,13 @@ fn digest(Comparison { text, merge, .. }: &Comparison) -> String {
     files::digest(shown.concat().as_bytes())
 }
 
-fn is_secret(path: &str) -> bool {
-    files::is_secret(Path::new(path))
+fn is_secret(rules: &Rules, path: &str) -> bool {
+    files::is_secret(rules, Path::new(path))
 }
 
-fn marked(mut conflict: Value) -> Value {
-    conflict["secret"] = conflict["path"].as_str().is_some_and(is_secret).into();
+fn marked(rules: &Rules, mut conflict: Value) -> Value {
+    let path = conflict["path"].as_str();
+    conflict["secret"] = path.is_some_and(|path| is_secret(rules, path)).into();
     conflict
 }
 
@@ -93,7 +96,8 @@ fn compare(host: &Host, id: &str) -> Result<Comparison, ApiError> {
     let found = conflicts(host).compare(id).map_err(failed(500))?;
     let missing = || ApiError::new(404, "there is no such conflict; it may have been resolved");
     let comparison = found.ok_or_else(missing)?;
-    if comparison.paths.iter().any(|path| is_secret(path)) {
+    let rules = files::rules(host)?;
+    if comparison.paths.iter().any(|path| is_secret(&rules, path)) {
         let text =
             format!("this conflict has a secret file: run 'pmxcfs conflicts show {id}' on a node");
         return Err(ApiError::new(403, text));

@@ -9,6 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use openssl::sha::sha256;
+use pmxcfs::fs::Rules;
 use serde_json::{Value, json};
 
 use super::super::answer::ApiError;
@@ -37,7 +38,7 @@ pub fn show(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let found = locate(host, &path)?;
     if found.metadata.is_dir() {
-        return Ok(json!({"type": "directory", "entries": entries(&found)?}));
+        return Ok(json!({"type": "directory", "entries": entries(&found, &rules(host)?)?}));
     }
     let content = read(&found)?;
     let digest = digest(&content);
@@ -124,7 +125,7 @@ pub(super) fn remove(host: &Host, caller: &Caller, mut params: Params) -> Result
 
 /// Where a name may be created or removed.
 fn place(host: &Host, path: &str) -> Result<PathBuf, ApiError> {
-    check_path(path)?;
+    check_path(&rules(host)?, path)?;
     let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
     let place = locate(host, dir)?.path.join(name);
     let why = if name.is_empty() || name.starts_with('.') {
@@ -158,20 +159,20 @@ pub(super) fn lock(host: &Host, inner: &Path) -> Result<ClusterLock, ApiError> {
 }
 
 /// Rejects a path that leads out of `/etc/pve` or names a secret, whether it exists or not.
-pub(super) fn check_path(path: &str) -> Result<(), ApiError> {
+pub(super) fn check_path(rules: &Rules, path: &str) -> Result<(), ApiError> {
     let is_plain = |part| matches!(part, Component::Normal(_));
     if path.contains('\0') || !Path::new(path).components().all(is_plain) {
         return Err(outside(path));
     }
-    check_public(path, Path::new(path))
+    check_public(rules, path, Path::new(path))
 }
 
 fn outside(path: &str) -> ApiError {
     ApiError::new(400, format!("'{path}' is not a path in /etc/pve"))
 }
 
-fn check_public(path: &str, inner: &Path) -> Result<(), ApiError> {
-    if is_secret(inner) {
+fn check_public(rules: &Rules, path: &str, inner: &Path) -> Result<(), ApiError> {
+    if is_secret(rules, inner) {
         let text = format!("'{path}' is secret: use a shell on the node");
         return Err(ApiError::new(403, text));
     }
@@ -179,7 +180,7 @@ fn check_public(path: &str, inner: &Path) -> Result<(), ApiError> {
 }
 
 /// The entries of a directory; those that other programs compute, or are writing, are hidden.
-fn entries(directory: &Found) -> Result<Vec<Value>, ApiError> {
+fn entries(directory: &Found, rules: &Rules) -> Result<Vec<Value>, ApiError> {
     let names = files::names(&directory.path)?;
     let names = names.iter().filter_map(|name| name.to_str());
     let visible = names.filter(|name| !name.starts_with('.'));
@@ -192,7 +193,7 @@ fn entries(directory: &Found) -> Result<Vec<Value>, ApiError> {
             "type": if metadata.is_dir() { "directory" } else { "file" },
             "size": metadata.len(),
             "modified": modified.as_secs(),
-            "secret": is_secret(&directory.inner.join(name)),
+            "secret": is_secret(rules, &directory.inner.join(name)),
         }))
     };
     Ok(visible.filter_map(entry).collect())
@@ -206,11 +207,12 @@ fn locate(host: &Host, path: &str) -> Result<Found, ApiError> {
         };
         ApiError::new(status, format!("cannot open '{path}': {error}"))
     };
-    check_path(path)?;
+    let rules = rules(host)?;
+    check_path(&rules, path)?;
     let root = fs::canonicalize(host.paths.pve("")).map_err(failed)?;
     let found = fs::canonicalize(root.join(path)).map_err(failed)?;
     let inner = found.strip_prefix(&root).map_err(|_| outside(path))?;
-    check_public(path, inner)?;
+    check_public(&rules, path, inner)?;
     Ok(Found {
         inner: inner.to_owned(),
         path: host.paths.pve("").join(inner),
@@ -218,12 +220,20 @@ fn locate(host: &Host, path: &str) -> Result<Found, ApiError> {
     })
 }
 
-/// Temporary files and copies of a key are secret too.
-pub(super) fn is_secret(inner: &Path) -> bool {
+/// The rules of `pmxcfs access`.
+pub(super) fn rules(host: &Host) -> Result<Rules, ApiError> {
+    let failed = |error| ApiError::new(500, format!("cannot read the access rules: {error}"));
+    Rules::read(&host.paths.pve("")).map_err(failed)
+}
+
+/// What only root can read is secret, and so are keys, with their temporary files and copies.
+pub(super) fn is_secret(rules: &Rules, inner: &Path) -> bool {
     let is_private = |part: Component<'_>| part.as_os_str() == "priv";
     let name = inner.file_name().unwrap_or_default().to_string_lossy();
     let mut extensions = name.trim_end_matches('~').split('.').skip(1);
-    inner.components().any(is_private) || extensions.any(|kind| kind == "key")
+    rules.is_private(inner.as_os_str().as_encoded_bytes())
+        || inner.components().any(is_private)
+        || extensions.any(|kind| kind == "key")
 }
 
 fn read(found: &Found) -> Result<Vec<u8>, ApiError> {
@@ -260,10 +270,10 @@ mod tests {
             "a.key.tmp.7",
             "a.key~",
         ] {
-            assert!(is_secret(Path::new(path)), "{path}");
+            assert!(is_secret(&Rules::default(), Path::new(path)), "{path}");
         }
         for path in ["", "private", "authkey.pub", "nodes/n1/pve-ssl.pem"] {
-            assert!(!is_secret(Path::new(path)), "{path}");
+            assert!(!is_secret(&Rules::default(), Path::new(path)), "{path}");
         }
     }
 

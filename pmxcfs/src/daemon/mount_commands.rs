@@ -1,0 +1,102 @@
+//! Command-line arguments of `access` and `lock`. [`Command`](super::Command) is public, and cannot get new variants.
+
+use std::{ffi::OsString, time::Duration};
+
+use clap::{Args, Subcommand};
+
+use super::commands::Mountpoint;
+
+const LOCK_CODES: &str = "\
+Exit codes:
+  that of COMMAND, or 128 plus the number of the signal that ended it
+  75   the lock is held by another process (--conflict-exit-code)
+  126  COMMAND cannot be executed
+  127  COMMAND was not found
+  255  the lock could not be taken for another reason, or was lost";
+
+/// A command on the mounted tree.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum MountCommand {
+    /// List and set who may read and execute the files of a directory
+    ///
+    /// A rule gives a directory at the top of /etc/pve, and everything in it, its own group and mode on all nodes.
+    /// Only root can write. The rules are kept in /etc/pve/priv/pmxcfs-access.conf. Nodes that run an older release or
+    /// Proxmox VE's daemon ignore them.
+    #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
+    Access {
+        /// Print the list as JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        mount: Mountpoint,
+        #[command(subcommand)]
+        action: Option<AccessAction>,
+    },
+    /// Run a command while holding a lock of the whole cluster
+    ///
+    /// Waits for the lock /etc/pve/priv/lock/NAME, runs the command, and releases the lock. Signals and the exit code
+    /// are passed on. The lock is refreshed every 10 seconds. If that has failed for 90 seconds, or the lock was removed,
+    /// the command and all its child processes get SIGTERM, and 15 seconds later SIGKILL. Other nodes can take the lock
+    /// 120 seconds after its last refresh.
+    #[command(after_long_help = LOCK_CODES)]
+    Lock(LockOptions),
+}
+
+impl MountCommand {
+    pub(super) fn all() -> Vec<clap::Command> {
+        let parent = Self::augment_subcommands(clap::Command::new("pmxcfs"));
+        let all = parent.get_subcommands().cloned();
+        // After the commands that have a place of their own in the help.
+        all.map(|command| command.display_order(100)).collect()
+    }
+}
+
+/// What to do with a rule.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum AccessAction {
+    /// Give a directory its own group and mode, and create it if it is missing
+    Set {
+        /// Directory at the top of /etc/pve
+        directory: String,
+        /// Name or number of the group; each node looks up the name itself
+        group: String,
+        /// Mode of the files, such as 0600, 0640, 0644, 0750 or 0755; whoever can read them can list the directory
+        mode: String,
+        #[command(flatten)]
+        mount: Mountpoint,
+    },
+    /// Remove the rule of a directory, so that the group of /etc/pve can read it
+    Remove {
+        /// Directory at the top of /etc/pve
+        directory: String,
+        #[command(flatten)]
+        mount: Mountpoint,
+    },
+}
+
+/// Arguments of [`MountCommand::Lock`].
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LockOptions {
+    /// Name of the lock
+    pub(crate) name: OsString,
+    /// Give up at once if the lock is held
+    #[arg(short, long, conflicts_with = "timeout")]
+    pub(crate) nonblock: bool,
+    /// Give up after this many seconds
+    #[arg(short = 'w', long, value_name = "SECONDS", value_parser = seconds)]
+    pub(crate) timeout: Option<Duration>,
+    /// Exit code for giving up on a lock that is held
+    #[arg(short = 'E', long, value_name = "CODE", default_value_t = 75)]
+    pub(crate) conflict_exit_code: u8,
+    #[command(flatten)]
+    pub(crate) mount: Mountpoint,
+    /// The program and its arguments
+    #[arg(value_name = "COMMAND", last = true, required = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+fn seconds(text: &str) -> Result<Duration, &'static str> {
+    let time = text.parse().ok().map(Duration::try_from_secs_f64);
+    time.and_then(Result::ok)
+        .ok_or("not a number of seconds, such as 30 or 0.5")
+}

@@ -1,0 +1,134 @@
+//! `pmxcfs access`: lists and changes the rules for groups and modes.
+
+use std::{
+    fs,
+    io::{self, Write},
+    path::Path,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use corosync_os::text;
+use serde_json::{Value, json};
+
+use super::{
+    lock::ClusterLock,
+    mount::{Mount, is_absent},
+};
+use crate::{
+    daemon::AccessAction,
+    files,
+    fs::{RULES, Rule, Rules, directory, edited},
+    memdb::LOCK_LIFETIME_SECS,
+};
+
+/// Keeps two commands from overwriting each other's rules.
+const LOCK: &str = "pmxcfs-access";
+
+/// Long enough for the lock of a killed command to expire.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(LOCK_LIFETIME_SECS + 10);
+
+pub(super) fn list(mountpoint: &Path, is_json: bool, out: &mut dyn Write) -> Result<()> {
+    Mount::open(mountpoint)?;
+    let rules = read(mountpoint)?;
+    let rows = rules.iter();
+    let rows = rows.map(|(dir, rule)| (dir, &*rule.group, format!("{:04o}", rule.mode)));
+    let rows = Vec::from_iter(rows);
+    if is_json {
+        let row = |(dir, group, mode)| json!({"directory": dir, "group": group, "mode": mode});
+        writeln!(out, "{}", Value::from_iter(rows.into_iter().map(row)))?;
+    } else if rows.is_empty() {
+        writeln!(out, "no rules; 'pmxcfs access set' adds one")?;
+    } else {
+        let rows = [vec![("directory", "group", "mode".to_owned())], rows].concat();
+        let first = rows.iter().map(|row| row.0.chars().count()).max();
+        let second = rows.iter().map(|row| row.1.chars().count()).max();
+        let (first, second) = (first.unwrap_or(0), second.unwrap_or(0));
+        for (dir, group, mode) in rows {
+            writeln!(out, "{dir:first$}  {group:second$}  {mode}")?;
+        }
+    }
+    warn(&rules, mountpoint);
+    Ok(())
+}
+
+pub(super) fn run(action: &AccessAction) -> Result<()> {
+    match action {
+        AccessAction::Set {
+            directory,
+            group,
+            mode,
+            mount,
+        } => Rule::new(group, mode)
+            .map_err(|why| anyhow!(why))
+            .and_then(|rule| change(&mount.mountpoint, directory, Some(&rule)))
+            .context("cannot set the rule"),
+        AccessAction::Remove { directory, mount } => {
+            change(&mount.mountpoint, directory, None).context("cannot remove the rule")
+        }
+    }
+}
+
+fn change(mountpoint: &Path, typed: &str, rule: Option<&Rule>) -> Result<()> {
+    let inner = Path::new(typed).strip_prefix(mountpoint).ok();
+    let typed = inner.and_then(Path::to_str).unwrap_or(typed);
+    let dir = directory(typed).map_err(|why| anyhow!(why))?;
+    let mount = Mount::open(mountpoint)?;
+    mount.check_writable()?;
+    let path = mountpoint.join(dir);
+    if rule.is_some() && path.is_file() {
+        bail!("'{}' is a file; rules are for directories", path.display());
+    }
+    let _waiting = super::waiting(&format!("the lock '{LOCK}'"));
+    let Some(lock) = ClusterLock::take(mountpoint, LOCK.as_ref(), Some(LOCK_TIMEOUT))? else {
+        bail!("another 'pmxcfs access' is running; try again when it is done");
+    };
+    let written = write(mountpoint, dir, rule);
+    written.and(lock.release())?;
+    if rule.is_some() {
+        fs::create_dir_all(&path).with_context(|| format!("cannot create '{}'", path.display()))?;
+    }
+    mount.sync()?;
+    warn(&read(mountpoint)?, mountpoint);
+    Ok(())
+}
+
+/// Replaces the file in one step: without it, or with a part of it, directories would be open that are not meant to be.
+fn write(mountpoint: &Path, dir: &str, rule: Option<&Rule>) -> Result<()> {
+    let file = mountpoint.join(RULES);
+    let old = match fs::read(&file) {
+        Err(error) if is_absent(&error) => Vec::new(),
+        read => read.with_context(|| format!("cannot read '{}'", file.display()))?,
+    };
+    let new = edited(&old, dir, rule);
+    if rule.is_none() && new.lines().count() == files::decode(&old).lines().count() {
+        bail!("'{dir}' has none; 'pmxcfs access' lists the rules");
+    }
+    if new.as_bytes() != old {
+        files::replace(&file, new.as_bytes(), 0o600)
+            .with_context(|| format!("cannot write '{}'", file.display()))?;
+    }
+    Ok(())
+}
+
+pub(super) fn read(mountpoint: &Path) -> Result<Rules> {
+    Rules::read(mountpoint).with_context(|| format!("cannot read '{RULES}'"))
+}
+
+fn warn(rules: &Rules, mountpoint: &Path) {
+    for (what, fix) in rules.problems(mountpoint) {
+        // The rules are in place, whether or not this can be shown.
+        text::write(&mut io::stderr(), &format!("warning: {what}; {fix}\n")).ok();
+    }
+}
+
+/// A warning for each directory that `exists` and gets more readers when `new` replaces `old`.
+pub(super) fn warnings(old: &Rules, new: &Rules, exists: impl Fn(&[u8]) -> bool) -> Vec<String> {
+    let widened = new.widened(old).into_iter();
+    let present = widened.filter(|(dir, _)| exists(dir.as_bytes()));
+    let line = |(dir, grant): (&str, crate::fs::Grant<'_>)| {
+        let readers = grant.readers();
+        format!("warning: the access rules change, so '{dir}' becomes readable by {readers}")
+    };
+    present.map(line).collect()
+}

@@ -1,0 +1,248 @@
+//! Takes, refreshes and releases a directory in `priv/lock`.
+//!
+//! Invariants:
+//! * every call starts from a descriptor of the mount, so nothing is locked in the bare directory while the daemon is away;
+//! * the age of a lock counts from before the call that took or refreshed it. Every node starts its timer later than that;
+//! * a lock that is no longer this one is neither refreshed nor removed.
+
+use std::{
+    ffi::OsStr,
+    fs::File,
+    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use nix::{
+    errno::Errno,
+    fcntl::{OFlag, open, openat},
+    sys::{
+        stat::{Mode, futimens, mkdirat},
+        statfs::{FUSE_SUPER_MAGIC, fstatfs},
+        time::TimeSpec,
+    },
+    unistd::{UnlinkatFlags, unlinkat},
+};
+
+use crate::{
+    clock,
+    memdb::{LOCK_LIFETIME_SECS, printable},
+};
+
+/// How long a lock is relied on without a refresh. The rest of its lifetime is for ending the work.
+pub(super) const TRUSTED_FOR: Duration = Duration::from_secs(LOCK_LIFETIME_SECS - 30);
+
+/// Pauses between attempts: at first, and at most. Each attempt is a message to all nodes.
+const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
+
+/// How long the release of an expired lock is waited for, even after the timeout. Another node carries it out.
+const RELEASE_WITHIN: Duration = Duration::from_secs(2);
+
+const DIRECTORY: OFlag = OFlag::O_DIRECTORY.union(OFlag::O_CLOEXEC);
+
+/// Why a lock was not refreshed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// It was removed, and may belong to another process.
+    Lost,
+    /// The next attempt may work.
+    Failed(Errno),
+}
+
+/// What an attempt to take a lock has found.
+enum Attempt {
+    Taken(ClusterLock),
+    Held {
+        looks_expired: bool,
+    },
+    /// The node has no quorum or no daemon, or the cluster does not answer.
+    Unavailable(Errno),
+}
+
+/// The name of a lock in a mount.
+#[derive(Clone, Debug)]
+struct Place {
+    mountpoint: PathBuf,
+    /// From the root of the tree.
+    path: PathBuf,
+}
+
+impl Place {
+    fn root(&self) -> Result<File, Errno> {
+        let root = open(&self.mountpoint, DIRECTORY, Mode::empty())?;
+        match fstatfs(&root)?.filesystem_type() {
+            FUSE_SUPER_MAGIC => Ok(root.into()),
+            _ => Err(Errno::ENOTCONN),
+        }
+    }
+
+    /// The directory, its inode number and its time.
+    fn open(&self, root: &File) -> Result<(File, u64, u64), Errno> {
+        let dir = File::from(openat(root, &self.path, DIRECTORY, Mode::empty())?);
+        let found = dir
+            .metadata()
+            .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO)))?;
+        Ok((dir, found.ino(), found.mtime().unsigned_abs()))
+    }
+
+    fn attempt(&self) -> Result<Attempt> {
+        match self.make() {
+            Ok(attempt) => Ok(attempt),
+            Err(Errno::ENOTDIR) => bail!("a file has its name; delete that file"),
+            Err(error @ (Errno::ENAMETOOLONG | Errno::EPERM)) => bail!(error.desc()),
+            Err(error) => Ok(Attempt::Unavailable(error)),
+        }
+    }
+
+    fn make(&self) -> Result<Attempt, Errno> {
+        let root = self.root()?;
+        for dir in ["priv", "priv/lock"] {
+            match mkdirat(&root, dir, Mode::S_IRWXU) {
+                Ok(()) | Err(Errno::EEXIST) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let since = clock::since_boot();
+        let is_made = match mkdirat(&root, &self.path, Mode::S_IRWXU) {
+            Err(Errno::EEXIST) => false,
+            made => made.map(|()| true)?,
+        };
+        let (dir, number, mtime) = match self.open(&root) {
+            Err(Errno::ENOENT | Errno::ESTALE) => {
+                return Ok(Attempt::Held {
+                    looks_expired: true,
+                });
+            }
+            opened => opened?,
+        };
+        let lock = ClusterLock {
+            place: self.clone(),
+            number,
+            since,
+        };
+        if is_made && lock.age() < TRUSTED_FOR {
+            return Ok(Attempt::Taken(lock));
+        }
+        // The time 0 asks for the release of an expired lock. The call fails in any case.
+        set_time(&dir, 0).ok();
+        let looks_expired = clock::unix_seconds().saturating_sub(mtime) >= LOCK_LIFETIME_SECS;
+        Ok(Attempt::Held { looks_expired })
+    }
+}
+
+fn set_time(dir: &File, seconds: u64) -> Result<(), Errno> {
+    let time = TimeSpec::from_duration(Duration::from_secs(seconds));
+    futimens(dir, &time, &time)
+}
+
+/// A lock that this process has taken. It expires unless it is refreshed or released.
+#[derive(Clone, Debug)]
+pub(in crate::tools) struct ClusterLock {
+    place: Place,
+    /// Tells it from earlier and later locks of that name.
+    number: u64,
+    /// When the call began that took or last refreshed it, since the boot.
+    since: Duration,
+}
+
+impl ClusterLock {
+    /// Takes a lock; `None` if another process still holds it after the timeout.
+    pub(in crate::tools) fn take(
+        mountpoint: &Path,
+        name: &OsStr,
+        timeout: Option<Duration>,
+    ) -> Result<Option<Self>> {
+        Self::take_with(mountpoint, name, timeout, clock::pause)
+    }
+
+    /// Like [`Self::take`]; `pause` lets the time between two attempts pass.
+    pub(super) fn take_with(
+        mountpoint: &Path,
+        name: &OsStr,
+        timeout: Option<Duration>,
+        pause: impl Fn(Duration),
+    ) -> Result<Option<Self>> {
+        let is_name = !matches!(name.as_bytes(), b"" | b"." | b"..");
+        ensure!(
+            is_name && !name.as_bytes().contains(&b'/'),
+            "use a name without a slash, such as 'my-job'"
+        );
+        let place = Place {
+            mountpoint: mountpoint.to_owned(),
+            path: Path::new("priv/lock").join(name),
+        };
+        let (start, mut next_pause) = (clock::monotonic(), PAUSES[0]);
+        loop {
+            let (grace, result) = match place.attempt()? {
+                Attempt::Taken(lock) => return Ok(Some(lock)),
+                Attempt::Held { looks_expired } => {
+                    (RELEASE_WITHIN * looks_expired.into(), Ok(None))
+                }
+                Attempt::Unavailable(error) => (Duration::ZERO, Err(explain(error))),
+            };
+            let limit = timeout.unwrap_or(Duration::MAX).max(grace);
+            let left = limit.saturating_sub(clock::monotonic() - start);
+            if left.is_zero() {
+                return result;
+            }
+            pause(next_pause.min(left));
+            next_pause = PAUSES[1].min(next_pause * 2);
+        }
+    }
+
+    /// How long ago it was taken or refreshed, at most. Time in suspend counts.
+    pub(super) fn age(&self) -> Duration {
+        clock::since_boot().saturating_sub(self.since)
+    }
+
+    /// Restarts the time after which it expires. May block for as long as any change.
+    pub(super) fn refresh(&mut self) -> Result<(), Failure> {
+        let since = clock::since_boot();
+        let (_, dir, mtime) = self.find()?;
+        // The time of a lock cannot go back, even if the clock does.
+        set_time(&dir, clock::unix_seconds().max(mtime)).map_err(Failure::Failed)?;
+        self.since = since;
+        Ok(())
+    }
+
+    /// Removes it. One that cannot be removed expires.
+    pub(super) fn remove(mut self) -> Result<(), Failure> {
+        // An old lock could expire, and be taken by another node, just before the removal.
+        if self.age() > TRUSTED_FOR / 3 {
+            self.refresh()?;
+        }
+        let (root, ..) = self.find()?;
+        unlinkat(root, &self.place.path, UnlinkatFlags::RemoveDir).map_err(Failure::Failed)
+    }
+
+    /// Like [`Self::remove`], with a message.
+    pub(in crate::tools) fn release(self) -> Result<()> {
+        let path = printable(self.place.path.as_os_str().as_bytes());
+        self.remove().map_err(|failure| match failure {
+            Failure::Lost => anyhow!("the lock '{path}' was removed by another process"),
+            Failure::Failed(error) => explain(error).context(format!("cannot release '{path}'")),
+        })
+    }
+
+    /// The root of the mount, the directory of this lock, and its time.
+    fn find(&self) -> Result<(File, File, u64), Failure> {
+        let root = self.place.root().map_err(Failure::Failed)?;
+        match self.place.open(&root) {
+            Ok((dir, number, mtime)) if number == self.number => Ok((root, dir, mtime)),
+            Ok(_) | Err(Errno::ENOENT | Errno::ENOTDIR) => Err(Failure::Lost),
+            Err(error) => Err(Failure::Failed(error)),
+        }
+    }
+}
+
+/// Why a change of a lock has failed.
+pub(super) fn explain(error: Errno) -> anyhow::Error {
+    let why = match error {
+        Errno::EACCES => "this node is read-only",
+        Errno::ENOTCONN | Errno::ECONNABORTED => "the daemon is not running",
+        Errno::EBUSY => "the cluster does not respond",
+        error => error.desc(),
+    };
+    anyhow!("{why}; see 'pvecm status'")
+}
