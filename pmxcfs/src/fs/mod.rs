@@ -12,6 +12,7 @@
 //!
 //! Lock order: `known` before the locks of `open`; `shown` last.
 
+mod access;
 mod answers;
 mod attr;
 mod change;
@@ -40,6 +41,8 @@ use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard, RwLock},
 };
 
+pub use access::Rules;
+pub(crate) use access::{Access, Grant, RULES, Rule, USUAL_GROUP, directory, edited, find_group};
 pub use attr::{Attr, Kind, SetAttr, Stats, TimeChange};
 pub use change::ChangeDone;
 pub(crate) use contest::{Contested, Halt};
@@ -81,7 +84,7 @@ pub struct FsConfig {
     pub status: Arc<dyn StatusSource>,
     /// Name of this node.
     pub node: String,
-    /// Group of all entries.
+    /// Group of the entries that have no access rule.
     pub gid: u32,
     /// Returns the seconds since 1970.
     pub clock: fn() -> u32,
@@ -93,6 +96,7 @@ pub struct Fs {
     status: Arc<dyn StatusSource>,
     node: String,
     gid: u32,
+    access: Arc<Access>,
     clock: fn() -> u32,
     open: open::OpenFiles,
     invalidations: Arc<InvalidationQueue>,
@@ -133,15 +137,17 @@ impl Fs {
     /// Creates a file system on top of a backend.
     #[must_use]
     pub fn new(config: FsConfig) -> Self {
+        let (tree, invalidations) = (config.backend.snapshot(), Arc::default());
         Self {
-            shown: RwLock::new(config.backend.snapshot()),
+            access: Access::of_mount(config.gid, &tree, &invalidations),
+            shown: RwLock::new(tree),
             backend: config.backend,
             status: config.status,
             node: config.node,
             gid: config.gid,
             clock: config.clock,
             open: open::OpenFiles::default(),
-            invalidations: Arc::new(InvalidationQueue::default()),
+            invalidations,
             changing: change::Changing::default(),
             known: Mutex::default(),
             closed: Condvar::new(),
@@ -171,7 +177,7 @@ impl Fs {
         let mut known = self.known();
         if kernel.is_some() {
             // Trees may have been published before this became their observer.
-            self.show(self.backend.snapshot());
+            self.show(&mut known, self.backend.snapshot());
         }
         known.attach(kernel);
     }
@@ -215,7 +221,8 @@ impl Fs {
         self.known().forget(ino, times);
     }
 
-    fn show(&self, tree: Arc<Tree>) {
+    fn show(&self, known: &mut known::Known, tree: Arc<Tree>) {
+        self.follow_rules(known, &tree);
         let mut shown = self.shown.write().unpoisoned();
         let _freed_without_lock = std::mem::replace(&mut *shown, tree);
         drop(shown);
