@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    edge::{Edge, Log, Mark, Reach, mark_of},
+    edge::{Edge, Log, Mark, Point, Reach, mark_of},
     record::{Entry, Event, Kind},
 };
 use crate::{memdb::Tree, merge::paths::CONF};
@@ -30,7 +30,9 @@ pub(super) struct Chain<'a> {
     pub(super) old: Vec<Edge>,
     pub(super) holes: Vec<Hole>,
     /// The oldest state that edges lead from.
-    pub(super) floor: (u64, Mark),
+    pub(super) floor: Point,
+    /// The states that end a hole, newest first.
+    pub(super) resumptions: Vec<Point>,
     /// Whether the log ends in the tree, or goes beyond it.
     pub(super) is_current: bool,
     /// Each state on the way, with its highest version.
@@ -85,6 +87,7 @@ impl<'a> Chain<'a> {
             old: Vec::new(),
             holes: Vec::new(),
             floor: (version, mark),
+            resumptions: Vec::new(),
             is_current: true,
             reached: BTreeMap::new(),
         };
@@ -105,9 +108,16 @@ impl<'a> Chain<'a> {
         for (at, bridge) in bridges.into_iter().rev() {
             if bridge.since < chain.floor.0 && chain.has(bridge.after, bridge.version) {
                 chain.edges.insert(at);
+                chain.resumptions.push(chain.floor);
+                let (known, mark) = chain.floor;
                 chain.holes.push(Hole {
                     since: bridge.since,
-                    until: bridge.version,
+                    // Another node may have recorded the later part of what this one has missed.
+                    until: if mark == bridge.after {
+                        bridge.version
+                    } else {
+                        known
+                    },
                     is_blind: bridge.reach == Reach::Gap,
                 });
                 chain.flood(&ending, bridge.since, bridge.before);
@@ -164,6 +174,13 @@ impl<'a> Chain<'a> {
         let gaps = edge.entries.iter().filter(|it| it.kind == Kind::Gap);
         let recorded = gaps.filter(is_recorded);
         recorded.map(|gap| (gap.until, edge.before)).collect()
+    }
+
+    /// The end of the hole that an edge of the chain bridges, if the rest of the edge's changes are known.
+    pub(super) fn overlapped_from(&self, edge: &Edge) -> Option<u64> {
+        let holes = self.holes.iter().take_while(|_| edge.is_bridge());
+        let mut ends = holes.filter_map(|hole| (hole.since == edge.since).then_some(hole.until));
+        ends.find(|until| *until < edge.version)
     }
 
     fn has(&self, mark: Mark, version: u64) -> bool {

@@ -28,6 +28,9 @@ pub(super) fn clocks_agree(one: u32, other: u32) -> bool {
 /// The sum of the weights of all entries of a tree.
 pub(super) type Mark = u64;
 
+/// A state of the tree, and a version in which the tree had it.
+pub(super) type Point = (u64, Mark);
+
 pub(super) fn mark_of(tree: &Tree) -> Mark {
     let weights = tree.entries().values();
     let weights = weights.filter_map(|entry| Some(weight(&path_in(tree, entry)?, entry)));
@@ -141,6 +144,11 @@ impl Edge {
     pub(super) fn is_own_step(&self) -> bool {
         use Reach::{Changes, Gap, Jump, Start};
         !self.is_copy && matches!(self.reach, Changes | Jump | Gap | Start)
+    }
+
+    /// Whether it leads across changes that its node has missed.
+    pub(super) fn is_bridge(&self) -> bool {
+        matches!(self.reach, Reach::Jump | Reach::Gap)
     }
 
     pub(super) fn clocks_differ(&self) -> bool {

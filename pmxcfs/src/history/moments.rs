@@ -164,29 +164,36 @@ impl Moments {
     pub(super) fn new(log: &Log, chain: &Chain<'_>, in_cluster: bool, own: Option<u32>) -> Self {
         let (mut moments, mut readings) = (Self::default(), BTreeMap::<u64, Readings>::new());
         let has_old = chain.edges().any(|edge| edge.reach == Reach::Old);
-        let (mut begin, mut starts) = (None, BTreeMap::new());
+        // No edge ends in these states, so only a start tells since when the tree had them.
+        let mut begins = BTreeMap::from_iter(chain.resumptions.iter().map(|it| (it.1, it.0)));
+        begins.extend((!has_old).then_some((chain.floor.1, chain.floor.0)));
+        let (mut begun, mut starts) = (BTreeMap::new(), BTreeMap::new());
         for edge in chain.edges() {
             let is_reading = edge.clocks_differ() || edge.witness().is_some();
             match edge.reach {
                 Reach::Start => {
                     let latest = starts.entry(edge.after).or_insert(edge.time);
                     *latest = edge.time.max(*latest);
-                    if edge.after == chain.floor.1 && !has_old {
-                        begin = Some(begin.map_or(edge.time, |first: u32| first.min(edge.time)));
-                    }
+                    let first = begun.entry(edge.after).or_insert(edge.time);
+                    *first = edge.time.min(*first);
                 }
                 Reach::Note | Reach::Old if edge.since == edge.version && !is_reading => {}
                 Reach::Forget | Reach::Aside => {}
-                _ => readings.entry(edge.version).or_default().add(edge, own),
+                // It has the time at which its node returned, and others know better.
+                _ if chain.overlapped_from(edge).is_some() => {}
+                _ => {
+                    if edge.is_bridge() && edge.after != chain.floor.1 {
+                        begins.remove(&edge.after);
+                    }
+                    readings.entry(edge.version).or_default().add(edge, own);
+                }
             }
         }
-        if let Some(begin) = begin {
-            readings
-                .entry(chain.floor.0)
-                .or_default()
-                .labels
-                .push(begin);
-            moments.starts.insert(chain.floor.0);
+        for (mark, version) in begins {
+            if let Some(time) = begun.get(&mark) {
+                readings.entry(version).or_default().labels.push(*time);
+                moments.starts.insert(version);
+            }
         }
         let ends = chain.holes.iter().map(|hole| hole.until);
         moments.starts.extend(ends);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{
     chain::{Chain, Hole, PAUSE_MIN},
-    edge::{Log, Reach, path_in},
+    edge::{Edge, Log, Reach, path_in},
     keeper::{FILL_TIME, saved},
     moments::{Moments, Unplaced},
     record::{Entry, Event, Kind, Record},
@@ -64,6 +64,8 @@ pub(crate) struct Line {
     pub(crate) listed: Vec<Listed>,
     /// Its records in the past of the tree, by version.
     facts: Vec<Entry>,
+    /// Facts that follow from a jump, and are not listed.
+    implied: Vec<Entry>,
     /// The entry in the present tree, if there is one.
     today: Option<Entry>,
 }
@@ -104,6 +106,8 @@ impl Line {
         }
         let own = kept.iter().filter(|it| it.origin == Origin::Own);
         self.facts = own.map(|it| it.entry.clone()).collect();
+        self.facts.append(&mut self.implied);
+        self.facts.sort_by_key(|it| it.record.version);
         kept.sort_by_key(Listed::order);
         for it in kept {
             // Drop a gap whose only version was saved after all.
@@ -279,15 +283,27 @@ impl Timeline {
                 eras[&(&record.path, record.version, record.time)],
             );
         }
+        let mut overlapped = Vec::new();
         for (at, edge) in log.edges.iter().enumerate() {
             era += usize::from(edge.reach == Reach::Start && !edge.is_copy);
+            let (is_own, era) = (
+                chain.edges.contains(&at),
+                if edge.is_copy { 0 } else { era },
+            );
+            if let Some(known) = chain.overlapped_from(edge).filter(|_| is_own) {
+                overlapped.push((edge, known, era));
+                continue;
+            }
             for entry in &edge.entries {
-                let origin = match chain.edges.contains(&at) {
+                let origin = match is_own {
                     true => Origin::Own,
                     false => self.origin_of_other(entry, now),
                 };
-                self.add(entry, origin, if edge.is_copy { 0 } else { era });
+                self.add(entry, origin, era);
             }
+        }
+        for (edge, known, era) in overlapped {
+            self.add_overlapped(edge, known, era);
         }
         for entry in tree.entries().values() {
             let Some(path) = path_in(tree, entry) else {
@@ -298,6 +314,41 @@ impl Timeline {
                 self.add(&today, Origin::Own, era).is_current = true;
             }
             self.lines.entry(path).or_default().today = Some(today);
+        }
+    }
+
+    /// Adds the records of a jump whose changes are known from version `known` on, as if it had ended there.
+    fn add_overlapped(&mut self, jump: &Edge, known: u64, era: usize) {
+        for entry in &jump.entries {
+            let at = |version, until, kind| {
+                let mut fact = entry.clone().omitted();
+                (fact.record.version, fact.until, fact.kind) = (version, until, kind);
+                fact
+            };
+            if entry.record.version <= known {
+                self.add(entry, Origin::Own, era);
+                continue;
+            }
+            let line = self.lines.entry(entry.record.path.clone()).or_default();
+            let mut own = line.listed.iter().filter(|it| it.origin == Origin::Own);
+            let is_seen_later =
+                own.any(|it| it.entry.until >= known && it.entry.record.version <= jump.version);
+            if entry.is_removal() && !is_seen_later {
+                self.add(&at(known, known, Kind::Version), Origin::Own, era);
+                continue;
+            }
+            // What the path had at the end of the hole is unknown, unless a later edge has saved it.
+            let first = jump.since.saturating_add(1);
+            line.implied.push(at(first, known, Kind::Gap));
+            if entry.is_directory() && entry.is_removal() {
+                let mut present = at(jump.since, jump.since, Kind::Version);
+                let (data, from) = (Bytes::new(), None);
+                present.record.event = Event::Written { data, from };
+                line.implied.push(present);
+            } else if entry.kind == Kind::Creation {
+                line.implied
+                    .push(at(jump.since, jump.since, Kind::Creation));
+            }
         }
     }
 
@@ -453,10 +504,19 @@ impl Timeline {
                 && self.blind_between(version, next.record.version).is_none()
                 && !line.omits(version, version)
         });
+        // A jump has no record of a file that was created in its hole, and removed before its end.
+        let may_have_come = |last: &Entry| {
+            let is_between = |hole: &Hole| last.until <= hole.since && hole.until <= version;
+            last.is_removal()
+                && next.is_some_and(|next| next.kind == Kind::Version)
+                && self.holes.iter().any(is_between)
+        };
         match (last, next) {
             _ if is_created_later => State::Absent,
             (_, None) if is_seen(version, u64::MAX) => state_of(line.today.as_ref()),
-            (Some(last), _) if is_seen(last.until, version) => state_of(Some(last)),
+            (Some(last), _) if is_seen(last.until, version) && !may_have_come(last) => {
+                state_of(Some(last))
+            }
             (_, Some(next)) if is_seen(version, next.record.version) => match next.kind {
                 Kind::Creation => State::Absent,
                 // A directory is recorded only when it is created or removed.

@@ -410,6 +410,51 @@ fn one_clock_does_not_outvote_another() {
     }
 }
 
+/// Node 3 returns after the others have dropped the first changes that it has missed.
+#[test]
+fn jump_hides_nothing_that_others_have_recorded() {
+    for seed in 0..40 {
+        let mut world = World::new(seed);
+        world.nodes[2].behind = 0;
+        world.nodes[2].start(world.now);
+        let work = |world: &mut World| {
+            for _ in 0..10 {
+                world.now += 5;
+                world.command().iter().for_each(|op| world.apply(0, op));
+                world.past.push((world.now, Arc::clone(&world.tree)));
+            }
+            world.fetch(0)
+        };
+        work(&mut world);
+        world.nodes[2].recorder = None;
+        let left = world.past.len();
+        work(&mut world);
+        let resumed = world.past.len();
+        for node in &mut world.nodes[..2] {
+            node.disk.log = Log::default();
+            node.start(world.now);
+        }
+        let before = work(&mut world);
+        let returning = &mut world.nodes[2];
+        returning.start(world.now + 100);
+        returning.disk.tree = Arc::clone(&world.tree);
+        returning.follow(Between::Transfer, world.now + 100);
+        let own = Timeline::of_node(&returning.disk.log, &world.tree, Some(3));
+        for reader in 0..3 {
+            let after = world.fetch(reader);
+            for (at, (time, tree)) in world.past.iter().enumerate() {
+                let version = tree.root().version;
+                let is_whole = compare(&after, version, tree);
+                let earlier = if at < left { &own } else { &before };
+                assert!(is_whole || !compare(earlier, version, tree), "{seed} {at}");
+                if at >= resumed {
+                    assert_eq!(after.version_at(*time), before.version_at(*time));
+                }
+            }
+        }
+    }
+}
+
 #[test]
 #[ignore = "takes several minutes"]
 fn past_is_exact_or_unknown_with_new_seeds() {
