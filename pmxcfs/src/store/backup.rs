@@ -3,7 +3,10 @@
 use std::{
     fs::{self, DirBuilder, File},
     io,
-    os::unix::{ffi::OsStrExt as _, fs::DirBuilderExt as _},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    },
     path::{Path, PathBuf},
 };
 
@@ -106,6 +109,43 @@ fn prune(folder: &Path, suffix: &str, new: u64, keep: usize) -> Result<(), Store
         .filter(|time| *time != new);
     for old in others.rev().skip(keep.saturating_sub(1)) {
         remove(&folder.join(format!("{PREFIX}{old}{suffix}")))?;
+    }
+    Ok(())
+}
+
+/// Notes that a command has made this `config-SECONDS.db` before a change, and removes the oldest of that kind. A backup
+/// that a user has requested has the same kind of name, so an empty file next to the copy tells them apart.
+pub(crate) fn rotate_safety_copies(new: &Path) -> Result<(), StoreError> {
+    let (folder, mark) = (directory_of(new), sidecar(new, UNREQUESTED));
+    let mut options = File::options();
+    let options = options.create(true).append(true).mode(0o600);
+    options
+        .open(&mark)
+        .map_err(StoreError::io("create", &mark))?;
+    let times = copies(folder, &format!("{SUFFIX}{UNREQUESTED}"))?
+        .into_iter()
+        .rev();
+    let others = times.map(|time| folder.join(format!("{PREFIX}{time}{SUFFIX}")));
+    for old in others.filter(|copy| copy != new).skip(SAFETY_COPIES - 1) {
+        remove(&old)?;
+        remove(&sidecar(&old, UNREQUESTED))?;
+    }
+    Ok(())
+}
+
+/// Removes the oldest directories of replaced databases but `new`. Files of other names stay in them.
+pub(super) fn rotate_replaced(new: &Path, names: &[&str]) -> Result<(), StoreError> {
+    let is_replaced = |path: &PathBuf| {
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str()?.strip_prefix(REPLACED));
+        let is_ours = name.is_some_and(|name| name.split('-').all(|it| it.parse::<u64>().is_ok()));
+        is_ours && path != new && path.symlink_metadata().is_ok_and(|it| it.is_dir())
+    };
+    let others = newest(directory_of(new))?.into_iter().filter(is_replaced);
+    for old in others.skip(SAFETY_COPIES - 1) {
+        names.iter().try_for_each(|name| remove(&old.join(name)))?;
+        fs::remove_dir(old).unwrap_or_default();
     }
     Ok(())
 }
@@ -239,6 +279,9 @@ fn copies(folder: &Path, suffix: &str) -> Result<Vec<u64>, StoreError> {
 const PREFIX: &str = "config-";
 const SUFFIX: &str = ".db";
 const AUTOMATIC: &str = "-auto.db";
+/// Suffix of the file that marks a copy as one that no user has requested, and the number of such copies that are kept.
+const UNREQUESTED: &str = ".rotated";
+const SAFETY_COPIES: usize = 10;
 const PARTIAL: &str = ".partial";
 const FULL: &str = ".tar.gz";
 const AUTOMATIC_FULL: &str = "-auto.tar.gz";

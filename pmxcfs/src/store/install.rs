@@ -12,7 +12,7 @@ use std::{
 
 use super::{
     DB_FILE, StoreError,
-    backup::{FOLDER, REPLACED, make_folder, write_whole},
+    backup::{FOLDER, REPLACED, make_folder, rotate_replaced, write_whole},
     contents::Contents,
     files::{remove, rename, resolved, sidecar, sync_name, write_database},
     record,
@@ -150,6 +150,10 @@ pub(super) fn keep(path: &Path, now: u64, way: Way) -> Result<Option<PathBuf>, S
     }
     sync_name(&folder.join(DB_FILE))?;
     sync_name(&folder)?;
+    let names = Vec::from_iter(files.iter().map(|(_, name)| name.as_str()));
+    if let Err(error) = rotate_replaced(&folder, &[&names[..], &["config.db-shm"]].concat()) {
+        tracing::warn!("cannot remove an old backup: {error}");
+    }
     Ok(Some(folder))
 }
 

@@ -54,8 +54,8 @@ use std::{
 use bytes::Bytes;
 use rusqlite::{Connection, MAIN_DB, OpenFlags, OptionalExtension};
 
-pub(crate) use backup::add_full_backup;
 pub use backup::new_backup;
+pub(crate) use backup::{add_full_backup, rotate_safety_copies};
 pub use check::{Note, Report, check, check_on};
 pub use dump::{DumpError, write_dump};
 pub use error::{Evidence, Problem, Refusal, StoreError};

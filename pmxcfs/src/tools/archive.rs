@@ -137,6 +137,7 @@ pub(super) fn import(
     } else {
         let backups = store::backup_folder(&database.path)?;
         let kept = store.backup(&backups, clock::unix_seconds(), None)?;
+        store::rotate_safety_copies(&kept)?;
         // On a member, these are offline changes.
         let storage = Box::new(store::SqliteStorage::new(store, backups));
         let mut storage = crate::dcdb::offline_storage(&before, storage, getrandom::u64()?)?;

@@ -117,7 +117,7 @@ fn back_up(args: &Replace, mount: &Mount<'_>) -> Result<Option<PathBuf>> {
         mount.put(BACKUP_LOCK, &version)?;
     }
     mount.sync()?;
-    // Other daemons ignore the lock, and automatic copies are pruned, so this node gets a named one.
+    // Other daemons ignore the lock, and returning nodes push automatic copies out, so this node gets another.
     if args.database.path().is_none() && args.mount.mountpoint != Path::new(USUAL) {
         return Ok(None);
     }
@@ -127,5 +127,6 @@ fn back_up(args: &Replace, mount: &Mount<'_>) -> Result<Option<PathBuf>> {
         clock::unix_seconds(),
     );
     store::copy(&database.path, &copy)?;
+    store::rotate_safety_copies(&copy)?;
     Ok(Some(copy))
 }

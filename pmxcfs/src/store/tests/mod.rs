@@ -364,6 +364,34 @@ fn backups_are_complete_private_and_rotated() {
 }
 
 #[test]
+fn safety_copies_are_rotated_and_others_stay() {
+    let (dir, opened) = filled(&sample());
+    let (folder, tree) = (dir.path().join("backup"), opened.tree.clone());
+    let requested = opened.store.backup(&folder, 1, None).unwrap();
+    for now in 2..14 {
+        let copy = new_backup(&folder, now);
+        fs::write(&copy, "").unwrap();
+        rotate_safety_copies(&copy).unwrap();
+        let replaced = folder.join(format!("replaced-{now}"));
+        fs::create_dir(&replaced).unwrap();
+        fs::write(replaced.join(if now == 2 { "notes" } else { DB_FILE }), "").unwrap();
+    }
+    opened.store.close().unwrap();
+    // The clock was set back.
+    let kept = install(&dir.path().join(DB_FILE), 0, |new| write_tree(new, &tree));
+    assert!(requested.exists() && kept.unwrap().unwrap().exists());
+    let exist = |names: [&str; 3]| names.map(|name| folder.join(name).exists());
+    assert_eq!(
+        exist(["config-3.db", "config-3.db.rotated", "config-4.db"]),
+        [false, false, true]
+    );
+    assert_eq!(
+        exist(["replaced-2/notes", "replaced-4", "replaced-5"]),
+        [true, false, true]
+    );
+}
+
+#[test]
 fn backups_of_one_second_are_all_kept() {
     let (dir, mut opened) = filled(&[]);
     let folder = dir.path().join("backup");
