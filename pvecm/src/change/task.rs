@@ -7,8 +7,8 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use crate::error::CommandResult;
-use crate::host::files::{failed, make_directory};
-use crate::host::task::{MARK, Upid, new_log, process_start};
+use crate::host::files::failed;
+use crate::host::task::{MARK, Upid, make_room, new_log, process_start};
 use crate::host::terminal::output;
 use crate::host::{Host, unix_time};
 
@@ -62,7 +62,7 @@ fn open(host: &Host, kind: &str, id: &str) -> CommandResult<(PathBuf, File)> {
     };
     let path = upid.log(&host.paths);
     if let Some(directory) = path.parent() {
-        make_directory(directory)?;
+        make_room(host, directory)?;
     }
     let log = new_log(&path).map_err(|error| failed("make the log", &path, &error))?;
     Ok((path, log))

@@ -29,6 +29,8 @@ use crate::host::{Host, Paths, services, unix_time};
 
 /// Directory of the logs.
 const LOGS: &str = "var/log/pve/tasks";
+/// So many logs are kept in each of its 16 subdirectories.
+const LOGS_KEPT: usize = 64;
 /// Set in the environment of a task's command, which is logged already.
 pub(crate) const MARK: &str = "PVECM_TASK";
 /// The shell script: runs the command, and logs the result as the last line.
@@ -145,7 +147,7 @@ impl Upid {
 pub fn start(host: &Host, program: &Path, work: Work) -> CommandResult<Upid> {
     let start = unix_time().as_secs();
     let logs = host.paths.at(LOGS).join(format!("{:X}", start & 0xf));
-    make_directory(&logs)?;
+    make_room(host, &logs)?;
     // The log's name contains the PID, which is not known yet.
     let unnamed = logs.join(format!(".starting.{}.{start}", std::process::id()));
     let log = new_log(&unnamed).map_err(|error| failed("make the log", &unnamed, &error))?;
@@ -186,6 +188,24 @@ pub fn start(host: &Host, program: &Path, work: Work) -> CommandResult<Upid> {
         drop(child.wait());
     });
     Ok(upid)
+}
+
+/// Creates a subdirectory for a new log, and removes its oldest logs. Proxmox VE has logs there too, and removes old
+/// ones itself.
+pub(crate) fn make_room(host: &Host, directory: &Path) -> CommandResult {
+    make_directory(directory)?;
+    if host.has_proxmox_ve() {
+        return Ok(());
+    }
+    let files = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut tasks =
+        Vec::from_iter(files.filter_map(|it| it.file_name().to_str()?.parse::<Upid>().ok()));
+    tasks.retain(|task| process_start(task.pid) != Some(task.pstart));
+    tasks.sort_by_key(|task| task.start);
+    for task in tasks.iter().rev().skip(LOGS_KEPT - 1) {
+        drop(fs::remove_file(task.log(&host.paths)));
+    }
+    Ok(())
 }
 
 /// Creates the log of a task.
@@ -376,6 +396,25 @@ mod tests {
         ] {
             assert!(refused.parse::<Upid>().is_err(), "{refused}");
         }
+    }
+
+    #[test]
+    fn oldest_logs_are_removed() {
+        let host = TestNode::new("n1", &[]);
+        let directory = host.paths.at(LOGS).join("0");
+        make_room(&host, &directory).unwrap();
+        let log = |at: usize| {
+            directory.join(format!(
+                "UPID:n1:00000001:FFFFFFFF:{:08X}:a::root@pam:",
+                at * 16
+            ))
+        };
+        let notes = directory.join("notes");
+        for file in (0..100).map(log).chain([notes.clone()]) {
+            fs::write(file, "").unwrap();
+        }
+        make_room(&host, &directory).unwrap();
+        assert!(notes.exists() && log(37).exists() && !log(36).exists());
     }
 
     proptest! {
