@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    edge::{Edge, Log, Mark, Point, Reach, mark_of},
+    edge::{Edge, Log, Mark, Point, Reach, Skipped, mark_of},
     record::{Entry, Event, Kind},
 };
 use crate::{memdb::Tree, merge::paths::CONF};
@@ -51,6 +51,8 @@ impl<'a> Chain<'a> {
         };
         // The tree was read between two changes of one edge, or before the log had its last ones.
         let around = steps().find(|it| it.since < version && version < it.version);
+        // An excerpt lacks the records that would tell whether an older edge fits.
+        let around = around.filter(|it| log.skipped.top.is_none_or(|top| top.0 < it.version));
         let near = around.or(log.tip().filter(|tip| tip.version < version));
         let mut chain = match near.filter(|_| !is_known).filter(fits) {
             None => Self::walk(log, version, mark),
@@ -80,7 +82,8 @@ impl<'a> Chain<'a> {
         Self::walk(log, edge.version, edge.after)
     }
 
-    fn walk(log: &'a Log, version: u64, mark: Mark) -> Self {
+    /// The past of a state.
+    pub(super) fn walk(log: &'a Log, version: u64, mark: Mark) -> Self {
         let mut chain = Self {
             log,
             edges: BTreeSet::new(),
@@ -104,7 +107,8 @@ impl<'a> Chain<'a> {
         }
         // The shortest first.
         bridges.sort_by_key(|(_, it)| (it.since, it.reach == Reach::Jump, !it.version, it.time));
-        chain.flood(&ending, version, mark);
+        let mut skipped = Shortcuts::new(&log.skipped);
+        chain.flood(&ending, &mut skipped, (version, mark));
         for (at, bridge) in bridges.into_iter().rev() {
             if bridge.since < chain.floor.0 && chain.has(bridge.after, bridge.version) {
                 chain.edges.insert(at);
@@ -120,7 +124,7 @@ impl<'a> Chain<'a> {
                     },
                     is_blind: bridge.reach == Reach::Gap,
                 });
-                chain.flood(&ending, bridge.since, bridge.before);
+                chain.flood(&ending, &mut skipped, (bridge.since, bridge.before));
             }
         }
         for (at, edge) in log.edges.iter().enumerate() {
@@ -138,9 +142,15 @@ impl<'a> Chain<'a> {
     }
 
     /// Goes back from a state by all edges whose changes are known.
-    fn flood(&mut self, ending: &BTreeMap<(Mark, u64), Vec<usize>>, version: u64, mark: Mark) {
-        let mut waiting = vec![(version, mark)];
+    fn flood(
+        &mut self,
+        ending: &BTreeMap<(Mark, u64), Vec<usize>>,
+        skipped: &mut Shortcuts<'_>,
+        from: Point,
+    ) {
+        let mut waiting = vec![from];
         while let Some((version, mark)) = waiting.pop() {
+            waiting.extend(skipped.take_below(version, mark));
             self.floor = self.floor.min((version, mark));
             let highest = self.reached.entry(mark).or_default();
             *highest = version.max(*highest);
@@ -183,6 +193,19 @@ impl<'a> Chain<'a> {
         ends.find(|until| *until < edge.version)
     }
 
+    /// Whether the edges that an excerpt has skipped are all part of the chain.
+    pub(super) fn has_skipped(&self) -> bool {
+        let top = self.log.skipped.top;
+        top.is_none_or(|(version, mark)| self.has(mark, version))
+    }
+
+    /// The version after which it has single changes.
+    pub(super) fn start(&self) -> u64 {
+        let changes = self.edges().filter(|edge| edge.reach == Reach::Changes);
+        let newest = self.resumptions.first().unwrap_or(&self.floor);
+        changes.map(|edge| edge.since).fold(newest.0, u64::min)
+    }
+
     fn has(&self, mark: Mark, version: u64) -> bool {
         self.reached.get(&mark).is_some_and(|it| version <= *it)
     }
@@ -194,6 +217,39 @@ impl<'a> Chain<'a> {
 
     pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.edges().flat_map(|edge| &edge.entries)
+    }
+}
+
+/// Leads a walk across the edges that an excerpt has skipped.
+struct Shortcuts<'a> {
+    floors: &'a BTreeSet<Point>,
+    by_mark: BTreeSet<(Mark, u64)>,
+    /// The known states to which no shortcut has led yet.
+    unvisited: BTreeSet<Point>,
+}
+
+impl<'a> Shortcuts<'a> {
+    fn new(skipped: &'a Skipped) -> Self {
+        Self {
+            floors: &skipped.floors,
+            by_mark: skipped.known.iter().map(|it| (it.1, it.0)).collect(),
+            unvisited: skipped.known.clone(),
+        }
+    }
+
+    /// The known states in the unbroken past of a state, each only once.
+    fn take_below(&mut self, version: u64, mark: Mark) -> Vec<Point> {
+        let known = self.by_mark.range((mark, 0)..=(mark, version)).next_back();
+        let top = known.map(|known| (known.1, Mark::MAX));
+        let floor = top.and_then(|top| self.floors.range(..=top).next_back());
+        let Some((floor, top)) = floor.zip(top) else {
+            return Vec::new();
+        };
+        let below = Vec::from_iter(self.unvisited.range(*floor..=top).copied());
+        for point in &below {
+            self.unvisited.remove(point);
+        }
+        below
     }
 }
 

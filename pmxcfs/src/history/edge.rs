@@ -3,6 +3,8 @@
 //! A state is identified by its [`Mark`], which is the same on every node. So edges from different logs fit
 //! together, a missing edge leaves a visible break, and the edges of another tree connect to nothing.
 
+use std::{collections::BTreeSet, ops::Range};
+
 use bytes::{BufMut as _, Bytes};
 use sha2::{Digest as _, Sha256};
 
@@ -151,6 +153,12 @@ impl Edge {
         matches!(self.reach, Reach::Jump | Reach::Gap)
     }
 
+    /// Whether it has nothing but samples of status files.
+    pub(super) fn is_idle(&self) -> bool {
+        let is_step = self.before != self.after || self.entries.iter().any(Entry::is_shared);
+        self.reach == Reach::Changes && !is_step
+    }
+
     pub(super) fn clocks_differ(&self) -> bool {
         !clocks_agree(self.time, self.seen)
     }
@@ -225,34 +233,71 @@ impl Edge {
     }
 }
 
-/// The content of a log, in its order.
+/// What an excerpt of the log knows about the edges that it lacks. They all led to one state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Skipped {
+    /// States on that way. Each has all lower ones in its past, down to the next floor.
+    pub(super) known: BTreeSet<Point>,
+    /// The states in which the way begins, or resumes after a hole.
+    pub(super) floors: BTreeSet<Point>,
+    /// The state in which it ends.
+    pub(super) top: Option<Point>,
+}
+
+/// The content of a log, or an excerpt of it, in its order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Log {
     /// Records of earlier releases.
     pub(super) loose: Vec<Entry>,
     pub(super) edges: Vec<Edge>,
+    /// The version from which on it has the changes that were asked for; 0 if it lacks none.
+    pub(crate) since: u64,
+    pub(super) skipped: Skipped,
 }
 
 impl Log {
     /// Adds the content of a log file. The surviving records of a damaged edge go into edges of the kind `Aside`.
     pub(crate) fn read(&mut self, content: Bytes) {
-        let mut parts = Vec::new();
-        for frame in Frames::new(content).chain([Frame::Damage]) {
+        self.read_placed(content);
+    }
+
+    /// Like [`Log::read`]. Returns the bytes of the content from which each new edge can be read again.
+    pub(super) fn read_placed(&mut self, content: Bytes) -> Vec<Range<usize>> {
+        let (len, mut frames) = (content.len(), Frames::new(content));
+        let (mut parts, mut starts, mut places) = (Vec::new(), Vec::new(), Vec::new());
+        let mut has_more = true;
+        while has_more {
+            starts.push(len - frames.remaining());
+            let frame = frames.next();
+            has_more = frame.is_some();
             let edge = match frame {
-                Frame::Part(entry) => {
+                Some(Frame::Part(entry)) => {
                     parts.push(entry);
                     continue;
                 }
-                Frame::Loose(entry) => {
+                Some(Frame::Loose(entry)) => {
                     self.loose.push(entry);
                     None
                 }
-                Frame::Edge(bytes) => Edge::decode(bytes, &mut parts).ok(),
-                Frame::Damage => None,
+                Some(Frame::Edge(bytes)) => Edge::decode(bytes, &mut parts).ok(),
+                Some(Frame::Damage) | None => None,
             };
+            let (left, firsts) = (parts.len(), (0..parts.len()).step_by(ENTRIES_MAX));
+            places.extend(firsts.map(|at| starts[at]..starts[left.min(at + ENTRIES_MAX)]));
+            places.extend(
+                edge.is_some()
+                    .then(|| starts[left]..len - frames.remaining()),
+            );
             self.edges.extend(aside(std::mem::take(&mut parts)));
             self.edges.extend(edge);
+            starts.clear();
         }
+        places
+    }
+
+    /// About how many bytes its records take.
+    pub(super) fn size(&self) -> u64 {
+        self.entries().map(Entry::size).sum()
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

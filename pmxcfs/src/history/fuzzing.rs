@@ -8,6 +8,7 @@ use super::{
     changes::{Between, Made, Published},
     edge::{Edge, Log},
     exchange::{Body, Catalog, EdgeStore, Exchange, Horizon, Message, Output, Room, Want},
+    extent::{Compared, Extent},
     record::{Entry, Kind},
     recorder::Recorder,
     timeline::Timeline,
@@ -22,10 +23,11 @@ use crate::{
 pub(super) struct Memory {
     pub(super) log: Log,
     pub(super) tree: Arc<Tree>,
+    pub(super) compared: Compared,
 }
 
 impl EdgeStore for Memory {
-    fn catalog(&mut self, node: u32) -> Catalog {
+    fn catalog(&mut self, node: u32, _: u64) -> Catalog {
         Catalog::new(&self.log, &self.tree, node)
     }
 
@@ -36,6 +38,14 @@ impl EdgeStore for Memory {
     fn store(&mut self, edges: &[Edge]) -> io::Result<()> {
         self.log.edges.extend_from_slice(edges);
         Ok(())
+    }
+
+    fn compared(&mut self) -> &Compared {
+        &self.compared
+    }
+
+    fn set_compared(&mut self, extents: Vec<(u32, Extent)>) {
+        self.compared.extend(extents);
     }
 }
 
@@ -161,7 +171,9 @@ pub(crate) fn exchange_seeds() -> Vec<Vec<u8>> {
         ..Want::default()
     };
     let messages = [
+        (1, Body::Extent(Extent::default())),
         (1, Body::Offer(vec![0])),
+        (0, Body::Busy),
         (2, Body::Part(edges.slice(..8))),
         (2, Body::Give(edges.slice(8..), 3)),
         (1, Body::Ask(Horizon::default(), vec![(0, 1), (4, 1)])),

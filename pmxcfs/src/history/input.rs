@@ -1,6 +1,10 @@
 //! What reaches the exchange from outside.
 
-use std::{collections::BTreeSet, os::unix::net::UnixStream};
+use std::{
+    collections::BTreeSet,
+    os::unix::net::UnixStream,
+    sync::{Arc, Mutex},
+};
 
 use super::exchange::{Body, Message};
 use crate::group::corosync::side::SideSender;
@@ -8,7 +12,7 @@ use crate::group::corosync::side::SideSender;
 #[derive(Debug)]
 pub(super) enum Input {
     /// This node has joined the group, under this ID.
-    Joined(u32, SideSender),
+    Joined(u32, Arc<Mutex<SideSender>>),
     /// The other nodes in the group.
     Others(BTreeSet<u32>),
     /// A message of another node, with the ID of that node and the encoded length.

@@ -8,8 +8,8 @@
 //! lasted much longer than those before. So the state before a mistake is kept.
 //!
 //! The same way, what the log lacks for any other reason is recorded before it is replaced: versions
-//! from before the daemon started, those that came with the whole tree of another node, and those in an
-//! older segment of the log, which is deleted first.
+//! from before the daemon started, those that came with the whole tree of another node, and those of an
+//! earlier period, which leave the log long before the change that replaces them.
 
 use std::collections::BTreeMap;
 
@@ -36,6 +36,9 @@ const PAUSE_MIN: u64 = 2;
 
 /// A new file that is written or renamed within this many seconds was not meant to stay as it was.
 pub(super) const FILL_TIME: u32 = 2;
+
+/// What is known about a file is dropped after so many periods without a record of it.
+const PERIODS_MAX: u64 = 16;
 
 /// How many more versions may be recorded.
 #[derive(Debug)]
@@ -68,8 +71,8 @@ impl Credit {
 struct Known {
     /// The newest content; `None` if the log has the file as removed.
     content: Option<Fingerprint>,
-    /// Segment of that record.
-    segment: u64,
+    /// The period of that record.
+    period: u64,
     /// Whether newer versions were left out because there were too many.
     is_thinned: bool,
     credit: Credit,
@@ -85,7 +88,7 @@ impl Known {
     fn new(now: u64) -> Self {
         Self {
             content: None,
-            segment: 0,
+            period: 0,
             is_thinned: false,
             credit: Credit::new(now),
             reserve: Credit::new(now),
@@ -117,8 +120,8 @@ pub(super) struct Keeper {
     last: BTreeMap<u32, Bytes>,
     /// One for each change of this round.
     edges: Vec<Edge>,
-    /// Segment of the log that is being written.
-    segment: u64,
+    /// The number of the present period.
+    period: u64,
 }
 
 impl Keeper {
@@ -141,15 +144,11 @@ impl Keeper {
         self.known.clear();
     }
 
-    /// Records go to another segment from now on, and those before `oldest` are gone.
-    pub(super) fn begin_segment(&mut self, segment: u64, oldest: u64) {
-        if self.segment == 0 {
-            // The first records were made before their segment was known.
-            self.known.values_mut().for_each(|it| it.segment = segment);
-        }
-        self.segment = segment;
+    /// From now on, a change does not rely on the records so far for the version that it replaces.
+    pub(super) fn begin_period(&mut self) {
+        self.period += 1;
         self.known
-            .retain(|_, known| known.content.is_some() && known.segment >= oldest);
+            .retain(|_, known| known.content.is_some() && self.period - known.period < PERIODS_MAX);
     }
 
     /// Takes the edge of one change, and what that did to files; `now` in seconds.
@@ -289,13 +288,13 @@ impl Keeper {
         known.or_insert_with(|| Known::new(now))
     }
 
-    /// Whether this segment lacks the present content of a file; `None` if that was left out.
+    /// Whether this period lacks the present content of a file; `None` if that was left out.
     fn lacks(&self, path: &[u8], entry: &TreeEntry) -> Option<bool> {
         let Some(known) = self.known.get(path) else {
             return Some(true);
         };
         let is_same = known.content == Some(fingerprint(&entry.data()));
-        (!known.is_thinned).then_some(!is_same || known.segment != self.segment)
+        (!known.is_thinned).then_some(!is_same || known.period != self.period)
     }
 
     /// Whether the log lacks the version that is being replaced, and should have it.
@@ -312,9 +311,9 @@ impl Keeper {
     }
 
     fn add(&mut self, at: usize, entry: Entry, now: u64) {
-        let segment = self.segment;
+        let period = self.period;
         let known = self.known(&entry.record.path, now);
-        known.segment = segment;
+        known.period = period;
         known.is_thinned = false;
         known.content = entry.record.fingerprint();
         self.edges[at].entries.push(entry);
@@ -512,12 +511,11 @@ mod tests {
     }
 
     #[test]
-    fn each_segment_has_the_versions_that_its_changes_replace() {
+    fn each_period_has_the_versions_that_its_changes_replace() {
         let mut node = Node::default();
         node.write("f", "1");
         node.records();
-        node.recorder().keeper.begin_segment(4, 0);
-        node.recorder().keeper.begin_segment(5, 0);
+        node.recorder().keeper.begin_period();
         node.write("f", "2");
         node.write("f", "3");
         assert_eq!(node.records(), "f=1 f=2 f=3");
@@ -533,9 +531,7 @@ mod tests {
         node.write("old", "3");
         node.apply(&delete("gone"));
         assert_eq!(node.records(), "old=1 old=3 gone=2 -gone");
-        // The segment with these records is deleted.
-        node.recorder().keeper.begin_segment(4, 4);
-        node.recorder().keeper.begin_segment(5, 5);
+        (0..PERIODS_MAX).for_each(|_| node.recorder().keeper.begin_period());
         node.write("old", "4");
         assert_eq!(node.records(), "old=3 old=4");
     }

@@ -5,28 +5,35 @@
 //! | `queue` | published trees that are not recorded yet |
 //! | `behind` | lets readers wait for them |
 //! | `writer` | the thread that records them |
+//! | `disk` | the log of this node, as that thread and the exchange use it |
 //! | `changes` | what happened to files, by one change or between two trees |
 //! | `keeper` | which versions are kept |
 //! | `recorder` | the edges that these make |
 //! | `record`, `edge` | encoding of one version, and of one step from a state of the tree to the next |
 //! | `segments` | the files of the log, in the directory `history` next to the database |
+//! | `index`, `excerpt` | where its edges are, and the part of it that a question needs |
+//! | `retention`, `upkeep` | what leaves the log, and the work of indexing and pruning it |
 //! | `chain` | the edges that led to a tree |
 //! | `timeline`, `moments` | what each path had in each version, and which version there was at a time |
-//! | `exchange` | fetches the edges that other nodes have |
+//! | `exchange`, `extent` | fetches the edges that other nodes have, and compares only what is new |
 //! | `peers`, `input`, `socket` | the connection to them, and requests of readers |
 //! | `forget` | removes a file, or the versions with a text, from the history of all nodes |
 //!
 //! Invariant: only the thread of [`History`] waits for the disk. If that is full or too slow, the
-//! history has gaps, and no change of a file fails or waits. Nothing is synced: what a power failure
-//! takes from the log is in the database, unless it was replaced in the last seconds.
+//! history has gaps, and no change of a file fails or waits. The last segment is not synced: what a power
+//! failure takes from it is in the database, unless it was replaced in the last seconds.
 
 mod behind;
 mod chain;
 mod changes;
+mod disk;
 mod edge;
+mod excerpt;
 mod exchange;
+mod extent;
 pub(crate) mod forget;
 pub(crate) mod fuzzing;
+mod index;
 mod input;
 mod keeper;
 mod moments;
@@ -34,11 +41,13 @@ mod peers;
 mod queue;
 mod record;
 mod recorder;
+mod retention;
 mod segments;
 mod socket;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod upkeep;
 mod writer;
 
 use std::{
@@ -53,19 +62,20 @@ use std::{
     time::Duration,
 };
 
+use self::{behind::Timeout, forget::Answerer, queue::Queue, upkeep::Memo, writer::Writer};
 pub(crate) use self::{
     edge::Log,
+    excerpt::{Changes, Scope},
+    extent::Compared,
     moments::Unplaced,
     record::Kind,
     timeline::{Line, Listed, Origin, State, Timeline},
 };
-use self::{forget::Answerer, queue::Queue, writer::Writer};
 pub use self::{
     record::{Event, Record},
     segments::Limits,
 };
 use crate::{
-    clock,
     dcdb::{Backend, Observer, Step},
     memdb::Tree,
 };
@@ -73,7 +83,7 @@ use crate::{
 /// How long the end of the daemon waits until everything is recorded.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a reader waits for changes that the daemon is recording.
+/// How long a reader waits for changes that the daemon is recording, unless that makes progress.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Directory of the history that belongs to a database.
@@ -157,7 +167,8 @@ impl Drop for History {
 /// # Errors
 /// If the log cannot be read. A database without a history has no versions.
 pub fn versions(database: &Path, path: &[u8]) -> io::Result<Vec<Record>> {
-    let mut timeline = Timeline::new(&read(database)?, &Tree::new());
+    let (paths, changes) = (&[path][..], Changes::None);
+    let mut timeline = Timeline::new(&read(database, Scope { paths, changes })?, &Tree::new());
     let listed = timeline.lines.remove(path).unwrap_or_default().listed;
     let versions = listed.into_iter().filter(|it| it.entry.kind != Kind::Gap);
     Ok(versions.map(|it| it.entry.record).collect())
@@ -174,14 +185,21 @@ pub(crate) fn remove_old_socket(database: &Path) {
     socket::remove_old(&directory(database));
 }
 
-/// Like [`versions`], for the whole log.
-pub(crate) fn read(database: &Path) -> io::Result<Log> {
+/// What the other nodes had when the daemon last fetched from them.
+pub(crate) fn others(database: &Path) -> Compared {
+    Memo::read(&directory(database))
+        .unwrap_or_default()
+        .compared
+}
+
+/// Like [`versions`], for a part of the log.
+pub(crate) fn read(database: &Path, scope: Scope<'_>) -> io::Result<Log> {
     let dir = directory(database);
     let opened = match File::open(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Log::default()),
         opened => opened?,
     };
     // If the wait times out, the reader gets what is recorded so far.
-    behind::wait(&opened, clock::monotonic() + READ_TIMEOUT)?;
-    segments::read(&dir)
+    behind::wait(&opened, Timeout::new(&dir, READ_TIMEOUT))?;
+    excerpt::read(&dir, scope)
 }

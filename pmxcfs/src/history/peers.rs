@@ -8,13 +8,16 @@ use std::{
         unix::net::{UnixListener, UnixStream},
     },
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
+use corosync_os::locks::Unpoisoned as _;
+
 use super::{
-    exchange::{EdgeStore, Exchange, Message, Output},
+    behind::{self, Timeout},
+    exchange::{Body, EdgeStore, Exchange, Message, Output},
     input::Input,
     queue::Queue,
     socket,
@@ -31,7 +34,9 @@ use crate::{
 const GROUP: &str = "pmxcfs_history_v1";
 /// After this time, joining the group and listening are tried again.
 const RETRY: Duration = Duration::from_millis(500);
-/// How long a reader waits for a fetch.
+/// During long work, other nodes and readers learn at this interval that it goes on.
+const PULSE: Duration = Duration::from_secs(1);
+/// How long a reader waits for a fetch that makes no progress.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of readers that wait for the next fetch. Further ones read the log as it is.
 const READERS_MAX: usize = 64;
@@ -39,20 +44,22 @@ const READERS_MAX: usize = 64;
 /// The part that runs on the history's thread: it sends messages, and answers readers.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
-    sender: Option<SideSender>,
+    sender: Option<Arc<Mutex<SideSender>>>,
     /// Readers that wait for the next fetch, and for the one that is under way.
     waiting: Vec<UnixStream>,
     served: Vec<UnixStream>,
 }
 
 impl Peers {
-    /// `is_member`: whether this node has the tree of a majority.
+    /// `is_member`: whether this node has the tree of a majority. `taken`: when the inputs were taken; later ones
+    /// are still in the queue.
     pub(super) fn serve(
         &mut self,
         inputs: Vec<Input>,
         exchange: &mut Exchange,
         store: &mut dyn EdgeStore,
         is_member: bool,
+        taken: Instant,
     ) {
         for input in inputs {
             match input {
@@ -69,7 +76,7 @@ impl Peers {
                 Input::Reader(_) => {}
             }
         }
-        exchange.advance(is_member.then_some(store), clock::monotonic());
+        exchange.advance(is_member.then_some(store), taken);
         self.carry_out(exchange);
     }
 
@@ -83,8 +90,8 @@ impl Peers {
         for output in exchange.take_outputs() {
             match output {
                 Output::Send(message) => {
-                    let sender = self.sender.as_mut();
-                    if let Some(Err(error)) = sender.map(|it| it.mcast(&message.encode())) {
+                    let sender = self.sender.as_ref().map(|it| it.lock().unpoisoned());
+                    if let Some(Err(error)) = sender.map(|mut it| it.mcast(&message.encode())) {
                         tracing::debug!("cannot send to the history of other nodes: {error}");
                     }
                 }
@@ -107,9 +114,13 @@ pub(super) fn request(dir: &Path) -> io::Result<Vec<u32>> {
     let Some(mut daemon) = socket::connect(dir)? else {
         return Ok(Vec::new());
     };
-    daemon.set_read_timeout(Some(FETCH_TIMEOUT))?;
-    let mut silent = Vec::new();
-    daemon.read_to_end(&mut silent)?;
+    daemon.set_read_timeout(Some(PULSE))?;
+    let (mut silent, mut timeout) = (Vec::new(), Timeout::new(dir, FETCH_TIMEOUT));
+    while let Err(error) = daemon.read_to_end(&mut silent) {
+        if error.kind() != io::ErrorKind::WouldBlock || timeout.has_expired(clock::monotonic()) {
+            return Err(error);
+        }
+    }
     let (nodes, _) = silent.as_chunks();
     Ok(nodes.iter().copied().map(u32::from_le_bytes).collect())
 }
@@ -125,6 +136,8 @@ pub(super) fn start(dir: &Path, queue: Arc<Queue>) -> io::Result<()> {
         dir: dir.to_path_buf(),
         queue,
         group: None,
+        sender: None,
+        pulse: (clock::monotonic(), [0; 64]),
     };
     let thread = thread::Builder::new().name("pmxcfs-peers".to_owned());
     thread.spawn(move || receiver.run()).map(drop)
@@ -136,6 +149,9 @@ struct Receiver {
     queue: Arc<Queue>,
     /// The connection to the group, with the ID of this node.
     group: Option<(u32, SideReceiver)>,
+    sender: Option<Arc<Mutex<SideSender>>>,
+    /// The time of the last pulse, and how far the thread of the history had come.
+    pulse: (Instant, [u8; 64]),
 }
 
 impl Receiver {
@@ -145,14 +161,16 @@ impl Receiver {
                 && let Ok((node, sender, receiver)) = side::join(GROUP)
             {
                 self.group = Some((node, receiver));
-                self.queue.push(Input::Joined(node, sender));
+                let sender = self.sender.insert(Arc::new(Mutex::new(sender)));
+                self.queue.push(Input::Joined(node, Arc::clone(sender)));
             }
+            let is_working = self.pulse();
             let group = self.group.iter().map(|it| it.1.as_fd());
             let fds: Vec<_> = group
                 .chain(self.listener.iter().map(|it| it.as_fd()))
                 .collect();
             let is_incomplete = self.group.is_none() || self.listener.is_none();
-            let ready = wait_ready(&fds, is_incomplete.then_some(RETRY));
+            let ready = wait_ready(&fds, (is_incomplete || is_working).then_some(RETRY));
             if self.group.is_some() && (!self.receive() || ready[0] == Ready::HungUp) {
                 self.group = None;
                 self.queue.push(Input::Others([].into()));
@@ -165,6 +183,31 @@ impl Receiver {
                 self.listener = socket::listen(&self.dir).ok();
             }
         }
+    }
+
+    /// Says that this node is busy, if the thread of the history has worked for long and is not hanging. Returns whether
+    /// that thread has work.
+    fn pulse(&mut self) -> bool {
+        let (work, now) = (self.queue.work(), clock::monotonic());
+        if work
+            .flatten()
+            .is_some_and(|taken| now >= taken.max(self.pulse.0) + PULSE)
+        {
+            let progress = self.queue.progress();
+            if std::mem::replace(&mut self.pulse, (now, progress)).1 != progress {
+                behind::report_progress(&self.dir);
+                let busy = Message {
+                    to: 0,
+                    number: 0,
+                    body: Body::Busy,
+                };
+                // If the lock is taken, the answer is on its way.
+                if let Some(mut sender) = self.sender.as_ref().and_then(|it| it.try_lock().ok()) {
+                    sender.mcast(&busy.encode()).unwrap_or_default();
+                }
+            }
+        }
+        work.is_some()
     }
 
     /// Returns whether the connection is still there.
@@ -182,6 +225,9 @@ impl Receiver {
                     let size = bytes.len();
                     let is_for_us = |it: &Message| from != *own && [0, *own].contains(&it.to);
                     if let Some(message) = Message::decode(bytes).ok().filter(is_for_us) {
+                        if matches!(message.body, Body::Part(_) | Body::Give(..) | Body::Busy) {
+                            behind::report_progress(&self.dir);
+                        }
                         self.queue.push(Input::Message(from, message, size));
                     }
                 }

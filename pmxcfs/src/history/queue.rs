@@ -2,8 +2,9 @@
 
 use std::{
     fs::File,
-    sync::{Arc, Condvar, Mutex, MutexGuard},
-    time::Duration,
+    os::unix::fs::FileExt as _,
+    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock},
+    time::{Duration, Instant},
 };
 
 use corosync_os::locks::Unpoisoned as _;
@@ -41,6 +42,8 @@ struct State {
     inputs: Vec<Input>,
     /// Whether there are changes that no reader of the log can see yet.
     is_behind: bool,
+    /// Since when the thread of the history works on what it has taken.
+    taken: Option<Instant>,
     closed: bool,
 }
 
@@ -75,6 +78,8 @@ pub(super) struct Queue {
     changed: Condvar,
     /// The directory of the log.
     dir: File,
+    /// The kernel's account of how long the thread of the history has run.
+    schedstat: OnceLock<File>,
 }
 
 impl Queue {
@@ -83,7 +88,30 @@ impl Queue {
             state: Mutex::default(),
             changed: Condvar::new(),
             dir,
+            schedstat: OnceLock::new(),
         }
+    }
+
+    /// Call this on the thread of the history.
+    pub(super) fn watch_this_thread(&self) {
+        if let Ok(file) = File::open("/proc/thread-self/schedstat") {
+            self.schedstat.get_or_init(|| file);
+        }
+    }
+
+    /// `None` if the thread of the history has nothing to do. Otherwise since when it works, if it has begun.
+    pub(super) fn work(&self) -> Option<Option<Instant>> {
+        let state = self.lock();
+        (state.taken.is_some() || !state.inputs.is_empty()).then_some(state.taken)
+    }
+
+    /// Changes whenever the thread of the history runs, but not while it hangs.
+    pub(super) fn progress(&self) -> [u8; 64] {
+        let mut text = [0; 64];
+        if let Some(file) = self.schedstat.get() {
+            file.read_at(&mut text, 0).unwrap_or_default();
+        }
+        text
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -93,6 +121,7 @@ impl Queue {
     /// Waits for changes, up to `timeout`, and then a moment for more. `None` once the queue is closed
     /// and empty.
     pub(super) fn take(&self, timeout: Option<Duration>) -> Option<(Vec<Published>, Vec<Input>)> {
+        self.lock().taken = None;
         let is_idle =
             |state: &mut State| state.steps.is_empty() && state.inputs.is_empty() && !state.closed;
         let state = match timeout {
@@ -107,14 +136,16 @@ impl Queue {
                 waited.unpoisoned()
             }
         };
+        let gather = timeout.map_or(GATHER, |timeout| timeout.min(GATHER));
         let waited = self
             .changed
-            .wait_timeout_while(state, GATHER, |state| !state.is_urgent());
+            .wait_timeout_while(state, gather, |state| !state.is_urgent());
         let mut state = waited.unpoisoned().0;
         if state.steps.is_empty() && state.closed {
             return None;
         }
         (state.changes, state.bytes) = (0, 0);
+        state.taken = Some(clock::monotonic());
         Some((
             std::mem::take(&mut state.steps),
             std::mem::take(&mut state.inputs),

@@ -8,6 +8,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use crate::{
     dcdb::Author,
     memdb::{MAX_FILE_SIZE, TreeEntry},
+    merge::paths::is_status,
     wire::{DecodeError, Reader, length_field, size_of_field},
 };
 
@@ -33,6 +34,10 @@ const HEAD_MAX: usize = 1 << 20;
 /// Reading a file stops after this many bytes of frames with a wrong checksum. File content that looks like records
 /// must not keep a reader busy.
 const DAMAGED_MAX: usize = 256 << 20;
+/// Most items of a list.
+const LIST_MAX: usize = 1 << 15;
+/// About so many bytes of a record are neither its path nor its content.
+const OVERHEAD: usize = 48;
 
 /// What happened to a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,17 +149,16 @@ impl Entry {
         self.record.path.ends_with(b"/")
     }
 
-    /// Says that changes up to `time` may be missing.
-    pub(super) fn gap_until(time: u32) -> Self {
-        let record = Record {
-            path: Bytes::new(),
-            version: 0,
-            time,
-            node: 0,
-            author: None,
-            event: Event::Removed { to: None },
-        };
-        Self::new(record, Kind::Gap)
+    /// Whether it counts when nodes compare their logs. Each node keeps its own samples of a status file, so only the
+    /// creation and removal of such a file count.
+    pub(super) fn is_shared(&self) -> bool {
+        !is_status(&self.record.path) || self.is_removal() || self.kind == Kind::Creation
+    }
+
+    /// About how many bytes of the log it takes.
+    pub(super) fn size(&self) -> u64 {
+        let content = self.record.event.content().map_or(0, Bytes::len);
+        (OVERHEAD + self.record.path.len() + content) as u64
     }
 
     /// Appends the record to `out`.
@@ -290,6 +294,22 @@ pub(super) fn field(reader: &mut Reader) -> Result<Bytes, DecodeError> {
     reader.take(size_of_field(len))
 }
 
+pub(super) fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
+    let items = &items[..items.len().min(LIST_MAX)];
+    out.put_u32_le(length_field(items.len()));
+    items.iter().for_each(|item| put(out, item));
+}
+
+pub(super) fn list<T>(
+    reader: &mut Reader,
+    item: impl Fn(&mut Reader) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    match size_of_field(reader.u32()?) {
+        count @ ..=LIST_MAX => (0..count).map(|_| item(reader)).collect(),
+        _ => Err(DecodeError::Malformed("length of a list")),
+    }
+}
+
 /// A part of the log.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Frame {
@@ -315,6 +335,11 @@ impl Frames {
             rest: content,
             damaged: 0,
         }
+    }
+
+    /// How many bytes follow the frames that were read.
+    pub(super) fn remaining(&self) -> usize {
+        self.rest.len()
     }
 
     /// The frame at the current position, and its length.

@@ -40,6 +40,16 @@ pub(super) struct Recorder {
 }
 
 impl Recorder {
+    /// Whether an excerpt has enough of the log to tell how the tree is related to it.
+    pub(super) fn can_continue(log: &Log, tree: &Tree) -> bool {
+        let tip = log.tip().filter(|tip| tip.version <= tree.root().version);
+        log.since == 0
+            || tip.is_none_or(|tip| {
+                tip.after == mark_of(tree)
+                    || agreement(Chain::to(log, tip).entries(), tree).is_some()
+            })
+    }
+
     /// Continues a log with the tree that the daemon starts with.
     pub(super) fn new(log: &Log, tree: Arc<Tree>, now: u32) -> Self {
         let (mark, version) = (mark_of(&tree), tree.root().version);

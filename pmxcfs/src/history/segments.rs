@@ -1,5 +1,4 @@
-//! The files of the log. Each is named by the time of its first record, so that old records are
-//! deleted with their file; only a request to forget a path rewrites any.
+//! The files of the log. Each is named by the time at which it was begun, and only the last one grows.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -11,14 +10,13 @@ use std::{
 use bytes::Bytes;
 use nix::sys::statvfs::fstatvfs;
 
-use super::{
-    edge::{Edge, Log},
-    record::Entry,
-};
+use super::edge::{Edge, Log};
 use crate::files;
 
-/// Number of files that share the limits.
-const SEGMENTS: u64 = 8;
+/// The log is pruned whenever it has grown or aged by its limit divided by this.
+const STEPS: u64 = 16;
+/// A segment is closed at this size, in bytes. Every reader reads the last one as a whole.
+const SEGMENT_MAX: u64 = 256 << 10;
 /// This much space, in bytes, is left to the database.
 const ROOM_MIN: u64 = 64 << 20;
 /// Records are written when so many bytes are waiting, or at the end of a round.
@@ -27,28 +25,66 @@ const BUFFER_MAX: usize = 1 << 20;
 /// How much of the history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Size of all files together, in bytes.
+    /// Size of all files of the log together, in bytes.
     pub size: u64,
     /// Age in seconds.
     pub age: u64,
 }
 
+impl Limits {
+    /// The bytes by which the log grows before it is pruned again.
+    pub(super) fn step(self) -> u64 {
+        (self.size / STEPS).max(1).min(self.size)
+    }
+
+    /// The seconds after which it is pruned again.
+    pub(super) fn period(self) -> u64 {
+        (self.age / STEPS).max(1)
+    }
+
+    /// The time of the oldest change that is kept. A change relies on the records of its period for the version that it
+    /// has replaced, so there is one period more.
+    pub(super) fn oldest(self, now: u32) -> u32 {
+        let span = u32::try_from(self.age.saturating_add(self.period()));
+        span.map_or(0, |span| now.saturating_sub(span))
+    }
+
+    /// Whether a log of this size has no room for another segment.
+    pub(super) fn is_full(self, size: u64) -> bool {
+        size.saturating_add(self.segment()) > self.size
+    }
+
+    fn segment(self) -> u64 {
+        (self.step() / 4).clamp(1, SEGMENT_MAX)
+    }
+}
+
+/// A segment at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Stat {
+    pub(super) number: u64,
+    pub(super) len: u64,
+    /// In nanoseconds since 1970.
+    pub(super) modified: i64,
+}
+
 #[derive(Debug)]
 struct Segment {
-    number: u64,
     file: File,
     len: u64,
     /// Where its last edge begins, if a later one will replace that.
     open_at: Option<u64>,
 }
 
-/// Appends records, and deletes old files.
+/// Appends records.
 #[derive(Debug)]
 pub(super) struct Segments {
     dir: PathBuf,
     limits: Limits,
     current: Option<Segment>,
     buffer: Vec<u8>,
+    /// By how many bytes the log has grown.
+    pub(super) written: u64,
 }
 
 /// Creates the directory of the log, which only root can read.
@@ -61,7 +97,7 @@ pub(super) fn create_directory(dir: &Path) -> io::Result<()> {
 
 /// Numbers of the existing segments, oldest first. Each is the time, in seconds since 1970, at which
 /// the segment was begun.
-fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
+pub(super) fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for item in fs::read_dir(dir)? {
         let name = item?.file_name();
@@ -72,21 +108,135 @@ fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// The whole log.
-pub(super) fn read(dir: &Path) -> io::Result<Log> {
+/// The existing segments, oldest first.
+pub(super) fn list(dir: &Path) -> io::Result<Vec<Stat>> {
+    let stat = |number| match path(dir, number).metadata() {
+        // The daemon has just deleted it.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        found => Some(found.map(|file| Stat {
+            number,
+            len: file.len(),
+            modified:
+                (file.mtime().saturating_mul(1_000_000_000)).saturating_add(file.mtime_nsec()),
+        })),
+    };
+    numbers(dir)?.into_iter().filter_map(stat).collect()
+}
+
+/// Whether segments are still as they were, except that the last one may have grown.
+pub(super) fn are_intact(dir: &Path, files: &[Stat]) -> io::Result<bool> {
+    let (found, Some((last, closed))) = (list(dir)?, files.split_last()) else {
+        return Ok(true);
+    };
+    Ok(found.starts_with(closed)
+        && found
+            .get(closed.len())
+            .is_some_and(|it| it.number == last.number))
+}
+
+/// A segment that was deleted is empty.
+pub(super) fn content(dir: &Path, number: u64) -> io::Result<Bytes> {
+    match fs::read(path(dir, number)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Bytes::new()),
+        content => content.map(Bytes::from),
+    }
+}
+
+pub(super) fn read(dir: &Path, files: &[Stat]) -> io::Result<Log> {
     let mut log = Log::default();
-    for number in numbers(dir)? {
-        match fs::read(path(dir, number)) {
-            // The daemon has just deleted it.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            content => log.read(content?.into()),
-        }
+    for file in files {
+        log.read(content(dir, file.number)?);
     }
     Ok(log)
 }
 
-fn path(dir: &Path, number: u64) -> PathBuf {
+pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number}{SUFFIX}"))
+}
+
+/// Fails if the file system of a file has only the room that is left to the database.
+pub(super) fn check_room(file: &File) -> io::Result<()> {
+    match files::free_bytes(fstatvfs(file)?) < ROOM_MIN {
+        true => Err(io::ErrorKind::StorageFull.into()),
+        false => Ok(()),
+    }
+}
+
+/// Removes the temporary files of a daemon that ended while it replaced a segment.
+fn remove_leftovers(dir: &Path) -> io::Result<()> {
+    for item in fs::read_dir(dir)? {
+        let (name, suffix) = (item?.file_name(), format!("{SUFFIX}."));
+        let parts = name.to_str().and_then(|name| name.split_once(&suffix));
+        if parts.is_some_and(|(number, random)| {
+            number.parse::<u64>().is_ok()
+                && random.len() == 8
+                && u32::from_str_radix(random, 16).is_ok()
+        }) {
+            fs::remove_file(dir.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives closed segments new content, in their order, and joins neighbours that have become small.
+pub(super) struct Rewriter<'a> {
+    dir: &'a Path,
+    limits: Limits,
+    /// The segments that are being joined, and their content.
+    numbers: Vec<u64>,
+    content: Vec<u8>,
+    is_changed: bool,
+}
+
+impl<'a> Rewriter<'a> {
+    pub(super) fn new(dir: &'a Path, limits: Limits) -> io::Result<Self> {
+        remove_leftovers(dir)?;
+        let (numbers, content, is_changed) = Default::default();
+        Ok(Self {
+            dir,
+            limits,
+            numbers,
+            content,
+            is_changed,
+        })
+    }
+
+    pub(super) fn keep(&mut self, file: Stat) -> io::Result<()> {
+        match file.len < self.limits.segment() / 2 {
+            true => self.add(file, &content(self.dir, file.number)?, false),
+            false => self.flush(),
+        }
+    }
+
+    pub(super) fn replace(&mut self, file: Stat, content: &[u8]) -> io::Result<()> {
+        self.add(file, content, true)
+    }
+
+    fn add(&mut self, file: Stat, content: &[u8], is_changed: bool) -> io::Result<()> {
+        if (self.content.len() + content.len()) as u64 > self.limits.segment() {
+            self.flush()?;
+        }
+        self.is_changed |= is_changed || !self.numbers.is_empty();
+        self.numbers.push(file.number);
+        self.content.extend_from_slice(content);
+        Ok(())
+    }
+
+    /// After a crash, edges can be in two segments, but none is lost.
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        let mut paths = self.numbers.drain(..).map(|number| path(self.dir, number));
+        let (content, is_changed) = (
+            std::mem::take(&mut self.content),
+            std::mem::take(&mut self.is_changed),
+        );
+        if !content.is_empty()
+            && let Some(first) = paths.next()
+            && is_changed
+        {
+            files::replace(&first, &content, FILE_MODE)?;
+        }
+        paths.try_for_each(fs::remove_file)
+    }
 }
 
 impl Segments {
@@ -96,14 +246,14 @@ impl Segments {
             limits,
             current: None,
             buffer: Vec::new(),
+            written: 0,
         }
     }
 
-    /// Appends an edge; `now` is in seconds since 1970. Returns the numbers of the segment and of
-    /// the oldest one if a new segment was begun.
-    pub(super) fn append(&mut self, edge: &Edge, now: u64) -> io::Result<Option<(u64, u64)>> {
+    /// Appends an edge; `now` is in seconds since 1970. Returns the number of the segment if it has opened one.
+    pub(super) fn append(&mut self, edge: &Edge, now: u64) -> io::Result<Option<u64>> {
         let begun = match &self.current {
-            Some(current) if !self.is_full(current, now) => None,
+            Some(current) if !self.is_full(current) => None,
             _ => Some(self.begin(now)?),
         };
         if let Some(current) = &mut self.current {
@@ -128,7 +278,9 @@ impl Segments {
     /// Has the next edge written over the open one, so that a busy file does not fill the log.
     pub(super) fn reopen(&mut self) {
         if let Some(current) = &mut self.current {
-            current.len = current.open_at.take().unwrap_or(current.len);
+            let len = current.open_at.take().unwrap_or(current.len);
+            self.written -= current.len - len;
+            current.len = len;
         }
     }
 
@@ -138,29 +290,34 @@ impl Segments {
         let Some(current) = self.current.as_mut().filter(|_| !buffer.is_empty()) else {
             return Ok(());
         };
-        if files::free_bytes(fstatvfs(&current.file)?) < ROOM_MIN {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
+        check_room(&current.file)?;
         if let Err(error) = current.file.write_all_at(&buffer, current.len) {
             // A part that stays is skipped by readers.
             drop(current.file.set_len(current.len));
             return Err(error);
         }
         current.len += buffer.len() as u64;
+        self.written += buffer.len() as u64;
         Ok(())
     }
 
-    /// Changes all segments, and drops whatever is damaged; durable on return.
-    pub(super) fn rewrite(&mut self, change: impl Fn(&mut Log)) -> io::Result<()> {
+    /// Changes all segments, and drops whatever is damaged; durable on return. `prepare` is called before a segment is
+    /// replaced.
+    pub(super) fn rewrite(
+        &mut self,
+        change: impl Fn(&mut Log),
+        prepare: impl Fn() -> io::Result<()>,
+    ) -> io::Result<()> {
         self.current = None;
+        remove_leftovers(&self.dir)?;
         for number in numbers(&self.dir)? {
-            let target = path(&self.dir, number);
-            let (content, mut log) = (Bytes::from(fs::read(&target)?), Log::default());
+            let (content, mut log) = (content(&self.dir, number)?, Log::default());
             log.read(content.clone());
             change(&mut log);
             let kept = log.encode();
             if kept != content {
-                files::replace(&target, &kept, FILE_MODE)?;
+                prepare()?;
+                files::replace(&path(&self.dir, number), &kept, FILE_MODE)?;
             }
         }
         File::open(&self.dir)?.sync_all()
@@ -168,85 +325,81 @@ impl Segments {
 
     /// Bytes of all segments.
     pub(super) fn size(&self) -> u64 {
-        let numbers = numbers(&self.dir).unwrap_or_default().into_iter();
-        let files = numbers.filter_map(|number| path(&self.dir, number).metadata().ok());
-        files.map(|file| file.len()).sum()
+        list(&self.dir).iter().flatten().map(|file| file.len).sum()
     }
 
-    fn is_full(&self, current: &Segment, now: u64) -> bool {
+    /// Keeps a log that cannot be pruned from growing forever, by deleting its first segments.
+    pub(super) fn delete_excess(&self) -> io::Result<()> {
+        let (mut files, mut size) = (list(&self.dir)?, self.size());
+        files.pop();
+        for file in files {
+            if size > self.limits.size.saturating_add(self.limits.step()) {
+                fs::remove_file(path(&self.dir, file.number))?;
+                size = size.saturating_sub(file.len);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_last_full(&self) -> io::Result<bool> {
+        Ok(list(&self.dir)?
+            .pop()
+            .is_some_and(|last| last.len >= self.limits.segment()))
+    }
+
+    /// Begins another segment, unless the last one is empty.
+    pub(super) fn seal(&mut self, now: u64) -> io::Result<()> {
+        self.flush()?;
+        match list(&self.dir)?.pop().filter(|last| last.len > 0) {
+            Some(last) => self.open(successor(last.number, now)).map(drop),
+            None => Ok(()),
+        }
+    }
+
+    fn is_full(&self, current: &Segment) -> bool {
         // Users may delete the history at any time.
         let is_deleted = || current.file.metadata().is_ok_and(|file| file.nlink() == 0);
         self.buffer.is_empty() && is_deleted()
-            || current.len + self.buffer.len() as u64 >= self.limits.size / SEGMENTS
-            || now.saturating_sub(current.number) >= self.limits.age / SEGMENTS
+            || current.len + self.buffer.len() as u64 >= self.limits.segment()
     }
 
-    /// Continues the last segment, or begins one.
-    fn begin(&mut self, now: u64) -> io::Result<(u64, u64)> {
+    /// Continues the last segment, or begins one. Returns its number.
+    fn begin(&mut self, now: u64) -> io::Result<u64> {
         self.flush()?;
         create_directory(&self.dir)?;
-        let last = numbers(&self.dir)?.last().copied();
-        if let Some(last) = last.filter(|_| self.current.is_none()) {
-            let segment = self.open(last)?;
-            if !self.is_full(&segment, now) {
-                self.current = Some(segment);
-                return Ok((last, self.delete_old(now)?));
-            }
-        }
-        // The clock may have been set back.
-        let number = last.map_or(now, |last| now.max(last.saturating_add(1)));
-        self.current = Some(self.open(number)?);
-        Ok((number, self.delete_old(now)?))
-    }
-
-    fn open(&self, number: u64) -> io::Result<Segment> {
-        let mut options = OpenOptions::new();
-        let options = options.create(true).write(true).mode(FILE_MODE);
-        let file = options.open(path(&self.dir, number))?;
-        let len = file.metadata()?.len();
-        Ok(Segment {
-            number,
-            file,
-            len,
-            open_at: None,
+        self.open(match list(&self.dir)?.pop() {
+            Some(last) if self.current.is_none() && last.len < self.limits.segment() => last.number,
+            Some(last) => successor(last.number, now),
+            None => now,
         })
     }
 
-    /// Deletes segments beyond the limits, and returns the number of the oldest that is left.
-    fn delete_old(&mut self, now: u64) -> io::Result<u64> {
-        let numbers = numbers(&self.dir)?;
-        let sizes: Vec<u64> = numbers
-            .iter()
-            .map(|number| Ok(path(&self.dir, *number).metadata()?.len()))
-            .collect::<io::Result<_>>()?;
-        // The last segment may still grow to its full size.
-        let mut total = sizes.iter().sum::<u64>() + self.limits.size / SEGMENTS;
-        let limit = now.saturating_sub(self.limits.age);
-        for (at, next) in numbers.iter().skip(1).enumerate() {
-            if total <= self.limits.size && *next > limit {
-                return Ok(numbers[at]);
-            }
-            fs::remove_file(path(&self.dir, numbers[at]))?;
-            total -= sizes[at];
-            // A segment has the number of a later second if several were begun in one.
-            let end = u32::try_from(now.min(*next)).unwrap_or(u32::MAX);
-            Entry::gap_until(end).encode(false, &mut self.buffer);
-        }
-        Ok(numbers.last().copied().unwrap_or_default())
+    fn open(&mut self, number: u64) -> io::Result<u64> {
+        let mut options = OpenOptions::new();
+        let options = options.create(true).write(true).mode(FILE_MODE);
+        let file = options.open(path(&self.dir, number))?;
+        let (len, open_at) = (file.metadata()?.len(), None);
+        self.current = Some(Segment { file, len, open_at });
+        Ok(number)
     }
 }
 
+/// The number of the next segment. The clock may have been set back.
+fn successor(last: u64, now: u64) -> u64 {
+    now.max(last.saturating_add(1))
+}
+
 /// Only root may read the log.
-const FILE_MODE: u32 = 0o600;
+pub(super) const FILE_MODE: u32 = 0o600;
 const SUFFIX: &str = ".log";
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::record::{Event, Kind, Record};
+    use crate::history::record::{Entry, Event, Kind, Record};
 
     const LIMITS: Limits = Limits {
-        size: 80_000,
+        size: 640_000,
         age: 8000,
     };
 
@@ -269,26 +422,35 @@ mod tests {
     }
 
     fn versions(dir: &Path) -> Vec<u64> {
-        let log = read(dir).unwrap();
+        let log = read(dir, &list(dir).unwrap()).unwrap();
         let versions = log.entries().filter(|entry| entry.kind != Kind::Gap);
         versions.map(|entry| entry.record.version).collect()
     }
 
     #[test]
-    fn oldest_records_leave_at_size_limit() {
+    fn log_without_index_loses_first_segments() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = Segments::new(dir.path().into(), LIMITS);
-        for version in 1..=500 {
+        for version in 1..=1000 {
             log.append(&record(version), 7).unwrap();
-            log.flush().unwrap();
-            let files = fs::read_dir(dir.path()).unwrap();
-            let size: u64 = files.map(|it| it.unwrap().metadata().unwrap().len()).sum();
-            assert!(size <= LIMITS.size + 1200, "{size}");
         }
+        log.flush().unwrap();
+        log.delete_excess().unwrap();
+        assert!((LIMITS.size..=LIMITS.size + LIMITS.step()).contains(&log.size()));
         let left = versions(dir.path());
-        assert!(left.len() > 55, "{}", left.len());
-        let wanted = 501 - left.len() as u64..=500;
-        assert_eq!(left, wanted.collect::<Vec<_>>());
+        assert_eq!(left, Vec::from_iter(1001 - left.len() as u64..=1000));
+    }
+
+    #[test]
+    fn rewrite_removes_unfinished_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let [copy, other] = ["7.log.0badcafe", "7.log.saved"].map(|name| dir.path().join(name));
+        fs::write(&copy, "secret")
+            .and(fs::write(&other, ""))
+            .unwrap();
+        let mut log = Segments::new(dir.path().into(), LIMITS);
+        log.rewrite(|_| {}, || Ok(())).unwrap();
+        assert_eq!((copy.exists(), other.exists()), (false, true));
     }
 
     #[test]
@@ -312,7 +474,7 @@ mod tests {
         for version in 1..=3 {
             let mut log = Segments::new(dir.path().into(), LIMITS);
             let begun = log.append(&record(version), 100 + version).unwrap();
-            assert_eq!(begun, Some((101, 101)));
+            assert_eq!(begun, Some(101));
             log.flush().unwrap();
         }
         assert_eq!(versions(dir.path()), [1, 2, 3]);
@@ -336,21 +498,8 @@ mod tests {
         log.append(&record(1), 7).unwrap();
         log.flush().unwrap();
         fs::remove_dir_all(&path).unwrap();
-        assert_eq!(log.append(&record(2), 7).unwrap(), Some((7, 7)));
+        assert_eq!(log.append(&record(2), 7).unwrap(), Some(7));
         log.flush().unwrap();
         assert_eq!(versions(&path), [2]);
-    }
-
-    #[test]
-    fn oldest_records_leave_at_age_limit() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut log = Segments::new(dir.path().into(), LIMITS);
-        for day in 1..=20 {
-            log.append(&record(day), day * 1000).unwrap();
-            log.flush().unwrap();
-        }
-        assert_eq!(versions(dir.path()), (12..=20).collect::<Vec<_>>());
-        let gap = read(dir.path()).unwrap().loose.pop();
-        assert_eq!(gap, Some(Entry::gap_until(12_000)));
     }
 }

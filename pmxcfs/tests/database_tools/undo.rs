@@ -365,12 +365,12 @@ fn released_history_opens_whole() {
 }
 
 /// A record of the log: a version of a file, or its removal.
-fn record(path: &str, version: u64, data: Option<&str>) -> Vec<u8> {
+fn record(path: &str, version: u64, time: u32, data: Option<&str>) -> Vec<u8> {
     let len = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap().to_le_bytes();
     let payload = [
         &[u8::from(data.is_none())][..],
         &version.to_le_bytes(),
-        &1_700_000_000_u32.to_le_bytes(),
+        &time.to_le_bytes(),
         &[0; 4],
         &len(path.as_bytes()),
         path.as_bytes(),
@@ -385,11 +385,11 @@ fn record(path: &str, version: u64, data: Option<&str>) -> Vec<u8> {
 #[test]
 fn removal_of_100_000_guests_is_listed_and_planned() {
     const COUNT: u64 = 100_000;
-    let daemon = Daemon::start();
+    let (daemon, now) = (Daemon::start(), pmxcfs::clock::unix_seconds_u32());
     let records = (100..100 + COUNT).flat_map(|id| {
         let path = format!("nodes/n2/qemu-server/{id}.conf");
-        let removal = record(&path, COUNT + id, None);
-        [record(&path, id, Some("memory: 512\n")), removal].concat()
+        let removal = record(&path, COUNT + id, now, None);
+        [record(&path, id, now, Some("memory: 512\n")), removal].concat()
     });
     fs::write(daemon.path("db/history/1.log"), records.collect::<Vec<_>>()).unwrap();
     let recent = daemon.in_mount("history");

@@ -302,6 +302,56 @@ fn missing_versions_are_mentioned_where_they_matter() {
     cluster.stop().unwrap();
 }
 
+/// Logs of several segments, with the daemon in `PMXCFS_PEER_BIN` on node 3 if that has the same exchange.
+#[test]
+fn long_history_survives_other_release_and_names_who_has_more() {
+    let mut cluster = or_skip!(filled());
+    let peer = peer_binary().filter(|peer| {
+        let mut forget = std::process::Command::new(peer);
+        let help = forget.args(["history", "forget", "-h"]).output();
+        String::from_utf8_lossy(&help.unwrap().stdout).contains("--stdin")
+    });
+    let (own, peer) = (binary().unwrap(), peer.unwrap_or(binary().unwrap()));
+    let write = |cluster: &Cluster, id: usize, name: &str| {
+        let files = format!("for n in {{1..8}}; do printf %100000s $n >/etc/pve/{name}$n; done");
+        sh(cluster, id, &format!("{files}; echo {name} >/etc/pve/motd"));
+    };
+    let miss = |cluster: &mut Cluster, id: usize, name: &str, next: &std::path::PathBuf| {
+        stop(cluster, id);
+        await_absence(cluster, id);
+        write(cluster, id % 3 + 1, name);
+        cluster.binaries[id - 1].clone_from(next);
+        start(cluster, id);
+        let all = list(cluster);
+        let script = format!("'{}' history /etc/pve", peer.display());
+        assert_eq!(sh(cluster, 3, &script), all);
+        assert_contains(&all, &format!("100000  {name}8\n"));
+    };
+    write(&cluster, 1, "a");
+    let early = by_version(&cluster, 1);
+    miss(&mut cluster, 3, "b", &peer);
+    // Only the other release has these changes.
+    stop(&mut cluster, 1);
+    sh(&cluster, 1, "rm -r /var/lib/pve-cluster/history");
+    start(&mut cluster, 1);
+    stop(&mut cluster, 2);
+    await_absence(&cluster, 2);
+    assert_eq!(sh(&cluster, 1, "pmxcfs history motd").lines().count(), 3);
+    start(&mut cluster, 2);
+    miss(&mut cluster, 2, "c", &own);
+    miss(&mut cluster, 3, "d", &own);
+
+    stop(&mut cluster, 2);
+    cluster.start_pmxcfs(2, &["--history-size", "1"]).unwrap();
+    cluster.await_in_sync().unwrap();
+    await_true(SYNC_DEADLINE, "the pruning", || {
+        let restore = format!("pmxcfs history restore /etc/pve {} --dry-run", early.option);
+        sh(&cluster, 2, &format!("{restore} 2>&1 || true")).contains("try it on n1 or n3,")
+    });
+    go_back(&cluster, 3, &early).unwrap();
+    cluster.stop().unwrap();
+}
+
 struct Campaign {
     cluster: Cluster,
     random: Pcg64Mcg,

@@ -10,11 +10,11 @@ use crate::{
     history::{
         chain::Chain,
         edge::{Edge, Log, Reach, hash},
+        extent::Extent,
         forget::{Eraser, Forgotten},
         record::{Entry, Event, Kind},
     },
     memdb::Tree,
-    merge::paths::is_status,
 };
 
 /// A version of the tree, and a hash.
@@ -36,7 +36,9 @@ pub(in crate::history) struct Catalog {
     /// The keys of the whole log, whatever tree they are of.
     pub(super) known: BTreeSet<Key>,
     pub(super) forgotten: Forgotten,
-    pub(super) start: u64,
+    pub(in crate::history) extent: Extent,
+    /// It lacks the keys below this version.
+    pub(super) since: u64,
 }
 
 impl Catalog {
@@ -66,7 +68,12 @@ impl Catalog {
             known: own.iter().map(|it| it.0).chain(fetched).collect(),
             forgotten,
             keys: own,
-            start: chain.floor.0,
+            extent: Extent {
+                start: chain.start(),
+                holes: chain.holes.iter().map(|it| (it.since, it.until)).collect(),
+                settled: 0,
+            },
+            since: log.since,
             edges,
         }
     }
@@ -86,11 +93,11 @@ impl Catalog {
         keys.into_iter().fold(0, u64::wrapping_add)
     }
 
-    /// Windows with about the same number of keys, which cover all versions.
-    pub(super) fn windows(&self) -> Vec<(u64, u64)> {
-        let step = WINDOW.max(self.keys.len() / WINDOW);
-        let firsts = self.keys.iter().step_by(step).skip(1).map(|it| it.0.0);
-        windows(firsts.chain([0]).collect())
+    /// Windows with about the same number of keys, which cover all versions from `since` on.
+    pub(super) fn windows(&self, since: u64) -> Vec<(u64, u64)> {
+        let keys = &self.keys[self.keys.partition_point(|it| it.0.0 < since)..];
+        let firsts = keys.iter().step_by(WINDOW.max(keys.len() / WINDOW)).skip(1);
+        windows(firsts.map(|it| it.0.0).chain([since]).collect())
     }
 
     /// Answers a request with the edges that the asking node lacks, newest first. If they do not all fit, also
@@ -135,7 +142,7 @@ pub(super) fn windows(firsts: BTreeSet<u64>) -> Vec<(u64, u64)> {
 /// A note with what only the recording node knows about the last change of an edge: its author, or a disputed time. The
 /// note carries no file content.
 pub(super) fn note(edge: &Edge) -> Option<Edge> {
-    let last = edge.entries.iter().filter(|it| is_shared(it));
+    let last = edge.entries.iter().filter(|it| it.is_shared());
     let mut last = last.filter(|it| it.record.version == edge.version);
     let author = last.find_map(|it| it.record.author);
     let is_change = matches!(edge.reach, Reach::Changes | Reach::Old);
@@ -161,12 +168,6 @@ pub(super) fn reading(edge: &Edge, node: u32) -> Option<Edge> {
     })
 }
 
-/// Whether a record counts when nodes compare their logs. Each node keeps its own samples of a status file, so only the
-/// creation and removal of such a file count.
-fn is_shared(entry: &Entry) -> bool {
-    !is_status(&entry.record.path) || entry.is_removal() || entry.kind == Kind::Creation
-}
-
 /// The key of the edge itself, and those of its records.
 pub(super) fn keys(edge: &Edge) -> Vec<Key> {
     let key = |path: &[u8], version, numbers: [u64; 3]| {
@@ -176,7 +177,7 @@ pub(super) fn keys(edge: &Edge) -> Vec<Key> {
         )
     };
     let (reach, version, time) = (edge.reach as u64, edge.version, u64::from(edge.time));
-    let records = edge.entries.iter().filter(|it| is_shared(it));
+    let records = edge.entries.iter().filter(|it| it.is_shared());
     let records = records.flat_map(|Entry { record, kind, .. }| {
         let (len, sum) = record.fingerprint().unwrap_or((usize::MAX, 0));
         let numbers = [

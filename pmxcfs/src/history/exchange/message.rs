@@ -3,14 +3,15 @@
 use bytes::{BufMut as _, Bytes};
 
 use crate::{
-    history::record::{field, put_field},
+    history::{
+        extent::Extent,
+        record::{field, list, put_field, put_list},
+    },
     wire::{DecodeError, Reader, length_field, size_of_field},
 };
 
 /// Most bytes of a message.
 pub(in crate::history) const MESSAGE_MAX: usize = 4 << 20;
-/// Most items of each list in a message.
-pub(super) const LIST_MAX: usize = 1 << 15;
 /// First byte of each message. Those of other formats are ignored.
 const FORMAT: u8 = 1;
 
@@ -52,6 +53,11 @@ pub(in crate::history) enum Body {
     /// To all: the authors of the sender's last changes, and the sender's own time for changes on which the
     /// clocks disagree.
     Notes(Bytes),
+    /// Precedes an offer. After one, it says that the sender cannot give what it has offered. Versions up to 0.1.3
+    /// neither send nor read this, nor the next one.
+    Extent(Extent),
+    /// To all: the sender is busy, and will answer later.
+    Busy,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,10 +74,6 @@ impl Message {
         let mut out = vec![FORMAT];
         out.put_u32_le(self.to);
         out.put_u32_le(self.number);
-        let put_horizon = |out: &mut Vec<u8>, horizon: &Horizon| {
-            out.put_u64_le(horizon.start);
-            out.put_u32_le(horizon.oldest);
-        };
         match &self.body {
             Body::Ask(horizon, windows) => {
                 out.put_u8(0);
@@ -117,6 +119,11 @@ impl Message {
                 out.put_u8(6);
                 out.put_u32_le(length_field(*room));
             }
+            Body::Extent(extent) => {
+                out.put_u8(7);
+                extent.encode(&mut out);
+            }
+            Body::Busy => out.put_u8(8),
         }
         out
     }
@@ -153,24 +160,15 @@ impl Message {
             4 => Body::Notes(reader.rest()),
             5 => Body::Part(reader.rest()),
             6 => Body::More(size_of_field(reader.u32()?)),
+            7 => Body::Extent(Extent::decode(&mut reader)?),
+            8 => Body::Busy,
             other => return Err(DecodeError::UnknownSubtype(other.into())),
         };
         Ok(Self { to, number, body })
     }
 }
 
-fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
-    let items = &items[..items.len().min(LIST_MAX)];
-    out.put_u32_le(length_field(items.len()));
-    items.iter().for_each(|item| put(out, item));
-}
-
-fn list<T>(
-    reader: &mut Reader,
-    item: impl Fn(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    match size_of_field(reader.u32()?) {
-        count @ ..=LIST_MAX => (0..count).map(|_| item(reader)).collect(),
-        _ => Err(DecodeError::Malformed("length of a list")),
-    }
+fn put_horizon(out: &mut Vec<u8>, horizon: &Horizon) {
+    out.put_u64_le(horizon.start);
+    out.put_u32_le(horizon.oldest);
 }

@@ -5,6 +5,9 @@
 //! asks for a little at a time, at the [`Pace`] of the ring, because changes wait while the ring carries an answer. For
 //! the same reason, a fetch that no reader waits for rests most of the time.
 //!
+//! The windows begin where the last comparison with the asked nodes has ended. Each of them sends its [`Extent`] with its
+//! offer, and the fetch starts over from an earlier version if one has gained older changes since.
+//!
 //! Changes cause no messages, except that their authors and disputed times are announced in batches.
 //!
 //! Invariants: only members with quorum take part, and they send only edges that led to their present tree. A lost
@@ -33,11 +36,12 @@ use self::{
 };
 use super::{
     edge::{Edge, Log, Reach},
+    extent::{Compared, Extent},
     forget::Forgotten,
 };
 use crate::dcdb::commit::Pace;
 
-/// How long a node has to answer, and how long the catalog and the rest of an answer are kept after their last use.
+/// How long a node has to answer or to say that it is busy, and how long the catalog and the rest of an answer are kept after their last use.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A background fetch works for `SPELL`, and then pauses for `REST`. On a slow link it fills the ring, which delays
 /// each of the many round trips of a save.
@@ -57,10 +61,12 @@ const BACKLOG_MAX: usize = 1 << 14;
 
 /// The log of this node.
 pub(super) trait EdgeStore {
-    /// `node`: the ID of this node.
-    fn catalog(&mut self, node: u32) -> Catalog;
+    /// A catalog with at least the keys from version `since` on. `node`: the ID of this node.
+    fn catalog(&mut self, node: u32, since: u64) -> Catalog;
     fn room(&self) -> Room;
     fn store(&mut self, edges: &[Edge]) -> io::Result<()>;
+    fn compared(&mut self) -> &Compared;
+    fn set_compared(&mut self, extents: Vec<(u32, Extent)>);
 }
 
 /// How much a log can take in at once.
@@ -73,12 +79,14 @@ pub(super) struct Room {
 
 impl Room {
     /// A nearly full log takes no edges from before its start, since it would fetch again what it has just deleted.
-    pub(super) fn new(limit: u64, size: u64, oldest: u64) -> Self {
-        let free = (limit / 4 * 3).saturating_sub(size);
-        let oldest = u32::try_from(oldest).ok().filter(|_| free > 0);
+    pub(super) fn new(limit: u64, size: u64, oldest: u32) -> Self {
         Self {
-            bytes: free.max(limit / 4),
-            oldest: oldest.unwrap_or(u32::MAX),
+            bytes: limit,
+            oldest: if size < limit / 4 * 3 {
+                oldest
+            } else {
+                u32::MAX
+            },
         }
     }
 }
@@ -99,7 +107,11 @@ struct Fetch {
     windows: Vec<(u64, u64)>,
     known: BTreeSet<catalog::Key>,
     forgotten: Forgotten,
+    /// 0 if the log can take no more.
     bytes_left: u64,
+    /// The version at which the windows begin, and the extents that the nodes have sent with their offers.
+    since: u64,
+    extents: Compared,
     /// Nodes whose offer is missing, and those that did not answer a request.
     awaited: BTreeSet<u32>,
     silent: BTreeSet<u32>,
@@ -157,6 +169,8 @@ pub(super) struct Exchange {
     pub(super) node: u32,
     /// The other nodes in the group.
     others: BTreeSet<u32>,
+    /// Those that have made an offer without an extent. Each comparison with them reads the whole log.
+    older: BTreeSet<u32>,
     is_due: bool,
     is_awaited: bool,
     fetch: Option<Fetch>,
@@ -188,7 +202,9 @@ impl Exchange {
 
     pub(super) fn set_others(&mut self, others: BTreeSet<u32>) {
         self.is_due |= self.others.is_empty();
+        self.older.retain(|node| others.contains(node));
         if let Some(fetch) = &mut self.fetch {
+            fetch.extents.retain(|node, _| others.contains(node));
             fetch.awaited.retain(|node| others.contains(node));
             fetch.offers.retain(|(_, node)| others.contains(node));
             fetch.asking.take_if(|it| !others.contains(&it.1));
@@ -201,6 +217,18 @@ impl Exchange {
         self.is_due = true;
     }
 
+    /// Fetches so that little is left to compare when a reader comes, if that saves anything.
+    pub(super) fn fetch_ahead(&mut self) {
+        self.is_due |= self.older.is_empty();
+    }
+
+    /// This node has not looked at its messages for so long, which is no fault of the others.
+    pub(super) fn extend_deadline(&mut self, time: Duration) {
+        if let Some(fetch) = &mut self.fetch {
+            fetch.deadline += time;
+        }
+    }
+
     /// Fetches for a waiting reader. If no fetch is possible, the reader is answered at once.
     pub(super) fn fetch_now(&mut self) {
         self.is_awaited = true;
@@ -211,6 +239,10 @@ impl Exchange {
     pub(super) fn interrupt(&mut self) {
         self.catalog = None;
         self.unsent.clear();
+        self.restart();
+    }
+
+    fn restart(&mut self) {
         match self.fetch.take().map(|fetch| fetch.phase) {
             Some(Phase::Urgent) => self.fetch_now(),
             Some(_) => self.fetch_later(),
@@ -255,17 +287,17 @@ impl Exchange {
         match (message.body, store) {
             (Body::Ask(..), None) => self.send(from, number, Body::Offer(Vec::new())),
             (Body::Ask(horizon, sums), Some(store)) => {
-                self.catalog = None;
-                let catalog = self.catalog(store, now);
-                let windows = windows(sums.iter().map(|it| it.0).collect()).into_iter();
-                let windows = windows.zip(sums).filter(|(window, (_, theirs))| {
-                    ![0, *theirs].contains(&catalog.sum(*window, horizon))
-                });
-                let firsts = windows.map(|(window, _)| window.0).collect();
-                self.send(from, number, Body::Offer(firsts));
+                for body in self.offer(horizon, sums, store, now) {
+                    self.send(from, number, body);
+                }
             }
+            (Body::Extent(extent), Some(store)) => self.take_extent(from, extent, store),
+            (Body::Busy, _) => self.await_longer(from, now),
             (Body::Want(want), store) => {
-                let given = store.map(|store| self.catalog(store, now).give(&want));
+                let given = store.map(|store| self.catalog(store, want.window.0, now).give(&want));
+                if given.is_none() {
+                    self.send(from, number, Body::Extent(Extent::default()));
+                }
                 let (edges, below) = given.unwrap_or_default();
                 let answer = Unsent {
                     number,
@@ -291,6 +323,10 @@ impl Exchange {
                 if let Some(fetch) = self.fetch.as_mut().filter(|it| it.first == number)
                     && fetch.awaited.remove(&from)
                 {
+                    match fetch.extents.contains_key(&from) {
+                        true => self.older.remove(&from),
+                        false => self.older.insert(from),
+                    };
                     let firsts = BTreeSet::from_iter(firsts);
                     let windows = fetch.windows.iter().filter(|it| firsts.contains(&it.0));
                     fetch.offers.extend(windows.map(|window| (*window, from)));
@@ -306,7 +342,56 @@ impl Exchange {
                 // What the log cannot take is fetched when it is needed.
                 store.store(&notes).unwrap_or_default();
             }
-            (Body::Part(_) | Body::Give(..) | Body::Notes(_), _) => {}
+            (Body::Part(_) | Body::Give(..) | Body::Notes(_) | Body::Extent(_), _) => {}
+        }
+    }
+
+    /// The answer to the sums of another node.
+    fn offer(
+        &mut self,
+        horizon: Horizon,
+        sums: Vec<(u64, u64)>,
+        store: &mut dyn EdgeStore,
+        now: Instant,
+    ) -> [Body; 2] {
+        let windows = windows(sums.iter().map(|it| it.0).collect());
+        self.catalog = None;
+        let catalog = self.catalog(store, windows.first().map_or(u64::MAX, |it| it.0), now);
+        let windows = windows.into_iter().zip(sums);
+        let differing = windows
+            .filter(|(window, (_, theirs))| ![0, *theirs].contains(&catalog.sum(*window, horizon)));
+        let firsts = differing.map(|(window, _)| window.0).collect();
+        [Body::Extent(catalog.extent.clone()), Body::Offer(firsts)]
+    }
+
+    fn take_extent(&mut self, from: u32, extent: Extent, store: &mut dyn EdgeStore) {
+        let Some(fetch) = &mut self.fetch else { return };
+        if !fetch.awaited.contains(&from) {
+            fetch.extents.remove(&from);
+            return;
+        }
+        let mut earlier = store.compared().get(&from).cloned().unwrap_or_default();
+        let gain = extent.first_gain(&earlier);
+        if gain >= fetch.since {
+            fetch.extents.insert(from, extent);
+            return;
+        }
+        earlier.settled = gain.saturating_sub(1);
+        store.set_compared(vec![(from, earlier)]);
+        self.restart();
+    }
+
+    /// Another node is busy.
+    fn await_longer(&mut self, node: u32, now: Instant) {
+        if let Some(rest) = self.unsent.get_mut(&node) {
+            rest.since = now;
+        }
+        let Some(fetch) = &mut self.fetch else { return };
+        if fetch
+            .asking
+            .map_or(fetch.awaited.contains(&node), |it| it.1 == node)
+        {
+            fetch.deadline = fetch.deadline.max(now + TIMEOUT);
         }
     }
 
@@ -382,6 +467,7 @@ impl Exchange {
             self.catalog = None;
         }
         if store.store(&fresh).is_err() || fetch.bytes_left == 0 {
+            fetch.bytes_left = 0;
             fetch.offers.clear();
         } else if (1..asked).contains(&below) {
             self.want(window, from, below, now);
@@ -412,7 +498,11 @@ impl Exchange {
             self.announce_at = Some(now + NOTES_INTERVAL);
             self.send_notes();
         }
-        self.continue_fetch(now);
+        if let Some(extents) = self.continue_fetch(now)
+            && let Some(store) = &mut store
+        {
+            store.set_compared(extents);
+        }
         let store = store.as_mut().filter(|_| !self.others.is_empty());
         if self.fetch.is_none() && (self.is_awaited || self.is_due && store.is_some()) {
             let phase = self.next_phase(now);
@@ -435,17 +525,19 @@ impl Exchange {
         }
     }
 
-    fn continue_fetch(&mut self, now: Instant) {
+    /// If the fetch ends, returns what need not be compared again.
+    fn continue_fetch(&mut self, now: Instant) -> Option<Vec<(u32, Extent)>> {
         let phase = self.next_phase(now);
-        let Some(fetch) = &mut self.fetch else { return };
+        let fetch = self.fetch.as_mut()?;
         let is_over = matches!(fetch.phase, Phase::Resting { until, .. } if until <= now);
         if (is_over || self.is_awaited)
             && let Phase::Resting { next, .. } = std::mem::replace(&mut fetch.phase, phase)
         {
-            return self.request(next, now);
+            self.request(next, now);
+            return None;
         }
         if let Phase::Resting { .. } = fetch.phase {
-            return;
+            return None;
         }
         if fetch.deadline < now {
             match fetch.asking.take() {
@@ -454,34 +546,49 @@ impl Exchange {
             }
             fetch.offers.retain(|it| !fetch.silent.contains(&it.1));
         }
-        if fetch.asking.is_some() {
-            return;
-        }
-        if let Some((window, node)) = fetch.offers.pop_last() {
+        if fetch.asking.is_none()
+            && let Some((window, node)) = fetch.offers.pop_last()
+        {
             self.want(window, node, u64::MAX, now);
-        } else if fetch.awaited.is_empty() {
-            let silent = fetch.silent.iter().copied().collect();
-            self.outputs.push(Output::Ended(silent));
-            self.fetch = None;
         }
+        let mut fetch = self
+            .fetch
+            .take_if(|it| it.asking.is_none() && it.awaited.is_empty())?;
+        fetch.extents.retain(|node, _| !fetch.silent.contains(node));
+        if fetch.bytes_left == 0 {
+            fetch.extents.values_mut().for_each(|it| it.settled = 0);
+        }
+        self.outputs
+            .push(Output::Ended(Vec::from_iter(fetch.silent)));
+        Some(Vec::from_iter(fetch.extents))
+    }
+
+    /// The nodes to ask, and the version from which on.
+    fn choose(&self, compared: &Compared, phase: &Phase) -> (BTreeSet<u32>, u64) {
+        let step = match phase {
+            Phase::Urgent => 1,
+            _ => (self.others.len() / ASKED_MIN).max(1),
+        };
+        let next = |node: u32| compared.get(&node).map_or(0, Extent::next);
+        // Those that were compared longest ago come first, so that all get their turn.
+        let mut nodes = Vec::from_iter(self.others.iter().copied().enumerate());
+        nodes.sort_by_key(|(at, node)| (next(*node), at % step));
+        nodes.truncate(self.others.len().div_ceil(step));
+        let since = nodes.first().map_or(0, |first| next(first.1));
+        (nodes.into_iter().map(|it| it.1).collect(), since)
     }
 
     fn begin(&mut self, store: &mut dyn EdgeStore, phase: Phase, now: Instant) {
-        let (catalog, room) = (store.catalog(self.node), store.room());
+        let (awaited, since) = self.choose(store.compared(), &phase);
+        let (catalog, room) = (store.catalog(self.node, since), store.room());
         let horizon = Horizon {
-            start: catalog.start,
+            start: catalog.extent.start,
             oldest: room.oldest,
         };
-        let windows = catalog.windows();
+        let windows = catalog.windows(since);
         let sums = windows.iter().map(|it| (it.0, catalog.sum(*it, horizon)));
         (self.is_due, self.number) = (false, self.number.wrapping_add(1));
         let sums = Vec::from_iter(sums);
-        let step = if matches!(phase, Phase::Urgent) {
-            1
-        } else {
-            self.others.len() / ASKED_MIN
-        };
-        let awaited = BTreeSet::from_iter(self.others.iter().copied().step_by(step.max(1)));
         let all = BTreeSet::from([0]);
         for to in if awaited == self.others {
             &all
@@ -496,6 +603,8 @@ impl Exchange {
             known: catalog.known,
             forgotten: catalog.forgotten,
             bytes_left: room.bytes,
+            since,
+            extents: Compared::new(),
             awaited,
             silent: BTreeSet::new(),
             offers: BTreeSet::new(),
@@ -508,8 +617,10 @@ impl Exchange {
         });
     }
 
-    fn catalog(&mut self, store: &mut dyn EdgeStore, now: Instant) -> &Catalog {
-        let read = || (store.catalog(self.node), now);
+    /// A catalog with at least the keys from version `since` on.
+    fn catalog(&mut self, store: &mut dyn EdgeStore, since: u64, now: Instant) -> &Catalog {
+        self.catalog.take_if(|(catalog, _)| catalog.since > since);
+        let read = || (store.catalog(self.node, since), now);
         let (catalog, used) = self.catalog.get_or_insert_with(read);
         *used = now;
         catalog

@@ -195,3 +195,37 @@ fn only_a_reader_asks_all_nodes_of_a_large_cluster() {
         );
     }
 }
+
+#[test]
+fn busy_node_is_awaited() {
+    for (is_busy, silent) in [(true, None), (false, Some(vec![1]))] {
+        let mut pair = Pair::new();
+        let (exchange, log) = &mut pair.nodes[1];
+        exchange.fetch_now();
+        for second in 0..60 {
+            let now = pair.now + Duration::from_secs(second);
+            exchange.advance(Some(log), now);
+            if is_busy {
+                let (to, number, body) = (0, 0, Body::Busy);
+                exchange.receive(1, Message { to, number, body }, Some(log), now);
+            }
+        }
+        let last = exchange.take_outputs().pop();
+        assert_eq!(
+            last.filter(|it| matches!(it, Output::Ended(_))),
+            silent.map(Output::Ended)
+        );
+    }
+}
+
+#[test]
+fn comparison_is_repeated_for_older_gains() {
+    let mut pair = Pair::new();
+    let earlier = Extent {
+        start: 50,
+        holes: Vec::new(),
+        settled: 100,
+    };
+    pair.nodes[1].1.compared.insert(1, earlier);
+    assert_eq!(pair.finish(|_| {}), (true, Vec::new()));
+}

@@ -1,15 +1,18 @@
 //! The history thread on a real disk.
 
+mod aged;
 mod simulated;
 
-use std::fs;
+use std::{collections::BTreeMap, fs};
 
 use nix::{sys::stat::Mode, unistd::mkfifo};
+use serde_json::Value;
 
 use super::*;
 use crate::{
     dcdb::Applied,
     test_support::{new_file, stamp},
+    tools::PathHistory,
 };
 
 const LIMITS: Limits = Limits {
@@ -74,4 +77,48 @@ fn writers_do_not_wait_for_hanging_log() {
     }
     assert!(is_kept(0));
     assert!(is_kept(QUEUED), "from the last tree");
+}
+
+#[test]
+fn released_history_is_whole_with_any_index() {
+    let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/vectors/history");
+    let dir = tempfile::tempdir().unwrap();
+    let database = dir.path().join("config.db");
+    let log = directory(&database);
+    fs::create_dir(&log).unwrap();
+    fs::copy(vectors.join("config.db"), &database).unwrap();
+    for file in segments::list(&vectors).unwrap() {
+        let [from, to] = [&vectors, &log].map(|dir| segments::path(dir, file.number));
+        fs::copy(from, to).unwrap();
+    }
+    let lists = fs::read(vectors.join("lists.json")).unwrap();
+    let lists: BTreeMap<String, Vec<Value>> = serde_json::from_slice(&lists).unwrap();
+    let check = || {
+        for (path, wanted) in &lists {
+            let history = PathHistory::read(&database, path).unwrap();
+            let mut found = history.changes(usize::MAX, |_| true).unwrap();
+            found.reverse();
+            assert_eq!(&found, wanted, "{path}");
+        }
+        let diff = PathHistory::read(&database, "motd").unwrap().diff(None);
+        assert!(diff.unwrap().ends_with("-two\n+three\n"));
+    };
+    check();
+
+    let limits = Limits {
+        size: 64 << 10,
+        ..LIMITS
+    };
+    let mut disk = disk::Disk::new(log.clone(), limits, crate::clock::unix_seconds_u32());
+    let tree = Arc::new(crate::store::check(&database).unwrap().tree);
+    disk.begin(disk.read(Changes::None), &tree);
+    while disk.needs_upkeep() {
+        disk.keep_up().unwrap();
+    }
+    assert_ne!(disk.read(Changes::None).since, 0, "the index is used");
+    check();
+
+    let index = fs::read(log.join("index.db")).unwrap();
+    fs::write(log.join("index.db"), &index[..index.len() / 2]).unwrap();
+    check();
 }

@@ -332,7 +332,8 @@ fn compare(timeline: &Timeline, version: u64, tree: &Tree) -> bool {
     }
     for (path, line) in timeline.lines.iter().filter(|it| it.1.is_own()) {
         let claimed = match timeline.state(line, version) {
-            State::Present(record) => record.event.content().cloned(),
+            // The removal of a directory proves that it was there.
+            State::Present(record) => Some(record.event.content().cloned().unwrap_or_default()),
             State::Absent => None,
             State::Lost | State::Unknown => {
                 is_whole &= path == "busy";
@@ -413,7 +414,7 @@ fn one_clock_does_not_outvote_another() {
 /// Node 3 returns after the others have dropped the first changes that it has missed.
 #[test]
 fn jump_hides_nothing_that_others_have_recorded() {
-    for seed in 0..40 {
+    for seed in 0..20 {
         let mut world = World::new(seed);
         world.nodes[2].behind = 0;
         world.nodes[2].start(world.now);

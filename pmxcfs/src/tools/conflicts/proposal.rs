@@ -11,7 +11,7 @@ use super::{Conflict, read_mount, select, three_way};
 use crate::{
     confwatch,
     daemon::MergeConflicts,
-    history::{self, Log},
+    history::{self, Changes, Scope},
     memdb::{GuestPath, printable},
     merge::{
         companions::guests_of,
@@ -27,32 +27,33 @@ use crate::{
 /// Finds the versions that both sides of a conflict have started from.
 pub(super) struct Bases<'a> {
     database: &'a Path,
-    /// The history of this node, before and after it has fetched that of the others. Read when needed.
-    logs: [OnceCell<Log>; 2],
+    /// Is set once the daemon has fetched the history of the other nodes.
+    fetched: OnceCell<()>,
 }
 
 impl<'a> Bases<'a> {
     pub(super) fn new(database: &'a Path) -> Self {
-        let logs = Default::default();
-        Self { database, logs }
+        let fetched = OnceCell::new();
+        Self { database, fetched }
     }
 
     fn find(&self, record: &Record) -> Option<Bytes> {
         let digest = record.base.as_ref()?;
-        let search = |log: &Log| {
+        let search = || {
+            let (paths, changes) = (&[&record.path[..]], Changes::None);
+            // A history that cannot be read has no such version.
+            let log = history::read(self.database, Scope { paths, changes }).ok()?;
             let own = log
                 .entries()
                 .filter(|entry| entry.record.path == record.path);
             let mut contents = own.filter_map(|entry| entry.record.event.content());
             contents.find(|data| base_digest(data) == *digest).cloned()
         };
-        // A history that cannot be read has no such version.
-        let read = || history::read(self.database).unwrap_or_default();
-        let fetched = || {
+        search().or_else(|| {
+            self.fetched.set(()).ok()?;
             history::fetch(self.database).ok();
-            read()
-        };
-        search(self.logs[0].get_or_init(read)).or_else(|| search(self.logs[1].get_or_init(fetched)))
+            search()
+        })
     }
 }
 

@@ -1,20 +1,22 @@
 //! The history for other programs: what `pmxcfs history` lists, compares and restores.
 
-use std::{ffi::OsStr, path::Path};
+use std::{cell::Cell, ffi::OsStr, path::Path};
 
 use anyhow::Result;
 use serde_json::Value;
 
-use super::{file::Versions, listing, past::Past};
+use super::{file::Versions, listing, past::Past, reader::Reader};
 use crate::{
     history::{Listed, Origin},
-    tools::{Database, mount::USUAL},
+    tools::{Database, mount::USUAL, paths::tree_path},
 };
 
 /// The history of a file or directory.
 pub struct PathHistory {
-    past: Past,
+    reader: Reader,
     path: Vec<u8>,
+    /// The whole history, if the search for a last version had to read it.
+    whole: Cell<Option<Past>>,
 }
 
 impl std::fmt::Debug for PathHistory {
@@ -24,42 +26,69 @@ impl std::fmt::Debug for PathHistory {
 }
 
 impl PathHistory {
-    /// Reads the history next to a database; `path` is relative to the mount.
+    /// Opens the history next to a database; `path` is relative to the mount. Each method reads what it needs of it.
     ///
     /// # Errors
-    /// If the history or the database cannot be read.
+    /// If the database cannot be read, and the history has nothing either.
     pub fn read(database: &Path, path: &str) -> Result<Self> {
-        let past = Past::read(&Database::new(Some(database)))?;
-        let path = past.path(OsStr::new(&format!("{USUAL}/{path}")));
-        Ok(Self { past, path })
+        let reader = Reader::open(&Database::new(Some(database)))?;
+        let path = tree_path(OsStr::new(&format!("{USUAL}/{path}")), &reader.node, |_| {
+            true
+        });
+        let whole = Cell::default();
+        Ok(Self {
+            reader,
+            path,
+            whole,
+        })
     }
 
     /// The `most` newest changes whose path `is_shown`, newest first, as JSON objects.
     ///
     /// # Errors
-    /// If nothing is known of the path.
+    /// If the history cannot be read, or nothing is known of the path.
     pub fn changes(&self, most: usize, is_shown: impl Fn(&str) -> bool) -> Result<Vec<Value>> {
         let is_shown = |it: &&Listed| str::from_utf8(&it.entry.record.path).is_ok_and(&is_shown);
-        if self.past.is_directory(&self.path) {
-            let changes = listing::changes(&self.past, &self.path).into_iter();
+        let suffices = |past: &Past| {
+            let changes = listing::changes(past, &self.path);
+            listing::final_part(&changes)
+                .iter()
+                .filter(|it| is_shown(it))
+                .count()
+                > most
+        };
+        let past = match self.reader.tree.lookup(&self.path) {
+            Some(entry) if entry.is_none_or(|it| it.is_dir()) => {
+                self.reader.last(&self.path, most as u64, suffices)?
+            }
+            _ => self.reader.of(&self.path)?,
+        };
+        if past.is_directory(&self.path) {
+            let changes = listing::changes(&past, &self.path).into_iter();
             let changes = changes.rev().filter(is_shown).take(most);
-            return Ok(changes.map(|it| listing::object(&self.past, it)).collect());
+            return Ok(changes.map(|it| listing::object(&past, it)).collect());
         }
-        let versions = Versions::new(&self.past, &self.path)?
-            .numbered()
-            .into_iter();
+        let versions = Versions::new(&past, &self.path)?.numbered().into_iter();
         let versions = versions.rev().filter(|it| is_shown(&it.1)).take(most);
-        Ok(versions.map(|it| self.past.object(it.0, it.1)).collect())
+        Ok(versions.map(|it| past.object(it.0, it.1)).collect())
     }
 
     /// The number of the last version with content that any file had in the past of this tree; `path` is
     /// relative to the mount.
     #[must_use]
     pub fn last_version(&self, path: &str) -> Option<String> {
-        let versions = Versions::new(&self.past, path.as_bytes()).ok()?.numbered();
-        let mut own = versions.into_iter().filter(|it| it.1.origin == Origin::Own);
-        let last = own.rfind(|it| it.1.entry.record.event.content().is_some());
-        last.map(|it| it.0)
+        let path = path.as_bytes();
+        let past = self.whole.take().or_else(|| self.reader.of(path).ok())?;
+        let last = Versions::new(&past, path).ok().and_then(|versions| {
+            let own = versions.numbered().into_iter();
+            let mut own = own.filter(|it| it.1.origin == Origin::Own);
+            Some(
+                own.rfind(|it| it.1.entry.record.event.content().is_some())?
+                    .0,
+            )
+        });
+        self.whole.set(past.is_whole.then_some(past));
+        last
     }
 
     /// What has changed since a version of the file, as a unified diff; without one, what the last
@@ -69,7 +98,8 @@ impl PathHistory {
     /// If there is no such version.
     pub fn diff(&self, version: Option<&str>) -> Result<String> {
         let mut text = Vec::new();
-        Versions::new(&self.past, &self.path)?.diff(version, &mut text)?;
+        let past = self.reader.of(&self.path)?;
+        Versions::new(&past, &self.path)?.diff(version, &mut text)?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
@@ -78,6 +108,7 @@ impl PathHistory {
     /// # Errors
     /// If there is no such version, or the mount does not take it.
     pub fn restore(&self, version: &str, mountpoint: &Path) -> Result<()> {
-        Versions::new(&self.past, &self.path)?.restore(version, mountpoint, false, &mut Vec::new())
+        let past = self.reader.of(&self.path)?;
+        Versions::new(&past, &self.path)?.restore(version, mountpoint, false, &mut Vec::new())
     }
 }

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::{
     file::Versions,
     past::{Past, Row},
+    reader::Reader,
 };
 use crate::{
     history::{Event, Kind, Line, Listed, Origin, Record},
@@ -91,7 +92,7 @@ pub(super) fn changes<'a>(past: &'a Past, dir: &[u8]) -> Vec<&'a Listed> {
             let listed = line.listed.iter();
             listed.filter(|it| !past.timeline.in_cluster || !is_temporary(line, &it.entry.record))
         })
-        .filter(|it| past.is_listed(it))
+        .filter(|it| past.is_listed(it) && it.entry.record.version >= past.since)
         .filter(is_shown)
         .collect();
     changes.sort_by_key(|it| it.order());
@@ -133,16 +134,34 @@ fn hole(past: &Past, dir: &[u8], first: u64) -> Option<(u64, u64)> {
     past.timeline.lacks_changes(&lines, first)
 }
 
+/// The end of a list that reading further back would not change.
+pub(super) fn final_part<'a, 'b>(changes: &'b [&'a Listed]) -> &'b [&'a Listed] {
+    let other = changes.iter().rposition(|it| it.origin != Origin::Own);
+    &changes[other.map_or(0, |at| at + 1)..]
+}
+
+fn is_same_run(one: &&Listed, next: &&Listed) -> bool {
+    let is_alike = is_removal(one) == is_removal(next);
+    let (one, next) = (&one.entry.record, &next.entry.record);
+    is_alike
+        && (one.node, one.author) == (next.node, next.author)
+        && next.time.abs_diff(one.time) <= PAUSE_MAX
+}
+
+/// Reads enough for [`runs`].
+pub(super) fn read_runs(reader: &Reader) -> Result<Past> {
+    reader.last(b"", RUNS as u64, |past| {
+        final_part(&changes(past, b""))
+            .chunk_by(is_same_run)
+            .count()
+            > RUNS
+    })
+}
+
 /// The last runs of changes, oldest first.
 pub(super) fn runs(past: &Past) -> Vec<Vec<&Listed>> {
     let changes = changes(past, b"");
-    let runs = changes.chunk_by(|one, next| {
-        let is_alike = is_removal(one) == is_removal(next);
-        let (one, next) = (&one.entry.record, &next.entry.record);
-        is_alike
-            && (one.node, one.author) == (next.node, next.author)
-            && next.time.abs_diff(one.time) <= PAUSE_MAX
-    });
+    let runs = changes.chunk_by(is_same_run);
     let mut runs: Vec<_> = runs.rev().take(RUNS).map(<[_]>::to_vec).collect();
     runs.reverse();
     runs

@@ -4,8 +4,10 @@ mod api;
 mod file;
 mod forget;
 mod listing;
+mod names;
 mod past;
 mod point;
+mod reader;
 mod restore;
 
 use std::{ffi::OsStr, io::Write};
@@ -14,9 +16,12 @@ use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
 pub use self::api::PathHistory;
-use self::{file::Versions, past::Past};
+use self::{file::Versions, past::Past, reader::Reader};
 use super::{Database, mount::Mount};
-use crate::daemon::{HistoryAction, Named};
+use crate::{
+    daemon::{HistoryAction, Named},
+    history::Changes,
+};
 
 pub(super) fn run(
     path: Option<&OsStr>,
@@ -37,9 +42,29 @@ pub(super) fn run(
     if let Some(HistoryAction::Restore { to, mountpoint, .. }) = action {
         restore::check_member(to, mountpoint)?;
     }
-    let mut past = Past::read(&Database::new(database.path()))?;
-    past.lists_all = listing.all;
-    let found = past.path(typed);
+    let mut reader = Reader::open(&Database::new(database.path()))?;
+    reader.lists_all = listing.all;
+    let found = reader.path(typed);
+    let past = match action {
+        None if path.is_none() => listing::read_runs(&reader)?,
+        Some(HistoryAction::Restore {
+            version,
+            mountpoint,
+            to,
+            ..
+        }) => match (version.is_empty(), to.at.is_some() || to.before.is_some()) {
+            (false, false) => reader.of(&found)?,
+            (true, true) => {
+                return restore::run(&reader, &found, to, mountpoint, database.path(), out);
+            }
+            _ => bail!(
+                "name one of a version, --at TIME and --before VERSION; 'pmxcfs history' lists them"
+            ),
+        },
+        // It suggests similar paths.
+        Some(HistoryAction::Forget { .. }) => reader.read(None, Changes::All)?,
+        _ => reader.of(&found)?,
+    };
     let file = || Versions::new(&past, &found);
     match action {
         None if listing.json => {
@@ -56,13 +81,7 @@ pub(super) fn run(
             mountpoint,
             to,
             ..
-        }) => match (version.is_empty(), to.at.is_some() || to.before.is_some()) {
-            (false, false) => file()?.restore(version, mountpoint, to.dry_run, out),
-            (true, true) => restore::run(&past, &found, to, mountpoint, database.path(), out),
-            _ => bail!(
-                "name one of a version, --at TIME and --before VERSION; 'pmxcfs history' lists them"
-            ),
-        },
+        }) => file()?.restore(version, mountpoint, to.dry_run, out),
         Some(HistoryAction::Forget { yes, mount, .. }) => {
             let options = database.forgetting;
             ensure!(

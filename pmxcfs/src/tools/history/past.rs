@@ -1,28 +1,30 @@
 //! The history with the present tree, and how its entries are shown.
 
-use std::{cell::RefCell, collections::BTreeMap, ffi::OsStr, io::Write, ops::Bound};
+use std::{cell::RefCell, collections::BTreeMap, io::Write, ops::Bound};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use bytes::Bytes;
-use corosync_client::config::Document;
 use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
 
+use super::names::Names;
 use crate::{
-    history::{self, Event, Kind, Line, Listed, Origin, Timeline},
+    history::{Event, Kind, Line, Listed, Origin, Timeline},
     memdb::{Tree, printable},
-    merge::paths::CONF,
-    tools::{Database, inspect, paths::tree_path, time::utc},
+    tools::time::utc,
 };
 
+/// The part of the history that a command has asked for. Other paths may lack versions.
 pub(super) struct Past {
     pub(super) timeline: Timeline,
     pub(super) tree: Tree,
     /// Whether lists have the versions that are not the cluster's.
     pub(super) lists_all: bool,
-    node: String,
-    /// Names of the nodes by ID.
-    nodes: BTreeMap<u32, String>,
+    /// The version below which changes were not read.
+    pub(super) since: u64,
+    /// Whether all was read, as when the log has no index.
+    pub(super) is_whole: bool,
+    pub(super) names: Names,
     users: RefCell<BTreeMap<u32, String>>,
 }
 
@@ -30,57 +32,17 @@ pub(super) struct Past {
 pub(super) type Row = [String; 7];
 
 impl Past {
-    pub(super) fn read(database: &Database) -> Result<Self> {
-        let fetched = history::fetch(&database.path);
-        // Read the tree before the log, so that the log has all of the tree's changes.
-        let tree = inspect::tree(database);
-        let read = || history::read(&database.path).context("cannot read the history");
-        let log = read()?;
-        let tree = match tree {
-            Err(error) if log.is_empty() => return Err(error),
-            Err(error) => {
-                eprintln!("without the current version: {error:#}");
-                Tree::new()
-            }
-            Ok(tree) => tree,
-        };
-        let conf = tree.file(CONF).unwrap_or_default();
-        let mut named = nodes_in(&conf).into_iter();
-        let own = named.find_map(|(id, name)| (name == database.node).then_some(id));
-        let mut timeline = Timeline::of_node(&log, &tree, own);
-        if !timeline.is_current {
-            // A change is in the database a moment before the daemon begins to record it.
-            timeline = Timeline::of_node(&read()?, &tree, own);
-        }
-        let mut nodes = node_names(&timeline);
-        // Which member made a change outside the cluster is unknown.
-        let alone = if timeline.in_cluster {
-            "-"
-        } else {
-            &database.node
-        };
-        nodes.insert(0, alone.to_owned());
-        match fetched {
-            Err(error) => eprintln!("without the history of the other nodes: {error}"),
-            Ok(silent) => silent.iter().for_each(|id| {
-                let name = nodes.get(id).cloned().unwrap_or(id.to_string());
-                eprintln!("without the history of {name}: it does not answer");
-            }),
-        }
-        Ok(Self {
+    /// `node`: the name of this node.
+    pub(super) fn new(timeline: Timeline, tree: Tree, node: &str) -> Self {
+        Self {
+            names: Names::new(&timeline, &tree, node),
             timeline,
             tree,
             lists_all: false,
-            node: database.node.clone(),
-            nodes,
+            since: 0,
+            is_whole: true,
             users: RefCell::default(),
-        })
-    }
-
-    pub(super) fn path(&self, typed: &OsStr) -> Vec<u8> {
-        let exists =
-            |path: &[u8]| self.timeline.lines.contains_key(path) || self.is_directory(path);
-        tree_path(typed, &self.node, exists)
+        }
     }
 
     /// Whether a path is a directory, or was one and has no file.
@@ -100,11 +62,6 @@ impl Past {
         let range = (Bound::Included(&start[..]), Bound::Unbounded);
         let lines = self.timeline.lines.range::<[u8], _>(range);
         lines.take_while(move |(path, _)| path.starts_with(&start))
-    }
-
-    /// The names of the nodes in the last known `corosync.conf`.
-    pub(super) fn members(&self) -> impl Iterator<Item = &str> {
-        self.nodes.range(1..).map(|(_, name)| name.as_str())
     }
 
     pub(super) fn is_listed(&self, it: &Listed) -> bool {
@@ -142,7 +99,6 @@ impl Past {
     ) -> Row {
         let entry = &listed.entry;
         let record = &entry.record;
-        let node = self.nodes.get(&record.node).cloned();
         let user = record.author.map(|author| match author.task_user() {
             Some(user) => printable(user),
             None => self.user(author.uid),
@@ -181,7 +137,7 @@ impl Past {
                 number
             },
             utc(record.time),
-            node.unwrap_or_else(|| record.node.to_string()),
+            self.names.of_writer(listed),
             known(user),
             known(command),
             known(size.map(|size| size.to_string())),
@@ -220,26 +176,4 @@ impl Past {
         }
         Ok(())
     }
-}
-
-/// The names in the last known `corosync.conf`.
-fn node_names(timeline: &Timeline) -> BTreeMap<u32, String> {
-    let line = timeline.lines.get(CONF);
-    let listed = line.into_iter().flat_map(|line| &line.listed);
-    let any = || listed.rev().find_map(|it| it.entry.record.event.content());
-    let conf = line.and_then(Line::last_content).or_else(any);
-    conf.map(|conf| nodes_in(conf)).unwrap_or_default()
-}
-
-fn nodes_in(conf: &[u8]) -> BTreeMap<u32, String> {
-    let Ok(conf) = Document::parse(conf) else {
-        return BTreeMap::new();
-    };
-    let lists = conf.root().named("nodelist");
-    let nodes = lists.flat_map(|list| list.named("node"));
-    let named = nodes.filter_map(|node| {
-        let id = node.value("nodeid")?.parse().ok()?;
-        Some((id, printable(node.value("name")?.as_bytes())))
-    });
-    named.collect()
 }

@@ -8,11 +8,12 @@ use jiff::{Timestamp, tz::TimeZone};
 use super::{
     listing::{is_of_editor, is_temporary},
     past::Past,
+    reader::Reader,
 };
 use crate::{
     clock,
     daemon::RestoreTo,
-    history::{Kind, Origin, Unplaced, forget::is_covered},
+    history::{Changes, Kind, Origin, Unplaced, forget::is_covered},
     memdb::GuestPath,
     tools::{
         rollback::is_restored,
@@ -20,31 +21,42 @@ use crate::{
     },
 };
 
-pub(super) const ELSEWHERE: &str =
-    "start the nodes that are offline, or use a backup with 'pmxcfs replace'";
+/// The search for a time begins with about so many changes.
+const FIRST_SEARCH: u64 = 16;
 const REPLACED: &str = "a tree that was replaced since; 'pmxcfs history restore FILE VERSION' takes \
     single files from it, and 'pmxcfs replace' a backup";
 
-/// The version of the tree to which `path` goes back.
-pub(super) fn version(past: &Past, path: &[u8], to: &RestoreTo) -> Result<u64> {
+/// The version of the tree to which `path` goes back, and the history since.
+pub(super) fn find(reader: &Reader, path: &[u8], to: &RestoreTo) -> Result<(Past, u64)> {
+    let since = |version| {
+        // Only the history knows a path that the tree lacks.
+        let gone = reader.tree.lookup(path).is_none().then_some(path);
+        reader.read(gone, Changes::Undone(version, &reader.tree))
+    };
     if let Some(version) = to.before {
-        return before(past, version);
+        let past = since(version.saturating_sub(1))?;
+        return before(&past, version).map(|version| (past, version));
     }
     let now = Timestamp::from_second(clock::unix_seconds_u32().into())?;
     let text = to.at.as_deref().unwrap_or_default();
     let time = time::parse(text, &now.to_zoned_datetime(TimeZone::system()))?;
     let shown = utc(time);
-    match at(past, path, time) {
-        Ok(version) => Ok(version),
-        Err(Unplaced::TooEarly(None)) => bail!("there is no history of this tree; {ELSEWHERE}"),
+    let past = reader.last(b"", FIRST_SEARCH, |past| {
+        at(past, path, time).is_ok_and(|version| version >= past.since)
+    })?;
+    let earlier = || reader.elsewhere(0, past.timeline.start);
+    match at(&past, path, time) {
+        Ok(version) if past.since == 0 => Ok((past, version)),
+        Ok(version) => Ok((since(version)?, version)),
+        Err(Unplaced::TooEarly(None)) => bail!("there is no history of this tree; {}", earlier()),
         Err(Unplaced::TooEarly(Some(first))) => bail!(
-            "the history of this tree begins at {}, after {shown}; name a version with --before, \
-             {ELSEWHERE}",
-            utc(first)
+            "the history of this tree begins at {}, after {shown}; name a version with --before, {}",
+            utc(first),
+            earlier()
         ),
         Err(Unplaced::InHole(since, until)) => bail!(
-            "the history lacks the changes around {shown}, between versions {since} and {until}; \
-             {ELSEWHERE}"
+            "the history lacks the changes around {shown}, between versions {since} and {until}; {}",
+            reader.elsewhere(since, until)
         ),
         Err(Unplaced::Disputed(first, last)) => bail!(
             "the clocks disagree on which of the versions from {first} to {last} came before {shown}; \

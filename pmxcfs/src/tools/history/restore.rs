@@ -14,7 +14,8 @@ use corosync_os::text::ShellCommand;
 use super::{
     listing::{is_of_editor, is_temporary},
     past::Past,
-    point::{self, ELSEWHERE},
+    point,
+    reader::Reader,
 };
 use crate::{
     daemon::RestoreTo,
@@ -37,7 +38,7 @@ pub(super) fn check_member(to: &RestoreTo, mountpoint: &Path) -> Result<()> {
 }
 
 pub(super) fn run(
-    past: &Past,
+    reader: &Reader,
     path: &[u8],
     to: &RestoreTo,
     mountpoint: &Path,
@@ -48,7 +49,7 @@ pub(super) fn run(
         true => format!("cannot restore '{}'", mountpoint.display()),
         false => format!("cannot restore '{}'", printable(path)),
     };
-    let version = point::version(past, path, to)
+    let (past, version) = point::find(reader, path, to)
         .with_context(|| format!("{}, so nothing was changed", failed()))?;
     let mount = Mount::open(mountpoint).with_context(failed)?;
     // A guest is restored on whichever node it is now, as when a single version is restored.
@@ -61,7 +62,7 @@ pub(super) fn run(
         deletes: to.delete,
         with_conf: to.with_corosync_conf,
     };
-    let then = Then::new(past, version, path);
+    let then = Then::new(&past, version, path);
     let mut plan = Plan::new(&mount, &then.files, &scope).with_context(failed)?;
     if to.at.is_some() && past.timeline.is_last(version) && plan.len() > 0 {
         bail!(
@@ -93,13 +94,13 @@ pub(super) fn run(
         let undo = plan.undo_with(undo, mountpoint, database);
         plan.apply(&mount, &format!("go back with {undo}"), out)?;
     }
-    match doubt {
-        Some((0, start)) => {
-            bail!("files may be missing: the history begins with version {start}; {ELSEWHERE}")
+    match doubt.map(|(since, until)| (since, until, reader.elsewhere(since, until))) {
+        Some((0, start, advice)) => {
+            bail!("files may be missing: the history begins with version {start}; {advice}")
         }
-        Some((since, until)) => bail!(
+        Some((since, until, advice)) => bail!(
             "files may be missing: the history lacks changes between versions {since} and {until}; \
-             {ELSEWHERE}"
+             {advice}"
         ),
         None if !then.unknown.is_empty() => bail!(
             "{} files were not restored: their state in version {version} is unknown or was not kept; \

@@ -102,7 +102,8 @@ fn nodes(past: &Past, mount: &Mount<'_>) -> Result<BTreeMap<String, Presence>> {
         );
     } else if mount.at(CONF).exists() {
         nodes.extend(
-            past.members()
+            past.names
+                .members()
                 .map(|name| (name.to_owned(), Presence::Disconnected)),
         );
     }

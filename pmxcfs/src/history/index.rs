@@ -1,0 +1,480 @@
+//! The index of the log: an SQLite database that says where the edges of a path or of a version are.
+//!
+//! Invariants: it covers only whole segments that are never appended to again, and holds no content of a file. It is
+//! used only while those segments are unchanged, and can be deleted at any time.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, OpenOptions},
+    io,
+    ops::Range,
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use rusqlite::{Connection, OpenFlags, OptionalExtension as _, Params, Result, Row, params};
+
+use super::{
+    edge::{Edge, Log, Mark, Point, Reach},
+    record::{Entry, Kind},
+    retention::{Change, Id, Indexed},
+    segments::{FILE_MODE, Stat},
+};
+use crate::{memdb::GuestPath, merge::paths::is_status};
+
+const FILE: &str = "index.db";
+const FORMAT: u32 = 1;
+/// How long a reader waits for the daemon's transaction, and the daemon for readers.
+const READER_TIMEOUT: Duration = Duration::from_secs(10);
+const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The ID of an edge is that of its segment, followed by so many bits of its offset.
+const OFFSET_BITS: u32 = 40;
+/// The offset that stands for all loose records of a segment.
+pub(super) const LOOSE: usize = (1 << OFFSET_BITS) - 1;
+
+/// `docs/internals/formats.md` explains the tables.
+const SCHEMA: &str = "
+    CREATE TABLE segments (id INTEGER PRIMARY KEY, number, len, modified, tip, has_old);
+    CREATE TABLE edges (id INTEGER PRIMARY KEY, len, version, mark, time, reach, missed_since, is_idle, is_past, head);
+    CREATE INDEX edges_by_version ON edges (version);
+    CREATE INDEX edges_with_head ON edges (id) WHERE head NOTNULL;
+    CREATE TABLE paths (id INTEGER PRIMARY KEY, path BLOB UNIQUE, guest);
+    CREATE INDEX paths_by_guest ON paths (guest) WHERE guest NOTNULL;
+    CREATE TABLE records (path INTEGER, version INTEGER, edge INTEGER, size, has_state, is_lasting,
+                          PRIMARY KEY (path, version, edge)) WITHOUT ROWID;
+    CREATE TABLE floors (version, mark);
+    CREATE TABLE tail (number, len);
+    CREATE TABLE memo (id INTEGER PRIMARY KEY, data);";
+
+/// The paths of a file, of the same guest on other nodes, or of all that is in a directory.
+const PATHS: &str = "SELECT id FROM paths WHERE path = ?1 \
+    UNION SELECT id FROM paths WHERE path >= ?2 AND path < ?3 \
+    UNION SELECT id FROM paths WHERE guest = ?4";
+
+/// An open transaction on the index.
+#[derive(Debug)]
+pub(super) struct Index {
+    conn: Connection,
+    /// The indexed segments by ID.
+    segments: BTreeMap<i64, Stat>,
+}
+
+/// SQLite compares signed numbers. No tree reaches the versions that this cuts off.
+fn signed(version: u64) -> i64 {
+    i64::try_from(version).unwrap_or(i64::MAX)
+}
+
+fn unsigned(row: &Row<'_>, column: usize) -> Result<u64> {
+    row.get(column).map(i64::cast_unsigned)
+}
+
+fn point(row: &Row<'_>) -> Result<Point> {
+    Ok((unsigned(row, 0)?, unsigned(row, 1)?))
+}
+
+/// The parameters of [`PATHS`], and one more.
+fn covering(path: &[u8], more: i64) -> impl Params {
+    let (first, end) = ([path, b"/"].concat(), [path, b"0"].concat());
+    let guest = GuestPath::parse(path).map(|guest| guest.id);
+    (path.to_vec(), first, end, guest, more)
+}
+
+pub(super) fn exists(dir: &Path) -> bool {
+    dir.join(FILE).exists()
+}
+
+pub(super) fn remove(dir: &Path) -> io::Result<()> {
+    for name in [FILE, &format!("{FILE}-journal")] {
+        match fs::remove_file(dir.join(name)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+impl Index {
+    pub(super) fn read(dir: &Path) -> Result<Self> {
+        let conn = Connection::open_with_flags(dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        conn.busy_timeout(READER_TIMEOUT)?;
+        conn.execute_batch("PRAGMA temp_store = MEMORY; BEGIN")?;
+        Self::new(conn)
+    }
+
+    /// Opens or creates the index. Changes last only after [`Index::commit`].
+    pub(super) fn write(dir: &Path) -> anyhow::Result<Self> {
+        let (path, mut options) = (dir.join(FILE), OpenOptions::new());
+        // Closing a descriptor of an existing file would release SQLite's locks.
+        match options
+            .write(true)
+            .create_new(true)
+            .mode(FILE_MODE)
+            .open(&path)
+        {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error.into()),
+            _ => {}
+        }
+        let conn = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+        conn.busy_timeout(WRITER_TIMEOUT)?;
+        // A journal that comes and goes would make backup programs complain.
+        conn.execute_batch("PRAGMA journal_mode = TRUNCATE; PRAGMA temp_store = MEMORY; BEGIN")?;
+        if format(&conn)? == 0 {
+            conn.execute_batch(SCHEMA)?;
+            conn.pragma_update(None, "user_version", FORMAT)?;
+        }
+        Ok(Self::new(conn)?)
+    }
+
+    fn new(conn: Connection) -> Result<Self> {
+        if format(&conn)? != FORMAT {
+            return Err(rusqlite::Error::InvalidQuery);
+        }
+        let segments = BTreeMap::new();
+        let mut index = Self { conn, segments };
+        let sql = "SELECT id, number, len, modified FROM segments";
+        index.segments = index.all(sql, [], |row| {
+            let (number, len, modified) = (unsigned(row, 1)?, unsigned(row, 2)?, row.get(3)?);
+            Ok((
+                row.get(0)?,
+                Stat {
+                    number,
+                    len,
+                    modified,
+                },
+            ))
+        })?;
+        Ok(index)
+    }
+
+    pub(super) fn commit(self) -> Result<()> {
+        self.conn.execute_batch("COMMIT")
+    }
+
+    fn all<T, C: FromIterator<T>>(
+        &self,
+        sql: &str,
+        params: impl Params,
+        read: impl FnMut(&Row<'_>) -> Result<T>,
+    ) -> Result<C> {
+        let mut statement = self.conn.prepare_cached(sql)?;
+        statement.query_map(params, read)?.collect()
+    }
+
+    fn first<T>(
+        &self,
+        sql: &str,
+        params: impl Params,
+        read: impl FnOnce(&Row<'_>) -> Result<T>,
+    ) -> Result<Option<T>> {
+        let mut statement = self.conn.prepare_cached(sql)?;
+        statement.query_row(params, read).optional()
+    }
+
+    fn run(&self, sql: &str, params: impl Params) -> Result<()> {
+        self.conn.prepare_cached(sql)?.execute(params).map(drop)
+    }
+
+    fn ids(&self, sql: &str, params: impl Params) -> Result<Vec<Id>> {
+        self.all(sql, params, |row| row.get(0))
+    }
+
+    /// The segments that it does not cover; `None` if it describes another log than these files.
+    pub(super) fn uncovered(&self, files: &[Stat]) -> Result<Option<Vec<Stat>>> {
+        let mut rest = BTreeSet::from_iter(files.iter().copied());
+        let is_intact = self.segments.values().all(|stat| rest.remove(stat));
+        // What is past depends on the edges that followed the indexed ones.
+        let tail = self.first("SELECT number, len FROM tail", [], point)?;
+        let has_tail = tail.is_none_or(|(number, len)| {
+            (files.iter()).any(|file| file.number == number && file.len >= len)
+        });
+        Ok((is_intact && has_tail).then(|| Vec::from_iter(rest)))
+    }
+
+    /// The number of an edge's segment, and its offset in that.
+    pub(super) fn place(&self, id: Id) -> Result<(u64, usize)> {
+        let segment = self.segments.get(&(id >> OFFSET_BITS));
+        let offset = usize::try_from(id).ok().map(|id| id & LOOSE);
+        let place = segment.map(|it| it.number).zip(offset);
+        place.ok_or(rusqlite::Error::QueryReturnedNoRows)
+    }
+
+    pub(super) fn len(&self, id: Id) -> Result<u64> {
+        let len = self.first("SELECT len FROM edges WHERE id = ?1", [id], |it| {
+            unsigned(it, 0)
+        });
+        len?.ok_or(rusqlite::Error::QueryReturnedNoRows)
+    }
+
+    /// Whether the log has records of a release without edges. Only their order tells what they mean.
+    pub(super) fn has_old(&self) -> Result<bool> {
+        Ok(!self
+            .ids("SELECT id FROM segments WHERE has_old", [])?
+            .is_empty())
+    }
+
+    /// Without their records, all edges but the changes and notes that led to the tree.
+    pub(super) fn heads(&self) -> Result<Vec<(Id, Edge)>> {
+        let sql = "SELECT id, head FROM edges WHERE head NOTNULL";
+        self.all(sql, [], |row| {
+            let mut log = Log::default();
+            log.read(row.get::<_, Vec<u8>>(1)?.into());
+            Ok((
+                row.get(0)?,
+                log.edges.pop().ok_or(rusqlite::Error::InvalidQuery)?,
+            ))
+        })
+    }
+
+    /// The last edge that tells which state the tree of this node was in.
+    pub(super) fn tip(&self) -> Result<Option<Id>> {
+        let sql = "SELECT tip FROM segments WHERE tip NOTNULL ORDER BY number DESC LIMIT 1";
+        Ok(self.ids(sql, [])?.pop())
+    }
+
+    /// The oldest change that led to the tree.
+    pub(super) fn first_change(&self) -> Result<Option<Id>> {
+        let sql = "SELECT id FROM edges WHERE is_past AND reach = ?1 ORDER BY version LIMIT 1";
+        Ok(self.ids(sql, [Reach::Changes as u8])?.pop())
+    }
+
+    /// The lowest state of each unbroken stretch of the tree's past.
+    pub(super) fn floors(&self) -> Result<BTreeSet<Point>> {
+        self.all("SELECT version, mark FROM floors", [], point)
+    }
+
+    /// The last version up to `version` in which an edge of the tree's past ends, and the states in which those end.
+    pub(super) fn past_at(&self, version: u64) -> Result<Vec<Point>> {
+        let sql = "SELECT version, mark FROM edges WHERE is_past AND version = \
+            (SELECT version FROM edges WHERE is_past AND version <= ?1 ORDER BY version DESC LIMIT 1)";
+        self.all(sql, [signed(version)], point)
+    }
+
+    /// The edges from a version on, except those that have only samples of status files.
+    pub(super) fn edges_since(&self, version: u64) -> Result<Vec<Id>> {
+        let sql = "SELECT id FROM edges WHERE version >= ?1 AND NOT is_idle";
+        self.ids(sql, [signed(version)])
+    }
+
+    /// The edges from a version on with records of a file or directory, and those that may know their authors.
+    pub(super) fn edges_of(&self, path: &[u8], since: u64) -> Result<Vec<Id>> {
+        let sql = format!(
+            "SELECT edges.id FROM records CROSS JOIN edges USING (version) \
+             WHERE path IN ({PATHS}) AND records.version >= ?5 AND (edges.id = edge OR head ISNULL)"
+        );
+        self.ids(&sql, covering(path, signed(since)))
+    }
+
+    /// The edges below a version that tell what a path had in that version.
+    pub(super) fn edges_before(&self, path: &[u8], version: u64) -> Result<Vec<Id>> {
+        let sql = "WITH own AS (SELECT id FROM paths WHERE path = ?1) \
+            SELECT edge FROM records WHERE path = (SELECT id FROM own) AND version < ?2 AND version >= coalesce( \
+                (SELECT records.version FROM records CROSS JOIN edges ON edges.id = edge \
+                 WHERE path = (SELECT id FROM own) AND records.version < ?2 AND has_state AND head ISNULL \
+                 ORDER BY records.version DESC LIMIT 1), 0)";
+        self.ids(sql, (path, signed(version)))
+    }
+
+    /// The version from which on a directory has `count` edges; 0 if it has fewer.
+    pub(super) fn version_back(&self, dir: &[u8], count: u64) -> Result<u64> {
+        let (version, count) = (|row: &Row<'_>| unsigned(row, 0), signed(count));
+        let found = if dir.is_empty() {
+            let sql = "SELECT version FROM edges WHERE NOT is_idle ORDER BY version DESC LIMIT 1 OFFSET ?1";
+            self.first(sql, [count], version)
+        } else {
+            let sql = format!(
+                "SELECT version FROM records WHERE path IN ({PATHS}) ORDER BY version DESC LIMIT 1 OFFSET ?5"
+            );
+            self.first(&sql, covering(dir, count), version)
+        };
+        Ok(found?.unwrap_or(0))
+    }
+
+    /// All edges, by version.
+    pub(super) fn edges(&self) -> Result<Vec<Indexed>> {
+        let sql = "SELECT version, mark, id, len, time, missed_since, is_past FROM edges ORDER BY version, id";
+        self.all(sql, [], |row| {
+            Ok(Indexed {
+                end: point(row)?,
+                id: row.get(2)?,
+                len: unsigned(row, 3)?,
+                time: row.get(4)?,
+                missed_since: row.get::<_, Option<i64>>(5)?.map(i64::cast_unsigned),
+                is_past: row.get(6)?,
+            })
+        })
+    }
+
+    /// Each path, with the number of edges that have records of it.
+    pub(super) fn paths(&self) -> Result<Vec<(Bytes, u64)>> {
+        let sql =
+            "SELECT path, (SELECT count(*) FROM records WHERE records.path = paths.id) FROM paths";
+        self.all(sql, [], |row| {
+            Ok((row.get::<_, Vec<u8>>(0)?.into(), unsigned(row, 1)?))
+        })
+    }
+
+    /// What each edge has of a path, by version.
+    pub(super) fn changes_of(&self, path: &[u8]) -> Result<Vec<Change>> {
+        let sql = "SELECT edge, records.version, time, size, is_lasting FROM records CROSS JOIN edges ON edges.id = edge \
+            WHERE path = (SELECT id FROM paths WHERE path = ?1) ORDER BY records.version";
+        self.all(sql, [path], |row| {
+            Ok(Change {
+                edge: row.get(0)?,
+                version: unsigned(row, 1)?,
+                time: row.get(2)?,
+                size: unsigned(row, 3)?,
+                is_lasting: row.get(4)?,
+            })
+        })
+    }
+
+    /// What the daemon remembers between its starts.
+    pub(super) fn memo(&self) -> Result<Option<Vec<u8>>> {
+        self.first("SELECT data FROM memo", [], |row| row.get(0))
+    }
+
+    pub(super) fn set_memo(&self, data: &[u8]) -> Result<()> {
+        self.run("REPLACE INTO memo VALUES (1, ?1)", [data])
+    }
+
+    /// Adds a segment. `edges`: in its order, each with its bytes and whether it led to the tree.
+    pub(super) fn add_segment<'a>(
+        &mut self,
+        stat: Stat,
+        loose: &[Entry],
+        edges: impl DoubleEndedIterator<Item = (Range<usize>, &'a Edge, bool)>,
+    ) -> Result<()> {
+        let segment = self.segments.keys().next_back().map_or(1, |last| last + 1);
+        let id = |offset: usize| segment << OFFSET_BITS | signed(offset as u64);
+        let records = loose.iter().filter(|it| !it.record.path.is_empty());
+        let mut has_old = false;
+        if let Some(time) = records.clone().map(|it| it.record.time).max() {
+            let len: u64 = records.map(Entry::size).sum();
+            let sql = "INSERT INTO edges VALUES (?1, ?2, 0, 0, ?3, NULL, NULL, 1, 1, NULL)";
+            self.run(sql, (id(LOOSE), signed(len), time))?;
+            has_old = true;
+        }
+        // Records that belong to no state have no time, and take that of the next edge.
+        let (mut tip, mut time) = (
+            None,
+            u32::try_from(stat.modified / 1_000_000_000).unwrap_or(0),
+        );
+        for (bytes, edge, is_past) in edges.rev() {
+            if edge.reach != Reach::Aside {
+                time = edge.time.max(edge.seen);
+            }
+            tip = tip.or(edge.is_own_step().then_some(id(bytes.start)));
+            has_old |= edge.reach == Reach::Old;
+            self.add_edge(id(bytes.start), bytes.len(), edge, time, is_past)?;
+        }
+        let Stat {
+            number,
+            len,
+            modified,
+        } = stat;
+        let row = (
+            segment,
+            number.cast_signed(),
+            signed(len),
+            modified,
+            tip,
+            has_old,
+        );
+        self.segments.insert(segment, stat);
+        self.run("INSERT INTO segments VALUES (?1, ?2, ?3, ?4, ?5, ?6)", row)
+    }
+
+    fn add_edge(&self, id: Id, len: usize, edge: &Edge, time: u32, is_past: bool) -> Result<()> {
+        let (version, mut head) = (signed(edge.version), Vec::new());
+        if !(is_past && is_plain(edge)) {
+            let entries = Vec::new();
+            Edge {
+                entries,
+                path: edge.path.clone(),
+                ..*edge
+            }
+            .encode(&mut head);
+        }
+        let row = params![
+            id,
+            signed(len as u64),
+            version,
+            edge.after.cast_signed(),
+            time,
+            edge.reach as u8,
+            edge.is_bridge().then_some(signed(edge.since)),
+            edge.is_idle(),
+            is_past && edge.reach != Reach::Old,
+            Some(head).filter(|head| !head.is_empty()),
+        ];
+        self.run(
+            "INSERT INTO edges VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
+            row,
+        )?;
+        for entry in &edge.entries {
+            let path = &entry.record.path[..];
+            let guest = GuestPath::parse(path).map(|guest| guest.id);
+            self.run(
+                "INSERT OR IGNORE INTO paths (path, guest) VALUES (?1, ?2)",
+                (path, guest),
+            )?;
+            // The record of a status file can leave as a whole; of any other, only the content.
+            let size = match is_status(path) {
+                true => entry.size(),
+                false => entry.record.event.content().map_or(0, |it| it.len() as u64),
+            };
+            let is_lasting = entry.is_removal() || entry.kind == Kind::Creation && is_status(path);
+            let sql = "INSERT INTO records VALUES ((SELECT id FROM paths WHERE path = ?1), ?2, ?3, ?4, ?5, ?6) \
+                ON CONFLICT DO UPDATE SET size = size + ?4, has_state = has_state OR ?5, is_lasting = is_lasting OR ?6";
+            self.run(
+                sql,
+                (
+                    path,
+                    version,
+                    id,
+                    signed(size),
+                    entry.kind != Kind::Gap,
+                    is_lasting,
+                ),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// An edge that has a head has turned out to lead to the tree.
+    pub(super) fn set_past(&self, id: Id, edge: &Edge) -> Result<()> {
+        let sql = match is_plain(edge) {
+            _ if edge.reach == Reach::Old => return Ok(()),
+            true => "UPDATE edges SET is_past = 1, head = NULL WHERE id = ?1",
+            false => "UPDATE edges SET is_past = 1 WHERE id = ?1 AND NOT is_past",
+        };
+        self.run(sql, [id])
+    }
+
+    /// `tail`: the last segment, whose edges have helped to find these states.
+    pub(super) fn set_floors(&self, floors: &[(u64, Mark)], tail: Stat) -> Result<()> {
+        self.conn
+            .execute_batch("DELETE FROM floors; DELETE FROM tail")?;
+        for (version, mark) in floors {
+            self.run(
+                "INSERT INTO floors VALUES (?1, ?2)",
+                (signed(*version), mark.cast_signed()),
+            )?;
+        }
+        self.run(
+            "INSERT INTO tail VALUES (?1, ?2)",
+            (tail.number.cast_signed(), signed(tail.len)),
+        )
+    }
+}
+
+fn format(conn: &Connection) -> Result<u32> {
+    conn.pragma_query_value(None, "user_version", |row| row.get(0))
+}
+
+/// Whether a reader can do without an edge of the tree's past, unless it wants its records.
+fn is_plain(edge: &Edge) -> bool {
+    matches!(edge.reach, Reach::Changes | Reach::Note)
+}

@@ -1,0 +1,235 @@
+//! Keeps the index up to date, and the log within its limits.
+
+use std::{collections::BTreeMap, fs::File, io, path::Path};
+
+use anyhow::Result;
+use bytes::BufMut as _;
+
+use super::{
+    chain::Chain,
+    edge::{Edge, Log, Point},
+    excerpt::{Excerpt, Source},
+    extent::{Compared, Extent},
+    index::{self, Index, LOOSE},
+    record::{Kind, list, put_list},
+    retention::{Id, Plan, SERIES_MIN, samples},
+    segments::{self, Limits, Rewriter, Stat},
+};
+use crate::{
+    merge::paths::is_status,
+    wire::{DecodeError, Reader},
+};
+
+/// About so many bytes of the log are indexed at once.
+const BATCH: u64 = 4 << 20;
+
+/// What the daemon remembers about its log, in the index.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Memo {
+    /// The size and the age limit under which the rest was noted.
+    pub(super) limits: [u64; 2],
+    /// When the log was last pruned, and its size after that.
+    pub(super) pruned: u64,
+    pub(super) size: u64,
+    pub(super) compared: Compared,
+}
+
+impl Memo {
+    /// The memo in an index that fits its log.
+    pub(super) fn read(dir: &Path) -> Option<Self> {
+        let index = Index::read(dir).ok()?;
+        index.uncovered(&segments::list(dir).ok()?).ok()??;
+        Self::decode(&mut Reader::new(index.memo().ok()??.into())).ok()
+    }
+
+    /// Does nothing while the log is too small to have an index.
+    pub(super) fn write(&self, dir: &Path) -> Result<()> {
+        if index::exists(dir) {
+            let index = Index::write(dir)?;
+            for file in index.uncovered(&segments::list(dir)?)?.unwrap_or_default() {
+                sync(dir, file)?;
+            }
+            index.set_memo(&self.encode())?;
+            index.commit()?;
+        }
+        Ok(())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for number in [self.limits[0], self.limits[1], self.pruned, self.size] {
+            out.put_u64_le(number);
+        }
+        put_list(
+            &mut out,
+            &Vec::from_iter(&self.compared),
+            |out, (node, extent)| {
+                out.put_u32_le(**node);
+                extent.encode(out);
+            },
+        );
+        out
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self {
+            limits: [reader.u64()?, reader.u64()?],
+            pruned: reader.u64()?,
+            size: reader.u64()?,
+            compared: BTreeMap::from_iter(list(reader, |it| Ok((it.u32()?, Extent::decode(it)?)))?),
+        })
+    }
+}
+
+/// After a power failure, the index must not know more than the log.
+fn sync(dir: &Path, file: Stat) -> io::Result<()> {
+    File::open(segments::path(dir, file.number))?.sync_data()
+}
+
+/// The segments that the index should cover and does not, and the last one, which still grows.
+pub(super) struct Backlog {
+    index: Index,
+    closed: Vec<Stat>,
+    last: Stat,
+}
+
+impl Backlog {
+    /// `None` if there are none. An index of another log is deleted.
+    pub(super) fn find(dir: &Path) -> Result<Option<Self>> {
+        let files = segments::list(dir)?;
+        let Some(&last) = files.last().filter(|_| files.len() > 1) else {
+            index::remove(dir)?;
+            return Ok(None);
+        };
+        let mut index = Index::write(dir)?;
+        let mut closed = index.uncovered(&files)?.unwrap_or_default();
+        if closed.pop() != Some(last) {
+            drop(index);
+            index::remove(dir)?;
+            (index, closed) = (Index::write(dir)?, files[..files.len() - 1].to_vec());
+        }
+        Ok((!closed.is_empty()).then_some(Self {
+            index,
+            closed,
+            last,
+        }))
+    }
+
+    /// Indexes the newest of them: the chain is found from its end, the state of the tree. Returns `false` if
+    /// the index has the past of another tree, which is ruled out if it `is_new`.
+    pub(super) fn index_some(
+        mut self,
+        dir: &Path,
+        tree: Point,
+        memo: &Memo,
+        is_new: bool,
+    ) -> Result<bool> {
+        segments::check_room(&File::open(dir)?)?;
+        let (mut excerpt, mut batch) = (Excerpt::new(dir, &self.index), Vec::new());
+        let mut size = 0;
+        while let Some(file) = self.closed.pop().filter(|_| size < BATCH) {
+            batch.push((file, excerpt.add_segment(file)?));
+            size += file.len;
+        }
+        excerpt.add_segment(self.last)?;
+        excerpt.add_heads()?;
+        let (log, sources) = excerpt.finish()?;
+        let chain = Chain::walk(&log, tree.0, tree.1);
+        if !chain.has_skipped() && !is_new {
+            return Ok(false);
+        }
+        let mut by_segment = BTreeMap::<u64, Vec<_>>::new();
+        for (at, (source, edge)) in sources.into_iter().zip(&log.edges).enumerate() {
+            let is_past = chain.edges.contains(&at);
+            match source {
+                Source::Index(id) if is_past => self.index.set_past(id, edge)?,
+                Source::Index(_) => {}
+                Source::Segment(number, bytes) => {
+                    by_segment
+                        .entry(number)
+                        .or_default()
+                        .push((bytes, edge, is_past));
+                }
+            }
+        }
+        sync(dir, self.last)?;
+        for (file, loose) in batch {
+            sync(dir, file)?;
+            let edges = by_segment.remove(&file.number).unwrap_or_default();
+            self.index.add_segment(file, &loose, edges.into_iter())?;
+        }
+        let floors = [&chain.resumptions[..], &[chain.floor]].concat();
+        self.index.set_floors(&floors, self.last)?;
+        self.index.set_memo(&memo.encode())?;
+        self.index.commit()?;
+        Ok(true)
+    }
+}
+
+/// Prunes a log whose index covers all but its last, empty segment. Returns whether the log may no longer say which
+/// state the tree is in.
+pub(super) fn prune(dir: &Path, limits: Limits, now: u32) -> Result<bool> {
+    let (index, mut files) = (Index::read(dir)?, segments::list(dir)?);
+    files.pop();
+    let (edges, mut sampled) = (index.edges()?, Vec::new());
+    for (path, count) in index.paths()? {
+        if is_status(&path) || count >= SERIES_MIN as u64 {
+            let samples = samples(&path, index.changes_of(&path)?);
+            sampled.extend((!samples.is_empty()).then_some((path, samples)));
+        }
+    }
+    let plan = Plan::new(&edges, &sampled, limits, now);
+    let is_changed = |id: &Id| plan.dropped.contains(id) || plan.thinned.contains_key(id);
+    let loses_tip = index.tip()?.as_ref().is_some_and(is_changed);
+    // The changed edges of each segment that has any edges, by offset.
+    let mut changed = BTreeMap::<u64, BTreeMap<usize, Id>>::new();
+    for edge in edges {
+        let (number, offset) = index.place(edge.id)?;
+        let of_segment = changed.entry(number).or_default();
+        of_segment.extend(is_changed(&edge.id).then_some((offset, edge.id)));
+    }
+    drop(index);
+    let is_kept = |file: &Stat| changed.get(&file.number).is_some_and(BTreeMap::is_empty);
+    if files.iter().all(is_kept) {
+        return Ok(false);
+    }
+    index::remove(dir)?;
+    let (mut rewriter, mut start) = (Rewriter::new(dir, limits)?, plan.start.clone());
+    for file in files {
+        if is_kept(&file) && start.is_none() {
+            rewriter.keep(file)?;
+            continue;
+        }
+        let mut log = Log::default();
+        let places = log.read_placed(segments::content(dir, file.number)?);
+        let id_at = |offset| changed.get(&file.number)?.get(&offset).copied();
+        if id_at(LOOSE).is_some() {
+            log.loose.clear();
+        }
+        let edges = places.into_iter().zip(std::mem::take(&mut log.edges));
+        let left = edges.filter_map(|(bytes, edge)| match id_at(bytes.start) {
+            Some(id) => pruned(&plan, id, edge),
+            None => Some(edge),
+        });
+        log.edges = start.take().into_iter().chain(left).collect();
+        rewriter.replace(file, &log.encode())?;
+    }
+    rewriter.flush()?;
+    Ok(loses_tip)
+}
+
+/// What a plan leaves of an edge.
+fn pruned(plan: &Plan, id: Id, mut edge: Edge) -> Option<Edge> {
+    let paths = plan
+        .thinned
+        .get(&id)
+        .filter(|_| !plan.dropped.contains(&id))?;
+    edge.entries.retain_mut(|entry| {
+        let leaves_gap = paths.get(&entry.record.path).copied();
+        if leaves_gap.is_some() && entry.kind != Kind::Gap {
+            *entry = entry.clone().omitted();
+        }
+        leaves_gap != Some(false)
+    });
+    (!edge.is_idle() || !edge.entries.is_empty()).then_some(edge)
+}

@@ -1,0 +1,132 @@
+//! Reads as much of the history as a command needs.
+
+use std::{collections::BTreeMap, ffi::OsStr, path::PathBuf};
+
+use anyhow::{Context as _, Result};
+
+use super::{names::nodes_in, past::Past};
+use crate::{
+    history::{self, Changes, Log, Scope, Timeline},
+    memdb::{Tree, inside},
+    merge::paths::CONF,
+    tools::{Database, inspect, paths::tree_path},
+};
+
+/// By this factor a search goes further back each time.
+const WIDENING: u64 = 4;
+
+pub(super) struct Reader {
+    database: PathBuf,
+    pub(super) tree: Tree,
+    /// Whether lists have the versions that are not the cluster's.
+    pub(super) lists_all: bool,
+    /// The name of this node, and those of all by ID.
+    pub(super) node: String,
+    nodes: BTreeMap<u32, String>,
+}
+
+impl Reader {
+    /// Has the daemon fetch what other nodes have, and reads the tree.
+    pub(super) fn open(database: &Database) -> Result<Self> {
+        let fetched = history::fetch(&database.path);
+        let mut reader = Self {
+            database: database.path.clone(),
+            tree: Tree::new(),
+            lists_all: false,
+            node: database.node.clone(),
+            nodes: BTreeMap::new(),
+        };
+        // Read the tree before the log, so that the log has all of the tree's changes.
+        match inspect::tree(database) {
+            Ok(tree) => reader.tree = tree,
+            Err(error) if reader.log(Changes::All.into())?.is_empty() => return Err(error),
+            Err(error) => eprintln!("without the current version: {error:#}"),
+        }
+        reader.nodes = nodes_in(&reader.tree.file(CONF).unwrap_or_default());
+        match fetched {
+            Err(error) => eprintln!("without the history of the other nodes: {error}"),
+            Ok(silent) => silent.iter().for_each(|id| {
+                let name = reader.nodes.get(id).cloned().unwrap_or(id.to_string());
+                eprintln!("without the history of {name}: it does not answer");
+            }),
+        }
+        Ok(reader)
+    }
+
+    fn log(&self, scope: Scope<'_>) -> Result<Log> {
+        history::read(&self.database, scope).context("cannot read the history")
+    }
+
+    pub(super) fn path(&self, typed: &OsStr) -> Vec<u8> {
+        let has_existed = |path: &[u8]| {
+            let (paths, changes) = (&[path][..], Changes::None);
+            let log = self.log(Scope { paths, changes }).unwrap_or_default();
+            let mut entries = log.entries();
+            entries.any(|it| inside(&it.record.path, path).is_some())
+        };
+        tree_path(typed, &self.node, |path| {
+            self.tree.lookup(path).is_some() || has_existed(path)
+        })
+    }
+
+    /// All versions of a file, or of all that was in a directory.
+    pub(super) fn of(&self, path: &[u8]) -> Result<Past> {
+        self.read(Some(path), Changes::None)
+    }
+
+    pub(super) fn read(&self, path: Option<&[u8]>, changes: Changes<'_>) -> Result<Past> {
+        let paths = &Vec::from_iter(path.into_iter().chain([CONF]));
+        let mut own = self.nodes.iter();
+        let own = own.find_map(|(id, name)| (*name == self.node).then_some(*id));
+        let read = |changes| -> Result<_> {
+            let log = self.log(Scope { paths, changes })?;
+            Ok((Timeline::of_node(&log, &self.tree, own), log.since))
+        };
+        let (mut timeline, mut since) = read(changes)?;
+        if !timeline.is_current {
+            // A change is in the database a moment before the daemon begins to record it.
+            (timeline, since) = read(changes)?;
+        }
+        if !timeline.is_current && since > 0 {
+            // Only all records can tell how the tree is related to the log.
+            (timeline, since) = read(Changes::All)?;
+        }
+        let mut past = Past::new(timeline, self.tree.clone(), &self.node);
+        (past.lists_all, past.is_whole) = (self.lists_all, since == 0);
+        if matches!(changes, Changes::Last(..)) {
+            past.since = since;
+        }
+        Ok(past)
+    }
+
+    /// The last changes in a directory: at first about `count`, and then more until they suffice.
+    pub(super) fn last(
+        &self,
+        dir: &[u8],
+        mut count: u64,
+        suffices: impl Fn(&Past) -> bool,
+    ) -> Result<Past> {
+        loop {
+            count = count.max(1).saturating_mul(WIDENING);
+            let past = self.read(None, Changes::Last(dir, count, &self.tree))?;
+            if past.since == 0 || suffices(&past) {
+                return Ok(past);
+            }
+        }
+    }
+
+    /// What to do about changes between two versions that this node lacks.
+    pub(super) fn elsewhere(&self, since: u64, until: u64) -> String {
+        let others = history::others(&self.database).into_iter();
+        let others = others.filter(|(_, extent)| extent.has_some(since, until));
+        let names = Vec::from_iter(others.filter_map(|(id, _)| self.nodes.get(&id).cloned()));
+        let other_ways = "start the nodes that are offline, or use a backup with 'pmxcfs replace'";
+        match names.is_empty() {
+            true => other_ways.to_owned(),
+            false => format!(
+                "try it on {}, where the history has more; or {other_ways}",
+                names.join(" or ")
+            ),
+        }
+    }
+}
