@@ -8,6 +8,7 @@
 //! | `edits` | combining versions of it |
 //! | `ledger` | which keys were revoked |
 //! | `nodes` | the keys with which the nodes log in |
+//! | `exposed` | those of them that a removed node has too |
 //! | `hosts` | host keys: stored by each node, and the shared file of older clusters |
 //! | `sshd` | the server's settings |
 //! | `purge` | removal of a former node's keys |
@@ -21,6 +22,7 @@
 mod authorized;
 mod copy;
 mod edits;
+mod exposed;
 pub(crate) mod hosts;
 mod ledger;
 mod nodes;
@@ -36,6 +38,11 @@ use std::path::PathBuf;
 pub use authorized::carry_over;
 pub(crate) use authorized::remember_cluster;
 pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
+#[cfg_attr(
+    not(test),
+    expect(unused_imports, reason = "no command renews keys yet")
+)]
+pub(crate) use exposed::{exposed_members, renew_root_key, root_key_is_exposed};
 pub use hosts::unmerge;
 pub(crate) use purge::purge_own;
 pub use purge::{leftovers, purge};

@@ -38,12 +38,12 @@ pub(super) fn keys_of_nodes(host: &Host) -> CommandResult<Keys> {
 }
 
 /// The keys that a node has added for its root.
-fn recorded(host: &Host, node: &str) -> CommandResult<Vec<u8>> {
+pub(super) fn recorded(host: &Host, node: &str) -> CommandResult<Vec<u8>> {
     Ok(files::read(&host.paths.node(node, ROOT_KEYS))?.unwrap_or_default())
 }
 
 /// Names of the configured nodes; none if this node is not in a cluster.
-fn members(host: &Host) -> impl Iterator<Item = String> {
+pub(super) fn members(host: &Host) -> impl Iterator<Item = String> {
     let conf = conf_file::read(&host.paths.cluster_conf()).ok().flatten();
     let nodes = conf.map(|conf| conf.nodes()).unwrap_or_default();
     // The names come from a file edited by hand, and are used in paths.

@@ -6,9 +6,11 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use super::edits::without;
 use super::hosts::{self, names_of, pinned, shared};
 use super::keys::{Entry, Key, entries, lines};
-use super::{PINS, ROOT_KEYS};
+use super::nodes::recorded;
+use super::{PINS, ROOT_KEYS, exposed};
 use crate::cluster::value::NodeName;
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
@@ -89,6 +91,11 @@ fn step(changes: &mut Changes<'_>, node: &NodeName) -> CommandResult<Vec<String>
         changes.file(&path, &kept, SECRET)?;
     }
 
+    let shared_keys = without(&recorded(host, name)?, |it| !of_others.contains(&it.key));
+    if entries(&shared_keys).next().is_some() {
+        exposed::note(changes, &shared_keys)?;
+    }
+
     let path = shared(host);
     if let Some(present) = files::read(&path)? {
         let mut pinned = pinned(host, name)?;
@@ -114,7 +121,7 @@ fn step(changes: &mut Changes<'_>, node: &NodeName) -> CommandResult<Vec<String>
 }
 
 fn keys_of(host: &Host, node: &str) -> CommandResult<BTreeSet<Key>> {
-    let text = files::read(&host.paths.node(node, ROOT_KEYS))?.unwrap_or_default();
+    let text = recorded(host, node)?;
     Ok(entries(&text).map(|entry| entry.key).collect())
 }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::keys::entries;
 use crate::error::CommandResult;
+use crate::host::Host;
 use crate::host::changes::Changes;
 use crate::host::command::program;
 use crate::host::files::{self, PUBLIC, SECRET, failed};
@@ -17,6 +18,23 @@ const CONFIG_MODE: u32 = 0o640;
 /// Ciphers with hardware support come first.
 const CONFIG: &str = "Ciphers aes128-ctr,aes192-ctr,aes256-ctr,aes128-gcm@openssh.com,\
                       aes256-gcm@openssh.com,chacha20-poly1305@openssh.com\n";
+
+/// The name under which a replaced private key is kept: hosts outside the cluster may know only that one.
+pub(super) const REPLACED: &str = "id_rsa.replaced";
+
+/// The content of root's public key file; empty if there is none.
+pub(super) fn public(host: &Host) -> CommandResult<Vec<u8>> {
+    Ok(files::read(&host.paths.ssh("id_rsa.pub"))?.unwrap_or_default())
+}
+
+/// Gives root a new key.
+pub(super) fn replace(host: &Host) -> CommandResult {
+    let (private, public) = (host.paths.ssh("id_rsa"), host.paths.ssh("id_rsa.pub"));
+    if private.exists() {
+        files::copy(&private, &host.paths.ssh(REPLACED), SECRET)?;
+    }
+    make(&private, &public, &format!("root@{}", host.name), true)
+}
 
 /// Creates root's key if there is none. An existing private or public key is never replaced.
 pub fn key(changes: &mut Changes<'_>, silent: bool) -> CommandResult {
@@ -70,6 +88,8 @@ fn make(private: &PathBuf, public: &PathBuf, comment: &str, silent: bool) -> Com
             let named = said.replace(&*path, &private.to_string_lossy());
             progress(named.trim_end());
         }
+        // An old public key must not outlast its private one. A missing one is derived.
+        files::remove(public)?;
         fs::rename(&temporary, private).map_err(|error| failed("make", private, &error))?;
         fs::rename(&temporary_public, public).map_err(|error| failed("make", public, &error))
     });

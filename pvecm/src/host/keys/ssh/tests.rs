@@ -392,6 +392,32 @@ fn joining_node_lifts_no_restriction() {
     assert_eq!(keys_in(&history.nodes[1].host, OWN), expected);
 }
 
+#[test]
+fn clones_renew_the_key_of_a_removed_one() {
+    let mut history = History::new(0);
+    let old = line("ssh-ed25519", 9, "template") + "\n";
+    for at in 0..NODES.into() {
+        let host = &history.nodes[at].host;
+        host.write("root/.ssh/id_rsa.pub", &old);
+        merge_keys(host).unwrap();
+        history.come_back(at);
+    }
+    let [n1, n2] = [0, 1].map(|at| &history.nodes[at].host);
+    assert_eq!(super::renew_root_key(n1), Ok(Vec::new()));
+    n1.write("etc/pve/corosync.conf", conf(1..=2, "").text());
+    assert_eq!(super::exposed_members(n1).unwrap(), ["n1", "n2"]);
+    super::purge(n1, &"n3".parse().unwrap()).unwrap();
+    for host in [n1, n2] {
+        assert!(host.read(IN_TREE).contains(&old));
+        assert_eq!(super::root_key_is_exposed(host), Ok(true));
+        assert!(!super::renew_root_key(host).unwrap().is_empty());
+        assert_eq!(super::renew_root_key(host), Ok(Vec::new()));
+        assert!(host.read(OWN).contains(&host.read("root/.ssh/id_rsa.pub")));
+    }
+    assert!(!n1.read(IN_TREE).contains(&old));
+    assert_eq!(super::exposed_members(n1), Ok(Vec::new()));
+}
+
 /// The service is killed before it has published the number of a new key.
 #[test]
 fn local_mode_revokes_a_key_that_the_ledger_lacks() {
