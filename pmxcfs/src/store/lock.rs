@@ -2,9 +2,10 @@
 //!
 //! The lock is a `flock` on a dedicated file, as in all implementations. The file holds the process
 //! ID of the holder, for people and messages. Its directory is locked too, since people delete lock
-//! files.
+//! files. Anybody who may read the directory can lock it, so there only a privileged holder counts.
 
 use std::{
+    ffi::OsStr,
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, Seek, Write},
     os::unix::fs::{MetadataExt, OpenOptionsExt},
@@ -14,7 +15,10 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use nix::sys::stat::{major, minor};
+use nix::{
+    sys::stat::{major, minor},
+    unistd::geteuid,
+};
 use thiserror::Error;
 
 /// Seconds by which the last start may seem to be in the future.
@@ -57,7 +61,7 @@ fn by(holder: Option<u32>) -> String {
 #[derive(Debug)]
 pub struct InstanceLock {
     file: File,
-    _directory: File,
+    _directory: Option<File>,
     path: PathBuf,
     /// Start time of the last daemon.
     last_start: Option<u32>,
@@ -84,26 +88,33 @@ impl InstanceLock {
             source,
         };
         let mut waiting = Some(waiting);
-        let mut lock = |opened: io::Result<File>| {
-            let file = opened.map_err(|source| io(&path, source))?;
-            match file.try_lock() {
-                Ok(()) => return Ok(file),
-                Err(TryLockError::Error(source)) => return Err(io(&path, source)),
-                Err(TryLockError::WouldBlock) => {}
+        let mut lock = |file: File, holder: &dyn Fn() -> Option<u32>| {
+            if try_lock(&file).map_err(|source| io(&path, source))? {
+                return Ok(file);
             }
             if let Some(waiting) = waiting.take() {
-                waiting(holder(&path));
+                waiting(holder());
             }
             let locked = wait_for(file, timeout).map_err(|source| io(&path, source))?;
             locked.ok_or_else(|| LockError::Held {
-                holder: holder(&path),
+                holder: holder(),
                 path: path.clone(),
             })
         };
-        let directory = lock(File::open(dir))?;
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).mode(0o600);
-        let file = lock(options.truncate(false).open(&path))?;
+        let file = options.truncate(false).open(&path);
+        let file = lock(file.map_err(|source| io(&path, source))?, &|| holder(&path))?;
+        let directory = File::open(dir).map_err(|source| io(&path, source))?;
+        let is_free = try_lock(&directory).map_err(|source| io(&path, source))?;
+        let directory = if is_free || is_private(dir) || privileged_holder(dir).is_some() {
+            Some(lock(directory, &|| {
+                privileged_holder(dir).or_else(|| holder_in_kernel(dir))
+            })?)
+        } else {
+            // Its holder may have been a daemon that has just ended.
+            try_lock(&directory).unwrap_or(false).then_some(directory)
+        };
         let last_start = last_start(&file).map_err(|source| io(&path, source))?;
         let mut lock = Self {
             file,
@@ -152,6 +163,35 @@ impl InstanceLock {
     }
 }
 
+fn try_lock(file: &File) -> io::Result<bool> {
+    match file.try_lock() {
+        Ok(()) => Ok(true),
+        Err(TryLockError::WouldBlock) => Ok(false),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
+/// Whether only its owner and root can open a directory.
+fn is_private(dir: &Path) -> bool {
+    let readers = |meta: fs::Metadata| meta.mode() & if meta.gid() == 0 { 0o004 } else { 0o044 };
+    fs::metadata(dir).map(readers).is_ok_and(|bits| bits == 0)
+}
+
+/// A process of root or of this user that has locked a directory. `/proc/locks` does not tell: it names the
+/// process that took the lock, and a daemon has forked since.
+fn privileged_holder(dir: &Path) -> Option<u32> {
+    let has_lock = |pid: u32, descriptor: &OsStr| {
+        let read = |file: PathBuf| fs::read_to_string(file).unwrap_or_default();
+        let process = PathBuf::from(format!("/proc/{pid}"));
+        let status = read(process.join("status"));
+        let users = status.lines().find_map(|line| line.strip_prefix("Uid:"));
+        let user = users.and_then(|users| users.split_whitespace().next()?.parse().ok());
+        [Some(0), Some(geteuid().as_raw())].contains(&user)
+            && read(process.join("fdinfo").join(descriptor)).contains(" FLOCK ")
+    };
+    find_user(dir, has_lock)
+}
+
 fn last_start(file: &File) -> io::Result<Option<u32>> {
     let meta = file.metadata()?;
     let seconds = u32::try_from(meta.mtime()).ok();
@@ -198,7 +238,6 @@ fn holder(path: &Path) -> Option<u32> {
     holder_in_kernel(path)
         .filter(is_alive)
         .or_else(|| recorded().filter(is_alive))
-        .or_else(|| holder_in_kernel(path.parent()?).filter(is_alive))
 }
 
 fn holder_in_kernel(path: &Path) -> Option<u32> {
@@ -218,20 +257,25 @@ fn holder_in_kernel(path: &Path) -> Option<u32> {
         })
 }
 
-/// Another process that has a file open, as `process N (NAME)`.
-pub(super) fn user(path: &Path) -> Option<String> {
+/// The first process that has a file open, with a descriptor that `is_wanted`.
+fn find_user(path: &Path, is_wanted: impl Fn(u32, &OsStr) -> bool) -> Option<u32> {
     let path = fs::canonicalize(path).ok()?;
     let has_it = |pid: &u32| {
-        let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))
-            .into_iter()
-            .flatten();
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd"));
         // Only links are read: a file may be on a mount that waits for this process.
-        let mut links = descriptors.filter_map(|it| fs::read_link(it.ok()?.path()).ok());
-        links.any(|link| link == path)
+        descriptors.into_iter().flatten().flatten().any(|it| {
+            fs::read_link(it.path()).is_ok_and(|link| link == path)
+                && is_wanted(*pid, &it.file_name())
+        })
     };
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let mut pids = processes.filter_map(|it| it.file_name().to_str()?.parse::<u32>().ok());
-    let pid = pids.find(|pid| *pid != std::process::id() && has_it(pid))?;
+    pids.find(has_it)
+}
+
+/// Another process that has a file open, as `process N (NAME)`.
+pub(super) fn user(path: &Path) -> Option<String> {
+    let pid = find_user(path, |pid, _| pid != std::process::id())?;
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     Some(format!("process {pid} ({})", name.trim_end()))
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fs::{self, File, TryLockError};
+use std::fs;
 use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -28,6 +28,7 @@ use crate::host::corosync::state::{self, State};
 use crate::host::corosync::{qdevice, running};
 use crate::host::health::free_space;
 use crate::host::keys::cert::days_left;
+use crate::host::lock::NodeLock;
 use crate::host::marks::Mark;
 use crate::host::network::{interface_mtu, ip, packets, resolve};
 use crate::host::pve::{self, State as Mounted};
@@ -455,8 +456,7 @@ fn journal(paths: &Paths) -> Option<Journal> {
     fs::read_dir(&directory).ok()?;
     let broken = journal::interrupted(&directory);
     let broken = broken.transpose()?.ok();
-    let lock = File::open(paths.at("var/lock/pvecm.lock")).ok();
-    let goes_on = lock.is_some_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)));
+    let goes_on = NodeLock::is_held(&paths.at("var/lock/pvecm.lock"));
     Some(Journal {
         is_stale: broken.as_ref().is_none_or(|broken| broken.is_stale),
         when: broken

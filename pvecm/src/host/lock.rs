@@ -4,7 +4,7 @@
 //! process is killed; the cluster lock then expires 120 seconds after it was last renewed. A guard
 //! that has lost its lock neither renews nor removes the lock of another process.
 
-use std::fs::{self, File, FileTimes, OpenOptions, TryLockError};
+use std::fs::{self, File, FileTimes};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use corosync_os::text::ShellCommand;
 
 use super::files;
+use super::lock_file::LockFile;
 use super::wait::until;
 use crate::error::{CommandError, CommandResult};
 use crate::host::terminal::output::waiting;
@@ -33,34 +34,29 @@ pub struct NodeLock {
 }
 
 impl NodeLock {
-    /// Takes the lock of this node, `/var/lock/pvecm.lock`.
+    /// Takes a lock of this node, such as `/var/lock/pvecm.lock`. Only a privileged process can keep it waiting.
     ///
     /// # Errors
     /// If another command holds it for more than ten seconds.
     pub fn take(path: &Path) -> CommandResult<Self> {
-        let open = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(path);
-        let file = open.map_err(|error| files::failed("open the lock", path, &error))?;
-        let mut told = false;
-        let taken = until(TIMEOUT, || match file.try_lock() {
-            Ok(()) => Some(Ok(())),
-            Err(TryLockError::WouldBlock) => {
-                if !told {
-                    crate::host::terminal::output::notice("trying to acquire lock...");
-                    told = true;
-                }
-                None
+        let (mut told, file) = (false, LockFile::new(path));
+        let taken = until(TIMEOUT, || {
+            let taken = file.try_lock().transpose();
+            if taken.is_none() && !std::mem::replace(&mut told, true) {
+                crate::host::terminal::output::notice("trying to acquire lock...");
             }
-            Err(TryLockError::Error(error)) => Some(Err(error)),
+            taken
         });
         match taken {
-            Some(Ok(())) => Ok(Self { file }),
-            Some(Err(error)) => Err(files::failed("lock", path, &error)),
+            Some(Ok(file)) => Ok(Self { file }),
+            Some(Err(error)) => Err(files::failed("open the lock", path, &error)),
             None => Err(taken_by(path)),
         }
+    }
+
+    /// Whether a command holds this lock.
+    pub(crate) fn is_held(path: &Path) -> bool {
+        LockFile::new(path).is_held()
     }
 
     /// Writes the command and PID into the lock file, for others that wait. If that fails, the lock
@@ -78,7 +74,7 @@ impl NodeLock {
 
 /// The error that names the holder of the node's lock.
 fn taken_by(path: &Path) -> CommandError {
-    let owner = fs::read_to_string(path).unwrap_or_default();
+    let owner = LockFile::new(path).signature();
     let owner = match owner.trim() {
         "" => "another pvecm",
         owner => owner,

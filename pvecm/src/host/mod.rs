@@ -16,7 +16,7 @@
 //! | [`network`] | interfaces, names, ports, and whether others are reachable |
 //! | [`command`], [`services`], [`task`] | programs, services and background tasks |
 //! | `paths`, [`files`], [`changes`] | paths; atomic writes; writes only if something must change |
-//! | [`lock`] | one change at a time |
+//! | [`lock`], `lock_file` | one change at a time; lock files that other users cannot hold |
 //! | [`terminal`], [`name`] | messages to the user, and answers; this program's name in them |
 //! | `advice` | the commands in advice, as data |
 //! | [`stop`], [`wait`], `parallel` | signals; polling for conditions; many blocking calls at once |
@@ -31,6 +31,7 @@ pub mod files;
 pub(crate) mod health;
 pub mod keys;
 pub mod lock;
+mod lock_file;
 pub(crate) mod marks;
 pub mod name;
 pub mod network;

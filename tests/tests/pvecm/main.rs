@@ -16,6 +16,7 @@ mod health;
 mod join;
 mod joining;
 mod link;
+mod locks;
 mod logs;
 mod nodes;
 mod outages;

@@ -216,9 +216,21 @@ impl Way {
 /// A script that waits for an earlier one: that may still run when the command was killed, and must not
 /// continue after its rollback.
 fn one_at_a_time(script: &str) -> String {
-    let locked = ShellCommand::new("flock --close --timeout 60 /etc/corosync bash -c").arg(script);
-    locked.as_str().to_owned()
+    ShellCommand::new("bash -c")
+        .arg(IN_TURN)
+        .arg("-")
+        .arg(script)
+        .as_str()
+        .to_owned()
 }
+
+/// Runs the script `$1` under a lock that only root can open. Releases up to 0.1.3 lock `/etc/corosync`, which every
+/// user can do: that lock is taken too, but waited for only while root runs their command.
+const IN_TURN: &str = "lock=/run/pvecm-qdevice.lock; (umask 077; : >>$lock) && exec 8<$lock 9</etc/corosync && \
+    flock --timeout 60 8 || exit; \
+    until flock --nonblock 9 || ! pgrep -U 0 -f '^flock --close --timeout 60 /etc/corosync ' >/dev/null; do \
+    [ $SECONDS -lt 60 ] || exit; sleep 0.1; done; \
+    bash -c \"$1\" 8<&- 9<&-; exit";
 
 /// `qdevice on`, which is not for users: it makes a call a command line, as pipes and the journal need.
 #[derive(Args, Debug)]

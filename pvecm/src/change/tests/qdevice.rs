@@ -19,7 +19,8 @@ use crate::test_support::{AssertText as _, command};
 const PROGRAMS: [(&str, &str); 7] = [
     (
         "on-node",
-        "root=$1; export root; PATH=${0%/*}:$PATH; exec bash -c \"${2//\\/etc\\/corosync/$root/etc/corosync}\"",
+        "root=$1; export root; PATH=${0%/*}:$PATH; script=${2//\\/run\\/pvecm-/${0%/*}/../var/lock/${root##*/}-}; \
+         exec bash -c \"${script//\\/etc\\/corosync/$root/etc/corosync}\"",
     ),
     ("corosync-qdevice", ""),
     (

@@ -1,0 +1,72 @@
+//! An unprivileged user can hold no lock of the three programs, and root's other programs still can.
+
+use tests::expect::{assert_contains, await_ok, await_path};
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::corosync::Messaging::Lite;
+use tests::or_skip;
+
+use crate::support::{create, fresh};
+
+const AS_NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
+
+#[test]
+fn only_root_holds_locks() {
+    let nodes = or_skip!(fresh(&[Lite]));
+    let host = nodes.host(1);
+    let hold = |user: &str, name: &str, path: &str| {
+        let held = format!("/run/lock/held-{name}");
+        let script = format!("exec {user} flock {path} sh -c ': >{held}; exec sleep 600'");
+        let program = host
+            .start(name, "/bin/sh".as_ref(), &["-c", &script])
+            .unwrap();
+        await_path(SYNC_DEADLINE, &host.path(&held));
+        program
+    };
+    // As on Proxmox VE, or after an earlier release. The other files are the user's own.
+    host.run(
+        "systemctl stop pve-cluster && chmod 1777 /run/lock && chmod 755 /var/lib/pve-cluster && umask 022 && \
+         mkdir -p /etc/corosync && rm -f /var/lock/pve* && touch /var/lock/pvecm.lock /var/lock/pvefw.lck",
+    );
+    let paths = [
+        "/var/lock/pvecm.lock",
+        "/var/lock/pvecm-updatecerts.lock",
+        "/var/lock/pvefw.lck",
+        "/var/lib/pve-cluster",
+        "/etc/corosync",
+    ];
+    let holders = paths.iter().enumerate();
+    let _holders =
+        Vec::from_iter(holders.map(|(at, path)| hold(AS_NOBODY, &format!("nobody{at}"), path)));
+    host.run("systemctl start pve-cluster");
+    nodes.await_writable(1, true).unwrap();
+    create(&nodes, 1, "lab", 1);
+    nodes.pvecm(1, "ssh-keys");
+    crate::joining::serve(&nodes, 1);
+    nodes.pvecm(1, &format!("qdevice on {} look", host.address(0)));
+
+    for path in paths[..3].iter().chain(&[
+        "/run/pvecm-qdevice.lock",
+        "/run/pvecm-locks.lock",
+        "/run/corosync.pid",
+        "/var/lib/corosync/corosync-lite.lock",
+        "/var/lib/pve-cluster/.pmxcfs.lockfile",
+        "/var/lib/pve-cluster/config.db",
+        "/var/lib/pve-cluster/history",
+        "/etc/pve/priv/lock",
+    ]) {
+        host.run(&format!(
+            "test -e {path} && ! {AS_NOBODY} test -r {path} -o -w {path}"
+        ));
+    }
+
+    // Proxmox VE and earlier releases create the file for all to read.
+    host.run("chmod 644 /var/lock/pvecm.lock");
+    let root = hold("", "root", "/var/lock/pvecm.lock");
+    let before = host.run("stat -c %i /var/lock/pvecm.lock");
+    host.run("pvecm undo >/run/said 2>&1 &");
+    await_ok(SYNC_DEADLINE, "a wait", || {
+        host.sh_ok("grep 'trying to acquire lock' /run/said")
+    });
+    assert_contains(&host.run("stat -c %i /var/lock/pvecm.lock"), &before);
+    drop(root);
+}
