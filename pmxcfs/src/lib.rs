@@ -42,6 +42,8 @@ pub mod rrd;
 #[cfg_attr(doc, doc(hidden))]
 pub mod service;
 pub mod source;
+#[cfg_attr(doc, doc(hidden))]
+pub mod ssh_keys;
 pub mod store;
 mod sweeper;
 #[cfg(test)]

@@ -1,25 +1,29 @@
-//! Names the SSH keys that a restore lets in: those in one file of the tree log in as root on all nodes.
+//! Names the SSH keys that a restore lets in or locks out: those in one file of the tree log in as root on all nodes.
 
-use std::{collections::BTreeMap, fs};
-
-use base64::{
-    Engine as _,
-    engine::general_purpose::{STANDARD, STANDARD_NO_PAD},
-};
-use sha2::{Digest as _, Sha256};
+use std::fs;
 
 use super::Database;
-use crate::memdb::{Tree, printable};
+use crate::{
+    memdb::Tree,
+    ssh_keys::{gained, lost},
+};
 
 pub(super) const PATH: &[u8] = b"priv/authorized_keys";
 
-/// A warning, if the file at `path` gains keys with its `new` content.
+/// A warning, if the `new` content of the file at `path` changes who can log in.
 pub(super) fn warning(path: &[u8], old: &[u8], new: &[u8]) -> Option<String> {
-    let mut gained = (path == PATH).then(|| keys(new))?;
-    let old = keys(old);
-    gained.retain(|key, _| !old.contains_key(key));
-    let names = Vec::from_iter(gained.into_values()).join(", ");
-    (!names.is_empty()).then(|| format!("warning: this lets SSH keys log in as root: {names}"))
+    if path != PATH {
+        return None;
+    }
+    let lines = [
+        gained(old, new).map(|keys| format!("warning: this lets SSH keys log in as root: {keys}")),
+        lost(old, new)
+            .map(|keys| format!("warning: this takes root's access away from SSH keys: {keys}")),
+    ];
+    lines
+        .into_iter()
+        .flatten()
+        .reduce(|first, second| format!("{first}\n{second}"))
 }
 
 /// Prints the warning for a whole tree.
@@ -40,47 +44,26 @@ pub(super) fn stored(database: &Database) -> Vec<u8> {
     }
 }
 
-/// The fingerprint and comment of each key.
-fn keys(text: &[u8]) -> BTreeMap<Vec<u8>, String> {
-    let key = |line: &[u8]| {
-        let mut words = line
-            .split(u8::is_ascii_whitespace)
-            .filter(|it| !it.is_empty());
-        // A key begins with the length of the name of its type.
-        let key = words.find_map(|it| {
-            STANDARD
-                .decode(it)
-                .ok()
-                .filter(|it| it.starts_with(&[0; 3]))
-        })?;
-        let name = format!("SHA256:{}", STANDARD_NO_PAD.encode(Sha256::digest(&key)));
-        Some(
-            match printable(&words.collect::<Vec<_>>().join(&b' ')).as_str() {
-                "" => (key, name),
-                comment => (key, format!("{name} ({comment})")),
-            },
-        )
-    };
-    let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    lines
-        .filter(|line| !line.starts_with(b"#"))
-        .filter_map(key)
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn only_new_keys_are_named() {
+    fn only_changed_keys_are_named() {
         let key =
             "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
         let new = format!("no-pty {key} ann at home\n");
         let warned = |old: &str| warning(PATH, old.as_bytes(), new.as_bytes());
         let name = "SHA256:ZkAslGjFiUHdGf/WUL8rQvkib4PTvQatUV0OUQSncCA (ann at home)";
         assert!(warned(&format!("# {key}\n")).unwrap().ends_with(name));
-        assert_eq!(warned(key), None);
+        assert_eq!(warned(&format!("no-pty {key}")), None);
+        let widened = format!("log in as root: {name} with fewer restrictions");
+        assert!(
+            warned(&format!("restrict {key}"))
+                .unwrap()
+                .ends_with(&widened)
+        );
+        assert!(warning(PATH, new.as_bytes(), b"").unwrap().ends_with(name));
         assert_eq!(warning(b"other", b"", new.as_bytes()), None);
     }
 }

@@ -15,6 +15,7 @@ mod hardened;
 mod health;
 mod join;
 mod joining;
+mod key_lines;
 mod link;
 mod locks;
 mod logs;

@@ -169,6 +169,12 @@ pub(in crate::tools) fn run(args: &MergeConflicts, out: &mut dyn Write) -> Resul
     }
     out.flush()?;
     if args.dry_run {
+        // Otherwise the keys are named when the file is written.
+        let warning =
+            |it: &Proposal<'_>| crate::tools::root_keys::warning(it.path, &it.cluster, &it.merged);
+        for warning in proposals.iter().filter_map(warning) {
+            writeln!(out, "{warning}")?;
+        }
         return Ok(());
     }
     mount.check_writable().context("cannot merge conflicts")?;

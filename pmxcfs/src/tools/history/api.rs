@@ -62,6 +62,18 @@ impl PathHistory {
         last.map(|it| it.0)
     }
 
+    /// Every content that the file had in the past of this tree, as far as it is kept.
+    #[must_use]
+    pub fn contents(&self) -> Vec<&[u8]> {
+        let versions = Versions::new(&self.past, &self.path).map(|it| it.numbered());
+        let own = versions
+            .into_iter()
+            .flatten()
+            .filter(|it| it.1.origin == Origin::Own);
+        own.filter_map(|it| Some(&it.1.entry.record.event.content()?[..]))
+            .collect()
+    }
+
     /// What has changed since a version of the file, as a unified diff; without one, what the last
     /// change did.
     ///

@@ -17,6 +17,7 @@ use crate::{
     tools::{
         diff,
         mount::{Mount, is_mounted},
+        root_keys,
     },
 };
 
@@ -207,6 +208,9 @@ impl<'a> Versions<'a> {
             );
         }
         if is_dry {
+            if let Some(warning) = root_keys::warning(&path, mount.read(&path)?.data(), data) {
+                writeln!(out, "{warning}")?;
+            }
             return Ok(writeln!(
                 out,
                 "write   {target}\nchanges: 1; none was made"
