@@ -16,7 +16,7 @@ use crate::cluster::value::{Links, NodeName};
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::program;
 use crate::host::corosync::ring;
-use crate::host::keys::updatecerts;
+use crate::host::keys::{ssh, updatecerts};
 use crate::host::lock::{ClusterLock, NodeLock};
 use crate::host::remote::info::Admitted;
 use crate::host::system::{Machine, ThisMachine, await_version, online_nodes, poll_for};
@@ -80,7 +80,7 @@ pub fn run(host: &Host, args: &Addnode) -> CommandResult {
         change::warn_interrupted(host);
         pve::need_quorum(&host.paths)?;
         let decision = decide(host, &machine, args)?;
-        for warning in &decision.warnings {
+        for warning in decision.warnings.iter().chain(&ssh::preview_merge(host)?) {
             notice(warning);
         }
         return print_plan(&Addition {
@@ -175,7 +175,8 @@ impl<'a> Change<'a> for Addition<'a> {
 
 impl Addition<'_> {
     fn merge_keys(&mut self) -> CommandResult {
-        if let Err(failure) = updatecerts::merge_keys(self.node.host) {
+        let host = self.node.host;
+        if let Err(failure) = ssh::complete_ledger(host).and(updatecerts::merge_keys(host)) {
             let text = format!("failed to merge SSH keys: {failure}");
             self.decision.warnings.push(text);
         }

@@ -3,6 +3,7 @@
 //! Invariant: only one change runs on a node at a time. It never starts on top of an interrupted
 //! one, unless the user has decided what to do with that.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use nix::unistd::geteuid;
@@ -10,7 +11,7 @@ use nix::unistd::geteuid;
 use super::unfinished::give_back_votes;
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::ssh::REVOKE;
-use crate::host::keys::ssh::keys::gained;
+use crate::host::keys::ssh::keys::{gained, lost};
 use crate::host::lock::NodeLock;
 use crate::host::terminal::output::notice;
 use crate::host::undo::journal::{self, InterruptedCommand};
@@ -71,16 +72,24 @@ pub fn begin_unless(dry_run: bool, host: &Host) -> CommandResult<Option<NodeLock
 /// If the rollback was incomplete.
 pub(crate) fn roll_back(host: &Host, control: Control<'_>) -> CommandResult {
     give_back_votes(host);
-    let read = |path: PathBuf| files::read(&path).ok().flatten().unwrap_or_default();
+    let read = |path: PathBuf| files::read(&path).ok().flatten();
     let own = || read(host.paths.ssh("authorized_keys"));
-    let before = own();
+    let before = own().unwrap_or_default();
     let recovered = rollback::recover_with(&journal::directory(&host.paths), control)?;
     // A restored database has keys that are about to be copied.
-    let after = [own(), read(host.paths.pve("priv/authorized_keys"))].join(&b'\n');
-    if let Some(keys) = gained(&before, &after) {
-        notice(&format!(
-            "warning: these SSH keys log in as root again: {keys}; {REVOKE}"
-        ));
+    let after = [own(), read(host.paths.pve("priv/authorized_keys"))];
+    let mut lines = BTreeSet::new();
+    for after in after.iter().flatten() {
+        let (back, gone) = (gained(&before, after), lost(&before, after));
+        lines.extend(
+            back.map(|keys| format!("these SSH keys log in as root again: {keys}; {REVOKE}")),
+        );
+        lines.extend(
+            gone.map(|keys| format!("these SSH keys lose access as root on this node: {keys}")),
+        );
+    }
+    for line in lines {
+        notice(&format!("warning: {line}"));
     }
     recovered.map_or(Ok(()), |recovered| report(host, &recovered))
 }

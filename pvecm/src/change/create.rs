@@ -18,10 +18,11 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::ring;
 use crate::host::database::FILES;
 use crate::host::files::{KEY, PUBLIC, failed};
+use crate::host::keys::ssh;
 use crate::host::network::{local_addresses, resolve};
 use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb, need_units};
 use crate::host::system::{ThisMachine, poll_for, wait_for_writable};
-use crate::host::terminal::output::waiting;
+use crate::host::terminal::output::{notice, waiting};
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, pve};
 
@@ -77,6 +78,7 @@ pub(crate) fn run_keeping(host: &Host, args: &Create, keeps_sshd_config: bool) -
         let text = check(host, args)?;
         need_units()?;
         change::warn_interrupted(host);
+        ssh::preview_merge(host)?.iter().for_each(|it| notice(it));
         let machine = &ThisMachine::unwatched().keeping_sshd_config(keeps_sshd_config);
         let node = Node { host, machine };
         return print_plan(&Creation { node, text });

@@ -108,6 +108,7 @@ pub(crate) fn separated(host: &Host, args: &Leave, purpose: Purpose) -> CommandR
     for line in [found, leave_plan.consequences(host.name.as_str())].concat() {
         notice(&line);
     }
+    ssh::preview_leave(host)?.iter().for_each(|it| notice(it));
     if args.dry_run {
         change::warn_interrupted(host);
         let machine = ThisMachine::unwatched();
@@ -352,7 +353,7 @@ impl<'a> Change<'a> for Separation<'a> {
                     let Node { host, machine } = it.node;
                     machine.services().in_local_mode(host, &mut || {
                         transaction.save(&ssh::memory_path(host))?;
-                        ssh::remember_cluster(host, it.leave_plan.conf.cluster_name().unwrap_or_default())?;
+                        ssh::leave_cluster(host)?;
                         it.leave_plan.forget_jobs(host)?;
                         forget_cluster(host, machine, transaction)
                     })

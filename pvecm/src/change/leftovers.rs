@@ -25,6 +25,8 @@ pub struct Leftovers {
     directory: Option<PathBuf>,
     /// Keys and host keys, one line each.
     keys: Vec<String>,
+    /// The warning that it has root's key in common with members.
+    exposure: Option<String>,
     /// Lines of other files that refer to it.
     mentions: Vec<String>,
 }
@@ -44,6 +46,7 @@ impl Leftovers {
             guests: guests.map(|(id, _)| *id).collect(),
             directory: directory.is_dir().then_some(directory),
             keys: ssh::leftovers(host, node)?,
+            exposure: ssh::exposed::warning(host, Some(name))?,
             mentions: mentions(host, |line| dependents::has_name(line, name))?
                 .into_iter()
                 .filter(|line| !line.starts_with(&format!("nodes/{name}/")))
@@ -68,6 +71,7 @@ impl Leftovers {
         }
         let keys = self.keys.iter();
         lines.extend(keys.map(|key| format!("remains: {key}")));
+        lines.extend(self.exposure.clone());
         let mentions = self.mentions.iter();
         lines.extend(mentions.map(|mention| format!("it is still named in {mention}")));
         lines

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
 use nix::unistd::{Gid, Group};
@@ -11,12 +12,14 @@ use nix::unistd::{Gid, Group};
 use super::facts::{Access, Facts};
 use super::{Check, Finding};
 use crate::host::keys::ssh::keys::{fingerprints, named};
-use crate::host::keys::ssh::{KeyFiles, REVOKE, returned_path};
+use crate::host::keys::ssh::{KeyFiles, REVOKE, exposed, returned_path, root_key_fault};
 use crate::host::{Host, files, wait};
 
 const CHECK: &str = "access";
 /// The group of Debian's web servers, and the default of the file system.
 const WEB: &str = "www-data";
+/// How long the mount may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Gathers the facts from a mount that responds. On Proxmox VE, its own services need the group.
 pub(super) fn gather(host: &Host) -> Option<Access> {
@@ -88,8 +91,23 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
+/// Checks root's own key, and those that log in against the admin's will.
+pub(super) fn root_keys(host: &Host, facts: &Facts) -> Vec<Finding> {
+    let check = || Check::new(CHECK, "/root/.ssh/id_rsa");
+    let fault = root_key_fault(host).map(|it| check().warn(it.what, it.remedy));
+    let exposure = facts.conf().and_then(|_| {
+        let host = host.clone();
+        wait::with_timeout(TIMEOUT, move || exposed::exposure(&host, None))?.ok()?
+    });
+    let exposure = exposure.map(|what| check().warn(what, exposed::RENEW));
+    [fault, exposure, returned_keys(host)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
 /// Names the keys that a replacement of root's file was perhaps meant to revoke.
-pub(super) fn returned_keys(host: &Host) -> Option<Finding> {
+fn returned_keys(host: &Host) -> Option<Finding> {
     let path = returned_path(&host.paths);
     let returned = files::read(&path).ok()??;
     let own = files::read(&host.paths.ssh("authorized_keys")).ok()??;

@@ -247,7 +247,7 @@ impl Report {
             excuse_key_of_proxmox_ve(&facts, &mut findings);
         }
         findings.extend(ha::check(host, &facts));
-        findings.extend(access::returned_keys(host));
+        findings.extend(access::root_keys(host, &facts));
         findings.extend(root_login::check(host, &facts));
         findings.extend(storage::check(host, &facts));
         findings.extend(strays::check(host));

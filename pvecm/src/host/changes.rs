@@ -18,7 +18,11 @@ use super::files::{self, failed};
 use super::wait::now;
 use super::{Host, pve};
 use crate::error::{CommandError, CommandResult};
-use crate::host::terminal::output::{notice, progress, show};
+#[cfg(not(test))]
+use crate::host::terminal::output::notice;
+use crate::host::terminal::output::{progress, show};
+#[cfg(test)]
+use crate::host::test_node::notice;
 
 /// What to do with changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,78 +1,8 @@
-//! Public keys, and the lines of files that contain them.
-//!
-//! Lines are bytes, as comments may use any encoding.
+//! Sets of public keys, and the lines of files that contain them.
 
 use std::collections::BTreeSet;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-
-/// A public key in SSH's encoding, which includes its type.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key(Vec<u8>);
-
-impl Key {
-    /// Parses `TYPE BASE64`.
-    pub fn parse(kind: &[u8], text: &[u8]) -> Option<Self> {
-        let blob = STANDARD.decode(text).ok()?;
-        let (length, rest) = blob.split_first_chunk::<4>()?;
-        let length = usize::try_from(u32::from_be_bytes(*length)).ok()?;
-        (!kind.is_empty() && rest.get(..length)? == kind).then_some(Self(blob))
-    }
-
-    /// Formats the key as `TYPE BASE64`.
-    pub fn text(&self) -> String {
-        let kind = self.0.split_first_chunk::<4>().and_then(|(length, rest)| {
-            let length = usize::try_from(u32::from_be_bytes(*length)).ok()?;
-            rest.get(..length)
-        });
-        let kind = String::from_utf8_lossy(kind.unwrap_or_default());
-        format!("{kind} {}", STANDARD.encode(&self.0))
-    }
-
-    /// The fingerprint, as shown by `ssh-keygen -l`.
-    pub fn fingerprint(&self) -> String {
-        let hash = openssl::sha::sha256(&self.0);
-        format!("SHA256:{}", STANDARD.encode(hash).trim_end_matches('='))
-    }
-}
-
-/// A line of `authorized_keys` or of a public key file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry<'a> {
-    /// Options that restrict the key; may be empty.
-    pub options: &'a [u8],
-    /// The key.
-    pub key: Key,
-    /// The rest of the line.
-    pub comment: &'a [u8],
-}
-
-impl<'a> Entry<'a> {
-    /// Parses a line; returns nothing if it contains no key.
-    pub fn parse(line: &'a [u8]) -> Option<Self> {
-        let line = line.trim_ascii();
-        if line.starts_with(b"#") {
-            return None;
-        }
-        let plain = key_and_comment(line).map(|(key, comment)| (&line[..0], key, comment));
-        let (options, key, comment) = plain.or_else(|| {
-            let (options, rest) = split_options(line)?;
-            let (key, comment) = key_and_comment(rest)?;
-            Some((options, key, comment))
-        })?;
-        Some(Self {
-            options,
-            key,
-            comment,
-        })
-    }
-}
-
-/// The entries of all lines that contain a key.
-pub fn entries(text: &[u8]) -> impl Iterator<Item = Entry<'_>> {
-    lines(text).filter_map(Entry::parse)
-}
+pub(crate) use pmxcfs::ssh_keys::{Entry, Key, entries, exceeding, gained, lost, split_word};
 
 /// Fingerprints of keys.
 pub(crate) type Keys = BTreeSet<String>;
@@ -85,20 +15,9 @@ pub(crate) fn fingerprints(text: &[u8]) -> Keys {
 /// Those of `keys` that a text has, with their comments, for a message.
 pub(crate) fn named(text: &[u8], keys: &Keys) -> Option<String> {
     let mut left = keys.clone();
-    let name = |entry: Entry<'_>| {
-        let key = left.take(&entry.key.fingerprint())?;
-        Some(match String::from_utf8_lossy(entry.comment).trim() {
-            "" => key,
-            comment => format!("{key} ({comment})"),
-        })
-    };
+    let name = |entry: Entry<'_>| left.remove(&entry.key.fingerprint()).then(|| entry.name());
     let names: Vec<String> = entries(text).filter_map(name).collect();
     (!names.is_empty()).then(|| names.join(", "))
-}
-
-/// The keys that only `after` has, for a message.
-pub(crate) fn gained(before: &[u8], after: &[u8]) -> Option<String> {
-    named(after, &(&fingerprints(after) - &fingerprints(before)))
 }
 
 /// The lines of a text, without their line breaks.
@@ -109,42 +28,13 @@ pub fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
         .flat_map(|text| text.split(|byte| *byte == b'\n'))
 }
 
-/// Splits a line after the first word and the following blanks.
-pub fn split_word(line: &[u8]) -> (&[u8], &[u8]) {
-    let end = line.iter().position(u8::is_ascii_whitespace);
-    let (word, rest) = line.split_at(end.unwrap_or(line.len()));
-    (word, rest.trim_ascii_start())
-}
-
-fn key_and_comment(line: &[u8]) -> Option<(Key, &[u8])> {
-    let (kind, rest) = split_word(line);
-    let (text, comment) = split_word(rest);
-    Some((Key::parse(kind, text)?, comment))
-}
-
-/// Splits off the options, which end at the first blank outside quotes.
-fn split_options(line: &[u8]) -> Option<(&[u8], &[u8])> {
-    let mut quoted = false;
-    let mut bytes = line.iter().enumerate();
-    while let Some((position, byte)) = bytes.next() {
-        match byte {
-            b'\\' if line.get(position + 1) == Some(&b'"') => drop(bytes.next()),
-            b'"' => quoted = !quoted,
-            b' ' | b'\t' if !quoted => {
-                let (options, rest) = line.split_at(position);
-                return Some((options, rest.trim_ascii_start()));
-            }
-            _ => {}
-        }
-    }
-    None
-}
-
 #[cfg(test)]
 pub mod tests {
     use std::fs;
     use std::path::{Path, PathBuf};
 
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
     use proptest::prelude::*;
 
     use super::*;

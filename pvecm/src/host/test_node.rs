@@ -1,5 +1,6 @@
 //! A test node in a temporary directory.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::ops::{Deref, DerefMut};
@@ -12,6 +13,20 @@ use super::{Host, Paths};
 
 /// Content of a directory tree by path: mode (with the file type) and content.
 pub(crate) type Tree = BTreeMap<String, (u32, Vec<u8>)>;
+
+thread_local! {
+    static NOTICES: RefCell<String> = const { RefCell::new(String::new()) };
+}
+
+/// Keeps what a change tells the user.
+pub(crate) fn notice(line: &str) {
+    NOTICES.with_borrow_mut(|all| all.extend([line, "\n"]));
+}
+
+/// What changes have told the user on this thread since the last call.
+pub(crate) fn take_notices() -> String {
+    NOTICES.take()
+}
 
 /// A node whose files are removed when it is dropped.
 pub(crate) struct TestNode {

@@ -76,6 +76,8 @@ pub enum Call {
     RemoveNode,
     /// GET /pvecm/addresses
     Addresses,
+    /// GET /pvecm/ssh-keys
+    SshKeys,
     /// GET /pvecm/files
     ShowFile,
     /// PUT /pvecm/files
@@ -178,6 +180,7 @@ pub fn find(method: &Method, path: &str) -> Option<Route> {
             | Call::JoinInfo
             | Call::Status
             | Call::Nextid
+            | Call::SshKeys
             | Call::Qdevice
             | Call::Addnode
             | Call::Delnode
@@ -199,6 +202,7 @@ fn own(method: &Method, segments: &[&str]) -> Option<Call> {
         ("POST", ["add"]) => Call::JoinWithToken,
         ("POST", ["delnode"]) => Call::RemoveNode,
         ("GET", ["addresses"]) => Call::Addresses,
+        ("GET", ["ssh-keys"]) => Call::SshKeys,
         ("GET", ["files"]) => Call::ShowFile,
         ("PUT", ["files"]) => Call::ChangeFile,
         ("POST", ["files"]) => Call::CreateFile,

@@ -13,7 +13,7 @@ use tests::rng::Rng;
 
 use crate::joining::{serve, with_token};
 use crate::remedies::{findings, remedy};
-use crate::support::{all_vote, await_text, cluster, fails_with, fresh, step};
+use crate::support::{all_vote, await_text, cluster, create, fails_with, fresh, step};
 
 const UNIT: &str = include_str!("../../../systemd/pvecm-ssh-keys.service");
 const OWN: &str = "/root/.ssh/authorized_keys";
@@ -318,4 +318,114 @@ fn rollback_names_readmitted_keys() {
     kill_and_revoke();
     nodes.pvecm(1, "ssh-keys");
     kill_and_revoke();
+}
+
+/// Runs a command of `pvecm`, and returns all that it prints.
+fn said(nodes: &PveLab, id: usize, args: &str) -> String {
+    nodes.host(id).run(&format!("pvecm {args} 2>&1"))
+}
+
+#[track_caller]
+fn assert_names(said: &str, words: &str, key: &str) {
+    let is_named = |line: &str| line.contains(words) && line.contains(key);
+    assert!(
+        said.lines().any(is_named),
+        "no {key} with {words:?}: {said}"
+    );
+}
+
+/// No host has the service for keys, so root's file is a link everywhere.
+#[test]
+fn hosts_with_link_rebuilt_cluster_and_clones() {
+    let nodes = or_skip!(fresh(&[Lite; 3]));
+    let copy = |from: usize, to: usize, path: &str| {
+        fs::copy(nodes.host(from).path(path), nodes.host(to).path(path)).unwrap();
+    };
+    let join = |member: usize, words: &str, key: &str| {
+        let token = with_token(&nodes, member, 2);
+        for option in ["--dry-run", ""] {
+            assert_names(
+                &said(&nodes, 2, &format!("add {token} {option}")),
+                words,
+                key,
+            );
+        }
+        all_vote(&nodes, member);
+        nodes.host(2).run(&format!("test -L {OWN} && cat {OWN}"))
+    };
+    copy(2, 3, "/root/.ssh/id_rsa");
+    copy(2, 3, "/root/.ssh/id_rsa.pub");
+
+    // Nothing runs that could see the key come and go.
+    create(&nodes, 1, "lab", 1);
+    nodes.host(1).run(&format!("{GRANT} && {REVOKE}"));
+    copy(1, 2, "/root/ann.pub");
+    nodes.host(2).run(&format!("cat /root/ann.pub >>{OWN}"));
+    serve(&nodes, 1);
+    assert!(!join(1, "are dropped", "(ann)").contains(" ann\n"));
+
+    let bob = nodes.host(1).run(&format!(
+        "{} && ssh-keygen -l -f /root/bob.pub | cut -d ' ' -f 2",
+        GRANT.replace("ann", "bob")
+    ));
+    await_text(&nodes, &[2], &format!("{SHARED}.ledger"), bob.trim());
+    assert_names(
+        &said(&nodes, 2, "leave --dry-run"),
+        "lose access as root on this node",
+        "(root@n1)",
+    );
+    nodes.pvecm(2, "leave --yes");
+
+    // It stands for n1 after a new installation.
+    create(&nodes, 3, "lab", 1);
+    serve(&nodes, 3);
+    assert_contains(&join(3, "this node brings", "(bob)"), " bob\n");
+
+    for (id, args) in [
+        (2, "leave --dry-run"),
+        (3, "delnode n2 --purge --dry-run"),
+        (2, "leave --yes"),
+    ] {
+        assert_names(
+            &said(&nodes, id, args),
+            "a removed node (n2)",
+            "pvecm rotate-keys",
+        );
+    }
+    assert_contains(
+        &remedy(&nodes, 3, "a removed node (n2)"),
+        "pvecm rotate-keys",
+    );
+}
+
+#[test]
+fn lifted_restriction_and_empty_key_are_named() {
+    let nodes = or_skip!(fresh(&[Lite]));
+    let host = nodes.host(1);
+    host.run(&format!("{GRANT} && pvecm updatecerts"));
+    let history = host.run(&format!("pmxcfs history {SHARED}"));
+    let version = history
+        .lines()
+        .last()
+        .unwrap()
+        .split_whitespace()
+        .next()
+        .unwrap();
+    host.run(&format!(
+        "sed -i '/ ann$/s/^/restrict,command=\"true\" /' {SHARED}"
+    ));
+    for option in ["--dry-run", ""] {
+        let said = host.run(&format!(
+            "pmxcfs history restore {SHARED} {version} {option} 2>&1"
+        ));
+        assert_names(&said, "log in as root", "(ann) with fewer restrictions");
+    }
+
+    let old = host
+        .run("ssh-keygen -l -f /root/.ssh/id_rsa.pub | cut -d ' ' -f 2 && : >/root/.ssh/id_rsa");
+    assert_contains(&remedy(&nodes, 1, "id_rsa is empty"), "pvecm updatecerts");
+    assert_names(&said(&nodes, 1, "updatecerts"), "lose access", old.trim());
+    host.run(&format!(
+        "grep -F \"$(ssh-keygen -y -f /root/.ssh/id_rsa | cut -d ' ' -f 2)\" {OWN}"
+    ));
 }

@@ -39,6 +39,7 @@ use std::time::Duration;
 
 use crate::change::step;
 use crate::error::{CommandError, CommandResult};
+use crate::host::keys::ssh;
 use crate::host::lock::NodeLock;
 use crate::host::network::{resolve, resolve_all};
 use crate::host::remote::client;
@@ -193,8 +194,7 @@ pub fn join(
 ) -> CommandResult {
     let facts = check_cluster(host, plan, peer, machine)?;
     if dry_run {
-        print_plan(host, plan, &facts, peer, machine);
-        return Ok(());
+        return print_plan(host, plan, &facts, peer, machine);
     }
     steps::run(host, plan, &facts, peer, machine)
 }
@@ -215,16 +215,22 @@ pub(crate) fn leave_and_join(
 ) -> CommandResult {
     let facts = check_cluster(host, plan, peer, machine)?;
     let Some((_lock, mut plan)) = leave()? else {
-        print_plan(host, plan, &facts, peer, machine);
-        return Ok(());
+        return print_plan(host, plan, &facts, peer, machine);
     };
     // Leaving took time and removed keys, and some checks are only possible now.
     peer.reopen()?;
     join(host, &mut plan, peer, machine, false)
 }
 
-/// Prints the planned steps.
-fn print_plan(host: &Host, plan: &Plan, facts: &Facts, peer: &mut dyn Peer, machine: &dyn Machine) {
+/// Prints the planned steps, and what they do to root's keys.
+fn print_plan(
+    host: &Host,
+    plan: &Plan,
+    facts: &Facts,
+    peer: &mut dyn Peer,
+    machine: &dyn Machine,
+) -> CommandResult {
+    let keys = ssh::preview_join(host, peer.key_files())?;
     let join = steps::Join::new(host, plan, facts, peer, machine);
     let steps = step::plan(&join).into_iter();
     for step in steps.chain([format!(
@@ -233,6 +239,8 @@ fn print_plan(host: &Host, plan: &Plan, facts: &Facts, peer: &mut dyn Peer, mach
     )]) {
         machine.report(&format!("would {step}"));
     }
+    keys.iter().for_each(|line| machine.report(line));
+    Ok(())
 }
 
 /// Checks the cluster, and completes the plan with the entry that this node replaces.

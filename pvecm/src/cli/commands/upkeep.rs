@@ -1,5 +1,5 @@
-//! What `serve` does besides answering: it renews keys and certificates while there is quorum, and looks
-//! for a missed `corosync.conf` while there is none.
+//! What `serve` does besides answering: it renews keys and certificates and keeps the ledger of root's keys while
+//! there is quorum, and looks for a missed `corosync.conf` while there is none.
 
 use std::time::{Duration, Instant};
 
@@ -10,6 +10,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::{ring, state};
 use crate::host::keys::cert::authkey;
 use crate::host::keys::cert::rollover::{self, Phase};
+use crate::host::keys::ssh;
 use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::pve::{self, State};
 use crate::host::replication::Replication;
@@ -85,7 +86,7 @@ impl Upkeep {
             State::Writable => {
                 (self.ask_at, self.pause) = (now() + 2 * TURN, TURN);
                 self.is_stopped_on_purpose = false;
-                self.renew()
+                ssh::keep_ledger(&self.host).and(self.renew())
             }
             State::ReadOnly if now() >= self.ask_at => self.catch_up(),
             State::ReadOnly | State::Unmounted => return None,

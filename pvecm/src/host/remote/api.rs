@@ -319,6 +319,11 @@ impl Peer for Session<'_> {
         Ok(taken)
     }
 
+    fn key_files(&mut self) -> Option<BTreeMap<String, String>> {
+        let reply = self.call(Method::GET, "/pvecm/ssh-keys", &[]).ok()?;
+        serde_json::from_value(data(&reply)?.clone()).ok()
+    }
+
     fn admit(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {
         let path = format!("/cluster/config/nodes/{}", request.name);
         let ask = |probation: bool| {

@@ -174,6 +174,19 @@ impl Peer for SshPeer<'_> {
         Ok(found)
     }
 
+    fn key_files(&mut self) -> Option<BTreeMap<String, String>> {
+        let read = |path: &str| {
+            let text = self.file(&format!("/etc/pve/{path}")).ok()?;
+            Some((path.to_owned(), String::from_utf8_lossy(&text).into_owned()))
+        };
+        let files = BTreeMap::from_iter(
+            crate::host::keys::ssh::JOIN_FILES
+                .into_iter()
+                .filter_map(read),
+        );
+        (!files.is_empty()).then_some(files)
+    }
+
     fn admit(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {
         let node = request.name.as_str();
         let ask = |probation: bool| {

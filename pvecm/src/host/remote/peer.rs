@@ -33,6 +33,11 @@ pub trait Peer {
     /// If the member does not say.
     fn taken(&mut self, ids: &[u32]) -> CommandResult<BTreeMap<u32, VmidOwner>>;
 
+    /// The cluster's files that decide what a join does to root's SSH keys, by path; nothing if the member does not say.
+    fn key_files(&mut self) -> Option<BTreeMap<String, String>> {
+        None
+    }
+
     /// Requests the addition of this node.
     ///
     /// # Errors

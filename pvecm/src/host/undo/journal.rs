@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::CommandResult;
 use crate::host::files::{self, Owner, SECRET, failed};
-use crate::host::public_keys::gained;
+use crate::host::public_keys::{gained, lost};
 use crate::host::services::Verb;
 use crate::host::{Paths, unix_time};
 
@@ -121,8 +121,12 @@ impl Journal {
         files::replace(&directory.join(JOURNAL), &text, SECRET)
     }
 
-    /// The keys that have left root's file since it was saved. Only the user may let them in again.
-    fn readmitted_keys(&self, directory: &Path) -> Option<String> {
+    /// The keys that `compare` finds between root's file and its saved version.
+    fn changed_keys(
+        &self,
+        directory: &Path,
+        compare: fn(&[u8], &[u8]) -> Option<String>,
+    ) -> Option<String> {
         let saved = self.undo.iter().filter_map(|undo| match undo {
             Undo::File { path, copy, .. } if path.ends_with(".ssh/authorized_keys") => {
                 Some((path, files::read(&directory.join(copy)).ok()??))
@@ -134,8 +138,9 @@ impl Journal {
             _ => None,
         });
         // It may be a link into a mount that is gone.
-        let mut gone = saved.filter_map(|(path, text)| gained(&files::read(path).ok()??, &text));
-        gone.next()
+        let mut changed =
+            saved.filter_map(|(path, text)| compare(&files::read(path).ok()??, &text));
+        changed.next()
     }
 
     /// The services that were stopped when files were changed: these files can only be restored
@@ -201,7 +206,11 @@ pub fn interrupted(directory: &Path) -> CommandResult<Option<InterruptedCommand>
         when += ", before this system started";
     }
     let mut steps: Vec<String> = journal.undo.iter().rev().map(Undo::words).collect();
-    let keys = journal.readmitted_keys(directory);
+    let dropped = journal.changed_keys(directory, lost);
+    steps
+        .extend(dropped.map(|keys| format!("take root's access away from these SSH keys: {keys}")));
+    // Only the user may let revoked keys in again.
+    let keys = journal.changed_keys(directory, gained);
     steps.extend(
         keys.iter()
             .map(|keys| format!("let these SSH keys log in as root again: {keys}")),

@@ -89,6 +89,7 @@ pub fn run(
         Call::JoinWithToken => own::add(server, caller, params)?,
         Call::RemoveNode => own::delnode(server, caller, params)?,
         Call::Addresses => own::addresses(params)?,
+        Call::SshKeys => own::ssh_keys(host, params)?,
         Call::ShowFile => files::show(host, params)?,
         Call::ChangeFile => files::change(host, caller, params)?,
         Call::CreateFile => files::create(host, caller, params)?,

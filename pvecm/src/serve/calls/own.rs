@@ -11,6 +11,8 @@ use super::super::params::Params;
 use super::config::{add_links, sshd_option, start};
 use crate::cluster::value::NodeName;
 use crate::doctor::interfaces;
+use crate::host::Host;
+use crate::host::keys::ssh;
 use crate::host::keys::token::JoinToken;
 
 /// What a command prints as JSON.
@@ -72,4 +74,10 @@ pub fn addresses(params: Params) -> Result<Value, ApiError> {
         })
     });
     Ok(shown.collect())
+}
+
+/// What a node needs to tell which of root's SSH keys it would bring and lose with a join.
+pub fn ssh_keys(host: &Host, params: Params) -> Result<Value, ApiError> {
+    params.finish()?;
+    Ok(json!(ssh::join_files(host)?))
 }

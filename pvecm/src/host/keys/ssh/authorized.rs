@@ -1,168 +1,211 @@
 //! Merges the authorized keys of all nodes into one file, of which root's own file is a copy or a link.
-//!
-//! Invariant: a file from elsewhere, such as that of a joining node, adds no key that its node had from this
-//! cluster, and none that the cluster has revoked.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pmxcfs::tools::PathHistory;
 
 use super::copy::{KeyFiles, SHARED, Tree, Update};
-use super::edits::{extended, without};
+use super::edits::extended;
 use super::keys::{Entry, Keys, fingerprints, lines, named};
-use super::ledger::Memory;
-use super::nodes::{keys_of_nodes, with_keys_of_nodes};
-use super::{BACKUP, ROOT_KEYS};
-use crate::error::{CommandError, CommandResult};
-use crate::host::Host;
+use super::ledger::{self, Ledger, Memory};
+use super::list::{Decision, Offer, until_written};
+use super::nodes::{lines_of_members, recorded};
+use super::{BACKUP, ROOT_KEYS, exposed, purge, root};
+use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, PUBLIC, SECRET};
 use crate::host::lock::NodeLock;
+use crate::host::{Host, wait};
 
-/// How often a merge starts, if admins edit the cluster's file at the same time. They take no lock.
-const ATTEMPTS: usize = 3;
+/// The files of the tree that decide what a join does to root's keys.
+pub(crate) const JOIN_FILES: [&str; 3] = [SHARED, ledger::SHARED, ledger::IDENTITY];
+/// How long a join waits for the history.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Merges the keys, and updates the copy or creates the link.
 pub(super) fn merge(changes: &mut Changes<'_>) -> CommandResult {
-    for _ in 0..ATTEMPTS {
-        if try_merge(changes)? {
-            return Ok(());
-        }
-    }
-    Err(CommandError::failed(format!(
-        "'{}' is being modified by another process; run the command again",
-        changes.host().paths.pve(SHARED).display()
-    )))
+    until_written(changes, try_merge)
 }
 
-/// Returns false if the cluster's file was modified since it was read; nothing was changed then.
-fn try_merge(changes: &mut Changes<'_>) -> CommandResult<bool> {
-    let host = changes.host();
-    let path = host.paths.pve(SHARED);
-    let (local, backup) = (host.paths.ssh("authorized_keys"), host.paths.ssh(BACKUP));
-    let found = KeyFiles::read(host)?;
-    let is_following = found.is_copy() && !found.memory.is_joining;
-    let mut foreign = files::read(&backup)?.unwrap_or_default();
-    let present = match &found.shared {
-        Some(present) => present.clone(),
-        None if is_following => found.last_list(),
-        None => Vec::new(),
+/// What this node has for the cluster's file.
+fn offer(host: &Host, found: &KeyFiles) -> CommandResult<Offer> {
+    let mut offer = Offer {
+        edited: found.present(),
+        foreign: files::read(&host.paths.ssh(BACKUP))?.unwrap_or_default(),
+        ..Offer::default()
     };
-    let edited = match is_following && found.tree != Tree::Offline {
-        true => found.update(&present).own,
-        false => present.clone(),
-    };
-    if !is_following {
-        foreign = extended(found.own.as_deref().unwrap_or_default(), &foreign);
+    if !found.is_following() {
+        offer.foreign = extended(found.own.as_deref().unwrap_or_default(), &offer.foreign);
+    } else if found.tree != Tree::Offline {
+        offer.edited = found.update(&offer.edited).own;
     }
-    let own = own_key(changes)?;
-    let arrival = Arrival::new(&found, &edited, foreign);
-    let list = with_keys_of_nodes(
-        host,
-        &extended(&edited, &arrival.admitted()),
-        own.as_deref(),
-    )?;
+    let own = own_key(host)?;
+    offer.of_members = extended(own.as_deref().unwrap_or_default(), &lines_of_members(host)?);
+    if own.is_some() {
+        let earlier = fingerprints(&recorded(host, host.name.as_str())?);
+        offer.retired = &earlier - &fingerprints(&offer.of_members);
+    }
+    Ok(offer)
+}
 
-    if is_following {
-        found.announce(changes, &list)?;
+/// Returns nothing if the cluster's file was modified since it was read; it is as it was then.
+fn try_merge(changes: &mut Changes<'_>, found: KeyFiles) -> CommandResult<Option<()>> {
+    let host = changes.host();
+    let decision = Decision::new(&found, &offer(host, &found)?);
+    let list = decision.list();
+    if found.is_following() {
+        found.announce(changes, list)?;
     }
-    let swapped = changes.swap(&path, found.shared.as_deref(), &list, SECRET);
-    if swapped != Ok(true) {
+    let written = decision.write(changes, &found);
+    if written != Ok(true) {
         found.memory.write(changes)?;
-        return swapped;
+        return written.map(|_| None);
     }
-    if let Some(own) = own {
+    decision.notices().iter().for_each(|it| changes.notice(it));
+    if let Some(own) = own_key(host)? {
         // Written last: until the old key is removed from the shared file, it stays in this one.
-        let path = host.paths.node(host.name.as_str(), ROOT_KEYS);
-        changes.file(&path, &own, PUBLIC)?;
+        let is_new = recorded(host, host.name.as_str())? != own;
+        changes.file(
+            &host.paths.node(host.name.as_str(), ROOT_KEYS),
+            &own,
+            PUBLIC,
+        )?;
+        if is_new && let Some(warning) = exposed::warning(host, None)? {
+            changes.notice(&warning);
+        }
     }
-    arrival.report(changes, &found, &list)?;
-    if is_following && found.tree == Tree::Offline {
-        found.store(changes, &found.update(&list))?;
-    } else if is_following {
-        let mut update = found.update(&present);
-        (update.own, update.seen) = (list.clone(), list);
+    found.identify(changes)?;
+    if found.is_following() && found.tree == Tree::Offline {
+        found.store(changes, &found.update(list))?;
+    } else if found.is_following() {
+        let mut update = found.update(&found.present());
+        (update.own, update.seen) = (list.to_vec(), list.to_vec());
         found.store(changes, &update)?;
     } else if found.is_copy() {
-        found.joined().store(changes, &Update::to(&list))?;
+        found.joined().store(changes, &Update::to(list))?;
     } else {
-        changes.directory(&host.paths.ssh(""), super::root::DIRECTORY)?;
-        changes.link(&local, &path)?;
-        if found.tree != Tree::Offline {
-            let ledger = found.ledger.noting(&fingerprints(&list), Keys::new());
-            ledger.publish(changes)?;
-        }
+        changes.directory(&host.paths.ssh(""), root::DIRECTORY)?;
+        changes.link(&host.paths.ssh("authorized_keys"), &host.paths.pve(SHARED))?;
+        found.note(changes, &fingerprints(list))?;
     }
-    changes.absent(&backup)?;
-    remember(changes, |memory| memory.is_joining = false).map(|()| true)
+    changes.absent(&host.paths.ssh(BACKUP))?;
+    remember(changes, |memory| memory.is_joining = false).map(Some)
 }
 
-/// Keys from outside of the cluster.
-struct Arrival {
-    text: Vec<u8>,
-    /// Those that the cluster's file has already.
-    listed: Keys,
-    refused: Keys,
+/// What a merge would do to root's keys, one line each.
+///
+/// # Errors
+/// If a file cannot be read.
+pub(crate) fn preview_merge(host: &Host) -> CommandResult<Vec<String>> {
+    let found = KeyFiles::read(host)?;
+    Ok(Decision::new(&found, &offer(host, &found)?)
+        .notices()
+        .to_vec())
 }
 
-impl Arrival {
-    fn new(found: &KeyFiles, list: &[u8], text: Vec<u8>) -> Self {
-        let listed = fingerprints(list);
-        let name = found.cluster.as_ref().filter(|_| found.memory.is_joining);
-        let of_cluster = name.and_then(|name| found.memory.clusters.get(name));
-        let mut refused = fingerprints(&text);
-        // For a key that the cluster lists, its options hold: the node's line may lack a restriction.
-        refused.retain(|key| {
-            found.memory.is_joining && listed.contains(key)
-                || of_cluster.is_some_and(|keys| keys.contains(key))
-                || found.ledger.has(key) && !listed.contains(key)
-        });
-        Self {
-            text,
-            listed,
-            refused,
-        }
+/// What a join would do to root's keys, one line each. `files` are the member's [`JOIN_FILES`], if it tells them.
+///
+/// # Errors
+/// If a file cannot be read.
+pub(crate) fn preview_join(
+    host: &Host,
+    files: Option<BTreeMap<String, String>>,
+) -> CommandResult<Vec<String>> {
+    let mut found = KeyFiles::read(host)?;
+    let of_members = own_key(host)?.unwrap_or_default();
+    let mut foreign = match found.is_copy() {
+        true => extended(&found.update(&found.present()).own, &backup(host)?),
+        false => carried(host, &found)?,
+    };
+    if host.paths.has_cluster() {
+        foreign = purge::without_other_nodes(host, foreign)?;
     }
+    let Some(files) = files else {
+        let all = extended(&foreign, &of_members);
+        let line = |keys| {
+            format!(
+                "the member does not say which SSH keys the cluster has revoked; this node drops those, and brings the \
+                 rest of these to all nodes: {keys}"
+            )
+        };
+        return Ok(Vec::from_iter(named(&all, &fingerprints(&all)).map(line)));
+    };
+    found.remember_cluster();
+    let [list, ledger, identity] =
+        JOIN_FILES.map(|it| files.get(it).map(String::as_bytes).unwrap_or_default());
+    (found.shared, found.ledger) = (Some(list.to_vec()), Ledger::parse(ledger));
+    (found.cluster, found.identity) = (None, ledger::identity(identity));
+    found.memory.is_joining = true;
+    let offer = Offer {
+        edited: list.to_vec(),
+        foreign,
+        of_members,
+        retired: Keys::new(),
+    };
+    Ok(Decision::new(&found, &offer).notices().to_vec())
+}
 
-    fn admitted(&self) -> Vec<u8> {
-        without(&self.text, |it| {
-            self.refused.contains(&it.key.fingerprint())
-        })
-    }
+/// The [`JOIN_FILES`] as a node that joins now would find them.
+///
+/// # Errors
+/// If a file cannot be read.
+pub(crate) fn join_files(host: &Host) -> CommandResult<BTreeMap<String, String>> {
+    let found = KeyFiles::read(host)?;
+    let list = String::from_utf8_lossy(&found.present()).into_owned();
+    let ledger = found.ledger.noting(&keys_in_history(host), Keys::new());
+    let texts = [list, ledger.text(), found.identity.unwrap_or_default()];
+    Ok(JOIN_FILES
+        .map(str::to_owned)
+        .into_iter()
+        .zip(texts)
+        .collect())
+}
 
-    /// Names the keys that the new `list` has against what either side had.
-    fn report(&self, changes: &Changes<'_>, found: &KeyFiles, list: &[u8]) -> CommandResult {
-        let (came, listed) = (fingerprints(&self.text), fingerprints(list));
-        let mut of_nodes = keys_of_nodes(changes.host())?;
-        if let Some(keys) = named(&self.text, &(&(&came - &listed) - &of_nodes)) {
-            changes.notice(&format!(
-                "warning: these SSH keys of this node are dropped, as the cluster has revoked them: {keys}; to authorize one \
-                 again, add it to /etc/pve/priv/authorized_keys"
-            ));
-        }
-        if !found.memory.is_joining {
-            let restored = &(&(&listed - &self.listed) - &came)
-                & &fingerprints(found.shared.as_deref().unwrap_or_default());
-            if let Some(keys) = named(list, &restored) {
-                changes.notice(&format!(
-                    "warning: the nodes log in to each other with these keys, so they are back: {keys}; 'pvecm \
-                     delnode --purge' revokes that of a node"
-                ));
-            }
-            return Ok(());
-        }
-        if let Some(keys) = named(list, &(&(&listed - &self.listed) - &of_nodes)) {
-            changes.notice(&format!(
-                "this node brings these SSH keys, which log in as root on all nodes: {keys}"
-            ));
-        }
-        of_nodes.extend(came);
-        let mut again = &self.listed - &of_nodes;
-        again.retain(|key| found.memory.ledger.has(key));
-        if let Some(keys) = named(list, &again) {
-            changes.notice(&format!(
-                "warning: the cluster authorizes SSH keys that were revoked on this node: {keys}; {}",
-                super::REVOKE
-            ));
-        }
-        Ok(())
+/// Enters the keys of the cluster's file in its ledger. Every host has a service that does this all the time.
+///
+/// # Errors
+/// If a file cannot be read or written.
+pub(crate) fn keep_ledger(host: &Host) -> CommandResult {
+    let (found, changes) = (
+        KeyFiles::read(host)?,
+        &mut Changes::new(host, Mode::Apply, true),
+    );
+    let Some(list) = &found.shared else {
+        return Ok(());
+    };
+    found.note(changes, &fingerprints(list))?;
+    found.identify(changes)
+}
+
+/// Before a join, enters the keys that came and went while no service was looking.
+///
+/// # Errors
+/// If a file cannot be read or written.
+pub(crate) fn complete_ledger(host: &Host) -> CommandResult {
+    let keys = keys_in_history(host);
+    KeyFiles::read(host)?.note(&mut Changes::new(host, Mode::Apply, true), &keys)
+}
+
+/// The keys in the earlier versions of the cluster's file. Proxmox VE's daemon keeps none.
+fn keys_in_history(host: &Host) -> Keys {
+    if !host.paths.database("history").is_dir() {
+        return Keys::new();
     }
+    let database = host.paths.database("config.db");
+    let read = move || {
+        let history = PathHistory::read(&database, SHARED).ok()?;
+        Some(
+            history
+                .contents()
+                .into_iter()
+                .flat_map(fingerprints)
+                .collect(),
+        )
+    };
+    wait::with_timeout(HISTORY_TIMEOUT, read)
+        .flatten()
+        .unwrap_or_default()
 }
 
 /// Saves the currently authorized keys before a join, which replaces the files of this node. They
@@ -178,30 +221,36 @@ pub fn carry_over(host: &Host) -> CommandResult {
         // It stays as it is from here on.
         found.follow(changes)?;
     } else {
-        let backup = host.paths.ssh(BACKUP);
-        let old = files::read(&backup)?.unwrap_or_default();
-        let all = [found.own, found.shared].into_iter().flatten();
-        let kept = all.fold(old.clone(), |kept, text| extended(&kept, &text));
-        if kept != old {
-            files::replace(&backup, &kept, SECRET)?;
+        let kept = carried(host, &found)?;
+        if kept != backup(host)? {
+            files::replace(&host.paths.ssh(BACKUP), &kept, SECRET)?;
         }
     }
     remember(changes, |memory| memory.is_joining = true)
 }
 
-/// Notes the keys of the cluster that this node leaves. They stay valid here, but it does not bring them back.
+fn backup(host: &Host) -> CommandResult<Vec<u8>> {
+    Ok(files::read(&host.paths.ssh(BACKUP))?.unwrap_or_default())
+}
+
+/// What a node without a copy takes along to another cluster.
+fn carried(host: &Host, found: &KeyFiles) -> CommandResult<Vec<u8>> {
+    let all = [&found.own, &found.shared].into_iter().flatten();
+    Ok(all.fold(backup(host)?, |kept, text| extended(&kept, text)))
+}
+
+/// Notes the keys of the cluster that this node leaves, and takes that cluster's identity from the tree. The keys stay
+/// valid here, but this node does not bring them back.
 ///
 /// # Errors
 /// If a file cannot be read or written.
-pub(crate) fn remember_cluster(host: &Host, name: &str) -> CommandResult {
+pub(crate) fn leave_cluster(host: &Host) -> CommandResult {
+    let changes = &mut Changes::new(host, Mode::Apply, true);
     let _lock = lock_copy(host)?;
-    let Some(list) = files::read(&host.paths.pve(SHARED))? else {
-        return Ok(());
-    };
-    remember(&mut Changes::new(host, Mode::Apply, true), |memory| {
-        let keys = memory.clusters.entry(name.to_owned()).or_default();
-        keys.extend(fingerprints(&list));
-    })
+    let mut found = KeyFiles::read(host)?;
+    found.remember_cluster();
+    found.memory.write(changes)?;
+    changes.absent(&host.paths.pve(ledger::IDENTITY))
 }
 
 /// Keeps out the service that maintains the copy.
@@ -217,13 +266,8 @@ fn remember(changes: &mut Changes<'_>, edit: impl FnOnce(&mut Memory)) -> Comman
 }
 
 /// The public key of this node's root, as a line.
-fn own_key(changes: &mut Changes<'_>) -> CommandResult<Option<Vec<u8>>> {
-    let path = changes.host().paths.ssh("id_rsa.pub");
-    let text = files::read(&path)?.unwrap_or_default();
+fn own_key(host: &Host) -> CommandResult<Option<Vec<u8>>> {
+    let text = root::public(host)?;
     let line = lines(&text).find(|line| Entry::parse(line).is_some());
-    let own = line.map(|line| [line.trim_ascii_end(), b"\n"].concat());
-    if own.is_none() && !text.is_empty() {
-        changes.warn(format!("'{}' holds no public key", path.display()));
-    }
-    Ok(own)
+    Ok(line.map(|line| [line.trim_ascii_end(), b"\n"].concat()))
 }

@@ -12,8 +12,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::edits::{combined, extended, without};
-use super::keys::{Entry, Keys, fingerprints, named};
-use super::ledger::{Ledger, Memory};
+use super::keys::{Entry, Keys, fingerprints, gained, lost, named};
+use super::ledger::{self, Ledger, Memory};
 use super::root::DIRECTORY;
 use crate::error::CommandResult;
 use crate::host::changes::Changes;
@@ -71,7 +71,10 @@ impl Tree {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyFiles {
     pub(super) tree: Tree,
+    /// The name of the cluster, while this node runs as its member.
     pub(super) cluster: Option<String>,
+    /// The identity of the cluster whose tree this is.
+    pub(super) identity: Option<String>,
     /// The cluster's file; none without the mount, and before it is created.
     pub(super) shared: Option<Vec<u8>>,
     /// The cluster's ledger.
@@ -80,9 +83,9 @@ pub(crate) struct KeyFiles {
     pub(super) own: Option<Vec<u8>>,
     record: Option<Vec<u8>>,
     pub(super) memory: Memory,
-    is_link: bool,
+    pub(super) is_link: bool,
     /// The public key of this node's root.
-    identity: Keys,
+    own_key: Keys,
 }
 
 /// What root's file and the record are to be.
@@ -122,9 +125,13 @@ impl KeyFiles {
         let is_link = fs::read_link(&own).is_ok_and(|target| target == path);
         let before = Tree::find(paths);
         // The ledger is written after the list, so in this order it has no change that the list lacks.
-        let (ledger, shared) = match before.0 {
+        let (identity, ledger, shared) = match before.0 {
             Tree::Absent => Default::default(),
-            _ => (Ledger::read(paths)?, files::read(&path)?),
+            _ => (
+                files::read(&paths.pve(ledger::IDENTITY))?,
+                Ledger::read(paths)?,
+                files::read(&path)?,
+            ),
         };
         // If the daemon was restarted in between, it is unknown whose files those were.
         let (tree, cluster) = match Tree::find(paths) {
@@ -137,12 +144,13 @@ impl KeyFiles {
             shared: shared.filter(|_| tree != Tree::Absent),
             tree,
             cluster,
+            identity: identity.as_deref().and_then(ledger::identity),
             ledger,
             own: if is_link { None } else { files::read(&own)? },
             record: files::read(&record_path(paths))?,
             memory: Memory::read(paths)?,
             is_link,
-            identity: fingerprints(&files::read(&paths.ssh("id_rsa.pub"))?.unwrap_or_default()),
+            own_key: fingerprints(&super::root::public(host)?),
         })
     }
 
@@ -160,6 +168,11 @@ impl KeyFiles {
     /// Whether root's file is a copy that follows the cluster's.
     pub(crate) fn is_copy(&self) -> bool {
         self.record.is_some() && !self.is_link
+    }
+
+    /// Whether it is a copy of this tree's file, and not of that before a join.
+    pub(super) fn is_following(&self) -> bool {
+        self.is_copy() && !self.memory.is_joining
     }
 
     /// Whether root's file and the cluster's are known to differ.
@@ -183,10 +196,77 @@ impl KeyFiles {
         !self.is_copy() || self.differ() || self.list().is_some_and(is_behind)
     }
 
-    /// The cluster's file as far as this node knows it, for a tree that has lost it.
-    pub(super) fn last_list(&self) -> Vec<u8> {
+    /// The cluster's file; if the tree has lost it, as far as this node knows it.
+    pub(super) fn present(&self) -> Vec<u8> {
         let is_changed = |key: &str| self.ledger.is_ahead(&self.memory.ledger, key);
-        without(self.record(), |it| is_changed(&it.key.fingerprint()))
+        match &self.shared {
+            Some(list) => list.clone(),
+            None if self.is_following() => {
+                without(self.record(), |it| is_changed(&it.key.fingerprint()))
+            }
+            None => Vec::new(),
+        }
+    }
+
+    /// Enters keys that the cluster's file has or had in its ledger.
+    pub(super) fn note(&self, changes: &mut Changes<'_>, keys: &Keys) -> CommandResult {
+        if self.tree != Tree::Current || keys.iter().all(|key| self.ledger.has(key)) {
+            return Ok(());
+        }
+        let known = match self.is_following() {
+            true => self.ledger.joined(&self.memory.ledger),
+            false => self.ledger.clone(),
+        };
+        known.noting(keys, Keys::new()).publish(changes)
+    }
+
+    /// Ensures that the cluster has an identity.
+    pub(super) fn identify(&self, changes: &mut Changes<'_>) -> CommandResult {
+        match (self.tree, &self.cluster, &self.identity) {
+            (Tree::Current, Some(_), None) => ledger::create_identity(changes),
+            _ => Ok(()),
+        }
+    }
+
+    /// Remembers the cluster's keys that its ledger lacks: only this node may know that the cluster had them.
+    pub(super) fn remember_cluster(&mut self) {
+        let mut keys = fingerprints(self.shared.as_deref().unwrap_or_default());
+        keys.retain(|key| !self.ledger.has(key));
+        if let Some(identity) = self.identity.clone().filter(|_| !keys.is_empty()) {
+            self.memory
+                .clusters
+                .entry(identity)
+                .or_default()
+                .extend(keys);
+        }
+    }
+
+    /// What a joining node remembers of the keys of this cluster, whose members have the keys `of_members`.
+    pub(super) fn keys_of_cluster(&self, of_members: &Keys) -> Keys {
+        if !self.memory.is_joining {
+            return Keys::new();
+        }
+        let stored = |name: &Option<String>| self.memory.clusters.get(name.as_ref()?);
+        // What 0.1.3 has stored is about this cluster only if it includes the key of another member.
+        let of_others = of_members - &self.own_key;
+        let by_name = stored(&self.cluster).filter(|keys| !keys.is_disjoint(&of_others));
+        stored(&self.identity)
+            .into_iter()
+            .chain(by_name)
+            .flatten()
+            .cloned()
+            .collect()
+    }
+
+    /// Whether root's file was deleted or overwritten, as tools for provisioning do. That must not lock everybody else
+    /// out of all nodes. The sign is that it has lost this node's key; if it did not have that, all of several keys.
+    fn is_replaced(&self, had: &Keys, has: &Keys) -> bool {
+        let (had, own) = (had - &self.memory.withdrawn, had & &self.own_key);
+        match &self.own {
+            None => !self.record().is_empty(),
+            Some(_) if own.is_empty() => had.len() > 1 && has.is_disjoint(&had),
+            Some(_) => has.is_disjoint(&own),
+        }
     }
 
     /// Applies the edits of this node to a text of the cluster's file.
@@ -202,9 +282,7 @@ impl KeyFiles {
         let seen = without(list, |it| self.tree == Tree::ReadOnly && is_of_old_tree(it));
         let listed = fingerprints(&seen);
 
-        // A file without this node's key was emptied or replaced, as tools for provisioning do. That
-        // must not lock everybody else out of all nodes.
-        let is_replaced = has.is_disjoint(&self.identity) && own != record;
+        let is_replaced = self.is_replaced(&had, &has);
         let mut withdrawn = &self.memory.withdrawn - &has;
         let ours = if is_replaced {
             extended(record, own)
@@ -250,8 +328,10 @@ impl KeyFiles {
         if self.tree == Tree::Current {
             memory.withdrawn = &memory.withdrawn & &listed;
         }
-        if let Some(name) = &self.cluster {
-            memory.clusters.insert(name.clone(), listed);
+        if let (Some(name), Some(identity)) = (&self.cluster, &self.identity) {
+            memory.clusters.remove(name);
+            memory.clusters.insert(identity.clone(), listed);
+            memory.forget_noted(identity, &self.ledger);
         }
         memory
     }
@@ -315,9 +395,11 @@ impl KeyFiles {
         memory.write(changes)?;
         if self.tree == Tree::Current && self.shared.is_some() {
             memory.ledger.publish(changes)?;
-            if !std::mem::take(&mut memory.unnumbered).is_empty() {
-                memory.write(changes)?;
+            memory.unnumbered.clear();
+            if let Some(identity) = &self.identity {
+                memory.forget_noted(identity, &memory.ledger.clone());
             }
+            memory.write(changes)?;
         }
         Ok(())
     }
@@ -326,13 +408,26 @@ impl KeyFiles {
     fn report(&self, changes: &mut Changes<'_>, update: &Update) -> CommandResult {
         let host = changes.host();
         let own = self.own.as_deref().unwrap_or_default();
+        // A join names them itself.
+        if !self.memory.is_joining {
+            for (keys, verb) in [
+                (gained(own, &update.own), "get"),
+                (lost(own, &update.own), "lose"),
+            ] {
+                keys.inspect(|keys| {
+                    changes.notice(&format!(
+                        "these SSH keys {verb} access as root on this node: {keys}"
+                    ))
+                });
+            }
+        }
         if let Some(keys) = named(own, &update.outdated) {
             changes.notice(&format!(
                 "warning: keys that were added on this node are dropped, as the cluster may have revoked them \
                  since: {keys}; to authorize one, add it again"
             ));
         }
-        let of_nodes = &super::nodes::keys_of_nodes(host)? | &self.identity;
+        let of_nodes = &super::nodes::keys_of_nodes(host)? | &self.own_key;
         let mut again = &(&fingerprints(&update.seen) - &fingerprints(self.record())) - &of_nodes;
         again.retain(|key| self.memory.ledger.has(key) && !self.memory.is_joining);
         if let Some(keys) = named(&update.seen, &again) {

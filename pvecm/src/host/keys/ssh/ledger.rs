@@ -13,17 +13,35 @@ use serde::{Deserialize, Serialize};
 
 use super::keys::Keys;
 use super::root::DIRECTORY;
-use crate::error::CommandResult;
+use crate::cluster::value::hex;
+use crate::error::{CommandError, CommandResult};
 use crate::host::Paths;
 use crate::host::changes::Changes;
 use crate::host::files::{self, SECRET};
 
 /// The cluster's ledger, in the tree.
-const SHARED: &str = "priv/authorized_keys.ledger";
+pub(super) const SHARED: &str = "priv/authorized_keys.ledger";
+/// A random number that tells the cluster from others of the same name. It has its own file, since 0.1.3 would drop it
+/// from the ledger.
+pub(super) const IDENTITY: &str = "priv/authorized_keys.cluster";
 const HEADER: &str =
     "# Written by pvecm. Keys that are here and not in authorized_keys were revoked.\n";
 /// The oldest keys beyond this number are forgotten; the rest fill a quarter of the largest file.
 const KEYS_MAX: usize = 4096;
+
+/// The identity in the text of its file. Unlike the name of a cluster, it has a colon.
+pub(super) fn identity(text: &[u8]) -> Option<String> {
+    let text = str::from_utf8(text).ok()?.trim();
+    text.starts_with("id:").then(|| text.to_owned())
+}
+
+/// Gives the cluster an identity.
+pub(super) fn create_identity(changes: &mut Changes<'_>) -> CommandResult {
+    let mut random = [0; 16];
+    openssl::rand::rand_bytes(&mut random).map_err(CommandError::failed)?;
+    let text = format!("id:{}\n", hex(&random));
+    changes.file(&changes.host().paths.pve(IDENTITY), text.as_bytes(), SECRET)
+}
 
 /// The number of the last change of each key, by fingerprint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,13 +50,23 @@ pub(super) struct Ledger(BTreeMap<String, u64>);
 impl Ledger {
     /// Reads the cluster's ledger.
     pub(super) fn read(paths: &Paths) -> CommandResult<Self> {
-        let text = files::read(&paths.pve(SHARED))?.unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
+        Ok(Self::parse(
+            &files::read(&paths.pve(SHARED))?.unwrap_or_default(),
+        ))
+    }
+
+    pub(super) fn parse(text: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(text);
         let entry = |line: &str| {
             let (key, number) = line.split_once(' ')?;
             Some((key.to_owned(), number.parse().ok()?))
         };
-        Ok(Self(text.lines().filter_map(entry).collect()))
+        Self(text.lines().filter_map(entry).collect())
+    }
+
+    pub(super) fn text(&self) -> String {
+        let lines = self.0.iter().map(|(key, last)| format!("{key} {last}\n"));
+        [HEADER.to_owned()].into_iter().chain(lines).collect()
     }
 
     /// Adds what this one knows to the cluster's ledger.
@@ -49,9 +77,7 @@ impl Ledger {
         if all == found {
             return Ok(());
         }
-        let lines = all.0.iter().map(|(key, last)| format!("{key} {last}\n"));
-        let text: String = [HEADER.to_owned()].into_iter().chain(lines).collect();
-        changes.file(&paths.pve(SHARED), text.as_bytes(), SECRET)
+        changes.file(&paths.pve(SHARED), all.text().as_bytes(), SECRET)
     }
 
     pub(super) fn has(&self, key: &str) -> bool {
@@ -97,7 +123,8 @@ impl Ledger {
 #[serde(default)]
 pub(super) struct Memory {
     pub(super) ledger: Ledger,
-    /// The keys in the last list that it had of each cluster, by its name.
+    /// The keys in the last list that it had of each cluster, as far as the ledger of that cluster lacked them, by its
+    /// identity. 0.1.3 has stored all keys, by its name.
     pub(super) clusters: BTreeMap<String, Keys>,
     /// Keys that were revoked on this node, until the cluster's list lacks them.
     pub(super) withdrawn: Keys,
@@ -112,6 +139,15 @@ pub(super) struct Memory {
 impl Memory {
     pub(super) fn path(paths: &Paths) -> PathBuf {
         paths.database("authorized_keys.state")
+    }
+
+    /// Leaves it to the ledger of a cluster to judge the keys that it has. If they are missing there later, the cluster
+    /// was restored from a backup, and nobody has revoked them.
+    pub(super) fn forget_noted(&mut self, identity: &str, ledger: &Ledger) {
+        if let Some(keys) = self.clusters.get_mut(identity) {
+            keys.retain(|key| !ledger.has(key));
+        }
+        self.clusters.retain(|_, keys| !keys.is_empty());
     }
 
     /// A damaged file counts as empty: it must not stop revocations.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `root` | root's own key and client settings |
 //! | `authorized` | authorized keys: one file for all nodes |
+//! | `list` | which keys may enter that file |
 //! | `copy` | root's copy of that file |
 //! | `edits` | combining versions of it |
 //! | `ledger` | which keys were revoked |
@@ -22,9 +23,10 @@
 mod authorized;
 mod copy;
 mod edits;
-mod exposed;
+pub(crate) mod exposed;
 pub(crate) mod hosts;
 mod ledger;
+mod list;
 mod nodes;
 mod purge;
 mod root;
@@ -36,7 +38,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 pub use authorized::carry_over;
-pub(crate) use authorized::remember_cluster;
+pub(crate) use authorized::{
+    JOIN_FILES, complete_ledger, join_files, keep_ledger, leave_cluster, preview_join,
+    preview_merge,
+};
 pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
 #[cfg_attr(
     not(test),
@@ -44,8 +49,9 @@ pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
 )]
 pub(crate) use exposed::{exposed_members, renew_root_key, root_key_is_exposed};
 pub use hosts::unmerge;
-pub(crate) use purge::purge_own;
 pub use purge::{leftovers, purge};
+pub(crate) use purge::{preview_leave, purge_own};
+pub(crate) use root::fault as root_key_fault;
 pub use sshd::permit_root_login;
 
 use crate::error::CommandResult;

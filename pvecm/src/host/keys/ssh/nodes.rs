@@ -1,31 +1,19 @@
 //! The keys with which the nodes log in to each other.
 
 use super::ROOT_KEYS;
-use super::edits::{extended, without};
+use super::edits::extended;
 use super::keys::{Keys, fingerprints};
 use crate::error::CommandResult;
 use crate::host::corosync::conf_file;
 use crate::host::{Host, files};
 
-/// Adds the keys with which the nodes log in to each other, and removes an earlier one of this node.
-pub(super) fn with_keys_of_nodes(
-    host: &Host,
-    list: &[u8],
-    own: Option<&[u8]>,
-) -> CommandResult<Vec<u8>> {
-    let mut needed = own.unwrap_or_default().to_vec();
+/// The lines with which the other members log in.
+pub(super) fn lines_of_members(host: &Host) -> CommandResult<Vec<u8>> {
+    let mut lines = Vec::new();
     for node in members(host).filter(|node| *node != host.name.as_str()) {
-        needed = extended(&needed, &recorded(host, &node)?);
+        lines = extended(&lines, &recorded(host, &node)?);
     }
-    let mut gone = Keys::new();
-    if own.is_some() {
-        gone = &fingerprints(&recorded(host, host.name.as_str())?) - &fingerprints(&needed);
-    }
-    let list = without(list, |it| gone.contains(&it.key.fingerprint()));
-    // If a node's key is restricted by options, that is intentional.
-    let listed = fingerprints(&list);
-    let missing = without(&needed, |it| listed.contains(&it.key.fingerprint()));
-    Ok(extended(&list, &missing))
+    Ok(lines)
 }
 
 /// The keys of root on the configured nodes.

@@ -1,16 +1,18 @@
 //! Removes the keys of a former node: those authorized for root, and its host keys.
 //!
 //! The node's own record lists its keys. Nodes set up by another release have no record, so keys with
-//! the comment `root@NODE` are removed too. Keys that another node uses as well are kept.
+//! the comment `root@NODE` are removed too. Keys that a member uses as well are kept, and noted as exposed.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use super::copy::{KeyFiles, SHARED};
 use super::edits::without;
 use super::hosts::{self, names_of, pinned, shared};
-use super::keys::{Entry, Key, entries, lines};
-use super::nodes::recorded;
-use super::{PINS, ROOT_KEYS, exposed};
+use super::keys::{Entry, Key, entries, exceeding, lines, lost};
+use super::list::{Decision, Offer, until_written};
+use super::nodes::{members, recorded};
+use super::{PINS, ROOT_KEYS, exposed, root};
 use crate::cluster::value::NodeName;
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
@@ -64,42 +66,20 @@ fn step(changes: &mut Changes<'_>, node: &NodeName) -> CommandResult<Vec<String>
         host.paths.node(name, PINS),
     );
 
-    let own = keys_of(host, name)?;
-    let (of_others, pins_of_others) = keys_of_others(host, name)?;
-    let path = host.paths.pve("priv/authorized_keys");
-    let present = files::read(&path)?.unwrap_or_default();
-    let mut kept = Vec::new();
-    for line in lines(&present) {
-        let gone = Entry::parse(line).filter(|entry| {
-            !of_others.contains(&entry.key)
-                && (own.contains(&entry.key) || is_by_comment(entry.comment, name))
-        });
-        match gone {
-            Some(entry) => remains.push(format!(
-                "key {} of '{}' in '{}'",
-                entry.key.fingerprint(),
-                String::from_utf8_lossy(entry.comment),
-                path.display()
-            )),
-            None => {
-                kept.extend(line);
-                kept.push(b'\n');
-            }
-        }
-    }
-    if !remains.is_empty() {
-        changes.file(&path, &kept, SECRET)?;
-    }
-
-    let shared_keys = without(&recorded(host, name)?, |it| !of_others.contains(&it.key));
-    if entries(&shared_keys).next().is_some() {
-        exposed::note(changes, &shared_keys)?;
+    let staying = keys_of_members(host, name)?;
+    remains.extend(until_written(changes, |changes, found| {
+        revoke(changes, &found, name, &staying)
+    })?);
+    let shared_keys = Vec::from_iter(&keys_of(host, name)? & &staying);
+    if !shared_keys.is_empty() {
+        exposed::note(changes, name, &shared_keys)?;
     }
 
     let path = shared(host);
     if let Some(present) = files::read(&path)? {
         let mut pinned = pinned(host, name)?;
-        pinned.retain(|key| !pins_of_others.contains(key));
+        let of_others = pins_of_others(host, name)?;
+        pinned.retain(|key| !of_others.contains(key));
         let kept = hosts::without(&present, &names_of(name, address_of(host, name)), |_| true);
         let kept = hosts::without_keys(&kept, &pinned);
         let gone = lines(&present).count() - lines(&kept).count();
@@ -125,20 +105,112 @@ fn keys_of(host: &Host, node: &str) -> CommandResult<BTreeSet<Key>> {
     Ok(entries(&text).map(|entry| entry.key).collect())
 }
 
-/// Root and host keys of all nodes but `node`.
-fn keys_of_others(host: &Host, node: &str) -> CommandResult<(BTreeSet<Key>, BTreeSet<Key>)> {
-    let (mut roots, mut servers) = (BTreeSet::new(), BTreeSet::new());
-    for other in pve::node_directories(&host.paths) {
-        if other != node {
-            roots.extend(keys_of(host, &other)?);
-            servers.extend(pinned(host, &other)?);
+/// The cluster's file without the keys of a node, except for those that are `staying`.
+fn without_node(
+    host: &Host,
+    list: &[u8],
+    node: &str,
+    staying: &BTreeSet<Key>,
+) -> CommandResult<Vec<u8>> {
+    let own = keys_of(host, node)?;
+    Ok(without(list, |it| {
+        !staying.contains(&it.key) && (own.contains(&it.key) || is_by_comment(it.comment, node))
+    }))
+}
+
+/// Returns a line for each key, for the caller to print; nothing if the file was modified since it was `found`.
+fn revoke(
+    changes: &mut Changes<'_>,
+    found: &KeyFiles,
+    node: &str,
+    staying: &BTreeSet<Key>,
+) -> CommandResult<Option<Vec<String>>> {
+    let (host, old) = (changes.host(), found.shared.as_deref().unwrap_or_default());
+    let offer = Offer {
+        edited: without_node(host, old, node, staying)?,
+        ..Offer::default()
+    };
+    let decision = Decision::new(found, &offer);
+    let line = |(entry, _): (Entry<'_>, bool)| {
+        let (comment, path) = (
+            String::from_utf8_lossy(entry.comment),
+            host.paths.pve(SHARED),
+        );
+        format!(
+            "key {} of '{comment}' in '{}'",
+            entry.key.fingerprint(),
+            path.display()
+        )
+    };
+    let gone = Vec::from_iter(exceeding(old, decision.list()).into_iter().map(line));
+    let is_done = decision.list() == old || decision.write(changes, found)?;
+    Ok(is_done.then_some(gone))
+}
+
+/// What it does to root's keys if this node leaves its cluster, one line each.
+///
+/// # Errors
+/// If a file cannot be read.
+pub(crate) fn preview_leave(host: &Host) -> CommandResult<Vec<String>> {
+    let (own, list) = (host.name.as_str(), KeyFiles::read(host)?.present());
+    let mut lines = Vec::new();
+    if members(host).any(|node| node != own) {
+        let there = without_node(host, &list, own, &keys_of_members(host, own)?)?;
+        let gone = lost(&list, &there);
+        lines.extend(
+            gone.map(|keys| {
+                format!("these SSH keys lose access as root on the other nodes: {keys}")
+            }),
+        );
+    }
+    let here = without_other_nodes(host, list.clone())?;
+    lines.extend(
+        lost(&list, &here)
+            .map(|keys| format!("these SSH keys lose access as root on this node: {keys}")),
+    );
+    lines.extend(exposed::warning(host, Some(own))?);
+    Ok(lines)
+}
+
+/// What is left of a file of keys once this node has left its cluster.
+pub(super) fn without_other_nodes(host: &Host, mut list: Vec<u8>) -> CommandResult<Vec<u8>> {
+    let staying = own_keys(host)?;
+    for node in pve::node_directories(&host.paths) {
+        if node != host.name.as_str() {
+            list = without_node(host, &list, &node, &staying)?;
         }
     }
-    if node != host.name.as_str() {
-        let own = files::read(&host.paths.ssh("id_rsa.pub"))?.unwrap_or_default();
-        roots.extend(entries(&own).map(|entry| entry.key));
+    Ok(list)
+}
+
+fn own_keys(host: &Host) -> CommandResult<BTreeSet<Key>> {
+    let mut keys = keys_of(host, host.name.as_str())?;
+    keys.extend(entries(&root::public(host)?).map(|entry| entry.key));
+    Ok(keys)
+}
+
+/// Root's keys on this node and the other members, but not on `node`.
+fn keys_of_members(host: &Host, node: &str) -> CommandResult<BTreeSet<Key>> {
+    let mut keys = BTreeSet::new();
+    for other in members(host).filter(|other| other != node) {
+        keys.extend(keys_of(host, &other)?);
     }
-    Ok((roots, servers))
+    if node != host.name.as_str() {
+        keys.extend(own_keys(host)?);
+    }
+    Ok(keys)
+}
+
+/// The host keys of all nodes but `node`.
+fn pins_of_others(host: &Host, node: &str) -> CommandResult<BTreeSet<Key>> {
+    let mut keys = BTreeSet::new();
+    for other in pve::node_directories(&host.paths)
+        .iter()
+        .filter(|it| *it != node)
+    {
+        keys.extend(pinned(host, other)?);
+    }
+    Ok(keys)
 }
 
 /// Whether a comment is `root@NODE`, with or without a domain.

@@ -1,14 +1,13 @@
 //! Root's own key and SSH client settings.
 
-use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use super::keys::entries;
-use crate::error::CommandResult;
+use super::keys::{Key, entries};
+use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::changes::Changes;
 use crate::host::command::program;
-use crate::host::files::{self, PUBLIC, SECRET, failed};
+use crate::host::files::{self, PUBLIC, SECRET};
 use crate::host::terminal::output::progress;
 
 /// Mode of root's SSH directory.
@@ -36,40 +35,89 @@ pub(super) fn replace(host: &Host) -> CommandResult {
     make(&private, &public, &format!("root@{}", host.name), true)
 }
 
-/// Creates root's key if there is none. An existing private or public key is never replaced.
+/// Creates root's key if there is none. A file that has anything in it is never replaced.
 pub fn key(changes: &mut Changes<'_>, silent: bool) -> CommandResult {
-    let paths = &changes.host().paths;
-    let (private, public) = (paths.ssh("id_rsa"), paths.ssh("id_rsa.pub"));
-    changes.directory(&paths.ssh(""), DIRECTORY)?;
+    let host = changes.host();
+    let (private, public) = (host.paths.ssh("id_rsa"), host.paths.ssh("id_rsa.pub"));
+    changes.directory(&host.paths.ssh(""), DIRECTORY)?;
     changes.protected(&private, SECRET)?;
-    if public.exists() {
-        return Ok(());
-    }
-    let comment = format!("root@{}", changes.host().name);
-    if private.exists() {
+    let comment = format!("root@{}", host.name);
+    if is_empty(&private) || !private.exists() && !has_content(&public) {
+        if changes.due(format!("make the SSH key '{}'", private.display()))? {
+            make(&private, &public, &comment, silent)?;
+        }
+    } else if !has_content(&public) {
         if changes.due(format!("write '{}'", public.display()))? {
-            let key = private.to_string_lossy();
-            // The empty passphrase prevents a prompt.
-            let text = program("ssh-keygen", ["-y", "-P", "", "-f", &key]).output();
-            let text = text.map_err(|failure| {
+            let key = derived(&private).map_err(|failure| {
                 failure.context("SSH between nodes needs a key of root without a passphrase")
             })?;
-            let words = entries(text.as_bytes())
-                .next()
-                .map(|entry| entry.key.text());
-            let words = words.unwrap_or_default();
-            files::replace(&public, format!("{words} {comment}\n").as_bytes(), PUBLIC)?;
+            files::replace(
+                &public,
+                format!("{} {comment}\n", key.text()).as_bytes(),
+                PUBLIC,
+            )?;
         }
-        return Ok(());
-    }
-    if changes.due(format!("make the SSH key '{}'", private.display()))? {
-        make(&private, &public, &comment, silent)?;
+    } else if let Some(Fault { what, remedy }) = fault(host) {
+        changes.warn(format!("{what}; {remedy}"));
     }
     Ok(())
 }
 
+/// Why root cannot log in to other nodes with its key.
+#[derive(Debug)]
+pub(crate) struct Fault {
+    pub(crate) what: String,
+    pub(crate) remedy: &'static str,
+}
+
+/// Checks the files of root's key, if there are any.
+pub(crate) fn fault(host: &Host) -> Option<Fault> {
+    const RENEW: &str = "move /root/.ssh/id_rsa and id_rsa.pub away, and run 'pvecm updatecerts'";
+    let (private, path) = (host.paths.ssh("id_rsa"), host.paths.ssh("id_rsa.pub"));
+    let (what, remedy) = if is_empty(&private) {
+        ("is empty", "'pvecm updatecerts' makes a new key")
+    } else if !private.exists() {
+        has_content(&path).then_some(("is missing", RENEW))?
+    } else {
+        let text = public(host).ok()?;
+        match derived(&private) {
+            Ok(key) if entries(&text).next().is_some_and(|it| it.key == key) => return None,
+            Ok(_) => (
+                "does not match id_rsa.pub",
+                "delete /root/.ssh/id_rsa.pub, and run 'pvecm updatecerts'",
+            ),
+            Err(_) => (
+                "is damaged, open to other users, or has a passphrase",
+                RENEW,
+            ),
+        }
+    };
+    let what = format!("/root/.ssh/id_rsa {what}, so root cannot log in to other nodes with it");
+    Some(Fault { what, remedy })
+}
+
+fn is_empty(path: &Path) -> bool {
+    path.metadata().is_ok_and(|found| found.len() == 0)
+}
+
+fn has_content(path: &Path) -> bool {
+    path.metadata().is_ok_and(|found| found.len() > 0)
+}
+
+/// The public key of a private one.
+fn derived(private: &Path) -> CommandResult<Key> {
+    // The empty passphrase prevents a prompt.
+    let text = program(
+        "ssh-keygen",
+        ["-y", "-P", "", "-f", &private.to_string_lossy()],
+    )
+    .output()?;
+    let key = entries(text.as_bytes()).next().map(|entry| entry.key);
+    key.ok_or_else(|| CommandError::failed(format!("'{}' holds no key", private.display())))
+}
+
 /// Generates the key under a temporary name, so that an interruption leaves no incomplete key.
-fn make(private: &PathBuf, public: &PathBuf, comment: &str, silent: bool) -> CommandResult {
+fn make(private: &Path, public: &Path, comment: &str, silent: bool) -> CommandResult {
     let temporary = files::temporary(private);
     let temporary_public = PathBuf::from({
         let mut name = temporary.as_os_str().to_owned();
@@ -90,14 +138,13 @@ fn make(private: &PathBuf, public: &PathBuf, comment: &str, silent: bool) -> Com
         }
         // An old public key must not outlast its private one. A missing one is derived.
         files::remove(public)?;
-        fs::rename(&temporary, private).map_err(|error| failed("make", private, &error))?;
-        fs::rename(&temporary_public, public).map_err(|error| failed("make", public, &error))
+        // Copied, as that syncs them: after a power cut, a renamed file can be empty.
+        files::copy(&temporary, private, SECRET)?;
+        files::copy(&temporary_public, public, PUBLIC)
     });
-    if moved.is_err() {
-        drop(files::remove(&temporary));
-        drop(files::remove(&temporary_public));
-    }
     moved
+        .and(files::remove(&temporary))
+        .and(files::remove(&temporary_public))
 }
 
 /// Creates the client settings if there are none.

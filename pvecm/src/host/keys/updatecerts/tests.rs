@@ -196,7 +196,7 @@ fn authorized_keys_of_all_nodes_are_merged() {
     let hosts = ["n1", "n2"].map(|name| nodes.host(name));
     let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
     let texts = [
-        format!("restrict {key} admin\n{key} admin\n"),
+        format!("from=\"192.0.2.1\" {key} admin\n{key} admin\n"),
         format!("{key} the same\nfrom=\"10.0.0.0/8\" {key}\n"),
     ];
     for (host, text) in hosts.iter().zip(&texts) {
@@ -372,6 +372,23 @@ fn missing_public_key_is_derived() {
     fs::remove_file(host.paths.ssh("id_rsa.pub")).unwrap();
     prepare_local(&host).unwrap();
     assert_eq!(own(&host), before);
+}
+
+#[test]
+fn unusable_private_key_is_reported_and_kept() {
+    let (nodes, host) = first_node();
+    let other = fs::read(nodes.host("n2").paths.ssh("id_rsa")).unwrap();
+    assert!(ssh::root_key_fault(&host).is_none());
+    for (content, fault) in [
+        (&other[..], "does not match"),
+        (b"half a key", "is damaged"),
+    ] {
+        fs::write(host.paths.ssh("id_rsa"), content).unwrap();
+        let mut changes = Changes::new(&host, Mode::Apply, true);
+        local_steps(&mut changes, true).unwrap();
+        changes.warnings().concat().assert_contains(fault);
+        assert_eq!(fs::read(host.paths.ssh("id_rsa")).unwrap(), content);
+    }
 }
 
 #[test]

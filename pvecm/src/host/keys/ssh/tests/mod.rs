@@ -1,6 +1,8 @@
 //! Seeded histories in which keys are added and revoked while nodes come and go. The files are real, and a
 //! directory stands in for each tree.
 
+mod cases;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -8,11 +10,11 @@ use std::path::{Path, PathBuf};
 
 use super::copy::{SHARED, Tree};
 use super::keys::tests::line;
-use super::{KeyFiles, carry_over, remember_cluster};
+use super::{KeyFiles, carry_over, exposed, keep_ledger, leave_cluster, purge};
 use crate::host::changes::{Changes, Mode};
 use crate::host::files;
 use crate::host::keys::updatecerts::{merge_keys, sync_keys};
-use crate::host::test_node::{self, TestNode};
+use crate::host::test_node::{self, TestNode, take_notices};
 use crate::test_support::conf;
 
 const NODES: u8 = 3;
@@ -39,8 +41,31 @@ enum Place {
     Standalone,
 }
 
+/// What the hosts of a history are like.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Setup {
+    /// On this many nodes, root's file is a link.
+    links: u8,
+    /// All have the root key of one template.
+    are_clones: bool,
+    /// Halfway, one is installed anew and creates a cluster of the same name, which the others join.
+    is_rebuilt: bool,
+}
+
+impl Setup {
+    /// Goes through all combinations.
+    fn of(seed: u64) -> Self {
+        Self {
+            links: u8::try_from(seed % 4).unwrap(),
+            are_clones: seed & 4 != 0,
+            is_rebuilt: seed & 8 != 0,
+        }
+    }
+}
+
 struct Node {
     host: TestNode,
+    is_link: bool,
     place: Place,
     image: Option<(test_node::Tree, Place)>,
     /// Keys that were revoked here, and that the cluster has not heard of.
@@ -50,6 +75,7 @@ struct Node {
 }
 
 struct History {
+    setup: Setup,
     /// Has the cluster's tree.
     cluster: TestNode,
     nodes: Vec<Node>,
@@ -83,22 +109,31 @@ fn unpack(tree: &test_node::Tree, from: &Path, to: &Path) {
 }
 
 impl Node {
-    fn new(id: u8) -> Self {
+    fn new(id: u8, setup: Setup) -> Self {
         let host = TestNode::new(
             &format!("n{id}"),
-            &["var/lock", "etc/pve/priv", "etc/pve/nodes"],
+            &[
+                "var/lock",
+                "var/lib/pve-cluster",
+                "etc/pve/priv",
+                "etc/pve/nodes",
+            ],
         );
         host.mount();
         host.write("etc/pve/.members", "{}");
         host.write(
             "root/.ssh/id_rsa.pub",
-            line("ssh-ed25519", id, "root") + "\n",
+            line("ssh-ed25519", if setup.are_clones { 0 } else { id }, "root") + "\n",
         );
         fs::create_dir(host.paths.node(host.name.as_str(), "")).unwrap();
-        sync_keys(&host).unwrap();
+        let is_link = id <= setup.links;
+        if !is_link {
+            sync_keys(&host).unwrap();
+        }
         merge_keys(&host).unwrap();
         Self {
             host,
+            is_link,
             place: Place::Standalone,
             image: None,
             revoking: BTreeSet::new(),
@@ -130,7 +165,9 @@ impl Node {
     /// A turn of the service.
     fn sync(&mut self) {
         let mut found = KeyFiles::read(&self.host).unwrap();
-        if self.place == Place::Away {
+        if self.is_link {
+            self.is_killed = self.place != Place::Away && keep_ledger(&self.host).is_err();
+        } else if self.place == Place::Away {
             // No directory can look like a mount without quorum.
             found.tree = Tree::ReadOnly;
             self.is_killed = found
@@ -142,20 +179,25 @@ impl Node {
     }
 }
 
+fn new_cluster() -> TestNode {
+    let cluster = TestNode::mounted(&[
+        "etc/pve/priv",
+        "etc/pve/nodes/n1",
+        "etc/pve/nodes/n2",
+        "etc/pve/nodes/n3",
+    ]);
+    cluster.write("etc/pve/corosync.conf", conf(1..=3, "").text());
+    cluster.write("etc/pve/.members", MEMBER);
+    cluster
+}
+
 impl History {
-    fn new(seed: u64) -> Self {
-        let cluster = TestNode::mounted(&[
-            "etc/pve/priv",
-            "etc/pve/nodes/n1",
-            "etc/pve/nodes/n2",
-            "etc/pve/nodes/n3",
-        ]);
-        cluster.write("etc/pve/corosync.conf", conf(1..=3, "").text());
-        cluster.write("etc/pve/.members", MEMBER);
+    fn new(seed: u64, setup: Setup) -> Self {
         let (listed, revoked, valid) = Default::default();
-        let nodes = (1..=NODES).map(Node::new).collect();
+        let nodes = (1..=NODES).map(|id| Node::new(id, setup)).collect();
         Self {
-            cluster,
+            setup,
+            cluster: new_cluster(),
             nodes,
             keys: 0,
             listed,
@@ -177,7 +219,7 @@ impl History {
     fn step(&mut self) {
         let (at, action) = (self.below(NODES.into()), self.below(20));
         let place = self.nodes[at].place.clone();
-        let file = if place != Place::Away && self.below(2) == 0 {
+        let file = if self.nodes[at].is_link || place != Place::Away && self.below(2) == 0 {
             IN_TREE
         } else {
             OWN
@@ -188,6 +230,7 @@ impl History {
             format!("{place:?}").split('(').next().unwrap()
         ));
         match action {
+            0..=5 if place == Place::Away && file == IN_TREE => {}
             0..=2 => self.add(at, file),
             3..=5 => self.revoke(at, file),
             6..=10 => self.sync(at),
@@ -208,7 +251,9 @@ impl History {
             14 if matches!(place, Place::Online | Place::Away) => self.leave(at),
             15 if place != Place::Online || self.below(2) == 0 => self.take_image(at),
             16 => self.restore_image(at),
-            17 if place != Place::Away => merge_keys(&self.nodes[at].host).unwrap(),
+            17 if place != Place::Away => {
+                self.naming(at, |node| merge_keys(&node.host).map(|()| true).unwrap())
+            }
             _ => self.come_back(at),
         }
         self.check();
@@ -256,10 +301,39 @@ impl History {
         }
     }
 
+    /// Runs a command, which returns whether it came to its end. It must name the keys that it admits or drops.
+    fn naming(&mut self, at: usize, command: impl FnOnce(&mut Node) -> bool) {
+        let both = |it: &Self| {
+            [
+                keys_in(&it.cluster, IN_TREE),
+                keys_in(&it.nodes[at].host, OWN),
+            ]
+        };
+        let before = both(self);
+        take_notices();
+        if !command(&mut self.nodes[at]) {
+            return;
+        }
+        let said = take_notices();
+        for (old, new) in before.iter().zip(&both(self)) {
+            for key in old.symmetric_difference(new) {
+                let name = format!("({})", key.rsplit(' ').next().unwrap());
+                assert!(
+                    said.contains(&name),
+                    "{name} is not in {said:?}\n{:#?}",
+                    self.log
+                );
+            }
+        }
+    }
+
     fn sync(&mut self, at: usize) {
+        self.naming(at, |node| {
+            node.sync();
+            !node.is_killed
+        });
         let node = &mut self.nodes[at];
-        node.sync();
-        if node.place == Place::Online && !node.is_killed {
+        if node.place == Place::Online && !node.is_killed && !node.is_link {
             self.revoked.append(&mut node.revoking);
             assert_eq!(
                 node.host.read(OWN),
@@ -278,11 +352,53 @@ impl History {
     fn leave(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         node.disconnect(Place::Standalone);
-        remember_cluster(&node.host, "lab").unwrap();
+        leave_cluster(&node.host).unwrap();
         node.host.remove("etc/pve/corosync.conf");
         merge_keys(&node.host).unwrap();
         // It has no say in the cluster any more.
         node.revoking.clear();
+        if self.setup != Setup::default() {
+            self.purge(at);
+        }
+    }
+
+    /// The key of a removed node is revoked, or the admin is told that it is not.
+    fn purge(&self, at: usize) {
+        let (host, cluster) = (&self.nodes[at].host, &self.cluster);
+        let others = (1..=3).filter(|id| format!("n{id}") != host.name.as_str());
+        cluster.write("etc/pve/corosync.conf", conf(others, "").text());
+        purge(cluster, &host.name).unwrap();
+        let logs_in = cluster
+            .read(IN_TREE)
+            .contains(&host.read("root/.ssh/id_rsa.pub"));
+        let warning = exposed::warning(cluster, None).unwrap();
+        assert_eq!(logs_in, warning.is_some(), "{:#?}", self.log);
+        cluster.write("etc/pve/corosync.conf", conf(1..=3, "").text());
+    }
+
+    /// Nobody revokes a key, so the new cluster gets all that the old one had.
+    fn rebuild(&mut self) {
+        self.settle();
+        self.log.push("n1 is installed anew".to_owned());
+        for at in 0..NODES.into() {
+            self.leave(at);
+            self.nodes[at].image = None;
+        }
+        self.valid = keys_in(&self.cluster, IN_TREE);
+        (self.cluster, self.nodes[0]) = (new_cluster(), Node::new(1, self.setup));
+        self.listed.clear();
+        self.settle();
+    }
+
+    /// All nodes come back, and no valid key is missing then.
+    fn settle(&mut self) {
+        for at in (0..NODES.into()).chain(0..NODES.into()) {
+            self.come_back(at);
+            self.sync(at);
+            self.check();
+        }
+        let lost = &self.valid - &keys_in(&self.cluster, IN_TREE);
+        assert!(lost.is_empty(), "lost: {lost:?}\n{:#?}", self.log);
     }
 
     fn come_back(&mut self, at: usize) {
@@ -298,14 +414,15 @@ impl History {
                 }
                 node.connect(shared);
             }
-            Place::Standalone => {
+            Place::Standalone => self.naming(at, |node| {
                 carry_over(&node.host).unwrap();
                 node.connect(shared);
                 if has_turn {
                     node.sync();
                 }
                 merge_keys(&node.host).unwrap();
-            }
+                true
+            }),
         }
     }
 
@@ -358,85 +475,48 @@ impl History {
     }
 
     /// Returns the number of revoked keys.
-    fn run(seed: u64) -> usize {
-        let mut history = Self::new(seed);
-        history.log.push(format!("seed {seed}"));
+    fn run(seed: u64, setup: Setup) -> usize {
+        let mut history = Self::new(seed, setup);
+        history.log.push(format!("seed {seed}, {setup:?}"));
         history.come_back(0);
-        (0..STEPS).for_each(|_| history.step());
-        for at in (0..NODES.into()).chain(0..NODES.into()) {
-            history.come_back(at);
-            history.sync(at);
-            history.check();
+        for step in 0..STEPS {
+            if setup.is_rebuilt && step == STEPS / 2 {
+                history.rebuild();
+            }
+            history.step();
         }
-        let lost = &history.valid - &keys_in(&history.cluster, IN_TREE);
-        assert!(lost.is_empty(), "lost: {lost:?}\n{:#?}", history.log);
+        history.settle();
         history.revoked.len()
     }
-}
-
-#[test]
-fn joining_node_lifts_no_restriction() {
-    let mut history = History::new(0);
-    history.come_back(0);
-    let key = line("ssh-rsa", 1, "admin1");
-    let restricted = format!("from=\"192.0.2.1\" {key}");
-    for (at, line) in [(0, &restricted), (1, &key)] {
-        let host = &history.nodes[at].host;
-        host.write(OWN, format!("{}{line}\n", host.read(OWN)));
-        history.sync(at);
-    }
-    history.come_back(1);
-    history.sync(1);
-    let expected = BTreeSet::from([restricted]);
-    assert_eq!(keys_in(&history.cluster, IN_TREE), expected);
-    assert_eq!(keys_in(&history.nodes[1].host, OWN), expected);
-}
-
-#[test]
-fn clones_renew_the_key_of_a_removed_one() {
-    let mut history = History::new(0);
-    let old = line("ssh-ed25519", 9, "template") + "\n";
-    for at in 0..NODES.into() {
-        let host = &history.nodes[at].host;
-        host.write("root/.ssh/id_rsa.pub", &old);
-        merge_keys(host).unwrap();
-        history.come_back(at);
-    }
-    let [n1, n2] = [0, 1].map(|at| &history.nodes[at].host);
-    assert_eq!(super::renew_root_key(n1), Ok(Vec::new()));
-    n1.write("etc/pve/corosync.conf", conf(1..=2, "").text());
-    assert_eq!(super::exposed_members(n1).unwrap(), ["n1", "n2"]);
-    super::purge(n1, &"n3".parse().unwrap()).unwrap();
-    for host in [n1, n2] {
-        assert!(host.read(IN_TREE).contains(&old));
-        assert_eq!(super::root_key_is_exposed(host), Ok(true));
-        assert!(!super::renew_root_key(host).unwrap().is_empty());
-        assert_eq!(super::renew_root_key(host), Ok(Vec::new()));
-        assert!(host.read(OWN).contains(&host.read("root/.ssh/id_rsa.pub")));
-    }
-    assert!(!n1.read(IN_TREE).contains(&old));
-    assert_eq!(super::exposed_members(n1), Ok(Vec::new()));
 }
 
 /// The service is killed before it has published the number of a new key.
 #[test]
 fn local_mode_revokes_a_key_that_the_ledger_lacks() {
-    assert!(History::run(1_588_697_790) > 0);
+    assert!(History::run(1_588_697_790, Setup::default()) > 0);
 }
 
 #[test]
 fn revoked_key_never_returns() {
-    assert!((1..=20).map(History::run).sum::<usize>() > 20);
+    let plain = (1..=20).map(|seed| History::run(seed, Setup::default()));
+    assert!(plain.sum::<usize>() > 20);
+}
+
+#[test]
+fn revoked_key_never_returns_with_links_clones_and_rebuilt_clusters() {
+    let all = (1..32).map(|seed| History::run(seed, Setup::of(seed)));
+    assert!(all.sum::<usize>() > 31);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn revoked_key_never_returns_in_many_histories() {
     // A node returns to local mode before the cluster has heard of its revocation.
-    History::run(1052);
+    History::run(1052, Setup::default());
     let first: u64 = std::env::var("PMXCFS_TEST_SEED").map_or(1, |it| it.parse().unwrap());
     let revoked: usize = (0..500)
-        .map(|it| History::run(first.wrapping_add(it)))
+        .map(|it| first.wrapping_add(it))
+        .map(|seed| History::run(seed, Setup::default()) + History::run(seed, Setup::of(seed)))
         .sum();
     eprintln!("{revoked} keys were revoked");
 }
