@@ -49,7 +49,7 @@ fn offer(host: &Host, found: &KeyFiles) -> CommandResult<Offer> {
     Ok(offer)
 }
 
-/// Returns nothing if the cluster's file was modified since it was read; it is as it was then.
+/// Returns nothing, and leaves the cluster's file alone, if that was modified since it was read.
 fn try_merge(changes: &mut Changes<'_>, found: KeyFiles) -> CommandResult<Option<()>> {
     let host = changes.host();
     let decision = Decision::new(&found, &offer(host, &found)?);

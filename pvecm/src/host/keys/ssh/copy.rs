@@ -315,7 +315,8 @@ impl KeyFiles {
         let listed = fingerprints(&update.seen);
         let mut memory = self.memory.clone();
         memory.ledger = memory.ledger.joined(&self.ledger);
-        memory.withdrawn.clone_from(&update.withdrawn);
+        // The key of a member comes back, although it was withdrawn.
+        memory.withdrawn = &update.withdrawn - &fingerprints(&update.own);
         memory.in_flight.clear();
         if self.tree != Tree::Offline {
             let mut changed = &fingerprints(self.record()) ^ &listed;

@@ -21,8 +21,8 @@ use crate::host::files::{self, SECRET};
 
 /// The cluster's ledger, in the tree.
 pub(super) const SHARED: &str = "priv/authorized_keys.ledger";
-/// A random number that tells the cluster from others of the same name. It has its own file, since 0.1.3 would drop it
-/// from the ledger.
+/// A random number that distinguishes the cluster from others of the same name. It has its own file, since 0.1.3
+/// would drop it from the ledger.
 pub(super) const IDENTITY: &str = "priv/authorized_keys.cluster";
 const HEADER: &str =
     "# Written by pvecm. Keys that are here and not in authorized_keys were revoked.\n";
