@@ -26,6 +26,8 @@ pub struct Leftovers {
     directory: Option<PathBuf>,
     /// Keys and host keys, one line each.
     keys: Vec<String>,
+    /// The warning that it has root's key in common with members.
+    exposure: Option<String>,
     /// What to say about the lines of other files that have its name.
     mentions: Vec<String>,
 }
@@ -59,6 +61,7 @@ impl Leftovers {
             guests: guests.map(|(id, _)| *id).collect(),
             directory: directory.is_dir().then_some(directory),
             keys: ssh::leftovers(host, node)?,
+            exposure: ssh::exposed::warning(host, Some(name))?,
             mentions,
         })
     }
@@ -80,6 +83,7 @@ impl Leftovers {
         }
         let keys = self.keys.iter();
         lines.extend(keys.map(|key| format!("remains: {key}")));
+        lines.extend(self.exposure.clone());
         lines.extend_from_slice(&self.mentions);
         lines
     }

@@ -248,7 +248,7 @@ impl Report {
         }
         findings.extend(ha::check(host, &facts));
         findings.extend(access::rules(host, &facts));
-        findings.extend(access::returned_keys(host));
+        findings.extend(access::root_keys(host, &facts));
         findings.extend(root_login::check(host, &facts));
         findings.extend(storage::check(host, &facts));
         findings.extend(strays::check(host));
