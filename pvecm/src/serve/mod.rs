@@ -48,6 +48,7 @@ use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::remote::info::Admitted;
+use crate::host::remote::member::Spent;
 use crate::host::task::{Upid, Work};
 use crate::host::wait::now;
 
@@ -173,6 +174,7 @@ pub struct Server {
     tls: tls::Tls,
     throttle: Mutex<throttle::Throttle>,
     followers: followers::Followers,
+    spent: Spent,
     /// Notified whenever an open login ends.
     login_ended: Notify,
     /// A slot is held until the work is done, even if the client disconnects.
@@ -207,6 +209,7 @@ impl Server {
             tls: tls::Tls::open(host)?,
             throttle: Mutex::new(throttle::Throttle::new(now())),
             followers: followers::Followers::default(),
+            spent: Spent::default(),
             login_ended: Notify::new(),
             call_turns: Arc::new(Semaphore::new(limits.calls)),
             login_turns: Arc::new(Semaphore::new(limits.logins)),

@@ -128,6 +128,15 @@ impl Params {
         links
     }
 
+    /// The names and values of all remaining parameters.
+    pub fn pairs(&self) -> Vec<(String, String)> {
+        let mut pairs = Vec::new();
+        for (name, values) in &self.values {
+            pairs.extend(values.iter().map(|value| (name.clone(), value.clone())));
+        }
+        pairs
+    }
+
     /// Takes all remaining parameters.
     pub fn rest(&mut self) -> Values {
         std::mem::take(&mut self.values)

@@ -90,7 +90,16 @@ async fn handle(
         return Err(ApiError::new(501, text));
     };
     may_call(caller, &route)?;
+    let (method, path) = (request.method().clone(), path.to_owned());
     let params = params(server, request, &route).await?;
+    if let Caller::Member(exchange) = caller
+        && !server
+            .spent
+            .permits(exchange, (&method, &path, &params.pairs()))
+    {
+        let text = "the proof is for another request, or was used before";
+        return Err(ApiError::new(401, text));
+    }
     if let Call::Login = route.call {
         return login::login(server, from, params).await;
     }

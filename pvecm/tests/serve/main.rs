@@ -8,6 +8,7 @@
 
 mod calls;
 mod hostile;
+mod members;
 mod own;
 mod support;
 mod tokens;

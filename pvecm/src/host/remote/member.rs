@@ -4,17 +4,24 @@
 //! fingerprint of the server's certificate. So neither a clock nor a current copy of that certificate is needed,
 //! and a proof is useless on a connection to anybody else. The server's proof also covers its answer,
 //! which says whether it has quorum.
+//!
+//! The number ends with a digest of the request, so both proofs cover the task and its input. Version 0.1.3 takes
+//! any text as the number, so it accepts these proofs too. Its own have no digest, and can only be limited to one use.
 
+use std::collections::VecDeque;
 use std::net::IpAddr;
+use std::sync::Mutex;
 
+use corosync_os::locks::Unpoisoned as _;
 use hyper::Method;
 use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
+use openssl::sha::sha256;
 use openssl::sign::Signer;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::client::{Call, CallError, Client, Header, Reply, Target, Trust};
+use super::client::{Call, CallError, Client, Header, Reply, Target, Trust, form};
 use crate::cluster::value::{Fingerprint, hex};
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::cert;
@@ -24,6 +31,8 @@ use crate::host::{Host, files, pve};
 
 /// Requests carry `Authorization: PVEMember=KEY:NUMBER:PROOF`.
 pub(crate) const SCHEME: &str = "PVEMember";
+/// How many numbers a server remembers.
+const SPENT_MAX: usize = 4096;
 
 /// The key that both sides have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +68,34 @@ pub(crate) struct Answer {
     pub(crate) is_quorate: bool,
 }
 
+/// The numbers of the last calls that a server has run.
+#[derive(Debug, Default)]
+pub(crate) struct Spent(Mutex<VecDeque<[u8; 32]>>);
+
+impl Spent {
+    /// Whether the proof of `exchange` permits this request. It never does so twice.
+    pub(crate) fn permits(&self, exchange: &Exchange, request: Request<'_>) -> bool {
+        if exchange.digest().is_some_and(|it| it != digest_of(request)) {
+            return false;
+        }
+        let number = sha256(exchange.number.as_bytes());
+        let mut spent = self.0.lock().unpoisoned();
+        if spent.contains(&number) {
+            return false;
+        }
+        spent.truncate(SPENT_MAX - 1);
+        spent.push_front(number);
+        true
+    }
+}
+
+fn digest_of((method, path, parameters): Request<'_>) -> String {
+    let mut sorted = parameters.to_vec();
+    sorted.sort();
+    let text = format!("{method} {path}\n{}", form(&sorted));
+    hex(&sha256(text.as_bytes()))
+}
+
 fn answer_part(is_quorate: bool) -> &'static str {
     if is_quorate {
         "quorate answer"
@@ -83,6 +120,11 @@ impl Exchange {
             .into_iter()
             .map(at);
         exchanges.find(|exchange| exchange.proves(host, "request", "", proof))
+    }
+
+    /// The digest of the request, which a caller of version 0.1.3 does not send.
+    pub(crate) fn digest(&self) -> Option<&str> {
+        self.number.split_once('.').map(|(_, digest)| digest)
     }
 
     /// On the server: the answer with its proof.
@@ -140,7 +182,8 @@ pub(crate) struct Member {
     key: SharedKey,
 }
 
-type Form = [(String, String)];
+/// The method, path and parameters of a call.
+type Request<'a> = (&'a Method, &'a str, &'a [(String, String)]);
 
 fn failed_at(port: u16, error: &CallError) -> CommandError {
     CommandError::failed(format!("port {port}: {error}"))
@@ -156,7 +199,7 @@ impl Member {
         host: &Host,
         address: IpAddr,
         key: SharedKey,
-        (method, path, form): (&Method, &str, &Form),
+        request: Request<'_>,
     ) -> CommandResult<(Self, Answer)> {
         let at = |port: u16| -> CommandResult<_> {
             let client = Client::new(Target::new(&address.to_string(), port), &|| false)?;
@@ -169,7 +212,7 @@ impl Member {
                 server,
                 key,
             };
-            Ok((member, member.send(host, method, path, form)?))
+            Ok((member, member.send(host, request)?))
         };
         let (mut member, mut answered) = at(API_PORT)?;
         // Proxmox VE's own service knows no such calls.
@@ -183,27 +226,18 @@ impl Member {
     ///
     /// # Errors
     /// As for [`Self::reach`].
-    pub(crate) fn call(
-        self,
-        host: &Host,
-        (method, path, form): (&Method, &str, &Form),
-    ) -> CommandResult<Answer> {
-        proven(host, &self.send(host, method, path, form)?)
+    pub(crate) fn call(self, host: &Host, request: Request<'_>) -> CommandResult<Answer> {
+        proven(host, &self.send(host, request)?)
     }
 
-    fn send(
-        self,
-        host: &Host,
-        method: &Method,
-        path: &str,
-        form: &Form,
-    ) -> CommandResult<(Exchange, Reply)> {
+    fn send(self, host: &Host, request: Request<'_>) -> CommandResult<(Exchange, Reply)> {
+        let (method, path, form) = request;
         let mut number = [0; 16];
         openssl::rand::rand_bytes(&mut number).map_err(CommandError::failed)?;
         let exchange = Exchange {
             key: self.key,
             server: self.server,
-            number: hex(&number),
+            number: format!("{}.{}", hex(&number), digest_of(request)),
         };
         let headers = [Header {
             name: "Authorization",
