@@ -265,7 +265,9 @@ fn cluster_files(paths: &Paths) -> ClusterFiles {
     let authorities = certificates::authorities(&authority_path);
     let mut found = Vec::new();
     found.extend(certificates::read(&authority_path, None, &[], now));
-    for node in directories.keys() {
+    // Nothing uses or renews the certificates of those.
+    let removed = crate::host::clusterconf::removed_nodes(paths);
+    for node in directories.keys().filter(|node| !removed.contains(node)) {
         let own = paths.node(node, "pve-ssl.pem");
         found.extend(certificates::read(&own, Some(node), &authorities, now));
         // The administrator's own certificate may have any issuer.

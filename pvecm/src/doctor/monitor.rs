@@ -15,7 +15,7 @@ use crate::host::health::Health;
 use crate::host::keys::cert::list::{Shown, list};
 use crate::host::pve::Response;
 use crate::host::replication::Replication;
-use crate::host::{Host, pve, unix_time};
+use crate::host::{Host, clusterconf, pve, unix_time};
 
 /// A mount that does not answer for this long counts as hung.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -104,13 +104,20 @@ impl Monitor {
     }
 }
 
+pub(super) fn certificates_in_use(host: &Host) -> Vec<Shown> {
+    let removed = clusterconf::removed_nodes(&host.paths);
+    let mut all = list(host, unix_time()).certificates;
+    all.retain(|it| it.node.as_ref().is_none_or(|node| !removed.contains(node)));
+    all
+}
+
 fn read(host: &Host, reads_certificates: bool) -> Option<Mounted> {
     let paths = &host.paths;
     (pve::state(paths) != pve::State::Unmounted).then(|| Mounted {
         conf: conf_file::read(&paths.cluster_conf()).ok().flatten(),
         replication: Replication::read(paths, true),
         certificates: match reads_certificates {
-            true => list(host, unix_time()).certificates,
+            true => certificates_in_use(host),
             false => Vec::new(),
         },
         space: statvfs(&paths.pve("")).ok(),

@@ -3,11 +3,12 @@
 //! Invariant: only one command in the cluster changes it at a time, and always as a whole.
 
 use std::collections::BTreeMap;
+use std::fs;
 
 use super::corosync::conf_file;
 use super::lock::ClusterLock;
 use super::network::{resolve, resolve_all};
-use super::{Host, files, pve};
+use super::{Host, Paths, files, pve};
 use crate::cluster::conf::{self, ClusterConf, Fault};
 use crate::cluster::value::ip;
 use crate::error::{CommandError, CommandResult};
@@ -46,6 +47,17 @@ pub fn read(host: &Host) -> CommandResult<ClusterConf> {
 pub(crate) fn read_local(host: &Host) -> CommandResult<ClusterConf> {
     let conf = conf_file::read(&host.paths.local_conf())?;
     conf.ok_or_else(|| CommandError::refused("this node is not in a cluster"))
+}
+
+/// The other nodes that have a directory in the tree, but no entry in the configuration.
+pub(crate) fn removed_nodes(paths: &Paths) -> Vec<String> {
+    let Ok(Some(conf)) = conf_file::read(&paths.cluster_conf()) else {
+        return Vec::new();
+    };
+    let own = fs::read_link(paths.pve("local")).unwrap_or_default();
+    let mut names = pve::node_directories(paths);
+    names.retain(|name| conf.node(name).is_none() && !own.ends_with(name));
+    names
 }
 
 /// Checks that the configuration is still the one that was last read or written.

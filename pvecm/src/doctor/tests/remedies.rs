@@ -335,6 +335,18 @@ fn node_without_authority_has_one_finding() {
 }
 
 #[test]
+fn certificate_of_removed_node_is_no_failure() {
+    let node = Node::new();
+    let (old, _) = cert::tests::self_signed(unix_time() - Duration::from_secs(4000 * 86_400));
+    node.write("etc/pve/nodes/old/pve-ssl.pem", old.to_pem().unwrap());
+    let found = Vec::from_iter(node.bad().into_iter().map(|it| (it.check, it.level)));
+    assert_eq!(found, [("directories", Level::Warn)]);
+    let watched = monitor::certificates_in_use(&node.host);
+    let watched = Vec::from_iter(watched.into_iter().map(|it| it.file));
+    assert_eq!(watched, ["pve-root-ca.pem", "nodes/n1/pve-ssl.pem"]);
+}
+
+#[test]
 fn remedies_of_certificates_work() {
     const KEY: &str = "etc/pve/priv/pve-root-ca.key";
     const CA: &str = "etc/pve/pve-root-ca.pem";

@@ -20,7 +20,7 @@ use super::{Facts, ca};
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Changes;
 use crate::host::files::{PUBLIC, SECRET};
-use crate::host::{Host, Paths, pve};
+use crate::host::{Host, Paths, clusterconf, pve};
 
 /// Progress of a rollover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
@@ -225,8 +225,7 @@ fn finish(changes: &mut Changes<'_>, state: &State) -> CommandResult {
     let behind = behind(changes.host(), &state.key)?;
     if !behind.is_empty() {
         return Err(CommandError::refused(format!(
-            "nodes still have a certificate of the old CA: {}; run 'pvecm updatecerts' there, or \
-             remove their leftovers with 'pvecm delnode --purge'",
+            "nodes still have a certificate of the old CA: {}; run 'pvecm updatecerts' there",
             behind.join(", ")
         )));
     }
@@ -237,10 +236,12 @@ fn finish(changes: &mut Changes<'_>, state: &State) -> CommandResult {
     Ok(())
 }
 
-/// Nodes whose certificate was issued by another cluster CA.
+/// Members whose certificate was issued by another cluster CA.
 fn behind(host: &Host, key: &PKey<Private>) -> CommandResult<Vec<String>> {
     let mut behind = Vec::new();
-    for node in pve::node_directories(&host.paths) {
+    let removed = clusterconf::removed_nodes(&host.paths);
+    let nodes = pve::node_directories(&host.paths).into_iter();
+    for node in nodes.filter(|node| !removed.contains(node)) {
         let found = x509::certificate(&host.paths.node(&node, "pve-ssl.pem"))?.usable();
         let is_behind =
             |it: &X509Ref| super::node::is_of_a_cluster(it) && !it.verify(key).unwrap_or(false);
