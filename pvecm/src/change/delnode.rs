@@ -18,8 +18,9 @@ use crate::change::qdevice::DepartingNode;
 use crate::change::{self, dependents, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::two_node;
-use crate::cluster::value::NodeName;
+use crate::cluster::value::{NodeName, listed};
 use crate::error::{CommandError, CommandResult, code};
+use crate::host::keys::token::Tokens;
 use crate::host::system::{Machine, ThisMachine, await_version, online_nodes};
 use crate::host::terminal::output::{notice, progress, waiting};
 use crate::host::{Host, clusterconf, pve, wait};
@@ -105,6 +106,8 @@ struct Removal<'a> {
     args: &'a Delnode,
     /// Nothing if the node was removed before, and only its leftovers are to be purged.
     entry: Option<Entry>,
+    /// Whether the node has created join tokens that still exist.
+    has_tokens: bool,
     /// Node ID of the removed node if its Corosync must be stopped, or why that is unknown.
     running: CommandResult<Option<u32>>,
     /// How to reach the node, if the cluster has a QDevice.
@@ -136,6 +139,9 @@ impl<'a> Removal<'a> {
                 let before = conf.clone();
                 conf.remove_node(&node.name)
                     .map_err(CommandError::refused)?;
+                if args.purge {
+                    need_quorum_without(machine, &node, &conf)?;
+                }
                 Some(Entry { node, before, conf })
             }
         };
@@ -146,6 +152,7 @@ impl<'a> Removal<'a> {
             args,
             leaver: entry_with_device.map(|entry| DepartingNode::find(node, &entry.node.name)),
             entry,
+            has_tokens: !Tokens::new(&host.paths).files(Some(&args.node))?.is_empty(),
             running: Ok(None),
             removed: Removed::default(),
         })
@@ -167,6 +174,18 @@ impl<'a> Removal<'a> {
 impl<'a> Change<'a> for Removal<'a> {
     fn steps(&self) -> Vec<Step<'a, Self>> {
         let mut steps = Vec::new();
+        // First, as the removal may end quorum.
+        if self.has_tokens {
+            let tokens = format!("the join tokens that '{}' has created", self.args.node);
+            steps.push(Step::repeatable(
+                format!("revoke {tokens}"),
+                move |it: &mut Self| {
+                    Tokens::new(&it.node.host.paths).withdraw(Some(&it.args.node))?;
+                    it.removed.done.push(format!("revoked {tokens}"));
+                    Ok(())
+                },
+            ));
+        }
         if let Some(Entry { before, conf, .. }) = &self.entry {
             let path = self.node.host.paths.cluster_conf();
             let (before, conf) = (before.clone(), conf.clone());
@@ -307,6 +326,41 @@ fn known_to(name: &str) -> String {
          'corosync-cfgtool -R') on one of them; replace the key of login tickets again; replace the \
          cluster CA, beginning with 'pvecm certs rollover announce', and then each node's pve-ssl.key"
     )
+}
+
+/// Whether the nodes in `online` keep quorum once `conf` applies.
+pub(super) fn keep_quorum(machine: &dyn Machine, conf: &ClusterConf, online: &[NodeEntry]) -> bool {
+    let device = conf.device_votes();
+    let has_device_vote = device > 0 && !machine.ring().with_device_vote().is_empty();
+    conf.is_majority(NodeEntry::votes_of(online) + if has_device_vote { device } else { 0 })
+}
+
+/// Refuses to purge a node whose vote the others need, since they could not delete anything afterwards. `conf` is
+/// the configuration without it.
+fn need_quorum_without(
+    machine: &dyn Machine,
+    node: &NodeEntry,
+    conf: &ClusterConf,
+) -> CommandResult {
+    let is_online = node
+        .id
+        .map_or(Ok(false), |id| machine.ring().is_joined(id))?;
+    let online = online_nodes(machine, conf)?;
+    if !is_online || node.votes == 0 || keep_quorum(machine, conf, &online) {
+        return Ok(());
+    }
+    let offline = conf.nodes().into_iter().filter(|it| !online.contains(it));
+    let offline = listed(offline.map(|it| it.name));
+    let remedy = match offline.is_empty() {
+        true => "see 'pvecm status' for the missing votes".to_owned(),
+        false => {
+            format!("first start the offline nodes ({offline}), or remove them if they are gone")
+        }
+    };
+    Err(CommandError::refused(format!(
+        "cannot purge '{}': the other nodes would lose quorum without its vote; {remedy}",
+        node.name
+    )))
 }
 
 fn refuse_self(host: &Host, args: &Delnode) -> CommandResult {

@@ -1,7 +1,7 @@
 //! Removes this node from the configuration of its cluster, while it still has quorum.
 //!
-//! Another node does that best, as it can also delete what is left afterwards. If none accepts root over SSH,
-//! this node does it: it gives up its votes, and drops its entry when the others do without them.
+//! Another node does that best, as it can also delete what is left afterwards. If none accepts root over SSH, or
+//! they would lose quorum before that, this node does it: it gives up its votes, and drops its entry when the others do without them.
 //!
 //! Invariant: unless this fails, the cluster does not count this node's votes any more.
 
@@ -10,11 +10,12 @@ use std::time::Duration;
 use corosync_os::text::ShellCommand;
 
 use super::step::Node;
-use super::{probation, rollout};
+use super::{delnode, probation, rollout};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::program_line;
 use crate::host::keys::ssh;
+use crate::host::keys::token::Tokens;
 use crate::host::name::BESIDE;
 use crate::host::system::{Machine, online_nodes, poll_for};
 use crate::host::terminal::output::{notice, progress, waiting};
@@ -29,6 +30,12 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// If it is still a member.
 pub(super) fn depart(node: Node<'_>, others: &[NodeEntry]) -> CommandResult {
     let Node { host, machine } = node;
+    // A helper of an older version would keep them.
+    Tokens::new(&host.paths).withdraw(Some(&host.name))?;
+    let mut rest = clusterconf::read(host)?;
+    let is_listed = rest.remove_node(host.name.as_str()).is_ok();
+    let can_help = !is_listed || delnode::keep_quorum(machine, &rest, others);
+    let others = if can_help { others } else { &[] };
     let line = |name: &str, command: &str| {
         let mut line = machine.services().shell_on(host, name)?;
         line.push(command.to_owned());

@@ -12,6 +12,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandResult, code};
 use crate::host::changes::{Changes, Mode};
 use crate::host::keys::ssh;
+use crate::host::keys::token::{TokenRefused, Tokens};
 use crate::host::lock::{ClusterLock, SHARED_FILES};
 use crate::host::system::online_nodes;
 use crate::host::test_node::Tree;
@@ -215,6 +216,40 @@ fn delnode_fails_with_leftovers() {
         node.host.write("etc/pve/.vmlist", guest);
     }));
     assert!(removed(&|node| node.host.write("etc/pve/.vmlist", "?")));
+}
+
+#[test]
+fn delnode_revokes_only_tokens_of_node() {
+    let node = member();
+    let tokens = Tokens::new(&node.host.paths);
+    let issue = |name: &str| {
+        let lifetime = Duration::from_secs(3600);
+        tokens.create(&name.parse().unwrap(), lifetime).unwrap()
+    };
+    let all = [issue("n1"), issue("n2"), issue("n2")];
+    let claim = tokens.claim(&all[2].0, &all[2].1).unwrap();
+    claim.assign(&"n3".parse().unwrap()).unwrap();
+    delete(&node).unwrap();
+    let unknown = Err(TokenRefused::Unknown);
+    assert_eq!(
+        all.map(|(id, secret)| tokens.check(&id, &secret)),
+        [Ok(()), unknown.clone(), unknown]
+    );
+}
+
+#[test]
+fn purge_that_would_end_quorum_is_refused() {
+    let node = member();
+    node.host
+        .write("etc/pve/corosync.conf", text(&conf(1..=3, "")));
+    let before = state(&node);
+    let refused = remove(&node, "delnode n2 --purge").unwrap_err();
+    assert_error(&refused, code::REFUSED, "start the offline nodes (n3)");
+    assert_eq!(state(&node), before);
+    // The advice works.
+    for line in ["delnode n3 --purge", "delnode n2 --purge"] {
+        assert!(!remove(&node, line).unwrap().is_incomplete);
+    }
 }
 
 #[test]

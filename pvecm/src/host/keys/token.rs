@@ -309,6 +309,27 @@ impl Tokens {
         Ok(found)
     }
 
+    /// The files of all tokens, or of those that `issuer` has created. A used token counts too: for a while, it can
+    /// add its node again.
+    pub(crate) fn files(&self, issuer: Option<&NodeName>) -> CommandResult<Vec<PathBuf>> {
+        if !self.directory.exists() {
+            return Ok(Vec::new());
+        }
+        let is_meant = |path: &PathBuf| {
+            let is_by = |node: &NodeName| matches!(self.read(path), Ok(Some(record)) if record.node == node.as_str());
+            issuer.is_none_or(is_by)
+        };
+        let names = files::names(&self.directory)?.into_iter();
+        let paths = names.map(|name| self.directory.join(name));
+        Ok(paths.filter(is_meant).collect())
+    }
+
+    /// Revokes the tokens that [`files`](Self::files) finds.
+    pub(crate) fn withdraw(&self, issuer: Option<&NodeName>) -> CommandResult {
+        let found = self.files(issuer)?;
+        found.iter().try_for_each(|path| files::remove(path))
+    }
+
     /// Checks whether a token can be used now.
     ///
     /// # Errors

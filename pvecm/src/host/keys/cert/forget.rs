@@ -2,6 +2,7 @@
 
 use super::{ca, x509};
 use crate::error::CommandResult;
+use crate::host::keys::token::Tokens;
 use crate::host::{Host, files};
 
 /// Keys in the tree with which one can log in, or issue certificates.
@@ -33,9 +34,6 @@ pub(crate) fn forget(host: &Host) -> CommandResult {
         old.push(ca::path(paths));
         old.extend(["pve-ssl.key", "pve-ssl.pem"].map(|file| paths.node(host.name.as_str(), file)));
     }
-    let tokens = paths.pve("priv/join-tokens");
-    if tokens.is_dir() {
-        old.extend(files::names(&tokens)?.iter().map(|name| tokens.join(name)));
-    }
+    Tokens::new(paths).withdraw(None)?;
     old.iter().try_for_each(|path| files::remove(path))
 }
