@@ -87,6 +87,12 @@ class Changes:
         yield ("certs rollover switch",)
         eventually(lambda: first.run("pvecm-rs certs rollover finish"))
         yield ("certs rollover finish",)
+        first.refuses("pvecm-rs rotate-keys", "systemctl restart pvecm-rs-page")
+        self.cluster.everywhere("systemctl start pvecm-rs-page")
+        with self.ha_guest():
+            second.run("pvecm-rs rotate-keys")
+            self.cluster.everywhere("systemctl stop pvecm-rs-page")
+            yield ("rotate-keys",)
 
     def links(self) -> Done:
         nodes = self.cluster.nodes

@@ -246,7 +246,7 @@ pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, 
 /// The commands that only `pvecm` has.
 const OF_PVECM: &str = "add addnode apiver catch-up certs create delnode doctor expected join-info keygen \
     leave link metrics mtunnel nextid node nodes qdevice quorum readd renumber serve ssh-keys status token undo \
-    updatecerts wait-quorum";
+    rotate-keys updatecerts wait-quorum";
 
 fn of_pvecm(word: &str) -> Stop {
     let other = match word {

@@ -338,6 +338,7 @@ struct Decision {
 }
 
 fn decide(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<Decision> {
+    crate::host::keys::rotation::need_none(&host.paths)?;
     let (old, mut warnings) = clusterconf::verified(host)?;
     let mut conf = old.clone();
     let links = clusterconf::resolved(&conf, ClusterConf::addresses(&args.links.given()))?;

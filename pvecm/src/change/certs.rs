@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use std::fmt::Write as _;
 
+use openssl::pkey::{PKey, Private};
 use serde_json::json;
 
 use super::need_root;
@@ -124,6 +125,19 @@ fn roll_over(host: &Host, step: rollover::Step, dry_run: bool) -> CommandResult 
     show(&format!("{}\n", rollover.next))
 }
 
+/// Changes certificates under the locks of `updatecerts`. `keys` were generated before, since that can take longer
+/// than a lock lasts.
+pub(super) fn under_locks<T>(
+    host: &Host,
+    keys: Vec<PKey<Private>>,
+    work: impl FnOnce(&mut Changes<'_>) -> CommandResult<T>,
+) -> CommandResult<T> {
+    let _own = NodeLock::take(&updatecerts::node_lock(&host.paths))?;
+    let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), SHARED_FILES)?;
+    let changes = Changes::new(host, Mode::Apply, false).with_keys(keys);
+    work(&mut changes.before(wait::now() + updatecerts::LOCK_USE))
+}
+
 /// A step of the key rollover. It can be repeated, so nothing is rolled back.
 struct Rollover<'a> {
     node: Node<'a>,
@@ -154,15 +168,11 @@ impl<'a> Rollover<'a> {
     }
 
     fn change_authority(&mut self) -> CommandResult {
-        let paths = &self.node.host.paths;
-        let _own = NodeLock::take(&updatecerts::node_lock(paths))?;
         let needs_key = self.step == rollover::Step::Announce;
         let ca_key = needs_key.then(cert::new_ca_key).transpose()?;
-        let _lock = ClusterLock::take(&paths.pve("priv/lock"), SHARED_FILES)?;
-        let changes =
-            Changes::new(self.node.host, Mode::Apply, false).with_keys(Vec::from_iter(ca_key));
-        let mut changes = changes.before(wait::now() + updatecerts::LOCK_USE);
-        (_, self.next) = rollover::step(&mut changes, &self.facts, self.step)?;
+        (_, self.next) = under_locks(self.node.host, Vec::from_iter(ca_key), |changes| {
+            rollover::step(changes, &self.facts, self.step)
+        })?;
         self.is_done = true;
         Ok(())
     }

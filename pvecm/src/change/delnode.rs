@@ -314,17 +314,10 @@ fn clean_up(host: &Host, args: &Delnode, removed: &mut Removed) {
     }
 }
 
-/// Explains what a removed node can still do. No key is changed here: a node that is offline would
-/// not get the new one and could not come back, and Corosync may lose the ring if the key changes
-/// under load.
-fn known_to(name: &str) -> String {
+/// No key is changed with a removal: a node that is offline would not get the new one, and could not come back.
+pub(super) fn known_to(name: &str) -> String {
     format!(
-        "'{name}' still has the cluster's keys; if you do not trust it, replace them: first root's password and the \
-         key of login tickets ('rm /etc/pve/priv/authkey.key /etc/pve/authkey.pub*', then 'pvecm updatecerts'), \
-         with which it could fetch the others; then run 'pvecm keygen FILE', copy FILE to \
-         /etc/corosync/authkey on all nodes and run 'corosync-lite reload' (with Corosync: \
-         'corosync-cfgtool -R') on one of them; replace the key of login tickets again; replace the \
-         cluster CA, beginning with 'pvecm certs rollover announce', and then each node's pve-ssl.key"
+        "'{name}' still knows the cluster's keys: if you do not trust it, run 'pvecm rotate-keys' on a member"
     )
 }
 

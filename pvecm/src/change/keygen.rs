@@ -63,7 +63,7 @@ fn print(is_dry: bool) -> CommandResult {
     written.map_err(|error| CommandError::failed(format!("cannot write the key: {error}")))
 }
 
-fn new_key() -> CommandResult<[u8; KEY_SIZE]> {
+pub(super) fn new_key() -> CommandResult<[u8; KEY_SIZE]> {
     let mut key = [0; KEY_SIZE];
     let source = Path::new("/dev/urandom");
     let read = File::open(source).and_then(|mut file| file.read_exact(&mut key));

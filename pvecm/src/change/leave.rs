@@ -13,7 +13,7 @@ use corosync_os::text::ShellCommand;
 use super::proxmox_ve::{self, Firewall};
 use super::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::qdevice::DepartingNode;
-use crate::change::{self, departure, dependents, ha, need_root};
+use crate::change::{self, delnode, departure, dependents, ha, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::listed;
 use crate::error::CommandResult;
@@ -139,6 +139,9 @@ pub(crate) fn separated(host: &Host, args: &Leave, purpose: Purpose) -> CommandR
         "this node is no longer in a cluster; its old database is in '{}'",
         separation.backup.display()
     ));
+    if purpose != Purpose::Rejoin && !separation.leave_plan.is_last(host.name.as_str()) {
+        notice(&delnode::known_to(host.name.as_str()));
+    }
     Ok(separation.is_out)
 }
 

@@ -29,6 +29,7 @@ pub mod qdevice;
 pub mod readd;
 pub mod renumber;
 mod rollout;
+pub(crate) mod rotate_keys;
 pub mod ssh_keys;
 pub mod step;
 pub mod task;

@@ -34,6 +34,7 @@ pub(super) fn run(request: Request) -> CommandResult {
         Request::Readd(With { args, added }) => {
             change::readd::run_keeping(&host()?, &args, added.keep_sshd_config)
         }
+        Request::RotateKeys(args) => change::rotate_keys::run(&host()?, args),
         Request::Certs(args) => change::certs::run(&host()?, &args),
         // A number is the same in both formats.
         Request::Apiver(_) => commands::apiver(),

@@ -279,6 +279,7 @@ fn parse_rejects_later_options_and_actions() {
         ("leave --separate-storage", true),
         ("metrics --json", true),
         ("link list", false),
+        ("rotate-keys", false),
         ("node mark n1 sleeps", false),
         ("node unmark n1", false),
         ("qdevice on 10.0.0.1 look", false),

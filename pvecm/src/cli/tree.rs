@@ -24,6 +24,7 @@ use crate::change::node::NodeAction;
 use crate::change::qdevice;
 use crate::change::readd::Readd;
 use crate::change::renumber::Renumber;
+use crate::change::rotate_keys::RotateKeys;
 use crate::change::ssh_keys::SshKeys;
 use crate::change::undo::Undo;
 use crate::change::updatecerts::Updatecerts;
@@ -141,6 +142,13 @@ pub(super) enum Request {
     /// Asks the API of the other nodes, or else SSH. A node that was removed takes nothing. The service 'pvecm-serve' does
     /// this by itself while the node has no quorum.
     CatchUp(CatchUp),
+    /// Replace the cluster's keys, to shut a removed node out.
+    ///
+    /// Replaces Corosync's key, the cluster CA, the TLS keys of all nodes and the keys of logins, revokes all join
+    /// tokens and the SSH keys of removed nodes, and renews root keys that such a node shares. Run it on any member.
+    /// All nodes must be online, and run the service 'pvecm-serve' (on Proxmox VE, 'pvecm-rs-page'). The cluster keeps
+    /// its quorum; all users must log in again. After an interruption, run it again.
+    RotateKeys(RotateKeys),
 }
 
 /// The options of a public struct, which cannot get new fields, with those that came later.

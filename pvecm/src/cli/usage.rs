@@ -15,7 +15,10 @@ const TASKS: [(&str, &str); 6] = [
     ),
     ("Change the cluster", "link node qdevice renumber"),
     ("Recover", "quorum expected undo catch-up"),
-    ("Keys and certificates", "certs updatecerts ssh-keys keygen"),
+    (
+        "Keys and certificates",
+        "certs updatecerts ssh-keys keygen rotate-keys",
+    ),
     (
         "For scripts and services",
         "nextid wait-quorum serve addnode apiver mtunnel",
@@ -24,7 +27,7 @@ const TASKS: [(&str, &str); 6] = [
 
 /// The commands of Proxmox VE, then those of each release. Later ones do not take an abbreviation away
 /// from earlier ones.
-const GROUPS: [&[&str]; 3] = [
+const GROUPS: [&[&str]; 4] = [
     &[
         "add",
         "addnode",
@@ -56,6 +59,7 @@ const GROUPS: [&[&str]; 3] = [
         "wait-quorum",
     ],
     &["catch-up", "metrics", "renumber", "watch"],
+    &["rotate-keys"],
 ];
 const HELP: &str = "\
 'pvecm help COMMAND' shows its arguments and options. Commands that show something have --json,

@@ -10,6 +10,7 @@
 //! | `certificates` | reading and checking certificates |
 //! | `access` | finding and checking who has access besides root |
 //! | `root_login` | checking the setting of sshd that this program makes |
+//! | `rotation` | reporting a replacement of the keys that has not ended |
 //! | `strays` | reporting files that were written while nothing was mounted |
 //! | `units` | asking systemd for the services of `pvecm`, and checking them |
 //! | `watches` | asking systemd for the services that reload others, and checking them |
@@ -45,6 +46,7 @@ mod qdevice;
 mod replication;
 mod risks;
 mod root_login;
+mod rotation;
 mod servers;
 mod services;
 mod skipped;
@@ -249,6 +251,7 @@ impl Report {
         findings.extend(ha::check(host, &facts));
         findings.extend(access::returned_keys(host));
         findings.extend(root_login::check(host, &facts));
+        findings.extend(rotation::check(host));
         findings.extend(storage::check(host, &facts));
         findings.extend(strays::check(host));
         findings.extend(units::check(host, &facts));

@@ -108,6 +108,8 @@ pub enum Call {
     MemberConf,
     /// POST /pvecm/member/qdevice
     MemberQdevice,
+    /// POST /pvecm/member/rotate-keys
+    MemberRotateKeys,
 }
 
 /// A call with the parameters from its path.
@@ -158,6 +160,9 @@ pub fn find(method: &Method, path: &str) -> Option<Route> {
         }
         ["pvecm", "member", "qdevice"] if post => {
             (Call::MemberQdevice, Who::Member(SharedKey::Login))
+        }
+        ["pvecm", "member", "rotate-keys"] if post => {
+            (Call::MemberRotateKeys, Who::Member(SharedKey::Login))
         }
         ["pvecm", rest @ ..] => (own(method, rest)?, Who::Root),
         _ => return None,

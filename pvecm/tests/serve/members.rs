@@ -46,4 +46,12 @@ fn proof_without_digest_permits_one_request() {
     let header = proof(&api, "01");
     let status = |form| api.send("POST", QDEVICE, &header, form).status;
     assert_eq!([status("task=one"), status("task=two")], [400, 401]);
+    // No version that sends such proofs has this call.
+    let keys = api.send(
+        "POST",
+        "/pvecm/member/rotate-keys",
+        &proof(&api, "02"),
+        "task=one",
+    );
+    keys.assert_is(401, "the proof must cover the request");
 }

@@ -35,7 +35,10 @@ fn second_node_leaves(messaging: [Messaging; 2], option: &str) {
     nodes.await_online(&[1, 2]).unwrap();
     all_vote(&nodes, 1);
     nodes.pvecm(2, "updatecerts");
-    step("left", || nodes.pvecm(2, "leave --yes"));
+    nodes.pvecm(2, "token");
+    let said = step("left", || nodes.pvecm(2, "leave --yes 2>&1"));
+    assert_contains(&said, "'pvecm rotate-keys'");
+    assert_eq!(nodes.pvecm(1, "token list --json"), "[]\n");
     nodes.await_online(&[1]).unwrap();
     await_quorum(nodes.host(1), 1);
     fs::write(nodes.path(1, "after"), "1").unwrap();
@@ -84,7 +87,7 @@ fn every_command_works_or_refuses() {
     let commands = "status; nodes; doctor; metrics; apiver; join-info; certs; wait-quorum; nextid; token list; \
         updatecerts --force; ssh-keys; keygen /root/key; undo; catch-up; expected 3; node mark n3 sleeps; \
         node unmark n3; link list; link add 1 n1=10.78.0.1 n2=10.78.0.2 n3=10.78.0.3; link set-priority 1 9; \
-        link remove 1; certs rollover announce; certs rollover switch; addnode n4 --link0 10.77.0.4; delnode n4";
+        link remove 1; certs rollover announce; certs rollover switch; rotate-keys; addnode n4 --link0 10.77.0.4; delnode n4";
     for command in commands.split("; ") {
         step(command, || nodes.pvecm(2, command));
     }

@@ -24,6 +24,7 @@ mod qdevice;
 mod remedies;
 mod restore;
 mod root_keys;
+mod rotation;
 mod serve;
 mod stand_in;
 mod state;

@@ -414,8 +414,7 @@ fn delnode_warns_about_keys_of_node() {
     let node = member();
     let removed = remove(&node, "delnode n2").unwrap();
     let told = |text: &str| removed.remains.iter().any(|line| line.contains(text));
-    assert!(told("/etc/corosync/authkey"), "{removed:?}");
-    assert!(told("pvecm certs rollover"), "{removed:?}");
+    assert!(told("'pvecm rotate-keys'"), "{removed:?}");
 }
 
 #[test]

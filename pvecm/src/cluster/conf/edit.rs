@@ -236,6 +236,21 @@ impl ClusterConf {
         Ok(())
     }
 
+    /// Sets or removes a key of the section `totem`.
+    pub(crate) fn set_totem(&mut self, key: &str, value: Option<&str>) {
+        let root = self.document.root_mut();
+        let mut sections: Vec<_> = root.named_mut("totem").collect();
+        match (value, sections.last_mut()) {
+            (Some(value), Some(last)) => last.set(key, value),
+            _ => {
+                for section in sections {
+                    section.unset(key);
+                }
+            }
+        }
+        self.raise_version();
+    }
+
     /// Raises the version above that of another configuration, which this one replaces.
     pub fn raise_above(&mut self, other: &Self) {
         let next = self.version().max(other.version()).saturating_add(1);

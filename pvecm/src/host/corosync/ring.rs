@@ -38,6 +38,11 @@ pub fn kill(id: u32) -> CommandResult {
     }
 }
 
+/// Has all members of this node's ring read their configuration and key.
+pub(crate) fn reload() -> CommandResult {
+    cfg()?.reload().map_err(|error| unable("reload", &error))
+}
+
 /// A number from the cmap.
 ///
 /// # Errors

@@ -3,9 +3,11 @@
 //! | module | owns |
 //! |---|---|
 //! | [`cert`], [`ssh`], [`token`] | certificates, SSH keys, join tokens |
+//! | `rotation` | the note that the keys are being replaced |
 //! | [`updatecerts`] | creating and repairing the files that a node needs in a cluster |
 
 pub mod cert;
+pub(crate) mod rotation;
 pub mod ssh;
 pub mod token;
 pub mod updatecerts;

@@ -32,6 +32,8 @@ use crate::host::terminal::secret::Secret;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a response: the member waits for two locks, ten seconds each.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for the response to a long task; the server ends a connection after five minutes.
+const LONG_TIMEOUT: Duration = Duration::from_secs(280);
 /// Maximum size of a response; the largest contains a configuration and a key.
 const ANSWER_MAX: usize = 4 << 20;
 /// How often a call checks whether it was interrupted.
@@ -123,6 +125,7 @@ pub struct Client<'a> {
     target: Target,
     interrupted: &'a dyn Fn() -> bool,
     ignores_interrupts: Cell<bool>,
+    is_patient: bool,
 }
 
 impl fmt::Debug for Client<'_> {
@@ -163,7 +166,13 @@ impl<'a> Client<'a> {
             target,
             interrupted,
             ignores_interrupts: Cell::new(false),
+            is_patient: false,
         })
+    }
+
+    /// Sets whether its calls start long tasks.
+    pub(crate) fn patient(self, is_patient: bool) -> Self {
+        Self { is_patient, ..self }
     }
 
     /// Runs a call that cannot be interrupted, for rollbacks.
@@ -191,9 +200,13 @@ impl<'a> Client<'a> {
         let _waiting = waiting(&format!("a response from '{}'", self.target.host));
         let stream = self.connect(trust)?;
         let request = request(&self.target, call)?;
-        self.wait(ANSWER_TIMEOUT, Box::pin(exchange(stream, request)), || {
-            CallError::Late
-        })
+        let response = Box::pin(exchange(stream, request));
+        match self.is_patient {
+            true => self.wait(LONG_TIMEOUT, response, || {
+                CallError::Broken(format!("none within {} seconds", LONG_TIMEOUT.as_secs()))
+            }),
+            false => self.wait(ANSWER_TIMEOUT, response, || CallError::Late),
+        }
     }
 
     /// Verifies the certificate without sending a request.

@@ -180,6 +180,7 @@ pub(crate) struct Member {
     port: u16,
     server: Fingerprint,
     key: SharedKey,
+    is_patient: bool,
 }
 
 /// The method, path and parameters of a call.
@@ -211,6 +212,7 @@ impl Member {
                 port,
                 server,
                 key,
+                is_patient: false,
             };
             Ok((member, member.send(host, request)?))
         };
@@ -220,6 +222,14 @@ impl Member {
             (member, answered) = at(PAGE_PORT).unwrap_or((member, answered));
         }
         Ok((member, proven(host, &answered)?))
+    }
+
+    /// The same server, for calls that may take minutes.
+    pub(crate) fn patient(self) -> Self {
+        Self {
+            is_patient: true,
+            ..self
+        }
     }
 
     /// Runs another call, on a connection to the certificate that has proved itself.
@@ -250,6 +260,7 @@ impl Member {
             form,
         };
         let client = Client::new(Target::new(&self.address.to_string(), self.port), &|| false)?;
+        let client = client.patient(self.is_patient);
         let reply = client.call(Trust::Pinned(self.server), &call);
         Ok((
             exchange,

@@ -1,11 +1,13 @@
 //! Calls of the other nodes of the cluster.
 
 use serde_json::Value;
+use zeroize::Zeroizing;
 
 use super::super::answer::ApiError;
 use super::super::auth::Caller;
 use super::super::params::Params;
 use crate::change::qdevice::Task;
+use crate::change::rotate_keys;
 use crate::host::{Host, files};
 
 /// The configuration, for a node that has missed a change of it.
@@ -28,6 +30,24 @@ pub(super) fn qdevice(host: &Host, caller: &Caller, mut params: Params) -> Resul
     params.finish()?;
     let output = task.map(|task| task.run_here(&input)).transpose()?;
     answer(host, caller, &output.unwrap_or_default())
+}
+
+/// This node's part in a replacement of the cluster's keys.
+pub(super) fn rotate_keys(
+    host: &Host,
+    caller: &Caller,
+    mut params: Params,
+) -> Result<Value, ApiError> {
+    if !matches!(caller, Caller::Member(exchange) if exchange.digest().is_some()) {
+        return Err(ApiError::new(401, "the proof must cover the request"));
+    }
+    let task = params.needed_parsed("task");
+    let input = Zeroizing::new(params.text("input", 1024).unwrap_or_default());
+    params.finish()?;
+    let text = task
+        .map(|task| rotate_keys::answer(host, task, &input))
+        .transpose()?;
+    answer(host, caller, &text.unwrap_or_default())
 }
 
 fn answer(host: &Host, caller: &Caller, text: &str) -> Result<Value, ApiError> {

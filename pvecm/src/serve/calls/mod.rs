@@ -105,6 +105,7 @@ pub fn run(
         Call::Log => cluster::log(host, params)?,
         Call::MemberConf => members::conf(host, caller, params)?,
         Call::MemberQdevice => members::qdevice(host, caller, params)?,
+        Call::MemberRotateKeys => members::rotate_keys(host, caller, params)?,
     };
     Ok(data(answer))
 }

@@ -3,8 +3,8 @@
 //! The ticket key is replaced every day. The previous public key is kept, as its tickets are still
 //! valid.
 //!
-//! Invariant: changes are made under the cluster lock `authkey`. The public key of the signing key
-//! always exists, as `authkey.pub` or `authkey.pub.old`.
+//! Invariant: changes are made under the cluster lock `authkey`. During the daily change, the public key of the
+//! signing key always exists, as `authkey.pub` or `authkey.pub.old`.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -81,6 +81,21 @@ pub fn rotate(host: &Host, now: Duration) -> CommandResult<bool> {
     let text = x509::key_text(&key)?;
     changes.put(&host.paths.pve("priv/authkey.key"), &text, SECRET)?;
     Ok(true)
+}
+
+/// Replaces both keys, and keeps no previous one: all tickets and CSRF tokens become invalid.
+pub(crate) fn replace(host: &Host) -> CommandResult {
+    let (key, secret) = (x509::new_key(KEY_BITS)?, x509::new_key(KEY_BITS)?);
+    let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), LOCK)?;
+    let (paths, mut changes) = (&host.paths, Changes::new(host, Mode::Apply, true));
+    changes.absent(&paths.pve("authkey.pub.old"))?;
+    changes.put(
+        &paths.pve("priv/authkey.key"),
+        &x509::key_text(&key)?,
+        SECRET,
+    )?;
+    changes.put(&paths.pve("authkey.pub"), &public_text(&key)?, PUBLIC)?;
+    changes.put(&paths.pve("pve-www.key"), &x509::key_text(&secret)?, SECRET)
 }
 
 fn is_old(host: &Host, now: Duration) -> bool {

@@ -16,7 +16,7 @@ use openssl::pkey::{PKey, PKeyRef, Private};
 use openssl::x509::extension::{BasicConstraints, ExtendedKeyUsage, SubjectAlternativeName};
 use openssl::x509::{X509, X509Name, X509NameBuilder, X509Ref, X509VerifyResult};
 
-use super::ca::{Authority, ORGANIZATION, elsewhere};
+use super::ca::{self, Authority, ORGANIZATION, elsewhere};
 use super::x509::{self, Wanted};
 use super::{Facts, address_of};
 use crate::error::{CommandError, CommandResult};
@@ -79,6 +79,38 @@ pub fn ensure(
         }
         made => made,
     }
+}
+
+/// Generates a key for a node.
+pub(crate) fn new_key() -> CommandResult<PKey<Private>> {
+    x509::new_key(KEY_BITS)
+}
+
+/// Whether the cluster can replace the certificate of a node: it has the key of its CA, and the certificate is not
+/// that of another issuer.
+pub(crate) fn can_issue(host: &Host, node: &str) -> CommandResult<bool> {
+    let bundle = x509::bundle(&ca::path(&host.paths))?;
+    let key = x509::key(&host.paths.pve("priv/pve-root-ca.key"))?.usable();
+    let key = key.filter(|key| bundle.iter().any(|it| x509::is_of(it, key)));
+    let found = x509::certificate(&host.paths.node(node, FILES.1))?.usable();
+    Ok(key.is_some_and(|key| {
+        found.is_none_or(|it| is_of_a_cluster(&it) || it.verify(&key).unwrap_or(false))
+    }))
+}
+
+/// Gives this node a new key, and a certificate for it.
+pub(crate) fn replace_key(changes: &mut Changes<'_>, facts: &Facts) -> CommandResult {
+    let authority = ca::ensure(changes, facts.now, false)?;
+    let names = Names::new(changes.host(), facts.address.clone()?);
+    renew(
+        changes,
+        facts,
+        &authority,
+        Ok(names),
+        None,
+        "its key is replaced",
+    )
+    .map(drop)
 }
 
 /// The reason for issuing a new certificate, if there is one.

@@ -106,6 +106,27 @@ pub fn phase(host: &Host) -> Phase {
     State::read(host).map_or(Phase::None, |state| state.phase())
 }
 
+/// Whether the cluster has created its CA, and so can replace it.
+///
+/// # Errors
+/// If it has, but the CA is incomplete.
+pub(crate) fn is_possible(host: &Host) -> CommandResult<bool> {
+    let bundle = x509::bundle(&ca::path(&host.paths))?;
+    match State::read(host) {
+        Err(_) if bundle.first().is_some_and(|first| !ca::is_ours(first)) => Ok(false),
+        state => state.map(|_| true),
+    }
+}
+
+/// Takes the first two steps at once, in any phase. A key that was announced before is not used, since whoever knows
+/// the old one may know that too; the last step drops its certificate.
+pub(crate) fn start_anew(changes: &mut Changes<'_>, facts: &Facts) -> CommandResult {
+    let host = changes.host();
+    changes.absent(&next(&host.paths))?;
+    announce(changes, &State::read(host)?, facts)?;
+    switch(changes, &State::read(host)?)
+}
+
 /// One of the three steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Step {

@@ -395,6 +395,27 @@ fn rollover_keeps_all_certificates_valid() {
 }
 
 #[test]
+fn new_start_of_rollover_keeps_no_earlier_key() {
+    for steps in [&[Step::Announce][..], &[Step::Announce, Step::Switch]] {
+        let node = certified();
+        let mut known = vec![node.text(KEYS[0]), node.text(KEYS[3])];
+        for step in steps {
+            node.roll_over(Mode::Apply, *step).unwrap();
+            known.extend(fs::read_to_string(node.pve("priv/pve-root-ca-next.key")));
+        }
+        let changes = &mut Changes::new(&node.host, Mode::Apply, true);
+        rollover::start_anew(changes, &node.facts).unwrap();
+        node.verify_at(NOW, "pve-root-ca.pem", "-x509_strict");
+        assert_eq!(can_issue(&node.host, "n1"), Ok(true));
+        replace_key(changes, &node.facts).unwrap();
+        node.roll_over(Mode::Apply, Step::Finish).unwrap();
+        node.verify_at(NOW, "pve-root-ca.pem", "-x509_strict");
+        assert_eq!(node.text("pve-root-ca.pem").matches("BEGIN").count(), 1);
+        assert!(!known.contains(&node.text(KEYS[0])) && !known.contains(&node.text(KEYS[3])));
+    }
+}
+
+#[test]
 fn rollover_refuses_steps_out_of_order() {
     let node = certified();
     let done = |step| node.roll_over(Mode::Apply, step);

@@ -1,0 +1,223 @@
+//! `rotate-keys`: replaces the keys that a removed node knows.
+//!
+//! | module | owns |
+//! |---|---|
+//! | `nodes` | the tasks, and how they get to the nodes |
+//! | `work` | what a node does for each task |
+//! | `ring_key` | the change of Corosync's key |
+//! | `remains` | the secrets that only the administrator can replace |
+//!
+//! The order matters in two ways. A root key, a ticket or a join token could fetch Corosync's new key, so these go
+//! first. And Corosync's old key decrypts whatever is written to `/etc/pve`, so its new key travels over TLS, and the
+//! other keys are written, or written once more, when all nodes send with that.
+//!
+//! Invariants: the command only gives orders, and the API services make the changes, so a kill leaves no lock and
+//! no half step. The next run takes no new key for granted, since a node that knows it may have been removed in
+//! between: it completes a change of Corosync's key that has begun, and then replaces all keys.
+
+mod nodes;
+mod remains;
+mod ring_key;
+#[cfg(test)]
+mod tests;
+mod work;
+
+use clap::Args;
+
+use self::nodes::{Nodes, Task};
+pub(crate) use self::work::answer;
+use super::step::{self, Change, Node, Step, print_plan};
+use super::{begin_unless, need_root, show_plan};
+use crate::cluster::conf::ClusterConf;
+use crate::cluster::value::listed;
+use crate::error::{CommandError, CommandResult};
+use crate::host::keys::cert::{self, rollover};
+use crate::host::keys::{rotation, ssh};
+use crate::host::system::{Machine as _, ThisMachine};
+use crate::host::terminal::output::notice;
+use crate::host::{Host, clusterconf, pve};
+
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct RotateKeys {
+    /// Print the steps without changing anything
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(crate) fn run(host: &Host, args: RotateKeys) -> CommandResult {
+    need_root()?;
+    pve::need_mount(&host.paths)?;
+    if !host.paths.cluster_conf().exists() {
+        return Err(CommandError::refused(
+            "this node is not in a cluster, so it shares no keys",
+        ));
+    }
+    let machine = ThisMachine::watched()?;
+    let _lock = begin_unless(args.dry_run, host)?;
+    let conf = clusterconf::read(host)?;
+    ring_key::need_usual_file(&conf)?;
+    // An interrupted run may have split the ring, which only this command repairs.
+    if !rotation::is_unfinished(&host.paths) {
+        need_all_online(host, &conf)?;
+    }
+    let nodes = Nodes::new(host, &conf);
+    nodes.inspect().map_err(cannot_take_part)?;
+    let idle = nodes.on_all(Task::Idle, host.name.as_str());
+    idle.map_err(cannot_take_part)?;
+    if let Some(key) = ring_key::half_installed(&nodes.inspect()?) {
+        let what = "the interrupted change of Corosync's key";
+        if args.dry_run {
+            return show_plan(&[format!("complete {what}, and then replace all keys")]);
+        }
+        machine.report(&format!("completing {what}"));
+        ring_key::switch_to(&nodes, &key).map_err(CommandError::after_changes)?;
+    }
+    need_all_online(host, &conf)?;
+    nodes.on_all(Task::Check, "").map_err(cannot_take_part)?;
+    ring_key::need_one_key(&nodes.inspect()?)?;
+
+    let node = Node::new(host, &machine);
+    let mut rotation = Rotation::prepare(node, &nodes)?;
+    let remains = remains::find(host, &conf)?;
+    if args.dry_run {
+        print_plan(&rotation)?;
+    } else {
+        let ended = step::run(node, "pvecm rotate-keys", &mut rotation, None);
+        ended.map_err(|undone| {
+            let failure = undone.failure.context("not all keys were replaced");
+            failure.after_changes()
+        })?;
+        machine.report("the cluster has new keys; all users must log in again");
+    }
+    notice(&format!(
+        "only you can replace these, which a removed node may know too:\n- {}",
+        remains.join("\n- ")
+    ));
+    Ok(())
+}
+
+fn need_all_online(host: &Host, conf: &ClusterConf) -> CommandResult {
+    pve::need_quorum(&host.paths)?;
+    let members = pve::members(&host.paths)?;
+    let mut offline = conf.nodes();
+    offline.retain(|node| !members.is_online(&node.name));
+    if offline.is_empty() {
+        return Ok(());
+    }
+    Err(CommandError::refused(format!(
+        "cannot replace the keys: they would lock out the offline nodes ({}); start corosync and pve-cluster \
+         there, or remove these nodes with 'pvecm delnode'",
+        listed(offline.iter().map(|node| &node.name))
+    )))
+}
+
+fn cannot_take_part(failure: CommandError) -> CommandError {
+    CommandError::refused(format!(
+        "cannot replace the keys, because not all nodes can take part:\n{failure}"
+    ))
+}
+
+struct Rotation<'a> {
+    node: Node<'a>,
+    nodes: &'a Nodes<'a>,
+    /// What removed nodes have left in the files of SSH, one line each.
+    leftovers: Vec<String>,
+    /// Whether the cluster has created its CA.
+    has_own_ca: bool,
+    /// The nodes whose certificate the cluster can issue.
+    certified: Vec<&'a str>,
+}
+
+impl<'a> Rotation<'a> {
+    fn prepare(node: Node<'a>, nodes: &'a Nodes<'a>) -> CommandResult<Self> {
+        let (host, mut leftovers, mut certified) = (node.host, Vec::new(), Vec::new());
+        for name in work::removed_nodes(host) {
+            leftovers.extend(ssh::leftovers(host, &name)?);
+        }
+        for name in nodes.names() {
+            if cert::can_issue(host, name)? {
+                certified.push(name);
+            }
+        }
+        Ok(Self {
+            has_own_ca: rollover::is_possible(host)?,
+            node,
+            nodes,
+            leftovers,
+            certified,
+        })
+    }
+
+    /// A step that has one node do a task, and reports what that says.
+    fn task(description: impl Into<String>, name: &'a str, task: Task) -> Step<'a, Self> {
+        Self::step(description.into(), move |it| {
+            let said = it.nodes.on(name, task, "")?;
+            said.lines().for_each(|line| it.node.machine.report(line));
+            Ok(())
+        })
+    }
+
+    fn step(
+        description: String,
+        work: impl FnOnce(&mut Self) -> CommandResult + 'a,
+    ) -> Step<'a, Self> {
+        let title = description
+            .split(":\n")
+            .next()
+            .unwrap_or_default()
+            .to_owned();
+        Step::repeatable(description, work).reports(title)
+    }
+}
+
+impl<'a> Change<'a> for Rotation<'a> {
+    fn steps(&self) -> Vec<Step<'a, Self>> {
+        let own = self.node.host.name.as_str();
+        let mut steps = vec![Self::task("stop admitting new nodes", own, Task::Begin)];
+        if !self.leftovers.is_empty() {
+            let lines = self.leftovers.join("\n");
+            let description = format!("remove the SSH keys of removed nodes:\n{lines}");
+            steps.push(Self::task(description, own, Task::Purge));
+        }
+        steps.extend([
+            Self::task(
+                "revoke all join tokens, and replace the keys of login tickets and CSRF tokens",
+                own,
+                Task::Logins,
+            ),
+            Self::step("replace Corosync's key on all nodes".to_owned(), |it| {
+                ring_key::replace(it.nodes)
+            }),
+            Self::task(
+                "replace the keys of logins again, since Corosync's old key could decrypt them",
+                own,
+                Task::Logins,
+            ),
+        ]);
+        if self.has_own_ca {
+            steps.push(Self::task("create a new cluster CA", own, Task::Authority));
+        }
+        for name in self.nodes.names() {
+            steps.push(match self.certified.contains(&name) {
+                true => Self::task(
+                    format!("replace the TLS key and certificate of '{name}'"),
+                    name,
+                    Task::Certify,
+                ),
+                false => Self::task(
+                    format!("load the new keys on '{name}', which keeps its certificate"),
+                    name,
+                    Task::Certify,
+                ),
+            });
+        }
+        let check = "check that all nodes respond with their new keys".to_owned();
+        steps.push(Self::step(check, |it| it.nodes.inspect().map(drop)));
+        let finish = match self.has_own_ca {
+            true => "stop trusting the old CA, and admit new nodes again",
+            false => "admit new nodes again",
+        };
+        steps.push(Self::task(finish, own, Task::Finish));
+        steps
+    }
+}

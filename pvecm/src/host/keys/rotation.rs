@@ -1,0 +1,36 @@
+//! The note in the tree that says that `rotate-keys` has begun, and has not ended.
+
+use std::path::PathBuf;
+
+use crate::error::{CommandError, CommandResult};
+use crate::host::files::{self, SECRET};
+use crate::host::{Paths, pve};
+
+pub(crate) const UNFINISHED: &str = "'pvecm rotate-keys' is running, or was interrupted";
+
+pub(crate) fn path(paths: &Paths) -> PathBuf {
+    paths.pve("priv/rotate-keys.unfinished")
+}
+
+pub(crate) fn is_unfinished(paths: &Paths) -> bool {
+    path(paths).exists()
+}
+
+pub(crate) fn begin(paths: &Paths) -> CommandResult {
+    pve::need_quorum(paths)?;
+    files::replace(&path(paths), format!("{UNFINISHED}\n").as_bytes(), SECRET)
+}
+
+pub(crate) fn end(paths: &Paths) -> CommandResult {
+    files::remove(&path(paths))
+}
+
+/// Refuses to admit a node, which could get a key that is about to be replaced, or be one that must not get the new one.
+pub(crate) fn need_none(paths: &Paths) -> CommandResult {
+    match is_unfinished(paths) {
+        true => Err(CommandError::refused(format!(
+            "cannot add a node: {UNFINISHED}; wait for it, or run it again on a member"
+        ))),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,286 @@
+//! `rotate-keys`: a removed node finds each of its secrets refused, while the ring stays as it is.
+
+use std::fs;
+use std::path::Path;
+
+use pvecm::host::keys::token::JoinToken;
+use pvecm::host::{Paths, unix_time};
+use pvecm::serve::ticket::Keys;
+use tests::expect::{assert_contains, await_log};
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::corosync::Messaging::{self, Corosync, Lite};
+use tests::lab::quorum::QuorumView;
+use tests::lab::services::{LOGS, PveLab};
+use tests::or_skip;
+use tests::threads::in_parallel;
+
+use crate::joining::{serve, token};
+use crate::stand_in::start_public_proxy;
+use crate::support::{CONF, await_text, check, cluster, fails_with, step, writers};
+
+const API: &str = "https://10.77.0.1:8006/api2/json";
+const RING_KEY: &str = "/etc/corosync/authkey";
+/// The files of the keys that all nodes have.
+const SHARED: &str = "/etc/corosync/authkey /etc/pve/pve-www.key /etc/pve/priv/authkey.key \
+                      /etc/pve/priv/pve-root-ca.key /etc/pve/nodes/*/pve-ssl.key";
+
+/// A cluster whose nodes run the API, and no SSH server.
+fn serving(messaging: &[Messaging]) -> Option<PveLab> {
+    let nodes = cluster(messaging, 1)?;
+    (1..=messaging.len()).for_each(|id| serve(&nodes, id));
+    Some(nodes)
+}
+
+fn digests(nodes: &PveLab, id: usize) -> String {
+    nodes.host(id).run(&format!("sha256sum {SHARED}"))
+}
+
+fn ring(nodes: &PveLab) -> String {
+    QuorumView::of(nodes.host(1)).unwrap().ring
+}
+
+/// The configuration without its version.
+fn settings(nodes: &PveLab) -> String {
+    nodes.host(1).run(&format!("grep -v config_version {CONF}"))
+}
+
+/// Checks that these nodes have the same keys, all others than `before`, and that the command has left nothing.
+fn assert_replaced(nodes: &PveLab, ids: &[usize], before: &str) {
+    let after = digests(nodes, 1);
+    for line in after.lines() {
+        let is_used = |id| line.contains(&format!("/n{id}/"));
+        let is_unused = line.contains("/nodes/") && !ids.iter().any(is_used);
+        assert!(is_unused || !before.contains(line), "{line}");
+    }
+    for id in ids {
+        assert_eq!(digests(nodes, *id), after);
+        let left = "ls /etc/corosync /etc/pve /etc/pve/priv /etc/pve/priv/lock";
+        let left = nodes.host(*id).run(left);
+        for name in [
+            "authkey.next",
+            "authkey.previous",
+            "pub.old",
+            "ca-next",
+            "unfinished",
+            "corosync_conf",
+        ] {
+            assert!(!left.contains(name), "{left}");
+        }
+        nodes.host(*id).run(
+            "test $(grep -c BEGIN /etc/pve/pve-root-ca.pem) = 1 && \
+             curl -s --cacert /etc/pve/pve-root-ca.pem https://localhost:8006/",
+        );
+    }
+}
+
+/// The secrets of the removed node n3 that the cluster accepts. Its `/etc/pve` is that of the time of its removal.
+fn accepted(nodes: &PveLab, tokens: &[JoinToken; 2]) -> Vec<&'static str> {
+    let login = |id| {
+        let keys = Keys::new(&Paths::below(nodes.host(id).path("/")));
+        keys.issue("root@pam", unix_time()).unwrap()
+    };
+    let ((old_ticket, old_csrf), (ticket, _)) = (login(3), login(1));
+    let call = |args: String, good: u16| {
+        format!(
+            "case $(curl -sk -o /dev/null -w '%{{http_code}}' {args}) in {good}) ;; 401) exit 1;; *) exit 9;; esac"
+        )
+    };
+    let with_token = |it: &JoinToken| {
+        call(
+            format!("-H 'Authorization: {}' {API}/version", *it.authorization()),
+            200,
+        )
+    };
+    let tls = |id| {
+        format!(
+            "openssl pkey -pubout -in /etc/pve/nodes/n{id}/pve-ssl.key >/run/n{id}.pub || exit 9; \
+             curl -sk --pinnedpubkey /run/n{id}.pub https://10.77.0.{id}:8006/ || exit $(($? == 90 ? 1 : 9))"
+        )
+    };
+    let change = format!(
+        "-b 'PVEAuthCookie={ticket}' -H 'CSRFPreventionToken: {old_csrf}' -X POST {API}/pvecm/files"
+    );
+    fs::copy(
+        nodes.path(1, "pve-root-ca.pem"),
+        nodes.host(3).path("/run/trusted.pem"),
+    )
+    .unwrap();
+    // Each exits with 0 if it is accepted, and with 1 if it is refused.
+    let attempts = [
+        ("token of n1", with_token(&tokens[0])),
+        ("token of n3", with_token(&tokens[1])),
+        ("ticket", call(format!("-b 'PVEAuthCookie={old_ticket}' {API}/version"), 200)),
+        // Without its parameters, the call changes nothing.
+        ("CSRF token", call(change, 400)),
+        ("proof by ticket key", "pvecm qdevice on 10.77.0.1 look".to_owned()),
+        (
+            "proof by ring key",
+            "case $(pvecm catch-up --dry-run 2>&1) in *'https: it has another key'*) exit 1;; *'it was removed'*) ;; *) exit 9;; esac"
+                .to_owned(),
+        ),
+        ("CA", "openssl verify -CAfile /run/trusted.pem /etc/pve/local/pve-ssl.pem || exit $(($? - 1))".to_owned()),
+        ("TLS key of n1", tls(1)),
+        ("TLS key of n2", tls(2)),
+        (
+            "root's SSH key",
+            "case $(ssh -o BatchMode=yes -o StrictHostKeyChecking=no 10.77.0.1 hostname 2>&1) in \
+             *'Permission denied'*) exit 1;; *n1) ;; *) exit 9;; esac"
+                .to_owned(),
+        ),
+    ];
+    nodes.host(1).run("systemctl start ssh");
+    // A refusal takes seconds.
+    let results = in_parallel(&attempts, |(name, script)| {
+        let output = nodes.host(3).sh(script).unwrap();
+        assert!(
+            matches!(output.status.code(), Some(0 | 1)),
+            "{name}: {output:?}"
+        );
+        output.status.success().then_some(*name)
+    });
+    nodes.host(1).run("systemctl stop ssh");
+    results.into_iter().flatten().collect()
+}
+
+/// Lists n3 again, so that only its key keeps it out of the ring.
+fn only_new_key_joins_ring(nodes: &PveLab) {
+    let copy = |file| {
+        nodes.host(3).run(&format!("rm {file}"));
+        fs::copy(nodes.host(1).path(file), nodes.host(3).path(file)).unwrap();
+    };
+    nodes.pvecm(1, "addnode n3 --link0 10.77.0.3 --nodeid 3 --votes 0");
+    await_text(nodes, &[1, 2], CONF, "name: n3");
+    nodes.host(3).run("systemctl stop pve-cluster");
+    copy(CONF);
+    nodes.host(3).run("systemctl start corosync");
+    await_text(
+        nodes,
+        &[2],
+        &format!("{LOGS}/corosync.log"),
+        "it has another key",
+    );
+    assert_eq!(QuorumView::of(nodes.host(1)).unwrap().members, [1, 2]);
+    copy(RING_KEY);
+    nodes.host(3).run("systemctl restart corosync");
+    tests::expect::await_view(SYNC_DEADLINE, nodes.host(1), |it| it.members == [1, 2, 3]);
+}
+
+#[test]
+fn removed_node_finds_each_secret_refused() {
+    let nodes = or_skip!(serving(&[Corosync, Lite, Lite]));
+    let tokens = [1, 3].map(|id| token(&nodes, id).parse().unwrap());
+    let (before, conf) = (digests(&nodes, 1), settings(&nodes));
+    nodes.host(3).run("systemctl stop pvecm-serve corosync");
+    nodes.await_online(&[1, 2]).unwrap();
+    fails_with(&nodes, 1, "rotate-keys", 2, "offline nodes (n3)");
+    fails_with(&nodes, 1, "delnode n2 --purge", 2, "would lose quorum");
+    assert_eq!(settings(&nodes), conf);
+    assert_contains(&nodes.pvecm(1, "delnode n3 2>&1"), "'pvecm rotate-keys'");
+    let known = accepted(&nodes, &tokens);
+    assert!(
+        known.len() == 9 && !known.contains(&"token of n3"),
+        "{known:?}"
+    );
+
+    nodes.host(1).run("systemctl stop pvecm-serve");
+    fails_with(
+        &nodes,
+        2,
+        "rotate-keys",
+        2,
+        "node 'n1': its API does not take part",
+    );
+    serve(&nodes, 1);
+    assert_contains(
+        &nodes.pvecm(2, "rotate-keys --dry-run"),
+        "would replace Corosync's key",
+    );
+    assert_eq!(digests(&nodes, 1), before);
+
+    let (id, conf, mut writers) = (ring(&nodes), settings(&nodes), writers(&nodes, &[1, 2]));
+    let rotate = |_: &_| {
+        let said = step("rotated", || nodes.pvecm(2, "rotate-keys 2>&1"));
+        assert_contains(&said, "root's password");
+    };
+    writers.during(rotate).unwrap();
+    assert_eq!((ring(&nodes), settings(&nodes)), (id, conf));
+    check(&mut writers, &nodes, &[1, 2]);
+    assert_replaced(&nodes, &[1, 2], &before);
+    assert_eq!(accepted(&nodes, &tokens), [""; 0]);
+    only_new_key_joins_ring(&nodes);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn command_is_killed_in_each_step() {
+    for messaging in [[Corosync; 3], [Lite; 3]] {
+        let nodes = or_skip!(serving(&messaging));
+        let (before, id, conf) = (digests(&nodes, 1), ring(&nodes), settings(&nodes));
+        let plan = nodes.pvecm(1, "rotate-keys --dry-run");
+        let mut writers = writers(&nodes, &[1, 2, 3]);
+        let kill_each = |_: &_| {
+            // The last step would end the rotation.
+            for (number, line) in plan.lines().enumerate().take(plan.lines().count() - 1) {
+                let (host, name) = (nodes.host(1 + number % 3), format!("rotate-{number}"));
+                let command = host
+                    .start(&name, Path::new("/usr/bin/pvecm"), &["rotate-keys"])
+                    .unwrap();
+                await_log(
+                    10 * SYNC_DEADLINE,
+                    &command,
+                    line.trim_start_matches("would "),
+                );
+                command.kill();
+            }
+            assert_contains(&nodes.try_pvecm(2, "doctor").unwrap().stdout, "rotate-keys");
+            fails_with(&nodes, 2, "addnode n4 --link0 10.77.0.4", 2, "rotate-keys");
+            step("rotated", || nodes.pvecm(2, "rotate-keys"));
+        };
+        writers.during(kill_each).unwrap();
+        assert_eq!((ring(&nodes), settings(&nodes)), (id, conf));
+        check(&mut writers, &nodes, &[1, 2, 3]);
+        assert_replaced(&nodes, &[1, 2, 3], &before);
+    }
+}
+
+/// The power has failed while the nodes installed the new key, and only n1 has it.
+#[test]
+#[ignore = "takes a minute"]
+fn ring_with_two_keys_is_repaired() {
+    for messaging in [[Corosync, Lite], [Lite, Corosync]] {
+        let nodes = or_skip!(serving(&messaging));
+        let before = digests(&nodes, 1);
+        fs::write(nodes.path(1, "priv/rotate-keys.unfinished"), "").unwrap();
+        for id in [1, 2] {
+            let stage = format!(
+                "cp {RING_KEY} {RING_KEY}.previous && seq 1000 1063 | tr -d '\\n' >{RING_KEY}.next"
+            );
+            nodes.host(id).run(&stage);
+        }
+        nodes.host(1).run(&format!(
+            "cp {RING_KEY}.next {RING_KEY} && systemctl restart corosync"
+        ));
+        nodes.await_writable(2, false).unwrap();
+        assert_contains(&nodes.pvecm(2, "rotate-keys --dry-run"), "would complete");
+        step("repaired", || nodes.pvecm(2, "rotate-keys"));
+        assert_replaced(&nodes, &[1, 2], &before);
+    }
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn pveproxy_serves_new_certificate() {
+    let nodes = or_skip!(cluster(&[Lite, Corosync], 1));
+    serve(&nodes, 1);
+    start_public_proxy(&nodes, 2);
+    let before = digests(&nodes, 1);
+    fails_with(&nodes, 1, "rotate-keys", 2, "pvecm-rs-page");
+    let page = ["serve", "--listen", "[::]:8016"];
+    let page = nodes
+        .host(2)
+        .start("page", Path::new("/usr/bin/pvecm"), &page)
+        .unwrap();
+    await_log(SYNC_DEADLINE, &page, "listening on");
+    step("rotated", || nodes.pvecm(1, "rotate-keys"));
+    assert_replaced(&nodes, &[1, 2], &before);
+}
