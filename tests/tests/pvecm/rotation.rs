@@ -167,7 +167,12 @@ fn only_new_key_joins_ring(nodes: &PveLab) {
 
 #[test]
 fn removed_node_finds_each_secret_refused() {
-    let nodes = or_skip!(serving(&[Corosync, Lite, Lite]));
+    let nodes = or_skip!(cluster(&[Corosync, Lite, Lite], 1));
+    // n2 and n3 are clones.
+    for file in ["/root/.ssh/id_rsa", "/root/.ssh/id_rsa.pub"] {
+        fs::copy(nodes.host(2).path(file), nodes.host(3).path(file)).unwrap();
+    }
+    (1..=3).for_each(|id| serve(&nodes, id));
     let tokens = [1, 3].map(|id| token(&nodes, id).parse().unwrap());
     let (before, conf) = (digests(&nodes, 1), settings(&nodes));
     nodes.host(3).run("systemctl stop pvecm-serve corosync");

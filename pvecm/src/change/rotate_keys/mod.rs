@@ -73,11 +73,11 @@ pub(crate) fn run(host: &Host, args: RotateKeys) -> CommandResult {
         ring_key::switch_to(&nodes, &key).map_err(CommandError::after_changes)?;
     }
     need_all_online(host, &conf)?;
-    nodes.on_all(Task::Check, "").map_err(cannot_take_part)?;
+    let exposed = nodes.on_all(Task::Check, "").map_err(cannot_take_part)?;
     ring_key::need_one_key(&nodes.inspect()?)?;
 
     let node = Node::new(host, &machine);
-    let mut rotation = Rotation::prepare(node, &nodes)?;
+    let mut rotation = Rotation::prepare(node, &nodes, exposed)?;
     let remains = remains::find(host, &conf)?;
     if args.dry_run {
         print_plan(&rotation)?;
@@ -122,6 +122,8 @@ struct Rotation<'a> {
     nodes: &'a Nodes<'a>,
     /// What removed nodes have left in the files of SSH, one line each.
     leftovers: Vec<String>,
+    /// The nodes whose root key a removed node has too.
+    exposed: Vec<&'a str>,
     /// Whether the cluster has created its CA.
     has_own_ca: bool,
     /// The nodes whose certificate the cluster can issue.
@@ -129,7 +131,7 @@ struct Rotation<'a> {
 }
 
 impl<'a> Rotation<'a> {
-    fn prepare(node: Node<'a>, nodes: &'a Nodes<'a>) -> CommandResult<Self> {
+    fn prepare(node: Node<'a>, nodes: &'a Nodes<'a>, exposed: Vec<String>) -> CommandResult<Self> {
         let (host, mut leftovers, mut certified) = (node.host, Vec::new(), Vec::new());
         for name in work::removed_nodes(host) {
             leftovers.extend(ssh::leftovers(host, &name)?);
@@ -141,6 +143,10 @@ impl<'a> Rotation<'a> {
         }
         Ok(Self {
             has_own_ca: rollover::is_possible(host)?,
+            exposed: nodes
+                .names()
+                .filter(|name| exposed.iter().any(|it| it == name))
+                .collect(),
             node,
             nodes,
             leftovers,
@@ -178,6 +184,11 @@ impl<'a> Change<'a> for Rotation<'a> {
             let lines = self.leftovers.join("\n");
             let description = format!("remove the SSH keys of removed nodes:\n{lines}");
             steps.push(Self::task(description, own, Task::Purge));
+        }
+        for name in &self.exposed {
+            let description =
+                format!("replace root's SSH key on '{name}', which a removed node has too");
+            steps.push(Self::task(description, name, Task::RootKey));
         }
         steps.extend([
             Self::task(

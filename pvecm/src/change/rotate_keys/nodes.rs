@@ -26,12 +26,14 @@ pub(crate) enum Task {
     Inspect,
     /// Waits for earlier tasks, and fails if a command runs on the node, unless the input is its name.
     Idle,
-    /// Fails if the node could not do its part.
+    /// Fails if the node could not do its part. Returns its name if it needs `RootKey`.
     Check,
     /// Notes in the tree that a rotation has begun.
     Begin,
     /// Removes the SSH keys of removed nodes.
     Purge,
+    /// Replaces root's SSH key if a removed node has it too.
+    RootKey,
     /// Revokes all join tokens, and replaces the keys of tickets and CSRF tokens.
     Logins,
     /// Stores the input, in Base64, as the next key of Corosync.

@@ -10,7 +10,7 @@ use super::ring_key;
 use crate::change::certs::under_locks;
 use crate::change::step::Node;
 use crate::change::{node_lock, proxmox_ve};
-use crate::cluster::value::NodeName;
+use crate::cluster::value::{NodeName, listed};
 use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::ring;
 use crate::host::keys::cert::{self, authkey, rollover};
@@ -42,9 +42,15 @@ pub(super) fn run(node: Node<'_>, task: Task, input: &str) -> CommandResult<Stri
         // Each command takes its own lock first, so of two that begin at once, at least one sees the other.
         Task::Idle if input == host.name.as_str() => {}
         Task::Idle => drop(node_lock(host)?),
-        Task::Check => check(node)?,
+        Task::Check => {
+            check(node)?;
+            if ssh::root_key_is_exposed(host)? {
+                return Ok(host.name.to_string());
+            }
+        }
         Task::Begin => rotation::begin(&host.paths)?,
         Task::Purge => return purge(host),
+        Task::RootKey => return Ok(ssh::renew_root_key(host)?.join("\n")),
         Task::Logins => {
             pve::need_quorum(&host.paths)?;
             // In this order, no old ticket can create a token that stays.
@@ -142,6 +148,13 @@ fn certify(node: Node<'_>) -> CommandResult {
 }
 
 fn finish(host: &Host) -> CommandResult {
+    let exposed = ssh::exposed_members(host)?;
+    if !exposed.is_empty() {
+        return Err(CommandError::failed(format!(
+            "a removed node still has root's SSH key of {}",
+            listed(exposed)
+        )));
+    }
     if rollover::is_possible(host)? {
         under_locks(host, Vec::new(), |changes| {
             rollover::step(changes, &cert::Facts::new(host), rollover::Step::Finish)

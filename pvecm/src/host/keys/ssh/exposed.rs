@@ -38,7 +38,6 @@ pub(super) fn keys(host: &Host) -> CommandResult<Keys> {
 ///
 /// # Errors
 /// If a file cannot be read.
-#[cfg_attr(not(test), expect(dead_code, reason = "no command renews keys yet"))]
 pub(crate) fn exposed_members(host: &Host) -> CommandResult<Vec<String>> {
     let (exposed, mut found) = (keys(host)?, Vec::new());
     for node in members(host) {
@@ -64,7 +63,6 @@ pub(crate) fn root_key_is_exposed(host: &Host) -> CommandResult<bool> {
 ///
 /// # Errors
 /// If there is no quorum, a lock is not free in time, or a file cannot be read or written.
-#[cfg_attr(not(test), expect(dead_code, reason = "no command renews keys yet"))]
 pub(crate) fn renew_root_key(host: &Host) -> CommandResult<Vec<String>> {
     pve::need_quorum(&host.paths)?;
     if !root_key_is_exposed(host)? {

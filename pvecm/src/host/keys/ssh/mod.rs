@@ -38,10 +38,6 @@ use std::path::PathBuf;
 pub use authorized::carry_over;
 pub(crate) use authorized::remember_cluster;
 pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
-#[cfg_attr(
-    not(test),
-    expect(unused_imports, reason = "no command renews keys yet")
-)]
 pub(crate) use exposed::{exposed_members, renew_root_key, root_key_is_exposed};
 pub use hosts::unmerge;
 pub(crate) use purge::purge_own;
