@@ -7,7 +7,7 @@ use pmxcfs::memdb::VIRTUAL_NAMES;
 use crate::host::{Paths, files};
 
 /// What `pvecm` and the file system maintain, each also with any extension.
-const MAINTAINED: [&str; 14] = [
+const MAINTAINED: [&str; 15] = [
     "authkey.pub",
     "corosync.conf",
     "priv/.merged",
@@ -20,6 +20,7 @@ const MAINTAINED: [&str; 14] = [
     "priv/lock",
     "priv/pve-root-ca",
     "priv/pve-root-ca-next",
+    "priv/rotate-keys",
     "pve-root-ca.pem",
     "pve-www.key",
 ];

@@ -26,6 +26,7 @@ mod qdevice;
 mod remedies;
 mod restore;
 mod root_keys;
+mod rotation;
 mod serve;
 mod stand_in;
 mod state;

@@ -33,6 +33,8 @@ use crate::host::unix_time;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a response: the member waits for two locks, ten seconds each.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for the response to a long task; the server ends a connection after five minutes.
+const LONG_TIMEOUT: Duration = Duration::from_secs(280);
 /// Maximum size of a response; the largest contains a configuration and a key.
 const ANSWER_MAX: usize = 4 << 20;
 /// How often a call checks whether it was interrupted.
@@ -134,6 +136,7 @@ pub struct Client<'a> {
     target: Target,
     interrupted: &'a dyn Fn() -> bool,
     ignores_interrupts: Cell<bool>,
+    is_patient: bool,
 }
 
 impl fmt::Debug for Client<'_> {
@@ -174,7 +177,13 @@ impl<'a> Client<'a> {
             target,
             interrupted,
             ignores_interrupts: Cell::new(false),
+            is_patient: false,
         })
+    }
+
+    /// Sets whether its calls start long tasks.
+    pub(crate) fn patient(self, is_patient: bool) -> Self {
+        Self { is_patient, ..self }
     }
 
     /// Runs a call that cannot be interrupted, for rollbacks.
@@ -203,7 +212,13 @@ impl<'a> Client<'a> {
         let stream = self.connect(trust)?;
         let request = request(&self.target, "/api2/json", call)?;
         let exchange = Box::pin(exchange(stream, request));
-        reply(&self.wait(ANSWER_TIMEOUT, exchange, || CallError::Late)?)
+        let response = match self.is_patient {
+            true => self.wait(LONG_TIMEOUT, exchange, || {
+                CallError::Broken(format!("none within {} seconds", LONG_TIMEOUT.as_secs()))
+            }),
+            false => self.wait(ANSWER_TIMEOUT, exchange, || CallError::Late),
+        };
+        reply(&response?)
     }
 
     /// Requests the first page, without credentials and from whoever answers. `timeout` limits the connection,

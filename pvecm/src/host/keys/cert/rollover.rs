@@ -20,7 +20,7 @@ use super::{Facts, ca};
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Changes;
 use crate::host::files::{PUBLIC, SECRET};
-use crate::host::{Host, Paths, pve};
+use crate::host::{Host, Paths, clusterconf, pve};
 
 /// Progress of a rollover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
@@ -104,6 +104,27 @@ fn next(paths: &Paths) -> std::path::PathBuf {
 #[must_use]
 pub fn phase(host: &Host) -> Phase {
     State::read(host).map_or(Phase::None, |state| state.phase())
+}
+
+/// Whether the cluster has created its CA, and so can replace it.
+///
+/// # Errors
+/// If it has, but the CA is incomplete.
+pub(crate) fn is_possible(host: &Host) -> CommandResult<bool> {
+    let bundle = x509::bundle(&ca::path(&host.paths))?;
+    match State::read(host) {
+        Err(_) if bundle.first().is_some_and(|first| !ca::is_ours(first)) => Ok(false),
+        state => state.map(|_| true),
+    }
+}
+
+/// Takes the first two steps at once, in any phase. A key that was announced before is not used, since whoever knows
+/// the old one may know that too; the last step drops its certificate.
+pub(crate) fn start_anew(changes: &mut Changes<'_>, facts: &Facts) -> CommandResult {
+    let host = changes.host();
+    changes.absent(&next(&host.paths))?;
+    announce(changes, &State::read(host)?, facts)?;
+    switch(changes, &State::read(host)?)
 }
 
 /// One of the three steps.
@@ -225,8 +246,7 @@ fn finish(changes: &mut Changes<'_>, state: &State) -> CommandResult {
     let behind = behind(changes.host(), &state.key)?;
     if !behind.is_empty() {
         return Err(CommandError::refused(format!(
-            "nodes still have a certificate of the old CA: {}; run 'pvecm updatecerts' there, or \
-             remove their leftovers with 'pvecm delnode --purge'",
+            "nodes still have a certificate of the old CA: {}; run 'pvecm updatecerts' there",
             behind.join(", ")
         )));
     }
@@ -237,10 +257,12 @@ fn finish(changes: &mut Changes<'_>, state: &State) -> CommandResult {
     Ok(())
 }
 
-/// Nodes whose certificate was issued by another cluster CA.
+/// Members whose certificate was issued by another cluster CA.
 fn behind(host: &Host, key: &PKey<Private>) -> CommandResult<Vec<String>> {
     let mut behind = Vec::new();
-    for node in pve::node_directories(&host.paths) {
+    let removed = clusterconf::removed_nodes(&host.paths);
+    let nodes = pve::node_directories(&host.paths).into_iter();
+    for node in nodes.filter(|node| !removed.contains(node)) {
         let found = x509::certificate(&host.paths.node(&node, "pve-ssl.pem"))?.usable();
         let is_behind =
             |it: &X509Ref| super::node::is_of_a_cluster(it) && !it.verify(key).unwrap_or(false);

@@ -43,10 +43,6 @@ pub(crate) use authorized::{
     preview_merge,
 };
 pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
-#[cfg_attr(
-    not(test),
-    expect(unused_imports, reason = "no command renews keys yet")
-)]
 pub(crate) use exposed::{exposed_members, renew_root_key, root_key_is_exposed};
 pub use hosts::unmerge;
 pub use purge::{leftovers, purge};
