@@ -14,7 +14,7 @@ use std::{collections::VecDeque, sync::Mutex};
 
 use corosync_os::locks::Unpoisoned as _;
 
-use super::access::Rules;
+use super::{access::Rules, perm::masked};
 use crate::memdb::{Inode, Name, TreeEntry};
 
 /// How many recently reserved names are remembered.
@@ -24,7 +24,11 @@ const RESERVED_MAX: usize = 64;
 /// root, who needs no write bit.
 pub(super) fn changes_nothing(rules: &Rules, path: &[u8], is_dir: bool, mode: u32) -> bool {
     let grant = rules.grant(path, is_dir);
-    let given = u32::from(grant.mode) & if is_dir { 0o555 } else { 0o444 };
+    let given = match is_dir {
+        // The root keeps its write bit without quorum.
+        true => u32::from(masked(grant.mode, path.is_empty())),
+        false => u32::from(grant.mode) & 0o444,
+    };
     // Clients commonly set the mode of the files on directories, too.
     let usual = 0o600 | given & if grant.group.is_some() { 0o044 } else { 0o040 };
     mode & !0o777 == 0 && (mode & given == given || mode == usual)
@@ -110,6 +114,7 @@ mod tests {
         check("1.mount", false, &[0o640, 0o644, 0o740], &[0o700]);
         let accepted = [0o755, 0o775, 0o555, 0o640];
         check("d", true, &accepted, &[0o750, 0o700, 0o1777, 0o2755]);
+        check("", true, &[0o755, 0o640], &[0o555]);
         check("own/f", false, &[0o600, 0o400, 0o644], &[0o200]);
         check("own", true, &[0o700, 0o600], &[0o400]);
         check("bin/f", false, &[0o755, 0o644], &[0o750, 0o640]);

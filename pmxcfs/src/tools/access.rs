@@ -79,10 +79,11 @@ fn change(mountpoint: &Path, typed: &str, rule: Option<&Rule>) -> Result<()> {
     if rule.is_some() && path.is_file() {
         bail!("'{}' is a file; rules are for directories", path.display());
     }
-    let _waiting = super::waiting(&format!("the lock '{LOCK}'"));
+    let waiting = super::waiting(&format!("the lock '{LOCK}'"));
     let Some(lock) = ClusterLock::take(mountpoint, LOCK.as_ref(), Some(LOCK_TIMEOUT))? else {
         bail!("another 'pmxcfs access' is running; try again when it is done");
     };
+    drop(waiting);
     let written = write(mountpoint, dir, rule);
     written.and(lock.release())?;
     if rule.is_some() {

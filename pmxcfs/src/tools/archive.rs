@@ -63,7 +63,7 @@ fn write(tree: &Tree, out: &mut dyn Write) -> Result<()> {
     for (path, entry) in walk(tree) {
         let grant = rules.grant(&path, entry.is_dir());
         let name = grant.group_name();
-        // Where the name is unknown too, `tar` uses the number. Root's gives nobody access.
+        // Where the name is unknown too, `tar` uses the number. That of root lets no other user in.
         let unknown = if name == USUAL_GROUP {
             USUAL_GROUP_ID
         } else {
