@@ -227,6 +227,21 @@ impl Fs {
         drop(shown);
     }
 
+    /// Takes the rules of a tree that is about to be shown, and takes from the kernel the modes that they change.
+    fn follow_rules(&self, known: &known::Known, tree: &Tree) {
+        let Some(old) = self.access.follow(tree) else {
+            return;
+        };
+        let new = self.access.rules();
+        for inode in known.entries() {
+            let (path, is_dir) = (tree.path_of(inode).unwrap_or_default(), tree.is_dir(inode));
+            if old.grant(&path, is_dir) != new.grant(&path, is_dir) {
+                let all = known.all_of(inode);
+                all.into_iter().for_each(|ino| known.drop_attributes(ino));
+            }
+        }
+    }
+
     fn known(&self) -> MutexGuard<'_, known::Known> {
         self.known.lock().unpoisoned()
     }

@@ -25,7 +25,7 @@ pub(crate) use self::{
     groups::find_group,
     rules::{Grant, RULES, Rule, USUAL_GROUP, directory, edited},
 };
-use super::{Fs, InvalidationQueue, Node, known::Known, perm::masked};
+use super::{Fs, InvalidationQueue, Node, perm::masked};
 use crate::memdb::{Tree, TreeEntry};
 
 /// The group and mode that this host shows for a path.
@@ -145,21 +145,6 @@ impl Fs {
         Permissions {
             mode: masked(given.mode, self.is_writable()),
             ..given
-        }
-    }
-
-    /// Takes the rules of a tree that is about to be shown, and takes from the kernel the modes that they change.
-    pub(super) fn follow_rules(&self, known: &Known, tree: &Tree) {
-        let Some(old) = self.access.follow(tree) else {
-            return;
-        };
-        let new = self.access.rules();
-        for inode in known.entries() {
-            let (path, is_dir) = (tree.path_of(inode).unwrap_or_default(), tree.is_dir(inode));
-            if old.grant(&path, is_dir) != new.grant(&path, is_dir) {
-                let all = known.all_of(inode);
-                all.into_iter().for_each(|ino| known.drop_attributes(ino));
-            }
         }
     }
 
