@@ -46,7 +46,7 @@ impl Leftovers {
             guests: guests.map(|(id, _)| *id).collect(),
             directory: directory.is_dir().then_some(directory),
             keys: ssh::leftovers(host, node)?,
-            exposure: ssh::exposed::warning(host, Some(name))?,
+            exposure: ssh::removed::warning(host, Some(name))?,
             mentions: mentions(host, |line| dependents::has_name(line, name))?
                 .into_iter()
                 .filter(|line| !line.starts_with(&format!("nodes/{name}/")))

@@ -12,7 +12,7 @@ use nix::unistd::{Gid, Group};
 use super::facts::{Access, Facts};
 use super::{Check, Finding};
 use crate::host::keys::ssh::keys::{fingerprints, named};
-use crate::host::keys::ssh::{KeyFiles, REVOKE, exposed, returned_path, root_key_fault};
+use crate::host::keys::ssh::{KeyFiles, REVOKE, removed, returned_path, root_key_fault};
 use crate::host::{Host, files, wait};
 
 const CHECK: &str = "access";
@@ -97,9 +97,9 @@ pub(super) fn root_keys(host: &Host, facts: &Facts) -> Vec<Finding> {
     let fault = root_key_fault(host).map(|it| check().warn(it.what, it.remedy));
     let exposure = facts.conf().and_then(|_| {
         let host = host.clone();
-        wait::with_timeout(TIMEOUT, move || exposed::exposure(&host, None))?.ok()?
+        wait::with_timeout(TIMEOUT, move || removed::exposure(&host, None))?.ok()?
     });
-    let exposure = exposure.map(|what| check().warn(what, exposed::RENEW));
+    let exposure = exposure.map(|what| check().warn(what, removed::RENEW));
     [fault, exposure, returned_keys(host)]
         .into_iter()
         .flatten()

@@ -11,7 +11,7 @@ use super::keys::{Entry, Keys, fingerprints, lines, named};
 use super::ledger::{self, Ledger, Memory};
 use super::list::{Decision, Offer, until_written};
 use super::nodes::{lines_of_members, recorded};
-use super::{BACKUP, ROOT_KEYS, exposed, purge, root};
+use super::{BACKUP, ROOT_KEYS, purge, removed, root};
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, PUBLIC, SECRET};
@@ -71,7 +71,7 @@ fn try_merge(changes: &mut Changes<'_>, found: KeyFiles) -> CommandResult<Option
             &own,
             PUBLIC,
         )?;
-        if is_new && let Some(warning) = exposed::warning(host, None)? {
+        if is_new && let Some(warning) = removed::warning(host, None)? {
             changes.notice(&warning);
         }
     }

@@ -9,7 +9,7 @@
 //! | `edits` | combining versions of it |
 //! | `ledger` | which keys were revoked |
 //! | `nodes` | the keys with which the nodes log in |
-//! | `exposed` | those of them that a removed node has too |
+//! | `removed`, `exposed` | those of removed nodes; replacing one that a member has too |
 //! | `hosts` | host keys: stored by each node, and the shared file of older clusters |
 //! | `sshd` | the server's settings |
 //! | `purge` | removal of a former node's keys |
@@ -23,12 +23,13 @@
 mod authorized;
 mod copy;
 mod edits;
-pub(crate) mod exposed;
+mod exposed;
 pub(crate) mod hosts;
 mod ledger;
 mod list;
 mod nodes;
 mod purge;
+pub(crate) mod removed;
 mod root;
 pub(crate) mod sshd;
 #[cfg(test)]

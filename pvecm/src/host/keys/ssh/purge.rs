@@ -12,7 +12,7 @@ use super::hosts::{self, names_of, pinned, shared};
 use super::keys::{Entry, Key, entries, exceeding, lines, lost};
 use super::list::{Decision, Offer, until_written};
 use super::nodes::{members, recorded};
-use super::{PINS, ROOT_KEYS, exposed, root};
+use super::{PINS, ROOT_KEYS, removed, root};
 use crate::cluster::value::NodeName;
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
@@ -72,7 +72,7 @@ fn step(changes: &mut Changes<'_>, node: &NodeName) -> CommandResult<Vec<String>
     })?);
     let shared_keys = Vec::from_iter(&keys_of(host, name)? & &staying);
     if !shared_keys.is_empty() {
-        exposed::note(changes, name, &shared_keys)?;
+        removed::note(changes, name, &shared_keys)?;
     }
 
     let path = shared(host);
@@ -168,7 +168,7 @@ pub(crate) fn preview_leave(host: &Host) -> CommandResult<Vec<String>> {
         lost(&list, &here)
             .map(|keys| format!("these SSH keys lose access as root on this node: {keys}")),
     );
-    lines.extend(exposed::warning(host, Some(own))?);
+    lines.extend(removed::warning(host, Some(own))?);
     Ok(lines)
 }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::copy::{SHARED, Tree};
 use super::keys::tests::line;
-use super::{KeyFiles, carry_over, exposed, keep_ledger, leave_cluster, purge};
+use super::{KeyFiles, carry_over, keep_ledger, leave_cluster, purge, removed};
 use crate::host::changes::{Changes, Mode};
 use crate::host::files;
 use crate::host::keys::updatecerts::{merge_keys, sync_keys};
@@ -371,7 +371,7 @@ impl History {
         let logs_in = cluster
             .read(IN_TREE)
             .contains(&host.read("root/.ssh/id_rsa.pub"));
-        let warning = exposed::warning(cluster, None).unwrap();
+        let warning = removed::warning(cluster, None).unwrap();
         assert_eq!(logs_in, warning.is_some(), "{:#?}", self.log);
         cluster.write("etc/pve/corosync.conf", conf(1..=3, "").text());
     }
