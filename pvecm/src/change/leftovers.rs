@@ -61,7 +61,7 @@ impl Leftovers {
             guests: guests.map(|(id, _)| *id).collect(),
             directory: directory.is_dir().then_some(directory),
             keys: ssh::leftovers(host, node)?,
-            exposure: ssh::exposed::warning(host, Some(name))?,
+            exposure: ssh::removed::warning(host, Some(name))?,
             mentions,
         })
     }
