@@ -37,7 +37,8 @@ pub(super) const LOOSE: usize = (1 << OFFSET_BITS) - 1;
 /// `docs/internals/formats.md` explains the tables.
 const SCHEMA: &str = "
     CREATE TABLE segments (id INTEGER PRIMARY KEY, number, len, modified, tip, has_old);
-    CREATE TABLE edges (id INTEGER PRIMARY KEY, len, version, mark, time, reach, missed_since, is_idle, is_past, head);
+    CREATE TABLE edges (id INTEGER PRIMARY KEY, len, version INTEGER, mark, time, reach, missed_since,
+                        is_idle, is_past, head);
     CREATE INDEX edges_by_version ON edges (version);
     CREATE INDEX edges_with_head ON edges (id) WHERE head NOTNULL;
     CREATE TABLE paths (id INTEGER PRIMARY KEY, path BLOB UNIQUE, guest);

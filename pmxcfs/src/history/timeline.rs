@@ -154,6 +154,13 @@ impl Line {
     }
 }
 
+/// A record without content for the path of another one.
+fn fact(of: &Entry, version: u64, until: u64, kind: Kind) -> Entry {
+    let mut fact = of.clone().omitted();
+    (fact.record.version, fact.until, fact.kind) = (version, until, kind);
+    fact
+}
+
 fn is_same(one: &Entry, other: &Entry) -> bool {
     (one.kind == Kind::Gap) == (other.kind == Kind::Gap)
         && one.record.event.content() == other.record.event.content()
@@ -319,12 +326,24 @@ impl Timeline {
 
     /// Adds the records of a jump whose changes are known from version `known` on, as if it had ended there.
     fn add_overlapped(&mut self, jump: &Edge, known: u64, era: usize) {
+        let first = jump.since.saturating_add(1);
+        let differing = BTreeSet::from_iter(jump.entries.iter().map(|it| &it.record.path));
+        let others = self.lines.iter_mut().filter(|it| !differing.contains(it.0));
+        // A path that is gone at the end of the jump, and does not differ, was not there at its start.
+        for (_, line) in others.filter(|_| jump.reach == Reach::Jump) {
+            let own = line.listed.iter().filter(|it| it.origin == Origin::Own);
+            let within = own
+                .map(|it| &it.entry)
+                .filter(|it| it.record.version <= jump.version);
+            let last = within.max_by_key(|it| (it.record.version, it.is_removal()));
+            if let Some(last) = last.filter(|it| it.is_removal() && it.record.version > known) {
+                let absent = fact(last, jump.since, jump.since, Kind::Creation);
+                line.implied
+                    .extend([absent, fact(last, first, known, Kind::Gap)]);
+            }
+        }
         for entry in &jump.entries {
-            let at = |version, until, kind| {
-                let mut fact = entry.clone().omitted();
-                (fact.record.version, fact.until, fact.kind) = (version, until, kind);
-                fact
-            };
+            let at = |version, until, kind| fact(entry, version, until, kind);
             if entry.record.version <= known {
                 self.add(entry, Origin::Own, era);
                 continue;
@@ -338,7 +357,6 @@ impl Timeline {
                 continue;
             }
             // What the path had at the end of the hole is unknown, unless a later edge has saved it.
-            let first = jump.since.saturating_add(1);
             line.implied.push(at(first, known, Kind::Gap));
             if entry.is_directory() && entry.is_removal() {
                 let mut present = at(jump.since, jump.since, Kind::Version);
@@ -504,19 +522,10 @@ impl Timeline {
                 && self.blind_between(version, next.record.version).is_none()
                 && !line.omits(version, version)
         });
-        // A jump has no record of a file that was created in its hole, and removed before its end.
-        let may_have_come = |last: &Entry| {
-            let is_between = |hole: &Hole| last.until <= hole.since && hole.until <= version;
-            last.is_removal()
-                && next.is_some_and(|next| next.kind == Kind::Version)
-                && self.holes.iter().any(is_between)
-        };
         match (last, next) {
             _ if is_created_later => State::Absent,
             (_, None) if is_seen(version, u64::MAX) => state_of(line.today.as_ref()),
-            (Some(last), _) if is_seen(last.until, version) && !may_have_come(last) => {
-                state_of(Some(last))
-            }
+            (Some(last), _) if is_seen(last.until, version) => state_of(Some(last)),
             (_, Some(next)) if is_seen(version, next.record.version) => match next.kind {
                 Kind::Creation => State::Absent,
                 // A directory is recorded only when it is created or removed.

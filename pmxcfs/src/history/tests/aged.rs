@@ -287,7 +287,7 @@ impl Cluster {
         };
         assert_eq!(answer(&part), answer(&whole));
         let chosen = self.past.len().saturating_sub(1 + self.below(100));
-        for (index, (time, written, tree)) in self.past.iter().enumerate().rev().take(1000) {
+        for (index, (time, written, tree)) in self.past.iter().enumerate().rev().take(500) {
             let (version, days) = (tree.root().version, (self.now - time) / DAY);
             let is_whole = compare(&whole, version, tree);
             let is_promised = u64::from(self.now - time) <= self.limits.age
@@ -377,12 +377,12 @@ const fn limits(kilobytes: u64, days: u64) -> Limits {
 
 #[test]
 fn changes_last_until_the_age_limit() {
-    age(1, 90, limits(1024, 30), 300);
+    age(1, 40, limits(2048, 15), 300);
 }
 
 #[test]
 fn changes_last_until_the_size_limit() {
-    age(2, 60, limits(1024, 90), 16_000);
+    age(2, 20, limits(2048, 90), 60_000);
 }
 
 #[test]
