@@ -232,7 +232,7 @@ fn load(nodes: &Nodes<'_>, is_done: impl Fn(&Facts, bool) -> bool) -> CommandRes
 ///
 /// A node that is slow to load the new key drops what a faster Corosync encrypts with it. By default, it asks for that
 /// five visits of the token later. By then the other has discarded the old key, and the ring breaks. A reload resets
-/// settings that are not in the file, so this one has to be written there.
+/// settings that are not in the file, so this one must be written there.
 fn with_early_retransmission(
     Node { host, machine }: Node<'_>,
     conf: &ClusterConf,

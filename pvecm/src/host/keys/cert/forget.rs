@@ -2,6 +2,7 @@
 
 use super::{ca, x509};
 use crate::error::CommandResult;
+use crate::host::keys::rotation;
 use crate::host::keys::token::Tokens;
 use crate::host::{Host, files};
 
@@ -35,5 +36,6 @@ pub(crate) fn forget(host: &Host) -> CommandResult {
         old.extend(["pve-ssl.key", "pve-ssl.pem"].map(|file| paths.node(host.name.as_str(), file)));
     }
     Tokens::new(paths).withdraw(None)?;
+    old.push(rotation::path(paths));
     old.iter().try_for_each(|path| files::remove(path))
 }
