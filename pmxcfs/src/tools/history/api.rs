@@ -93,13 +93,14 @@ impl PathHistory {
 
     /// Every content that the file had in the past of this tree, as far as it is kept.
     #[must_use]
-    pub fn contents(&self) -> Vec<&[u8]> {
-        let versions = Versions::new(&self.past, &self.path).map(|it| it.numbered());
-        let own = versions
-            .into_iter()
-            .flatten()
-            .filter(|it| it.1.origin == Origin::Own);
-        own.filter_map(|it| Some(&it.1.entry.record.event.content()?[..]))
+    pub fn contents(&self) -> Vec<Vec<u8>> {
+        let Ok(past) = self.reader.of(&self.path) else {
+            return Vec::new();
+        };
+        let versions = Versions::new(&past, &self.path).map(|it| it.numbered());
+        let versions = versions.into_iter().flatten();
+        let own = versions.filter(|it| it.1.origin == Origin::Own);
+        own.filter_map(|it| Some(it.1.entry.record.event.content()?.to_vec()))
             .collect()
     }
 

@@ -195,13 +195,8 @@ fn keys_in_history(host: &Host) -> Keys {
     let database = host.paths.database("config.db");
     let read = move || {
         let history = PathHistory::read(&database, SHARED).ok()?;
-        Some(
-            history
-                .contents()
-                .into_iter()
-                .flat_map(fingerprints)
-                .collect(),
-        )
+        let contents = history.contents();
+        Some(contents.iter().flat_map(|it| fingerprints(it)).collect())
     };
     wait::with_timeout(HISTORY_TIMEOUT, read)
         .flatten()
