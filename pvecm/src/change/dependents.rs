@@ -117,6 +117,8 @@ mod tests {
             (".members", "10.0.0.1"),
             ("firewall/cluster.fw", "[IPSET a]\n10.0.0.1\n10.0.0.11\n"),
             ("priv/ceph/far.conf", "password at 10.0.0.1\n"),
+            ("priv/pmxcfs-access.conf", "vault root 0600\n"),
+            ("vault/token", "secret of 10.0.0.1\n"),
             ("sdn/zones.cfg", "vxlan: z\n\tpeers 10.0.0.1,10.0.0.2\n"),
         ] {
             host.write(&format!("etc/pve/{file}"), text);
@@ -128,9 +130,10 @@ mod tests {
             "  firewall/cluster.fw:2: 10.0.0.1",
             "  priv/ceph/far.conf:1: (secret)",
             "  sdn/zones.cfg:2: peers 10.0.0.1,10.0.0.2",
+            "  vault/token:1: (secret)",
         ];
-        assert_eq!(lines[..5], wanted);
-        lines[6].assert_contains("a Ceph monitor");
+        assert_eq!(lines[..6], wanted);
+        lines[7].assert_contains("a Ceph monitor");
         assert_eq!(of_name(&host, "n7").unwrap(), [""; 0]);
     }
 

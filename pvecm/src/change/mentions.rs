@@ -8,13 +8,15 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use pmxcfs::fs::Rules;
 use pmxcfs::memdb::{GuestPath, OBSERVED_PATHS};
 
 use super::contents;
 use crate::cluster::formats::{ceph, sections};
-use crate::error::CommandResult;
+use crate::error::{CommandError, CommandResult};
 use crate::host::{Host, files};
 
 /// Most characters that are shown of a line.
@@ -63,7 +65,7 @@ impl Wanted<'_> {
     /// All lines that have the name or an address as a separate word.
     pub(super) fn search(self, host: &Host) -> CommandResult<Vec<Mention>> {
         let has_address = |line: &str| self.addresses.iter().any(|it| has_address(line, *it));
-        let mut found = Vec::new();
+        let (rules, mut found) = (rules(host)?, Vec::new());
         for file in contents::list(&host.paths) {
             let text = read(host, &file)?;
             let hosts = self.lines_with_host(&file, &text);
@@ -81,7 +83,7 @@ impl Wanted<'_> {
                 if is_reference || !places.is_empty() {
                     found.push(Mention {
                         is_reference,
-                        ..Mention::new(&file, number, line)
+                        ..Mention::new(&rules, &file, number, line)
                     });
                 }
             }
@@ -124,9 +126,10 @@ impl Wanted<'_> {
 }
 
 impl Mention {
-    fn new(file: &Path, number: usize, line: &str) -> Self {
-        let is_secret =
-            file.iter().any(|part| part == "priv") || file.extension() == Some("key".as_ref());
+    fn new(rules: &Rules, file: &Path, number: usize, line: &str) -> Self {
+        let is_secret = file.iter().any(|part| part == "priv")
+            || file.extension() == Some("key".as_ref())
+            || rules.is_private(file.as_os_str().as_bytes());
         let line = if is_secret { "(secret)" } else { line.trim() };
         Self {
             file: file.to_owned(),
@@ -139,13 +142,18 @@ impl Mention {
 
 /// All lines that match.
 pub(super) fn matching(host: &Host, matches: &dyn Fn(&str) -> bool) -> CommandResult<Vec<Mention>> {
-    let mut found = Vec::new();
+    let (rules, mut found) = (rules(host)?, Vec::new());
     for file in contents::list(&host.paths) {
         let text = read(host, &file)?;
         let lines = text.lines().zip(1..).filter(|(line, _)| matches(line));
-        found.extend(lines.map(|(line, number)| Mention::new(&file, number, line)));
+        found.extend(lines.map(|(line, number)| Mention::new(&rules, &file, number, line)));
     }
     Ok(found)
+}
+
+fn rules(host: &Host) -> CommandResult<Rules> {
+    let failed = |error| CommandError::failed(format!("cannot read the access rules: {error}"));
+    Rules::read(&host.paths.pve("")).map_err(failed)
 }
 
 /// The text of a file; none if it is binary, a key or a certificate.
