@@ -113,7 +113,7 @@ fn late_lookup_does_not_cut_a_read() {
 
 #[test]
 fn late_stat_does_not_cut_a_read() {
-    reader_is_whole_after(1, |path| drop(fs::metadata(path).unwrap()));
+    reader_is_whole_after(1, |path| assert!(path.is_file()));
 }
 
 /// The kernel takes the size in this answer even after a notification.
