@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::memdb::{Content, Tree, TreeEntry};
+use crate::{
+    dcdb::commit::Committer,
+    memdb::{Content, Tree, TreeEntry},
+};
 
 pub(crate) mod in_dcdb {
     pub use crate::dcdb::BusyTimeout as Patience;
@@ -33,4 +36,10 @@ impl Tree {
     pub fn fill_hollow(&mut self) -> Vec<Arc<TreeEntry>> {
         self.fill_sparse()
     }
+}
+
+#[doc(hidden)]
+impl Committer {
+    #[deprecated = "a daemon starts in the same way after a kill"]
+    pub fn follow_killed(&mut self) {}
 }

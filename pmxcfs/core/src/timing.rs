@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-// What the shell, the kernel and systemd keep to
+// What the shell and the kernel keep to
 
 /// A daemon that has not read its messages for this long stops trusting its read lease.
 pub const PAUSED: Duration = Duration::from_secs(2);
@@ -15,16 +15,6 @@ pub const KERNEL_CACHE: Duration = Duration::from_secs(1);
 /// disk has synced. If the ring has lost the messaging daemon, it waits only for [`PAUSED`].
 pub const BARRIER_WAIT: Duration = Duration::from_secs(20);
 
-/// systemd restarts a daemon that has hung for this long. Next to a C daemon, a synchronization waits for it, and a
-/// node that cannot renew its lock for 60 s is fenced.
-pub const WATCHDOG: Duration = Duration::from_secs(20);
-
-/// A daemon that the watchdog ends first reads and stores its queue, unless it handles no message or timer for this long.
-pub const LAST_READ: Duration = Duration::from_secs(4);
-
-/// How long it may take for that in all.
-pub const LAST_STORE: Duration = DEAD_DISK;
-
 /// How long a daemon waits before it joins, if so many in a row have died right after their start. No synchronization
 /// ends while the members change faster than one takes.
 #[must_use]
@@ -34,9 +24,6 @@ pub fn start_pause(died: usize) -> Duration {
 
 /// A daemon that has handled messages for this long is not part of a restart loop.
 pub const SETTLED: Duration = Duration::from_secs(10);
-
-/// How often the daemon notifies systemd that it runs.
-pub const ALIVE: Duration = Duration::from_secs(3);
 
 /// A call on a healthy node waits less than this for a daemon that hangs or has stopped.
 const PROMISED_WAIT: Duration = Duration::from_secs(5);
@@ -115,11 +102,11 @@ pub(crate) const STUCK: Duration = Duration::from_secs(10);
 /// Like `STUCK`, for a member that answers late. An overloaded Corosync may have dropped the message with its step.
 pub(crate) const STUCK_IF_SLOW: Duration = Duration::from_secs(50);
 
-/// How long a daemon is expected back.
+/// How long a member is expected back after it has left to start a synchronization over.
 pub(crate) const AWAY: Duration = Duration::from_secs(20);
 
-/// How long a member's merge is waited for while nothing of it arrives. That is enough for the watchdog to end a
-/// daemon that hangs, or for the next member with the same changes to take over.
+/// How long a member's merge is waited for while nothing of it arrives. That is enough for the next member with the
+/// same changes to take over.
 pub(crate) const MERGE_WAIT: Duration = Duration::from_secs(45);
 
 /// Time between two probes. All members may be probing, so it grows with their number.
@@ -296,22 +283,6 @@ assert_within!(
 assert_within!(
     MERGE_WAIT < PROPOSE_LIMIT,
     "no call fails because a merge is stuck"
-);
-assert_within!(
-    ALIVE + TICK + PROMISED_WAIT < WATCHDOG,
-    "the others continue before a daemon is killed"
-);
-assert_within!(
-    WATCHDOG < MERGE_WAIT,
-    "a daemon that hangs amid its merge is expected back"
-);
-assert_within!(
-    TICK < LAST_READ,
-    "an idle daemon is not taken for a deadlocked one"
-);
-assert_within!(
-    WATCHDOG + LAST_READ + AWAY < PROPOSE_LIMIT,
-    "no call fails while a daemon is restarted"
 );
 assert_within!(
     REJOIN_PAUSE < AWAY,

@@ -72,7 +72,6 @@ pub(super) enum Event {
     Elected {
         mergers: Vec<MemberId>,
         has_serving_majority: bool,
-        is_in_service: bool,
     },
     /// This member has the tree of a new session, at this version.
     Began(TreeVersion),
@@ -384,8 +383,8 @@ impl Participant {
         let (members, votes) = (election.session_members(), election.votes.clone());
         let term = election.next_term();
         let mut session = Session::new(elected.session, term, self.own, members, votes);
-        if let Some(by) = election.adjourned_by() {
-            session.adjourn(by);
+        if election.is_adjourned() {
+            session.adjourn();
         }
         (self.session, self.elected) = (Some(session), Some(elected));
         let mut mergers = election.mergers();
@@ -393,7 +392,6 @@ impl Participant {
         self.events.push_back(Event::Elected {
             mergers,
             has_serving_majority: !self.is_alone && election.has_serving_majority(),
-            is_in_service: !self.is_alone && election.is_in_service(),
         });
     }
 
@@ -416,7 +414,7 @@ impl Participant {
             // record shows a returning member that the others had those changes.
             self.standing.enter(session.id, version);
         }
-        let is_running = !matches!(session.kind, Kind::Adjourned(_) | Kind::Minority);
+        let is_running = !matches!(session.kind, Kind::Adjourned | Kind::Minority);
         let nodes = session.members().filter(|_| is_running);
         self.candidacy
             .set_continuous(nodes.map(|member| member.node).collect());
@@ -477,7 +475,7 @@ impl Participant {
 fn term_of(kind: Kind) -> Option<Term> {
     match kind {
         Kind::Majority(term) => Some(term),
-        Kind::Mixed | Kind::Degraded(_) | Kind::Adjourned(_) | Kind::Minority => None,
+        Kind::Mixed | Kind::Degraded(_) | Kind::Adjourned | Kind::Minority => None,
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) enum Feature {
     Pieces,
     /// A tree that continues the winner's leads in its place.
     Handover,
-    /// A majority begins no term while it expects a daemon back.
+    /// A majority begins no term if a claim asks for that. Only those of release 0.1.3 do.
     Adjournment,
     /// A rename that fails leaves its target in place.
     AtomicRenames,

@@ -100,10 +100,10 @@ pub(crate) struct Departure {
 pub(crate) struct Activity {
     /// Whether its node has write bits.
     pub(crate) is_serving: bool,
-    /// Whether it has changes to merge whichever tree leads.
+    /// Whether it has changes to merge whichever tree leads, or expects a member back that may have some.
     pub(crate) is_merging: bool,
-    /// Whether it expects a daemon back that may have changes which the members lack.
-    pub(crate) is_expecting: bool,
+    /// Whether it runs release 0.1.3, and asks the members to wait for a daemon that it expects back.
+    pub(crate) is_adjourning: bool,
 }
 
 /// What a member says about its tree before a synchronization.
@@ -306,7 +306,7 @@ impl Claim {
                             | u8::from(activity.is_merging) << 1
                             | u8::from(self.departure.is_some()) << 2
                             | u8::from(self.index.is_some()) << 3
-                            | u8::from(activity.is_expecting) << 4,
+                            | u8::from(activity.is_adjourning) << 4,
                     );
                     self.departure.iter().for_each(|it| it.encode(&mut out));
                     out.extend(self.index.iter().flatten());
@@ -360,7 +360,7 @@ impl Claim {
             claim.activity = Some(Activity {
                 is_serving: flags & 1 != 0,
                 is_merging: flags & 2 != 0,
-                is_expecting: flags & 16 != 0,
+                is_adjourning: flags & 16 != 0,
             });
             let departure = (flags & 4 != 0).then(|| Departure::decode(reader));
             claim.departure = departure.transpose()?;
@@ -439,7 +439,7 @@ mod tests {
             activity: Some(Activity {
                 is_serving: false,
                 is_merging: true,
-                is_expecting: true,
+                is_adjourning: true,
             }),
             index: Some([7; 32]),
             departure: Some(Departure {

@@ -34,8 +34,6 @@ pub(crate) struct Runtime {
     pub(crate) unconfirmed: Option<Bytes>,
     /// See [`abandoned`].
     pub(crate) abandoned: Option<Vec<u8>>,
-    /// Whether the last daemon was killed.
-    pub(crate) was_killed: bool,
 }
 
 impl Runtime {
@@ -96,6 +94,8 @@ pub(crate) struct Daemon {
     /// The tree that readers see.
     pub(crate) shown: Tree,
     pub(crate) is_stalled: bool,
+    /// According to the last change of quorum that it has read.
+    pub(crate) is_quorate: bool,
     pub(crate) had_write_bits: bool,
     /// Whether it has a reason to run, other than its inbox and its timers.
     pub(crate) is_woken: bool,
@@ -141,9 +141,6 @@ impl Daemon {
         let name = format!("n{}", member.node);
         let mut core = Committer::new(now, &name, tree.clone(), &disk.ledger(), seed);
         shown.iter().for_each(|it| core.begin_with(it));
-        if runtime.was_killed {
-            core.follow_killed();
-        }
         core.set_abandoned(runtime.open(&tree));
         core.handle_connected(now, member);
         core.handle_nodes(now, nodes);
@@ -158,6 +155,7 @@ impl Daemon {
             listed: Vec::new(),
             shown: shown.unwrap_or(tree),
             is_stalled: false,
+            is_quorate: false,
             had_write_bits: false,
             is_woken: true,
             job: None,
@@ -166,10 +164,39 @@ impl Daemon {
     }
 
     pub(crate) fn receive(&mut self, input: Input) {
-        // A stall ends with the process.
-        if !self.is_stalled {
-            self.inbox.push_back(input);
+        self.inbox.push_back(input);
+    }
+
+    /// Ends a stall. As the real shell does, it reads the changes of quorum first, but the return of quorum only just
+    /// before the members that bring it.
+    pub(crate) fn resume(&mut self) {
+        (self.is_stalled, self.is_woken) = (false, true);
+        self.core.handle_pause();
+        let (mut first, mut rest, mut regained) = (VecDeque::new(), VecDeque::new(), None);
+        let mut was_quorate = self.is_quorate;
+        for input in self.inbox.drain(..) {
+            match &input {
+                Input::Quorum(it) if it.is_quorate && !was_quorate => regained = Some(input),
+                Input::Quorum(it) => {
+                    (was_quorate, regained) = (it.is_quorate, None);
+                    first.push_back(input);
+                }
+                _ => rest.push_back(input),
+            }
         }
+        if let Some(regained) = regained {
+            let is_join = |it: &Input| matches!(it, Input::Members(_, new) if !new.is_empty());
+            rest.insert(rest.iter().position(is_join).unwrap_or(0), regained);
+        }
+        self.inbox = first.into_iter().chain(rest).collect();
+    }
+
+    /// This stalled daemon as it would be once it has read its queue.
+    pub(crate) fn caught_up(&self, now: Now) -> Self {
+        let mut daemon = self.clone();
+        daemon.resume();
+        daemon.read_inbox(now, &mut Turn::default());
+        daemon
     }
 
     /// Tells it of the members of its group, if they have changed.
@@ -211,20 +238,7 @@ impl Daemon {
             disk.run(*job);
             self.core.handle_stored(now, Ok(()));
         }
-        for input in self.inbox.drain(..) {
-            match input {
-                Input::Quorum(quorum) => self.core.handle_quorum(now, quorum),
-                Input::Members(all, new) => self.core.handle_membership(now, &all, &new),
-                Input::Message(from, message) => {
-                    let is_change = message.starts_with(&[0, 0]);
-                    let before = is_change.then(|| self.core.tree().clone());
-                    self.core.handle_message(now, from, &message);
-                    turn.applied
-                        .extend(before.map(|it| [it, self.core.tree().clone()]));
-                }
-                Input::Datagram(datagram) => self.core.handle_datagram(&datagram),
-            }
-        }
+        self.read_inbox(now, &mut turn);
         self.core.advance(now, &mut |message| {
             turn.messages.push(message.clone());
             Ok(())
@@ -238,6 +252,26 @@ impl Daemon {
             (self.is_joined, turn.has_acted) = (true, true);
         }
         turn
+    }
+
+    fn read_inbox(&mut self, now: Now, turn: &mut Turn) {
+        for input in self.inbox.drain(..) {
+            match input {
+                Input::Quorum(quorum) => {
+                    self.is_quorate = quorum.is_quorate;
+                    self.core.handle_quorum(now, quorum);
+                }
+                Input::Members(all, new) => self.core.handle_membership(now, &all, &new),
+                Input::Message(from, message) => {
+                    let is_change = message.starts_with(&[0, 0]);
+                    let before = is_change.then(|| self.core.tree().clone());
+                    self.core.handle_message(now, from, &message);
+                    turn.applied
+                        .extend(before.map(|it| [it, self.core.tree().clone()]));
+                }
+                Input::Datagram(datagram) => self.core.handle_datagram(&datagram),
+            }
+        }
     }
 
     fn carry_out(&mut self, output: Output, turn: &mut Turn) {

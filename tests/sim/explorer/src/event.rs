@@ -70,7 +70,9 @@ pub enum Action {
     Force,
     /// Its daemon hangs.
     Stall,
-    /// The watchdog kills the daemon that hangs, and a new one starts.
+    /// The daemon that hangs runs again, and reads its queue.
+    Resume,
+    /// The daemon that hangs is killed, and a new one starts. Only played on request: `kill` and `start` cover it.
     Watchdog,
     /// An administrator works on it.
     Work,

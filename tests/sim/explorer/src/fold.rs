@@ -2,15 +2,17 @@
 //!
 //! - which node has which part, if the nodes have equal votes;
 //! - the past that all nodes have in common, except for the lock;
-//! - the time, the random IDs of sessions, and the numbers of terms as long as their order is the same.
+//! - the time, the random IDs of sessions, and the numbers of terms as long as their order is the same;
+//! - the queue of a stalled daemon, if reading it has the same effect.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use bytes::{Buf as _, Bytes};
+use pmxcfs::dcdb::commit::Now;
 
 use crate::{
     cluster::{Cluster, Host},
-    daemon::node_of,
+    daemon::{Daemon, node_of},
     event::Shape,
     objects::{Object, conflicts},
 };
@@ -76,8 +78,26 @@ fn common_past(ledgers: &[Ledger]) -> (usize, u64) {
     (common, ledgers.iter().map(end).min().unwrap_or(0))
 }
 
+/// What a stalled daemon would find in its queue.
+fn queue_state(stalled: &Daemon, now: Now) -> impl std::hash::Hash + use<> {
+    let read = stalled.caught_up(now);
+    let (core, summary) = (&read.core, read.core.summary());
+    (
+        core.tree()
+            .root()
+            .version
+            .checked_sub(stalled.core.tree().root().version),
+        (core.mode() as u8, core.members().count(), core.may_cache()),
+        (
+            read.is_quorate,
+            summary.is_writable,
+            core.has_offline_changes(),
+        ),
+    )
+}
+
 /// What does not depend on the other nodes.
-fn own_state(host: &Host) -> u64 {
+fn own_state(host: &Host, now: Now) -> u64 {
     let mut hasher = DefaultHasher::new();
     let (rows, runtime) = (&host.disk.stored, &host.runtime);
     (
@@ -97,7 +117,7 @@ fn own_state(host: &Host) -> u64 {
         let (core, summary) = (&it.core, it.core.summary());
         let is_behind = it.shown.root() != rows.tree.root();
         (
-            it.is_stalled,
+            it.is_stalled.then(|| queue_state(it, now)),
             is_behind,
             core.mode() as u8,
             core.is_idle(),
@@ -133,7 +153,7 @@ impl Cluster {
         let terms = ledgers.iter().flat_map(|it| it.terms);
         let terms = std::collections::BTreeSet::from_iter(terms.chain(spans.map(|it| it[2])));
         let term = |term: u64| (term > 0).then(|| terms.range(1..term).count());
-        let own = Vec::from_iter(self.hosts.iter().map(own_state));
+        let own = Vec::from_iter(self.hosts.iter().map(|host| own_state(host, self.now())));
         let trees = Vec::from_iter(self.hosts.iter().map(|host| &host.disk.stored.tree));
         let knowledge = self.oracle.outline(&trees);
         let in_order = |order: Vec<usize>| {

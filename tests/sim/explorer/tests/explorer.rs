@@ -31,11 +31,11 @@ const EVENINGS: [(Shape, &str); 11] = [
     ),
     (
         Shape::TwoNode,
-        "shutdown 2, work 1, stall 1, boot 2, work 2, watchdog 1",
+        "shutdown 2, work 1, stall 1, boot 2, work 2, resume 1",
     ),
     (
         Shape::Three,
-        "stall 2, stall 3, work 1, stall 1, watchdog 2, watchdog 3, work 2, watchdog 1",
+        "stall 2, stall 3, work 1, stall 1, resume 2, resume 3, work 2, resume 1",
     ),
     (
         Shape::Three,

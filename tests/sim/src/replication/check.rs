@@ -219,13 +219,6 @@ impl Checker {
         }
     }
 
-    /// Whether the last committed version of an ordered history is missing from all disks.
-    pub(super) fn is_on_no_disk(&self) -> bool {
-        let trees = self.nodes.iter().filter_map(|it| it.disk.load().ok());
-        self.is_ordered
-            && trees.map(|it| it.root().version).max() < self.committed.keys().next_back().copied()
-    }
-
     pub(super) fn is_ordered(&self) -> bool {
         self.is_ordered
     }

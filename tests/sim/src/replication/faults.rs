@@ -19,8 +19,8 @@ use super::{
 };
 use rng::Rng;
 
-/// When systemd kills a daemon that hangs, and how long the next one takes to start.
-const WATCHDOG_MS: u64 = pmxcfs::timing::WATCHDOG.as_secs() * 1000;
+/// When the watchdog ends a daemon that is deadlocked, and how long the next one takes to start.
+const WATCHDOG_MS: u64 = 20_000;
 const RESTART_MS: u64 = 1500;
 
 /// The end of a fault.
@@ -32,8 +32,6 @@ enum Repair {
     Unpause(Node),
     /// Kills a daemon that is still paused.
     Watchdog(MemberId),
-    /// Kills one that has resumed, once it has stored its queue.
-    SaveQueue(MemberId),
     /// Pauses a daemon or lets it run, so many more times.
     Stutter(Node, u32),
     StartMessaging(Node),
@@ -173,43 +171,10 @@ impl World {
     }
 
     fn kill_paused(&mut self, member: MemberId) {
-        let daemon = &self.daemons[node_of(member)];
-        if daemon.member != member || !daemon.paused {
-            return;
-        }
-        // The real daemon reads and stores its queue first, if it can run. Here it cannot, unless the cluster depends
-        // on that: no disk has a change, or another daemon has been stopped for longer than a restart.
-        let restart_ms = self.env.now_ms + RESTART_MS;
-        let is_stopped =
-            |it: &(u64, Repair)| matches!(it.1, Repair::Restart(_)) && it.0 > restart_ms;
-        let check = &self.env.check;
-        if check.is_on_no_disk() || check.is_ordered() && self.repairs.0.iter().any(is_stopped) {
-            self.save_queue(member);
-        } else {
-            self.abort(node_of(member));
-        }
-    }
-
-    /// Lets a daemon run until it has stored its queue, and then ends it.
-    fn save_queue(&mut self, member: MemberId) {
         let node = node_of(member);
         let daemon = &mut self.daemons[node];
-        if daemon.member != member || !daemon.is_up {
+        if daemon.member != member || !daemon.paused {
             return;
-        }
-        daemon.paused = false;
-        if self.env.net.has_events(node) || !daemon.is_stored() {
-            let at = self.env.now_ms + 1;
-            self.repairs.0.push((at, Repair::SaveQueue(member)));
-        } else {
-            self.abort(node);
-        }
-    }
-
-    fn abort(&mut self, node: Node) {
-        let daemon = &mut self.daemons[node];
-        if daemon.is_amid_offline_changes() {
-            self.env.check.allow_conflicts();
         }
         daemon.crash(&mut self.env);
         let now = self.env.now_ms;
@@ -407,7 +372,6 @@ impl World {
             Repair::Restart(node) => self.restart(node),
             Repair::Unpause(node) => self.daemons[node].paused = false,
             Repair::Watchdog(member) => self.kill_paused(member),
-            Repair::SaveQueue(member) => self.save_queue(member),
             Repair::Stutter(node, left) => {
                 let pauses = left % 2 == 0 && left > 0;
                 self.daemons[node].paused = pauses && self.daemons[node].is_up;
@@ -447,7 +411,7 @@ impl World {
     pub(super) fn repair_all(&mut self) {
         for (_, repair) in std::mem::take(&mut self.repairs.0) {
             match repair {
-                Repair::Toggle(..) | Repair::CrashAll | Repair::SaveQueue(_) => {}
+                Repair::Toggle(..) | Repair::CrashAll => {}
                 Repair::CutOff(_) => self.env.net.set_only_receiver(None),
                 Repair::Stutter(node, _) => self.do_repair(Repair::Unpause(node)),
                 Repair::Watchdog(member) => self.do_repair(Repair::Unpause(node_of(member))),

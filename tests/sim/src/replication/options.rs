@@ -98,7 +98,7 @@ pub enum Fault {
     SlowLink,
     /// A daemon restarts while all others have the tree, sometimes with an empty database. Only in [`Options::slow`].
     Rejoin,
-    /// A daemon is paused until the watchdog kills it, and the next one starts.
+    /// A daemon is deadlocked until its watchdog ends it, and the next one starts. That is a crash, and no slowness.
     Watchdog,
 }
 
@@ -287,9 +287,12 @@ impl Options {
         if generator >= Generator::Votes {
             options.votes =
                 *rng.pick(&[Votes::Equal, Votes::Equal, Votes::Unequal, Votes::QDevice]);
-            options
-                .faults
-                .extend(rng.chance(appetite).then_some(Fault::Watchdog));
+            let stall = if is_slow {
+                Fault::Hang
+            } else {
+                Fault::Watchdog
+            };
+            options.faults.extend(rng.chance(appetite).then_some(stall));
         }
         options
     }
@@ -317,10 +320,9 @@ impl Options {
     /// The same history with these faults.
     #[must_use]
     pub fn with_faults(self, faults: &[Fault]) -> Self {
-        let is_slowness = |it| SLOWNESS.contains(it) || *it == Fault::Watchdog;
         Self {
             faults: faults.to_vec(),
-            is_whole: self.is_whole && faults.iter().all(is_slowness),
+            is_whole: self.is_whole && faults.iter().all(|it| SLOWNESS.contains(it)),
             ..self
         }
     }

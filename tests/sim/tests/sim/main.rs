@@ -147,9 +147,9 @@ fn slow_members_keep_the_order() {
 }
 
 #[test]
-fn daemons_that_the_watchdog_kills_count_as_paused() {
+fn long_stalls_amid_rejoins_keep_the_order() {
     let history = |at| Options {
-        faults: vec![Fault::Watchdog, Fault::Rejoin, Fault::Rejoin, Fault::Pause],
+        faults: vec![Fault::Hang, Fault::Rejoin, Fault::Rejoin, Fault::Pause],
         ..Options::draw(at).slow().with_nodes(3)
     };
     let counts = run_all(history, 500);

@@ -218,16 +218,8 @@ impl Committer {
             .regroup(now.at, GATHER * crowd(members.len()) * interrupts.into());
         let is_ready = self.member.is_ready;
         let is_left_alone = self.liveness.is_left_alone(facts!(self), members);
-        // An excluded member keeps its write bits, but knows that it lacks changes.
-        let is_serving = is_ready && !self.member.standing().is_left_behind();
-        let is_gone = |old: &MemberId| members.iter().all(|member| member.node != old.node);
-        for member in Vec::from_iter(self.members().filter(is_gone)) {
-            let state = (self.awaited_merges.contains(member), is_serving);
-            self.consult(|liveness, facts| liveness.handle_gone(now.at, facts, member, state));
-        }
         self.consult(|liveness, facts| {
             liveness.handle_membership(members, joined);
-            liveness.handle_regrouped(now.at);
             if members.len() > 1 && members.contains(&facts.own()) {
                 liveness.say_hello(now.at, is_ready);
             }
@@ -246,9 +238,6 @@ impl Committer {
         };
         self.member.dfsm.app_mut().retain_continuous(stays);
         self.pieces.forget();
-        // A sole member holds its election at once.
-        let is_member = |node| members.iter().any(|member| member.node == node);
-        self.describe(self.liveness.expects_back(now.at, is_member));
         self.member.admit(is_alone);
         self.drive(now, |dfsm| {
             dfsm.handle_membership(now.steady, members, !joined.is_empty());
@@ -280,18 +269,18 @@ impl Committer {
             }
         }
         // The message may start a synchronization, and so need this member's claim.
-        self.describe(self.expects_changes(now));
+        self.describe(now);
         self.member.admit(self.member.is_alone_and_inactive());
         self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, &message));
         self.member.admit(false);
     }
 
     /// Sets what the next claim says about this member.
-    pub(super) fn describe(&mut self, is_expecting: bool) {
+    fn describe(&mut self, now: Now) {
         let activity = Activity {
             is_serving: self.member.is_ready,
-            is_merging: false,
-            is_expecting,
+            is_merging: self.expects_changes(now),
+            is_adjourning: false,
         };
         self.member
             .dfsm
@@ -464,11 +453,11 @@ impl Committer {
             Event::Elected {
                 mergers,
                 has_serving_majority,
-                is_in_service,
             } => {
                 self.awaited_merges = AwaitedMerges::new(mergers, self.member.own());
-                self.liveness
-                    .handle_elected(has_serving_majority, is_in_service);
+                if has_serving_majority {
+                    self.liveness.forget_absent();
+                }
             }
             Event::Began(version) => {
                 self.begin(now, version);
@@ -554,7 +543,6 @@ impl Committer {
 
     /// See [`Event::Foreign`].
     fn meet_foreign(&mut self, node: u32) {
-        self.liveness.handle_met([node].into_iter());
         let text = format!(
             "the host at the address of {} has the database of another cluster, or of a \
              standalone node; it is refused and changes nothing",
@@ -587,7 +575,6 @@ impl Committer {
         let (last, pause) = self.group.farewell(has_timed_out);
         self.out.push(Output::Leave(last));
         self.start_over(now.at + pause);
-        self.liveness.begin_gap();
         // A timeout says nothing against this member's tree, so its callers keep waiting. They are answered if the next
         // session begins with that tree.
         if has_timed_out && !self.merging.is_active() {
@@ -611,7 +598,6 @@ impl Committer {
         let is_ready = self.member.is_ready;
         self.start_over(now.at + pause);
         self.member.is_ready = is_ready;
-        self.liveness.begin_gap();
         // The changes of a merge do not wait: the merge must look at the new tree before it continues.
         if self.member.standing().is_left_behind() && !self.merging.is_active() {
             self.callers.await_return();

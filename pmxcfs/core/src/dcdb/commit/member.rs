@@ -15,7 +15,7 @@ use crate::{
     memdb::Tree,
     merge::MergeQueue,
     numbers::TreeVersion,
-    timing::{GRACE, STUCK},
+    timing::GRACE,
     wire::MemberId,
 };
 
@@ -76,8 +76,6 @@ pub(super) struct Member {
     /// Whether readers have seen the cluster's tree since this node was last away.
     pub(super) is_ready: bool,
     pub(super) is_stopping: bool,
-    /// When this member last asked to end its adjourned session.
-    pub(super) reconvened_at: Option<Instant>,
     /// Whether a session was started for the last list of nodes.
     has_resynced: bool,
 }
@@ -94,7 +92,6 @@ impl Member {
             refused: None,
             is_ready: false,
             is_stopping: false,
-            reconvened_at: None,
             has_resynced: false,
         }
     }
@@ -255,17 +252,6 @@ impl Member {
             && self.dfsm.is_lowest()
             && self.dfsm.are_all_synced()
             && !std::mem::replace(&mut self.has_resynced, true)
-    }
-
-    /// Whether this member may ask to end its adjourned session. It asks again later, since an overloaded Corosync
-    /// drops messages.
-    pub(super) fn may_reconvene(&mut self, now: Instant) -> bool {
-        let is_due =
-            self.dfsm.are_all_synced() && self.reconvened_at.is_none_or(|at| now >= at + STUCK);
-        if is_due {
-            self.reconvened_at = Some(now);
-        }
-        is_due
     }
 
     pub(super) fn validate(&self) -> Result<(), &'static str> {

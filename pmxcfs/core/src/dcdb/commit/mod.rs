@@ -162,12 +162,6 @@ impl Committer {
         }
     }
 
-    /// To be called at the start if the last daemon was killed, and may have lost changes in its queue.
-    #[doc(hidden)]
-    pub fn follow_killed(&mut self) {
-        self.liveness.begin_gap();
-    }
-
     /// To be called at the start, with the [`abandoned::record`].
     #[doc(hidden)]
     pub fn set_abandoned(&mut self, record: &[u8]) {

@@ -24,7 +24,6 @@ use crate::{
     numbers::TreeVersion,
     timing::{GRACE, LAPSE, LONG_PAUSE, TICK},
     wire::{
-        MemberId,
         control::Control,
         fuse_msg::FuseMessage,
         lineage::OfflineKind,
@@ -89,14 +88,10 @@ impl Committer {
     }
 
     pub(super) fn resync_if_votes_changed(&mut self, now: Now) {
-        if self.member.takes_new_votes() {
-            self.synchronize_again(now);
+        if !self.member.takes_new_votes() {
+            return;
         }
-    }
-
-    fn synchronize_again(&mut self, now: Now) {
         if self.member.is_alone() {
-            self.describe(self.expects_changes(now));
             let own = [self.member.own()];
             self.drive(now, |dfsm| dfsm.handle_membership(now.steady, &own, false));
         } else {
@@ -172,10 +167,7 @@ impl Committer {
             Kind::Mixed => Phase::Active { entry, from: state },
             _ => Phase::Entering { entry, grace_ends },
         };
-        self.member.reconvened_at = None;
         self.reports.begin(version);
-        let nodes = self.member.dfsm.members().map(|member| member.node);
-        self.liveness.handle_met(nodes);
         self.merging.wake();
     }
 
@@ -194,8 +186,8 @@ impl Committer {
             return;
         };
         let kind = session.kind;
-        if let Kind::Adjourned(by) = kind {
-            return self.reconvene(now, by);
+        if kind == Kind::Adjourned {
+            return;
         }
         if kind.is_offline() {
             let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
@@ -223,16 +215,6 @@ impl Committer {
         }
         entry.start = entry.start.min(self.member.version());
         self.member.phase = Phase::Active { entry, from };
-    }
-
-    /// Ends an adjourned session with a synchronization, once its member `by` has given up waiting.
-    fn reconvene(&mut self, now: Now, by: MemberId) {
-        if by == self.member.own()
-            && !self.expects_changes(now)
-            && self.member.may_reconvene(now.at)
-        {
-            self.synchronize_again(now);
-        }
     }
 
     /// Accepts changes without a majority of the copies.
@@ -413,10 +395,9 @@ impl Committer {
         });
     }
 
-    /// Whether a daemon that has died may come back with changes that the members lack.
+    /// Whether a member that has left will come back with changes that the members lack.
     pub(super) fn expects_changes(&self, now: Now) -> bool {
-        let is_member = |node| self.members().any(|member| member.node == node);
-        self.liveness.expects_back(now.at, is_member)
+        self.liveness.expects_back(now.at, facts!(self))
     }
 
     /// Whether the working tree may still lack offline changes that callers on this node have to build on.

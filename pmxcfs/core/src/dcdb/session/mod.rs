@@ -48,9 +48,9 @@ pub(super) enum Kind {
     Mixed,
     /// The members are a majority, but too few of them keep up; with the term of their session before this one.
     Degraded(Term),
-    /// The members are a majority, but this one expects a daemon back. They change nothing and begin no term, which
-    /// would outrank that daemon's tree.
-    Adjourned(MemberId),
+    /// The members are a majority, but one of release 0.1.3 waits for another daemon. They change nothing and begin no
+    /// term, until that member starts the next synchronization.
+    Adjourned,
     /// The members are no majority.
     Minority,
 }
@@ -58,10 +58,7 @@ pub(super) enum Kind {
 impl Kind {
     /// Whether no majority confirms changes. Those that the members accept anyway are offline changes.
     pub(super) fn is_offline(self) -> bool {
-        matches!(
-            self,
-            Self::Degraded(_) | Self::Adjourned(_) | Self::Minority
-        )
+        matches!(self, Self::Degraded(_) | Self::Adjourned | Self::Minority)
     }
 }
 
@@ -209,9 +206,9 @@ impl Session {
     }
 
     /// See [`Kind::Adjourned`]. A minority begins no term anyway.
-    pub(super) fn adjourn(&mut self, by: MemberId) {
+    pub(super) fn adjourn(&mut self) {
         if let Kind::Majority(_) = self.kind {
-            (self.kind, self.proven) = (Kind::Adjourned(by), None);
+            (self.kind, self.proven) = (Kind::Adjourned, None);
         }
     }
 
@@ -489,7 +486,7 @@ impl Session {
     /// The highest version that survives a power cut of all nodes.
     pub(super) fn durable(&self, has_lease: impl HasLease) -> TreeVersion {
         match self.kind {
-            Kind::Degraded(_) | Kind::Adjourned(_) | Kind::Minority => {
+            Kind::Degraded(_) | Kind::Adjourned | Kind::Minority => {
                 let synced = self.awaited(has_lease).map(|(_, progress)| progress.synced);
                 synced.min().unwrap_or_default()
             }

@@ -75,6 +75,8 @@ impl Cluster {
         };
         let (node, now) = (caller.client.node, self.now());
         let daemon = self.daemon(node);
+        // After a pause, a reader waits until the daemon has caught up.
+        let daemon = daemon.filter(|it| !it.is_stalled && !it.core.is_catching_up());
         let daemon = daemon.filter(|it| it.has_write_bits() || caller.client.is_at_lock());
         let Some(tree) = daemon.map(|it| it.shown.clone()) else {
             return;
@@ -146,6 +148,11 @@ impl Cluster {
         self.oracle.meet(&self.peers(node));
         self.oracle
             .acknowledges(node, change, self.has_majority(node));
+        for member in self.members(node) {
+            if self.daemon(member).is_some_and(|it| it.is_stalled) {
+                self.oracle.queues(node, member);
+            }
+        }
         Ok(())
     }
 

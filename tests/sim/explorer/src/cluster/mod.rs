@@ -18,17 +18,12 @@ use crate::{
     quorum::Quorum,
 };
 
-/// How long systemd and the new daemon take after the watchdog has killed one.
-const RESTART: Duration = Duration::from_secs(2);
-
 #[derive(Clone, Debug)]
 pub(crate) struct Host {
     /// `None` while the host is off.
     pub(crate) quorum: Option<Quorum>,
     pub(crate) is_cut: bool,
     pub(crate) daemon: Option<Daemon>,
-    /// When the daemon that the watchdog has killed starts again.
-    restart_at: Option<Duration>,
     pub(crate) disk: Disk,
     pub(crate) runtime: Runtime,
     /// Whether a program on it holds the lock.
@@ -67,7 +62,6 @@ impl Cluster {
             quorum: None,
             is_cut: false,
             daemon: None,
-            restart_at: None,
             disk: Disk::new(first_tree(shape)),
             runtime: Runtime::default(),
             has_lock: false,
@@ -92,7 +86,7 @@ impl Cluster {
     }
 
     /// The time of changes stands still, so that it tells no two trees apart.
-    fn now(&self) -> Now {
+    pub(crate) fn now(&self) -> Now {
         Now {
             at: self.origin + self.elapsed,
             steady: self.elapsed.as_secs(),
@@ -116,7 +110,7 @@ impl Cluster {
             })
         };
         let all = (0..self.hosts.len()).flat_map(on_node);
-        all.filter(|event| self.allows(*event))
+        all.filter(|event| event.action != Action::Watchdog && self.allows(*event))
     }
 
     fn allows(&self, Event { action, node, .. }: Event) -> bool {
@@ -126,7 +120,7 @@ impl Cluster {
         let is_on = host.quorum.is_some();
         let is_quorate = host.quorum.is_some_and(|it| it.is_quorate);
         let is_stalled = host.daemon.as_ref().map(|it| it.is_stalled);
-        let is_stopped = is_on && is_stalled.is_none() && host.restart_at.is_none();
+        let is_stopped = is_on && is_stalled.is_none();
         match action {
             Action::Stop | Action::Shutdown if is_stalled == Some(true) => false,
             Action::Stop | Action::Stall => is_stalled == Some(false),
@@ -137,7 +131,7 @@ impl Cluster {
             Action::Cut => is_on && !host.is_cut,
             Action::Heal => node == 0 && self.hosts.iter().any(|it| it.is_cut),
             Action::Force => is_on && !is_quorate,
-            Action::Watchdog => is_stalled == Some(true),
+            Action::Resume | Action::Watchdog => is_stalled == Some(true),
             // Clients work one at a time: two that race may overwrite each other on any file system.
             _ if self.caller.is_some() => false,
             Action::Work | Action::Status => is_quorate && is_stalled == Some(false),
@@ -167,9 +161,9 @@ impl Cluster {
 
     /// The next event that brings back a node or a link.
     pub(crate) fn repair(&self) -> Option<Event> {
-        use Action::{Boot, Heal, Start, Watchdog};
+        use Action::{Boot, Heal, Resume, Start};
         let mut events = self.events();
-        events.find(|it| matches!(it.action, Boot | Heal | Start | Watchdog))
+        events.find(|it| matches!(it.action, Boot | Heal | Resume | Start))
     }
 
     pub(crate) fn begin(&mut self, event: Event) -> Verdict {
@@ -192,9 +186,13 @@ impl Cluster {
             Action::Stall => {
                 (self.hosts[node].daemon.iter_mut()).for_each(|it| it.is_stalled = true)
             }
+            Action::Resume => {
+                self.hosts[node].daemon.iter_mut().for_each(Daemon::resume);
+                self.oracle.resumes(node);
+            }
             Action::Watchdog => {
                 self.end_daemon(node, false);
-                self.hosts[node].restart_at = Some(self.elapsed + RESTART);
+                self.start_daemon(node);
             }
             Action::Work | Action::Status => self.begin_calls(node, event.action),
             Action::Local => self.work_locally(node)?,
@@ -216,7 +214,7 @@ impl Cluster {
             host.disk.sync();
         }
         host.disk.lose_power();
-        (host.runtime, host.restart_at, host.has_lock) = (Runtime::default(), None, false);
+        (host.runtime, host.has_lock) = (Runtime::default(), false);
         self.rewire(|hosts| hosts[node].quorum = None);
     }
 
@@ -233,7 +231,7 @@ impl Cluster {
         let host = &mut self.hosts[node];
         let nodes = node_list(self.shape.nodes(), |node| self.shape.votes([node]));
         let daemon = Daemon::start(now, nodes, member, &host.disk, &mut host.runtime);
-        (host.daemon, host.restart_at) = (Some(daemon), None);
+        host.daemon = Some(daemon);
         self.tell_quorum(node);
     }
 
@@ -244,9 +242,9 @@ impl Cluster {
             if is_orderly {
                 daemon.stop(now, &mut host.disk);
             }
-            host.runtime.was_killed = !is_orderly;
             daemon.leave_record(&host.disk, &mut host.runtime);
         }
+        self.oracle.loses_queue(node);
         self.caller.take_if(|caller| caller.client.node == node);
         self.regroup();
     }

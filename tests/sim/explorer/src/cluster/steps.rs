@@ -92,15 +92,13 @@ impl Cluster {
         }
     }
 
-    /// The nodes in the group of a daemon, as it sees that. A daemon that the watchdog has killed counts as paused.
+    /// The nodes in the group of a daemon, as it sees that.
     pub(super) fn members(&self, node: usize) -> Vec<usize> {
         let members = self
             .daemon(node)
             .into_iter()
             .flat_map(|it| it.core.members());
-        let restarting = self.ring(node).into_iter();
-        let restarting = restarting.filter(|it| self.hosts[*it].restart_at.is_some());
-        members.map(node_of).chain(restarting).collect()
+        members.map(node_of).collect()
     }
 
     /// Those of them that run and are in sync with it.
@@ -128,7 +126,9 @@ impl Cluster {
             let peers = self.peers(node);
             self.oracle.meet(&peers);
             let daemon = self.hosts[node].daemon.as_ref();
-            if let Some(daemon) = daemon.filter(|it| it.has_write_bits()) {
+            // Until a daemon has caught up after a pause, its readers get no answer.
+            let daemon = daemon.filter(|it| it.has_write_bits() && !it.core.is_catching_up());
+            if let Some(daemon) = daemon {
                 let has_majority = self.has_majority(node);
                 self.oracle
                     .rests(node, &daemon.shown, &peers, has_majority)?;
@@ -182,16 +182,8 @@ impl Cluster {
             .map(|daemon| daemon.core.deadline(now) - now.at)
             .min();
         self.elapsed += next.unwrap_or(Duration::from_secs(1)).max(TIMER_SLACK);
-        for node in 0..self.hosts.len() {
-            if self.hosts[node]
-                .restart_at
-                .is_some_and(|at| at <= self.elapsed)
-            {
-                self.moved_at = self.elapsed;
-                self.start_daemon(node);
-            }
-            (self.hosts[node].daemon.iter_mut()).for_each(|it| it.is_woken = true);
-        }
+        let daemons = self.hosts.iter_mut().filter_map(|it| it.daemon.as_mut());
+        daemons.for_each(|it| it.is_woken = true);
         Ok(true)
     }
 

@@ -60,6 +60,8 @@ pub(crate) struct Oracle {
     /// By node, what it has acknowledged, or shown with write bits.
     known: Vec<Changes>,
     floors: Vec<Floor>,
+    /// By node, the floor that a paused C daemon would reach by reading its queue.
+    queued: Vec<Option<Floor>>,
     /// What some caller or reader has learned of.
     real: Changes,
     /// What was acknowledged with a majority of the copies.
@@ -84,6 +86,7 @@ impl Oracle {
             changes: Vec::new(),
             known: vec![0; nodes],
             floors: vec![Floor::default(); nodes],
+            queued: vec![None; nodes],
             real: 0,
             committed: 0,
             durable: 0,
@@ -224,6 +227,21 @@ impl Oracle {
             // Only `fsync` protects a change from a power cut of all nodes that have it.
             self.committed &= self.pasts(self.known.iter().fold(self.durable, |all, it| all | it));
         }
+    }
+
+    /// A paused member has got the changes of the `writer` in its queue.
+    pub(crate) fn queues(&mut self, writer: usize, member: usize) {
+        self.queued[member] = Some(self.floors[writer]);
+    }
+
+    pub(crate) fn resumes(&mut self, node: usize) {
+        let queued = self.queued[node].take().unwrap_or_default();
+        self.floors[node] = self.floors[node].max(queued);
+    }
+
+    /// A daemon has ended, and a C daemon would have at the same moment.
+    pub(crate) fn loses_queue(&mut self, node: usize) {
+        self.queued[node] = None;
     }
 
     /// C daemons on these nodes would have synchronized.

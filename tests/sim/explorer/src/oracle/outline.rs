@@ -51,7 +51,8 @@ impl Oracle {
                 self.pasts(self.known[node]),
                 floor.changes,
             ];
-            (sets.map(packed), floor.version - lowest).hash(&mut hasher);
+            let queued = self.queued[node].map(|it| packed(it.changes));
+            (sets.map(packed), floor.version - lowest, queued).hash(&mut hasher);
             hasher.finish()
         };
         Outline {

@@ -161,15 +161,11 @@ impl Daemon {
             && !env.options.is_legacy(self.node)
             && self.stored.as_ref().is_some_and(is_ahead);
         let shown = has_record.then(|| self.published.clone());
-        let mut next = Self {
+        Self {
             answers: self.answers.clone(),
             sync_ms: self.sync_ms,
             ..Self::start_showing(self.node, self.disk.clone(), env, self.clock_ahead, shown)
-        };
-        if let (Engine::Current(committer), Some(_)) = (&mut next.config, &self.stored) {
-            committer.follow_killed();
         }
-        next
     }
 
     /// The host of this stopped process goes down.
@@ -294,10 +290,6 @@ impl Daemon {
     /// Whether it has offline changes, and is still busy with them or with its session.
     pub(super) fn is_amid_offline_changes(&self) -> bool {
         matches!(&self.config, Engine::Current(it) if it.has_offline_changes() && !it.is_idle())
-    }
-
-    pub(super) fn is_stored(&self) -> bool {
-        !matches!(&self.config, Engine::Current(it) if !it.is_stored())
     }
 
     pub(super) fn members(&self) -> Vec<MemberId> {

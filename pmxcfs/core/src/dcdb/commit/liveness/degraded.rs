@@ -64,7 +64,7 @@ impl Liveness {
         let Some(session) = facts.session().filter(|session| session.is_degraded()) else {
             return;
         };
-        // Callers have waited for the silent daemon already. If it is killed now, they must not wait again.
+        // Callers have waited for the silent daemon already. If it dies now, they must not wait again.
         self.stall.exhaust(now);
         // Set no mark until this member's disk counts. Its callers make no changes before then, so a member that has
         // fallen silent since would lack nothing, and its old notes would make it seem to keep up.

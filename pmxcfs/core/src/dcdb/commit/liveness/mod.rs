@@ -5,7 +5,7 @@
 //! | module | keeps |
 //! |---|---|
 //! | `roster` | which members take part, and for which of them callers wait |
-//! | `absent` | which daemons have gone, and are expected back |
+//! | `absent` | which members have left, and are expected back |
 //! | `watch` | for how long each member has held this one up |
 //! | `roll` | who has answered the roll calls |
 //! | `congestion` | whether most members are late, so that none is to blame |
@@ -158,7 +158,6 @@ impl Liveness {
     /// This process is out of the group, and misses what happens there.
     pub(super) fn start_over(&mut self) {
         self.roster.start_over();
-        self.absent.start_over();
         self.lease.start_over();
         self.failed_disks = FailedDisks::default();
         self.watch.roll = Roll::default();

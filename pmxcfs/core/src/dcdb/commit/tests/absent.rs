@@ -1,15 +1,27 @@
-//! Daemons that the watchdog has killed count as paused, also if it kills several at once.
+//! Which daemons are waited for when they are out of the group, and which are not.
 
 use super::*;
+use crate::{
+    dfsm::App as _,
+    wire::{
+        control::Control,
+        lineage::Claim,
+        note::{Aside, Note},
+    },
+};
 
 const ALL: [u32; 3] = [1, 2, 3];
 
-/// n1 has the lock only in its queue.
-fn with_unread_lock() -> Cluster {
-    let mut c = Cluster::new(3);
-    c.mkdir(1, "base").mkdir(1, "other").wait(1);
-    assert!(c.pause(1).mkdir(2, "lock").wait(5).contains("n2 done"));
-    c
+/// The message with the flag that version 0.1.3 sets while it waits for a daemon, if it is a claim.
+pub(super) fn adjourning(message: &Bytes) -> Option<Bytes> {
+    let message = Message::decode(Participant::PROTOCOL, message.clone()).ok()?;
+    let Aside::Claim(epoch, claim) = Aside::of(&message)? else {
+        return None;
+    };
+    let mut claim = Claim::decode(claim).unwrap();
+    claim.activity.as_mut().unwrap().is_adjourning = true;
+    let message = Aside::Claim(epoch, claim.encode()).into_message();
+    Some(message.encode(Participant::PROTOCOL))
 }
 
 /// n1 is paused, and was excluded when n3 restarted. The others have granted the lock since.
@@ -27,70 +39,107 @@ fn with_excluded_member() -> Cluster {
     c
 }
 
-/// A caller on n1 asks for the lock, and gets its answer only when all daemons are back. Nothing has to be merged.
-#[track_caller]
-fn assert_waits_for_all(c: &mut Cluster, seconds: u64) {
-    let events = c.mkdir(1, "lock").wait(seconds);
-    assert!(
-        !events.contains("done") && !events.contains("rw"),
-        "{events}"
-    );
-    let events = c.form(&ALL, &ALL).wait(2);
-    assert!(
-        events.contains("n1 EEXIST") && !events.contains("n2 copy"),
-        "{events}"
-    );
-}
-
-#[test]
-fn majority_begins_no_term_while_it_expects_a_daemon_back() {
-    let mut c = with_unread_lock();
-    c.pause(2).restart(1, |_, _| {});
-    c.wipe(3);
-    c.form(&ALL, &ALL).wait(5);
-    c.restart(2, |_, _| {});
-    assert_waits_for_all(c.form(&[1, 3], &ALL), 15);
-}
-
-#[test]
-fn successor_of_a_killed_daemon_gives_the_others_the_time_of_a_restart() {
-    for does_return in [true, false] {
-        let mut c = with_unread_lock();
-        c.wipe(3);
-        for id in [1, 2] {
-            c.restart(id, |_, _| {}).follow_killed();
-        }
-        c.form(&[1, 3], &ALL);
-        if does_return {
-            assert_waits_for_all(&mut c, 3);
-        } else {
-            assert!(c.wait(4).contains("n1 rw"));
-        }
-    }
-}
-
-#[test]
-fn successor_of_a_killed_daemon_waits_for_nobody_next_to_a_member_with_write_bits() {
+/// n1 is paused. The daemons of n2 and n3 have started, and wait for its state.
+fn with_awaited_state() -> Cluster {
     let mut c = Cluster::new(3);
-    c.form(&[1, 2], &ALL).form(&[3], &[3]).mkdir(1, "a").wait(1);
-    c.restart(2, |_, _| {}).follow_killed();
-    c.form(&[1], &ALL).wait(1);
-    let events = c.form(&[1, 2], &ALL).mkdir(2, "b").wait(0);
+    c.mkdir(1, "base").wait(1);
+    c.pause(1);
+    for id in [2, 3] {
+        c.restart(id, |_, _| {});
+    }
+    assert_eq!(c.form(&ALL, &ALL).wait(5), "");
+    c
+}
+
+/// n1 has left the group to start the synchronization over, and is paused before it joins again.
+fn with_member_away() -> Cluster {
+    let mut c = with_awaited_state();
+    let away = Note::Control(Control::Away).encode();
+    let (now, away) = (c.now, Dfsm::<Participant>::make_note(away));
+    for id in [2, 3] {
+        c.node(id).core.handle_message(now, member(1), &away);
+    }
+    c.form(&[2, 3], &ALL);
+    c
+}
+
+#[test]
+fn paused_daemon_that_may_have_the_newest_tree_is_waited_for() {
+    let mut c = with_awaited_state();
+    let events = c.wait(100);
+    assert!(!events.contains("session"), "{events}");
+    let events = c.resume(1).wait(1);
+    assert!(events.contains("n2 rw"), "{events}");
+}
+
+#[test]
+fn daemon_that_has_died_is_not_waited_for() {
+    let mut c = with_awaited_state();
+    let events = c.form(&[2, 3], &ALL).mkdir(2, "a").wait(0);
     assert!(events.contains("n2 done"), "{events}");
 }
 
 #[test]
-fn excluded_member_waits_for_daemons_that_are_killed_as_it_returns() {
+fn member_that_has_announced_its_return_is_expected_back_for_20_s() {
+    let mut c = with_member_away();
+    c.wait(1);
+    // The new daemon has not heard the announcement, and learns of it from the claim of n2.
+    c.restart(3, |_, _| {});
+    let events = c.form(&[2, 3], &ALL).mkdir(3, "a").wait(18);
+    assert!(
+        !events.contains("rw") && !events.contains("done"),
+        "{events}"
+    );
+    let events = c.wait(2);
+    assert!(
+        events.contains("n2 rw") && events.contains("n3 done"),
+        "{events}"
+    );
+}
+
+#[test]
+fn member_is_not_expected_back_once_its_host_has_left_the_ring() {
+    let mut c = with_member_away();
+    assert!(!c.wait(1).contains("rw"));
+    let events = c.form(&[2, 3], &[2, 3]).wait(0);
+    assert!(
+        events.contains("n2 rw") && events.contains("n3 rw"),
+        "{events}"
+    );
+}
+
+#[test]
+fn majority_begins_no_term_while_a_member_of_version_0_1_3_waits_for_a_daemon() {
+    let mut c = with_awaited_state();
+    let before = c.node(2).lineage().promised;
+    c.restart(3, |_, _| {});
+    c.node(3).is_adjourning = true;
+    let events = c.form(&[2, 3], &ALL).mkdir(2, "a").wait(19);
+    assert!(
+        events.contains("n2 session") && !events.contains("rw"),
+        "{events}"
+    );
+    assert_eq!(c.node(2).lineage().promised, before);
+    // That member gives up.
+    let (now, node) = (c.now, c.node(3));
+    node.is_adjourning = false;
+    node.core
+        .drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+    assert!(c.wait(0).contains("n2 done"));
+}
+
+#[test]
+fn excluded_member_that_is_left_alone_passes_no_barrier_while_the_others_restart() {
     let mut c = with_excluded_member();
-    assert!(c.pause(2).pause(3).resume(1).wait(2).contains("n1 leaves"));
+    assert!(c.pause(2).pause(3).resume(1).wait(0).contains("n1 leaves"));
     for id in [2, 3] {
         c.restart(id, |_, _| {});
     }
     c.form(&[1], &ALL).wait(1);
     let barrier = c.node(1).core.barrier();
-    c.wait(1);
+    assert!(!c.mkdir(1, "lock").wait(1).contains("done"));
     assert!(!c.node(1).core.has_passed(barrier));
-    assert_waits_for_all(&mut c, 15);
+    assert!(c.form(&ALL, &ALL).wait(2).contains("n1 EEXIST"));
     assert!(c.node(1).core.has_passed(barrier));
 }
 
@@ -112,7 +161,6 @@ fn call_outlasts_an_exclusion_after_which_all_others_are_killed() {
     assert!(events.contains("n1 done"), "{events}");
 }
 
-/// Outside the group, it would miss that the watchdog kills the other one.
 #[test]
 fn daemon_that_joins_a_paused_one_stays_in_the_group() {
     let (mut c, both) = (Cluster::new(2), [1, 2]);
@@ -123,34 +171,4 @@ fn daemon_that_joins_a_paused_one_stays_in_the_group() {
     node.receive(now, Missed::Members(members, vec![member(1)]));
     let events = c.wait(30);
     assert!(!events.contains("leaves"), "{events}");
-}
-
-#[test]
-fn majority_of_one_node_waits_too() {
-    for does_return in [true, false] {
-        let (mut c, both) = (Cluster::new(2), [1, 2]);
-        c.favor_first().mkdir(1, "base").mkdir(1, "other").wait(1);
-        let before = c.node(1).lineage().promised;
-        c.restart(1, |_, _| {}).follow_killed();
-        c.restart(2, |_, _| {});
-        c.favor_first().form(&[1], &both).wait(3);
-        assert_eq!(c.node(1).lineage().promised, before);
-        let members = if does_return { &both[..] } else { &[1] };
-        assert!(c.form(members, &both).wait(1).contains("n1 rw"));
-    }
-}
-
-#[test]
-fn daemon_that_hangs_again_is_expected_back_again_by_a_paused_one() {
-    let mut c = with_unread_lock();
-    c.restart(1, |_, _| {});
-    for _ in 0..2 {
-        c.pause(2).pause(3).form(&ALL, &ALL).wait(0);
-        c.pause(1).wait(20);
-        for id in [2, 3] {
-            c.restart(id, |_, _| {});
-        }
-        c.resume(1).form(&[1], &ALL).wait(1);
-    }
-    assert_waits_for_all(&mut c, 10);
 }

@@ -1,6 +1,7 @@
 //! Scripted scenarios for what the simulator does not check: time limits, which error a caller
 //! gets, and what the shell and the administrator are told.
 
+mod absent;
 mod answers;
 mod crowds;
 mod direct;
@@ -19,7 +20,6 @@ mod returns;
 mod sick;
 mod slow;
 mod unproven;
-mod watchdog;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -58,6 +58,8 @@ struct Node {
     paused: Option<Vec<Missed>>,
     /// Whether its hellos are lost, so that it passes for version 0.1.0.
     is_old: bool,
+    /// Whether its claims ask the others to wait for a daemon, as those of version 0.1.3 can.
+    is_adjourning: bool,
     /// Outputs that wait for the disk or the readers.
     held: Vec<Output>,
     was_writable: bool,
@@ -95,6 +97,7 @@ impl Node {
             has_slow_readers: false,
             paused: None,
             is_old: false,
+            is_adjourning: false,
             held: Vec::new(),
             was_writable: false,
             farewell: None,
@@ -339,7 +342,8 @@ impl Cluster {
                 }
                 let is_hello = message.len() == 35 && message[32] == 4;
                 if self.sending.is_ok() && !(node.is_old && is_hello) {
-                    sent.push((member(node.id), message.clone()));
+                    let edited = node.is_adjourning.then(|| absent::adjourning(message));
+                    sent.push((member(node.id), edited.flatten().unwrap_or(message.clone())));
                 }
                 self.sending.clone()
             });

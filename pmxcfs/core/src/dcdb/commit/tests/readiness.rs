@@ -1,5 +1,5 @@
-//! What readers and callers get while offline changes are merged, or a daemon is expected back. The explorer checks the
-//! results; these are the waits and their limits.
+//! What readers and callers get while offline changes are merged. The explorer checks the results;
+//! these are the waits and their limits.
 
 use super::*;
 
@@ -61,39 +61,6 @@ fn node_that_arrives_waits_for_the_merge_of_another_but_not_for_ever() {
         assert!(events.contains("n3 rw"), "{events}");
         assert_eq!(c.node(3).shows("a"), is_finished);
     }
-}
-
-#[test]
-fn daemon_that_dies_before_it_has_sent_its_state_is_expected_back_for_20_s() {
-    let mut c = Cluster::new(3);
-    c.mkdir(1, "base").wait(1);
-    c.pause(1);
-    restart(&mut c, 2);
-    restart(&mut c, 3);
-    c.form(&ALL, &ALL).wait(5);
-    c.form(&[2, 3], &ALL).mkdir(2, "a");
-    let events = c.wait(19);
-    assert!(
-        !events.contains("rw") && !events.contains("done"),
-        "{events}"
-    );
-    let events = c.wait(2);
-    assert!(
-        events.contains("n3 rw") && events.contains("n2 done"),
-        "{events}"
-    );
-}
-
-#[test]
-fn daemon_is_not_expected_back_once_its_host_has_left_the_ring() {
-    let mut c = Cluster::new(3);
-    c.pause(1);
-    restart(&mut c, 2);
-    restart(&mut c, 3);
-    c.form(&ALL, &ALL).wait(5);
-    c.form(&[2, 3], &ALL).wait(1);
-    let events = c.form(&[2, 3], &[2, 3]).wait(0);
-    assert_eq!(events, "0: n2 rw, n2 session, n3 rw, n3 session");
 }
 
 #[test]

@@ -493,22 +493,6 @@ impl Election {
         (0..self.members.len()).any(|other| self.have_same_tree(other, at) && is_serving(other))
     }
 
-    /// Whether some member has write bits, and waits for no daemon. It has followed the order of changes, so it lacks
-    /// none that a killed daemon had in its queue.
-    pub(in crate::dcdb) fn is_in_service(&self) -> bool {
-        let mut activities = self.claims().filter_map(|(_, claim)| claim.activity);
-        activities.any(|it| it.is_serving && !it.is_expecting)
-    }
-
-    /// The first member that expects a daemon back, if no node accepts changes until then.
-    pub(in crate::dcdb) fn adjourned_by(&self) -> Option<MemberId> {
-        let is_expecting = |it: &(usize, &Claim)| it.1.activity.is_some_and(|it| it.is_expecting);
-        let (at, _) = self.claims().find(is_expecting)?;
-        let can_wait = self.oldest.knows(Feature::Adjournment) && self.best_legacy().is_none();
-        (can_wait && !self.is_in_service() && !self.has_serving_majority())
-            .then(|| self.members[at].0)
-    }
-
     /// Whether the winner is a majority that has stayed together, and is serving.
     pub(in crate::dcdb) fn has_serving_majority(&self) -> bool {
         let is_serving =
@@ -526,7 +510,7 @@ impl Election {
             };
             claim
                 .activity
-                .is_some_and(|it| it.is_merging || it.is_expecting || is_ahead())
+                .is_some_and(|it| it.is_merging || it.is_adjourning || is_ahead())
         };
         let mergers = self.claims().filter(may_merge);
         mergers.map(|(at, _)| self.members[at].0).collect()

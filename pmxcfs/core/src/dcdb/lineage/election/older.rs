@@ -1,7 +1,22 @@
-//! The special cases of releases 0.1.1 and 0.1.2. They apply while such a member takes part, since all must decide alike.
+//! The special cases of releases 0.1.1 to 0.1.3. They apply while such a member takes part, since all must decide alike.
 
-use super::{Tier, continuation::fork_at_end, fork_of, has_shown_offline, has_term};
-use crate::wire::lineage::{Claim, OfflineKind};
+use super::{Election, Tier, continuation::fork_at_end, fork_of, has_shown_offline, has_term};
+use crate::{
+    dcdb::release::Feature,
+    wire::lineage::{Claim, OfflineKind},
+};
+
+impl Election {
+    /// Whether a member of release 0.1.3 waits for a daemon that has died, and no node goes on without that one.
+    pub(in crate::dcdb) fn is_adjourned(&self) -> bool {
+        let activities = || self.claims().filter_map(|(_, claim)| claim.activity);
+        activities().any(|it| it.is_adjourning)
+            && self.oldest.knows(Feature::Adjournment)
+            && self.best_legacy().is_none()
+            && activities().all(|it| it.is_adjourning || !it.is_serving)
+            && !self.has_serving_majority()
+    }
+}
 
 /// Whether the member with `claim` promised the term of the `other` tree, but made forced changes before it learned
 /// that the term was established. The `other` tree must have no offline changes, or share its first ones with `claim`
