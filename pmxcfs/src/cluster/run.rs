@@ -297,6 +297,7 @@ impl<G: Group> Runner<G> {
                 return false;
             }
             GroupEvent::Deliver { .. } => {}
+            GroupEvent::Confchg { .. } if is_skipped_ring(event) => {}
             GroupEvent::Confchg {
                 group,
                 members,
@@ -343,6 +344,9 @@ impl<G: Group> Runner<G> {
         match event {
             GroupEvent::Deliver { from, payload, .. } => {
                 committer.handle_message(now, from, &payload);
+            }
+            GroupEvent::Confchg { .. } if is_skipped_ring(&event) => {
+                committer.handle_skipped_ring(now)
             }
             GroupEvent::Confchg {
                 members, joined, ..
@@ -528,6 +532,10 @@ impl<G: Group> Runner<G> {
         }
         false
     }
+}
+
+fn is_skipped_ring(event: &GroupEvent) -> bool {
+    matches!(event, GroupEvent::Confchg { group: GroupName::Config, left, joined, .. } if left.is_empty() && joined.is_empty())
 }
 
 fn cluster_config(nodes: &NodeList) -> ClusterConfig {

@@ -33,6 +33,7 @@ mod slow;
 mod stack;
 mod support;
 mod undo;
+mod unreported;
 mod watchdog;
 
 skip::report_as_ignored!();

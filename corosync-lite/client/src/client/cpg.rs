@@ -16,6 +16,10 @@ use crate::service::cpg::{self, Address, Group, MESSAGE_MAX, NAME, Part, Request
 
 /// Agreed delivery.
 const AGREED: u32 = 2;
+/// Asks for the current ring after the join. Later ones are always announced.
+const WITH_RING: u32 = 1;
+/// A new ring gets the highest sequence number that one of its nodes has had, plus this.
+const RING_STEP: u64 = 4;
 /// Attempts to send one fragment, over one second in total.
 const ATTEMPTS: u32 = 100;
 
@@ -55,6 +59,7 @@ pub struct Sender {
 pub struct Receiver {
     listener: Listener,
     unfinished: Assembly,
+    rings: Rings,
 }
 
 /// Joins a group. This process is a member from the [`Event::Confchg`] that lists it until both halves
@@ -68,7 +73,7 @@ pub fn join(group: &[u8], timeout: Duration) -> Result<(Sender, Receiver), Error
     let request = Request::Join {
         group: group.clone(),
         pid: std::process::id(),
-        flags: 0,
+        flags: WITH_RING,
     };
     match connection.call(&request.encode(), Response::decode)? {
         Response::Join(status) => connection.done(status)?,
@@ -82,6 +87,7 @@ pub fn join(group: &[u8], timeout: Duration) -> Result<(Sender, Receiver), Error
     let receiver = Receiver {
         listener: connection.listener,
         unfinished: Assembly::default(),
+        rings: Rings::default(),
     };
     Ok((sender, receiver))
 }
@@ -178,11 +184,24 @@ impl Receiver {
     pub fn take(&mut self) -> Result<Option<Event>, Error> {
         while let Some(event) = self.listener.take().map_err(because(NAME))? {
             let event = cpg::Event::decode(&Bytes::from(event)).map_err(because(NAME))?;
+            if let cpg::Event::TotemConfchg { ring, .. } = &event {
+                self.rings.add(ring.seq);
+            }
             if let Some(event) = self.unfinished.add(event) {
                 return Ok(Some(event));
             }
         }
         Ok(None)
+    }
+
+    /// Whether a ring was announced that does not directly follow the one before it, since the last call and before the
+    /// event that [`Self::take`] has last returned.
+    ///
+    /// Some node has then been in another ring meanwhile. If that one broke before its services had synchronized,
+    /// Corosync reports no [`Event::Confchg`], although the members may have received different messages.
+    #[doc(hidden)]
+    pub fn take_skipped_ring(&mut self) -> bool {
+        std::mem::take(&mut self.rings.has_skipped)
     }
 
     /// The node and process IDs of the senders whose messages have arrived in part, and the bytes so far.
@@ -196,6 +215,20 @@ impl AsFd for Receiver {
     /// Readable when an event may be pending.
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.listener.as_fd()
+    }
+}
+
+/// The rings that were announced.
+#[derive(Debug, Default)]
+struct Rings {
+    last: Option<u64>,
+    has_skipped: bool,
+}
+
+impl Rings {
+    fn add(&mut self, seq: u64) {
+        let last = self.last.replace(seq);
+        self.has_skipped |= last.is_some_and(|last| seq.saturating_sub(last) > RING_STEP);
     }
 }
 
@@ -293,6 +326,17 @@ mod tests {
             Some(Event::Deliver { data, .. }) => data,
             other => panic!("{other:?}"),
         }
+    }
+
+    #[test]
+    fn only_a_gap_in_the_sequence_numbers_is_a_skipped_ring() {
+        let has_skipped = |seqs: &[u64]| {
+            let mut rings = Rings::default();
+            seqs.iter().for_each(|seq| rings.add(*seq));
+            rings.has_skipped
+        };
+        assert!(!has_skipped(&[101, 101, 105, 109]));
+        assert!(has_skipped(&[101, 109, 113]));
     }
 
     #[test]

@@ -121,6 +121,8 @@ pub(super) struct Participant {
     /// Seconds since 1970.
     unix: u32,
     is_alone: bool,
+    /// Whether the members may have got different messages. Their progress then does not count, until the next election.
+    doubts_order: bool,
     /// The route and sequence number of the message that is delivered next.
     announced: (Route, u64),
     election: Option<Election>,
@@ -148,6 +150,7 @@ impl Participant {
             admission: Admission::NoQuorum,
             unix: 0,
             is_alone: false,
+            doubts_order: false,
             announced: (Route::Ring, 0),
             election: None,
             elected: None,
@@ -236,10 +239,17 @@ impl Participant {
         self.admission = admission;
     }
 
-    /// Sets what the next claim says about this member.
     pub(super) fn describe(&mut self, is_slow: bool, activity: Activity) {
         self.candidacy.set_slow(is_slow);
         *self.candidacy.activity_mut() = activity;
+    }
+
+    pub(super) fn doubt_order(&mut self) {
+        self.doubts_order = true;
+    }
+
+    pub(super) fn doubts_order(&self) -> bool {
+        self.doubts_order
     }
 
     pub(super) fn set_votes(&mut self, config_version: u64, votes: Votes) {
@@ -299,6 +309,7 @@ impl Participant {
     /// This process is out of the group.
     pub(super) fn start_over(&mut self) {
         self.end_session();
+        self.doubts_order = false;
         self.candidacy.set_continuous(Vec::new());
     }
 
@@ -321,12 +332,10 @@ impl Participant {
         self.standing.close_offline();
     }
 
-    /// See [`Standing::mark_shown`].
     pub(super) fn mark_shown(&mut self, tree: &Tree) {
         self.standing.mark_shown(tree);
     }
 
-    /// See [`Standing::restore_shown`].
     pub(super) fn restore_shown(&mut self, shown: &Tree) {
         self.standing.restore_shown(shown);
     }
@@ -486,7 +495,7 @@ impl App for Participant {
     fn membership(&mut self, members: &[MemberId], lowest: bool) {
         self.events.push_back(Event::Ended);
         self.end_session();
-        self.is_alone = members.len() == 1;
+        (self.is_alone, self.doubts_order) = (members.len() == 1, false);
         self.replica.membership(members, lowest);
     }
 
@@ -501,6 +510,7 @@ impl App for Participant {
             self.events.push_back(Event::Ended);
         }
         self.end_session();
+        self.doubts_order = false;
         self.return_to_base(now);
         self.candidacy.activity_mut().is_merging |= self.merge_queue.has_changes();
         let mut claim = self.candidacy.claim(self.replica.tree(), &self.standing);
@@ -590,6 +600,7 @@ impl App for Participant {
         match (Note::decode(note), &mut self.session) {
             (Ok(Note::Refused), _) => self.events.push_back(Event::Foreign(from)),
             (Ok(Note::Control(it)), _) => self.events.push_back(Event::Control(from, it)),
+            (Ok(Note::Ack { .. } | Note::Poll { .. }), _) if self.doubts_order => {}
             (Ok(Note::Contact { session, contact }), Some(own)) if session == own.id => {
                 self.events.push_back(Event::Contact(from, contact));
             }

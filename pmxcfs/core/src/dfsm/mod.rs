@@ -88,10 +88,9 @@ pub struct Dfsm<A> {
     verification: Verification,
     verify_counter: u64,
     next_verify: Option<u64>,
-    /// Whether this process updated others in the last synchronization. Until the next one it then
-    /// requests verifications, as the lowest node does: a C daemon that writes while it is updated
-    /// ends with another tree.
-    updated_others: bool,
+    /// Whether this process requests verifications until the members change, as the lowest node does. It does after it
+    /// has updated others: a C daemon that writes while it is updated ends with another tree.
+    is_verifier: bool,
     synced_since: u64,
     state_timer: StateTimer,
     actions: VecDeque<Action>,
@@ -119,7 +118,7 @@ impl<A: App> Dfsm<A> {
             verification: Verification::default(),
             verify_counter: first_verification(own),
             next_verify: None,
-            updated_others: false,
+            is_verifier: false,
             synced_since: 0,
             state_timer: StateTimer::default(),
             actions: VecDeque::new(),
@@ -236,7 +235,7 @@ impl<A: App> Dfsm<A> {
         };
         self.sync_queue.clear();
         self.is_member = false;
-        self.updated_others = false;
+        self.is_verifier = false;
         if self.mode.is_error() {
             return;
         }
@@ -503,7 +502,7 @@ impl<A: App> Dfsm<A> {
             }
             self.send(&Message::UpdateComplete { time, epoch }, true);
             if evaluation.synced.contains(&false) {
-                self.updated_others = true;
+                self.is_verifier = true;
                 self.next_verify = Some(now);
             }
         }

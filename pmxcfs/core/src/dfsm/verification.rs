@@ -18,10 +18,16 @@ pub(super) fn first_verification(own: MemberId) -> u64 {
 }
 
 impl<A: App> Dfsm<A> {
+    /// This process requests a verification as soon as the members can take one, and hourly until they change.
+    pub(crate) fn verify_soon(&mut self) {
+        (self.is_verifier, self.next_verify) = (true, Some(0));
+        self.verification.id = self.verify_counter;
+    }
+
     pub(super) fn request_verification(&mut self, now: u64) {
         let due = *self.next_verify.get_or_insert(now + VERIFY_INTERVAL_SECS);
         let settled = now.saturating_sub(self.synced_since) >= VERIFY_SETTLE_SECS;
-        let is_verifier = self.updated_others || self.is_lowest();
+        let is_verifier = self.is_verifier || self.is_lowest();
         // A C daemon that is still being updated leaves the group on a request.
         if now < due || !self.are_all_synced() || !is_verifier || !settled {
             return;

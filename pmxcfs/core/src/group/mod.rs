@@ -70,7 +70,8 @@ pub enum GroupEvent {
         /// The whole message, regardless of its size.
         payload: Bytes,
     },
-    /// The membership of a group changed.
+    /// The membership of a group changed. If no member has left or joined, Corosync has skipped a ring, and may have left
+    /// out a change.
     Confchg {
         /// The group.
         group: GroupName,

@@ -73,6 +73,8 @@ struct Link {
     has_backlog: bool,
     /// The nodes in the last quorum event.
     ring: Vec<u32>,
+    /// The members of the configuration group.
+    members: Vec<MemberId>,
     /// The return of quorum, and the number of events before it was noticed.
     regained: Option<(usize, GroupEvent)>,
     /// The receiving halves of joined groups; the slots have the others.
@@ -319,6 +321,7 @@ impl Link {
             is_quorate: false,
             has_backlog: false,
             ring: Vec::new(),
+            members: Vec::new(),
             regained: None,
             config: None,
             status: None,
@@ -504,6 +507,14 @@ impl Link {
                 return Ok(false);
             };
             let taken = receiver.take();
+            if receiver.take_skipped_ring() && group == GroupName::Config {
+                events.push(GroupEvent::Confchg {
+                    group,
+                    members: self.members.clone(),
+                    left: Vec::new(),
+                    joined: Vec::new(),
+                });
+            }
             if taken.is_err() {
                 // Nothing may follow after a gap.
                 *self.member(group) = None;
@@ -512,8 +523,12 @@ impl Link {
                 return Ok(false);
             };
             let quorum = self.dispatch_quorum(events);
-            if let cpg::Event::Deliver { data, .. } = &event {
-                bytes += data.len();
+            match &event {
+                cpg::Event::Deliver { data, .. } => bytes += data.len(),
+                cpg::Event::Confchg { members, .. } if group == GroupName::Config => {
+                    self.members = member_ids(members);
+                }
+                cpg::Event::Confchg { .. } => {}
             }
             if self.is_quorate && self.regained.is_none() && precedes_quorum(&event, &self.ring) {
                 events.push(GroupEvent::Quorum {

@@ -14,7 +14,7 @@ use crate::{
     dcdb::{
         ProposeError, StorageError,
         participant::{Event, Participant},
-        release::Release,
+        release::{Feature, Release},
     },
     dfsm::{Action, App as _, Dfsm, Mode},
     group::NodeList,
@@ -216,18 +216,39 @@ impl Committer {
         let interrupts = matches!(self.mode(), Mode::StartSync | Mode::Update);
         self.group
             .regroup(now.at, GATHER * crowd(members.len()) * interrupts.into());
-        let is_ready = self.member.is_ready;
         let is_left_alone = self.liveness.is_left_alone(facts!(self), members);
-        self.consult(|liveness, facts| {
-            liveness.handle_membership(members, joined);
-            if members.len() > 1 && members.contains(&facts.own()) {
-                liveness.say_hello(now.at, is_ready);
-            }
-        });
+        self.liveness.handle_membership(members, joined);
+        if members.len() > 1 && members.contains(&self.member.own()) {
+            self.say_hello(now);
+        }
         if !joined.is_empty() {
             self.announce_merge();
         }
         self.regroup(now, members, joined, is_left_alone);
+    }
+
+    /// Corosync has skipped a ring, so the members may have got different messages, even if it reports no change.
+    ///
+    /// They synchronize at the first hello, since members of older releases do not notice the ring. Until then, this one
+    /// confirms nothing. A legacy member would ignore that synchronization, so the trees are verified instead.
+    #[doc(hidden)]
+    pub fn handle_skipped_ring(&mut self, now: Now) {
+        if !matches!(self.mode(), Mode::Synced | Mode::Update) || self.members().count() < 2 {
+            return;
+        }
+        let says_hello = |member: &MemberId| self.liveness.knows(*member, Feature::Leases);
+        if self.members().all(|member| says_hello(&member)) {
+            self.settle(now);
+            self.member.dfsm.app_mut().doubt_order();
+            self.say_hello(now);
+        } else if self.members().find(says_hello) == Some(self.member.own()) {
+            self.member.dfsm.verify_soon();
+        }
+    }
+
+    pub(super) fn say_hello(&mut self, now: Now) {
+        let is_ready = self.member.is_ready;
+        self.consult(|liveness, _| liveness.say_hello(now.at, is_ready));
     }
 
     /// Starts a synchronization of these members.
@@ -321,15 +342,15 @@ impl Committer {
         match control {
             Control::Hello { lease, is_current } => {
                 self.liveness.greet(from, Release::from_hello(is_current));
-                if from == own {
-                    return;
-                }
-                if self.mode() == Mode::Synced {
-                    // A hello precedes its sender's claim, so Corosync has left out a change of membership.
+                // A hello precedes its sender's claim, so Corosync has left out a change of membership.
+                let is_unexpected = from != own && self.mode() == Mode::Synced;
+                if is_unexpected || self.member.dfsm.app().doubts_order() {
                     let listed = self.liveness.forget_leases();
                     self.handle_membership(now, &listed, &[]);
                 }
-                self.liveness.set_lease(from, lease);
+                if from != own {
+                    self.liveness.set_lease(from, lease);
+                }
             }
             Control::Merged { version } => self.awaited_merges.finished(from, version),
             Control::Exclude { among, .. } if self.liveness.is_outdated(from, among) => {}

@@ -83,6 +83,10 @@ impl Committer {
         self.consult(|liveness, facts| liveness.restore_if_due(now.at, facts));
         self.resync_if_votes_changed(now);
         self.look_for_lost(now);
+        if self.member.dfsm.app().doubts_order() && !self.group.has_unsent() {
+            // An overloaded Corosync drops messages.
+            self.say_hello(now);
+        }
         self.merging
             .look_again(self.member.version(), self.member.merge_queue());
     }
@@ -270,6 +274,9 @@ impl Committer {
 
     /// Shows what is committed and answers what is confirmed, also before a session ends.
     pub(super) fn settle(&mut self, now: Now) {
+        if self.member.dfsm.app().doubts_order() {
+            return;
+        }
         self.note_progress();
         self.show();
         if self.callers.first_version().is_some()

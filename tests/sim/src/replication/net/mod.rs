@@ -56,6 +56,8 @@ pub enum Event {
     },
     /// The ring is breaking: other members may not get the messages that follow.
     Breaking,
+    /// The new ring does not directly follow the last one that was announced.
+    SkippedRing,
     /// The membership changed.
     Members {
         /// All current members.
@@ -506,6 +508,7 @@ impl Net {
             host.quorum.push_back(ring.quorum());
             for group in Group::ALL {
                 if can_omit && host.take_back(group, &views[group as usize]) {
+                    host.skip_ring(group);
                     continue;
                 }
                 let known = &host.groups[group as usize];
@@ -648,6 +651,15 @@ impl Host {
         if is_left || is_joined {
             self.tell(group, joined, (ring, 0, 2));
             self.before[group as usize] = (!is_joined).then_some(before);
+        } else if ring.is_multiple_of(2) {
+            // A host without a daemon has joined, or an attempt to form this ring has failed.
+            self.skip_ring(group);
+        }
+    }
+
+    fn skip_ring(&mut self, group: Group) {
+        if group == Group::Config && self.active(group).is_some() {
+            self.events[group as usize].push_back(Event::SkippedRing);
         }
     }
 

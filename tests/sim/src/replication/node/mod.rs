@@ -502,7 +502,7 @@ impl Daemon {
             } => self
                 .status
                 .handle_membership(now, &members, !joined.is_empty()),
-            Event::Breaking => {}
+            Event::Breaking | Event::SkippedRing => {}
         }
     }
 
@@ -527,6 +527,7 @@ impl Daemon {
                     }
                 }
             }
+            Event::SkippedRing => self.with_committer(env, Committer::handle_skipped_ring),
             Event::Breaking => {
                 // From here on, the node may receive other messages than the rest, so it gets its
                 // own view.

@@ -18,6 +18,7 @@ mod released;
 mod resent;
 mod returns;
 mod sick;
+mod skipped_rings;
 mod slow;
 mod unproven;
 
