@@ -1,3 +1,5 @@
+//! Each election is held by the rules of every release. Arrays of four results go from 0.1.0 to the current one.
+
 use super::*;
 use crate::{
     numbers::{SessionId, Term, TreeVersion as V, non_zero},
@@ -14,6 +16,8 @@ fn claim(term: u64, version: u64) -> Claim {
         maybe_confirmed: version,
         committed: Some(version),
         recent: Some(Vec::new()),
+        is_slow: Some(false),
+        activity: Some(Activity::default()),
         votes: vec![(1, 1), (2, 1), (3, 1)],
         lineage: Lineage {
             cluster: Some(7),
@@ -45,6 +49,31 @@ fn offline(kind: OfflineKind, term: u64, base: u64) -> Claim {
     })
 }
 
+/// Removes the fields that a release does not send.
+fn sent_by(release: Release, mut claim: Claim) -> Claim {
+    if release < Release::V0_1_3 {
+        (claim.activity, claim.departure, claim.index) = (None, None, None);
+    }
+    if release < Release::V0_1_2 {
+        (claim.is_slow, claim.reports) = (None, Vec::new());
+    }
+    if release < Release::V0_1_1 {
+        (claim.recent, claim.proven) = (None, None);
+    }
+    assert_eq!(Release::from_claim(&claim), release);
+    claim
+}
+
+fn elections<const N: usize>(claims: [Claim; N], legacy: Option<u64>) -> [Election; 4] {
+    let releases = [
+        Release::V0_1_0,
+        Release::V0_1_1,
+        Release::V0_1_2,
+        Release::CURRENT,
+    ];
+    releases.map(|release| election(claims.clone().map(|it| sent_by(release, it)), legacy))
+}
+
 fn election(claims: impl IntoIterator<Item = Claim>, legacy: Option<u64>) -> Election {
     let entry = |inode| IndexEntry {
         inode,
@@ -64,15 +93,15 @@ fn election(claims: impl IntoIterator<Item = Claim>, legacy: Option<u64>) -> Ele
     Election::new(members.zip(said.chain(legacy)).collect())
 }
 
-fn winner<const N: usize>(claims: [Claim; N]) -> Option<usize> {
-    election(claims, None).winner()
+fn winners<const N: usize>(claims: [Claim; N]) -> [usize; 4] {
+    elections(claims, None).map(|it| it.winner().unwrap())
 }
 
 #[test]
 fn term_counts_before_version() {
-    assert_eq!(winner([claim(4, 500), claim(5, 20)]), Some(1));
-    assert_eq!(winner([claim(5, 20), claim(5, 21)]), Some(1));
-    assert_eq!(winner([claim(5, 20), claim(5, 20)]), Some(0));
+    assert_eq!(winners([claim(4, 500), claim(5, 20)]), [1; 4]);
+    assert_eq!(winners([claim(5, 20), claim(5, 21)]), [1; 4]);
+    assert_eq!(winners([claim(5, 20), claim(5, 20)]), [0; 4]);
 }
 
 #[test]
@@ -81,7 +110,7 @@ fn longer_tree_with_an_identity_that_no_majority_has_stored_loses() {
         (it.lineage.cluster, it.lineage.promised) = (Some(9), Term::new(1));
         it.lineage.trust = Trust::Unverified { until: V(0) };
     });
-    assert_eq!(winner([upgraded, claim(1, 20)]), Some(1));
+    assert_eq!(winners([upgraded, claim(1, 20)]), [0, 1, 1, 1]);
 }
 
 #[test]
@@ -90,33 +119,33 @@ fn member_that_was_not_told_of_a_split_is_no_running_majority() {
         (it.committed, it.continuous_members) = (Some(V(20)), vec![1, 2]);
     });
     let forced = offline(OfflineKind::Forced, 5, 20);
-    assert_eq!(winner([unaware, forced]), Some(1));
+    assert_eq!(winners([unaware, forced]), [0, 1, 1, 1]);
 }
 
 #[test]
 fn offline_changes_lead_only_those_who_stood_still() {
     let forced = || offline(OfflineKind::Forced, 5, 20);
-    assert_eq!(winner([claim(5, 20), forced()]), Some(1));
-    assert_eq!(winner([claim(5, 21), forced()]), Some(0));
-    assert_eq!(winner([claim(6, 20), forced()]), Some(0));
+    assert_eq!(winners([claim(5, 20), forced()]), [1; 4]);
+    assert_eq!(winners([claim(5, 21), forced()]), [0; 4]);
+    assert_eq!(winners([claim(6, 20), forced()]), [0; 4]);
     let witnessed = offline(OfflineKind::Witnessed, 5, 20);
-    assert_eq!(winner([claim(5, 21), witnessed]), Some(1));
+    assert_eq!(winners([claim(5, 21), witnessed]), [1; 4]);
     let local = offline(OfflineKind::Local, 5, 20);
-    assert_eq!(winner([local, claim(5, 20)]), Some(1));
+    assert_eq!(winners([local, claim(5, 20)]), [1; 4]);
 }
 
 #[test]
 fn proven_version_counts_before_version() {
     let proven = |proven, version| with(claim(5, version), |it| it.proven = non_zero(V(proven)));
-    assert_eq!(winner([proven(20, 23), proven(21, 21)]), Some(1));
-    assert_eq!(winner([proven(21, 21), proven(21, 22)]), Some(1));
+    assert_eq!(winners([proven(20, 23), proven(21, 21)]), [0, 1, 1, 1]);
+    assert_eq!(winners([proven(21, 21), proven(21, 22)]), [1; 4]);
     let forced = with(offline(OfflineKind::Forced, 5, 23), |it| {
         it.proven = Some(V(20))
     });
-    assert_eq!(winner([forced.clone(), proven(21, 21)]), Some(1));
-    assert_eq!(winner([forced, proven(20, 21)]), Some(0));
+    assert_eq!(winners([forced.clone(), proven(21, 21)]), [0, 1, 1, 1]);
+    assert_eq!(winners([forced, proven(20, 21)]), [0; 4]);
     // Version 0.1.0 has stored one of the trees.
-    assert_eq!(winner([proven(0, 23), proven(21, 21)]), Some(0));
+    assert_eq!(winners([proven(0, 23), proven(21, 21)]), [0; 4]);
 }
 
 #[test]
@@ -127,32 +156,26 @@ fn offline_changes_do_not_lead_a_tree_that_has_them_all_and_more() {
         term: Term::new(term),
     };
     let spans = vec![span(1, 3, 5), span(2, 20, 0), span(3, 38, 6)];
-    let member = |claim, is_slow| {
+    let member = |claim| {
         with(claim, |it| {
             (it.lineage.promised, it.lineage.spans) = (Term::new(6), spans.clone());
-            (it.committed, it.is_slow) = (Some(V(38)), is_slow);
+            it.committed = Some(V(38));
         })
     };
-    let elect = |version, is_slow, activity| {
+    let elect = |version| {
         let killed = with(offline(OfflineKind::Forced, 5, 20), |it| {
             (it.version, it.maybe_confirmed) = (V(version), V(version));
         });
-        let mut killed = member(killed, is_slow);
+        let mut killed = member(killed);
         killed
             .lineage
             .spans
             .extend((version > 38).then_some(span(4, 38, 0)));
-        let members = [killed, member(claim(6, 42), Some(false))];
-        winner(members.map(|claim| Claim { activity, ..claim }))
+        winners([killed, member(claim(6, 42))])
     };
-    // By a handover, and by the rule of 0.1.2.
-    for activity in [Some(Activity::default()), None] {
-        assert_eq!(elect(38, Some(false), activity), Some(1));
-        // It has a forced change that the other tree lacks.
-        assert_eq!(elect(39, Some(false), activity), Some(0));
-    }
-    // It runs 0.1.1, and all must decide as that does.
-    assert_eq!(elect(38, None, None), Some(0));
+    assert_eq!(elect(38), [1, 0, 1, 1]);
+    // It has a forced change that the other tree lacks.
+    assert_eq!(elect(39), [1, 0, 0, 0]);
 }
 
 #[test]
@@ -176,13 +199,14 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
             it.lineage.spans = spans(&[(5, 3), (6, 20), (10, 20)]);
         })
     };
-    assert_eq!(winner([excluded(20), forced(6)]), Some(1));
-    assert_eq!(winner([excluded(21), forced(6)]), Some(0));
-    assert_eq!(winner([excluded(20), forced(5)]), Some(0));
+    assert_eq!(winners([excluded(20), forced(6)]), [0, 1, 1, 1]);
+    assert_eq!(winners([excluded(21), forced(6)]), [0; 4]);
+    // The current rules go by the sessions in the spans, and not by the promise.
+    assert_eq!(winners([excluded(20), forced(5)]), [0, 0, 0, 1]);
     let without_term = with(forced(6), |it| {
         (it.lineage.term, it.lineage.trust) = (None, Trust::Unverified { until: V(0) });
     });
-    assert_eq!(winner([excluded(20), without_term]), Some(1));
+    assert_eq!(winners([excluded(20), without_term]), [0, 1, 1, 1]);
 
     // It has stored the term just before the session was degraded, and was stopped during that one.
     let stopped = |degraded| {
@@ -191,8 +215,8 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
             it.lineage.spans = spans(&[(5, 3), (6, 20), (degraded, 20)]);
         })
     };
-    assert_eq!(winner([stopped(10), forced(6)]), Some(1));
-    assert_eq!(winner([stopped(20), forced(6)]), Some(0));
+    assert_eq!(winners([stopped(10), forced(6)]), [0, 1, 1, 1]);
+    assert_eq!(winners([stopped(20), forced(6)]), [0, 0, 0, 1]);
 }
 
 #[test]
@@ -204,7 +228,6 @@ fn member_that_was_killed_before_it_stored_the_term_has_no_offline_changes_left(
     };
     let in_session = |term, version| {
         with(claim(term, version), |it| {
-            (it.is_slow, it.activity) = (Some(false), Some(Activity::default()));
             (it.committed, it.proven, it.lineage.promised) =
                 (Some(V(39)), Some(V(version)), Term::new(3));
             it.lineage.spans = [(1, 3, 1), (2, 30, 0), (3, 39, 3)].map(span).into();
@@ -214,16 +237,16 @@ fn member_that_was_killed_before_it_stored_the_term_has_no_offline_changes_left(
         let kind = OfflineKind::Forced;
         it.lineage.offline = Some(Offline { kind, base: V(30) });
     });
-    assert_eq!(winner([killed, in_session(3, 41)]), Some(1));
+    assert_eq!(winners([killed, in_session(3, 41)]), [1, 0, 0, 1]);
 }
 
 #[test]
 fn running_majority_leads() {
     let live = || with(claim(5, 20), |it| it.continuous_members = vec![1, 2]);
-    assert_eq!(winner([live(), live(), claim(9, 500)]), Some(0));
+    assert_eq!(winners([live(), live(), claim(9, 500)]), [0; 4]);
     // It was not told that the others went on without it.
     let unaware = with(claim(5, 20), |it| it.continuous_members = vec![1, 2, 3]);
-    assert_eq!(winner([unaware, claim(6, 25), claim(6, 25)]), Some(1));
+    assert_eq!(winners([unaware, claim(6, 25), claim(6, 25)]), [1; 4]);
 }
 
 #[test]
@@ -234,8 +257,8 @@ fn doubtful_trees_lead_only_blank_ones() {
     let restored = with(claim(0, 500), |it| it.lineage = Lineage::default());
     let blank = with(claim(9, 3), |it| it.is_blank = true);
     for doubtful in [repaired, restored] {
-        assert_eq!(winner([doubtful.clone(), claim(5, 20)]), Some(1));
-        assert_eq!(winner([blank.clone(), doubtful]), Some(1));
+        assert_eq!(winners([doubtful.clone(), claim(5, 20)]), [1; 4]);
+        assert_eq!(winners([blank.clone(), doubtful]), [1; 4]);
     }
 }
 
@@ -243,9 +266,7 @@ fn doubtful_trees_lead_only_blank_ones() {
 fn stored_change_overrules_forced_ones_only_if_it_is_known_to_be_committed() {
     let forced = || offline(OfflineKind::Forced, 5, 20);
     let restarted = with(claim(5, 21), |it| it.committed = Some(V(20)));
-    assert_eq!(winner([restarted.clone(), forced()]), Some(1));
-    let first_release = with(restarted, |it| it.recent = None);
-    assert_eq!(winner([first_release, forced()]), Some(0));
+    assert_eq!(winners([restarted, forced()]), [0, 1, 1, 1]);
 }
 
 #[test]
@@ -256,8 +277,8 @@ fn forced_changes_that_were_never_answered_overrule_no_stored_change() {
         })
     };
     let restarted = with(claim(5, 21), |it| it.committed = Some(V(20)));
-    assert_eq!(winner([unanswered(), restarted]), Some(1));
-    assert_eq!(winner([claim(5, 20), unanswered()]), Some(1));
+    assert_eq!(winners([unanswered(), restarted]), [1; 4]);
+    assert_eq!(winners([claim(5, 20), unanswered()]), [1; 4]);
 }
 
 #[test]
@@ -267,8 +288,8 @@ fn forced_changes_that_were_shown_lead_those_that_may_not_have_been() {
             (it.version, it.committed) = (V(version), Some(V(committed)));
         })
     };
-    assert_eq!(winner([forced(23, 20), forced(21, 21)]), Some(1));
-    assert_eq!(winner([forced(23, 21), forced(21, 21)]), Some(0));
+    assert_eq!(winners([forced(23, 20), forced(21, 21)]), [0, 1, 1, 1]);
+    assert_eq!(winners([forced(23, 21), forced(21, 21)]), [0; 4]);
 }
 
 #[test]
@@ -280,7 +301,7 @@ fn one_of_two_nodes_has_missed_no_committed_change() {
         })
     };
     let forced = of_two(offline(OfflineKind::Forced, 5, 20), 19);
-    assert_eq!(winner([of_two(claim(5, 21), 21), forced]), Some(1));
+    assert_eq!(winners([of_two(claim(5, 21), 21), forced]), [0, 1, 1, 1]);
 }
 
 #[test]
@@ -304,8 +325,9 @@ fn version_without_term_counts_unless_tree_has_branched_off() {
         ((17, 1), 19, 0),
         ((20, 2), 19, 0),
     ] {
-        let found = winner([upgraded(entry), majority(committed)]);
-        assert_eq!(found, Some(leader), "{entry:?} {committed}");
+        let found = winners([upgraded(entry), majority(committed)]);
+        // Release 0.1.0 compares the times instead.
+        assert_eq!(found, [1, leader, leader, leader], "{entry:?} {committed}");
     }
 }
 
@@ -336,36 +358,35 @@ fn version_without_term_does_not_count_if_tree_has_no_change_of_the_majority() {
         (&[(17, 2)], 0),
     ] {
         for majority in [&majority, &forced] {
-            let found = winner([upgraded(recent), majority.clone()]);
-            assert_eq!(found, Some(leader), "{recent:?}");
+            let found = winners([upgraded(recent), majority.clone()]);
+            assert_eq!(found, [0, leader, leader, leader], "{recent:?}");
         }
     }
 }
 
 #[test]
-fn next_to_first_releases_version_without_term_counts_only_if_tree_is_as_recent() {
-    let majority = || with(claim(5, 20), |it| (it.mtime, it.recent) = (7, None));
+fn only_the_first_release_compares_the_time_of_a_tree_without_term() {
+    let majority = || with(claim(5, 20), |it| it.mtime = 7);
     let upgraded = |mtime| {
         with(claim(0, 500), |it| {
             (it.newest, it.lineage.trust) = (Some(mtime), Trust::Unverified { until: V(0) });
         })
     };
-    assert_eq!(winner([upgraded(6), majority()]), Some(1));
-    assert_eq!(winner([upgraded(7), majority()]), Some(0));
-    let forced = with(offline(OfflineKind::Forced, 5, 20), |it| {
-        (it.mtime, it.recent) = (7, None)
-    });
-    assert_eq!(winner([upgraded(6), forced]), Some(0));
+    assert_eq!(winners([upgraded(6), majority()]), [1, 0, 0, 0]);
+    assert_eq!(winners([upgraded(7), majority()]), [0; 4]);
+    let forced = with(offline(OfflineKind::Forced, 5, 20), |it| it.mtime = 7);
+    assert_eq!(winners([upgraded(6), forced]), [0; 4]);
     let downgraded = with(upgraded(6), |it| it.lineage.term = Term::new(5));
-    assert_eq!(winner([downgraded, majority()]), Some(0));
+    assert_eq!(winners([downgraded, majority()]), [0; 4]);
 }
 
 #[test]
 fn unanswered_changes_do_not_overrule_legacy_member() {
     let cut_off = || with(claim(5, 24), |it| it.maybe_confirmed = V(20));
-    assert_eq!(election([cut_off()], Some(21)).winner(), None);
-    assert_eq!(election([cut_off()], Some(19)).winner(), Some(0));
-    assert_eq!(election([claim(5, 24)], Some(21)).winner(), Some(0));
+    let winners = |claim, legacy| elections([claim], Some(legacy)).map(|it| it.winner());
+    assert_eq!(winners(cut_off(), 21), [None; 4]);
+    assert_eq!(winners(cut_off(), 19), [Some(0); 4]);
+    assert_eq!(winners(claim(5, 24), 21), [Some(0); 4]);
 }
 
 #[test]
@@ -375,29 +396,27 @@ fn other_cluster_is_refused() {
             (it.lineage.cluster, it.conf) = (Some(8), 1)
         })
     };
-    let foreign = |election: Election| [0, 1, 2].map(|at| election.foreign(at));
-    let three = election([other(), claim(5, 20), claim(5, 20)], None);
-    assert_eq!(foreign(three), [Some(Foreign::Outvoted), None, None]);
-    let two = election([other(), claim(5, 20)], None);
-    assert_eq!(
-        foreign(two),
-        [Some(Foreign::Tied), Some(Foreign::Tied), None]
-    );
+    let foreign = |all: [Election; 4]| all.map(|it| [0, 1, 2].map(|at| it.foreign(at)));
+    let three = elections([other(), claim(5, 20), claim(5, 20)], None);
+    assert_eq!(foreign(three), [[Some(Foreign::Outvoted), None, None]; 4]);
+    let two = elections([other(), claim(5, 20)], None);
+    let tied = Some(Foreign::Tied);
+    assert_eq!(foreign(two), [[tied, tied, None]; 4]);
     let reborn = with(other(), |it| it.conf = 0);
-    assert_eq!(foreign(election([reborn, claim(5, 20)], None)), [None; 3]);
+    assert_eq!(
+        foreign(elections([reborn, claim(5, 20)], None)),
+        [[None; 3]; 4]
+    );
 }
 
 #[test]
 fn slow_leader_sends_the_updates_if_a_member_expects_them_from_it() {
-    let sender = |third| {
-        let member = |(node, is_slow)| {
-            let claim = with(claim(1, 9), |claim| claim.is_slow = is_slow);
-            (MemberId { node, pid: 1 }, Candidate::Claim(claim.into()))
-        };
-        let members = [(1, Some(true)), (2, Some(false)), (3, third)].map(member);
-        Election::new(members.into()).sender(0, &[true, true, false])
-    };
-    assert_eq!([Some(false), None].map(sender), [1, 0]);
+    let slow = with(claim(1, 9), |it| it.is_slow = Some(true));
+    let all = elections([slow, claim(1, 9), claim(1, 9)], None);
+    assert_eq!(
+        all.map(|it| it.sender(0, &[true, true, false])),
+        [0, 0, 1, 1]
+    );
 }
 
 /// The claims of a member whose tree has had a later term without changes, and of one that has gone on from it.
@@ -409,7 +428,6 @@ fn idle_and_continuation() -> [Claim; 2] {
     };
     let mut claims = [claim(6, 20), offline(OfflineKind::Forced, 5, 20)];
     for (claim, last) in claims.iter_mut().zip([span(2, 20, 6), span(3, 20, 0)]) {
-        (claim.is_slow, claim.activity) = (Some(false), Some(Activity::default()));
         claim.lineage.spans = vec![span(1, 3, 5), last];
     }
     claims[1].departure = Some(Departure {
@@ -421,8 +439,8 @@ fn idle_and_continuation() -> [Claim; 2] {
 
 #[test]
 fn continuation_leads_with_the_term_of_the_winner() {
+    assert_eq!(winners(idle_and_continuation()), [0, 0, 0, 1]);
     let election = election(idle_and_continuation(), None);
-    assert_eq!(election.winner(), Some(1));
     assert_eq!(election.claim(1).unwrap().lineage.term, Term::new(6));
     assert_eq!(election.mergers(), []);
 }
@@ -455,6 +473,32 @@ fn majority_keeps_the_lead_once_it_is_serving() {
         let [mut idle, later] = idle_and_continuation();
         idle.continuous_members = vec![1, 2];
         idle.activity.as_mut().unwrap().is_serving = is_serving;
-        assert_eq!(winner([idle.clone(), idle, later]), Some(leader));
+        assert_eq!(winners([idle.clone(), idle, later]), [0, 0, 0, leader]);
     }
+}
+
+#[test]
+fn session_is_adjourned_only_while_no_other_node_is_writable() {
+    let doing = |is_serving, is_adjourning| {
+        let activity = Activity {
+            is_serving,
+            is_merging: false,
+            is_adjourning,
+        };
+        with(claim(5, 20), |it| it.activity = Some(activity))
+    };
+    let adjourned = |claims, legacy| elections(claims, legacy).map(|it| it.is_adjourned());
+    let waiting = || [doing(true, true), doing(false, false)];
+    assert_eq!(adjourned(waiting(), None), [false, false, false, true]);
+    assert_eq!(adjourned(waiting(), Some(20)), [false; 4]);
+    let running = waiting().map(|it| with(it, |it| it.continuous_members = vec![1, 2]));
+    assert_eq!(adjourned(running, None), [false; 4]);
+    assert_eq!(
+        adjourned([doing(false, true), doing(true, false)], None),
+        [false; 4]
+    );
+    assert_eq!(
+        adjourned([doing(false, false), doing(false, false)], None),
+        [false; 4]
+    );
 }
