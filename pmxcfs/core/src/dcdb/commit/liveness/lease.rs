@@ -172,6 +172,8 @@ impl Liveness {
 
     /// Tells the other members whether this one holds a lease. `is_ready`: whether this node reports quorum.
     pub(crate) fn say_hello(&mut self, now: Instant, is_ready: bool) {
+        // The hello overrules a probe that is under way, so this member must ask for its lease again.
+        self.lease.resuming = None;
         self.send(Control::Hello {
             lease: self.lease.state(now, is_ready),
             is_current: true,
