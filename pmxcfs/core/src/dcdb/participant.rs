@@ -239,7 +239,6 @@ impl Participant {
         self.admission = admission;
     }
 
-    /// Sets what the next claim says about this member.
     pub(super) fn describe(&mut self, is_slow: bool, activity: Activity) {
         self.candidacy.set_slow(is_slow);
         *self.candidacy.activity_mut() = activity;
@@ -333,12 +332,10 @@ impl Participant {
         self.standing.close_offline();
     }
 
-    /// See [`Standing::mark_shown`].
     pub(super) fn mark_shown(&mut self, tree: &Tree) {
         self.standing.mark_shown(tree);
     }
 
-    /// See [`Standing::restore_shown`].
     pub(super) fn restore_shown(&mut self, shown: &Tree) {
         self.standing.restore_shown(shown);
     }

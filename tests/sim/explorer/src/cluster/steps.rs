@@ -126,7 +126,9 @@ impl Cluster {
             let peers = self.peers(node);
             self.oracle.meet(&peers);
             let daemon = self.hosts[node].daemon.as_ref();
-            if let Some(daemon) = daemon.filter(|it| it.has_write_bits()) {
+            // Until a daemon has caught up after a pause, its readers get no answer.
+            let daemon = daemon.filter(|it| it.has_write_bits() && !it.core.is_catching_up());
+            if let Some(daemon) = daemon {
                 let has_majority = self.has_majority(node);
                 self.oracle
                     .rests(node, &daemon.shown, &peers, has_majority)?;
