@@ -118,7 +118,8 @@ fn derived(private: &Path) -> CommandResult<Key> {
 
 /// Generates the key under a temporary name, so that an interruption leaves no incomplete key.
 fn make(private: &Path, public: &Path, comment: &str, silent: bool) -> CommandResult {
-    let temporary = files::temporary(private);
+    // Not the name through which the copy is written.
+    let temporary = files::temporary(&private.with_extension("new"));
     let temporary_public = PathBuf::from({
         let mut name = temporary.as_os_str().to_owned();
         name.push(".pub");
