@@ -48,9 +48,11 @@ fn await_links(ring: &Ring, links: usize) {
     }
 }
 
-/// Waits for some ping replies. libknet gives new links ten times the normal timeout, so an early
-/// failure would break any ring.
+/// Waits until libknet has its normal timeout for all links. It gives ten times that to a link that is new or was
+/// down, so an early failure would break any ring.
 fn await_trust(ring: &Ring) {
+    // It takes off a tenth in every fifth turn of the thread that sends a ping in every second one.
+    const PINGS: u64 = 25;
     let answers = |id: usize| -> Vec<u64> {
         let map = ring
             .host(id)
@@ -69,7 +71,7 @@ fn await_trust(ring: &Ring) {
             let enough = before
                 .iter()
                 .zip(&now)
-                .filter(|(a, b)| **b >= **a + 15)
+                .filter(|(a, b)| **b >= **a + PINGS)
                 .count();
             enough >= 2 * (ring.running().len() - 1)
         });
