@@ -11,17 +11,15 @@
 //! When all threads of earlier rounds have finished, a thread that is answered twice has made its second
 //! request after the last disturbance. The kernel takes that answer, or another one with the same size.
 
-use std::{collections::VecDeque, sync::MutexGuard};
-
-use super::{Fs, known::Known};
+use std::collections::VecDeque;
 
 /// How many threads are answered before a new round begins, so that those that have finished are forgotten.
 const THREADS_PER_ROUND: usize = 64;
 
 /// The last answer to a thread.
 #[derive(Clone, Copy, Debug)]
-struct Answer {
-    thread: u32,
+pub(super) struct Answer {
+    pub(super) thread: u32,
     round: u64,
     /// How many it has got since the last disturbance.
     count: u8,
@@ -32,8 +30,8 @@ struct Answer {
 pub(super) struct Answers {
     round: u64,
     last: VecDeque<Answer>,
-    /// How many calls of [`Fs::disturbing`] are in progress.
-    disturbances: usize,
+    /// How many notifications, and answers that none can cancel, are being sent.
+    pub(super) disturbances: usize,
     /// Whether a thread outside the daemon's PID namespace was answered. Nothing tells when that has finished.
     has_unknown: bool,
 }
@@ -80,14 +78,14 @@ impl Answers {
     }
 
     /// An answer of an earlier round. Each call returns another one, if there are several.
-    fn next_outdated(&mut self) -> Option<Answer> {
+    pub(super) fn next_outdated(&mut self) -> Option<Answer> {
         let at = self.last.iter().position(|it| it.round != self.round)?;
         self.last.rotate_left(at + 1);
         self.last.back().copied()
     }
 
     /// Forgets an answer that its thread has finished with, while `asking` waits for one. Returns what it counts for.
-    fn finish(&mut self, answer: Answer, asking: u32) -> u8 {
+    pub(super) fn finish(&mut self, answer: Answer, asking: u32) -> u8 {
         self.last
             .retain(|it| (it.thread, it.round) != (answer.thread, answer.round));
         if answer.round == self.round {
@@ -97,46 +95,5 @@ impl Answers {
             it.count = it.count.min(u8::from(it.thread == asking));
         }
         0
-    }
-}
-
-impl Fs {
-    /// Forgets the answers of earlier rounds, up to the first whose thread is running. To be called before the answer
-    /// to `asking` is sent.
-    pub(super) fn collect_answers<'a>(
-        &'a self,
-        mut known: MutexGuard<'a, Known>,
-        ino: u64,
-        asking: u32,
-    ) {
-        while let Some(answer) = known.get_mut(ino).and_then(|it| it.answers.next_outdated()) {
-            let kernel = known.kernel();
-            // To look at a process can mean to wait for it, while it waits for the mount.
-            drop(known);
-            if kernel.is_some_and(|kernel| kernel.is_running(answer.thread)) {
-                return;
-            }
-            known = self.known();
-            if let Some(it) = known.get_mut(ino) {
-                it.answers.finish(answer, asking);
-            }
-        }
-    }
-
-    /// Runs `send`, which disturbs the kernel's size of an inode at a moment that only it knows: with a
-    /// notification, or with an answer to the thread `asking` that no notification cancels.
-    pub(crate) fn disturbing(&self, ino: u64, asking: Option<u32>, send: impl FnOnce()) {
-        if let Some(it) = self.known().get_mut(ino) {
-            it.answers.disturbances += 1;
-        }
-        send();
-        let mut known = self.known();
-        if let Some(it) = known.get_mut(ino) {
-            it.answers.disturbances = it.answers.disturbances.saturating_sub(1);
-        }
-        if let Some(thread) = asking {
-            known.note_answer(ino, thread);
-        }
-        known.cancel_answers(ino);
     }
 }

@@ -25,6 +25,7 @@ mod flush;
 mod gone;
 mod invalidations;
 mod known;
+mod late;
 mod link;
 mod listing;
 mod names;
