@@ -327,7 +327,7 @@ fn released_departure_is_read_and_merged() {
     let [stayed, departed] = ["stayed.db", "departed.db"].map(released::read);
     let standing = Ledger::load(departed.0.clone(), &departed.1).1;
     let departure = standing.departure().unwrap();
-    assert_eq!(departure.deleted, [(300, true)].into());
+    assert_eq!(departure.deleted, [(300, false)].into());
     assert!(
         departure
             .replaced
