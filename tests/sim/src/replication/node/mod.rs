@@ -527,7 +527,8 @@ impl Daemon {
                     }
                 }
             }
-            Event::SkippedRing => self.with_committer(env, Committer::handle_skipped_ring),
+            // It has no place in the order of messages, at which the trees could be compared.
+            Event::SkippedRing => return self.with_committer(env, Committer::handle_skipped_ring),
             Event::Breaking => {
                 // From here on, the node may receive other messages than the rest, so it gets its
                 // own view.
