@@ -78,10 +78,11 @@ fn mixed_cluster_keeps_one_tree() {
         cluster.await_equal().unwrap();
         for id in NODES {
             operations_of(cluster, id);
-            rewrites_set_the_time(cluster, id);
             largest_file(cluster, id);
         }
         for id in mixed.own() {
+            // Releases up to 0.1.3 leave the time as it is.
+            rewrites_set_the_time(cluster, id);
             files_from_nothing(cluster, id);
             too_large_files(cluster, id);
         }
