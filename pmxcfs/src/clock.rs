@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use nix::time::{ClockId, clock_gettime};
+use nix::time::{ClockId, clock_getres, clock_gettime};
 
 /// Seconds since 1970.
 #[must_use]
@@ -51,6 +51,11 @@ pub fn steady_seconds() -> u64 {
 /// The clock by which `/proc` shows when a process has started.
 pub(crate) fn since_boot() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::ZERO, Duration::from)
+}
+
+/// The kernel's tick, in which it counts lifetimes: between 1 and 10 ms.
+pub(crate) fn tick() -> Duration {
+    clock_getres(ClockId::CLOCK_MONOTONIC_COARSE).map_or(Duration::from_millis(10), Duration::from)
 }
 
 /// A monotonic point in time.

@@ -70,11 +70,16 @@ impl Answers {
 
     /// Whether the kernel has the right size, now that this thread has come back.
     pub(super) fn are_settled_for(&self, thread: u32) -> bool {
-        let is_repeated = |it: &Answer| it.thread == thread && it.count >= 2;
         self.disturbances == 0
             && !self.has_unknown
             && self.last.iter().all(|it| it.round == self.round)
-            && self.last.iter().any(is_repeated)
+            && self.has_taken(thread)
+    }
+
+    /// Whether the kernel has stored an answer of this round, now that this thread has come back.
+    pub(super) fn has_taken(&self, thread: u32) -> bool {
+        let mut of_round = self.last.iter().filter(|it| it.round == self.round);
+        of_round.any(|it| it.thread == thread && it.count >= 2)
     }
 
     /// An answer of an earlier round. Each call returns another one, if there are several.

@@ -33,6 +33,8 @@ pub(crate) enum Halt {
     GoneNames(u64),
     /// Call [`Fs::await_group`] for this group, and ask again.
     Group(String),
+    /// Ask again after this time.
+    OldSize(Duration),
 }
 
 /// A file whose readers stay.
@@ -105,6 +107,9 @@ impl Fs {
         known.confirm(ino);
         if known.is_contested(ino) {
             return Err(Halt::Contested(ino));
+        }
+        if let Some(left) = known.old_size_lasts(ino, request.pid) {
+            return Err(Halt::OldSize(left));
         }
         let sent_back = known.take_sent_back(request.pid);
         if known.retired(ino).is_some_and(Retired::is_outdated) {

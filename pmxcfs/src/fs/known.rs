@@ -54,6 +54,9 @@ pub(crate) trait Kernel: fmt::Debug + Send + Sync {
 
     /// Whether a thread may still be taking in an answer that was sent to it.
     fn is_running(&self, thread: u32) -> bool;
+
+    /// The longest time for which the kernel keeps the attributes of a file in a cluster.
+    fn keeps_attributes(&self) -> Duration;
 }
 
 /// What a retired inode shows.
@@ -114,6 +117,8 @@ pub(super) struct KnownInode {
     /// Whether it has been open ever since it became shared.
     has_old_handles: bool,
     pub(super) answers: Answers,
+    /// When the attributes expire that the kernel got before it became shared.
+    cached_until: Option<Instant>,
     /// Whether the kernel has used it, and so will not miss a notification about it.
     is_confirmed: bool,
     /// When it was last opened.
@@ -247,6 +252,7 @@ impl Known {
             has_stale_pages: is_shared,
             has_old_handles: false,
             answers: Answers::default(),
+            cached_until: None,
             is_confirmed: false,
             opened_at: clock::monotonic(),
             named: None,
@@ -374,6 +380,7 @@ impl Known {
     }
 
     fn share_inode(&mut self, ino: u64) {
+        let kept = self.kernel.as_ref().map(|it| it.keeps_attributes());
         if let Some(known) = self.get_mut(ino).filter(|it| it.retired.is_none()) {
             known.has_stale_pages = true;
             known.has_old_handles = known.handles > 0;
@@ -381,7 +388,22 @@ impl Known {
             if was_plain || known.answers.are_under_way() {
                 self.drop_attributes(ino);
             }
+            if let Some(known) = self.get_mut(ino).filter(|_| was_plain) {
+                known.cached_until = kept.map(|kept| clock::monotonic() + kept);
+            }
         }
+    }
+
+    /// How long a thread has to wait before it opens an inode, so that its `fstat` cannot get an old size.
+    ///
+    /// A notification marks attributes as invalid, but leaves their lifetime. Since Linux 6.13, a thread that stores an
+    /// answer removes that mark first, and `fstat` takes no lock. So the old size can pass for valid until it has expired
+    /// or been replaced.
+    pub(super) fn old_size_lasts(&self, ino: u64, thread: u32) -> Option<Duration> {
+        let known = self.get(ino).filter(|it| !it.answers.has_taken(thread))?;
+        known
+            .cached_until?
+            .checked_duration_since(clock::monotonic())
     }
 
     /// A thread is about to get the attributes of an inode, in an answer that a notification cancels.

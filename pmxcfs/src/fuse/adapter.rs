@@ -127,6 +127,7 @@ impl Adapter {
                     Halt::Contested(ino) => fs.decide(ino, |file| holders::is_held(&number, file)),
                     Halt::GoneNames(dir) => fs.await_names(dir),
                     Halt::Group(name) => fs.await_group(&name),
+                    Halt::OldSize(left) => clock::pause(left),
                 }
                 fs.catch_up();
                 match call(&fs) {

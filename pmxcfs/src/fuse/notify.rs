@@ -26,6 +26,7 @@ use fuser::{INodeNo, Notifier};
 
 use super::descriptors;
 use crate::{
+    clock,
     fs::{
         Fs, Invalidation, InvalidationQueue, Kernel, NameBatch, differences, differing_names,
         ino_of,
@@ -50,6 +51,11 @@ impl Kernel for AtOnce {
 
     fn is_running(&self, thread: u32) -> bool {
         descriptors::is_running(thread)
+    }
+
+    /// They last to the end of the next tick.
+    fn keeps_attributes(&self) -> Duration {
+        2 * clock::tick()
     }
 }
 

@@ -14,6 +14,7 @@ use crate::fs::{Attr, Fs, FsError, Kind, NAME_LIFETIME, Opened};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lifetimes {
     attributes: Duration,
+    file_attributes: Duration,
     name: Duration,
     missing_name: Duration,
     /// Of a name that this node has just made.
@@ -32,9 +33,18 @@ impl Lifetimes {
         }
     }
 
+    fn for_attributes(self, attr: &Attr) -> Duration {
+        match attr.kind {
+            _ if !attr.lasting => Duration::ZERO,
+            Kind::File => self.file_attributes,
+            Kind::Directory | Kind::Link => self.attributes,
+        }
+    }
+
     /// On a node without a read lease.
     const NONE: Self = Self {
         attributes: Duration::ZERO,
+        file_attributes: Duration::ZERO,
         name: Duration::ZERO,
         missing_name: Duration::ZERO,
         new_name: Duration::ZERO,
@@ -43,6 +53,7 @@ impl Lifetimes {
     /// In a cluster. When a read lease has run out, the kernel must not answer without the daemon.
     const CLUSTER: Self = Self {
         attributes: KERNEL_CACHE,
+        file_attributes: ONE_TICK,
         name: NAME_LIFETIME,
         missing_name: Duration::ZERO,
         new_name: Duration::ZERO,
@@ -51,12 +62,16 @@ impl Lifetimes {
     /// Without other nodes, where nearly all changes pass through the kernel.
     const STANDALONE: Self = Self {
         attributes: LONG,
+        file_attributes: LONG,
         name: LONG,
         missing_name: LONG,
         new_name: SHORT,
     };
 }
 
+/// The kernel rounds it up. That is enough for the calls that follow a lookup, and each path to a file needs a lookup.
+/// An `open` that crosses a change has to wait it out.
+const ONE_TICK: Duration = Duration::from_nanos(1);
 const LONG: Duration = Duration::from_secs(3600);
 const SHORT: Duration = Duration::from_secs(1);
 
@@ -80,14 +95,7 @@ pub(super) fn data(reply: ReplyData, result: Result<bytes::Bytes, FsError>) {
 
 pub(super) fn attr(reply: ReplyAttr, result: Result<Attr, FsError>, lifetimes: Lifetimes) {
     match result {
-        Ok(attr) => {
-            let ttl = if attr.lasting {
-                lifetimes.attributes
-            } else {
-                Duration::ZERO
-            };
-            reply.attr(&ttl, &attr_of(&attr));
-        }
+        Ok(attr) => reply.attr(&lifetimes.for_attributes(&attr), &attr_of(&attr)),
         Err(error) => reply.error(errno(&error)),
     }
 }
@@ -95,11 +103,7 @@ pub(super) fn attr(reply: ReplyAttr, result: Result<Attr, FsError>, lifetimes: L
 /// Attributes returned with a name expire soon: the kernel would keep them even if an invalidation
 /// arrived before it knew the inode.
 pub(super) fn entry(reply: ReplyEntry, attr: &Attr, name: Duration, lifetimes: Lifetimes) {
-    let ttl = if attr.lasting {
-        lifetimes.attributes.min(SHORT)
-    } else {
-        Duration::ZERO
-    };
+    let ttl = lifetimes.for_attributes(attr).min(SHORT);
     reply.entry_with_ttls(&ttl, &name, &attr_of(attr), Generation(attr.generation));
 }
 

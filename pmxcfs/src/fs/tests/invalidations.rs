@@ -1,12 +1,12 @@
 //! What the kernel must forget after a change.
 
-use std::sync::Mutex;
+use std::{sync::Mutex, time::Duration};
 
 use super::*;
 
-/// Records inodes whose attributes are dropped, and knows the threads that are running.
+/// Records inodes whose attributes are dropped, and knows the threads that are running and how long attributes last.
 #[derive(Clone, Debug, Default)]
-struct Notified(Arc<Mutex<Vec<u64>>>, Arc<Mutex<Vec<u32>>>);
+struct Notified(Arc<Mutex<Vec<u64>>>, Arc<Mutex<Vec<u32>>>, Duration);
 
 impl Notified {
     fn attached_to(fs: &Fs) -> Self {
@@ -28,6 +28,10 @@ impl Kernel for Notified {
 
     fn is_running(&self, thread: u32) -> bool {
         self.1.lock().unwrap().contains(&thread)
+    }
+
+    fn keeps_attributes(&self) -> Duration {
+        self.2
     }
 }
 
@@ -81,6 +85,29 @@ fn changed_file_keeps_its_inode_and_is_cached_again() {
     assert!(after == before && !second.uncached && !fs.keeps_pages(after));
     release(&fs, second);
     assert!(fs.keeps_pages(after) && !name_lasts(&fs, "f"));
+}
+
+#[test]
+fn open_waits_for_old_size_to_expire_unless_kernel_has_replaced_it() {
+    let (backend, fs) = setup();
+    let kernel = Notified(Arc::default(), Arc::default(), Duration::from_secs(3600));
+    fs.attach(Some(Arc::new(kernel)));
+    backend.remote_write("f", b"1");
+    let (file, first) = open_by_name(&fs, "f");
+    release(&fs, first);
+    let waits = || matches!(open_inode(&fs, file), Err(Halt::OldSize(_)));
+    backend.remote_write("f", b"22");
+    assert!(waits());
+    // A change cancels the answers before it, and the request that crosses it.
+    for _ in 0..2 {
+        fs.stat(file, THREAD, |_| false).unwrap();
+    }
+    backend.remote_write("f", b"333");
+    for _ in 0..2 {
+        assert!(waits());
+        fs.stat(file, THREAD, |_| false).unwrap();
+    }
+    assert!(!waits());
 }
 
 #[test]

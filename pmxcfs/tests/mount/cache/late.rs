@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File, Permissions},
+    hint::spin_loop,
     io::Read,
     os::{
         fd::AsRawFd,
@@ -10,14 +11,20 @@ use std::{
     path::Path,
     sync::{
         Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
         mpsc::{Receiver, Sender, channel},
     },
     thread,
 };
 
+use nix::{
+    sched::{CpuSet, sched_getaffinity, sched_setaffinity},
+    unistd::Pid,
+};
 use pmxcfs::fs::testing::Moment;
+use rustix::fs::{AtFlags, StatxFlags, statx};
 
-use super::difference;
+use super::{difference, repeatedly};
 use crate::common::{Mounted, TIMEOUT};
 
 /// Holds up one request until it is dropped.
@@ -133,4 +140,70 @@ fn late_chmod_does_not_cut_a_read() {
     });
     let read = read_during_changes(mounted, &file);
     assert!(read == new, "{}", difference(&read, &new));
+}
+
+/// Opens `f` with the attributes in the kernel's cache, and has another node write it as the request arrives.
+fn open_across_change(mounted: &Mounted, text: Vec<u8>) -> File {
+    let path = mounted.path("f");
+    fs::read(&path).unwrap();
+    let (backend, is_found) = (Arc::downgrade(&mounted.backend), AtomicBool::new(false));
+    let text = Mutex::new(Some(text));
+    mounted.backend.intercept(move |moment| {
+        if is_found.swap(moment == Moment::Answer, Ordering::SeqCst)
+            && let Some((backend, text)) = backend.upgrade().zip(text.lock().unwrap().take())
+        {
+            backend.remote_write("f", &text);
+        }
+    });
+    File::open(path).unwrap()
+}
+
+/// Keeps this thread, and those that it starts, on the first or the second of the `allowed` cores.
+fn pin(allowed: &CpuSet, nth: usize) {
+    let mut cores = (0..CpuSet::count()).filter(|core| allowed.is_set(*core).unwrap());
+    let mut chosen = CpuSet::new();
+    chosen.set(cores.nth(nth).expect("two cores")).unwrap();
+    sched_setaffinity(Pid::from_raw(0), &chosen).unwrap();
+}
+
+/// While the kernel stores an answer, the old size passes for valid for some nanoseconds. Nothing can hold the kernel
+/// there, so each round aims an `fstat` at that moment, and corrects its aim by the size that the kernel had just before.
+#[test]
+#[ignore = "keeps two cores busy for a minute"]
+fn size_of_open_file_is_right_while_kernel_stores_an_answer() {
+    let allowed = sched_getaffinity(Pid::from_raw(0)).unwrap();
+    pin(&allowed, 1);
+    let mounted = &Mounted::new();
+    let path = &mounted.path("f");
+    mounted.backend.remote_write("f", b"first");
+    thread::scope(|scope| {
+        let ((ask, asked), (answer, answered)) = (channel(), channel());
+        scope.spawn(move || asked.iter().try_for_each(|()| answer.send(look_up(path))));
+        pin(&allowed, 0);
+        let mut delay: usize = 100;
+        for round in repeatedly(10_000) {
+            let len = 10 + round % 100;
+            let mut file = open_across_change(mounted, text(b'x', len));
+            let is_answered = Arc::new(AtomicBool::new(false));
+            let signal = Arc::clone(&is_answered);
+            mounted.backend.intercept(move |moment| {
+                signal.fetch_or(moment == Moment::Answer, Ordering::SeqCst);
+            });
+            let size = |flags| statx(&file, c"", AtFlags::EMPTY_PATH | flags, StatxFlags::SIZE);
+            ask.send(()).unwrap();
+            while !is_answered.load(Ordering::SeqCst) {
+                spin_loop();
+            }
+            (0..delay).for_each(|_| spin_loop());
+            let sizes = [size(AtFlags::STATX_DONT_SYNC), size(AtFlags::empty())];
+            let [cached, size] = sizes.map(|it| usize::try_from(it.unwrap().stx_size).unwrap());
+            delay = match cached == len {
+                true => delay.saturating_sub(1),
+                false => delay + 1,
+            };
+            let read = file.read_to_end(&mut Vec::new()).unwrap();
+            assert_eq!(size, read, "round {round}");
+            answered.recv().unwrap();
+        }
+    });
 }
