@@ -24,14 +24,9 @@ pub(super) enum Feature {
     Proofs,
     /// Merges leave receipts.
     Receipts,
-    /// An election compares the pasts of the trees. Otherwise it compares the writers' clocks, and takes a stored change
-    /// for an answered one.
-    Ancestry,
     DegradedSessions,
     /// Long messages are sent in pieces.
     Pieces,
-    /// A tree that continues the winner's leads in its place.
-    Handover,
     /// A majority begins no term if a claim asks for that. Only those of release 0.1.3 do.
     Adjournment,
     /// A rename that fails leaves its target in place.
@@ -43,13 +38,11 @@ impl Release {
 
     pub(super) fn knows(self, feature: Feature) -> bool {
         let since = match feature {
-            Feature::Leases
-            | Feature::DirectNotes
-            | Feature::Proofs
-            | Feature::Receipts
-            | Feature::Ancestry => Self::V0_1_1,
+            Feature::Leases | Feature::DirectNotes | Feature::Proofs | Feature::Receipts => {
+                Self::V0_1_1
+            }
             Feature::DegradedSessions | Feature::Pieces => Self::V0_1_2,
-            Feature::Handover | Feature::Adjournment | Feature::AtomicRenames => Self::V0_1_3,
+            Feature::Adjournment | Feature::AtomicRenames => Self::V0_1_3,
         };
         self >= since
     }

@@ -1,7 +1,7 @@
 //! Whether one tree continues another: it has all of its changes, and more. Such a tree takes the lead, since nothing
 //! has to be merged then.
 
-use super::{has_shown_offline, has_term};
+use super::{Candidate, Election, has_shown_offline, has_term};
 use crate::{
     dcdb::lineage::{ledger::name_of, spans::Fork},
     wire::lineage::{Claim, OfflineKind},
@@ -16,7 +16,7 @@ pub(super) fn fork_at_end(claim: &Claim, earlier: &Claim) -> Option<Fork> {
 }
 
 /// Whether the tree of `claim` may lead in place of the `earlier` one, which this `node` has.
-pub(super) fn continues(claim: &Claim, earlier: &Claim, node: u32) -> bool {
+fn continues(claim: &Claim, earlier: &Claim, node: u32) -> bool {
     let (own, theirs) = (&claim.lineage, &earlier.lineage);
     let departure = claim.departure.as_ref();
     let is_reported = claim.has_report(node, theirs, earlier.version);
@@ -27,7 +27,8 @@ pub(super) fn continues(claim: &Claim, earlier: &Claim, node: u32) -> bool {
             || is_reported
             || fork.is_offline && fork.disputed_after.is_none()
     };
-    // A majority with a later term has dropped what was left open. And it has never had what was deleted in place.
+    // n2 and n3 have begun a later term, and changed nothing. The tree of n1 must not revive a change for which no caller
+    // was answered, as they have dropped it. Nor may it delete their guests in place: the merge lists that.
     let may_inherit = own.term == theirs.term
         || has_shown_offline(claim) && departure.is_some_and(|it| !it.has_erased);
     has_term(claim)
@@ -35,4 +36,26 @@ pub(super) fn continues(claim: &Claim, earlier: &Claim, node: u32) -> bool {
         && own.offline.is_none_or(|it| it.kind >= OfflineKind::Forced)
         && may_inherit
         && fork_at_end(claim, earlier).is_some_and(is_same)
+}
+
+impl Election {
+    /// Lets a tree that continues the winner's lead in its place, with its term. A majority that is serving keeps the
+    /// lead: it has not waited for the other tree, and its callers may be building on its own.
+    pub(super) fn hand_over(&mut self) {
+        while let Some((at, winner)) = self.winner.and_then(|at| Some((at, self.claim(at)?))) {
+            // Only a running tree is defended against a legacy member's higher version.
+            let is_defended = self.is_live(winner) && self.best_legacy().is_some();
+            if !has_term(winner) || is_defended || self.has_serving_majority() {
+                return;
+            }
+            let next = self.best_ranked(|it| continues(it, winner, self.node(at)));
+            let (next, term) = (next.map(|(at, _)| at), winner.lineage.term);
+            let Some((_, Candidate::Claim(claim))) = next.and_then(|at| self.members.get_mut(at))
+            else {
+                return;
+            };
+            claim.lineage.term = claim.lineage.term.max(term);
+            self.winner = next;
+        }
+    }
 }

@@ -1,10 +1,45 @@
-//! The special cases of releases 0.1.1 to 0.1.3. They apply while such a member takes part, since all must decide alike.
+//! The rules of releases 0.1.0 to 0.1.3. They apply while such a member takes part, since all must decide alike.
 
-use super::{Election, Tier, continuation::fork_at_end, fork_of, has_shown_offline, has_term};
+use super::{
+    Election, Rules,
+    continuation::fork_at_end,
+    fork_of, has_shown_offline, has_term,
+    order::{Rank, Tier},
+};
 use crate::{
-    dcdb::release::Feature,
+    dcdb::release::{Feature, Release},
     wire::lineage::{Claim, OfflineKind},
 };
+
+impl Rules {
+    pub(super) fn of(release: Release) -> Self {
+        match release {
+            Release::V0_1_3 => Self::CURRENT,
+            Release::V0_1_2 => Self {
+                rank: rank_in_0_1_2,
+                ..Self::of(Release::V0_1_1)
+            },
+            Release::V0_1_1 => Self {
+                credit_terms: |election| election.credit(has_missed_term, |_| {}),
+                hand_over: |_| {},
+                ..Self::CURRENT
+            },
+            Release::V0_1_0 => Self {
+                credit_terms: |_| {},
+                has_parted: |claim, other| other.lineage.promised > claim.lineage.promised,
+                rank: rank_in_0_1_0,
+                has_branched_off: |claim, majority| {
+                    majority.lineage.offline.is_none()
+                        && claim.newest.is_some_and(|time| time < majority.mtime)
+                },
+                has_missed_identity: |_, _, _| false,
+                clock: |claim| Some(claim.mtime),
+                hand_over: |_| {},
+                withdraws: false,
+            },
+        }
+    }
+}
 
 impl Election {
     /// Whether a member of release 0.1.3 waits for a daemon that has died, and no node goes on without that one.
@@ -21,7 +56,7 @@ impl Election {
 /// Whether the member with `claim` promised the term of the `other` tree, but made forced changes before it learned
 /// that the term was established. The `other` tree must have no offline changes, or share its first ones with `claim`
 /// from a degraded session.
-pub(super) fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
+fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
     let (own, theirs) = (&claim.lineage, &other.lineage);
     let Some(offline) = own.offline.filter(|it| it.kind == OfflineKind::Forced) else {
         return false;
@@ -37,28 +72,41 @@ pub(super) fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
         && fork >= Some(start.max(offline.base))
 }
 
-/// The tier that release 0.1.2 gives a tree with offline changes. In place of a handover, it has two exceptions within a
-/// term.
-pub(super) fn tier_in_0_1_2<'a>(
-    claim: &Claim,
-    tier: Tier,
-    mut others: impl Iterator<Item = &'a Claim> + Clone,
-) -> Tier {
-    let fork = |later: &Claim, earlier: &Claim| {
-        fork_at_end(later, earlier).filter(|_| later.lineage.term == earlier.lineage.term)
-    };
+/// In place of a handover, release 0.1.2 has two exceptions for a tree with offline changes.
+fn rank_in_0_1_2(election: &Election, claim: &Claim) -> Rank {
     let has_established = |other: &Claim| {
         has_term(other)
             && other.lineage.offline.is_none()
-            && fork(other, claim).is_some_and(|it| it.is_at_start && !it.is_offline)
+            && fork_at_end(other, claim).is_some_and(|it| it.is_at_start && !it.is_offline)
     };
     let is_extended = |other: &Claim| {
         has_shown_offline(other)
-            && fork(claim, other).is_some_and(|it| it.is_offline && it.disputed_after.is_none())
+            && fork_at_end(claim, other).is_some_and(|it| it.is_offline && it.disputed_after.is_none())
     };
-    match tier {
-        _ if others.clone().any(has_established) => Tier::Plain,
-        Tier::MaybeShown if others.any(is_extended) => Tier::Forced,
+    let rank = election.rank(claim);
+    let tier = match rank.tier {
+        _ if election.rivals(claim).any(has_established) => Tier::Plain,
+        Tier::MaybeShown if election.rivals(claim).any(is_extended) => Tier::Forced,
         tier => tier,
+    };
+    Rank { tier, ..rank }
+}
+
+/// Release 0.1.0 has no proofs, and takes a stored change for an answered one.
+fn rank_in_0_1_0(election: &Election, claim: &Claim) -> Rank {
+    let is_behind = |base| {
+        let mut rivals = election.rivals(claim);
+        rivals.any(|it| it.lineage.offline.is_none() && it.maybe_confirmed > base)
+    };
+    let tier = match claim.lineage.offline.map(|it| (it.kind, it.base)) {
+        None => Tier::Plain,
+        Some((OfflineKind::Witnessed, _)) => Tier::Witnessed,
+        Some((OfflineKind::Forced, base)) if !is_behind(base) => Tier::Forced,
+        Some(_) => Tier::Merged,
+    };
+    Rank {
+        tier,
+        proven: None,
+        ..election.rank(claim)
     }
 }

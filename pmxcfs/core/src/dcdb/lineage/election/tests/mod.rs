@@ -1,11 +1,14 @@
 //! Each election is held by the rules of every release. Arrays of four results go from 0.1.0 to the current one.
 
+mod properties;
+
 use super::*;
 use crate::{
+    dcdb::lineage::ledger::name_of,
     numbers::{SessionId, Term, TreeVersion as V, non_zero},
     wire::{
         index::IndexEntry,
-        lineage::{Activity, Departure, Lineage, Offline, Span},
+        lineage::{Activity, Departure, Lineage, Offline, OfflineKind, Span},
     },
 };
 
@@ -431,7 +434,7 @@ fn idle_and_continuation() -> [Claim; 2] {
         claim.lineage.spans = vec![span(1, 3, 5), last];
     }
     claims[1].departure = Some(Departure {
-        base: super::super::ledger::name_of(0, V(20)),
+        base: name_of(0, V(20)),
         ..Departure::default()
     });
     claims

@@ -1,0 +1,216 @@
+//! The order of the trees. Each type is a table: the first field in which two trees differ decides, and greater is better.
+
+use std::cmp::Reverse;
+
+use super::{Election, fork_of, has_shown_offline, has_term};
+use crate::{
+    dcdb::update::is_blank,
+    numbers::{Term, TreeVersion, capped},
+    wire::{
+        index::MemdbIndex,
+        lineage::{Claim, Offline, OfflineKind, Trust},
+    },
+};
+
+/// The place of a tree among all that are claimed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    /// Set for the tree of a running majority.
+    running: Option<(Rank, TieBreak)>,
+    /// Of the trees with a term, only the best in rank contends. One without a term contends unless it has left the
+    /// history of that tree.
+    contends: bool,
+    strength: Strength,
+    clock: Option<u32>,
+    has_term: bool,
+    member: Reverse<usize>,
+}
+
+type TieBreak = (Option<u32>, Reverse<usize>);
+
+/// Compares trees that have a term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    pub(super) term: Option<Term>,
+    pub(super) tier: Tier,
+    pub(super) proven: Option<TreeVersion>,
+    pub(super) version: TreeVersion,
+}
+
+/// Compares the trees of one term by their offline changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tier {
+    /// They are merged into another tree.
+    Merged,
+    /// It has none.
+    Plain,
+    /// They are forced and stored, but may never have been shown to readers.
+    MaybeShown,
+    Forced,
+    Witnessed,
+}
+
+/// Compares trees whose terms cannot be compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Strength {
+    condition: Condition,
+    /// The version up to which the changes count.
+    counted: TreeVersion,
+    rest: Rest,
+    version: TreeVersion,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Condition {
+    Blank,
+    /// Repaired, or without the identity that its node had.
+    Doubtful,
+    Sound,
+}
+
+/// What follows the changes that count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rest {
+    /// Changes that must not overrule others.
+    Unanswered,
+    Nothing,
+    /// Offline changes that callers were told of. They break a tie with a tree that has none.
+    Offline,
+}
+
+impl Election {
+    /// The member whose tree comes first; `None` if that of a legacy member is better.
+    pub(super) fn first(&self) -> Option<usize> {
+        let latest = self.best_ranked(has_term);
+        let place = |&(at, claim): &(usize, &Claim)| Place {
+            running: self.is_live(claim).then(|| self.ranked(at, claim)),
+            contends: match has_term(claim) {
+                true => latest.is_some_and(|(latest, _)| latest == at),
+                false => latest.is_none_or(|(_, latest)| !self.predates(claim, latest)),
+            },
+            strength: self.strength(at, claim),
+            clock: (self.rules.clock)(claim),
+            has_term: has_term(claim),
+            member: Reverse(at),
+        };
+        let (at, claim) = self.claims().max_by_key(place)?;
+        // At equal versions, a legacy member picks the tree with the later time, so this decision must do the same.
+        let legacy = self.best_legacy().map(|it| (legacy_strength(it), it.mtime));
+        let beats_legacy = legacy <= Some((self.strength(at, claim), claim.mtime));
+        (self.is_live(claim) || beats_legacy).then_some(at)
+    }
+
+    /// Of the selected claims, the one with the best rank.
+    pub(super) fn best_ranked(
+        &self,
+        is_selected: impl Fn(&Claim) -> bool,
+    ) -> Option<(usize, &Claim)> {
+        let selected = self.claims().filter(|(_, claim)| is_selected(claim));
+        selected.max_by_key(|(at, claim)| self.ranked(*at, claim))
+    }
+
+    fn ranked(&self, at: usize, claim: &Claim) -> (Rank, TieBreak) {
+        let rules = self.rules;
+        ((rules.rank)(self, claim), ((rules.clock)(claim), Reverse(at)))
+    }
+
+    pub(super) fn rank(&self, claim: &Claim) -> Rank {
+        Rank {
+            term: claim.lineage.term,
+            tier: (claim.lineage.offline).map_or(Tier::Plain, |it| self.tier(claim, it)),
+            proven: self.proven(claim),
+            version: claim.version,
+        }
+    }
+
+    /// The claims with the same term as this one.
+    pub(super) fn rivals(&self, claim: &Claim) -> impl Iterator<Item = &Claim> {
+        let (term, all) = (claim.lineage.term, self.claims().map(|(_, other)| other));
+        all.filter(move |other| other.lineage.term == term)
+    }
+
+    /// The proven version of a tree without offline changes, if all trees of its term record one. It ranks above the
+    /// tree's version, because unproven changes may be those of a dropout.
+    fn proven(&self, claim: &Claim) -> Option<TreeVersion> {
+        let is_known = (self.rivals(claim)).all(|it| it.proven.is_some() || !has_term(it));
+        (is_known && claim.lineage.offline.is_none()).then_some(claim.proven.unwrap_or_default())
+    }
+
+    /// Offline changes lead unless another member knows of a committed change that their tree lacks.
+    fn tier(&self, claim: &Claim, offline: Offline) -> Tier {
+        // n1 and n2 commit version 41, while n3 is isolated and forced on top of version 40. If none of n3's callers can
+        // have been answered, it is enough that version 41 may be committed.
+        let is_ahead = |other: &Claim| {
+            let is_answered = claim.maybe_confirmed > offline.base;
+            let committed = other.committed.filter(|_| is_answered);
+            let reached = capped(other.maybe_confirmed, committed);
+            other.lineage.offline.is_none()
+                && reached > offline.base
+                && Some(reached) > fork_of(claim, other)
+        };
+        // n3 has a version 41 too, but as it dropped out of the ring, it may have got another one than n1 has proven.
+        let last_online = claim.lineage.last_online(claim.version);
+        let may_be_dropout = self.votes.can_spare_one()
+            && claim.proven.is_some_and(|it| it < last_online)
+            && self.rivals(claim).any(|it| self.proven(it) > claim.proven);
+        match offline.kind {
+            _ if may_be_dropout => Tier::Merged,
+            OfflineKind::Witnessed => Tier::Witnessed,
+            OfflineKind::Tentative | OfflineKind::Local => Tier::Merged,
+            OfflineKind::Forced if self.rivals(claim).any(is_ahead) => Tier::Merged,
+            OfflineKind::Forced if has_shown_offline(claim) => Tier::Forced,
+            OfflineKind::Forced => Tier::MaybeShown,
+        }
+    }
+
+    /// Whether a tree from before the upgrade loses to that of a majority, whatever its version.
+    fn predates(&self, claim: &Claim, majority: &Claim) -> bool {
+        let lineage = &claim.lineage;
+        let is_witnessed = lineage.offline.map(|it| it.kind) == Some(OfflineKind::Witnessed);
+        let is_unknown =
+            lineage.term.is_none() && lineage.trust != Trust::Verified && !is_witnessed;
+        is_unknown && (self.rules.has_branched_off)(claim, majority)
+    }
+
+    fn strength(&self, at: usize, claim: &Claim) -> Strength {
+        let is_doubtful = matches!(claim.lineage.trust, Trust::Repaired { .. })
+            || self.has_lost_identity(at)
+            || (self.rules.has_missed_identity)(self, at, claim);
+        let (counted, rest) = match claim.lineage.offline {
+            Some(offline) => match offline.kind {
+                OfflineKind::Witnessed => (claim.version, Rest::Offline),
+                OfflineKind::Forced => (offline.base, Rest::Offline),
+                OfflineKind::Tentative | OfflineKind::Local => (offline.base, Rest::Unanswered),
+            },
+            // A majority may have committed changes that nobody has answered yet.
+            None if has_term(claim) || claim.maybe_confirmed >= claim.version => {
+                (claim.maybe_confirmed, Rest::Nothing)
+            }
+            None => (claim.maybe_confirmed, Rest::Unanswered),
+        };
+        Strength {
+            condition: condition(claim.is_blank, is_doubtful),
+            counted,
+            rest,
+            version: claim.version,
+        }
+    }
+}
+
+fn condition(is_blank: bool, is_doubtful: bool) -> Condition {
+    match (is_blank, is_doubtful) {
+        (true, _) => Condition::Blank,
+        (false, true) => Condition::Doubtful,
+        (false, false) => Condition::Sound,
+    }
+}
+
+fn legacy_strength(index: &MemdbIndex) -> Strength {
+    let is_blank = is_blank(index.version, index.entries.len().saturating_sub(1));
+    Strength {
+        condition: condition(is_blank, false),
+        counted: TreeVersion(index.version),
+        rest: Rest::Nothing,
+        version: TreeVersion(index.version),
+    }
+}
