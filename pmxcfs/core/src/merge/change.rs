@@ -4,6 +4,7 @@ use bytes::{Buf, BufMut, Bytes};
 use sha2::{Digest as _, Sha256};
 
 use super::paths::{is_lock, is_status};
+use super::reason::Reason;
 use super::record::{self, Version};
 use crate::memdb::{Digest, Op, TreeEntry};
 use crate::numbers::{SessionId, TreeVersion};
@@ -45,7 +46,7 @@ pub(super) enum Phase {
         since: TreeVersion,
     },
     /// It will not be applied, for this reason.
-    Conflict(String),
+    Conflict(Reason),
     /// It restores the content from before the fork, so there is nothing to apply.
     Reverted,
 }
@@ -101,7 +102,7 @@ impl OfflineChange {
         }
     }
 
-    pub(super) fn as_conflict(&self, reason: impl Into<String>) -> Self {
+    pub(super) fn as_conflict(&self, reason: impl Into<Reason>) -> Self {
         Self {
             phase: Phase::Conflict(reason.into()),
             ..self.clone()
@@ -176,7 +177,7 @@ impl OfflineChange {
             }
             Phase::Conflict(reason) => {
                 row.put_u8(3);
-                put_bytes(&mut row, reason.as_bytes());
+                put_bytes(&mut row, reason.to_string().as_bytes());
             }
             Phase::Reverted => row.put_u8(4),
         }
@@ -221,7 +222,7 @@ impl OfflineChange {
                 seen: TreeVersion(row.try_get_u64_le().ok()?),
                 since: TreeVersion(row.try_get_u64_le().ok()?),
             },
-            3 => Phase::Conflict(String::from_utf8(take_bytes(&mut row)?.into()).ok()?),
+            3 => Phase::Conflict(String::from_utf8(take_bytes(&mut row)?.into()).ok()?.into()),
             4 => Phase::Reverted,
             _ => return None,
         };

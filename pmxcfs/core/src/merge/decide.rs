@@ -3,8 +3,8 @@
 use super::batch::Past;
 use super::change::{OfflineChange, Phase, State, write};
 use super::companions::Disputed;
-use super::detect::{CHANGED, DELETED, vmid_taken};
 use super::paths::{CONF, ancestors, guest_elsewhere, is_lock, is_status, node_dir};
+use super::reason::Reason;
 use super::record::{self, Version};
 use super::{Context, companions};
 use crate::confwatch;
@@ -20,7 +20,7 @@ pub(super) enum Verdict {
     /// Nothing is left to do.
     Done,
     /// It is not applied, for this reason.
-    Conflict(String),
+    Conflict(Reason),
     /// Save the change in this state, then submit the operation.
     Submit(Box<OfflineChange>, Attempt),
 }
@@ -36,7 +36,7 @@ impl Verdict {
             }
             (Past::Merged, _) => Self::Done,
             (Past::Unknown, Self::Submit(_, attempt)) if !change.is_untouched(attempt.seen) => {
-                Self::Conflict(REPEATED.to_owned())
+                Self::Conflict(REPEATED.into())
             }
             (Past::New | Past::Unknown, _) => self,
         }
@@ -54,7 +54,7 @@ impl Verdict {
         };
         let old = tree.file(&change.path).unwrap_or_default();
         let reason = companions::reason(&change.path, &old, change.wanted.data(), disputed);
-        reason.map_or(self, Self::Conflict)
+        reason.map_or(self, |it| Self::Conflict(it.into()))
     }
 }
 
@@ -83,9 +83,7 @@ pub(super) fn decide(
         Ok(Some((change, attempt))) => Verdict::Submit(change.into(), attempt),
         Err(_) if is_status(&change.path) => Verdict::Done,
         // The cluster has this conflict already, or has resolved it.
-        Err(why) if record::is_part(&change.path) && [CHANGED, DELETED].contains(&&*why) => {
-            Verdict::Done
-        }
+        Err(Reason::Changed | Reason::Deleted) if record::is_part(&change.path) => Verdict::Done,
         Err(reason) => Verdict::Conflict(reason),
     }
 }
@@ -124,11 +122,11 @@ fn examine(
     tree: &Tree,
     node: &Context,
     promised: u64,
-) -> Result<Option<(OfflineChange, Attempt)>, String> {
+) -> Result<Option<(OfflineChange, Attempt)>, Reason> {
     let mut change = change.clone();
     let elsewhere = guest_elsewhere(tree, &change.path);
     if let Some(place) = elsewhere.as_ref().filter(|_| elsewhere != change.from) {
-        return Err(vmid_taken(place));
+        return Err(Reason::vmid_taken(place));
     }
     let found = tree.find(elsewhere.as_ref().unwrap_or(&change.path));
     let found = found.map(|entry| &**entry);
@@ -149,12 +147,11 @@ fn examine(
         tree.version(),
     );
     if State::new(found) != change.expected {
-        let reason = match (found, &change.phase) {
-            (Some(_), _) => CHANGED,
-            (None, Phase::Attempted { .. }) => UNCERTAIN,
-            (None, _) => DELETED,
-        };
-        return Err(reason.to_owned());
+        return Err(match (found, &change.phase) {
+            (Some(_), _) => Reason::Changed,
+            (None, Phase::Attempted { .. }) => UNCERTAIN.into(),
+            (None, _) => Reason::Deleted,
+        });
     }
     // An absent entry has no version that would show a creation and a deletion in between.
     if let Phase::Attempted {
@@ -163,7 +160,7 @@ fn examine(
     } = change.phase
         && (was != seen || (seen == TreeVersion::ABSENT && then != since))
     {
-        return Err(UNCERTAIN.to_owned());
+        return Err(UNCERTAIN.into());
     }
     check(&change, found, tree, node, promised)?;
     change.phase = Phase::Attempted { seen, since };

@@ -13,16 +13,13 @@ use super::paths::{
     CONF, RECEIPTS, guest_elsewhere, is_lock, is_status, is_temporary, is_volatile, listed,
     node_dir,
 };
+use super::reason::Reason;
 use super::receipts::{Receipt, key_of};
 use super::record::{self, Version};
 use super::{Caution, Divergence, Scope, Stretch};
-use crate::memdb::{GuestPath, Tree, TreeEntry, components, printable, split};
+use crate::memdb::{GuestPath, Tree, TreeEntry, components, split};
 use crate::numbers::TreeVersion;
 
-pub(super) const CHANGED: &str = "the cluster changed it too";
-pub(super) const DELETED: &str = "the cluster deleted it";
-pub(super) const UNDONE: &str =
-    "the node may have undone this change, which another one has brought";
 const DAMAGED: &str = "it was missing after a repair: deleted, or lost to the damage";
 const MISSED: &str = "the node lacks it: deleted, or missed as the node lost its connection";
 const DOUBTFUL: &str = "it may be an offline change, or an outdated version";
@@ -30,11 +27,6 @@ const TAKEN_BACK: &str = "it may take back a change that the node had in common 
 const LOST: &str = "the cluster lacks it after a repair: deleted, or lost to the damage";
 const OVERRULED: &str = "a node that was away overwrote the cluster's version with it";
 const RESTORED: &str = "a node that was away deleted it, and the cluster restored it";
-
-/// The reason for a conflict with the same guest at another path.
-pub(super) fn vmid_taken(place: &[u8]) -> String {
-    format!("the cluster has this VMID at '{}'", printable(place))
-}
 
 /// The highest version of an entry that is identical in both trees; 0 if there is none.
 pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree) -> TreeVersion {
@@ -115,7 +107,7 @@ pub(super) fn changes(
             let is_new =
                 theirs.is_none() && new_after.is_some_and(|it| trees.is_first_at(&change.path, it));
             if theirs.is_none_or(|theirs| theirs.changed() > trees.fork) && !is_new {
-                change.phase = Phase::Conflict(reason.to_owned());
+                change.phase = Phase::Conflict(reason.into());
             }
         }
     }
@@ -402,7 +394,7 @@ impl<'a> Search<'a> {
         self.found.push(self.change(path, old, new));
     }
 
-    fn conflict(&mut self, path: &Bytes, kept: Option<&TreeEntry>, reason: &str) {
+    fn conflict(&mut self, path: &Bytes, kept: Option<&TreeEntry>, reason: impl Into<Reason>) {
         self.found
             .push(self.change(path, None, kept).as_conflict(reason));
     }
@@ -426,7 +418,7 @@ impl<'a> Search<'a> {
             let is_missed = record::is_part(path) && trees.is_unproven(own.created());
             let existed = !is_missed && trees.existed(path, own);
             if existed && !self.is_takeover() {
-                return self.conflict(path, Some(own), DELETED);
+                return self.conflict(path, Some(own), Reason::Deleted);
             }
             if existed {
                 self.conflict(path, None, RESTORED);
@@ -442,7 +434,7 @@ impl<'a> Search<'a> {
         }
         if !trees.is_unchanged(place, theirs) {
             if !(self.is_takeover() || is_status(path) && trees.node.has_newer_status) {
-                let reason = from.as_deref().map_or(CHANGED.to_owned(), vmid_taken);
+                let reason = from.as_deref().map_or(Reason::Changed, Reason::vmid_taken);
                 let change = self.change(path, trees.common(path).entry(), Some(own));
                 return self.found.push(change.as_conflict(reason));
             }
@@ -528,7 +520,7 @@ impl<'a> Search<'a> {
             self.conflict(path, Some(theirs), OVERRULED);
             self.apply(path, Some(theirs), None);
         } else {
-            self.conflict(path, None, CHANGED);
+            self.conflict(path, None, Reason::Changed);
         }
     }
 

@@ -17,6 +17,7 @@ mod detect;
 mod locks;
 pub mod paths;
 mod queue;
+mod reason;
 mod receipts;
 pub mod record;
 

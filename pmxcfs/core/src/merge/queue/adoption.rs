@@ -13,8 +13,9 @@ use crate::{
         change::{OfflineChange, Phase},
         companions::{is_companion, marks_of},
         decide::REPEATED,
-        detect::{self, UNDONE},
+        detect,
         paths::listed,
+        reason::Reason,
         receipts::{Receipt, key_of},
         record::{self, DIR, Version},
     },
@@ -130,7 +131,7 @@ impl MergeQueue {
             }
             batch.files.insert(key(&conflict));
             rows.extend(row.map(|row| (row, None)));
-            (conflict.phase, conflict.origin) = (Phase::Conflict(UNDONE.to_owned()), None);
+            (conflict.phase, conflict.origin) = (Phase::Conflict(Reason::Undone), None);
             found.push(conflict);
         }
         for (row, _) in &rows {

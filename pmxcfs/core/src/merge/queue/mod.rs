@@ -20,9 +20,10 @@ use super::companions::{Disputed, is_companion, reassigned};
 use super::conflicts::{self, ConflictPlanner, Need};
 use super::decide::{UNCERTAIN, Verdict, decide};
 use super::paths::{CONF, RECEIPTS, guest_elsewhere, is_volatile};
+use super::reason::Reason;
 use super::receipts::{Receipt, Receipts};
 use super::record::{DIR, Record, Version, is_part};
-use super::{Context, Outcome, Rows, Step, detect};
+use super::{Context, Outcome, Rows, Step};
 use crate::memdb::{Op, Tree, components, printable};
 use crate::numbers::TreeVersion;
 
@@ -350,7 +351,7 @@ impl MergeQueue {
                     continue;
                 }
                 (Verdict::Conflict(reason), _) => reason,
-                (Verdict::Submit(..), Some(why)) => format!("the cluster rejected it: {why}"),
+                (Verdict::Submit(..), Some(why)) => format!("the cluster rejected it: {why}").into(),
                 (Verdict::Submit(change, attempt), None) => {
                     chunk.attempt(tree, row, &change, attempt);
                     updated.push((row, *change));
@@ -591,14 +592,14 @@ fn is_moot(change: &OfflineChange, tree: &Tree) -> bool {
     let found = tree.find(&change.path).map(|entry| &**entry);
     Version::new(found) == change.wanted
         && guest_elsewhere(tree, &change.path).is_none()
-        && !matches!(&change.phase, Phase::Conflict(reason) if reason == detect::UNDONE)
+        && change.phase != Phase::Conflict(Reason::Undone)
 }
 
 fn record(change: &OfflineChange, tree: &Tree, node: &Context) -> Record {
     let place = guest_elsewhere(tree, &change.path);
     let theirs = tree.find(place.as_ref().unwrap_or(&change.path));
     let reason = match &change.phase {
-        Phase::Conflict(reason) => reason.clone(),
+        Phase::Conflict(reason) => reason.to_string(),
         _ => String::new(),
     };
     Record {

@@ -1,0 +1,51 @@
+//! Why a change is a conflict. The texts are stored with it, and other releases read them.
+
+use std::fmt;
+
+use crate::memdb::printable;
+
+/// The reasons on which a decision depends, and all others as their text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Reason {
+    Changed,
+    Deleted,
+    /// This node has seen the cluster's version of the file, and then left it.
+    Undone,
+    Other(String),
+}
+
+impl Reason {
+    /// For a conflict with the same guest at another path.
+    pub(super) fn vmid_taken(place: &[u8]) -> Self {
+        format!("the cluster has this VMID at '{}'", printable(place)).into()
+    }
+
+    fn text(&self) -> &str {
+        match self {
+            Self::Changed => "the cluster changed it too",
+            Self::Deleted => "the cluster deleted it",
+            Self::Undone => "the node may have undone this change, which another one has brought",
+            Self::Other(text) => text,
+        }
+    }
+}
+
+impl From<String> for Reason {
+    fn from(text: String) -> Self {
+        let mut named = [Self::Changed, Self::Deleted, Self::Undone].into_iter();
+        let found = named.find(|it| it.text() == text);
+        found.unwrap_or(Self::Other(text))
+    }
+}
+
+impl From<&str> for Reason {
+    fn from(text: &str) -> Self {
+        text.to_owned().into()
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.text())
+    }
+}
