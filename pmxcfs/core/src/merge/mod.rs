@@ -91,6 +91,17 @@ pub(crate) struct Caution {
     pub reason: &'static str,
 }
 
+impl Caution {
+    /// For all changes.
+    pub(crate) fn all(reason: &'static str) -> Self {
+        Self {
+            until: None,
+            new_after: None,
+            reason,
+        }
+    }
+}
+
 /// The changes of one session, which follow those of the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stretch {

@@ -351,7 +351,9 @@ impl MergeQueue {
                     continue;
                 }
                 (Verdict::Conflict(reason), _) => reason,
-                (Verdict::Submit(..), Some(why)) => format!("the cluster rejected it: {why}").into(),
+                (Verdict::Submit(..), Some(why)) => {
+                    format!("the cluster rejected it: {why}").into()
+                }
                 (Verdict::Submit(change, attempt), None) => {
                     chunk.attempt(tree, row, &change, attempt);
                     updated.push((row, *change));

@@ -236,8 +236,7 @@ impl Election {
                 && theirs.cluster != claim.lineage.cluster
                 && theirs.nodes.contains(&self.node(at))
         };
-        claim.lineage.term.is_none()
-            && self.claims().any(knows)
+        claim.lineage.term.is_none() && self.claims().any(knows)
     }
 
     /// How many members merge before this one if its tree loses: those with the same tree, trust and offline state that

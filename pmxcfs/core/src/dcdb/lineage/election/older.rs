@@ -81,7 +81,8 @@ fn rank_in_0_1_2(election: &Election, claim: &Claim) -> Rank {
     };
     let is_extended = |other: &Claim| {
         has_shown_offline(other)
-            && fork_at_end(claim, other).is_some_and(|it| it.is_offline && it.disputed_after.is_none())
+            && fork_at_end(claim, other)
+                .is_some_and(|it| it.is_offline && it.disputed_after.is_none())
     };
     let rank = election.rank(claim);
     let tier = match rank.tier {

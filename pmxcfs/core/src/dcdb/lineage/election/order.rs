@@ -111,7 +111,10 @@ impl Election {
 
     fn ranked(&self, at: usize, claim: &Claim) -> (Rank, TieBreak) {
         let rules = self.rules;
-        ((rules.rank)(self, claim), ((rules.clock)(claim), Reverse(at)))
+        (
+            (rules.rank)(self, claim),
+            ((rules.clock)(claim), Reverse(at)),
+        )
     }
 
     pub(super) fn rank(&self, claim: &Claim) -> Rank {

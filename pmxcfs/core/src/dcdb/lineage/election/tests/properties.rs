@@ -8,7 +8,9 @@ use super::*;
 /// ranges are small, so that ties are common.
 fn any_claim() -> impl Strategy<Value = Claim> {
     use OfflineKind::*;
-    let kind = prop::option::of(prop::sample::select(vec![Tentative, Local, Forced, Witnessed]));
+    let kind = prop::option::of(prop::sample::select(vec![
+        Tentative, Local, Forced, Witnessed,
+    ]));
     let trust = prop_oneof![
         6 => Just(Trust::Verified),
         1 => Just(Trust::Unverified { until: V(0) }),
@@ -30,7 +32,10 @@ fn any_claim() -> impl Strategy<Value = Claim> {
         it.lineage.spans.push(span(1, 3, 5));
         (it.lineage.spans).extend((term > 5).then(|| span(100 * term + left, left, term)));
         (it.lineage.spans).extend(kind.map(|_| span(10_000 * base + own, base, 0)));
-        it.lineage.offline = kind.map(|kind| Offline { kind, base: V(base) });
+        it.lineage.offline = kind.map(|kind| Offline {
+            kind,
+            base: V(base),
+        });
         (it.committed, it.proven) = (Some(V(version - unshown)), Some(V(base - unproven)));
         it.lineage.trust = trust;
         if is_running && kind.is_none() {

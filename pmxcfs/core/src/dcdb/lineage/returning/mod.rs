@@ -1,7 +1,8 @@
 //! Decides what becomes of a member's own tree when it takes over the leader's.
 
-use std::ops::RangeInclusive;
+mod doubt;
 
+use self::doubt::{doubt, doubt_dropout};
 use super::{
     ledger::{name_of, sum_of},
     spans::Fork,
@@ -11,8 +12,8 @@ use crate::{
     dcdb::release::Release,
     memdb::Tree,
     merge::{Caution, Scope, Stretch, Uncertainty, earliest_fork, estimate_fork},
-    numbers::{SessionId, TreeVersion, capped, non_zero},
-    wire::lineage::{Claim, Lineage, OfflineKind, Span, Trust},
+    numbers::{SessionId, TreeVersion, capped},
+    wire::lineage::{Claim, Lineage, OfflineKind, Trust},
 };
 
 /// What a member knows about the tree that it takes over.
@@ -145,6 +146,136 @@ fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
     }
 }
 
+/// What a member brings along in one [`Case`].
+#[derive(Debug, Default)]
+struct Row {
+    /// The fork, and which of the changes after it are merged.
+    merge: Option<(TreeVersion, Scope)>,
+    /// The sessions that identify those changes in the receipt.
+    sessions: Vec<Stretch>,
+    caution: Option<Caution>,
+}
+
+/// The table of the cases. `known`: the fork that the lineages show. `estimate`: see [`estimate_fork`].
+fn row(
+    old: LocalTree<'_>,
+    new: &Tree,
+    leader: &Leader,
+    (known, estimate): (Option<Fork>, TreeVersion),
+) -> Row {
+    let (own, lineage, version) = (old.tree, old.lineage, old.tree.version());
+    let is_recreated = is_recreated(lineage, leader.lineage());
+    let likely_fork = known.map_or(estimate, |it| it.version.max(estimate));
+    // Without a common entry, these are two trees that never had a common base.
+    let is_related = |fork| fork > TreeVersion::ZERO || is_recreated;
+    let all_writes = Scope::Unverified { until: version };
+    // Changes without a known session are identified by the digest of the whole tree, so only an identical copy of the
+    // tree is recognized as merged.
+    let unnamed = |merge: Option<(TreeVersion, Scope)>| {
+        let until = match merge {
+            Some((_, Scope::Repaired { until } | Scope::Unverified { until })) => until,
+            _ => TreeVersion::ZERO,
+        };
+        let name = name_of(sum_of(own), version) ^ until.0.rotate_left(32);
+        let (sessions, caution) = (vec![Stretch::new(SessionId(name), version)], None);
+        Row {
+            merge,
+            sessions,
+            caution,
+        }
+    };
+    let named = |merge: Option<(TreeVersion, Scope)>, after, caution| {
+        let mut sessions = lineage.stretches(after, version);
+        let is_intact = matches!(merge, Some((_, Scope::All)));
+        // Unproven changes are told apart by the session that follows them, if there is one.
+        if sessions.last().map_or(!is_intact, |it| it.proven < it.end) {
+            sessions.extend(unnamed(merge).sessions);
+        }
+        Row {
+            merge,
+            sessions,
+            caution,
+        }
+    };
+    let intact =
+        |fork: Fork, caution| named(Some((fork.version, Scope::All)), fork.version, caution);
+    match classify(old, leader, known) {
+        Case::Overruled => Row {
+            merge: Some((estimate, Scope::Takeover)),
+            ..Row::default()
+        },
+        Case::Behind => unnamed(None),
+        Case::Ahead(fork) => intact(fork, caution(old, leader, fork, estimate)),
+        Case::LeftOpen(fork) => {
+            let reason = "the node went down before it knew whether this change was committed";
+            intact(fork, Some(Caution::all(reason)))
+        }
+        Case::Recreated => named(Some((estimate, all_writes)), estimate, None),
+        Case::OfflineAfter(base) => {
+            // The others may have started over before this member had a term.
+            let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
+            let is_member =
+                lineage.cluster.is_some() || conf(own).is_some() && conf(own) == conf(new);
+            // Of the changes up to the base, the leader cannot have more than its version.
+            let merge = (base.min(new.version()), all_writes);
+            named(
+                (is_related(estimate) || is_member).then_some(merge),
+                base,
+                None,
+            )
+        }
+        Case::Repaired { until } => {
+            // A cluster that has started over has had none of these changes, however far it has come.
+            let is_behind = (leader.is_live || new.version() >= until) && !is_recreated;
+            let fork = match known.is_none() && is_behind {
+                true => before_local_changes(own, likely_fork, until),
+                false => likely_fork,
+            };
+            unnamed(is_related(fork).then_some((fork, Scope::Repaired { until })))
+        }
+        Case::Unverified { until } => {
+            let until = known.map_or(TreeVersion::ZERO, |_| until);
+            unnamed(is_related(likely_fork).then_some((likely_fork, Scope::Unverified { until })))
+        }
+    }
+}
+
+/// Which changes of a tree that is ahead the cluster may have had, and undone.
+fn caution(
+    own: LocalTree<'_>,
+    leader: &Leader,
+    fork: Fork,
+    estimate: TreeVersion,
+) -> Option<Caution> {
+    let last_online = own.lineage.last_online(own.tree.version());
+    let claim = leader.claim.as_ref().filter(|_| fork.next_term.is_none());
+    let is_proven = claim.and_then(|it| it.proven) >= Some(fork.version);
+    if fork.is_forgotten {
+        let reason =
+            "the node was away for too long to know whether the cluster has had this change";
+        Some(Caution::all(reason))
+    } else if fork.version > last_online && fork.has_other_gone_on {
+        // n2 and n3 were forced at version 40, and separated at 50. The base does not show which paths existed at 50.
+        let reason = "it may replace a file that the node had in common with the cluster, which has deleted it";
+        let new_after = Some(fork.session_end);
+        Some(Caution {
+            new_after,
+            ..Caution::all(reason)
+        })
+    } else if estimate < fork.version && !is_proven {
+        // As n3 dropped out of the ring, it may have missed version 41, and got the cluster's 42 as its 41.
+        let reason =
+            "the cluster may have had this change as the node lost its connection, and undone it";
+        let until = Some(fork.session_end);
+        Some(Caution {
+            until,
+            ..Caution::all(reason)
+        })
+    } else {
+        None
+    }
+}
+
 /// Compares a member's tree with the leader's.
 pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> MergePlan {
     let (own, lineage, theirs) = (old.tree, old.lineage, leader.lineage());
@@ -152,45 +283,11 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
     let known = theirs.and_then(|theirs| lineage.fork(version, theirs, new.version()));
     let kept = known.map_or(TreeVersion::ZERO, |fork| fork.version);
     let (estimate, earliest) = (estimate_fork(own, new), earliest_fork(own, new).max(kept));
-    // Without a common entry, these are two trees that never had a common base.
-    let is_related = |fork| fork > TreeVersion::ZERO || is_recreated(lineage, theirs);
-    let case = classify(old, leader, known);
-    let merge = match case {
-        Case::Overruled => Some((estimate, Scope::Takeover)),
-        Case::Behind => None,
-        Case::Ahead(fork) | Case::LeftOpen(fork) => Some((fork.version, Scope::All)),
-        Case::Recreated => Some((estimate, Scope::Unverified { until: version })),
-        Case::OfflineAfter(base) => {
-            // Of the changes up to the base, the leader cannot have more than its version.
-            let fork = base.min(new.version());
-            // The others may have started over before this member had a term.
-            let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
-            let is_member =
-                lineage.cluster.is_some() || conf(own).is_some() && conf(own) == conf(new);
-            (is_related(estimate) || is_member)
-                .then_some((fork, Scope::Unverified { until: version }))
-        }
-        Case::Repaired { until } => {
-            // A cluster that has started over has had none of these changes, however far it has come.
-            let is_behind =
-                (leader.is_live || new.version() >= until) && !is_recreated(lineage, theirs);
-            let fork = kept.max(estimate);
-            let fork = match known.is_none() && is_behind {
-                true => before_local_changes(own, fork, until),
-                false => fork,
-            };
-            is_related(fork).then_some((fork, Scope::Repaired { until }))
-        }
-        Case::Unverified { until } => {
-            let fork = kept.max(estimate);
-            let until = if known.is_some() {
-                until
-            } else {
-                TreeVersion::ZERO
-            };
-            is_related(fork).then_some((fork, Scope::Unverified { until }))
-        }
-    };
+    let Row {
+        merge,
+        sessions,
+        caution,
+    } = row(old, new, leader, (known, estimate));
     let is_verified = lineage.trust == Trust::Verified;
     let mut doubt = doubt(old, new, theirs, known, (earliest, estimate));
     let nothing =
@@ -210,8 +307,8 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         merge: merge.or(nothing),
         estimate,
         doubt,
-        sessions: sessions(old, case, merge),
-        caution: caution(case, lineage.last_online(version), leader, estimate),
+        sessions,
+        caution,
         kept,
         ends_alike: known.is_some_and(|fork| fork.other_end == version),
     }
@@ -221,193 +318,6 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
 pub(super) fn builds_on(new: &Tree, old: &Tree) -> bool {
     let mut entries = new.entries().values();
     entries.all(|entry| entry.changed() > old.version() || old.get(entry.inode) == Some(entry))
-}
-
-/// Which changes the cluster may have had and undone. `estimate`: see [`estimate_fork`].
-fn caution(
-    case: Case,
-    last_online: TreeVersion,
-    leader: &Leader,
-    estimate: TreeVersion,
-) -> Option<Caution> {
-    let may_be_dropout = |fork: Fork| {
-        let proven = leader.claim.as_ref().filter(|_| fork.next_term.is_none());
-        estimate < fork.version && proven.and_then(|it| it.proven) < Some(fork.version)
-    };
-    let mut new_after = None;
-    let (until, reason) = match case {
-        Case::LeftOpen(_) => (
-            None,
-            "the node went down before it knew whether this change was committed",
-        ),
-        Case::Ahead(fork) if fork.is_forgotten => (
-            None,
-            "the node was away for too long to know whether the cluster has had this change",
-        ),
-        // This member's base is older than the fork, so it does not show which paths existed at the fork.
-        Case::Ahead(fork) if fork.version > last_online && fork.has_other_gone_on => {
-            new_after = Some(fork.session_end);
-            (
-                None,
-                "it may replace a file that the node had in common with the cluster, which has deleted it",
-            )
-        }
-        // A dropout has missed changes, so it has the later ones under lower versions than the cluster.
-        Case::Ahead(fork) if may_be_dropout(fork) => (
-            Some(fork.session_end),
-            "the cluster may have had this change as the node lost its connection, and undone it",
-        ),
-        _ => return None,
-    };
-    Some(Caution {
-        until,
-        new_after,
-        reason,
-    })
-}
-
-/// The sessions and versions that identify the changes to merge, for the receipt.
-fn sessions(own: LocalTree<'_>, case: Case, merge: Option<(TreeVersion, Scope)>) -> Vec<Stretch> {
-    let version = own.tree.version();
-    let after = |fork| own.lineage.stretches(fork, version);
-    let (estimate, scope) = merge.unzip();
-    let estimate = estimate.unwrap_or(version);
-    let until = match scope {
-        Some(Scope::Repaired { until } | Scope::Unverified { until }) => until,
-        _ => TreeVersion::ZERO,
-    };
-    // Changes without a known session are identified by the digest of the whole tree, so only an identical copy of the
-    // tree is recognized as merged.
-    let whole = || {
-        let name = name_of(sum_of(own.tree), version) ^ until.0.rotate_left(32);
-        Stretch::new(SessionId(name), version)
-    };
-    let mut named = match case {
-        Case::Overruled => Vec::new(),
-        Case::Ahead(fork) | Case::LeftOpen(fork) => after(fork.version),
-        Case::OfflineAfter(base) if !after(base).is_empty() => after(base),
-        Case::Recreated if !after(estimate).is_empty() => after(estimate),
-        _ => vec![whole()],
-    };
-    // Unproven changes are told apart by the session that follows them, if there is one.
-    if named.last().is_some_and(|last| last.proven < last.end) {
-        named.push(whole());
-    }
-    named
-}
-
-/// Which differences between the trees the lineages do not explain. `fork` is `None` if the lineages show none.
-fn doubt(
-    own: LocalTree<'_>,
-    new: &Tree,
-    theirs: Option<&Lineage>,
-    fork: Option<Fork>,
-    (earliest, estimate): (TreeVersion, TreeVersion),
-) -> Uncertainty {
-    let repaired = theirs.and_then(|it| it.repaired);
-    let last_repair = repaired.max(own.lineage.repaired).unwrap_or_default();
-    let is_settled = |fork: &Fork| fork.version > last_repair;
-    if let (Trust::Verified, Some(fork)) = (own.lineage.trust, fork.filter(is_settled)) {
-        // The leader lacks a term of this tree. Either nothing was committed in it, or its disks were lost.
-        let is_open = fork.has_later_term && own.maybe_confirmed > fork.version;
-        return Uncertainty {
-            above: is_open.then_some(fork.version),
-            ..Uncertainty::NONE
-        };
-    }
-    let common = fork
-        .map_or(TreeVersion::ZERO, |it| it.version)
-        .max(estimate);
-    if common == TreeVersion::ZERO {
-        // These trees never had a common base.
-        return Uncertainty::NONE;
-    }
-    let is_cluster_damaged = Some(common) <= repaired;
-    let is_own_damaged = Some(common) <= own.lineage.repaired;
-    let is_uncertain = match own.lineage.trust {
-        // A repair forgets which changes were offline.
-        Trust::Repaired { .. } => true,
-        // The lineages have nothing in common after a repair, an upgrade, or the loss of a majority's disks.
-        Trust::Verified => {
-            let has_other_past = |it: &Lineage| {
-                let is_other = |first: &Span| {
-                    first.start < own.committed.max(own.maybe_confirmed)
-                        || first.has_term_up_to(own.lineage.term)
-                };
-                it.term.is_none()
-                    || it.spans.first().is_some_and(is_other)
-                    || has_other_changes(own.tree, new, common.next()..=own.committed)
-            };
-            let is_overruled = own.lineage.term.is_some() && theirs.is_some_and(has_other_past);
-            fork.is_none() && (is_overruled || is_cluster_damaged || is_own_damaged)
-        }
-        // A higher version suggests changes that the leader lacks.
-        Trust::Unverified { .. } => own.tree.version() > new.version(),
-    };
-    Uncertainty {
-        above: is_uncertain.then_some(earliest),
-        is_cluster_damaged,
-        is_own_damaged,
-        ..Uncertainty::NONE
-    }
-}
-
-/// Whether the entries of `new` show that it had other changes than `own` in `versions`. The range must lie above the
-/// versions of all common entries.
-fn has_other_changes(own: &Tree, new: &Tree, versions: RangeInclusive<TreeVersion>) -> bool {
-    new.entries().values().any(|entry| {
-        let is_unknown = versions.contains(&entry.created()) && own.get(entry.inode).is_none();
-        is_unknown || versions.contains(&entry.changed())
-    })
-}
-
-/// Widens `doubt` for the case that one of the two nodes has dropped out of the ring. Their uncommitted changes may
-/// then differ although session and version are the same. `estimate`: see [`estimate_fork`].
-fn doubt_dropout(
-    doubt: &mut Uncertainty,
-    own: LocalTree<'_>,
-    leader: &Leader,
-    fork: Fork,
-    estimate: TreeVersion,
-) {
-    let (lineage, version) = (own.lineage, own.tree.version());
-    let base = lineage.offline.map_or(version, |offline| offline.base);
-    let proven = own.proven.filter(|it| *it < base);
-    let last_online = lineage.last_online(version);
-    let agreed = fork.disputed_after.or(proven).unwrap_or(base);
-    doubt.unproven = Some((agreed, last_online));
-    let claimed = leader.claim.as_ref().and_then(|it| it.proven);
-    let theirs = fork.other_unproven_after.or(claimed);
-    let not_before_estimate = |start: TreeVersion| start.max(estimate);
-    // After these versions, the leader may lack changes that callers were told of.
-    let starts = [
-        // A minority has answered what the session before it left open.
-        Some(base).filter(|base| {
-            !fork.is_at_start && (base.next()..=last_online).contains(&fork.version)
-        }),
-        // Another member of a minority may have answered changes that are not proven.
-        fork.disputed_after,
-        // A new term proves the tree with which it begins, but the leader has not taken part in this
-        // member's later term.
-        fork.unproven_after
-            .filter(|_| fork.version < version)
-            .map(not_before_estimate),
-        // The leader is the dropout.
-        theirs
-            .and_then(non_zero)
-            .filter(|it| *it < fork.version && Some(*it) < own.proven)
-            .map(not_before_estimate),
-    ];
-    if let Some(common) = starts.into_iter().flatten().min() {
-        (doubt.above, doubt.shared) = (Some(capped(common, doubt.above)), Some(common));
-        doubt.unproven = Some((agreed.min(common), version));
-        doubt.renumbered = Some(fork.other_end);
-    }
-    // This member may never have had the leader's unproven changes, so it must not overwrite them.
-    let unproven = fork.other_unproven_after.map(not_before_estimate);
-    if let Some(after) = unproven.filter(|it| *it < fork.version) {
-        doubt.shared = Some(capped(after, doubt.shared));
-    }
 }
 
 /// The version between `fork` and `until` after which only local mode has changed the tree. No other tree can have
@@ -461,7 +371,7 @@ mod tests {
     use crate::{
         numbers::Term,
         test_support::{apply_all, mkdir, new_file, stamp},
-        wire::lineage::Offline,
+        wire::lineage::{Offline, Span},
     };
 
     fn tree(paths: &[&'static str]) -> Tree {
