@@ -20,7 +20,7 @@ use super::{
 use crate::{
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
     memdb::{Change, Digest, GuestPath, Tree},
-    merge::{Context, MergeQueue, Step, paths::RECEIPTS},
+    merge::{Context, MergeQueue, Rows, Step, paths::RECEIPTS},
     numbers::{SessionId, Term, TreeVersion},
     wire::{
         MemberId,
@@ -28,7 +28,7 @@ use crate::{
         dfsm::Message,
         direct::Contact,
         fuse_msg::subtype,
-        lineage::{Activity, OfflineKind},
+        lineage::{Activity, OfflineKind, Running},
         note::{Mark, Note, Route},
     },
 };
@@ -117,6 +117,8 @@ pub(super) struct Participant {
     own: MemberId,
     /// By node ID, the name of its directory in `nodes`.
     names: BTreeMap<u32, String>,
+    /// The guests that run on this host.
+    guests: BTreeSet<u32>,
     admission: Admission,
     /// Seconds since 1970.
     unix: u32,
@@ -147,6 +149,7 @@ impl Participant {
             events: VecDeque::new(),
             own: MemberId { node: 0, pid: 0 },
             names: BTreeMap::new(),
+            guests: BTreeSet::new(),
             admission: Admission::NoQuorum,
             unix: 0,
             is_alone: false,
@@ -225,6 +228,25 @@ impl Participant {
 
     pub(super) fn set_abandoned(&mut self, digests: BTreeSet<Digest>) {
         self.standing.set_abandoned(digests);
+    }
+
+    pub(super) fn set_guests(&mut self, guests: BTreeSet<u32>) {
+        self.guests = guests;
+    }
+
+    /// What this member's claim says about the programs on its host.
+    fn running(&self) -> Running {
+        let (tree, name) = (self.tree(), self.names.get(&self.own.node));
+        let is_here = |id: &u32| {
+            let guest = tree.guests().get(*id);
+            guest
+                .zip(name)
+                .is_some_and(|(guest, name)| *guest.node == **name)
+        };
+        Running {
+            guests: self.guests.iter().copied().filter(is_here).collect(),
+            locks: self.standing.own_locks(tree),
+        }
     }
 
     pub(super) fn set_time(&mut self, unix: u32) {
@@ -373,12 +395,16 @@ impl Participant {
         self.events.push_back(Event::Conf { reload: true });
     }
 
-    fn report_replaced(&mut self, tree: Box<Tree>, aside: SetAside) {
-        self.candidacy.forget_reports();
-        if !aside.rows.is_empty() {
-            let edits = aside.rows.into_iter().map(ledger::unmerged_edit);
+    fn save(&mut self, rows: Rows) {
+        if !rows.is_empty() {
+            let edits = rows.into_iter().map(ledger::unmerged_edit);
             self.events.push_back(Event::Ledger(edits.collect()));
         }
+    }
+
+    fn report_replaced(&mut self, tree: Box<Tree>, aside: SetAside) {
+        self.candidacy.forget_reports();
+        self.save(aside.rows);
         self.events.push_back(Event::Replaced {
             tree,
             warning: aside.warning,
@@ -411,6 +437,7 @@ impl Participant {
             return;
         };
         session.begin(version);
+        let vetoed = (self.merge_queue).leave_running(&elected.leader.stakes, &self.names);
         let peers = match session.legacy() {
             _ if !session.kind.is_offline() || session.is_alone() => OfflinePeers::None,
             [] => OfflinePeers::Current,
@@ -427,6 +454,7 @@ impl Participant {
         let nodes = session.members().filter(|_| is_running);
         self.candidacy
             .set_continuous(nodes.map(|member| member.node).collect());
+        self.save(vetoed);
         self.events.push_back(event(version));
     }
 
@@ -514,7 +542,7 @@ impl App for Participant {
         self.return_to_base(now);
         self.candidacy.activity_mut().is_merging |= self.merge_queue.has_changes();
         let mut claim = self.candidacy.claim(self.replica.tree(), &self.standing);
-        claim.index = self.replica.index_digest();
+        (claim.index, claim.running) = (self.replica.index_digest(), Some(self.running()));
         Some(claim.encode())
     }
 

@@ -12,6 +12,7 @@ pub(super) enum Release {
     V0_1_1,
     V0_1_2,
     V0_1_3,
+    V0_1_4,
 }
 
 /// A part of the protocol that older members lack.
@@ -31,10 +32,12 @@ pub(super) enum Feature {
     Adjournment,
     /// A rename that fails leaves its target in place.
     AtomicRenames,
+    /// Claims say what runs on their hosts.
+    Running,
 }
 
 impl Release {
-    pub(super) const CURRENT: Self = Self::V0_1_3;
+    pub(super) const CURRENT: Self = Self::V0_1_4;
 
     pub(super) fn knows(self, feature: Feature) -> bool {
         let since = match feature {
@@ -43,6 +46,7 @@ impl Release {
             }
             Feature::DegradedSessions | Feature::Pieces => Self::V0_1_2,
             Feature::Adjournment | Feature::AtomicRenames => Self::V0_1_3,
+            Feature::Running => Self::V0_1_4,
         };
         self >= since
     }
@@ -52,11 +56,12 @@ impl Release {
             Claim { recent: None, .. } => Self::V0_1_0,
             Claim { is_slow: None, .. } => Self::V0_1_1,
             Claim { activity: None, .. } => Self::V0_1_2,
-            _ => Self::V0_1_3,
+            Claim { running: None, .. } => Self::V0_1_3,
+            _ => Self::V0_1_4,
         }
     }
 
-    /// Release 0.1.0 sends no hello, and that of 0.1.3 is the same as that of 0.1.2.
+    /// Release 0.1.0 sends no hello, and those after 0.1.2 send the same as that one.
     pub(super) fn from_hello(is_current: bool) -> Self {
         if is_current {
             Self::V0_1_2

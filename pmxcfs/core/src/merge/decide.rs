@@ -92,6 +92,7 @@ pub(super) fn decide(
 fn decide_lock(change: &OfflineChange, tree: &Tree, node: &Context) -> Verdict {
     let (path, found) = (change.path.clone(), tree.find(&change.path));
     let is_wanted = change.wanted != Version::Absent;
+    let is_meant = |lock: &TreeEntry| matches!(change.phase, Phase::Attempted { seen, .. } if seen == lock.changed());
     let (op, is_last) = match found {
         None if is_wanted => (Op::Mkdir { path }, true),
         Some(lock) if lock.writer == node.id && is_wanted => {
@@ -100,8 +101,8 @@ fn decide_lock(change: &OfflineChange, tree: &Tree, node: &Context) -> Verdict {
             (Op::Mtime { path, mtime }, true)
         }
         Some(lock) if lock.writer == node.id => (Op::Delete { path }, true),
-        // It has expired on this side, and was granted again.
-        Some(lock) if is_wanted && change.is_untouched(lock.changed()) => {
+        // It has expired on this side, and was granted again. Or it was found to have no holder.
+        Some(lock) if is_wanted && (change.is_untouched(lock.changed()) || is_meant(lock)) => {
             (Op::Delete { path }, false)
         }
         _ => return Verdict::Done,

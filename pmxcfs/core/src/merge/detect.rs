@@ -10,7 +10,7 @@ use super::change::{OfflineChange, Origin, Phase, State};
 use super::companions::follows_guests;
 use super::locks::locks;
 use super::paths::{
-    CONF, RECEIPTS, guest_elsewhere, is_lock, is_status, is_temporary, is_volatile, listed,
+    CONF, RECEIPTS, find, guest_elsewhere, is_lock, is_status, is_temporary, is_volatile, listed,
     node_dir,
 };
 use super::reason::Reason;
@@ -152,10 +152,6 @@ fn drop_implied_directories(found: &mut Vec<OfflineChange>) {
         .map(|change| change.path.slice_ref(split(&change.path).0))
         .collect();
     found.retain(|change| change.wanted != Version::Directory || !parents.contains(&change.path));
-}
-
-fn find<'a>(tree: &'a Tree, path: &[u8]) -> Option<&'a TreeEntry> {
-    tree.find(path).map(|entry| &**entry)
 }
 
 fn is_alike(one: &TreeEntry, other: &TreeEntry) -> bool {

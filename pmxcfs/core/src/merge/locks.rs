@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::{
     Returner,
     paths::{is_temporary, listed},
+    receipts::key_of,
 };
 use crate::memdb::{Digest, Tree, TreeEntry};
 
@@ -27,6 +28,12 @@ pub(crate) fn held(tree: &Tree) -> BTreeSet<Digest> {
     let temporary = listed(tree, |entry| is_temporary(&entry.name));
     let held = locks(tree).chain(temporary);
     held.map(|(_, entry)| entry.digest()).collect()
+}
+
+/// The keys of the locks that a node has taken or refreshed since its host booted.
+pub(crate) fn own_locks(tree: &Tree, node: u32, abandoned: &BTreeSet<Digest>) -> BTreeSet<u32> {
+    let own = locks(tree).filter(|(_, it)| it.writer == node && !abandoned.contains(&it.digest()));
+    own.map(|(path, _)| key_of(&path)).collect()
 }
 
 impl Returner {

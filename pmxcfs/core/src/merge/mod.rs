@@ -26,12 +26,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 pub(crate) use self::detect::{earliest_fork, estimate_fork};
-pub(crate) use self::locks::held;
+pub(crate) use self::locks::{held, own_locks};
 pub(crate) use self::queue::MergeQueue;
 pub(crate) use self::receipts::{key_of, lost_receipts};
 use crate::{
     memdb::{Digest, Op, Tree},
     numbers::{SessionId, TreeVersion},
+    wire::lineage::Running,
 };
 
 /// Two trees with a common past.
@@ -78,6 +79,17 @@ pub(crate) struct Returner {
     pub destroyed: BTreeSet<u32>,
     /// See [`Departure::replaced`](crate::wire::lineage::Departure::replaced); `None` if that is not recorded.
     pub replaced: Option<BTreeMap<u32, TreeVersion>>,
+}
+
+/// What runs on the members, as far as it bears on the merge of one of them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stakes {
+    /// What runs on this node alone, and stands against the cluster's tree.
+    pub own: Running,
+    /// The guests that this node's changes must not move or delete, each with the node on which it runs.
+    pub others: BTreeMap<u32, u32>,
+    /// Whether the cluster's tree is that of a majority which is serving.
+    pub is_overruled: bool,
 }
 
 /// Changes that are applied only to an entry which the cluster has not touched since the fork.

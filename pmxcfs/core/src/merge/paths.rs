@@ -46,12 +46,19 @@ pub(super) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     slashes.map(|at| &path[..at])
 }
 
+pub(super) fn find<'a>(tree: &'a Tree, path: &[u8]) -> Option<&'a TreeEntry> {
+    tree.find(path).map(|entry| &**entry)
+}
+
 /// Where a tree has the guest that `path` configures, if that is another path.
 pub(super) fn guest_elsewhere(tree: &Tree, path: &[u8]) -> Option<Bytes> {
-    let id = GuestPath::parse(path)?.id;
+    guest_path(tree, GuestPath::parse(path)?.id).filter(|found| found != path)
+}
+
+/// Where a tree has the guest with this VMID.
+pub(super) fn guest_path(tree: &Tree, id: u32) -> Option<Bytes> {
     let guest = tree.guests().get(id)?;
-    let found = format!("nodes/{}/{}/{id}.conf", guest.node, guest.kind.folder());
-    (found.as_bytes() != path).then(|| found.into())
+    Some(format!("nodes/{}/{}/{id}.conf", guest.node, guest.kind.folder()).into())
 }
 
 /// The selected entries of a tree with their paths, except locks.

@@ -20,6 +20,11 @@ impl Reason {
         format!("the cluster has this VMID at '{}'", printable(place)).into()
     }
 
+    /// For a move or deletion of a guest.
+    pub(super) fn was_running(node: &str) -> Self {
+        format!("the guest was running on {node}").into()
+    }
+
     fn text(&self) -> &str {
         match self {
             Self::Changed => "the cluster changed it too",

@@ -2,7 +2,7 @@
 //!
 //! Decoders ignore bytes after the last known field, so that later versions can add fields.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -24,6 +24,9 @@ pub(crate) struct Lineage {
     pub(crate) is_detached: bool,
     /// Whether several members of a minority have had the tree since. Any of them may have answered its changes.
     pub(crate) is_shared: bool,
+    /// Whether this node has been writable with the tree in a way that the spans do not show: in local mode, or in a
+    /// minority that has changed nothing.
+    pub(crate) was_writable: bool,
     pub(crate) trust: Trust,
     pub(crate) offline: Option<Offline>,
     /// The last sessions in which the tree was changed, oldest first.
@@ -106,6 +109,15 @@ pub(crate) struct Activity {
     pub(crate) is_adjourning: bool,
 }
 
+/// What the programs on a member's host are using.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Running {
+    /// The VMIDs of the guests that run there, and whose files its tree has on that node.
+    pub(crate) guests: BTreeSet<u32>,
+    /// The checksums of the paths of the locks that it has taken or refreshed since it booted.
+    pub(crate) locks: BTreeSet<u32>,
+}
+
 /// What a member says about its tree before a synchronization.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Claim {
@@ -152,6 +164,8 @@ pub(crate) struct Claim {
     pub(crate) departure: Option<Departure>,
     /// The digest of the tree's index, unless the tree may change before its state is sent. It follows `departure`.
     pub(crate) index: Option<[u8; 32]>,
+    /// It follows `index`. A member whose claim ends before it counts a node that has lost its database as a witness.
+    pub(crate) running: Option<Running>,
 }
 
 impl Departure {
@@ -187,7 +201,8 @@ impl Lineage {
         out.put_u8(
             u8::from(self.is_mixed)
                 | u8::from(self.is_detached) << 1
-                | u8::from(self.is_shared) << 2,
+                | u8::from(self.is_shared) << 2
+                | u8::from(self.was_writable) << 3,
         );
         let (trust, until) = match self.trust {
             Trust::Verified => (0, 0),
@@ -253,6 +268,7 @@ impl Lineage {
             is_mixed: flags & 1 != 0,
             is_detached: flags & 2 != 0,
             is_shared: flags & 4 != 0,
+            was_writable: flags & 8 != 0,
             trust,
             offline: kind.map(|kind| Offline { kind, base }),
             spans: list(reader, span)?,
@@ -306,10 +322,14 @@ impl Claim {
                             | u8::from(activity.is_merging) << 1
                             | u8::from(self.departure.is_some()) << 2
                             | u8::from(self.index.is_some()) << 3
-                            | u8::from(activity.is_adjourning) << 4,
+                            | u8::from(activity.is_adjourning) << 4
+                            | u8::from(self.running.is_some()) << 5,
                     );
                     self.departure.iter().for_each(|it| it.encode(&mut out));
                     out.extend(self.index.iter().flatten());
+                    for numbers in self.running.iter().flat_map(|it| [&it.guests, &it.locks]) {
+                        put_list(&mut out, numbers, |out, number| out.put_u32_le(*number));
+                    }
                 }
             }
         }
@@ -355,6 +375,7 @@ impl Claim {
             activity: None,
             departure: None,
             index: None,
+            running: None,
         };
         if let Ok(flags) = reader.u8() {
             claim.activity = Some(Activity {
@@ -365,6 +386,10 @@ impl Claim {
             let departure = (flags & 4 != 0).then(|| Departure::decode(reader));
             claim.departure = departure.transpose()?;
             claim.index = (flags & 8 != 0).then(|| reader.array()).transpose()?;
+            if flags & 32 != 0 {
+                let (guests, locks) = (list(reader, Reader::u32)?, list(reader, Reader::u32)?);
+                claim.running = Some(Running { guests, locks });
+            }
         }
         Ok(claim)
     }
@@ -413,6 +438,7 @@ mod tests {
                 is_mixed: false,
                 is_detached: true,
                 is_shared: false,
+                was_writable: false,
                 trust: Trust::Repaired {
                     until: TreeVersion(10),
                 },
@@ -442,6 +468,10 @@ mod tests {
                 is_adjourning: true,
             }),
             index: Some([7; 32]),
+            running: Some(Running {
+                guests: [29].into(),
+                locks: [30].into(),
+            }),
             departure: Some(Departure {
                 base: 25,
                 has_erased: true,
@@ -497,9 +527,9 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                67 | 68 | 84 | 92 | 108 => Some((Some(TreeVersion(17)), Some(19))),
-                112 => Some((Some(TreeVersion(17)), None)),
-                120 => Some((None, None)),
+                83 | 84 | 100 | 108 | 124 => Some((Some(TreeVersion(17)), Some(19))),
+                128 => Some((Some(TreeVersion(17)), None)),
+                136 => Some((None, None)),
                 _ => None,
             };
             assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");

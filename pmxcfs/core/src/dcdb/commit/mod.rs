@@ -169,6 +169,12 @@ impl Committer {
         self.member.dfsm.app_mut().set_abandoned(digests.collect());
     }
 
+    /// The VMIDs of the guests that run on this host. To be called before each input that can begin a synchronization.
+    #[doc(hidden)]
+    pub fn set_running_guests(&mut self, guests: BTreeSet<u32>) {
+        self.member.dfsm.app_mut().set_guests(guests);
+    }
+
     /// The `corosync.conf` to write to the host at the start. If the host has a file already (`has_own`), the tree's is
     /// withheld until it is known to be committed. The host's file is never replaced by an older version, so one above
     /// the cluster's would stay there permanently.

@@ -20,7 +20,7 @@ use crate::{
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
-        lineage::{Activity, Claim},
+        lineage::{Activity, Claim, Running},
     },
 };
 
@@ -175,6 +175,7 @@ impl Candidacy {
             activity: Some(self.activity),
             departure: standing.departure().cloned(),
             index: None,
+            running: Some(Running::default()),
         }
     }
 }
@@ -352,6 +353,7 @@ impl Election {
                 oldest: self.oldest,
                 has_older_status: self.is_served(own) && !self.is_served(leader),
                 members: self.members.iter().map(|(member, _)| member.node).collect(),
+                stakes: self.stakes(own),
             },
             cluster: named.map_or(Some(session | 1), |it| it.lineage.cluster),
             nodes,

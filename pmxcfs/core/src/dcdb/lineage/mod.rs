@@ -25,7 +25,7 @@ use crate::{
     memdb::{Digest, GuestPath, Tree, TreeEntry},
     merge::{
         Divergence, MergeQueue, Returner, Rows, Scope, Stretch, Uncertainty, estimate_fork,
-        lost_receipts,
+        lost_receipts, own_locks,
     },
     numbers::{SessionId, Term, TreeVersion, non_zero},
     wire::lineage::{Departure, Lineage, Offline, OfflineKind, Span, Trust},
@@ -91,6 +91,11 @@ impl Standing {
 
     pub(super) fn set_abandoned(&mut self, digests: BTreeSet<Digest>) {
         self.abandoned = digests;
+    }
+
+    /// See [`Running::locks`](crate::wire::lineage::Running::locks).
+    pub(super) fn own_locks(&self, tree: &Tree) -> BTreeSet<u32> {
+        own_locks(tree, self.node, &self.abandoned)
     }
 
     /// The record of the offline changes, if the tree has any.
@@ -264,6 +269,7 @@ impl Standing {
             self.base = None;
         }
         lineage.promised = lineage.promised.max(own.promised).max(lineage.term);
+        lineage.was_writable = own.was_writable;
         lineage.is_mixed |= peers == OfflinePeers::Legacy;
         lineage.is_shared |= peers != OfflinePeers::None;
         if term.is_some() {
@@ -304,7 +310,7 @@ impl Standing {
         lineage.term = term.or(lineage.term);
         (lineage.is_mixed, lineage.is_shared) = (term.is_none(), false);
         lineage.trust = Trust::Verified;
-        lineage.offline = None;
+        (lineage.offline, lineage.was_writable) = (None, false);
         (self.base, self.before_local, self.shown) = (None, None, None);
     }
 
@@ -325,6 +331,8 @@ impl Standing {
         }
         // Another member may have made offline changes in this session before this one accepted any.
         let has_changes = self.lineage.last_session() == Some(session);
+        // A lineage begins with a span even if nothing changes.
+        self.lineage.was_writable = !has_changes || self.lineage.spans.len() == 1;
         if let Some(offline) = &mut self.lineage.offline
             && (offline.kind == OfflineKind::Tentative || has_changes)
         {
@@ -384,6 +392,7 @@ impl Standing {
             OfflineKind::Tentative
         };
         let kind = self.accepted.unwrap_or(least);
+        self.lineage.was_writable &= kind == OfflineKind::Tentative;
         self.go_offline(kind, before);
     }
 
@@ -434,6 +443,7 @@ impl Standing {
             Some(_) => drop(self.before_local.get_or_insert_with(|| before.clone())),
         }
         self.change(session, before.version());
+        self.lineage.was_writable = true;
     }
 
     /// Records what a change in local mode has removed. It has no writer, so a guest counts as taken over if it has
@@ -641,7 +651,9 @@ impl Standing {
             rows.extend(queue.add(&divergence, now));
             rows.extend(queue.wait_for(earlier, new));
         }
+        rows.extend(queue.keep_running((old, new), (&leader.stakes, &leader.members), now));
         (self.base, self.shown, self.last_shown) = (None, None, None);
+        self.lineage.was_writable = false;
         self.watermarks = Watermarks {
             committed: self.watermarks.committed.min(plan.kept),
             leader_committed: TreeVersion::ZERO,

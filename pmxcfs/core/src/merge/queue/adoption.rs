@@ -157,7 +157,7 @@ impl MergeQueue {
         rows
     }
 
-    fn enqueue(&mut self, changes: Vec<OfflineChange>) -> Rows {
+    pub(super) fn enqueue(&mut self, changes: Vec<OfflineChange>) -> Rows {
         let mut rows = Rows::new();
         for change in changes {
             rows.push((self.next_row, Some(change.encode())));

@@ -6,6 +6,7 @@
 
 mod adoption;
 mod chunk;
+mod running;
 mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -14,6 +14,7 @@ mod continuation;
 mod missed_terms;
 mod older;
 mod order;
+mod running;
 mod votes;
 
 use std::cmp::{Ordering, Reverse};
@@ -327,9 +328,10 @@ impl Election {
                 let common = winner.and_then(|winner| fork_of(claim, winner));
                 !claim.is_blank && !self.leads(at) && common < Some(claim.version)
             };
+            let insists = || !self.leads(at) && !self.stakes(at).own.guests.is_empty();
             claim
                 .activity
-                .is_some_and(|it| it.is_merging || it.is_adjourning || is_ahead())
+                .is_some_and(|it| it.is_merging || it.is_adjourning || is_ahead() || insists())
         };
         let mergers = self.claims().filter(may_merge);
         mergers.map(|(at, _)| self.members[at].0).collect()

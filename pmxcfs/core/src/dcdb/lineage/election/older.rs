@@ -14,7 +14,7 @@ use crate::{
 impl Rules {
     pub(super) fn of(release: Release) -> Self {
         match release {
-            Release::V0_1_3 => Self::CURRENT,
+            Release::V0_1_3 | Release::V0_1_4 => Self::CURRENT,
             Release::V0_1_2 => Self {
                 rank: rank_in_0_1_2,
                 ..Self::of(Release::V0_1_1)

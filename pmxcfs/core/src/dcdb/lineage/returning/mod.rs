@@ -11,7 +11,7 @@ use crate::{
     confwatch::TREE_NAME,
     dcdb::release::Release,
     memdb::Tree,
-    merge::{Caution, Scope, Stretch, Uncertainty, earliest_fork, estimate_fork},
+    merge::{Caution, Scope, Stakes, Stretch, Uncertainty, earliest_fork, estimate_fork},
     numbers::{SessionId, TreeVersion, capped},
     wire::lineage::{Claim, Lineage, OfflineKind, Trust},
 };
@@ -36,6 +36,8 @@ pub(in crate::dcdb) struct Leader {
     pub(in crate::dcdb) has_older_status: bool,
     /// The nodes in the session.
     pub(in crate::dcdb) members: Vec<u32>,
+    /// What runs on them, as far as it bears on this member's merge.
+    pub(in crate::dcdb) stakes: Stakes,
 }
 
 impl Leader {

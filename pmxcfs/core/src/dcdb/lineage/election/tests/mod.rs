@@ -1,4 +1,5 @@
-//! Each election is held by the rules of every release. Arrays of four results go from 0.1.0 to the current one.
+//! Each election is held by the rules of every release. Arrays of four results are for 0.1.0, 0.1.1, 0.1.2 and the current
+//! one, which elects as 0.1.3 does.
 
 mod properties;
 
@@ -8,7 +9,7 @@ use crate::{
     numbers::{SessionId, Term, TreeVersion as V, non_zero},
     wire::{
         index::IndexEntry,
-        lineage::{Activity, Departure, Lineage, Offline, OfflineKind, Span},
+        lineage::{Activity, Departure, Lineage, Offline, OfflineKind, Running, Span},
     },
 };
 
@@ -21,6 +22,7 @@ fn claim(term: u64, version: u64) -> Claim {
         recent: Some(Vec::new()),
         is_slow: Some(false),
         activity: Some(Activity::default()),
+        running: Some(Running::default()),
         votes: vec![(1, 1), (2, 1), (3, 1)],
         lineage: Lineage {
             cluster: Some(7),
@@ -54,6 +56,9 @@ fn offline(kind: OfflineKind, term: u64, base: u64) -> Claim {
 
 /// Removes the fields that a release does not send.
 fn sent_by(release: Release, mut claim: Claim) -> Claim {
+    if release < Release::V0_1_4 {
+        claim.running = None;
+    }
     if release < Release::V0_1_3 {
         (claim.activity, claim.departure, claim.index) = (None, None, None);
     }
@@ -74,7 +79,12 @@ fn elections<const N: usize>(claims: [Claim; N], legacy: Option<u64>) -> [Electi
         Release::V0_1_2,
         Release::CURRENT,
     ];
-    releases.map(|release| election(claims.clone().map(|it| sent_by(release, it)), legacy))
+    let held = |release| election(claims.clone().map(|it| sent_by(release, it)), legacy);
+    assert_eq!(
+        held(Release::V0_1_3).winner(),
+        held(Release::CURRENT).winner()
+    );
+    releases.map(held)
 }
 
 fn election(claims: impl IntoIterator<Item = Claim>, legacy: Option<u64>) -> Election {
