@@ -34,6 +34,8 @@ pub(super) enum Feature {
     AtomicRenames,
     /// Claims say what runs on their hosts.
     Running,
+    /// A node that has lost its database counts towards no majority.
+    Recovery,
 }
 
 impl Release {
@@ -46,7 +48,7 @@ impl Release {
             }
             Feature::DegradedSessions | Feature::Pieces => Self::V0_1_2,
             Feature::Adjournment | Feature::AtomicRenames => Self::V0_1_3,
-            Feature::Running => Self::V0_1_4,
+            Feature::Running | Feature::Recovery => Self::V0_1_4,
         };
         self >= since
     }

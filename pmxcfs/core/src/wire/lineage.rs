@@ -27,6 +27,8 @@ pub(crate) struct Lineage {
     /// Whether this node has been writable with the tree in a way that the spans do not show: in local mode, or in a
     /// minority that has changed nothing.
     pub(crate) was_writable: bool,
+    /// Whether this node has lost its database, and has not been in a majority's session since.
+    pub(crate) is_recovering: bool,
     pub(crate) trust: Trust,
     pub(crate) offline: Option<Offline>,
     /// The last sessions in which the tree was changed, oldest first.
@@ -202,7 +204,8 @@ impl Lineage {
             u8::from(self.is_mixed)
                 | u8::from(self.is_detached) << 1
                 | u8::from(self.is_shared) << 2
-                | u8::from(self.was_writable) << 3,
+                | u8::from(self.was_writable) << 3
+                | u8::from(self.is_recovering) << 4,
         );
         let (trust, until) = match self.trust {
             Trust::Verified => (0, 0),
@@ -269,6 +272,7 @@ impl Lineage {
             is_detached: flags & 2 != 0,
             is_shared: flags & 4 != 0,
             was_writable: flags & 8 != 0,
+            is_recovering: flags & 16 != 0,
             trust,
             offline: kind.map(|kind| Offline { kind, base }),
             spans: list(reader, span)?,
@@ -439,6 +443,7 @@ mod tests {
                 is_detached: true,
                 is_shared: false,
                 was_writable: false,
+                is_recovering: false,
                 trust: Trust::Repaired {
                     until: TreeVersion(10),
                 },

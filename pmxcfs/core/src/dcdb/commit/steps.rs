@@ -227,9 +227,10 @@ impl Committer {
             // All hosts are in the ring, so none is left that could refuse this one.
             self.member.refused = None;
         }
-        // Changes count as witnessed only if no other partition can have quorum. A degraded session does not show
-        // that.
-        let kind = if is_whole && !self.member.quorum.is_forced && !self.member.is_degraded() {
+        // Changes count as witnessed only if no other partition can have quorum. A majority that is degraded, or
+        // has lost a database, does not show that.
+        let is_minority = !self.member.is_majority(self.member.members());
+        let kind = if is_whole && !self.member.quorum.is_forced && is_minority {
             OfflineKind::Witnessed
         } else {
             OfflineKind::Forced

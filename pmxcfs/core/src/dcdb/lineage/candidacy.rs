@@ -50,6 +50,8 @@ pub(in crate::dcdb) struct Elected {
     pub(in crate::dcdb) leader: Leader,
     pub(super) cluster: Option<u64>,
     pub(super) nodes: Vec<u32>,
+    /// See [`Election::is_recovering`].
+    pub(super) is_recovering: bool,
 }
 
 impl Candidacy {
@@ -133,6 +135,7 @@ impl Candidacy {
             },
             cluster: lineage.cluster,
             nodes: lineage.nodes.clone(),
+            is_recovering: lineage.is_recovering,
         }
     }
 
@@ -279,6 +282,7 @@ impl Election {
             confirming: Vec::new(),
             legacy: Vec::new(),
             oldest: self.oldest,
+            lacks_witness: self.lacks_witness(),
         };
         for (member, said) in &self.members {
             match said {
@@ -357,6 +361,7 @@ impl Election {
             },
             cluster: named.map_or(Some(session | 1), |it| it.lineage.cluster),
             nodes,
+            is_recovering: self.is_recovering(own),
         }
     }
 }

@@ -269,7 +269,7 @@ impl Standing {
             self.base = None;
         }
         lineage.promised = lineage.promised.max(own.promised).max(lineage.term);
-        lineage.was_writable = own.was_writable;
+        (lineage.was_writable, lineage.is_recovering) = (own.was_writable, elected.is_recovering);
         lineage.is_mixed |= peers == OfflinePeers::Legacy;
         lineage.is_shared |= peers != OfflinePeers::None;
         if term.is_some() {
@@ -310,7 +310,7 @@ impl Standing {
         lineage.term = term.or(lineage.term);
         (lineage.is_mixed, lineage.is_shared) = (term.is_none(), false);
         lineage.trust = Trust::Verified;
-        (lineage.offline, lineage.was_writable) = (None, false);
+        (lineage.offline, lineage.was_writable, lineage.is_recovering) = (None, false, false);
         (self.base, self.before_local, self.shown) = (None, None, None);
     }
 

@@ -51,7 +51,7 @@ pub(super) enum Kind {
     /// The members are a majority, but one of release 0.1.3 waits for another daemon. They change nothing and begin no
     /// term, until that member starts the next synchronization.
     Adjourned,
-    /// The members are no majority.
+    /// The members are no majority, or only with nodes that have lost their databases.
     Minority,
 }
 
@@ -173,7 +173,9 @@ impl Session {
             confirming, legacy, ..
         } = members;
         let nodes = || confirming.iter().map(|member| member.node);
-        let kind = if votes.is_majority(nodes()) {
+        let kind = if members.lacks_witness {
+            Kind::Minority
+        } else if votes.is_majority(nodes()) {
             Kind::Majority(term)
         } else if votes.is_majority(nodes().chain(legacy.iter().map(|member| member.node))) {
             Kind::Mixed
@@ -182,8 +184,10 @@ impl Session {
         };
         // Proofs guard against dropouts. If a commit needs every member, no member can have other changes in its place.
         let is_spare = |spare| votes.is_majority(nodes().filter(|node| *node != spare));
-        let needs_proofs =
-            members.oldest.knows(Feature::Proofs) && legacy.is_empty() && nodes().any(is_spare);
+        let needs_proofs = members.oldest.knows(Feature::Proofs)
+            && legacy.is_empty()
+            && kind != Kind::Minority
+            && nodes().any(is_spare);
         Self {
             id,
             kind,
@@ -219,6 +223,7 @@ impl Session {
             confirming: self.peers.keys().copied().collect(),
             legacy: Vec::new(),
             oldest: self.oldest,
+            lacks_witness: false,
         };
         let with_term = |term| Self::new(id, term, self.own, members, self.votes.clone());
         match self.kind {

@@ -23,7 +23,7 @@ use self::order::Rank;
 pub(in crate::dcdb) use self::votes::Votes;
 use super::recent::has_branched_off;
 use crate::{
-    dcdb::release::Release,
+    dcdb::release::{Feature, Release},
     numbers::TreeVersion,
     wire::{
         MemberId,
@@ -87,6 +87,8 @@ pub(in crate::dcdb) struct Members {
     pub(in crate::dcdb) legacy: Vec<MemberId>,
     /// The oldest release among those that make claims.
     pub(in crate::dcdb) oldest: Release,
+    /// See [`Election::lacks_witness`].
+    pub(in crate::dcdb) lacks_witness: bool,
 }
 
 /// Whether a tree is known to come from a majority without legacy members.
@@ -227,17 +229,41 @@ impl Election {
         self.claim(at).is_some_and(is_unknown) && self.claims().any(knows)
     }
 
+    /// Whether a member has lost its database, and has not been in a majority's session since. One that joins for the
+    /// first time has lost nothing.
+    pub(super) fn is_recovering(&self, at: usize) -> bool {
+        self.claim(at)
+            .is_some_and(|it| it.lineage.is_recovering || self.is_known_as_another(at, it))
+    }
+
+    /// Whether the last majority may have consisted of nodes that are absent or recovering. No member can say then what
+    /// it has committed. If all nodes are present, there is no better tree to wait for.
+    pub(super) fn lacks_witness(&self) -> bool {
+        let position = |node: &u32| self.members.iter().position(|it| it.0.node == *node);
+        let nodes = || self.votes.0.keys().copied();
+        let ignorant = nodes().filter(|it| position(it).is_none_or(|at| self.is_recovering(at)));
+        self.oldest.knows(Feature::Recovery)
+            && self.best_legacy().is_none()
+            && nodes().any(|node| position(&node).is_none())
+            && self.votes.is_majority(ignorant)
+    }
+
     /// Whether a member has an identity that no majority has stored: n3 was upgraded, took part in the first
     /// synchronization of n1 and n2, and left before it had their tree. They count it as upgraded, so their claims list no
     /// entries by which [`has_branched_off`] could judge it.
     fn has_missed_identity(&self, at: usize, claim: &Claim) -> bool {
+        claim.lineage.term.is_none() && self.is_known_as_another(at, claim)
+    }
+
+    /// Whether a majority has had this member, with another identity than it claims.
+    fn is_known_as_another(&self, at: usize, claim: &Claim) -> bool {
         let knows = |(_, other): (usize, &Claim)| {
             let theirs = &other.lineage;
             has_term(other)
                 && theirs.cluster != claim.lineage.cluster
                 && theirs.nodes.contains(&self.node(at))
         };
-        claim.lineage.term.is_none() && self.claims().any(knows)
+        self.claims().any(knows)
     }
 
     /// How many members merge before this one if its tree loses: those with the same tree, trust and offline state that
