@@ -678,8 +678,7 @@ impl App for Participant {
         self.replica
             .set_atomic_renames(self.session.as_ref().is_some_and(is_atomic));
         let start = self.version();
-        let before = kind.is_offline().then(|| self.tree().clone());
-        let receipts = self.tree().find(RECEIPTS).cloned();
+        let before = self.tree().clone();
         let (route, count) = std::mem::take(&mut self.announced);
         let route = (message.0 != subtype::UNLOCK_REQUEST).then_some(route);
         // Whether the writer is known to accept offline changes. Messages from before the session were dropped, and a
@@ -689,8 +688,9 @@ impl App for Participant {
         let delivery = self.replica.deliver(now, from, own, message);
         let version = self.version();
         if version != start {
-            match before {
-                Some(before) => {
+            self.standing.note_work(&before, self.replica.tree());
+            match kind.is_offline() {
+                true => {
                     let (writer, queue) = (self.names.get(&from.node), &self.merge_queue);
                     let is_owner = |guest: &GuestPath| {
                         writer.is_some_and(|name| **name == *guest.node)
@@ -700,10 +700,10 @@ impl App for Participant {
                     self.standing
                         .note_removals((&before, self.replica.tree()), is_owner);
                 }
-                None => self.standing.change(id, start),
+                false => self.standing.change(id, start),
             }
-            if let Some(receipts) = receipts {
-                self.standing.check_receipts(&receipts, self.replica.tree());
+            if let Some(receipts) = before.find(RECEIPTS) {
+                self.standing.check_receipts(receipts, self.replica.tree());
             }
             if let Some(session) = &mut self.session {
                 session.applied(version, from, count);

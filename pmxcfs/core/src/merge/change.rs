@@ -82,6 +82,8 @@ pub(super) struct OfflineChange {
     pub is_with_node: bool,
     /// It deletes a guest, and the node that had the guest by then has made it.
     pub is_by_owner: bool,
+    /// It takes a lock that was granted in local mode.
+    pub is_local: bool,
     pub origin: Option<Origin>,
 }
 
@@ -98,6 +100,7 @@ impl OfflineChange {
             is_takeover: false,
             is_with_node: false,
             is_by_owner: false,
+            is_local: false,
             origin: None,
         }
     }
@@ -142,9 +145,10 @@ impl OfflineChange {
             self.is_with_node,
             self.is_timed,
             self.is_by_owner,
+            self.is_local,
         ]
         .map(u8::from);
-        row.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2 | flags[3] << 3);
+        row.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2 | flags[3] << 3 | flags[4] << 4);
         row.put_u32_le(self.time);
         put_bytes(&mut row, &self.path);
         put_bytes(&mut row, self.from.as_deref().unwrap_or_default());
@@ -246,6 +250,7 @@ impl OfflineChange {
             is_takeover: flags & 1 != 0,
             is_with_node: flags & 2 != 0,
             is_by_owner: flags & 8 != 0,
+            is_local: flags & 16 != 0,
             origin,
         })
     }

@@ -10,8 +10,8 @@ use super::change::{OfflineChange, Origin, Phase, State};
 use super::companions::follows_guests;
 use super::locks::locks;
 use super::paths::{
-    CONF, RECEIPTS, find, guest_elsewhere, is_lock, is_status, is_temporary, is_volatile, listed,
-    node_dir,
+    CONF, RECEIPTS, find, guest_elsewhere, is_alike, is_lock, is_status, is_temporary, is_volatile,
+    listed, node_dir,
 };
 use super::reason::Reason;
 use super::receipts::{Receipt, key_of};
@@ -154,10 +154,6 @@ fn drop_implied_directories(found: &mut Vec<OfflineChange>) {
     found.retain(|change| change.wanted != Version::Directory || !parents.contains(&change.path));
 }
 
-fn is_alike(one: &TreeEntry, other: &TreeEntry) -> bool {
-    one.is_dir() == other.is_dir() && one.data() == other.data()
-}
-
 /// What was at a path at the fork.
 #[derive(Clone, Copy)]
 enum Common<'a> {
@@ -187,7 +183,8 @@ impl Divergence<'_> {
             == Scope::Unverified {
                 until: self.own.version(),
             };
-        (self.scope == Scope::All || is_offline) && !self.doubt.is_own_damaged
+        let is_intact = matches!(self.scope, Scope::All | Scope::Whole { .. } | Scope::Status);
+        (is_intact || is_offline) && !self.doubt.is_own_damaged
     }
 
     /// Whether the local tree is known to have had no file at a path between its base and this version.
@@ -218,7 +215,11 @@ impl Divergence<'_> {
     fn is_own_change(&self, entry: &TreeEntry) -> bool {
         entry.changed() > self.fork
             && match self.scope {
-                Scope::All | Scope::Takeover => true,
+                Scope::All | Scope::Whole { .. } | Scope::Takeover => true,
+                Scope::Status => self
+                    .own
+                    .path_of(entry.inode)
+                    .is_some_and(|it| is_volatile(&it)),
                 Scope::Repaired { until } => entry.changed() <= until,
                 Scope::Unverified { until } => entry.changed() <= until || entry.writer == 0,
             }
@@ -249,8 +250,17 @@ impl Divergence<'_> {
         self.own.find(path).is_some() || guest_elsewhere(self.own, path).is_some()
     }
 
+    /// Whether the cluster is known to have at a path what it had at the fork, whichever version that was.
+    fn is_as_at_fork(&self, path: &[u8]) -> bool {
+        let is_older = |idle| find(self.cluster, path).is_some_and(|it| it.changed() <= idle);
+        matches!(self.scope, Scope::Whole { idle } if !is_volatile(path) || is_older(idle))
+    }
+
     fn common(&self, path: &[u8]) -> Common<'_> {
         let (theirs, is_intact) = (find(self.cluster, path), self.scope == Scope::All);
+        if self.is_as_at_fork(path) {
+            return theirs.map_or(Common::NotFound, Common::Entry);
+        }
         if is_intact
             && self.doubt.above.is_none()
             && self.own.version() <= self.fork
@@ -299,6 +309,9 @@ impl Divergence<'_> {
 
     /// Whether the path, or the guest, of a local entry that the cluster lacks existed at the fork.
     fn existed(&self, path: &[u8], own: &TreeEntry) -> bool {
+        if self.is_as_at_fork(path) {
+            return false;
+        }
         let moved_from = self.base.and_then(|base| guest_elsewhere(base, path));
         let common = self.common(moved_from.as_deref().unwrap_or(path));
         if common.entry().is_some() {
@@ -332,7 +345,9 @@ impl Divergence<'_> {
                 .is_none_or(|base| base.version() < theirs.created())
                 && theirs.created() <= self.fork
                 && self.own.get(theirs.inode).is_none());
-        self.is_in_base(path) || (is_old && matches!(self.scope, Scope::All | Scope::Takeover))
+        self.is_in_base(path)
+            || self.is_as_at_fork(path)
+            || (is_old && matches!(self.scope, Scope::All | Scope::Takeover))
     }
 
     /// Whether a dropout may have had an entry of the cluster under a lower version, and deleted it since.
@@ -369,7 +384,12 @@ impl<'a> Search<'a> {
         new: Option<&TreeEntry>,
     ) -> OfflineChange {
         let is_gone = |dir| self.trees.own.find(dir).is_none();
-        let is_destroyed = |guest: GuestPath| self.trees.node.destroyed.contains(&guest.id);
+        let is_with_node = new.is_none() && node_dir(path).is_some_and(is_gone);
+        // Without a record of who has deleted a guest, it stays only if its node's whole directory is gone.
+        let is_destroyed = |guest: GuestPath| {
+            self.trees.node.destroyed.contains(&guest.id)
+                || self.trees.is_as_at_fork(path) && !is_with_node
+        };
         OfflineChange {
             path: path.clone(),
             from: None,
@@ -380,7 +400,8 @@ impl<'a> Search<'a> {
             time: new.map_or(self.now, |entry| entry.mtime),
             is_timed: new.is_some(),
             is_takeover: self.is_takeover(),
-            is_with_node: new.is_none() && node_dir(path).is_some_and(is_gone),
+            is_with_node,
+            is_local: is_lock(path) && new.is_some_and(|entry| entry.writer == 0),
             is_by_owner: new.is_none() && GuestPath::parse(path).is_some_and(is_destroyed),
             origin: self.trees.origin(path),
         }

@@ -193,6 +193,10 @@ pub(crate) enum Scope {
     /// Another program changed it: versions up to `until` are changes, and those of local mode.
     /// Only `base` shows deletions.
     Unverified { until: TreeVersion },
+    /// It applies in full: the cluster has had no work since their common past, and has no entry of its own up to `idle`.
+    Whole { idle: TreeVersion },
+    /// It has had no work, so only its status files and locks are changes.
+    Status,
     /// It was the quorate cluster's, and lost to a higher counter: its changes stand, and those of
     /// the other tree become the conflicts.
     Takeover,

@@ -46,7 +46,11 @@ pub(super) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     slashes.map(|at| &path[..at])
 }
 
-pub(super) fn find<'a>(tree: &'a Tree, path: &[u8]) -> Option<&'a TreeEntry> {
+pub(crate) fn is_alike(one: &TreeEntry, other: &TreeEntry) -> bool {
+    one.is_dir() == other.is_dir() && one.data() == other.data()
+}
+
+pub(crate) fn find<'a>(tree: &'a Tree, path: &[u8]) -> Option<&'a TreeEntry> {
     tree.find(path).map(|entry| &**entry)
 }
 
@@ -62,7 +66,7 @@ pub(super) fn guest_path(tree: &Tree, id: u32) -> Option<Bytes> {
 }
 
 /// The selected entries of a tree with their paths, except locks.
-pub(super) fn listed(
+pub(crate) fn listed(
     tree: &Tree,
     is_selected: impl Fn(&TreeEntry) -> bool,
 ) -> impl Iterator<Item = (Bytes, &TreeEntry)> {

@@ -30,6 +30,10 @@ pub(crate) struct Lineage {
     /// Whether this node has lost its database, and has not been in a majority's session since.
     pub(crate) is_recovering: bool,
     pub(crate) trust: Trust,
+    /// Only status files and locks have changed after this version. Only a verified tree keeps it.
+    pub(crate) idle_since: Option<TreeVersion>,
+    /// Whether a lock has been released since then.
+    pub(crate) has_released: bool,
     pub(crate) offline: Option<Offline>,
     /// The last sessions in which the tree was changed, oldest first.
     pub(crate) spans: Vec<Span>,
@@ -205,10 +209,11 @@ impl Lineage {
                 | u8::from(self.is_detached) << 1
                 | u8::from(self.is_shared) << 2
                 | u8::from(self.was_writable) << 3
-                | u8::from(self.is_recovering) << 4,
+                | u8::from(self.is_recovering) << 4
+                | u8::from(self.has_released) << 5,
         );
         let (trust, until) = match self.trust {
-            Trust::Verified => (0, 0),
+            Trust::Verified => (0, self.idle_since.unwrap_or_default().0),
             Trust::Unverified { until } => (1, until.0),
             Trust::Repaired { until } => (2, until.0),
         };
@@ -242,10 +247,10 @@ impl Lineage {
         let cluster = non_zero(reader.u64()?);
         let (promised, term) = (Term::new(reader.u64()?), Term::new(reader.u64()?));
         let flags = reader.u8()?;
-        let trust = match (reader.u8()?, reader.version()?) {
-            (0, _) => Trust::Verified,
-            (1, until) => Trust::Unverified { until },
-            (2, until) => Trust::Repaired { until },
+        let (trust, idle_since) = match (reader.u8()?, reader.version()?) {
+            (0, since) => (Trust::Verified, non_zero(since)),
+            (1, until) => (Trust::Unverified { until }, None),
+            (2, until) => (Trust::Repaired { until }, None),
             _ => return Err(DecodeError::Malformed("unknown trust in a lineage")),
         };
         let kind = match reader.u8()? {
@@ -274,6 +279,8 @@ impl Lineage {
             was_writable: flags & 8 != 0,
             is_recovering: flags & 16 != 0,
             trust,
+            idle_since,
+            has_released: flags & 32 != 0,
             offline: kind.map(|kind| Offline { kind, base }),
             spans: list(reader, span)?,
             nodes: list(reader, Reader::u32)?,
@@ -444,6 +451,8 @@ mod tests {
                 is_shared: false,
                 was_writable: false,
                 is_recovering: false,
+                idle_since: None,
+                has_released: false,
                 trust: Trust::Repaired {
                     until: TreeVersion(10),
                 },

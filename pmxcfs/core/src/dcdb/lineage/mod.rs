@@ -5,6 +5,7 @@
 pub(super) mod candidacy;
 mod departure;
 pub(super) mod election;
+mod idle;
 pub(super) mod ledger;
 pub(super) mod offline;
 mod recent;
@@ -27,7 +28,7 @@ use crate::{
         Divergence, MergeQueue, Returner, Rows, Scope, Stretch, Uncertainty, estimate_fork,
         lost_receipts, own_locks,
     },
-    numbers::{SessionId, Term, TreeVersion, non_zero},
+    numbers::{SessionId, Term, TreeVersion, capped, non_zero},
     wire::lineage::{Departure, Lineage, Offline, OfflineKind, Span, Trust},
 };
 
@@ -208,7 +209,7 @@ impl Standing {
     fn repair(&mut self, tree: &Tree, version: TreeVersion) {
         self.lineage.trust = Trust::Repaired { until: version };
         self.lineage.repaired = non_zero(tree.version());
-        self.lineage.offline = None;
+        (self.lineage.offline, self.lineage.idle_since) = (None, None);
         (self.base, self.before_local) = (None, None);
     }
 
@@ -221,7 +222,7 @@ impl Standing {
             (Trust::Verified, None) => committed,
             (Trust::Unverified { until } | Trust::Repaired { until }, None) => until,
         };
-        lineage.trust = Trust::Unverified { until };
+        (lineage.trust, lineage.idle_since) = (Trust::Unverified { until }, None);
         if version < sealed {
             lineage.spans.clear();
         } else {
@@ -257,6 +258,7 @@ impl Standing {
                 offline: None,
                 spans: Vec::new(),
                 repaired: None,
+                idle_since: None,
                 ..own.clone()
             },
         };
@@ -270,6 +272,8 @@ impl Standing {
         }
         lineage.promised = lineage.promised.max(own.promised).max(lineage.term);
         (lineage.was_writable, lineage.is_recovering) = (own.was_writable, elected.is_recovering);
+        lineage.has_released &= lineage.idle_since.is_some();
+        lineage.idle_since = Some(capped(version, lineage.idle_since));
         lineage.is_mixed |= peers == OfflinePeers::Legacy;
         lineage.is_shared |= peers != OfflinePeers::None;
         if term.is_some() {
@@ -374,6 +378,13 @@ impl Standing {
         self.enter(session, start);
     }
 
+    /// See [`Lineage::note_work`].
+    pub(super) fn note_work(&mut self, before: &Tree, after: &Tree) {
+        if self.lineage.idle_since.is_some() {
+            self.lineage.note_work(before, after);
+        }
+    }
+
     /// Records in the lineage whether a change has deleted or overwritten receipts, since the tree cannot show that
     /// later. `before`: the file of receipts before the change; `tree`: the tree after it.
     pub(super) fn check_receipts(&mut self, before: &TreeEntry, tree: &Tree) {
@@ -449,6 +460,7 @@ impl Standing {
     /// Records what a change in local mode has removed. It has no writer, so a guest counts as taken over if it has
     /// been moved.
     pub(super) fn note_local_removals(&mut self, trees: (&Tree, &Tree)) {
+        self.note_work(trees.0, trees.1);
         let base = self.before_local.as_ref().or(self.base.as_ref());
         let was_moved = |guest: &GuestPath| {
             let earlier = base.and_then(|base| base.guests().get(guest.id));
@@ -623,6 +635,12 @@ impl Standing {
         let verified = leader.lineage().filter(|it| it.trust == Trust::Verified);
         let past = verified.map(|it| it.stretches(TreeVersion::ZERO, new.version()));
         let mut rows = queue.drop_contained(&past.unwrap_or_default());
+        // The tree has no trace of a lock that was granted and released.
+        let is_quiet =
+            |it: &Lineage| it.idle().is_some_and(|since| since <= plan.kept) && !it.has_released;
+        if new.version() > plan.kept && !leader.lineage().is_some_and(is_quiet) {
+            rows.extend(queue.drop_local_locks());
+        }
         let waiting = queue.len();
         // A member whose own merge is under way does not wait for earlier mergers: its queued changes may build on the
         // old tree, or be part of it.

@@ -148,9 +148,18 @@ impl MergeQueue {
         if !self.batch.as_ref().is_some_and(is_contained) {
             return Rows::new();
         }
+        self.discard(|change| change.origin.is_some())
+    }
+
+    /// Drops the locks that were left in local mode.
+    pub(crate) fn drop_local_locks(&mut self) -> Rows {
+        self.discard(|change| change.is_local)
+    }
+
+    fn discard(&mut self, is_meant: fn(&OfflineChange) -> bool) -> Rows {
         self.interrupted();
-        let named = self.changes.iter().filter(|(_, it)| it.origin.is_some());
-        let rows: Rows = named.map(|(row, _)| (*row, None)).collect();
+        let meant = self.changes.iter().filter(|(_, it)| is_meant(it));
+        let rows: Rows = meant.map(|(row, _)| (*row, None)).collect();
         for (row, _) in &rows {
             self.take(*row);
         }

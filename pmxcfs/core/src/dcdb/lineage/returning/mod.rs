@@ -93,6 +93,14 @@ enum Case {
     Ahead(Fork),
     /// The leader has offline changes, and lacks changes that may or may not have been committed.
     LeftOpen(Fork),
+    /// The leader has had no work since the version `idle`, and nothing of its own before.
+    Whole {
+        idle: TreeVersion,
+    },
+    /// The same, the other way round.
+    Idle {
+        since: TreeVersion,
+    },
     /// The other nodes have lost their databases, and started over.
     Recreated,
     /// It has offline changes after this version, and no known past in common with the leader's.
@@ -108,6 +116,42 @@ enum Case {
 /// Whether the other nodes have lost their databases, and started over.
 fn is_recreated(own: &Lineage, theirs: Option<&Lineage>) -> bool {
     own.term.is_some() && theirs.is_some_and(|it| it.cluster.is_some() && it.cluster != own.cluster)
+}
+
+/// The case in which one side has only written status files, if the others would doubt the work of the second side.
+fn idle_side(
+    own: LocalTree<'_>,
+    new: &Tree,
+    leader: &Leader,
+    (fork, estimate): (Option<Fork>, TreeVersion),
+) -> Option<Case> {
+    let (lineage, claim) = (own.lineage, leader.claim.as_ref()?);
+    let theirs = &claim.lineage;
+    if leader.is_takeover || lineage.repaired.or(theirs.repaired).is_some() {
+        return None;
+    }
+    let whole = |idle| Case::Whole { idle };
+    match (lineage.trust, fork) {
+        // A later term has this tree, and the leader's majority has not heard of that: one of them is from an old image.
+        (Trust::Verified, Some(fork)) => {
+            let is_sole = |idle: &TreeVersion| fork.has_later_term && *idle <= fork.version;
+            theirs.idle().filter(is_sole).map(whole)
+        }
+        (_, Some(_)) => None,
+        (_, None) => {
+            // How far a tree had come when its lineage began. Local mode does not count.
+            let counted =
+                |it: &Lineage, answered| capped(answered, it.spans.first().map(|it| it.start));
+            let (ours, leaders) = (
+                counted(lineage, own.maybe_confirmed),
+                counted(theirs, claim.maybe_confirmed),
+            );
+            let idle = || lineage.idle_behind((own.tree, new), leaders, estimate);
+            let sole = theirs.idle_behind((new, own.tree), ours, estimate);
+            sole.map(whole)
+                .or_else(|| idle().map(|since| Case::Idle { since }))
+        }
+    }
 }
 
 fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
@@ -201,7 +245,8 @@ fn row(
     };
     let intact =
         |fork: Fork, caution| named(Some((fork.version, Scope::All)), fork.version, caution);
-    match classify(old, leader, known) {
+    let idle = idle_side(old, new, leader, (known, estimate));
+    match idle.unwrap_or_else(|| classify(old, leader, known)) {
         Case::Overruled => Row {
             merge: Some((estimate, Scope::Takeover)),
             ..Row::default()
@@ -212,6 +257,12 @@ fn row(
             let reason = "the node went down before it knew whether this change was committed";
             intact(fork, Some(Caution::all(reason)))
         }
+        Case::Whole { idle } => named(
+            Some((likely_fork, Scope::Whole { idle })),
+            likely_fork,
+            None,
+        ),
+        Case::Idle { since } => named(Some((since, Scope::Status)), since, None),
         Case::Recreated => named(Some((estimate, all_writes)), estimate, None),
         Case::OfflineAfter(base) => {
             // The others may have started over before this member had a term.
@@ -299,6 +350,9 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
     }
     // Both trees may have gone on from an earlier version than the fork that is assumed.
     doubt.shared = Some(capped(earliest, doubt.shared));
+    if let Some((_, Scope::Whole { .. } | Scope::Status)) = merge {
+        doubt = Uncertainty::NONE;
+    }
     MergePlan {
         is_lossless: is_verified
             && known.is_some()

@@ -1,0 +1,60 @@
+//! Status files alone are no work. If one side has written nothing else since two trees parted, the other side's tree
+//! applies in full.
+
+use bytes::Bytes;
+
+use super::ledger::differences;
+use crate::{
+    memdb::{Tree, TreeEntry},
+    merge::paths::{find, is_alike, is_lock, is_volatile, listed},
+    numbers::TreeVersion,
+    wire::lineage::{Lineage, Trust},
+};
+
+impl Lineage {
+    /// Follows a change. A file that is saved with the content that it had is no work either: Proxmox VE does that at
+    /// each boot.
+    pub(super) fn note_work(&mut self, before: &Tree, after: &Tree) {
+        for (old, new) in differences(before, after) {
+            let paths = [(before, old), (after, new)].into_iter();
+            for path in paths.filter_map(|(tree, entry)| tree.path_of(entry?.inode)) {
+                let (old, new) = (find(before, &path), find(after, &path));
+                self.has_released |= is_lock(&path) && new.is_none();
+                let is_same = old.zip(new).is_some_and(|(old, new)| is_alike(old, new));
+                self.idle_since.take_if(|_| !is_same && !is_volatile(&path));
+            }
+        }
+    }
+
+    /// [`Self::idle_since`], if the lineage describes all of the tree.
+    pub(super) fn idle(&self) -> Option<TreeVersion> {
+        self.idle_since
+            .filter(|_| self.trust == Trust::Verified && self.repaired.is_none())
+    }
+
+    /// The version since which this `tree` has had no work, if the `other` one went on further from their common past
+    /// before either had a lineage. `counted`: the version that it has reached so. `estimate`: see
+    /// [`estimate_fork`](crate::merge::estimate_fork).
+    ///
+    /// Nothing records what C daemons have done. So the higher version decides, as it does if both trees start together,
+    /// unless this one visibly has changes of its own.
+    pub(super) fn idle_behind(
+        &self,
+        (tree, other): (&Tree, &Tree),
+        counted: TreeVersion,
+        estimate: TreeVersion,
+    ) -> Option<TreeVersion> {
+        let first = self.spans.first().map(|span| span.start);
+        let since = self.idle().filter(|it| Some(*it) == first)?;
+        let is_changed_here = |(path, theirs): (Bytes, &TreeEntry)| {
+            let (own, is_common) = (find(tree, &path), theirs.changed() <= estimate);
+            let is_later =
+                own.is_some_and(|it| (theirs.changed().next()..=since).contains(&it.changed()));
+            (is_common || is_later)
+                && !is_volatile(&path)
+                && !own.is_some_and(|own| is_alike(own, theirs))
+        };
+        let is_behind = (TreeVersion(1)..=since).contains(&estimate) && since < counted;
+        (is_behind && !listed(other, |_| true).any(is_changed_here)).then_some(since)
+    }
+}
