@@ -113,6 +113,8 @@ pub(crate) struct Activity {
     pub(crate) is_merging: bool,
     /// Whether it runs release 0.1.3, and asks the members to wait for a daemon that it expects back.
     pub(crate) is_adjourning: bool,
+    /// Whether its readers have not seen its tree, because a merge into that is under way.
+    pub(crate) is_withholding: bool,
 }
 
 /// What the programs on a member's host are using.
@@ -334,7 +336,8 @@ impl Claim {
                             | u8::from(self.departure.is_some()) << 2
                             | u8::from(self.index.is_some()) << 3
                             | u8::from(activity.is_adjourning) << 4
-                            | u8::from(self.running.is_some()) << 5,
+                            | u8::from(self.running.is_some()) << 5
+                            | u8::from(activity.is_withholding) << 6,
                     );
                     self.departure.iter().for_each(|it| it.encode(&mut out));
                     out.extend(self.index.iter().flatten());
@@ -393,6 +396,7 @@ impl Claim {
                 is_serving: flags & 1 != 0,
                 is_merging: flags & 2 != 0,
                 is_adjourning: flags & 16 != 0,
+                is_withholding: flags & 64 != 0,
             });
             let departure = (flags & 4 != 0).then(|| Departure::decode(reader));
             claim.departure = departure.transpose()?;
@@ -480,6 +484,7 @@ mod tests {
                 is_serving: false,
                 is_merging: true,
                 is_adjourning: true,
+                is_withholding: true,
             }),
             index: Some([7; 32]),
             running: Some(Running {

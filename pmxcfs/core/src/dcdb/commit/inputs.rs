@@ -302,6 +302,7 @@ impl Committer {
             is_serving: self.member.is_ready,
             is_merging: self.expects_changes(now),
             is_adjourning: false,
+            is_withholding: self.view.is_withheld(),
         };
         self.member
             .dfsm

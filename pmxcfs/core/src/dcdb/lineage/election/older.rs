@@ -14,7 +14,11 @@ use crate::{
 impl Rules {
     pub(super) fn of(release: Release) -> Self {
         match release {
-            Release::V0_1_3 | Release::V0_1_4 => Self::CURRENT,
+            Release::V0_1_4 => Self::CURRENT,
+            Release::V0_1_3 => Self {
+                rank: rank_in_0_1_3,
+                ..Self::CURRENT
+            },
             Release::V0_1_2 => Self {
                 rank: rank_in_0_1_2,
                 ..Self::of(Release::V0_1_1)
@@ -22,7 +26,7 @@ impl Rules {
             Release::V0_1_1 => Self {
                 credit_terms: |election| election.credit(has_missed_term, |_| {}),
                 hand_over: |_| {},
-                ..Self::CURRENT
+                ..Self::of(Release::V0_1_3)
             },
             Release::V0_1_0 => Self {
                 credit_terms: |_| {},
@@ -72,6 +76,13 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
         && fork >= Some(start.max(offline.base))
 }
 
+/// Release 0.1.3 takes a tree that is withheld for one that readers have seen.
+fn rank_in_0_1_3(election: &Election, claim: &Claim) -> Rank {
+    let mut claim = claim.clone();
+    claim.activity = None;
+    election.rank(&claim)
+}
+
 /// In place of a handover, release 0.1.2 has two exceptions for a tree with offline changes.
 fn rank_in_0_1_2(election: &Election, claim: &Claim) -> Rank {
     let has_established = |other: &Claim| {
@@ -84,7 +95,7 @@ fn rank_in_0_1_2(election: &Election, claim: &Claim) -> Rank {
             && fork_at_end(claim, other)
                 .is_some_and(|it| it.is_offline && it.disputed_after.is_none())
     };
-    let rank = election.rank(claim);
+    let rank = rank_in_0_1_3(election, claim);
     let tier = match rank.tier {
         _ if election.rivals(claim).any(has_established) => Tier::Plain,
         Tier::MaybeShown if election.rivals(claim).any(is_extended) => Tier::Forced,

@@ -156,12 +156,19 @@ impl Election {
         let may_be_dropout = self.votes.can_spare_one()
             && claim.proven.is_some_and(|it| it < last_online)
             && self.rivals(claim).any(|it| self.proven(it) > claim.proven);
+        // n2 is merging into a tree whose last change nobody has seen, while n1 has shown others in its place.
+        let has_shown_more = |other: &Claim| {
+            let fork = fork_of(other, claim);
+            has_shown_offline(other) && fork.is_some() && other.committed > fork
+        };
+        let is_unseen = claim.activity.is_some_and(|it| it.is_withholding)
+            && self.rivals(claim).any(has_shown_more);
         match offline.kind {
             _ if may_be_dropout => Tier::Merged,
             OfflineKind::Witnessed => Tier::Witnessed,
             OfflineKind::Tentative | OfflineKind::Local => Tier::Merged,
             OfflineKind::Forced if self.rivals(claim).any(is_ahead) => Tier::Merged,
-            OfflineKind::Forced if has_shown_offline(claim) => Tier::Forced,
+            OfflineKind::Forced if has_shown_offline(claim) && !is_unseen => Tier::Forced,
             OfflineKind::Forced => Tier::MaybeShown,
         }
     }

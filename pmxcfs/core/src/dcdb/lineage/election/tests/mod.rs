@@ -1,5 +1,4 @@
-//! Each election is held by the rules of every release. Arrays of four results are for 0.1.0, 0.1.1, 0.1.2 and the current
-//! one, which elects as 0.1.3 does.
+//! Each election is held by the rules of every release. Arrays of five results go from 0.1.0 to the current one.
 
 mod properties;
 
@@ -72,19 +71,15 @@ fn sent_by(release: Release, mut claim: Claim) -> Claim {
     claim
 }
 
-fn elections<const N: usize>(claims: [Claim; N], legacy: Option<u64>) -> [Election; 4] {
+fn elections<const N: usize>(claims: [Claim; N], legacy: Option<u64>) -> [Election; 5] {
     let releases = [
         Release::V0_1_0,
         Release::V0_1_1,
         Release::V0_1_2,
+        Release::V0_1_3,
         Release::CURRENT,
     ];
-    let held = |release| election(claims.clone().map(|it| sent_by(release, it)), legacy);
-    assert_eq!(
-        held(Release::V0_1_3).winner(),
-        held(Release::CURRENT).winner()
-    );
-    releases.map(held)
+    releases.map(|release| election(claims.clone().map(|it| sent_by(release, it)), legacy))
 }
 
 fn election(claims: impl IntoIterator<Item = Claim>, legacy: Option<u64>) -> Election {
@@ -106,15 +101,15 @@ fn election(claims: impl IntoIterator<Item = Claim>, legacy: Option<u64>) -> Ele
     Election::new(members.zip(said.chain(legacy)).collect())
 }
 
-fn winners<const N: usize>(claims: [Claim; N]) -> [usize; 4] {
+fn winners<const N: usize>(claims: [Claim; N]) -> [usize; 5] {
     elections(claims, None).map(|it| it.winner().unwrap())
 }
 
 #[test]
 fn term_counts_before_version() {
-    assert_eq!(winners([claim(4, 500), claim(5, 20)]), [1; 4]);
-    assert_eq!(winners([claim(5, 20), claim(5, 21)]), [1; 4]);
-    assert_eq!(winners([claim(5, 20), claim(5, 20)]), [0; 4]);
+    assert_eq!(winners([claim(4, 500), claim(5, 20)]), [1; 5]);
+    assert_eq!(winners([claim(5, 20), claim(5, 21)]), [1; 5]);
+    assert_eq!(winners([claim(5, 20), claim(5, 20)]), [0; 5]);
 }
 
 #[test]
@@ -123,7 +118,7 @@ fn longer_tree_with_an_identity_that_no_majority_has_stored_loses() {
         (it.lineage.cluster, it.lineage.promised) = (Some(9), Term::new(1));
         it.lineage.trust = Trust::Unverified { until: V(0) };
     });
-    assert_eq!(winners([upgraded, claim(1, 20)]), [0, 1, 1, 1]);
+    assert_eq!(winners([upgraded, claim(1, 20)]), [0, 1, 1, 1, 1]);
 }
 
 #[test]
@@ -132,33 +127,33 @@ fn member_that_was_not_told_of_a_split_is_no_running_majority() {
         (it.committed, it.continuous_members) = (Some(V(20)), vec![1, 2]);
     });
     let forced = offline(OfflineKind::Forced, 5, 20);
-    assert_eq!(winners([unaware, forced]), [0, 1, 1, 1]);
+    assert_eq!(winners([unaware, forced]), [0, 1, 1, 1, 1]);
 }
 
 #[test]
 fn offline_changes_lead_only_those_who_stood_still() {
     let forced = || offline(OfflineKind::Forced, 5, 20);
-    assert_eq!(winners([claim(5, 20), forced()]), [1; 4]);
-    assert_eq!(winners([claim(5, 21), forced()]), [0; 4]);
-    assert_eq!(winners([claim(6, 20), forced()]), [0; 4]);
+    assert_eq!(winners([claim(5, 20), forced()]), [1; 5]);
+    assert_eq!(winners([claim(5, 21), forced()]), [0; 5]);
+    assert_eq!(winners([claim(6, 20), forced()]), [0; 5]);
     let witnessed = offline(OfflineKind::Witnessed, 5, 20);
-    assert_eq!(winners([claim(5, 21), witnessed]), [1; 4]);
+    assert_eq!(winners([claim(5, 21), witnessed]), [1; 5]);
     let local = offline(OfflineKind::Local, 5, 20);
-    assert_eq!(winners([local, claim(5, 20)]), [1; 4]);
+    assert_eq!(winners([local, claim(5, 20)]), [1; 5]);
 }
 
 #[test]
 fn proven_version_counts_before_version() {
     let proven = |proven, version| with(claim(5, version), |it| it.proven = non_zero(V(proven)));
-    assert_eq!(winners([proven(20, 23), proven(21, 21)]), [0, 1, 1, 1]);
-    assert_eq!(winners([proven(21, 21), proven(21, 22)]), [1; 4]);
+    assert_eq!(winners([proven(20, 23), proven(21, 21)]), [0, 1, 1, 1, 1]);
+    assert_eq!(winners([proven(21, 21), proven(21, 22)]), [1; 5]);
     let forced = with(offline(OfflineKind::Forced, 5, 23), |it| {
         it.proven = Some(V(20))
     });
-    assert_eq!(winners([forced.clone(), proven(21, 21)]), [0, 1, 1, 1]);
-    assert_eq!(winners([forced, proven(20, 21)]), [0; 4]);
+    assert_eq!(winners([forced.clone(), proven(21, 21)]), [0, 1, 1, 1, 1]);
+    assert_eq!(winners([forced, proven(20, 21)]), [0; 5]);
     // Version 0.1.0 has stored one of the trees.
-    assert_eq!(winners([proven(0, 23), proven(21, 21)]), [0; 4]);
+    assert_eq!(winners([proven(0, 23), proven(21, 21)]), [0; 5]);
 }
 
 #[test]
@@ -186,9 +181,9 @@ fn offline_changes_do_not_lead_a_tree_that_has_them_all_and_more() {
             .extend((version > 38).then_some(span(4, 38, 0)));
         winners([killed, member(claim(6, 42))])
     };
-    assert_eq!(elect(38), [1, 0, 1, 1]);
+    assert_eq!(elect(38), [1, 0, 1, 1, 1]);
     // It has a forced change that the other tree lacks.
-    assert_eq!(elect(39), [1, 0, 0, 0]);
+    assert_eq!(elect(39), [1, 0, 0, 0, 0]);
 }
 
 #[test]
@@ -212,14 +207,14 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
             it.lineage.spans = spans(&[(5, 3), (6, 20), (10, 20)]);
         })
     };
-    assert_eq!(winners([excluded(20), forced(6)]), [0, 1, 1, 1]);
-    assert_eq!(winners([excluded(21), forced(6)]), [0; 4]);
+    assert_eq!(winners([excluded(20), forced(6)]), [0, 1, 1, 1, 1]);
+    assert_eq!(winners([excluded(21), forced(6)]), [0; 5]);
     // The current rules go by the sessions in the spans, and not by the promise.
-    assert_eq!(winners([excluded(20), forced(5)]), [0, 0, 0, 1]);
+    assert_eq!(winners([excluded(20), forced(5)]), [0, 0, 0, 1, 1]);
     let without_term = with(forced(6), |it| {
         (it.lineage.term, it.lineage.trust) = (None, Trust::Unverified { until: V(0) });
     });
-    assert_eq!(winners([excluded(20), without_term]), [0, 1, 1, 1]);
+    assert_eq!(winners([excluded(20), without_term]), [0, 1, 1, 1, 1]);
 
     // It has stored the term just before the session was degraded, and was stopped during that one.
     let stopped = |degraded| {
@@ -228,8 +223,8 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
             it.lineage.spans = spans(&[(5, 3), (6, 20), (degraded, 20)]);
         })
     };
-    assert_eq!(winners([stopped(10), forced(6)]), [0, 1, 1, 1]);
-    assert_eq!(winners([stopped(20), forced(6)]), [0, 0, 0, 1]);
+    assert_eq!(winners([stopped(10), forced(6)]), [0, 1, 1, 1, 1]);
+    assert_eq!(winners([stopped(20), forced(6)]), [0, 0, 0, 1, 1]);
 }
 
 #[test]
@@ -250,16 +245,16 @@ fn member_that_was_killed_before_it_stored_the_term_has_no_offline_changes_left(
         let kind = OfflineKind::Forced;
         it.lineage.offline = Some(Offline { kind, base: V(30) });
     });
-    assert_eq!(winners([killed, in_session(3, 41)]), [1, 0, 0, 1]);
+    assert_eq!(winners([killed, in_session(3, 41)]), [1, 0, 0, 1, 1]);
 }
 
 #[test]
 fn running_majority_leads() {
     let live = || with(claim(5, 20), |it| it.continuous_members = vec![1, 2]);
-    assert_eq!(winners([live(), live(), claim(9, 500)]), [0; 4]);
+    assert_eq!(winners([live(), live(), claim(9, 500)]), [0; 5]);
     // It was not told that the others went on without it.
     let unaware = with(claim(5, 20), |it| it.continuous_members = vec![1, 2, 3]);
-    assert_eq!(winners([unaware, claim(6, 25), claim(6, 25)]), [1; 4]);
+    assert_eq!(winners([unaware, claim(6, 25), claim(6, 25)]), [1; 5]);
 }
 
 #[test]
@@ -270,8 +265,8 @@ fn doubtful_trees_lead_only_blank_ones() {
     let restored = with(claim(0, 500), |it| it.lineage = Lineage::default());
     let blank = with(claim(9, 3), |it| it.is_blank = true);
     for doubtful in [repaired, restored] {
-        assert_eq!(winners([doubtful.clone(), claim(5, 20)]), [1; 4]);
-        assert_eq!(winners([blank.clone(), doubtful]), [1; 4]);
+        assert_eq!(winners([doubtful.clone(), claim(5, 20)]), [1; 5]);
+        assert_eq!(winners([blank.clone(), doubtful]), [1; 5]);
     }
 }
 
@@ -279,7 +274,7 @@ fn doubtful_trees_lead_only_blank_ones() {
 fn stored_change_overrules_forced_ones_only_if_it_is_known_to_be_committed() {
     let forced = || offline(OfflineKind::Forced, 5, 20);
     let restarted = with(claim(5, 21), |it| it.committed = Some(V(20)));
-    assert_eq!(winners([restarted, forced()]), [0, 1, 1, 1]);
+    assert_eq!(winners([restarted, forced()]), [0, 1, 1, 1, 1]);
 }
 
 #[test]
@@ -290,8 +285,8 @@ fn forced_changes_that_were_never_answered_overrule_no_stored_change() {
         })
     };
     let restarted = with(claim(5, 21), |it| it.committed = Some(V(20)));
-    assert_eq!(winners([unanswered(), restarted]), [1; 4]);
-    assert_eq!(winners([claim(5, 20), unanswered()]), [1; 4]);
+    assert_eq!(winners([unanswered(), restarted]), [1; 5]);
+    assert_eq!(winners([claim(5, 20), unanswered()]), [1; 5]);
 }
 
 #[test]
@@ -301,8 +296,31 @@ fn forced_changes_that_were_shown_lead_those_that_may_not_have_been() {
             (it.version, it.committed) = (V(version), Some(V(committed)));
         })
     };
-    assert_eq!(winners([forced(23, 20), forced(21, 21)]), [0, 1, 1, 1]);
-    assert_eq!(winners([forced(23, 21), forced(21, 21)]), [0; 4]);
+    assert_eq!(winners([forced(23, 20), forced(21, 21)]), [0, 1, 1, 1, 1]);
+    assert_eq!(winners([forced(23, 21), forced(21, 21)]), [0; 5]);
+}
+
+/// Both have the forced changes up to version 36, and readers have seen those.
+#[test]
+fn tree_that_is_withheld_for_a_merge_gives_way_to_changes_that_were_shown() {
+    let forced = |session, version, committed, is_withholding| {
+        with(offline(OfflineKind::Forced, 5, 20), |it| {
+            (it.version, it.committed) = (V(version), Some(V(committed)));
+            it.activity.as_mut().unwrap().is_withholding = is_withholding;
+            let span = |(session, start)| Span {
+                session: SessionId(session),
+                start: V(start),
+                term: None,
+            };
+            it.lineage.spans = [(1, 3), (2, 20), (session, 36)].map(span).into();
+        })
+    };
+    let merging = || forced(3, 48, 48, true);
+    assert_eq!(
+        winners([merging(), forced(4, 38, 38, false)]),
+        [0, 0, 0, 0, 1]
+    );
+    assert_eq!(winners([merging(), forced(4, 38, 36, false)]), [0; 5]);
 }
 
 #[test]
@@ -314,7 +332,7 @@ fn one_of_two_nodes_has_missed_no_committed_change() {
         })
     };
     let forced = of_two(offline(OfflineKind::Forced, 5, 20), 19);
-    assert_eq!(winners([of_two(claim(5, 21), 21), forced]), [0, 1, 1, 1]);
+    assert_eq!(winners([of_two(claim(5, 21), 21), forced]), [0, 1, 1, 1, 1]);
 }
 
 #[test]
@@ -340,7 +358,11 @@ fn version_without_term_counts_unless_tree_has_branched_off() {
     ] {
         let found = winners([upgraded(entry), majority(committed)]);
         // Release 0.1.0 compares the times instead.
-        assert_eq!(found, [1, leader, leader, leader], "{entry:?} {committed}");
+        assert_eq!(
+            found,
+            [1, leader, leader, leader, leader],
+            "{entry:?} {committed}"
+        );
     }
 }
 
@@ -372,7 +394,7 @@ fn version_without_term_does_not_count_if_tree_has_no_change_of_the_majority() {
     ] {
         for majority in [&majority, &forced] {
             let found = winners([upgraded(recent), majority.clone()]);
-            assert_eq!(found, [0, leader, leader, leader], "{recent:?}");
+            assert_eq!(found, [0, leader, leader, leader, leader], "{recent:?}");
         }
     }
 }
@@ -385,21 +407,21 @@ fn only_the_first_release_compares_the_time_of_a_tree_without_term() {
             (it.newest, it.lineage.trust) = (Some(mtime), Trust::Unverified { until: V(0) });
         })
     };
-    assert_eq!(winners([upgraded(6), majority()]), [1, 0, 0, 0]);
-    assert_eq!(winners([upgraded(7), majority()]), [0; 4]);
+    assert_eq!(winners([upgraded(6), majority()]), [1, 0, 0, 0, 0]);
+    assert_eq!(winners([upgraded(7), majority()]), [0; 5]);
     let forced = with(offline(OfflineKind::Forced, 5, 20), |it| it.mtime = 7);
-    assert_eq!(winners([upgraded(6), forced]), [0; 4]);
+    assert_eq!(winners([upgraded(6), forced]), [0; 5]);
     let downgraded = with(upgraded(6), |it| it.lineage.term = Term::new(5));
-    assert_eq!(winners([downgraded, majority()]), [0; 4]);
+    assert_eq!(winners([downgraded, majority()]), [0; 5]);
 }
 
 #[test]
 fn unanswered_changes_do_not_overrule_legacy_member() {
     let cut_off = || with(claim(5, 24), |it| it.maybe_confirmed = V(20));
     let winners = |claim, legacy| elections([claim], Some(legacy)).map(|it| it.winner());
-    assert_eq!(winners(cut_off(), 21), [None; 4]);
-    assert_eq!(winners(cut_off(), 19), [Some(0); 4]);
-    assert_eq!(winners(claim(5, 24), 21), [Some(0); 4]);
+    assert_eq!(winners(cut_off(), 21), [None; 5]);
+    assert_eq!(winners(cut_off(), 19), [Some(0); 5]);
+    assert_eq!(winners(claim(5, 24), 21), [Some(0); 5]);
 }
 
 #[test]
@@ -409,16 +431,16 @@ fn other_cluster_is_refused() {
             (it.lineage.cluster, it.conf) = (Some(8), 1)
         })
     };
-    let foreign = |all: [Election; 4]| all.map(|it| [0, 1, 2].map(|at| it.foreign(at)));
+    let foreign = |all: [Election; 5]| all.map(|it| [0, 1, 2].map(|at| it.foreign(at)));
     let three = elections([other(), claim(5, 20), claim(5, 20)], None);
-    assert_eq!(foreign(three), [[Some(Foreign::Outvoted), None, None]; 4]);
+    assert_eq!(foreign(three), [[Some(Foreign::Outvoted), None, None]; 5]);
     let two = elections([other(), claim(5, 20)], None);
     let tied = Some(Foreign::Tied);
-    assert_eq!(foreign(two), [[tied, tied, None]; 4]);
+    assert_eq!(foreign(two), [[tied, tied, None]; 5]);
     let reborn = with(other(), |it| it.conf = 0);
     assert_eq!(
         foreign(elections([reborn, claim(5, 20)], None)),
-        [[None; 3]; 4]
+        [[None; 3]; 5]
     );
 }
 
@@ -428,7 +450,7 @@ fn slow_leader_sends_the_updates_if_a_member_expects_them_from_it() {
     let all = elections([slow, claim(1, 9), claim(1, 9)], None);
     assert_eq!(
         all.map(|it| it.sender(0, &[true, true, false])),
-        [0, 0, 1, 1]
+        [0, 0, 1, 1, 1]
     );
 }
 
@@ -452,7 +474,7 @@ fn idle_and_continuation() -> [Claim; 2] {
 
 #[test]
 fn continuation_leads_with_the_term_of_the_winner() {
-    assert_eq!(winners(idle_and_continuation()), [0, 0, 0, 1]);
+    assert_eq!(winners(idle_and_continuation()), [0, 0, 0, 1, 1]);
     let election = election(idle_and_continuation(), None);
     assert_eq!(election.claim(1).unwrap().lineage.term, Term::new(6));
     assert_eq!(election.mergers(), []);
@@ -486,7 +508,10 @@ fn majority_keeps_the_lead_once_it_is_serving() {
         let [mut idle, later] = idle_and_continuation();
         idle.continuous_members = vec![1, 2];
         idle.activity.as_mut().unwrap().is_serving = is_serving;
-        assert_eq!(winners([idle.clone(), idle, later]), [0, 0, 0, leader]);
+        assert_eq!(
+            winners([idle.clone(), idle, later]),
+            [0, 0, 0, leader, leader]
+        );
     }
 }
 
@@ -495,23 +520,26 @@ fn session_is_adjourned_only_while_no_other_node_is_writable() {
     let doing = |is_serving, is_adjourning| {
         let activity = Activity {
             is_serving,
-            is_merging: false,
             is_adjourning,
+            ..Activity::default()
         };
         with(claim(5, 20), |it| it.activity = Some(activity))
     };
     let adjourned = |claims, legacy| elections(claims, legacy).map(|it| it.is_adjourned());
     let waiting = || [doing(true, true), doing(false, false)];
-    assert_eq!(adjourned(waiting(), None), [false, false, false, true]);
-    assert_eq!(adjourned(waiting(), Some(20)), [false; 4]);
+    assert_eq!(
+        adjourned(waiting(), None),
+        [false, false, false, true, true]
+    );
+    assert_eq!(adjourned(waiting(), Some(20)), [false; 5]);
     let running = waiting().map(|it| with(it, |it| it.continuous_members = vec![1, 2]));
-    assert_eq!(adjourned(running, None), [false; 4]);
+    assert_eq!(adjourned(running, None), [false; 5]);
     assert_eq!(
         adjourned([doing(false, true), doing(true, false)], None),
-        [false; 4]
+        [false; 5]
     );
     assert_eq!(
         adjourned([doing(false, false), doing(false, false)], None),
-        [false; 4]
+        [false; 5]
     );
 }
