@@ -1,0 +1,106 @@
+//! Nodes with old files start first, and write only their status.
+
+use super::*;
+use crate::test_support::{apply_all, create, delete, mkdir, new_file, put, stamp};
+
+const GUEST: &str = "nodes/n3/lxc/100.conf";
+const STATUS: &str = "nodes/n2/lrm_status";
+
+fn first_changes() -> Vec<Op> {
+    let dirs = ["nodes", "nodes/n2", "nodes/n3", "nodes/n3/lxc"].map(mkdir);
+    let files = ["old", STATUS, GUEST, "user.cfg"].map(|path| new_file(path, "old"));
+    [&dirs[..], files.as_flattened()].concat()
+}
+
+fn work() -> [Op; 4] {
+    [
+        delete(GUEST),
+        put("user.cfg", "new"),
+        create("new"),
+        put("new", "new"),
+    ]
+}
+
+/// n2 and n3 save a status, and `user.cfg` as it is.
+fn idle(c: &mut Cluster) -> &mut Cluster {
+    c.form(&[1], &[1]).form(&[2, 3], &[2, 3]).wait(1);
+    let same = c.node(2).core.tree().file(b"user.cfg").unwrap();
+    c.make(2, [put(STATUS, "idle"), put("user.cfg", same)])
+}
+
+#[track_caller]
+fn assert_work_applies(c: &mut Cluster) {
+    assert_eq!(c.meet([GUEST, "new"]), ([false, true], vec![]));
+    let tree = c.node(3).core.tree();
+    let texts = ["user.cfg", STATUS].map(|path| tree.file(path.as_bytes()).unwrap());
+    assert_eq!(texts, ["new", "idle"]);
+}
+
+/// n1 and n2 work while n3 is off. Returns an image of n2 from before that.
+fn worked_without_n3() -> (Cluster, (Tree, Standing)) {
+    let mut c = Cluster::new(3);
+    let image = c.make(1, first_changes()).image(2);
+    c.form(&[3], &[3]).form(&[1, 2], &[1, 2]).wait(1);
+    c.make(1, work());
+    (c, image)
+}
+
+#[test]
+fn node_that_has_lost_its_database_is_no_witness() {
+    let (mut c, _) = worked_without_n3();
+    c.wipe(2);
+    assert!(idles_offline(&mut c));
+    c.restart(2, |_, _| {});
+    assert!(idles_offline(&mut c));
+    assert_work_applies(&mut c);
+    assert!(!idles_offline(&mut c), "it has synchronized with all nodes");
+}
+
+/// Whether n2 and n3 make offline changes.
+fn idles_offline(c: &mut Cluster) -> bool {
+    idle(c).node(3).core.summary().is_offline
+}
+
+#[test]
+fn majority_with_an_old_image_gets_the_work_that_it_has_forgotten() {
+    let (mut c, image) = worked_without_n3();
+    c.put_back(2, &image);
+    assert_work_applies(idle(&mut c));
+}
+
+/// n1 has worked alone under the C daemon, and the others have made these changes under it.
+fn switched(theirs: &[Op]) -> Cluster {
+    let mut c = Cluster::new(3);
+    for id in 1..=3 {
+        let mut tree = Tree::new();
+        apply_all(&mut tree, stamp(3, 1), &first_changes());
+        let own = if id == 1 { &work()[..] } else { theirs };
+        apply_all(&mut tree, stamp(id.min(2), 2), own);
+        c.put_back(id, &(tree.clone(), Ledger::load(tree, &[]).1));
+    }
+    c
+}
+
+#[test]
+fn work_under_the_c_daemon_applies_in_full() {
+    for is_serving in [true, false] {
+        let mut c = switched(&[]);
+        idle(&mut c);
+        for id in [2, 3].into_iter().filter(|_| !is_serving) {
+            c.restart(id, |_, _| {});
+        }
+        assert_work_applies(&mut c);
+    }
+}
+
+#[test]
+fn work_of_a_majority_is_not_overwritten() {
+    let mut since_switch = switched(&[]);
+    idle(&mut since_switch).make(2, [create("theirs")]);
+    let mut before_switch = switched(&[put("old", "x"), create("theirs"), put("user.cfg", "old")]);
+    idle(&mut before_switch);
+    for mut c in [since_switch, before_switch] {
+        let (shown, listed) = c.meet(["theirs"]);
+        assert!(shown[0] && listed.contains(&"new".into()), "{listed:?}");
+    }
+}
