@@ -202,6 +202,44 @@ struct Row {
     caution: Option<Caution>,
 }
 
+impl Row {
+    /// Changes without a known session are identified by the digest of the whole tree, so only an identical copy of the
+    /// tree is recognized as merged.
+    fn unnamed(own: LocalTree<'_>, merge: Option<(TreeVersion, Scope)>) -> Self {
+        let until = match merge {
+            Some((_, Scope::Repaired { until } | Scope::Unverified { until })) => until,
+            _ => TreeVersion::ZERO,
+        };
+        let version = own.tree.version();
+        let name = name_of(sum_of(own.tree), version) ^ until.0.rotate_left(32);
+        Self {
+            merge,
+            sessions: vec![Stretch::new(SessionId(name), version)],
+            caution: None,
+        }
+    }
+
+    /// For changes that the sessions `after` a version have made, if the lineage has those.
+    fn named(
+        own: LocalTree<'_>,
+        merge: Option<(TreeVersion, Scope)>,
+        after: TreeVersion,
+        caution: Option<Caution>,
+    ) -> Self {
+        let mut sessions = own.lineage.stretches(after, own.tree.version());
+        let is_intact = matches!(merge, Some((_, Scope::All)));
+        // Unproven changes are told apart by the session that follows them, if there is one.
+        if sessions.last().map_or(!is_intact, |it| it.proven < it.end) {
+            sessions.extend(Self::unnamed(own, merge).sessions);
+        }
+        Self {
+            merge,
+            sessions,
+            caution,
+        }
+    }
+}
+
 /// The table of the cases. `known`: the fork that the lineages show. `estimate`: see [`estimate_fork`].
 fn row(
     old: LocalTree<'_>,
@@ -215,34 +253,8 @@ fn row(
     // Without a common entry, these are two trees that never had a common base.
     let is_related = |fork| fork > TreeVersion::ZERO || is_recreated;
     let all_writes = Scope::Unverified { until: version };
-    // Changes without a known session are identified by the digest of the whole tree, so only an identical copy of the
-    // tree is recognized as merged.
-    let unnamed = |merge: Option<(TreeVersion, Scope)>| {
-        let until = match merge {
-            Some((_, Scope::Repaired { until } | Scope::Unverified { until })) => until,
-            _ => TreeVersion::ZERO,
-        };
-        let name = name_of(sum_of(own), version) ^ until.0.rotate_left(32);
-        let (sessions, caution) = (vec![Stretch::new(SessionId(name), version)], None);
-        Row {
-            merge,
-            sessions,
-            caution,
-        }
-    };
-    let named = |merge: Option<(TreeVersion, Scope)>, after, caution| {
-        let mut sessions = lineage.stretches(after, version);
-        let is_intact = matches!(merge, Some((_, Scope::All)));
-        // Unproven changes are told apart by the session that follows them, if there is one.
-        if sessions.last().map_or(!is_intact, |it| it.proven < it.end) {
-            sessions.extend(unnamed(merge).sessions);
-        }
-        Row {
-            merge,
-            sessions,
-            caution,
-        }
-    };
+    let unnamed = |merge| Row::unnamed(old, merge);
+    let named = |merge, after, caution| Row::named(old, merge, after, caution);
     let intact =
         |fork: Fork, caution| named(Some((fork.version, Scope::All)), fork.version, caution);
     let idle = idle_side(old, new, leader, (known, estimate));

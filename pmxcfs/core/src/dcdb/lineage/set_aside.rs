@@ -1,0 +1,225 @@
+//! The transitions in which a member gives up its tree, or the last changes of it, and what remains of them.
+
+use super::{
+    SetAside, Standing,
+    returning::{self, Leader, LocalTree, MergePlan},
+    watermarks::Watermarks,
+};
+use crate::{
+    dcdb::release::Feature,
+    memdb::Tree,
+    merge::{Divergence, MergeQueue, Returner, Rows, Scope, Uncertainty, estimate_fork},
+    numbers::{TreeVersion, non_zero},
+    wire::lineage::{Lineage, Offline, OfflineKind, Trust},
+};
+
+const WITHDRAWN: &str = "this node's tree may hold changes that the cluster does not have; it takes \
+    them back, and keeps a copy of the old database in the backup directory";
+
+/// Drops the waiting changes that the leader's tree has outdated. It has this member's up to the version `kept`.
+fn drop_outdated(queue: &mut MergeQueue, new: &Tree, leader: &Leader, kept: TreeVersion) -> Rows {
+    let verified = leader.lineage().filter(|it| it.trust == Trust::Verified);
+    let past = verified.map(|it| it.stretches(TreeVersion::ZERO, new.version()));
+    let mut rows = queue.drop_contained(&past.unwrap_or_default());
+    // The tree has no trace of a lock that was granted and released.
+    let is_quiet = |it: &Lineage| it.idle().is_some_and(|since| since <= kept) && !it.has_released;
+    if new.version() > kept && !leader.lineage().is_some_and(is_quiet) {
+        rows.extend(queue.drop_local_locks());
+    }
+    rows
+}
+
+impl Standing {
+    /// What a merge needs to know of this node, if it takes the tree of that leader.
+    fn returner(&self, leader: &Leader) -> Returner {
+        let deleted = self.departure().into_iter().flat_map(|it| &it.deleted);
+        Returner {
+            id: self.node,
+            members: leader.members.clone(),
+            has_newer_status: leader.has_older_status,
+            abandoned: self.abandoned.clone(),
+            destroyed: deleted
+                .filter_map(|(id, is_by_owner)| is_by_owner.then_some(*id))
+                .collect(),
+            replaced: self.departure().map(|it| it.replaced.clone()),
+        }
+    }
+
+    /// The tree without the last changes, if no reader has seen those. `is_sole_holder`: see
+    /// [`Election::is_sole_holder`](super::election::Election::is_sole_holder).
+    pub(in crate::dcdb) fn withdraw_unshown(
+        &mut self,
+        tree: &Tree,
+        is_sole_holder: bool,
+    ) -> Option<Tree> {
+        let version = self.watermarks.maybe_confirmed;
+        let is_last = |it: &mut Tree| it.version() == version && version < tree.version();
+        let shown = if is_sole_holder {
+            self.last_shown
+                .take_if(|it| is_last(it) && it.generation() == tree.generation())?
+        } else {
+            self.shown.take_if(is_last)?
+        };
+        Some(self.rewind(shown, tree))
+    }
+
+    /// An `earlier` state replaces `tree`.
+    fn rewind(&mut self, mut earlier: Tree, tree: &Tree) -> Tree {
+        let version = earlier.version();
+        self.lineage.spans.retain(|span| span.start <= version);
+        let marks = &mut self.watermarks;
+        marks.committed = marks.committed.min(version);
+        marks.maybe_confirmed = marks.maybe_confirmed.min(version);
+        self.shown = None;
+        earlier.continue_counters(tree);
+        earlier
+    }
+
+    /// Takes back the changes that no quorum has ordered, if there are any, and returns the tree before them. Changes
+    /// of local mode are queued for a merge, even if this node has the newest tree.
+    pub(in crate::dcdb) fn return_to_base(
+        &mut self,
+        tree: &Tree,
+        queue: &mut MergeQueue,
+        now: u32,
+    ) -> Option<(Tree, SetAside)> {
+        let has_local_changes = self.has_local_changes();
+        let returner = self.returner(&Leader::default());
+        let before_local = self.before_local.take();
+        let is_unordered = |offline: &Offline| offline.kind <= OfflineKind::Local;
+        let unordered = self.base.take_if(|_| {
+            self.lineage
+                .offline
+                .take_if(|it| is_unordered(it))
+                .is_some()
+        });
+        let base = unordered.or_else(|| before_local.clone())?;
+        let mut aside = SetAside::default();
+        if self.lineage.is_mixed {
+            // Next to legacy members, a tentative change may be one that its writer has answered.
+            aside.warning = Some(WITHDRAWN.to_owned());
+        }
+        if has_local_changes {
+            let before = before_local.as_ref().unwrap_or(&base);
+            let fork = before.version();
+            let divergence = Divergence {
+                own: tree,
+                cluster: before,
+                fork,
+                estimate: estimate_fork(tree, before),
+                doubt: Uncertainty::NONE,
+                base: Some(before),
+                scope: Scope::All,
+                sessions: &self.lineage.stretches(fork, tree.version()),
+                past: &self.past(tree),
+                lost_receipts: self.lineage.lost_receipts,
+                caution: None,
+                node: &returner,
+            };
+            aside.rows = queue.add(&divergence, now);
+            aside.warning = Some(MergePlan::merging(queue.len()));
+            // While alone, this member has claimed its whole tree as committed, but the base may end in
+            // uncommitted changes.
+            self.watermarks.leader_committed = TreeVersion::ZERO;
+        }
+        Some((self.rewind(base, tree), aside))
+    }
+
+    /// The last changes of this tree are proven to a leader that has this node's report of them.
+    fn take_proof(&mut self, leader: &Leader, version: TreeVersion) {
+        if let (Some(session), Some(claim)) = (self.unproven_session(), &leader.claim)
+            && claim.has_report(self.node, &self.lineage, version)
+        {
+            self.lineage.unproven.remove(&session);
+        }
+    }
+
+    /// The leader's tree replaces this member's. `is_doubtful`: whether the trees suggest a loss.
+    pub(in crate::dcdb) fn replace(
+        &mut self,
+        (old, new): (&Tree, &Tree),
+        leader: &Leader,
+        is_doubtful: bool,
+        queue: &mut MergeQueue,
+        now: u32,
+    ) -> SetAside {
+        self.leave_unproven(old);
+        let version = old.version();
+        self.take_proof(leader, version);
+        // Local mode has shown all of the tree, and its changes build on that.
+        let was_shown = !queue.on_top_of(version.previous()).is_empty();
+        let own = LocalTree {
+            tree: old,
+            lineage: &self.lineage,
+            committed: if was_shown {
+                version
+            } else {
+                self.watermarks.known_committed(version)
+            },
+            maybe_confirmed: self.watermarks.maybe_confirmed,
+            proven: non_zero(self.watermarks.proven),
+        };
+        let mut plan = returning::plan(own, new, leader);
+        let is_contained = std::mem::take(&mut self.is_left_behind)
+            && plan.kept == version
+            && returning::builds_on(new, old);
+        // A member that was too slow to report may have followed a degraded session, which the lineages cannot show.
+        // But any majority that has gone on since includes a node that was with this member and had its changes, so
+        // there is nothing to merge.
+        let has_later_term = leader
+            .lineage()
+            .is_some_and(|it| it.term > self.lineage.term);
+        let has_followed = is_contained && (leader.is_live || has_later_term);
+        // The leader's session must have ended with this tree. It may not have: a member that missed the change of
+        // membership applies further changes before it joins the synchronization.
+        let is_continued = is_contained && (leader.has_stayed || has_later_term) && plan.ends_alike;
+        if has_followed {
+            plan = MergePlan::nothing(version);
+        }
+        let mut rows = drop_outdated(queue, new, leader, plan.kept);
+        let waiting = queue.len();
+        // A member whose own merge is under way does not wait for earlier mergers: its queued changes may build on the
+        // old tree, or be part of it.
+        let earlier = match queue.is_empty() || queue.is_waiting() {
+            true => leader.earlier_mergers,
+            false => 0,
+        };
+        // A member that is not the first to merge needs a receipt to learn that an earlier one has merged the changes.
+        let has_receipt = leader.oldest.knows(Feature::Receipts) && !plan.sessions.is_empty();
+        let merges = earlier == 0 || has_receipt || !queue.is_empty();
+        if let Some((fork, scope)) = plan.merge.filter(|_| merges) {
+            let divergence = Divergence {
+                own: old,
+                cluster: new,
+                fork,
+                estimate: plan.estimate,
+                doubt: plan.doubt,
+                base: self.base.as_ref(),
+                scope,
+                sessions: &plan.sessions,
+                past: &self.past(old),
+                lost_receipts: self.lineage.lost_receipts,
+                caution: plan.caution,
+                node: &self.returner(leader),
+            };
+            rows.extend(queue.add(&divergence, now));
+            rows.extend(queue.wait_for(earlier, new));
+        }
+        rows.extend(queue.keep_running((old, new), (&leader.stakes, &leader.members), now));
+        (self.base, self.shown, self.last_shown) = (None, None, None);
+        self.lineage.was_writable = false;
+        self.watermarks = Watermarks {
+            committed: self.watermarks.committed.min(plan.kept),
+            leader_committed: TreeVersion::ZERO,
+            maybe_confirmed: new.version(),
+            proven: TreeVersion::ZERO,
+        };
+        self.watermarks.assert_order(new.version());
+        let warning = plan.warning(is_doubtful, queue.len().saturating_sub(waiting));
+        SetAside {
+            rows,
+            warning,
+            is_continued,
+        }
+    }
+}
