@@ -1,17 +1,65 @@
-//! Reads the sound databases of `tests/vectors/config-db`; the core itself knows no SQLite.
+//! Nodes that start with the databases of earlier releases. `tests/vectors/config-db/README.md` says what those hold.
 
-use std::{fs, path::Path, sync::Arc};
+use std::{fs, path::Path};
 
 use rusqlite::{Connection, Row};
 
-use crate::{
-    dcdb::LedgerRow,
-    memdb::{Content, Inode, Root, Tree, TreeEntry},
-};
+use super::*;
+use crate::memdb::{Content, Inode, Root, TreeEntry};
 
 const KIND_DIRECTORY: u8 = 4;
 
-pub(super) fn read(name: &str) -> (Tree, Vec<LedgerRow>) {
+#[test]
+fn released_databases_merge_whole() {
+    let mut c = Cluster::new(4);
+    for id in 1..=4 {
+        let name = if id == 4 {
+            "returning.db"
+        } else {
+            "cluster.db"
+        };
+        let (tree, rows) = read(name);
+        assert_eq!(ledger::unmerged(&rows).count() > 0, id == 4);
+        *c.node(id) = Node::new(c.now, id, 4, tree, &rows);
+    }
+    let (shown, mut listed) = c.meet(["gone"]);
+    listed.sort();
+    assert!(shown == [false] && listed == ["both", "motd"], "{listed:?}");
+    let tree = c.node(1).core.tree();
+    for (path, text) in [
+        ("motd", "cluster\n"),
+        ("both", "cluster\n"),
+        ("nodes/n4/lxc/100.conf", "waiting\n"),
+        ("imported", "imported\n"),
+    ] {
+        assert_eq!(tree.file(path.as_bytes()), Some(text.into()), "{path}");
+    }
+}
+
+#[test]
+fn released_departure_is_read_and_merged() {
+    let [stayed, departed] = ["stayed.db", "departed.db"].map(read);
+    let standing = Ledger::load(departed.0.clone(), &departed.1).1;
+    let departure = standing.departure().unwrap();
+    assert_eq!(departure.deleted, [(300, false)].into());
+    assert!(
+        departure
+            .replaced
+            .keys()
+            .eq([&crate::merge::key_of(b"notes")])
+    );
+    let mut c = Cluster::new(3);
+    for (id, (tree, rows)) in (1..).zip([stayed.clone(), stayed, departed]) {
+        *c.node(id) = Node::new(c.now, id, 3, tree, &rows);
+    }
+    assert_eq!(c.meet(["nodes/n3/qemu-server/300.conf"]), ([false], vec![]));
+    let tree = c.node(1).core.tree();
+    assert_eq!(tree.file(b"motd"), Some("later".into()));
+    assert_eq!(tree.file(b"notes"), Some("offline".into()));
+}
+
+/// Reads one of the databases. The core itself knows no SQLite.
+fn read(name: &str) -> (Tree, Vec<LedgerRow>) {
     let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/vectors/config-db");
     let dir = tempfile::tempdir().unwrap();
     let copy = dir.path().join("config.db");

@@ -293,57 +293,6 @@ fn clock_of_a_stale_node_does_not_elect_it() {
     assert!(c.node(1).shows("guest") && !c.node(1).shows("token"));
 }
 
-/// See `tests/vectors/config-db/README.md`.
-#[test]
-fn released_databases_merge_whole() {
-    let mut c = Cluster::new(4);
-    for id in 1..=4 {
-        let name = if id == 4 {
-            "returning.db"
-        } else {
-            "cluster.db"
-        };
-        let (tree, rows) = released::read(name);
-        assert_eq!(ledger::unmerged(&rows).count() > 0, id == 4);
-        *c.node(id) = Node::new(c.now, id, 4, tree, &rows);
-    }
-    let (shown, mut listed) = c.meet(["gone"]);
-    listed.sort();
-    assert!(shown == [false] && listed == ["both", "motd"], "{listed:?}");
-    let tree = c.node(1).core.tree();
-    for (path, text) in [
-        ("motd", "cluster\n"),
-        ("both", "cluster\n"),
-        ("nodes/n4/lxc/100.conf", "waiting\n"),
-        ("imported", "imported\n"),
-    ] {
-        assert_eq!(tree.file(path.as_bytes()), Some(text.into()), "{path}");
-    }
-}
-
-/// See `tests/vectors/config-db/README.md`.
-#[test]
-fn released_departure_is_read_and_merged() {
-    let [stayed, departed] = ["stayed.db", "departed.db"].map(released::read);
-    let standing = Ledger::load(departed.0.clone(), &departed.1).1;
-    let departure = standing.departure().unwrap();
-    assert_eq!(departure.deleted, [(300, false)].into());
-    assert!(
-        departure
-            .replaced
-            .keys()
-            .eq([&crate::merge::key_of(b"notes")])
-    );
-    let mut c = Cluster::new(3);
-    for (id, (tree, rows)) in (1..).zip([stayed.clone(), stayed, departed]) {
-        *c.node(id) = Node::new(c.now, id, 3, tree, &rows);
-    }
-    assert_eq!(c.meet(["nodes/n3/qemu-server/300.conf"]), ([false], vec![]));
-    let tree = c.node(1).core.tree();
-    assert_eq!(tree.file(b"motd"), Some("later".into()));
-    assert_eq!(tree.file(b"notes"), Some("offline".into()));
-}
-
 /// The cluster has never had a majority, so no tree is verified.
 #[test]
 fn forced_change_from_before_the_first_majority_does_not_come_back() {
