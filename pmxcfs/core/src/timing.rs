@@ -109,33 +109,49 @@ pub(crate) const AWAY: Duration = Duration::from_secs(20);
 /// same changes to take over.
 pub(crate) const MERGE_WAIT: Duration = Duration::from_secs(45);
 
-/// Time between two probes. All members may be probing, so it grows with their number.
-pub(crate) fn spacing(members: usize) -> Duration {
-    Duration::from_micros(12_500) * u32::try_from(members.clamp(4, 20)).unwrap_or(20)
-}
+// The size of the group
 
-// Large groups
-
-/// With more other members than this, a group is a *crowd*: what all of them send at once can slow it down.
+/// With more other members than this, a group is *large*: what all of them send at once can slow it down.
 pub(crate) const FEW: usize = 4;
 
-/// By how many members a group is a crowd; 0 if it is none.
-pub(crate) fn crowd(members: usize) -> u32 {
+/// The limits that depend on the number of members.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// See [`FEW`].
+    pub(crate) is_large: bool,
+    /// Time between two probes. All members may be probing, so it grows with their number.
+    pub(crate) spacing: Duration,
+    /// A roll call spares a member that owes nothing, and was heard within this time. So all such members of a large
+    /// group together give about one answer in 50 ms.
+    pub(crate) answer_lasts: Duration,
+    /// A change of membership that interrupts a synchronization is seldom the last. The members wait this long for more.
+    pub(crate) gather: Duration,
+    /// How long a member waits for its disk before it reports a change as merely applied.
+    pub(crate) disk_wait: Duration,
+}
+
+impl Limits {
+    pub(crate) fn new(members: usize) -> Self {
+        let size = u32::try_from(members).unwrap_or(u32::MAX);
+        Self {
+            is_large: excess(members) > 0,
+            spacing: Duration::from_micros(12_500) * size.clamp(4, 20),
+            answer_lasts: Duration::from_millis(50) * excess(members),
+            gather: Duration::from_millis(5) * excess(members),
+            disk_wait: Duration::from_micros(500) * size,
+        }
+    }
+}
+
+/// How many members a group has beyond the most that a small one can have: 0 for five members, 1 for six.
+pub(crate) fn excess(members: usize) -> u32 {
     u32::try_from(members.saturating_sub(FEW + 1)).unwrap_or(u32::MAX)
 }
 
-/// Roll calls spare a member that owes nothing, and was heard within this time multiplied by the [`crowd`]. So all such
-/// members together give about one answer in this time.
-pub(crate) const ANSWER_SPACING: Duration = Duration::from_millis(50);
+/// A large group waits this much longer for direct notes, unless its probes show that some member is late.
+pub(crate) const LARGE_GROUP_WAIT: Duration = Duration::from_secs(2);
 
-/// A change of membership that interrupts a synchronization is seldom the last. The members wait for more, for this time
-/// multiplied by the [`crowd`].
-pub(crate) const GATHER: Duration = Duration::from_millis(5);
-
-/// A crowd waits this much longer for direct notes, unless its probes show that some member is late.
-pub(crate) const CROWD_PATIENCE: Duration = Duration::from_secs(2);
-
-/// How much longer than for the others a crowd waits for the direct notes of members without a lease.
+/// A large group waits only this much longer for the direct notes of members without a lease than for the others'.
 pub(crate) const ON_PROBATION: Duration = Duration::from_millis(20);
 
 /// If most members were late, the rest get twice their time, but at most this.
@@ -224,10 +240,6 @@ pub(crate) const BATCH_HORIZON: Duration = Duration::from_millis(200);
 pub(crate) const LOST_BATCH: Duration = Duration::from_secs(20);
 
 // Direct notes
-
-/// How long a member waits for its disk before it reports a change as merely applied. It is multiplied by the
-/// number of members.
-pub(crate) const DISK_WAIT: Duration = Duration::from_micros(500);
 
 /// After a fallback the ring is used for a time within these limits. It doubles with each fallback.
 pub(crate) const FALLBACK_PAUSE: (Duration, Duration) =

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::{
     Committer, Endpoint, Now, Output, QuorumState, Request, Severity, Ticket,
     callers::{Proposal, Who},
+    liveness::checksum,
     member::Phase,
     readiness::AwaitedMerges,
 };
@@ -20,7 +21,7 @@ use crate::{
     group::NodeList,
     memdb::{Change, Op, Tree, is_lock_path},
     numbers::TreeVersion,
-    timing::{GATHER, crowd},
+    timing::Limits,
     wire::{
         MemberId,
         control::Control,
@@ -85,7 +86,7 @@ impl Committer {
 
     /// Begins a read barrier for the readers that wait; returns its number.
     pub fn barrier(&mut self) -> u64 {
-        self.liveness.barrier()
+        self.liveness.lease.begin_barrier()
     }
 
     /// All readers see the tree of this generation and version, or a later one.
@@ -128,7 +129,7 @@ impl Committer {
     /// The process or its messaging daemon has not run for a while, and the others may have stopped
     /// waiting for it.
     pub fn handle_pause(&mut self) {
-        self.liveness.handle_pause();
+        self.liveness.lease.require_barrier();
         self.pieces.handle_pause();
     }
 
@@ -214,9 +215,9 @@ impl Committer {
         }
         self.settle(now);
         let interrupts = matches!(self.mode(), Mode::StartSync | Mode::Update);
-        self.group
-            .regroup(now.at, GATHER * crowd(members.len()) * interrupts.into());
-        let is_left_alone = self.liveness.is_left_alone(facts!(self), members);
+        let gather = Limits::new(members.len()).gather * interrupts.into();
+        self.group.regroup(now.at, gather);
+        let is_left_alone = self.liveness.roster.is_left_alone(&self.member, members);
         self.liveness.handle_membership(members, joined);
         if members.len() > 1 && members.contains(&self.member.own()) {
             self.say_hello(now);
@@ -236,7 +237,7 @@ impl Committer {
         if !matches!(self.mode(), Mode::Synced | Mode::Update) || self.members().count() < 2 {
             return;
         }
-        let says_hello = |member: &MemberId| self.liveness.knows(*member, Feature::Leases);
+        let says_hello = |member: &MemberId| self.liveness.roster.knows(*member, Feature::Leases);
         if self.members().all(|member| says_hello(&member)) {
             self.settle(now);
             self.member.dfsm.app_mut().doubt_order();
@@ -247,8 +248,8 @@ impl Committer {
     }
 
     pub(super) fn say_hello(&mut self, now: Now) {
-        let is_ready = self.member.is_ready;
-        self.consult(|liveness, _| liveness.say_hello(now.at, is_ready));
+        let hello = self.liveness.lease.hello(now.at, self.member.is_ready);
+        self.group.send_control(hello);
     }
 
     /// Starts a synchronization of these members.
@@ -268,7 +269,7 @@ impl Committer {
 
     /// A message of the group.
     pub fn handle_message(&mut self, now: Now, from: MemberId, message: &Bytes) {
-        if !self.group.is_joined() || self.liveness.is_excluded(from) {
+        if !self.group.is_joined() || self.liveness.roster.is_excluded(from) {
             return;
         }
         self.liveness.heard(now.at, from, message.len());
@@ -306,7 +307,7 @@ impl Committer {
         self.member
             .dfsm
             .app_mut()
-            .describe(self.liveness.is_on_probation(), activity);
+            .describe(self.liveness.lease.is_on_probation(), activity);
     }
 
     /// The message to deliver: `message` itself if it is no piece, or the whole message if it is a head. `None` for a
@@ -341,28 +342,28 @@ impl Committer {
         let own = self.member.own();
         match control {
             Control::Hello { lease, is_current } => {
-                self.liveness.greet(from, Release::from_hello(is_current));
+                let release = Release::from_hello(is_current);
+                self.liveness.roster.greet(from, release);
                 // A hello precedes its sender's claim, so Corosync has left out a change of membership.
                 let is_unexpected = from != own && self.mode() == Mode::Synced;
                 if is_unexpected || self.member.dfsm.app().doubts_order() {
-                    let listed = self.liveness.forget_leases();
+                    let listed = self.liveness.roster.forget_leases();
                     self.handle_membership(now, &listed, &[]);
                 }
                 if from != own {
-                    self.liveness.set_lease(from, lease);
+                    self.liveness.roster.set_lease(from, lease);
                 }
             }
             Control::Merged { version } => self.awaited_merges.finished(from, version),
-            Control::Exclude { among, .. } if self.liveness.is_outdated(from, among) => {}
+            Control::Exclude { among, .. } if self.liveness.roster.is_outdated(from, among) => {}
             // This member leaves even if it lists other members than the sender, which may have stopped waiting.
             Control::Exclude { member, .. } if member == own => self.leave_excluded(now, from),
             Control::Exclude { member, among } => {
-                if facts!(self).is_among(member, among) {
+                if among == checksum(self.members()) && self.members().any(|it| it == member) {
                     self.exclude(now, member, from == own);
                 }
             }
-            _ => self
-                .consult(|liveness, facts| liveness.handle_control(now.at, facts, from, control)),
+            _ => self.handle_liveness_note(now.at, from, control),
         }
     }
 
@@ -373,9 +374,9 @@ impl Committer {
         );
         self.out.log_once(Severity::Warning, is_own, text);
         self.settle(now);
-        self.liveness.exclude(member);
+        self.liveness.roster.exclude(member);
         let members: Vec<MemberId> = self.members().filter(|other| *other != member).collect();
-        let is_left_alone = self.liveness.is_left_alone(facts!(self), &members);
+        let is_left_alone = self.liveness.roster.is_left_alone(&self.member, &members);
         self.regroup(now, &members, &[], is_left_alone);
     }
 
@@ -395,7 +396,7 @@ impl Committer {
         let text = "too few nodes keep up: changes are accepted with fewer copies until the others have \
                     caught up";
         self.out.log_once(Severity::Warning, is_own, text);
-        self.liveness.handle_degraded(now.at, self.member.version());
+        self.liveness.degraded.begin(now.at, self.member.version());
         // Activate at once: changes that were under way are delivered right after the switch.
         self.activate(now);
     }
@@ -477,7 +478,7 @@ impl Committer {
             } => {
                 self.awaited_merges = AwaitedMerges::new(mergers, self.member.own());
                 if has_serving_majority {
-                    self.liveness.forget_absent();
+                    self.liveness.absent.clear();
                 }
             }
             Event::Began(version) => {
@@ -535,7 +536,7 @@ impl Committer {
     fn end_session(&mut self) {
         self.group.end_session();
         self.callers.end_session();
-        self.liveness.end_session();
+        self.liveness.lease.end_session();
         self.reports.end_session();
     }
 
@@ -555,10 +556,12 @@ impl Committer {
         }
     }
 
-    /// Keeps the other members from waiting for this one's readers while it merges.
+    /// Keeps the other members from waiting for this one's readers while it merges. It comes from another partition, so
+    /// what its kernel has cached is no older than what it has shown until now.
     fn announce_merge(&mut self) {
-        if self.merging.is_unfinished() && (self.member.is_ready || self.liveness.holds_lease()) {
-            self.consult(|liveness, _| liveness.handle_merging());
+        if self.merging.is_unfinished() && (self.member.is_ready || self.liveness.lease.is_held()) {
+            self.liveness.lease.give_up();
+            self.group.send_control(Control::Merging);
         }
     }
 

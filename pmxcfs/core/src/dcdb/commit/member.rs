@@ -15,7 +15,7 @@ use crate::{
     memdb::Tree,
     merge::MergeQueue,
     numbers::TreeVersion,
-    timing::GRACE,
+    timing::{GRACE, Limits},
     wire::MemberId,
 };
 
@@ -106,6 +106,10 @@ impl Member {
 
     pub(super) fn members(&self) -> impl Iterator<Item = MemberId> + '_ {
         self.dfsm.members()
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        Limits::new(self.members().count())
     }
 
     /// The working tree.

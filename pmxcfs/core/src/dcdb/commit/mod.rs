@@ -5,7 +5,8 @@
 //! that is possible, and [`Committer::poll`] returns what the shell must do, in order.
 //!
 //! The [`Committer`] only connects the parts below: `inputs` passes the input on, and `steps` gives each part its facts
-//! and carries out what it decides. All of them read `member`, which has the replica and the session.
+//! and carries out what it decides. `probes` does both for the notes about leases. All parts read `member`, which has the
+//! replica and the session.
 //!
 //! | module | decides |
 //! |---|---|
@@ -22,13 +23,15 @@
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
 
-/// The facts for [`Liveness`]. Unlike a method, a macro borrows only these fields of the committer.
+/// The facts for [`liveness::Watch`]. Unlike a method, a macro borrows only these fields of the committer.
 macro_rules! facts {
     ($committer:ident) => {
         $crate::dcdb::commit::liveness::Facts {
             member: &$committer.member,
             callers: &$committer.callers,
-            is_merging: $committer.merging.is_unfinished(),
+            roster: &$committer.liveness.roster,
+            lease: &$committer.liveness.lease,
+            degraded: &$committer.liveness.degraded,
         }
     };
 }
@@ -39,7 +42,8 @@ macro_rules! report_facts {
         $crate::dcdb::commit::reports::Facts {
             member: &$committer.member,
             callers: &$committer.callers,
-            liveness: &$committer.liveness,
+            roster: &$committer.liveness.roster,
+            watch: &$committer.liveness.watch,
             disk: &$committer.disk,
             view: &$committer.view,
         }
@@ -60,6 +64,7 @@ mod member;
 mod merging;
 mod pace;
 mod pieces;
+mod probes;
 mod pulse;
 mod readiness;
 mod reports;
@@ -231,12 +236,11 @@ impl Committer {
         } else {
             self.pulse.tick_at()
         };
-        let [probe, pulse] = self.liveness.timers(now.at);
         let timers = [
             self.group.join_at(),
             self.member.phase.grace_ends(),
-            probe,
-            pulse,
+            self.liveness.watch.next_probe(),
+            self.liveness.lease.deadline(now.at),
             self.reports.direct_deadline(now.at, report_facts!(self)),
         ];
         let timers = timers.into_iter().flatten().filter(|at| *at > now.at);
@@ -324,13 +328,13 @@ impl Committer {
             .member
             .session()
             .is_some_and(|session| session.skipped().is_some());
-        is_member && (self.liveness.owes_barrier() || is_skipped)
+        is_member && (self.liveness.lease.owes_barrier() || is_skipped)
     }
 
     /// What readers must do at present.
     #[must_use]
     pub fn reads(&self) -> Reads {
-        if self.member.is_ready && (!self.liveness.holds_lease() || self.is_catching_up()) {
+        if self.member.is_ready && (!self.liveness.lease.is_held() || self.is_catching_up()) {
             Reads::AfterBarrier
         } else {
             Reads::Direct
@@ -340,13 +344,13 @@ impl Committer {
     /// Whether the kernel may answer readers from its cache.
     #[must_use]
     pub fn may_cache(&self) -> bool {
-        !self.liveness.is_on_probation() && self.reads() == Reads::Direct
+        !self.liveness.lease.is_on_probation() && self.reads() == Reads::Direct
     }
 
     /// Whether readers see every change that was answered anywhere before that barrier began.
     #[must_use]
     pub fn has_passed(&self, barrier: u64) -> bool {
-        self.liveness.has_passed(barrier)
+        self.liveness.lease.has_passed(barrier)
     }
 
     /// What limits the guarantees on this node.
@@ -410,6 +414,6 @@ impl Committer {
         );
         self.callers.validate(version)?;
         self.disk.validate()?;
-        self.liveness.validate(facts!(self))
+        self.liveness.validate(&self.member)
     }
 }

@@ -8,8 +8,8 @@ use super::{
     Committer, Mcast, Now, Severity,
     callers::{ChangeFacts, Sending, SyncFacts},
     group::Failure,
-    liveness::{Decision, Facts, Liveness},
-    member::{Entry, Phase},
+    liveness::Roster,
+    member::{Entry, Member, Phase},
     merging::Parts,
     pulse::Beat,
 };
@@ -23,18 +23,13 @@ use crate::{
     memdb::Digest,
     numbers::TreeVersion,
     timing::{GRACE, LAPSE, LONG_PAUSE, TICK},
-    wire::{
-        control::Control,
-        fuse_msg::FuseMessage,
-        lineage::OfflineKind,
-        note::{Note, Progress},
-    },
+    wire::{control::Control, fuse_msg::FuseMessage, lineage::OfflineKind, note::Progress},
 };
 
 /// Whether a long message is sent in pieces.
-fn may_split(liveness: &Liveness, facts: Facts<'_>) -> bool {
+fn may_split(own: &Member, roster: &Roster) -> bool {
     let has_peers = |session: &Session| !session.is_alone() && session.legacy().is_empty();
-    facts.session().is_some_and(has_peers) && liveness.all_know(facts, Feature::Pieces)
+    own.session().is_some_and(has_peers) && roster.all_know(own, Feature::Pieces)
 }
 
 impl Committer {
@@ -50,7 +45,7 @@ impl Committer {
         self.activate(now);
         self.settle(now);
         self.merge(now);
-        self.liveness.note_answers(now.at, facts!(self));
+        self.liveness.watch.note_answers(now.at, facts!(self));
         // Then the notes about the result. A probe is queued only if no other note is.
         self.report(now);
         self.watch_members(now, beat);
@@ -76,11 +71,11 @@ impl Committer {
             // The callers' changes may be in that backlog too, so restart their timeout.
             self.callers.moved(now.at);
         }
-        if was_paused || self.liveness.is_merely_slow(facts!(self)) {
+        if was_paused || self.liveness.watch.is_merely_slow(facts!(self)) {
             self.member.dfsm.wait_longer(now.steady);
         }
         self.drive(now, |dfsm| dfsm.handle_tick(now.steady));
-        self.consult(|liveness, facts| liveness.restore_if_due(now.at, facts));
+        self.liveness.tick(now.at, &self.member, &mut self.group);
         self.resync_if_votes_changed(now);
         self.look_for_lost(now);
         if self.member.dfsm.app().doubts_order() && !self.group.has_unsent() {
@@ -127,17 +122,14 @@ impl Committer {
     /// daemon hangs, leaving would only make the others wait longer.
     fn watch_disk(&mut self, now: Now) {
         self.disk.watch(now.at, &mut self.out);
-        self.liveness
-            .weigh_staying(now.at, facts!(self), self.disk.has_failed());
-        let can_degrade = || {
-            self.liveness
-                .all_know(facts!(self), Feature::DegradedSessions)
-        };
+        let (roster, failed_disk) = (&self.liveness.roster, &mut self.liveness.failed_disk);
+        failed_disk.update(now.at, &self.member, roster, self.disk.has_failed());
+        let can_degrade = || roster.all_know(&self.member, Feature::DegradedSessions);
         let is_blocked = |it: &Session| !it.is_alone() && it.committed() < self.member.version();
         if let Some(patience) = self.disk.patience(can_degrade)
             && self.member.session().is_some_and(is_blocked)
-            && let Some(since) = self.liveness.blocking_since()
-            && now.at >= since + patience
+            && let Some(since) = self.liveness.stall.since()
+            && now.at >= failed_disk.free_since(since) + patience
         {
             self.leave(now, "the other nodes wait for the disk of this node");
         }
@@ -161,7 +153,7 @@ impl Committer {
         let grace_ends = if self.member.is_degraded() {
             now.at
         } else {
-            now.at + GRACE.saturating_sub(self.liveness.waited(now.at))
+            now.at + GRACE.saturating_sub(self.liveness.stall.waited(now.at))
         };
         let entry = Entry {
             promise: state,
@@ -204,7 +196,7 @@ impl Committer {
             self.open_offline(now, is_whole);
         } else if session.is_promised() && self.disk.synced().sequence >= entry.promise {
             self.member.dfsm.app_mut().establish(kind);
-            self.liveness.handle_established();
+            self.liveness.degraded.handle_established();
             // A returning legacy daemon ignores terms. If its tree wins by version, an earlier attempt can
             // still take effect.
             if !self.member.dfsm.app().is_upgrading() {
@@ -309,24 +301,24 @@ impl Committer {
         Some(ChangeFacts {
             committed: session.committed(),
             received: session.received(),
-            confirmed: session.confirmed(|member| self.liveness.is_awaited(member)),
+            confirmed: session.confirmed(|member| self.liveness.roster.is_awaited(member)),
             stored: has_disk.then(|| self.progress().stored),
             is_merging: self.merging.is_unfinished(),
         })
     }
 
     fn sync_facts(&self) -> SyncFacts {
-        let (member, liveness) = (&self.member, &self.liveness);
+        let (member, roster) = (&self.member, &self.liveness.roster);
         let (synced, session) = (self.disk.synced(), member.entered());
         let is_current =
             synced.generation == self.tree().generation() && !self.disk.may_drop_record(member);
         SyncFacts {
             synced: is_current.then_some(synced.version),
             durable: session.map_or(TreeVersion::ZERO, |it| {
-                it.durable(|peer| liveness.must_sync(it, peer))
+                it.durable(|peer| roster.must_sync(it, peer))
             }),
             durable_on_prompt: session.map_or(TreeVersion::ZERO, |it| {
-                it.durable(|peer| liveness.is_awaited(peer))
+                it.durable(|peer| roster.is_awaited(peer))
             }),
             has_majority: session.is_some() && !member.is_offline(),
             is_cut_off: !member.quorum.is_quorate || member.refused.is_some(),
@@ -360,26 +352,8 @@ impl Committer {
             .send_progress(now.at, report_facts!(self), &mut self.group, &mut self.out);
     }
 
-    /// Gives [`Liveness`] an input, and does what it decides.
-    pub(super) fn consult(&mut self, input: impl FnOnce(&mut Liveness, Facts<'_>)) {
-        input(&mut self.liveness, facts!(self));
-        while let Some(decision) = self.liveness.poll() {
-            match decision {
-                Decision::Send(control) => self.group.send_control(control),
-                Decision::Degrade | Decision::Restore => {
-                    if let Some(session) = self.member.session().map(|session| session.id) {
-                        let degrades = decision == Decision::Degrade;
-                        self.group.send_note(&Note::Switch { session, degrades });
-                    }
-                }
-                Decision::Report(finding) => finding.report(&self.member, &mut self.out),
-            }
-        }
-    }
-
     /// Notes what this member waits for, and sends the probe that is due.
     fn watch_members(&mut self, now: Now, beat: Beat) {
-        let (visible, has_unshown) = (self.view.version(), !self.view.is_empty());
         // While a minority waits for the other daemons, its tree may lack their changes, and passes no barrier.
         let shown = match self.member.is_ready {
             true => self.progress().shown,
@@ -388,23 +362,26 @@ impl Committer {
         let has_failed = self.disk.has_failed();
         // Without a majority, a member shows only what it has stored itself.
         let cannot_show = has_failed && self.member.is_offline();
-        let has_lapsed = beat.gap > LAPSE || self.disk.is_overdue(now.at) || cannot_show;
-        let may_send = self.group.is_joined() && !self.group.has_unsent();
+        if beat.gap > LAPSE || self.disk.is_overdue(now.at) || cannot_show {
+            self.liveness.lease.restart_probation(now.at);
+        }
+        let stall = &mut self.liveness.stall;
+        stall.update(now.at, &self.member, &self.callers, &self.view);
         let usual_wait = self.reports.usual_wait(report_facts!(self));
-        self.consult(|liveness, facts| {
-            liveness.note_stall(now.at, facts, visible, has_unshown);
-            liveness.plan_watch(now.at, facts, usual_wait);
-            liveness.keep_lease(now.at, shown, has_lapsed);
-            if may_send {
-                liveness.report_disk(now.at, facts, has_failed);
-                liveness.probe_if_due(now.at, facts);
+        self.liveness.watch.plan(now.at, facts!(self), usual_wait);
+        self.liveness.lease.pass_barriers(shown);
+        if self.group.is_joined() && !self.group.has_unsent() {
+            let (roster, failed_disk) = (&self.liveness.roster, &mut self.liveness.failed_disk);
+            if failed_disk.take_report(now.at, &self.member, roster, has_failed) {
+                self.group.send_control(Control::Disk { has_failed });
             }
-        });
+            self.probe_if_due(now.at);
+        }
     }
 
     /// Whether a member that has left will come back with changes that the members lack.
     pub(super) fn expects_changes(&self, now: Now) -> bool {
-        self.liveness.expects_back(now.at, facts!(self))
+        self.liveness.absent.expects_any(now.at, &self.member)
     }
 
     /// Whether the working tree may still lack offline changes that callers on this node have to build on.
@@ -429,7 +406,8 @@ impl Committer {
 
     /// Whether this node may report quorum, as far as its readers are concerned.
     fn has_current_reads(&self) -> bool {
-        (self.liveness.holds_lease() || self.liveness.is_on_probation()) && !self.is_catching_up()
+        let lease = &self.liveness.lease;
+        (lease.is_held() || lease.is_on_probation()) && !self.is_catching_up()
     }
 
     /// Gives this node its write bits. See [`super::readiness`].
@@ -455,7 +433,7 @@ impl Committer {
             self.show();
         }
         if self.member.is_ready && self.member.has_entered() {
-            self.consult(|liveness, facts| liveness.handle_serving(facts));
+            self.liveness.absent.forget_returned(&self.member);
         }
     }
 
@@ -471,7 +449,7 @@ impl Committer {
             merge_step: self.merging.step(),
             holds_callers: self.lacks_merges(now)
                 || self.reports.awaits_paths(now.at, report_facts!(self)),
-            may_split: may_split(&self.liveness, facts!(self)),
+            may_split: may_split(&self.member, &self.liveness.roster),
             route: self.reports.route(now.at, report_facts!(self)),
             shown: self.view.tree(),
             callers: &mut self.callers,
@@ -486,7 +464,7 @@ impl Committer {
     }
 
     fn send_updates(&mut self, now: Now, send: Mcast<'_>) -> Result<(), Failure> {
-        let may_split = || may_split(&self.liveness, facts!(self));
+        let may_split = || may_split(&self.member, &self.liveness.roster);
         self.group
             .flush_updates(now.at, &mut self.pieces, may_split, send)
     }

@@ -6,10 +6,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Facts, Liveness};
+use super::Facts;
 use crate::{
     dcdb::session::Stage,
-    timing::{CONGESTION_MAX, FEW, crowd, spacing},
+    timing::{CONGESTION_MAX, FEW, Limits},
 };
 
 /// What this member has been waiting for the longest.
@@ -32,16 +32,24 @@ pub(super) struct Congestion {
 }
 
 impl Congestion {
-    /// Returns whether one of many outstanding answers has arrived.
+    /// Until when no time counts against any member.
+    pub(super) fn until(&self) -> Option<Instant> {
+        self.until
+    }
+
+    /// Notes how the answers arrive for which this member waits. Returns whether one of many has just arrived.
+    pub(super) fn update(&mut self, now: Instant, facts: Facts<'_>) -> bool {
+        let wait = facts.limits().is_large.then(|| longest_wait(facts));
+        self.observe(now, wait.flatten(), facts.members().count())
+    }
+
     fn observe(&mut self, now: Instant, wait: Option<(Wait, usize)>, members: usize) -> bool {
         if self.wait == wait {
             return false;
         }
         // One long gap is a failover or a pause of this process, and says nothing about the others.
-        let gap = self
-            .moved_at
-            .replace(now)
-            .map_or(Duration::ZERO, |at| spacing(members).min(now - at));
+        let last = self.moved_at.replace(now).unwrap_or(now);
+        let gap = Limits::new(members).spacing.min(now - last);
         let before = std::mem::replace(&mut self.wait, wait);
         let many = before.filter(|(_, count)| *count > FEW);
         if let Some((what, count)) = many {
@@ -49,9 +57,8 @@ impl Congestion {
             if 2 * count > members && !is_for_disks {
                 self.took += gap;
             }
-            self.until = self
-                .until
-                .max(Some(now + CONGESTION_MAX.min(2 * self.took)));
+            let until = now + CONGESTION_MAX.min(2 * self.took);
+            self.until = self.until.max(Some(until));
         }
         if before.map(|it| it.0) != wait.map(|it| it.0) {
             self.took = Duration::ZERO;
@@ -60,36 +67,19 @@ impl Congestion {
     }
 }
 
-impl Liveness {
-    /// Until when no time counts against any member.
-    pub(crate) fn congested_until(&self) -> Option<Instant> {
-        self.congestion.until
-    }
-
-    /// Notes how the answers arrive for which this member waits.
-    pub(crate) fn note_answers(&mut self, now: Instant, facts: Facts<'_>) {
-        let members = facts.members().count();
-        let wait = (crowd(members) > 0)
-            .then(|| self.longest_wait(facts))
-            .flatten();
-        if self.congestion.observe(now, wait, members) {
-            self.watch.interrupt();
-        }
-    }
-
-    fn longest_wait(&self, facts: Facts<'_>) -> Option<(Wait, usize)> {
-        let Some(session) = facts.entered() else {
-            let (step, members) = facts.dfsm.awaited();
-            return Some((Wait::Step(step), members.len()));
-        };
-        let barrier = self.lease.barrier_waits().map(|(_, version)| version);
-        let stage = match facts.callers.first_sync() {
-            _ if !facts.is_active() => Stage::Promise,
-            Some(version) => Stage::Sync(version),
-            None => session.stage(facts.callers.first_version().or(barrier)?),
-        };
-        Some((Wait::Session(stage), session.lacking(stage).count()))
-    }
+/// What this member has been waiting for the longest, and from how many members.
+fn longest_wait(facts: Facts<'_>) -> Option<(Wait, usize)> {
+    let Some(session) = facts.entered() else {
+        let (step, members) = facts.dfsm.awaited();
+        return Some((Wait::Step(step), members.len()));
+    };
+    let barrier = facts.lease.barrier_waits().map(|(_, version)| version);
+    let stage = match facts.callers.first_sync() {
+        _ if !facts.is_active() => Stage::Promise,
+        Some(version) => Stage::Sync(version),
+        None => session.stage(facts.callers.first_version().or(barrier)?),
+    };
+    Some((Wait::Session(stage), session.lacking(stage).count()))
 }
 
 #[cfg(test)]

@@ -10,16 +10,19 @@
 
 use std::time::Instant;
 
-use super::{Decision, Facts, Liveness};
+use super::Roster;
 use crate::{
-    dcdb::{commit::backoff::Backoff, release::Feature, session::Session},
+    dcdb::{
+        commit::{backoff::Backoff, group::GroupMembership, member::Member},
+        release::Feature,
+    },
     numbers::TreeVersion,
     timing::DEGRADED_FOR,
-    wire::MemberId,
+    wire::note::Note,
 };
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Degraded {
+pub(in crate::dcdb::commit) struct Degraded {
     pauses: Backoff,
     restore_at: Option<Instant>,
     /// The version that a majority must have stored to count as having caught up; `None` while this member's
@@ -35,56 +38,52 @@ impl Degraded {
     pub(super) fn factor(&self) -> u32 {
         1 << self.count.min(4)
     }
-}
-
-impl Liveness {
-    /// Whether the session may be degraded. Not before the leader's last update is delivered: a silent member would
-    /// find changes in its queue without the tree on which they build.
-    pub(super) fn may_degrade(&self, facts: Facts<'_>) -> bool {
-        !facts.is_offline()
-            && facts.dfsm.are_all_synced()
-            && self.all_know(facts, Feature::DegradedSessions)
-    }
 
     /// The session was degraded, at this version.
-    pub(crate) fn handle_degraded(&mut self, now: Instant, version: TreeVersion) {
-        let degraded = &mut self.degraded;
-        degraded.restore_at = Some(now + degraded.pauses.next(now, DEGRADED_FOR));
-        (degraded.mark, degraded.count) = (Some(version), degraded.count.saturating_add(1));
+    pub(crate) fn begin(&mut self, now: Instant, version: TreeVersion) {
+        self.restore_at = Some(now + self.pauses.next(now, DEGRADED_FOR));
+        (self.mark, self.count) = (Some(version), self.count.saturating_add(1));
     }
 
     /// A majority has stored the term of the session.
     pub(crate) fn handle_established(&mut self) {
-        self.degraded.count = 0;
+        self.count = 0;
     }
 
-    /// Restores a degraded session if a majority has stored what this member had at the last call. To be called
-    /// once a second.
-    pub(crate) fn restore_if_due(&mut self, now: Instant, facts: Facts<'_>) {
-        let Some(session) = facts.session().filter(|session| session.is_degraded()) else {
+    /// Asks to restore the degraded session if a majority has stored what this member had a second ago, at the last
+    /// call.
+    pub(super) fn restore_if_due(
+        &mut self,
+        now: Instant,
+        own: &Member,
+        roster: &Roster,
+        group: &mut GroupMembership,
+    ) {
+        let Some(session) = own.session() else {
             return;
         };
-        // Callers have waited for the silent daemon already. If it dies now, they must not wait again.
-        self.stall.exhaust(now);
         // Set no mark until this member's disk counts. Its callers make no changes before then, so a member that has
         // fallen silent since would lack nothing, and its old notes would make it seem to keep up.
-        let next = session.is_counted(facts.own()).then(|| facts.version());
-        let Some(mark) = std::mem::replace(&mut self.degraded.mark, next) else {
-            return;
-        };
-        let caught_up = session.holders(mark);
-        if facts.is_majority(caught_up.filter(|member| !self.roster.is_silent(*member)))
-            && facts.is_active()
-            && self.degraded.restore_at <= Some(now)
+        let next = session.is_counted(own.own()).then(|| own.version());
+        if let Some(mark) = std::mem::replace(&mut self.mark, next)
+            && own.is_majority(session.holders(mark).filter(|it| !roster.is_silent(*it)))
+            && own.is_active()
+            && self.restore_at <= Some(now)
         {
-            self.decisions.push_back(Decision::Restore);
+            let (session, degrades) = (session.id, false);
+            group.send_note(&Note::Switch { session, degrades });
         }
     }
+}
 
-    /// Whether `fsync` waits for a member in a session without a majority. It does if the member answers, however
-    /// slow its disk is: the caller has asked for that wait. A disk that has failed is not waited for.
-    pub(crate) fn must_sync(&self, session: &Session, member: MemberId) -> bool {
-        let can_sync = !self.roster.is_silent(member) && !self.failed_disks.contains(member);
-        self.is_awaited(member) || session.is_degraded() && can_sync
+/// Asks to degrade the session, if that is allowed. It is not before the leader's last update is delivered: a silent
+/// member would find changes in its queue without the tree on which they build.
+pub(super) fn degrade(own: &Member, roster: &Roster, group: &mut GroupMembership) {
+    if let Some(session) = own.session().filter(|it| !it.kind.is_offline())
+        && own.dfsm.are_all_synced()
+        && roster.all_know(own, Feature::DegradedSessions)
+    {
+        let (session, degrades) = (session.id, true);
+        group.send_note(&Note::Switch { session, degrades });
     }
 }

@@ -12,11 +12,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Decision, Facts, Finding, Liveness};
 use crate::{
-    dcdb::commit::backoff::Backoff,
+    dcdb::commit::{Outputs, Severity, backoff::Backoff, member::Member},
     numbers::TreeVersion,
-    timing::{CACHES_EMPTY, PROBATION, PULSE, REPEAT, spacing},
+    timing::{CACHES_EMPTY, PROBATION, PULSE, REPEAT},
     wire::control::{Control, LeaseState},
 };
 
@@ -30,6 +29,8 @@ pub enum Reads {
     AfterBarrier,
 }
 
+/// The time without a lease, after this member has lost it for being slow. It lasts until the member has kept up for
+/// `length` in a row.
 #[derive(Clone, Copy, Debug)]
 struct Probation {
     since: Instant,
@@ -37,6 +38,7 @@ struct Probation {
     until: Instant,
 }
 
+/// A probe that has come back.
 #[derive(Clone, Copy, Debug)]
 struct Return {
     count: u64,
@@ -46,7 +48,7 @@ struct Return {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct OwnLease {
+pub(in crate::dcdb::commit) struct OwnLease {
     is_held: bool,
     /// Set while this member has lost its lease for being slow.
     probation: Option<Probation>,
@@ -67,32 +69,76 @@ pub(super) struct OwnLease {
     returns: VecDeque<Return>,
 }
 
+/// The lease.
 impl OwnLease {
-    /// What the other members are told.
-    fn state(&self, now: Instant, is_ready: bool) -> LeaseState {
-        match self.probation {
+    pub(crate) fn is_held(&self) -> bool {
+        self.is_held
+    }
+
+    /// Whether this member has lost its lease for being slow.
+    pub(crate) fn is_on_probation(&self) -> bool {
+        self.probation.is_some()
+    }
+
+    /// The note that tells the others whether this member holds a lease. `is_ready`: whether this node reports quorum.
+    pub(crate) fn hello(&mut self, now: Instant, is_ready: bool) -> Control {
+        // Suppose that a probe which asks for the lease is under way. The others read it, then read in the hello that
+        // this member has no lease, and stop waiting for it. So that probe must not give it one.
+        self.resuming = None;
+        let lease = match self.probation {
             Some(probation) if now >= probation.until && !is_ready => LeaseState::Arriving,
             Some(probation) if now >= probation.since + CACHES_EMPTY => LeaseState::Lost,
             None if !self.is_held && !is_ready => LeaseState::Arriving,
             _ => LeaseState::Held,
-        }
+        };
+        let is_current = true;
+        Control::Hello { lease, is_current }
     }
 
-    pub(super) fn is_on_probation(&self) -> bool {
-        self.probation.is_some()
-    }
-
-    /// Gives up the lease. The node is read-only until it has the cluster's tree again, so no caller needs to wait
-    /// for it.
-    pub(super) fn give_up(&mut self) {
+    /// Gives up the lease without a probation, because this node has lost quorum, has left the group, or is merging.
+    pub(crate) fn give_up(&mut self) {
         (self.is_held, self.resuming) = (false, None);
         self.require_barrier();
     }
 
-    /// Forgets the probes that have returned. Their versions mean nothing in the next session.
-    pub(super) fn end_session(&mut self) {
+    /// Another member has revoked the lease.
+    pub(crate) fn lose(&mut self, now: Instant, out: &mut Outputs) {
+        (self.is_held, self.resuming) = (false, None);
+        // The barrier's probe also shows the others that this member is alive.
+        self.begin_barrier();
+        if self.probation.is_some() {
+            return;
+        }
+        let length = self.relapses.next(now, PROBATION);
+        self.probation = Some(Probation {
+            since: now,
+            length,
+            until: now + length,
+        });
+        let text = format!(
+            "this node is too slow for the others; it checks with them before each read until it has \
+             kept up for {} s",
+            length.as_secs()
+        );
+        out.log(Severity::Warning, text);
+    }
+
+    /// This member was paused, or its disk hangs, so its probation starts over.
+    pub(crate) fn restart_probation(&mut self, now: Instant) {
+        if let Some(probation) = &mut self.probation {
+            probation.until = now + probation.length;
+        }
+    }
+
+    /// A member on probation wakes up often, so that it notices short pauses too.
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
+        self.probation.map(|_| now + PULSE)
+    }
+
+    /// Forgets the probes of the session that ends: their versions mean nothing in the next one. If one was asking for
+    /// the lease, this member asks again.
+    pub(crate) fn end_session(&mut self) {
         self.returns.clear();
-        // A hello sent after the probe may have told the others that this member has no lease, so it must ask again.
         self.resuming = None;
     }
 
@@ -101,30 +147,6 @@ impl OwnLease {
         self.give_up();
         self.end_session();
         self.returned = self.sent;
-    }
-
-    fn require_barrier(&mut self) {
-        self.required = self.sent + 1;
-        self.wanted = self.required;
-    }
-
-    /// Whether a probe is under way that can be expected back.
-    fn is_probing(&self, now: Instant) -> bool {
-        self.returned < self.sent && self.sent_at.is_some_and(|at| now < at + REPEAT)
-    }
-
-    /// Since when readers wait for a version to be shown, and that version.
-    pub(super) fn barrier_waits(&self) -> Option<(Instant, TreeVersion)> {
-        let first = self.returns.front().filter(|_| self.passed < self.wanted)?;
-        Some((first.at, first.version))
-    }
-
-    pub(super) fn probes_sent(&self) -> u64 {
-        self.sent
-    }
-
-    pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
-        self.probation.map(|_| now + PULSE)
     }
 
     pub(super) fn validate(&self) -> Result<(), &'static str> {
@@ -140,147 +162,104 @@ impl OwnLease {
     }
 }
 
-impl Liveness {
-    /// The others may have stopped waiting for this member.
-    pub(crate) fn handle_pause(&mut self) {
-        self.lease.require_barrier();
-    }
-
-    pub(crate) fn holds_lease(&self) -> bool {
-        self.lease.is_held
-    }
-
-    /// Whether this member has lost its lease for being slow.
-    pub(crate) fn is_on_probation(&self) -> bool {
-        self.lease.is_on_probation()
-    }
-
-    /// Whether the lease does not count until a barrier is passed.
-    pub(crate) fn owes_barrier(&self) -> bool {
-        self.lease.passed < self.lease.required
-    }
-
+/// Probes and barriers.
+impl OwnLease {
     /// Begins a barrier; returns its number.
-    pub(crate) fn barrier(&mut self) -> u64 {
-        self.lease.wanted = self.lease.sent + 1;
-        self.lease.wanted
+    pub(crate) fn begin_barrier(&mut self) -> u64 {
+        self.wanted = self.sent + 1;
+        self.wanted
+    }
+
+    /// The others may have stopped waiting for this member, so the lease does not count until a new barrier is passed.
+    pub(crate) fn require_barrier(&mut self) {
+        self.required = self.begin_barrier();
+    }
+
+    /// Whether the barrier from [`Self::require_barrier`] has yet to be passed.
+    pub(crate) fn owes_barrier(&self) -> bool {
+        !self.has_passed(self.required)
     }
 
     pub(crate) fn has_passed(&self, barrier: u64) -> bool {
-        self.lease.passed >= barrier
+        self.passed >= barrier
     }
 
-    /// Tells the other members whether this one holds a lease. `is_ready`: whether this node reports quorum.
-    pub(crate) fn say_hello(&mut self, now: Instant, is_ready: bool) {
-        // The hello overrules a probe that is under way, so this member must ask for its lease again.
-        self.lease.resuming = None;
-        self.send(Control::Hello {
-            lease: self.lease.state(now, is_ready),
-            is_current: true,
-        });
+    /// Since when readers wait for a version to be shown, and that version.
+    pub(super) fn barrier_waits(&self) -> Option<(Instant, TreeVersion)> {
+        let first = self.returns.front().filter(|_| self.passed < self.wanted)?;
+        Some((first.at, first.version))
     }
 
-    /// This member withholds the tree while it merges, and the others must not wait for that. It comes from another
-    /// partition, so what its kernel has cached is no older than what it has shown until now.
-    pub(crate) fn handle_merging(&mut self) {
-        self.lease.give_up();
-        self.send(Control::Merging);
-    }
-
-    pub(super) fn lose_lease(&mut self, now: Instant) {
-        let lease = &mut self.lease;
-        (lease.is_held, lease.resuming) = (false, None);
-        // The probe also shows the others that this member is alive.
-        lease.wanted = lease.sent + 1;
-        if lease.probation.is_some() {
-            return;
+    /// Passes the barriers that need no later version than the one that readers see.
+    pub(crate) fn pass_barriers(&mut self, shown: TreeVersion) {
+        while let Some(&Return { count, version, .. }) = self.returns.front()
+            && version <= shown
+        {
+            self.passed = self.passed.max(count);
+            self.returns.pop_front();
         }
-        let length = lease.relapses.next(now, PROBATION);
-        lease.probation = Some(Probation {
-            since: now,
-            length,
-            until: now + length,
-        });
-        let finding = Finding::OnProbation(length);
-        self.decisions.push_back(Decision::Report(finding));
     }
 
-    /// Several members may call the roll, and one probe answers them all.
-    pub(super) fn answer_roll_call(&mut self, now: Instant, facts: Facts<'_>) {
-        let recent = spacing(facts.members().count()) / 2;
-        self.lease.owes_answer |= self.lease.sent_at.is_none_or(|at| now >= at + recent);
+    pub(super) fn probes_sent(&self) -> u64 {
+        self.sent
     }
 
-    pub(super) fn probe_returned(
+    /// Another member has called the roll. If this one has only just sent a probe, that is its answer.
+    pub(crate) fn answer_roll_call(&mut self, now: Instant, own: &Member) {
+        let recent = own.limits().spacing / 2;
+        self.owes_answer |= self.sent_at.is_none_or(|at| now >= at + recent);
+    }
+
+    /// The number of the probe to send now, if one is needed, and whether it asks for the lease. The next probe waits
+    /// until the last has come back, or seems lost.
+    pub(crate) fn probe(
         &mut self,
         now: Instant,
-        facts: Facts<'_>,
+        own: &Member,
+        is_watch_due: bool,
+        is_merging: bool,
+    ) -> Option<(u64, bool)> {
+        if self.returned < self.sent && self.sent_at.is_some_and(|at| now < at + REPEAT) {
+            return None;
+        }
+        let is_served = self.probation.is_none_or(|it| now >= it.until);
+        let is_member = own.has_entered() && own.quorum.is_quorate;
+        let resumes = is_member && !self.is_held && is_served && !is_merging;
+        let covered = self.returns.back().map_or(self.passed, |last| last.count);
+        let is_barrier_due = is_member && covered < self.wanted;
+        (resumes || is_watch_due || self.owes_answer || is_barrier_due).then(|| {
+            self.sent += 1;
+            (self.sent_at, self.owes_answer) = (Some(now), false);
+            self.resuming = resumes.then_some(self.sent);
+            (self.sent, resumes)
+        })
+    }
+
+    /// A probe of this member has come back. Returns its round trip.
+    pub(crate) fn handle_return(
+        &mut self,
+        now: Instant,
+        own: &Member,
         count: u64,
         resumes: bool,
-    ) {
-        let lease = &mut self.lease;
-        lease.returned = lease.returned.max(count);
-        if facts.has_entered() {
-            let (at, version) = (now, facts.version());
-            lease.returns.push_back(Return { count, at, version });
+        out: &mut Outputs,
+    ) -> Duration {
+        self.returned = self.returned.max(count);
+        if own.has_entered() {
+            let (at, version) = (now, own.version());
+            self.returns.push_back(Return { count, at, version });
         }
-        if resumes && lease.resuming.take_if(|it| *it == count).is_some() {
+        if resumes && self.resuming.take_if(|it| *it == count).is_some() {
             // Callers of earlier changes have not waited for this member, so the lease counts only once this probe is
             // passed as a barrier.
-            (lease.is_held, lease.required) = (true, lease.required.max(count));
-            lease.wanted = lease.wanted.max(count);
-            if lease.probation.take().is_some() {
-                self.decisions
-                    .push_back(Decision::Report(Finding::ProbationServed));
+            (self.is_held, self.required) = (true, self.required.max(count));
+            self.wanted = self.wanted.max(count);
+            if self.probation.take().is_some() {
+                out.log(Severity::Notice, "this node keeps up again");
             }
         }
         // Only the time of the last probe is known; an earlier one has taken longer than `REPEAT`.
-        let sent_at = self.lease.sent_at.filter(|_| count == self.lease.sent);
-        self.judge_members(now, facts, sent_at.map_or(REPEAT, |at| now - at));
-    }
-
-    /// Passes the barriers up to the version `shown`, and tracks the probation. `has_lapsed`: whether the
-    /// probation starts over.
-    pub(crate) fn keep_lease(&mut self, now: Instant, shown: TreeVersion, has_lapsed: bool) {
-        let lease = &mut self.lease;
-        while let Some(&Return { count, version, .. }) = lease.returns.front()
-            && version <= shown
-        {
-            lease.passed = lease.passed.max(count);
-            lease.returns.pop_front();
-        }
-        if let Some(probation) = lease.probation.as_mut().filter(|_| has_lapsed) {
-            probation.until = now + probation.length;
-        }
-    }
-
-    /// Sends the probe that readers, the lease or the watch need.
-    pub(crate) fn probe_if_due(&mut self, now: Instant, facts: Facts<'_>) {
-        let mut is_watch_due = self.watch.next_probe().is_some_and(|at| at <= now);
-        if is_watch_due && self.is_watched_by_others(now, facts) {
-            self.watch.probed(now, facts.members().count());
-            is_watch_due = false;
-        }
-        let lease = &mut self.lease;
-        if lease.is_probing(now) {
-            return;
-        }
-        let is_served = lease.probation.is_none_or(|it| now >= it.until);
-        let is_member = facts.has_entered() && facts.quorum.is_quorate;
-        let resumes = is_member && !lease.is_held && is_served && !facts.is_merging;
-        let covered = lease.returns.back().map_or(lease.passed, |last| last.count);
-        if resumes || is_watch_due || lease.owes_answer || (is_member && covered < lease.wanted) {
-            lease.sent += 1;
-            (lease.sent_at, lease.owes_answer) = (Some(now), false);
-            let count = lease.sent;
-            lease.resuming = resumes.then_some(count);
-            let probe = Control::Probe {
-                count,
-                resumes,
-                called: self.called(now, facts),
-            };
-            self.send(probe);
-            self.watch.probed(now, facts.members().count());
-        }
+        let sent_at = self.sent_at.filter(|_| count == self.sent);
+        sent_at.map_or(REPEAT, |at| now - at)
     }
 }

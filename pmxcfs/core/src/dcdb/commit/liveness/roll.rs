@@ -5,8 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::Facts;
 use crate::{
+    dcdb::commit::member::Member,
     timing::PATIENCE,
     wire::{MemberId, control::Called},
 };
@@ -32,18 +32,11 @@ pub(super) struct Roll {
 }
 
 impl Roll {
-    pub(super) fn probed(
-        &mut self,
-        now: Instant,
-        facts: Facts<'_>,
-        from: MemberId,
-        called: Called,
-    ) {
+    pub(super) fn probed(&mut self, now: Instant, own: &Member, from: MemberId, called: Called) {
         self.probed_at.insert(from, now);
-        let is_called = |member: &MemberId| {
-            called.contains(*member) && *member != from && *member != facts.own()
-        };
-        for member in facts.members().filter(is_called) {
+        let is_called =
+            |member: &MemberId| called.contains(*member) && *member != from && *member != own.own();
+        for member in own.members().filter(is_called) {
             // A member may leave the last roll call of a series unanswered, if it has just sent a probe.
             let series = self.missed.get(&member);
             let series = series.filter(|it| it.hangs() || now < it.last + PATIENCE);
@@ -82,10 +75,10 @@ impl Roll {
         self.missed.values().any(|it| it.hangs())
     }
 
-    /// Whether one of the other members hangs, and another one would have to wait for it in a synchronization.
-    pub(super) fn would_block_others(&self, facts: Facts<'_>) -> bool {
+    /// Whether a synchronization would hold up a healthy member: for example, this is n3, n2 hangs, and n1 does not.
+    pub(super) fn would_block_others(&self, own: &Member) -> bool {
         let hangs = |member| self.missed.get(&member).is_some_and(|it| it.hangs());
-        let others = || facts.members().filter(|member| *member != facts.own());
+        let others = || own.members().filter(|member| *member != own.own());
         others().any(hangs) && !others().all(hangs)
     }
 }

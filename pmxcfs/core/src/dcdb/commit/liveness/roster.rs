@@ -1,4 +1,4 @@
-//! Which members take part, and for which of them callers wait.
+//! Which members take part, what is known of each, and for which of them callers wait.
 //!
 //! A member that holds a *read lease* answers readers without asking the others, so callers wait until it shows their
 //! changes. A lease ends in two ordered steps. `Revoke` asks the holder to give it up. `Expire` lets callers stop
@@ -13,10 +13,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Decision, Facts, Finding, Liveness};
+use super::roll::Roll;
 use crate::{
-    dcdb::release::{Feature, Release},
-    timing::SILENCE,
+    dcdb::{
+        commit::{Outputs, Severity, group::GroupMembership, member::Member},
+        release::{Feature, Release},
+        session::Session,
+    },
+    timing::{LEASE, SILENCE},
     wire::{
         MemberId,
         control::{Control, LeaseState},
@@ -36,18 +40,20 @@ pub(super) enum Lease {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Revocation {
-    pub(super) id: u64,
-    /// The time since the revocation. Only time in which this member has seen the ring work counts.
-    pub(super) age: Duration,
-    /// Whether this member has revoked the lease, and so has to send `Expire`.
-    pub(super) is_own: bool,
+    id: u64,
+    /// The time since the first probe after the revocation came back, which shows that the revocation has reached the
+    /// member's host. Only time in which this member has seen the ring work counts.
+    age: Option<Duration>,
+    /// Whether this member has revoked the lease, and so has to keep probing until it expires.
+    is_own: bool,
     /// The member that has revoked it first.
     pub(super) by: MemberId,
+    /// Whether the holder has sent anything since.
     is_answered: bool,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Roster {
+pub(in crate::dcdb::commit) struct Roster {
     /// The members as the messaging daemon lists them, excluded ones included.
     listed: Vec<MemberId>,
     excluded: BTreeSet<MemberId>,
@@ -55,58 +61,93 @@ pub(super) struct Roster {
     greeted: BTreeMap<u32, (MemberId, Release)>,
     /// Members that have sent nothing since they joined, or since this process did.
     unheard: BTreeSet<MemberId>,
-    /// The latest earlier states, as checksums of the listed members and of those that took part.
+    /// The [`Self::checksums`] before each recent change of the members, newest first.
     earlier: VecDeque<(u32, u32)>,
     /// The number of exclusions since the last hello. Its sender has forgotten the earlier ones.
     excluded_since_hello: usize,
     /// By node, the process that was listed last.
     processes: BTreeMap<u32, MemberId>,
-    /// Those of the unheard members that have a join in their queue: that of this process, or their own after a
-    /// restart.
+    /// The unheard members that will find a join in their queue, and so expect a synchronization. It is the join of
+    /// this process, or their own after a restart.
     notified: BTreeSet<MemberId>,
     leases: BTreeMap<MemberId, Lease>,
     /// For each silent member, the least time for which it has been silent; `Duration::MAX` once it is excluded.
     silent: BTreeMap<MemberId, Duration>,
     /// By node, the last process that was excluded, and how often since it last took a lease.
     exclusions: BTreeMap<u32, (MemberId, u32)>,
+    /// The members that have reported a failed disk since their last hello, this one included.
+    failed_disks: BTreeSet<MemberId>,
+    pub(super) roll: Roll,
 }
 
+/// Identifies a list of members.
+pub(crate) fn checksum(members: impl Iterator<Item = MemberId>) -> u32 {
+    let mut sum = crc32fast::Hasher::new();
+    for member in members {
+        sum.update(&member.node.to_le_bytes());
+        sum.update(&member.pid.to_le_bytes());
+    }
+    sum.finalize()
+}
+
+/// Who takes part.
 impl Roster {
-    /// Whether the member is known to understand this.
-    pub(super) fn knows(&self, member: MemberId, feature: Feature) -> bool {
-        let greeted = self.greeted.get(&member.node);
-        greeted.is_some_and(|(process, release)| *process == member && release.knows(feature))
+    /// Forgets the members that have left or joined again.
+    pub(super) fn retain(&mut self, stays: impl Fn(&MemberId) -> bool) {
+        self.leases.retain(|member, _| stays(member));
+        self.silent.retain(|member, _| stays(member));
+        self.unheard.retain(&stays);
+        self.notified.retain(&stays);
+        self.failed_disks.retain(&stays);
+        self.roll.retain(stays);
     }
 
-    /// Whether the member is known to expect a synchronization. A C daemon misses one if Corosync has not reported a
-    /// change of membership, but Corosync always reports that a process has joined the group.
-    pub(super) fn expects_synchronization(&self, member: MemberId) -> bool {
-        self.knows(member, Feature::Leases) || self.notified.contains(&member)
-    }
-
-    /// Forgets which version these members run. After a reboot, an older daemon may have the same process ID.
-    fn doubt_versions(&mut self, may_be_new: impl Fn(&MemberId) -> bool) {
-        for (process, release) in self.greeted.values_mut() {
-            if may_be_new(process) {
-                *release = Release::V0_1_1;
+    /// The messaging daemon lists other members.
+    pub(super) fn set_listed(&mut self, members: &[MemberId], joined: &[MemberId]) {
+        self.remember();
+        if self.listed.is_empty() && joined.len() == 1 {
+            // This process has joined.
+            self.unheard.extend(members);
+            self.notified.extend(members);
+        }
+        self.listed = members.to_vec();
+        // New members do not know of earlier exclusions, so all exclusions end and must be repeated.
+        self.excluded.clear();
+        self.excluded_since_hello = 0;
+        self.unheard.extend(joined);
+        for member in members {
+            let last = self.processes.insert(member.node, *member);
+            if joined.contains(member) && last.is_some_and(|last| last != *member) {
+                self.notified.insert(*member);
             }
+        }
+        self.doubt_releases(|member| joined.contains(member));
+    }
+
+    /// This process is out of the group, and misses what happens there.
+    pub(super) fn start_over(&mut self) {
+        self.doubt_releases(|_| true);
+        *self = Self {
+            greeted: std::mem::take(&mut self.greeted),
+            ..Self::default()
+        };
+    }
+
+    /// The member takes no further part.
+    pub(crate) fn exclude(&mut self, member: MemberId) {
+        self.remember();
+        self.excluded_since_hello += 1;
+        self.excluded.insert(member);
+        self.leases.insert(member, Lease::Expired);
+        // A change of membership makes the members repeat an exclusion, which counts once.
+        if self.silent.insert(member, Duration::MAX) != Some(Duration::MAX) {
+            let count = self.exclusions_of(member).saturating_add(1);
+            self.exclusions.insert(member.node, (member, count));
         }
     }
 
-    pub(super) fn is_silent(&self, member: MemberId) -> bool {
-        self.silent.contains_key(&member)
-    }
-
-    pub(super) fn found_silent(&mut self, member: MemberId, time: Duration) {
-        let known = self.silent.entry(member).or_default();
-        *known = time.max(*known);
-    }
-
-    /// Whether a member has been silent for too long to stay in a synchronization. The limit doubles with each
-    /// exclusion, so that one which always needs longer gets in.
-    pub(super) fn has_used_up_its_time(&self, member: MemberId) -> bool {
-        let limit = SILENCE * (1 << self.exclusions_of(member).min(10));
-        self.silent.get(&member) >= Some(&limit)
+    pub(crate) fn is_excluded(&self, member: MemberId) -> bool {
+        self.excluded.contains(&member)
     }
 
     fn exclusions_of(&self, member: MemberId) -> u32 {
@@ -115,29 +156,19 @@ impl Roster {
             .map_or(0, |(_, count)| *count)
     }
 
-    pub(super) fn lease(&self, member: MemberId) -> Option<Lease> {
-        self.leases.get(&member).copied()
-    }
-
-    pub(super) fn revocations(&mut self) -> impl Iterator<Item = (MemberId, &mut Revocation)> {
-        self.leases
-            .iter_mut()
-            .filter_map(|(member, lease)| match lease {
-                Lease::Revoked(revocation) => Some((*member, revocation)),
-                _ => None,
-            })
-    }
-
-    pub(super) fn is_revoking(&self) -> bool {
-        let is_own = |lease: &Lease| matches!(lease, Lease::Revoked(it) if it.is_own);
-        self.leases.values().any(is_own)
-    }
-
-    /// The nodes of the members that were too slow.
-    pub(super) fn slow_nodes(&self) -> impl Iterator<Item = u32> {
-        let slow = self.leases.iter();
-        let slow = slow.filter(|(_, lease)| **lease != Lease::Arriving);
-        slow.map(|(member, _)| member.node)
+    /// Whether all members ignore an `Exclude`, because it was sent before a change that each of them has seen. `among`
+    /// is the checksum of the sender's members.
+    ///
+    /// For example, n1 excludes n3 among n1 to n3, but n4 joins before the note is delivered. Corosync reports that
+    /// to all, since it leaves out only changes that end with the same members.
+    pub(crate) fn is_outdated(&self, from: MemberId, among: u32) -> bool {
+        let (listed, taking_part) = self.checksums();
+        let was_then = |(age, then): (usize, &(u32, u32))| {
+            then.1 == among && (then.0 != listed || age < self.excluded_since_hello)
+        };
+        self.knows(from, Feature::DegradedSessions)
+            && among != taking_part
+            && self.earlier.iter().enumerate().any(was_then)
     }
 
     /// The checksums of the listed members, and of those that take part.
@@ -154,7 +185,77 @@ impl Roster {
         self.earlier.truncate(KEPT);
     }
 
-    pub(super) fn heard(&mut self, from: MemberId) {
+    /// Whether changes that were under way must be held back, now that only `members` are left.
+    ///
+    /// For example, n2 leaves while a change of n1 is under way. If n1 applied it alone, n2's tree could undo it on its
+    /// return. But if n2 runs a legacy daemon that has begun to synchronize, it may have applied the change too.
+    pub(crate) fn is_left_alone(&self, own: &Member, members: &[MemberId]) -> bool {
+        let has_dropped_them =
+            |member| self.knows(member, Feature::Leases) || self.unheard.contains(&member);
+        members == [own.own()]
+            && !own.is_majority(members.iter().copied())
+            && own.members().all(has_dropped_them)
+    }
+
+    pub(super) fn validate(&self, own: &Member) -> Result<(), &'static str> {
+        let takes_part = |member| self.listed.contains(&member) && !self.is_excluded(member);
+        ensure!(
+            own.mode().is_error() || own.members().all(takes_part),
+            "the members are listed by the messaging daemon, and not excluded"
+        );
+        ensure!(
+            !self.is_excluded(own.own()),
+            "a member that is excluded leaves"
+        );
+        Ok(())
+    }
+}
+
+/// Which release each member runs.
+impl Roster {
+    /// A member has said hello.
+    pub(crate) fn greet(&mut self, from: MemberId, release: Release) {
+        self.greeted.insert(from.node, (from, release));
+        self.excluded_since_hello = 0;
+        self.failed_disks.remove(&from);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn forget_hellos(&mut self) {
+        self.greeted.clear();
+    }
+
+    /// Assumes the oldest release that says hello. After a reboot, an older daemon may have the same process ID.
+    fn doubt_releases(&mut self, may_be_new: impl Fn(&MemberId) -> bool) {
+        for (process, release) in self.greeted.values_mut() {
+            if may_be_new(process) {
+                *release = Release::V0_1_1;
+            }
+        }
+    }
+
+    /// Whether the member is known to understand this.
+    pub(crate) fn knows(&self, member: MemberId, feature: Feature) -> bool {
+        let greeted = self.greeted.get(&member.node);
+        greeted.is_some_and(|(process, release)| *process == member && release.knows(feature))
+    }
+
+    /// Whether all members are known to understand this.
+    pub(crate) fn all_know(&self, own: &Member, feature: Feature) -> bool {
+        own.members().all(|member| self.knows(member, feature))
+    }
+
+    /// Whether the member is known to expect a synchronization. A C daemon misses one if Corosync has not reported a
+    /// change of membership, but Corosync always reports that a process has joined the group.
+    pub(super) fn expects_synchronization(&self, member: MemberId) -> bool {
+        self.knows(member, Feature::Leases) || self.notified.contains(&member)
+    }
+}
+
+/// Silent members, and failed disks.
+impl Roster {
+    pub(super) fn heard(&mut self, now: Instant, from: MemberId) {
+        self.roll.heard(now, from);
         self.unheard.remove(&from);
         self.notified.remove(&from);
         self.silent.remove(&from);
@@ -163,147 +264,72 @@ impl Roster {
         }
     }
 
-    /// This process is out of the group, and misses what happens there.
-    pub(super) fn start_over(&mut self) {
-        self.doubt_versions(|_| true);
-        *self = Self {
-            greeted: std::mem::take(&mut self.greeted),
-            ..Self::default()
-        };
+    pub(super) fn is_silent(&self, member: MemberId) -> bool {
+        self.silent.contains_key(&member)
     }
 
-    pub(super) fn validate(&self, facts: Facts<'_>) -> Result<(), &'static str> {
-        let takes_part = |member| self.listed.contains(&member) && !self.excluded.contains(&member);
-        ensure!(
-            facts.mode().is_error() || facts.members().all(takes_part),
-            "the members are listed by the messaging daemon, and not excluded"
-        );
-        ensure!(
-            !self.excluded.contains(&facts.own()),
-            "a member that is excluded leaves"
-        );
-        Ok(())
+    pub(crate) fn found_silent(&mut self, member: MemberId, time: Duration) {
+        let known = self.silent.entry(member).or_default();
+        *known = time.max(*known);
     }
-}
 
-/// Identifies a list of members.
-pub(crate) fn checksum(members: impl Iterator<Item = MemberId>) -> u32 {
-    let mut sum = crc32fast::Hasher::new();
-    for member in members {
-        sum.update(&member.node.to_le_bytes());
-        sum.update(&member.pid.to_le_bytes());
+    /// Whether a member has been silent for too long to stay in a synchronization. The limit doubles with each
+    /// exclusion, so that one which always needs longer gets in.
+    pub(super) fn has_used_up_its_time(&self, member: MemberId) -> bool {
+        let limit = SILENCE * (1 << self.exclusions_of(member).min(10));
+        self.silent.get(&member) >= Some(&limit)
     }
-    sum.finalize()
-}
 
-impl Facts<'_> {
-    /// Whether a note about `member` still applies: `member` is in the group, and the sender's checksum of the members,
-    /// `among`, matches the current ones.
-    pub(crate) fn is_among(self, member: MemberId, among: u32) -> bool {
-        among == checksum(self.members()) && self.members().any(|other| other == member)
+    pub(super) fn has_failed_disk(&self, member: MemberId) -> bool {
+        self.failed_disks.contains(&member)
+    }
+
+    /// Whether `fsync` waits for a member in a session without a majority. It does if the member answers, however
+    /// slow its disk is: the caller has asked for that wait. A disk that has failed is not waited for.
+    pub(crate) fn must_sync(&self, session: &Session, member: MemberId) -> bool {
+        let can_sync = !self.is_silent(member) && !self.has_failed_disk(member);
+        self.is_awaited(member) || session.is_degraded() && can_sync
     }
 }
 
-impl Liveness {
-    pub(crate) fn is_excluded(&self, member: MemberId) -> bool {
-        self.roster.excluded.contains(&member)
-    }
-
-    /// Whether a note is from before a change of the members that none can have missed, so that all ignore it.
-    /// Corosync leaves out only changes that end with the same members.
-    pub(crate) fn is_outdated(&self, from: MemberId, among: u32) -> bool {
-        let (listed, taking_part) = self.roster.checksums();
-        let was_then = |(age, then): (usize, &(u32, u32))| {
-            then.1 == among && (then.0 != listed || age < self.roster.excluded_since_hello)
-        };
-        self.knows(from, Feature::DegradedSessions)
-            && among != taking_part
-            && self.roster.earlier.iter().enumerate().any(was_then)
-    }
-
-    /// Whether the member is known to understand this.
-    pub(crate) fn knows(&self, member: MemberId, feature: Feature) -> bool {
-        self.roster.knows(member, feature)
-    }
-
-    /// Whether all members are known to understand this.
-    pub(crate) fn all_know(&self, facts: Facts<'_>, feature: Feature) -> bool {
-        facts.members().all(|member| self.knows(member, feature))
+/// The leases of the other members.
+impl Roster {
+    /// `None` if the member [keeps up](Self::keeps_up).
+    pub(super) fn lease(&self, member: MemberId) -> Option<Lease> {
+        self.leases.get(&member).copied()
     }
 
     /// Whether the member holds a lease that no other one has revoked.
     pub(crate) fn keeps_up(&self, member: MemberId) -> bool {
-        self.roster.lease(member).is_none()
+        self.lease(member).is_none()
     }
 
     /// Whether all members that are not excluded [keep up](Self::keeps_up).
     pub(crate) fn all_keep_up(&self) -> bool {
-        let mut others = self.roster.leases.keys();
-        others.all(|member| self.is_excluded(*member))
+        self.leases.keys().all(|member| self.is_excluded(*member))
     }
 
     /// Whether callers wait until the member shows their changes.
     pub(crate) fn is_awaited(&self, member: MemberId) -> bool {
-        matches!(self.roster.lease(member), None | Some(Lease::Revoked(_)))
+        matches!(self.lease(member), None | Some(Lease::Revoked(_)))
     }
 
-    /// Whether changes that were under way must be held back, now that only `members` are left. If this member applied
-    /// them alone, a returning peer's tree would undo them. They are not held back if a legacy member has begun to
-    /// synchronize, because it may have applied them.
-    pub(crate) fn is_left_alone(&self, facts: Facts<'_>, members: &[MemberId]) -> bool {
-        let has_dropped_them =
-            |member| self.knows(member, Feature::Leases) || self.roster.unheard.contains(&member);
-        members == [facts.own()]
-            && !facts.is_majority(members.iter().copied())
-            && facts.members().all(has_dropped_them)
+    /// Whether this member has revoked a lease that has yet to expire.
+    pub(super) fn is_revoking(&self) -> bool {
+        let is_own = |lease: &Lease| matches!(lease, Lease::Revoked(it) if it.is_own);
+        self.leases.values().any(is_own)
     }
 
-    /// The messaging daemon lists other members.
-    pub(crate) fn handle_membership(&mut self, members: &[MemberId], joined: &[MemberId]) {
-        let stays = |member: &MemberId| members.contains(member) && !joined.contains(member);
-        let roster = &mut self.roster;
-        roster.remember();
-        let is_own_join = roster.listed.is_empty() && joined.len() == 1;
-        roster.listed = members.to_vec();
-        // New members do not know of earlier exclusions, so all exclusions end and must be repeated.
-        roster.excluded.clear();
-        roster.excluded_since_hello = 0;
-        roster.leases.retain(|member, _| stays(member));
-        roster.silent.retain(|member, _| stays(member));
-        roster.unheard.retain(stays);
-        roster.unheard.extend(joined);
-        roster.notified.retain(stays);
-        for member in members {
-            let last = roster.processes.insert(member.node, *member);
-            if joined.contains(member) && last.is_some_and(|last| last != *member) {
-                roster.notified.insert(*member);
-            }
-        }
-        if is_own_join {
-            roster.unheard.extend(members);
-            roster.notified.extend(members);
-        }
-        roster.doubt_versions(|member| joined.contains(member));
-        self.watch.retain(stays);
-        self.failed_disks.retain(stays);
-    }
-
-    /// A member has said hello.
-    pub(crate) fn greet(&mut self, from: MemberId, release: Release) {
-        self.roster.greeted.insert(from.node, (from, release));
-        self.roster.excluded_since_hello = 0;
-        self.failed_disks.set(from, false);
-    }
-
-    #[cfg(test)]
-    pub(crate) fn forget_hellos(&mut self) {
-        self.roster.greeted.clear();
+    /// The nodes of the members that were too slow.
+    pub(super) fn slow_nodes(&self) -> impl Iterator<Item = u32> {
+        let slow = self.leases.iter().filter(|it| *it.1 != Lease::Arriving);
+        slow.map(|(member, _)| member.node)
     }
 
     /// Forgets all leases, because any member may have left and come back unnoticed. Returns the members.
     pub(crate) fn forget_leases(&mut self) -> Vec<MemberId> {
-        self.roster.leases.clear();
-        self.roster.listed.clone()
+        self.leases.clear();
+        self.listed.clone()
     }
 
     /// Records the state of its lease that another member has announced in its hello.
@@ -313,93 +339,83 @@ impl Liveness {
             LeaseState::Arriving => Lease::Arriving,
             LeaseState::Lost => Lease::Expired,
         };
-        self.roster.leases.insert(from, lease);
+        self.leases.insert(from, lease);
     }
 
-    /// A note about probes, leases or disks.
-    pub(crate) fn handle_control(
+    /// Adds `time` to the age of each revocation, and sends `Expire` for those that are old enough.
+    pub(crate) fn expire_leases(&mut self, time: Duration, group: &mut GroupMembership) {
+        for (&member, lease) in &mut self.leases {
+            if let Lease::Revoked(Revocation { id, age, .. }) = lease {
+                *age = Some(age.map_or(Duration::ZERO, |age| age + time));
+                if *age >= Some(LEASE) {
+                    group.send_control(Control::Expire { member, id: *id });
+                }
+            }
+        }
+    }
+
+    /// Records what a note says about the leases of other members, about roll calls, and about disks.
+    pub(crate) fn handle_note(
         &mut self,
         now: Instant,
-        facts: Facts<'_>,
+        own: &Member,
         from: MemberId,
         control: Control,
+        out: &mut Outputs,
     ) {
-        let own = facts.own();
+        let is_own = from == own.own();
         if let Control::Probe { called, .. } = control {
-            self.watch.roll.probed(now, facts, from, called);
+            self.roll.probed(now, own, from, called);
         }
         match control {
-            Control::Probe { count, resumes, .. } if from == own => {
-                self.probe_returned(now, facts, count, resumes);
-            }
-            Control::Probe {
-                resumes, called, ..
-            } => {
-                if called.contains(own) {
-                    self.answer_roll_call(now, facts);
-                }
-                if resumes {
-                    self.roster.exclusions.remove(&from.node);
-                }
-                if resumes && self.roster.leases.remove(&from) == Some(Lease::Expired) {
-                    let finding = Finding::KeepsUp(from);
-                    self.decisions.push_back(Decision::Report(finding));
+            Control::Probe { resumes: true, .. } if !is_own => {
+                self.exclusions.remove(&from.node);
+                if self.leases.remove(&from) == Some(Lease::Expired) {
+                    let text = format!("pmxcfs on {} keeps up again", own.name_of(from.node));
+                    out.log(Severity::Detail, text);
                 }
             }
-            Control::Revoke { member, .. } if member == own => self.lose_lease(now),
-            Control::Revoke { member, id } => self.revoke(member, id, from, from == own),
+            Control::Revoke { member, id } if member != own.own() => {
+                if self.revoke(member, id, from, is_own) {
+                    let text = format!(
+                        "pmxcfs on {} is slow or hangs; going on without it until it keeps up",
+                        own.name_of(member.node)
+                    );
+                    out.log_once(Severity::Warning, is_own, text);
+                }
+            }
             Control::Expire { member, id } => {
-                if let Some(Lease::Revoked(revocation)) = self.roster.lease(member)
+                if let Some(Lease::Revoked(revocation)) = self.lease(member)
                     && revocation.id == id
                 {
-                    self.roster.leases.insert(member, Lease::Expired);
+                    self.leases.insert(member, Lease::Expired);
                     if !revocation.is_answered {
-                        self.roster.found_silent(member, SILENCE);
+                        self.found_silent(member, SILENCE);
                     }
                 }
             }
-            Control::Away => self.absent.expect(now, from.node),
-            Control::Merging if from == own => {}
-            Control::Merging => drop(self.roster.leases.entry(from).or_insert(Lease::Arriving)),
-            Control::Disk { has_failed } => self.failed_disks.set(from, has_failed),
-            // These start or end a synchronization, which is not decided here.
-            Control::Hello { .. } | Control::Exclude { .. } | Control::Merged { .. } => {}
+            Control::Merging if !is_own => drop(self.leases.entry(from).or_insert(Lease::Arriving)),
+            Control::Disk { has_failed: true } => drop(self.failed_disks.insert(from)),
+            Control::Disk { has_failed: false } => drop(self.failed_disks.remove(&from)),
+            _ => {}
         }
     }
 
-    fn revoke(&mut self, member: MemberId, id: u64, by: MemberId, is_own: bool) {
-        let lease = match self.roster.lease(member) {
-            Some(Lease::Revoked(earlier)) => Revocation {
-                is_own: earlier.is_own || is_own,
-                ..earlier
-            },
-            None if self.roster.listed.contains(&member) => {
-                let finding = Finding::Slow { member, is_own };
-                self.decisions.push_back(Decision::Report(finding));
-                Revocation {
-                    id,
-                    age: Duration::ZERO,
-                    is_own,
-                    by,
-                    is_answered: false,
-                }
-            }
-            _ => return,
-        };
-        self.roster.leases.insert(member, Lease::Revoked(lease));
-    }
-
-    /// The member takes no further part.
-    pub(crate) fn exclude(&mut self, member: MemberId) {
-        let roster = &mut self.roster;
-        roster.remember();
-        roster.excluded_since_hello += 1;
-        roster.excluded.insert(member);
-        roster.leases.insert(member, Lease::Expired);
-        // A change of membership makes the members repeat an exclusion, which counts once.
-        if roster.silent.insert(member, Duration::MAX) != Some(Duration::MAX) {
-            let count = roster.exclusions_of(member).saturating_add(1);
-            roster.exclusions.insert(member.node, (member, count));
+    /// Returns whether the member had a lease that nobody had revoked yet.
+    fn revoke(&mut self, member: MemberId, id: u64, by: MemberId, is_own: bool) -> bool {
+        let is_first = self.keeps_up(member) && self.listed.contains(&member);
+        if is_first {
+            let revocation = Revocation {
+                id,
+                age: None,
+                is_own,
+                by,
+                is_answered: false,
+            };
+            self.leases.insert(member, Lease::Revoked(revocation));
+        } else if let Some(Lease::Revoked(earlier)) = self.leases.get_mut(&member) {
+            earlier.is_own |= is_own;
         }
+        is_first
     }
 }

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use crate::{
+    dcdb::commit::{callers::Callers, member::Member, view::View},
     numbers::TreeVersion,
     timing::{GRACE, NOTABLE_STALL},
 };
@@ -19,7 +20,7 @@ pub(super) fn unforgiven(delay: Duration, passed: Duration) -> Duration {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Stall {
+pub(in crate::dcdb::commit) struct Stall {
     /// When it began, and the version that was shown then.
     current: Option<(Instant, TreeVersion)>,
     /// Whether this member has lacked an active session during the stall. A stall caused only by slow disks is not
@@ -31,12 +32,12 @@ pub(super) struct Stall {
 
 impl Stall {
     /// When the current stall began.
-    pub(super) fn since(&self) -> Option<Instant> {
+    pub(crate) fn since(&self) -> Option<Instant> {
         self.current.map(|(since, _)| since)
     }
 
     /// For how long this member has waited, in the current stall and in recent ones.
-    pub(super) fn waited(&self, now: Instant) -> Duration {
+    pub(crate) fn waited(&self, now: Instant) -> Duration {
         let since = self.since().unwrap_or(now);
         let left = |(length, end): (Duration, Instant)| unforgiven(length, since - end);
         self.earlier.map_or(Duration::ZERO, left) + (now - since)
@@ -47,9 +48,11 @@ impl Stall {
         self.earlier = Some((GRACE, self.since().unwrap_or(now)));
     }
 
-    /// Begins or ends a stall. `waits_at` is the shown version if something waits. If the session `is_active`, a
-    /// newer version is progress and ends the stall.
-    pub(super) fn update(&mut self, now: Instant, waits_at: Option<TreeVersion>, is_active: bool) {
+    /// Begins or ends a stall. In an active session, showing a newer version is progress and ends the stall.
+    pub(crate) fn update(&mut self, now: Instant, own: &Member, callers: &Callers, view: &View) {
+        let is_active = own.is_active();
+        let is_busy = !is_active || !view.is_empty() || callers.wanted() > TreeVersion::ZERO;
+        let waits_at = (own.is_member() && is_busy).then(|| view.version());
         let goes_on = |(_, then): &(Instant, TreeVersion)| {
             waits_at.is_some_and(|it| it == *then || !is_active)
         };

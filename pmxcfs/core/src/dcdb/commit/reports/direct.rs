@@ -25,10 +25,7 @@ use crate::{
         release::Feature,
     },
     numbers::TreeVersion,
-    timing::{
-        CROWD_PATIENCE, DISK_WAIT, FALLBACK_PAUSE, FEW, ON_PROBATION, REPEAT, SLOW_PROBE, crowd,
-        spacing,
-    },
+    timing::{FALLBACK_PAUSE, FEW, LARGE_GROUP_WAIT, ON_PROBATION, REPEAT, SLOW_PROBE, excess},
     wire::{
         MemberId,
         direct::{Contact, DirectNote, Endpoint, Report, Secret},
@@ -142,11 +139,6 @@ fn lacking(facts: Facts<'_>) -> impl Iterator<Item = MemberId> {
         .flat_map(|(session, version)| session.lacking(session.stage(version)))
 }
 
-/// How much longer a poll is put off, because of what all the answers would cost.
-fn patience(facts: Facts<'_>) -> Duration {
-    CROWD_PATIENCE * crowd(facts.members().count()).min(1)
-}
-
 impl Reports {
     pub(crate) fn end_session(&mut self) {
         if let Some(paths) = std::mem::take(&mut self.direct.exchange).paths {
@@ -238,7 +230,6 @@ impl Reports {
         version: TreeVersion,
         own: &Member,
     ) {
-        let members = u32::try_from(own.members().count()).unwrap_or(u32::MAX);
         self.direct.exchange.waiting.insert(to);
         let writer = self.direct.exchange.writers.entry(to).or_default();
         let sent = writer.reported;
@@ -252,7 +243,7 @@ impl Reports {
         if version > sent.applied.version {
             // A disk that was behind the last time is not waited for again.
             let is_behind = sent.stored < sent.applied.version;
-            let wait = DISK_WAIT * if is_behind { 0 } else { members };
+            let wait = own.limits().disk_wait * u32::from(!is_behind);
             writer.report_at.get_or_insert(now + wait);
         }
     }
@@ -261,10 +252,10 @@ impl Reports {
     pub(crate) fn route(&self, now: Instant, facts: Facts<'_>) -> Route {
         let others = facts.members().count().saturating_sub(1);
         let paths = self.direct.exchange.paths.as_ref();
-        // A slow member would hold up a commit that needs all. A crowd risks that while the member answers pings: its
-        // notes in the ring can keep a machine so busy that the member never gets its lease back.
+        // A direct commit needs all members, so a slow one would hold it up. A large group risks that while the member
+        // answers pings, because notes in the ring can keep a machine so busy that it never gets its lease back.
         let is_direct = paths.is_some_and(|paths| paths.reaches_all(others))
-            && (facts.liveness.all_keep_up() || crowd(others + 1) > 0)
+            && (facts.roster.all_keep_up() || facts.limits().is_large)
             && self.direct.paused_until.is_none_or(|at| at <= now);
         if is_direct {
             Route::Direct
@@ -278,17 +269,14 @@ impl Reports {
         self.direct.exchange.nearing.get_or_insert((now, now)).1 = now;
     }
 
-    /// Whether changes wait for the paths of a new session. In a crowd, that is quicker than notes in the ring.
+    /// Whether changes wait for the paths of a new session. In a large group, that is quicker than notes in the ring.
     pub(crate) fn awaits_paths(&self, now: Instant, facts: Facts<'_>) -> bool {
         let exchange = &self.direct.exchange;
-        let members = facts.members().count();
-        crowd(members) > 0
-            && exchange
-                .paths
-                .as_ref()
-                .is_some_and(|it| !it.reaches_all(members - 1))
+        let is_incomplete = |paths: &Paths| !paths.reaches_all(facts.members().count() - 1);
+        facts.limits().is_large
+            && exchange.paths.as_ref().is_some_and(is_incomplete)
             && exchange.nearing.is_some_and(|(first, last)| {
-                now < (last + self.direct_timeout(facts)).min(first + CROWD_PATIENCE)
+                now < (last + self.direct_timeout(facts)).min(first + LARGE_GROUP_WAIT)
             })
     }
 
@@ -356,15 +344,15 @@ impl Reports {
     /// margin.
     fn direct_timeout(&self, facts: Facts<'_>) -> Duration {
         let paths = self.direct.exchange.paths.as_ref();
-        spacing(facts.members().count()) + 3 * paths.map_or(Duration::ZERO, Paths::round_trip)
+        facts.limits().spacing + 3 * paths.map_or(Duration::ZERO, Paths::round_trip)
     }
 
-    /// How long the first probe is put off, so that no member is blamed for a lost note. A crowd polls before it blames
-    /// one, and its probes are far apart.
+    /// How long the first probe is put off, so that no member is blamed for a lost note. A large group polls before it
+    /// blames one, and its probes are far apart.
     pub(crate) fn usual_wait(&self, facts: Facts<'_>) -> Duration {
-        match crowd(facts.members().count()) {
-            0 => self.direct_timeout(facts),
-            _ => self.direct_timeout(facts).min(SLOW_PROBE),
+        match facts.limits().is_large {
+            true => self.direct_timeout(facts).min(SLOW_PROBE),
+            false => self.direct_timeout(facts),
         }
     }
 
@@ -384,9 +372,9 @@ impl Reports {
             endpoints: own.endpoints.clone(),
         };
         exchange.paths.get_or_insert_with(|| {
-            // A crowd would send the square of its size in pings after each synchronization.
+            // A large group keeps its paths, or each member would ping all others after each synchronization.
             let mut found = std::mem::take(&mut self.direct.found);
-            found.retain(|_, _| crowd(facts.members().count()) > 0);
+            found.retain(|_, _| facts.limits().is_large);
             let mut paths = Paths::new(session, facts.own(), contact.clone(), found);
             for (member, contact) in &exchange.contacts {
                 paths.add(now, *member, contact);
@@ -420,7 +408,7 @@ impl Reports {
 
     /// When the direct notes for a caller are overdue. Those that are merely late would be later still in the ring.
     fn overdue_at(&self, since: Instant, facts: Facts<'_>) -> Instant {
-        let calm = facts.liveness.congested_until();
+        let calm = facts.watch.congested_until();
         calm.map_or(since, |at| at.max(since)) + self.direct_timeout(facts)
     }
 
@@ -439,23 +427,21 @@ impl Reports {
     /// When this member falls back on the ring for that change.
     fn change_due(&self, facts: Facts<'_>) -> Option<Instant> {
         let late = self.change_late(facts)?;
-        let patience = patience(facts);
         Some(match () {
-            () if patience.is_zero() => late,
-            // They have delayed the others once already.
-            () if !lacking(facts).any(|it| facts.liveness.keeps_up(it)) => {
+            () if !facts.limits().is_large => late,
+            // Only members without a lease are missing, and those have delayed the others once already.
+            () if !lacking(facts).any(|it| facts.roster.keeps_up(it)) => {
                 late + ON_PROBATION - self.direct_timeout(facts)
             }
-            () if facts.liveness.is_calling_roll() => late,
-            () => late + patience,
+            () if facts.watch.is_calling_roll(facts.roster) => late,
+            () => late + LARGE_GROUP_WAIT,
         })
     }
 
-    /// If a few members of a crowd are late, a datagram may be lost. Repeats the commit, and has them repeat their
-    /// reports.
+    /// If a few members of a large group are late, a datagram may be lost. Repeats the commit, and has them repeat
+    /// their reports.
     fn remind(&mut self, now: Instant, facts: Facts<'_>) {
-        let is_due =
-            self.change_late(facts).is_some_and(|at| at <= now) && !patience(facts).is_zero();
+        let is_due = self.change_late(facts).is_some_and(|at| at <= now) && facts.limits().is_large;
         let (timeout, exchange) = (self.direct_timeout(facts), &mut self.direct.exchange);
         if let Some(paths) = &mut exchange.paths
             && is_due
@@ -471,15 +457,16 @@ impl Reports {
     }
 
     /// When this member polls the others, if it is waiting for direct notes or a proof. A writer does so
-    /// first; the others must only cope with a writer that hangs. One poll serves all, so a crowd takes turns.
+    /// first; the others must only cope with a writer that hangs. One poll serves all, so in a large group they
+    /// take turns.
     fn poll_due(&self, facts: Facts<'_>) -> Option<Instant> {
         let exchange = &self.direct.exchange;
         let commit = exchange.uncommitted.map(|(since, _)| since);
         let commit = commit.map(|since| {
             let rank = facts.members().take_while(|it| *it <= facts.own()).count();
             self.overdue_at(since, facts)
-                + patience(facts)
-                + (3 + crowd(rank)) * self.direct_timeout(facts)
+                + LARGE_GROUP_WAIT * u32::from(facts.limits().is_large)
+                + (3 + excess(rank)) * self.direct_timeout(facts)
         });
         let due = self
             .change_due(facts)
@@ -558,8 +545,8 @@ impl Reports {
             let hit = others.filter(|it| {
                 // One that has said hello is about to announce its endpoints.
                 let is_about_to = obstacle == Obstacle::Unannounced
-                    && facts.liveness.knows(*it, Feature::DirectNotes);
-                let is_slow = !facts.liveness.keeps_up(*it);
+                    && facts.roster.knows(*it, Feature::DirectNotes);
+                let is_slow = !facts.roster.keeps_up(*it);
                 paths.obstacle(now, *it) == Some(obstacle) && !is_about_to && !is_slow
             });
             let names: Vec<String> = hit.map(|it| facts.name_of(it.node)).collect();

@@ -17,7 +17,7 @@ use self::{direct::Direct, ring::ProgressSender};
 use super::{
     callers::Callers,
     disk::{Demand, Disk, DiskPosition},
-    liveness::Liveness,
+    liveness::{Roster, Watch},
     member::Member,
     view::View,
 };
@@ -28,7 +28,8 @@ use crate::{numbers::TreeVersion, wire::note::Progress};
 pub(super) struct Facts<'a> {
     pub(super) member: &'a Member,
     pub(super) callers: &'a Callers,
-    pub(super) liveness: &'a Liveness,
+    pub(super) roster: &'a Roster,
+    pub(super) watch: &'a Watch,
     pub(super) disk: &'a Disk,
     pub(super) view: &'a View,
 }

@@ -13,7 +13,7 @@ use crate::{
         release::Feature,
     },
     numbers::TreeVersion,
-    timing::{BUSY_TICK, LAG_TIMEOUT, REPEAT, crowd},
+    timing::{BUSY_TICK, LAG_TIMEOUT, REPEAT},
     wire::{
         MemberId,
         note::{Note, Progress, Route},
@@ -110,18 +110,18 @@ impl Reports {
         let notes = &mut self.notes;
         let sent = notes.sent;
         let awaited = notes.awaited.max(session.skipped().unwrap_or_default());
-        // In a crowd, those that come after a majority say so only with their next note.
-        let is_crowd = crowd(facts.members().count()) > 0;
+        // In a large group, a member sends no note just for a promise or a copy that a majority has reported already.
+        let is_large = facts.limits().is_large;
         let is_stored = progress.stored > sent.stored
             && sent.stored < notes.required
-            && !(is_crowd && session.is_stored_by_others(progress.stored));
+            && !(is_large && session.is_stored_by_others(progress.stored));
         let has_promised = progress.has_promised
             && !sent.has_promised
-            && !(is_crowd && session.is_promised_by_others());
+            && !(is_large && session.is_promised_by_others());
         // No caller is answered before its change is committed in this session.
         let is_shown = progress.shown > sent.shown
             && sent.shown < awaited
-            && !(is_crowd && session.allows_direct() && session.committed() == TreeVersion::ZERO);
+            && !(is_large && session.allows_direct() && session.committed() == TreeVersion::ZERO);
         let may_defer = session.commits_in_pairs()
             && sent.stored >= notes.written
             && notes.deferred.is_none_or(|since| now < since + BUSY_TICK);
@@ -165,7 +165,7 @@ impl Reports {
         if now < since + LAG_TIMEOUT || is_repeated {
             return;
         }
-        let is_old = |member| !facts.liveness.knows(member, Feature::Leases);
+        let is_old = |member| !facts.roster.knows(member, Feature::Leases);
         let (late, session) = (session.late(version, is_old), session.id);
         for member in late {
             self.notes.skipped_at = Some(now);

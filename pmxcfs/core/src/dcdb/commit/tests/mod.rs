@@ -3,10 +3,10 @@
 
 mod absent;
 mod answers;
-mod crowds;
 mod direct;
 mod disks;
 mod dropouts;
+mod large_groups;
 mod lost_databases;
 mod members;
 mod missed_terms;

@@ -180,7 +180,11 @@ fn daemon_with_the_process_id_of_an_earlier_one_must_say_hello_itself() {
 #[test]
 fn version_0_1_1_gets_whole_messages() {
     let mut c = with_file(2);
-    c.node(1).core.liveness.greet(member(2), Release::V0_1_1);
+    c.node(1)
+        .core
+        .liveness
+        .roster
+        .greet(member(2), Release::V0_1_1);
     c.change(1, write_large(1)).wait(0);
     assert_all_have(&c, 1);
     assert!(c.longest > LARGE);

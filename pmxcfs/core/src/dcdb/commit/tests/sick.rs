@@ -428,7 +428,7 @@ fn older_member_is_skipped_and_named_but_nobody_is_excluded_next_to_it() {
     let mut c = Cluster::new(3);
     c.node(3).is_old = true;
     for node in &mut c.nodes {
-        node.core.liveness.forget_hellos();
+        node.core.liveness.roster.forget_hellos();
     }
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);

@@ -106,7 +106,7 @@ fn trees_are_verified_next_to_a_member_that_says_no_hello() {
         };
         c.wait(10);
         for node in &mut c.nodes {
-            node.core.liveness.greet(member(1), Release::V0_1_0);
+            node.core.liveness.roster.greet(member(1), Release::V0_1_0);
         }
         let events = c.skip_ring(&[2, 3]).wait(1);
         assert_eq!(events.contains("n3 leaves"), has_missed, "{events}");

@@ -227,7 +227,7 @@ fn own_pause_does_not_count_as_waiting_for_a_state() {
     let mut c = Cluster::new(2);
     c.form(&[1], &[1, 2]).wait(0);
     c.pause(2).form(&[1, 2], &[1, 2]).wait(0);
-    c.node(1).core.liveness.forget_hellos();
+    c.node(1).core.liveness.roster.forget_hellos();
     c.pause(1).wait(20);
     assert_none_of(&c.resume(1).wait(10), &["leaves"]);
     assert!(c.wait(10).contains("n1 leaves"));
@@ -238,7 +238,7 @@ fn call_outlasts_a_synchronization_that_times_out() {
     let mut c = Cluster::new(3);
     c.mkdir(1, "common").create(1, "common/f").wait(1);
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
-    c.node(1).core.liveness.forget_hellos();
+    c.node(1).core.liveness.roster.forget_hellos();
     // Node 3 may be a C daemon that has missed the start.
     c.pause(2).mkdir(1, "a").wait(0);
     c.pause(3).form(&[1, 2, 3], &[1, 2, 3]);
@@ -264,7 +264,7 @@ fn new_process_that_hangs_before_its_hello_makes_nobody_leave() {
 fn change_that_outlasts_a_timeout_fails_as_unknown() {
     let mut c = Cluster::new(3);
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
-    c.node(1).core.liveness.forget_hellos();
+    c.node(1).core.liveness.roster.forget_hellos();
     c.is_dropping = true;
     c.mkdir(1, "a").wait(0);
     c.is_dropping = false;
@@ -543,7 +543,7 @@ fn daemon_that_leaves_a_stuck_synchronization_is_waited_for() {
     let mut c = Cluster::new(2);
     c.form(&[1], &[1, 2]).mkdir(1, "lock").wait(5);
     blank(&mut c, 2);
-    c.node(1).core.liveness.forget_hellos();
+    c.node(1).core.liveness.roster.forget_hellos();
     // Node 2 hangs before its hello, so it may be a C daemon that has missed the synchronization.
     c.form(&[2], &[1, 2]).wait(0);
     let events = c.pause(2).form(&[1, 2], &[1, 2]).wait(15);
@@ -569,7 +569,11 @@ fn member_that_is_silent_at_every_step_gets_in() {
 #[test]
 fn session_is_not_degraded_next_to_version_0_1_1() {
     let mut c = Cluster::new(2);
-    c.node(1).core.liveness.greet(member(2), Release::V0_1_1);
+    c.node(1)
+        .core
+        .liveness
+        .roster
+        .greet(member(2), Release::V0_1_1);
     assert_none_of(&c.pause(2).mkdir(1, "a").wait(30), &["done", "session"]);
     assert!(c.resume(2).wait(0).contains("n1 done"));
 }

@@ -34,7 +34,7 @@ fn paths_outlast_a_synchronization() {
 }
 
 #[test]
-fn hanging_members_delay_a_crowd_for_less_than_5_s() {
+fn hanging_members_delay_a_large_group_for_less_than_5_s() {
     for (hanging, has_regrouped) in [(1, false), (8, false), (1, true), (8, true)] {
         let mut c = Cluster::with_direct(20, 20);
         for id in 2..2 + hanging {
@@ -93,7 +93,7 @@ fn lost_datagram_is_repeated_without_a_poll() {
 }
 
 #[test]
-fn blocked_datagrams_delay_a_crowd_once_and_cost_no_lease() {
+fn blocked_datagrams_delay_a_large_group_once_and_cost_no_lease() {
     for (count, blocked) in [(8, 1), (8, 5), (20, 1), (20, 5)] {
         let mut c = Cluster::with_direct(count, count);
         c.blocked = Some(blocked);

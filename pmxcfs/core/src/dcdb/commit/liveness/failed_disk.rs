@@ -1,0 +1,61 @@
+//! When this member stays in the group with a failed disk, although the others need its copy.
+//!
+//! Normally it leaves, and the others continue without it. But leaving starts a synchronization, which needs an answer
+//! from every member. So while another daemon hangs, it stays, and the others degrade the session instead. It tells
+//! them of its disk, so that `fsync` does not wait for a copy that cannot come.
+
+use std::time::Instant;
+
+use super::Roster;
+use crate::{
+    dcdb::{commit::member::Member, release::Feature},
+    timing::REPEAT,
+};
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::dcdb::commit) struct FailedDisk {
+    /// When this member sent the report that has yet to come back.
+    reported_at: Option<Instant>,
+    /// Whether this member has to stay, and when it last had to.
+    stays: bool,
+    stayed_at: Option<Instant>,
+}
+
+impl FailedDisk {
+    /// Whether to tell the others now that the disk has failed, or works again. The report counts as sent.
+    pub(crate) fn take_report(
+        &mut self,
+        now: Instant,
+        own: &Member,
+        roster: &Roster,
+        has_failed: bool,
+    ) -> bool {
+        let is_news = roster.has_failed_disk(own.own()) != has_failed && own.members().count() > 1;
+        self.reported_at
+            .take_if(|at| !is_news || now >= *at + REPEAT);
+        let is_due = is_news && self.reported_at.is_none();
+        if is_due {
+            self.reported_at = Some(now);
+        }
+        is_due
+    }
+
+    /// Notes whether this member has to stay: while another one hangs, and then until the session is restored, if
+    /// enough disks work for that. If it left a degraded session, its last changes would be unproven, and it would
+    /// list them as conflicts.
+    pub(crate) fn update(&mut self, now: Instant, own: &Member, roster: &Roster, has_failed: bool) {
+        let with_disks = own.members().filter(|it| !roster.has_failed_disk(*it));
+        self.stays = has_failed
+            && (roster.roll.would_block_others(own)
+                && roster.all_know(own, Feature::DegradedSessions)
+                || self.stays && own.is_degraded() && own.is_majority(with_disks));
+        if self.stays {
+            self.stayed_at = Some(now);
+        }
+    }
+
+    /// Since when this member has been free to leave, but not before `since`.
+    pub(crate) fn free_since(&self, since: Instant) -> Instant {
+        self.stayed_at.map_or(since, |at| at.max(since))
+    }
+}
