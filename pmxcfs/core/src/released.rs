@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     dcdb::commit::Committer,
+    dfsm::{App, Dfsm, Mode},
     memdb::{Content, Tree, TreeEntry},
 };
 
@@ -42,4 +43,18 @@ impl Tree {
 impl Committer {
     #[deprecated = "a daemon starts in the same way after a kill"]
     pub fn follow_killed(&mut self) {}
+
+    #[deprecated = "`Output::Conf` waits for the merge of a `corosync.conf` by itself"]
+    #[must_use]
+    pub fn has_unmerged_conf(&self) -> bool {
+        self.member.merge_queue().has_conf()
+    }
+}
+
+#[doc(hidden)]
+impl<A: App> Dfsm<A> {
+    #[deprecated = "a member whose disk has failed follows the group in memory"]
+    pub fn handle_failure(&mut self, reason: String, is_final: bool) {
+        self.fail(if is_final { Mode::Error } else { Mode::Leave }, reason);
+    }
 }

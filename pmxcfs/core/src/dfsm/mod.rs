@@ -202,15 +202,6 @@ impl<A: App> Dfsm<A> {
         self.leave(format!("could not send to the group: {error}"));
     }
 
-    /// The state of this process can no longer be stored: leave, or stop permanently if `is_final`.
-    pub fn handle_failure(&mut self, reason: String, is_final: bool) {
-        if is_final {
-            self.fail(Mode::Error, reason);
-        } else {
-            self.leave(reason);
-        }
-    }
-
     /// The process left the group or lost the connection: start over. Sequence numbers continue.
     pub fn restart(&mut self) {
         if matches!(self.mode, Mode::VersionError | Mode::Error) {
@@ -654,7 +645,7 @@ impl<A: App> Dfsm<A> {
         self.fail(Mode::Leave, reason);
     }
 
-    fn fail(&mut self, mode: Mode, reason: String) {
+    pub(crate) fn fail(&mut self, mode: Mode, reason: String) {
         let rank = |mode| match mode {
             Mode::Error => 3,
             Mode::VersionError => 2,

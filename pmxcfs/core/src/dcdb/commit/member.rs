@@ -64,7 +64,7 @@ impl Phase {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Member {
+pub(crate) struct Member {
     pub(super) dfsm: Dfsm<Participant>,
     pub(super) phase: Phase,
     pub(super) quorum: QuorumState,
@@ -129,7 +129,7 @@ impl Member {
         self.dfsm.app().standing()
     }
 
-    pub(super) fn merge_queue(&self) -> &MergeQueue {
+    pub(crate) fn merge_queue(&self) -> &MergeQueue {
         self.dfsm.app().merge_queue()
     }
 

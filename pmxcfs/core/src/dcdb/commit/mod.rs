@@ -116,7 +116,7 @@ use crate::{dfsm::Mode, memdb::Tree, merge::MergeQueue, timing::BUSY_TICK, wire:
 /// The commit rules of one node.
 #[derive(Clone, Debug)]
 pub struct Committer {
-    member: Member,
+    pub(crate) member: Member,
     group: GroupMembership,
     callers: Callers,
     disk: Disk,
@@ -296,12 +296,6 @@ impl Committer {
     #[must_use]
     pub fn has_offline_changes(&self) -> bool {
         self.member.standing().lineage().offline.is_some()
-    }
-
-    /// Whether a `corosync.conf` waits to be merged. Until it is, the host's file must not be overwritten.
-    #[must_use]
-    pub fn has_unmerged_conf(&self) -> bool {
-        self.member.merge_queue().has_conf()
     }
 
     /// Whether the mount is writable.
