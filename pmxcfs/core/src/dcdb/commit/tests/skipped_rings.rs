@@ -96,6 +96,23 @@ fn hello_that_corosync_drops_is_repeated() {
     assert!(c.node(3).shows("lock"));
 }
 
+/// n3 has lost quorum for a moment, and its lease with that. The probe that asks for a new one is under way when it says
+/// in its hello that it has none.
+#[test]
+fn lease_is_asked_for_again_after_a_hello() {
+    let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
+    let probe = c.form(&[3], &[3]).form(&all, &all).hold(3);
+    assert!(!probe.is_empty() && !c.node(3).core.liveness.lease.is_held());
+    c.skip_ring(&[3]).deliver(&all, &probe).wait(1);
+    assert!(c.node(3).core.is_quorate());
+    assert_eq!(c.node(3).core.reads(), Reads::Direct);
+    // Its readers rely on the lease, so a change must not return before they see it.
+    c.node(3).has_slow_readers = true;
+    c.mkdir(1, "a").expect(0, "");
+    c.node(3).has_slow_readers = false;
+    c.expect(0, "0: n1 done");
+}
+
 #[test]
 fn trees_are_verified_next_to_a_member_that_says_no_hello() {
     for has_missed in [false, true] {
