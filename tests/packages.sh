@@ -61,7 +61,7 @@ prepare() {
     command -v systemd-nspawn >/dev/null || missing="$missing systemd-container"
     command -v dpkg-scanpackages >/dev/null || missing="$missing dpkg-dev"
     command -v ip >/dev/null || missing="$missing iproute2"
-    command -v lintian >/dev/null || missing="$missing lintian"
+    case $parts in *cluster*) command -v lintian >/dev/null || missing="$missing lintian" ;; esac
     command -v python3 >/dev/null || missing="$missing python3"
     if [ -n "$missing" ]; then
         apt-get update
@@ -78,7 +78,8 @@ prepare() {
             "$target"/debian/*.deb "$target"/debian/*/*.deb ;;
     esac
     mkdir -p "$dir"
-    if [ ! -e "$dir/$released" ]; then
+    case $parts in *access* | *proxmox*) upgrades=1 ;; *) upgrades="" ;; esac
+    if [ -n "$upgrades" ] && [ ! -e "$dir/$released" ]; then
         rm -rf "$dir/source"
         git clone --quiet --no-checkout . "$dir/source"
         git -C "$dir/source" checkout --quiet "$released"

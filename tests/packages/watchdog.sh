@@ -27,6 +27,11 @@ for daemon in corosync-lite:corosync-lite pve-cluster:cluster; do
     unchanged="$both | cmp - /tmp/pids"
     on n1 "$both >/tmp/pids"
 
+    log "systemd's watchdog for $unit"
+    check "it was on at the start" n1 "grep -zx WATCHDOG_USEC=10000000 /proc/\$($main_pid)/environ"
+    check "it is off, also after a reload" n1 \
+        "systemctl daemon-reload && systemctl show --property=WatchdogUSec $unit | grep -x WatchdogUSec=0"
+
     log "$unit is paused for 30 s"
     check "it is paused" n1 "kill -STOP \"\$($main_pid)\""
     if [ "$unit" = corosync-lite ]; then
@@ -38,7 +43,7 @@ for daemon in corosync-lite:corosync-lite pve-cluster:cluster; do
 
     log "its main loop waits as for a disk, for 30 s"
     on n1 "touch /run/disk-$thread"
-    await 10 "the wait" n1 "test ! -e /run/disk-$thread"
+    await 10 "the wait" n1 "ps -L -o state=,comm= -p \$($main_pid) | grep -x 'D $thread'"
     sleep 30
     await 30 "a change" n1 'echo waited >/etc/pve/file'
     check "both daemons have kept running" n1 "$unchanged"
@@ -50,4 +55,5 @@ for daemon in corosync-lite:corosync-lite pve-cluster:cluster; do
     check "it has aborted and was restarted, within $(($(date +%s) - begin)) s" n1 \
         "journalctl --unit $unit --priority err | grep 'deadlock: the main loop'"
     await 30 "a change" n1 "$mounted && $quorate && echo restarted >/etc/pve/file"
+    check "the other daemon has kept running" n1 "$both | grep . | grep -x -f /tmp/pids"
 done
