@@ -376,13 +376,7 @@ impl Roster {
                 }
             }
             Control::Revoke { member, id } if member != own.own() => {
-                if self.revoke(member, id, from, is_own) {
-                    let text = format!(
-                        "pmxcfs on {} is slow or hangs; going on without it until it keeps up",
-                        own.name_of(member.node)
-                    );
-                    out.log_once(Severity::Warning, is_own, text);
-                }
+                self.revoke(own, member, id, from, out);
             }
             Control::Expire { member, id } => {
                 if let Some(Lease::Revoked(revocation)) = self.lease(member)
@@ -401,10 +395,12 @@ impl Roster {
         }
     }
 
-    /// Returns whether the member had a lease that nobody had revoked yet.
-    fn revoke(&mut self, member: MemberId, id: u64, by: MemberId, is_own: bool) -> bool {
-        let is_first = self.keeps_up(member) && self.listed.contains(&member);
-        if is_first {
+    /// The member `by` asks `member` to give up its lease. If several do, the first revocation counts.
+    fn revoke(&mut self, own: &Member, member: MemberId, id: u64, by: MemberId, out: &mut Outputs) {
+        let is_own = by == own.own();
+        if let Some(Lease::Revoked(earlier)) = self.leases.get_mut(&member) {
+            earlier.is_own |= is_own;
+        } else if self.keeps_up(member) && self.listed.contains(&member) {
             let revocation = Revocation {
                 id,
                 age: None,
@@ -413,9 +409,11 @@ impl Roster {
                 is_answered: false,
             };
             self.leases.insert(member, Lease::Revoked(revocation));
-        } else if let Some(Lease::Revoked(earlier)) = self.leases.get_mut(&member) {
-            earlier.is_own |= is_own;
+            let text = format!(
+                "pmxcfs on {} is slow or hangs; going on without it until it keeps up",
+                own.name_of(member.node)
+            );
+            out.log_once(Severity::Warning, is_own, text);
         }
-        is_first
     }
 }
