@@ -15,7 +15,7 @@ use crate::{
     memdb::Tree,
     merge::MergeQueue,
     numbers::TreeVersion,
-    timing::GRACE,
+    timing::{GRACE, Limits},
     wire::MemberId,
 };
 
@@ -64,7 +64,7 @@ impl Phase {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Member {
+pub(crate) struct Member {
     pub(super) dfsm: Dfsm<Participant>,
     pub(super) phase: Phase,
     pub(super) quorum: QuorumState,
@@ -108,6 +108,10 @@ impl Member {
         self.dfsm.members()
     }
 
+    pub(super) fn limits(&self) -> Limits {
+        Limits::new(self.members().count())
+    }
+
     /// The working tree.
     pub(super) fn tree(&self) -> &Tree {
         self.dfsm.app().tree()
@@ -125,7 +129,7 @@ impl Member {
         self.dfsm.app().standing()
     }
 
-    pub(super) fn merge_queue(&self) -> &MergeQueue {
+    pub(crate) fn merge_queue(&self) -> &MergeQueue {
         self.dfsm.app().merge_queue()
     }
 

@@ -3,11 +3,11 @@
 
 mod absent;
 mod answers;
-mod crowds;
 mod direct;
 mod disks;
 mod dropouts;
 mod idle;
+mod large_groups;
 mod lost_databases;
 mod members;
 mod missed_terms;
