@@ -2,7 +2,7 @@
 
 use tests::expect::assert_contains;
 use tests::or_skip;
-use tests::replay::Layout;
+use tests::replay::{Layout, Stage};
 
 use crate::support::stage;
 
@@ -27,4 +27,34 @@ fn script_is_played_up_to_its_first_difference() {
     let error = stage.run("call 2 remove d = ok\nstop 2").unwrap_err();
     assert_contains(&error.to_string(), "found: ENOTEMPTY");
     stage.cluster.pmxcfs(2).unwrap();
+}
+
+#[test]
+fn guests_end_with_their_host_and_databases_go_back() {
+    let mut stage = or_skip!(stage(Layout::Plain(2), false));
+    let runs = |stage: &Stage, guest: u32| {
+        let probe = format!("kill -0 $(cat /run/qemu-server/{guest}.pid)");
+        stage.cluster.lab.host(2).sh_ok(&probe).is_ok()
+    };
+    let script = "call 1 create f old = ok
+        image 2
+        call 1 save f new = ok
+        run 2 100
+        run 2 101
+        halt 2 101
+        stop 1
+        stop 2
+        restore 2
+        start 2
+        see 2 writable f=old";
+    stage.run(script).unwrap();
+    assert_eq!([100, 101].map(|it| runs(&stage, it)), [true, false]);
+
+    let script = "power-loss 2\nwipe 2\nboot 2\nsee 2 writable f=-";
+    stage.run(script).unwrap();
+    assert!(!runs(&stage, 100));
+    assert_contains(
+        &stage.run("wipe 2").unwrap_err().to_string(),
+        "not possible",
+    );
 }

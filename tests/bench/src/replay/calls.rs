@@ -6,13 +6,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use nix::errno::Errno;
 
 use super::script::{Call, Outcome, View};
-use crate::files;
+use crate::{files, wait};
 
 impl Call {
     /// Returns `ok` or the name of the errno; `None` if the call still waits after `limit`.
@@ -40,6 +40,10 @@ impl Call {
             Self::Remove(path) if root.join(path).is_dir() => fs::remove_dir(root.join(path)),
             Self::Remove(path) => fs::remove_file(root.join(path)),
             Self::Fsync(path) => File::open(root.join(path))?.sync_all(),
+            Self::Refresh(path) => {
+                let now = UNIX_EPOCH + Duration::from_secs(wait::unix_seconds());
+                File::open(root.join(path))?.set_modified(now)
+            }
         }
     }
 }

@@ -3,6 +3,7 @@
 //! `docs/internals/testing.md` describes the language. As in the simulator, the cluster comes to rest after each event.
 
 mod calls;
+mod disks;
 mod rest;
 mod script;
 mod stage;

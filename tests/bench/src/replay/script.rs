@@ -81,6 +81,20 @@ pub(super) enum Event {
     Stall,
     Resume,
     Watchdog,
+    Run(u32),
+    Halt(u32),
+    Wipe,
+    Image,
+    Restore,
+    Install(Build),
+}
+
+/// Which pmxcfs a node has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Build {
+    Own,
+    Release,
+    Peer,
 }
 
 /// What a client does, with paths in the mount.
@@ -93,6 +107,7 @@ pub(super) enum Call {
     Rename(String, String),
     Remove(String),
     Fsync(String),
+    Refresh(String),
 }
 
 /// The expected result of a call.
@@ -189,6 +204,8 @@ impl Step {
                 Self::See(node, view)
             }
             ("conflicts", [count]) => Self::Conflicts(node, count.parse()?),
+            ("run", [id]) => Self::Event(node, Event::Run(id.parse()?)),
+            ("halt", [id]) => Self::Event(node, Event::Halt(id.parse()?)),
             (_, []) => Self::Event(node, Event::parse(verb)?),
             _ => bail!("unknown verb, or wrong arguments"),
         })
@@ -210,6 +227,12 @@ impl Event {
             "stall" => Self::Stall,
             "resume" => Self::Resume,
             "watchdog" => Self::Watchdog,
+            "wipe" => Self::Wipe,
+            "image" => Self::Image,
+            "restore" => Self::Restore,
+            "own" => Self::Install(Build::Own),
+            "release" => Self::Install(Build::Release),
+            "peer" => Self::Install(Build::Peer),
             _ => bail!("unknown event"),
         })
     }
@@ -225,6 +248,7 @@ impl Call {
             ["rename", from, to] => Self::Rename(inside(from)?, inside(to)?),
             ["remove", path] => Self::Remove(inside(path)?),
             ["fsync", path] => Self::Fsync(inside(path)?),
+            ["refresh", path] => Self::Refresh(inside(path)?),
             _ => bail!("unknown call, or wrong arguments"),
         })
     }
@@ -282,6 +306,7 @@ mod tests {
         ];
         let calls = calls.map(|call| format!("call 1 {call}"));
         let others = ["stop 3", "stop", "stop 1 2", "see 1 a=b", "cluster 1"];
+        let others = others.into_iter().chain(["run 1", "run 1 a", "halt 1 -1"]);
         for line in calls.iter().map(String::as_str).chain(others) {
             let error = parse(&format!("cluster 2\n{line}")).unwrap_err();
             assert!(error.to_string().starts_with("line 2"), "{line}");

@@ -1,17 +1,18 @@
 //! A cluster on which scripts are played.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use std::{fmt, fs};
+use std::{env, fmt, fs};
 
 use anyhow::{Context as _, Error, Result, bail, ensure};
 use corosync_client::client::votequorum::Votequorum;
 use nix::sys::signal::Signal;
 
+use super::disks;
 use super::rest::{self, ANSWER_TIMEOUT};
-use super::script::{Event, Layout, Line, Step, significant};
+use super::script::{Build, Event, Layout, Line, Step, significant};
 use crate::files::unshared;
 use crate::lab::cluster::Cluster;
 use crate::lab::conflicts::{self, STATE};
@@ -33,6 +34,13 @@ const PEER_SEE_DEADLINE: Duration = Duration::from_secs(3);
 const PEER_DEADLINE: Duration = Duration::from_secs(15);
 /// A line that takes longer waits for a daemon that hangs.
 const LINE_DEADLINE: Duration = Duration::from_secs(240);
+
+/// Where Proxmox VE keeps the PIDs of its virtual machines.
+const GUEST_PIDS: &str = "/run/qemu-server";
+
+fn pid_file(guest: u32) -> String {
+    format!("{GUEST_PIDS}/{guest}.pid")
+}
 
 /// How a cluster is set up.
 #[derive(Clone, Debug)]
@@ -80,12 +88,16 @@ enum Daemon {
 pub struct Stage {
     /// The programs of a QDevice, by host.
     devices: BTreeMap<usize, Program>,
+    /// The processes that stand for guests, by host and VMID.
+    guests: BTreeMap<(usize, u32), Program>,
     /// The hosts and daemons. Start and stop them only through scripts.
     pub cluster: Cluster,
     layout: Layout,
     options: Options,
     daemons: BTreeMap<usize, Daemon>,
     cut: BTreeSet<usize>,
+    /// The nodes on which a script has installed the peer.
+    peers: BTreeSet<usize>,
     mounts: Mounts,
 }
 
@@ -138,11 +150,13 @@ impl Stage {
         let binaries = vec![options.binary.clone(); nodes];
         let mut stage = Self {
             devices,
+            guests: BTreeMap::new(),
             cluster: Cluster::without_pmxcfs(lab, corosync, &binaries),
             layout,
             options: options.clone(),
             daemons: BTreeMap::new(),
             cut: BTreeSet::new(),
+            peers: BTreeSet::new(),
             mounts: Mounts::default(),
         };
         (1..=nodes).try_for_each(|id| stage.start_device(id))?;
@@ -197,7 +211,7 @@ impl Stage {
     /// # Errors
     /// If they cannot be copied.
     pub fn keep(&self) -> Result<PathBuf> {
-        let databases = |host: &Host| host.disk("var/lib/pve-cluster");
+        let databases = |host: &Host| host.disk(disks::DATABASES);
         self.cluster.lab.keep("pmxcfs-replay-", databases)
     }
 
@@ -239,7 +253,8 @@ impl Stage {
 
     fn happen(&mut self, id: usize, event: Event, rests: bool) -> Result<()> {
         let is_possible = match event {
-            Event::Cut => true,
+            Event::Cut | Event::Image => true,
+            Event::Wipe | Event::Restore | Event::Install(_) => !self.daemons.contains_key(&id),
             Event::Boot => !self.is_on(id),
             _ => self.is_on(id),
         };
@@ -263,7 +278,65 @@ impl Stage {
             Event::Stall => self.stall(id),
             Event::Resume => self.resume(id),
             Event::Watchdog => self.kill_stalled(id),
+            Event::Run(guest) => self.start_guest(id, guest),
+            Event::Halt(guest) => self.stop_guest(id, guest),
+            Event::Wipe => disks::wipe(self.host(id)),
+            Event::Image => self.take_image(id),
+            Event::Restore => disks::restore(&self.cluster.lab, id),
+            Event::Install(build) => self.install(id, build),
         }
+    }
+
+    /// Starts a process, and leaves its PID where Proxmox VE looks for that of a virtual machine.
+    fn start_guest(&mut self, id: usize, guest: u32) -> Result<()> {
+        ensure!(!self.guests.contains_key(&(id, guest)), "it is running");
+        let (host, file) = (self.host(id), pid_file(guest));
+        let script = format!("mkdir -p {GUEST_PIDS} && echo $$ >{file} && exec sleep infinity");
+        let program = host.start("guests", Path::new("/bin/sh"), &["-c", &script])?;
+        patiently(REST_DEADLINE, "the PID of the guest", || {
+            let text = fs::read_to_string(host.path(&file))?;
+            ensure!(text.ends_with('\n'), "it is not written yet");
+            Ok(())
+        })?;
+        self.guests.insert((id, guest), program);
+        Ok(())
+    }
+
+    fn stop_guest(&mut self, id: usize, guest: u32) -> Result<()> {
+        let program = self.guests.remove(&(id, guest));
+        program.context("it is not running")?.kill();
+        Ok(fs::remove_file(self.host(id).path(pid_file(guest)))?)
+    }
+
+    /// A daemon that runs is held meanwhile, so that its files are from one moment.
+    fn take_image(&self, id: usize) -> Result<()> {
+        let runs = matches!(
+            self.daemons.get(&id),
+            Some(Daemon::Member { .. } | Daemon::Local)
+        );
+        let daemon = self.cluster.pmxcfs(id).ok().filter(|_| runs);
+        daemon.map_or(Ok(()), Program::freeze)?;
+        let copied = disks::take_image(&self.cluster.lab, id);
+        daemon.map_or(Ok(()), Program::thaw).and(copied)
+    }
+
+    /// Chooses the pmxcfs of a node's next starts. A cluster of peers stays one.
+    fn install(&mut self, id: usize, build: Build) -> Result<()> {
+        let named = |variable| env::var_os(variable).with_context(|| format!("set {variable}"));
+        self.cluster.binaries[id - 1] = match build {
+            Build::Release if !self.options.is_peer => named("PMXCFS_RELEASE_BIN")?.into(),
+            Build::Peer if !self.options.is_peer => named("PMXCFS_PEER_BIN")?.into(),
+            _ => self.options.binary.clone(),
+        };
+        match build {
+            Build::Peer => self.peers.insert(id),
+            Build::Own | Build::Release => self.peers.remove(&id),
+        };
+        Ok(())
+    }
+
+    fn is_peer(&self, id: usize) -> bool {
+        self.options.is_peer || self.peers.contains(&id)
     }
 
     fn start_daemon(&mut self, id: usize, is_local: bool) -> Result<()> {
@@ -294,7 +367,7 @@ impl Stage {
         // An error means that it has exited.
         drop(daemon.program().thaw());
         let status = daemon.program().wait(STOP_DEADLINE);
-        if !self.options.is_peer {
+        if !self.is_peer(id) {
             let status = status?;
             ensure!(status.success(), "pmxcfs exited with {status}");
         }
@@ -352,6 +425,7 @@ impl Stage {
         self.cluster.power_off(id);
         self.daemons.remove(&id);
         self.devices.remove(&id);
+        self.guests.retain(|(host, _), _| *host != id);
     }
 
     fn boot(&mut self, id: usize, rests: bool) -> Result<()> {
@@ -427,7 +501,7 @@ impl Stage {
                 Some((host, host.log("pmxcfs").get(*log_start..)?.to_owned()))
             };
             let check = || rest::daemons(&Vec::from_iter(daemons().filter_map(member)), is_quorate);
-            if self.options.is_peer {
+            if daemons().any(|(id, _)| self.is_peer(*id)) {
                 // A log does not always show that the C daemon is in sync, so only the script judges it.
                 drop(patiently(PEER_DEADLINE, "rest", check));
             } else {
@@ -446,8 +520,11 @@ impl Stage {
             .iter()
             .flatten()
             .map(Corosync::program);
-        let mut all = daemons.chain(rings).chain(self.devices.values());
-        all.try_for_each(Program::check_running)
+        let others = self.devices.values().chain(self.guests.values());
+        daemons
+            .chain(rings)
+            .chain(others)
+            .try_for_each(Program::check_running)
     }
 
     /// The mount of a node that answers.
