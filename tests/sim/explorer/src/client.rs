@@ -10,6 +10,9 @@ use pmxcfs::{
 
 use crate::objects::{JOURNAL, LOCK, MANAGER_STATUS, Object, guest_path, guests_of, write};
 
+/// So many saves make more changes than the work on any of four nodes.
+const IDLE_SAVES: usize = 7;
+
 /// What a program does with a file.
 #[derive(Clone, Debug)]
 pub(crate) enum Call {
@@ -25,6 +28,19 @@ pub(crate) enum Call {
 }
 
 impl Call {
+    /// The directories that the call needs, and that a tree which has started over lacks.
+    fn missing_parents(&self, tree: &Tree) -> Vec<Op> {
+        let (Self::Mkdir(path) | Self::Create(path, _) | Self::Save(path, _)) = self else {
+            return Vec::new();
+        };
+        let parents = path
+            .match_indices('/')
+            .map(|(at, _)| &path.as_bytes()[..at]);
+        let missing = parents.filter(|it| tree.find(it).is_none());
+        let paths = missing.map(Bytes::copy_from_slice);
+        paths.map(|path| Op::Mkdir { path }).collect()
+    }
+
     fn requests(&self, tree: &Tree) -> VecDeque<Request> {
         let bytes = |text: &str| Bytes::from(text.to_owned());
         let create =
@@ -49,7 +65,8 @@ impl Call {
             Self::Remove(path) => vec![Op::Delete { path: bytes(path) }],
             Self::Fsync(_) => return [Request::Sync].into(),
         };
-        ops.into_iter().map(|op| Request::Change(op, 0)).collect()
+        let ops = self.missing_parents(tree).into_iter().chain(ops);
+        ops.map(|op| Request::Change(op, 0)).collect()
     }
 }
 
@@ -68,16 +85,17 @@ impl fmt::Display for Call {
 }
 
 /// The work that follows the lock, given the tree that the node shows then.
-fn work(node: usize, other: usize, text: &str, tree: &Tree) -> Vec<Call> {
+fn work(node: usize, others: &[usize], text: &str, tree: &Tree) -> Vec<Call> {
     let mut calls = Vec::new();
-    let [kept, destroyed] = guests_of(other);
-    for id in [kept, destroyed] {
-        let (from, to) = (Object::Guest(id).path(tree), guest_path(node, id));
-        let from = from.filter(|from| *from != to);
-        calls.extend(from.map(|from| Call::Rename(from, to)));
-    }
-    if tree.guests().get(destroyed).is_some() {
-        calls.push(Call::Remove(guest_path(node, destroyed)));
+    for [kept, destroyed] in others.iter().copied().map(guests_of) {
+        for id in [kept, destroyed] {
+            let (from, to) = (Object::Guest(id).path(tree), guest_path(node, id));
+            let from = from.filter(|from| *from != to);
+            calls.extend(from.map(|from| Call::Rename(from, to)));
+        }
+        if tree.guests().get(destroyed).is_some() {
+            calls.push(Call::Remove(guest_path(node, destroyed)));
+        }
     }
     let free = (200..).find(|id| tree.guests().get(*id).is_none());
     calls.extend([
@@ -95,27 +113,41 @@ pub(crate) struct Client {
     /// The first one is under way if `requests` has its rest.
     pub(crate) calls: VecDeque<Call>,
     requests: VecDeque<Request>,
-    /// The node whose guests it takes over, and the text that it writes, until that work is planned.
-    unplanned: Option<(usize, String)>,
+    /// The nodes whose guests it takes over, and the text that it writes, until that work is planned.
+    unplanned: Option<(Vec<usize>, String)>,
 }
 
 impl Client {
-    /// Takes the lock, or releases it if it `has_lock`. Then it takes over two guests of the `other` node, destroys
-    /// one of them, creates another, adds to the journal, and saves `ha/manager_status` with `fsync`.
-    pub(crate) fn working(node: usize, other: usize, text: String, has_lock: bool) -> Self {
-        let first = if has_lock { Call::Remove } else { Call::Mkdir };
+    /// Takes the lock, or releases it if it `has_lock`. Then it takes over two guests of each of the `others`,
+    /// destroys one of them, creates another, adds to the journal, and saves `ha/manager_status` with `fsync`.
+    pub(crate) fn working(node: usize, others: Vec<usize>, text: String, has_lock: bool) -> Self {
         Self {
-            node,
-            calls: [first(LOCK.into())].into(),
-            requests: VecDeque::new(),
-            unplanned: Some((other, text)),
+            unplanned: Some((others, text)),
+            ..Self::locking(node, has_lock)
         }
     }
 
+    pub(crate) fn locking(node: usize, has_lock: bool) -> Self {
+        let call = if has_lock { Call::Remove } else { Call::Mkdir };
+        Self::making(node, [call(LOCK.into())])
+    }
+
     pub(crate) fn saving_status(node: usize, text: String) -> Self {
+        Self::making(
+            node,
+            [Call::Save(Object::LrmStatus(node).to_string(), text)],
+        )
+    }
+
+    pub(crate) fn idling(node: usize, text: &str) -> Self {
+        let save = |at| Call::Save(Object::LrmStatus(node).to_string(), format!("{text}.{at}"));
+        Self::making(node, (0..IDLE_SAVES).map(save))
+    }
+
+    fn making(node: usize, calls: impl IntoIterator<Item = Call>) -> Self {
         Self {
             node,
-            calls: [Call::Save(Object::LrmStatus(node).to_string(), text)].into(),
+            calls: calls.into_iter().collect(),
             requests: VecDeque::new(),
             unplanned: None,
         }
@@ -132,8 +164,8 @@ impl Client {
 
     /// The next request, given the tree that the node shows.
     pub(crate) fn request(&mut self, tree: &Tree) -> Option<Request> {
-        if let Some((other, text)) = self.unplanned.take_if(|_| self.calls.is_empty()) {
-            self.calls = work(self.node, other, &text, tree).into();
+        if let Some((others, text)) = self.unplanned.take_if(|_| self.calls.is_empty()) {
+            self.calls = work(self.node, &others, &text, tree).into();
         }
         if self.requests.is_empty() {
             self.requests = self.calls.front()?.requests(tree);

@@ -4,6 +4,8 @@ use std::{fmt, str::FromStr};
 
 use clap::ValueEnum;
 
+use crate::release::Release;
+
 /// The nodes of a cluster, and their votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Shape {
@@ -45,10 +47,14 @@ impl Shape {
     pub(crate) fn listed(self) -> u32 {
         self.votes(0..self.nodes())
     }
+
+    pub(crate) fn is_majority(self, nodes: impl IntoIterator<Item = usize>) -> bool {
+        2 * self.votes(nodes) > self.listed()
+    }
 }
 
-/// What happens to a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+/// What happens to a node. Those from [`Self::Run`] on need an [extended](crate::Cluster::extended) cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Action {
     /// Its daemon is stopped.
     Stop,
@@ -80,6 +86,63 @@ pub enum Action {
     Status,
     /// An administrator works on it in local mode.
     Local,
+    /// It starts all guests whose files it has.
+    Run,
+    /// It stops its guests.
+    Halt,
+    /// It saves its `lrm_status` until that makes more changes than any work.
+    Idle,
+    /// A program on it takes or releases the lock. Only played on request: `work` does that too.
+    Lock,
+    /// All hosts shut down at once.
+    Outage,
+    /// After an outage it boots first, and is given quorum if it has none.
+    Alone,
+    /// Its daemon starts, or it boots, with an empty database.
+    Wipe,
+    /// An image of its disk is taken, in place of the one from the beginning.
+    Image,
+    /// It boots from that image. If it is on, it loses power first.
+    Restore,
+    /// In a past under C daemons, it is the only host that is on, and an administrator works on it.
+    CWork,
+    /// The same, but it only saves its `lrm_status`, as for `idle`.
+    CIdle,
+    /// In such a past, it is the only host that is off, and an administrator works on the next one.
+    CWithout,
+    /// From the beginning, it runs the previous release.
+    #[value(name = "release-0.1.3")]
+    Release0_1_3,
+    /// Only played on request.
+    #[value(name = "release-0.1.2")]
+    Release0_1_2,
+    /// Only played on request.
+    #[value(name = "release-0.1.1")]
+    Release0_1_1,
+}
+
+impl Action {
+    pub(crate) fn is_extended(self) -> bool {
+        self >= Self::Run
+    }
+
+    pub(crate) fn is_on_request(self) -> bool {
+        use Action::{Lock, Release0_1_1, Release0_1_2, Watchdog};
+        matches!(self, Watchdog | Lock | Release0_1_2 | Release0_1_1)
+    }
+
+    pub(crate) fn is_legacy(self) -> bool {
+        matches!(self, Self::CWork | Self::CIdle | Self::CWithout)
+    }
+
+    pub(crate) fn release(self) -> Option<Release> {
+        match self {
+            Self::Release0_1_3 => Some(Release::V0_1_3),
+            Self::Release0_1_2 => Some(Release::V0_1_2),
+            Self::Release0_1_1 => Some(Release::V0_1_1),
+            _ => None,
+        }
+    }
 }
 
 /// An action on a node.
@@ -87,7 +150,7 @@ pub enum Action {
 pub struct Event {
     /// What happens.
     pub action: Action,
-    /// Index of the node; 0 for [`Action::Heal`].
+    /// Index of the node; 0 for [`Action::Heal`] and [`Action::Outage`].
     pub node: usize,
     /// After how many of its steps the next event interrupts it.
     pub steps: Option<u32>,
@@ -111,7 +174,7 @@ impl fmt::Display for Shape {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_name(f, &self.action)?;
-        if self.action != Action::Heal {
+        if !matches!(self.action, Action::Heal | Action::Outage) {
             write!(f, " {}", self.node + 1)?;
         }
         self.steps.map_or(Ok(()), |it| write!(f, " after {it}"))

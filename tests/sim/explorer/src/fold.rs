@@ -3,9 +3,14 @@
 //! - which node has which part, if the nodes have equal votes;
 //! - the past that all nodes have in common, except for the lock;
 //! - the time, the random IDs of sessions, and the numbers of terms as long as their order is the same;
-//! - the queue of a stalled daemon, if reading it has the same effect.
+//! - the queue of a stalled daemon, if reading it has the same effect;
+//! - which guests run on a host, if they are of the same kinds;
+//! - how much of the common past an image lacks, if that is some work in both states, or none.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::{
+    collections::BTreeSet,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+};
 
 use bytes::{Buf as _, Bytes};
 use pmxcfs::dcdb::commit::Now;
@@ -13,8 +18,9 @@ use pmxcfs::dcdb::commit::Now;
 use crate::{
     cluster::{Cluster, Host},
     daemon::{Daemon, node_of},
+    disk::Disk,
     event::Shape,
-    objects::{Object, conflicts},
+    objects::{Object, conflicts, guests_of, owner},
 };
 
 /// Kinds of rows in the ledger; see `docs/internals/formats.md`.
@@ -42,8 +48,8 @@ fn list<const N: usize>(row: &mut Bytes) -> Vec<[u64; N]> {
 }
 
 impl Ledger {
-    fn of(host: &Host) -> Option<Self> {
-        let row = |kind| host.disk.stored.ledger.get(&(kind, 0)).cloned();
+    fn of(disk: &Disk) -> Option<Self> {
+        let row = |kind| disk.stored.ledger.get(&(kind, 0)).cloned();
         let (seal, mut row) = (row(SEAL)?, row(LINEAGE)?);
         let [version, committed, proven] =
             [0, 24, seal.len() - 8].map(|at| seal.slice(at..).get_u64_le());
@@ -96,9 +102,26 @@ fn queue_state(stalled: &Daemon, now: Now) -> impl std::hash::Hash + use<> {
     )
 }
 
+/// What only the hosts of an extended cluster have.
+fn extended_state(node: usize, host: &Host) -> Option<impl std::hash::Hash + use<>> {
+    let image = host.image.as_ref()?;
+    // Its own guests are those that the other nodes take over.
+    let kind = |id: &u32| {
+        let has_file = owner(&host.disk.stored.tree, *id) == Some(node);
+        (guests_of(node).contains(id), *id >= 200, has_file)
+    };
+    Some((
+        BTreeSet::from_iter(host.guests.iter().map(kind)),
+        (image.is_unused, host.has_left_image()),
+        Ledger::of(&image.disk).map(|it| it.state),
+        host.release,
+    ))
+}
+
 /// What does not depend on the other nodes.
-fn own_state(host: &Host, now: Now) -> u64 {
+fn own_state(node: usize, host: &Host, now: Now) -> u64 {
     let mut hasher = DefaultHasher::new();
+    extended_state(node, host).hash(&mut hasher);
     let (rows, runtime) = (&host.disk.stored, &host.runtime);
     (
         host.quorum,
@@ -146,14 +169,15 @@ impl Cluster {
         let ledgers = Vec::from_iter(
             self.hosts
                 .iter()
-                .map(|it| Ledger::of(it).unwrap_or_default()),
+                .map(|it| Ledger::of(&it.disk).unwrap_or_default()),
         );
         let (common, shared) = common_past(&ledgers);
         let spans = ledgers.iter().flat_map(|it| &it.spans[common..]);
         let terms = ledgers.iter().flat_map(|it| it.terms);
-        let terms = std::collections::BTreeSet::from_iter(terms.chain(spans.map(|it| it[2])));
+        let terms = BTreeSet::from_iter(terms.chain(spans.map(|it| it[2])));
         let term = |term: u64| (term > 0).then(|| terms.range(1..term).count());
-        let own = Vec::from_iter(self.hosts.iter().map(|host| own_state(host, self.now())));
+        let hosts = self.hosts.iter().enumerate();
+        let own = Vec::from_iter(hosts.map(|(node, host)| own_state(node, host, self.now())));
         let trees = Vec::from_iter(self.hosts.iter().map(|host| &host.disk.stored.tree));
         let knowledge = self.oracle.outline(&trees);
         let in_order = |order: Vec<usize>| {
@@ -182,6 +206,7 @@ impl Cluster {
                 let members = members.filter_map(|it| place(node_of(it)));
                 members.fold(0u8, |set, at| set | 1 << at).hash(&mut hasher);
             }
+            self.era.hash(&mut hasher);
             knowledge.hash_in(&order, &mut hasher);
             let caller = self.caller.as_ref().map(|it| &it.client);
             caller

@@ -4,6 +4,8 @@
 //! the network loses nothing and the cluster comes to rest after each event, so all sequences can be tried. A second
 //! pass lets one event interrupt another at each of its steps.
 //!
+//! [`Cluster::extended`] adds guests that run, lost databases, old images, C daemons and older releases.
+//!
 //! [`Load`] runs the same daemons in a large cluster.
 
 mod client;
@@ -16,6 +18,7 @@ mod load;
 mod objects;
 mod oracle;
 mod quorum;
+mod release;
 mod script;
 mod search;
 
@@ -25,5 +28,5 @@ pub use self::{
     load::{Burst, Load, Tally},
     oracle::Violation,
     script::random_script,
-    search::{Finding, Outcome, Search},
+    search::{Finding, Level, Outcome, Search},
 };

@@ -3,7 +3,9 @@
 use std::{collections::BTreeMap, process::ExitCode};
 
 use clap::{Parser, ValueEnum as _};
-use explorer::{Burst, Cluster, Load, Search, Sequence, Shape, Violation, random_script};
+use explorer::{
+    Burst, Cluster, Finding, Level, Load, Search, Sequence, Shape, Violation, random_script,
+};
 
 /// Run small clusters through every sequence of events
 #[derive(Debug, Parser)]
@@ -13,6 +15,9 @@ struct Arguments {
     /// Length of the sequences
     #[arg(long, default_value_t = 7)]
     events: usize,
+    /// Add guests that run, lost databases, old images, a past under C daemons and the previous release
+    #[arg(long)]
+    extended: bool,
     /// Let the last event interrupt the one before it at each step, then bring all nodes back
     #[arg(long)]
     interrupts: bool,
@@ -31,8 +36,8 @@ struct Arguments {
     /// First seed of the scripts, or that of the load
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How many sequences to print for each rule that is violated
-    #[arg(long, default_value_t = 5)]
+    /// How many sequences to print for each kind of finding, shortest first
+    #[arg(long, default_value_t = 1)]
     show: usize,
     /// Number of threads
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
@@ -41,44 +46,59 @@ struct Arguments {
 
 /// Returns whether all sequences keep the guarantees.
 fn explore(shape: Shape, arguments: &Arguments) -> Result<bool, Violation> {
+    let mut cluster = Cluster::new(shape)?;
+    if arguments.extended {
+        cluster = cluster.extended();
+    }
     if let Some(events) = &arguments.play {
-        let mut cluster = Cluster::new(shape)?;
         cluster.is_loud = true;
         return cluster.play_all(events).map(|()| true);
     }
     if let Some(count) = arguments.scripts {
         for seed in (arguments.seed..).take(usize::try_from(count).unwrap_or(usize::MAX)) {
-            println!("{}", random_script(shape, arguments.events, seed)?);
+            let script = random_script(cluster.clone(), &arguments.after, arguments.events, seed)?;
+            println!("{script}");
         }
         return Ok(true);
     }
     let start = corosync_os::clock::now();
     let search = Search {
         shape,
+        is_extended: arguments.extended,
         after: arguments.after.clone(),
         events: arguments.events,
         interrupts: arguments.interrupts,
         threads: arguments.threads.into(),
     };
     let outcome = search.run()?;
-    let mut counts = BTreeMap::new();
+    let mut kinds = BTreeMap::<_, Vec<_>>::new();
     for finding in &outcome.findings {
-        let count = counts.entry(finding.violation.rule).or_insert(0);
-        *count += 1;
-        if *count <= arguments.show {
+        kinds.entry(finding.kind()).or_default().push(finding);
+    }
+    let option = if arguments.extended {
+        " --extended"
+    } else {
+        ""
+    };
+    for (kind, findings) in &kinds {
+        println!("{} x {kind}", findings.len());
+        for Finding { events, violation } in findings.iter().take(arguments.show) {
             println!(
-                "{shape} --play '{}'\n    {}",
-                finding.events, finding.violation
+                "    {shape}{option} --play '{events}'\n        {}",
+                violation.text
             );
         }
     }
+    let level = |it: &Level| format!("{}/{}", it.sequences, it.states);
     println!(
-        "{shape}: {} sequences, {} states, {:.0} s, violations: {counts:?}",
+        "{shape}: {} sequences, {} states, {:.0} s, {} findings; sequences/states by length: {}",
         outcome.sequences,
         outcome.states,
-        start.elapsed().as_secs_f64()
+        start.elapsed().as_secs_f64(),
+        outcome.findings.len(),
+        Vec::from_iter(outcome.levels.iter().map(level)).join(" ")
     );
-    Ok(counts.is_empty())
+    Ok(kinds.is_empty())
 }
 
 fn load(nodes: usize, seed: u64) {

@@ -37,6 +37,12 @@ pub(crate) fn guest_path(node: usize, id: u32) -> String {
     format!("nodes/n{}/qemu-server/{id}.conf", node + 1)
 }
 
+/// The node that has the file of a guest.
+pub(crate) fn owner(tree: &Tree, id: u32) -> Option<usize> {
+    let number = tree.guests().get(id)?.node.strip_prefix('n')?;
+    number.parse::<usize>().ok()?.checked_sub(1)
+}
+
 pub(crate) fn write(path: Bytes, data: Bytes) -> Op {
     Op::Write {
         path,
@@ -62,13 +68,23 @@ pub(crate) fn first_changes(shape: Shape) -> Vec<Op> {
 }
 
 pub(crate) fn first_tree(shape: Shape) -> Tree {
+    tree_with(first_changes(shape), 1)
+}
+
+/// The tree of a node that starts without a database.
+pub(crate) fn blank_tree() -> Tree {
+    tree_with(Vec::new(), 0)
+}
+
+/// Whether a tree has grown from a blank one. No client destroys the first guest.
+pub(crate) fn has_started_over(tree: &Tree) -> bool {
+    tree.guests().get(guests_of(0)[0]).is_none()
+}
+
+fn tree_with(changes: Vec<Op>, writer: u32) -> Tree {
     let mut tree = Tree::new();
-    let path = "corosync.conf".into();
-    for op in [Op::Create { path }]
-        .into_iter()
-        .chain(first_changes(shape))
-    {
-        let (writer, mtime) = (1, 0);
+    let (path, mtime) = ("corosync.conf".into(), 0);
+    for op in [Op::Create { path }].into_iter().chain(changes) {
         tree.apply(&op, Stamp { writer, mtime });
         if let Op::Create { path } = op {
             tree.apply(&write(path, FIRST_TEXT.into()), Stamp { writer, mtime });
@@ -100,6 +116,11 @@ impl Object {
             true => path + "=/",
             false => format!("{path}={}", String::from_utf8_lossy(&entry.data())),
         })
+    }
+
+    /// A node that has changed only other objects has done no work.
+    pub(crate) fn is_work(self) -> bool {
+        !matches!(self, Self::LrmStatus(_))
     }
 
     /// Whether one side's state simply stands if both have changed it.

@@ -7,8 +7,8 @@ use rng::Rng;
 
 use crate::{
     cluster::Cluster,
-    event::{Action, Event, Shape},
-    objects::{FIRST_TEXT, Object, conflicts, first_changes, guest_path},
+    event::{Action, Event, Sequence, Shape},
+    objects::{FIRST_TEXT, Object, conflicts, first_changes, guest_path, has_started_over},
     oracle::Violation,
 };
 
@@ -56,33 +56,101 @@ fn sights(cluster: &Cluster) -> Vec<String> {
     lines
 }
 
-/// Plays an event. Returns its lines, or `None` if it leaves a call waiting, which a script cannot say.
+/// The lines that switch all hosts off.
+fn outage(cluster: &Cluster) -> Vec<String> {
+    let on = (0..cluster.hosts.len()).filter(|node| cluster.hosts[*node].quorum.is_some());
+    let line = |node| match cluster.daemon(node).is_some_and(|it| it.is_stalled) {
+        true => format!("&power-loss {}", node + 1),
+        false => format!("&shutdown {}", node + 1),
+    };
+    on.map(line).collect()
+}
+
+/// The lines for an event that makes no calls.
+fn steps(before: &Cluster, after: &Cluster, event: Event) -> Vec<String> {
+    let lines =
+        |verbs: &[&str]| Vec::from_iter(verbs.iter().map(|it| format!("{it} {}", event.node + 1)));
+    let is_on = before.hosts[event.node].quorum.is_some();
+    match event.action {
+        Action::Run | Action::Halt => Vec::new(),
+        Action::Outage => outage(before),
+        Action::Alone => {
+            let has_votes = after.shape == Shape::QDevice && !after.hosts[event.node].is_cut;
+            match has_votes || after.shape.is_majority([event.node]) {
+                true => [outage(before), lines(&["boot"])].concat(),
+                false => [outage(before), lines(&["boot", "force"])].concat(),
+            }
+        }
+        Action::Wipe => lines(&["wipe", if is_on { "start" } else { "boot" }]),
+        Action::Restore => lines(&["power-loss", "restore", "boot"][usize::from(!is_on)..]),
+        Action::Release0_1_3 => lines(&["stop", "release", "start"]),
+        _ => vec![event.to_string()],
+    }
+}
+
+/// The lines that start and stop guests, other than by a boot.
+fn guests(before: &Cluster, after: &Cluster, event: Event) -> Vec<String> {
+    use Action::{Halt, Local, Run, Work};
+    let hosts = before.hosts.iter().zip(&after.hosts).zip(1..);
+    let mut lines = Vec::new();
+    for ((old, new), id) in hosts.filter(|_| matches!(event.action, Run | Halt | Work | Local)) {
+        lines.extend(
+            (&old.guests - &new.guests)
+                .iter()
+                .map(|it| format!("halt {id} {it}")),
+        );
+        lines.extend(
+            (&new.guests - &old.guests)
+                .iter()
+                .map(|it| format!("run {id} {it}")),
+        );
+    }
+    lines
+}
+
+/// Plays an event. Returns its lines, or `None` if a script cannot say it: a call that is left waiting or makes its
+/// directories, or a daemon other than ours of the last two releases.
 fn lines_of(cluster: &mut Cluster, event: Event) -> Result<Option<Vec<String>>, Violation> {
+    let before = cluster.clone();
+    let is_blank = has_started_over(&before.hosts[event.node].disk.stored.tree);
+    let is_older = event.action.release().is_some() && event.action.is_on_request();
     cluster.calls = Some(Vec::new());
     cluster.play(event)?;
     let calls = cluster.calls.take().unwrap_or_default();
+    if cluster.caller.is_some()
+        || is_blank && !calls.is_empty()
+        || is_older
+        || event.action.is_legacy()
+    {
+        return Ok(None);
+    }
     let lines = match event.action {
-        Action::Work | Action::Status => calls,
+        Action::Work | Action::Status | Action::Idle | Action::Lock => calls,
         Action::Local => [
             vec![event.to_string()],
             calls,
             vec![format!("stop {}", event.node + 1)],
         ]
         .concat(),
-        _ => vec![event.to_string()],
+        _ => steps(&before, cluster, event),
     };
-    Ok(cluster
-        .caller
-        .is_none()
-        .then(|| [lines, sights(cluster)].concat()))
+    Ok(Some(
+        [guests(&before, cluster, event), lines, sights(cluster)].concat(),
+    ))
 }
 
-/// Draws so many events, brings all nodes back, and returns the script for all that.
+/// Plays the `first` events on a new cluster, draws so many more, brings all nodes back, and returns the script for all
+/// that.
 ///
 /// # Errors
-/// A guarantee that does not hold.
-pub fn random_script(shape: Shape, events: usize, seed: u64) -> Result<String, Violation> {
-    let (mut cluster, mut rng) = (Cluster::new(shape)?, Rng::new(seed));
+/// A guarantee that does not hold, or one of the first events that a script cannot say.
+pub fn random_script(
+    mut cluster: Cluster,
+    first: &Sequence,
+    events: usize,
+    seed: u64,
+) -> Result<String, Violation> {
+    let (shape, mut rng) = (cluster.shape, Rng::new(seed));
     let mut lines = vec![format!("# seed {seed}"), format!("cluster {shape}")];
     lines.extend(first_changes(shape).iter().map(|op| {
         let path = op.path().escape_ascii();
@@ -91,6 +159,13 @@ pub fn random_script(shape: Shape, events: usize, seed: u64) -> Result<String, V
             _ => format!("call 1 create {path} {} = ok", FIRST_TEXT),
         }
     }));
+    if cluster.is_extended() {
+        lines.extend((1..=shape.nodes()).map(|id| format!("image {id}")));
+    }
+    for event in &first.0 {
+        let (rule, text) = ("a script can say the events", format!("not '{event}'"));
+        lines.extend(lines_of(&mut cluster, *event)?.ok_or(Violation { rule, text })?);
+    }
     let mut left = events;
     while let Some(event) = match left {
         0 => cluster.repair(),

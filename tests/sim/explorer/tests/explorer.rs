@@ -1,7 +1,7 @@
 //! Sequences that have failed, a shallow search, and large clusters under load.
 
 use clap::ValueEnum as _;
-use explorer::{Burst, Cluster, Load, Search, Shape, random_script};
+use explorer::{Burst, Cluster, Load, Search, Sequence, Shape, random_script};
 
 /// Each of these once rolled a working node back.
 const EVENINGS: [(Shape, &str); 11] = [
@@ -84,9 +84,10 @@ fn release_does_not_have_to_end_the_grant_of_the_other_side() {
 }
 
 /// Returns how many sequences it has played.
-fn search(shape: Shape, after: &str, events: usize, interrupts: bool) -> u64 {
+fn search(shape: Shape, is_extended: bool, after: &str, events: usize, interrupts: bool) -> u64 {
     let search = Search {
         shape,
+        is_extended,
         after: after.parse().expect("valid events"),
         events,
         interrupts,
@@ -102,20 +103,28 @@ fn search(shape: Shape, after: &str, events: usize, interrupts: bool) -> u64 {
 #[test]
 fn short_sequences_keep_the_guarantees() {
     for shape in Shape::value_variants() {
-        assert!(search(*shape, "", 4, false) > 1000);
+        assert!(search(*shape, false, "", 4, false) > 1000);
     }
 }
 
 #[test]
 fn interrupted_return_of_a_node_that_has_worked_keeps_the_guarantees() {
     let after = "stop 1, stop 2, stop 3, start 1, work 1";
-    assert!(search(Shape::Three, after, 2, true) > 1000);
+    assert!(search(Shape::Three, false, after, 2, true) > 1000);
+}
+
+#[test]
+fn short_extended_sequences_keep_the_guarantees() {
+    for shape in [Shape::TwoNode, Shape::QDevice, Shape::Three] {
+        assert!(search(shape, true, "", 3, false) > 300);
+    }
 }
 
 #[test]
 fn scripts_have_calls_and_end_with_all_nodes_writable() {
-    let scripts =
-        Vec::from_iter((1..=10).map(|seed| random_script(Shape::Three, 7, seed).unwrap()));
+    let (cluster, none) = (Cluster::new(Shape::Three).unwrap(), Sequence::default());
+    let script = |seed| random_script(cluster.clone(), &none, 7, seed).unwrap();
+    let scripts = Vec::from_iter((1..=10).map(script));
     assert!(
         scripts
             .iter()
@@ -126,6 +135,20 @@ fn scripts_have_calls_and_end_with_all_nodes_writable() {
         let writable = sights.take(3).filter(|it| it.contains(" writable "));
         assert_eq!(writable.count(), 3, "{script}");
     }
+}
+
+#[test]
+fn scripts_spell_out_the_extended_events() {
+    let cluster = Cluster::new(Shape::Three).unwrap().extended();
+    let first = "release-0.1.3 3, run 1, status 1, restore 2, stop 3, wipe 3, work 2, alone 1";
+    let script = random_script(cluster, &first.parse().unwrap(), 0, 1).unwrap();
+    let is_event = |line: &&str| !["#", "c", "see"].iter().any(|it| line.starts_with(it));
+    assert_eq!(
+        Vec::from_iter(script.lines().filter(is_event)).join(", "),
+        "image 1, image 2, image 3, stop 3, release 3, start 3, run 1 100, run 1 101, \
+         power-loss 2, restore 2, boot 2, stop 3, wipe 3, start 3, halt 1 100, halt 1 101, \
+         &shutdown 1, &shutdown 2, &shutdown 3, boot 1, force 1, boot 2, boot 3"
+    );
 }
 
 fn returns_to_normal_after_each_burst(nodes: usize) {

@@ -1,13 +1,15 @@
 //! Passes the requests of a client to its daemon, and their results to the oracle.
 
 use pmxcfs::{
-    dcdb::{ProposeError, commit::Request, guard, offline_storage},
+    dcdb::{ProposeError, Storage, commit::Request, guard, offline_storage},
     memdb::{Op, OpError, Stamp, Tree},
 };
 
 use super::Cluster;
 use crate::{
     client::Client,
+    daemon::node_id,
+    disk::Disk,
     event::Action,
     objects::Object,
     oracle::{Verdict, Violation},
@@ -38,10 +40,15 @@ impl Cluster {
     pub(super) fn begin_calls(&mut self, node: usize, action: Action) {
         self.texts += 1;
         let text = format!("t{}", self.texts);
-        let other = (node + 1) % self.hosts.len();
+        let (nodes, has_lock) = (self.hosts.len(), self.hosts[node].has_lock);
+        // Once guests run, it matters whose are taken over. Taking those of all others keeps the nodes alike.
+        let count = if self.is_extended() { nodes - 1 } else { 1 };
+        let others = (1..=count).map(|at| (node + at) % nodes).collect();
         let client = match action {
             Action::Status => Client::saving_status(node, text),
-            _ => Client::working(node, other, text, self.hosts[node].has_lock),
+            Action::Idle => Client::idling(node, &text),
+            Action::Lock => Client::locking(node, has_lock),
+            _ => Client::working(node, others, text, has_lock),
         };
         let pending = None;
         self.caller = Some(Caller { client, pending });
@@ -153,7 +160,44 @@ impl Cluster {
                 self.oracle.queues(node, member);
             }
         }
+        if self.is_extended() {
+            self.note_holders(node, op, change);
+        }
         Ok(())
+    }
+
+    /// Notes what an acknowledged change means for the guests that run, and for the holders of the lock.
+    fn note_holders(&mut self, node: usize, op: &Op, change: Option<usize>) {
+        let (mut peers, host) = (self.peers(node), &self.hosts[node]);
+        let is_local = host.daemon.is_none() && host.quorum.is_some();
+        if !peers.contains(&node) {
+            peers.push(node);
+        }
+        match &host.daemon {
+            Some(daemon) => self.oracle.is_active(node, &daemon.shown, &peers),
+            None => {
+                _ = self
+                    .oracle
+                    .is_writable(node, &host.disk.stored.tree, &peers)
+            }
+        }
+        let Some(change) = change else {
+            return;
+        };
+        self.oracle.opposes(node, change, &self.members(node));
+        if is_local {
+            self.oracle.was_local(change);
+        }
+        match (object_of(op), op) {
+            (Some(Object::Lock), Op::Mkdir { .. }) => self.oracle.holds(node, change, &peers),
+            // A client stops a guest that it moves or destroys, if it can reach the guest's node.
+            (Some(Object::Guest(id)), Op::Rename { .. } | Op::Delete { .. }) => {
+                for peer in peers {
+                    self.set_guests(peer, &self.hosts[peer].guests - &[id].into());
+                }
+            }
+            _ => {}
+        }
     }
 
     /// Starts the daemon in local mode, works, and stops it.
@@ -166,23 +210,43 @@ impl Cluster {
         disk.write(|ledger| {
             let storage = offline_storage(&tree, Box::new(ledger), session);
             let mut storage = storage.expect("this disk does not fail");
-            while verdict.is_ok()
-                && let Some(request) = self.next_request(&tree)
-            {
-                let answer = match request {
-                    Request::Change(op, _) => guard::checked(&tree, op).and_then(|op| {
-                        let outcome = tree.apply(&op, LOCAL);
-                        storage.commit(outcome.change.as_slice())?;
-                        Ok(outcome.result?)
-                    }),
-                    _ => Ok(0),
-                };
-                verdict = self.answered(answer);
-            }
+            verdict = self.answer_at_once(&mut tree, LOCAL, Some(&mut *storage));
             tree
         });
         disk.sync();
         self.hosts[node].disk = disk;
         verdict
+    }
+
+    /// Lets a client work on a C daemon, which keeps no ledger.
+    pub(super) fn work_on_legacy(&mut self, node: usize, action: Action) -> Verdict {
+        let (mut tree, writer) = (self.hosts[node].disk.load(), node_id(node));
+        self.begin_calls(node, action);
+        self.answer_at_once(&mut tree, Stamp { writer, ..LOCAL }, None)?;
+        self.hosts[node].disk = Disk::new(tree);
+        Ok(())
+    }
+
+    /// Applies all requests of the client to a tree.
+    fn answer_at_once(
+        &mut self,
+        tree: &mut Tree,
+        stamp: Stamp,
+        mut storage: Option<&mut dyn Storage>,
+    ) -> Verdict {
+        while let Some(request) = self.next_request(tree) {
+            let answer = match request {
+                Request::Change(op, _) => guard::checked(tree, op).and_then(|op| {
+                    let outcome = tree.apply(&op, stamp);
+                    if let Some(storage) = &mut storage {
+                        storage.commit(outcome.change.as_slice())?;
+                    }
+                    Ok(outcome.result?)
+                }),
+                _ => Ok(0),
+            };
+            self.answered(answer)?;
+        }
+        Ok(())
     }
 }

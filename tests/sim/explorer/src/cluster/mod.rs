@@ -1,14 +1,21 @@
 //! A whole cluster: what each event does to it, and how it comes to rest.
 
 mod calls;
+mod hosts;
 mod steps;
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use clap::ValueEnum as _;
 use pmxcfs::{dcdb::commit::Now, wire::MemberId};
 
-use self::calls::Caller;
+use self::{
+    calls::Caller,
+    hosts::{Era, Image},
+};
 use crate::{
     daemon::{Daemon, Runtime, node_id, node_list},
     disk::Disk,
@@ -16,6 +23,7 @@ use crate::{
     objects::first_tree,
     oracle::{Oracle, Verdict, Violation},
     quorum::Quorum,
+    release::Release,
 };
 
 #[derive(Clone, Debug)]
@@ -28,6 +36,11 @@ pub(crate) struct Host {
     pub(crate) runtime: Runtime,
     /// Whether a program on it holds the lock.
     pub(crate) has_lock: bool,
+    /// The guests that run on it. They end with the host, not with the daemon.
+    pub(crate) guests: BTreeSet<u32>,
+    pub(crate) image: Option<Image>,
+    /// `None` for the present one.
+    pub(crate) release: Option<Release>,
 }
 
 /// The state of all hosts, and what the oracle knows.
@@ -37,8 +50,12 @@ pub struct Cluster {
     pub(crate) hosts: Vec<Host>,
     pub(crate) oracle: Oracle,
     pub(crate) caller: Option<Caller>,
+    /// `None` unless the cluster is extended.
+    pub(crate) era: Option<Era>,
     origin: Instant,
     elapsed: Duration,
+    /// When the last event has happened.
+    began_at: Duration,
     /// When a caller or reader could last have noticed a change.
     moved_at: Duration,
     /// The node whose turn it is.
@@ -65,14 +82,19 @@ impl Cluster {
             disk: Disk::new(first_tree(shape)),
             runtime: Runtime::default(),
             has_lock: false,
+            guests: BTreeSet::new(),
+            image: None,
+            release: None,
         };
         let mut cluster = Self {
             shape,
             hosts: vec![host; shape.nodes()],
-            oracle: Oracle::new(shape.nodes()),
+            oracle: Oracle::new(shape),
             caller: None,
+            era: None,
             origin: corosync_os::clock::now(),
             elapsed: Duration::ZERO,
+            began_at: Duration::ZERO,
             moved_at: Duration::ZERO,
             next: 0,
             processes: 0,
@@ -110,10 +132,10 @@ impl Cluster {
             })
         };
         let all = (0..self.hosts.len()).flat_map(on_node);
-        all.filter(|event| event.action != Action::Watchdog && self.allows(*event))
+        all.filter(|event| !event.action.is_on_request() && self.allows(*event))
     }
 
-    fn allows(&self, Event { action, node, .. }: Event) -> bool {
+    fn allows(&self, event @ Event { action, node, .. }: Event) -> bool {
         let Some(host) = self.hosts.get(node) else {
             return false;
         };
@@ -132,10 +154,11 @@ impl Cluster {
             Action::Heal => node == 0 && self.hosts.iter().any(|it| it.is_cut),
             Action::Force => is_on && !is_quorate,
             Action::Resume | Action::Watchdog => is_stalled == Some(true),
+            _ if action.is_extended() => self.allows_extended(event),
             // Clients work one at a time: two that race may overwrite each other on any file system.
             _ if self.caller.is_some() => false,
             Action::Work | Action::Status => is_quorate && is_stalled == Some(false),
-            Action::Local => is_stopped,
+            _ => is_stopped,
         }
     }
 
@@ -172,15 +195,21 @@ impl Cluster {
             return Err(Violation { rule, text });
         }
         self.say(|| format!("== {event}"));
-        self.moved_at = self.elapsed;
+        (self.began_at, self.moved_at) = (self.elapsed, self.elapsed);
         let node = event.node;
+        for daemon in self.hosts.iter().filter_map(|it| it.daemon.as_ref()) {
+            self.oracle.exposes(&daemon.shown);
+        }
         match event.action {
             Action::Stop | Action::Kill => self.end_daemon(node, event.action == Action::Stop),
             Action::Start => self.start_daemon(node),
             Action::Shutdown => self.switch_off(node, true),
             Action::PowerLoss => self.switch_off(node, false),
             Action::Boot => self.boot(node),
-            Action::Cut => self.rewire(|hosts| hosts[node].is_cut = true),
+            Action::Cut => {
+                self.oracle.departs(node, true);
+                self.rewire(|hosts| hosts[node].is_cut = true);
+            }
             Action::Heal => self.rewire(|hosts| hosts.iter_mut().for_each(|it| it.is_cut = false)),
             Action::Force => self.force(node),
             Action::Stall => {
@@ -196,6 +225,13 @@ impl Cluster {
             }
             Action::Work | Action::Status => self.begin_calls(node, event.action),
             Action::Local => self.work_locally(node)?,
+            _ => self.begin_extended(event)?,
+        }
+        if event.action.release().is_none() {
+            let is_legacy = event.action.is_legacy();
+            self.era = self
+                .era
+                .map(|_| if is_legacy { Era::Legacy } else { Era::Later });
         }
         Ok(())
     }
@@ -215,6 +251,7 @@ impl Cluster {
         }
         host.disk.lose_power();
         (host.runtime, host.has_lock) = (Runtime::default(), false);
+        self.set_guests(node, BTreeSet::new());
         self.rewire(|hosts| hosts[node].quorum = None);
     }
 
@@ -245,6 +282,7 @@ impl Cluster {
             daemon.leave_record(&host.disk, &mut host.runtime);
         }
         self.oracle.loses_queue(node);
+        self.oracle.departs(node, false);
         self.caller.take_if(|caller| caller.client.node == node);
         self.regroup();
     }

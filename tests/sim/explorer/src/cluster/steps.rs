@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pmxcfs::{dcdb::commit::QuorumState, dfsm::Mode, wire::MemberId};
+use pmxcfs::{dcdb::commit::QuorumState, dfsm::Mode, memdb::Tree, wire::MemberId};
 
 use super::{Cluster, Host};
 use crate::{
@@ -17,6 +17,9 @@ const REST: Duration = Duration::from_secs(6);
 
 /// A node with quorum gets write bits within this time, unless a daemon hangs.
 const RECOVERY: Duration = Duration::from_secs(60);
+
+/// A cluster that has not come to rest by this time never will, as when a node is rejected again and again.
+const UNREST: Duration = Duration::from_secs(180);
 
 /// Timers fire this late at most, which spares most turns of a daemon that waits.
 const TIMER_SLACK: Duration = Duration::from_millis(200);
@@ -101,8 +104,17 @@ impl Cluster {
         members.map(node_of).collect()
     }
 
+    /// The same, with a node whose own join is still under way.
+    fn group(&self, node: usize) -> Vec<usize> {
+        let mut group = self.members(node);
+        if !group.contains(&node) {
+            group.push(node);
+        }
+        group
+    }
+
     /// Those of them that run and are in sync with it.
-    pub(super) fn peers(&self, node: usize) -> Vec<usize> {
+    pub(crate) fn peers(&self, node: usize) -> Vec<usize> {
         let is_synced = |daemon: &Daemon| !daemon.is_stalled && daemon.core.mode() == Mode::Synced;
         let is_peer = |other: &usize| {
             let pair = self.daemon(node).zip(self.daemon(*other));
@@ -114,7 +126,7 @@ impl Cluster {
     }
 
     pub(super) fn has_majority(&self, node: usize) -> bool {
-        2 * self.shape.votes(self.peers(node)) > self.shape.listed()
+        self.oracle.is_majority(&self.peers(node))
     }
 
     /// Takes all steps up to the next rest.
@@ -123,18 +135,36 @@ impl Cluster {
         for node in 0..self.hosts.len() {
             self.hosts[node].disk.sync();
             self.oracle.syncs(node);
-            let peers = self.peers(node);
-            self.oracle.meet(&peers);
-            let daemon = self.hosts[node].daemon.as_ref();
-            // Until a daemon has caught up after a pause, its readers get no answer.
-            let daemon = daemon.filter(|it| it.has_write_bits() && !it.core.is_catching_up());
-            if let Some(daemon) = daemon {
-                let has_majority = self.has_majority(node);
-                self.oracle
-                    .rests(node, &daemon.shown, &peers, has_majority)?;
+            if self.is_extended()
+                && let Some(tree) = self.served(node).cloned()
+            {
+                self.oracle.watches(node, &tree, &self.group(node))?;
+            }
+            self.oracle.meet(&self.peers(node));
+            if !self.is_catching_up(node) {
+                self.judge_at_rest(node)?;
             }
         }
+        if self.is_extended() {
+            self.note_serving();
+        }
         Ok(())
+    }
+
+    /// Whether a node has write bits, but its readers wait until it has caught up after a pause.
+    fn is_catching_up(&self, node: usize) -> bool {
+        self.daemon(node)
+            .is_some_and(|it| it.has_write_bits() && it.core.is_catching_up())
+    }
+
+    fn judge_at_rest(&mut self, node: usize) -> Verdict {
+        let (peers, has_majority) = (self.peers(node), self.has_majority(node));
+        let daemon = self.hosts[node].daemon.as_ref();
+        daemon
+            .filter(|it| it.has_write_bits())
+            .map_or(Ok(()), |it| {
+                self.oracle.rests(node, &it.shown, &peers, has_majority)
+            })
     }
 
     /// Runs until a daemon has sent, stored or shown something. Returns false if the cluster rests instead.
@@ -175,6 +205,10 @@ impl Cluster {
                 violation("heals", node, "has quorum, but does not serve")?;
             }
         }
+        if self.elapsed >= self.began_at + UNREST {
+            let node = (0..self.hosts.len()).find(is_overdue).unwrap_or(0);
+            violation("the cluster comes to rest", node, "keeps trying")?;
+        }
         let now = self.now();
         let daemons = self.hosts.iter().filter_map(|host| host.daemon.as_ref());
         let running = daemons.filter(|daemon| !daemon.is_stalled);
@@ -196,7 +230,12 @@ impl Cluster {
             return Ok(false);
         };
         let was_joined = daemon.is_joined;
-        let turn = daemon.turn(now, &mut host.disk);
+        let mut turn = daemon.turn(now, &mut host.disk);
+        if let Some(release) = host.release {
+            turn.messages
+                .iter_mut()
+                .for_each(|it| *it = release.cut(it));
+        }
         if let Err(invariant) = daemon.core.validate() {
             violation(invariant, node, "breaks it")?;
         }
@@ -245,11 +284,18 @@ impl Cluster {
         if had {
             // The shell publishes first, and then changes the write bits.
             for tree in &turn.shown {
-                self.oracle.shows(node, tree, &[])?;
+                self.judge_shown(node, tree, &[])?;
             }
         } else if has {
-            self.oracle.shows(node, &last, &self.members(node))?;
+            self.judge_shown(node, &last, &self.members(node))?;
         }
         Ok(true)
+    }
+
+    fn judge_shown(&mut self, node: usize, tree: &Tree, members: &[usize]) -> Verdict {
+        if self.is_extended() {
+            self.oracle.watches(node, tree, &self.group(node))?;
+        }
+        self.oracle.shows(node, tree, members)
     }
 }

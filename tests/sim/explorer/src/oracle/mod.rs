@@ -1,19 +1,36 @@
-//! Judges a cluster by what its callers were told and its readers saw. It knows nothing of elections or merges, and no
-//! event relaxes it.
+//! Judges a cluster by what its callers were told and its readers saw. It knows nothing of elections or merges, and
+//! only a lost database, an old image, a C daemon or an older release relaxes it.
 //!
 //! Each change of an object builds on the one whose value it replaces. A tree *keeps* a change if it has the value of
 //! that change, or of one that builds on it. Two changes of an object are *rivals* if neither builds on the other.
 
+mod guests;
+mod locks;
 mod outline;
+mod pasts;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 
 use pmxcfs::memdb::Tree;
 
-use crate::objects::{Object, Value, conflicts};
+use self::{
+    guests::Runner,
+    locks::Holder,
+    pasts::{Image, Memory},
+};
+use crate::{
+    event::Shape,
+    objects::{Object, Value, conflicts, has_started_over},
+    release::Release,
+};
 
 /// A set of changes, as bits.
 type Changes = u128;
+
+/// A set of nodes, as bits.
+type Nodes = u8;
 
 /// A guarantee that does not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,12 +67,20 @@ struct Change {
 /// What a C daemon would have in the place of a node: of two trees, the higher version wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Floor {
-    version: u32,
+    version: u64,
     changes: Changes,
+}
+
+impl Floor {
+    fn at(tree: &Tree, changes: Changes) -> Self {
+        let version = tree.root().version;
+        Self { version, changes }
+    }
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Oracle {
+    shape: Shape,
     changes: Vec<Change>,
     /// By node, what it has acknowledged, or shown with write bits.
     known: Vec<Changes>,
@@ -74,6 +99,31 @@ pub(crate) struct Oracle {
     broken: Changes,
     /// Whether all work has seen all earlier work.
     is_linear: bool,
+    acknowledged: Changes,
+    /// What was acknowledged in local mode.
+    local: Changes,
+    /// What C daemons have acknowledged.
+    legacy: Changes,
+    /// What was committed, until too many of its copies were lost.
+    forgotten: Changes,
+    /// What may be a conflict although it has no rival.
+    yielded: Changes,
+    /// What readers could see before the present event, also without write bits. Everything, if that is not judged.
+    exposed: Changes,
+    /// The majority that is serving, if there is one, and whether all of it answers and has its past.
+    serving: Nodes,
+    is_surely_serving: bool,
+    /// The oldest release of any node, unless all run the present one.
+    oldest: Option<Release>,
+    /// By node. Only an extended cluster has images.
+    runners: Vec<Runner>,
+    holders: Vec<Holder>,
+    memories: Vec<Memory>,
+    images: Vec<Image>,
+}
+
+fn set_of(nodes: &[usize]) -> Nodes {
+    nodes.iter().fold(0, |set, node| set | 1 << node)
 }
 
 fn each(set: Changes) -> impl Iterator<Item = usize> {
@@ -81,8 +131,10 @@ fn each(set: Changes) -> impl Iterator<Item = usize> {
 }
 
 impl Oracle {
-    pub(crate) fn new(nodes: usize) -> Self {
+    pub(crate) fn new(shape: Shape) -> Self {
+        let nodes = shape.nodes();
         Self {
+            shape,
             changes: Vec::new(),
             known: vec![0; nodes],
             floors: vec![Floor::default(); nodes],
@@ -93,6 +145,19 @@ impl Oracle {
             void: 0,
             broken: 0,
             is_linear: true,
+            acknowledged: 0,
+            local: 0,
+            legacy: 0,
+            forgotten: 0,
+            yielded: 0,
+            exposed: Changes::MAX,
+            serving: 0,
+            is_surely_serving: false,
+            oldest: None,
+            runners: vec![Runner::default(); nodes],
+            holders: vec![Holder::default(); nodes],
+            memories: vec![Memory::Whole; nodes],
+            images: Vec::new(),
         }
     }
 
@@ -140,24 +205,33 @@ impl Oracle {
         at
     }
 
+    /// Notes the value with which the cluster began.
+    fn push_first(&mut self, object: Object, tree: &Tree) -> usize {
+        let first = self.push(object, object.read(tree), None);
+        self.known.iter_mut().for_each(|it| *it |= 1 << first);
+        self.durable |= 1 << first;
+        first
+    }
+
     /// The changes other than an `lrm_status` that a tree does not keep.
     fn unseen_work(&self, tree: &Tree) -> Changes {
-        let is_work = |it: &Change| it.node.is_some() && !matches!(it.object, Object::LrmStatus(_));
+        let is_work = |it: &Change| it.node.is_some() && it.object.is_work();
         self.all(is_work) & !self.void & !self.pasts(self.values_in(tree))
     }
 
     /// A caller that sees the tree `seen` asks for a change. Returns its number.
     pub(crate) fn asks(&mut self, node: usize, object: Object, value: Value, seen: &Tree) -> usize {
         if self.all(|it| it.object == object) == 0 {
-            let first = self.push(object, object.read(seen), None);
-            self.known.iter_mut().for_each(|it| *it |= 1 << first);
-            self.durable |= 1 << first;
+            self.push_first(object, seen);
         }
         if !matches!(object, Object::LrmStatus(_) | Object::Lock) {
-            self.is_linear &= self.unseen_work(seen) == 0;
+            self.is_linear &= self.unseen_work(seen) == 0 && !has_started_over(seen);
         }
         let at = self.push(object, value, Some(node));
         self.replaces(at, seen);
+        if let Object::Guest(_) = object {
+            self.disputes(node, at);
+        }
         at
     }
 
@@ -174,6 +248,9 @@ impl Oracle {
         let is_release = object == Object::Lock && self.changes[at].value.is_none();
         let held = replaced & self.all(|it| is_release && it.node != node) & !self.released(object);
         self.broken |= held;
+        if let Some(node) = node.filter(|_| is_release) {
+            self.lets_go(node, tree);
+        }
         self.changes[at].past |= self.pasts(replaced & !held);
     }
 
@@ -199,9 +276,21 @@ impl Oracle {
         let change = at.map_or(0, |at| 1 << at);
         self.known[node] |= change;
         self.real |= change;
+        self.acknowledged |= change;
         self.committed |= if has_majority { change } else { 0 };
         self.floors[node].version += 1;
         self.floors[node].changes |= change;
+    }
+
+    pub(crate) fn was_local(&mut self, at: usize) {
+        self.local |= 1 << at;
+    }
+
+    /// Before an event, readers can see this tree.
+    pub(crate) fn exposes(&mut self, tree: &Tree) {
+        if self.all(|it| it.node.is_some()) & !(self.exposed | self.acknowledged) != 0 {
+            self.exposed |= self.real | self.pasts(self.values_in(tree));
+        }
     }
 
     /// Checks a change that has granted a lock or VMID, on a node which has to know what these `members` do.
@@ -221,6 +310,7 @@ impl Oracle {
 
     pub(crate) fn goes_down(&mut self, node: usize, loses_power: bool) {
         self.void |= self.all(|it| it.object == Object::Lock && it.node == Some(node));
+        (self.holders[node].is_running, self.holders[node].shown_by) = (false, None);
         if loses_power {
             self.known[node] &= self.durable;
             self.floors[node].changes &= self.durable;
@@ -250,10 +340,12 @@ impl Oracle {
         for node in nodes {
             self.floors[*node] = highest.unwrap_or_default();
         }
+        self.joins_trees(set_of(nodes));
     }
 
     /// Checks that a tree keeps these changes. One that has a rival may give way to it, if it is a
-    /// lock or a status. Any other must be listed as a conflict, and must not be a majority's.
+    /// lock or a status. Any other must be listed as a conflict, and must not be a majority's. One that has
+    /// yielded needs no rival.
     fn keeps(&self, node: usize, tree: &Tree, due: Changes, rule: &'static str) -> Verdict {
         let kept = self.pasts(self.values_in(tree));
         for at in each(due & !self.void & !kept) {
@@ -266,17 +358,24 @@ impl Oracle {
             } else {
                 self.real
             };
-            let has_lost_to_rival = others & !change.past & kept & real != 0;
+            let rivals = others & !change.past & kept;
             let is_listed = || {
                 let paths = conflicts(tree);
                 paths
                     .iter()
                     .any(|it| Object::at(it.as_bytes()) == Some(object))
             };
+            let has_yielded = self.yielded >> at & 1 == 1;
             let may_be_missing = match object.is_volatile() {
-                true => has_lost_to_rival,
+                true => has_yielded || rivals & real != 0,
+                false if has_yielded => is_listed(),
                 false => self.committed >> at & 1 == 0 && !self.is_linear && is_listed(),
             };
+            let is_unseen = rivals != 0 && rivals & (self.exposed | self.acknowledged) == 0;
+            if is_unseen && !object.is_volatile() && self.acknowledged >> at & 1 == 1 {
+                let text = format!("has {:?} for {object}", object.read(tree));
+                return violation("nothing unacknowledged overrules", node, text);
+            }
             if !may_be_missing {
                 let (shown, due) = (object.read(tree), &change.value);
                 return violation(
@@ -289,16 +388,27 @@ impl Oracle {
         Ok(())
     }
 
+    /// Applies the rules of an extended cluster to a tree that a node in this `group` shows with write bits. They come
+    /// first, since they say which changes may yield.
+    pub(crate) fn watches(&mut self, node: usize, tree: &Tree, group: &[usize]) -> Verdict {
+        self.weighs_pasts(group);
+        self.keeps_guests(node, tree, group)?;
+        self.drops_left_locks(node, tree, group)?;
+        self.keeps_locks(node, tree, group)
+    }
+
     /// Checks a tree that a node shows with write bits. `members`: those whose changes it must show besides its own.
     pub(crate) fn shows(&mut self, node: usize, tree: &Tree, members: &[usize]) -> Verdict {
-        self.keeps(node, tree, self.known[node], "never back in time")?;
-        self.keeps(
-            node,
-            tree,
-            self.known_to(members),
-            "write bits come with all changes",
-        )?;
-        if let Some(path) = conflicts(tree).first().filter(|_| self.is_linear) {
+        if self.goes_forward() {
+            self.keeps(node, tree, self.known[node], "never back in time")?;
+            let due = self.known_to(members);
+            self.keeps(node, tree, due, "write bits come with all changes")?;
+        }
+        let is_needless = |path: &&String| {
+            let object = Object::at(path.as_bytes());
+            self.is_linear && self.all(|it| Some(it.object) == object) & self.yielded == 0
+        };
+        if let Some(path) = conflicts(tree).iter().find(is_needless) {
             return violation(
                 "work in turn makes no conflict",
                 node,
@@ -310,7 +420,9 @@ impl Oracle {
         let values = self.values_in(tree);
         for at in each(values) {
             let alike = values & self.all(|it| it.object == self.changes[at].object);
-            if alike & self.known[node] == 0 && alike >> at == 1 {
+            // A tree that has never had a guest does not show its removal.
+            let is_missing = self.changes[at].value.is_none() && has_started_over(tree);
+            if alike & self.known[node] == 0 && alike >> at == 1 && !is_missing {
                 self.known[node] |= 1 << at;
                 self.real |= 1 << at;
             }
@@ -331,12 +443,17 @@ impl Oracle {
         members: &[usize],
         has_majority: bool,
     ) -> Verdict {
-        self.keeps(node, tree, self.known_to(members), "no takeover")?;
+        let promised = self.all(|it| self.goes_forward() || !it.object.is_volatile());
+        self.keeps(node, tree, self.known_to(members) & promised, "no takeover")?;
         self.shares(node, tree, members);
         self.keeps(
             node,
             tree,
-            if has_majority { self.committed } else { 0 },
+            if has_majority {
+                self.committed & promised
+            } else {
+                0
+            },
             "kept",
         )?;
         self.keeps(

@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use pmxcfs::memdb::Tree;
 
-use super::{Changes, Oracle, each};
+use super::{Changes, Nodes, Oracle, each};
 use crate::objects::Object;
 
 /// The changes that some node lacks or does not know of, without the names of nodes and guests.
@@ -12,12 +12,21 @@ pub(crate) struct Outline {
     changes: u64,
     /// By node: which of them it has made, stored and known, and its floor.
     nodes: Vec<u64>,
+    /// By node, the sets of nodes that concern its guests and its lock.
+    sets: Vec<[Nodes; 3]>,
 }
 
 impl Outline {
     pub(crate) fn hash_in(&self, order: &[usize], hasher: &mut DefaultHasher) {
         self.changes.hash(hasher);
-        order.iter().for_each(|node| self.nodes[*node].hash(hasher));
+        let in_order = |set: Nodes| {
+            order
+                .iter()
+                .fold(0, |bits, node| bits << 1 | set >> node & 1)
+        };
+        for node in order {
+            (self.nodes[*node], self.sets[*node].map(in_order)).hash(hasher);
+        }
     }
 }
 
@@ -34,6 +43,8 @@ impl Oracle {
         let mut hasher = DefaultHasher::new();
         (
             [self.real, self.committed, self.void, self.broken].map(packed),
+            [self.legacy, self.forgotten, self.yielded].map(packed),
+            self.is_surely_serving,
             self.is_linear,
         )
             .hash(&mut hasher);
@@ -53,11 +64,26 @@ impl Oracle {
             ];
             let queued = self.queued[node].map(|it| packed(it.changes));
             (sets.map(packed), floor.version - lowest, queued).hash(&mut hasher);
+            if let Some(image) = self.images.get(node) {
+                let (runner, holder) = (&self.runners[node], self.holders[node]);
+                let had = self.pasts(image.known);
+                let work = self.all(|it| it.node.is_some() && it.object.is_work());
+                let sets = [runner.may.changes, runner.must.changes, runner.lacks, had];
+                (sets.map(packed), runner.at_home.is_empty()).hash(&mut hasher);
+                (work & shared & !had != 0, image.memory, self.memories[node]).hash(&mut hasher);
+                // Grants and releases may have come and gone since a lock was left.
+                let releases = self.with_value(Object::Lock, &None) & !self.local;
+                let left = holder.left.map(|(_, had)| releases & !had != 0);
+                (holder.is_running, left, self.serving >> node & 1).hash(&mut hasher);
+            }
             hasher.finish()
         };
         Outline {
             changes: hasher.finish(),
             nodes: (0..trees.len()).map(of_node).collect(),
+            sets: (self.runners.iter().zip(&self.holders))
+                .map(|(it, holder)| [it.may.parted, it.must.parted, holder.shown_by.unwrap_or(0)])
+                .collect(),
         }
     }
 }

@@ -1,0 +1,162 @@
+//! Judges trees that lack a past: those of nodes that have lost their databases or gone back to old images, those that C
+//! daemons have left, and those next to a member of an older release.
+
+use pmxcfs::memdb::Tree;
+
+use super::{Changes, Floor, Nodes, Oracle, each, set_of};
+use crate::{objects::Object, release::Release};
+
+/// What a node still has of its past.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum Memory {
+    #[default]
+    Whole,
+    /// It has gone back to an image. No daemon can tell, so it passes for a witness.
+    Old,
+    /// It has lost its database, and is no witness.
+    Lost,
+}
+
+/// What a node knew when an image of its disk was taken.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Image {
+    pub(super) known: Changes,
+    floor: Floor,
+    pub(super) memory: Memory,
+}
+
+impl Oracle {
+    /// All nodes have this tree. Its guests are judged even if no client touches them, since a node can lose them.
+    pub(crate) fn begins_with(&mut self, tree: &Tree) {
+        for (id, _) in tree.guests().iter() {
+            self.committed |= 1 << self.push_first(Object::Guest(id), tree);
+        }
+        self.floors.fill(Floor::at(tree, self.committed));
+        self.images = (0..self.known.len()).map(|it| self.image(it)).collect();
+        // Of more nodes, those that meet cannot know what the others have seen.
+        if self.known.len() == 2 {
+            self.exposed = 0;
+        }
+    }
+
+    fn image(&self, node: usize) -> Image {
+        Image {
+            known: self.known[node],
+            floor: self.floors[node],
+            memory: self.memories[node],
+        }
+    }
+
+    pub(crate) fn takes_image(&mut self, node: usize) {
+        self.images[node] = self.image(node);
+    }
+
+    pub(crate) fn restores_image(&mut self, node: usize) {
+        let mut image = self.images[node];
+        if image.memory == Memory::Whole {
+            image.memory = Memory::Old;
+        }
+        self.goes_back(node, image);
+    }
+
+    /// A node begins again with this blank tree.
+    pub(crate) fn loses_database(&mut self, node: usize, blank: &Tree) {
+        let image = Image {
+            known: 0,
+            floor: Floor::at(blank, 0),
+            memory: Memory::Lost,
+        };
+        self.goes_back(node, image);
+    }
+
+    /// A committed change stays so while a majority cannot be formed without a node that has it. One such node is
+    /// enough if the others know that they are no witnesses.
+    fn goes_back(&mut self, node: usize, image: Image) {
+        let absent = self.all(|it| it.node.is_none() && it.value.is_none());
+        self.known[node] = image.known | absent;
+        (self.floors[node], self.memories[node]) = (image.floor, image.memory);
+        let is_noticed = image.memory == Memory::Lost && self.oldest.is_none();
+        let had = Vec::from_iter(self.known.iter().map(|it| self.pasts(*it)));
+        for at in each(self.committed) {
+            let holders = Vec::from_iter((0..had.len()).filter(|it| had[*it] >> at & 1 == 1));
+            if holders.is_empty() || !(is_noticed || self.shape.is_majority(holders)) {
+                self.committed &= !(1 << at);
+                self.forgotten |= 1 << at;
+            }
+        }
+        self.forgets_guests(node);
+        self.forgets_locks(node);
+    }
+
+    /// Whether these nodes are a majority that has all of its past.
+    pub(crate) fn is_majority(&self, nodes: &[usize]) -> bool {
+        let is_witness = |node: &usize| self.memories[*node] == Memory::Whole;
+        self.shape
+            .is_majority(nodes.iter().copied().filter(is_witness))
+    }
+
+    /// Whether these nodes have the right to take themselves for a majority.
+    pub(super) fn passes_for_majority(&self, nodes: Nodes) -> bool {
+        let counts = |node: &usize| self.memories[*node] != Memory::Lost || self.oldest.is_some();
+        self.shape.is_majority(each(nodes.into()).filter(counts))
+    }
+
+    /// These nodes are in sync. With a majority, or with all nodes, each has learned what it had lost.
+    pub(crate) fn recovers(&mut self, peers: &[usize]) {
+        if self.is_majority(peers) || peers.len() == self.known.len() {
+            for node in peers {
+                self.memories[*node] = Memory::Whole;
+            }
+        }
+    }
+
+    /// All changes so far were made on C daemons. These nodes were in sync with the `writer`.
+    pub(crate) fn has_run_legacy(&mut self, writer: usize, peers: &[usize]) {
+        self.legacy = self.all(|it| it.node.is_some());
+        for node in peers {
+            self.known[*node] |= self.known[writer];
+        }
+        self.meet(peers);
+        self.syncs(writer);
+    }
+
+    pub(crate) fn has_member_of(&mut self, release: Release) {
+        self.oldest = Some(self.oldest.map_or(release, |it| it.min(release)));
+        self.is_linear &= self.goes_forward();
+    }
+
+    /// Whether all members promise that no node goes back in time, and that work in turn keeps its locks and status.
+    pub(super) fn goes_forward(&self) -> bool {
+        self.oldest.is_none_or(|it| it >= Release::V0_1_3)
+    }
+
+    /// The changes that C daemons on these nodes would keep. Between equal versions, their clocks would decide.
+    pub(super) fn floor_of(&self, group: &[usize]) -> Changes {
+        let floors = group.iter().map(|node| self.floors[*node]);
+        let version = floors.clone().map(|it| it.version).max();
+        let highest = floors.filter(|it| Some(it.version) == version);
+        highest.fold(Changes::MAX, |all, it| all & self.pasts(it.changes))
+    }
+
+    /// Whether a node can insist on an object for what runs on it. Next to an older member, only if C daemons would
+    /// leave the object as the node knows it.
+    pub(super) fn may_insist(&self, node: usize, object: Object, group: &[usize]) -> bool {
+        let changes = self.all(|it| it.object == object && it.node.is_some());
+        self.oldest.is_none()
+            || (self.floor_of(group) ^ self.pasts(self.known[node])) & changes == 0
+    }
+
+    /// Of the changes that no majority can vouch for, those that C daemons would drop may give way. They may be listed
+    /// if they meet a majority that is serving. Those of C daemons may be lost, unless they are all the work there is.
+    pub(super) fn weighs_pasts(&mut self, group: &[usize]) {
+        if self.legacy | self.forgotten == 0 {
+            return;
+        }
+        let dropped = self.pasts(self.known_to(group)) & !self.floor_of(group);
+        if self.serving & set_of(group) != 0 && self.passes_for_majority(self.serving) {
+            self.yielded |= dropped & (self.legacy | self.forgotten) & !self.served();
+        }
+        let may_be_lost = self.all(|it| !self.is_linear || !it.object.is_work());
+        self.void |= dropped & self.legacy & may_be_lost;
+    }
+}

@@ -1,0 +1,201 @@
+//! Shows the oracle results that were made up, right and wrong, so that its verdicts do not depend on the product.
+
+use pmxcfs::memdb::{Op, Stamp, Tree};
+
+use crate::{
+    cluster::Cluster,
+    event::Shape,
+    objects::{FIRST_TEXT, LOCK, guest_path, write},
+};
+
+/// n2 takes over the guests of n1, which then boots alone.
+const IN_TURN: &str = "shutdown 1, work 2, alone 1";
+
+fn after(shape: Shape, events: &str) -> Cluster {
+    let mut cluster = Cluster::new(shape).unwrap().extended();
+    cluster.play_all(&events.parse().unwrap()).unwrap();
+    cluster
+}
+
+fn apply(tree: &mut Tree, writer: u32, op: &Op) {
+    let outcome = tree.apply(op, Stamp { writer, mtime: 0 });
+    outcome.result.unwrap();
+}
+
+fn create(tree: &mut Tree, path: &str, text: &str) {
+    let (path, text) = (path.to_owned(), text.to_owned());
+    apply(
+        tree,
+        1,
+        &Op::Create {
+            path: path.clone().into(),
+        },
+    );
+    apply(tree, 1, &write(path.into(), text.into()));
+}
+
+fn tree_of(cluster: &Cluster, node: usize) -> Tree {
+    cluster.hosts[node].disk.stored.tree.clone()
+}
+
+/// The tree of n2, in which n1 has its guests back.
+fn with_guests_on_n1(cluster: &Cluster, is_listed: bool) -> Tree {
+    let mut tree = tree_of(cluster, 1);
+    let (from, to) = (guest_path(1, 100).into(), guest_path(0, 100).into());
+    apply(&mut tree, 1, &Op::Rename { from, to });
+    create(&mut tree, &guest_path(0, 101), FIRST_TEXT);
+    apply(
+        &mut tree,
+        1,
+        &Op::Mkdir {
+            path: "priv/conflicts".into(),
+        },
+    );
+    for id in [100, 101].into_iter().filter(|_| is_listed) {
+        let text = format!("path: {}", guest_path(1, id));
+        create(&mut tree, &format!("priv/conflicts/{id}"), &text);
+    }
+    tree
+}
+
+/// The tree of a node, with the lock of this writer or none.
+fn with_lock(cluster: &Cluster, node: usize, writer: Option<u32>) -> Tree {
+    let mut tree = tree_of(cluster, node);
+    if tree.find(LOCK.as_bytes()).is_some() {
+        apply(&mut tree, 1, &Op::Delete { path: LOCK.into() });
+    }
+    writer.inspect(|it| apply(&mut tree, *it, &Op::Mkdir { path: LOCK.into() }));
+    tree
+}
+
+/// The rule that is violated if all nodes meet, and show this tree. The order in which they do makes no difference.
+fn verdict(cluster: &Cluster, tree: &Tree) -> Option<&'static str> {
+    let all = Vec::from_iter(0..cluster.hosts.len());
+    let in_order = |nodes: Vec<usize>| {
+        let mut oracle = cluster.oracle.clone();
+        for &node in &nodes {
+            oracle.watches(node, tree, &all)?;
+            oracle.shows(node, tree, &all)?;
+        }
+        oracle.meet(&all);
+        nodes
+            .iter()
+            .try_for_each(|node| oracle.rests(*node, tree, &all, true))
+    };
+    let verdicts = [all.clone(), all.iter().rev().copied().collect()].map(in_order);
+    assert_eq!(verdicts[0].is_ok(), verdicts[1].is_ok(), "{verdicts:?}");
+    verdicts[0].as_ref().err().map(|it| it.rule)
+}
+
+/// Whether the move of n2 may stand, and whether n1 may keep its guests.
+fn allowed(shape: Shape, events: &str) -> [bool; 2] {
+    let cluster = after(shape, events);
+    [tree_of(&cluster, 1), with_guests_on_n1(&cluster, true)]
+        .map(|it| verdict(&cluster, &it).is_none())
+}
+
+#[test]
+fn node_that_has_been_writable_must_keep_its_guests() {
+    for (shape, events) in [
+        (Shape::QDevice, "shutdown 1, work 2, alone 1, run 1"),
+        (Shape::QDevice, "shutdown 1, work 2, alone 1, run 1, stop 1"),
+        (Shape::Three, "shutdown 1, work 2, alone 1, run 1"),
+        (Shape::TwoNode, "run 1, cut 1, work 2"),
+        (Shape::Three, "run 1, stop 2, local 2"),
+    ] {
+        let cluster = after(shape, events);
+        let rule = verdict(&cluster, &tree_of(&cluster, 1));
+        assert_eq!(rule, Some("a running guest stays"), "{events}");
+        assert_eq!(allowed(shape, events), [false, true], "{events}");
+        assert!(verdict(&cluster, &with_guests_on_n1(&cluster, false)).is_some());
+    }
+}
+
+#[test]
+fn isolated_node_vetoes_nothing() {
+    for events in ["run 1, cut 1, work 2", "run 1, stop 1, work 2"] {
+        assert_eq!(allowed(Shape::QDevice, events), [true, false], "{events}");
+    }
+}
+
+#[test]
+fn node_that_merely_boots_first_vetoes_nothing() {
+    for more in ["", "run 1, halt 1"] {
+        let events = format!("{IN_TURN}, {more}");
+        assert_eq!(allowed(Shape::QDevice, &events), [true, false], "{events}");
+    }
+}
+
+#[test]
+fn serving_majority_overrules_a_running_guest() {
+    let events = "cut 1, work 2, force 1, run 1";
+    assert_eq!(allowed(Shape::Three, events), [true, false]);
+}
+
+#[test]
+fn guest_that_runs_on_both_sides_may_go_back() {
+    let events = "run 1, cut 1, work 2, run 2";
+    assert!(allowed(Shape::TwoNode, events)[1]);
+}
+
+#[test]
+fn older_member_leaves_a_running_guest_to_the_highest_version() {
+    let events = format!("release-0.1.3 2, {IN_TURN}, run 1");
+    assert_eq!(allowed(Shape::QDevice, &events), [true, true]);
+    let cluster = after(Shape::QDevice, &format!("{events}, idle 1"));
+    let rule = verdict(&cluster, &tree_of(&cluster, 1));
+    assert_eq!(rule, Some("a running guest stays"));
+}
+
+#[test]
+fn running_holder_keeps_its_lock() {
+    let cluster = after(Shape::QDevice, "shutdown 1, lock 2, alone 1, lock 1");
+    assert_eq!(
+        [Some(1), Some(2), None].map(|it| verdict(&cluster, &with_lock(&cluster, 0, it))),
+        [
+            None,
+            Some("no lock outlives a boot to displace another"),
+            Some("a running holder keeps its lock")
+        ]
+    );
+}
+
+#[test]
+fn lock_of_local_mode_must_go_once_the_cluster_has_released_its_own() {
+    let cluster = after(Shape::Three, "stop 1, local 1, lock 2, lock 2");
+    assert_eq!(
+        [None, Some(1)].map(|it| verdict(&cluster, &with_lock(&cluster, 0, it))),
+        [None, Some("an outdated lock of local mode is dropped")]
+    );
+}
+
+#[test]
+fn node_without_its_database_completes_no_majority() {
+    let cluster = after(Shape::Three, "shutdown 3, work 1, outage, wipe 2, boot 3");
+    let pairs = [[0, 1], [1, 2], [0, 2]];
+    assert_eq!(
+        pairs.map(|it| cluster.oracle.is_majority(&it)),
+        [false, false, true]
+    );
+    assert_eq!(verdict(&cluster, &tree_of(&cluster, 0)), None);
+    assert!(verdict(&cluster, &tree_of(&cluster, 2)).is_some());
+}
+
+#[test]
+fn work_on_c_daemons_is_owed_in_full() {
+    let cluster = after(Shape::Three, "c-work 2, boot 1, boot 3");
+    assert_eq!(verdict(&cluster, &tree_of(&cluster, 1)), None);
+    assert!(verdict(&cluster, &with_guests_on_n1(&cluster, true)).is_some());
+}
+
+/// Release 0.1.2 hands no lead over, so the work of n1 is merged, and leaves a receipt.
+#[test]
+fn members_follow_the_rules_of_the_release_to_which_one_is_cut() {
+    let has_merged = ["0.1.1", "0.1.2", "0.1.3"].map(|release| {
+        let events =
+            format!("release-{release} 2, stop 1, stop 2, stop 3, start 1, work 1, start 2");
+        let tree = tree_of(&after(Shape::Three, &events), 0);
+        tree.find(b"priv/.merged").is_some()
+    });
+    assert_eq!(has_merged, [true, true, false]);
+}
