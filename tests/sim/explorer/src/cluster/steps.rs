@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use pmxcfs::{dcdb::commit::QuorumState, dfsm::Mode, memdb::Tree, wire::MemberId};
+use pmxcfs::{
+    dcdb::commit::QuorumState, dfsm::Mode, memdb::Tree, timing::BARRIER_WAIT, wire::MemberId,
+};
 
 use super::{Cluster, Host};
 use crate::{
@@ -141,8 +143,9 @@ impl Cluster {
                 self.oracle.watches(node, &tree, &self.group(node))?;
             }
             self.oracle.meet(&self.peers(node));
-            if !self.is_catching_up(node) {
-                self.judge_at_rest(node)?;
+            match self.is_catching_up(node) {
+                true => self.clone().judge_after_wait(node)?,
+                false => self.judge_at_rest(node)?,
             }
         }
         if self.is_extended() {
@@ -165,6 +168,20 @@ impl Cluster {
             .map_or(Ok(()), |it| {
                 self.oracle.rests(node, &it.shown, &peers, has_majority)
             })
+    }
+
+    /// Judges what the readers of a node get when their wait ends, if no event comes first.
+    fn judge_after_wait(mut self, node: usize) -> Verdict {
+        let end = self.elapsed + BARRIER_WAIT;
+        while self.is_catching_up(node) && self.elapsed < end {
+            self.moved_at = self.elapsed.min(end - REST);
+            self.step()?;
+        }
+        let verdict = self.judge_at_rest(node);
+        verdict.map_err(|Violation { rule, text }| Violation {
+            rule: "readers that have waited get the queued changes",
+            text: format!("{rule}: {text}"),
+        })
     }
 
     /// Runs until a daemon has sent, stored or shown something. Returns false if the cluster rests instead.
