@@ -74,6 +74,7 @@ tests/scripts/campaign.sh nice "$BIN/debug/sim" --from $SEED --histories 10000
 tests/scripts/campaign.sh nice "$BIN/debug/sim" --rings --from $SEED --histories 2000
 tests/scripts/campaign.sh nice "$BIN/debug/explorer" --events 5
 tests/scripts/campaign.sh nice "$BIN/debug/explorer" --events 3 --interrupts
+tests/scripts/campaign.sh nice "$BIN/debug/explorer" --events 4 --extended
 END
 {
     cat <<'END'

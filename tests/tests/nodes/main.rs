@@ -22,6 +22,7 @@ mod faults;
 mod forget;
 mod forward;
 mod guarantees;
+mod in_turn;
 mod jobs;
 mod mixed;
 mod once;

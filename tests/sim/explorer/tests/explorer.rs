@@ -113,6 +113,87 @@ fn interrupted_return_of_a_node_that_has_worked_keeps_the_guarantees() {
     assert!(search(Shape::Three, false, after, 2, true) > 1000);
 }
 
+/// Plays sequences on extended clusters, and expects no finding.
+fn keeps_the_guarantees(shape: Shape, sequences: &[&str]) {
+    let finding = |events: &&str| {
+        let mut cluster = Cluster::new(shape).expect("it starts").extended();
+        let verdict = cluster.play_all(&events.parse().expect("valid events"));
+        verdict.err().map(|it| format!("'{events}': {it}"))
+    };
+    let findings = Vec::from_iter(sequences.iter().filter_map(finding));
+    assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+/// With `idle 1`, n1 has made more changes than n2.
+#[test]
+fn guest_stays_on_node_that_qdevice_lets_start_it() {
+    let sequences = [
+        "shutdown 1, work 2, run 2, shutdown 2, boot 1, run 1, status 1, boot 2",
+        "shutdown 1, work 2, run 2, shutdown 2, boot 1, run 1, idle 1, boot 2",
+    ];
+    keeps_the_guarantees(Shape::QDevice, &sequences);
+}
+
+#[test]
+fn guest_stays_on_forced_node() {
+    let sequences = [
+        "shutdown 1, work 2, shutdown 2, shutdown 3, boot 1, force 1, run 1, status 1, boot 2, boot 3",
+        "shutdown 1, work 2, shutdown 2, shutdown 3, boot 1, force 1, run 1, idle 1, boot 2, boot 3",
+    ];
+    keeps_the_guarantees(Shape::Three, &sequences);
+}
+
+#[test]
+fn lock_from_before_a_boot_does_not_displace_that_of_a_forced_node() {
+    let sequences = [
+        "shutdown 1, work 2, shutdown 2, shutdown 3, boot 1, force 1, lock 1, status 1, boot 2, boot 3",
+        "shutdown 1, work 2, shutdown 2, shutdown 3, boot 1, force 1, lock 1, idle 1, boot 2, boot 3",
+    ];
+    keeps_the_guarantees(Shape::Three, &sequences);
+}
+
+#[test]
+fn lost_database_does_not_help_older_files_to_win() {
+    let events = "shutdown 3, work 1, outage, wipe 2, boot 3, status 2, status 3, boot 1";
+    keeps_the_guarantees(Shape::Three, &[events]);
+}
+
+#[test]
+fn forced_work_on_c_daemons_survives_the_switch() {
+    let events = "c-work 1, boot 2, boot 3, status 2, status 3, boot 1";
+    keeps_the_guarantees(Shape::Three, &[events]);
+}
+
+#[test]
+fn lock_of_local_mode_does_not_outlast_a_grant_and_release() {
+    let events = "stop 1, local 1, work 2, work 2, start 1";
+    keeps_the_guarantees(Shape::Three, &[events]);
+}
+
+/// The history of the simulator's seed 84000091128: n2 adopts a change that no reader has seen, and restarts. n1 loses that
+/// change, and acknowledges another one of the same file. The steps are those around n1's change of the journal.
+#[test]
+fn adopted_change_that_nobody_has_seen_overrules_nothing() {
+    let rest = "kill 2 after 0, power-loss 1, cut 2, boot 1, work 1, heal, start 2";
+    let steps = (14..20).flat_map(|work| (12..25).map(move |boot| (work, boot)));
+    let events =
+        |(work, boot)| format!("shutdown 2, work 1 after {work}, boot 2 after {boot}, {rest}");
+    let sequences = Vec::from_iter(steps.map(events));
+    keeps_the_guarantees(
+        Shape::QDevice,
+        &Vec::from_iter(sequences.iter().map(String::as_str)),
+    );
+}
+
+/// The synchronization waits for the other daemon, which hangs. A C daemon would show what it has read until then.
+#[test]
+fn resumed_daemon_shows_its_queue_while_another_one_hangs() {
+    let events = "stall 1, work 2, stop 2, start 2, stall 2, resume 1";
+    keeps_the_guarantees(Shape::TwoNode, &[events]);
+    let events = "stall 1, work 2, stall 2, work 3, stop 3, resume 1";
+    keeps_the_guarantees(Shape::Three, &[events]);
+}
+
 #[test]
 fn short_extended_sequences_keep_the_guarantees() {
     for shape in [Shape::TwoNode, Shape::QDevice, Shape::Three] {
