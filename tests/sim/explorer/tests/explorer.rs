@@ -1,7 +1,7 @@
 //! Sequences that have failed, a shallow search, and large clusters under load.
 
 use clap::ValueEnum as _;
-use explorer::{Burst, Cluster, Load, Search, Shape, random_script};
+use explorer::{Burst, Cluster, Load, Search, Sequence, Shape, random_script};
 
 /// Each of these once rolled a working node back.
 const EVENINGS: [(Shape, &str); 11] = [
@@ -84,9 +84,10 @@ fn release_does_not_have_to_end_the_grant_of_the_other_side() {
 }
 
 /// Returns how many sequences it has played.
-fn search(shape: Shape, after: &str, events: usize, interrupts: bool) -> u64 {
+fn search(shape: Shape, is_extended: bool, after: &str, events: usize, interrupts: bool) -> u64 {
     let search = Search {
         shape,
+        is_extended,
         after: after.parse().expect("valid events"),
         events,
         interrupts,
@@ -102,20 +103,109 @@ fn search(shape: Shape, after: &str, events: usize, interrupts: bool) -> u64 {
 #[test]
 fn short_sequences_keep_the_guarantees() {
     for shape in Shape::value_variants() {
-        assert!(search(*shape, "", 4, false) > 1000);
+        assert!(search(*shape, false, "", 4, false) > 1000);
     }
 }
 
 #[test]
 fn interrupted_return_of_a_node_that_has_worked_keeps_the_guarantees() {
     let after = "stop 1, stop 2, stop 3, start 1, work 1";
-    assert!(search(Shape::Three, after, 2, true) > 1000);
+    assert!(search(Shape::Three, false, after, 2, true) > 1000);
+}
+
+/// Plays sequences on extended clusters, and expects no finding.
+fn keeps_the_guarantees(shape: Shape, sequences: &[&str]) {
+    let finding = |events: &&str| {
+        let mut cluster = Cluster::new(shape).expect("it starts").extended();
+        let verdict = cluster.play_all(&events.parse().expect("valid events"));
+        verdict.err().map(|it| format!("'{events}': {it}"))
+    };
+    let findings = Vec::from_iter(sequences.iter().filter_map(finding));
+    assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+/// With `idle 1`, n1 has made more changes than n2.
+#[test]
+fn guest_stays_on_node_that_qdevice_lets_start_it() {
+    let sequences = [
+        "shutdown 1, work 2, run 2, shutdown 2, boot 1, run 1, status 1, boot 2",
+        "shutdown 1, work 2, run 2, shutdown 2, boot 1, run 1, idle 1, boot 2",
+    ];
+    keeps_the_guarantees(Shape::QDevice, &sequences);
+}
+
+#[test]
+fn guest_stays_on_forced_node() {
+    let sequences = [
+        "shutdown 1, work 2, shutdown 2, shutdown 3, boot 1, force 1, run 1, status 1, boot 2, boot 3",
+        "shutdown 1, work 2, shutdown 2, shutdown 3, boot 1, force 1, run 1, idle 1, boot 2, boot 3",
+    ];
+    keeps_the_guarantees(Shape::Three, &sequences);
+}
+
+#[test]
+fn lock_from_before_a_boot_does_not_displace_that_of_a_forced_node() {
+    let sequences = [
+        "shutdown 1, work 2, shutdown 2, shutdown 3, boot 1, force 1, lock 1, status 1, boot 2, boot 3",
+        "shutdown 1, work 2, shutdown 2, shutdown 3, boot 1, force 1, lock 1, idle 1, boot 2, boot 3",
+    ];
+    keeps_the_guarantees(Shape::Three, &sequences);
+}
+
+#[test]
+fn lost_database_does_not_help_older_files_to_win() {
+    let events = "shutdown 3, work 1, outage, wipe 2, boot 3, status 2, status 3, boot 1";
+    keeps_the_guarantees(Shape::Three, &[events]);
+}
+
+#[test]
+fn forced_work_on_c_daemons_survives_the_switch() {
+    let events = "c-work 1, boot 2, boot 3, status 2, status 3, boot 1";
+    keeps_the_guarantees(Shape::Three, &[events]);
+}
+
+#[test]
+fn lock_of_local_mode_does_not_outlast_a_grant_and_release() {
+    let events = "stop 1, local 1, work 2, work 2, start 1";
+    keeps_the_guarantees(Shape::Three, &[events]);
+}
+
+/// The history of the simulator's seed 84000091128: n2 adopts a change that no reader has seen, and restarts. n1 loses that
+/// change, and acknowledges another one of the same file. The steps are those around n1's change of the journal.
+#[test]
+fn adopted_change_that_nobody_has_seen_overrules_nothing() {
+    let rest = "kill 2 after 0, power-loss 1, cut 2, boot 1, work 1, heal, start 2";
+    let steps = (14..20).flat_map(|work| (12..25).map(move |boot| (work, boot)));
+    let events =
+        |(work, boot)| format!("shutdown 2, work 1 after {work}, boot 2 after {boot}, {rest}");
+    let sequences = Vec::from_iter(steps.map(events));
+    keeps_the_guarantees(
+        Shape::QDevice,
+        &Vec::from_iter(sequences.iter().map(String::as_str)),
+    );
+}
+
+/// The synchronization waits for the other daemon, which hangs. A C daemon would show what it has read until then.
+#[test]
+fn resumed_daemon_shows_its_queue_while_another_one_hangs() {
+    let events = "stall 1, work 2, stop 2, start 2, stall 2, resume 1";
+    keeps_the_guarantees(Shape::TwoNode, &[events]);
+    let events = "stall 1, work 2, stall 2, work 3, stop 3, resume 1";
+    keeps_the_guarantees(Shape::Three, &[events]);
+}
+
+#[test]
+fn short_extended_sequences_keep_the_guarantees() {
+    for shape in [Shape::TwoNode, Shape::QDevice, Shape::Three] {
+        assert!(search(shape, true, "", 3, false) > 300);
+    }
 }
 
 #[test]
 fn scripts_have_calls_and_end_with_all_nodes_writable() {
-    let scripts =
-        Vec::from_iter((1..=10).map(|seed| random_script(Shape::Three, 7, seed).unwrap()));
+    let (cluster, none) = (Cluster::new(Shape::Three).unwrap(), Sequence::default());
+    let script = |seed| random_script(cluster.clone(), &none, 7, seed).unwrap();
+    let scripts = Vec::from_iter((1..=10).map(script));
     assert!(
         scripts
             .iter()
@@ -126,6 +216,20 @@ fn scripts_have_calls_and_end_with_all_nodes_writable() {
         let writable = sights.take(3).filter(|it| it.contains(" writable "));
         assert_eq!(writable.count(), 3, "{script}");
     }
+}
+
+#[test]
+fn scripts_spell_out_the_extended_events() {
+    let cluster = Cluster::new(Shape::Three).unwrap().extended();
+    let first = "release-0.1.3 3, run 1, status 1, restore 2, stop 3, wipe 3, work 2, alone 1";
+    let script = random_script(cluster, &first.parse().unwrap(), 0, 1).unwrap();
+    let is_event = |line: &&str| !["#", "c", "see"].iter().any(|it| line.starts_with(it));
+    assert_eq!(
+        Vec::from_iter(script.lines().filter(is_event)).join(", "),
+        "image 1, image 2, image 3, stop 3, release 3, start 3, run 1 100, run 1 101, \
+         power-loss 2, restore 2, boot 2, stop 3, wipe 3, start 3, halt 1 100, halt 1 101, \
+         &shutdown 1, &shutdown 2, &shutdown 3, boot 1, force 1, boot 2, boot 3"
+    );
 }
 
 fn returns_to_normal_after_each_burst(nodes: usize) {
