@@ -243,9 +243,11 @@ impl Cluster {
         let now = self.now();
         self.next = node + 1;
         let host = &mut self.hosts[node];
+        let guests = host.running_guests();
         let Some(daemon) = &mut host.daemon else {
             return Ok(false);
         };
+        daemon.core.set_running_guests(guests);
         let was_joined = daemon.is_joined;
         let mut turn = daemon.turn(now, &mut host.disk);
         if let Some(release) = host.release {
