@@ -244,12 +244,17 @@ fn file_that_a_dropout_has_had_under_another_version_and_deleted_stays_deleted()
 
     // Node 1 has only shown the file, and the dropout leads a majority.
     let mut c = with_forced_dropout(false, vec![]);
-    c.restart(2, |tree, standing| {
-        (*tree, *standing) = (Tree::new(), Standing::default());
-    });
+    c.put_back_blank(2);
     c.form(&[2, 3], &[2, 3]).wait(2);
     let (shown, conflicts) = c.meet(["new"]);
     assert!(shown == [false] && conflicts.contains(&"new".into()));
+
+    // Node 2 is known to have lost its database, so the dropout does not lead.
+    let mut c = with_forced_dropout(false, vec![]);
+    c.wipe(2);
+    c.form(&[2, 3], &[2, 3]).wait(2);
+    let met = c.meet(["new", "kept", "a"]);
+    assert_eq!(met, ([true; 3], vec!["new".into()]));
 }
 
 #[test]

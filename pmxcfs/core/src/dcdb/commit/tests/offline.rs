@@ -43,7 +43,7 @@ fn minority_shows_committed_tree_and_writes_at_once_if_forced() {
         (quorum.is_quorate, quorum.is_forced) = (true, true);
         node.core.handle_quorum(c.now, quorum);
     }
-    c.mkdir(1, "b").expect(0, "0: n1 done, n1 rw, n4 rw");
+    c.mkdir(1, "b").expect(0, "0: n1 rw, n4 rw, n1 done");
     assert_eq!(
         c.node(1)
             .core

@@ -57,6 +57,13 @@ impl Cluster {
         self.put_back(id, &(Tree::new(), Ledger::load(Tree::new(), &[]).1));
     }
 
+    /// The same, but the others cannot tell: the node has an image from the day on which the cluster was made.
+    pub(super) fn put_back_blank(&mut self, id: u32) {
+        let mut standing = Standing::default();
+        standing.lineage_mut().cluster = self.node(id).lineage().cluster;
+        self.put_back(id, &(Tree::new(), standing));
+    }
+
     /// All nodes meet. Returns which of these paths they have, and their conflicts.
     pub(super) fn meet<const N: usize>(&mut self, paths: [&str; N]) -> ([bool; N], Vec<Bytes>) {
         let all: Vec<u32> = self.nodes.iter().map(|node| node.id).collect();
@@ -598,8 +605,7 @@ fn next_member_lists_what_a_failed_one_may_have_merged() {
 
 /// Nodes 1 and 2 go back to old images, and begin a term that node 3 has passed long ago. Node 1 restarts before
 /// it has recorded their commit, and node 2 goes back again.
-#[test]
-fn change_of_a_term_that_the_leader_lacks_is_listed() {
+fn term_that_the_leader_lacks(leaders_work: Option<Op>) -> Cluster {
     let mut c = Cluster::new(3);
     c.create(1, "base").create(1, "other").wait(1);
     let images = [1, 2].map(|id| c.image(id));
@@ -611,6 +617,7 @@ fn change_of_a_term_that_the_leader_lacks_is_listed() {
         });
         c.meet([]);
     }
+    c.make(3, leaders_work);
     c.form(&[3], &[3]).put_back(1, &images[0]);
     c.put_back(2, &images[1]);
     c.wait(1);
@@ -619,7 +626,19 @@ fn change_of_a_term_that_the_leader_lacks_is_listed() {
     c.make(1, [create("acknowledged")]);
     c.restart(1, |_, standing| *standing = begun);
     c.put_back(2, &images[1]);
+    c
+}
+
+#[test]
+fn change_of_a_term_that_the_leader_lacks_is_listed() {
+    let mut c = term_that_the_leader_lacks(Some(create("work")));
     assert_eq!(c.meet([]).1, ["acknowledged"]);
+}
+
+#[test]
+fn change_of_a_term_that_an_idle_leader_lacks_is_applied() {
+    let mut c = term_that_the_leader_lacks(None);
+    assert_eq!(c.meet(["acknowledged"]), ([true], vec![]));
 }
 
 /// Node 3 has followed the first majority as a C daemon, and gone on without node 1.

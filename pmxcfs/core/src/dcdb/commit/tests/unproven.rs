@@ -28,13 +28,13 @@ fn dropout_does_not_overwrite_a_change_that_it_has_missed() {
     assert_eq!(c.node(3).core.tree().file(b"file"), Some("missed".into()));
 }
 
-/// The dropout begins that term with node 2, which has lost its database.
+/// The dropout begins that term with node 2, which has gone back to an image.
 #[test]
 fn later_term_does_not_hide_that_the_leader_has_missed_a_change() {
     let mut c = after_missing(create("missed"), &[create("a")]);
     c.force(&[1]).make(1, [create("one")]);
     c.force(&[3]).make(3, [create("three")]);
-    c.put_back(2, &(Tree::new(), Standing::default()));
+    c.put_back_blank(2);
     c.form(&[2, 3], &[2, 3]).wait(2);
     let (shown, conflicts) = c.meet(["one", "three"]);
     assert!(
@@ -113,7 +113,7 @@ fn file_that_a_dropout_has_deleted_in_a_later_term_stays_deleted() {
             apply_all(tree, stamp(3, 1), &[create("new")]);
         });
         c.force(&[1]).make(1, forced.clone());
-        c.put_back(2, &(Tree::new(), Standing::default()));
+        c.put_back_blank(2);
         c.form(&[2, 3], &[2, 3]).make(3, [delete("new")]);
         let (shown, conflicts) = c.meet(["new"]);
         assert!(
