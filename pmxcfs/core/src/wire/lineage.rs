@@ -30,7 +30,8 @@ pub(crate) struct Lineage {
     /// Whether this node has lost its database, and has not been in a majority's session since.
     pub(crate) is_recovering: bool,
     pub(crate) trust: Trust,
-    /// Only status files and locks have changed after this version. Only a verified tree keeps it.
+    /// Only status files and locks have changed after this version. Unless the tree is verified, it is stored only if
+    /// the first span begins there.
     pub(crate) idle_since: Option<TreeVersion>,
     /// Whether a lock has been released since then.
     pub(crate) has_released: bool,
@@ -203,6 +204,9 @@ impl Departure {
 impl Lineage {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
+        let first = self.spans.first().map(|span| span.start);
+        let was_always_idle =
+            self.trust != Trust::Verified && first.is_some() && self.idle_since == first;
         out.put_u64_le(self.cluster.unwrap_or_default());
         out.put_u64_le(Term::number(self.promised));
         out.put_u64_le(Term::number(self.term));
@@ -212,7 +216,8 @@ impl Lineage {
                 | u8::from(self.is_shared) << 2
                 | u8::from(self.was_writable) << 3
                 | u8::from(self.is_recovering) << 4
-                | u8::from(self.has_released) << 5,
+                | u8::from(self.has_released) << 5
+                | u8::from(was_always_idle) << 6,
         );
         let (trust, until) = match self.trust {
             Trust::Verified => (0, self.idle_since.unwrap_or_default().0),
@@ -271,6 +276,10 @@ impl Lineage {
                 term: Term::new(reader.u64()?),
             })
         };
+        let spans: Vec<Span> = list(reader, span)?;
+        let first = spans
+            .first()
+            .filter(|_| flags & 64 != 0 && trust != Trust::Verified);
         Ok(Self {
             cluster,
             promised,
@@ -281,10 +290,10 @@ impl Lineage {
             was_writable: flags & 8 != 0,
             is_recovering: flags & 16 != 0,
             trust,
-            idle_since,
+            idle_since: first.map(|span| span.start).or(idle_since),
             has_released: flags & 32 != 0,
             offline: kind.map(|kind| Offline { kind, base }),
-            spans: list(reader, span)?,
+            spans,
             nodes: list(reader, Reader::u32)?,
             repaired: reader.version().ok().and_then(non_zero),
             unproven: list(reader, |it| Ok((SessionId(it.u64()?), it.version()?)))

@@ -1,14 +1,12 @@
 //! Status files alone are no work. If one side has written nothing else since two trees parted, the other side's tree
 //! applies in full.
 
-use bytes::Bytes;
-
 use super::ledger::differences;
 use crate::{
-    memdb::{Tree, TreeEntry},
+    memdb::Tree,
     merge::paths::{find, is_alike, is_lock, is_volatile, listed},
     numbers::TreeVersion,
-    wire::lineage::{Lineage, Trust},
+    wire::lineage::Lineage,
 };
 
 impl Lineage {
@@ -26,10 +24,9 @@ impl Lineage {
         }
     }
 
-    /// [`Self::idle_since`], if the lineage describes all of the tree.
+    /// [`Self::idle_since`], unless a repair may have lost entries.
     pub(super) fn idle(&self) -> Option<TreeVersion> {
-        self.idle_since
-            .filter(|_| self.trust == Trust::Verified && self.repaired.is_none())
+        self.idle_since.filter(|_| self.repaired.is_none())
     }
 
     /// The version since which this `tree` has had no work, if the `other` one went on further from their common past
@@ -46,15 +43,24 @@ impl Lineage {
     ) -> Option<TreeVersion> {
         let first = self.spans.first().map(|span| span.start);
         let since = self.idle().filter(|it| Some(*it) == first)?;
-        let is_changed_here = |(path, theirs): (Bytes, &TreeEntry)| {
-            let (own, is_common) = (find(tree, &path), theirs.changed() <= estimate);
-            let is_later =
-                own.is_some_and(|it| (theirs.changed().next()..=since).contains(&it.changed()));
-            (is_common || is_later)
-                && !is_volatile(&path)
-                && !own.is_some_and(|own| is_alike(own, theirs))
-        };
         let is_behind = (TreeVersion(1)..=since).contains(&estimate) && since < counted;
-        (is_behind && !listed(other, |_| true).any(is_changed_here)).then_some(since)
+        (is_behind && !shows_work((tree, other), estimate, since)).then_some(since)
     }
+}
+
+/// Whether the entries of a `tree` up to the version `until` show that it has had work which the `other` one lacks: it has
+/// a later version of a file, or has changed or deleted one that both had.
+pub(super) fn shows_work(
+    (tree, other): (&Tree, &Tree),
+    estimate: TreeVersion,
+    until: TreeVersion,
+) -> bool {
+    listed(other, |_| true).any(|(path, theirs)| {
+        let own = find(tree, &path);
+        let is_later =
+            own.is_some_and(|it| (theirs.changed().next()..=until).contains(&it.changed()));
+        (theirs.changed() <= estimate || is_later)
+            && !is_volatile(&path)
+            && !own.is_some_and(|own| is_alike(own, theirs))
+    })
 }

@@ -94,13 +94,31 @@ fn work_under_the_c_daemon_applies_in_full() {
 }
 
 #[test]
+fn work_under_the_c_daemon_outlasts_a_node_that_has_idled_alone() {
+    let mut c = switched(&[]);
+    c.form(&[1], &[1]).form(&[3], &[3]).force(&[2]);
+    c.make(2, vec![put(STATUS, "idle"); 9]);
+    assert_work_applies(&mut c);
+}
+
+/// C daemons would drop it. Nothing shows that the leader has not made the differences.
+#[test]
+fn work_with_the_lower_version_under_the_c_daemon_is_listed() {
+    let mut c = switched(&vec![put(STATUS, "idle"); 9]);
+    assert_eq!(c.meet(["new"]).1.len(), 2);
+}
+
+#[test]
 fn work_of_a_majority_is_not_overwritten() {
     let mut since_switch = switched(&[]);
     idle(&mut since_switch).make(2, [create("theirs")]);
     let mut before_switch = switched(&[put("old", "x"), create("theirs"), put("user.cfg", "old")]);
     idle(&mut before_switch);
     for mut c in [since_switch, before_switch] {
-        let (shown, listed) = c.meet(["theirs"]);
-        assert!(shown[0] && listed.contains(&"new".into()), "{listed:?}");
+        let (shown, listed) = c.meet(["theirs", GUEST]);
+        assert!(
+            shown == [true; 2] && listed.contains(&"new".into()),
+            "{listed:?}"
+        );
     }
 }

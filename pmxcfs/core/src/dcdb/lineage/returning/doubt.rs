@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::{Leader, LocalTree};
 use crate::{
-    dcdb::lineage::spans::Fork,
+    dcdb::lineage::{idle::shows_work, spans::Fork},
     memdb::Tree,
     merge::Uncertainty,
     numbers::{TreeVersion, capped, non_zero},
@@ -56,8 +56,12 @@ pub(super) fn doubt(
             let is_overruled = own.lineage.term.is_some() && theirs.is_some_and(has_other_past);
             fork.is_none() && (is_overruled || is_cluster_damaged || is_own_damaged)
         }
-        // A higher version suggests changes that the leader lacks.
-        Trust::Unverified { .. } => own.tree.version() > new.version(),
+        // A higher version suggests changes that the leader lacks, and some entries prove them.
+        Trust::Unverified { .. } => {
+            let version = own.tree.version();
+            version > new.version()
+                || fork.is_none() && shows_work((own.tree, new), estimate, version)
+        }
     };
     Uncertainty {
         above: is_uncertain.then_some(earliest),
