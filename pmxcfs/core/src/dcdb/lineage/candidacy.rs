@@ -271,10 +271,13 @@ impl Election {
         members.find(prompt).unwrap_or(leader)
     }
 
-    /// Whether the member `own` has lost its node's identity, and shares no entry with the leader.
+    /// Whether the member `own` has lost its node's identity, and shares no entry with the leader. A tree that has grown
+    /// from an empty database on this node is no stray: its files are merged.
     pub(in crate::dcdb) fn is_stray(&self, own: usize, tree: &Tree, leader: &MemdbIndex) -> bool {
         let has_entries = !is_blank(leader.version, leader.entries.len().saturating_sub(1));
-        self.has_lost_identity(own) && has_entries && is_unrelated(tree, leader)
+        let first = self.claim(own).and_then(|it| it.lineage.spans.first());
+        let was_blank = first.is_some_and(|span| is_blank(span.start.0, 0));
+        self.has_lost_identity(own) && has_entries && !was_blank && is_unrelated(tree, leader)
     }
 
     pub(in crate::dcdb) fn session_members(&self) -> Members {

@@ -158,3 +158,12 @@ fn repaired_node_meets_running_cluster_that_has_started_over() {
         "{shown:?} {listed:?} {events}"
     );
 }
+
+#[test]
+fn node_that_has_written_to_its_empty_database_is_let_in() {
+    let mut c = with_files(2);
+    c.wipe(1);
+    c.form(&[2], &[2]).force(&[1]);
+    c.make(1, ["x", "y", "z", "alone"].map(create));
+    assert_eq!(c.meet(["base", "alone"]), ([true; 2], vec![]));
+}
