@@ -195,6 +195,18 @@ fn resumed_daemon_shows_its_queue_while_another_one_hangs() {
 }
 
 #[test]
+fn resumed_daemon_shows_its_queue_while_another_hangs() {
+    keeps_the_guarantees(
+        Shape::Three,
+        &["stall 1, stall 2, work 3, stop 3, resume 1"],
+    );
+    keeps_the_guarantees(
+        Shape::TwoNode,
+        &["stall 1, work 2, stop 2, start 2, stall 2, resume 1"],
+    );
+}
+
+#[test]
 fn short_extended_sequences_keep_the_guarantees() {
     for shape in [Shape::TwoNode, Shape::QDevice, Shape::Three] {
         assert!(search(shape, true, "", 3, false) > 300);

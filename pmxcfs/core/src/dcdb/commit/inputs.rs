@@ -438,6 +438,9 @@ impl Committer {
                 {
                     self.view.show_uncommitted(version);
                 }
+                if own.is_none() && self.member.is_offline() {
+                    self.view.show_when_stored(version);
+                }
                 if self.awaited_merges.contains(from) {
                     self.callers.moved(now.at);
                 }

@@ -45,6 +45,8 @@ pub(super) struct View {
     shown: (u64, TreeVersion),
     /// Changes of legacy members up to this version do not wait for a commit.
     unconfirmed_until: TreeVersion,
+    /// Changes up to this version are shown once they are stored, even if their session has ended.
+    answered_until: TreeVersion,
     /// A committed `corosync.conf` that is not written to the host yet, for example because another version
     /// waits to be merged.
     held_conf: Option<HeldConf>,
@@ -60,6 +62,7 @@ impl View {
             is_withheld: false,
             shown: place(tree),
             unconfirmed_until: TreeVersion::ZERO,
+            answered_until: TreeVersion::ZERO,
             held_conf: None,
             is_conf_withheld: false,
         }
@@ -105,7 +108,7 @@ impl View {
     /// The working tree was replaced. If the new tree continues the old one, the old tree's pending changes are
     /// shown first, so that the mount learns which of its callers' writes were applied.
     pub(super) fn replaced(&mut self, tree: Tree, is_continued: bool) {
-        self.unconfirmed_until = TreeVersion::ZERO;
+        (self.unconfirmed_until, self.answered_until) = (TreeVersion::ZERO, TreeVersion::ZERO);
         if !is_continued {
             self.pending.clear();
         }
@@ -165,6 +168,12 @@ impl View {
         self.unconfirmed_until = version;
     }
 
+    /// In an offline session, another member answers its caller without this one. A daemon that finds such a change in
+    /// its queue after a pause must not keep it from its readers while the next synchronization waits for a third.
+    pub(super) fn show_when_stored(&mut self, version: TreeVersion) {
+        self.answered_until = version;
+    }
+
     /// See [`super::Committer::conf_at_start`].
     pub(super) fn conf_at_start(&mut self, member: &Member, has_own: bool) -> Option<Bytes> {
         let conf = member.tree().find(TREE_NAME.as_bytes())?;
@@ -190,6 +199,10 @@ impl View {
         let is_offline = session.is_some() && member.is_offline();
         let committed = session.map_or(TreeVersion::ZERO, Session::committed);
         let mut version = committed.max(self.unconfirmed_until);
+        let stored = disk.stored();
+        if session.is_none() && member.is_ready && stored.generation == self.generation() {
+            version = version.max(stored.version.min(self.answered_until));
+        }
         // Members without quorum show the newest committed tree that they have, unless that would hide
         // changes that wait to be merged.
         if is_offline
