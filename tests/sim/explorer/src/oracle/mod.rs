@@ -104,8 +104,6 @@ pub(crate) struct Oracle {
     local: Changes,
     /// What C daemons have acknowledged.
     legacy: Changes,
-    /// Of that, what a tree with a higher version lacked when the nodes were switched.
-    outranked: Changes,
     /// What was committed, until too many of its copies were lost.
     forgotten: Changes,
     /// What may be a conflict although it has no rival.
@@ -150,7 +148,6 @@ impl Oracle {
             acknowledged: 0,
             local: 0,
             legacy: 0,
-            outranked: 0,
             forgotten: 0,
             yielded: 0,
             exposed: Changes::MAX,

@@ -118,7 +118,9 @@ impl Oracle {
         }
         self.meet(peers);
         self.syncs(writer);
-        self.outranked = !self.floor_of(&Vec::from_iter(0..self.known.len()));
+        // No daemon can tell whether a tree with a higher version has made or deleted the files that differ.
+        let work = self.all(|it| it.object.is_work()) & self.legacy & !self.void;
+        self.is_linear &= work & !self.floor_of(&Vec::from_iter(0..self.known.len())) == 0;
     }
 
     pub(crate) fn has_member_of(&mut self, release: Release) {
@@ -148,8 +150,7 @@ impl Oracle {
     }
 
     /// Of the changes that no majority can vouch for, those that C daemons would drop may give way. They may be listed
-    /// if they meet a majority that is serving. Those of C daemons may be lost, unless they are all the work there is
-    /// and had the highest version at the switch. No daemon can tell what a tree with a higher one has deleted or created.
+    /// if they meet a majority that is serving. Those of C daemons may be lost, unless they are all the work there is.
     pub(super) fn weighs_pasts(&mut self, group: &[usize]) {
         if self.legacy | self.forgotten == 0 {
             return;
@@ -159,6 +160,6 @@ impl Oracle {
             self.yielded |= dropped & (self.legacy | self.forgotten) & !self.served();
         }
         let may_be_lost = self.all(|it| !self.is_linear || !it.object.is_work());
-        self.void |= dropped & self.legacy & (may_be_lost | self.outranked);
+        self.void |= dropped & self.legacy & may_be_lost;
     }
 }
