@@ -356,6 +356,7 @@ impl Election {
                     .any(|(at, it)| has_tree(&at) && !it.continuous_members.is_empty()),
                 is_takeover: self.claim(leader).is_none()
                     && self.claim(own).is_some_and(is_takeover),
+                knows_node: self.has_lost_identity(own),
                 earlier_mergers: self.earlier_mergers(own),
                 oldest: self.oldest,
                 has_older_status: self.is_served(own) && !self.is_served(leader),

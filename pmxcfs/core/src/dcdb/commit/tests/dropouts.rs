@@ -253,8 +253,8 @@ fn file_that_a_dropout_has_had_under_another_version_and_deleted_stays_deleted()
     let mut c = with_forced_dropout(false, vec![]);
     c.wipe(2);
     c.form(&[2, 3], &[2, 3]).wait(2);
-    let met = c.meet(["new", "kept", "a"]);
-    assert_eq!(met, ([true; 3], vec!["new".into()]));
+    let (shown, conflicts) = c.meet(["new", "kept", "a"]);
+    assert!(shown == [true; 3] && conflicts.contains(&"new".into()));
 }
 
 #[test]

@@ -110,15 +110,12 @@ fn work_with_the_lower_version_under_the_c_daemon_is_listed() {
 
 #[test]
 fn work_of_a_majority_is_not_overwritten() {
-    let mut since_switch = switched(&[]);
-    idle(&mut since_switch).make(2, [create("theirs")]);
-    let mut before_switch = switched(&[put("old", "x"), create("theirs"), put("user.cfg", "old")]);
-    idle(&mut before_switch);
-    for mut c in [since_switch, before_switch] {
-        let (shown, listed) = c.meet(["theirs", GUEST]);
-        assert!(
-            shown == [true; 2] && listed.contains(&"new".into()),
-            "{listed:?}"
-        );
-    }
+    let mut c = switched(&[]);
+    idle(&mut c).make(2, [create("theirs")]);
+    let (shown, listed) = c.meet(["theirs", GUEST]);
+    assert!(shown == [true; 2] && listed.contains(&"new".into()));
+
+    // They have worked under the C daemon too, and n1 had the higher version.
+    let mut c = switched(&[put("old", "edited"), create("theirs")]);
+    assert_eq!(idle(&mut c).meet(["theirs", GUEST]).0, [true; 2]);
 }

@@ -28,6 +28,8 @@ pub(in crate::dcdb) struct Leader {
     pub(in crate::dcdb) has_stayed: bool,
     /// Whether a legacy member overrules the running majority to which this member belongs.
     pub(in crate::dcdb) is_takeover: bool,
+    /// Whether the cluster has had this member's node, with another database.
+    pub(in crate::dcdb) knows_node: bool,
     /// How many members give up the same tree, and merge before this one.
     pub(in crate::dcdb) earlier_mergers: usize,
     /// The oldest release among the members that make claims.
@@ -279,8 +281,9 @@ fn row(
         Case::OfflineAfter(base) => {
             // The others may have started over before this member had a term.
             let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
-            let is_member =
-                lineage.cluster.is_some() || conf(own).is_some() && conf(own) == conf(new);
+            let is_member = lineage.cluster.is_some()
+                || leader.knows_node
+                || conf(own).is_some() && conf(own) == conf(new);
             // Of the changes up to the base, the leader cannot have more than its version.
             let merge = (base.min(new.version()), all_writes);
             named(
