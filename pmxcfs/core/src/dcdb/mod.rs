@@ -4,6 +4,7 @@ mod author;
 mod backend;
 mod chain;
 pub mod commit;
+mod event;
 pub mod guard;
 mod lineage;
 mod participant;

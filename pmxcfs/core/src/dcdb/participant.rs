@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::{
+    event::Event,
     lineage::{
         OfflinePeers, SetAside, Standing,
         candidacy::{Candidacy, Elected},
@@ -15,86 +16,20 @@ use super::{
     release::Feature,
     replica::{Effect, Replica},
     session::{Kind, Session},
-    storage::LedgerEdit,
 };
 use crate::{
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
-    memdb::{Change, Digest, GuestPath, Tree},
+    memdb::{Digest, GuestPath, Tree},
     merge::{Context, MergeQueue, Rows, Step, paths::RECEIPTS},
     numbers::{SessionId, Term, TreeVersion},
     wire::{
         MemberId,
-        control::Control,
         dfsm::Message,
-        direct::Contact,
         fuse_msg::subtype,
         lineage::{Activity, OfflineKind, Running},
         note::{Mark, Note, Route},
     },
 };
-
-/// What has happened, in order.
-#[derive(Clone, Debug)]
-pub(super) enum Event {
-    /// A change, the sequence number of its proposal if this process made it, and the tree after it.
-    Applied(Change, Option<u64>, Box<Tree>),
-    /// A message has been applied, or has failed, on the tree of this version.
-    Delivered {
-        from: MemberId,
-        own: Option<u64>,
-        delivery: Delivery,
-        version: TreeVersion,
-        /// How the members report the change to its writer; `None` if no caller waits for the message.
-        route: Option<Route>,
-    },
-    /// The working tree was replaced. See [`SetAside`] for the other fields.
-    Replaced {
-        tree: Box<Tree>,
-        warning: Option<String>,
-        is_continued: bool,
-    },
-    /// The cluster configuration may have changed. `reload`: whether this node requests the reload.
-    Conf {
-        reload: bool,
-    },
-    GrantUnlock {
-        path: Bytes,
-        checksum: Digest,
-    },
-    Ledger(Vec<LedgerEdit>),
-    /// All members have dropped the messages that waited for the synchronization.
-    Dropped {
-        keeps_tree: bool,
-    },
-    /// A synchronization begins.
-    Ended,
-    /// An election has ended. The fields are named after methods of [`Election`].
-    Elected {
-        mergers: Vec<MemberId>,
-        has_serving_majority: bool,
-    },
-    /// This member has the tree of a new session, at this version.
-    Began(TreeVersion),
-    /// A member asks to degrade the session, or else to restore it.
-    Switch {
-        from: MemberId,
-        degrades: bool,
-    },
-    /// A switch has begun a new session, at this version.
-    Switched(TreeVersion),
-    /// This member must leave, because its database is from another cluster. `is_tie`: both clusters have equal votes
-    /// here, so it is unknown which side is the foreign one.
-    Refused {
-        is_tie: bool,
-    },
-    /// Another member has left because its database is from another cluster.
-    Foreign(MemberId),
-    Control(MemberId, Control),
-    /// A member of the session takes direct notes.
-    Contact(MemberId, Contact),
-    /// A member asks for the progress up to this version in the ring.
-    Polled(MemberId, TreeVersion),
-}
 
 /// What becomes of a change that is delivered outside the session of a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,8 @@ use super::{
 use crate::{
     dcdb::{
         ProposeError, StorageError,
-        participant::{Event, Participant},
+        event::Event,
+        participant::Participant,
         release::{Feature, Release},
     },
     dfsm::{Action, App as _, Dfsm, Mode},

@@ -1,0 +1,75 @@
+//! What the [participant](super::participant) reports to the committer.
+
+use bytes::Bytes;
+
+use super::storage::LedgerEdit;
+use crate::{
+    dfsm::Delivery,
+    memdb::{Change, Digest, Tree},
+    numbers::TreeVersion,
+    wire::{MemberId, control::Control, direct::Contact, note::Route},
+};
+
+/// What has happened, in order.
+#[derive(Clone, Debug)]
+pub(super) enum Event {
+    /// A change, the sequence number of its proposal if this process made it, and the tree after it.
+    Applied(Change, Option<u64>, Box<Tree>),
+    /// A message has been applied, or has failed, on the tree of this version.
+    Delivered {
+        from: MemberId,
+        own: Option<u64>,
+        delivery: Delivery,
+        version: TreeVersion,
+        /// How the members report the change to its writer; `None` if no caller waits for the message.
+        route: Option<Route>,
+    },
+    /// The working tree was replaced. See [`SetAside`](super::lineage::SetAside) for the other fields.
+    Replaced {
+        tree: Box<Tree>,
+        warning: Option<String>,
+        is_continued: bool,
+    },
+    /// The cluster configuration may have changed. `reload`: whether this node requests the reload.
+    Conf {
+        reload: bool,
+    },
+    GrantUnlock {
+        path: Bytes,
+        checksum: Digest,
+    },
+    Ledger(Vec<LedgerEdit>),
+    /// All members have dropped the messages that waited for the synchronization.
+    Dropped {
+        keeps_tree: bool,
+    },
+    /// A synchronization begins.
+    Ended,
+    /// An election has ended. The fields are named after methods of
+    /// [`Election`](super::lineage::election::Election).
+    Elected {
+        mergers: Vec<MemberId>,
+        has_serving_majority: bool,
+    },
+    /// This member has the tree of a new session, at this version.
+    Began(TreeVersion),
+    /// A member asks to degrade the session, or else to restore it.
+    Switch {
+        from: MemberId,
+        degrades: bool,
+    },
+    /// A switch has begun a new session, at this version.
+    Switched(TreeVersion),
+    /// This member must leave, because its database is from another cluster. `is_tie`: both clusters have equal votes
+    /// here, so it is unknown which side is the foreign one.
+    Refused {
+        is_tie: bool,
+    },
+    /// Another member has left because its database is from another cluster.
+    Foreign(MemberId),
+    Control(MemberId, Control),
+    /// A member of the session takes direct notes.
+    Contact(MemberId, Contact),
+    /// A member asks for the progress up to this version in the ring.
+    Polled(MemberId, TreeVersion),
+}
