@@ -250,7 +250,7 @@ fn command_is_killed_in_each_step() {
 
 /// The power has failed while the nodes installed the new key, and only n1 has it.
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "takes minutes"]
 fn ring_with_two_keys_is_repaired() {
     for messaging in [[Corosync, Lite], [Lite, Corosync]] {
         let nodes = or_skip!(serving(&messaging));
@@ -273,7 +273,7 @@ fn ring_with_two_keys_is_repaired() {
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "takes minutes"]
 fn pveproxy_serves_new_certificate() {
     let nodes = or_skip!(cluster(&[Lite, Corosync], 1));
     serve(&nodes, 1);
