@@ -17,7 +17,7 @@ export function addView() {
       const expires = new Date(made.expires * 1000).toLocaleTimeString([], { timeStyle: 'short' });
       token.replaceChildren(
         copyable(made.token, 'Token'),
-        element('p', { class: 'hint' }, `For one node, until ${expires}. It is shown this once.`),
+        element('p', { class: 'hint' }, `For one node, until ${expires}. It is shown only once.`),
       );
     } catch (failure) {
       failed.replaceChildren(...nodes([message(failure)]));

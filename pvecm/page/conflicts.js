@@ -21,12 +21,14 @@ export function conflictsView(id) {
   const place = element('div', { class: 'stack' }, element('p', { class: 'busy' }, 'Reading…'));
   const status = element('p', { class: 'done', role: 'status', hidden: !resolved }, resolved);
   resolved = '';
+  const heading = element('h1', {}, id ? listLink() : 'Conflicts');
   /** @param {string} [failed] Why the last attempt has changed nothing. */
   const read = async (failed) => {
     const failure = (/** @type {string} */ text) =>
       element('p', { class: 'failure', role: 'alert' }, text);
     try {
       const found = await get(`/pvecm/conflicts/${encodeURIComponent(id ?? '')}`);
+      if (id) heading.replaceChildren(listLink(), '/', pathOf(found.path ?? id));
       place.replaceChildren(...(id ? comparison(found, read) : list(found)));
     } catch (error) {
       place.replaceChildren(failure(message(error)));
@@ -34,10 +36,11 @@ export function conflictsView(id) {
     if (failed) place.prepend(failure(failed));
   };
   read();
-  const heading = id
-    ? [element('a', { href: '#/conflicts' }, 'Conflicts'), `/${id}`]
-    : ['Conflicts'];
-  return { title: 'Conflicts', content: [element('h1', {}, heading), status, place] };
+  return { title: 'Conflicts', content: [heading, status, place] };
+}
+
+function listLink() {
+  return element('a', { href: '#/conflicts' }, 'Conflicts');
 }
 
 /**
@@ -77,7 +80,7 @@ function when(time, timed) {
 function list(all) {
   const about =
     'When a node returns with changes that collide with those of the cluster, the cluster’s version ' +
-    'stands. The offline change is kept here until you resolve the conflict.';
+    'wins. The offline change is kept here until you resolve the conflict.';
   const rows = all.map(({ id, secret, path, change, node, time, timed, reason, error }) => [
     [pathOf(path ?? id), element('p', { class: 'hint' }, reason ?? `unreadable: ${error}`)],
     time === undefined
@@ -151,10 +154,10 @@ function comparison({ id, path = id, node, time, timed, reason, text, merge, dig
     element(
       'section',
       { class: 'panel stack' },
-      element('h2', {}, pathOf(path)),
+      element('h2', {}, 'Offline change'),
       isReadable ? element('p', {}, `Changed on ${node}, ${when(time, timed)}: ${reason}`) : null,
       text.includes('\n@@ ') ? legend : null,
-      // Its first line says the same as the heading.
+      // Its first line says the same as the heading and the line above.
       diffOf(isReadable ? text.slice(text.indexOf('\n') + 1) : text),
       actions,
     ),

@@ -219,7 +219,10 @@ export function pathOf(path) {
 
 /** @param {number} seconds Since 1970. */
 export function moment(seconds) {
-  return new Date(seconds * 1000).toLocaleString([], { dateStyle: 'medium', timeStyle: 'medium' });
+  const date = new Date(seconds * 1000);
+  const text = date.toLocaleString([], { dateStyle: 'medium', timeStyle: 'medium' });
+  // "AM" stays on the line of its time.
+  return text.replace(/(:\d\d) /, '$1\u00a0');
 }
 
 /**

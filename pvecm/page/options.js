@@ -49,6 +49,7 @@ export function optionsView() {
   const form = element(
     'form',
     { class: 'panel' },
+    element('p', { class: 'hint' }, 'These options matter only if the cluster runs Proxmox VE.'),
     fields,
     failurePlace(),
     element('div', { class: 'actions' }, save, saved),

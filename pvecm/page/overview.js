@@ -260,7 +260,7 @@ async function removeNode(page, name) {
       'label',
       { class: 'check' },
       purge,
-      'Also delete its keys, and its directory if it has no guests',
+      'Also delete its SSH keys and its directory (on Proxmox VE, a directory with guests is kept)',
     ),
   );
   if (!answer) return;
