@@ -1,22 +1,16 @@
-//! The only module that reads the clock; all other code is passed the time.
+//! The clocks of the daemon, in the units that it needs. All other code is passed the time.
 
 use std::{
     sync::OnceLock,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 use nix::time::{ClockId, clock_gettime};
 
 /// Seconds since 1970.
 #[must_use]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "this is the clock function of the shells"
-)]
 pub fn unix_seconds() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
+    corosync_os::clock::since_1970().as_secs()
 }
 
 /// Seconds since 1970, truncated to the 32 bits of the protocol.
@@ -55,12 +49,8 @@ pub(crate) fn since_boot() -> Duration {
 
 /// A monotonic point in time.
 #[must_use]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "this is the clock function of the shells"
-)]
 pub fn monotonic() -> Instant {
-    Instant::now()
+    corosync_os::clock::now()
 }
 
 #[cfg(test)]

@@ -56,7 +56,7 @@ pub mod wait;
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 pub use paths::Paths;
 use pmxcfs::address::address;
@@ -119,14 +119,8 @@ impl Host {
 
 /// Time since 1970.
 #[must_use]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the command's one look at the calendar"
-)]
 pub fn unix_time() -> Duration {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
+    corosync_os::clock::since_1970()
 }
 
 /// Asks the cluster file system to release the lock `path` if it has expired.

@@ -38,12 +38,8 @@ pub fn with_timeout<T: Send + 'static>(
 }
 
 /// The monotonic clock.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the command's one look at this clock"
-)]
 pub fn now() -> Instant {
-    Instant::now()
+    corosync_os::clock::now()
 }
 
 /// Waits between two looks.
