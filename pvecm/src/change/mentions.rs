@@ -16,8 +16,8 @@ use pmxcfs::memdb::{GuestPath, OBSERVED_PATHS};
 
 use super::contents;
 use crate::cluster::formats::{ceph, sections};
-use crate::error::{CommandError, CommandResult};
-use crate::host::{Host, files};
+use crate::error::CommandResult;
+use crate::host::{Host, files, pve};
 
 /// Most characters that are shown of a line.
 const SHOWN_MAX: usize = 160;
@@ -65,7 +65,7 @@ impl Wanted<'_> {
     /// All lines that have the name or an address as a separate word.
     pub(super) fn search(self, host: &Host) -> CommandResult<Vec<Mention>> {
         let has_address = |line: &str| self.addresses.iter().any(|it| has_address(line, *it));
-        let (rules, mut found) = (rules(host)?, Vec::new());
+        let (rules, mut found) = (pve::access_rules(&host.paths)?, Vec::new());
         for file in contents::list(&host.paths) {
             let text = read(host, &file)?;
             let hosts = self.lines_with_host(&file, &text);
@@ -142,18 +142,13 @@ impl Mention {
 
 /// All lines that match.
 pub(super) fn matching(host: &Host, matches: &dyn Fn(&str) -> bool) -> CommandResult<Vec<Mention>> {
-    let (rules, mut found) = (rules(host)?, Vec::new());
+    let (rules, mut found) = (pve::access_rules(&host.paths)?, Vec::new());
     for file in contents::list(&host.paths) {
         let text = read(host, &file)?;
         let lines = text.lines().zip(1..).filter(|(line, _)| matches(line));
         found.extend(lines.map(|(line, number)| Mention::new(&rules, &file, number, line)));
     }
     Ok(found)
-}
-
-fn rules(host: &Host) -> CommandResult<Rules> {
-    let failed = |error| CommandError::failed(format!("cannot read the access rules: {error}"));
-    Rules::read(&host.paths.pve("")).map_err(failed)
 }
 
 /// The text of a file; none if it is binary, a key or a certificate.

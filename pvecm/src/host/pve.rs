@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, UNIX_EPOCH};
 
+use pmxcfs::fs::Rules;
 use serde::Deserialize;
 
 use super::services::START_FILE_SYSTEM;
@@ -257,6 +258,12 @@ pub fn node_directories(paths: &Paths) -> Vec<String> {
         .collect();
     names.sort();
     names
+}
+
+/// The rules of `pmxcfs access`.
+pub(crate) fn access_rules(paths: &Paths) -> CommandResult<Rules> {
+    let failed = |error| CommandError::failed(format!("cannot read the access rules: {error}"));
+    Rules::read(&paths.pve("")).map_err(failed)
 }
 
 /// All guests in `.vmlist` by VMID.

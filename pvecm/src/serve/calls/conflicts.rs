@@ -22,7 +22,7 @@ const ID_MAX: usize = 64;
 pub(super) fn list(host: &Host, params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let listed = conflicts(host).list().map_err(failed(500))?;
-    let rules = files::rules(host)?;
+    let rules = pve::access_rules(&host.paths)?;
     Ok(listed.into_iter().map(|it| marked(&rules, it)).collect())
 }
 
@@ -31,7 +31,7 @@ pub(super) fn show(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let comparison = compare(host, &id)?;
     let digest = digest(&comparison);
-    let mut conflict = marked(&files::rules(host)?, comparison.conflict);
+    let mut conflict = marked(&pve::access_rules(&host.paths)?, comparison.conflict);
     conflict["text"] = comparison.text.into();
     conflict["merge"] = comparison.merge.into();
     conflict["digest"] = digest.into();
@@ -96,7 +96,7 @@ fn compare(host: &Host, id: &str) -> Result<Comparison, ApiError> {
     let found = conflicts(host).compare(id).map_err(failed(500))?;
     let missing = || ApiError::new(404, "there is no such conflict; it may have been resolved");
     let comparison = found.ok_or_else(missing)?;
-    let rules = files::rules(host)?;
+    let rules = pve::access_rules(&host.paths)?;
     if comparison.paths.iter().any(|path| is_secret(&rules, path)) {
         let text =
             format!("this conflict has a secret file: run 'pmxcfs conflicts show {id}' on a node");

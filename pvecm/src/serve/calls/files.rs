@@ -38,7 +38,9 @@ pub fn show(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let found = locate(host, &path)?;
     if found.metadata.is_dir() {
-        return Ok(json!({"type": "directory", "entries": entries(&found, &rules(host)?)?}));
+        return Ok(
+            json!({"type": "directory", "entries": entries(&found, &pve::access_rules(&host.paths)?)?}),
+        );
     }
     let content = read(&found)?;
     let digest = digest(&content);
@@ -125,7 +127,7 @@ pub(super) fn remove(host: &Host, caller: &Caller, mut params: Params) -> Result
 
 /// Where a name may be created or removed.
 fn place(host: &Host, path: &str) -> Result<PathBuf, ApiError> {
-    check_path(&rules(host)?, path)?;
+    check_path(&pve::access_rules(&host.paths)?, path)?;
     let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
     let place = locate(host, dir)?.path.join(name);
     let why = if name.is_empty() || name.starts_with('.') {
@@ -207,7 +209,7 @@ fn locate(host: &Host, path: &str) -> Result<Found, ApiError> {
         };
         ApiError::new(status, format!("cannot open '{path}': {error}"))
     };
-    let rules = rules(host)?;
+    let rules = pve::access_rules(&host.paths)?;
     check_path(&rules, path)?;
     let root = fs::canonicalize(host.paths.pve("")).map_err(failed)?;
     let found = fs::canonicalize(root.join(path)).map_err(failed)?;
@@ -218,12 +220,6 @@ fn locate(host: &Host, path: &str) -> Result<Found, ApiError> {
         path: host.paths.pve("").join(inner),
         metadata: found.metadata().map_err(failed)?,
     })
-}
-
-/// The rules of `pmxcfs access`.
-pub(super) fn rules(host: &Host) -> Result<Rules, ApiError> {
-    let failed = |error| ApiError::new(500, format!("cannot read the access rules: {error}"));
-    Rules::read(&host.paths.pve("")).map_err(failed)
 }
 
 /// What only root can read is secret, and so are keys, with their temporary files and copies.

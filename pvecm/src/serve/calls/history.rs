@@ -22,7 +22,7 @@ const PAUSE_MAX: u64 = 10;
 pub(super) fn list(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     let path = params.text("path", PATH_MAX).unwrap_or_default();
     params.finish()?;
-    let rules = files::rules(host)?;
+    let rules = pve::access_rules(&host.paths)?;
     let is_shown = |path: &str| !files::is_secret(&rules, Path::new(path));
     let changes = read(host, &path)?.changes(CHANGES_MAX, is_shown);
     Ok(changes.map_err(failed(404))?.into())
@@ -127,7 +127,7 @@ fn go_back(host: &Host, path: &str, before: u64, options: &[&str]) -> Result<Str
 }
 
 fn read(host: &Host, path: &str) -> Result<PathHistory, ApiError> {
-    files::check_path(&files::rules(host)?, path)?;
+    files::check_path(&pve::access_rules(&host.paths)?, path)?;
     PathHistory::read(&host.paths.database("config.db"), path).map_err(failed(500))
 }
 
