@@ -44,13 +44,14 @@ Signals:
   TERM, INT, HUP   unmount, store what is left, exit
 
 Files:
-  /etc/pmxcfs.conf                      lines 'NAME = VALUE' for the options group, metrics, threads,
-                                        history-size and history-days; the command line comes first
+  /etc/pmxcfs.conf                      lines 'NAME = VALUE' for the options group, metrics,
+                                        threads, history-size and history-days; the command line
+                                        takes precedence
   /etc/pve                              the mounted tree
   /etc/pve/.debug                       write 1 for debug messages, 0 to stop them
   /etc/pve/priv/pmxcfs-access.conf      groups and modes of directories, for 'pmxcfs access'
   /var/lib/pve-cluster/config.db        the database
-  /var/lib/pve-cluster/backup           daily backups, and copies of databases that were overwritten
+  /var/lib/pve-cluster/backup           daily backups, and copies of overwritten databases
   /var/lib/pve-cluster/history          earlier versions of files
   /etc/corosync/corosync.conf           kept equal to /etc/pve/corosync.conf
   /run/pve-cluster.pid                  process id of the daemon

@@ -406,8 +406,8 @@ pub struct RestoreTo {
 /// Option that selects a database other than the one of this node.
 #[derive(Args, Clone, Debug)]
 pub struct Named {
-    /// Database file or its directory; to read from, any backup, or - for standard input [default:
-    /// /var/lib/pve-cluster/config.db]
+    /// Database file or its directory. Commands that only read it also take a backup, or - for standard
+    /// input [default: /var/lib/pve-cluster/config.db]
     #[arg(long, value_name = "FILE")]
     database: Option<PathBuf>,
     /// The variants of [`Command`] cannot get new fields.
@@ -497,7 +497,7 @@ impl Named {
 /// Like [`Named`], but the database can also be given as an argument.
 #[derive(Args, Clone, Debug)]
 pub struct Target {
-    /// Database file or its directory; to check, any backup, or - for standard input [default:
+    /// Database file or its directory. 'check' also takes a backup, or - for standard input [default:
     /// /var/lib/pve-cluster/config.db]
     #[arg(conflicts_with = "database")]
     file: Option<PathBuf>,

@@ -120,10 +120,13 @@ fn log(name: &str, (address, source): (IpAddr, Source)) {
     match source {
         Source::Name => {}
         Source::Only => {
-            tracing::info!("'{name}' resolves to no address of a network; this host has only one");
+            tracing::info!(
+                "'{name}' does not resolve to a network address; using this host's only \
+                            address"
+            );
         }
         Source::Configuration => tracing::info!(
-            "'{name}' resolves to no address of a network; that of its first link is used"
+            "'{name}' does not resolve to a network address; using the address of its first link"
         ),
     }
     tracing::info!("resolved node name '{name}' to '{address}' for default node IP");
