@@ -299,7 +299,8 @@ impl JoinTarget {
         }
         if target.host.is_empty() {
             return Err(CommandError::usage(
-                "say which member to talk to: its address or name, --info, or --token-file",
+                "no member of the cluster was named: give its address or host name, or use --info \
+                 or --token-file",
             ));
         }
         // An explicit option takes precedence.

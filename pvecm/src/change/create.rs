@@ -175,7 +175,9 @@ fn own_links(links: BTreeMap<u8, Link>, local: &[IpAddr]) -> CommandResult<BTree
             ));
         }
         if let Some(other) = seen.insert(ip, number) {
-            faults.push(format!("link{number}: '{ip}' is that of link{other} too"));
+            faults.push(format!(
+                "link{number}: '{ip}' is already used for link{other}"
+            ));
         }
         let address = ip.to_string();
         resolved.insert(number, Link { address, ..link });

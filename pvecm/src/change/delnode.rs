@@ -30,7 +30,7 @@ use crate::host::{Host, clusterconf, pve, wait};
 pub struct Delnode {
     /// Name of the node
     pub node: NodeName,
-    /// Also remove the node's keys, host keys, and its directory if it has no guests
+    /// Also remove the node's SSH keys and its directory; on Proxmox VE, a directory with guests is kept
     #[arg(long)]
     pub purge: bool,
     /// Accepted for older scripts, without effect

@@ -100,7 +100,7 @@ fn remove_self(node: Node<'_>) -> CommandResult {
     }
     machine.report(&format!("node '{own}' was removed from the configuration"));
     notice(&format!(
-        "its directory remains in the cluster: {} on a member removes that, unless it has guests",
+        "its directory remains in the cluster; to remove it, run {} on a member",
         ShellCommand::new("pvecm delnode").arg(own).words("--purge")
     ));
     Ok(())

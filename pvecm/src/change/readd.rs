@@ -84,8 +84,8 @@ fn refuse_member(host: &Host) -> CommandResult {
     if is_quorate && members.nodelist.contains_key(own) && others.any(|(_, node)| node.online == 1)
     {
         return Err(CommandError::refused(
-            "this node takes part in its cluster, there is nothing to join again: 'pvecm leave' separates \
-             it from this one",
+            "this node is still an active member of its cluster, so it need not rejoin; to \
+             separate it from that cluster, run 'pvecm leave'",
         ));
     }
     Ok(())

@@ -24,7 +24,8 @@ pub struct Undo {
     pub dry_run: bool,
 }
 
-const NOTHING: &str = "no command was interrupted, nothing to roll back\n";
+const NOTHING: &str = "no command was interrupted, nothing to roll back\n\
+                       to undo a change of a file, find its earlier version with 'pmxcfs history'\n";
 
 /// Rolls back or keeps the changes.
 ///

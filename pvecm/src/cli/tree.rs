@@ -53,9 +53,9 @@ pub(super) enum Request {
     /// Set the expected votes until the offline nodes are back online.
     ///
     /// Fewer expected votes lower the quorum, so that the remaining nodes can continue without the others.
-    /// Make sure that those are powered off: in a split-brain, guests run twice and the copies of /etc/pve
-    /// diverge. The configured value applies again when the offline nodes return or Corosync restarts.
-    /// Waits until /etc/pve is writable.
+    /// Make sure that the offline nodes are powered off: in a split-brain, the copies of /etc/pve diverge,
+    /// and Proxmox VE can run a guest twice. The configured value applies again when the offline nodes
+    /// return or Corosync restarts. Waits until /etc/pve is writable.
     Expected(Expected),
     /// Make this partition quorate without the offline nodes.
     ///
@@ -162,7 +162,7 @@ pub(super) struct With<Released: Args, Added: Args> {
 
 #[derive(Args, Debug, Default, PartialEq)]
 pub(super) struct SshdOptions {
-    /// Do not add 'PermitRootLogin yes' to an SSH server that runs on its default
+    /// Leave sshd's settings unchanged; otherwise 'PermitRootLogin yes' is added, unless that keyword is set
     #[arg(long, id = "keep-sshd-config")]
     pub keep_sshd_config: bool,
 }

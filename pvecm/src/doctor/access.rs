@@ -87,7 +87,8 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     }];
     if access.has_other_keys {
         findings.push(Check::new(CHECK, "/root/.ssh/authorized_keys").warn(
-            "it differs from /etc/pve/priv/authorized_keys: removed keys may work, and new ones not",
+            "it differs from /etc/pve/priv/authorized_keys: removed keys may still work, and new \
+             keys may not",
             "'systemctl enable --now pvecm-ssh-keys'; changes of this node also need quorum",
         ));
     }

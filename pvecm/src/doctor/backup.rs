@@ -23,14 +23,15 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     };
     let age = facts.now.saturating_sub(time);
     let what = match (backup, age.as_secs() / 3600) {
-        (Backup::NoneSince(_), _) => "there is none yet".to_owned(),
-        (_, 0) => "the last one is less than an hour old".to_owned(),
-        (_, 1) => "the last one is an hour old".to_owned(),
-        (_, hours @ ..48) => format!("the last one is {hours} hours old"),
-        (_, hours) => format!("the last one is {} days old", hours / 24),
+        (Backup::NoneSince(_), _) => "there is no backup yet".to_owned(),
+        (_, 0) => "the last backup is less than an hour old".to_owned(),
+        (_, 1) => "the last backup is an hour old".to_owned(),
+        (_, hours @ ..48) => format!("the last backup is {hours} hours old"),
+        (_, hours) => format!("the last backup is {} days old", hours / 24),
     };
-    let remedy = "'pmxcfs backup --full' makes one, and 'systemctl enable --now \
-                  pve-cluster-backup.timer' one each day; 'journalctl -u pve-cluster-backup' shows failures";
+    let remedy = "run 'pmxcfs backup --full' for a backup now, and 'systemctl enable --now \
+                  pve-cluster-backup.timer' for daily ones; 'journalctl -u pve-cluster-backup' \
+                  shows why a backup has failed";
     vec![match age > AGE_MAX {
         true => check.warn(what, remedy),
         false => check.ok(what),

@@ -173,8 +173,8 @@ fn signing(key: &AuthorityKey) -> Option<Finding> {
 fn renewal(certificate: &Certificate) -> String {
     match &certificate.node {
         Some(node) if certificate.is_custom => format!(
-            "get a new one from whoever issued it; or move it away on {node} and restart the service on port \
-             8006, which shows that of the cluster then"
+            "get a new one from whoever issued it; or move it away on {node} and restart the \
+             service on port 8006, which then uses the certificate from the cluster CA"
         ),
         Some(node) => {
             format!("on {node}: 'pvecm updatecerts --force', then restart the service on port 8006")

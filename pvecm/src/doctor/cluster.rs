@@ -39,7 +39,7 @@ pub(super) fn quorum(facts: &Facts) -> Vec<Finding> {
         Err(_) if !facts.is_standalone() || facts.files.is_none() => {
             return vec![check.unknown("not checked: corosync.conf cannot be read")];
         }
-        Err(_) => return vec![check.ok("not in a cluster: none is required")],
+        Err(_) => return vec![check.ok("not in a cluster, so no quorum is needed")],
     };
     let Some(state) = &messaging.state else {
         let remedy = "set 'provider: corosync_votequorum' in the section quorum of corosync.conf, then \
@@ -183,7 +183,7 @@ pub(super) fn links(facts: &Facts) -> Vec<Finding> {
     let single = members().filter(|node| node.links.len() == 1);
     let single: Vec<String> = single.map(display_name).collect();
     if !single.is_empty() {
-        let what = "there is one link only: without it the node is lost";
+        let what = "only one network link: no redundancy";
         let remedy = match has_knet(facts) {
             true => "'pvecm link add' adds a second one, on a dedicated network",
             false => {
@@ -374,6 +374,7 @@ fn shown_certificate(facts: &Facts, node: &str, shown: &str) -> Option<Finding> 
         return None;
     }
     let what = format!("its service shows a certificate that the cluster does not know ({shown})");
-    let remedy = "on that node: restart the service on port 8006 so that it takes its certificate";
+    let remedy = "on that node: restart the service on port 8006 so that it loads its current \
+                  certificate";
     Some(Check::new("certificates", node).warn(what, remedy))
 }

@@ -100,8 +100,8 @@ fn left_or_lost(facts: &Facts, local: &ClusterConf) -> String {
     // The other nodes would refuse the database of a standalone node.
     let back = match is_standalone && local.nodes().len() > 1 {
         true => {
-            "'systemctl stop pve-cluster', 'mv /var/lib/pve-cluster/config.db* /root/', then \
-             'systemctl start pve-cluster' has the other nodes send their files"
+            "to fetch the files from the other nodes, run 'systemctl stop pve-cluster', 'mv \
+             /var/lib/pve-cluster/config.db* /root/', then 'systemctl start pve-cluster'"
         }
         false => {
             "'cp /etc/corosync/corosync.conf /etc/pve/corosync.conf', then 'systemctl restart pve-cluster'"
@@ -175,14 +175,18 @@ fn majority(conf: &ClusterConf, check: Check<'_>) -> Vec<Finding> {
     let nodes = conf.nodes();
     if conf.is_two_node() && nodes.len() > 2 {
         let what = format!(
-            "'two_node: 1' with {} nodes: two of them, and one alone, are quorate without the others, in \
-             all partitions of a split cluster at once",
+            "'two_node: 1' with {} nodes: one or two nodes are quorate without the others, so all \
+             partitions of a split cluster can be writable at once",
             nodes.len()
         );
         findings.push(check.fail(what, without("two_node")));
     } else if conf.is_two_node() && nodes.len() < 2 {
-        let what = "'two_node: 1' with one node: it is for two, and waits for a second one";
-        let remedy = format!("join that with 'pvecm add', or {}", without("two_node"));
+        let what = "'two_node: 1' with one node: the setting is for two nodes, so this node waits \
+                    for a second one";
+        let remedy = format!(
+            "join a second node with 'pvecm add', or {}",
+            without("two_node")
+        );
         findings.push(check.warn(what, remedy));
     }
     let written = conf.setting("quorum", "expected_votes");
@@ -373,7 +377,7 @@ pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
         None => unusable,
         Some(key) if key.mode & 0o077 != 0 || key.uid != 0 => {
             let what = format!(
-                "owner {} and mode {:04o}: who reads it can join the cluster",
+                "owner {} and mode {:04o}: anyone who can read it can join the cluster",
                 key.uid, key.mode
             );
             vec![check.fail(
@@ -497,7 +501,7 @@ pub(super) fn locks(facts: &Facts) -> Vec<Finding> {
             let subject = format!("/etc/pve/priv/lock/{}", lock.name);
             let what = format!("taken {} s ago, and not refreshed", lock.age.as_secs());
             let remedy = format!(
-                "the next one that wants it gets it; or {}",
+                "the next process that asks for the lock gets it; or {}",
                 ShellCommand::new("rmdir").arg(&subject)
             );
             Check::new(CHECK, &subject).warn(what, remedy)
@@ -505,7 +509,7 @@ pub(super) fn locks(facts: &Facts) -> Vec<Finding> {
         .collect();
     if findings.is_empty() {
         let what = match files.locks.len() {
-            0 => "none is held".to_owned(),
+            0 => "no lock is held".to_owned(),
             count => format!("{count} held, none stale"),
         };
         findings.push(Check::new(CHECK, "/etc/pve/priv/lock").ok(what));

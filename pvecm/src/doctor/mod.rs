@@ -71,6 +71,7 @@ use files::excuse_key_of_proxmox_ve;
 pub use gather::{gather, interfaces};
 use needed::add_missing_files;
 
+use crate::cluster::value::counted;
 use crate::error::{CommandError, CommandResult};
 use crate::host::health::Health;
 use crate::host::terminal::output::notice;
@@ -315,10 +316,10 @@ impl fmt::Display for Report {
         writeln!(f, "\nHealth: {}", one_line(&self.health.sentence))?;
         writeln!(
             f,
-            "{} ok, {} warnings, {} failures, {} not checked",
+            "{} ok, {}, {}, {} not checked",
             self.count(Level::Ok),
-            self.count(Level::Warn),
-            self.count(Level::Fail),
+            counted(self.count(Level::Warn) as u64, "warning"),
+            counted(self.count(Level::Fail) as u64, "failure"),
             self.count(Level::Unknown)
         )
     }

@@ -107,9 +107,13 @@ pub(super) fn names(facts: &Facts) -> Vec<Finding> {
         return vec![match conf {
             Some(_) => check.fail(what, advice()),
             None => {
-                let what = format!("{what}; a standalone node works without, a cluster does not");
+                let what = format!(
+                    "{what}; a standalone node needs no address, but a member of a \
+                                    cluster does"
+                );
                 let remedy = format!(
-                    "before it joins one, with the address that the other nodes reach: {}",
+                    "before this node joins a cluster, give its name an address that the other \
+                     nodes can reach: {}",
                     advice()
                 );
                 check.warn(what, remedy)
@@ -137,7 +141,7 @@ pub(super) fn names(facts: &Facts) -> Vec<Finding> {
     let what = match source {
         Source::Name => format!("resolves to {address}"),
         Source::Only | Source::Configuration => {
-            format!("resolves to no address of a network; the other nodes know {address}")
+            format!("does not resolve to a network address; using {address}")
         }
     };
     vec![check.ok(what)]
@@ -181,29 +185,31 @@ pub(super) fn database(facts: &Facts) -> Vec<Finding> {
             match has_others(facts) {
                 // The daemon rejects a log without its database.
                 true => {
-                    "'systemctl stop pve-cluster', 'rm -f /var/lib/pve-cluster/config.db-wal \
-                     /var/lib/pve-cluster/config.db-shm', then 'systemctl start pve-cluster' has the other nodes \
-                     send it"
+                    "to fetch it from the other nodes, run 'systemctl stop pve-cluster', 'rm -f \
+                     /var/lib/pve-cluster/config.db-wal /var/lib/pve-cluster/config.db-shm', then \
+                     'systemctl start pve-cluster'"
                 }
                 false => {
                     "'cp -r /etc/pve /root/etc-pve', 'systemctl stop pve-cluster', 'rm -f \
-                     /var/lib/pve-cluster/config.db-wal /var/lib/pve-cluster/config.db-shm', then 'systemctl start \
-                     pve-cluster', which begins with nothing, and copy back what is missing"
+                     /var/lib/pve-cluster/config.db-wal /var/lib/pve-cluster/config.db-shm', then \
+                     'systemctl start pve-cluster', which creates an empty database; then copy \
+                     your files back"
                 }
             },
         )],
-        Database::Absent => vec![check.ok( "not created yet")],
-        Database::Unknown(why) => vec![check.unknown( why.clone())],
+        Database::Absent => vec![check.ok("not created yet")],
+        Database::Unknown(why) => vec![check.unknown(why.clone())],
         Database::Bad(why) => vec![check.fail(
             why.clone(),
             match has_others(facts) {
                 true => format!(
-                    "'systemctl stop pve-cluster', 'mv /var/lib/pve-cluster/config.db* /root/', \
-                     {START_FILE_SYSTEM} has the other nodes send it"
+                    "to fetch it from the other nodes, run 'systemctl stop pve-cluster', 'mv \
+                     /var/lib/pve-cluster/config.db* /root/', {START_FILE_SYSTEM}"
                 ),
                 false => format!(
-                    "'systemctl stop pve-cluster', 'pmxcfs repair', {START_FILE_SYSTEM}; or in \
-                     place of the repair 'pmxcfs restore FILE' with a file of /var/lib/pve-cluster/backup"
+                    "'systemctl stop pve-cluster', 'pmxcfs repair', {START_FILE_SYSTEM}; instead \
+                     of repairing it, you can run 'pmxcfs restore FILE' with a backup from \
+                     /var/lib/pve-cluster/backup"
                 ),
             },
         )],
@@ -216,18 +222,16 @@ pub(super) fn database(facts: &Facts) -> Vec<Finding> {
             for note in notes {
                 let remedy = "'systemctl stop pve-cluster', 'pmxcfs repair', then 'systemctl start \
                               pve-cluster'; or leave it, the daemon works with it";
-                findings.push(check.warn( note.clone(), remedy));
+                findings.push(check.warn(note.clone(), remedy));
             }
             let readable = mode.filter(|mode| mode.mode & 0o077 != 0);
             if let Some(mode) = readable {
                 let what = format!("mode {:04o}: others may read the keys in it", mode.mode);
-                findings.push(check.warn(
-                    what,
-                    ShellCommand::new("chmod 0600").arg(FILE).to_string(),
-                ));
+                findings
+                    .push(check.warn(what, ShellCommand::new("chmod 0600").arg(FILE).to_string()));
             }
-            let what = format!("passed SQLite's check and that of the tree, version {version}");
-            findings.push(check.ok( what));
+            let what = format!("passed all checks, version {version}");
+            findings.push(check.ok(what));
             findings
         }
     }
@@ -286,7 +290,7 @@ pub(super) fn programs(facts: &Facts) -> Vec<Finding> {
             pids.join(", "),
             program.name
         );
-        let remedy = format!("{}, on one node after the other", restart(program));
+        let remedy = format!("{}, on one node at a time", restart(program));
         findings.push(check.warn(what, remedy));
     }
     let installed = facts.programs.iter().filter_map(|program| {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::marks::{self, Mark};
 use super::{Paths, pve, wait};
+use crate::cluster::value::counted;
 
 /// Written by the daemon; that of Proxmox VE does not write it.
 const FILE: &str = "run/pve-cluster/replication.json";
@@ -194,7 +195,8 @@ impl Replication {
         if let Some(count) = self.conflicts.filter(|count| *count > 0) {
             let title = counted(count as u64, "open conflict");
             let what = format!("{title}: offline changes that were not applied");
-            let remedy = "'pmxcfs conflicts' lists them; take one side of each";
+            let remedy = "list them with 'pmxcfs conflicts', and choose which version of each file \
+                          to keep";
             add(false, &title, &what, remedy);
         }
         if self.offline && !self.is_local() && !self.misses_only_marked() {
@@ -220,10 +222,6 @@ impl Replication {
         }
         notes
     }
-}
-
-fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

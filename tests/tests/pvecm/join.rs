@@ -210,7 +210,7 @@ fn join_checks_before_changing() {
     is_refused(PASSWORD, &wrong, "not verified, abort!");
     is_refused(PASSWORD, "</dev/null", "Fingerprint not verified");
     let taken = format!("{trust} --nodeid 1");
-    is_refused(PASSWORD, &taken, "node id 1 is that of node 'n1'");
+    is_refused(PASSWORD, &taken, "node id 1 belongs to node 'n1'");
     let foreign = format!("{trust} --link0 10.77.0.99");
     is_refused(PASSWORD, &foreign, "not found on local node!");
     fs::create_dir_all(nodes.path(2, "nodes/n2/qemu-server")).unwrap();
@@ -310,6 +310,7 @@ fn put_back_by_the_user(nodes: &PveLab) {
     nodes.await_writable(2, true).unwrap();
     let shown = nodes.pvecm(2, "undo --yes");
     assert_contains(&shown, "nothing to roll back");
+    assert_contains(&shown, "'pmxcfs history'");
 }
 
 /// Sends a signal to a join that waits for quorum. Returns the output of the join.

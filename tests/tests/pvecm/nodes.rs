@@ -98,7 +98,7 @@ fn requests_that_break_cluster_are_rejected() {
         ),
         (
             "addnode n3 --link0 10.77.0.3 --link1 10.78.0.3 --nodeid 2",
-            "node id 2 is that of node 'n2'",
+            "node id 2 belongs to node 'n2'",
         ),
         ("addnode n3 --new_node_ip 10.77.0.3", "multiple links found"),
         ("addnode n3 --apiversion 1", "no links and no fallback ip"),

@@ -202,7 +202,7 @@ fn address_is_lost(nodes: &PveLab) {
 
 /// A single link is reported until there is a second one.
 fn link_is_alone(nodes: &PveLab) {
-    const WORDS: &str = "there is one link only";
+    const WORDS: &str = "only one network link";
     let advice = remedy(nodes, 1, WORDS);
     assert!(advice.starts_with("'pvecm link add' "), "{advice}");
     let add = "link add 1 n1=10.78.0.1 n2=10.78.0.2 n3=10.78.0.3";

@@ -197,7 +197,7 @@ pub fn cluster(peer: &str, facts: &Facts, plan: &Plan, machine: &dyn Machine) ->
     let mut found = Faults::default();
     if facts.cluster.is_none() {
         found.fatal(format!(
-            "'{peer}' is not in a cluster: make one there with 'pvecm create NAME'"
+            "'{peer}' is not in a cluster: create one there with 'pvecm create NAME'"
         ));
         return found;
     }
@@ -280,7 +280,7 @@ fn names(facts: &Facts, plan: &Plan, is_here: bool, found: &mut Faults) {
     {
         let free = (1..).find(|id| facts.nodes.iter().all(|node| node.id != Some(*id)));
         found.fatal(format!(
-            "node id {id} is that of node '{}': choose another one, {} is free, or none",
+            "node id {id} belongs to node '{}': use {}, which is free, or leave out --nodeid",
             other.name,
             free.unwrap_or_default()
         ));
@@ -337,8 +337,8 @@ fn clock(peer: &str, facts: &Facts, found: &mut Faults) {
     let off = ahead.abs();
     let direction = if ahead > 0 { "ahead of" } else { "behind" };
     let text = format!(
-        "the clock of '{peer}' is {off} s {direction} this node's: have both follow the same time servers \
-         ('chronyc tracking' shows the state)"
+        "the clock of '{peer}' is {off} s {direction} this node's: use the same time servers on \
+         both ('chronyc tracking' shows the state)"
     );
     if off > SKEW_MAX {
         found.overridable(text);

@@ -143,7 +143,8 @@ impl Guest {
         let name = name.map_or_else(String::new, |name| format!(" ('{name}')"));
         format!(
             "'nodes/{own}/{here}/{id}.conf' of this node is not what the cluster has as \
-             'nodes/{node}/{folder}/{id}.conf'{name}: one number, two guests; {FREE}"
+             'nodes/{node}/{folder}/{id}.conf'{name}: two different guests have the same VMID; \
+             {FREE}"
         )
     }
 }
@@ -163,7 +164,7 @@ pub(crate) fn again(host: &Host, seen: &[Guest]) -> CommandResult<Vec<Guest>> {
         return Ok(now);
     }
     Err(CommandError::failed(format!(
-        "guests were made on this node after the checks: {}; join again",
+        "guests were created on this node after the checks: {}; join again",
         listed(new)
     )))
 }

@@ -469,7 +469,7 @@ impl Join<'_> {
         self.has_votes = true;
         if let Some(version) = member::confirm(self.node.host, own, votes, &give)? {
             self.node.machine.report(&format!(
-                "this node is online and has its votes since configuration version {version}"
+                "this node is online and has its votes (configuration version {version})"
             ));
             self.await_taken(version)?;
         }

@@ -16,6 +16,17 @@ use crate::host::{Host, wait};
 const AGREEMENT: Duration = Duration::from_secs(15);
 /// How long the cluster file system may take to notice quorum.
 const LEARNING: Duration = Duration::from_secs(45);
+/// How long the list of guests may take to read.
+const READING: Duration = Duration::from_secs(2);
+
+/// What a split-brain does to guests, unless the cluster is known to have none.
+pub(super) fn risk_to_guests(host: &Host) -> Option<String> {
+    const RISK: &str = "in a split-brain, guests can run twice and destroy their disks";
+    let paths = host.paths.clone();
+    let guests = wait::with_timeout(READING, move || pve::guests(&paths).ok()).flatten();
+    let may_have_guests = guests.is_none_or(|guests| !guests.is_empty());
+    may_have_guests.then(|| RISK.to_owned())
+}
 
 /// Sets the expected votes and waits until they are active.
 ///
@@ -46,7 +57,10 @@ pub fn run(host: &Host, args: &Expected) -> CommandResult {
     }
     let (before, mut nodes) = asked?;
     running::mark_running(&before, &mut nodes);
-    let change = expected::preview(&before, &nodes, wanted);
+    let mut change = expected::preview(&before, &nodes, wanted);
+    if !change.risk.is_empty() {
+        change.risk.extend(risk_to_guests(host));
+    }
     let lines = change.effect.iter().map(|line| format!("{line}\n"));
     let risks = change.risk.iter().map(|line| format!("RISK: {line}\n"));
     show(&lines.chain(risks).collect::<String>())?;
@@ -110,4 +124,23 @@ fn refused(code: &str, reason: &str) -> CommandError {
     CommandError::refused(format!(
         "Unable to set expected votes: {code}: {reason}; nothing was changed"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::test_node::TestNode;
+
+    #[test]
+    fn only_cluster_without_guests_hears_nothing_of_them() {
+        let node = TestNode::mounted(&[]);
+        let is_warned = |list: &str| {
+            node.write("etc/pve/.vmlist", list);
+            risk_to_guests(&node).is_some()
+        };
+        assert!(!is_warned("{\n\"version\": 1\n\n}\n"));
+        let guest = r#"{"ids": {"100": {"node": "n2", "type": "qemu", "version": 1}}}"#;
+        assert!(is_warned(guest));
+        assert!(is_warned("damaged"));
+    }
 }

@@ -26,7 +26,7 @@ pub fn run(host: &Host, args: &Quorum) -> CommandResult {
     conf::read(&host.paths)?;
     let (state, mut nodes) = state::query()?;
     running::mark_running(&state, &mut nodes);
-    let decision = decide(&state, &nodes)?;
+    let decision = decide(&state, &nodes, expected::risk_to_guests(host))?;
     for line in &decision.lines {
         show(&format!("{line}\n"))?;
     }
@@ -50,7 +50,7 @@ struct Decision {
     question: String,
 }
 
-fn decide(state: &State, nodes: &[Node]) -> CommandResult<Decision> {
+fn decide(state: &State, nodes: &[Node], other_risk: Option<String>) -> CommandResult<Decision> {
     if state.quorate {
         return Err(CommandError::refused(format!(
             "there is nothing to force: {}",
@@ -88,16 +88,17 @@ fn decide(state: &State, nodes: &[Node]) -> CommandResult<Decision> {
         )));
     }
     let missing = names(&missing);
+    let risk = "Split-brain risk: if one of them is still running, behind a broken network, both \
+                partitions are quorate, and the copies of /etc/pve diverge.";
+    let mut lines = vec![
+        summary::quorum(state),
+        format!("missing: {missing}"),
+        risk.to_owned(),
+    ];
+    lines.extend(other_risk.map(|risk| format!("RISK: {risk}")));
     Ok(Decision {
         expected: state.votes.total.max(1),
-        lines: vec![
-            summary::quorum(state),
-            format!("missing: {missing}"),
-            "Split-brain risk: if one of them is still running, behind a broken network, both \
-             partitions are quorate. Guests then run twice and destroy their disks, and the copies \
-             of /etc/pve diverge."
-                .to_owned(),
-        ],
+        lines,
         question: format!("Are these nodes powered off: {missing}"),
     })
 }
@@ -122,12 +123,13 @@ mod tests {
     fn force_local_needs_silent_partners() {
         let nodes = |reachable| [node(1, None), node(2, reachable), node(3, Some(false))];
         let alone = state(3, &[1], false);
-        let decision = decide(&alone, &nodes(Some(false))).unwrap();
+        let decision = decide(&alone, &nodes(Some(false)), Some("more".to_owned())).unwrap();
+        assert_eq!(decision.lines.last().unwrap(), "RISK: more");
         assert_eq!(decision.expected, 1);
         let question = "Are these nodes powered off: n2 (node 2), n3 (node 3)";
         assert_eq!(decision.question, question);
         let refused = |state: &State, reachable, text| {
-            let failure = decide(state, &nodes(reachable)).unwrap_err();
+            let failure = decide(state, &nodes(reachable), None).unwrap_err();
             assert_error(&failure, code::REFUSED, text);
         };
         refused(&state(3, &[1, 2], true), None, "nothing to force");

@@ -166,7 +166,8 @@ impl View {
                 let risks = risks.map(with_remedy);
                 let back_off = Vec::from_iter(state::back_off(state));
                 if has_words {
-                    view.words = summarize(state, nodes, &found, &health).block();
+                    let spare = summary::spare(state, nodes, Some(&found.conf));
+                    view.words = summarize(state, nodes, &found, &health).block_with_spare(spare);
                     view.words += &summary::labelled("Ring:", &back_off);
                     view.words += &summary::labelled("Files:", &Vec::from_iter(notes));
                     view.words += &summary::labelled("Risks:", &Vec::from_iter(risks));

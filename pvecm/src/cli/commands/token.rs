@@ -70,7 +70,7 @@ fn make(host: &Host, tokens: &Tokens, args: &Token) -> CommandResult {
         Format::Text => {
             // Only the token goes to standard output, for scripts; the rest goes to standard error.
             notice(&format!(
-                "Token {} lets one node join within {} minutes. It is shown this once:",
+                "Token {} lets one node join within {} minutes. It is shown only once:",
                 token.id, args.minutes
             ));
             show(&format!("{}\n", *text))?;

@@ -116,7 +116,7 @@ impl Upkeep {
             return self.follow_rollover(options);
         }
         if authkey::rotate(&self.host, unix_time())? {
-            tracing::info!("the key of login tickets is a new one");
+            tracing::info!("the key that signs login tickets was renewed");
         }
         if updatecerts::cluster_files(&self.host, options)?.new_certificate {
             tracing::info!("this node has a new certificate");

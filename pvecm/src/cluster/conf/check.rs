@@ -81,7 +81,7 @@ pub enum JoinRefused {
     #[error("can't add existing node '{0}'")]
     NameTaken(NodeName),
     /// The node ID is taken.
-    #[error("node id {id} is that of node '{node}'; choose another one, or none")]
+    #[error("node id {id} belongs to node '{node}'; choose another one, or none")]
     IdTaken {
         /// The node ID.
         id: u32,

@@ -206,7 +206,7 @@ fn admit_rejects_conflicts() {
     assert!(refused(&alone).starts_with("no links given but multiple links found"));
     let mut same = joiner("n2", &["10.77.0.2", "10.77.1.2"]);
     same.id = Some(1);
-    assert!(refused(&same).starts_with("node id 1 is that of node 'n1'"));
+    assert!(refused(&same).starts_with("node id 1 belongs to node 'n1'"));
     same.id = Some(65536);
     assert!(refused(&same).starts_with("node id 65536 is too large"));
     same.id = Some(65535);
@@ -254,7 +254,7 @@ fn admit_checks_in_order() {
         mend(&mut joiner);
     }
     let refused = conf.admit(&joiner).unwrap_err().to_string();
-    refused.assert_starts_with("node id 1 is that of");
+    refused.assert_starts_with("node id 1 belongs to");
 }
 
 #[test]

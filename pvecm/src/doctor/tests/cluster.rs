@@ -93,7 +93,7 @@ fn link_problems_are_found() {
             node.links.remove(&1);
         }
     });
-    found.assert_one("warn links n2 (node 2), n3 ... one link only");
+    found.assert_one("warn links n2 (node 2), n3 ... only one network link");
 }
 
 #[test]

@@ -100,7 +100,8 @@ fn configuration_faults_are_found() {
 fn key_problems_are_found() {
     let with = |key| after(|facts| facts.authkey = key);
     with(None).assert_one("FAIL key ... not found");
-    with(file(0o644, 256)).assert_one("FAIL key ... mode 0644: who reads it ... chmod 0400");
+    with(file(0o644, 256))
+        .assert_one("FAIL key ... mode 0644: anyone who can read it ... chmod 0400");
     with(file(0o400, 5)).assert_one("FAIL key ... 5 bytes are not a valid key");
     with(file(0o600, 256)).assert_one("warn key ... mode 0600");
 }

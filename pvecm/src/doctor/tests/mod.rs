@@ -261,6 +261,9 @@ fn healthy_node_has_no_findings() {
     let text = report.to_string();
     text.assert_starts_with("Node n1 of cluster lab\n\nok       mount         /etc/pve: mounted");
     text.assert_ends_with(" ok, 0 warnings, 0 failures, 0 not checked\n");
+    let warning = Check::new("links", "n2").warn("what", "remedy");
+    let text = Report::new(&healthy(), vec![warning]).to_string();
+    text.assert_ends_with("0 ok, 1 warning, 0 failures, 0 not checked\n");
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn database_and_disk_problems_are_found() {
     let found = after(|facts| facts.database = Database::Absent);
     found.assert_one("FAIL database ... not found, though");
     let found = after(|facts| facts.database = Database::Bad("page 7".to_owned()));
-    found.assert_one("FAIL database ... page 7 ... has the other nodes send it");
+    found.assert_one("FAIL database ... page 7 ... fetch it from the other nodes");
     let found = after(|facts| facts.database = Database::Unknown("busy".to_owned()));
     found.assert_one("unknown database");
     let odd = |mode| Database::Good {
@@ -171,5 +171,5 @@ fn old_backup_is_found() {
     after(|facts| found(facts, 2)).assert_none();
     after(|facts| found(facts, 3)).assert_one("warn backup ... 3 days old");
     let found = after(|facts| facts.backup = Some(Backup::NoneSince(facts.now - day * 3)));
-    found.assert_one("warn backup ... none yet");
+    found.assert_one("warn backup ... no backup yet");
 }

@@ -202,7 +202,8 @@ impl<'a> Session<'a> {
         match reply.status {
             200 => Ok(reply.body["data"].clone()),
             401 => Err(CommandError::refused(format!(
-                "401 {}: '{host}' does not accept root's password; it is that of root@pam on '{host}'",
+                "401 {}: '{host}' has rejected the login; check the password of root on that node, \
+                 or join with a token",
                 reply.reason
             ))),
             _ => Err(CommandError::failed(format!(

@@ -126,7 +126,7 @@ fn doctor_finds_cluster_faults() {
         assert_eq!(found(&report, "fail"), Vec::<String>::new(), "{report:#}");
         assert_eq!(pvecm(host, "doctor").2, 0);
         has(&report, "ok", &["quorum n1: 3 of 3 votes present"]);
-        has(&report, "ok", &["database", "passed SQLite's check"]);
+        has(&report, "ok", &["database", "passed all checks"]);
         has(
             &report,
             "ok",

@@ -137,7 +137,7 @@ fn on_a_terminal(host: &Host) {
         "Summary",
         "1 of 3 votes present, 2 required: not quorate",
         // Only their Corosync is stopped.
-        "reachable, so not off: n2 (node 2), n3 (node 3)",
+        "still running, but not in the ring: n2 (node 2), n3 (node 3)",
     ] {
         assert!(text.contains(words), "'{words}' is not in: {text}");
     }

@@ -123,7 +123,7 @@ fn checks_reject_taken_name_id_and_address() {
 
     let mut wanted = plan();
     wanted.request.id = Some(1);
-    let words = "node id 1 is that of node 'n1': choose another one, 2 is free";
+    let words = "node id 1 belongs to node 'n1': use 2, which is free";
     only(&ask(&facts(), &wanted), words);
 
     let same = ask_if(|facts| facts.nodes[0].addresses = [(0, ADDRESS.to_owned())].into());

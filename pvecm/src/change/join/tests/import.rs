@@ -97,7 +97,7 @@ fn taken_vmids_stop_join() {
         (
             holder("n1", "lxc", FIRST),
             "'nodes/n2/qemu-server/100.conf' of this node is not what the cluster has as \
-             'nodes/n1/lxc/100.conf' ('a'): one number",
+             'nodes/n1/lxc/100.conf' ('a'): two different guests",
         ),
         (
             holder("n2", "qemu-server", "name: x\n"),
@@ -127,7 +127,7 @@ fn taken_vmids_stop_join() {
     assert_eq!(failure.code(), code::REFUSED);
     plan.force = true;
     let failure = rolled_back(&machine, &mut peer, &mut plan);
-    let words = "'nodes/n1/qemu-server/100.conf': one number";
+    let words = "'nodes/n1/qemu-server/100.conf': two different guests";
     assert_error(&failure, code::FAILED, words);
 }
 
@@ -144,7 +144,7 @@ fn import_keeps_guests_of_earlier_run() {
     // Differs from what the member reported.
     machine.cluster.files = files("name: x\n");
     let failure = rolled_back(&machine, &mut peer, &mut with_guests(&machine));
-    failure.assert_contains("one number, two guests");
+    failure.assert_contains("two different guests have the same VMID");
 
     machine.cluster.files = files(FIRST);
     run(&machine, &mut peer).unwrap();

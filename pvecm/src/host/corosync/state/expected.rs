@@ -41,9 +41,7 @@ pub fn preview(state: &State, nodes: &[Node], wanted: u32) -> Change {
         quorate,
     };
     change.effect.push(match (state.quorate, quorate) {
-        (false, true) => {
-            "this partition gets quorum: /etc/pve becomes writable, guests start".to_owned()
-        }
+        (false, true) => "this partition gets quorum: /etc/pve becomes writable".to_owned(),
         (true, true) => "this partition keeps quorum".to_owned(),
         (_, false) => "this partition will not be quorate".to_owned(),
     });
@@ -63,8 +61,8 @@ pub fn preview(state: &State, nodes: &[Node], wanted: u32) -> Change {
     }
     if wanted < now.expected && !missing.is_empty() {
         change.risk.push(format!(
-            "make sure that {} is powered off: if it still runs and has quorum in its partition, guests \
-             run twice on shared storage and the copies of /etc/pve differ",
+            "make sure that {} is powered off: if it still runs and has quorum in its partition, \
+             the copies of /etc/pve diverge",
             missing.join(", ")
         ));
     }
@@ -109,7 +107,7 @@ mod tests {
             [
                 "expected votes: 3 now, 1 then",
                 "required votes: 2 now, 1 then; 1 present",
-                "this partition gets quorum: /etc/pve becomes writable, guests start"
+                "this partition gets quorum: /etc/pve becomes writable"
             ]
         );
         change.risk[0].assert_contains("n2 (node 2), n3 (node 3)");

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::{Member, State, display_name, expected, flags};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
+use crate::cluster::value::counted;
 
 /// Latency above which a cluster starts to suffer, in milliseconds.
 pub const LATENCY_WARN_MS: f64 = 5.0;
@@ -76,6 +77,14 @@ impl Summary {
         text += &labelled("Links:", &self.links);
         text + &labelled("Next steps:", &self.possible)
     }
+
+    /// The same, but the line on the votes to spare, which is no step, gets its own label. In JSON it
+    /// stays among the steps.
+    pub(crate) fn block_with_spare(mut self, spare: Option<String>) -> String {
+        let spare = spare.filter(|line| self.possible.contains(line));
+        self.possible.retain(|line| Some(line) != spare.as_ref());
+        self.block() + &labelled("Redundancy:", spare.as_slice())
+    }
 }
 
 /// Lines of the summary; the first one has the label.
@@ -86,13 +95,6 @@ pub(crate) fn labelled(label: &str, values: &[String]) -> String {
         out += &format!("{label:<17} {value}\n");
     }
     out
-}
-
-fn votes(count: u32) -> String {
-    match count {
-        1 => "1 vote".to_owned(),
-        count => format!("{count} votes"),
-    }
 }
 
 /// Whether this node is quorate, and why.
@@ -107,7 +109,7 @@ pub fn quorum(state: &State) -> String {
         text += ", but not quorate: wait_for_all is set, so all nodes must have been online together once \
                  since the start";
     } else {
-        text += ": not quorate, /etc/pve is read-only and guests do not start";
+        text += ": not quorate, /etc/pve is read-only";
     }
     text
 }
@@ -255,7 +257,7 @@ fn steps_to_quorum(state: &State, nodes: &[Node], missing: &[&Node]) -> Vec<Stri
     let enough = if lacking == 0 {
         "all of them are required".to_owned()
     } else {
-        format!("{} missing for quorum", votes(lacking))
+        format!("{} missing for quorum", counted(lacking.into(), "vote"))
     };
     let mut lines = vec![format!(
         "start {} or repair their links: {enough}",
@@ -265,7 +267,8 @@ fn steps_to_quorum(state: &State, nodes: &[Node], missing: &[&Node]) -> Vec<Stri
     let alive: Vec<&Node> = missing.iter().filter(is_alive).copied().collect();
     if !alive.is_empty() {
         lines.push(format!(
-            "reachable, so not off: {}; see 'journalctl -u corosync -u corosync-lite' there",
+            "still running, but not in the ring: {}; see 'journalctl -u corosync -u corosync-lite' \
+             there",
             names(&alive)
         ));
         if alive
@@ -317,7 +320,7 @@ pub(crate) fn to_spare(count: u64) -> String {
 }
 
 /// How many further failures the cluster survives.
-fn spare(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Option<String> {
+pub(crate) fn spare(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Option<String> {
     let spare = spare_votes(state, conf);
     let words = to_spare(spare.into());
     if nodes.len() <= 1 {

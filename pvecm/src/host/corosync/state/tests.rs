@@ -197,7 +197,9 @@ Secure auth:      on
 #[test]
 fn summary_lists_missing_nodes_and_next_steps() {
     let words = summarize(&state(3, &[1], false), &nodes(3, &[2, 3]));
-    words.quorum.assert_is("1 of 3 votes present, 2 required: not quorate, /etc/pve is read-only and guests do not start");
+    words
+        .quorum
+        .assert_is("1 of 3 votes present, 2 required: not quorate, /etc/pve is read-only");
     assert_eq!(words.missing, ["n2 (node 2)", "n3 (node 3)"]);
     assert_eq!(words.links.len(), 4);
     words.links[0].assert_is("link 0 to n2 (node 2) at 10.77.0.2 is down; no link to it works");
@@ -217,7 +219,7 @@ fn running_nodes_prevent_advice_to_force_quorum() {
     nodes[1].reachable = Some(true);
     let alone = state(3, &[1], false);
     let words = summarize(&alone, &nodes).possible.join("\n");
-    words.assert_contains("so not off: n2 (node 2);");
+    words.assert_contains("but not in the ring: n2 (node 2);");
     words.assert_contains("'pvecm readd'");
     words.assert_lacks("--force-local");
     let risk = expected::preview(&alone, &nodes, 1).risk;
@@ -226,15 +228,19 @@ fn running_nodes_prevent_advice_to_force_quorum() {
 
 #[test]
 fn summary_shows_spare_votes() {
-    let healthy = summarize(&state(3, &[1, 2, 3], true), &nodes(3, &[]));
+    let block = |state: State, nodes: Vec<Node>| {
+        summarize(&state, &nodes).block_with_spare(summary::spare(&state, &nodes, None))
+    };
+    let alone = block(state(3, &[1], false), nodes(3, &[2, 3]));
+    assert!(!alone.contains("Redundancy:"), "{alone}");
     assert_eq!(
-        healthy.block(),
+        block(state(3, &[1, 2, 3], true), nodes(3, &[])),
         "
 Summary
 -------
 Quorum:           3 of 3 votes present, 2 required: quorate
 Missing nodes:    none
-Next steps:       1 vote can be lost without losing quorum
+Redundancy:       1 vote can be lost without losing quorum
 "
     );
     let two = summarize(&state(2, &[1, 2], true), &nodes(2, &[]));
