@@ -206,7 +206,8 @@ impl<'a> Joining<'a> {
             true => {
                 let address = machine.network().own_address(host)?;
                 machine.report(&format!(
-                    "No cluster network links passed explicitly, fallback to local node IP '{address}'"
+                    "No cluster network links passed explicitly, fallback to local node IP \
+                     '{address}'"
                 ));
                 Some(address)
             }
@@ -368,7 +369,8 @@ fn over_ssh(
         }
         if !std::io::stdin().is_terminal() {
             machine.report(
-                "the member does not know root's key yet: ssh asks for the password on the terminal",
+                "the member does not know root's key yet: ssh asks for the password on the \
+                 terminal",
             );
         }
         Ok(())

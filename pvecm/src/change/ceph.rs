@@ -83,17 +83,20 @@ fn public_network(entries: &[Entry], new: &[Option<IpAddr>]) -> Option<String> {
     let doubtful = new.iter().find(|at| !at.as_ref().is_some_and(is_inside))?;
     let problem = match doubtful {
         Some(address) if !networks.is_empty() => format!(
-            "{address} is outside the public_network of Ceph ({}), so pveceph would refuse to create a monitor \
-             there. Before you destroy one, add the new network",
+            "{address} is outside the public_network of Ceph ({}), so pveceph would refuse to \
+             create a monitor there. Before you destroy one, add the new network",
             listed(&networks)
         ),
-        _ => "pveceph creates a monitor only in the public_network of Ceph, if that is set. Before you destroy \
-              one, check that it covers the new address. If not, add the new network"
-            .to_owned(),
+        _ => {
+            "pveceph creates a monitor only in the public_network of Ceph, if that is set. Before \
+             you destroy one, check that it covers the new address. If not, add the new network"
+                .to_owned()
+        }
     };
     Some(format!(
-        "warning: {problem} to that setting in /etc/pve/ceph.conf, after a comma. If 'ceph config get mon \
-         public_network' prints a value, change that too. All hosts and clients of Ceph must reach both networks"
+        "warning: {problem} to that setting in /etc/pve/ceph.conf, after a comma. If 'ceph config \
+         get mon public_network' prints a value, change that too. All hosts and clients of Ceph \
+         must reach both networks"
     ))
 }
 

@@ -166,8 +166,8 @@ fn own_links(links: BTreeMap<u8, Link>, local: &[IpAddr]) -> CommandResult<BTree
         };
         if ip.is_loopback() {
             faults.push(format!(
-                "link{number}: '{ip}' is a loopback address, which no other node can reach: give an \
-                 address of a network"
+                "link{number}: '{ip}' is a loopback address, which no other node can reach: give \
+                 an address of a network"
             ));
         } else if !local.contains(&ip) {
             faults.push(format!(
@@ -280,7 +280,8 @@ impl Creation<'_> {
         let _waiting = waiting("quorum in the new cluster");
         poll_for(machine, MEMBERS_TIMEOUT, is_quorate)?.ok_or_else(|| {
             CommandError::failed(
-                "the cluster file system runs, but not in the new cluster: see 'journalctl -u pve-cluster'",
+                "the cluster file system runs, but not in the new cluster: see 'journalctl -u \
+                 pve-cluster'",
             )
         })
     }

@@ -74,7 +74,8 @@ fn remove_self(node: Node<'_>) -> CommandResult {
         match voted.transpose().and_then(|_| node.update_files()) {
             Ok(()) => failure,
             Err(next) => CommandError::failed(format!(
-                "{failure}; it may be left without votes or SSH key ({next}): run 'pvecm leave' again"
+                "{failure}; it may be left without votes or SSH key ({next}): run 'pvecm leave' \
+                 again"
             )),
         }
     })?;

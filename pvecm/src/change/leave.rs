@@ -255,9 +255,9 @@ impl LeavePlan {
             ));
         } else if !storages.is_empty() && !self.is_last(own) {
             lines.push(format!(
-                "warning: shared storages stay enabled on this node: {storages}; a guest that is created or destroyed \
-                 here can then destroy the disks of the cluster's guest with the same VMID: \
-                 'pvecm leave --separate-storage' disables them"
+                "warning: shared storages stay enabled on this node: {storages}; a guest that is \
+                 created or destroyed here can then destroy the disks of the cluster's guest with \
+                 the same VMID: 'pvecm leave --separate-storage' disables them"
             ));
         }
         lines
@@ -350,8 +350,8 @@ impl<'a> Change<'a> for Separation<'a> {
                 Self::remove_files,
             ),
             Step::new(
-                "remove corosync.conf, other nodes' directories and keys from the tree, and the cluster's HA \
-                 resources and replication jobs",
+                "remove corosync.conf, other nodes' directories and keys from the tree, and the \
+                 cluster's HA resources and replication jobs",
                 |it: &mut Self, transaction| {
                     let Node { host, machine } = it.node;
                     machine.services().in_local_mode(host, &mut || {

@@ -73,8 +73,8 @@ impl Leftovers {
         let mut lines = Vec::new();
         if !self.guests.is_empty() {
             lines.push(format!(
-                "guests of '{name}' remain: {}; move their files from nodes/{name} to the node that \
-                 will run them",
+                "guests of '{name}' remain: {}; move their files from nodes/{name} to the node \
+                 that will run them",
                 listed(&self.guests)
             ));
         }

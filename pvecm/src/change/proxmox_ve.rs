@@ -92,8 +92,8 @@ fn await_proxy(node: Node<'_>) {
     };
     if poll_for(node.machine, LOADING, is_steady) != Ok(Some(())) {
         node.machine.report(
-            "warning: pveproxy does not serve the new certificate yet, so other nodes get error 596 for this \
-             one; if that lasts, run 'systemctl restart pveproxy'",
+            "warning: pveproxy does not serve the new certificate yet, so other nodes get error \
+             596 for this one; if that lasts, run 'systemctl restart pveproxy'",
         );
     }
 }

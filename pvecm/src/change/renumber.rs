@@ -138,7 +138,10 @@ impl<'a> Renumbered<'a> {
                 "this node has quorum again; run the same command on the nodes that are offline",
             );
         } else {
-            machine.report("this node has moved; it has quorum again when the same command has run on most nodes");
+            machine.report(
+                "this node has moved; it has quorum again when the same command has run on most \
+                 nodes",
+            );
             if host.has_proxmox_ve() {
                 machine.report("then run it here again, for a certificate with the new address");
             }
@@ -148,8 +151,8 @@ impl<'a> Renumbered<'a> {
         let device = self.new.device().and_then(|it| it.host.parse().ok());
         if let Some(server) = device.and_then(|it| self.moves.moved(it)) {
             machine.report(&format!(
-                "if the server of the QDevice has moved too: when all nodes are back, run 'pvecm qdevice \
-                 remove' and 'pvecm qdevice setup {server}'"
+                "if the server of the QDevice has moved too: when all nodes are back, run 'pvecm \
+                 qdevice remove' and 'pvecm qdevice setup {server}'"
             ));
         }
         Ok(())
@@ -197,7 +200,10 @@ fn newest_conf(host: &Host) -> CommandResult<ClusterConf> {
     let paths = [host.paths.local_conf(), host.paths.cluster_conf()];
     let confs = paths.iter().filter_map(|path| conf_file::read(path).ok()?);
     confs.max_by_key(ClusterConf::version).ok_or_else(|| {
-        CommandError::refused("this node has no usable corosync.conf; a standalone node only needs its line in /etc/hosts")
+        CommandError::refused(
+            "this node has no usable corosync.conf; a standalone node only needs its line in \
+             /etc/hosts",
+        )
     })
 }
 

@@ -269,8 +269,8 @@ fn outdated(
         match node.id.and_then(|id| versions.get(&id)) {
             None => Some(format!("node '{name}' has left the ring")),
             Some(version) if *version < wanted => Some(format!(
-                "node '{name}' has version {version}, not {wanted}: see 'journalctl -u corosync -u corosync-lite' \
-                 there"
+                "node '{name}' has version {version}, not {wanted}: see 'journalctl -u corosync -u \
+                 corosync-lite' there"
             )),
             Some(_) => None,
         }

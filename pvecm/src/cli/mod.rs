@@ -140,7 +140,8 @@ fn request(args: &[String]) -> Result<(Request, Vec<String>), Stop> {
     let request = understand(command, words).map_err(|mut stop| {
         // The word is short for 'join-info'.
         if word == "join" && stop.code == code::USAGE {
-            stop.text += "To join a cluster, run 'pvecm add ADDRESS' on the new node, with the address of a member.\n";
+            stop.text += "To join a cluster, run 'pvecm add ADDRESS' on the new node, with the \
+                          address of a member.\n";
         }
         stop
     })?;

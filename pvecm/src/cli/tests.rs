@@ -219,7 +219,8 @@ fn help_needs_no_cluster() {
     }
     let list = parsed("help").unwrap_err().text;
     list.assert_starts_with(
-        "USAGE: pvecm <COMMAND> [ARGS] [OPTIONS]\n\nCheck the cluster:\n  status       Show the cluster",
+        "USAGE: pvecm <COMMAND> [ARGS] [OPTIONS]\n\nCheck the cluster:\n  status       Show the \
+         cluster",
     );
     assert!(list.lines().all(|line| line.len() <= 100), "{list}");
     for command in Cli::command().get_subcommands() {

@@ -23,7 +23,9 @@ pub fn diagnosis(
 ) -> Vec<String> {
     if !messaging {
         return vec![
-            "corosync does not run on this node: 'journalctl -u corosync -u corosync-lite' says why".to_owned(),
+            "corosync does not run on this node: 'journalctl -u corosync -u corosync-lite' says \
+             why"
+            .to_owned(),
         ];
     }
     let mut lines = Vec::new();
@@ -43,9 +45,9 @@ pub fn diagnosis(
             let address = node.addresses.get(link).map_or("", String::as_str);
             let port = port(*link);
             lines.push(format!(
-                "no response from node '{}' on link {link}: is UDP port {port} open both ways between this \
-                 node and {address}, and does the network carry packets of the size that the \
-                 interfaces are set to?",
+                "no response from node '{}' on link {link}: is UDP port {port} open both ways \
+                 between this node and {address}, and does the network carry packets of the size \
+                 that the interfaces are set to?",
                 node.name
             ));
         }
@@ -53,8 +55,8 @@ pub fn diagnosis(
     if heard > 0 {
         lines.push(format!(
             "{heard} other nodes respond, but are not quorate with this one: 'pvecm status' on \
-             them shows which nodes are offline, 'journalctl -u corosync -u corosync-lite' whether they reject this \
-             node's key"
+             them shows which nodes are offline, 'journalctl -u corosync -u corosync-lite' whether \
+             they reject this node's key"
         ));
     }
     lines

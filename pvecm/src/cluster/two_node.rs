@@ -12,10 +12,10 @@ use crate::error::{CommandError, CommandResult};
 pub fn hint(conf: &ClusterConf) -> Option<String> {
     let is_bare = conf.nodes().len() == 2 && !conf.is_two_node() && !conf.has_device();
     is_bare.then(|| {
-        "the cluster has two nodes: if one fails, the other becomes read-only. Add a third node, or the vote of \
-         a server with 'pvecm qdevice setup', or set 'two_node: 1' in the section quorum of \
-         /etc/pve/corosync.conf (increment config_version): then one node continues alone, but if only the \
-         network between them fails, both do (split-brain)"
+        "the cluster has two nodes: if one fails, the other becomes read-only. Add a third node, \
+         or the vote of a server with 'pvecm qdevice setup', or set 'two_node: 1' in the section \
+         quorum of /etc/pve/corosync.conf (increment config_version): then one node continues \
+         alone, but if only the network between them fails, both do (split-brain)"
             .to_owned()
     })
 }

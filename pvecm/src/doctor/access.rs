@@ -137,8 +137,14 @@ fn returned_keys(host: &Host) -> Option<Finding> {
     let own = files::read(&host.paths.ssh("authorized_keys")).ok()??;
     let keys = named(&returned, &fingerprints(&own))?;
     Some(Check::new(CHECK, "/root/.ssh/authorized_keys").warn(
-        format!("it was replaced by a file without this node's key, which revokes nothing, so these keys are back: {keys}"),
-        format!("{REVOKE}; to keep them, run {}", ShellCommand::new("rm").arg(path)),
+        format!(
+            "it was replaced by a file without this node's key, which revokes nothing, so these \
+             keys are back: {keys}"
+        ),
+        format!(
+            "{REVOKE}; to keep them, run {}",
+            ShellCommand::new("rm").arg(path)
+        ),
     ))
 }
 

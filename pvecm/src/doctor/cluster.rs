@@ -85,13 +85,17 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
             let spare = summary::to_spare(health.spare_votes.unwrap_or(0).into());
             check.ok(format!("is off, and marked as a node that sleeps: {spare}"))
         } else if node.reachable == Some(true) {
-            check.fail("is reachable, but not in the ring",
-                "on that node: 'journalctl -u corosync -u corosync-lite'; compare authkey and corosync.conf with \
-                 those of this node, and check that UDP ports 5405 to 5412 are open",
+            check.fail(
+                "is reachable, but not in the ring",
+                "on that node: 'journalctl -u corosync -u corosync-lite'; compare authkey and \
+                 corosync.conf with those of this node, and check that UDP ports 5405 to 5412 are \
+                 open",
             )
         } else {
             let at: Vec<_> = node.links.values().map(|link| link.to.as_str()).collect();
-            check.fail(format!("is not in the ring, and no link to it works ({})",
+            check.fail(
+                format!(
+                    "is not in the ring, and no link to it works ({})",
                     at.join(", ")
                 ),
                 format!(

@@ -146,12 +146,15 @@ fn copies(facts: &Facts) -> Vec<Finding> {
             let (ours, theirs) = (local.version(), shared.version());
             match ours.cmp(&theirs) {
                 Ordering::Greater => own.fail(
-                    format!("version {ours} is newer than the cluster's, {theirs}: it was edited here"),
+                    format!(
+                        "version {ours} is newer than the cluster's, {theirs}: it was edited here"
+                    ),
                     format!("edit '{SHARED}' alone: raise its config_version above {ours}"),
                 ),
                 Ordering::Less => own.fail(
                     format!("version {ours} is older than the cluster's, {theirs}"),
-                    "'systemctl restart pve-cluster' copies it; else see 'journalctl -u pve-cluster'",
+                    "'systemctl restart pve-cluster' copies it; else see 'journalctl -u \
+                     pve-cluster'",
                 ),
                 Ordering::Equal if of_shared != of_local => own.fail(
                     format!("its text is not that of '{SHARED}', though both are version {ours}"),

@@ -58,13 +58,14 @@ fn findings(paths: &Paths) -> Vec<Finding> {
     if has_rules && groups.iter().any(|it| it.kind == "group") {
         findings.push(Check::new(CHECK, "/etc/pve/ha/groups.cfg").warn(
             format!(
-                "no HA rule can be created until these groups have become rules, and HA does not convert them \
-                 with a member that lacks Proxmox VE: {names}"
+                "no HA rule can be created until these groups have become rules, and HA does not \
+                 convert them with a member that lacks Proxmox VE: {names}"
             ),
-            "once all other nodes run release 9, note the groups and their resources ('ha-manager groupconfig', \
-             'ha-manager config'), run 'ha-manager set ID --delete group' for each resource and 'ha-manager \
-             groupremove GROUP' for each group, then 'ha-manager rules add node-affinity GROUP --resources IDS \
-             --nodes NODES', with '--strict 1' for a restricted group",
+            "once all other nodes run release 9, note the groups and their resources ('ha-manager \
+             groupconfig', 'ha-manager config'), run 'ha-manager set ID --delete group' for each \
+             resource and 'ha-manager groupremove GROUP' for each group, then 'ha-manager rules \
+             add node-affinity GROUP --resources IDS --nodes NODES', with '--strict 1' for a \
+             restricted group",
         ));
     }
 
@@ -74,12 +75,12 @@ fn findings(paths: &Paths) -> Vec<Finding> {
     if !new.is_empty() && rebalances(&read("datacenter.cfg")) {
         findings.push(Check::new(CHECK, "/etc/pve/datacenter.cfg").warn(
             format!(
-                "with 'ha-rebalance-on-start', HA may start a guest on a member without Proxmox VE, which its \
-                 manager takes for a usual node in its first round: {}",
+                "with 'ha-rebalance-on-start', HA may start a guest on a member without Proxmox \
+                 VE, which its manager takes for a usual node in its first round: {}",
                 listed(new)
             ),
-            "add the first HA resource with '--state stopped', and start none until 'ha-manager status' shows \
-             that member in maintenance mode",
+            "add the first HA resource with '--state stopped', and start none until 'ha-manager \
+             status' shows that member in maintenance mode",
         ));
     }
 
@@ -106,8 +107,9 @@ fn stranded(manager: &Value, hosts: &[&str]) -> Vec<Finding> {
             findings.push(Check::new(CHECK, id).fail(
                 format!("HA has sent this guest to '{host}', which cannot run it"),
                 format!(
-                    "'ha-manager remove {id}'; if its file is below '/etc/pve/nodes/{host}', move it to the same \
-                     place below a node of Proxmox VE that has its disks; then 'ha-manager add {id}'"
+                    "'ha-manager remove {id}'; if its file is below '/etc/pve/nodes/{host}', move \
+                     it to the same place below a node of Proxmox VE that has its disks; then \
+                     'ha-manager add {id}'"
                 ),
             ));
         }

@@ -21,11 +21,12 @@ pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
     let check = Check::new("mount", "/etc/pve");
 
     let finding = match &facts.mount {
-        Mount::Writable => check.ok( "mounted, writable"),
+        Mount::Writable => check.ok("mounted, writable"),
         Mount::ReadOnly if facts.state().is_some_and(|state| state.quorate) => check.fail(
-            "mounted, but read-only, though there is quorum: the node cannot store or agree on changes",
-            "'journalctl -u pve-cluster' says why: a full disk, a database that cannot be written, nodes \
-             that are still agreeing",
+            "mounted, but read-only, though there is quorum: the node cannot store or agree on \
+             changes",
+            "'journalctl -u pve-cluster' says why: a full disk, a database that cannot be written, \
+             nodes that are still agreeing",
         ),
         Mount::ReadOnly => check.fail(
             "mounted, but read-only: there is no quorum",
@@ -40,7 +41,8 @@ pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
                 "the cluster file system is not mounted, and its mountpoint has {entries} entries"
             ),
             format!(
-                "{START_FILE_SYSTEM}, which moves them to /etc/pve.stray-TIME; see 'journalctl -u pve-cluster' if that fails"
+                "{START_FILE_SYSTEM}, which moves them to /etc/pve.stray-TIME; see 'journalctl -u \
+                 pve-cluster' if that fails"
             ),
         ),
         Mount::Dead(error) => check.fail(
@@ -55,8 +57,9 @@ pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
     let mut findings = vec![finding];
     if let Some(limit) = facts.request_limit.filter(|limit| *limit <= PROPOSE_LIMIT) {
         let what = format!(
-            "the kernel ends the mount when a request waits for {} s (fs.fuse.default_request_timeout and \
-             max_request_timeout), and a change may wait for {} s until the nodes agree",
+            "the kernel ends the mount when a request waits for {} s \
+             (fs.fuse.default_request_timeout and max_request_timeout), and a change may wait for \
+             {} s until the nodes agree",
             limit.as_secs(),
             PROPOSE_LIMIT.as_secs()
         );

@@ -55,13 +55,20 @@ fn own(facts: &Facts, device: &Device, found: &QDevice) -> Option<Finding> {
     let Some(report) = &found.report else {
         let check = Check::new(CHECK, &facts.node);
         return Some(match (found.is_installed, found.has_certificate) {
-(false, _) => check.fail("corosync-qdevice is not installed on this node", "'apt install corosync-qdevice', then 'pvecm qdevice repair'"),
-(true, false) => check.fail("this node has no certificate for the server", "'pvecm qdevice repair' copies it from another node"),
-(true, true) => check.fail(
-    "corosync-qdevice is not running on this node",
-    "'systemctl enable --now corosync-qdevice'; if that fails, see 'journalctl -u corosync-qdevice'",
-),
-});
+            (false, _) => check.fail(
+                "corosync-qdevice is not installed on this node",
+                "'apt install corosync-qdevice', then 'pvecm qdevice repair'",
+            ),
+            (true, false) => check.fail(
+                "this node has no certificate for the server",
+                "'pvecm qdevice repair' copies it from another node",
+            ),
+            (true, true) => check.fail(
+                "corosync-qdevice is not running on this node",
+                "'systemctl enable --now corosync-qdevice'; if that fails, see 'journalctl -u \
+                 corosync-qdevice'",
+            ),
+        });
     };
     let state = report.get("State").map_or("unknown", String::as_str);
     (state != "Connected").then(|| {

@@ -15,11 +15,14 @@ pub(super) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
         .and_then(|_| of_former_cluster(host).ok());
     let finding = |name: &String| {
         Check::new("storage", name).warn(
-            "the cluster that this node has left uses it too: a guest that is created or destroyed here can \
-             destroy the disks of one there with the same VMID",
+            "the cluster that this node has left uses it too: a guest that is created or destroyed \
+             here can destroy the disks of one there with the same VMID",
             format!(
-                "{}; or, if only this node uses it, delete its line from /etc/pve/{OF_FORMER_CLUSTER}",
-                ShellCommand::new("pvesm set").arg(name).words("--disable 1")
+                "{}; or, if only this node uses it, delete its line from \
+                 /etc/pve/{OF_FORMER_CLUSTER}",
+                ShellCommand::new("pvesm set")
+                    .arg(name)
+                    .words("--disable 1")
             ),
         )
     };

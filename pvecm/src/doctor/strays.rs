@@ -12,7 +12,8 @@ pub(super) fn check(host: &Host) -> Vec<Finding> {
         let path = format!("/etc/{name}");
         let remove = ShellCommand::new("rm -r").arg(&path);
         Check::new("mount", &path).warn(
-            "these files were written to /etc/pve while it was not mounted, and are not in the cluster",
+            "these files were written to /etc/pve while it was not mounted, and are not in the \
+             cluster",
             format!("copy what you need to /etc/pve, then {remove}"),
         )
     };

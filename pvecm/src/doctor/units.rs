@@ -94,8 +94,8 @@ fn finding(unit: &str, properties: &str) -> Finding {
     check.warn(
         format!("it is not running: {effect}"),
         format!(
-            "'systemctl reset-failed {unit}', then 'systemctl enable --now {unit}'; if it fails again, see \
-             'journalctl -u {unit}'"
+            "'systemctl reset-failed {unit}', then 'systemctl enable --now {unit}'; if it fails \
+             again, see 'journalctl -u {unit}'"
         ),
     )
 }

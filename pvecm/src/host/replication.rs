@@ -167,8 +167,8 @@ impl Replication {
         let names = Vec::from_iter(older.map(|node| node.name.as_str()));
         (!names.is_empty()).then(|| {
             format!(
-                "the guarantees are limited by {}, with pmxcfs 0.1.1 or older: a slow node can hold up \
-                 the others, or be taken for stopped",
+                "the guarantees are limited by {}, with pmxcfs 0.1.1 or older: a slow node can \
+                 hold up the others, or be taken for stopped",
                 names.join(", ")
             )
         })

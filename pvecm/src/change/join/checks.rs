@@ -74,8 +74,9 @@ fn present(guests: impl Iterator<Item = u32>, found: &mut Faults) {
     let some: Vec<u32> = guests.take(10).collect();
     if !some.is_empty() {
         found.overridable(format!(
-            "this host already contains virtual guests ({}); '--import-guests' brings them into the \
-             cluster, or back them up and remove them, and restore them under free ids afterwards",
+            "this host already contains virtual guests ({}); '--import-guests' brings them into \
+             the cluster, or back them up and remove them, and restore them under free ids \
+             afterwards",
             listed(some)
         ));
     }
@@ -87,22 +88,23 @@ fn in_cluster(host: &Host, machine: &dyn Machine, found: &mut Faults) {
     let key = paths.corosync("authkey");
     if key.exists() {
         found.overridable(format!(
-            "authentication key '{}' already exists; if this node has left its cluster, remove the file, \
-             else run 'pvecm leave' first",
+            "authentication key '{}' already exists; if this node has left its cluster, remove the \
+             file, else run 'pvecm leave' first",
             key.display()
         ));
     }
     let conf = paths.cluster_conf();
     if conf.exists() {
         found.overridable(format!(
-            "cluster config '{}' already exists; this node is in a cluster: to add another node, run 'pvecm add' on that one; 'pvecm leave' separates this one",
+            "cluster config '{}' already exists; this node is in a cluster: to add another node, \
+             run 'pvecm add' on that one; 'pvecm leave' separates this one",
             conf.display()
         ));
     }
     if machine.ring().corosync_runs() {
         found.overridable(
-            "corosync is already running, is this node already in a cluster?! If not: 'systemctl stop \
-             corosync'",
+            "corosync is already running, is this node already in a cluster?! If not: 'systemctl \
+             stop corosync'",
         );
     }
 }
@@ -111,8 +113,8 @@ fn left_behind(host: &Host, import: &[Guest], found: &mut Faults) {
     match guests::elsewhere(host, import) {
         Ok(ids) if ids.is_empty() => {}
         Ok(ids) => found.overridable(format!(
-            "guests are not in the directory of this node and would be lost: {}; move their files to \
-             '{}'",
+            "guests are not in the directory of this node and would be lost: {}; move their files \
+             to '{}'",
             listed(ids),
             host.paths.node(host.name.as_str(), "").display()
         )),
@@ -147,8 +149,8 @@ fn addresses(
             Some(address) => link.address = address.to_string(),
             None => {
                 found.overridable(format!(
-                    "link{number}: cannot use IP '{}', not found on local node! 'ip address' shows which \
-                     there are",
+                    "link{number}: cannot use IP '{}', not found on local node! 'ip address' shows \
+                     which there are",
                     link.address
                 ));
                 continue;
@@ -290,8 +292,8 @@ fn names(facts: &Facts, plan: &Plan, is_here: bool, found: &mut Faults) {
             let mut used = node.addresses.iter();
             if let Some((link, _)) = used.find(|(_, used)| **used == at.to_string()) {
                 found.fatal(format!(
-                    "corosync: address '{at}' already used on link ring{link}_addr by node '{}': two hosts \
-                     have the same address, or the entry is an old one",
+                    "corosync: address '{at}' already used on link ring{link}_addr by node '{}': \
+                     two hosts have the same address, or the entry is an old one",
                     node.name
                 ));
             }
@@ -305,8 +307,8 @@ fn links(facts: &Facts, plan: &Plan, found: &mut Faults) {
         if facts.links.len() > 1 {
             let list: Vec<String> = facts.links.iter().map(|l| format!("--link{l}")).collect();
             found.fatal(format!(
-                "no links given but multiple links found on other nodes, fallback only supported on \
-                 single-link clusters: give {}",
+                "no links given but multiple links found on other nodes, fallback only supported \
+                 on single-link clusters: give {}",
                 list.join(" ")
             ));
         }
@@ -318,12 +320,12 @@ fn links(facts: &Facts, plan: &Plan, found: &mut Faults) {
     for link in 0..=LINK_MAX {
         match (facts.links.contains(&link), given.contains_key(&link)) {
             (true, false) => found.fatal(format!(
-                "corosync: link {link} exists in cluster config but wasn't specified for new node: give \
-                 --link{link}"
+                "corosync: link {link} exists in cluster config but wasn't specified for new node: \
+                 give --link{link}"
             )),
             (false, true) => found.fatal(format!(
-                "corosync: link {link} specified for new node doesn't exist in cluster config: leave out \
-                 --link{link}, or add the link to the cluster first"
+                "corosync: link {link} specified for new node doesn't exist in cluster config: \
+                 leave out --link{link}, or add the link to the cluster first"
             )),
             _ => {}
         }
@@ -364,8 +366,8 @@ fn check_reachability(
             let to = known.get(at).and_then(|known| known.first().copied());
             match (from, to) {
                 (Some(from), Some(to)) if from.is_ipv4() != to.is_ipv4() => found.fatal(format!(
-                    "link {link}: this node would be at {from}, node '{}' is at {to}: both must be IPv4 or \
-                     both IPv6",
+                    "link {link}: this node would be at {from}, node '{}' is at {to}: both must be \
+                     IPv4 or both IPv6",
                     node.name
                 )),
                 (Some(from), Some(to)) => {
@@ -373,8 +375,8 @@ fn check_reachability(
                     names.push((node.name.as_str(), *link));
                 }
                 (_, None) => found.overridable(format!(
-                    "link {link}: the address '{at}' of node '{}' does not resolve on this node: add it to \
-                     /etc/hosts",
+                    "link {link}: the address '{at}' of node '{}' does not resolve on this node: \
+                     add it to /etc/hosts",
                     node.name
                 )),
                 (None, _) => {}
@@ -388,9 +390,9 @@ fn check_reachability(
     {
         if let Some(size) = size {
             found.warnings.push(format!(
-                "link {link}: {size}-byte packets, the size that the interface of {from} allows, are lost \
-                 on the way to node '{node}' at {to}, but shorter ones arrive: set the same MTU on all \
-                 interfaces and switches of that network"
+                "link {link}: {size}-byte packets, the size that the interface of {from} allows, \
+                 are lost on the way to node '{node}' at {to}, but shorter ones arrive: set the \
+                 same MTU on all interfaces and switches of that network"
             ));
         }
     }
@@ -411,8 +413,8 @@ fn check_reachability(
                 port(link)
             )),
             Reach::Unreachable(why) => found.overridable(format!(
-                "link {link}: no route from {from} to node '{node}' at {to}: {why}; check addresses, cables \
-                 and routes of that network"
+                "link {link}: no route from {from} to node '{node}' at {to}: {why}; check \
+                 addresses, cables and routes of that network"
             )),
         }
     }

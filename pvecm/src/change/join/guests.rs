@@ -202,8 +202,8 @@ pub(crate) fn import(
     let storages = files::read(&host.paths.pve("storage.cfg"))?.unwrap_or_default();
     for (storage, ids) in unknown_storages(&String::from_utf8_lossy(&storages), guests) {
         lines.push(format!(
-            "storage '{storage}' of guest {} is not in the cluster's storage.cfg: add it, limited to this \
-             node ('nodes {}'), before they start",
+            "storage '{storage}' of guest {} is not in the cluster's storage.cfg: add it, limited \
+             to this node ('nodes {}'), before they start",
             listed(ids),
             host.name
         ));

@@ -376,7 +376,10 @@ impl Join<'_> {
             .node
             .services(transaction, Verb::Start, &units, Verb::Stop);
         started.map_err(|failure| {
-            failure.context("corosync and pve-cluster do not start ('journalctl -u corosync -u corosync-lite -u pve-cluster' says why)")
+            failure.context(
+                "corosync and pve-cluster do not start ('journalctl -u corosync -u corosync-lite \
+                 -u pve-cluster' says why)",
+            )
         })
     }
 
@@ -444,8 +447,8 @@ impl Join<'_> {
         let admitted = self.peer.admit(&request).map_err(|refused| {
             let (NotAdmitted::Refused(text) | NotAdmitted::Unknown(text)) = refused;
             CommandError::failed(format!(
-                "corosync ended on this node ('journalctl -u corosync -u corosync-lite' says why), and '{}' does not give \
-                 this node the cluster's configuration again: {text}",
+                "corosync ended on this node ('journalctl -u corosync -u corosync-lite' says why), \
+                 and '{}' does not give this node the cluster's configuration again: {text}",
                 self.peer.name()
             ))
         })?;
@@ -526,8 +529,8 @@ impl Join<'_> {
         self.node.machine.report(TAKE_DEVICE);
         if let Err(failure) = qdevice::install(self.node, transaction, conf) {
             self.node.machine.report(&format!(
-                "warning: this node does not have the vote of the QDevice: {failure}; then run 'pvecm qdevice \
-                 repair'"
+                "warning: this node does not have the vote of the QDevice: {failure}; then run \
+                 'pvecm qdevice repair'"
             ));
         }
         self.node.machine.checkpoint()

@@ -223,9 +223,9 @@ impl Move<'_> {
             false => ", but only when those lines are changed and applied",
         };
         machine.report(&format!(
-            "on the other nodes: replace '{old}' with '{}' in /etc/hosts; here{when}: remove '{old}' \
-             from the settings of its interface (but not from the running interface: the kernel \
-             may remove other addresses of that network with it, unless \
+            "on the other nodes: replace '{old}' with '{}' in /etc/hosts; here{when}: remove \
+             '{old}' from the settings of its interface (but not from the running interface: the \
+             kernel may remove other addresses of that network with it, unless \
              net.ipv4.conf.all.promote_secondaries is 1)",
             self.new
         ));

@@ -87,14 +87,15 @@ pub(super) fn refuse_bound(host: &Host, old: &NodeName) -> CommandResult {
     let mut reasons = Vec::new();
     if names_old("replication.cfg")? {
         reasons.push(format!(
-            "replication jobs from or to '{old}' keep their state under that name: remove them ('pvesr \
-             list', 'pvesr delete ID')"
+            "replication jobs from or to '{old}' keep their state under that name: remove them \
+             ('pvesr list', 'pvesr delete ID')"
         ));
     }
     for file in ["sdn/zones.cfg", "sdn/controllers.cfg"] {
         if names_old(file)? {
             reasons.push(format!(
-                "'{file}' names '{old}', and SDN has to apply a change itself: take the node out there"
+                "'{file}' names '{old}', and SDN has to apply a change itself: take the node out \
+                 there"
             ));
         }
     }
@@ -113,8 +114,8 @@ pub(super) fn refuse_bound(host: &Host, old: &NodeName) -> CommandResult {
     let options = read(&format!("nodes/{old}/host.fw"))?;
     if !guests.is_empty() && settings::all(&options).any(|it| it == ("nftables", "1")) {
         reasons.push(
-            "the firewall with 'nftables: 1' would drop the rules of the guests for a while: migrate them, \
-             or turn that option off"
+            "the firewall with 'nftables: 1' would drop the rules of the guests for a while: \
+             migrate them, or turn that option off"
                 .to_owned(),
         );
     }
@@ -128,7 +129,8 @@ pub(super) fn refuse_bound(host: &Host, old: &NodeName) -> CommandResult {
     }
     if !busy.is_empty() {
         reasons.push(format!(
-            "guests are locked by tasks that would look for them under the old name: {}; wait for those",
+            "guests are locked by tasks that would look for them under the old name: {}; wait for \
+             those",
             listed(busy)
         ));
     }

@@ -164,8 +164,8 @@ impl<'a> Rename<'a> {
         };
         if self.is_ha_stopped {
             self.node.machine.report(
-                "the HA services of this node stay stopped until the command has succeeded, or the node has \
-                 its old name back and is rebooted",
+                "the HA services of this node stay stopped until the command has succeeded, or the \
+                 node has its old name back and is rebooted",
             );
         }
         let failure = match undone.is_incomplete() {
@@ -278,8 +278,8 @@ impl Rename<'_> {
         let applied = await_applied(machine, || pending(machine, after, &self.ring.there));
         applied.map_err(|failure| {
             failure.context(format!(
-                "the new name is in the configuration, but not all nodes have that: run the command \
-                 again when they are there ('{}' is not completely removed yet)",
+                "the new name is in the configuration, but not all nodes have that: run the \
+                 command again when they are there ('{}' is not completely removed yet)",
                 self.old
             ))
         })
@@ -304,7 +304,8 @@ impl Rename<'_> {
         }
         if !host.has_proxmox_ve() {
             machine.report(
-                "services of this node that started under the old name have to start again, a reboot does that",
+                "services of this node that started under the old name have to start again, a \
+                 reboot does that",
             );
         }
         Ok(())

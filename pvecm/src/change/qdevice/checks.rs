@@ -74,16 +74,16 @@ impl Found {
         }
         if self.is_cut_off {
             faults.push(format!(
-                "node '{name}' cannot reach the server at {server}, TCP port 5403: check the firewalls, and \
-                 'systemctl status corosync-qnetd' on the server"
+                "node '{name}' cannot reach the server at {server}, TCP port 5403: check the \
+                 firewalls, and 'systemctl status corosync-qnetd' on the server"
             ));
         }
         if let (Some(network), Some(source)) = (network, self.source)
             && !network.contains(&source)
         {
             faults.push(format!(
-                "node '{name}' reaches the server from {source}, which is not in --network: check its \
-                 addresses and routes"
+                "node '{name}' reaches the server from {source}, which is not in --network: check \
+                 its addresses and routes"
             ));
         }
         faults

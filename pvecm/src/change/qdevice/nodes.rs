@@ -159,8 +159,8 @@ impl DepartingNode {
         let cleaned = self.way.run(Task::Remove).and(stopped);
         cleaned.map(drop).map_err(|failure| {
             failure.context(format!(
-                "'{}' may still have the service and the key of the QDevice, run 'systemctl disable --now \
-                 corosync-qdevice' and 'rm -r {NET}' there",
+                "'{}' may still have the service and the key of the QDevice, run 'systemctl \
+                 disable --now corosync-qdevice' and 'rm -r {NET}' there",
                 self.name
             ))
         })

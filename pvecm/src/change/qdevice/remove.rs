@@ -39,7 +39,8 @@ pub(crate) fn make(host: &Host, machine: &dyn Machine) -> CommandResult {
     offline.retain(|node| removal.old.has_device() && !removal.nodes.contains(node));
     for node in offline {
         machine.report(&format!(
-            "node '{}' is offline: when it is back, run 'pvecm qdevice remove' again for what is left there",
+            "node '{}' is offline: when it is back, run 'pvecm qdevice remove' again for what is \
+             left there",
             node.name
         ));
     }

@@ -52,8 +52,11 @@ impl<'a> Server<'a> {
         }
         let is_shared = self.connection.login_with_prompt().map_err(|failure| {
             let hint = match failure.text().contains("Permission denied") {
-                true => "\nBy default, sshd accepts no password for root: add the line in /root/.ssh/id_rsa.pub \
-                         of this node to /root/.ssh/authorized_keys on the server",
+                true => {
+                    "\nBy default, sshd accepts no password for root: add the line in \
+                     /root/.ssh/id_rsa.pub of this node to /root/.ssh/authorized_keys on the \
+                     server"
+                }
                 false => "",
             };
             CommandError::refused(format!("{}{hint}", failure.text()))
@@ -64,7 +67,8 @@ impl<'a> Server<'a> {
         }
         let copy = ShellCommand::new("ssh-copy-id -i /root/.ssh/id_rsa");
         Err(CommandError::refused(format!(
-            "'{address}' asks for a password each time: install the key of this node there first, with {}",
+            "'{address}' asks for a password each time: install the key of this node there first, \
+             with {}",
             copy.arg(format!("root@{address}"))
         )))
     }

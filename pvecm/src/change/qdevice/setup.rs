@@ -126,8 +126,8 @@ impl<'a> Work<'a> {
         let mut faults = Vec::from_iter(state.fault);
         if state.is_known && !old.has_device() && !args.force {
             faults.push(format!(
-                "the server has another cluster with the name '{cluster}', and would take both for one: use \
-                 another server, or --force if it is this one"
+                "the server has another cluster with the name '{cluster}', and would take both for \
+                 one: use another server, or --force if it is this one"
             ));
         }
         // Without its service, the server is unreachable for all nodes.
@@ -137,7 +137,8 @@ impl<'a> Work<'a> {
             faults.extend(found.faults(args.address, args.network));
             if found.has_store && !args.force {
                 faults.push(format!(
-                    "QDevice certificate store already initialised, set force to delete! (node '{}')",
+                    "QDevice certificate store already initialised, set force to delete! (node \
+                     '{}')",
                     found.name
                 ));
             }
@@ -208,10 +209,12 @@ impl<'a> Work<'a> {
         let _waiting = waiting("the vote of the QDevice on all nodes");
         let voted = poll_for(machine, VOTE, || without().is_empty().then_some(()))?;
         voted.ok_or_else(|| {
-            let state = qdevice::report(&host.paths).and_then(|report| report.get("State").cloned());
+            let state =
+                qdevice::report(&host.paths).and_then(|report| report.get("State").cloned());
             CommandError::failed(format!(
-                "{} gives no vote to {} within {} seconds (connection of this node: {}); see 'journalctl -u \
-                 corosync-qdevice' there, and 'journalctl -u corosync-qnetd' on the server",
+                "{} gives no vote to {} within {} seconds (connection of this node: {}); see \
+                 'journalctl -u corosync-qdevice' there, and 'journalctl -u corosync-qnetd' on the \
+                 server",
                 self.server.address,
                 without().join(", "),
                 VOTE.as_secs(),

@@ -179,8 +179,8 @@ impl Way {
             };
             self.output(&api(Task::Look)).map(|_| true).map_err(|api| {
                 CommandError::refused(format!(
-                    "cannot reach node '{}': it must accept root's key over SSH, or run 'pvecm-serve' (on Proxmox \
-                     VE, 'pvecm-rs-page') of this version\n{ssh}\n{api}",
+                    "cannot reach node '{}': it must accept root's key over SSH, or run \
+                     'pvecm-serve' (on Proxmox VE, 'pvecm-rs-page') of this version\n{ssh}\n{api}",
                     self.name
                 ))
             })

@@ -29,7 +29,8 @@ const KNOWN: [&str; 12] = [
 /// One line for each kind.
 pub(super) fn find(host: &Host, conf: &ClusterConf) -> CommandResult<Vec<String>> {
     let mut lines = vec![
-        "root's password on each node; it can fetch the new keys, so run this command again if you change it now"
+        "root's password on each node; it can fetch the new keys, so run this command again if you \
+         change it now"
             .to_owned(),
     ];
     let mut private = secrets_in(&host.paths.pve("priv"))?;
@@ -63,8 +64,8 @@ pub(super) fn find(host: &Host, conf: &ClusterConf) -> CommandResult<Vec<String>
     }
     if !ring_key::uses(conf, "crypto_cipher") {
         lines.push(
-            "all new keys in /etc/pve, since the ring is not encrypted: set 'crypto_cipher' and 'crypto_hash' in \
-             corosync.conf, and run this command again"
+            "all new keys in /etc/pve, since the ring is not encrypted: set 'crypto_cipher' and \
+             'crypto_hash' in corosync.conf, and run this command again"
                 .to_owned(),
         );
     }

@@ -65,14 +65,14 @@ impl View {
         let votes = value("Last poll call").is_some_and(|poll| poll.ends_with("(cast vote)"));
         let host = &device.host;
         let server = match (report, connected, &last) {
-            (None, ..) => {
-                "unknown: corosync-qdevice is not running on this node; 'pvecm qdevice repair' starts it"
-                    .to_owned()
-            }
+            (None, ..) => "unknown: corosync-qdevice is not running on this node; 'pvecm qdevice \
+                           repair' starts it"
+                .to_owned(),
             (_, true, Some(last)) => format!("{host} responds, last at {last}"),
             (_, true, None) => format!("{host} responds"),
             (_, false, _) => format!(
-                "{host} does not respond: check 'systemctl status corosync-qnetd' there, and TCP port {}",
+                "{host} does not respond: check 'systemctl status corosync-qnetd' there, and TCP \
+                 port {}",
                 device.port
             ),
         };

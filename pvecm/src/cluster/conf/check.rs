@@ -54,7 +54,8 @@ pub struct Admission {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JoinRefused {
     /// An address is used by another node.
-    #[error("corosync: address '{address}' already used on link {} by node '{node}'", ring_key(*link))]
+    #[error("corosync: address '{address}' already used on link {} by node \
+             '{node}'", ring_key(*link))]
     AddressTaken {
         /// The address.
         address: String,

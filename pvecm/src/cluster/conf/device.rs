@@ -102,8 +102,9 @@ impl ClusterConf {
         }
         (!nodes.is_multiple_of(2)).then(|| {
             format!(
-                "with {nodes} nodes, the server's vote does not help, and while the server is down, one node \
-                 less may fail: add a node, or remove the vote with 'pvecm qdevice remove'"
+                "with {nodes} nodes, the server's vote does not help, and while the server is \
+                 down, one node less may fail: add a node, or remove the vote with 'pvecm qdevice \
+                 remove'"
             )
         })
     }

@@ -5,7 +5,10 @@ use super::*;
 #[test]
 fn missing_quorum_is_found() {
     let found = after(|facts| facts.messaging = Err("no daemon offers".to_owned()));
-    found.0[0].assert_contains("FAIL quorum n1: no daemon offers -> 'systemctl reset-failed corosync', then 'systemctl start corosync'");
+    found.0[0].assert_contains(
+        "FAIL quorum n1: no daemon offers -> 'systemctl reset-failed corosync', then 'systemctl \
+         start corosync'",
+    );
     let found = after(|facts| {
         facts.mount = Mount::ReadOnly;
         let messaging = messaging(facts);
@@ -21,7 +24,10 @@ fn missing_quorum_is_found() {
     });
     found.assert_contains("FAIL quorum n1: 1 of 3 votes present, 2 required: not quorate");
     found.assert_contains("'pvecm quorum --force-local'");
-    found.assert_contains("FAIL members n2 (node 2): is not in the ring, and no link to it works (10.77.0.2, 10.78.0.2)");
+    found.assert_contains(
+        "FAIL members n2 (node 2): is not in the ring, and no link to it works (10.77.0.2, \
+         10.78.0.2)",
+    );
     found.assert_lacks("another key");
     // Links to offline nodes are not reported separately.
     found.assert_lacks("FAIL links");

@@ -281,7 +281,10 @@ fn remedies_of_database_work() {
 #[test]
 fn remedy_of_copied_directory_spares_node() {
     let node = mends("directories ... nodes/n1 old", |node| {
-        node.shell("cp -r /etc/pve/nodes/n1 '/etc/pve/nodes/n1 old'; rm -r '/etc/pve/nodes/n1 old/qemu-server'");
+        node.shell(
+            "cp -r /etc/pve/nodes/n1 '/etc/pve/nodes/n1 old'; rm -r '/etc/pve/nodes/n1 \
+             old/qemu-server'",
+        );
     });
     let guest = node.host.read("etc/pve/nodes/n1/qemu-server/100.conf");
     assert_eq!(guest, "name: a\n");
@@ -425,7 +428,8 @@ fn remedies_of_invalid_configuration_work() {
 fn remedy_of_guests_on_unknown_node_works() {
     let node = Node::new();
     node.shell(
-        "mkdir -p /etc/pve/nodes/gone/lxc /etc/pve/nodes/n1/lxc; echo x > /etc/pve/nodes/gone/lxc/777.conf",
+        "mkdir -p /etc/pve/nodes/gone/lxc /etc/pve/nodes/n1/lxc; echo x > \
+         /etc/pve/nodes/gone/lxc/777.conf",
     );
     let remedy = node.only().remedy.unwrap();
     let find = remedy.split('"').nth(1).unwrap();

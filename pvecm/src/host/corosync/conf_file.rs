@@ -70,7 +70,9 @@ fn refusal(conf: &Path, text: &[u8]) -> String {
     let own = own.file_name().unwrap_or_default().to_string_lossy();
     match pmxcfs::confwatch::check_here(text, fs::read(conf).ok().as_deref(), &own) {
         Err(reason) => reason.to_string(),
-        Ok(()) => "the cluster file system refuses the new configuration; 'journalctl -u pve-cluster' says why".to_owned(),
+        Ok(()) => "the cluster file system refuses the new configuration; 'journalctl -u \
+                   pve-cluster' says why"
+            .to_owned(),
     }
 }
 

@@ -137,8 +137,8 @@ pub fn from_file(path: &Path) -> CommandResult<Secret> {
     let line = read.map_err(|error| {
         let hint = match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename => {
-                "; the option takes a file, not the secret: write that to a file that only root can \
-                 read, or give '-' and pass it on standard input"
+                "; the option takes a file, not the secret: write that to a file that only root \
+                 can read, or give '-' and pass it on standard input"
             }
             _ => "",
         };

@@ -285,8 +285,8 @@ fn refusal_is_shown_as_in_proxmox() {
     };
     assert_eq!(
         text,
-        "An error occurred on the cluster node: invalid corosync.conf\n! no nodes found\n* doubtful\n\
-         Cluster join aborted!"
+        "An error occurred on the cluster node: invalid corosync.conf\n! no nodes found\n* \
+         doubtful\nCluster join aborted!"
     );
     let refused = not_admitted("501 Method not implemented", r#"{"data":null}"#);
     assert!(matches!(refused, NotAdmitted::Refused(text) if text.contains("--use_ssh")));

@@ -183,7 +183,8 @@ fn next_steps(
 ) -> Vec<String> {
     if conf.is_some_and(|conf| is_removed(state, conf)) {
         return vec![
-            "this node was removed from the cluster and must not act on its own: 'pvecm leave' separates it"
+            "this node was removed from the cluster and must not act on its own: 'pvecm leave' \
+             separates it"
                 .to_owned(),
         ];
     }
@@ -241,8 +242,8 @@ pub fn fragile_pair(
     let is_two_node = state.votes.flags & flags::TWO_NODE != 0;
     (nodes.len() == 2 && !is_two_node && !has_device(state, conf)).then_some((
         "with two nodes, each loses quorum when the other fails",
-        "add a third node, or the vote of a server with 'pvecm qdevice setup', or set 'two_node: 1' in the section \
-         quorum of corosync.conf, which needs both online once after each start",
+        "add a third node, or the vote of a server with 'pvecm qdevice setup', or set 'two_node: \
+         1' in the section quorum of corosync.conf, which needs both online once after each start",
     ))
 }
 
@@ -276,8 +277,8 @@ fn steps_to_quorum(state: &State, nodes: &[Node], missing: &[&Node]) -> Vec<Stri
             .all(|node| node.links.values().all(|it| !it.up))
         {
             lines.push(
-                "if 'pvecm nodes' there does not list this node, it was removed while it was off: 'pvecm readd' \
-                 lets it join again"
+                "if 'pvecm nodes' there does not list this node, it was removed while it was off: \
+                 'pvecm readd' lets it join again"
                     .to_owned(),
             );
         }
@@ -286,8 +287,8 @@ fn steps_to_quorum(state: &State, nodes: &[Node], missing: &[&Node]) -> Vec<Stri
     let forced = expected::preview(state, nodes, total);
     if forced.quorate && forced.refusal.is_none() {
         lines.push(
-            "if all of them are powered off: 'pvecm quorum --force-local' gives this node quorum without \
-             them, until they are back online"
+            "if all of them are powered off: 'pvecm quorum --force-local' gives this node quorum \
+             without them, until they are back online"
                 .to_owned(),
         );
     }
@@ -327,7 +328,8 @@ pub(crate) fn spare(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -
         None
     } else if state.votes.flags & flags::TWO_NODE != 0 {
         Some(
-            "two_node is set: either node may fail; if only the links fail, both continue (split-brain)"
+            "two_node is set: either node may fail; if only the links fail, both continue \
+             (split-brain)"
                 .to_owned(),
         )
     } else if spare == 0 {

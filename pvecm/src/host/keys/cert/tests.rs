@@ -272,8 +272,9 @@ fn ca_without_key_identifier_signs() {
     for kind in ["rsa:2048", "ed25519"] {
         let node = node();
         node.openssl(&format!(
-            "req -x509 -newkey {kind} -nodes -keyout priv/pve-root-ca.key -out pve-root-ca.pem -subj /O=Mine \
-             -days 3650 -addext subjectKeyIdentifier=none -addext authorityKeyIdentifier=none"
+            "req -x509 -newkey {kind} -nodes -keyout priv/pve-root-ca.key -out pve-root-ca.pem \
+             -subj /O=Mine -days 3650 -addext subjectKeyIdentifier=none -addext \
+             authorityKeyIdentifier=none"
         ));
         node.updated();
         node.verify_at(NOW, "pve-root-ca.pem", "-purpose sslserver");

@@ -424,8 +424,8 @@ impl KeyFiles {
         }
         if let Some(keys) = named(own, &update.outdated) {
             changes.notice(&format!(
-                "warning: keys that were added on this node are dropped, as the cluster may have revoked them \
-                 since: {keys}; to authorize one, add it again"
+                "warning: keys that were added on this node are dropped, as the cluster may have \
+                 revoked them since: {keys}; to authorize one, add it again"
             ));
         }
         let of_nodes = &super::nodes::keys_of_nodes(host)? | &self.own_key;
@@ -449,8 +449,8 @@ impl KeyFiles {
         };
         if update.returned.is_some() {
             changes.notice(&format!(
-                "warning: /root/.ssh/authorized_keys was replaced by a file without this node's key, which revokes \
-                 nothing, so these keys are back: {names}; {REVOKE}"
+                "warning: /root/.ssh/authorized_keys was replaced by a file without this node's \
+                 key, which revokes nothing, so these keys are back: {names}; {REVOKE}"
             ));
         }
         let kept = without(&text, |it| !keys.contains(&it.key.fingerprint()));

@@ -114,14 +114,17 @@ fn notices(found: &KeyFiles, offer: &Offer, list: &[u8], back: &Keys) -> Vec<Str
     let is_joining = found.memory.is_joining;
     let mut lines = vec![
         gained(old, list).map(|keys| match is_joining {
-            true => format!("this node brings these SSH keys, which log in as root on all nodes: {keys}"),
+            true => format!(
+                "this node brings these SSH keys, which log in as root on all nodes: {keys}"
+            ),
             false => format!("these SSH keys get access as root on all nodes: {keys}"),
         }),
-        lost(old, list).map(|keys| format!("these SSH keys lose access as root on all nodes: {keys}")),
+        lost(old, list)
+            .map(|keys| format!("these SSH keys lose access as root on all nodes: {keys}")),
         named(list, back).map(|keys| {
             format!(
-                "warning: the nodes log in to each other with these keys, so they are back: {keys}; 'pvecm delnode \
-                 --purge' revokes that of a node"
+                "warning: the nodes log in to each other with these keys, so they are back: \
+                 {keys}; 'pvecm delnode --purge' revokes that of a node"
             )
         }),
     ];
@@ -130,8 +133,8 @@ fn notices(found: &KeyFiles, offer: &Offer, list: &[u8], back: &Keys) -> Vec<Str
     });
     lines.push(lost(&foreign, list).map(|keys| {
         format!(
-            "warning: these SSH keys of this node are dropped, as the cluster has revoked them: {keys}; to authorize \
-             one again, add it to /etc/pve/priv/authorized_keys"
+            "warning: these SSH keys of this node are dropped, as the cluster has revoked them: \
+             {keys}; to authorize one again, add it to /etc/pve/priv/authorized_keys"
         )
     }));
     if is_joining || !found.is_copy() && !found.is_link {
@@ -146,7 +149,8 @@ fn notices(found: &KeyFiles, offer: &Offer, list: &[u8], back: &Keys) -> Vec<Str
         again.retain(|key| found.memory.ledger.has(key));
         lines.push(named(list, &again).map(|keys| {
             format!(
-                "warning: the cluster authorizes SSH keys that were revoked on this node: {keys}; {}",
+                "warning: the cluster authorizes SSH keys that were revoked on this node: {keys}; \
+                 {}",
                 super::copy::REVOKE
             )
         }));

@@ -64,7 +64,10 @@ pub(crate) fn exposure(host: &Host, leaving: Option<&str>) -> CommandResult<Opti
     }
     Ok((!holders.is_empty()).then(|| {
         let (holders, sharers) = (listed(holders), listed(sharers));
-        format!("a removed node ({holders}) can still log in as root on all nodes, since it has the same SSH key as {sharers}")
+        format!(
+            "a removed node ({holders}) can still log in as root on all nodes, since it has the \
+             same SSH key as {sharers}"
+        )
     }))
 }
 
