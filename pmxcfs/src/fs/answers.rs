@@ -1,4 +1,4 @@
-//! Tells when the kernel surely has the right size of a file, so that readers can use its pages again.
+//! Determines when the kernel is certain to have the right size of a file, so that readers can use its pages again.
 //!
 //! The kernel stores a size in the thread that has asked for it, whenever that is scheduled again. This
 //! can harm a reader in two ways:
@@ -32,7 +32,7 @@ pub(super) struct Answers {
     last: VecDeque<Answer>,
     /// How many notifications, and answers that none can cancel, are being sent.
     pub(super) disturbances: usize,
-    /// Whether a thread outside the daemon's PID namespace was answered. Nothing tells when that has finished.
+    /// Whether a thread outside the daemon's PID namespace was answered. The daemon cannot see when such a thread has finished.
     has_unknown: bool,
 }
 

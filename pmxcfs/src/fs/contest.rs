@@ -52,7 +52,7 @@ impl From<FsError> for Halt {
 }
 
 impl Fs {
-    /// Like [`Self::getattr`], for the thread `pid`. `is_reader` tells whether that is one of the
+    /// Like [`Self::getattr`], for the thread `pid`. `is_reader` says whether that thread is one of the
     /// threads that have opened the file, and must not wait for itself.
     pub(crate) fn stat(
         &self,

@@ -177,7 +177,7 @@ fn is_private(dir: &Path) -> bool {
     fs::metadata(dir).map(readers).is_ok_and(|bits| bits == 0)
 }
 
-/// A process of root or of this user that has locked a directory. `/proc/locks` does not tell: it names the
+/// A process of root or of this user that has locked a directory. `/proc/locks` does not show that: it names the
 /// process that took the lock, and a daemon has forked since.
 fn privileged_holder(dir: &Path) -> Option<u32> {
     let has_lock = |pid: u32, descriptor: &OsStr| {

@@ -1,4 +1,4 @@
-//! Lists the files in the tree that are somebody else's: those that `pvecm` and the file system do not maintain.
+//! Lists the user's files in the tree: those that `pvecm` and the file system do not maintain.
 
 use std::path::{Path, PathBuf};
 

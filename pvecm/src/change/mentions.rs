@@ -1,4 +1,4 @@
-//! Finds the lines in the tree that have a name or an address, and tells references to a node from namesakes.
+//! Finds the lines in the tree that have a name or an address, and separates references to a node from other uses of its name.
 //!
 //! A node that is called `pve` shares its name with a realm, a volume group and `/mnt/pve`. In the settings of
 //! Proxmox VE, the places that name a host are known. In any other file, the name counts unless it is part of a path.

@@ -119,7 +119,7 @@ impl<'a> LockFile<'a> {
         }
     }
 
-    /// A name next to the file that nobody can guess.
+    /// A name next to the file that no other user can guess.
     fn unused_name(&self) -> io::Result<PathBuf> {
         let mut random = [0; 8];
         openssl::rand::rand_bytes(&mut random)?;
@@ -157,7 +157,7 @@ fn is_trusted(meta: &Metadata) -> bool {
     meta.is_file() && meta.nlink() == 1 && is_privileged(meta.uid())
 }
 
-/// Whether a running, privileged process has locked the file. If the kernel does not tell, that is assumed.
+/// Whether a running, privileged process has locked the file. Also true if `/proc/locks` cannot be read.
 fn has_privileged_holder(meta: &Metadata) -> bool {
     let id = format!(
         "{:02x}:{:02x}:{}",

@@ -162,7 +162,7 @@ impl Fs {
         self.access.groups.refresh(name).then(|| name.to_owned())
     }
 
-    /// Blocks until the lookup of a group has ended, for a second at most.
+    /// Blocks until the lookup of a group has finished, for a second at most.
     pub(crate) fn await_group(&self, name: &str) {
         self.access.groups.wait(name);
     }

@@ -118,7 +118,7 @@ impl<'a> Grant<'a> {
         !self.is_public() && (self.mode & 0o040 == 0 || matches!(self.group, Some("root" | "0")))
     }
 
-    /// Whether somebody can read who could not under `before`.
+    /// Whether a user can read the files who could not under `before`.
     pub(crate) fn widens(self, before: Grant<'_>) -> bool {
         let is_same_group = !before.is_private() && self.group_name() == before.group_name();
         !self.is_private() && !before.is_public() && (self.is_public() || !is_same_group)

@@ -140,7 +140,7 @@ fn set_time(dir: &File, seconds: u64) -> Result<(), Errno> {
 #[derive(Clone, Debug)]
 pub(in crate::tools) struct ClusterLock {
     place: Place,
-    /// Tells it from earlier and later locks of that name.
+    /// Distinguishes this lock from earlier and later locks of that name.
     number: u64,
     /// When the call began that took or last refreshed it, since the boot.
     since: Duration,

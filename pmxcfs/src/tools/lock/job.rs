@@ -22,7 +22,7 @@ use nix::{
     unistd::{Pid, getpid},
 };
 
-/// How the command has ended.
+/// How the command has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Exit {
     /// As a shell reports it.

@@ -1,6 +1,6 @@
 //! `pmxcfs lock`: runs a command under a lock of the whole cluster.
 //!
-//! Invariant: the command has ended before the lock can expire. A refresh can block for longer than that, so another
+//! Invariant: the command has exited before the lock can expire. A refresh can block for longer than that, so another
 //! thread makes it, and the main thread only watches the clock, the signals and the command.
 
 mod held;
@@ -216,6 +216,6 @@ impl Keeper {
 }
 
 fn say(what: &str) {
-    // The exit code tells the result too.
+    // The exit code reports the result too.
     text::write(&mut io::stderr(), &format!("pmxcfs: {what}\n")).ok();
 }

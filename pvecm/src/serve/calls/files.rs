@@ -38,9 +38,8 @@ pub fn show(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let found = locate(host, &path)?;
     if found.metadata.is_dir() {
-        return Ok(
-            json!({"type": "directory", "entries": entries(&found, &pve::access_rules(&host.paths)?)?}),
-        );
+        let rules = pve::access_rules(&host.paths)?;
+        return Ok(json!({"type": "directory", "entries": entries(&found, &rules)?}));
     }
     let content = read(&found)?;
     let digest = digest(&content);

@@ -76,7 +76,7 @@ pub fn addresses(params: Params) -> Result<Value, ApiError> {
     Ok(shown.collect())
 }
 
-/// What a node needs to tell which of root's SSH keys it would bring and lose with a join.
+/// What a node needs to work out which of root's SSH keys it would bring and lose with a join.
 pub fn ssh_keys(host: &Host, params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     Ok(json!(ssh::join_files(host)?))

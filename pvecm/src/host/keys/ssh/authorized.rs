@@ -104,7 +104,7 @@ pub(crate) fn preview_merge(host: &Host) -> CommandResult<Vec<String>> {
         .to_vec())
 }
 
-/// What a join would do to root's keys, one line each. `files` are the member's [`JOIN_FILES`], if it tells them.
+/// What a join would do to root's keys, one line each. `files` are the member's [`JOIN_FILES`], if it sends them.
 ///
 /// # Errors
 /// If a file cannot be read.

@@ -13,7 +13,7 @@ use crate::host::files::SECRET;
 /// How often a change starts, if admins edit the file at the same time. They take no lock.
 const ATTEMPTS: usize = 3;
 
-/// What a new version of the file is to be made of.
+/// The inputs for a new version of the file.
 #[derive(Debug, Default)]
 pub(super) struct Offer {
     /// The file with the edits of this node.

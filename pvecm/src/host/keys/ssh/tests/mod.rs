@@ -48,7 +48,7 @@ struct Setup {
     links: u8,
     /// All have the root key of one template.
     are_clones: bool,
-    /// Halfway, one is installed anew and creates a cluster of the same name, which the others join.
+    /// Halfway, one node is reinstalled and creates a cluster of the same name, which the others join.
     is_rebuilt: bool,
 }
 
@@ -379,7 +379,7 @@ impl History {
     /// Nobody revokes a key, so the new cluster gets all that the old one had.
     fn rebuild(&mut self) {
         self.settle();
-        self.log.push("n1 is installed anew".to_owned());
+        self.log.push("n1 is reinstalled".to_owned());
         for at in 0..NODES.into() {
             self.leave(at);
             self.nodes[at].image = None;
