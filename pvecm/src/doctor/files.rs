@@ -100,7 +100,7 @@ fn left_or_lost(facts: &Facts, local: &ClusterConf) -> String {
     // The other nodes would refuse the database of a standalone node.
     let back = match is_standalone && local.nodes().len() > 1 {
         true => {
-            "to fetch the files from the other nodes, run 'systemctl stop pve-cluster', 'mv \
+            "fetch the files from the other nodes with 'systemctl stop pve-cluster', 'mv \
              /var/lib/pve-cluster/config.db* /root/', then 'systemctl start pve-cluster'"
         }
         false => {

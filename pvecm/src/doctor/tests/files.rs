@@ -50,7 +50,8 @@ fn configuration_drift_is_found() {
         files(facts).conf = Text::Absent;
         files(facts).members.as_mut().unwrap().cluster = None;
     });
-    found.0[0].assert_contains("if not: 'systemctl stop pve-cluster', 'mv ");
+    found.0[0].assert_contains("if not: fetch the files from the other nodes with");
+    found.0[0].assert_contains("'systemctl stop pve-cluster', 'mv ");
     let found = after(|facts| {
         files(facts).conf = edited("config_version", "version_of_config");
         facts.services.clear();

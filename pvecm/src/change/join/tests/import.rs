@@ -101,11 +101,11 @@ fn taken_vmids_stop_join() {
         ),
         (
             holder("n2", "qemu-server", "name: x\n"),
-            "'nodes/n2/qemu-server/100.conf' ('x'): one",
+            "'nodes/n2/qemu-server/100.conf' ('x'): two different guests",
         ),
         (
             holder("n2", "lxc", FIRST),
-            "'nodes/n2/lxc/100.conf' ('a'): one",
+            "'nodes/n2/lxc/100.conf' ('a'): two different guests",
         ),
     ];
     // Whether or not the cluster has an entry of this node.
