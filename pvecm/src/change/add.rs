@@ -206,7 +206,8 @@ impl<'a> Joining<'a> {
             true => {
                 let address = machine.network().own_address(host)?;
                 machine.report(&format!(
-                    "No cluster network links passed explicitly, fallback to local node IP '{address}'"
+                    "No cluster network links passed explicitly, fallback to local node IP \
+                     '{address}'"
                 ));
                 Some(address)
             }
@@ -299,7 +300,8 @@ impl JoinTarget {
         }
         if target.host.is_empty() {
             return Err(CommandError::usage(
-                "say which member to talk to: its address or name, --info, or --token-file",
+                "no member of the cluster was named: give its address or host name, or use --info \
+                 or --token-file",
             ));
         }
         // An explicit option takes precedence.
@@ -367,7 +369,8 @@ fn over_ssh(
         }
         if !std::io::stdin().is_terminal() {
             machine.report(
-                "the member does not know root's key yet: ssh asks for the password on the terminal",
+                "the member does not know root's key yet: ssh asks for the password on the \
+                 terminal",
             );
         }
         Ok(())

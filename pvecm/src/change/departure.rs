@@ -74,7 +74,8 @@ fn remove_self(node: Node<'_>) -> CommandResult {
         match voted.transpose().and_then(|_| node.update_files()) {
             Ok(()) => failure,
             Err(next) => CommandError::failed(format!(
-                "{failure}; it may be left without votes or SSH key ({next}): run 'pvecm leave' again"
+                "{failure}; it may be left without votes or SSH key ({next}): run 'pvecm leave' \
+                 again"
             )),
         }
     })?;
@@ -100,7 +101,7 @@ fn remove_self(node: Node<'_>) -> CommandResult {
     }
     machine.report(&format!("node '{own}' was removed from the configuration"));
     notice(&format!(
-        "its directory remains in the cluster: {} on a member removes that, unless it has guests",
+        "its directory remains in the cluster; to remove it, run {} on a member",
         ShellCommand::new("pvecm delnode").arg(own).words("--purge")
     ));
     Ok(())

@@ -143,7 +143,8 @@ impl Guest {
         let name = name.map_or_else(String::new, |name| format!(" ('{name}')"));
         format!(
             "'nodes/{own}/{here}/{id}.conf' of this node is not what the cluster has as \
-             'nodes/{node}/{folder}/{id}.conf'{name}: one number, two guests; {FREE}"
+             'nodes/{node}/{folder}/{id}.conf'{name}: two different guests have the same VMID; \
+             {FREE}"
         )
     }
 }
@@ -163,7 +164,7 @@ pub(crate) fn again(host: &Host, seen: &[Guest]) -> CommandResult<Vec<Guest>> {
         return Ok(now);
     }
     Err(CommandError::failed(format!(
-        "guests were made on this node after the checks: {}; join again",
+        "guests were created on this node after the checks: {}; join again",
         listed(new)
     )))
 }
@@ -201,8 +202,8 @@ pub(crate) fn import(
     let storages = files::read(&host.paths.pve("storage.cfg"))?.unwrap_or_default();
     for (storage, ids) in unknown_storages(&String::from_utf8_lossy(&storages), guests) {
         lines.push(format!(
-            "storage '{storage}' of guest {} is not in the cluster's storage.cfg: add it, limited to this \
-             node ('nodes {}'), before they start",
+            "storage '{storage}' of guest {} is not in the cluster's storage.cfg: add it, limited \
+             to this node ('nodes {}'), before they start",
             listed(ids),
             host.name
         ));

@@ -54,7 +54,8 @@ pub struct Admission {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JoinRefused {
     /// An address is used by another node.
-    #[error("corosync: address '{address}' already used on link {} by node '{node}'", ring_key(*link))]
+    #[error("corosync: address '{address}' already used on link {} by node \
+             '{node}'", ring_key(*link))]
     AddressTaken {
         /// The address.
         address: String,
@@ -81,7 +82,7 @@ pub enum JoinRefused {
     #[error("can't add existing node '{0}'")]
     NameTaken(NodeName),
     /// The node ID is taken.
-    #[error("node id {id} is that of node '{node}'; choose another one, or none")]
+    #[error("node id {id} belongs to node '{node}'; choose another one, or none")]
     IdTaken {
         /// The node ID.
         id: u32,

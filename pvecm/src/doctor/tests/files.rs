@@ -50,7 +50,8 @@ fn configuration_drift_is_found() {
         files(facts).conf = Text::Absent;
         files(facts).members.as_mut().unwrap().cluster = None;
     });
-    found.0[0].assert_contains("if not: 'systemctl stop pve-cluster', 'mv ");
+    found.0[0].assert_contains("if not: fetch the files from the other nodes with");
+    found.0[0].assert_contains("'systemctl stop pve-cluster', 'mv ");
     let found = after(|facts| {
         files(facts).conf = edited("config_version", "version_of_config");
         facts.services.clear();
@@ -100,7 +101,8 @@ fn configuration_faults_are_found() {
 fn key_problems_are_found() {
     let with = |key| after(|facts| facts.authkey = key);
     with(None).assert_one("FAIL key ... not found");
-    with(file(0o644, 256)).assert_one("FAIL key ... mode 0644: who reads it ... chmod 0400");
+    with(file(0o644, 256))
+        .assert_one("FAIL key ... mode 0644: anyone who can read it ... chmod 0400");
     with(file(0o400, 5)).assert_one("FAIL key ... 5 bytes are not a valid key");
     with(file(0o600, 256)).assert_one("warn key ... mode 0600");
 }

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::{Member, State, display_name, expected, flags};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
+use crate::cluster::value::counted;
 
 /// Latency above which a cluster starts to suffer, in milliseconds.
 pub const LATENCY_WARN_MS: f64 = 5.0;
@@ -76,6 +77,14 @@ impl Summary {
         text += &labelled("Links:", &self.links);
         text + &labelled("Next steps:", &self.possible)
     }
+
+    /// The same, but the line on the votes to spare, which is no step, gets its own label. In JSON it
+    /// stays among the steps.
+    pub(crate) fn block_with_spare(mut self, spare: Option<String>) -> String {
+        let spare = spare.filter(|line| self.possible.contains(line));
+        self.possible.retain(|line| Some(line) != spare.as_ref());
+        self.block() + &labelled("Redundancy:", spare.as_slice())
+    }
 }
 
 /// Lines of the summary; the first one has the label.
@@ -86,13 +95,6 @@ pub(crate) fn labelled(label: &str, values: &[String]) -> String {
         out += &format!("{label:<17} {value}\n");
     }
     out
-}
-
-fn votes(count: u32) -> String {
-    match count {
-        1 => "1 vote".to_owned(),
-        count => format!("{count} votes"),
-    }
 }
 
 /// Whether this node is quorate, and why.
@@ -107,7 +109,7 @@ pub fn quorum(state: &State) -> String {
         text += ", but not quorate: wait_for_all is set, so all nodes must have been online together once \
                  since the start";
     } else {
-        text += ": not quorate, /etc/pve is read-only and guests do not start";
+        text += ": not quorate, /etc/pve is read-only";
     }
     text
 }
@@ -181,7 +183,8 @@ fn next_steps(
 ) -> Vec<String> {
     if conf.is_some_and(|conf| is_removed(state, conf)) {
         return vec![
-            "this node was removed from the cluster and must not act on its own: 'pvecm leave' separates it"
+            "this node was removed from the cluster and must not act on its own: 'pvecm leave' \
+             separates it"
                 .to_owned(),
         ];
     }
@@ -239,8 +242,8 @@ pub fn fragile_pair(
     let is_two_node = state.votes.flags & flags::TWO_NODE != 0;
     (nodes.len() == 2 && !is_two_node && !has_device(state, conf)).then_some((
         "with two nodes, each loses quorum when the other fails",
-        "add a third node, or the vote of a server with 'pvecm qdevice setup', or set 'two_node: 1' in the section \
-         quorum of corosync.conf, which needs both online once after each start",
+        "add a third node, or the vote of a server with 'pvecm qdevice setup', or set 'two_node: \
+         1' in the section quorum of corosync.conf, which needs both online once after each start",
     ))
 }
 
@@ -255,7 +258,7 @@ fn steps_to_quorum(state: &State, nodes: &[Node], missing: &[&Node]) -> Vec<Stri
     let enough = if lacking == 0 {
         "all of them are required".to_owned()
     } else {
-        format!("{} missing for quorum", votes(lacking))
+        format!("{} missing for quorum", counted(lacking.into(), "vote"))
     };
     let mut lines = vec![format!(
         "start {} or repair their links: {enough}",
@@ -265,7 +268,8 @@ fn steps_to_quorum(state: &State, nodes: &[Node], missing: &[&Node]) -> Vec<Stri
     let alive: Vec<&Node> = missing.iter().filter(is_alive).copied().collect();
     if !alive.is_empty() {
         lines.push(format!(
-            "reachable, so not off: {}; see 'journalctl -u corosync -u corosync-lite' there",
+            "still running, but not in the ring: {}; see 'journalctl -u corosync -u corosync-lite' \
+             there",
             names(&alive)
         ));
         if alive
@@ -273,8 +277,8 @@ fn steps_to_quorum(state: &State, nodes: &[Node], missing: &[&Node]) -> Vec<Stri
             .all(|node| node.links.values().all(|it| !it.up))
         {
             lines.push(
-                "if 'pvecm nodes' there does not list this node, it was removed while it was off: 'pvecm readd' \
-                 lets it join again"
+                "if 'pvecm nodes' there does not list this node, it was removed while it was off: \
+                 'pvecm readd' lets it join again"
                     .to_owned(),
             );
         }
@@ -283,8 +287,8 @@ fn steps_to_quorum(state: &State, nodes: &[Node], missing: &[&Node]) -> Vec<Stri
     let forced = expected::preview(state, nodes, total);
     if forced.quorate && forced.refusal.is_none() {
         lines.push(
-            "if all of them are powered off: 'pvecm quorum --force-local' gives this node quorum without \
-             them, until they are back online"
+            "if all of them are powered off: 'pvecm quorum --force-local' gives this node quorum \
+             without them, until they are back online"
                 .to_owned(),
         );
     }
@@ -317,14 +321,15 @@ pub(crate) fn to_spare(count: u64) -> String {
 }
 
 /// How many further failures the cluster survives.
-fn spare(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Option<String> {
+pub(crate) fn spare(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Option<String> {
     let spare = spare_votes(state, conf);
     let words = to_spare(spare.into());
     if nodes.len() <= 1 {
         None
     } else if state.votes.flags & flags::TWO_NODE != 0 {
         Some(
-            "two_node is set: either node may fail; if only the links fail, both continue (split-brain)"
+            "two_node is set: either node may fail; if only the links fail, both continue \
+             (split-brain)"
                 .to_owned(),
         )
     } else if spare == 0 {
