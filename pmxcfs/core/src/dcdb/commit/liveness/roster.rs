@@ -57,6 +57,9 @@ pub(in crate::dcdb::commit) struct Roster {
     /// The members as the messaging daemon lists them, excluded ones included.
     listed: Vec<MemberId>,
     excluded: BTreeSet<MemberId>,
+    /// The members that have been excluded since they joined. A change of membership ends the exclusion, but the note
+    /// is still in their queue, and they leave when they read it.
+    leaving: BTreeSet<MemberId>,
     /// By node, the last process that has said hello, and its release.
     greeted: BTreeMap<u32, (MemberId, Release)>,
     /// Members that have sent nothing since they joined, or since this process did.
@@ -96,6 +99,7 @@ impl Roster {
     pub(super) fn retain(&mut self, stays: impl Fn(&MemberId) -> bool) {
         self.leases.retain(|member, _| stays(member));
         self.silent.retain(|member, _| stays(member));
+        self.leaving.retain(&stays);
         self.unheard.retain(&stays);
         self.notified.retain(&stays);
         self.failed_disks.retain(&stays);
@@ -138,6 +142,7 @@ impl Roster {
         self.remember();
         self.excluded_since_hello += 1;
         self.excluded.insert(member);
+        self.leaving.insert(member);
         self.leases.insert(member, Lease::Expired);
         // A change of membership makes the members repeat an exclusion, which counts once.
         if self.silent.insert(member, Duration::MAX) != Some(Duration::MAX) {
@@ -148,6 +153,11 @@ impl Roster {
 
     pub(crate) fn is_excluded(&self, member: MemberId) -> bool {
         self.excluded.contains(&member)
+    }
+
+    /// Whether the member is bound to leave, because it has an exclusion in its queue.
+    pub(super) fn is_leaving(&self, member: MemberId) -> bool {
+        self.leaving.contains(&member)
     }
 
     fn exclusions_of(&self, member: MemberId) -> u32 {

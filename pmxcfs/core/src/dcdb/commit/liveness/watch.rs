@@ -430,7 +430,7 @@ fn may_exclude(facts: Facts<'_>, member: MemberId, due: Due) -> bool {
     holds_up_synchronization
         && facts.roster.has_used_up_its_time(member)
         && facts.dfsm.app().has_running_tree()
-        && facts.is_majority(others())
+        && facts.is_majority(others().filter(|other| !facts.roster.is_leaving(*other)))
         // A daemon that has not said hello would ignore the exclusion, and keep waiting.
         && others().all(|other| facts.roster.knows(other, Feature::Leases))
 }

@@ -482,3 +482,22 @@ fn second_of_two_simultaneous_exclusions_is_ignored_by_its_target_too() {
         "{events}"
     );
 }
+
+/// n5 has its exclusion in its queue, and will leave when it reads that. So n1 and n2 are no majority with it.
+#[test]
+fn member_that_is_bound_to_leave_does_not_make_another_one_spare() {
+    let (mut c, four) = (Cluster::new(5), [1, 2, 3, 5]);
+    let nodes = |c: &mut Cluster| Vec::from_iter(c.node(1).core.members().map(|it| it.node));
+    let (now, first) = (c.now, &mut c.pause(4).pause(5).node(1).core);
+    first.drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+    c.wait(5);
+    assert_eq!(nodes(&mut c), [1, 2, 3]);
+    assert!(c.pause(3).mkdir(1, "a").wait(5).contains("n1 done"));
+    // The change of membership ends the exclusions. Both n3 and n5 are silent, and n3 comes first.
+    c.form(&four, &four).form(&[4], &[4]).wait(5);
+    assert_eq!(nodes(&mut c), [1, 2, 3]);
+    c.resume(5).wait(5);
+    assert_eq!(nodes(&mut c), [1, 2, 5]);
+    c.mkdir(1, "b").expect(0, "0: n1 done");
+    assert!(!c.node(1).core.summary().is_offline);
+}
