@@ -44,7 +44,7 @@ impl Committer {
     #[deprecated = "a daemon starts in the same way after a kill"]
     pub fn follow_killed(&mut self) {}
 
-    #[deprecated = "`Output::Conf` waits for the merge of a `corosync.conf` by itself"]
+    #[deprecated = "`Output::Conf` is withheld until a `corosync.conf` is merged"]
     #[must_use]
     pub fn has_unmerged_conf(&self) -> bool {
         self.member.merge_queue().has_conf()

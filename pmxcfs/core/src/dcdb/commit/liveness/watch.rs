@@ -225,7 +225,7 @@ impl Watch {
     }
 
     /// The members that owe this one something: those for which it waits, and during a roll call all that know roll
-    /// calls. In a large group, a member that has just answered somebody else owes no answer.
+    /// calls. In a large group, a member that has just answered another one owes no answer.
     fn watched(&self, now: Instant, facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
         let (mut watched, roster) = (awaited(facts), facts.roster);
         if self.is_calling_roll(roster) {
