@@ -67,6 +67,22 @@ pub fn cpu_time(pid: u32) -> Result<Duration> {
     Ok(Duration::from_nanos(total))
 }
 
+/// The highest resident memory of a process in bytes, since its start or since [`reset_peak_memory`].
+///
+/// # Errors
+/// If the process does not exist.
+pub fn peak_memory(pid: u32) -> Result<u64> {
+    Ok(field(&read(pid, "status")?, "VmHWM:")?.saturating_mul(1024))
+}
+
+/// Has the peak of a process begin again at its present memory.
+///
+/// # Errors
+/// If the process does not exist.
+pub fn reset_peak_memory(pid: u32) -> Result<()> {
+    Ok(fs::write(format!("/proc/{pid}/clear_refs"), "5")?)
+}
+
 /// Memory usage of a process, in KiB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {

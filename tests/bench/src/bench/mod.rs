@@ -7,6 +7,7 @@
 //! | [`services`] | `bench --services` | what services and scripts do on a node |
 //! | [`waits`] | `bench --faults` | the longest wait on a healthy node while another is sick |
 //! | [`wear`] | `bench wear` | bytes that pmxcfs writes to disk |
+//! | [`history`] | `bench history` | CPU time and memory of questions about a long history of files |
 //! | [`ring`] | `bench ring` | latency, throughput, CPU time and memory of messaging daemons |
 //! | [`clusters`] | `bench ring --clusters` | whole clusters of several sizes |
 //! | [`failover`] | `bench ring --failover` | the loss of a node |
@@ -14,9 +15,11 @@
 //! | [`lossy`] | `bench slow --lossy` | writes over links that lose packets |
 
 pub mod clusters;
+mod database;
 pub mod failover;
 pub mod files;
 mod floor;
+pub mod history;
 pub mod large;
 pub mod lossy;
 mod report;

@@ -2,6 +2,7 @@
 //! The other measurements are subcommands.
 
 mod conf_verdicts;
+mod history;
 mod large;
 mod replay;
 mod ring;
@@ -85,6 +86,7 @@ struct Arguments {
 enum Other {
     #[command(hide = true)]
     Batch(Batch),
+    History(history::Arguments),
     Large(large::Arguments),
     Replay(replay::Arguments),
     Ring(ring::Arguments),
@@ -109,6 +111,7 @@ fn main() -> Result<()> {
     match arguments.other.take() {
         None => compare(arguments),
         Some(Other::Batch(batch)) => Ok(serde_json::to_writer(io::stdout(), &batch.run()?)?),
+        Some(Other::History(arguments)) => history::measure(&arguments),
         Some(Other::Large(arguments)) => large::measure(arguments),
         Some(Other::Replay(arguments)) => replay::run(&arguments),
         Some(Other::Ring(arguments)) => ring::measure(arguments),

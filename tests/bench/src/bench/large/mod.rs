@@ -1,7 +1,6 @@
 //! Measures how long the services of Proxmox VE wait in a large cluster, while daemons start, restart and die.
 
 mod agents;
-mod database;
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -10,7 +9,7 @@ use anyhow::{Context, Result};
 
 use self::agents::{Agents, INTERVAL};
 use super::report::{Report, Sheet};
-use super::{Side, wear::start_sender};
+use super::{Side, database, wear::start_sender};
 use crate::lab::cluster::Cluster;
 use crate::lab::corosync::{Corosync, Settings};
 use crate::lab::daemon::Pmxcfs;

@@ -1,0 +1,102 @@
+//! Writes a long history of files, in the format that `docs/internals/formats.md` describes.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use bytes::{Buf as _, BufMut as _};
+
+/// The file whose history is asked for. It has so many versions in a log of any size.
+pub(super) const WANTED: &str = "nodes/n1/qemu-server/100.conf";
+pub(super) const VERSIONS: u64 = 20;
+/// The other changes go to so many guests in turn.
+const GUESTS: u64 = 2000;
+/// The bytes of a file, about those of a change in the log, and those of a segment.
+const CONTENT: usize = 1900;
+const CHANGE: u64 = 2048;
+const SEGMENT: usize = 256 << 10;
+/// The changes are spread over so many seconds.
+const SPAN: u64 = 60 * 86_400;
+
+/// The changes before the first state that a daemon has recorded.
+pub(super) struct Past {
+    count: u64,
+    /// That state, its version and its time.
+    mark: u64,
+    version: u64,
+    time: u64,
+}
+
+impl Past {
+    /// Changes of about `size` bytes that lead to the start of the log in a directory.
+    pub(super) fn before(dir: &Path, size: u64) -> Result<Self> {
+        let files = fs::read_dir(dir)?.flatten().map(|file| file.path());
+        let segments = files.filter(|path| path.extension().is_some_and(|it| it == "log"));
+        let content = fs::read(segments.min().context("no history")?)?;
+        let mut start = content.get(22..50).context("no edge in the history")?;
+        let (version, _, mark) = (start.get_u64_le(), start.get_u64_le(), start.get_u64_le());
+        Ok(Self {
+            count: size / CHANGE,
+            mark,
+            version,
+            time: start.get_u32_le().into(),
+        })
+    }
+
+    /// The time of the change after which so many others follow.
+    pub(super) fn time(&self, later: u64) -> u64 {
+        self.time - 1 - later * SPAN / self.count
+    }
+
+    pub(super) fn write(&self, dir: &Path) -> Result<()> {
+        let mut segment = Vec::new();
+        for later in (0..self.count).rev() {
+            self.change(later, &mut segment)?;
+            if segment.len() >= SEGMENT || later == 0 {
+                fs::write(dir.join(format!("{}.log", self.time(later))), &segment)?;
+                segment.clear();
+            }
+        }
+        Ok(())
+    }
+
+    fn change(&self, later: u64, out: &mut Vec<u8>) -> Result<()> {
+        let (version, time) = (self.version - later, u32::try_from(self.time(later))?);
+        let path = match later % (self.count / VERSIONS + 1) {
+            0 => WANTED.to_owned(),
+            _ => format!("nodes/n1/qemu-server/{}.conf", 10_000 + later % GUESTS),
+        };
+        // It is part of an edge, and root has made it on node 1.
+        let is_new = later + GUESTS >= self.count && path != WANTED;
+        let mut record = vec![16 | 4 | u8::from(is_new) << 3];
+        record.put_u64_le(version);
+        for number in [time, 1, 0] {
+            record.put_u32_le(number);
+        }
+        for text in ["qm", &path] {
+            record.put_u32_le(text.len().try_into()?);
+            record.put_slice(text.as_bytes());
+        }
+        record.put_slice(format!("#{version}{}\n", "x".repeat(CONTENT)).as_bytes());
+        put_frame(b'1', &record, out)?;
+        // Like hashes, the states are in no order.
+        let mark = |later: u64| self.mark ^ later.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mut edge = vec![0, 0];
+        for it in [version - 1, version, mark(later + 1), mark(later)] {
+            edge.put_u64_le(it);
+        }
+        for number in [time, time, 0, 1] {
+            edge.put_u32_le(number);
+        }
+        edge.put_u64_le(version);
+        put_frame(b'2', &edge, out)
+    }
+}
+
+fn put_frame(kind: u8, payload: &[u8], out: &mut Vec<u8>) -> Result<()> {
+    out.put_slice(&[0xf1, b'h', b'v', kind]);
+    out.put_u32_le(payload.len().try_into()?);
+    out.put_u32_le(crc32fast::hash(payload));
+    out.put_slice(payload);
+    Ok(())
+}
