@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    edge::{Edge, Log, Mark, Point, Reach, Skipped, mark_of},
+    edge::{Edge, Log, Mark, Point, Reach, Stretch, mark_of},
     record::{Entry, Event, Kind},
 };
 use crate::{memdb::Tree, merge::paths::CONF};
@@ -20,6 +20,9 @@ pub(super) struct Hole {
     pub(super) is_blind: bool,
 }
 
+/// The indices of the edges of changes, by the state and version in which they end.
+type Ending = BTreeMap<(Mark, u64), Vec<usize>>;
+
 /// The known past of a tree.
 #[derive(Debug)]
 pub(super) struct Chain<'a> {
@@ -33,10 +36,17 @@ pub(super) struct Chain<'a> {
     pub(super) floor: Point,
     /// The states that end a hole, newest first.
     pub(super) resumptions: Vec<Point>,
-    /// Whether the log ends in the tree, or goes beyond it.
+    /// Newest first.
+    pub(super) stretches: Vec<Stretch>,
+    /// Whether the log ends in the tree, or goes beyond it. If an excerpt does not, only the whole log has the answer.
     pub(super) is_current: bool,
+    /// Whether the whole log has the same chain as this excerpt of it.
+    pub(super) is_exact: bool,
     /// Each state on the way, with its highest version.
     reached: BTreeMap<Mark, u64>,
+    /// The skipped stretches to which the walk has not come, and the ends of the settled edges to which it has.
+    ahead: Vec<Stretch>,
+    met: BTreeSet<(Mark, u64)>,
 }
 
 impl<'a> Chain<'a> {
@@ -52,7 +62,7 @@ impl<'a> Chain<'a> {
         // The tree was read between two changes of one edge, or before the log had its last ones.
         let around = steps().find(|it| it.since < version && version < it.version);
         // An excerpt lacks the records that would tell whether an older edge fits.
-        let around = around.filter(|it| log.skipped.top.is_none_or(|top| top.0 < it.version));
+        let around = around.filter(|it| !it.is_settled);
         let near = around.or(log.tip().filter(|tip| tip.version < version));
         let mut chain = match near.filter(|_| !is_known).filter(fits) {
             None => Self::walk(log, version, mark),
@@ -66,7 +76,14 @@ impl<'a> Chain<'a> {
                 chain
             }
         };
-        chain.is_current = is_known || around.is_some();
+        // An excerpt is made for the past of its last state.
+        let is_on_the_way = |tip: &Edge| {
+            let end = around.filter(|_| !is_known);
+            let (version, mark) = end.map_or((version, mark), Edge::end);
+            tip.after == mark || Self::to(log, tip).has(mark, version)
+        };
+        chain.is_current = (is_known || around.is_some())
+            && (!log.is_excerpt() || chain.is_exact && log.tip().is_some_and(is_on_the_way));
         let has_changes = chain.edges().any(|edge| edge.before != edge.after);
         let (floor, anchor) = chain.floor;
         // Loose records predate all edges. If the tree has no recorded change, its database may have been replaced,
@@ -91,10 +108,14 @@ impl<'a> Chain<'a> {
             holes: Vec::new(),
             floor: (version, mark),
             resumptions: Vec::new(),
+            stretches: Vec::new(),
             is_current: true,
+            is_exact: true,
             reached: BTreeMap::new(),
+            ahead: log.skipped.clone().unwrap_or_default(),
+            met: BTreeSet::new(),
         };
-        let (mut ending, mut bridges) = (BTreeMap::<_, Vec<usize>>::new(), Vec::new());
+        let (mut ending, mut bridges) = (Ending::new(), Vec::new());
         for (at, edge) in log.edges.iter().enumerate() {
             match edge.reach {
                 Reach::Changes => ending
@@ -107,8 +128,7 @@ impl<'a> Chain<'a> {
         }
         // The shortest first.
         bridges.sort_by_key(|(_, it)| (it.since, it.reach == Reach::Jump, !it.version, it.time));
-        let mut skipped = Shortcuts::new(&log.skipped);
-        chain.flood(&ending, &mut skipped, (version, mark));
+        chain.flood(&ending, (version, mark));
         for (at, bridge) in bridges.into_iter().rev() {
             if bridge.since < chain.floor.0 && chain.has(bridge.after, bridge.version) {
                 chain.edges.insert(at);
@@ -124,9 +144,10 @@ impl<'a> Chain<'a> {
                     },
                     is_blind: bridge.reach == Reach::Gap,
                 });
-                chain.flood(&ending, &mut skipped, (bridge.since, bridge.before));
+                chain.flood(&ending, bridge.start());
             }
         }
+        chain.is_exact = chain.ahead.is_empty() && !chain.has_bypass(&ending);
         for (at, edge) in log.edges.iter().enumerate() {
             let is_attached = match edge.reach {
                 Reach::Start | Reach::Note | Reach::Forget => chain.has(edge.after, edge.version),
@@ -142,37 +163,79 @@ impl<'a> Chain<'a> {
     }
 
     /// Goes back from a state by all edges whose changes are known.
-    fn flood(
-        &mut self,
-        ending: &BTreeMap<(Mark, u64), Vec<usize>>,
-        skipped: &mut Shortcuts<'_>,
-        from: Point,
-    ) {
-        let mut waiting = vec![from];
-        while let Some((version, mark)) = waiting.pop() {
-            waiting.extend(skipped.take_below(version, mark));
-            self.floor = self.floor.min((version, mark));
-            let highest = self.reached.entry(mark).or_default();
-            *highest = version.max(*highest);
+    fn flood(&mut self, ending: &Ending, from: Point) {
+        let (log, mut top) = (self.log, None);
+        // Each state, and whether a settled edge starts in it.
+        let mut waiting = vec![(from, false)];
+        while let Some((point @ (version, mark), is_after_settled)) = waiting.pop() {
+            self.reach(point);
             // A state returns when a new file is removed again.
-            let last = ending.range((mark, 0)..=(mark, version)).next_back();
-            for at in last.into_iter().flat_map(|(_, edges)| edges) {
+            let Some((end, edges)) = ending.range((mark, 0)..=(mark, version)).next_back() else {
+                continue;
+            };
+            top.get_or_insert((end.1, end.0));
+            if self.has_settled(edges) {
+                self.met.insert(*end);
+                // The excerpt may lack the edges in between. The settled ones come with their stretch instead.
+                if is_after_settled {
+                    continue;
+                }
+            }
+            for at in edges.iter().chain(self.cross(ending, (end.1, end.0))) {
                 if self.edges.insert(*at) {
-                    let edge = &self.log.edges[*at];
-                    waiting.push((edge.since, edge.before));
-                    waiting.extend(self.returns_within(edge, ending));
+                    let edge = &log.edges[*at];
+                    waiting.push((edge.start(), edge.is_settled));
+                    let within = self.returns_within(edge, ending);
+                    waiting.extend(within.into_iter().map(|point| (point, false)));
                 }
             }
         }
+        let floor = self.floor;
+        self.stretches.extend(top.map(|top| Stretch { top, floor }));
     }
 
-    /// Where an edge has left out a file that came and went, and another node has recorded its removal. The
-    /// state before the edge has returned there.
-    fn returns_within(
-        &self,
-        edge: &Edge,
-        ending: &BTreeMap<(Mark, u64), Vec<usize>>,
-    ) -> Vec<(u64, Mark)> {
+    fn reach(&mut self, (version, mark): Point) {
+        self.floor = self.floor.min((version, mark));
+        let highest = self.reached.entry(mark).or_default();
+        *highest = version.max(*highest);
+    }
+
+    fn has_settled(&self, edges: &[usize]) -> bool {
+        edges.iter().any(|at| self.log.edges[*at].is_settled)
+    }
+
+    /// Goes to the floor of the skipped stretch that ends in a state, if any. Returns the edges that the excerpt has of it.
+    fn cross<'b>(&mut self, ending: &'b Ending, top: Point) -> Vec<&'b usize> {
+        let Some(at) = self.ahead.iter().position(|it| it.top == top) else {
+            return Vec::new();
+        };
+        let (floor, mut found) = (self.ahead.remove(at).floor, Vec::new());
+        self.reach(floor);
+        for (&(mark, version), edges) in ending {
+            if (floor.0..=top.0).contains(&version) && self.has_settled(edges) {
+                self.reach((version, mark));
+                found.extend(edges);
+            }
+        }
+        found
+    }
+
+    /// Whether new edges lead past settled ones. That can happen if they end in the same state at a later version.
+    fn has_bypass(&self, ending: &Ending) -> bool {
+        let mut settled = None;
+        ending.iter().any(|(end, edges)| {
+            if self.has_settled(edges) {
+                settled = Some(end);
+                return false;
+            }
+            settled.is_some_and(|earlier| earlier.0 == end.0 && !self.met.contains(earlier))
+                && edges.iter().any(|at| self.edges.contains(at))
+        })
+    }
+
+    /// The versions within an edge in which other edges show that the tree had the state before it: they have sampled a
+    /// status file, or recorded the removal of a file that came and went, which this edge has left out.
+    fn returns_within(&self, edge: &Edge, ending: &Ending) -> Vec<Point> {
         let is_recorded = |gap: &&Entry| {
             let others = ending.get(&(edge.before, gap.until)).into_iter().flatten();
             let mut entries = others.flat_map(|at| &self.log.edges[*at].entries);
@@ -182,8 +245,14 @@ impl<'a> Chain<'a> {
             })
         };
         let gaps = edge.entries.iter().filter(|it| it.kind == Kind::Gap);
-        let recorded = gaps.filter(is_recorded);
-        recorded.map(|gap| (gap.until, edge.before)).collect()
+        let later = ending.range((edge.before, edge.since)..);
+        let within = later.take_while(|it| *it.0 < (edge.before, edge.version));
+        let sampled = within.filter(|(end, edges)| {
+            end.1 > edge.since && edges.iter().any(|at| self.log.edges[*at].is_idle())
+        });
+        let removals = gaps.filter(is_recorded).map(|gap| gap.until);
+        let versions = removals.chain(sampled.map(|(end, _)| end.1));
+        versions.map(|version| (version, edge.before)).collect()
     }
 
     /// The end of the hole that an edge of the chain bridges, if the rest of the edge's changes are known.
@@ -191,12 +260,6 @@ impl<'a> Chain<'a> {
         let holes = self.holes.iter().take_while(|_| edge.is_bridge());
         let mut ends = holes.filter_map(|hole| (hole.since == edge.since).then_some(hole.until));
         ends.find(|until| *until < edge.version)
-    }
-
-    /// Whether the edges that an excerpt has skipped are all part of the chain.
-    pub(super) fn has_skipped(&self) -> bool {
-        let top = self.log.skipped.top;
-        top.is_none_or(|(version, mark)| self.has(mark, version))
     }
 
     /// The version after which it has single changes.
@@ -217,39 +280,6 @@ impl<'a> Chain<'a> {
 
     pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.edges().flat_map(|edge| &edge.entries)
-    }
-}
-
-/// Leads a walk across the edges that an excerpt has skipped.
-struct Shortcuts<'a> {
-    floors: &'a BTreeSet<Point>,
-    by_mark: BTreeSet<(Mark, u64)>,
-    /// The known states to which no shortcut has led yet.
-    unvisited: BTreeSet<Point>,
-}
-
-impl<'a> Shortcuts<'a> {
-    fn new(skipped: &'a Skipped) -> Self {
-        Self {
-            floors: &skipped.floors,
-            by_mark: skipped.known.iter().map(|it| (it.1, it.0)).collect(),
-            unvisited: skipped.known.clone(),
-        }
-    }
-
-    /// The known states in the unbroken past of a state, each only once.
-    fn take_below(&mut self, version: u64, mark: Mark) -> Vec<Point> {
-        let known = self.by_mark.range((mark, 0)..=(mark, version)).next_back();
-        let top = known.map(|known| (known.1, Mark::MAX));
-        let floor = top.and_then(|top| self.floors.range(..=top).next_back());
-        let Some((floor, top)) = floor.zip(top) else {
-            return Vec::new();
-        };
-        let below = Vec::from_iter(self.unvisited.range(*floor..=top).copied());
-        for point in &below {
-            self.unvisited.remove(point);
-        }
-        below
     }
 }
 

@@ -14,7 +14,7 @@ use super::{
     index::{self, Index},
     recorder::{Recorder, Round},
     segments::{self, Limits, Segments},
-    upkeep::{self, Backlog, Memo},
+    upkeep::{self, BATCH, Backlog, Memo},
 };
 use crate::{memdb::Tree, memory::Peak};
 
@@ -35,8 +35,10 @@ pub(super) struct Disk {
     expected: Vec<u64>,
     /// Whether a segment was closed or rewritten since the last upkeep.
     is_changed: bool,
-    /// Whether the index was removed because the tree has another past, and is not complete again.
-    is_rebuilding: bool,
+    /// How often the index was removed since it was last complete, because the tree has another past.
+    rebuilds: u32,
+    /// Whether this node has missed changes since its last fetch.
+    has_missed: bool,
     /// The size of what was last read into memory.
     pub(super) loaded: Peak,
 }
@@ -54,7 +56,8 @@ impl Disk {
             memo: Memo::default(),
             expected: Vec::new(),
             is_changed: true,
-            is_rebuilding: false,
+            rebuilds: 0,
+            has_missed: false,
             loaded: Peak::default(),
         }
     }
@@ -66,7 +69,12 @@ impl Disk {
         log
     }
 
-    /// Continues the log with the tree that the daemon starts with. `log`: any excerpt of it.
+    /// What [`Disk::begin`] needs of the log.
+    pub(super) fn read_end(&self) -> Log {
+        segments::read_end(&self.dir).unwrap_or_default()
+    }
+
+    /// Continues the log with the tree that the daemon starts with.
     pub(super) fn begin(&mut self, mut log: Log, tree: &Arc<Tree>) {
         if !Recorder::can_continue(&log, tree) {
             log = self.read(Changes::All);
@@ -85,6 +93,9 @@ impl Disk {
             pruned: self.expected.first().copied().unwrap_or(self.now.into()),
             ..Memo::default()
         });
+        if self.last.is_none() {
+            self.update_index();
+        }
     }
 
     /// Records published trees; `steady` is for measuring ages. Returns their edges, and whether those were written.
@@ -124,8 +135,8 @@ impl Disk {
         let written = self.append(round.edges.iter().chain(&round.open));
         let written = written.and_then(|()| self.segments.flush_open(open.len() as u64));
         let is_other_tree = round.edges.iter().any(|edge| edge.reach == Reach::Start);
+        self.has_missed |= is_other_tree || round.edges.iter().any(Edge::is_bridge);
         if is_other_tree {
-            self.is_rebuilding = false;
             self.forget_comparisons();
         }
         if written.is_ok() {
@@ -160,6 +171,15 @@ impl Disk {
         self.close();
         self.is_changed = true;
         self.segments.seal(self.now.into())
+    }
+
+    /// Has the index cover all that the log has now. If that has changed the tree's past, readers need more of the log, or
+    /// all of it, until then.
+    fn update_index(&mut self) {
+        if index::exists(&self.dir) {
+            // If it fails, the next segment is indexed all the same.
+            self.seal().unwrap_or_default();
+        }
     }
 
     /// The next fetch compares the whole log.
@@ -236,7 +256,7 @@ impl Disk {
         if index::exists(&self.dir) && upkeep::prune(&self.dir, self.limits, self.now)? {
             let start = self.here(Reach::Start);
             self.append(&start)?;
-            self.segments.flush()?;
+            self.seal()?;
         }
         self.begin_period();
         (self.memo.pruned, self.memo.size) = (self.now.into(), self.segments.size());
@@ -246,18 +266,16 @@ impl Disk {
 
     /// Returns whether the index lacked segments.
     fn index_some(&mut self) -> anyhow::Result<bool> {
-        if Backlog::find(&self.dir)?.is_none() {
-            self.is_rebuilding = false;
+        let Some(backlog) = Backlog::find(&self.dir)? else {
+            self.rebuilds = 0;
             return Ok(false);
-        }
-        self.close();
-        if let Some((backlog, tree)) = Backlog::find(&self.dir)?.zip(self.here(Reach::Start)) {
-            self.loaded.observe(self.segments.size());
-            let tree = (tree.version, tree.after);
-            if !backlog.index_some(&self.dir, tree, &self.memo, self.is_rebuilding)? {
-                index::remove(&self.dir)?;
-                self.is_rebuilding = true;
-            }
+        };
+        self.loaded.observe(self.segments.size());
+        // If the batches of a new index contradict each other, the next one is built at once.
+        let most = if self.rebuilds < 2 { BATCH } else { u64::MAX };
+        if !backlog.index_some(&self.dir, &self.memo, most)? {
+            index::remove(&self.dir)?;
+            self.rebuilds += 1;
         }
         Ok(true)
     }
@@ -283,8 +301,8 @@ impl Disk {
 
     /// The last version that is in the index.
     pub(super) fn settled(&self) -> u64 {
-        let top = Index::read(&self.dir).and_then(|index| index.past_at(u64::MAX));
-        top.ok().and_then(|top| Some(top.first()?.0)).unwrap_or(0)
+        let last = Index::read(&self.dir).and_then(|index| index.last_version());
+        last.ok().flatten().unwrap_or(0)
     }
 
     /// Reads the log in order to rewrite it, after all that is pending was written.
@@ -366,7 +384,18 @@ impl EdgeStore for Disk {
         }
     }
 
+    fn end_fetch(&mut self) {
+        if std::mem::take(&mut self.has_missed) {
+            self.update_index();
+        }
+    }
+
     fn store(&mut self, edges: &[Edge]) -> io::Result<()> {
+        if edges.is_empty() {
+            return Ok(());
+        }
+        // It could not be replaced any more, and the next edge would lead past it.
+        self.close();
         for edge in edges.iter().filter(|edge| edge.reach == Reach::Forget) {
             self.erase(&Subject::Path(edge.path.clone()), edge.since)?;
         }

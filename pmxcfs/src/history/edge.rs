@@ -3,7 +3,7 @@
 //! A state is identified by its [`Mark`], which is the same on every node. So edges from different logs fit
 //! together, a missing edge leaves a visible break, and the edges of another tree connect to nothing.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes};
 use sha2::{Digest as _, Sha256};
@@ -121,6 +121,8 @@ pub(super) struct Edge {
     pub(super) seen: u32,
     /// Whether it came from another node.
     pub(super) is_copy: bool,
+    /// Whether it is a change that the index has found in the past of the tree. The log does not store this.
+    pub(super) is_settled: bool,
     pub(super) author: Option<Author>,
     /// The forgotten path; in a note, the ID of its [witness](Edge::witness).
     pub(super) path: Bytes,
@@ -157,6 +159,14 @@ impl Edge {
     pub(super) fn is_idle(&self) -> bool {
         let is_step = self.before != self.after || self.entries.iter().any(Entry::is_shared);
         self.reach == Reach::Changes && !is_step
+    }
+
+    pub(super) fn start(&self) -> Point {
+        (self.since, self.before)
+    }
+
+    pub(super) fn end(&self) -> Point {
+        (self.version, self.after)
     }
 
     pub(super) fn clocks_differ(&self) -> bool {
@@ -216,6 +226,7 @@ impl Edge {
             time: reader.u32()?,
             seen: reader.u32()?,
             is_copy: flags & 1 != 0,
+            is_settled: false,
             author: match flags & 2 {
                 0 => None,
                 _ => Some(Author::from_stored(reader.u32()?, &field(&mut reader)?)),
@@ -233,15 +244,12 @@ impl Edge {
     }
 }
 
-/// What an excerpt of the log knows about the edges that it lacks. They all led to one state.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Skipped {
-    /// States on that way. Each has all lower ones in its past, down to the next floor.
-    pub(super) known: BTreeSet<Point>,
-    /// The states in which the way begins, or resumes after a hole.
-    pub(super) floors: BTreeSet<Point>,
-    /// The state in which it ends.
-    pub(super) top: Option<Point>,
+/// A part of the tree's past that has no hole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stretch {
+    /// The state in which its last changes end, and its oldest state.
+    pub(super) top: Point,
+    pub(super) floor: Point,
 }
 
 /// The content of a log, or an excerpt of it, in its order.
@@ -252,10 +260,15 @@ pub(crate) struct Log {
     pub(super) edges: Vec<Edge>,
     /// The version from which on it has the changes that were asked for; 0 if it lacks none.
     pub(crate) since: u64,
-    pub(super) skipped: Skipped,
+    /// In an excerpt, the stretches that the settled edges make up, newest first. It has only some of those edges.
+    pub(super) skipped: Option<Vec<Stretch>>,
 }
 
 impl Log {
+    pub(crate) fn is_excerpt(&self) -> bool {
+        self.skipped.is_some()
+    }
+
     /// Adds the content of a log file. The surviving records of a damaged edge go into edges of the kind `Aside`.
     pub(crate) fn read(&mut self, content: Bytes) {
         self.read_placed(content);

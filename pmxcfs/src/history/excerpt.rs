@@ -1,11 +1,14 @@
 //! Reads the part of the log that a question needs.
 //!
-//! An excerpt has the wanted edges, the segments that the index does not cover, and the heads of all edges but the plain
-//! changes and notes that led to the tree. For those that it skips, it says which states they connect. So it has the same
-//! chain as the whole log. Whenever the index cannot vouch for that, the whole log is read.
+//! The index has the chain of its own segments: which edges are part of it, and the stretches that they make up. An
+//! excerpt has the wanted edges, the segments that the index does not cover, and the heads of all starts and bridges. Edges
+//! meet only in states. So wherever the index does not know the way of an edge, the excerpt also has all indexed edges that
+//! this one meets, and the walk takes the same steps there as in the whole log.
+//!
+//! Invariant: an excerpt is used only if its chain still has every stretch of the index. Otherwise the whole log is read.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map},
     fs::File,
     io,
     ops::Range,
@@ -18,9 +21,9 @@ use bytes::Bytes;
 
 use super::{
     chain::Chain,
-    edge::{Edge, Log, Point, Reach, Skipped, path_in},
+    edge::{Edge, Log, Mark, Point, Reach, path_in},
     index::Index,
-    record::Entry,
+    record::{Entry, Event},
     retention::Id,
     segments::{self, Stat},
 };
@@ -82,19 +85,33 @@ pub(super) enum Source {
 pub(super) struct Excerpt<'a> {
     dir: &'a Path,
     index: &'a Index,
-    /// By segment and offset, which is the order of the log.
-    edges: BTreeMap<(u64, usize), (Source, Edge)>,
-    loose: Vec<Entry>,
+    /// Whether the content of files is needed. If not, only the chain of the excerpt is of use.
+    pub(super) needs_content: bool,
+    /// Its edges are in the order in which they were added.
+    log: Log,
+    /// The source and the index of each, by segment and offset, which is the order of the whole log.
+    slots: BTreeMap<(u64, usize), (Source, usize)>,
+    /// The states whose surroundings are still to be added, and those that have them.
+    waiting: Vec<Point>,
+    surrounded: BTreeSet<Point>,
+    /// The states to which all ways have been added.
+    followed: BTreeSet<Mark>,
+    /// Whether the index has a state.
+    is_indexed: BTreeMap<Mark, bool>,
 }
 
 impl<'a> Excerpt<'a> {
     pub(super) fn new(dir: &'a Path, index: &'a Index) -> Self {
-        let (edges, loose) = Default::default();
         Self {
             dir,
             index,
-            edges,
-            loose,
+            needs_content: true,
+            log: Log::default(),
+            slots: BTreeMap::new(),
+            waiting: Vec::new(),
+            surrounded: BTreeSet::new(),
+            followed: BTreeSet::new(),
+            is_indexed: BTreeMap::new(),
         }
     }
 
@@ -113,11 +130,10 @@ impl<'a> Excerpt<'a> {
         };
         ensure!((since > 0 || !dir.is_empty()) && !scope.paths.contains(&&b""[..]));
         ensure!(!index.has_old()?);
-        for file in index.uncovered(files)?.context("another log")? {
+        for file in index.uncovered(files).context("another log")? {
             let loose = self.add_segment(file)?;
-            self.loose.extend(loose);
+            self.log.loose.extend(loose);
         }
-        self.add_heads()?;
         let mut wanted = match dir {
             [] => index.edges_since(since)?,
             dir => index.edges_of(dir, since)?,
@@ -131,6 +147,7 @@ impl<'a> Excerpt<'a> {
         }
         let (mut log, _) = self.finish()?;
         log.since = since;
+        ensure!(log.tip().is_some_and(|tip| Chain::to(&log, tip).is_exact));
         ensure!(suffices(&log, scope.changes));
         Ok(log)
     }
@@ -140,53 +157,54 @@ impl<'a> Excerpt<'a> {
         let mut log = Log::default();
         let places = log.read_placed(segments::content(self.dir, file.number)?);
         for (bytes, edge) in places.into_iter().zip(log.edges) {
+            if edge.reach != Reach::Old {
+                self.waiting.push(edge.end());
+            }
             let place = (file.number, bytes.start);
-            self.edges
-                .insert(place, (Source::Segment(file.number, bytes), edge));
+            self.insert(place, Source::Segment(file.number, bytes), edge);
         }
         Ok(log.loose)
     }
 
-    /// Adds what every chain needs.
-    pub(super) fn add_heads(&mut self) -> Result<()> {
-        for (id, head) in self.index.heads()? {
-            self.edges
-                .insert(self.index.place(id)?, (Source::Index(id), head));
-        }
-        let mut ends = Vec::from_iter(self.index.first_change()?);
-        if let Some(tip) = self.index.tip()?
-            && !self.edges.contains_key(&self.index.place(tip)?)
-        {
-            ends.push(tip);
-        }
-        self.add(ends)
+    fn insert(&mut self, place: (u64, usize), source: Source, edge: Edge) {
+        self.slots.insert(place, (source, self.log.edges.len()));
+        self.log.edges.push(edge);
     }
 
-    fn add(&mut self, ids: Vec<Id>) -> Result<()> {
-        let mut open: Option<(u64, File)> = None;
+    /// Adds edges of the index with their records. Returns their indices in the log of the excerpt.
+    fn add(&mut self, ids: Vec<Id>) -> Result<Vec<usize>> {
+        let (mut open, mut added): (Option<(u64, File)>, _) = (None, Vec::new());
         for id in BTreeSet::from_iter(ids) {
-            let (number, offset) = self.index.place(id)?;
+            let place @ (number, offset) = self.index.place(id)?;
+            if let Some(slot) = self.slots.get(&place) {
+                added.push(slot.1);
+                continue;
+            }
             let file = match open.take().filter(|open| open.0 == number) {
                 Some((_, file)) => file,
                 None => File::open(segments::path(self.dir, number))?,
             };
-            let (mut bytes, mut log) = (vec![0; self.index.len(id)?.try_into()?], Log::default());
-            file.read_exact_at(&mut bytes, offset as u64)?;
-            let whole = 0..bytes.len();
-            ensure!(log.read_placed(bytes.into()) == [whole], "damaged");
-            let edge = log.edges.pop().context("damaged")?;
-            self.edges
-                .insert((number, offset), (Source::Index(id), edge));
+            let (len, is_past) = self.index.edge(id)?;
+            let mut edge = read_edge(&file, offset, len)?;
+            edge.is_settled = is_past && edge.reach == Reach::Changes;
+            if edge.reach == Reach::Changes && !is_past {
+                self.waiting.push(edge.end());
+            }
+            if !self.needs_content {
+                edge.entries.iter_mut().for_each(drop_content);
+            }
+            added.push(self.log.edges.len());
+            self.insert(place, Source::Index(id), edge);
             open = Some((number, file));
         }
-        Ok(())
+        Ok(added)
     }
 
     /// Adds what each path in a directory had before a version, if it was changed from then on.
     fn add_replaced(&mut self, dir: &[u8], since: u64, tree: &Tree) -> Result<()> {
-        let edges = self.edges.values().filter(|it| it.1.version >= since);
+        let edges = self.log.edges.iter().filter(|it| it.version >= since);
         let recorded = edges
-            .flat_map(|it| &it.1.entries)
+            .flat_map(|it| &it.entries)
             .map(|it| it.record.path.clone());
         // Setting the time of a file gives it a new version, but leaves no record.
         let newer = tree.entries().values().filter(|it| it.version >= since);
@@ -197,37 +215,91 @@ impl<'a> Excerpt<'a> {
         for path in paths.iter().filter(|path| inside(path, dir).is_some()) {
             wanted.extend(self.index.edges_before(path, since)?);
         }
-        self.add(wanted)
+        self.add(wanted).map(drop)
     }
 
-    pub(super) fn finish(self) -> Result<(Log, Vec<Source>)> {
-        let (sources, edges): (_, Vec<Edge>) = self.edges.into_values().unzip();
-        let floors = self.index.floors()?;
-        let (mut known, mut last) = (floors.clone(), self.index.past_at(u64::MAX)?);
-        let top = last.first().copied();
-        known.extend(top);
-        let ends = edges
-            .iter()
-            .flat_map(|it| [(it.since, it.before), (it.version, it.after)]);
-        for point @ (version, mark) in BTreeSet::from_iter(ends).into_iter().rev() {
-            if last.first().is_some_and(|last| version < last.0) {
-                last = self.index.past_at(version)?;
-            }
-            let mut earlier = last
-                .iter()
-                .chain(floors.range(..=(version, u64::MAX)).next_back());
-            if earlier.any(|earlier: &Point| earlier.1 == mark) {
-                known.insert(point);
+    /// Adds what the chain needs. Returns the edges in the order of the whole log.
+    pub(super) fn finish(mut self) -> Result<(Log, Vec<Source>)> {
+        let heads = self.index.heads()?;
+        let is_no_head = |tip: &Id| heads.iter().all(|head| head.0 != *tip);
+        self.add(Vec::from_iter(self.index.tip()?.filter(is_no_head)))?;
+        for (id, head, is_past) in heads {
+            self.waiting.extend(is_past.then_some(head.end()));
+            let place = self.index.place(id)?;
+            if !self.slots.contains_key(&place) {
+                self.insert(place, Source::Index(id), head);
             }
         }
-        let log = Log {
-            loose: self.loose,
-            edges,
-            since: u64::MAX,
-            skipped: Skipped { known, floors, top },
-        };
-        Ok((log, sources))
+        let stretches = self.index.stretches()?;
+        self.waiting
+            .extend(stretches.iter().flat_map(|it| [it.top, it.floor]));
+        self.log.skipped = Some(stretches);
+        let mut edges = self.slots.values().map(|slot| &self.log.edges[slot.1]);
+        if let Some(tip) = edges.rfind(|edge| edge.is_own_step()).map(Edge::end) {
+            while self.follow(tip)? {}
+        }
+        let mut edges = std::mem::take(&mut self.log.edges);
+        let slots = self.slots.into_values();
+        let sorted = slots.map(|(source, at)| (source, std::mem::take(&mut edges[at])));
+        let sources;
+        (sources, self.log.edges) = sorted.unzip();
+        Ok((self.log, sources))
     }
+
+    /// Walks back from a state, and adds the edges that the unsettled ones meet. Returns whether the walk may then be
+    /// another.
+    fn follow(&mut self, tip: Point) -> Result<bool> {
+        self.surround()?;
+        let count = self.log.edges.len();
+        let chain = Chain::walk(&self.log, tip.0, tip.1);
+        let unsettled = chain.edges().filter(|edge| !edge.is_settled);
+        let steps = unsettled.filter(|edge| edge.is_bridge() || edge.reach == Reach::Changes);
+        let mut starts = Vec::from_iter(steps.map(Edge::start).chain([tip]));
+        while let Some(start @ (_, mark)) = starts.pop() {
+            self.waiting.push(start);
+            if self.followed.insert(mark) && self.is_indexed(mark)? {
+                let added = self.add(self.index.others_into(mark)?)?;
+                starts.extend(added.into_iter().map(|at| self.log.edges[at].start()));
+            }
+        }
+        self.surround()?;
+        Ok(self.log.edges.len() > count)
+    }
+
+    /// Adds the settled edges around the states that wait for them.
+    fn surround(&mut self) -> Result<()> {
+        while let Some(point) = self.waiting.pop() {
+            if self.is_indexed(point.1)? && self.surrounded.insert(point) {
+                self.add(self.index.around(point)?)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_indexed(&mut self, mark: Mark) -> Result<bool> {
+        Ok(match self.is_indexed.entry(mark) {
+            btree_map::Entry::Occupied(known) => *known.get(),
+            btree_map::Entry::Vacant(new) => *new.insert(self.index.has_state(mark)?),
+        })
+    }
+}
+
+fn read_edge(file: &File, offset: usize, len: u64) -> Result<Edge> {
+    let (mut bytes, mut log) = (vec![0; len.try_into()?], Log::default());
+    file.read_exact_at(&mut bytes, offset as u64)?;
+    let whole = 0..bytes.len();
+    ensure!(log.read_placed(bytes.into()) == [whole], "damaged");
+    log.edges.pop().context("damaged")
+}
+
+/// Leaves of a record what the walk needs, and nothing that would keep the bytes of its edge in memory.
+fn drop_content(Entry { record, .. }: &mut Entry) {
+    let (data, from) = (Bytes::new(), None);
+    record.path = Bytes::copy_from_slice(&record.path);
+    record.event = match record.event {
+        Event::Written { .. } => Event::Written { data, from },
+        Event::Removed { .. } => Event::Removed { to: None },
+    };
 }
 
 /// Whether the changes before those of an excerpt do not matter.
@@ -235,12 +307,7 @@ fn suffices(log: &Log, changes: Changes<'_>) -> bool {
     let has = |reach| (log.edges.iter()).any(|it| it.reach == reach && it.version >= log.since);
     match changes {
         // Any file may have changed unnoticed in a gap.
-        Changes::Undone(..) => {
-            !has(Reach::Gap)
-                && log
-                    .tip()
-                    .is_some_and(|tip| Chain::to(log, tip).has_skipped())
-        }
+        Changes::Undone(..) => !has(Reach::Gap),
         // A request to forget has erased older versions, which must not be fetched back.
         Changes::Offered(_) => !has(Reach::Forget),
         _ => true,

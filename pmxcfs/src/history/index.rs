@@ -17,7 +17,7 @@ use bytes::Bytes;
 use rusqlite::{Connection, OpenFlags, OptionalExtension as _, Params, Result, Row, params};
 
 use super::{
-    edge::{Edge, Log, Mark, Point, Reach},
+    edge::{Edge, Log, Mark, Point, Reach, Stretch},
     record::{Entry, Kind},
     retention::{Change, Id, Indexed},
     segments::{FILE_MODE, Stat},
@@ -34,25 +34,30 @@ const OFFSET_BITS: u32 = 40;
 /// The offset that stands for all loose records of a segment.
 pub(super) const LOOSE: usize = (1 << OFFSET_BITS) - 1;
 
-/// `docs/internals/formats.md` explains the tables.
+/// `docs/internals/formats.md` explains the tables. A `reach` of 0 is [`Reach::Changes`].
 const SCHEMA: &str = "
     CREATE TABLE segments (id INTEGER PRIMARY KEY, number, len, modified, tip, has_old);
-    CREATE TABLE edges (id INTEGER PRIMARY KEY, len, version INTEGER, mark, time, reach, missed_since,
-                        is_idle, is_past, head);
+    CREATE TABLE edges (id INTEGER PRIMARY KEY, len, reach, since INTEGER, start INTEGER, version INTEGER, mark INTEGER,
+                        time, is_idle, is_past INTEGER, head);
+    CREATE INDEX edges_by_start ON edges (start, version, since) WHERE reach = 0;
+    CREATE INDEX edges_by_end ON edges (mark, is_past, version);
     CREATE INDEX edges_by_version ON edges (version);
     CREATE INDEX edges_with_head ON edges (id) WHERE head NOTNULL;
     CREATE TABLE paths (id INTEGER PRIMARY KEY, path BLOB UNIQUE, guest);
     CREATE INDEX paths_by_guest ON paths (guest) WHERE guest NOTNULL;
     CREATE TABLE records (path INTEGER, version INTEGER, edge INTEGER, size, has_state, is_lasting,
                           PRIMARY KEY (path, version, edge)) WITHOUT ROWID;
-    CREATE TABLE floors (version, mark);
-    CREATE TABLE tail (number, len);
+    CREATE TABLE stretches (top_version, top_mark, floor_version, floor_mark);
     CREATE TABLE memo (id INTEGER PRIMARY KEY, data);";
 
 /// The paths of a file, of the same guest on other nodes, or of all that is in a directory.
 const PATHS: &str = "SELECT id FROM paths WHERE path = ?1 \
     UNION SELECT id FROM paths WHERE path >= ?2 AND path < ?3 \
     UNION SELECT id FROM paths WHERE guest = ?4";
+
+/// The changes that led to the tree and end in the state `?1`.
+const ENDING: &str =
+    "FROM edges INDEXED BY edges_by_end WHERE mark = ?1 AND is_past = 1 AND reach = 0";
 
 /// An open transaction on the index.
 #[derive(Debug)]
@@ -71,8 +76,8 @@ fn unsigned(row: &Row<'_>, column: usize) -> Result<u64> {
     row.get(column).map(i64::cast_unsigned)
 }
 
-fn point(row: &Row<'_>) -> Result<Point> {
-    Ok((unsigned(row, 0)?, unsigned(row, 1)?))
+fn point(row: &Row<'_>, column: usize) -> Result<Point> {
+    Ok((unsigned(row, column)?, unsigned(row, column + 1)?))
 }
 
 /// The parameters of [`PATHS`], and one more.
@@ -182,15 +187,10 @@ impl Index {
     }
 
     /// The segments that it does not cover; `None` if it describes another log than these files.
-    pub(super) fn uncovered(&self, files: &[Stat]) -> Result<Option<Vec<Stat>>> {
+    pub(super) fn uncovered(&self, files: &[Stat]) -> Option<Vec<Stat>> {
         let mut rest = BTreeSet::from_iter(files.iter().copied());
         let is_intact = self.segments.values().all(|stat| rest.remove(stat));
-        // What is past depends on the edges that followed the indexed ones.
-        let tail = self.first("SELECT number, len FROM tail", [], point)?;
-        let has_tail = tail.is_none_or(|(number, len)| {
-            (files.iter()).any(|file| file.number == number && file.len >= len)
-        });
-        Ok((is_intact && has_tail).then(|| Vec::from_iter(rest)))
+        is_intact.then(|| Vec::from_iter(rest))
     }
 
     /// The number of an edge's segment, and its offset in that.
@@ -201,11 +201,11 @@ impl Index {
         place.ok_or(rusqlite::Error::QueryReturnedNoRows)
     }
 
-    pub(super) fn len(&self, id: Id) -> Result<u64> {
-        let len = self.first("SELECT len FROM edges WHERE id = ?1", [id], |it| {
-            unsigned(it, 0)
-        });
-        len?.ok_or(rusqlite::Error::QueryReturnedNoRows)
+    /// The bytes of an edge, and whether it led to the tree.
+    pub(super) fn edge(&self, id: Id) -> Result<(u64, bool)> {
+        let sql = "SELECT len, is_past FROM edges WHERE id = ?1";
+        let edge = self.first(sql, [id], |row| Ok((unsigned(row, 0)?, row.get(1)?)));
+        edge?.ok_or(rusqlite::Error::QueryReturnedNoRows)
     }
 
     /// Whether the log has records of a release without edges. Only their order tells what they mean.
@@ -215,16 +215,14 @@ impl Index {
             .is_empty())
     }
 
-    /// Without their records, all edges but the changes and notes that led to the tree.
-    pub(super) fn heads(&self) -> Result<Vec<(Id, Edge)>> {
-        let sql = "SELECT id, head FROM edges WHERE head NOTNULL";
+    /// All starts, bridges and requests to forget without their records, and whether each led to the tree.
+    pub(super) fn heads(&self) -> Result<Vec<(Id, Edge, bool)>> {
+        let sql = "SELECT id, head, is_past FROM edges WHERE head NOTNULL";
         self.all(sql, [], |row| {
             let mut log = Log::default();
             log.read(row.get::<_, Vec<u8>>(1)?.into());
-            Ok((
-                row.get(0)?,
-                log.edges.pop().ok_or(rusqlite::Error::InvalidQuery)?,
-            ))
+            let head = log.edges.pop().ok_or(rusqlite::Error::InvalidQuery)?;
+            Ok((row.get(0)?, head, row.get(2)?))
         })
     }
 
@@ -234,27 +232,55 @@ impl Index {
         Ok(self.ids(sql, [])?.pop())
     }
 
-    /// The oldest change that led to the tree.
-    pub(super) fn first_change(&self) -> Result<Option<Id>> {
-        let sql = "SELECT id FROM edges WHERE is_past AND reach = ?1 ORDER BY version LIMIT 1";
-        Ok(self.ids(sql, [Reach::Changes as u8])?.pop())
+    /// The version in which the [tip](Self::tip) ends.
+    pub(super) fn last_version(&self) -> Result<Option<u64>> {
+        let sql = "SELECT version FROM edges WHERE id = ?1";
+        self.first(sql, [self.tip()?], |row| unsigned(row, 0))
     }
 
-    /// The lowest state of each unbroken stretch of the tree's past.
-    pub(super) fn floors(&self) -> Result<BTreeSet<Point>> {
-        self.all("SELECT version, mark FROM floors", [], point)
+    /// Those of the tree's past, newest first.
+    pub(super) fn stretches(&self) -> Result<Vec<Stretch>> {
+        self.all("SELECT * FROM stretches", [], |row| {
+            let (top, floor) = (point(row, 0)?, point(row, 2)?);
+            Ok(Stretch { top, floor })
+        })
     }
 
-    /// The last version up to `version` in which an edge of the tree's past ends, and the states in which those end.
-    pub(super) fn past_at(&self, version: u64) -> Result<Vec<Point>> {
-        let sql = "SELECT version, mark FROM edges WHERE is_past AND version = \
-            (SELECT version FROM edges WHERE is_past AND version <= ?1 ORDER BY version DESC LIMIT 1)";
-        self.all(sql, [signed(version)], point)
+    /// Whether any edge ends in a state, or a change starts in it.
+    pub(super) fn has_state(&self, mark: Mark) -> Result<bool> {
+        let sql = "SELECT id FROM edges WHERE mark = ?1 \
+            UNION ALL SELECT id FROM edges WHERE start = ?1 AND reach = 0";
+        let found = self.first(sql, [mark.cast_signed()], |_| Ok(()));
+        Ok(found?.is_some())
     }
 
-    /// The edges from a version on, except those that have only samples of status files.
+    /// Of the changes that led to the tree: the last ones that end in a state up to a version, the first ones that end in
+    /// it later, and those that leave it in between.
+    pub(super) fn around(&self, (version, mark): Point) -> Result<Vec<Id>> {
+        let (version, mark) = (signed(version), mark.cast_signed());
+        let nearest = |condition: &str| {
+            let sql = format!("SELECT version {ENDING} AND {condition} LIMIT 1");
+            self.first(&sql, [mark, version], |row| row.get(0))
+        };
+        let low = nearest("version <= ?2 ORDER BY version DESC")?.unwrap_or(0);
+        let high = nearest("version > ?2 ORDER BY version")?.unwrap_or(i64::MAX);
+        let sql = format!(
+            "SELECT id {ENDING} AND version BETWEEN ?2 AND ?3 \
+             UNION ALL SELECT id FROM edges INDEXED BY edges_by_start \
+             WHERE start = ?1 AND reach = 0 AND version > ?2 AND since < ?3 AND is_past"
+        );
+        self.ids(&sql, [mark, low, high])
+    }
+
+    /// The changes and notes that end in a state, and did not lead to the tree so far.
+    pub(super) fn others_into(&self, mark: Mark) -> Result<Vec<Id>> {
+        let sql = "SELECT id FROM edges WHERE mark = ?1 AND is_past = 0 AND reach IN (0, ?2)";
+        self.ids(sql, (mark.cast_signed(), Reach::Note as u8))
+    }
+
+    /// The edges from a version on, except those of the tree's past that have only samples of status files.
     pub(super) fn edges_since(&self, version: u64) -> Result<Vec<Id>> {
-        let sql = "SELECT id FROM edges WHERE version >= ?1 AND NOT is_idle";
+        let sql = "SELECT id FROM edges WHERE version >= ?1 AND NOT (is_idle AND is_past)";
         self.ids(sql, [signed(version)])
     }
 
@@ -262,7 +288,8 @@ impl Index {
     pub(super) fn edges_of(&self, path: &[u8], since: u64) -> Result<Vec<Id>> {
         let sql = format!(
             "SELECT edges.id FROM records CROSS JOIN edges USING (version) \
-             WHERE path IN ({PATHS}) AND records.version >= ?5 AND (edges.id = edge OR head ISNULL)"
+             WHERE path IN ({PATHS}) AND records.version >= ?5 \
+             AND (edges.id = edge OR is_past AND head ISNULL AND reach NOTNULL)"
         );
         self.ids(&sql, covering(path, signed(since)))
     }
@@ -272,7 +299,7 @@ impl Index {
         let sql = "WITH own AS (SELECT id FROM paths WHERE path = ?1) \
             SELECT edge FROM records WHERE path = (SELECT id FROM own) AND version < ?2 AND version >= coalesce( \
                 (SELECT records.version FROM records CROSS JOIN edges ON edges.id = edge \
-                 WHERE path = (SELECT id FROM own) AND records.version < ?2 AND has_state AND head ISNULL \
+                 WHERE path = (SELECT id FROM own) AND records.version < ?2 AND has_state AND is_past AND head ISNULL \
                  ORDER BY records.version DESC LIMIT 1), 0)";
         self.ids(sql, (path, signed(version)))
     }
@@ -294,10 +321,11 @@ impl Index {
 
     /// All edges, by version.
     pub(super) fn edges(&self) -> Result<Vec<Indexed>> {
-        let sql = "SELECT version, mark, id, len, time, missed_since, is_past FROM edges ORDER BY version, id";
-        self.all(sql, [], |row| {
+        let sql = "SELECT version, mark, id, len, time, iif(reach IN (?1, ?2), since, NULL), is_past \
+            FROM edges ORDER BY version, id";
+        self.all(sql, [Reach::Jump as u8, Reach::Gap as u8], |row| {
             Ok(Indexed {
-                end: point(row)?,
+                end: point(row, 0)?,
                 id: row.get(2)?,
                 len: unsigned(row, 3)?,
                 time: row.get(4)?,
@@ -353,7 +381,7 @@ impl Index {
         let mut has_old = false;
         if let Some(time) = records.clone().map(|it| it.record.time).max() {
             let len: u64 = records.map(Entry::size).sum();
-            let sql = "INSERT INTO edges VALUES (?1, ?2, 0, 0, ?3, NULL, NULL, 1, 1, NULL)";
+            let sql = "INSERT INTO edges VALUES (?1, ?2, NULL, 0, 0, 0, 0, ?3, 1, 1, NULL)";
             self.run(sql, (id(LOOSE), signed(len), time))?;
             has_old = true;
         }
@@ -389,7 +417,7 @@ impl Index {
 
     fn add_edge(&self, id: Id, len: usize, edge: &Edge, time: u32, is_past: bool) -> Result<()> {
         let (version, mut head) = (signed(edge.version), Vec::new());
-        if !(is_past && is_plain(edge)) {
+        if edge.is_bridge() || matches!(edge.reach, Reach::Start | Reach::Forget) {
             let entries = Vec::new();
             Edge {
                 entries,
@@ -401,17 +429,18 @@ impl Index {
         let row = params![
             id,
             signed(len as u64),
+            edge.reach as u8,
+            signed(edge.since),
+            edge.before.cast_signed(),
             version,
             edge.after.cast_signed(),
             time,
-            edge.reach as u8,
-            edge.is_bridge().then_some(signed(edge.since)),
             edge.is_idle(),
             is_past && edge.reach != Reach::Old,
             Some(head).filter(|head| !head.is_empty()),
         ];
         self.run(
-            "INSERT INTO edges VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
+            "INSERT INTO edges VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)",
             row,
         )?;
         for entry in &edge.entries {
@@ -444,38 +473,22 @@ impl Index {
         Ok(())
     }
 
-    /// An edge that has a head has turned out to lead to the tree.
-    pub(super) fn set_past(&self, id: Id, edge: &Edge) -> Result<()> {
-        let sql = match is_plain(edge) {
-            _ if edge.reach == Reach::Old => return Ok(()),
-            true => "UPDATE edges SET is_past = 1, head = NULL WHERE id = ?1",
-            false => "UPDATE edges SET is_past = 1 WHERE id = ?1 AND NOT is_past",
-        };
-        self.run(sql, [id])
+    /// Says whether an edge led to the tree.
+    pub(super) fn set_past(&self, id: Id, is_past: bool) -> Result<()> {
+        let sql = "UPDATE edges SET is_past = ?2 WHERE id = ?1 AND is_past != ?2";
+        self.run(sql, (id, is_past))
     }
 
-    /// `tail`: the last segment, whose edges have helped to find these states.
-    pub(super) fn set_floors(&self, floors: &[(u64, Mark)], tail: Stat) -> Result<()> {
-        self.conn
-            .execute_batch("DELETE FROM floors; DELETE FROM tail")?;
-        for (version, mark) in floors {
-            self.run(
-                "INSERT INTO floors VALUES (?1, ?2)",
-                (signed(*version), mark.cast_signed()),
-            )?;
+    pub(super) fn set_stretches(&self, stretches: &[Stretch]) -> Result<()> {
+        self.run("DELETE FROM stretches", [])?;
+        for Stretch { top, floor } in stretches {
+            let row = [top.0, top.1, floor.0, floor.1].map(u64::cast_signed);
+            self.run("INSERT INTO stretches VALUES (?1, ?2, ?3, ?4)", row)?;
         }
-        self.run(
-            "INSERT INTO tail VALUES (?1, ?2)",
-            (tail.number.cast_signed(), signed(tail.len)),
-        )
+        Ok(())
     }
 }
 
 fn format(conn: &Connection) -> Result<u32> {
     conn.pragma_query_value(None, "user_version", |row| row.get(0))
-}
-
-/// Whether a reader can do without an edge of the tree's past, unless it wants its records.
-fn is_plain(edge: &Edge) -> bool {
-    matches!(edge.reach, Reach::Changes | Reach::Note)
 }

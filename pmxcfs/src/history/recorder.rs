@@ -40,14 +40,12 @@ pub(super) struct Recorder {
 }
 
 impl Recorder {
-    /// Whether an excerpt has enough of the log to tell how the tree is related to it.
-    pub(super) fn can_continue(log: &Log, tree: &Tree) -> bool {
-        let tip = log.tip().filter(|tip| tip.version <= tree.root().version);
-        log.since == 0
-            || tip.is_none_or(|tip| {
-                tip.after == mark_of(tree)
-                    || agreement(Chain::to(log, tip).entries(), tree).is_some()
-            })
+    /// Whether the end of a log is enough to tell how the tree is related to the log.
+    pub(super) fn can_continue(end: &Log, tree: &Tree) -> bool {
+        let tip = end.tip().filter(|tip| tip.version <= tree.root().version);
+        tip.is_none_or(|tip| {
+            tip.after == mark_of(tree) || agreement(Chain::to(end, tip).entries(), tree).is_some()
+        })
     }
 
     /// Continues a log with the tree that the daemon starts with.

@@ -150,6 +150,15 @@ pub(super) fn read(dir: &Path, files: &[Stat]) -> io::Result<Log> {
     Ok(log)
 }
 
+/// The segment with the last state that this node has recorded.
+pub(super) fn read_end(dir: &Path) -> io::Result<Log> {
+    let (mut files, mut log) = (list(dir)?, Log::default());
+    while let Some(file) = files.pop().filter(|_| log.tip().is_none()) {
+        log = read(dir, &[file])?;
+    }
+    Ok(log)
+}
+
 pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number}{SUFFIX}"))
 }

@@ -40,7 +40,7 @@ pub(crate) enum Origin {
 }
 
 /// A line in the list of versions.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listed {
     pub(crate) entry: Entry,
     pub(crate) origin: Origin,

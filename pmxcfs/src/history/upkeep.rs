@@ -7,7 +7,7 @@ use bytes::BufMut as _;
 
 use super::{
     chain::Chain,
-    edge::{Edge, Log, Point},
+    edge::{Edge, Log},
     excerpt::{Excerpt, Source},
     extent::{Compared, Extent},
     index::{self, Index, LOOSE},
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// About so many bytes of the log are indexed at once.
-const BATCH: u64 = 4 << 20;
+pub(super) const BATCH: u64 = 4 << 20;
 
 /// What the daemon remembers about its log, in the index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl Memo {
     /// The memo in an index that fits its log.
     pub(super) fn read(dir: &Path) -> Option<Self> {
         let index = Index::read(dir).ok()?;
-        index.uncovered(&segments::list(dir).ok()?).ok()??;
+        index.uncovered(&segments::list(dir).ok()?)?;
         Self::decode(&mut Reader::new(index.memo().ok()??.into())).ok()
     }
 
@@ -46,7 +46,7 @@ impl Memo {
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
         if index::exists(dir) {
             let index = Index::write(dir)?;
-            for file in index.uncovered(&segments::list(dir)?)?.unwrap_or_default() {
+            for file in index.uncovered(&segments::list(dir)?).unwrap_or_default() {
                 sync(dir, file)?;
             }
             index.set_memo(&self.encode())?;
@@ -86,11 +86,10 @@ fn sync(dir: &Path, file: Stat) -> io::Result<()> {
     File::open(segments::path(dir, file.number))?.sync_data()
 }
 
-/// The segments that the index should cover and does not, and the last one, which still grows.
+/// The segments that the index should cover and does not: all but the last one, which still grows.
 pub(super) struct Backlog {
     index: Index,
     closed: Vec<Stat>,
-    last: Stat,
 }
 
 impl Backlog {
@@ -102,48 +101,37 @@ impl Backlog {
             return Ok(None);
         };
         let mut index = Index::write(dir)?;
-        let mut closed = index.uncovered(&files)?.unwrap_or_default();
+        let mut closed = index.uncovered(&files).unwrap_or_default();
         if closed.pop() != Some(last) {
             drop(index);
             index::remove(dir)?;
             (index, closed) = (Index::write(dir)?, files[..files.len() - 1].to_vec());
         }
-        Ok((!closed.is_empty()).then_some(Self {
-            index,
-            closed,
-            last,
-        }))
+        Ok((!closed.is_empty()).then_some(Self { index, closed }))
     }
 
-    /// Indexes the newest of them: the chain is found from its end, the state of the tree. Returns `false` if
-    /// the index has the past of another tree, which is ruled out if it `is_new`.
-    pub(super) fn index_some(
-        mut self,
-        dir: &Path,
-        tree: Point,
-        memo: &Memo,
-        is_new: bool,
-    ) -> Result<bool> {
+    /// Indexes about `most` bytes of the newest of them: the chain is found from its end. Returns `false` if the chain no
+    /// longer has all that the index has in it.
+    pub(super) fn index_some(mut self, dir: &Path, memo: &Memo, most: u64) -> Result<bool> {
         segments::check_room(&File::open(dir)?)?;
         let (mut excerpt, mut batch) = (Excerpt::new(dir, &self.index), Vec::new());
+        excerpt.needs_content = false;
         let mut size = 0;
-        while let Some(file) = self.closed.pop().filter(|_| size < BATCH) {
+        while let Some(file) = self.closed.pop().filter(|_| size < most) {
             batch.push((file, excerpt.add_segment(file)?));
             size += file.len;
         }
-        excerpt.add_segment(self.last)?;
-        excerpt.add_heads()?;
         let (log, sources) = excerpt.finish()?;
-        let chain = Chain::walk(&log, tree.0, tree.1);
-        if !chain.has_skipped() && !is_new {
+        let chain = log.tip().map(|tip| Chain::to(&log, tip));
+        if chain.as_ref().is_some_and(|chain| !chain.is_exact) {
             return Ok(false);
         }
+        let (past, stretches) = chain.map(|it| (it.edges, it.stretches)).unwrap_or_default();
         let mut by_segment = BTreeMap::<u64, Vec<_>>::new();
         for (at, (source, edge)) in sources.into_iter().zip(&log.edges).enumerate() {
-            let is_past = chain.edges.contains(&at);
+            let is_past = past.contains(&at);
             match source {
-                Source::Index(id) if is_past => self.index.set_past(id, edge)?,
-                Source::Index(_) => {}
+                Source::Index(id) => self.index.set_past(id, is_past)?,
                 Source::Segment(number, bytes) => {
                     by_segment
                         .entry(number)
@@ -152,14 +140,12 @@ impl Backlog {
                 }
             }
         }
-        sync(dir, self.last)?;
         for (file, loose) in batch {
             sync(dir, file)?;
             let edges = by_segment.remove(&file.number).unwrap_or_default();
             self.index.add_segment(file, &loose, edges.into_iter())?;
         }
-        let floors = [&chain.resumptions[..], &[chain.floor]].concat();
-        self.index.set_floors(&floors, self.last)?;
+        self.index.set_stretches(&stretches)?;
         self.index.set_memo(&memo.encode())?;
         self.index.commit()?;
         Ok(true)

@@ -11,7 +11,6 @@ use super::{
     changes::{Between, Published},
     disk::Disk,
     edge::{Log, path_in},
-    excerpt::Changes,
     exchange::Exchange,
     forget::{self, Answer, Answerer, Eraser, Order, Outcome, Request},
     keeper::saved,
@@ -72,7 +71,7 @@ impl Writer {
 
     pub(super) fn run(mut self) {
         self.queue.watch_this_thread();
-        let mut log = Some(self.disk.read(Changes::None));
+        let mut log = Some(self.disk.read_end());
         loop {
             if log.is_none() && !self.exchange.has_log() {
                 self.disk.loaded.observe(0);

@@ -67,6 +67,8 @@ pub(super) trait EdgeStore {
     fn store(&mut self, edges: &[Edge]) -> io::Result<()>;
     fn compared(&mut self) -> &Compared;
     fn set_compared(&mut self, extents: Vec<(u32, Extent)>);
+    /// All that a fetch has brought is stored.
+    fn end_fetch(&mut self) {}
 }
 
 /// How much a log can take in at once.
@@ -502,6 +504,7 @@ impl Exchange {
             && let Some(store) = &mut store
         {
             store.set_compared(extents);
+            store.end_fetch();
         }
         let store = store.as_mut().filter(|_| !self.others.is_empty());
         if self.fetch.is_none() && (self.is_awaited || self.is_due && store.is_some()) {

@@ -13,8 +13,9 @@ use crate::history::{
     edge::{Log, Reach, path_in},
     excerpt::{self, Changes, Scope},
     exchange::{Exchange, Message, Output},
+    forget::{Needle, Subject},
     segments::{self, Limits},
-    timeline::{State, Timeline},
+    timeline::{Listed, State, Timeline},
 };
 use crate::{
     dcdb::Author,
@@ -56,7 +57,7 @@ impl Node {
 
     fn start(&mut self, limits: Limits, now: u32) {
         let mut disk = Disk::new(self.dir.path().into(), limits, now);
-        disk.begin(disk.read(Changes::None), &self.tree);
+        disk.begin(disk.read_end(), &self.tree);
         let mut exchange = Exchange::default();
         exchange.node = self.id;
         (self.started, self.daemon) = (now, Some((disk, exchange)));
@@ -276,16 +277,16 @@ impl Cluster {
             .nth(self.below(whole.lines.len()))
             .unwrap();
         let (_, part) = self.read(at, &[path], Changes::None);
-        let answer = |it: &Timeline| {
-            let line = &it.lines[path];
-            format!(
-                "{:#?} {} {:?}",
-                line.listed,
-                it.start,
-                it.lacks_versions(line)
-            )
-        };
-        assert_eq!(answer(&part), answer(&whole));
+        let answer = |it: &Timeline| (it.is_current, it.start, it.lacks_versions(&it.lines[path]));
+        assert_eq!(answer(&part), answer(&whole), "{path:?} on node {at}");
+        let [found, wanted] = [&part, &whole].map(|it| &it.lines[path].listed);
+        if let Some(line) =
+            (0..found.len().max(wanted.len())).find(|it| found.get(*it) != wanted.get(*it))
+        {
+            let brief = |it: &Listed| (it.entry.record.version, it.entry.kind, it.origin);
+            let [found, wanted] = [found, wanted].map(|it| it.get(line).map(brief));
+            panic!("line {line} of {path:?} on node {at} differs: {found:?}, not {wanted:?}");
+        }
         let chosen = self.past.len().saturating_sub(1 + self.below(100));
         for (index, (time, written, tree)) in self.past.iter().enumerate().rev().take(500) {
             let (version, days) = (tree.root().version, (self.now - time) / DAY);
@@ -297,7 +298,8 @@ impl Cluster {
                     is_whole,
                     "node {at} has lost version {version} after {days} days"
                 );
-                assert!(compare(&whole, whole.version_at(*time + 1).unwrap(), tree));
+                let then = whole.version_at(*time + 1).unwrap();
+                assert!(then == version || compare(&whole, then, tree));
             }
             if index == chosen {
                 let (log, part) = self.read(at, &[], Changes::Undone(version, &self.tree));
@@ -391,6 +393,39 @@ fn changes_last_for_years_with_new_seeds() {
     let seed = std::env::var("PMXCFS_TEST_SEED").map_or(1, |it| it.parse().unwrap());
     age(seed, 3 * 365, limits(4096, 90), 300);
     age(seed, 2 * 365, limits(4096, 90), 30_000);
+}
+
+#[test]
+fn forgetting_leaves_nothing_in_any_file() {
+    let mut cluster = Cluster::new(4, limits(256, 90), 100);
+    let ops = [("hidden-name", "one"), ("other", "hidden-text")];
+    for (path, text) in ops {
+        cluster.apply(0, &[create(path), put(path, text), put(path, "later")]);
+    }
+    cluster.apply(0, &[delete("hidden-name")]);
+    (0..5).for_each(|_| cluster.tick());
+    let Node { dir, daemon, .. } = &mut cluster.nodes[0];
+    let files_with = |text: &str| {
+        let files = std::fs::read_dir(&dir)
+            .unwrap()
+            .map(|it| it.unwrap().path());
+        let has_text = |bytes: Vec<u8>| bytes.windows(text.len()).any(|it| it == text.as_bytes());
+        Vec::from_iter(files.filter(|it| has_text(std::fs::read(it).unwrap())))
+    };
+    assert!(files_with("hidden-name").contains(&dir.path().join("index.db")));
+    let (disk, _) = daemon.as_mut().unwrap();
+    for (text, subject) in [
+        ("hidden-name", Subject::Path("hidden-name".into())),
+        ("hidden-text", Subject::Text(Needle::new(b"hidden-text", 7))),
+    ] {
+        assert!(!files_with(text).is_empty());
+        disk.erase(&subject, u64::MAX).unwrap();
+        assert_eq!(files_with(text).first(), None);
+        while disk.needs_upkeep() {
+            disk.keep_up().unwrap();
+        }
+        assert_eq!(files_with(text).first(), None);
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The history thread on a real disk.
 
 mod aged;
+mod excerpts;
 mod simulated;
 
 use std::{collections::BTreeMap, fs};
@@ -111,7 +112,7 @@ fn released_history_is_whole_with_any_index() {
     };
     let mut disk = disk::Disk::new(log.clone(), limits, crate::clock::unix_seconds_u32());
     let tree = Arc::new(crate::store::check(&database).unwrap().tree);
-    disk.begin(disk.read(Changes::None), &tree);
+    disk.begin(disk.read_end(), &tree);
     while disk.needs_upkeep() {
         disk.keep_up().unwrap();
     }

@@ -80,19 +80,20 @@ impl Reader {
         let own = own.find_map(|(id, name)| (*name == self.node).then_some(*id));
         let read = |changes| -> Result<_> {
             let log = self.log(Scope { paths, changes })?;
-            Ok((Timeline::of_node(&log, &self.tree, own), log.since))
+            let timeline = Timeline::of_node(&log, &self.tree, own);
+            Ok((timeline, log.since, log.is_excerpt()))
         };
-        let (mut timeline, mut since) = read(changes)?;
+        let (mut timeline, mut since, mut is_excerpt) = read(changes)?;
         if !timeline.is_current {
             // A change is in the database a moment before the daemon begins to record it.
-            (timeline, since) = read(changes)?;
+            (timeline, since, is_excerpt) = read(changes)?;
         }
-        if !timeline.is_current && since > 0 {
+        if !timeline.is_current && is_excerpt {
             // Only all records can tell how the tree is related to the log.
-            (timeline, since) = read(Changes::All)?;
+            (timeline, since, is_excerpt) = read(Changes::All)?;
         }
         let mut past = Past::new(timeline, self.tree.clone(), &self.node);
-        (past.lists_all, past.is_whole) = (self.lists_all, since == 0);
+        (past.lists_all, past.is_whole) = (self.lists_all, !is_excerpt);
         if matches!(changes, Changes::Last(..)) {
             past.since = since;
         }

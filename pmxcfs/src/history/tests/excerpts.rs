@@ -1,0 +1,333 @@
+//! Small logs of every shape: with holes, forks, states that return, and edges that arrive late and in any segment. Each
+//! excerpt must have the chain of the whole log, and so must the index.
+
+use std::{fs::File, io::Write as _};
+
+use bytes::Bytes;
+use rand_core::{RngCore as _, SeedableRng as _};
+use rand_pcg::Pcg64Mcg;
+use tempfile::TempDir;
+
+use crate::history::{
+    chain::Chain,
+    edge::{Edge, Log, Mark, Reach},
+    excerpt::{self, Changes, Scope},
+    index::{self, Index},
+    record::{Entry, Event, Kind, Record},
+    segments,
+    upkeep::{Backlog, Memo},
+};
+
+const PATHS: [&str; 6] = ["a", "b", "c", "d", TEMPORARY, STATUS];
+const TEMPORARY: &str = "temporary";
+const STATUS: &str = "ha/manager_status";
+
+fn entry(path: &'static str, version: u64) -> Entry {
+    let (data, from) = (Bytes::new(), None);
+    let record = Record {
+        path: path.into(),
+        version,
+        time: 0,
+        node: 1,
+        author: None,
+        event: Event::Written { data, from },
+    };
+    Entry::new(record, Kind::Version)
+}
+
+/// The log of one node.
+struct Files {
+    dir: TempDir,
+    /// The state of the cluster in each version.
+    marks: Vec<Mark>,
+    segment: u64,
+    /// Each edge has its number as its time.
+    count: u32,
+}
+
+impl Files {
+    fn new(marks: Vec<Mark>) -> Self {
+        Self {
+            dir: tempfile::tempdir().unwrap(),
+            marks,
+            segment: 0,
+            count: 0,
+        }
+    }
+
+    /// An edge between two versions of the cluster.
+    fn edge(&self, reach: Reach, since: usize, version: usize) -> Edge {
+        let (before, after) = (self.marks[since], self.marks[version]);
+        let returns = |at: &usize| {
+            self.marks[*at - 1] != self.marks[*at] && self.marks[..*at].contains(&self.marks[*at])
+        };
+        let left_out = (since + 1..version).filter(|at| returns(at) && self.marks[*at] == before);
+        let gaps = left_out.map(|at| entry(TEMPORARY, at as u64).omitted());
+        let path = match self.marks[version - 1] == after {
+            true => STATUS,
+            false if returns(&version) => TEMPORARY,
+            false => PATHS[version % 4],
+        };
+        let entries = gaps.chain([entry(path, version as u64)]);
+        Edge {
+            since: since as u64,
+            before,
+            entries: entries.filter(|_| since < version).collect(),
+            ..Edge::at(reach, version as u64, after, 0)
+        }
+    }
+
+    fn append(&mut self, mut edge: Edge, is_copy: bool) {
+        self.count += 1;
+        (edge.time, edge.is_copy) = (self.count, is_copy);
+        let mut bytes = Vec::new();
+        edge.encode(&mut bytes);
+        self.last().write_all(&bytes).unwrap();
+    }
+
+    fn last(&self) -> File {
+        let path = segments::path(self.dir.path(), self.segment);
+        let mut options = File::options();
+        options.create(true).append(true).open(path).unwrap()
+    }
+
+    fn seal(&mut self) {
+        self.segment += 1;
+        self.last();
+    }
+
+    /// Indexes about so many bytes. Returns whether there were any.
+    fn index(&self, most: u64) -> bool {
+        let dir = self.dir.path();
+        let Some(backlog) = Backlog::find(dir).unwrap() else {
+            return false;
+        };
+        if !backlog.index_some(dir, &Memo::default(), most).unwrap() {
+            index::remove(dir).unwrap();
+        }
+        true
+    }
+
+    fn whole(&self) -> Log {
+        let dir = self.dir.path();
+        segments::read(dir, &segments::list(dir).unwrap()).unwrap()
+    }
+
+    /// Returns whether an excerpt was read.
+    fn check(&self, path: &str) -> bool {
+        let (paths, changes) = (&[path.as_bytes()][..], Changes::None);
+        let part = excerpt::read(self.dir.path(), Scope { paths, changes }).unwrap();
+        let whole = self.whole();
+        let chain = |log: &Log| {
+            let chain = Chain::to(log, log.tip().unwrap());
+            let is_asked = |edge: &&Edge| {
+                let has_path = edge.entries.iter().any(|it| it.record.path == path);
+                has_path || !matches!(edge.reach, Reach::Changes | Reach::Note)
+            };
+            let edges = Vec::from_iter(chain.edges().filter(is_asked).map(|edge| edge.time));
+            let start = (chain.floor, chain.start());
+            (edges, start, chain.resumptions, chain.holes)
+        };
+        assert_eq!(chain(&part), chain(&whole), "{path} in\n{}", self.shape());
+        part.since > 0
+    }
+
+    /// Compares what a complete index has in the past with the chain of its segments.
+    fn check_index(&self) {
+        let dir = self.dir.path();
+        let files = segments::list(dir).unwrap();
+        let closed = segments::read(dir, &files[..files.len() - 1]).unwrap();
+        let chain = Chain::to(&closed, closed.tip().unwrap());
+        let indexed = Index::read(dir).unwrap().edges().unwrap().into_iter();
+        let mut past = Vec::from_iter(indexed.filter(|it| it.is_past).map(|it| it.time));
+        past.sort_unstable();
+        let wanted = Vec::from_iter(chain.edges().map(|edge| edge.time));
+        assert_eq!(past, wanted, "in\n{}", self.shape());
+    }
+
+    /// A line for each segment.
+    fn shape(&self) -> String {
+        let edge = |it: &Edge| {
+            let (number, reach, copy) = (it.time, it.reach, if it.is_copy { "*" } else { "" });
+            let (since, before, version, after) = (it.since, it.before, it.version, it.after);
+            format!("#{number}{copy} {reach:?} {since}:{before}-{version}:{after}, ")
+        };
+        let line = |file| {
+            let log = segments::read(self.dir.path(), &[file]).unwrap();
+            log.edges.iter().map(edge).collect::<String>() + "\n"
+        };
+        let files = segments::list(self.dir.path()).unwrap();
+        files.into_iter().map(line).collect()
+    }
+}
+
+struct Node {
+    random: Pcg64Mcg,
+    files: Files,
+    version: usize,
+    /// How many questions were asked of a log with an index, and for how many an excerpt was read.
+    counts: [usize; 2],
+}
+
+impl Node {
+    const VERSIONS: usize = 40;
+
+    fn new(seed: u64) -> Self {
+        let mut node = Self {
+            random: Pcg64Mcg::seed_from_u64(seed),
+            files: Files::new(vec![1, 2, 3]),
+            version: 0,
+            counts: [0; 2],
+        };
+        for version in 3..Self::VERSIONS + 10 {
+            let mark = match node.below(10) {
+                0..3 => node.files.marks[version - 1],
+                3 => {
+                    let back = 2 + node.below(2);
+                    node.files.marks[version - back]
+                }
+                _ => version as u64 + 1,
+            };
+            node.files.marks.push(mark);
+        }
+        let first = 1 + node.below(12);
+        node.record(Reach::Start, first, first);
+        node
+    }
+
+    fn below(&mut self, limit: usize) -> usize {
+        self.random.next_u32() as usize % limit
+    }
+
+    fn record(&mut self, reach: Reach, since: usize, version: usize) {
+        self.append(self.files.edge(reach, since, version), false);
+        self.version = version;
+    }
+
+    fn append(&mut self, edge: Edge, is_copy: bool) {
+        self.files.append(edge, is_copy);
+        if self.below(6) == 0 {
+            self.files.seal();
+            self.keep_up();
+        }
+        if self.below(2) == 0 {
+            self.ask();
+        }
+    }
+
+    fn ask(&mut self) {
+        let path = PATHS[self.below(PATHS.len())];
+        let is_excerpt = self.files.check(path);
+        self.counts[0] += usize::from(index::exists(self.files.dir.path()));
+        self.counts[1] += usize::from(is_excerpt);
+    }
+
+    fn keep_up(&mut self) {
+        match self.below(8) {
+            0 => return,
+            1 => index::remove(self.files.dir.path()).unwrap(),
+            _ => {}
+        }
+        for _ in 0..self.below(4) {
+            if self.files.index(1) {
+                self.ask();
+            }
+        }
+        while self.files.index(u64::MAX) {}
+        self.files.check_index();
+    }
+
+    /// The last version up to which only status files have changed after this one.
+    fn last_alike(&self, version: usize) -> usize {
+        let marks = &self.files.marks[version..Self::VERSIONS.max(version + 1)];
+        version + marks.iter().take_while(|it| **it == marks[0]).count() - 1
+    }
+
+    /// Copies what another node has recorded of some versions.
+    fn fetch(&mut self) {
+        let mut since = self.below(self.version);
+        let (end, mut edges) = (self.version.min(since + 1 + self.below(12)), Vec::new());
+        while since < end {
+            let version = self.version.min(since + [1, 1, 1, 2, 3][self.below(5)]);
+            edges.push(match self.below(16) {
+                0 => self.files.edge(Reach::Jump, since, end),
+                1 => self.files.edge(Reach::Start, version, version),
+                2 => self.files.edge(Reach::Note, version, version),
+                _ => self.files.edge(Reach::Changes, since, version),
+            });
+            since = version;
+        }
+        if self.below(3) > 0 {
+            edges.reverse();
+        }
+        edges.into_iter().for_each(|edge| self.append(edge, true));
+    }
+
+    /// Makes a change that the cluster never had, and then gets one of the cluster's trees.
+    fn fork(&mut self) {
+        let mut edge = (self.files).edge(Reach::Changes, self.version, self.version + 1);
+        edge.after += 100 * u64::from(self.files.count);
+        self.append(edge, false);
+        let version = (self.version + self.below(7)).saturating_sub(2).max(1);
+        self.record(Reach::Start, version, version);
+    }
+
+    fn step(&mut self) {
+        let (version, far) = (self.version, self.version + 2 + self.below(7));
+        match self.below(24) {
+            0..4 => self.record(Reach::Jump, version, far),
+            4 => self.record(Reach::Gap, version, far),
+            5 => self.fork(),
+            6..11 => self.fetch(),
+            11..14 => self.record(Reach::Changes, version, version + 2),
+            14..18 => {
+                let since = self.last_alike(version);
+                self.record(Reach::Changes, since, since + 1);
+            }
+            _ => self.record(Reach::Changes, version, version + 1),
+        }
+    }
+}
+
+fn run(seeds: std::ops::Range<u64>) {
+    let [mut asked, mut partly] = [0; 2];
+    for seed in seeds {
+        println!("seed {seed}");
+        let mut node = Node::new(seed);
+        while node.version < Node::VERSIONS {
+            node.step();
+        }
+        (0..3).for_each(|_| node.fetch());
+        (asked, partly) = (asked + node.counts[0], partly + node.counts[1]);
+    }
+    println!("{partly} excerpts for {asked} questions");
+    assert!(partly * 4 > asked * 3, "{partly} of {asked}");
+}
+
+#[test]
+fn excerpt_has_chain_of_whole_log() {
+    run(0..30);
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn excerpt_has_chain_of_whole_log_with_new_seeds() {
+    let seed: u64 = std::env::var("PMXCFS_TEST_SEED").map_or(1, |it| it.parse().unwrap());
+    run(seed * 1000..seed * 1000 + 600);
+}
+
+/// The changes that a node has missed come newest first, and a segment is closed in between.
+#[test]
+fn hole_is_filled_across_two_segments() {
+    let mut files = Files::new(Vec::from_iter(1..=9));
+    files.append(files.edge(Reach::Changes, 0, 1), false);
+    files.append(files.edge(Reach::Jump, 1, 7), false);
+    for version in (2..=7).rev() {
+        files.append(files.edge(Reach::Changes, version - 1, version), true);
+        if version == 4 {
+            files.seal();
+        }
+    }
+    while files.index(u64::MAX) {}
+    assert!(PATHS.into_iter().all(|path| files.check(path)));
+}
