@@ -28,6 +28,7 @@ pub mod fuse;
 pub mod fuzzing;
 #[cfg_attr(doc, doc(hidden))]
 pub mod group;
+mod guests;
 #[cfg_attr(doc, doc(hidden))]
 pub mod history;
 #[cfg_attr(doc, doc(hidden))]

@@ -17,6 +17,7 @@ mod abandoned;
 mod drive;
 mod events;
 mod freshness;
+mod misplaced;
 mod readers;
 mod report;
 mod run;

@@ -15,7 +15,7 @@ use corosync_client::config::hazard::Programs;
 use corosync_os::file::{self, Durability};
 use serde_json::{Value, json};
 
-use super::StatusService;
+use super::{StatusService, misplaced::Sighting};
 use crate::{
     clock,
     dcdb::commit::Summary,
@@ -46,13 +46,14 @@ pub(super) struct Reporter {
 type Sources = (Summary, u32, Vec<(Option<Bytes>, bool)>);
 
 impl Reporter {
-    /// `detour`: why changes are confirmed in the ring.
+    /// `detour`: why changes are confirmed in the ring. `guests`: those that run here and are misplaced on some node.
     pub(super) fn update(
         &mut self,
         path: &Path,
         summary: Summary,
         detour: Option<String>,
         programs: Programs,
+        guests: Vec<Value>,
         status: &StatusService,
     ) {
         let own = status.lock().own().node;
@@ -61,15 +62,11 @@ impl Reporter {
         let is_synced = self
             .unsynced_since
             .is_none_or(|since| summary.is_writable && now < since + BRIEF);
-        let state = own_state(
-            &Summary {
-                is_synced,
-                ..summary.clone()
-            },
-            own,
-            programs,
-        )
-        .to_string();
+        let announced = Summary {
+            is_synced,
+            ..summary.clone()
+        };
+        let state = own_state(&announced, own, programs, guests).to_string();
         if status
             .value(b"", STATE_KEY)
             .is_none_or(|known| known != state)
@@ -123,6 +120,8 @@ impl Reporter {
             let is_behind = is_online && summary.left_behind.contains(&node.id)
                 || flag("left_behind") == Some(true);
             let is_unsynced = is_behind || is_online && node.id == own && !summary.is_synced;
+            let guests = Sighting::all_in(&state);
+            let guests = guests.iter().filter(|_| is_online).map(Sighting::to_json);
             json!({
                 "name": node.name,
                 "id": node.id,
@@ -134,6 +133,7 @@ impl Reporter {
                 "version": state["version"].as_str(),
                 "programs": programs_of(status, &node.name).to_string(),
                 "last_seen": self.left_at.get(&node.id).filter(|_| !is_online),
+                "guests": Vec::from_iter(guests),
             })
         };
         all.iter().map(describe).collect()
@@ -166,8 +166,8 @@ pub(super) fn logs_events(status: &Status, id: u32) -> bool {
         .is_ok_and(|state: Value| state["logs_events"] == true)
 }
 
-fn own_state(summary: &Summary, own: u32, programs: Programs) -> Value {
-    json!({
+fn own_state(summary: &Summary, own: u32, programs: Programs, guests: Vec<Value>) -> Value {
+    let mut state = json!({
         "programs": programs.to_string(),
         "logs_events": true,
         "version": env!("CARGO_PKG_VERSION"),
@@ -175,7 +175,11 @@ fn own_state(summary: &Summary, own: u32, programs: Programs) -> Value {
         "in_sync": summary.is_synced && summary.read_only.is_none() && summary.refused.is_none(),
         "read_only": summary.refused.as_ref().or(summary.read_only.as_ref()),
         "left_behind": summary.left_behind.contains(&own),
-    })
+    });
+    if !guests.is_empty() {
+        state["guests"] = guests.into();
+    }
+    state
 }
 
 /// Replaces the file. `mode`: `cluster`, `local` or `standalone`.

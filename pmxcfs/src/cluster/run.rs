@@ -3,6 +3,7 @@
 use std::{
     collections::VecDeque,
     os::fd::AsFd as _,
+    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -13,6 +14,7 @@ use super::{
     BEHIND, Core, Shared,
     drive::{self, Leaving},
     events::{Events, unconnected},
+    misplaced::Watch,
     report::{Reporter, logs_events},
     sockets::SocketState,
     starts::Start,
@@ -23,6 +25,7 @@ use crate::{
     dcdb::commit::{Now, QuorumState},
     dfsm::{Action, Mode},
     group::{Group, GroupEvent, GroupName, McastError, NodeList, retry, retry::Busy},
+    guests::HostGuests,
     metrics::METRICS,
     status::{ClusterConfig, NodeInfo, Outgoing},
     wire::MemberId,
@@ -103,11 +106,14 @@ pub(super) struct Runner<G> {
     events: Events,
     /// When those are written at the latest.
     events_at: Option<Instant>,
+    guests: Arc<HostGuests>,
+    misplaced: Watch,
 }
 
 impl<G: Group> Runner<G> {
     pub(super) fn new(shared: Arc<Shared>, group: G, start: Option<Start>) -> Self {
         let now = clock::monotonic();
+        let guests = HostGuests::new(Path::new("/"));
         Self {
             shared,
             group,
@@ -123,6 +129,8 @@ impl<G: Group> Runner<G> {
             starts_until: Some(now + START_GRACE),
             events: Events::default(),
             events_at: None,
+            misplaced: Watch::new(Arc::clone(&guests), now),
+            guests,
         }
     }
 
@@ -143,8 +151,15 @@ impl<G: Group> Runner<G> {
                 .is_drained()
                 .then(|| clock::monotonic().min(until));
             events.retain(|event| self.handle_status(event));
+            // The next claim lists the guests. The host is asked before the core is locked.
+            let is_confchg = |event: &GroupEvent| matches!(event, GroupEvent::Confchg { .. });
+            let running = events.iter().any(is_confchg).then(|| self.guests.running());
             shared.drive(|core, now| {
                 core.sleeps_until = None;
+                if let Some(running) = running {
+                    let ids = running.into_keys().collect();
+                    core.committer.set_running_guests(ids);
+                }
                 shared.freshness.report(now.at, &mut core.committer);
                 for (from, len) in self.group.unfinished() {
                     core.committer.handle_unfinished(from, len);
@@ -242,6 +257,7 @@ impl<G: Group> Runner<G> {
             summary,
             detour,
             self.shared.programs(),
+            self.misplaced.announced(),
             &self.shared.status,
         );
         self.report_at = now.at + REPORT;
@@ -444,6 +460,7 @@ impl<G: Group> Runner<G> {
             start.forget();
         }
         (self.shared.options.alive)();
+        self.misplaced.tick(now, &self.shared);
         let core = self.shared.lock_core();
         if core.sockets == SocketState::Outdated {
             core.queue_sync_job(SyncJob::OpenSockets);

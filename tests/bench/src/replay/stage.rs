@@ -291,8 +291,9 @@ impl Stage {
     fn start_guest(&mut self, id: usize, guest: u32) -> Result<()> {
         ensure!(!self.guests.contains_key(&(id, guest)), "it is running");
         let (host, file) = (self.host(id), pid_file(guest));
-        let script = format!("mkdir -p {GUEST_PIDS} && echo $$ >{file} && exec sleep infinity");
-        let program = host.start("guests", Path::new("/bin/sh"), &["-c", &script])?;
+        // As with QEMU, the command line has to name the PID file.
+        let script = format!("mkdir -p {GUEST_PIDS} && echo $$ >$0 && while sleep 60; do :; done");
+        let program = host.start("guests", Path::new("/bin/sh"), &["-c", &script, &file])?;
         patiently(REST_DEADLINE, "the PID of the guest", || {
             let text = fs::read_to_string(host.path(&file))?;
             ensure!(text.ends_with('\n'), "it is not written yet");
