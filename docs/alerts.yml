@@ -7,7 +7,13 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not work as a member: run 'pvecm doctor' there"
+          summary: "{{ $labels.instance }} reports a failure: run 'pvecm doctor' there"
+      - alert: ClusterGuestMisplaced
+        # Every node reports it, and only once it has lasted.
+        expr: max by (job, node) (pvecm_problem{kind="guest"})
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node }} runs a guest without having its file, so it may run twice: run 'pvecm doctor' at once"
       - alert: ClusterProblem
         expr: pvecm_problem
         for: 5m

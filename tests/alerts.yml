@@ -25,7 +25,7 @@ tests:
         eval_time: 20m
         exp_alerts:
           - exp_labels: {instance: n1, severity: critical}
-            exp_annotations: {summary: "n1 does not work as a member: run 'pvecm doctor' there"}
+            exp_annotations: {summary: "n1 reports a failure: run 'pvecm doctor' there"}
       - {alertname: ClusterProblem, eval_time: 9m}
       - alertname: ClusterProblem
         eval_time: 20m
@@ -62,6 +62,24 @@ tests:
         exp_alerts:
           - exp_labels: {instance: n1, severity: warning}
             exp_annotations: {summary: "n1 has made no backup for two days"}
+  # For five minutes, both nodes report a guest on n2. A problem of another kind lasts.
+  - interval: 1m
+    input_series:
+      - series: 'pvecm_problem{instance="n1", job="pvecm", kind="guest", node="n2"}'
+        values: _x5 1+0x4 stale
+      - series: 'pvecm_problem{instance="n2", job="pvecm", kind="guest", node="n2"}'
+        values: _x5 1+0x4 stale
+      - series: 'pvecm_problem{instance="n1", job="pvecm", kind="link", node="n2"}'
+        values: 1+0x12
+    alert_rule_test:
+      - {alertname: ClusterGuestMisplaced, eval_time: 4m}
+      - alertname: ClusterGuestMisplaced
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: pvecm, node: n2, severity: critical}
+            exp_annotations:
+              summary: "n2 runs a guest without having its file, so it may run twice: run 'pvecm doctor' at once"
+      - {alertname: ClusterGuestMisplaced, eval_time: 10m}
   # n3 stops. The others see it asleep for 15 minutes, and then not: they have lost quorum, or it is back.
   - interval: 1m
     input_series:

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const GAUGES: [(&str, &str); 24] = [
     (
         "health",
-        "0 if all is well, 1 with a warning, 2 if this node does not work as a member",
+        "0 if all is well, 1 with a warning, 2 if this node does not work as a member or a guest is in danger",
     ),
     ("problem", "1 for each problem"),
     ("quorate", "Whether this node has quorum"),

@@ -20,7 +20,7 @@
 //! | `servers`, `networks` | locating storages; checking that the cluster has a network without them |
 //! | `skipped` | naming the checks that could not look |
 //! | `needed` | finding and reporting missing files of the cluster |
-//! | `moved`, `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
+//! | `moved`, `node`, `cluster`, `files`, `guests`, `qdevice`, `replication` | the other checks |
 //!
 //! Invariants: checks are pure functions of the facts; only that note is written; every wait has a time
 //! limit; what could not be checked is reported as unknown, never as good.
@@ -33,6 +33,7 @@ mod damage;
 pub mod facts;
 mod files;
 mod gather;
+mod guests;
 mod ha;
 mod hazards;
 mod in_force;
@@ -179,10 +180,11 @@ pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResul
 /// Runs all checks.
 #[must_use]
 pub fn examine(facts: &Facts) -> Vec<Finding> {
-    let checks: [fn(&Facts) -> Vec<Finding>; 25] = [
+    let checks: [fn(&Facts) -> Vec<Finding>; 26] = [
         moved::check,
         node::mount,
         replication::check,
+        guests::check,
         node::names,
         node::database,
         node::disk,

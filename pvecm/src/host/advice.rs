@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 /// The programs that advice names. Quotes also surround names and settings.
 const PROGRAMS: &str = "apt chmod chown chronyc corosync-cfgtool corosync-lite cp dpkg-reconfigure find ha-manager \
-                        journalctl kill modprobe mv ping pmxcfs pvecm pvesm rm rmdir sed sha256sum sshd sysctl \
+                        journalctl kill lxc-stop modprobe mv ping pmxcfs pvecm pvesm rm rmdir sed sha256sum sshd sysctl \
                         systemctl touch umount";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -75,6 +75,20 @@ pub(crate) struct Daemon {
     /// What the admin expects of its node.
     #[serde(skip_deserializing)]
     pub marks: BTreeSet<Mark>,
+    /// Those that run on its node, and are misplaced there or on another node.
+    #[serde(skip_serializing)]
+    pub guests: Vec<RunningGuest>,
+}
+
+/// A guest that runs on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub(crate) struct RunningGuest {
+    pub id: u32,
+    /// As in `.vmlist`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The path of its configuration in the tree.
+    pub file: Option<String>,
 }
 
 /// Something that the admin should know.
@@ -82,7 +96,7 @@ pub(crate) struct Daemon {
 pub(crate) struct Note {
     /// A few words.
     pub title: String,
-    /// Whether this node does not work as a member.
+    /// Whether this node does not work as a member, or a guest is in danger.
     pub is_failure: bool,
     pub what: String,
     pub remedy: String,

@@ -82,10 +82,14 @@ pub(crate) fn await_problem(
     status
 }
 
+/// The command that fetches what the page of a node shows.
+fn status_of_page(ticket: &str) -> String {
+    format!("curl -skb 'PVEAuthCookie={ticket}' https://127.0.0.1:8006/api2/json/pvecm/status")
+}
+
 /// Waits until the other views of node 1 have a problem of node 3 too.
 fn await_in_all_views(nodes: &PveLab, ticket: &str, [kind, text]: [&str; 2]) {
-    let page =
-        format!("curl -skb 'PVEAuthCookie={ticket}' https://127.0.0.1:8006/api2/json/pvecm/status");
+    let page = status_of_page(ticket);
     await_ok(SYNC_DEADLINE, &format!("'{text}' in all views"), || {
         let doctor = json(nodes, 1, "pvecm doctor --output-format json")?;
         let findings = doctor["findings"].as_array().into_iter().flatten();
@@ -126,9 +130,13 @@ fn start_watch(nodes: &PveLab) {
     nodes.host(1).run("systemctl start watch");
 }
 
-/// Starts the services of node 1. Returns a ticket for the API.
 fn prepare(nodes: &PveLab) -> String {
     nodes.await_online(&[1, 2, 3]).unwrap();
+    start_services(nodes)
+}
+
+/// Starts the services of node 1. Returns a ticket for the API.
+fn start_services(nodes: &PveLab) -> String {
     serve(nodes, 1);
     let metrics = include_str!("../../../systemd/pvecm-metrics.service");
     nodes.install_unit(1, "metrics", metrics).unwrap();
@@ -211,6 +219,87 @@ fn marks_excuse_only_an_absence() {
     await_problem(&nodes, 1, offline, true);
     nodes.await_online(&[1, 2]).unwrap();
     await_excused(&nodes, "sleeps", offline, 0);
+}
+
+/// Starts a process that passes for a virtual machine.
+fn start_guest(nodes: &PveLab, id: usize, vmid: u32) {
+    nodes.host(id).run(&format!(
+        "mkdir -p /run/qemu-server && setsid -f sh -c 'echo $$ >\"$1\"; sleep infinity; :' \
+         -pidfile /var/run/qemu-server/{vmid}.pid >/dev/null 2>&1"
+    ));
+}
+
+/// Waits until the guests' problems on both nodes are exactly these. Returns the commands that they advise.
+fn await_guests(nodes: &PveLab, titles: &[&str]) -> Vec<String> {
+    let of_node = |id| {
+        await_ok(SYNC_DEADLINE, &format!("{titles:?} on n{id}"), || {
+            let mut health = json(nodes, id, "pvecm status --json")?["health"].take();
+            let mut problems: Vec<Value> = serde_json::from_value(health["problems"].take())?;
+            problems.retain(|it| it["kind"] == "guest");
+            let found = Vec::from_iter(problems.iter().filter_map(|it| it["title"].as_str()));
+            ensure!(found == titles, "{problems:#?}");
+            ensure!(
+                (health["level"] == "fail") != titles.is_empty(),
+                "{health:#}"
+            );
+            let parts = problems
+                .iter()
+                .flat_map(|it| it["advice"].as_array().unwrap());
+            let commands = parts.filter_map(|part| part["command"].as_str());
+            Ok(Vec::from_iter(commands.map(str::to_owned)))
+        })
+    };
+    assert_eq!(of_node(1), of_node(2));
+    of_node(1)
+}
+
+#[test]
+fn all_views_show_a_misplaced_guest() {
+    const AWAY: &str = "guest 100 runs on n2, but its configuration file is on n1";
+    let nodes = or_skip!(cluster(&[Lite, Corosync], 1));
+    let ticket = start_services(&nodes);
+    // 101 is being migrated to n2, 102 has left a stale PID file there, and 103 belongs there.
+    nodes.host(1).run(
+        "cd /etc/pve/nodes && mkdir -p n1/qemu-server n2/qemu-server && cd n1/qemu-server && \
+         touch 100.conf 102.conf ../../n2/qemu-server/103.conf && echo 'lock: migrate' >101.conf",
+    );
+    let stale = "mkdir /run/qemu-server && echo 1 >/run/qemu-server/102.pid";
+    nodes.host(2).run(stale);
+    for (id, vmid) in [(1, 101), (2, 101), (2, 103), (2, 100)] {
+        start_guest(&nodes, id, vmid);
+    }
+    let move_back = await_guests(&nodes, &["Guest 100 runs on the wrong node"]);
+    assert_contains(&nodes.try_pvecm(1, "status").unwrap().stderr, AWAY);
+    assert_contains(
+        &doctor(&nodes, 1),
+        &format!("FAIL     guests        n2: {AWAY}"),
+    );
+    let sample = "\npvecm_problem{kind=\"guest\",node=\"n2\"} 1\n";
+    assert_contains(&nodes.pvecm(1, "metrics"), sample);
+    let page = json(&nodes, 1, &status_of_page(&ticket)).unwrap();
+    assert!(has(&page["data"]["health"], "guest", AWAY), "{page:#}");
+    await_alert(&nodes, &format!("problem guest n2: {AWAY}"));
+
+    start_guest(&nodes, 1, 100);
+    let stop = await_guests(&nodes, &["Guest 100 runs twice"]);
+    let log = format!("{LOGS}/pve-cluster.log");
+    for id in [1, 2] {
+        let log = fs::read_to_string(nodes.host(id).path(&log)).unwrap();
+        assert_eq!(log.matches(AWAY).count(), 1, "{log}");
+    }
+    await_text(&nodes, &[1], "/etc/pve/.clusterlog", AWAY);
+
+    // Both pieces of advice work. Once the file is on n2, the copy on n1 is the misplaced one.
+    nodes.host(1).run(&move_back[0]);
+    await_ok(SYNC_DEADLINE, "the blame on n1", || {
+        let metrics = nodes.pvecm(2, "metrics");
+        let is_on_n1 = metrics.contains(&sample.replace("n2", "n1")) && !metrics.contains(sample);
+        ensure!(is_on_n1, "{metrics}");
+        Ok(())
+    });
+    nodes.host(1).run(&stop[0]);
+    await_guests(&nodes, &[]);
+    assert!(!doctor(&nodes, 2).contains(" guests "));
 }
 
 #[test]

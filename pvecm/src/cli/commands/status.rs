@@ -162,13 +162,13 @@ impl View {
                         || it.kind == Kind::Mount && (has_words || it.node != host.name.as_str())
                 });
                 let notes = notes.map(with_remedy);
-                let risks = health.problems.iter().filter(|it| it.kind == Kind::Risk);
-                let risks = risks.map(with_remedy);
+                let [guests, risks] = [Kind::Guest, Kind::Risk].map(|it| of_kind(&health, it));
                 let back_off = Vec::from_iter(state::back_off(state));
                 if has_words {
                     view.words = summarize(state, nodes, &found, &health).block();
                     view.words += &summary::labelled("Ring:", &back_off);
                     view.words += &summary::labelled("Files:", &Vec::from_iter(notes));
+                    view.words += &summary::labelled("Guests:", &Vec::from_iter(guests));
                     view.words += &summary::labelled("Risks:", &Vec::from_iter(risks));
                     view.words += &summary::labelled(
                         "Nodes:",
@@ -178,7 +178,7 @@ impl View {
                         &summary::labelled("Health:", std::slice::from_ref(&health.sentence));
                 } else {
                     view.complaints
-                        .extend(back_off.into_iter().chain(notes).chain(risks));
+                        .extend(back_off.into_iter().chain(notes).chain(guests).chain(risks));
                 }
             }
             (Format::Text, Err(_)) => {}
@@ -199,6 +199,11 @@ impl View {
         };
         Ok(view)
     }
+}
+
+fn of_kind(health: &Health, kind: Kind) -> impl Iterator<Item = String> {
+    let problems = health.problems.iter();
+    problems.filter(move |it| it.kind == kind).map(with_remedy)
 }
 
 fn with_remedy(problem: &Problem) -> String {

@@ -62,7 +62,7 @@ impl Follower {
         let is_blind = now
             .values()
             .chain(last.values())
-            .any(|it| it.note.is_failure && it.kind != Kind::Quorum);
+            .any(|it| it.note.is_failure && !matches!(it.kind, Kind::Quorum | Kind::Guest));
         // Nor are the links and the mount of a node that is offline looked at, or any mount without quorum.
         let is_hidden = |problem: &Problem| {
             let hides = |it: &Problem| match (it.kind, problem.kind) {

@@ -4,6 +4,7 @@ use corosync_client::status::{Link, Node};
 use serde::Serialize;
 
 use super::disk::{Disk, MAKE_ROOM};
+use super::guests;
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::host::corosync::state::{State, flags, hangs, revival, summary};
 use crate::host::marks::Mark;
@@ -34,7 +35,7 @@ pub(crate) enum Level {
     Ok,
     /// This node works, but something is missing.
     Warn,
-    /// This node does not work as a member.
+    /// This node does not work as a member, or a guest is in danger.
     Fail,
 }
 
@@ -46,6 +47,8 @@ pub(crate) enum Kind {
     Messaging,
     Mount,
     Quorum,
+    /// Runs on a node that does not have its file.
+    Guest,
     Node,
     Qdevice,
     /// Costs a node or quorum at the next restart or partition.
@@ -61,6 +64,7 @@ impl From<Kind> for &str {
             Kind::Messaging => "messaging",
             Kind::Mount => "mount",
             Kind::Quorum => "quorum",
+            Kind::Guest => "guest",
             Kind::Node => "node",
             Kind::Qdevice => "qdevice",
             Kind::Risk => "risk",
@@ -120,6 +124,8 @@ pub(crate) fn judge(seen: Seen<'_>) -> Health {
         .map(|note| Problem::new(Kind::Replication, seen.node, note))
         .collect();
     problems.extend(of_this_node(seen));
+    let misplaced = guests::misplaced(&seen.replication.nodes).into_iter();
+    problems.extend(misplaced.map(|(node, note)| Problem::new(Kind::Guest, node, note)));
     problems.extend(of_disk(seen));
     problems.extend_from_slice(seen.risks);
     let (mut asleep, mut spare_votes) = (Vec::new(), None);
@@ -414,6 +420,7 @@ fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
         Kind::Mount => note.what.split(": ").next().unwrap_or_default().to_owned(),
         Kind::Quorum if title == ISOLATED => format!("{node} is isolated and read-only"),
         Kind::Quorum => format!("{cluster} has no quorum and is read-only"),
+        Kind::Guest => title.clone(),
         Kind::Node => format!("{cluster} continues without {}", names.join(", ")),
         Kind::Qdevice => format!("The QDevice gives no vote to {}", names.join(", ")),
         Kind::Risk => format!("{node} is at risk: {}", note.title.to_lowercase()),

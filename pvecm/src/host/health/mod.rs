@@ -3,9 +3,11 @@
 //! | module | owns |
 //! |---|---|
 //! | `judge` | the judgement, a pure function |
+//! | `guests` | the words for guests that run on the wrong node |
 //! | [`disk`] | the space for the database |
 
 pub(crate) mod disk;
+mod guests;
 mod judge;
 #[cfg(test)]
 mod tests;

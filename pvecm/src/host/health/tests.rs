@@ -5,7 +5,7 @@ use crate::doctor::metrics::GAUGES;
 use crate::host::corosync::state::tests::{nodes, state};
 use crate::host::corosync::state::{State, flags, summary};
 use crate::host::marks::Mark;
-use crate::host::replication::{Daemon, Replication};
+use crate::host::replication::{Daemon, Replication, RunningGuest};
 use crate::test_support::{AssertText as _, conf};
 
 struct Cluster {
@@ -159,6 +159,38 @@ fn vote_that_one_node_lacks_is_none_to_spare() {
     assert_eq!(it.verdict().1, "The QDevice gives no vote to n2");
     let steps = summary::summarize(&it.state, &it.nodes, None).possible;
     assert!(steps[0].starts_with("no vote to spare"), "{steps:?}");
+}
+
+/// Has a node announce a guest that runs there.
+fn run_guest(cluster: &mut Cluster, node: usize, id: u32, kind: &str, file: Option<&str>) {
+    let (kind, file) = (kind.to_owned(), file.map(str::to_owned));
+    let guests = &mut cluster.replication.nodes[node - 1].guests;
+    guests.push(RunningGuest { id, kind, file });
+}
+
+#[test]
+fn misplaced_guest_fails_every_node() {
+    let failed = |sentence: &str, count| (Level::Fail, sentence.to_owned(), count);
+    let mut it = cluster(&[1, 2, 3]);
+    let file = Some("nodes/n3/lxc/101.conf");
+    // Alone, the announcement of the node with the file is merely late.
+    run_guest(&mut it, 3, 101, "lxc", file);
+    assert_eq!(it.verdict().0, Level::Ok);
+    run_guest(&mut it, 2, 100, "qemu", None);
+    let sentence = "Guest 100 runs without a configuration file";
+    assert_eq!(it.verdict(), failed(sentence, 1));
+    let remedy = |it: &Cluster| it.health().problems.remove(0).note.remedy;
+    remedy(&it).assert_contains("'pmxcfs history /etc/pve/nodes/n2/qemu-server/100.conf'");
+
+    run_guest(&mut it, 2, 101, "lxc", file);
+    assert_eq!(it.verdict(), failed("Guest 101 runs twice", 2));
+    remedy(&it).assert_contains("on n2, which does not have its configuration file: run 'lxc-stop");
+
+    it.replication.nodes[1].guests.remove(0);
+    it.replication.nodes[2].guests.clear();
+    assert_eq!(it.verdict(), failed("Guest 101 runs on the wrong node", 1));
+    remedy(&it)
+        .assert_ends_with("'mv /etc/pve/nodes/n3/lxc/101.conf /etc/pve/nodes/n2/lxc/101.conf'");
 }
 
 #[test]
