@@ -160,6 +160,12 @@ impl Replication {
         missing.peek().is_some() && missing.all(|it| !it.marks.is_empty())
     }
 
+    /// Whether the daemons of most nodes work, so that counting them does not explain offline changes.
+    fn seems_to_have_majority(&self) -> bool {
+        let works = |it: &&Daemon| it.mounted && !it.left_behind && it.read_only.is_none();
+        2 * self.nodes.iter().filter(works).count() > self.nodes.len()
+    }
+
     pub(crate) fn is_local(&self) -> bool {
         self.mode.as_deref() == Some("local")
     }
@@ -212,7 +218,15 @@ impl Replication {
             add(false, &title, &what, remedy);
         }
         if self.offline && !self.is_local() && !self.misses_only_marked() {
-            let what = "changes are made without a majority of the nodes, and are merged when those return";
+            let what = match self.seems_to_have_majority() {
+                true => {
+                    "changes are made without a majority of the copies, and are merged when the missing nodes \
+                     return: a node that has lost its database does not count until then, so the files may be outdated"
+                }
+                false => {
+                    "changes are made without a majority of the nodes, and are merged when those return"
+                }
+            };
             let remedy = "start pve-cluster on the other nodes, or remove those that are gone";
             add(false, "No majority", what, remedy);
         }

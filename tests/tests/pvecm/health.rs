@@ -221,6 +221,26 @@ fn marks_excuse_only_an_absence() {
     await_excused(&nodes, "sleeps", offline, 0);
 }
 
+#[test]
+fn empty_database_explains_offline_changes() {
+    let nodes = or_skip!(cluster(&[Lite; 3], 1));
+    for id in [3, 2] {
+        nodes.host(id).run("systemctl stop pve-cluster");
+    }
+    let wipe = "rm /var/lib/pve-cluster/config.db* && systemctl start pve-cluster";
+    nodes.host(2).run(wipe);
+    let problem = ["replication", "a node that has lost its database"];
+    for id in [1, 2] {
+        await_problem(&nodes, id, problem, true);
+        assert_contains(&doctor(&nodes, id), problem[1]);
+    }
+    nodes.host(3).run("systemctl start pve-cluster");
+    nodes.await_online(&[1, 2, 3]).unwrap();
+    for id in [1, 2] {
+        await_problem(&nodes, id, ["replication", "without a majority"], false);
+    }
+}
+
 /// Starts a process that passes for a virtual machine.
 fn start_guest(nodes: &PveLab, id: usize, vmid: u32) {
     nodes.host(id).run(&format!(
