@@ -19,12 +19,12 @@ use super::cluster::{NODES, on_clusters};
 use super::support::{install, is_runnable, run, start};
 
 /// Time limit for a state that follows within some rounds of the services, which take ten seconds.
-const ROUNDS: Duration = Duration::from_secs(120);
+pub(super) const ROUNDS: Duration = Duration::from_secs(120);
 /// Time limit until the guests of a dead node run elsewhere: its locks expire after two minutes,
 /// first that of the master, then that of the node.
-const RECOVERY: Duration = Duration::from_secs(420);
+pub(super) const RECOVERY: Duration = Duration::from_secs(420);
 /// A service that has not fed the watchdog for this long gets its node reset.
-const WATCHDOG: Duration = Duration::from_secs(60);
+pub(super) const WATCHDOG: Duration = Duration::from_secs(60);
 /// The time that the watchdog device adds to that.
 const RESET: Duration = Duration::from_secs(10);
 /// Seconds for which a daemon hangs: a node that does not renew its lock for 60 is fenced.
@@ -85,7 +85,7 @@ impl<'a> Managed<'a> {
     /// The node on which the guest of a node runs.
     fn place(&self, nodes: &[usize], state: &Value, id: usize) -> Result<usize> {
         let service = &state["service_status"][format!("vm:{id}00")];
-        let guest = format!("/run/guests/{id}00");
+        let guest = format!("/run/qemu-server/{id}00.pid");
         let runs = |node: &usize| self.cluster.lab.host(*node).path(&guest).exists();
         let places: Vec<_> = nodes.iter().copied().filter(runs).collect();
         ensure!(places.len() == 1, "guest {id}00 runs on {places:?}");
@@ -331,7 +331,8 @@ fn switch_to_corosync_lite_keeps_fencing_safe() {
         let file = fs::metadata(managed.cluster.lab.host(id).path(path));
         file.unwrap().modified().unwrap()
     };
-    let margin = changed(place, "/run/guests/300").duration_since(changed(3, "/run/watchdog-fed"));
+    let margin =
+        changed(place, "/run/qemu-server/300.pid").duration_since(changed(3, "/run/watchdog-fed"));
     eprintln!("the guest starts elsewhere {margin:?} after the last feed of its node's watchdog");
     assert!(margin.unwrap() > WATCHDOG + RESET);
 

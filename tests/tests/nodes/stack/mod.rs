@@ -7,4 +7,5 @@ mod alone;
 mod cluster;
 mod cost;
 mod high_availability;
+mod outage;
 mod support;

@@ -1,0 +1,220 @@
+//! The HA manager after an outage of all nodes, when the first node to boot has old files.
+//!
+//! n1 shuts down, and HA recovers its guest to n2. The others shut down too. n1 boots first, gets quorum, and starts
+//! the guest. Then the others boot. To see what the C daemon does, name it in `PMXCFS_BIN` and `PMXCFS_PEER_BIN`.
+
+use std::collections::BTreeMap;
+use std::env::var_os;
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+use tests::expect::assert_contains;
+use tests::lab::daemon::binary;
+use tests::lab::{Host, Program, Requirement, available, needs};
+use tests::or_skip;
+use tests::replay::{Layout, Options, Stage};
+use tests::wait::{patiently, unix_seconds};
+
+use super::high_availability::{RECOVERY, ROUNDS, WATCHDOG};
+use super::support::{install, is_runnable, start};
+
+/// Far more changes than the services make in a test.
+const MANY: usize = 1000;
+/// Seconds for which the services are watched after the nodes have met: longer than a lock lasts.
+const WATCHED: u64 = 130;
+
+/// These tests wait for minutes, so they poll rarely.
+fn await_state(limit: Duration, what: &str, check: impl FnMut() -> Result<()>) {
+    patiently(limit, what, check).unwrap();
+}
+
+struct Outage {
+    /// The services of HA, by node. They end before their hosts.
+    services: BTreeMap<usize, Program>,
+    stage: Stage,
+    nodes: Vec<usize>,
+    is_peer: bool,
+}
+
+impl Outage {
+    fn start(layout: Layout, nodes: usize) -> Self {
+        let is_peer = var_os("PMXCFS_PEER_BIN") == Some(binary().unwrap().into());
+        let options = Options {
+            binary: binary().unwrap(),
+            is_peer,
+            token: Duration::from_secs(3),
+            has_slow_disks: false,
+        };
+        let mut outage = Self {
+            services: BTreeMap::new(),
+            stage: Stage::start(layout, &options).unwrap(),
+            nodes: (1..=nodes).collect(),
+            is_peer,
+        };
+        (1..=nodes).for_each(|id| install(outage.host(id)));
+        outage.write(1, "nodes/n1/qemu-server/100.conf", "memory: 512\n");
+        outage.write(1, "ha/resources.cfg", "vm: 100\n\tstate started\n");
+        (1..=nodes).for_each(|id| outage.start_services(id));
+        outage
+    }
+
+    fn host(&self, id: usize) -> &Host {
+        self.stage.cluster.lab.host(id)
+    }
+
+    fn write(&self, id: usize, path: &str, text: &str) {
+        fs::write(self.stage.cluster.path(id, path), text).unwrap();
+    }
+
+    fn start_services(&mut self, id: usize) {
+        let services = start(self.host(id), "ha", &[]);
+        self.services.insert(id, services);
+    }
+
+    /// The services stop their guests and release their locks while the nodes still have quorum.
+    fn shut_down(&mut self, ids: &[usize]) {
+        for id in ids {
+            self.services.remove(id).unwrap().stop(ROUNDS).unwrap();
+        }
+        for id in ids {
+            self.stage.run(&format!("shutdown {id}")).unwrap();
+        }
+    }
+
+    fn status(&self, reader: usize) -> Result<Value> {
+        let text = fs::read(self.stage.cluster.path(reader, "ha/manager_status"))?;
+        Ok(serde_json::from_slice(&text)?)
+    }
+
+    /// The nodes on which the guest runs.
+    fn places(&self) -> Vec<usize> {
+        let runs = |id: &usize| self.host(*id).path("/run/qemu-server/100.pid").exists();
+        self.services.keys().copied().filter(runs).collect()
+    }
+
+    /// Checks that the process, the file and the manager all have the guest on this node.
+    fn check_on(&self, id: usize) -> Result<()> {
+        let (places, status) = (self.places(), self.status(id)?);
+        let file = format!("nodes/n{id}/qemu-server/100.conf");
+        let has_file = self.stage.cluster.path(id, file).exists();
+        let service = &status["service_status"]["vm:100"];
+        let is_started = service["state"] == "started" && service["node"] == format!("n{id}");
+        ensure!(
+            places == [id] && has_file && is_started,
+            "the guest runs on {places:?}; n{id} has its file: {has_file}; the manager has {service}"
+        );
+        Ok(())
+    }
+
+    /// Waits until the manager has worked for that many seconds from now on, as n1 sees it.
+    fn await_rounds(&self, seconds: u64, mut each_time: impl FnMut()) {
+        let end = unix_seconds() + seconds;
+        await_state(RECOVERY, "rounds of the manager", || {
+            each_time();
+            let time = self.status(1)?["timestamp"].as_u64().context("no time")?;
+            ensure!(time >= end, "its status is of {time}");
+            Ok(())
+        });
+    }
+
+    /// Plays everything up to the return of the others. The node `busy` makes many changes while it is ahead.
+    fn start_on_old_files(&mut self, busy: usize, boot: &str) {
+        let work = |outage: &Self, id| {
+            for count in (0..MANY).filter(|_| id == busy) {
+                outage.write(id, "notes", &count.to_string());
+            }
+        };
+        await_state(ROUNDS, "the guest on n1", || self.check_on(1));
+        self.shut_down(&[1]);
+        await_state(RECOVERY, "the guest on n2", || self.check_on(2));
+        work(self, 2);
+        let others = self.nodes[1..].to_vec();
+        self.shut_down(&others);
+
+        self.stage.run(boot).unwrap();
+        self.start_services(1);
+        self.await_rounds(10, || ());
+        await_state(ROUNDS, "the guest on n1 again", || self.check_on(1));
+        work(self, 1);
+    }
+
+    /// Boots the others, and checks that HA notices nothing.
+    fn meet(&mut self) {
+        let logged = Vec::from_iter(self.nodes.iter().map(|id| self.host(*id).log("ha").len()));
+        for id in 2..=self.nodes.len() {
+            self.stage.run(&format!("boot {id}")).unwrap();
+            self.start_services(id);
+        }
+        let mut places = vec![vec![1]];
+        self.await_rounds(WATCHED, || {
+            places.push(self.places());
+            places.dedup();
+        });
+        let mut troubles = Vec::new();
+        for (id, start) in self.nodes.iter().zip(logged) {
+            for line in self.host(*id).log("ha")[start..].lines() {
+                let is_trouble = match line.strip_prefix("watchdog: ") {
+                    Some(pause) => pause.parse::<u64>().unwrap() >= WATCHDOG.as_secs() / 2,
+                    None => {
+                        eprintln!("n{id}: {line}");
+                        // A service that has lost its lock says so, and lets the watchdog reset its node. A call that
+                        // is under way when its node adopts another tree fails with EBUSY, and the service repeats it.
+                        line.starts_with("err") && !line.ends_with("Device or resource busy")
+                    }
+                };
+                troubles.extend(is_trouble.then(|| format!("n{id}: {line}")));
+            }
+        }
+        let end = self.check_on(1);
+        assert!(
+            places == [[1]] && end.is_ok() && troubles.is_empty(),
+            "the guest has run on {places:?}; at the end: {end:?}; {troubles:#?}"
+        );
+    }
+}
+
+fn guest_stays(layout: Layout, busy: usize) {
+    let has_device = layout == Layout::QDevice;
+    or_skip!(is_runnable(&needs::CLUSTER) && (!has_device || available(&[Requirement::Qdevice])));
+    let (nodes, boot) = match has_device {
+        true => (2, "boot 1"),
+        false => (3, "boot 1\nforce 1"),
+    };
+    let mut outage = Outage::start(layout, nodes);
+    outage.start_on_old_files(busy, boot);
+    outage.meet();
+    if !outage.is_peer {
+        let list = format!("{} conflicts", binary().unwrap().display());
+        let conflicts = outage.host(2).sh(&list).unwrap().text();
+        eprintln!("{conflicts}");
+        assert_contains(&conflicts, "the guest was running on n1");
+        let notes = fs::read_to_string(outage.stage.cluster.path(3 - busy, "notes"));
+        assert_eq!(notes.unwrap(), (MANY - 1).to_string());
+    }
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn guest_stays_on_busy_node_with_qdevice() {
+    guest_stays(Layout::QDevice, 1);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn guest_stays_on_idle_node_with_qdevice() {
+    guest_stays(Layout::QDevice, 2);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn guest_stays_on_busy_node_with_forced_quorum() {
+    guest_stays(Layout::Plain(3), 1);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn guest_stays_on_idle_node_with_forced_quorum() {
+    guest_stays(Layout::Plain(3), 2);
+}
