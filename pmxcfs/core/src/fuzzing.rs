@@ -110,6 +110,7 @@ pub fn note_seeds() -> Vec<Bytes> {
         Control::Hello {
             lease: LeaseState::Lost,
             is_current: true,
+            lacks_past: true,
         },
         Control::Away,
         Control::Disk { has_failed: true },

@@ -42,6 +42,8 @@ pub(crate) enum Control {
         lease: LeaseState,
         /// Whether it knows degraded sessions and pieces, which version 0.1.1 does not.
         is_current: bool,
+        /// Whether it may have lost its database: its tree has no identity, or it is recovering.
+        lacks_past: bool,
     },
     /// Shows its sender that it has read all earlier messages. If it `resumes`, the sender holds a lease
     /// from here on. It is a roll call if members are `called`, who answer with a probe of their own. Those of release
@@ -75,9 +77,15 @@ impl Control {
             out.put_u32_le(member.pid);
         };
         match self {
-            Self::Hello { lease, is_current } => {
-                out.put_slice(&[4, *lease as u8, (*is_current).into()])
-            }
+            Self::Hello {
+                lease,
+                is_current,
+                lacks_past,
+            } => out.put_slice(&[
+                4,
+                *lease as u8,
+                u8::from(*is_current) | u8::from(*lacks_past) << 1,
+            ]),
             Self::Away => out.put_u8(12),
             Self::Merging => out.put_u8(15),
             Self::Disk { has_failed } => out.put_slice(&[13, (*has_failed).into()]),
@@ -115,15 +123,20 @@ impl Control {
     /// Decodes what follows the first byte of a note.
     pub(super) fn decode(kind: u8, reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match kind {
-            4 => Self::Hello {
-                lease: match reader.u8()? {
+            4 => {
+                let lease = match reader.u8()? {
                     1 => LeaseState::Arriving,
                     2 => LeaseState::Lost,
                     // Waiting for a member is always safe.
                     _ => LeaseState::Held,
-                },
-                is_current: reader.u8().is_ok_and(|flags| flags & 1 == 1),
-            },
+                };
+                let flags = reader.u8().unwrap_or(0);
+                Self::Hello {
+                    lease,
+                    is_current: flags & 1 != 0,
+                    lacks_past: flags & 2 != 0,
+                }
+            }
             5 => Self::Probe {
                 count: reader.u64()?,
                 resumes: reader.u8()? != 0,

@@ -379,7 +379,11 @@ mod tests {
     fn hello_of_version_0_1_1_is_one_byte_shorter() {
         let hello = |is_current| {
             let lease = LeaseState::Lost;
-            Note::Control(Control::Hello { lease, is_current })
+            Note::Control(Control::Hello {
+                lease,
+                is_current,
+                lacks_past: false,
+            })
         };
         assert_eq!(hello(true).encode(), [4, 2, 1][..]);
         assert_eq!(Note::decode(hello(true).encode()), Ok(hello(true)));

@@ -249,7 +249,12 @@ impl Committer {
     }
 
     pub(super) fn say_hello(&mut self, now: Now) {
-        let hello = self.liveness.lease.hello(now.at, self.member.is_ready);
+        let lineage = self.member.standing().lineage();
+        let lacks_past = lineage.is_recovering || lineage.cluster.is_none();
+        let hello = self
+            .liveness
+            .lease
+            .hello(now.at, self.member.is_ready, lacks_past);
         self.group.send_control(hello);
     }
 
@@ -343,9 +348,14 @@ impl Committer {
     fn handle_control(&mut self, now: Now, from: MemberId, control: Control) {
         let own = self.member.own();
         match control {
-            Control::Hello { lease, is_current } => {
+            Control::Hello {
+                lease,
+                is_current,
+                lacks_past,
+            } => {
                 let release = Release::from_hello(is_current);
                 self.liveness.roster.greet(from, release);
+                self.liveness.roster.set_lacks_past(from, lacks_past);
                 // A hello precedes its sender's claim, so Corosync has left out a change of membership.
                 let is_unexpected = from != own && self.mode() == Mode::Synced;
                 if is_unexpected || self.member.dfsm.app().doubts_order() {
@@ -432,16 +442,7 @@ impl Committer {
                 version,
                 route,
             } => {
-                if self
-                    .member
-                    .session()
-                    .is_some_and(|it| it.legacy().contains(&from))
-                {
-                    self.view.show_uncommitted(version);
-                }
-                if own.is_none() && self.member.is_offline() {
-                    self.view.show_when_stored(version);
-                }
+                self.view.delivered(&self.member, from, version);
                 if self.awaited_merges.contains(from) {
                     self.callers.moved(now.at);
                 }

@@ -16,6 +16,7 @@ use crate::{
     dcdb::session::Session,
     memdb::{Change, Tree},
     numbers::TreeVersion,
+    wire::MemberId,
 };
 
 /// A state of the working tree that is not shown yet.
@@ -163,15 +164,20 @@ impl View {
         self.generation() == tree.generation()
     }
 
-    /// A legacy member answers its caller without waiting for a commit, so its change is shown at once.
-    pub(super) fn show_uncommitted(&mut self, version: TreeVersion) {
-        self.unconfirmed_until = version;
-    }
-
-    /// In an offline session, another member answers its caller without this one. A daemon that finds such a change in
-    /// its queue after a pause must not keep it from its readers while the next synchronization waits for a third.
-    pub(super) fn show_when_stored(&mut self, version: TreeVersion) {
-        self.answered_until = version;
+    /// A message has led to this version. Its sender may answer the caller without this member.
+    pub(super) fn delivered(&mut self, member: &Member, from: MemberId, version: TreeVersion) {
+        // A legacy member does not wait for a commit, so its change is shown at once.
+        if member
+            .session()
+            .is_some_and(|it| it.legacy().contains(&from))
+        {
+            self.unconfirmed_until = version;
+        }
+        // A daemon that finds an offline change in its queue after a pause must not keep it from its readers while the
+        // next synchronization waits for a third daemon.
+        if from != member.own() && member.is_offline() {
+            self.answered_until = version;
+        }
     }
 
     /// See [`super::Committer::conf_at_start`].

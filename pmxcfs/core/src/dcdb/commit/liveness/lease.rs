@@ -81,7 +81,7 @@ impl OwnLease {
     }
 
     /// The note that tells the others whether this member holds a lease. `is_ready`: whether this node reports quorum.
-    pub(crate) fn hello(&mut self, now: Instant, is_ready: bool) -> Control {
+    pub(crate) fn hello(&mut self, now: Instant, is_ready: bool, lacks_past: bool) -> Control {
         // Suppose that a probe which asks for the lease is under way. The others read it, then read in the hello that
         // this member has no lease, and stop waiting for it. So that probe must not give it one.
         self.resuming = None;
@@ -92,7 +92,11 @@ impl OwnLease {
             _ => LeaseState::Held,
         };
         let is_current = true;
-        Control::Hello { lease, is_current }
+        Control::Hello {
+            lease,
+            is_current,
+            lacks_past,
+        }
     }
 
     /// Gives up the lease without a probation, because this node has lost quorum, has left the group, or is merging.

@@ -60,6 +60,8 @@ pub(in crate::dcdb::commit) struct Roster {
     /// The members that have been excluded since they joined. A change of membership ends the exclusion, but the note
     /// is still in their queue, and they leave when they read it.
     leaving: BTreeSet<MemberId>,
+    /// Those whose last hello said that they may have lost their databases.
+    lacking_past: BTreeSet<MemberId>,
     /// By node, the last process that has said hello, and its release.
     greeted: BTreeMap<u32, (MemberId, Release)>,
     /// Members that have sent nothing since they joined, or since this process did.
@@ -100,6 +102,7 @@ impl Roster {
         self.leases.retain(|member, _| stays(member));
         self.silent.retain(|member, _| stays(member));
         self.leaving.retain(&stays);
+        self.lacking_past.retain(&stays);
         self.unheard.retain(&stays);
         self.notified.retain(&stays);
         self.failed_disks.retain(&stays);
@@ -228,6 +231,17 @@ impl Roster {
         self.greeted.insert(from.node, (from, release));
         self.excluded_since_hello = 0;
         self.failed_disks.remove(&from);
+    }
+
+    pub(crate) fn set_lacks_past(&mut self, member: MemberId, lacks_past: bool) {
+        match lacks_past {
+            true => self.lacking_past.insert(member),
+            false => self.lacking_past.remove(&member),
+        };
+    }
+
+    pub(super) fn lacks_past(&self, member: MemberId) -> bool {
+        self.lacking_past.contains(&member)
     }
 
     #[cfg(test)]

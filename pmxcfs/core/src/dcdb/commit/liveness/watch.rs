@@ -427,10 +427,14 @@ fn may_exclude(facts: Facts<'_>, member: MemberId, due: Due) -> bool {
         _ => false,
     };
     let others = || facts.members().filter(|other| *other != member);
+    let counts = |other: &MemberId| {
+        let is_witness = !facts.roster.lacks_past(*other) || facts.dfsm.app().runs_with(*other);
+        is_witness && !facts.roster.is_leaving(*other)
+    };
     holds_up_synchronization
         && facts.roster.has_used_up_its_time(member)
         && facts.dfsm.app().has_running_tree()
-        && facts.is_majority(others().filter(|other| !facts.roster.is_leaving(*other)))
+        && facts.is_majority(others().filter(counts))
         // A daemon that has not said hello would ignore the exclusion, and keep waiting.
         && others().all(|other| facts.roster.knows(other, Feature::Leases))
 }

@@ -167,3 +167,15 @@ fn node_that_has_written_to_its_empty_database_is_let_in() {
     c.make(1, ["x", "y", "z", "alone"].map(create));
     assert_eq!(c.meet(["base", "alone"]), ([true; 2], vec![]));
 }
+
+/// The rest would make offline changes, and the calls that wait on the hung node would fail.
+#[test]
+fn node_without_its_database_does_not_make_a_hung_one_spare() {
+    let mut c = with_files(3);
+    c.form(&[1, 2], &[1, 2, 3]).form(&[3], &[3]).wait(1);
+    c.wipe(3);
+    c.pause(1).form(&[1, 2, 3], &[1, 2, 3]).wait(10);
+    assert_eq!(c.node(2).core.members().count(), 3);
+    c.resume(1).wait(2);
+    assert!(c.node(3).shows("base") && !c.node(3).core.summary().is_offline);
+}
