@@ -133,6 +133,12 @@ impl OfflineChange {
         matches!(self.phase, Phase::Conflict(_))
     }
 
+    /// Whether it keeps the cluster's version of a guest that this merge is about to take back. That is listed first, so
+    /// that it is never just gone.
+    pub(super) fn is_listed_first(&self) -> bool {
+        self.is_takeover && matches!(self.phase, Phase::Conflict(Reason::Running(_)))
+    }
+
     /// Whether an entry of this version (or `ABSENT`) is from before the fork, and so cannot have had the change.
     pub(super) fn is_untouched(&self, version: TreeVersion) -> bool {
         version != TreeVersion::ABSENT && self.origin.is_some_and(|origin| version <= origin.fork)

@@ -4,6 +4,8 @@ use std::fmt;
 
 use crate::memdb::printable;
 
+const RUNNING: &str = "the guest was running on ";
+
 /// The reasons on which a decision depends, and all others as their text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
@@ -11,6 +13,8 @@ pub(super) enum Reason {
     Deleted,
     /// This node has seen the cluster's version of the file, and then left it.
     Undone,
+    /// It moves or deletes a guest that ran on another node.
+    Running(String),
     Other(String),
 }
 
@@ -22,7 +26,7 @@ impl Reason {
 
     /// For a move or deletion of a guest.
     pub(super) fn was_running(node: &str) -> Self {
-        format!("the guest was running on {node}").into()
+        Self::Running(format!("{RUNNING}{node}"))
     }
 
     fn text(&self) -> &str {
@@ -30,7 +34,7 @@ impl Reason {
             Self::Changed => "the cluster changed it too",
             Self::Deleted => "the cluster deleted it",
             Self::Undone => "the node may have undone this change, which another one has brought",
-            Self::Other(text) => text,
+            Self::Running(text) | Self::Other(text) => text,
         }
     }
 }
@@ -39,7 +43,10 @@ impl From<String> for Reason {
     fn from(text: String) -> Self {
         let mut named = [Self::Changed, Self::Deleted, Self::Undone].into_iter();
         let found = named.find(|it| it.text() == text);
-        found.unwrap_or(Self::Other(text))
+        found.unwrap_or_else(|| match text.starts_with(RUNNING) {
+            true => Self::Running(text),
+            false => Self::Other(text),
+        })
     }
 }
 

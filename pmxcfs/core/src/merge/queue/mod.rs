@@ -2,7 +2,7 @@
 //!
 //! Work is done in chunks: save the attempts, update the receipt, submit them, sync, remove the finished rows. A change
 //! that needs two operations stays in the queue, and is part of the next chunk again. Conflicts come
-//! after all changes, because a change can make one pointless.
+//! after all changes, because a change can make one pointless, except those that keep what a change overrules.
 
 mod adoption;
 mod chunk;
@@ -166,11 +166,11 @@ impl MergeQueue {
             }
             let step = match std::mem::take(&mut self.stage) {
                 Stage::Record(recording) => self.record(recording, tree, node),
-                Stage::Plan if !self.changes.is_empty() => self.plan_changes(tree, node),
                 Stage::Plan if self.can_list(tree, node) => {
                     self.plan_conflicts(tree, node);
                     None
                 }
+                Stage::Plan if !self.changes.is_empty() => self.plan_changes(tree, node),
                 Stage::Plan if self.conflicts.is_empty() && self.batch.is_some() => {
                     let mut rows = self.add_undone(tree, &node.past, node.now);
                     if rows.is_empty() {
@@ -297,7 +297,10 @@ impl MergeQueue {
 
     fn insert(&mut self, row: u64, change: OfflineChange) {
         if change.is_conflict() {
-            self.conflicts.push_back((row, change));
+            match change.is_listed_first() {
+                true => self.conflicts.push_front((row, change)),
+                false => self.conflicts.push_back((row, change)),
+            }
             return;
         }
         if change.phase == Phase::Reverted {
@@ -440,14 +443,23 @@ impl MergeQueue {
     }
 
     fn can_list(&self, tree: &Tree, node: &Context) -> bool {
-        !self.conflicts.is_empty() && self.blocked != Some(conflicts::fingerprint(tree, node.now))
+        self.due_conflicts().next().is_some()
+            && self.blocked != Some(conflicts::fingerprint(tree, node.now))
+    }
+
+    /// The conflicts that do not wait for changes.
+    fn due_conflicts(&self) -> impl Iterator<Item = &(u64, OfflineChange)> {
+        let is_due =
+            |(_, it): &&(u64, OfflineChange)| self.changes.is_empty() || it.is_listed_first();
+        self.conflicts.iter().take(CHUNK).take_while(is_due)
     }
 
     fn plan_conflicts(&mut self, tree: &Tree, node: &Context) {
         self.blocked = None;
         let mut planner = ConflictPlanner::new(tree);
         let mut chunk = Chunk::default();
-        let (mut obstacle, next) = (None, self.conflicts.iter().take(CHUNK));
+        let due = self.due_conflicts().count();
+        let (mut obstacle, next) = (None, self.conflicts.iter().take(due));
         let pasts = self.pasts(next.clone().map(|(_, change)| change), tree, node);
         for ((row, change), past) in next.zip(pasts) {
             if past == Past::Merged || is_moot(change, tree) || is_volatile(&change.path) {
@@ -596,6 +608,7 @@ fn is_moot(change: &OfflineChange, tree: &Tree) -> bool {
     Version::new(found) == change.wanted
         && guest_elsewhere(tree, &change.path).is_none()
         && change.phase != Phase::Conflict(Reason::Undone)
+        && !change.is_listed_first()
 }
 
 fn record(change: &OfflineChange, tree: &Tree, node: &Context) -> Record {
@@ -613,7 +626,8 @@ fn record(change: &OfflineChange, tree: &Tree, node: &Context) -> Record {
         time: change.time,
         is_timed: change.is_timed,
         base: change.base(),
-        cluster: Some(Version::new(theirs.map(|entry| &**entry)).fingerprint()),
+        cluster: (!change.is_listed_first())
+            .then(|| Version::new(theirs.map(|entry| &**entry)).fingerprint()),
     }
 }
 
