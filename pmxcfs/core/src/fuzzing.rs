@@ -78,6 +78,12 @@ pub fn notes(input: Bytes) -> impl Debug {
     (claim.map(|claim| claim.lineage.offline), note, direct)
 }
 
+const HELLO: Control = Control::Hello {
+    lease: LeaseState::Lost,
+    is_current: true,
+    lacks_past: true,
+};
+
 pub fn note_seeds() -> Vec<Bytes> {
     let (session, count, term, version) = (SessionId(1), 2, Term::new(4), TreeVersion(5));
     let lineage = Lineage {
@@ -107,11 +113,7 @@ pub fn note_seeds() -> Vec<Bytes> {
         version,
     };
     let controls = [
-        Control::Hello {
-            lease: LeaseState::Lost,
-            is_current: true,
-            lacks_past: true,
-        },
+        HELLO,
         Control::Away,
         Control::Disk { has_failed: true },
         Control::Probe {

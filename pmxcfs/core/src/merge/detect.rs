@@ -22,6 +22,7 @@ use crate::numbers::TreeVersion;
 
 const DAMAGED: &str = "it was missing after a repair: deleted, or lost to the damage";
 const MISSED: &str = "the node lacks it: deleted, or missed as the node lost its connection";
+const UNRECORDED: &str = "the node lacks it: deleted, or never had";
 const DOUBTFUL: &str = "it may be an offline change, or an outdated version";
 const TAKEN_BACK: &str = "it may take back a change that the node had in common with the cluster";
 const LOST: &str = "the cluster lacks it after a repair: deleted, or lost to the damage";
@@ -326,6 +327,12 @@ impl Divergence<'_> {
         own.created() <= self.fork && !trees.any(was_elsewhere)
     }
 
+    /// Whether a majority has deleted a guest that the local tree lacks, before any offline changes.
+    fn was_deleted_online(&self, id: u32) -> bool {
+        let lacks_it = |base: &Tree| base.version() > self.fork && base.guests().get(id).is_none();
+        self.scope == Scope::All && (self.node.was_online || self.base.is_some_and(lacks_it))
+    }
+
     pub(super) fn is_in_base(&self, path: &[u8]) -> bool {
         self.base
             .is_some_and(|base| base.find(path).is_some() || guest_elsewhere(base, path).is_some())
@@ -388,7 +395,8 @@ impl<'a> Search<'a> {
         // Without a record of who has deleted a guest, it stays only if its node's whole directory is gone.
         let is_destroyed = |guest: GuestPath| {
             self.trees.node.destroyed.contains(&guest.id)
-                || self.trees.is_as_at_fork(path) && !is_with_node
+                || (self.trees.is_as_at_fork(path) || self.trees.was_deleted_online(guest.id))
+                    && !is_with_node
         };
         OfflineChange {
             path: path.clone(),
@@ -434,7 +442,10 @@ impl<'a> Search<'a> {
             // The cluster has not resolved a conflict whose creation it may have missed.
             let is_missed = record::is_part(path) && trees.is_unproven(own.created());
             let existed = !is_missed && trees.existed(path, own);
-            if existed && !self.is_takeover() {
+            let is_newer = is_status(path)
+                && trees.node.has_newer_status
+                && trees.cluster.lookup(split(path).0).is_some();
+            if existed && !self.is_takeover() && !is_newer {
                 return self.conflict(path, Some(own), Reason::Deleted);
             }
             if existed {
@@ -513,6 +524,8 @@ impl<'a> Search<'a> {
         if !trees.has_deleted(path, theirs) {
             if trees.may_have_had(theirs) && !is_status(path) {
                 self.conflict(path, None, MISSED);
+            } else if Some(theirs.changed()) <= trees.doubt.unrecorded && !theirs.is_dir() {
+                self.conflict(path, None, UNRECORDED);
             }
             return;
         }

@@ -75,6 +75,8 @@ pub(crate) struct Returner {
     pub has_newer_status: bool,
     /// The digests of the locks and temporary files that it had when its host booted.
     pub abandoned: BTreeSet<Digest>,
+    /// Whether its tree has no offline changes.
+    pub was_online: bool,
     /// The guests that its side has deleted on the node which had them by then.
     pub destroyed: BTreeSet<u32>,
     /// See [`Departure::replaced`](crate::wire::lineage::Departure::replaced); `None` if that is not recorded.
@@ -164,6 +166,8 @@ pub(crate) struct Uncertainty {
     pub unproven: Option<(TreeVersion, TreeVersion)>,
     /// It may have had what the cluster created after the fork, up to this version, under lower versions.
     pub renumbered: Option<TreeVersion>,
+    /// It has worked under a daemon that keeps no lineage, and may have deleted the cluster's files up to this version.
+    pub unrecorded: Option<TreeVersion>,
 }
 
 impl Uncertainty {
@@ -174,6 +178,7 @@ impl Uncertainty {
         is_own_damaged: false,
         unproven: None,
         renumbered: None,
+        unrecorded: None,
     };
 
     /// Whether a version is not above [`Self::shared`].

@@ -55,7 +55,7 @@ pub(crate) fn find<'a>(tree: &'a Tree, path: &[u8]) -> Option<&'a TreeEntry> {
 }
 
 /// Where a tree has the guest that `path` configures, if that is another path.
-pub(super) fn guest_elsewhere(tree: &Tree, path: &[u8]) -> Option<Bytes> {
+pub(crate) fn guest_elsewhere(tree: &Tree, path: &[u8]) -> Option<Bytes> {
     guest_path(tree, GuestPath::parse(path)?.id).filter(|found| found != path)
 }
 

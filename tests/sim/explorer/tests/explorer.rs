@@ -195,14 +195,21 @@ fn resumed_daemon_shows_its_queue_while_another_one_hangs() {
 }
 
 #[test]
-fn resumed_daemon_shows_its_queue_while_another_hangs() {
+fn move_of_a_running_guest_is_listed_before_it_is_taken_back() {
+    keeps_the_guarantees(Shape::TwoNode, &["cut 1, work 1, run 2, heal"]);
+}
+
+#[test]
+fn work_outlasts_old_images_empty_databases_and_higher_versions() {
+    let sequences = [
+        "work 1, outage, restore 2, status 2, boot 1",
+        "c-work 1, wipe 1, idle 1, boot 2",
+        "c-work 1, c-idle 2, boot 1, work 1, boot 2",
+    ];
+    keeps_the_guarantees(Shape::QDevice, &sequences);
     keeps_the_guarantees(
         Shape::Three,
-        &["stall 1, stall 2, work 3, stop 3, resume 1"],
-    );
-    keeps_the_guarantees(
-        Shape::TwoNode,
-        &["stall 1, work 2, stop 2, start 2, stall 2, resume 1"],
+        &["c-work 1, c-idle 2, alone 1, work 1, boot 2"],
     );
 }
 

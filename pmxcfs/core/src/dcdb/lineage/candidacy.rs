@@ -275,8 +275,7 @@ impl Election {
     /// from an empty database on this node is no stray: its files are merged.
     pub(in crate::dcdb) fn is_stray(&self, own: usize, tree: &Tree, leader: &MemdbIndex) -> bool {
         let has_entries = !is_blank(leader.version, leader.entries.len().saturating_sub(1));
-        let first = self.claim(own).and_then(|it| it.lineage.spans.first());
-        let was_blank = first.is_some_and(|span| is_blank(span.start.0, 0));
+        let was_blank = self.claim(own).is_some_and(|it| it.lineage.began_blank());
         self.has_lost_identity(own) && has_entries && !was_blank && is_unrelated(tree, leader)
     }
 

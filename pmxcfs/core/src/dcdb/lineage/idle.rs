@@ -4,7 +4,7 @@
 use super::ledger::differences;
 use crate::{
     memdb::Tree,
-    merge::paths::{find, is_alike, is_lock, is_volatile, listed},
+    merge::paths::{find, guest_elsewhere, is_alike, is_lock, is_volatile, listed},
     numbers::TreeVersion,
     wire::lineage::Lineage,
 };
@@ -49,16 +49,17 @@ impl Lineage {
 }
 
 /// Whether the entries of a `tree` up to the version `until` show that it has had work which the `other` one lacks: it has
-/// a later version of a file, or has changed or deleted one that both had.
+/// a later version of a file or guest, or has changed or deleted one that both had.
 pub(super) fn shows_work(
     (tree, other): (&Tree, &Tree),
     estimate: TreeVersion,
     until: TreeVersion,
 ) -> bool {
     listed(other, |_| true).any(|(path, theirs)| {
-        let own = find(tree, &path);
+        let (own, moved) = (find(tree, &path), guest_elsewhere(tree, &path));
+        let later = own.or_else(|| find(tree, &moved?));
         let is_later =
-            own.is_some_and(|it| (theirs.changed().next()..=until).contains(&it.changed()));
+            later.is_some_and(|it| (theirs.changed().next()..=until).contains(&it.changed()));
         (theirs.changed() <= estimate || is_later)
             && !is_volatile(&path)
             && !own.is_some_and(|own| is_alike(own, theirs))

@@ -3,6 +3,7 @@
 //! Invariant: a session and a proven version name the same tree on every node.
 
 use crate::{
+    dcdb::update::is_blank,
     merge::Stretch,
     numbers::{SessionId, Term, TreeVersion},
     wire::lineage::{Claim, Lineage, Offline, Span},
@@ -62,6 +63,13 @@ impl Claim {
 impl Lineage {
     pub(super) fn last_session(&self) -> Option<SessionId> {
         self.spans.last().map(|span| span.session)
+    }
+
+    /// Whether the tree has grown from an empty database.
+    pub(super) fn began_blank(&self) -> bool {
+        self.spans
+            .first()
+            .is_some_and(|span| is_blank(span.start.0, 0))
     }
 
     /// Checks the invariants that hold whatever the tree is.

@@ -118,9 +118,9 @@ impl Oracle {
         }
         self.meet(peers);
         self.syncs(writer);
-        // No daemon can tell whether a tree with a higher version has made or deleted the files that differ.
-        let work = self.all(|it| it.object.is_work()) & self.legacy & !self.void;
-        self.is_linear &= work & !self.floor_of(&Vec::from_iter(0..self.known.len())) == 0;
+        // No daemon can tell status files that have raised a version from work that has deleted the files which differ.
+        let mut changes = self.changes.iter().filter(|it| it.node.is_some());
+        self.is_linear &= !changes.any(|it| matches!(it.object, Object::LrmStatus(_)));
     }
 
     pub(crate) fn has_member_of(&mut self, release: Release) {

@@ -105,7 +105,9 @@ fn work_under_the_c_daemon_outlasts_a_node_that_has_idled_alone() {
 #[test]
 fn work_with_the_lower_version_under_the_c_daemon_is_listed() {
     let mut c = switched(&vec![put(STATUS, "idle"); 9]);
-    assert_eq!(c.meet(["new"]).1.len(), 2);
+    let mut listed = c.meet([]).1;
+    listed.sort();
+    assert_eq!(listed, ["new", GUEST, "user.cfg"]);
 }
 
 #[test]

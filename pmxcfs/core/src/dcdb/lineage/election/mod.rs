@@ -41,7 +41,8 @@ struct Rules {
     rank: fn(&Election, &Claim) -> Rank,
     /// Whether a tree from before the upgrade has left the history of the second one, which is a majority's.
     has_branched_off: fn(&Claim, &Claim) -> bool,
-    has_missed_identity: fn(&Election, usize, &Claim) -> bool,
+    /// Whether a tree that has no term loses to all sound ones.
+    is_doubtful: fn(&Election, usize, &Claim) -> bool,
     /// The time that breaks a tie.
     clock: fn(&Claim) -> Option<u32>,
     hand_over: fn(&mut Election),
@@ -55,7 +56,11 @@ impl Rules {
         has_parted,
         rank: Election::rank,
         has_branched_off,
-        has_missed_identity: Election::has_missed_identity,
+        is_doubtful: |election, at, claim| {
+            // A node that has lost its database may have been alone since, and no other tree may have a term yet.
+            claim.lineage.term.is_none() && claim.lineage.began_blank()
+                || election.has_missed_identity(at, claim)
+        },
         clock: |_| None,
         hand_over: Election::hand_over,
         withdraws: true,

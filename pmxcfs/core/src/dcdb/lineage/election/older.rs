@@ -17,6 +17,7 @@ impl Rules {
             Release::V0_1_4 => Self::CURRENT,
             Release::V0_1_3 => Self {
                 rank: rank_in_0_1_3,
+                is_doubtful: Election::has_missed_identity,
                 ..Self::CURRENT
             },
             Release::V0_1_2 => Self {
@@ -36,7 +37,7 @@ impl Rules {
                     majority.lineage.offline.is_none()
                         && claim.newest.is_some_and(|time| time < majority.mtime)
                 },
-                has_missed_identity: |_, _, _| false,
+                is_doubtful: |_, _, _| false,
                 clock: |claim| Some(claim.mtime),
                 hand_over: |_| {},
                 withdraws: false,

@@ -63,7 +63,7 @@ struct Strength {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Condition {
     Blank,
-    /// Repaired, or without the identity that its node had.
+    /// Repaired, without the identity that its node had, or grown from an empty database without a majority.
     Doubtful,
     Sound,
 }
@@ -185,7 +185,7 @@ impl Election {
     fn strength(&self, at: usize, claim: &Claim) -> Strength {
         let is_doubtful = matches!(claim.lineage.trust, Trust::Repaired { .. })
             || self.has_lost_identity(at)
-            || (self.rules.has_missed_identity)(self, at, claim);
+            || (self.rules.is_doubtful)(self, at, claim);
         let (counted, rest) = match claim.lineage.offline {
             Some(offline) => match offline.kind {
                 OfflineKind::Witnessed => (claim.version, Rest::Offline),

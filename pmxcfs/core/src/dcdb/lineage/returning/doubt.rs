@@ -39,6 +39,23 @@ pub(super) fn doubt(
     }
     let is_cluster_damaged = Some(common) <= repaired;
     let is_own_damaged = Some(common) <= own.lineage.repaired;
+    // Changes of local mode are known by their writer, and merged.
+    let has_worked = matches!(own.lineage.trust, Trust::Unverified { .. })
+        && fork.is_none()
+        && own
+            .tree
+            .entries()
+            .values()
+            .all(|it| it.writer != 0 || it.changed() <= estimate)
+        && own.tree.root().writer != 0
+        && shows_work(
+            (own.tree, new),
+            estimate,
+            capped(
+                own.tree.version(),
+                own.lineage.spans.first().map(|it| it.start),
+            ),
+        );
     let is_uncertain = match own.lineage.trust {
         // A repair forgets which changes were offline.
         Trust::Repaired { .. } => true,
@@ -57,16 +74,14 @@ pub(super) fn doubt(
             fork.is_none() && (is_overruled || is_cluster_damaged || is_own_damaged)
         }
         // A higher version suggests changes that the leader lacks, and some entries prove them.
-        Trust::Unverified { .. } => {
-            let version = own.tree.version();
-            version > new.version()
-                || fork.is_none() && shows_work((own.tree, new), estimate, version)
-        }
+        Trust::Unverified { .. } => own.tree.version() > new.version() || has_worked,
     };
+    let first = |it: &Lineage| it.spans.first().map_or(new.version(), |span| span.start);
     Uncertainty {
         above: is_uncertain.then_some(earliest),
         is_cluster_damaged,
         is_own_damaged,
+        unrecorded: theirs.filter(|_| has_worked).map(first),
         ..Uncertainty::NONE
     }
 }
