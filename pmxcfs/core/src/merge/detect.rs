@@ -327,6 +327,11 @@ impl Divergence<'_> {
         own.created() <= self.fork && !trees.any(was_elsewhere)
     }
 
+    /// Whether the cluster has the directory of a path.
+    fn has_room_for(&self, path: &[u8]) -> bool {
+        self.cluster.lookup(split(path).0).is_some()
+    }
+
     /// Whether a majority has deleted a guest that the local tree lacks, before any offline changes.
     fn was_deleted_online(&self, id: u32) -> bool {
         let lacks_it = |base: &Tree| base.version() > self.fork && base.guests().get(id).is_none();
@@ -442,9 +447,8 @@ impl<'a> Search<'a> {
             // The cluster has not resolved a conflict whose creation it may have missed.
             let is_missed = record::is_part(path) && trees.is_unproven(own.created());
             let existed = !is_missed && trees.existed(path, own);
-            let is_newer = is_status(path)
-                && trees.node.has_newer_status
-                && trees.cluster.lookup(split(path).0).is_some();
+            let is_newer =
+                is_status(path) && trees.node.has_newer_status && trees.has_room_for(path);
             if existed && !self.is_takeover() && !is_newer {
                 return self.conflict(path, Some(own), Reason::Deleted);
             }
@@ -503,13 +507,13 @@ impl<'a> Search<'a> {
         let is_replaced = || theirs.is_some() || guest_elsewhere(trees.cluster, path).is_some();
         let is_there =
             theirs.is_some_and(|it| is_alike(own, it)) || reason == LOST && is_replaced();
-        if is_there || trees.own.has_children(own.inode) || is_status(path) {
+        if is_there || trees.own.has_children(own.inode) || path == RECEIPTS || is_temporary(path) {
             return;
         }
-        if !record::is_part(path) {
+        if !record::is_part(path) && !is_status(path) {
             self.conflict(path, Some(own), reason);
-        } else if theirs.is_none() {
-            // A conflict that was resolved may open again; one that was lost would be gone for good.
+        } else if theirs.is_none() && (record::is_part(path) || trees.has_room_for(path)) {
+            // A conflict that was resolved may open again, and a status come back. One that was lost is gone for good.
             self.apply(path, None, Some(own));
         }
     }

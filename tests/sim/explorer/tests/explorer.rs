@@ -207,10 +207,12 @@ fn work_outlasts_old_images_empty_databases_and_higher_versions() {
         "c-work 1, c-idle 2, boot 1, work 1, boot 2",
     ];
     keeps_the_guarantees(Shape::QDevice, &sequences);
-    keeps_the_guarantees(
-        Shape::Three,
-        &["c-work 1, c-idle 2, alone 1, work 1, boot 2"],
-    );
+    let sequences = [
+        "c-work 1, c-idle 2, alone 1, work 1, boot 2",
+        "c-work 1, c-idle 2, boot 1, boot 3, boot 2",
+        "work 1, outage, restore 1, restore 2, boot 3",
+    ];
+    keeps_the_guarantees(Shape::Three, &sequences);
 }
 
 #[test]

@@ -134,9 +134,15 @@ fn idle_side(
     }
     let whole = |idle| Case::Whole { idle };
     match (lineage.trust, fork) {
-        // A later term has this tree, and the leader's majority has not heard of that: one of them is from an old image.
+        // A majority has had this tree, and the leader's has not heard of that: one of its nodes is from an old image.
         (Trust::Verified, Some(fork)) => {
-            let is_sole = |idle: &TreeVersion| fork.has_later_term && *idle <= fork.version;
+            let is_proven = lineage
+                .last_session()
+                .is_some_and(|it| !lineage.unproven.contains_key(&it));
+            let is_committed =
+                lineage.offline.is_none() && is_proven && own.committed > fork.version;
+            let is_sole =
+                |idle: &TreeVersion| (fork.has_later_term || is_committed) && *idle <= fork.version;
             theirs.idle().filter(is_sole).map(whole)
         }
         (_, Some(_)) => None,
