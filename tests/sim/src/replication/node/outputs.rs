@@ -45,6 +45,8 @@ impl Daemon {
                 .send_datagram(self.node, datagram, loss, &mut env.rng);
         }
         let summary = committer.summary();
+        // The changes of an offline session are still shown while the next synchronization is under way.
+        let has_left_minority = !summary.is_synced && committer.has_offline_changes();
         let mut outputs = std::mem::take(&mut self.settled);
         outputs.extend(std::iter::from_fn(|| committer.poll()));
         self.is_refused = summary.refused.is_some();
@@ -73,7 +75,8 @@ impl Daemon {
         env.check.nodes[self.node].has_lease =
             committer.is_quorate() && committer.reads() == Reads::Direct;
         for output in outputs {
-            self.carry_out(env, output, summary.is_offline);
+            let is_late = has_left_minority && matches!(output, Output::Publish(_));
+            self.carry_out(env, output, summary.is_offline || is_late);
         }
     }
 
