@@ -399,10 +399,6 @@ impl Stage {
         };
         // These two times are part of the event.
         wait::rest(WATCHDOG.saturating_sub(since.elapsed()));
-        if !self.host(id).path(STATE).exists() {
-            // The C daemon has no watchdog.
-            return self.resume(id);
-        }
         self.take_daemon(id)?.kill();
         wait::rest(RESTART);
         self.start_daemon(id, false)
