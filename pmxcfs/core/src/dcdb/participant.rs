@@ -178,10 +178,8 @@ impl Participant {
                 .zip(name)
                 .is_some_and(|(guest, name)| *guest.node == **name)
         };
-        Running {
-            guests: self.guests.iter().copied().filter(is_here).collect(),
-            locks: self.standing.own_locks(tree),
-        }
+        let guests = self.guests.iter().copied().filter(is_here);
+        self.standing.running(tree, guests.collect())
     }
 
     pub(super) fn set_time(&mut self, unix: u32) {

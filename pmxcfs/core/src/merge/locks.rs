@@ -23,6 +23,14 @@ pub(super) fn locks(tree: &Tree) -> impl Iterator<Item = (Bytes, &TreeEntry)> {
     })
 }
 
+/// How many entries the directory of locks has.
+pub(crate) fn lock_count(tree: &Tree) -> usize {
+    let names = tree
+        .find(b"priv/lock")
+        .and_then(|dir| tree.children(dir.inode));
+    names.map_or(0, |names| names.len())
+}
+
 /// The digests of the locks and temporary files of a tree.
 pub(crate) fn held(tree: &Tree) -> BTreeSet<Digest> {
     let temporary = listed(tree, |entry| is_temporary(&entry.name));

@@ -33,8 +33,6 @@ pub(crate) struct Lineage {
     /// Only status files and locks have changed after this version. Unless the tree is verified, it is stored only if
     /// the first span begins there.
     pub(crate) idle_since: Option<TreeVersion>,
-    /// Whether a lock has been released since then.
-    pub(crate) has_released: bool,
     pub(crate) offline: Option<Offline>,
     /// The last sessions in which the tree was changed, oldest first.
     pub(crate) spans: Vec<Span>,
@@ -125,6 +123,8 @@ pub(crate) struct Running {
     pub(crate) guests: BTreeSet<u32>,
     /// The checksums of the paths of the locks that it has taken or refreshed since it booted.
     pub(crate) locks: BTreeSet<u32>,
+    /// The version of the last release of any lock that the member has seen; 0 if it has seen none.
+    pub(crate) last_release: TreeVersion,
 }
 
 /// What a member says about its tree before a synchronization.
@@ -216,8 +216,7 @@ impl Lineage {
                 | u8::from(self.is_shared) << 2
                 | u8::from(self.was_writable) << 3
                 | u8::from(self.is_recovering) << 4
-                | u8::from(self.has_released) << 5
-                | u8::from(was_always_idle) << 6,
+                | u8::from(was_always_idle) << 5,
         );
         let (trust, until) = match self.trust {
             Trust::Verified => (0, self.idle_since.unwrap_or_default().0),
@@ -279,7 +278,7 @@ impl Lineage {
         let spans: Vec<Span> = list(reader, span)?;
         let first = spans
             .first()
-            .filter(|_| flags & 64 != 0 && trust != Trust::Verified);
+            .filter(|_| flags & 32 != 0 && trust != Trust::Verified);
         Ok(Self {
             cluster,
             promised,
@@ -291,7 +290,6 @@ impl Lineage {
             is_recovering: flags & 16 != 0,
             trust,
             idle_since: first.map(|span| span.start).or(idle_since),
-            has_released: flags & 32 != 0,
             offline: kind.map(|kind| Offline { kind, base }),
             spans,
             nodes: list(reader, Reader::u32)?,
@@ -350,8 +348,11 @@ impl Claim {
                     );
                     self.departure.iter().for_each(|it| it.encode(&mut out));
                     out.extend(self.index.iter().flatten());
-                    for numbers in self.running.iter().flat_map(|it| [&it.guests, &it.locks]) {
-                        put_list(&mut out, numbers, |out, number| out.put_u32_le(*number));
+                    if let Some(running) = &self.running {
+                        for numbers in [&running.guests, &running.locks] {
+                            put_list(&mut out, numbers, |out, number| out.put_u32_le(*number));
+                        }
+                        out.put_u64_le(running.last_release.0);
                     }
                 }
             }
@@ -412,7 +413,11 @@ impl Claim {
             claim.index = (flags & 8 != 0).then(|| reader.array()).transpose()?;
             if flags & 32 != 0 {
                 let (guests, locks) = (list(reader, Reader::u32)?, list(reader, Reader::u32)?);
-                claim.running = Some(Running { guests, locks });
+                claim.running = Some(Running {
+                    guests,
+                    locks,
+                    last_release: reader.version()?,
+                });
             }
         }
         Ok(claim)
@@ -465,7 +470,6 @@ mod tests {
                 was_writable: false,
                 is_recovering: false,
                 idle_since: None,
-                has_released: false,
                 trust: Trust::Repaired {
                     until: TreeVersion(10),
                 },
@@ -499,6 +503,7 @@ mod tests {
             running: Some(Running {
                 guests: [29].into(),
                 locks: [30].into(),
+                last_release: TreeVersion(31),
             }),
             departure: Some(Departure {
                 base: 25,
@@ -555,9 +560,9 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                83 | 84 | 100 | 108 | 124 => Some((Some(TreeVersion(17)), Some(19))),
-                128 => Some((Some(TreeVersion(17)), None)),
-                136 => Some((None, None)),
+                91 | 92 | 108 | 116 | 132 => Some((Some(TreeVersion(17)), Some(19))),
+                136 => Some((Some(TreeVersion(17)), None)),
+                144 => Some((None, None)),
                 _ => None,
             };
             assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");

@@ -4,7 +4,7 @@
 use super::ledger::differences;
 use crate::{
     memdb::Tree,
-    merge::paths::{find, guest_elsewhere, is_alike, is_lock, is_volatile, listed},
+    merge::paths::{find, guest_elsewhere, is_alike, is_volatile, listed},
     numbers::TreeVersion,
     wire::lineage::Lineage,
 };
@@ -17,7 +17,6 @@ impl Lineage {
             let paths = [(before, old), (after, new)].into_iter();
             for path in paths.filter_map(|(tree, entry)| tree.path_of(entry?.inode)) {
                 let (old, new) = (find(before, &path), find(after, &path));
-                self.has_released |= is_lock(&path) && new.is_none();
                 let is_same = old.zip(new).is_some_and(|(old, new)| is_alike(old, new));
                 self.idle_since.take_if(|_| !is_same && !is_volatile(&path));
             }

@@ -20,9 +20,9 @@ use self::{candidacy::Elected, watermarks::Watermarks};
 use crate::{
     confwatch::TREE_NAME,
     memdb::{Digest, GuestPath, Tree, TreeEntry},
-    merge::{Rows, Stretch, lost_receipts, own_locks},
+    merge::{Rows, Stretch, lock_count, lost_receipts, own_locks},
     numbers::{SessionId, Term, TreeVersion, capped, non_zero},
-    wire::lineage::{Departure, Lineage, Offline, OfflineKind, Span, Trust},
+    wire::lineage::{Departure, Lineage, Offline, OfflineKind, Running, Span, Trust},
 };
 
 /// Where the tree of this node stands.
@@ -38,6 +38,8 @@ pub(super) struct Standing {
     /// The ID of this node, and the locks and temporary files that it had when its host booted.
     node: u32,
     abandoned: BTreeSet<Digest>,
+    /// See [`Running::last_release`]. It is not stored.
+    last_release: TreeVersion,
     watermarks: Watermarks,
     /// The tree at the version `maybe_confirmed`, once this member has accepted offline changes.
     shown: Option<Tree>,
@@ -84,9 +86,13 @@ impl Standing {
         self.abandoned = digests;
     }
 
-    /// See [`Running::locks`](crate::wire::lineage::Running::locks).
-    pub(super) fn own_locks(&self, tree: &Tree) -> BTreeSet<u32> {
-        own_locks(tree, self.node, &self.abandoned)
+    /// What a claim for this tree says about the programs on this host, on which these `guests` run.
+    pub(super) fn running(&self, tree: &Tree, guests: BTreeSet<u32>) -> Running {
+        Running {
+            guests,
+            locks: own_locks(tree, self.node, &self.abandoned),
+            last_release: self.last_release,
+        }
     }
 
     /// The record of the offline changes, if the tree has any.
@@ -225,6 +231,8 @@ impl Standing {
                 let answered = claim.maybe_confirmed.min(version);
                 self.watermarks.maybe_confirmed = answered.max(self.watermarks.committed);
                 self.departure = claim.departure;
+                let seen = claim.running.unwrap_or_default().last_release;
+                self.last_release = self.last_release.max(seen).min(version);
                 claim.lineage
             }
             None => Lineage {
@@ -247,7 +255,6 @@ impl Standing {
         }
         lineage.promised = lineage.promised.max(own.promised).max(lineage.term);
         (lineage.was_writable, lineage.is_recovering) = (own.was_writable, elected.is_recovering);
-        lineage.has_released &= lineage.idle_since.is_some();
         lineage.idle_since = Some(capped(version, lineage.idle_since));
         lineage.is_mixed |= peers == OfflinePeers::Legacy;
         lineage.is_shared |= peers != OfflinePeers::None;
@@ -353,8 +360,11 @@ impl Standing {
         self.enter(session, start);
     }
 
-    /// See [`Lineage::note_work`].
+    /// Follows a change for what the tree will not show later: see [`Lineage::note_work`].
     pub(super) fn note_work(&mut self, before: &Tree, after: &Tree) {
+        if lock_count(after) < lock_count(before) {
+            self.last_release = after.version();
+        }
         if self.lineage.idle_since.is_some() {
             self.lineage.note_work(before, after);
         }

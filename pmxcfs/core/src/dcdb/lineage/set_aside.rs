@@ -10,7 +10,7 @@ use crate::{
     memdb::Tree,
     merge::{Divergence, MergeQueue, Returner, Rows, Scope, Uncertainty, estimate_fork},
     numbers::{TreeVersion, non_zero},
-    wire::lineage::{Lineage, Offline, OfflineKind, Trust},
+    wire::lineage::{Offline, OfflineKind, Trust},
 };
 
 const WITHDRAWN: &str = "this node's tree may hold changes that the cluster does not have; it takes \
@@ -22,8 +22,8 @@ fn drop_outdated(queue: &mut MergeQueue, new: &Tree, leader: &Leader, kept: Tree
     let past = verified.map(|it| it.stretches(TreeVersion::ZERO, new.version()));
     let mut rows = queue.drop_contained(&past.unwrap_or_default());
     // The tree has no trace of a lock that was granted and released.
-    let is_quiet = |it: &Lineage| it.idle().is_some_and(|since| since <= kept) && !it.has_released;
-    if new.version() > kept && !leader.lineage().is_some_and(is_quiet) {
+    let running = leader.claim.as_ref().and_then(|it| it.running.as_ref());
+    if running.is_some_and(|it| it.last_release > kept) {
         rows.extend(queue.drop_local_locks());
     }
     rows
@@ -208,7 +208,7 @@ impl Standing {
         }
         rows.extend(queue.keep_running((old, new), (&leader.stakes, &leader.members), now));
         (self.base, self.shown, self.last_shown) = (None, None, None);
-        self.lineage.was_writable = false;
+        (self.lineage.was_writable, self.last_release) = (false, TreeVersion::ZERO);
         self.watermarks = Watermarks {
             committed: self.watermarks.committed.min(plan.kept),
             leader_committed: TreeVersion::ZERO,

@@ -133,8 +133,8 @@ fn lock_from_before_a_boot_loses_to_a_running_holder() {
 
 #[test]
 fn lock_of_local_mode_is_dropped_once_the_cluster_has_granted_and_released_it() {
-    let status = [create("nodes/n2/lrm_status")];
-    for (meanwhile, is_kept) in [(&status[..], true), (&[mkdir(LOCK), delete(LOCK)], false)] {
+    let work = [create("work")];
+    for (meanwhile, is_kept) in [(&work[..], true), (&[mkdir(LOCK), delete(LOCK)], false)] {
         let mut c = with_guest(3);
         c.form(&[2, 3], &[2, 3]).form(&[1], &[1]).wait(1);
         c.change_locally(1, &[mkdir(LOCK)]);
