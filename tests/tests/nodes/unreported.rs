@@ -103,9 +103,12 @@ fn lock_that_a_node_has_missed_is_not_granted_again() {
     or_skip!(available(&needs::CLUSTER));
     let cluster = start(NODES.map(|_| binary().unwrap()));
     grant_and_break(&cluster);
-    let second = files::unshared(|| fs::create_dir(cluster.path(3, LOCK)));
-    assert_eq!(files::errno(second), Errno::EEXIST);
+    let take = || files::errno(files::unshared(|| fs::create_dir(cluster.path(3, LOCK))));
+    // If n3 has sent the call before the synchronization replaces its tree, it cannot know the outcome.
+    let during = take();
+    assert!(matches!(during, Errno::EEXIST | Errno::EBUSY), "{during}");
     settle(&cluster);
+    assert_eq!(take(), Errno::EEXIST);
 }
 
 #[test]
