@@ -234,14 +234,9 @@ impl Participant {
         self.candidacy.has_running_tree()
     }
 
-    /// See [`Candidacy::runs_with`].
-    pub(super) fn runs_with(&self, member: MemberId) -> bool {
-        self.candidacy.runs_with(member.node)
-    }
-
     /// `member` has excluded this process from a synchronization.
     pub(super) fn excluded_by(&mut self, member: MemberId) {
-        if self.runs_with(member) {
+        if self.candidacy.runs_with(member.node) {
             self.standing.leave_behind();
         }
     }

@@ -75,6 +75,7 @@ impl Committer {
             self.member.dfsm.wait_longer(now.steady);
         }
         self.drive(now, |dfsm| dfsm.handle_tick(now.steady));
+        self.liveness.roster.note_counted(&self.member);
         self.liveness.tick(now.at, &self.member, &mut self.group);
         self.resync_if_votes_changed(now);
         self.look_for_lost(now);

@@ -60,7 +60,7 @@ pub(in crate::dcdb::commit) struct Roster {
     /// The members that have been excluded since they joined. A change of membership ends the exclusion, but the note
     /// is still in their queue, and they leave when they read it.
     leaving: BTreeSet<MemberId>,
-    /// Those whose last hello said that they may have lost their databases.
+    /// Those whose last hello said that they may have lost their databases, and whose disks have not counted since.
     lacking_past: BTreeSet<MemberId>,
     /// By node, the last process that has said hello, and its release.
     greeted: BTreeMap<u32, (MemberId, Release)>,
@@ -238,6 +238,13 @@ impl Roster {
             true => self.lacking_past.insert(member),
             false => self.lacking_past.remove(&member),
         };
+    }
+
+    /// A member whose disk counts in a majority's session has that majority's past.
+    pub(crate) fn note_counted(&mut self, own: &Member) {
+        if let Some(session) = own.session().filter(|it| !it.kind.is_offline()) {
+            self.lacking_past.retain(|it| !session.is_counted(*it));
+        }
     }
 
     pub(super) fn lacks_past(&self, member: MemberId) -> bool {

@@ -427,10 +427,7 @@ fn may_exclude(facts: Facts<'_>, member: MemberId, due: Due) -> bool {
         _ => false,
     };
     let others = || facts.members().filter(|other| *other != member);
-    let counts = |other: &MemberId| {
-        let is_witness = !facts.roster.lacks_past(*other) || facts.dfsm.app().runs_with(*other);
-        is_witness && !facts.roster.is_leaving(*other)
-    };
+    let counts = |it: &MemberId| !facts.roster.lacks_past(*it) && !facts.roster.is_leaving(*it);
     holds_up_synchronization
         && facts.roster.has_used_up_its_time(member)
         && facts.dfsm.app().has_running_tree()
