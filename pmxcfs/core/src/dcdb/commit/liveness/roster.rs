@@ -60,8 +60,9 @@ pub(in crate::dcdb::commit) struct Roster {
     /// The members that have been excluded since they joined. A change of membership ends the exclusion, but the note
     /// is still in their queue, and they leave when they read it.
     leaving: BTreeSet<MemberId>,
-    /// Those whose last hello said that they may have lost their databases, and whose disks have not counted since.
-    lacking_past: BTreeSet<MemberId>,
+    /// The nodes whose last hello said that they may have lost their databases, and whose disks have not counted since. As
+    /// with `greeted`, that still holds when the same process joins again.
+    lacking_past: BTreeSet<u32>,
     /// By node, the last process that has said hello, and its release.
     greeted: BTreeMap<u32, (MemberId, Release)>,
     /// Members that have sent nothing since they joined, or since this process did.
@@ -102,7 +103,6 @@ impl Roster {
         self.leases.retain(|member, _| stays(member));
         self.silent.retain(|member, _| stays(member));
         self.leaving.retain(&stays);
-        self.lacking_past.retain(&stays);
         self.unheard.retain(&stays);
         self.notified.retain(&stays);
         self.failed_disks.retain(&stays);
@@ -136,6 +136,7 @@ impl Roster {
         self.doubt_releases(|_| true);
         *self = Self {
             greeted: std::mem::take(&mut self.greeted),
+            lacking_past: std::mem::take(&mut self.lacking_past),
             ..Self::default()
         };
     }
@@ -235,20 +236,25 @@ impl Roster {
 
     pub(crate) fn set_lacks_past(&mut self, member: MemberId, lacks_past: bool) {
         match lacks_past {
-            true => self.lacking_past.insert(member),
-            false => self.lacking_past.remove(&member),
+            true => self.lacking_past.insert(member.node),
+            false => self.lacking_past.remove(&member.node),
         };
     }
 
     /// A member whose disk counts in a majority's session has that majority's past.
     pub(crate) fn note_counted(&mut self, own: &Member) {
         if let Some(session) = own.session().filter(|it| !it.kind.is_offline()) {
-            self.lacking_past.retain(|it| !session.is_counted(*it));
+            let is_counted = |node: &u32| {
+                session
+                    .members()
+                    .any(|it| it.node == *node && session.is_counted(it))
+            };
+            self.lacking_past.retain(|node| !is_counted(node));
         }
     }
 
     pub(super) fn lacks_past(&self, member: MemberId) -> bool {
-        self.lacking_past.contains(&member)
+        self.lacking_past.contains(&member.node)
     }
 
     #[cfg(test)]
