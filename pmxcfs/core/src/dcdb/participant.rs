@@ -292,7 +292,7 @@ impl Participant {
     }
 
     pub(super) fn restore_shown(&mut self, shown: &Tree) {
-        self.standing.restore_shown(shown);
+        self.standing.restore_shown(shown, self.replica.tree());
     }
 
     pub(super) fn mark_committed(&mut self, version: TreeVersion) {
@@ -493,12 +493,12 @@ impl App for Participant {
         if let Some(foreign) = election.foreign(own) {
             return Err(self.refuse(foreign == Foreign::Tied));
         }
+        let (tree, queue) = (self.replica.tree(), &mut self.merge_queue);
         if election.overrules(own)
-            && let Some(shown) = self
-                .standing
-                .withdraw_unshown(self.replica.tree(), election.is_sole_holder(own))
+            && let Some((shown, aside)) =
+                (self.standing).withdraw_unshown(tree, (&election, own), queue, self.unix)
         {
-            self.rewind(shown, SetAside::default(), now);
+            self.rewind(shown, aside, now);
         }
         let state = election.present(own, &mut self.replica, openings, now);
         self.take_effects();

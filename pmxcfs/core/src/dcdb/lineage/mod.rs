@@ -43,7 +43,7 @@ pub(super) struct Standing {
     watermarks: Watermarks,
     /// The tree at the version `maybe_confirmed`, once this member has accepted offline changes.
     shown: Option<Tree>,
-    /// The same in any session.
+    /// The last tree that readers were shown, in any session.
     last_shown: Option<Tree>,
     /// The kind of offline changes that this member accepts; `None` while it accepts none.
     accepted: Option<OfflineKind>,
@@ -462,22 +462,26 @@ impl Standing {
         if version >= self.watermarks.maybe_confirmed {
             self.watermarks.maybe_confirmed = version;
             self.shown = self.accepted.map(|_| tree.clone());
-            self.last_shown = Some(tree.clone());
         }
+        self.last_shown = Some(tree.clone());
     }
 
-    /// `shown` is the tree that readers saw when the last daemon was killed. If that daemon made the later changes
-    /// offline and alone, no caller knows of them, so they can still be withdrawn.
-    pub(super) fn restore_shown(&mut self, shown: &Tree) {
+    /// `shown` is the tree that readers saw when the last daemon was killed, and `tree` the one that it had stored. The
+    /// changes between them can still be withdrawn. If that daemon made them offline and alone, no caller knows of them.
+    pub(super) fn restore_shown(&mut self, shown: &Tree, tree: &Tree) {
         let (lineage, version) = (&self.lineage, shown.version());
         // `shown` must belong to the last session. Otherwise it may be a tree that the stored one has replaced.
-        let is_shown_in = |last: &Span| {
-            let since = version.min(last.start.next());
-            last.start <= version && (since..=version).contains(&self.watermarks.committed)
+        let Some(last) = lineage.spans.last().filter(|it| it.start <= version) else {
+            return;
         };
-        let last = lineage.spans.last().filter(|it| it.term.is_none());
-        if lineage.offline.is_some() && !lineage.is_shared && last.is_some_and(is_shown_in) {
+        let since = version.min(last.start.next());
+        let is_alone = last.term.is_none() && lineage.offline.is_some() && !lineage.is_shared;
+        if is_alone && (since..=version).contains(&self.watermarks.committed) {
             (self.watermarks.maybe_confirmed, self.shown) = (version, Some(shown.clone()));
+        } else if returning::builds_on(tree, shown) {
+            // As an earlier state of the stored tree, it gets that tree's generation.
+            let earlier = self.last_shown.insert(shown.clone());
+            earlier.continue_counters(shown);
         }
     }
 

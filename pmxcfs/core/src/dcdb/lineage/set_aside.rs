@@ -2,6 +2,7 @@
 
 use super::{
     SetAside, Standing,
+    election::Election,
     returning::{self, Leader, LocalTree, MergePlan},
     watermarks::Watermarks,
 };
@@ -46,22 +47,69 @@ impl Standing {
         }
     }
 
-    /// The tree without the last changes, if no reader has seen those. `is_sole_holder`: see
-    /// [`Election::is_sole_holder`](super::election::Election::is_sole_holder).
+    /// The winner `own` takes back the last changes of its tree if no reader has seen them, because they must not overrule
+    /// the offline changes of another member. Returns the tree without them.
     pub(in crate::dcdb) fn withdraw_unshown(
         &mut self,
         tree: &Tree,
-        is_sole_holder: bool,
-    ) -> Option<Tree> {
-        let version = self.watermarks.maybe_confirmed;
-        let is_last = |it: &mut Tree| it.version() == version && version < tree.version();
-        let shown = if is_sole_holder {
-            self.last_shown
-                .take_if(|it| is_last(it) && it.generation() == tree.generation())?
-        } else {
-            self.shown.take_if(is_last)?
+        (election, own): (&Election, usize),
+        queue: &mut MergeQueue,
+        now: u32,
+    ) -> Option<(Tree, SetAside)> {
+        let answered = self.watermarks.maybe_confirmed;
+        let is_sole = |it: &Tree| {
+            it.generation() == tree.generation()
+                && it.version() >= self.known_committed(tree)
+                && election.is_sole_holder(own, it.version())
         };
-        Some(self.rewind(shown, tree))
+        let offline = self.shown.as_ref().filter(|it| it.version() == answered);
+        let shown = offline.or(self.last_shown.as_ref().filter(|it| is_sole(it)));
+        let shown = shown.filter(|it| it.version() < tree.version())?.clone();
+        let mut aside = SetAside::default();
+        if offline.is_none() && (shown.version() < answered || !election.is_majority(own)) {
+            // Another node may have answered their callers, and then lost power. So they are merged after the others.
+            if !queue.is_empty() || election.has_recovering_member() {
+                return None;
+            }
+            aside = self.set_aside(
+                (tree, &shown),
+                &self.returner(&Leader::default()),
+                queue,
+                now,
+            );
+            aside.rows.extend(queue.wait_for_any(&shown));
+        }
+        Some((self.rewind(shown, tree), aside))
+    }
+
+    /// Queues the changes that have led from the tree `before` to this member's `tree`.
+    fn set_aside(
+        &self,
+        (tree, before): (&Tree, &Tree),
+        node: &Returner,
+        queue: &mut MergeQueue,
+        now: u32,
+    ) -> SetAside {
+        let fork = before.version();
+        let divergence = Divergence {
+            own: tree,
+            cluster: before,
+            fork,
+            estimate: estimate_fork(tree, before),
+            doubt: Uncertainty::NONE,
+            base: Some(before),
+            scope: Scope::All,
+            sessions: &self.lineage.stretches(fork, tree.version()),
+            past: &self.past(tree),
+            lost_receipts: self.lineage.lost_receipts,
+            caution: None,
+            node,
+        };
+        SetAside {
+            rows: queue.add(&divergence, now),
+            warning: Some(MergePlan::merging(queue.len())),
+            is_continued: false,
+        }
     }
 
     /// An `earlier` state replaces `tree`.
@@ -102,23 +150,7 @@ impl Standing {
         }
         if has_local_changes {
             let before = before_local.as_ref().unwrap_or(&base);
-            let fork = before.version();
-            let divergence = Divergence {
-                own: tree,
-                cluster: before,
-                fork,
-                estimate: estimate_fork(tree, before),
-                doubt: Uncertainty::NONE,
-                base: Some(before),
-                scope: Scope::All,
-                sessions: &self.lineage.stretches(fork, tree.version()),
-                past: &self.past(tree),
-                lost_receipts: self.lineage.lost_receipts,
-                caution: None,
-                node: &returner,
-            };
-            aside.rows = queue.add(&divergence, now);
-            aside.warning = Some(MergePlan::merging(queue.len()));
+            aside = self.set_aside((tree, before), &returner, queue, now);
             // While alone, this member has claimed its whole tree as committed, but the base may end in
             // uncommitted changes.
             self.watermarks.leader_committed = TreeVersion::ZERO;

@@ -6,7 +6,7 @@
 use super::MergeQueue;
 use crate::{
     memdb::Tree,
-    merge::{Rows, paths::RECEIPTS},
+    merge::{Rows, paths::RECEIPTS, receipts::Receipts},
     numbers::TreeVersion,
     timing::{MERGE_STAGGER_SECS, MERGE_STALL_SECS},
 };
@@ -20,6 +20,8 @@ pub(super) struct Turn {
     receipts: Option<TreeVersion>,
     /// Seconds with quorum since they last changed.
     stalled: u64,
+    /// Whether it waits for a merge of other changes than its own.
+    is_last: bool,
 }
 
 impl MergeQueue {
@@ -34,6 +36,13 @@ impl MergeQueue {
             ..Turn::default()
         };
         vec![batch.steps_row()]
+    }
+
+    /// Lets another member merge first into this tree, whichever changes it brings.
+    pub(crate) fn wait_for_any(&mut self, tree: &Tree) -> Rows {
+        let rows = self.wait_for(1, tree);
+        self.turn.is_last = true;
+        rows
     }
 
     /// Whether it waits for other members. [`Self::next`] must then be called once a second.
@@ -55,7 +64,11 @@ impl MergeQueue {
         let version = tree.find(RECEIPTS).map(|entry| entry.changed());
         let has_changed = std::mem::replace(&mut turn.receipts, version) != version;
         turn.stalled = if has_changed { 0 } else { turn.stalled + 1 };
-        let is_finished = batch.rivals(tree).all.iter().any(|rival| {
+        let earlier = match turn.is_last {
+            true => Receipts::of(tree),
+            false => batch.rivals(tree),
+        };
+        let is_finished = earlier.all.iter().any(|rival| {
             let is_new = turn.adopted.is_some_and(|it| rival.version >= it);
             rival.is_closed && (is_new || rival.includes(batch.receipt()))
         });

@@ -23,6 +23,7 @@ mod sick;
 mod skipped_rings;
 mod slow;
 mod unproven;
+mod unshown;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

@@ -383,65 +383,6 @@ fn shared_offline_file_that_one_side_changes_and_the_other_deletes_is_listed() {
     }
 }
 
-/// Node 1 has more forced changes than node 2, and one under way as they meet.
-#[test]
-fn forced_change_that_was_not_shown_overrules_no_acknowledged_one() {
-    for is_rival in [true, false] {
-        let mut c = Cluster::new(2);
-        c.create(1, "file").create(1, "base").wait(1);
-        let [[_, unshown], [_, answered]] = ["unshown", "answered"].map(|it| new_file("file", it));
-        c.force(&[1]).force(&[2]).make(1, ["a", "b"].map(create));
-        c.make(2, is_rival.then_some(answered)).node(1).disk = None;
-        c.change(1, unshown).wait(0);
-        let mut events = c.form(&[1, 2], &[1, 2]).wait(0);
-        c.node(1).disk = Some(Ok(()));
-        events += &c.wait(2);
-        assert_eq!(c.meet(["a", "b"]), ([true, true], vec![]));
-        let (text, answer) = match is_rival {
-            true => ("answered", "n1 EBUSY"),
-            false => ("unshown", "n1 done"),
-        };
-        assert_eq!(c.node(2).core.tree().file(b"file"), Some(text.into()));
-        assert!(events.contains(answer), "{events}");
-    }
-}
-
-#[test]
-fn forced_change_that_a_killed_daemon_had_not_shown_overrules_no_acknowledged_one() {
-    let mut c = Cluster::new(2);
-    c.create(1, "file").create(1, "base").wait(1);
-    let [[_, unshown], [_, answered]] = ["unshown", "answered"].map(|it| new_file("file", it));
-    c.force(&[1]).force(&[2]).make(1, ["a", "b"].map(create));
-    let shown = c.node(1).core.tree().clone();
-    c.make(2, [answered]).node(1).disk = None;
-    c.change(1, unshown).wait(0);
-    c.restart(1, |tree, _| tree.continue_counters(&shown))
-        .begin_with(&shown);
-    assert_eq!(c.meet(["a", "b"]), ([true, true], vec![]));
-    assert_eq!(c.node(2).core.tree().file(b"file"), Some("answered".into()));
-}
-
-/// The stored tree is the leader's, whose callers know more than this node has shown.
-#[test]
-fn adopted_tree_is_not_withdrawn_after_a_kill() {
-    let mut c = Cluster::new(2);
-    c.create(1, "base").wait(1);
-    c.force(&[1]).make(1, ["a", "b"].map(create));
-    let shown = c.node(1).core.tree().clone();
-    c.make(1, [create("c")]).node(1).syncs_left = 0;
-    c.form(&[1, 2], &[1, 2]).wait(0);
-    let adopted = c.image(1);
-    let core = c.restart(2, |tree, standing| {
-        (*tree, *standing) = adopted;
-        standing.set_committed(shown.version());
-        tree.continue_counters(&shown);
-    });
-    core.begin_with(&shown);
-    let (tree, mut standing) = c.image(2);
-    assert!(standing.lineage().offline.is_some());
-    assert_eq!(standing.withdraw_unshown(&tree, false), None);
-}
-
 /// Node 1 has only stored a merged change when it loses power, and then finds that change in its tree.
 #[test]
 fn merge_commits_the_change_that_it_finds_before_it_forgets_it() {

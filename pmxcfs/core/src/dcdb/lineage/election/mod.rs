@@ -304,21 +304,29 @@ impl Election {
         self.rules.withdraws && self.best_legacy().is_none() && self.claims().any(is_overruled)
     }
 
-    /// Whether a member is a majority on its own, and no other node relies on it for the changes that it has not shown.
-    /// Each either lacks them, or has gone on offline with them, and so merges them itself.
-    pub(in crate::dcdb) fn is_sole_holder(&self, at: usize) -> bool {
+    /// Whether no other node relies on a member for the changes after the version `shown`, which a majority has ordered.
+    /// Each node either lacks them, or has gone on offline with them, and so merges them itself.
+    pub(super) fn is_sole_holder(&self, at: usize, shown: TreeVersion) -> bool {
         let Some(own) = self.claim(at).filter(|it| it.lineage.offline.is_none()) else {
             return false;
         };
-        let lacks_them =
-            |other| fork_of(own, other).is_some_and(|fork| fork <= own.maybe_confirmed);
+        let lacks_them = |other| fork_of(own, other).is_some_and(|fork| fork <= shown);
         let is_cleared = |node: &u32| {
             self.claims().any(|(other, claim)| {
                 self.node(other) == *node
                     && (other == at || lacks_them(claim) || has_shown_offline(claim))
             })
         };
-        self.votes.is_majority([self.node(at)]) && self.votes.0.keys().all(is_cleared)
+        self.votes.0.keys().all(is_cleared)
+    }
+
+    /// Whether a member is a majority on its own.
+    pub(super) fn is_majority(&self, at: usize) -> bool {
+        self.votes.is_majority([self.node(at)])
+    }
+
+    pub(super) fn has_recovering_member(&self) -> bool {
+        (0..self.members.len()).any(|at| self.is_recovering(at))
     }
 
     fn have_same_tree(&self, one: usize, other: usize) -> bool {
