@@ -111,6 +111,10 @@ pub(crate) fn node_of(member: MemberId) -> usize {
     member.node as usize - 1
 }
 
+pub(crate) fn is_change(message: &Bytes) -> bool {
+    message.starts_with(&[0, 0])
+}
+
 pub(crate) fn node_list(count: usize, votes: impl Fn(usize) -> u32) -> NodeList {
     let node = |node| NodeInfo {
         id: node_id(node),
@@ -263,8 +267,7 @@ impl Daemon {
                 }
                 Input::Members(all, new) => self.core.handle_membership(now, &all, &new),
                 Input::Message(from, message) => {
-                    let is_change = message.starts_with(&[0, 0]);
-                    let before = is_change.then(|| self.core.tree().clone());
+                    let before = is_change(&message).then(|| self.core.tree().clone());
                     self.core.handle_message(now, from, &message);
                     turn.applied
                         .extend(before.map(|it| [it, self.core.tree().clone()]));

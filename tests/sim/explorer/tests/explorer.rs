@@ -194,6 +194,13 @@ fn resumed_daemon_shows_its_queue_while_another_one_hangs() {
     keeps_the_guarantees(Shape::Three, &[events]);
 }
 
+/// n1 shows the first grant of the lock and then its release, while the second grant is still waiting on n2.
+#[test]
+fn waiting_grant_is_not_taken_for_one_that_is_shown() {
+    let events = "stall 1, work 2, cut 1, work 2, heal, work 2, resume 1";
+    keeps_the_guarantees(Shape::TwoNode, &[events]);
+}
+
 #[test]
 fn move_of_a_running_guest_is_listed_before_it_is_taken_back() {
     keeps_the_guarantees(Shape::TwoNode, &["cut 1, work 1, run 2, heal"]);

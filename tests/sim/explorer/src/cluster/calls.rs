@@ -96,6 +96,14 @@ impl Cluster {
         }
     }
 
+    /// The daemon of a node has sent a change, which may be the client's.
+    pub(super) fn sent(&mut self, node: usize) {
+        let caller = self.caller.as_ref().filter(|it| it.client.node == node);
+        if let Some((_, Some(change))) = caller.and_then(|it| it.pending.as_ref()) {
+            self.oracle.sends(*change);
+        }
+    }
+
     /// A daemon has applied a change, which may be the client's.
     pub(super) fn applied(&mut self, before: &Tree, after: &Tree) {
         let pending = self.caller.as_ref().and_then(|it| it.pending.as_ref());
@@ -210,7 +218,7 @@ impl Cluster {
         disk.write(|ledger| {
             let storage = offline_storage(&tree, Box::new(ledger), session);
             let mut storage = storage.expect("this disk does not fail");
-            verdict = self.answer_at_once(&mut tree, LOCAL, Some(&mut *storage));
+            verdict = self.answer_at_once(node, &mut tree, LOCAL, Some(&mut *storage));
             tree
         });
         disk.sync();
@@ -222,7 +230,7 @@ impl Cluster {
     pub(super) fn work_on_legacy(&mut self, node: usize, action: Action) -> Verdict {
         let (mut tree, writer) = (self.hosts[node].disk.load(), node_id(node));
         self.begin_calls(node, action);
-        self.answer_at_once(&mut tree, Stamp { writer, ..LOCAL }, None)?;
+        self.answer_at_once(node, &mut tree, Stamp { writer, ..LOCAL }, None)?;
         self.hosts[node].disk = Disk::new(tree);
         Ok(())
     }
@@ -230,11 +238,13 @@ impl Cluster {
     /// Applies all requests of the client to a tree.
     fn answer_at_once(
         &mut self,
+        node: usize,
         tree: &mut Tree,
         stamp: Stamp,
         mut storage: Option<&mut dyn Storage>,
     ) -> Verdict {
         while let Some(request) = self.next_request(tree) {
+            self.sent(node);
             let answer = match request {
                 Request::Change(op, _) => guard::checked(tree, op).and_then(|op| {
                     let outcome = tree.apply(&op, stamp);

@@ -8,7 +8,7 @@ use pmxcfs::{
 
 use super::{Cluster, Host};
 use crate::{
-    daemon::{Daemon, Input, Turn, node_id, node_of},
+    daemon::{Daemon, Input, Turn, is_change, node_id, node_of},
     event::Shape,
     oracle::{Verdict, Violation, violation},
     quorum::Quorum,
@@ -267,6 +267,9 @@ impl Cluster {
         }
         for text in &turn.log {
             self.say(|| format!("n{} logs: {text}", node + 1));
+        }
+        if turn.messages.iter().any(is_change) {
+            self.sent(node);
         }
         for [before, after] in &turn.applied {
             self.applied(before, after);

@@ -93,6 +93,8 @@ pub(crate) struct Oracle {
     committed: Changes,
     /// What a power cut must not undo.
     durable: Changes,
+    /// Changes that have not left the daemon of their caller. No tree has them, even if it has their value.
+    unsent: Changes,
     /// Changes that were refused, and locks whose holder's host has gone down.
     void: Changes,
     /// Grants of the lock whose directory another holder has removed.
@@ -142,6 +144,7 @@ impl Oracle {
             real: 0,
             committed: 0,
             durable: 0,
+            unsent: 0,
             void: 0,
             broken: 0,
             is_linear: true,
@@ -228,6 +231,7 @@ impl Oracle {
             self.is_linear &= self.unseen_work(seen) == 0 && !has_started_over(seen);
         }
         let at = self.push(object, value, Some(node));
+        self.unsent |= 1 << at;
         self.replaces(at, seen);
         if let Object::Guest(_) = object {
             self.disputes(node, at);
@@ -259,10 +263,15 @@ impl Oracle {
         self.pasts(self.with_value(object, &None))
     }
 
+    /// The daemon of a caller may have sent its change, or applies it in local mode.
+    pub(crate) fn sends(&mut self, at: usize) {
+        self.unsent &= !(1 << at);
+    }
+
     /// A message has led from one tree to the next, while this change is under way.
     pub(crate) fn delivers(&mut self, at: usize, before: &Tree, after: &Tree) {
         let has = |tree| self.changes[at].object.read(tree) == self.changes[at].value;
-        if has(after) && !has(before) {
+        if has(after) && !has(before) && self.unsent >> at & 1 == 0 {
             self.replaces(at, before);
         }
     }
@@ -417,7 +426,7 @@ impl Oracle {
         }
         self.shares(node, tree, members);
         // Of several changes with one value, the reader sees one that the node knows already, or else the last.
-        let values = self.values_in(tree);
+        let values = self.values_in(tree) & !self.unsent;
         for at in each(values) {
             let alike = values & self.all(|it| it.object == self.changes[at].object);
             // A tree that has never had a guest does not show its removal.
