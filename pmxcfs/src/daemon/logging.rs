@@ -59,7 +59,7 @@ pub fn start(foreground: bool, debug: bool) -> io::Result<LogControl> {
     let layer = fmt::layer()
         .fmt_fields(log_fields())
         .with_writer(io::stderr)
-        .with_ansi(is_terminal);
+        .with_ansi(false);
     let stderr = if stderr_is_journal() {
         layer.event_format(JournalLines).boxed()
     } else if is_terminal || !foreground {
