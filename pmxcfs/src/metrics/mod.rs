@@ -116,7 +116,7 @@ impl Metrics {
         counter("synchronizations", help, self.synchronizations.get());
         let help = "Cache entries that the kernel was told to drop";
         counter("invalidations", help, self.invalidations.get());
-        let help = "Changes that were confirmed in the ring because direct notes were overdue";
+        let help = "Changes that were acknowledged in the ring because direct acknowledgements were overdue";
         counter("fallbacks", help, self.fallbacks.get());
         if let Some(written) = written {
             counter("written_bytes", "Bytes written to disk", written);

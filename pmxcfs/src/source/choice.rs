@@ -141,7 +141,7 @@ fn decide(candidates: &[Candidate], request: Request<'_>) -> Result<usize, &'sta
     match wholes.iter().find(|(_, it)| stands_for_all(it)) {
         // What is kept next to a database may be much older.
         Some((_, it)) if it.is_database() && candidates.iter().any(is_broken) => {
-            return Err("its config.db is not whole, and other databases may be older");
+            return Err("its config.db is incomplete, and other databases may be older");
         }
         Some((at, _)) => return Ok(*at),
         None if !wholes.is_empty() => return Err("it has several backups of /etc/pve that differ"),

@@ -161,7 +161,7 @@ impl Content {
         if self.is_rejected {
             eprintln!("'{path}' is damaged: shown as 'pmxcfs repair' would leave it");
         } else if let Some(loss) = &self.loss {
-            eprintln!("'{path}' is not whole: {loss}");
+            eprintln!("'{path}' is incomplete: {loss}");
         }
     }
 

@@ -87,7 +87,7 @@ pub(super) fn verdict(database: &Database) -> Result<Verdict> {
         return Ok(Verdict {
             code: EXIT_REFUSED,
             errors: vec![damage.to_string()],
-            summary: format!("'{path}': not whole; {}", database.salvage_advice()),
+            summary: format!("'{path}': incomplete; {}", database.salvage_advice()),
             ..Verdict::default()
         });
     }
