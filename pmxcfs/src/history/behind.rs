@@ -23,6 +23,8 @@ use nix::{
 
 use crate::clock;
 
+/// How long a reader waits for the log or its index while the daemon makes no progress.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
 
 fn whole_file(kind: libc::c_int) -> libc::flock {

@@ -51,7 +51,12 @@ pub(super) struct Chain<'a> {
 
 impl<'a> Chain<'a> {
     pub(super) fn new(log: &'a Log, tree: &Tree) -> Self {
-        let (version, mark) = (tree.root().version, mark_of(tree));
+        Self::with_mark(log, tree, mark_of(tree))
+    }
+
+    /// For a caller that knows the mark of the tree.
+    pub(super) fn with_mark(log: &'a Log, tree: &Tree, mark: Mark) -> Self {
+        let version = tree.root().version;
         let steps = || log.edges.iter().rev().filter(|edge| edge.is_own_step());
         let is_known = steps().any(|it| it.after == mark && it.version <= version);
         let fits = |edge: &&Edge| {

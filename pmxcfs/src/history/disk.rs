@@ -2,21 +2,24 @@
 
 use std::{borrow::Cow, io, path::PathBuf, sync::Arc};
 
-use rusqlite::ErrorCode;
-
 use super::{
     changes::Published,
     edge::{Edge, Log, Reach},
     excerpt::{self, Changes},
-    exchange::{Catalog, EdgeStore, Room},
+    exchange::{Catalog, EdgeStore, Room, Window},
     extent::{Compared, Extent},
     forget::{self, Eraser, Request, Subject},
     index::{self, Index},
     recorder::{Recorder, Round},
-    segments::{self, Limits, Segments},
-    upkeep::{self, BATCH, Backlog, Memo},
+    segments::{self, BATCH, Limits, Segments},
+    upkeep::{self, Backlog, Memo},
 };
 use crate::{memdb::Tree, memory::Peak};
+
+/// The exchange reads about so many bytes of the log at once, or fewer under a low size limit.
+const PART_MAX: u64 = 1 << 20;
+/// If a fetch brings more edges, they are indexed at once. Until then, every reader also reads the edges that they meet.
+const FETCHED_MAX: usize = 32;
 
 pub(super) struct Disk {
     dir: PathBuf,
@@ -67,6 +70,12 @@ impl Disk {
         let log = excerpt::read(&self.dir, changes.into()).unwrap_or_default();
         self.loaded.observe(log.size());
         log
+    }
+
+    /// What the exchange needs of the last of these versions.
+    pub(super) fn read_part(&self, (first, last): Window) -> Log {
+        let most = PART_MAX.min(self.limits.step() / 2);
+        self.read(Changes::Offered { first, last, most })
     }
 
     /// What [`Disk::begin`] needs of the log.
@@ -283,7 +292,7 @@ impl Disk {
     /// Removes an index on which SQLite has failed, since it may be damaged.
     fn distrust_index(&self, error: &anyhow::Error) {
         let error = error.downcast_ref::<rusqlite::Error>();
-        if error.is_some_and(|it| it.sqlite_error_code() != Some(ErrorCode::DatabaseBusy)) {
+        if error.is_some_and(|it| !index::is_locked(it)) {
             index::remove(&self.dir).unwrap_or_default();
         }
     }
@@ -346,7 +355,7 @@ impl Disk {
 }
 
 impl EdgeStore for Disk {
-    fn catalog(&mut self, node: u32, since: u64) -> Catalog {
+    fn catalog(&mut self, node: u32, versions: Option<Window>) -> Catalog {
         // A batch at a time takes less memory than reading all that the index lacks.
         let mut has_more = self.recorder.is_some();
         while has_more {
@@ -358,7 +367,9 @@ impl EdgeStore for Disk {
         let Some(recorder) = &self.recorder else {
             return Catalog::default();
         };
-        let mut catalog = Catalog::new(&self.read(Changes::Offered(since)), &recorder.tree, node);
+        let log = versions.map_or_else(|| self.read(Changes::All), |it| self.read_part(it));
+        let mut catalog = Catalog::new(&log, &recorder.tree, recorder.mark, node);
+        catalog.last = versions.filter(|_| log.is_excerpt()).map(|it| it.1);
         catalog.extent.settled = self.settled();
         catalog
     }
@@ -384,8 +395,8 @@ impl EdgeStore for Disk {
         }
     }
 
-    fn end_fetch(&mut self) {
-        if std::mem::take(&mut self.has_missed) {
+    fn end_fetch(&mut self, count: usize) {
+        if std::mem::take(&mut self.has_missed) || count > FETCHED_MAX {
             self.update_index();
         }
     }

@@ -47,8 +47,13 @@ pub(crate) enum Changes<'a> {
     Last(&'a [u8], u64, &'a Tree),
     /// Those from a version on, and what they have replaced in this tree.
     Undone(u64, &'a Tree),
-    /// Those from a version on, for the exchange.
-    Offered(u64),
+    /// For the exchange: all edges that say anything about the versions up to `last`, as far back as `first` or as these
+    /// versions have about `most` bytes.
+    Offered {
+        first: u64,
+        last: u64,
+        most: u64,
+    },
 }
 
 impl<'a> From<Changes<'a>> for Scope<'a> {
@@ -78,7 +83,7 @@ pub(super) fn read(dir: &Path, scope: Scope<'_>) -> io::Result<Log> {
 #[derive(Clone, Debug)]
 pub(super) enum Source {
     Index(Id),
-    /// The number of a segment that was read as a whole, and the bytes in it.
+    /// The number of a segment that the index lacks, and the bytes in it.
     Segment(u64, Range<usize>),
 }
 
@@ -118,52 +123,70 @@ impl<'a> Excerpt<'a> {
     /// Fails if the whole log is needed.
     fn read(mut self, files: &[Stat], scope: Scope<'_>) -> Result<Log> {
         let index = self.index;
+        let uncovered = index.uncovered(files).context("another log")?;
         let since = match scope.changes {
             Changes::None => u64::MAX,
             Changes::All => 0,
             Changes::Last(dir, count, _) => index.version_back(dir, count)?,
-            Changes::Undone(version, _) | Changes::Offered(version) => version,
+            Changes::Undone(version, _) => version,
+            Changes::Offered { first, last, most } => {
+                // Each part has all that the index lacks, which must not be most of the work.
+                let most = most.max(uncovered.iter().map(|it| it.len).sum());
+                index.first_within(first, last, most)?
+            }
         };
         let dir = match scope.changes {
             Changes::Last(dir, ..) => dir,
             _ => b"",
         };
-        ensure!((since > 0 || !dir.is_empty()) && !scope.paths.contains(&&b""[..]));
+        let is_part = matches!(scope.changes, Changes::Offered { .. }) || !dir.is_empty();
+        ensure!((since > 0 || is_part) && !scope.paths.contains(&&b""[..]));
         ensure!(!index.has_old()?);
-        for file in index.uncovered(files).context("another log")? {
-            let loose = self.add_segment(file)?;
+        for file in uncovered {
+            let loose = self.add_piece(file.number, 0, segments::content(self.dir, file.number)?);
             self.log.loose.extend(loose);
         }
-        let mut wanted = match dir {
-            [] => index.edges_since(since)?,
-            dir => index.edges_of(dir, since)?,
+        let mut wanted = match (scope.changes, dir) {
+            (Changes::Offered { last, .. }, _) => index.edges_about(since, last)?,
+            (_, []) => index.edges_since(since)?,
+            (_, dir) => index.edges_of(dir, since)?,
         };
         for path in scope.paths {
             wanted.extend(index.edges_of(path, 0)?);
         }
         self.add(wanted)?;
-        if let Changes::Undone(_, tree) | Changes::Last(.., tree) = scope.changes {
-            self.add_replaced(dir, since, tree)?;
+        match scope.changes {
+            Changes::Undone(_, tree) | Changes::Last(.., tree) => {
+                self.add_replaced(dir, since, tree)?;
+            }
+            // The edge that leads to the state of a note may end in a later part.
+            Changes::Offered { .. } => {
+                let notes = self.log.edges.iter().filter(|it| it.reach == Reach::Note);
+                self.waiting.extend(notes.map(Edge::end));
+            }
+            Changes::None | Changes::All => {}
         }
         let (mut log, _) = self.finish()?;
         log.since = since;
         ensure!(log.tip().is_some_and(|tip| Chain::to(&log, tip).is_exact));
-        ensure!(suffices(&log, scope.changes));
+        // Any file may have changed unnoticed in a gap.
+        let is_gap = |edge: &Edge| edge.reach == Reach::Gap && edge.version >= since;
+        ensure!(!matches!(scope.changes, Changes::Undone(..)) || !log.edges.iter().any(is_gap));
         Ok(log)
     }
 
-    /// Adds the edges of a whole segment, and returns its loose records.
-    pub(super) fn add_segment(&mut self, file: Stat) -> Result<Vec<Entry>> {
+    /// Adds the edges of a segment from an offset on, and returns the loose records among them.
+    pub(super) fn add_piece(&mut self, number: u64, offset: usize, content: Bytes) -> Vec<Entry> {
         let mut log = Log::default();
-        let places = log.read_placed(segments::content(self.dir, file.number)?);
+        let places = log.read_placed(content);
         for (bytes, edge) in places.into_iter().zip(log.edges) {
             if edge.reach != Reach::Old {
                 self.waiting.push(edge.end());
             }
-            let place = (file.number, bytes.start);
-            self.insert(place, Source::Segment(file.number, bytes), edge);
+            let bytes = offset + bytes.start..offset + bytes.end;
+            self.insert((number, bytes.start), Source::Segment(number, bytes), edge);
         }
-        Ok(log.loose)
+        log.loose
     }
 
     fn insert(&mut self, place: (u64, usize), source: Source, edge: Edge) {
@@ -300,16 +323,4 @@ fn drop_content(Entry { record, .. }: &mut Entry) {
         Event::Written { .. } => Event::Written { data, from },
         Event::Removed { .. } => Event::Removed { to: None },
     };
-}
-
-/// Whether the changes before those of an excerpt do not matter.
-fn suffices(log: &Log, changes: Changes<'_>) -> bool {
-    let has = |reach| (log.edges.iter()).any(|it| it.reach == reach && it.version >= log.since);
-    match changes {
-        // Any file may have changed unnoticed in a gap.
-        Changes::Undone(..) => !has(Reach::Gap),
-        // A request to forget has erased older versions, which must not be fetched back.
-        Changes::Offered(_) => !has(Reach::Forget),
-        _ => true,
-    }
 }

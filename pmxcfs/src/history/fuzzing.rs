@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::{
     changes::{Between, Made, Published},
-    edge::{Edge, Log},
-    exchange::{Body, Catalog, EdgeStore, Exchange, Horizon, Message, Output, Room, Want},
+    edge::{Edge, Log, mark_of},
+    exchange::{Body, Catalog, EdgeStore, Exchange, Horizon, Message, Output, Room, Want, Window},
     extent::{Compared, Extent},
     record::{Entry, Kind},
     recorder::Recorder,
@@ -27,8 +27,8 @@ pub(super) struct Memory {
 }
 
 impl EdgeStore for Memory {
-    fn catalog(&mut self, node: u32, _: u64) -> Catalog {
-        Catalog::new(&self.log, &self.tree, node)
+    fn catalog(&mut self, node: u32, _: Option<Window>) -> Catalog {
+        Catalog::new(&self.log, &self.tree, mark_of(&self.tree), node)
     }
 
     fn room(&self) -> Room {
@@ -110,7 +110,7 @@ pub(crate) fn segment(content: Bytes) -> (Vec<Kind>, usize) {
     assert_eq!(log, again);
     let tree = node().tree;
     examine(&log, &tree);
-    Catalog::new(&log, &tree, 1);
+    Catalog::new(&log, &tree, mark_of(&tree), 1);
     (log.entries().map(|it| it.kind).collect(), log.edges.len())
 }
 

@@ -14,21 +14,23 @@ use std::{
 };
 
 use bytes::Bytes;
-use rusqlite::{Connection, OpenFlags, OptionalExtension as _, Params, Result, Row, params};
+use rusqlite::{
+    Connection, ErrorCode, OpenFlags, OptionalExtension as _, Params, Result, Row, params,
+};
 
 use super::{
+    behind::{READ_TIMEOUT, Timeout},
     edge::{Edge, Log, Mark, Point, Reach, Stretch},
     record::{Entry, Kind},
     retention::{Change, Id, Indexed},
     segments::{FILE_MODE, Stat},
 };
-use crate::{memdb::GuestPath, merge::paths::is_status};
+use crate::{clock, memdb::GuestPath, merge::paths::is_status};
 
 const FILE: &str = "index.db";
-const FORMAT: u32 = 1;
-/// How long a reader waits for the daemon's transaction, and the daemon for readers.
-const READER_TIMEOUT: Duration = Duration::from_secs(10);
-const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
+const FORMAT: u32 = 2;
+/// How long SQLite waits for a lock. Then a reader tries again, and the daemon does so with its next segment.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The ID of an edge is that of its segment, followed by so many bits of its offset.
 const OFFSET_BITS: u32 = 40;
 /// The offset that stands for all loose records of a segment.
@@ -47,6 +49,7 @@ const SCHEMA: &str = "
     CREATE INDEX paths_by_guest ON paths (guest) WHERE guest NOTNULL;
     CREATE TABLE records (path INTEGER, version INTEGER, edge INTEGER, size, has_state, is_lasting,
                           PRIMARY KEY (path, version, edge)) WITHOUT ROWID;
+    CREATE TABLE mentions (version INTEGER, edge INTEGER, PRIMARY KEY (version, edge)) WITHOUT ROWID;
     CREATE TABLE stretches (top_version, top_mark, floor_version, floor_mark);
     CREATE TABLE memo (id INTEGER PRIMARY KEY, data);";
 
@@ -58,6 +61,10 @@ const PATHS: &str = "SELECT id FROM paths WHERE path = ?1 \
 /// The changes that led to the tree and end in the state `?1`.
 const ENDING: &str =
     "FROM edges INDEXED BY edges_by_end WHERE mark = ?1 AND is_past = 1 AND reach = 0";
+
+/// The edges from version `?1` to `?2` that can have keys in the exchange. A `reach` of 7 is [`Reach::Aside`].
+const OFFERED: &str =
+    "FROM edges WHERE version BETWEEN ?1 AND ?2 AND NOT (is_idle AND is_past) AND reach != 7";
 
 /// An open transaction on the index.
 #[derive(Debug)]
@@ -87,6 +94,10 @@ fn covering(path: &[u8], more: i64) -> impl Params {
     (path.to_vec(), first, end, guest, more)
 }
 
+pub(super) fn is_locked(error: &rusqlite::Error) -> bool {
+    error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy)
+}
+
 pub(super) fn exists(dir: &Path) -> bool {
     dir.join(FILE).exists()
 }
@@ -102,9 +113,20 @@ pub(super) fn remove(dir: &Path) -> io::Result<()> {
 }
 
 impl Index {
+    /// Waits for a transaction of the daemon, as long as that makes progress.
     pub(super) fn read(dir: &Path) -> Result<Self> {
+        let mut timeout = Timeout::new(dir, READ_TIMEOUT);
+        loop {
+            match Self::try_read(dir) {
+                Err(error) if is_locked(&error) && !timeout.has_expired(clock::monotonic()) => {}
+                opened => return opened,
+            }
+        }
+    }
+
+    fn try_read(dir: &Path) -> Result<Self> {
         let conn = Connection::open_with_flags(dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        conn.busy_timeout(READER_TIMEOUT)?;
+        conn.busy_timeout(LOCK_TIMEOUT)?;
         conn.execute_batch("PRAGMA temp_store = MEMORY; BEGIN")?;
         Self::new(conn)
     }
@@ -123,7 +145,7 @@ impl Index {
             _ => {}
         }
         let conn = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-        conn.busy_timeout(WRITER_TIMEOUT)?;
+        conn.busy_timeout(LOCK_TIMEOUT)?;
         // A journal that comes and goes would make backup programs complain.
         conn.execute_batch("PRAGMA journal_mode = TRUNCATE; PRAGMA temp_store = MEMORY; BEGIN")?;
         if format(&conn)? == 0 {
@@ -284,6 +306,28 @@ impl Index {
         self.ids(sql, [signed(version)])
     }
 
+    /// The version from which on the edges up to `last` have about `most` bytes; `first` if they have fewer.
+    pub(super) fn first_within(&self, first: u64, last: u64, most: u64) -> Result<u64> {
+        let sql = format!("SELECT version, len {OFFERED} ORDER BY version DESC");
+        let mut statement = self.conn.prepare(&sql)?;
+        let (mut rows, mut size) = (statement.query([signed(first), signed(last)])?, 0);
+        while let Some(row) = rows.next()? {
+            size += unsigned(row, 1)?;
+            if size >= most {
+                return Ok(unsigned(row, 0)?.max(first));
+            }
+        }
+        Ok(first)
+    }
+
+    /// The edges of a range of versions that are offered to other nodes, and those with records of such a version.
+    pub(super) fn edges_about(&self, first: u64, last: u64) -> Result<Vec<Id>> {
+        let sql = format!(
+            "SELECT id {OFFERED} UNION ALL SELECT edge FROM mentions WHERE version BETWEEN ?1 AND ?2"
+        );
+        self.ids(&sql, [signed(first), signed(last)])
+    }
+
     /// The edges from a version on with records of a file or directory, and those that may know their authors.
     pub(super) fn edges_of(&self, path: &[u8], since: u64) -> Result<Vec<Id>> {
         let sql = format!(
@@ -368,20 +412,23 @@ impl Index {
         self.run("REPLACE INTO memo VALUES (1, ?1)", [data])
     }
 
-    /// Adds a segment. `edges`: in its order, each with its bytes and whether it led to the tree.
-    pub(super) fn add_segment<'a>(
+    /// Adds a piece of a segment, whose pieces come newest first and in one transaction. `edges`: in its order, each with
+    /// its bytes and whether it led to the tree.
+    pub(super) fn add_piece<'a>(
         &mut self,
         stat: Stat,
         loose: &[Entry],
         edges: impl DoubleEndedIterator<Item = (Range<usize>, &'a Edge, bool)>,
     ) -> Result<()> {
-        let segment = self.segments.keys().next_back().map_or(1, |last| last + 1);
+        let last = self.segments.last_key_value();
+        let segment = last.map_or(1, |(id, last)| id + i64::from(*last != stat));
         let id = |offset: usize| segment << OFFSET_BITS | signed(offset as u64);
         let records = loose.iter().filter(|it| !it.record.path.is_empty());
         let mut has_old = false;
         if let Some(time) = records.clone().map(|it| it.record.time).max() {
             let len: u64 = records.map(Entry::size).sum();
-            let sql = "INSERT INTO edges VALUES (?1, ?2, NULL, 0, 0, 0, 0, ?3, 1, 1, NULL)";
+            let sql = "INSERT INTO edges VALUES (?1, ?2, NULL, 0, 0, 0, 0, ?3, 1, 1, NULL) \
+                ON CONFLICT DO UPDATE SET len = len + ?2, time = max(time, ?3)";
             self.run(sql, (id(LOOSE), signed(len), time))?;
             has_old = true;
         }
@@ -412,7 +459,9 @@ impl Index {
             has_old,
         );
         self.segments.insert(segment, stat);
-        self.run("INSERT INTO segments VALUES (?1, ?2, ?3, ?4, ?5, ?6)", row)
+        let sql = "INSERT INTO segments VALUES (?1, ?2, ?3, ?4, ?5, ?6) \
+            ON CONFLICT DO UPDATE SET tip = coalesce(tip, ?5), has_old = has_old OR ?6";
+        self.run(sql, row)
     }
 
     fn add_edge(&self, id: Id, len: usize, edge: &Edge, time: u32, is_past: bool) -> Result<()> {
@@ -444,6 +493,13 @@ impl Index {
             row,
         )?;
         for entry in &edge.entries {
+            if entry.record.version != edge.version
+                && entry.is_shared()
+                && edge.reach != Reach::Aside
+            {
+                let sql = "INSERT OR IGNORE INTO mentions VALUES (?1, ?2)";
+                self.run(sql, [signed(entry.record.version), id])?;
+            }
             let path = &entry.record.path[..];
             let guest = GuestPath::parse(path).map(|guest| guest.id);
             self.run(

@@ -62,7 +62,13 @@ use std::{
     time::Duration,
 };
 
-use self::{behind::Timeout, forget::Answerer, queue::Queue, upkeep::Memo, writer::Writer};
+use self::{
+    behind::{READ_TIMEOUT, Timeout},
+    forget::Answerer,
+    queue::Queue,
+    upkeep::Memo,
+    writer::Writer,
+};
 pub(crate) use self::{
     edge::Log,
     excerpt::{Changes, Scope},
@@ -82,9 +88,6 @@ use crate::{
 
 /// How long the end of the daemon waits until everything is recorded.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How long a reader waits for changes that the daemon is recording, unless that makes progress.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Directory of the history that belongs to a database.
 fn directory(database: &Path) -> PathBuf {

@@ -284,6 +284,17 @@ pub(super) fn put_frame(out: &mut Vec<u8>, format: u8, fill: impl FnOnce(&mut Ve
     out[head + 4..start].copy_from_slice(&sum.to_le_bytes());
 }
 
+/// The mark, length and checksum of a frame.
+pub(super) type Head = [u8; 12];
+
+/// The length of the payload after a head, and whether it is that of an edge.
+pub(super) fn frame_after(head: &Head) -> Option<(u32, bool)> {
+    let [format, a, b, c, d, ..] = *head.strip_prefix(&MARK)? else {
+        return None;
+    };
+    Some((u32::from_le_bytes([a, b, c, d]), format == EDGE))
+}
+
 pub(super) fn put_field(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_u32_le(length_field(bytes.len()));
     out.put_slice(bytes);

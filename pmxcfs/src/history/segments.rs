@@ -2,7 +2,8 @@
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
-    io,
+    io::{self, BufReader, Read as _},
+    ops::Range,
     os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
@@ -10,13 +11,18 @@ use std::{
 use bytes::Bytes;
 use nix::sys::statvfs::fstatvfs;
 
-use super::edge::{Edge, Log};
+use super::{
+    edge::{Edge, Log},
+    record::{Head, frame_after},
+};
 use crate::files;
 
 /// The log is pruned whenever it has grown or aged by its limit divided by this.
 const STEPS: u64 = 16;
 /// A segment is closed at this size, in bytes. Every reader reads the last one as a whole.
 const SEGMENT_MAX: u64 = 256 << 10;
+/// About so many bytes of the log are read at once, if that need not be all.
+pub(super) const BATCH: u64 = 4 << 20;
 /// This much space, in bytes, is left to the database.
 const ROOM_MIN: u64 = 64 << 20;
 /// Records are written when so many bytes are waiting, or at the end of a round.
@@ -55,7 +61,12 @@ impl Limits {
     }
 
     fn segment(self) -> u64 {
-        (self.step() / 4).clamp(1, SEGMENT_MAX)
+        self.joined().min(SEGMENT_MAX)
+    }
+
+    /// Closed segments are joined up to this size. Readers check each segment, so a larger log must not have more.
+    fn joined(self) -> u64 {
+        (self.step() / 4).max(1)
     }
 }
 
@@ -150,13 +161,46 @@ pub(super) fn read(dir: &Path, files: &[Stat]) -> io::Result<Log> {
     Ok(log)
 }
 
-/// The segment with the last state that this node has recorded.
-pub(super) fn read_end(dir: &Path) -> io::Result<Log> {
-    let (mut files, mut log) = (list(dir)?, Log::default());
-    while let Some(file) = files.pop().filter(|_| log.tip().is_none()) {
-        log = read(dir, &[file])?;
+/// Divides a segment into pieces of about `most` bytes, each of which ends after an edge.
+pub(super) fn pieces(dir: &Path, file: Stat, most: u64) -> io::Result<Vec<Range<u64>>> {
+    let (mut pieces, mut start, mut end) = (Vec::new(), 0, 0);
+    if file.len > most {
+        let mut reader = BufReader::new(File::open(path(dir, file.number))?);
+        let mut head = Head::default();
+        // All that follows a damaged head is one piece.
+        while reader.read_exact(&mut head).is_ok()
+            && let Some((len, is_edge)) = frame_after(&head)
+        {
+            reader.seek_relative(len.into())?;
+            end += head.len() as u64 + u64::from(len);
+            if is_edge && end - start >= most && end < file.len {
+                pieces.push(std::mem::replace(&mut start, end)..end);
+            }
+        }
     }
-    Ok(log)
+    pieces.push(start..file.len);
+    Ok(pieces)
+}
+
+pub(super) fn piece(dir: &Path, number: u64, piece: &Range<u64>) -> io::Result<Bytes> {
+    let len = usize::try_from(piece.end - piece.start).map_err(io::Error::other)?;
+    let mut bytes = vec![0; len];
+    File::open(path(dir, number))?.read_exact_at(&mut bytes, piece.start)?;
+    Ok(bytes.into())
+}
+
+/// The piece of the log with the last state that this node has recorded.
+pub(super) fn read_end(dir: &Path) -> io::Result<Log> {
+    for file in list(dir)?.into_iter().rev() {
+        for range in pieces(dir, file, BATCH)?.iter().rev() {
+            let mut log = Log::default();
+            log.read(piece(dir, file.number, range)?);
+            if log.tip().is_some() {
+                return Ok(log);
+            }
+        }
+    }
+    Ok(Log::default())
 }
 
 pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
@@ -211,7 +255,7 @@ impl<'a> Rewriter<'a> {
     }
 
     pub(super) fn keep(&mut self, file: Stat) -> io::Result<()> {
-        match file.len < self.limits.segment() / 2 {
+        match file.len < self.limits.joined() / 2 {
             true => self.add(file, &content(self.dir, file.number)?, false),
             false => self.flush(),
         }
@@ -222,7 +266,7 @@ impl<'a> Rewriter<'a> {
     }
 
     fn add(&mut self, file: Stat, content: &[u8], is_changed: bool) -> io::Result<()> {
-        if (self.content.len() + content.len()) as u64 > self.limits.segment() {
+        if (self.content.len() + content.len()) as u64 > self.limits.joined() {
             self.flush()?;
         }
         self.is_changed |= is_changed || !self.numbers.is_empty();
@@ -448,6 +492,28 @@ mod tests {
         assert!((LIMITS.size..=LIMITS.size + LIMITS.step()).contains(&log.size()));
         let left = versions(dir.path());
         assert_eq!(left, Vec::from_iter(1001 - left.len() as u64..=1000));
+    }
+
+    #[test]
+    fn large_segment_is_read_in_pieces() {
+        let (dir, mut whole) = (tempfile::tempdir().unwrap(), Log::default());
+        whole.edges.extend((1..=5000).map(record));
+        let mut bytes = whole.encode();
+        let middle = bytes.len() / 2;
+        for (is_damaged, count) in [(false, 3), (true, 2)] {
+            bytes[middle] ^= u8::from(is_damaged);
+            fs::write(path(dir.path(), 7), &bytes).unwrap();
+            let (files, mut log) = (list(dir.path()).unwrap(), Log::default());
+            let ranges = pieces(dir.path(), files[0], 2 << 20).unwrap();
+            for range in &ranges {
+                log.read(piece(dir.path(), 7, range).unwrap());
+            }
+            assert!(log == read(dir.path(), &files).unwrap());
+            assert_eq!(ranges.len(), count);
+            let end = read_end(dir.path()).unwrap();
+            assert!(end.tip() == whole.tip());
+            assert_eq!(end.edges.len() < 2000, !is_damaged);
+        }
     }
 
     #[test]

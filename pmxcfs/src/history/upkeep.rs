@@ -1,11 +1,12 @@
 //! Keeps the index up to date, and the log within its limits.
 
-use std::{collections::BTreeMap, fs::File, io, path::Path};
+use std::{collections::BTreeMap, fs::File, io, ops::Range, path::Path};
 
 use anyhow::Result;
 use bytes::BufMut as _;
 
 use super::{
+    behind,
     chain::Chain,
     edge::{Edge, Log},
     excerpt::{Excerpt, Source},
@@ -20,8 +21,8 @@ use crate::{
     wire::{DecodeError, Reader},
 };
 
-/// About so many bytes of the log are indexed at once.
-pub(super) const BATCH: u64 = 4 << 20;
+/// With more segments than this, pruning joins them even if nothing leaves the log.
+const SEGMENTS_MAX: usize = 256;
 
 /// What the daemon remembers about its log, in the index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,16 +111,42 @@ impl Backlog {
         Ok((!closed.is_empty()).then_some(Self { index, closed }))
     }
 
-    /// Indexes about `most` bytes of the newest of them: the chain is found from its end. Returns `false` if the chain no
-    /// longer has all that the index has in it.
+    /// Indexes the newest of them, since the chain is found from its end: about `most` bytes, or one larger segment in
+    /// batches of that size. Returns `false` if the chain no longer has all that the index has in it.
     pub(super) fn index_some(mut self, dir: &Path, memo: &Memo, most: u64) -> Result<bool> {
         segments::check_room(&File::open(dir)?)?;
+        let (mut batch, mut size, mut total) = (Vec::new(), 0, 0);
+        while let Some(file) = self.closed.pop().filter(|_| total < most) {
+            sync(dir, file)?;
+            total += file.len;
+            for piece in segments::pieces(dir, file, most)?.into_iter().rev() {
+                if size >= most {
+                    if !self.add(dir, std::mem::take(&mut batch))? {
+                        return Ok(false);
+                    }
+                    size = 0;
+                }
+                size += piece.end - piece.start;
+                batch.push((file, piece));
+            }
+        }
+        if !self.add(dir, batch)? {
+            return Ok(false);
+        }
+        self.index.set_memo(&memo.encode())?;
+        self.index.commit()?;
+        Ok(true)
+    }
+
+    /// Adds pieces of segments to the index. Returns whether they fit its chain.
+    fn add(&mut self, dir: &Path, pieces: Vec<(Stat, Range<u64>)>) -> Result<bool> {
+        behind::report_progress(dir);
         let (mut excerpt, mut batch) = (Excerpt::new(dir, &self.index), Vec::new());
         excerpt.needs_content = false;
-        let mut size = 0;
-        while let Some(file) = self.closed.pop().filter(|_| size < most) {
-            batch.push((file, excerpt.add_segment(file)?));
-            size += file.len;
+        for (file, piece) in pieces {
+            let (number, offset) = (file.number, piece.start.try_into()?);
+            let content = segments::piece(dir, number, &piece)?;
+            batch.push((file, excerpt.add_piece(number, offset, content)));
         }
         let (log, sources) = excerpt.finish()?;
         let chain = log.tip().map(|tip| Chain::to(&log, tip));
@@ -141,13 +168,10 @@ impl Backlog {
             }
         }
         for (file, loose) in batch {
-            sync(dir, file)?;
             let edges = by_segment.remove(&file.number).unwrap_or_default();
-            self.index.add_segment(file, &loose, edges.into_iter())?;
+            self.index.add_piece(file, &loose, edges.into_iter())?;
         }
         self.index.set_stretches(&stretches)?;
-        self.index.set_memo(&memo.encode())?;
-        self.index.commit()?;
         Ok(true)
     }
 }
@@ -176,7 +200,7 @@ pub(super) fn prune(dir: &Path, limits: Limits, now: u32) -> Result<bool> {
     }
     drop(index);
     let is_kept = |file: &Stat| changed.get(&file.number).is_some_and(BTreeMap::is_empty);
-    if files.iter().all(is_kept) {
+    if files.iter().all(is_kept) && files.len() <= SEGMENTS_MAX {
         return Ok(false);
     }
     index::remove(dir)?;

@@ -1,7 +1,7 @@
 //! The edges that a node offers to others: the past of its tree. Each fact in an edge has a key, so that
 //! nodes can compare what they know even if they have recorded it in different edges.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -9,9 +9,9 @@ use super::message::{Horizon, MESSAGE_MAX, Want};
 use crate::{
     history::{
         chain::Chain,
-        edge::{Edge, Log, Reach, hash},
+        edge::{Edge, Log, Mark, Reach, hash},
         extent::Extent,
-        forget::{Eraser, Forgotten},
+        forget::Eraser,
         record::{Entry, Event, Kind},
     },
     memdb::Tree,
@@ -20,7 +20,10 @@ use crate::{
 /// A version of the tree, and a hash.
 pub(super) type Key = (u64, u64);
 
-/// The minimum number of keys in a window, and the maximum number of windows.
+/// The first and the last version of a range.
+pub(in crate::history) type Window = (u64, u64);
+
+/// The number of keys in a window.
 const WINDOW: usize = 1024;
 /// An answer is cut off once it has this size. Version 0.1.1 gets it as one message, and changes wait
 /// behind that message.
@@ -28,23 +31,27 @@ const GIVE_MAX: usize = 64 << 10;
 /// A larger edge is not sent to other nodes. Only a jump can be that large.
 const EDGE_MAX: usize = MESSAGE_MAX - 2 * GIVE_MAX;
 
+/// The edges with keys in a range of versions. They have other keys too, but not all others.
 #[derive(Debug, Default)]
 pub(in crate::history) struct Catalog {
-    edges: Vec<Edge>,
+    pub(super) edges: Vec<Edge>,
     /// The keys of the offered edges, sorted, each with the index of its edge.
     keys: Vec<(Key, usize)>,
-    /// The keys of the whole log, whatever tree they are of.
-    pub(super) known: BTreeSet<Key>,
-    pub(super) forgotten: Forgotten,
+    /// The keys that this node has, whatever tree they are of.
+    pub(super) known: Vec<Key>,
+    /// The paths that were forgotten, each with its version, and when the log has noted the last request.
+    forgotten: Vec<(Bytes, u64)>,
+    pub(super) last_request: Option<u64>,
     pub(in crate::history) extent: Extent,
-    /// It lacks the keys below this version.
+    /// The range. `last` is `None` if the catalog is of the whole log.
     pub(super) since: u64,
+    pub(in crate::history) last: Option<u64>,
 }
 
 impl Catalog {
-    /// `node`: the ID of this node.
-    pub(in crate::history) fn new(log: &Log, tree: &Tree, node: u32) -> Self {
-        let chain = Chain::new(log, tree);
+    /// `mark`: that of the tree. `node`: the ID of this node.
+    pub(in crate::history) fn new(log: &Log, tree: &Tree, mark: Mark, node: u32) -> Self {
+        let chain = Chain::with_mark(log, tree, mark);
         let mut edges: Vec<_> = chain.edges().cloned().collect();
         edges.extend(chain.edges().filter_map(note));
         // If two clocks disagree about a change, every node offers the time that its own clock read.
@@ -62,11 +69,17 @@ impl Catalog {
         // Fetched edges count as known, since they may connect to the tree once the missing ones arrive.
         let fetched = others.filter(|(_, edge)| edge.is_copy);
         let fetched = fetched.flat_map(|(_, edge)| keys(edge));
-        let mut forgotten = Forgotten::default();
-        forgotten.learn(&edges);
+        let is_request = |edge: &&Edge| edge.reach == Reach::Forget;
+        let requests = edges.iter().filter(is_request);
         Self {
             known: own.iter().map(|it| it.0).chain(fetched).collect(),
-            forgotten,
+            forgotten: requests.map(|it| (it.path.clone(), it.since)).collect(),
+            last_request: log
+                .edges
+                .iter()
+                .filter(is_request)
+                .map(|it| it.version)
+                .max(),
             keys: own,
             extent: Extent {
                 start: chain.start(),
@@ -74,11 +87,16 @@ impl Catalog {
                 settled: 0,
             },
             since: log.since,
+            last: None,
             edges,
         }
     }
 
-    fn keys_in(&self, window: (u64, u64), horizon: Horizon) -> impl Iterator<Item = &(Key, usize)> {
+    pub(super) fn covers(&self, version: u64) -> bool {
+        (self.since..=self.last.unwrap_or(u64::MAX)).contains(&version)
+    }
+
+    fn keys_in(&self, window: Window, horizon: Horizon) -> impl Iterator<Item = &(Key, usize)> {
         let first = self.keys.partition_point(|it| it.0.0 < window.0);
         let keys = self.keys[first..].iter();
         let keys = keys.take_while(move |it| it.0.0 <= window.1);
@@ -88,34 +106,42 @@ impl Catalog {
         })
     }
 
-    pub(super) fn sum(&self, window: (u64, u64), horizon: Horizon) -> u64 {
+    pub(super) fn sum(&self, window: Window, horizon: Horizon) -> u64 {
         let keys: BTreeSet<_> = self.keys_in(window, horizon).map(|it| it.0.1).collect();
         keys.into_iter().fold(0, u64::wrapping_add)
     }
 
-    /// Windows with about the same number of keys, which cover all versions from `since` on.
-    pub(super) fn windows(&self, since: u64) -> Vec<(u64, u64)> {
-        let keys = &self.keys[self.keys.partition_point(|it| it.0.0 < since)..];
-        let firsts = keys.iter().step_by(WINDOW.max(keys.len() / WINDOW)).skip(1);
-        windows(firsts.map(|it| it.0.0).chain([since]).collect())
+    /// Divides a range of versions into windows with about the same number of keys.
+    pub(super) fn windows(&self, (first, last): Window) -> impl Iterator<Item = Window> {
+        let versions = self.keys.iter().map(|it| it.0.0);
+        let within = versions.filter(|it| (first..=last).contains(it));
+        let firsts = within.step_by(WINDOW).skip(1).chain([first]).collect();
+        let windows = windows(firsts).into_iter();
+        windows.filter_map(move |it| (it.0 <= last).then_some((it.0, it.1.min(last))))
     }
 
-    /// Answers a request with the edges that the asking node lacks, newest first. If they do not all fit, also
-    /// returns the version below which the next request continues; otherwise 0.
+    /// The paths that the asking node has forgotten, and this one has not.
+    pub(super) fn unheard<'a>(&self, want: &'a Want) -> impl Iterator<Item = &'a (Bytes, u64)> {
+        let forgotten = want.forgotten.iter();
+        forgotten.filter(|it| !self.forgotten.contains(it))
+    }
+
+    /// Answers a request with the edges that the asking node lacks, newest first. If they do not all fit, or the window
+    /// begins before this catalog, also returns the version below which the next request continues; otherwise 0.
     pub(super) fn give(&self, want: &Want) -> (Bytes, u64) {
         let known: BTreeSet<_> = want.keys.iter().collect();
-        let keys = self.keys_in(want.window, want.horizon);
-        let mut keys: Vec<_> = keys.filter(|it| !known.contains(&it.0.1)).collect();
+        let keys = || self.keys_in(want.window, want.horizon);
+        // Each edge is sent once, at the version of its last key in the window.
+        let mut versions = BTreeMap::new();
+        versions.extend(keys().map(|(key, at)| (*at, key.0)));
+        let mut keys: Vec<_> = keys().filter(|it| !known.contains(&it.0.1)).collect();
         keys.dedup_by_key(|it| it.0);
-        let edges = keys.iter().map(|it| (self.edges[it.1].version, it.1));
-        let edges: BTreeSet<_> = edges.filter(|it| it.0 < want.below).collect();
+        let edges = keys.iter().map(|it| (versions[&it.1], it.1));
+        let is_due = |it: &(u64, usize)| (self.since..want.below).contains(&it.0);
+        let edges: BTreeSet<_> = edges.filter(is_due).collect();
         let entries = || self.edges.iter().flat_map(|edge| &edge.entries);
-        let forgotten = want.forgotten.iter();
-        let unknown =
-            forgotten.filter(|it| !edges.is_empty() && !self.forgotten.paths.contains(it));
-        let erasers: Vec<_> = unknown
-            .map(|it| Eraser::new(entries(), &it.0, it.1))
-            .collect();
+        let unheard = self.unheard(want).filter(|_| !edges.is_empty());
+        let erasers = Vec::from_iter(unheard.map(|it| Eraser::new(entries(), &it.0, it.1)));
         let (mut out, mut last) = (Vec::new(), want.below);
         for (version, at) in edges.into_iter().rev() {
             if out.len() >= GIVE_MAX && version < last {
@@ -129,12 +155,13 @@ impl Catalog {
             }
             last = version;
         }
-        (out.into(), 0)
+        let has_more = want.window.0 < self.since;
+        (out.into(), if has_more { self.since } else { 0 })
     }
 }
 
 /// The first and last version of each window.
-pub(super) fn windows(firsts: BTreeSet<u64>) -> Vec<(u64, u64)> {
+pub(super) fn windows(firsts: BTreeSet<u64>) -> Vec<Window> {
     let lasts = firsts.iter().skip(1).map(|next| next - 1).chain([u64::MAX]);
     firsts.iter().copied().zip(lasts).collect()
 }

@@ -29,7 +29,7 @@ pub(in crate::history) struct Want {
     /// The first and the last version of a window, and the keys that the sender has in it.
     pub(in crate::history) window: (u64, u64),
     pub(in crate::history) keys: Vec<u64>,
-    /// Only edges below this version.
+    /// Where the last answer has ended.
     pub(in crate::history) below: u64,
     /// The paths that the sender has forgotten, each with the version of the tree before which its records are erased.
     pub(in crate::history) forgotten: Vec<(Bytes, u64)>,

@@ -15,6 +15,7 @@
 
 mod catalog;
 mod message;
+mod survey;
 #[cfg(test)]
 mod tests;
 
@@ -27,12 +28,13 @@ use std::{
 use bytes::Bytes;
 
 pub(super) use self::{
-    catalog::Catalog,
+    catalog::{Catalog, Window},
     message::{Body, Horizon, Message, Want},
 };
 use self::{
     catalog::{is_disputed, keys, note, reading, windows},
     message::MESSAGE_MAX,
+    survey::{Cached, Survey},
 };
 use super::{
     edge::{Edge, Log, Reach},
@@ -61,14 +63,15 @@ const BACKLOG_MAX: usize = 1 << 14;
 
 /// The log of this node.
 pub(super) trait EdgeStore {
-    /// A catalog with at least the keys from version `since` on. `node`: the ID of this node.
-    fn catalog(&mut self, node: u32, since: u64) -> Catalog;
+    /// A catalog of the last of these versions, and of as many before it as are read at once; without any, of the whole
+    /// log. `node`: the ID of this node.
+    fn catalog(&mut self, node: u32, versions: Option<Window>) -> Catalog;
     fn room(&self) -> Room;
     fn store(&mut self, edges: &[Edge]) -> io::Result<()>;
     fn compared(&mut self) -> &Compared;
     fn set_compared(&mut self, extents: Vec<(u32, Extent)>);
-    /// All that a fetch has brought is stored.
-    fn end_fetch(&mut self) {}
+    /// All edges that a fetch has brought are stored.
+    fn end_fetch(&mut self, _count: usize) {}
 }
 
 /// How much a log can take in at once.
@@ -106,11 +109,15 @@ pub(super) enum Output {
 #[derive(Debug)]
 struct Fetch {
     horizon: Horizon,
-    windows: Vec<(u64, u64)>,
+    windows: Vec<Window>,
+    /// The windows that a node has offered, and the keys that this node has in them.
+    offered: BTreeSet<Window>,
     known: BTreeSet<catalog::Key>,
     forgotten: Forgotten,
     /// 0 if the log can take no more.
     bytes_left: u64,
+    /// How many edges it has brought.
+    count: usize,
     /// The version at which the windows begin, and the extents that the nodes have sent with their offers.
     since: u64,
     extents: Compared,
@@ -118,9 +125,9 @@ struct Fetch {
     awaited: BTreeSet<u32>,
     silent: BTreeSet<u32>,
     /// Windows and nodes to ask, the newest last.
-    offers: BTreeSet<((u64, u64), u32)>,
+    offers: BTreeSet<(Window, u32)>,
     /// The request that is not answered yet, with the version below which it asks.
-    asking: Option<((u64, u64), u32, u64)>,
+    asking: Option<(Window, u32, u64)>,
     /// The parts of its answer that have arrived.
     parts: Vec<u8>,
     pace: Pace,
@@ -177,8 +184,7 @@ pub(super) struct Exchange {
     is_awaited: bool,
     fetch: Option<Fetch>,
     number: u32,
-    /// The catalog of this node's log, with the time of its last use.
-    catalog: Option<(Catalog, Instant)>,
+    catalog: Cached,
     /// The unsent rest of each answer, by the node that has asked.
     unsent: BTreeMap<u32, Unsent>,
     notes: VecDeque<Edge>,
@@ -193,7 +199,7 @@ impl Exchange {
         has_work || self.has_log() || !self.unsent.is_empty()
     }
 
-    /// Whether it holds a copy of the log in memory.
+    /// Whether it holds a part of the log in memory.
     pub(super) fn has_log(&self) -> bool {
         self.fetch.is_some() || self.catalog.is_some()
     }
@@ -296,7 +302,7 @@ impl Exchange {
             (Body::Extent(extent), Some(store)) => self.take_extent(from, extent, store),
             (Body::Busy, _) => self.await_longer(from, now),
             (Body::Want(want), store) => {
-                let given = store.map(|store| self.catalog(store, want.window.0, now).give(&want));
+                let given = store.map(|store| self.survey(store, now).give(&want));
                 if given.is_none() {
                     self.send(from, number, Body::Extent(Extent::default()));
                 }
@@ -321,19 +327,7 @@ impl Exchange {
             (Body::Part(bytes), Some(_)) if number == self.number => {
                 self.take_part(from, &bytes, now)
             }
-            (Body::Offer(firsts), _) => {
-                if let Some(fetch) = self.fetch.as_mut().filter(|it| it.first == number)
-                    && fetch.awaited.remove(&from)
-                {
-                    match fetch.extents.contains_key(&from) {
-                        true => self.older.remove(&from),
-                        false => self.older.insert(from),
-                    };
-                    let firsts = BTreeSet::from_iter(firsts);
-                    let windows = fetch.windows.iter().filter(|it| firsts.contains(&it.0));
-                    fetch.offers.extend(windows.map(|window| (*window, from)));
-                }
-            }
+            (Body::Offer(firsts), store) => self.take_offer(from, number, &firsts, store, now),
             (Body::Give(edges, below), Some(store)) if number == self.number => {
                 self.take(from, &edges, below, store, now);
             }
@@ -357,13 +351,42 @@ impl Exchange {
         now: Instant,
     ) -> [Body; 2] {
         let windows = windows(sums.iter().map(|it| it.0).collect());
-        self.catalog = None;
-        let catalog = self.catalog(store, windows.first().map_or(u64::MAX, |it| it.0), now);
-        let windows = windows.into_iter().zip(sums);
-        let differing = windows
-            .filter(|(window, (_, theirs))| ![0, *theirs].contains(&catalog.sum(*window, horizon)));
+        let (extent, own) = self.survey(store, now).sums(&windows, horizon);
+        let windows = windows.into_iter().zip(sums.into_iter().zip(own));
+        let differing = windows.filter(|(_, ((_, theirs), own))| ![0, *theirs].contains(own));
         let firsts = differing.map(|(window, _)| window.0).collect();
-        [Body::Extent(catalog.extent.clone()), Body::Offer(firsts)]
+        [Body::Extent(extent), Body::Offer(firsts)]
+    }
+
+    fn take_offer(
+        &mut self,
+        from: u32,
+        number: u32,
+        firsts: &[u64],
+        mut store: Option<&mut dyn EdgeStore>,
+        now: Instant,
+    ) {
+        let is_awaited = |it: &mut Fetch| it.first == number && it.awaited.remove(&from);
+        let Some(mut fetch) = self.fetch.take_if(is_awaited) else {
+            return;
+        };
+        match fetch.extents.contains_key(&from) {
+            true => self.older.remove(&from),
+            false => self.older.insert(from),
+        };
+        let firsts = BTreeSet::from_iter(firsts);
+        let windows = fetch.windows.iter().rev();
+        for &window in windows.filter(|it| firsts.contains(&it.0)) {
+            let Some(store) = &mut store else {
+                fetch.silent.insert(from);
+                break;
+            };
+            if fetch.offered.insert(window) {
+                self.survey(*store, now).add_known(window, &mut fetch.known);
+            }
+            fetch.offers.insert((window, from));
+        }
+        self.fetch = Some(fetch);
     }
 
     fn take_extent(&mut self, from: u32, extent: Extent, store: &mut dyn EdgeStore) {
@@ -464,6 +487,7 @@ impl Exchange {
                 fresh.push(edge);
             }
         }
+        fetch.count += fresh.len();
         fetch.bytes_left = fetch.bytes_left.saturating_sub(size.len() as u64);
         if fresh.iter().any(|edge| edge.reach == Reach::Forget) {
             self.catalog = None;
@@ -476,7 +500,7 @@ impl Exchange {
         }
     }
 
-    fn want(&mut self, window: (u64, u64), node: u32, below: u64, now: Instant) {
+    fn want(&mut self, window: Window, node: u32, below: u64, now: Instant) {
         let Some(fetch) = &mut self.fetch else { return };
         let keys = fetch.known.range((window.0, 0)..=(window.1, u64::MAX));
         let keys = keys.take_while(|key| key.0 < below).map(|key| key.1);
@@ -500,11 +524,11 @@ impl Exchange {
             self.announce_at = Some(now + NOTES_INTERVAL);
             self.send_notes();
         }
-        if let Some(extents) = self.continue_fetch(now)
+        if let Some(ended) = self.continue_fetch(now)
             && let Some(store) = &mut store
         {
-            store.set_compared(extents);
-            store.end_fetch();
+            store.set_compared(Vec::from_iter(ended.extents));
+            store.end_fetch(ended.count);
         }
         let store = store.as_mut().filter(|_| !self.others.is_empty());
         if self.fetch.is_none() && (self.is_awaited || self.is_due && store.is_some()) {
@@ -528,8 +552,8 @@ impl Exchange {
         }
     }
 
-    /// If the fetch ends, returns what need not be compared again.
-    fn continue_fetch(&mut self, now: Instant) -> Option<Vec<(u32, Extent)>> {
+    /// If the fetch ends, returns it. Its extents say what need not be compared again.
+    fn continue_fetch(&mut self, now: Instant) -> Option<Fetch> {
         let phase = self.next_phase(now);
         let fetch = self.fetch.as_mut()?;
         let is_over = matches!(fetch.phase, Phase::Resting { until, .. } if until <= now);
@@ -561,9 +585,9 @@ impl Exchange {
         if fetch.bytes_left == 0 {
             fetch.extents.values_mut().for_each(|it| it.settled = 0);
         }
-        self.outputs
-            .push(Output::Ended(Vec::from_iter(fetch.silent)));
-        Some(Vec::from_iter(fetch.extents))
+        let silent = Vec::from_iter(fetch.silent.iter().copied());
+        self.outputs.push(Output::Ended(silent));
+        Some(fetch)
     }
 
     /// The nodes to ask, and the version from which on.
@@ -583,15 +607,9 @@ impl Exchange {
 
     fn begin(&mut self, store: &mut dyn EdgeStore, phase: Phase, now: Instant) {
         let (awaited, since) = self.choose(store.compared(), &phase);
-        let (catalog, room) = (store.catalog(self.node, since), store.room());
-        let horizon = Horizon {
-            start: catalog.extent.start,
-            oldest: room.oldest,
-        };
-        let windows = catalog.windows(since);
-        let sums = windows.iter().map(|it| (it.0, catalog.sum(*it, horizon)));
+        let room = store.room();
+        let (horizon, sums, forgotten) = self.survey(store, now).begin(since, room.oldest);
         (self.is_due, self.number) = (false, self.number.wrapping_add(1));
-        let sums = Vec::from_iter(sums);
         let all = BTreeSet::from([0]);
         for to in if awaited == self.others {
             &all
@@ -602,10 +620,12 @@ impl Exchange {
         }
         self.fetch = Some(Fetch {
             horizon,
-            windows,
-            known: catalog.known,
-            forgotten: catalog.forgotten,
+            windows: windows(sums.iter().map(|it| it.0).collect()),
+            offered: BTreeSet::new(),
+            known: BTreeSet::new(),
+            forgotten,
             bytes_left: room.bytes,
+            count: 0,
             since,
             extents: Compared::new(),
             awaited,
@@ -620,13 +640,13 @@ impl Exchange {
         });
     }
 
-    /// A catalog with at least the keys from version `since` on.
-    fn catalog(&mut self, store: &mut dyn EdgeStore, since: u64, now: Instant) -> &Catalog {
-        self.catalog.take_if(|(catalog, _)| catalog.since > since);
-        let read = || (store.catalog(self.node, since), now);
-        let (catalog, used) = self.catalog.get_or_insert_with(read);
-        *used = now;
-        catalog
+    fn survey<'a>(&'a mut self, store: &'a mut dyn EdgeStore, now: Instant) -> Survey<'a> {
+        Survey {
+            store,
+            cached: &mut self.catalog,
+            node: self.node,
+            now,
+        }
     }
 
     fn send(&mut self, to: u32, number: u32, body: Body) {

@@ -10,10 +10,11 @@ use tempfile::TempDir;
 use crate::history::{
     changes::{Between, Made, Published},
     disk::Disk,
-    edge::{Log, Reach, path_in},
+    edge::{Edge, Log, Reach, mark_of, path_in},
     excerpt::{self, Changes, Scope},
-    exchange::{Exchange, Message, Output},
+    exchange::{EdgeStore as _, Exchange, Message, Output},
     forget::{Needle, Subject},
+    index,
     segments::{self, Limits},
     timeline::{Listed, State, Timeline},
 };
@@ -395,6 +396,53 @@ fn changes_last_for_years_with_new_seeds() {
     age(seed, 2 * 365, limits(4096, 90), 30_000);
 }
 
+/// The status of 500 guests is sampled every ten minutes, and would fill the default size limit in eleven days.
+#[test]
+fn old_version_outlasts_large_status() {
+    let mut cluster = Cluster::new(5, limits(64 << 10, 90), 0);
+    cluster.nodes.truncate(1);
+    let path = "storage.cfg";
+    cluster.apply(0, &[create(path), put(path, "old"), put(path, "new")]);
+    for _ in 0..12 * DAY / 600 {
+        cluster.now += 600;
+        cluster.apply(0, &[put(BUSY[0], format!("{:42000}", cluster.now))]);
+    }
+    let (log, timeline) = cluster.read(0, &[], Changes::All);
+    cluster.check_limits(&cluster.nodes[0], &log);
+    let first = &timeline.lines[path.as_bytes()].listed[0].entry.record;
+    assert_eq!(first.event.content().unwrap(), "old");
+}
+
+#[test]
+fn first_comparison_reads_the_log_in_parts() {
+    let mut cluster = Cluster::new(6, limits(2048, 90), 2000);
+    for _ in 0..300 {
+        cluster.now += 1000;
+        cluster.command(1);
+    }
+    // The same changes are then in other segments, and are divided into other parts.
+    cluster.nodes[0] = Node::new(1);
+    cluster.start(0);
+    cluster.check(0);
+    // It fetches a note with the author of each change.
+    cluster.fetch(2);
+    for node in &mut cluster.nodes {
+        node.daemon = None;
+        index::remove(node.dir.path()).unwrap();
+        node.start(cluster.limits, cluster.now);
+    }
+    let bytes = cluster.fetch(0);
+    assert!(bytes < 4000, "the sums agree: {bytes}");
+    for (disk, _) in cluster.nodes.iter().filter_map(|it| it.daemon.as_ref()) {
+        let (mut end, whole) = (u64::MAX, disk.read(Changes::All).size());
+        while end > 0 {
+            let part = disk.read_part((0, end - 1));
+            assert!(part.size() * 2 < whole, "{} of {whole}", part.size());
+            end = part.since;
+        }
+    }
+}
+
 #[test]
 fn forgetting_leaves_nothing_in_any_file() {
     let mut cluster = Cluster::new(4, limits(256, 90), 100);
@@ -428,6 +476,34 @@ fn forgetting_leaves_nothing_in_any_file() {
     }
 }
 
+/// Only the move shows that the first version of `draft` is a copy, and the two are in different parts of the log.
+#[test]
+fn forgotten_copy_is_not_fetched_back() {
+    let mut cluster = Cluster::new(7, limits(1024, 90), 2000);
+    cluster.apply(1, &[create("draft"), put("draft", "hidden-text")]);
+    for ops in [vec![rename("draft", "secret")], vec![delete("secret")]] {
+        for _ in 0..60 {
+            cluster.now += 1000;
+            cluster.command(1);
+        }
+        cluster.apply(1, &ops);
+    }
+    let has_text = |cluster: &Cluster| {
+        let (log, _) = cluster.read(0, &[], Changes::All);
+        let mut contents = log.entries().filter_map(|it| it.record.event.content());
+        contents.any(|it| it == "hidden-text")
+    };
+    assert!(has_text(&cluster));
+    let (version, mark) = (cluster.tree.root().version, mark_of(&cluster.tree));
+    let mut request = Edge::at(Reach::Forget, version, mark, cluster.now);
+    (request.path, request.since) = ("secret".into(), version + 1);
+    // The other nodes have not heard of the request.
+    let (disk, _) = cluster.nodes[0].daemon.as_mut().unwrap();
+    disk.store(&[request]).unwrap();
+    cluster.fetch(0);
+    assert!(!has_text(&cluster));
+}
+
 #[test]
 fn question_costs_no_more_in_a_longer_log() {
     let mut cluster = Cluster::new(3, limits(2048, 90), 100);
@@ -454,7 +530,7 @@ fn question_costs_no_more_in_a_longer_log() {
     let bytes = cluster.fetch(0);
     assert!(bytes < 4000, "the last comparison is remembered: {bytes}");
     for (disk, _) in cluster.nodes.iter().filter_map(|it| it.daemon.as_ref()) {
-        let offered = disk.read(Changes::Offered(disk.settled() + 1));
+        let offered = disk.read_part((disk.settled() + 1, u64::MAX));
         assert!(offered.edges.len() * 10 < all.edges.len());
     }
 

@@ -1,7 +1,7 @@
 //! Small logs of every shape: with holes, forks, states that return, and edges that arrive late and in any segment. Each
 //! excerpt must have the chain of the whole log, and so must the index.
 
-use std::{fs::File, io::Write as _};
+use std::{fs::File, io::Write as _, time::SystemTime};
 
 use bytes::Bytes;
 use rand_core::{RngCore as _, SeedableRng as _};
@@ -14,8 +14,8 @@ use crate::history::{
     excerpt::{self, Changes, Scope},
     index::{self, Index},
     record::{Entry, Event, Kind, Record},
-    segments,
-    upkeep::{Backlog, Memo},
+    segments::{self, Limits},
+    upkeep::{self, Backlog, Memo},
 };
 
 const PATHS: [&str; 6] = ["a", "b", "c", "d", TEMPORARY, STATUS];
@@ -132,6 +132,25 @@ impl Files {
         part.since > 0
     }
 
+    /// Compares the part that the exchange reads of the versions up to `last` with the whole log.
+    fn check_offered(&self, last: u64) {
+        let (first, most) = (0, 500);
+        let changes = Changes::Offered { first, last, most };
+        let part = excerpt::read(self.dir.path(), changes.into()).unwrap();
+        let versions = part.since..=last;
+        let offered = |log: &Log| {
+            let chain = Chain::to(log, log.tip().unwrap());
+            let is_about = |edge: &&Edge| {
+                let mut shared = edge.entries.iter().filter(|it| it.is_shared());
+                !edge.is_idle() && versions.contains(&edge.version)
+                    || shared.any(|it| versions.contains(&it.record.version))
+            };
+            Vec::from_iter(chain.edges().filter(is_about).map(|edge| edge.time))
+        };
+        let (found, wanted) = (offered(&part), offered(&self.whole()));
+        assert_eq!(found, wanted, "{versions:?} in\n{}", self.shape());
+    }
+
     /// Compares what a complete index has in the past with the chain of its segments.
     fn check_index(&self) {
         let dir = self.dir.path();
@@ -218,6 +237,8 @@ impl Node {
     fn ask(&mut self) {
         let path = PATHS[self.below(PATHS.len())];
         let is_excerpt = self.files.check(path);
+        let last = self.files.count as usize * 7 % (self.version + 1);
+        self.files.check_offered(last as u64);
         self.counts[0] += usize::from(index::exists(self.files.dir.path()));
         self.counts[1] += usize::from(is_excerpt);
     }
@@ -314,6 +335,40 @@ fn excerpt_has_chain_of_whole_log() {
 fn excerpt_has_chain_of_whole_log_with_new_seeds() {
     let seed: u64 = std::env::var("PMXCFS_TEST_SEED").map_or(1, |it| it.parse().unwrap());
     run(seed * 1000..seed * 1000 + 600);
+}
+
+/// A log of so many changes, each in a segment of its own.
+fn long_log(count: usize) -> Files {
+    let mut files = Files::new(Vec::from_iter(0..=count as u64));
+    for version in 1..=count {
+        let mut edge = files.edge(Reach::Changes, version - 1, version);
+        let (data, from) = (vec![b'x'; 4000].into(), None);
+        edge.entries[0].record.event = Event::Written { data, from };
+        files.append(edge, false);
+        files.seal();
+    }
+    files
+}
+
+#[test]
+fn many_segments_are_joined() {
+    let (files, size, age) = (long_log(300), 64 << 20, 1 << 30);
+    let (dir, whole) = (files.dir.path(), files.whole());
+    while files.index(u64::MAX) {}
+    upkeep::prune(dir, Limits { size, age }, 1000).unwrap();
+    assert_eq!(segments::list(dir).unwrap().len(), 3);
+    assert!(files.whole() == whole);
+}
+
+/// A standalone daemon has no other thread that would say so.
+#[test]
+fn indexing_tells_readers_of_its_progress() {
+    let files = long_log(2);
+    let dir = File::open(&files.dir).unwrap();
+    assert!(files.index(1));
+    dir.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    assert!(files.index(1));
+    assert!(dir.metadata().unwrap().modified().unwrap() > SystemTime::UNIX_EPOCH);
 }
 
 /// The changes that a node has missed come newest first, and a segment is closed in between.

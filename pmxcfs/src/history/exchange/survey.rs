@@ -1,0 +1,111 @@
+//! Compares the log of this node with that of another, with one part of it in memory at a time.
+//!
+//! The parts divide the keys by their versions, so the sum of a window is that of its parts.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use bytes::Bytes;
+
+use super::{
+    EdgeStore, Horizon, Want,
+    catalog::{Catalog, Key, Window},
+};
+use crate::history::{extent::Extent, forget::Forgotten};
+
+/// The maximum number of windows in a comparison.
+const WINDOWS_MAX: usize = 1024;
+
+/// The catalog that was used last, and the time of that.
+pub(super) type Cached = Option<(Catalog, Instant)>;
+
+pub(super) struct Survey<'a> {
+    pub(super) store: &'a mut dyn EdgeStore,
+    pub(super) cached: &'a mut Cached,
+    /// The ID of this node.
+    pub(super) node: u32,
+    pub(super) now: Instant,
+}
+
+impl Survey<'_> {
+    /// A catalog that covers at least the last of these versions.
+    fn catalog(&mut self, versions: Window) -> &Catalog {
+        self.cached.take_if(|(it, _)| !it.covers(versions.1));
+        let read = || (self.store.catalog(self.node, Some(versions)), self.now);
+        let (catalog, used) = self.cached.get_or_insert_with(read);
+        *used = self.now;
+        catalog
+    }
+
+    /// Visits the parts of a range of versions, newest first.
+    fn scan(&mut self, (first, mut last): Window, mut visit: impl FnMut(&Catalog, Window)) {
+        loop {
+            let catalog = self.catalog((first, last));
+            visit(catalog, (catalog.since.max(first), last));
+            if catalog.since <= first {
+                return;
+            }
+            last = catalog.since - 1;
+        }
+    }
+
+    /// What a fetch begins with: the first version and the sum of each window from version `since` on, and what must not
+    /// be fetched back.
+    pub(super) fn begin(
+        mut self,
+        since: u64,
+        oldest: u32,
+    ) -> (Horizon, Vec<(u64, u64)>, Forgotten) {
+        *self.cached = None;
+        let newest = self.catalog((since, u64::MAX));
+        let start = newest.extent.start;
+        let horizon = Horizon { start, oldest };
+        // A request to forget has also erased older versions.
+        let has_forgotten = newest.last_request >= Some(since);
+        let first = if has_forgotten { 0 } else { since };
+        let (mut sums, mut forgotten) = (Vec::new(), Forgotten::default());
+        self.scan((first, u64::MAX), |catalog, (first, last)| {
+            forgotten.learn(&catalog.edges);
+            let windows = catalog.windows((first.max(since), last));
+            sums.extend(windows.map(|window| (window.0, catalog.sum(window, horizon))));
+        });
+        sums.sort_unstable();
+        let join = |sums: &[(u64, u64)]| {
+            let sum = sums.iter().map(|it| it.1).fold(0, u64::wrapping_add);
+            (sums[0].0, sum)
+        };
+        let joined = sums.chunks(sums.len().div_ceil(WINDOWS_MAX).max(1));
+        (horizon, joined.map(join).collect(), forgotten)
+    }
+
+    /// The sums of another node's windows, which are in order.
+    pub(super) fn sums(mut self, windows: &[Window], horizon: Horizon) -> (Extent, Vec<u64>) {
+        *self.cached = None;
+        let (mut extent, mut sums) = (Extent::default(), vec![0_u64; windows.len()]);
+        let since = windows.first().map_or(u64::MAX, |it| it.0);
+        self.scan((since, u64::MAX), |catalog, (first, last)| {
+            extent.clone_from(&catalog.extent);
+            for (sum, window) in sums.iter_mut().zip(windows) {
+                let common = (window.0.max(first), window.1.min(last));
+                *sum = sum.wrapping_add(catalog.sum(common, horizon));
+            }
+        });
+        (extent, sums)
+    }
+
+    /// Adds the keys that this node has in a window.
+    pub(super) fn add_known(mut self, window: Window, known: &mut BTreeSet<Key>) {
+        self.scan(window, |catalog, _| known.extend(&catalog.known));
+    }
+
+    /// See [`Catalog::give`].
+    pub(super) fn give(mut self, want: &Want) -> (Bytes, u64) {
+        let last = want.window.1.min(want.below.saturating_sub(1));
+        let versions = (want.window.0, last);
+        let catalog = self.catalog(versions);
+        // The copies of a path that only the other node has forgotten can be anywhere in the log.
+        if catalog.last.is_some() && catalog.unheard(want).next().is_some() {
+            *self.cached = Some((self.store.catalog(self.node, None), self.now));
+        }
+        self.catalog(versions).give(want)
+    }
+}
