@@ -100,19 +100,20 @@ impl Reader {
         Ok(past)
     }
 
-    /// The last changes in a directory: at first about `count`, and then more until they suffice.
+    /// The last changes in a directory: at first twice `count`, since some are not shown, and then more until they suffice.
     pub(super) fn last(
         &self,
         dir: &[u8],
-        mut count: u64,
+        count: u64,
         suffices: impl Fn(&Past) -> bool,
     ) -> Result<Past> {
+        let mut count = count.max(1).saturating_mul(2);
         loop {
-            count = count.max(1).saturating_mul(WIDENING);
             let past = self.read(None, Changes::Last(dir, count, &self.tree))?;
             if past.since == 0 || suffices(&past) {
                 return Ok(past);
             }
+            count = count.saturating_mul(WIDENING);
         }
     }
 
