@@ -11,7 +11,7 @@ pub(super) const WANTED: &str = "nodes/n1/qemu-server/100.conf";
 pub(super) const VERSIONS: u64 = 20;
 /// The other changes go to so many guests in turn.
 const GUESTS: u64 = 2000;
-/// The bytes of a file, about those of a change in the log, and those of a segment.
+/// The bytes of a file, about those of a change in the log, and those of a new segment.
 const CONTENT: usize = 1900;
 const CHANGE: u64 = 2048;
 const SEGMENT: usize = 256 << 10;
@@ -48,11 +48,13 @@ impl Past {
         self.time - 1 - later * SPAN / self.count
     }
 
+    /// The segments are as large as those of version 0.1.3, except for what a daemon adds before it joins them.
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
-        let mut segment = Vec::new();
+        let (mut segment, old) = (Vec::new(), usize::try_from(self.count * CHANGE / 8)?);
         for later in (0..self.count).rev() {
             self.change(later, &mut segment)?;
-            if segment.len() >= SEGMENT || later == 0 {
+            let is_new = later < self.count / 16;
+            if segment.len() >= if is_new { SEGMENT } else { old } || later == 0 {
                 fs::write(dir.join(format!("{}.log", self.time(later))), &segment)?;
                 segment.clear();
             }

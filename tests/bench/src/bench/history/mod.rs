@@ -26,7 +26,7 @@ const API: &str = "https://127.0.0.1:8006/api2/json";
 const GUESTS: usize = 100;
 const VERSION: u64 = 100_000_000;
 /// Each question is asked so often.
-const RUNS: u32 = 5;
+const RUNS: u32 = 10;
 /// The thread of a history has nothing to do if it does not run for so long.
 const IDLE: Duration = Duration::from_secs(2);
 
@@ -122,13 +122,16 @@ impl<'a> Run<'a> {
         (self.log)(&format!(
             "{size} MB: all nodes have written after {took:.1?}"
         ));
-        // The first comparison with each node reads the whole log.
+        // The first comparison with each node goes through the whole log.
         let script = format!("{history} {WANTED}");
         for host in self.cluster.lab.hosts() {
             let list = host.sh_ok(&script)?;
             ensure!(list.matches(" qm ").count() as u64 == VERSIONS, "{list}");
         }
         self.note_start("first start, with index and comparisons")?;
+        let index = fs::metadata(self.host().path(LOG).join("index.db"));
+        let index = index.map_or(0, |it| it.len() >> 10);
+        (self.log)(&format!("{size} MB: the index has {index} KiB"));
         self.stop(&[1])?;
         self.start(&[1])?;
         self.note_start("restart")?;
@@ -150,6 +153,8 @@ impl<'a> Run<'a> {
             let script = format!("{get} '{API}/pvecm/history?path={path}'");
             self.ask(&format!("page, /{path}"), &script, Some(&server))?;
         }
+        let script = format!("{get} -Z --parallel-immediate '{API}/pvecm/history?path={{,,,}}'");
+        self.ask("page, four requests at once", &script, Some(&server))?;
         // It reads the history only to find what is missing.
         fs::remove_file(self.cluster.path(1, "pve-www.key"))?;
         let script = format!("'{pvecm}' doctor 2>&1 | grep 'history restore'");
