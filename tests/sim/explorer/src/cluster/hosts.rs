@@ -140,9 +140,10 @@ impl Cluster {
 
     fn start_guests(&mut self, node: usize) {
         self.set_guests(node, &self.hosts[node].guests | &self.startable(node));
-        let peers = self.peers(node);
+        // A member that hangs has not parted from this node.
+        let members = self.members(node);
         if let Some(daemon) = &self.hosts[node].daemon {
-            self.oracle.is_active(node, &daemon.shown, &peers);
+            self.oracle.is_active(node, &daemon.shown, &members);
         }
     }
 
@@ -220,8 +221,8 @@ impl Cluster {
             let Some(daemon) = &host.daemon else {
                 continue;
             };
-            // A daemon that hangs behind a broken link may never lose its write bits.
-            let is_apart = host.is_cut && host.quorum.is_some_and(|it| it.is_quorate);
+            // A daemon that hangs while the others leave may never lose its write bits.
+            let is_apart = daemon.listed.len() <= 1 && host.quorum.is_some_and(|it| it.is_quorate);
             if is_serving {
                 self.oracle.is_serving(node, &daemon.shown, &peers[node]);
             } else if is_apart && daemon.core.writable().is_ok() {

@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 
 use pmxcfs::memdb::Tree;
 
-use super::{Changes, Nodes, Oracle, Verdict, each, set_of, violation};
-use crate::objects::{Object, owner};
+use super::{Change, Changes, Nodes, Oracle, Verdict, each, set_of, violation};
+use crate::objects::{Object, has_started_over, owner};
 
 /// A reason for which a node keeps its guests.
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,9 +49,12 @@ impl Oracle {
         }
     }
 
-    /// The changes of guests that a tree does not keep.
+    /// The changes of guests that a tree does not keep. One that has never had a guest does not keep its removal.
     fn lacking(&self, tree: &Tree) -> Changes {
-        self.all(|it| matches!(it.object, Object::Guest(_))) & !self.pasts(self.values_in(tree))
+        let is_removal = |it: &Change| it.node.is_some() && it.value.is_none();
+        let missed = self.all(|it| is_removal(it) && has_started_over(tree));
+        let kept = self.pasts(self.values_in(tree) & !missed);
+        self.all(|it| matches!(it.object, Object::Guest(_))) & !kept
     }
 
     fn others(&self, peers: &[usize]) -> Nodes {
@@ -174,7 +177,7 @@ impl Oracle {
         if self.runners.iter().all(|it| it.running.is_empty()) {
             return Ok(());
         }
-        let kept = self.pasts(self.values_in(tree));
+        let kept = !self.lacking(tree);
         self.yields(tree, group);
         let runner = &self.runners[node];
         for &id in &runner.at_home {

@@ -381,7 +381,11 @@ impl Oracle {
                 false => self.committed >> at & 1 == 0 && !self.is_linear && is_listed(),
             };
             let is_unseen = rivals != 0 && rivals & (self.exposed | self.acknowledged) == 0;
-            if is_unseen && !object.is_volatile() && self.acknowledged >> at & 1 == 1 {
+            if is_unseen
+                && !object.is_volatile()
+                && !has_yielded
+                && self.acknowledged >> at & 1 == 1
+            {
                 let text = format!("has {:?} for {object}", object.read(tree));
                 return violation("nothing unacknowledged overrules", node, text);
             }
@@ -430,7 +434,8 @@ impl Oracle {
         for at in each(values) {
             let alike = values & self.all(|it| it.object == self.changes[at].object);
             // A tree that has never had a guest does not show its removal.
-            let is_missing = self.changes[at].value.is_none() && has_started_over(tree);
+            let is_new = has_started_over(tree) || self.memories[node] == Memory::Lost;
+            let is_missing = self.changes[at].value.is_none() && is_new;
             if alike & self.known[node] == 0 && alike >> at == 1 && !is_missing {
                 self.known[node] |= 1 << at;
                 self.real |= 1 << at;
