@@ -1,10 +1,13 @@
 //! Decides what to do with one change, given the cluster's current tree.
 
+use bytes::Bytes;
+
 use super::batch::Past;
 use super::change::{OfflineChange, Phase, State, write};
 use super::companions::Disputed;
 use super::paths::{CONF, ancestors, guest_elsewhere, is_lock, is_status, node_dir};
 use super::reason::Reason;
+use super::receipts::key_of;
 use super::record::{self, Version};
 use super::{Context, companions};
 use crate::confwatch;
@@ -92,8 +95,27 @@ pub(super) fn decide(
 fn decide_lock(change: &OfflineChange, tree: &Tree, node: &Context) -> Verdict {
     let (path, found) = (change.path.clone(), tree.find(&change.path));
     let is_wanted = change.wanted != Version::Absent;
-    let is_meant = |lock: &TreeEntry| matches!(change.phase, Phase::Attempted { seen, .. } if seen == lock.changed());
+    // It has expired on this side, and was granted again. Or it was found to have no holder.
+    let is_replaced = |lock: &TreeEntry| {
+        let is_meant =
+            matches!(change.phase, Phase::Attempted { seen, .. } if seen == lock.changed());
+        is_wanted && (change.is_untouched(lock.changed()) || is_meant)
+    };
+    // Another node's lock is replaced by renaming a directory over it. Otherwise it would be free for a moment.
+    let spare = Bytes::from(format!("priv/lock.tmp.{}", key_of(&path)));
+    let has_spare = tree.find(&spare).is_some();
     let (op, is_last) = match found {
+        Some(lock) if lock.writer != node.id && is_replaced(lock) => match has_spare {
+            true => (
+                Op::Rename {
+                    from: spare,
+                    to: path,
+                },
+                true,
+            ),
+            false => (Op::Mkdir { path: spare }, false),
+        },
+        _ if has_spare => (Op::Delete { path: spare }, false),
         None if is_wanted => (Op::Mkdir { path }, true),
         Some(lock) if lock.writer == node.id && is_wanted => {
             // The other members have not seen the refreshes, and may take the lock for expired.
@@ -101,20 +123,18 @@ fn decide_lock(change: &OfflineChange, tree: &Tree, node: &Context) -> Verdict {
             (Op::Mtime { path, mtime }, true)
         }
         Some(lock) if lock.writer == node.id => (Op::Delete { path }, true),
-        // It has expired on this side, and was granted again. Or it was found to have no holder.
-        Some(lock) if is_wanted && (change.is_untouched(lock.changed()) || is_meant(lock)) => {
-            (Op::Delete { path }, false)
-        }
         _ => return Verdict::Done,
     };
-    let (seen, since) = (
-        found.map_or(TreeVersion::ABSENT, |lock| lock.changed()),
-        tree.version(),
-    );
-    let change = OfflineChange {
-        phase: Phase::Attempted { seen, since },
-        ..change.clone()
+    let version_of = |path| {
+        tree.find(path)
+            .map_or(TreeVersion::ABSENT, |it| it.changed())
     };
+    let mut change = change.clone();
+    if *op.path() == change.path {
+        let (seen, since) = (version_of(&change.path), tree.version());
+        change.phase = Phase::Attempted { seen, since };
+    }
+    let seen = version_of(op.path());
     Verdict::Submit(change.into(), Attempt { op, seen, is_last })
 }
 

@@ -201,6 +201,13 @@ fn waiting_grant_is_not_taken_for_one_that_is_shown() {
     keeps_the_guarantees(Shape::TwoNode, &[events]);
 }
 
+/// n3 stays writable while n1 takes the lock from n2, which is absent.
+#[test]
+fn lock_is_never_free_while_it_changes_its_holder() {
+    let events = "cut 1, force 1, work 1, work 2, kill 2, heal";
+    keeps_the_guarantees(Shape::Three, &[events]);
+}
+
 #[test]
 fn move_of_a_running_guest_is_listed_before_it_is_taken_back() {
     keeps_the_guarantees(Shape::TwoNode, &["cut 1, work 1, run 2, heal"]);

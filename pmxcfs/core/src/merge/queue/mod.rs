@@ -322,6 +322,7 @@ impl MergeQueue {
     /// A creation is known to have had no effect, which the tree cannot show.
     fn withdraw(&mut self, planned: &Planned) {
         let change = planned.row.and_then(|row| self.changes.get_mut(&row));
+        let change = change.filter(|it| it.path == planned.op.path());
         if let Some(change) = change.filter(|_| planned.condition == Some(TreeVersion::ABSENT)) {
             change.phase = Phase::Pending;
         }
