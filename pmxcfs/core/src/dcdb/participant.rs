@@ -172,11 +172,10 @@ impl Participant {
     /// What this member's claim says about the programs on its host.
     fn running(&self) -> Running {
         let (tree, name) = (self.tree(), self.names.get(&self.own.node));
-        let is_here = |id: &u32| {
-            let guest = tree.guests().get(*id);
-            guest
-                .zip(name)
-                .is_some_and(|(guest, name)| *guest.node == **name)
+        let is_here = |id: &u32| match tree.guests().get(*id) {
+            Some(guest) => name.is_some_and(|name| *guest.node == **name),
+            // The file may have been lost with the database.
+            None => self.standing.lineage().term.is_none(),
         };
         let guests = self.guests.iter().copied().filter(is_here);
         self.standing.running(tree, guests.collect())

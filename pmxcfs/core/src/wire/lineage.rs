@@ -119,7 +119,8 @@ pub(crate) struct Activity {
 /// What the programs on a member's host are using.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Running {
-    /// The VMIDs of the guests that run there, and whose files its tree has on that node.
+    /// The VMIDs of the guests that run there, and whose files its tree has on that node. If the tree has no term, also
+    /// those whose files it lacks.
     pub(crate) guests: BTreeSet<u32>,
     /// The checksums of the paths of the locks that it has taken or refreshed since it booted.
     pub(crate) locks: BTreeSet<u32>,

@@ -209,6 +209,15 @@ fn lock_is_never_free_while_it_changes_its_holder() {
 }
 
 #[test]
+fn guest_stays_on_node_that_has_lost_its_database() {
+    let sequences = [
+        "kill 1, local 1, run 2, kill 2, wipe 2, start 1",
+        "run 1, kill 2, kill 1, wipe 1, local 2, start 2",
+    ];
+    keeps_the_guarantees(Shape::QDevice, &sequences);
+}
+
+#[test]
 fn move_of_a_running_guest_is_listed_before_it_is_taken_back() {
     keeps_the_guarantees(Shape::TwoNode, &["cut 1, work 1, run 2, heal"]);
 }

@@ -56,7 +56,8 @@ impl Election {
             // What both sides are using stays as the leader has it.
             stakes.own.guests.retain(|id| !running.guests.contains(id));
             stakes.own.locks.retain(|key| !running.locks.contains(key));
-            if !running.guests.is_empty() && insists(other, mine) {
+            // A node that has lost its database cannot know whether it has been writable.
+            if !running.guests.is_empty() && (insists(other, mine) || self.is_recovering(at)) {
                 (stakes.others).extend(running.guests.iter().map(|id| (*id, self.node(at))));
             }
         }
