@@ -447,8 +447,11 @@ impl<'a> Search<'a> {
             // The cluster has not resolved a conflict whose creation it may have missed.
             let is_missed = record::is_part(path) && trees.is_unproven(own.created());
             let existed = !is_missed && trees.existed(path, own);
-            let is_newer =
-                is_status(path) && trees.node.has_newer_status && trees.has_room_for(path);
+            // Without a known common past, the cluster may never have had a status that it lacks.
+            let is_unrelated = matches!(trees.scope, Scope::Unverified { .. });
+            let is_newer = is_status(path)
+                && (trees.node.has_newer_status || is_unrelated)
+                && trees.has_room_for(path);
             if existed && !self.is_takeover() && !is_newer {
                 return self.conflict(path, Some(own), Reason::Deleted);
             }

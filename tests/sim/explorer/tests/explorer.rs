@@ -218,6 +218,12 @@ fn guest_stays_on_node_that_has_lost_its_database() {
 }
 
 #[test]
+fn status_outlasts_pasts_on_c_daemons() {
+    let events = "c-work 1, c-idle 2, alone 1, work 1, alone 2, boot 1";
+    keeps_the_guarantees(Shape::Two, &[events]);
+}
+
+#[test]
 fn move_of_a_running_guest_is_listed_before_it_is_taken_back() {
     keeps_the_guarantees(Shape::TwoNode, &["cut 1, work 1, run 2, heal"]);
 }
