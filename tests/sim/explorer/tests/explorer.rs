@@ -224,6 +224,13 @@ fn status_outlasts_pasts_on_c_daemons() {
 }
 
 #[test]
+fn files_of_a_c_daemon_reach_a_majority_that_has_started_over() {
+    keeps_the_guarantees(Shape::Unequal, &["c-work 1, wipe 1, status 1, boot 2"]);
+    let events = "c-work 1, wipe 1, wipe 2, status 1, boot 3";
+    keeps_the_guarantees(Shape::Three, &[events]);
+}
+
+#[test]
 fn move_of_a_running_guest_is_listed_before_it_is_taken_back() {
     keeps_the_guarantees(Shape::TwoNode, &["cut 1, work 1, run 2, heal"]);
 }

@@ -256,6 +256,8 @@ fn row(
     (known, estimate): (Option<Fork>, TreeVersion),
 ) -> Row {
     let (own, lineage, version) = (old.tree, old.lineage, old.tree.version());
+    let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
+    let has_same_conf = conf(own).is_some() && conf(own) == conf(new);
     let is_recreated = is_recreated(lineage, leader.lineage());
     let likely_fork = known.map_or(estimate, |it| it.version.max(estimate));
     // Without a common entry, these are two trees that never had a common base.
@@ -286,10 +288,7 @@ fn row(
         Case::Recreated => named(Some((estimate, all_writes)), estimate, None),
         Case::OfflineAfter(base) => {
             // The others may have started over before this member had a term.
-            let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
-            let is_member = lineage.cluster.is_some()
-                || leader.knows_node
-                || conf(own).is_some() && conf(own) == conf(new);
+            let is_member = lineage.cluster.is_some() || leader.knows_node || has_same_conf;
             // Of the changes up to the base, the leader cannot have more than its version.
             let merge = (base.min(new.version()), all_writes);
             named(
@@ -306,6 +305,14 @@ fn row(
                 false => likely_fork,
             };
             unnamed(is_related(fork).then_some((fork, Scope::Repaired { until })))
+        }
+        // The others have started over, but this tree has no identity that would show it.
+        Case::Unverified { .. }
+            if likely_fork == TreeVersion::ZERO
+                && has_same_conf
+                && leader.lineage().is_some_and(Lineage::began_blank) =>
+        {
+            unnamed(Some((likely_fork, all_writes)))
         }
         Case::Unverified { until } => {
             let until = known.map_or(TreeVersion::ZERO, |_| until);
