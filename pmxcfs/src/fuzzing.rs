@@ -1,4 +1,4 @@
-//! Entry points to private decoders, for the fuzz targets in `tests/sim/fuzz`. Not part of the API.
+//! Entry points to private decoders, for the fuzz targets in `tests/fuzz`. Not part of the API.
 //!
 //! Each takes any bytes, panics if something is wrong, and returns a summary of the outcome. Next to
 //! it are valid inputs, made by the encoder.

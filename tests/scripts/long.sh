@@ -66,7 +66,7 @@ computing='program.sh (sim|explorer|fuzz) '
 grep -vE "$computing" "$logs/ignored" >"$logs/waiting"
 lane clusters <"$logs/waiting"
 # The fuzzer is a workspace of its own, and gets the same versions of the libraries.
-cp Cargo.lock tests/fuzz
+cp Cargo.lock tests/fuzz/guided
 lane simulations <<'END'
 # These have no time limits, and get the CPU time that the other lanes leave. Linux shares that by session.
 echo 15 2>/dev/null >/proc/self/autogroup || :
@@ -80,7 +80,7 @@ END
     cat <<'END'
 echo 15 2>/dev/null >/proc/self/autogroup || :
 nice tests/scripts/units.sh --ignored
-tests/scripts/campaign.sh nice cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir "$BIN"
+tests/scripts/campaign.sh nice cargo check --manifest-path tests/fuzz/guided/Cargo.toml --target-dir "$BIN"
 END
     grep -E "$computing" "$logs/ignored" | sed 's/^/nice /'
 } >"$logs/rest"

@@ -10,7 +10,7 @@ use fuzz::campaign::{self, Limit, attempt, save};
 use fuzz::{TARGETS, Target, find};
 
 /// Feed mutated inputs to all parsers of untrusted data. Inputs that cause a failure are minimized
-/// and saved in `tests/corpus`.
+/// and saved in `tests/fuzz/corpus`.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Run only these targets

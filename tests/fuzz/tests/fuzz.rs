@@ -79,7 +79,7 @@ fn value_seeds() -> Vec<Vec<u8>> {
 }
 
 fn command_seeds() -> Vec<Vec<u8>> {
-    let released = include_str!("../../../vectors/released/commands.txt").lines();
+    let released = include_str!("../../vectors/released/commands.txt").lines();
     let commands = released.filter_map(|line| line.strip_prefix("pvecm "));
     commands.map(Vec::from).collect()
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 #[must_use]
 pub fn vectors(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../vectors")
+        .join("../vectors")
         .join(name)
 }
 

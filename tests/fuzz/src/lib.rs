@@ -4,9 +4,9 @@
 //! of the outcome, which campaigns use to select inputs for further mutation. Three programs run
 //! the targets:
 //!
-//! - tests: captured traffic, the inputs saved in `tests/corpus`, and a few mutations of them;
+//! - tests: captured traffic, the inputs saved in `tests/fuzz/corpus`, and a few mutations of them;
 //! - the command `fuzz`: limited campaigns with mutations that know the structure of inputs;
-//! - the programs in `tests/fuzz`, for cargo-fuzz: mutations guided by coverage.
+//! - the programs in `tests/fuzz/guided`, for cargo-fuzz: mutations guided by coverage.
 //!
 //! Invariant: a target depends only on its input.
 
@@ -36,7 +36,7 @@ use mutate::Form;
 /// Code that processes hostile input.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// Name, also that of its directory in `tests/corpus`.
+    /// Name, also that of its directory in `tests/fuzz/corpus`.
     pub name: &'static str,
     /// Structure of its inputs.
     pub form: Form,
@@ -187,7 +187,7 @@ impl Target {
     #[must_use]
     pub fn folder(&self) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../../corpus")
+            .join("corpus")
             .join(self.name)
     }
 
