@@ -257,15 +257,15 @@ install_from_pypi() {
 # anything. A copy of the list of packages shows that an installation is complete. Call 'install_missing' first.
 install_clients() {
     clients=${CARGO_TARGET_DIR:-target}/tmp
-    list=tests/tests/pvecm/page/package-lock.json
+    list=tests/suites/pvecm/page/package-lock.json
     if ! cmp -s $list "$clients/page/installed"; then
         rm -rf "$clients/page"
         mkdir -p "$clients/page"
-        cp tests/tests/pvecm/page/package*.json "$clients/page"
+        cp tests/suites/pvecm/page/package*.json "$clients/page"
         download "packages from npm" npm ci --no-audit --no-fund --loglevel http --prefix "$clients/page"
         cp $list "$clients/page/installed"
     fi
-    list=tests/tests/pvecm/serve/requirements.txt
+    list=tests/suites/pvecm/serve/requirements.txt
     if ! cmp -s $list "$clients/api-client/installed"; then
         rm -rf "$clients/api-client"
         install_from_pypi "$clients/api-client" --requirement $list

@@ -1,4 +1,4 @@
-//! `pmxcfs history forget` on one node; `tests/tests/nodes/forget.rs` has clusters.
+//! `pmxcfs history forget` on one node; `tests/suites/nodes/forget.rs` has clusters.
 
 use super::{Daemon, text};
 

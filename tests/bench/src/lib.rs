@@ -1,25 +1,121 @@
-//! Programs that run real clusters for long: benchmarks, the soak test, the checker of guarantees and
-//! the replayer.
+//! Benchmarks.
+//!
+//! | module | command | measures |
+//! |---|---|---|
+//! | [`files`] | `bench` | file operations on mounted directories |
+//! | [`sizes`] | `bench --sizes` | time and packets of an update, by number of nodes |
+//! | [`services`] | `bench --services` | what services and scripts do on a node |
+//! | [`waits`] | `bench --faults` | the longest wait on a healthy node while another is sick |
+//! | [`wear`] | `bench wear` | bytes that pmxcfs writes to disk |
+//! | [`history`] | `bench history` | CPU time and memory of questions about a long history of files |
+//! | [`ring`] | `bench ring` | latency, throughput, CPU time and memory of messaging daemons |
+//! | [`clusters`] | `bench ring --clusters` | whole clusters of several sizes |
+//! | [`failover`] | `bench ring --failover` | the loss of a node |
+//! | [`slow`] | `bench slow` | writes over slow or congested networks |
+//! | [`lossy`] | `bench slow --lossy` | writes over links that lose packets |
 
-pub mod bench;
-pub mod guarantees;
-pub mod replay;
-pub mod soak;
+pub mod clusters;
+mod database;
+pub mod failover;
+pub mod files;
+mod floor;
+pub mod history;
+pub mod large;
+pub mod lossy;
+mod report;
+pub mod ring;
+pub mod services;
+pub mod sizes;
+pub mod slow;
+mod stream;
+mod update;
+pub mod waits;
+pub mod wear;
 
-use ::lab::{self, files, ring, rng, sample, threads, wait, writers};
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::time::Duration;
 
-/// Prints the result of a measurement as a table or as JSON.
-///
-/// # Errors
-/// If it cannot be JSON.
-pub fn print(
-    result: &(impl serde::Serialize + std::fmt::Display),
-    json: bool,
-) -> anyhow::Result<()> {
-    if json {
-        println!("{}", serde_json::to_string_pretty(result)?);
-    } else {
-        println!("{result}");
+use anyhow::{Context, Result, ensure};
+use lab::Lab;
+use lab::cluster::Cluster;
+use lab::corosync::Settings;
+
+pub use lab::statistics::{millis, percentile};
+pub use report::{Report, Row};
+pub use stream::{STREAM_OPTION, run_stream};
+
+/// Starts a cluster with the timers of a real one: with the short ones of the tests, a large ring does not form.
+fn start_cluster(program: &Path, messaging: &str, nodes: usize) -> Result<Cluster> {
+    let mut settings = Settings::new(nodes).with_messaging(messaging);
+    settings.use_timers_of_a_new_cluster();
+    Cluster::start_with(&settings, &vec![program.to_owned(); nodes])
+}
+
+/// Adds `round_trip` between any two hosts.
+fn spread(lab: &mut Lab, round_trip: Duration) -> Result<()> {
+    // The distances of two hosts add up.
+    (1..=lab.hosts().len()).try_for_each(|id| lab.set_distance(id, round_trip / 2))
+}
+
+/// Makes a call so many times, and returns how long each took.
+fn time_calls(count: usize, mut call: impl FnMut() -> Result<()>) -> Result<Vec<Duration>> {
+    let time = |_| {
+        let start = lab::wait::now();
+        call()?;
+        Ok(start.elapsed())
+    };
+    (0..count).map(time).collect()
+}
+
+/// One of the two daemons to compare.
+#[derive(Clone, Debug)]
+pub struct Side {
+    /// Name shown in the table.
+    pub name: String,
+    /// The program, which is started with the argument `-f`.
+    pub binary: PathBuf,
+}
+
+impl FromStr for Side {
+    type Err = anyhow::Error;
+
+    /// Parses `NAME=PATH`, `PATH`, or the name of an installed program.
+    fn from_str(text: &str) -> Result<Self> {
+        let (name, path) = text.split_once('=').unwrap_or_else(|| {
+            let last = text.rsplit('/').next().unwrap_or(text);
+            (last, text)
+        });
+        ensure!(!name.is_empty() && !path.is_empty(), "expected NAME=PATH");
+        let mut binary = PathBuf::from(path);
+        if path.contains('/') {
+            // The hosts have a different working directory.
+            binary = Path::new(path)
+                .canonicalize()
+                .with_context(|| format!("no program {path}"))?;
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            binary,
+        })
     }
-    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sides_default_to_program_name() {
+        let side: Side = "corosync".parse().unwrap();
+        assert_eq!(
+            (side.name.as_str(), side.binary.to_str()),
+            ("corosync", Some("corosync"))
+        );
+        let side: Side = "x=/bin/sh".parse().unwrap();
+        assert_eq!(side.name, "x");
+        assert!(side.binary.is_absolute());
+        assert!("x=".parse::<Side>().is_err());
+        assert!("x=/no/such".parse::<Side>().is_err());
+    }
 }

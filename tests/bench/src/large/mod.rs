@@ -1,0 +1,215 @@
+//! Measures how long the services of Proxmox VE wait in a large cluster, while daemons start, restart and die.
+
+mod agents;
+
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+
+use self::agents::{Agents, INTERVAL};
+use super::report::{Report, Sheet};
+use super::{Side, database, wear::start_sender};
+use lab::cluster::Cluster;
+use lab::corosync::{Corosync, Settings};
+use lab::daemon::Pmxcfs;
+use lab::process::{cpu_time, traffic};
+use lab::threads::{in_background, in_parallel};
+use lab::wait::{now, rest};
+use lab::{Lab, Program};
+
+/// How long the cluster is measured without an event.
+const QUIET: Duration = Duration::from_secs(20);
+
+/// What to measure.
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    /// Number of nodes.
+    pub nodes: usize,
+    /// Number of guests in all.
+    pub guests: usize,
+    /// Whether the nodes also send statistics, as `pvestatd` does.
+    pub has_statistics: bool,
+    /// A cluster fails if an event takes longer.
+    pub limit: Duration,
+}
+
+/// Measures a cluster of each daemon, one after the other.
+pub fn compare(sides: &[Side; 2], plan: Plan, log: impl Fn(&str)) -> Report {
+    let mut report = Report::new(sides.each_ref().map(|side| side.name.clone()));
+    let sheets = sides.each_ref().map(|side| {
+        let mut sheet = Sheet::default();
+        let result = measure(side, plan, &mut |name, unit, value| {
+            log(&format!("{}: {name}: {value:.2} {unit}", side.name));
+            sheet.cost(name, unit, value);
+        });
+        if let Err(error) = result {
+            report.fail(format!("{}: {error:#}", side.name));
+        }
+        sheet
+    });
+    report.add(plan.nodes, &sheets);
+    report
+}
+
+/// Takes the name of a figure, its unit and its value.
+type Note<'a> = &'a mut dyn FnMut(&str, &'static str, f64);
+
+fn measure(side: &Side, plan: Plan, note: Note<'_>) -> Result<()> {
+    let mut settings = Settings::new(plan.nodes);
+    settings.use_timers_of_a_new_cluster();
+    let lab = Lab::new(plan.nodes)?;
+    let corosync = Corosync::start_cluster(&lab, &settings)?;
+    database::install(&lab, plan.guests)?;
+    let cluster = Cluster::without_pmxcfs(lab, corosync, &vec![side.binary.clone(); plan.nodes]);
+    let agents = &Agents::new(cluster.roots());
+    let statistics = (0..plan.nodes).map(|_| None).collect();
+    let run = Run {
+        cluster,
+        plan,
+        agents,
+        statistics,
+        note,
+    };
+    // The cluster ends first, since an agent may be waiting for it.
+    in_background(
+        1..=plan.nodes,
+        |id, end| agents.work(id, end),
+        || run.events(),
+    )
+    .0
+}
+
+struct Run<'a> {
+    statistics: Vec<Option<Program>>,
+    cluster: Cluster,
+    plan: Plan,
+    agents: &'a Agents,
+    note: Note<'a>,
+}
+
+impl Run<'_> {
+    fn events(mut self) -> Result<()> {
+        let nodes = self.plan.nodes;
+        let (begun, kept) = (now(), nodes - nodes / 3);
+        self.start(1..=nodes)?;
+        let took = begun.elapsed().as_secs_f64();
+        (self.note)("all daemons start: until all have saved", "s", took);
+        self.await_rounds(nodes)?;
+
+        let ((packets, bytes), cpu, begun) = (self.traffic()?, self.cpu_time()?, now());
+        self.event("no event", nodes, |_| {
+            rest(QUIET);
+            Ok(())
+        })?;
+        let (sent, seconds) = (self.traffic()?, begun.elapsed().as_secs_f64());
+        let cpu = (self.cpu_time()? - cpu).as_secs_f64();
+        (self.note)("no event: packets", "1/s", (sent.0 - packets) / seconds);
+        (self.note)("no event: CPU time of all pmxcfs", "cores", cpu / seconds);
+
+        let (usual, begun) = ((sent.1 - bytes) / seconds, now());
+        self.event("one daemon restarts", nodes - 1, |run| {
+            run.take(nodes)?.stop()?;
+            run.start(nodes..=nodes)
+        })?;
+        let more = self.traffic()?.1 - sent.1 - usual * begun.elapsed().as_secs_f64();
+        (self.note)(
+            "one daemon restarts: added traffic",
+            "MiB",
+            more / f64::from(1 << 20),
+        );
+
+        self.event("a third is killed", kept, |run| {
+            let daemons: Result<Vec<_>> = (kept + 1..=nodes).map(|id| run.take(id)).collect();
+            in_parallel(daemons?, Pmxcfs::kill);
+            Ok(())
+        })?;
+        self.event("it returns, one by one", kept, |run| {
+            (kept + 1..=nodes).try_for_each(|id| run.start(id..=id))
+        })?;
+        for (name, text) in [
+            ("members called slow", "this node is too slow"),
+            ("members in a degraded session", "too few nodes keep up"),
+        ] {
+            let hosts = self.cluster.lab.hosts().iter();
+            let count: usize = hosts.map(|it| it.log("pmxcfs").matches(text).count()).sum();
+            (self.note)(name, "times", count as f64);
+        }
+        Ok(())
+    }
+
+    /// Notes the longest round on the first so many nodes, which the event does not touch.
+    fn event(
+        &mut self,
+        name: &str,
+        untouched: usize,
+        event: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<()> {
+        let begun = now();
+        event(self).with_context(|| name.to_owned())?;
+        self.await_rounds(untouched)
+            .with_context(|| name.to_owned())?;
+        let longest = self.agents.longest(1..=untouched, begun);
+        (self.note)(
+            &format!("{name}: longest round"),
+            "s",
+            longest.as_secs_f64(),
+        );
+        Ok(())
+    }
+
+    /// Waits until each of the first so many nodes has made another round.
+    fn await_rounds(&self, nodes: usize) -> Result<()> {
+        self.await_saved(1..=nodes, now())
+    }
+
+    fn await_saved(&self, ids: RangeInclusive<usize>, since: Instant) -> Result<()> {
+        self.agents.await_saved(ids, since, self.plan.limit)
+    }
+
+    /// Starts these daemons at once, and waits until each of their nodes has saved.
+    fn start(&mut self, ids: RangeInclusive<usize>) -> Result<()> {
+        let (
+            begun,
+            Cluster {
+                lab,
+                binaries,
+                pmxcfs,
+                ..
+            },
+        ) = (now(), &mut self.cluster);
+        for id in ids.clone() {
+            pmxcfs[id - 1] = Some(Pmxcfs::spawn(lab.host(id), &binaries[id - 1], &[])?);
+            if self.plan.has_statistics {
+                let guests = self.plan.guests / self.plan.nodes;
+                let sender = start_sender(lab.host(id), 2 * INTERVAL, guests)?;
+                self.statistics[id - 1] = Some(sender);
+            }
+        }
+        self.await_saved(ids, begun)
+    }
+
+    fn take(&mut self, id: usize) -> Result<Pmxcfs> {
+        self.statistics[id - 1] = None;
+        self.cluster.pmxcfs[id - 1]
+            .take()
+            .context("the daemon does not run")
+    }
+
+    /// The packets and bytes that all hosts have sent.
+    fn traffic(&self) -> Result<(f64, f64)> {
+        self.cluster
+            .lab
+            .hosts()
+            .iter()
+            .try_fold((0.0, 0.0), |sum, host| {
+                let (packets, bytes) = traffic(host.pid()?)?;
+                Ok((sum.0 + packets as f64, sum.1 + bytes as f64))
+            })
+    }
+
+    fn cpu_time(&self) -> Result<Duration> {
+        let daemons = self.cluster.pmxcfs.iter().flatten();
+        daemons.map(|daemon| cpu_time(daemon.program().pid())).sum()
+    }
+}

@@ -1,0 +1,115 @@
+//! The web page of `pvecm serve`, used in a browser as an administrator does.
+
+use std::fs;
+use std::path::PathBuf;
+
+use tests::lab::corosync::Messaging;
+use tests::lab::services::PveLab;
+use tests::lab::{Requirement, available};
+use tests::or_skip;
+use tests::threads::in_parallel;
+
+use crate::joining::{PASSWORD, serve};
+use crate::support::{downloaded, fresh, step};
+
+/// The browser script, and the packages that it needs.
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/pvecm/page");
+
+/// Chromium, and the library that controls it.
+struct Browser {
+    library: PathBuf,
+}
+
+impl Browser {
+    fn find() -> Option<Self> {
+        let directory = downloaded("page", "page/package-lock.json")?;
+        let library = directory.join("node_modules/playwright-core/index.mjs");
+        available(&[Requirement::Browser]).then_some(Self { library })
+    }
+
+    /// Runs a part of the script on a node; it must succeed.
+    fn run(&self, nodes: &PveLab, on: usize, part: &str, ids: &[usize]) {
+        let addresses: Vec<_> = ids.iter().map(|id| nodes.host(*id).address(0)).collect();
+        let pictures = std::env::var("PICTURES").unwrap_or_default();
+        let views = std::env::var("VIEWS").unwrap_or_default();
+        let command = format!(
+            "PLAYWRIGHT={} PASSWORD='{PASSWORD}' PICTURES='{pictures}' VIEWS='{views}' node \
+             {SCRIPTS}/cluster.js {part} {}",
+            self.library.display(),
+            addresses.join(" ")
+        );
+        let output = nodes.host(on).sh(&command).unwrap();
+        eprint!("{}", output.stdout);
+        let logs = || (1..=3).map(|id| nodes.logs(id)).collect::<String>();
+        assert!(output.status.success(), "{}\n{}", output.stderr, logs());
+    }
+}
+
+/// Changes four files on both sides of local mode, and removes a directory.
+fn cause_conflicts(nodes: &PveLab) {
+    let write = |id, text: &str| {
+        for name in ["motd", "issue", "priv/token"] {
+            fs::write(nodes.path(id, name), format!("{text}\n")).unwrap();
+        }
+    };
+    let settings = |id, text: &str| fs::write(nodes.path(id, "settings"), text).unwrap();
+    write(1, "base");
+    settings(1, "a: 1\n\nb: 1\n");
+    nodes.host(1).run(
+        "cd /etc/pve && mkdir -p site/sub && echo a >site/a && echo b >site/sub/b && echo secret >site/tls.key",
+    );
+    nodes
+        .host(3)
+        .run("systemctl stop pve-cluster corosync && pmxcfs -l");
+    write(3, "offline");
+    settings(3, "a: 1\n\nb: 3\n");
+    nodes.await_online(&[1, 2]).unwrap();
+    write(1, "cluster");
+    settings(1, "a: 2\n\nb: 1\n");
+    nodes
+        .host(3)
+        .run("kill $(cat /run/pve-cluster.pid) && systemctl start corosync pve-cluster");
+    nodes.await_online(&[1, 2, 3]).unwrap();
+    nodes.host(1).run("rm -r /etc/pve/site");
+}
+
+#[test]
+fn page_creates_cluster_and_removes_node() {
+    let browser = or_skip!(Browser::find());
+    let Some(mut nodes) = fresh(&[Messaging::Lite; 3]) else {
+        return;
+    };
+    // All at once, as each first creates keys.
+    step("servers", || in_parallel(1..=3, |id| serve(&nodes, id)));
+    let sshd_config = |id| nodes.host(id).path("/etc/ssh/sshd_config");
+    (1..=3).for_each(|id| fs::write(sshd_config(id), "").unwrap());
+    step("cluster", || browser.run(&nodes, 1, "create", &[1, 2, 3]));
+    // Only the third has asked for root's login with a password.
+    let is_changed = [1, 2, 3].map(|id| !fs::read(sshd_config(id)).unwrap().is_empty());
+    assert_eq!(is_changed, [false, false, true]);
+    nodes.await_online(&[1, 2, 3]).unwrap();
+    let options = "next-id: lower=200\nkeyboard: de\nlanguage: de\n";
+    let written = fs::read_to_string(nodes.path(1, "datacenter.cfg")).unwrap();
+    assert_eq!(written.trim_start(), options);
+    step("conflicts", || {
+        cause_conflicts(&nodes);
+        browser.run(&nodes, 1, "recover", &[1]);
+        let files = "cd /etc/pve && cat settings motd issue site/a site/sub/b site/tls.key";
+        let wanted = "a: 2\n\nb: 3\noffline\nlater\na\nb\nsecret\n";
+        assert_eq!(nodes.host(2).run(files), wanted);
+        // The page leaves secrets to the command line.
+        nodes
+            .host(2)
+            .run("pmxcfs conflicts take cluster priv/token");
+    });
+    nodes.lab.isolate(3).unwrap();
+    step("isolation", || browser.run(&nodes, 3, "isolated", &[3]));
+    // The command that the page suggests there was pasted into a shell.
+    assert_eq!(nodes.host(3).run("cat /etc/ssh/sshd_config").trim(), "");
+    step("removal", || browser.run(&nodes, 1, "remove", &[1]));
+    let conf = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
+    assert!(
+        conf.contains("name: n2") && !conf.contains("name: n3"),
+        "{conf}"
+    );
+}

@@ -1,0 +1,154 @@
+//! Checks that the modules of a crate only use those below them: none of a lower layer uses a higher
+//! one, and those of a directory do not depend on each other in a circle. Tests may use everything.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+/// The modules of `pvecm`, layer by layer from the top.
+const PVECM: [&[&str]; 7] = [
+    &["fuzzing"],
+    &["cli"],
+    &["serve"],
+    &["change"],
+    &["doctor"],
+    &["host"],
+    &["cluster", "error"],
+];
+
+/// Path of a module in the crate.
+type Module = Vec<String>;
+
+/// All modules of the crate, with their code.
+fn modules(directory: &Path, parent: &[String], found: &mut BTreeMap<Module, String>) {
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        let module = [parent, &[name.to_owned()]].concat();
+        match name {
+            _ if name == "tests" || name.starts_with("test_") => {}
+            // Old names lead everywhere. Without the module, the lines that export them lead nowhere.
+            "released" => {}
+            _ if path.is_dir() => modules(&path, &module, found),
+            "mod" | "lib" | "main" => drop(found.insert(parent.to_vec(), code(&path))),
+            _ => drop(found.insert(module, code(&path))),
+        }
+    }
+}
+
+/// A file without its comments and unit tests.
+fn code(path: &Path) -> String {
+    let text = fs::read_to_string(path).unwrap();
+    let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let lines = text.lines().filter(|line| !line.trim().starts_with("//"));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// The paths in a `use` declaration, or a single path.
+fn paths(tree: &str) -> Vec<String> {
+    let Some((head, rest)) = tree.split_once('{') else {
+        return vec![tree.trim().to_owned()];
+    };
+    let (mut depth, mut start, mut found) = (0, 0, Vec::new());
+    for (at, ch) in rest.char_indices() {
+        match ch {
+            '{' => depth += 1,
+            ',' | '}' if depth == 0 => {
+                let inner = paths(&rest[start..at]);
+                found.extend(inner.iter().map(|path| format!("{}{path}", head.trim())));
+                start = at + 1;
+            }
+            '}' => depth -= 1,
+            _ => {}
+        }
+    }
+    found
+}
+
+/// The modules that a module uses.
+fn used(module: &Module, code: &str, all: &BTreeMap<Module, String>) -> BTreeSet<Module> {
+    let resolve = |path: &str| {
+        let mut place = module.clone();
+        for part in path.split("::").map(str::trim) {
+            match part {
+                "crate" => place.clear(),
+                "super" => drop(place.pop()),
+                "self" => {}
+                part => place.push(part.to_owned()),
+            }
+        }
+        while !all.contains_key(&place) {
+            place.pop();
+        }
+        place
+    };
+    let starts = ["crate::", "super::", "self::"];
+    let of_start = |start| code.match_indices(start).map(|(at, _)| &code[at..]);
+    let trees = starts.into_iter().flat_map(of_start).map(|rest| {
+        let end = |ch: char| !(ch.is_alphanumeric() || "_:".contains(ch));
+        let path = rest.split(end).next().unwrap();
+        match rest[path.len()..].starts_with('{') {
+            true => rest.split(';').next().unwrap(),
+            false => path,
+        }
+    });
+    trees.flat_map(paths).map(|path| resolve(&path)).collect()
+}
+
+/// Checks the crate in a directory of the workspace; `layers` are its top modules, if they have an
+/// order. Returns the number of dependencies found.
+fn check(name: &str, layers: &[&[&str]]) -> usize {
+    let mut all = BTreeMap::new();
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    modules(&workspace.join(name).join("src"), &[], &mut all);
+    let layer_of = |module: &Module| {
+        let name = module.first()?;
+        layers.iter().position(|all| all.contains(&name.as_str()))
+    };
+    let (mut checked, mut wrong) = (0, Vec::new());
+    // What each module uses of the same folder.
+    let mut beside: BTreeMap<Module, BTreeSet<Module>> = BTreeMap::new();
+    for (module, code) in &all {
+        for other in used(module, code, &all) {
+            checked += 1;
+            if layer_of(module) > layer_of(&other) && layer_of(&other).is_some() {
+                wrong.push(format!("{} uses {}", module.join("::"), other.join("::")));
+            }
+            let same = module.iter().zip(&other).take_while(|(a, b)| a == b);
+            let folder = same.count();
+            if folder < module.len().min(other.len()) {
+                let other = other[..=folder].to_vec();
+                let module = module[..=folder].to_vec();
+                beside.entry(module).or_default().insert(other);
+            }
+        }
+    }
+    // Modules that use nothing are taken away until only circles are left.
+    while let Some(last) = beside.iter().find_map(|(module, uses)| {
+        let is_last = uses.iter().all(|other| !beside.contains_key(other));
+        is_last.then(|| module.clone())
+    }) {
+        beside.remove(&last);
+    }
+    assert_eq!(wrong, Vec::<String>::new());
+    assert!(beside.is_empty(), "circles: {beside:#?}");
+    checked
+}
+
+#[test]
+fn pvecm_modules_use_only_layers_below() {
+    assert!(check("pvecm", &PVECM) > 300);
+}
+
+#[test]
+fn pmxcfs_modules_form_no_circle() {
+    assert!(check("pmxcfs", &[]) > 200);
+    assert!(check("pmxcfs/core", &[]) > 100);
+}
+
+#[test]
+fn corosync_lite_modules_form_no_circle() {
+    assert!(check("corosync-lite", &[]) > 200);
+    assert!(check("corosync-lite/client", &[]) > 100);
+    assert!(check("corosync-lite/os", &[]) > 2);
+}
