@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | [`files`] | `bench` | file operations on mounted directories |
 //! | [`sizes`] | `bench --sizes` | time and packets of an update, by number of nodes |
+//! | [`follower`] | `bench --follower` | what a round of HA costs a member that only follows |
 //! | [`services`] | `bench --services` | what services and scripts do on a node |
 //! | [`waits`] | `bench --faults` | the longest wait on a healthy node while another is sick |
 //! | [`wear`] | `bench wear` | bytes that pmxcfs writes to disk |
@@ -19,6 +20,7 @@ mod database;
 pub mod failover;
 pub mod files;
 mod floor;
+pub mod follower;
 pub mod history;
 pub mod large;
 pub mod lossy;

@@ -23,7 +23,7 @@ use clap::{Parser, Subcommand};
 
 use tests::bench::files::{Batch, Op, Plan, Target, TargetSpec, run};
 use tests::bench::wear::{STATISTICS_OPTION, run_statistics};
-use tests::bench::{STREAM_OPTION, run_stream, services, sizes, waits};
+use tests::bench::{STREAM_OPTION, follower, run_stream, services, sizes, waits};
 use tests::lab::agent::run_if_asked;
 use tests::lab::signals::stop_on_signal;
 use tests::print;
@@ -74,6 +74,9 @@ struct Arguments {
     /// Measure what services and scripts do on a node instead
     #[arg(long, conflicts_with_all = ["ops", "seconds", "only", "nodes", "far", "sizes", "faults"])]
     services: bool,
+    /// Measure what a round of HA costs a member that only follows instead. Requires strace
+    #[arg(long, conflicts_with_all = ["seconds", "only", "far", "sizes", "round_trip", "faults", "services"])]
+    follower: bool,
     /// NAME=PROGRAM starts this pmxcfs on a standalone node, NAME=PROGRAM:MESSAGING starts a cluster
     /// on 'corosync', 'corosync-lite' or the program at a path. NAME=DIR or NAME=DIR:PID is a
     /// mounted directory, with the PID of the daemon that serves it. A PROGRAM named 'etcd' is
@@ -131,6 +134,10 @@ fn compare(arguments: Arguments) -> Result<()> {
     }
     if arguments.services {
         return print(&services::measure(&arguments.targets)?, arguments.json);
+    }
+    if arguments.follower {
+        let costs = follower::measure(&arguments.targets, arguments.nodes.into(), arguments.ops)?;
+        return print(&costs, arguments.json);
     }
     let round_trip = Duration::from_micros(arguments.round_trip.unwrap_or(0).into());
     if arguments.sizes.is_empty() {

@@ -1,7 +1,7 @@
 //! What HA does on each node: in each round, it renews its lock and replaces its status.
 
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -56,7 +56,7 @@ impl Agents {
         files::unshared(|| {
             while !end.is_reached() {
                 let tried = now();
-                if self.round(id).is_err() {
+                if round(&self.nodes[id - 1].0, id, unix_seconds()).is_err() {
                     rest(RETRY);
                     continue;
                 }
@@ -69,21 +69,6 @@ impl Agents {
                 due = now();
             }
         });
-    }
-
-    fn round(&self, id: usize) -> io::Result<()> {
-        let (root, time) = (&self.nodes[id - 1].0, unix_seconds());
-        let lock = root.join(format!("priv/lock/ha_agent_n{id}_lock"));
-        match lock.try_exists()? {
-            true => files::set_time(&lock, time.cast_signed())?,
-            false => fs::create_dir(lock)?,
-        }
-        let status = root.join(format!("nodes/n{id}/lrm_status"));
-        let temporary = status.with_extension(format!("tmp.{time}"));
-        let text =
-            format!(r#"{{"mode":"active","results":{{}},"state":"active","timestamp":{time}}}"#);
-        files::create_with(&temporary, text.as_bytes())?;
-        fs::rename(temporary, status)
     }
 
     /// Waits until each of these nodes has made a whole round since then.
@@ -103,4 +88,18 @@ impl Agents {
         let later = rounds.filter(|it| it.ended >= since);
         later.map(|it| it.ended - it.due).max().unwrap_or_default()
     }
+}
+
+/// Makes a round of the node `id` in its mount, at that time in seconds since 1970.
+pub(in crate::bench) fn round(root: &Path, id: usize, time: u64) -> io::Result<()> {
+    let lock = root.join(format!("priv/lock/ha_agent_n{id}_lock"));
+    match lock.try_exists()? {
+        true => files::set_time(&lock, time.cast_signed())?,
+        false => fs::create_dir(lock)?,
+    }
+    let status = root.join(format!("nodes/n{id}/lrm_status"));
+    let temporary = status.with_extension(format!("tmp.{time}"));
+    let text = format!(r#"{{"mode":"active","results":{{}},"state":"active","timestamp":{time}}}"#);
+    files::create_with(&temporary, text.as_bytes())?;
+    fs::rename(temporary, status)
 }

@@ -1,6 +1,6 @@
 //! Measures how long the services of Proxmox VE wait in a large cluster, while daemons start, restart and die.
 
-mod agents;
+pub(super) mod agents;
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};

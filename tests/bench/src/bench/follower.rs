@@ -1,0 +1,218 @@
+//! What a round of HA costs a member that only follows. The first node makes the rounds, and the last one is
+//! measured. The targets run side by side, and take turns.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{fmt, fs};
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde::Serialize;
+
+use super::files::TargetSpec;
+use super::large::agents::round;
+use super::start_cluster;
+use crate::lab::cluster::{Cluster, SYNC_DEADLINE};
+use crate::wait::{eventually_ok, rest, unix_seconds};
+
+/// Rounds that are not measured, while the daemons finish their start.
+const WARM_UP: u32 = 30;
+/// Rounds in which system calls are counted. That slows the daemon down, so they come last.
+const TRACED: u32 = 50;
+/// Pause after a round, so that the follower does not handle two at once.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// Amounts by the name of a thread or a system call.
+type Amounts = BTreeMap<String, f64>;
+
+/// The means for one round.
+#[derive(Clone, Debug, Serialize)]
+struct Cost {
+    target: String,
+    cpu_ms: Amounts,
+    wake_ups: Amounts,
+    system_calls: Amounts,
+}
+
+/// The results.
+#[derive(Clone, Debug, Serialize)]
+pub struct Costs(Vec<Cost>);
+
+struct Run {
+    cluster: Cluster,
+    follower: u32,
+    /// The time in the last round. Each round has another one, or it would not change the lock.
+    time: u64,
+}
+
+/// Measures so many rounds on a cluster of each target.
+///
+/// # Errors
+/// If a target is no cluster of `pmxcfs`, does not start or loses a round, or if `strace` fails.
+pub fn measure(targets: &[TargetSpec], nodes: usize, rounds: u32) -> Result<Costs> {
+    let start = |it: &TargetSpec| Run::start(it, nodes).with_context(|| it.name.clone());
+    let mut runs = targets.iter().map(start).collect::<Result<Vec<_>>>()?;
+    let threads = |runs: &[Run]| runs.iter().map(Run::threads).collect::<Result<Vec<_>>>();
+    let before = threads(&runs)?;
+    (0..rounds).try_for_each(|_| runs.iter_mut().try_for_each(|run| run.rounds(1)))?;
+    let after = threads(&runs)?;
+    let mut costs = Vec::new();
+    for (at, (target, run)) in targets.iter().zip(&mut runs).enumerate() {
+        let [cpu_ms, wake_ups] = [0, 1].map(|it| mean(&before[at][it], &after[at][it], rounds));
+        costs.push(Cost {
+            target: target.name.clone(),
+            cpu_ms,
+            wake_ups,
+            system_calls: mean(&Amounts::new(), &run.trace()?, TRACED),
+        });
+        run.check().with_context(|| target.name.clone())?;
+    }
+    Ok(Costs(costs))
+}
+
+impl Run {
+    fn start(target: &TargetSpec, nodes: usize) -> Result<Self> {
+        let (program, messaging) = target.cluster()?;
+        let cluster = start_cluster(program, messaging, nodes)?;
+        for dir in ["priv/lock", "nodes/n1"] {
+            fs::create_dir_all(cluster.path(1, dir))?;
+        }
+        let mut run = Self {
+            follower: cluster.pmxcfs(nodes)?.pid(),
+            cluster,
+            time: unix_seconds(),
+        };
+        run.rounds(WARM_UP)?;
+        Ok(run)
+    }
+
+    fn rounds(&mut self, count: u32) -> Result<()> {
+        for _ in 0..count {
+            self.time += 1;
+            round(&self.cluster.path(1, ""), 1, self.time)?;
+            rest(PAUSE);
+        }
+        Ok(())
+    }
+
+    /// The milliseconds that the follower's threads have run so far, and how often they have slept.
+    fn threads(&self) -> Result<[Amounts; 2]> {
+        let [mut cpu_ms, mut wake_ups] = [Amounts::new(), Amounts::new()];
+        for task in fs::read_dir(format!("/proc/{}/task", self.follower))? {
+            let task = task?.path();
+            let read = |name| fs::read_to_string(task.join(name));
+            // A thread may exit in the meantime.
+            let (Ok(status), Ok(schedstat)) = (read("status"), read("schedstat")) else {
+                continue;
+            };
+            let field = |key| status.lines().find_map(|line| line.strip_prefix(key));
+            let name = field("Name:").unwrap_or_default().trim();
+            let number = |text: Option<&str>| text.unwrap_or_default().trim().parse::<f64>();
+            *cpu_ms.entry(name.to_owned()).or_default() +=
+                number(schedstat.split(' ').next())? / 1e6;
+            *wake_ups.entry(name.to_owned()).or_default() +=
+                number(field("voluntary_ctxt_switches:"))?;
+        }
+        Ok([cpu_ms, wake_ups])
+    }
+
+    /// Counts the follower's system calls in [`TRACED`] rounds.
+    fn trace(&mut self) -> Result<Amounts> {
+        let mut strace = Command::new("strace");
+        strace.args([
+            "-f",
+            "-c",
+            "-U",
+            "calls,name",
+            "-p",
+            &self.follower.to_string(),
+        ]);
+        let mut strace = (strace.stderr(Stdio::piped()).spawn()).context("cannot run strace")?;
+        let mut lines = BufReader::new(strace.stderr.take().context("no output")?).lines();
+        let first = lines.next().transpose()?.unwrap_or_default();
+        let traced = self.rounds(TRACED);
+        kill(Pid::from_raw(strace.id().cast_signed()), Signal::SIGINT)?;
+        let lines = lines.collect::<Result<Vec<_>, _>>();
+        strace.wait()?;
+        ensure!(first.contains("attached"), "{first}");
+        traced?;
+        Ok(lines?.iter().filter_map(|line| counted(line)).collect())
+    }
+
+    /// A benchmark of lost writes would be worthless.
+    fn check(&self) -> Result<()> {
+        let follower = self.cluster.lab.hosts().len();
+        eventually_ok(SYNC_DEADLINE, "the last round", || {
+            let status = fs::read_to_string(self.cluster.path(follower, "nodes/n1/lrm_status"))?;
+            ensure!(status.contains(&self.time.to_string()), "{status}");
+            Ok(())
+        })
+    }
+}
+
+/// A row of the summary of `strace`.
+fn counted(line: &str) -> Option<(String, f64)> {
+    let (calls, name) = line.trim().split_once(' ')?;
+    Some((name.to_owned(), calls.parse().ok()?)).filter(|_| name != "total")
+}
+
+fn mean(before: &Amounts, after: &Amounts, rounds: u32) -> Amounts {
+    let added = |(name, amount): (&String, &f64)| {
+        let added = amount - before.get(name).unwrap_or(&0.0);
+        (name.clone(), added / f64::from(rounds))
+    };
+    after.iter().map(added).collect()
+}
+
+/// The sum, its multiple of the sum of `first`, and the parts that have at least a hundredth of it.
+fn cell(amounts: &Amounts, first: &Amounts, digits: usize) -> String {
+    let [sum, first] = [amounts, first].map(|it| it.values().sum::<f64>());
+    let mut parts = Vec::from_iter(amounts.iter().filter(|it| *it.1 >= sum / 100.0));
+    parts.sort_by(|a, b| b.1.total_cmp(a.1));
+    let parts = parts
+        .iter()
+        .map(|(name, it)| format!("{it:.digits$} {name}"));
+    let parts = Vec::from_iter(parts).join(", ");
+    format!("{sum:.digits$} ({:.2}): {parts}", sum / first)
+}
+
+impl fmt::Display for Costs {
+    /// Writes a Markdown table, with the multiples of the first target's costs.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "| one round | CPU time, ms | wake-ups | system calls |")?;
+        write!(f, "|---|---|---|---|")?;
+        for cost in &self.0 {
+            let first = &self.0[0];
+            let cells = [
+                cell(&cost.cpu_ms, &first.cpu_ms, 3),
+                cell(&cost.wake_ups, &first.wake_ups, 1),
+                cell(&cost.system_calls, &first.system_calls, 1),
+            ];
+            write!(f, "\n| {} | {} |", cost.target, cells.join(" | "))?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_of_strace_becomes_calls_per_round() {
+        let summary = "strace: Process 7 detached\n    calls syscall\n--------- -------\n      100 poll\n      \
+                       500 fcntl\n        1 fsync\n--------- -------\n      601 total";
+        let calls = summary.lines().filter_map(counted).collect();
+        let (calls, first) = (
+            mean(&Amounts::new(), &calls, 50),
+            [("poll".to_owned(), 6.0)],
+        );
+        assert_eq!(
+            cell(&calls, &first.into(), 1),
+            "12.0 (2.00): 10.0 fcntl, 2.0 poll"
+        );
+    }
+}
