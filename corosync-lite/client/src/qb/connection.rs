@@ -281,6 +281,7 @@ impl Connection {
         for _ in 0..64 {
             match recv(self.stream.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT) {
                 Ok(0) => return Err(CloseReason::Disconnected),
+                Ok(count) if count < buffer.len() => break,
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(Errno::EAGAIN) => break,
                 Err(error) => return Err(lost(error)),

@@ -338,18 +338,16 @@ impl Listener {
     /// See [`ClientError`]. Events that came before the end are taken first.
     pub fn take(&mut self) -> Result<Option<Vec<u8>>, ClientError> {
         let mut message = Vec::new();
-        loop {
-            let is_there = match &mut self.channel {
-                Events::Memory(ring) => ring.take(&mut message)?,
-                Events::Datagrams(socket) => socket.take(&mut message).map_err(of_datagrams)?,
-            };
-            if is_there {
-                return Ok(Some(message));
-            }
-            // Bells are rung when the event is there already: once they are heard it is looked for.
-            if !self.hear_bells()? {
-                return Ok(None);
-            }
+        // A bell is rung after its event, so a second look finds the events of all bells that were heard.
+        // Any other bell, and the end of the connection, keep the descriptor readable.
+        let is_there = self.look(&mut message)? || self.hear_bells()? && self.look(&mut message)?;
+        Ok(is_there.then_some(message))
+    }
+
+    fn look(&mut self, message: &mut Vec<u8>) -> Result<bool, ClientError> {
+        match &mut self.channel {
+            Events::Memory(ring) => Ok(ring.take(message)?),
+            Events::Datagrams(socket) => socket.take(message).map_err(of_datagrams),
         }
     }
 

@@ -102,6 +102,30 @@ fn client_gets_responses_and_events() {
 }
 
 #[test]
+fn events_and_end_keep_descriptor_readable() {
+    with_client("readable", |mut client| {
+        let count = 100_u32;
+        for number in 0..count {
+            call(&mut client, 1, &number.to_le_bytes()).unwrap();
+        }
+        call(&mut client, 4, b"").unwrap_err();
+        let mut numbers = Vec::new();
+        let end = loop {
+            match client.listener.take() {
+                Ok(Some(event)) => numbers.push(event[RESPONSE_HEADER_LEN..].to_vec()),
+                Ok(None) => {
+                    let ready = wait(client.listener.as_fd(), PollFlags::POLLIN, TIMEOUT);
+                    assert!(ready.unwrap().contains(PollFlags::POLLIN));
+                }
+                Err(error) => break error,
+            }
+        };
+        assert!(matches!(end, ClientError::Disconnected), "{end}");
+        assert!(numbers.into_iter().eq((0..count).map(u32::to_le_bytes)));
+    });
+}
+
+#[test]
 fn client_detects_silent_or_gone_daemon() {
     with_client("silent", |mut client| {
         let moment = Duration::from_millis(20);
