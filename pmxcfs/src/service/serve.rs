@@ -14,7 +14,6 @@ use corosync_client::qb::{self, ConnectionId, Credentials, Event, SendError, Ser
 use corosync_os::locks::Unpoisoned as _;
 use nix::{
     errno::Errno,
-    poll::{PollFd, PollFlags, PollTimeout, poll},
     sys::eventfd::{EfdFlags, EventFd},
 };
 
@@ -64,7 +63,7 @@ impl Options {
 
 /// The running service.
 pub struct Service {
-    stop: Arc<EventFd>,
+    stop: EventFd,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -152,12 +151,12 @@ impl Listening {
         Ok(Self(serving))
     }
 
-    pub(crate) fn serve(self) -> io::Result<Service> {
-        let stop = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
-        let stopped = Arc::clone(&stop);
+    pub(crate) fn serve(mut self) -> io::Result<Service> {
+        let stop = EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?;
+        self.0.server.interrupt_on(stop.as_fd())?;
         let thread = thread::Builder::new()
             .name("pve2".into())
-            .spawn(move || self.0.run(&stopped))?;
+            .spawn(move || self.0.run())?;
         Ok(Service {
             stop,
             thread: Mutex::new(Some(thread)),
@@ -181,9 +180,9 @@ struct Serving {
 }
 
 impl Serving {
-    fn run(mut self, stopped: &EventFd) {
+    fn run(mut self) {
         loop {
-            match self.wait(stopped) {
+            match self.wait() {
                 Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => {
@@ -197,31 +196,15 @@ impl Serving {
     }
 
     /// Waits for input; whether the service is to stop.
-    fn wait(&mut self, stopped: &EventFd) -> io::Result<bool> {
-        let now = clock::monotonic();
+    fn wait(&mut self) -> io::Result<bool> {
         let until = [self.server.poll_timeout(), self.listen_at];
         let timeout = if self.server.has_pending() || !self.arrivals.is_empty() {
-            PollTimeout::ZERO
-        } else if let Some(until) = until.into_iter().flatten().min() {
-            let ms = until
-                .saturating_duration_since(now)
-                .as_nanos()
-                .div_ceil(1_000_000);
-            PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX)
+            Some(Duration::ZERO)
         } else {
-            PollTimeout::NONE
+            let until = until.into_iter().flatten().min();
+            until.map(|until| until.saturating_duration_since(clock::monotonic()))
         };
-        let mut both = [self.server.as_fd(), stopped.as_fd()]
-            .map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN));
-        match poll(&mut both, timeout) {
-            Ok(_) | Err(Errno::EINTR) => {}
-            Err(error) => return Err(error.into()),
-        }
-        if both[1].any().unwrap_or(false) {
-            return Ok(true);
-        }
-        self.server.process(clock::monotonic())?;
-        Ok(false)
+        self.server.process_within(timeout, clock::monotonic)
     }
 
     fn listen(&mut self) {

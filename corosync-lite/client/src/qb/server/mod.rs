@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use super::channels::{Channels, Credentials};
@@ -49,6 +49,8 @@ const ACCEPTS_PER_TURN: usize = 64;
 const EVENTS_MAX: usize = 256;
 /// Maximum number of a disconnected client's requests that are still served.
 const LEFT_MAX: u32 = 4096;
+/// Stands for the owner's descriptor. Lower numbers are those of services and connections.
+const INTERRUPT: u64 = u64::MAX;
 
 /// Limits and paths of a server.
 #[derive(Clone, Debug)]
@@ -174,12 +176,7 @@ impl Server {
     /// If the system call fails, except when interrupted by a signal.
     pub fn wait(&self, timeout: Option<Duration>) -> io::Result<()> {
         let mut fds = [PollFd::new(self.as_fd(), PollFlags::POLLIN)];
-        // Rounded up: waking too early would cause a busy loop.
-        let timeout = timeout.map_or(PollTimeout::NONE, |timeout| {
-            let ms = timeout.as_nanos().div_ceil(1_000_000);
-            PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX)
-        });
-        match poll(&mut fds, timeout) {
+        match poll(&mut fds, rounded_up(timeout)) {
             Ok(_) | Err(Errno::EINTR) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -190,13 +187,38 @@ impl Server {
     /// # Errors
     /// If the system call fails; never because of a client.
     pub fn process(&mut self, now: Instant) -> io::Result<()> {
-        self.now = Some(now);
+        self.process_within(Some(Duration::ZERO), || now).map(drop)
+    }
+
+    /// Makes [`Server::process_within`] return while this descriptor is readable.
+    ///
+    /// # Errors
+    /// If the system call fails.
+    #[doc(hidden)]
+    pub fn interrupt_on(&mut self, descriptor: BorrowedFd<'_>) -> io::Result<()> {
+        let event = EpollEvent::new(EpollFlags::EPOLLIN, INTERRUPT);
+        Ok(self.epoll.add(descriptor, event)?)
+    }
+
+    /// [`Server::wait`] and [`Server::process`] with one system call; `now` is asked after the wait. Returns whether
+    /// the descriptor of [`Server::interrupt_on`] is readable.
+    ///
+    /// # Errors
+    /// If the system call fails; never because of a client.
+    #[doc(hidden)]
+    pub fn process_within(
+        &mut self,
+        timeout: Option<Duration>,
+        now: impl FnOnce() -> Instant,
+    ) -> io::Result<bool> {
         let mut fired = [EpollEvent::empty(); 128];
-        let count = match self.epoll.wait(&mut fired, EpollTimeout::ZERO) {
+        let count = match self.epoll.wait(&mut fired, rounded_up(timeout)) {
             Err(Errno::EINTR) => 0,
             result => result?,
         };
-        for event in fired.iter().take(count) {
+        let (fired, now) = (&fired[..count], now());
+        self.now = Some(now);
+        for event in fired.iter().filter(|event| event.data() != INTERRUPT) {
             match usize::try_from(event.data())
                 .ok()
                 .filter(|index| *index < self.services.len())
@@ -216,7 +238,7 @@ impl Server {
                 self.flush(id);
             }
         }
-        Ok(())
+        Ok(fired.iter().any(|event| event.data() == INTERRUPT))
     }
 
     /// Latest time for the next call of [`Server::process`].
@@ -638,6 +660,14 @@ const _: () = assert!(
     WELCOME_LEN == 12_328,
     "a welcome fits the least message size"
 );
+
+/// Waking too early would cause a busy loop.
+fn rounded_up(timeout: Option<Duration>) -> PollTimeout {
+    timeout.map_or(PollTimeout::NONE, |timeout| {
+        let ms = timeout.as_nanos().div_ceil(1_000_000);
+        PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX)
+    })
+}
 
 fn is_open(client: &Connection) -> bool {
     matches!(client.state, State::Open(_))
