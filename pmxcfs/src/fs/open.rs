@@ -276,12 +276,18 @@ pub(super) fn can_write(flags: i32) -> bool {
     flags & libc::O_ACCMODE != libc::O_RDONLY
 }
 
+#[derive(Debug, Default)]
+struct Publishing {
+    is_in_progress: bool,
+    /// Threads that wait for its end. A signal costs a system call even if there are none.
+    waiting: usize,
+}
+
 /// A file that a process on this node has open.
 #[derive(Debug)]
 pub(super) struct OpenFile {
     pub(super) inode: Inode,
-    /// Whether a publication is in progress.
-    publishing: Mutex<bool>,
+    publishing: Mutex<Publishing>,
     published: Condvar,
     state: Mutex<State>,
     /// Total space claimed by all open files.
@@ -293,7 +299,7 @@ impl OpenFile {
         Self {
             claimed,
             inode: entry.inode,
-            publishing: Mutex::new(false),
+            publishing: Mutex::default(),
             published: Condvar::new(),
             state: Mutex::new(State {
                 entry: Arc::clone(entry),
@@ -318,21 +324,24 @@ impl OpenFile {
 
     /// Starts a publication, after waiting for one in progress.
     pub(super) fn begin_publication(self: &Arc<Self>) -> Publication {
-        let publishing = self.publishing.lock().unpoisoned();
+        let mut publishing = self.publishing.lock().unpoisoned();
+        publishing.waiting += 1;
         let waited = self
             .published
-            .wait_while(publishing, |publishing| *publishing);
-        *waited.unpoisoned() = true;
+            .wait_while(publishing, |it| it.is_in_progress);
+        let mut publishing = waited.unpoisoned();
+        publishing.waiting -= 1;
+        publishing.is_in_progress = true;
         Publication(Arc::clone(self))
     }
 
     /// Starts a publication, unless one is in progress.
     pub(super) fn try_publication(self: &Arc<Self>) -> Option<Publication> {
         let mut publishing = self.publishing.lock().unpoisoned();
-        if *publishing {
+        if publishing.is_in_progress {
             return None;
         }
-        *publishing = true;
+        publishing.is_in_progress = true;
         Some(Publication(Arc::clone(self)))
     }
 }
@@ -388,8 +397,11 @@ pub(super) struct Publication(Arc<OpenFile>);
 
 impl Drop for Publication {
     fn drop(&mut self) {
-        *self.0.publishing.lock().unpoisoned() = false;
-        self.0.published.notify_one();
+        let mut publishing = self.0.publishing.lock().unpoisoned();
+        publishing.is_in_progress = false;
+        if publishing.waiting > 0 {
+            self.0.published.notify_one();
+        }
     }
 }
 
@@ -575,5 +587,36 @@ impl OpenFiles {
 
     fn by_inode(&self) -> MutexGuard<'_, BTreeMap<Inode, Arc<OpenFile>>> {
         self.by_inode.lock().unpoisoned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::mpsc, thread};
+
+    use super::*;
+    use crate::memdb::Content;
+
+    #[test]
+    fn end_of_publication_wakes_each_waiter_in_turn() {
+        let (name, content) = (b"a"[..].into(), Content::File(Bytes::new()));
+        let entry = TreeEntry::new(Inode(1), Inode::ROOT, 1, 0, 0, name, content);
+        let file = Arc::new(OpenFile::new(&Arc::new(entry), Arc::default()));
+        let (first, (sender, begun)) = (file.try_publication().unwrap(), mpsc::channel());
+        for _ in 0..2 {
+            let (file, sender) = (Arc::clone(&file), sender.clone());
+            thread::spawn(move || sender.send(file.begin_publication()).unwrap());
+        }
+        while file.publishing.lock().unwrap().waiting < 2 {
+            thread::yield_now();
+        }
+        drop(first);
+        for _ in 0..2 {
+            let _next = begun
+                .recv_timeout(std::time::Duration::from_secs(60))
+                .unwrap();
+            assert!(file.try_publication().is_none());
+        }
+        assert!(file.try_publication().is_some());
     }
 }
