@@ -148,7 +148,7 @@ impl Checkpoints {
         let mut logged = self.give_way();
         write(&mut logged.store)?;
         logged.changes = logged.changes.saturating_add(count);
-        let usage = logged.usage();
+        let usage = logged.store.remember_log();
         let is_due = logged.changes >= CHANGES_MAX
             || usage.unmoved >= LOG_BYTES.into()
             || usage.bytes >= self.shared.limits.log_max;

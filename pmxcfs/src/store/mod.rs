@@ -76,6 +76,7 @@ use files::{resolved, sidecar, tighten_modes};
 use install::Way;
 use log::Log;
 use record::Recorder;
+use room::LogUsage;
 pub(crate) use rows::{KIND_DIRECTORY, KIND_FILE, VERSION_ROW_NAME};
 use write::{Batch, RowWriter};
 
@@ -235,10 +236,12 @@ impl Store {
     /// # Errors
     /// [`StoreError::Sqlite`]; a later commit may succeed.
     pub fn commit(&mut self, changes: &[Change]) -> Result<(), StoreError> {
-        self.commit_with(changes, &[])
+        self.commit_with(changes, &[])?;
+        self.remember_log();
+        Ok(())
     }
 
-    /// Like [`Store::commit`], and changes the ledger in the same transaction.
+    /// Like [`Store::commit`], and changes the ledger in the same transaction. [`Store::remember_log`] must follow.
     fn commit_with(&mut self, changes: &[Change], edits: &[LedgerEdit]) -> Result<(), StoreError> {
         if changes.is_empty() && edits.is_empty() {
             return Ok(());
@@ -268,20 +271,24 @@ impl Store {
         ledger::read(&self.conn).map_err(StoreError::sqlite("read", &self.path))
     }
 
-    /// Updates the record next to the database.
+    /// Notes the version for the record next to the database.
     pub(super) fn remember(&mut self, version: u64) {
         if let Some(recorder) = &mut self.recorder {
             recorder.set_version(version);
         }
-        self.remember_log();
     }
 
-    /// The same, if the tree has not changed.
-    fn remember_log(&mut self) {
-        if let Some(recorder) = &mut self.recorder {
+    /// Writes that record if the log was restarted. Returns how much of the log is in use.
+    fn remember_log(&mut self) -> LogUsage {
+        let log = self.syncer.log();
+        let usage = log.index.usage();
+        if let Some(recorder) = &mut self.recorder
+            && !usage.is_some_and(|usage| recorder.has_salt(usage.salt))
+        {
             // After a failure, the next log gets a record again.
-            warn_on_error(&self.path, recorder.follow(&self.syncer.log().file));
+            warn_on_error(&self.path, recorder.follow(&log.file));
         }
+        usage.unwrap_or_default()
     }
 
     /// Reads the tree back from the stored rows.

@@ -148,7 +148,12 @@ impl Recorder {
         self.version = version;
     }
 
-    /// To be called after each commit: writes a new record if the log was restarted.
+    /// Whether the record is for the log with this salt.
+    pub(super) fn has_salt(&self, salt: u64) -> bool {
+        self.record.salt == Some(salt)
+    }
+
+    /// To be called after a commit: writes a new record if the log was restarted.
     pub(super) fn follow(&mut self, log: &File) -> io::Result<()> {
         let salt = log_salt(log)?;
         if salt == self.record.salt {

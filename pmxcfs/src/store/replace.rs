@@ -29,10 +29,12 @@ impl Store {
     /// [`StoreError::Refused`] if `new` would not load, [`StoreError::Mismatch`] if the rows read
     /// back differ, [`StoreError::Sqlite`]. The database is then unchanged.
     pub fn replace(&mut self, old: &Tree, new: &Tree) -> Result<(), StoreError> {
-        self.replace_with(old, new, &[])
+        self.replace_with(old, new, &[])?;
+        self.remember_log();
+        Ok(())
     }
 
-    /// Like [`Store::replace`], and changes the ledger in the same transaction.
+    /// Like [`Store::replace`], and changes the ledger in the same transaction. [`Store::remember_log`] must follow.
     pub(super) fn replace_with(
         &mut self,
         old: &Tree,

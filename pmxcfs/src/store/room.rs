@@ -35,6 +35,8 @@ pub(super) struct LogUsage {
     pub(super) bytes: u64,
     /// Those that are not yet in the database.
     pub(super) unmoved: u64,
+    /// A copy of the salt in the header of the log.
+    pub(super) salt: u64,
     page_size: u64,
 }
 
@@ -85,6 +87,7 @@ impl LogIndex {
         Some(LogUsage {
             bytes,
             unmoved: bytes.saturating_sub(moved),
+            salt: u64::from_be_bytes(word(&header, 32)),
             page_size,
         })
     }

@@ -156,6 +156,25 @@ fn symlinked_database_is_used_in_place() {
 }
 
 #[test]
+fn record_follows_each_restart_of_log() {
+    let (dir, opened) = filled(&[create("a")]);
+    let (path, syncer) = (opened.store.path.clone(), opened.store.syncer());
+    let mut storage = SqliteStorage::new(opened.store, dir.path().join("backup"));
+    let (mut tree, mut salts) = (opened.tree, BTreeSet::new());
+    for mode in ["PASSIVE", "RESTART", "TRUNCATE"] {
+        let sql = format!("PRAGMA wal_checkpoint({mode})");
+        (other_connection(&dir).query_row(&sql, [], |_| Ok(()))).unwrap();
+        let change = apply(&mut tree, &create(mode));
+        crate::dcdb::Storage::commit(&mut storage, &[change]).unwrap();
+        let salt = raw::pages::log_salt(&syncer.log().file).unwrap().unwrap();
+        assert!(salts.insert(salt), "{mode}");
+        assert_eq!(syncer.log().index.usage().unwrap().salt, salt, "{mode}");
+        let record = fs::read_to_string(record::path_of(&path)).unwrap();
+        assert!(record.contains(&format!("\nlog {salt:x}\n")), "{mode}");
+    }
+}
+
+#[test]
 fn changes_survive_restart() {
     let (dir, opened) = filled(&sample());
     opened.store.sync().unwrap();
