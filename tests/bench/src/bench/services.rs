@@ -67,6 +67,7 @@ wait
 enum Work {
     Missing,
     Stat,
+    SmallCall,
     Samples,
     BehindReleases,
     Change(&'static str),
@@ -74,9 +75,10 @@ enum Work {
 }
 
 impl Work {
-    const IN_A_CLUSTER: [Self; 4] = [
+    const IN_A_CLUSTER: [Self; 5] = [
         Self::Missing,
         Self::Stat,
+        Self::SmallCall,
         Self::Samples,
         Self::BehindReleases,
     ];
@@ -91,6 +93,7 @@ impl Work {
         match self {
             Self::Missing => "open a missing file",
             Self::Stat => "stat one file",
+            Self::SmallCall => "get a small file from pve2",
             Self::Samples => "samples of 2000 guests",
             Self::BehindReleases => "read 500 kB while 20 releases wait",
             Self::Change(kind) => kind,
@@ -145,6 +148,13 @@ impl Node {
                 Ok(())
             }),
             Work::Stat => time_stat(&self.file),
+            Work::SmallCall => time_calls(2000, || {
+                ensure!(
+                    !self.service.file("storage.cfg")?.is_empty(),
+                    "the file is empty"
+                );
+                Ok(())
+            }),
             Work::Samples => time_calls(50, || {
                 let len = self.service.samples()?.len();
                 ensure!(len > GUESTS * SAMPLE.len(), "samples are missing");
@@ -216,10 +226,10 @@ pub fn measure(targets: &[TargetSpec]) -> Result<Times> {
     let mut nodes = targets.iter().map(start).collect::<Result<Vec<_>>>()?;
     let mut rows = Vec::new();
     let works = match nodes.first().map(|node| &node.nodes) {
-        Some(Nodes::Cluster(_)) => Work::IN_A_CLUSTER,
-        _ => Work::ALONE,
+        Some(Nodes::Cluster(_)) => &Work::IN_A_CLUSTER[..],
+        _ => &Work::ALONE,
     };
-    for work in works {
+    for &work in works {
         let mut took = vec![Vec::new(); nodes.len()];
         for _ in 0..work.rounds() {
             for (node, took) in nodes.iter_mut().zip(&mut took) {
