@@ -194,11 +194,13 @@ fn resumed_daemon_shows_its_queue_while_another_one_hangs() {
     keeps_the_guarantees(Shape::Three, &[events]);
 }
 
-/// n1 shows the first grant of the lock and then its release, while the second grant is still waiting on n2.
+/// n1 shows the first grant of the lock and then its release. The second grant is waiting on n2, or was made there in local mode.
 #[test]
 fn waiting_grant_is_not_taken_for_one_that_is_shown() {
     let events = "stall 1, work 2, cut 1, work 2, heal, work 2, resume 1";
     keeps_the_guarantees(Shape::TwoNode, &[events]);
+    let events = "stall 1, work 2, stall 3, work 2, stop 2, local 2, resume 1";
+    keeps_the_guarantees(Shape::Three, &[events]);
 }
 
 /// n3 stays writable while n1 takes the lock from n2, which is absent.

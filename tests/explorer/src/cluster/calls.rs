@@ -244,7 +244,10 @@ impl Cluster {
         mut storage: Option<&mut dyn Storage>,
     ) -> Verdict {
         while let Some(request) = self.next_request(tree) {
-            self.sent(node);
+            // A C daemon passes it on; local mode does not.
+            if storage.is_none() {
+                self.sent(node);
+            }
             let answer = match request {
                 Request::Change(op, _) => guard::checked(tree, op).and_then(|op| {
                     let outcome = tree.apply(&op, stamp);

@@ -269,6 +269,7 @@ impl Cluster {
         let nodes = node_list(self.shape.nodes(), |node| self.shape.votes([node]));
         let daemon = Daemon::start(now, nodes, member, &host.disk, &mut host.runtime);
         host.daemon = Some(daemon);
+        self.oracle.starts(node);
         self.tell_quorum(node);
     }
 

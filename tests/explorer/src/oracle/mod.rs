@@ -93,7 +93,7 @@ pub(crate) struct Oracle {
     committed: Changes,
     /// What a power cut must not undo.
     durable: Changes,
-    /// Changes that have not left the daemon of their caller. No tree has them, even if it has their value.
+    /// Changes that have not left the daemon of their caller, or local mode. No member has them, even if it has their value.
     unsent: Changes,
     /// Changes that were refused, and locks whose holder's host has gone down.
     void: Changes,
@@ -263,9 +263,14 @@ impl Oracle {
         self.pasts(self.with_value(object, &None))
     }
 
-    /// The daemon of a caller may have sent its change, or applies it in local mode.
+    /// The daemon of a caller may have sent its change.
     pub(crate) fn sends(&mut self, at: usize) {
         self.unsent &= !(1 << at);
+    }
+
+    /// A daemon starts as a member, and brings what was changed in local mode.
+    pub(crate) fn starts(&mut self, node: usize) {
+        self.unsent &= !(self.all(|it| it.node == Some(node)) & self.acknowledged);
     }
 
     /// A message has led from one tree to the next, while this change is under way.
