@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     confwatch::TREE_NAME,
-    dcdb::release::Release,
+    dcdb::{release::Release, update::is_blank},
     memdb::Tree,
     merge::{Caution, Scope, Stakes, Stretch, Uncertainty, earliest_fork, estimate_fork},
     numbers::{SessionId, TreeVersion, capped},
@@ -310,6 +310,7 @@ fn row(
         Case::Unverified { .. }
             if likely_fork == TreeVersion::ZERO
                 && has_same_conf
+                && !is_blank(version.0, own.entries().len())
                 && leader.lineage().is_some_and(Lineage::began_blank) =>
         {
             unnamed(Some((likely_fork, all_writes)))
@@ -562,6 +563,35 @@ mod tests {
             leader.claim.get_or_insert_default().lineage = lineage(2, TreeVersion::ZERO, 1);
             let merge = plan(own, &with_conf(&[], conf), &leader).merge;
             assert_eq!(merge.is_some(), is_merged, "{cluster:?} {conf}");
+        }
+    }
+
+    /// Each node has imported the same configuration, at another time.
+    #[test]
+    fn blank_tree_brings_nothing_to_a_cluster_that_has_grown_from_one() {
+        let imported = |time| {
+            let mut tree = Tree::new();
+            apply_all(&mut tree, stamp(0, time), &new_file(TREE_NAME, "conf"));
+            tree
+        };
+        let (mut old, new) = (imported(1), imported(2));
+        let mut leader = Leader::default();
+        leader.claim.get_or_insert_default().lineage = lineage(1, new.version(), 1);
+        let until = TreeVersion::ZERO;
+        let unverified = Lineage {
+            trust: Trust::Unverified { until },
+            ..Lineage::default()
+        };
+        for is_merged in [false, true] {
+            let own = LocalTree {
+                tree: &old,
+                lineage: &unverified,
+                committed: old.version(),
+                maybe_confirmed: old.version(),
+                proven: None,
+            };
+            assert_eq!(plan(own, &new, &leader).merge.is_some(), is_merged);
+            old.apply(&mkdir("work"), stamp(1, 3));
         }
     }
 
