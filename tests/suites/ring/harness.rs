@@ -323,7 +323,7 @@ test result: FAILED. 3 passed; 1 failed; 1 ignored; 0 measured
     let output = Command::new("sh")
         .args([
             "-c",
-            "printf %s \"$0\" | awk -f scripts/counts.awk | LC_ALL=C sort",
+            "printf %s \"$0\" | awk -f ../scripts/counts.awk | LC_ALL=C sort",
             log,
         ])
         .output()
