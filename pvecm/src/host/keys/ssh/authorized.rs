@@ -1,6 +1,7 @@
 //! Merges the authorized keys of all nodes into one file, of which root's own file is a copy or a link.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use pmxcfs::tools::PathHistory;
 
@@ -12,13 +13,15 @@ use super::list::{Decision, Offer, until_written};
 use super::nodes::{lines_of_members, recorded};
 use super::{BACKUP, ROOT_KEYS, purge, removed, root};
 use crate::error::CommandResult;
-use crate::host::Host;
 use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, PUBLIC, SECRET};
 use crate::host::lock::NodeLock;
+use crate::host::{Host, wait};
 
 /// The files of the tree that decide what a join does to root's keys.
 pub(crate) const JOIN_FILES: [&str; 3] = [SHARED, ledger::SHARED, ledger::IDENTITY];
+/// How long a join waits for the history.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Merges the keys, and updates the copy or creates the link.
 pub(super) fn merge(changes: &mut Changes<'_>) -> CommandResult {
@@ -189,9 +192,15 @@ fn keys_in_history(host: &Host) -> Keys {
     if !host.paths.database("history").is_dir() {
         return Keys::new();
     }
-    let history = PathHistory::read(&host.paths.database("config.db"), SHARED);
-    let contents = history.map(|it| it.contents()).unwrap_or_default();
-    contents.iter().flat_map(|it| fingerprints(it)).collect()
+    let database = host.paths.database("config.db");
+    let read = move || {
+        let history = PathHistory::read(&database, SHARED).ok()?;
+        let contents = history.contents();
+        Some(contents.iter().flat_map(|it| fingerprints(it)).collect())
+    };
+    wait::with_timeout(HISTORY_TIMEOUT, read)
+        .flatten()
+        .unwrap_or_default()
 }
 
 /// Saves the currently authorized keys before a join, which replaces the files of this node. They
