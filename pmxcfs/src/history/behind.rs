@@ -1,7 +1,9 @@
 //! Lets readers wait while the log is behind the tree.
 //!
-//! While the log is behind, the daemon holds a record lock on the history's directory. Readers only test for the lock.
-//! If they waited by taking it, the daemon could fail to get it, and the next reader would miss a change.
+//! The daemon records changes in numbered rounds. Until a round is in the log, it holds a record lock on the byte of the
+//! history's directory that has this number. A reader waits only for the rounds that are locked when it begins, since a busy
+//! daemon always has another. Readers only test for the locks: if they took one, the daemon could fail to get it, and the next
+//! reader would miss a change.
 //!
 //! During long work, the daemon sets the time of the directory, and readers wait for as long as that changes.
 
@@ -27,25 +29,38 @@ use crate::clock;
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
 
-fn whole_file(kind: libc::c_int) -> libc::flock {
+/// The number of a round.
+pub(super) type Round = libc::off_t;
+
+/// A lock on so many rounds; 0 stands for all from `first` on.
+fn lock(kind: libc::c_int, first: Round, count: Round) -> libc::flock {
     libc::flock {
         l_type: kind.try_into().unwrap_or_default(),
         l_whence: 0,
-        l_start: 0,
-        l_len: 0,
+        l_start: first,
+        l_len: count,
         l_pid: 0,
     }
 }
 
-/// Tells readers whether the log in this directory is behind the tree. The lock is released if the daemon ends.
-pub(super) fn announce(dir: &File, is_behind: bool) {
+/// Tells readers whether the log in this directory lacks a round. The lock is released if the daemon ends.
+pub(super) fn announce(dir: &File, round: Round, is_behind: bool) {
     let kind = if is_behind {
         libc::F_RDLCK
     } else {
         libc::F_UNLCK
     };
     // On a file system without locks, readers do not wait.
-    fcntl(dir, FcntlArg::F_OFD_SETLK(&whole_file(kind))).unwrap_or_default();
+    fcntl(dir, FcntlArg::F_OFD_SETLK(&lock(kind, round, 1))).unwrap_or_default();
+}
+
+/// The first and the number of the rounds that the log lacks, if any of these is among them. They follow each other, so
+/// the kernel has joined their locks into one.
+fn missing(dir: &File, (first, count): (Round, Round)) -> io::Result<Option<(Round, Round)>> {
+    let mut found = lock(libc::F_WRLCK, first, count);
+    fcntl(dir, FcntlArg::F_OFD_GETLK(&mut found))?;
+    let is_locked = libc::c_int::from(found.l_type) != libc::F_UNLCK;
+    Ok(is_locked.then_some((found.l_start, found.l_len)))
 }
 
 /// Tells the readers that wait for the log in this directory that the daemon makes progress.
@@ -80,27 +95,77 @@ impl<'a> Timeout<'a> {
     }
 }
 
-/// Waits until the log is not behind, or until the timeout.
+/// Waits until the log has all changes that were made before this call, or until the timeout.
 pub(super) fn wait(dir: &File, mut timeout: Timeout<'_>) -> io::Result<()> {
-    loop {
-        let mut lock = whole_file(libc::F_WRLCK);
-        fcntl(dir, FcntlArg::F_OFD_GETLK(&mut lock))?;
-        if libc::c_int::from(lock.l_type) == libc::F_UNLCK
-            || timeout.has_expired(clock::monotonic())
-        {
-            return Ok(());
-        }
+    let Some(rounds) = missing(dir, (0, 0))? else {
+        return Ok(());
+    };
+    while missing(dir, rounds)?.is_some() && !timeout.has_expired(clock::monotonic()) {
         #[expect(
             clippy::disallowed_methods,
             reason = "the kernel cannot wait for a lock without taking it"
         )]
         thread::sleep(POLL);
     }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::{
+        dcdb::{Observer as _, Step},
+        history::queue::Queue,
+    };
+
+    fn publish(queue: &Queue) {
+        queue.published(&Arc::default(), &Arc::default(), Step::Replaced);
+    }
+
+    fn take(queue: &Queue) {
+        queue.take(Some(Duration::ZERO)).unwrap();
+    }
+
+    #[test]
+    fn reader_waits_for_each_earlier_change() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || File::open(&dir).unwrap();
+        let (queue, reader) = (Queue::new(open()), open());
+        assert_eq!(missing(&reader, (0, 0)).unwrap(), None);
+        // One change is being recorded, and the other is still in the queue.
+        publish(&queue);
+        take(&queue);
+        publish(&queue);
+        let rounds = missing(&reader, (0, 0)).unwrap().unwrap();
+        queue.recorded();
+        take(&queue);
+        assert!(missing(&reader, rounds).unwrap().is_some());
+        queue.recorded();
+        assert_eq!(missing(&reader, (0, 0)).unwrap(), None);
+    }
+
+    #[test]
+    fn reader_does_not_wait_for_later_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || File::open(&dir).unwrap();
+        let queue = Queue::new(open());
+        publish(&queue);
+        let (reader, path) = (open(), dir.path().to_owned());
+        let forever = Duration::from_secs(86_400);
+        let reader = thread::spawn(move || wait(&reader, Timeout::new(&path, forever)));
+        let end = clock::monotonic() + Duration::from_secs(60);
+        // The next change always comes before the last one is recorded.
+        while !reader.is_finished() {
+            assert!(clock::monotonic() < end, "the reader still waits");
+            take(&queue);
+            publish(&queue);
+            queue.recorded();
+            thread::yield_now();
+        }
+        reader.join().unwrap().unwrap();
+    }
 
     #[test]
     fn progress_restarts_timeout() {

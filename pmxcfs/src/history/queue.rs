@@ -10,7 +10,7 @@ use std::{
 use corosync_os::locks::Unpoisoned as _;
 
 use super::{
-    behind,
+    behind::{self, Round},
     changes::{Between, Made, Published},
     input::Input,
 };
@@ -40,8 +40,9 @@ struct State {
     changes: usize,
     bytes: usize,
     inputs: Vec<Input>,
-    /// Whether there are changes that no reader of the log can see yet.
-    is_behind: bool,
+    /// The round that the steps belong to, and the one that was taken but is not in the log yet.
+    round: Round,
+    recording: Option<Round>,
     /// Since when the thread of the history works on what it has taken.
     taken: Option<Instant>,
     closed: bool,
@@ -144,6 +145,10 @@ impl Queue {
         if state.steps.is_empty() && state.closed {
             return None;
         }
+        if !state.steps.is_empty() {
+            state.recording = Some(state.round);
+            state.round += 1;
+        }
         (state.changes, state.bytes) = (0, 0);
         state.taken = Some(clock::monotonic());
         Some((
@@ -167,9 +172,9 @@ impl Queue {
 
     /// Everything that was taken is in the log.
     pub(super) fn recorded(&self) {
-        let mut state = self.lock();
-        if state.steps.is_empty() && std::mem::take(&mut state.is_behind) {
-            behind::announce(&self.dir, false);
+        let round = self.lock().recording.take();
+        if let Some(round) = round {
+            behind::announce(&self.dir, round, false);
         }
     }
 
@@ -203,9 +208,8 @@ impl Observer for Queue {
             _ => Between::Changes(made.collect()),
         };
         state.add(old, new, between);
-        if !state.is_behind {
-            state.is_behind = true;
-            behind::announce(&self.dir, true);
+        if was_idle {
+            behind::announce(&self.dir, state.round, true);
         }
         if was_idle || state.is_urgent() && !was_urgent {
             self.changed.notify_one();

@@ -11,7 +11,7 @@ use super::{Check, Finding, Level};
 use crate::host::{Host, wait};
 
 const CHECK: &str = "files";
-/// Time limit for looking at the mount, and for reading the history.
+/// Time limit for looking at the mount.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CA: &str = "pve-root-ca.pem";
 const CA_KEY: &str = "priv/pve-root-ca.key";
@@ -132,13 +132,9 @@ fn needed(host: &Host, facts: &Facts) -> Vec<Needed> {
 
 /// The number of the last version of each file that the history has.
 fn last_versions(host: &Host, missing: &[Needed]) -> BTreeMap<String, String> {
-    let paths: Vec<_> = missing.iter().map(|it| it.path.clone()).collect();
     let database = host.paths.database("config.db");
-    let read = move || {
-        let history = PathHistory::read(&database, "").ok()?;
-        let last = |path: String| history.last_version(&path).map(|version| (path, version));
-        Some(paths.into_iter().filter_map(last).collect())
-    };
-    let found = (!missing.is_empty()).then(|| wait::with_timeout(TIMEOUT, read));
-    found.flatten().flatten().unwrap_or_default()
+    let history = missing.first();
+    let history = history.and_then(|_| PathHistory::read(&database, "").ok());
+    let last = |it: &Needed| Some((it.path.clone(), history.as_ref()?.last_version(&it.path)?));
+    missing.iter().filter_map(last).collect()
 }
