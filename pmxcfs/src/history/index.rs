@@ -127,7 +127,8 @@ impl Index {
     fn try_read(dir: &Path) -> Result<Self> {
         let conn = Connection::open_with_flags(dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         conn.busy_timeout(LOCK_TIMEOUT)?;
-        conn.execute_batch("PRAGMA temp_store = MEMORY; BEGIN")?;
+        // A question reads few pages twice, so a cache of 256 KiB serves it as well as the usual 2 MB.
+        conn.execute_batch("PRAGMA cache_size = -256; PRAGMA temp_store = MEMORY; BEGIN")?;
         Self::new(conn)
     }
 
