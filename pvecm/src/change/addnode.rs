@@ -176,7 +176,13 @@ impl<'a> Change<'a> for Addition<'a> {
 impl Addition<'_> {
     fn merge_keys(&mut self) -> CommandResult {
         let host = self.node.host;
-        if let Err(failure) = ssh::complete_ledger(host).and(updatecerts::merge_keys(host)) {
+        if let Err(failure) = ssh::complete_ledger(host) {
+            self.decision.warnings.push(format!(
+                "cannot look up revoked SSH keys in the history: {failure}; check the keys that \
+                 the new node brings"
+            ));
+        }
+        if let Err(failure) = updatecerts::merge_keys(host) {
             let text = format!("failed to merge SSH keys: {failure}");
             self.decision.warnings.push(text);
         }

@@ -1,6 +1,7 @@
 //! Tests of commands that change the cluster configuration on a member.
 
 use std::fs;
+use std::os::unix::net::UnixListener;
 use std::time::Duration;
 
 use super::{Fake, WAYS, at_each_point};
@@ -119,6 +120,21 @@ pub(super) fn state(node: &Fake) -> (Tree, u64) {
 }
 
 type Case = (&'static str, fn(&Fake) -> CommandResult);
+
+#[test]
+fn busy_history_does_not_fail_join() {
+    let node = member();
+    let history = node.host.paths.database("history");
+    fs::create_dir_all(&history).unwrap();
+    // A daemon that does not finish its fetch.
+    let _daemon = UnixListener::bind(history.join("fetch.sock")).unwrap();
+    let Command::Addnode(args) = command("addnode n3 --new_node_ip 10.0.0.3 --probation") else {
+        panic!()
+    };
+    let admitted = addnode::admit(&node.host, &node, &args).unwrap();
+    let warnings = admitted.warnings.join("\n");
+    warnings.assert_contains("cannot look up revoked SSH keys in the history");
+}
 
 #[test]
 fn interrupted_cluster_change_is_rolled_back() {

@@ -12,7 +12,7 @@ use super::ledger::{self, Ledger, Memory};
 use super::list::{Decision, Offer, until_written};
 use super::nodes::{lines_of_members, recorded};
 use super::{BACKUP, ROOT_KEYS, purge, removed, root};
-use crate::error::CommandResult;
+use crate::error::{CommandError, CommandResult};
 use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, PUBLIC, SECRET};
 use crate::host::lock::NodeLock;
@@ -20,7 +20,8 @@ use crate::host::{Host, wait};
 
 /// The files of the tree that decide what a join does to root's keys.
 pub(crate) const JOIN_FILES: [&str; 3] = [SHARED, ledger::SHARED, ledger::IDENTITY];
-/// How long a join waits for the history.
+/// How long a member waits for the history during a join. The joining node waits a minute for all of the member's steps,
+/// while the history can wait for every other node.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Merges the keys, and updates the copy or creates the link.
@@ -149,11 +150,11 @@ pub(crate) fn preview_join(
 /// The [`JOIN_FILES`] as a node that joins now would find them.
 ///
 /// # Errors
-/// If a file cannot be read.
+/// If a file cannot be read, or the history is busy.
 pub(crate) fn join_files(host: &Host) -> CommandResult<BTreeMap<String, String>> {
     let found = KeyFiles::read(host)?;
     let list = String::from_utf8_lossy(&found.present()).into_owned();
-    let ledger = found.ledger.noting(&keys_in_history(host), Keys::new());
+    let ledger = found.ledger.noting(&keys_in_history(host)?, Keys::new());
     let texts = [list, ledger.text(), found.identity.unwrap_or_default()];
     Ok(JOIN_FILES
         .map(str::to_owned)
@@ -181,16 +182,16 @@ pub(crate) fn keep_ledger(host: &Host) -> CommandResult {
 /// Before a join, enters the keys that came and went while no service was looking.
 ///
 /// # Errors
-/// If a file cannot be read or written.
+/// If a file cannot be read or written, or the history is busy.
 pub(crate) fn complete_ledger(host: &Host) -> CommandResult {
-    let keys = keys_in_history(host);
+    let keys = keys_in_history(host)?;
     KeyFiles::read(host)?.note(&mut Changes::new(host, Mode::Apply, true), &keys)
 }
 
 /// The keys in the earlier versions of the cluster's file. Proxmox VE's daemon keeps none.
-fn keys_in_history(host: &Host) -> Keys {
+fn keys_in_history(host: &Host) -> CommandResult<Keys> {
     if !host.paths.database("history").is_dir() {
-        return Keys::new();
+        return Ok(Keys::new());
     }
     let database = host.paths.database("config.db");
     let read = move || {
@@ -198,9 +199,9 @@ fn keys_in_history(host: &Host) -> Keys {
         let contents = history.contents();
         Some(contents.iter().flat_map(|it| fingerprints(it)).collect())
     };
-    wait::with_timeout(HISTORY_TIMEOUT, read)
-        .flatten()
-        .unwrap_or_default()
+    let keys = wait::with_timeout(HISTORY_TIMEOUT, read);
+    let keys = keys.ok_or_else(|| CommandError::failed("the history of files is busy"))?;
+    Ok(keys.unwrap_or_default())
 }
 
 /// Saves the currently authorized keys before a join, which replaces the files of this node. They
