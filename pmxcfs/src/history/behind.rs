@@ -29,11 +29,11 @@ use crate::clock;
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
 
-/// The number of a round.
-pub(super) type Round = libc::off_t;
+/// Counts the rounds since the daemon has started.
+pub(super) type RoundNumber = libc::off_t;
 
 /// A lock on so many rounds; 0 stands for all from `first` on.
-fn lock(kind: libc::c_int, first: Round, count: Round) -> libc::flock {
+fn lock(kind: libc::c_int, first: RoundNumber, count: RoundNumber) -> libc::flock {
     libc::flock {
         l_type: kind.try_into().unwrap_or_default(),
         l_whence: 0,
@@ -44,7 +44,7 @@ fn lock(kind: libc::c_int, first: Round, count: Round) -> libc::flock {
 }
 
 /// Tells readers whether the log in this directory lacks a round. The lock is released if the daemon ends.
-pub(super) fn announce(dir: &File, round: Round, is_behind: bool) {
+pub(super) fn announce(dir: &File, round: RoundNumber, is_behind: bool) {
     let kind = if is_behind {
         libc::F_RDLCK
     } else {
@@ -56,7 +56,10 @@ pub(super) fn announce(dir: &File, round: Round, is_behind: bool) {
 
 /// The first and the number of the rounds that the log lacks, if any of these is among them. They follow each other, so
 /// the kernel has joined their locks into one.
-fn missing(dir: &File, (first, count): (Round, Round)) -> io::Result<Option<(Round, Round)>> {
+fn missing(
+    dir: &File,
+    (first, count): (RoundNumber, RoundNumber),
+) -> io::Result<Option<(RoundNumber, RoundNumber)>> {
     let mut found = lock(libc::F_WRLCK, first, count);
     fcntl(dir, FcntlArg::F_OFD_GETLK(&mut found))?;
     let is_locked = libc::c_int::from(found.l_type) != libc::F_UNLCK;

@@ -10,7 +10,7 @@ use std::{
 use corosync_os::locks::Unpoisoned as _;
 
 use super::{
-    behind::{self, Round},
+    behind::{self, RoundNumber},
     changes::{Between, Made, Published},
     input::Input,
 };
@@ -41,8 +41,8 @@ struct State {
     bytes: usize,
     inputs: Vec<Input>,
     /// The round that the steps belong to, and the one that was taken but is not in the log yet.
-    round: Round,
-    recording: Option<Round>,
+    round: RoundNumber,
+    recording: Option<RoundNumber>,
     /// Since when the thread of the history works on what it has taken.
     taken: Option<Instant>,
     closed: bool,
