@@ -44,6 +44,12 @@ pub(crate) fn own_locks(tree: &Tree, node: u32, abandoned: &BTreeSet<Digest>) ->
     own.map(|(path, _)| key_of(&path)).collect()
 }
 
+/// The nodes whose locks the `new` tree lacks.
+pub(crate) fn missing_holders<'a>(old: &'a Tree, new: &'a Tree) -> impl Iterator<Item = u32> + 'a {
+    let missing = locks(old).filter(|(path, _)| new.find(path).is_none());
+    missing.map(|(_, lock)| lock.writer)
+}
+
 impl Returner {
     /// Whether this node is to bring a lock or a temporary file.
     pub(super) fn brings(&self, entry: &TreeEntry) -> bool {

@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 pub(crate) use self::detect::{earliest_fork, estimate_fork};
-pub(crate) use self::locks::{held, lock_count, own_locks};
+pub(crate) use self::locks::{held, lock_count, missing_holders, own_locks};
 pub(crate) use self::queue::MergeQueue;
 pub(crate) use self::receipts::{key_of, lost_receipts};
 use crate::{

@@ -21,6 +21,7 @@ use crate::{
     dfsm::{Action, App as _, Dfsm, Mode},
     group::NodeList,
     memdb::{Change, Op, Tree, is_lock_path},
+    merge::missing_holders,
     numbers::TreeVersion,
     timing::Limits,
     wire::{
@@ -443,7 +444,7 @@ impl Committer {
                 route,
             } => {
                 self.view.delivered(&self.member, from, version);
-                if self.awaited_merges.contains(from) {
+                if self.awaited_merges.has_node(from.node) {
                     self.callers.moved(now.at);
                 }
                 self.reports
@@ -551,8 +552,10 @@ impl Committer {
         let lacks_nothing = warning.is_none() && self.member.merge_queue().is_empty();
         self.callers
             .outlast_tree(tree.version(), is_continued, lacks_nothing, &mut self.out);
-        self.merging
-            .interrupt(self.member.dfsm.app_mut().merge_queue_mut());
+        let lacks_locks =
+            missing_holders(self.view.tree(), &tree).any(|it| self.awaited_merges.has_node(it));
+        let queue = self.member.dfsm.app_mut().merge_queue_mut();
+        self.merging.interrupt(queue, lacks_locks);
         self.announce_merge();
         self.disk.replaced();
         self.view.replaced(tree, is_continued);

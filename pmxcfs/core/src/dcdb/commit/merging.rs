@@ -35,7 +35,9 @@ pub(super) struct Merging {
     /// Whether callers wait, so that their changes follow the merged ones.
     is_active: bool,
     /// Whether this member has given up a tree whose changes it can still apply or list.
-    is_unfinished: bool,
+    has_changes: bool,
+    /// Whether it waits for the merges of other members, because they bring locks that it has shown.
+    awaits_others: bool,
 }
 
 /// The parts that carry out the steps of a merge.
@@ -49,13 +51,17 @@ pub(super) struct Parts<'a> {
 impl Merging {
     pub(super) fn new(queue: &MergeQueue) -> Self {
         Self {
-            is_unfinished: queue.has_changes(),
+            has_changes: queue.has_changes(),
             ..Self::default()
         }
     }
 
     pub(super) fn is_unfinished(&self) -> bool {
-        self.is_unfinished
+        self.has_changes || self.awaits_others
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        self.has_changes
     }
 
     pub(super) fn is_active(&self) -> bool {
@@ -76,14 +82,16 @@ impl Merging {
         }
     }
 
-    pub(super) fn interrupt(&mut self, queue: &mut MergeQueue) {
+    /// The tree was replaced. `lacks_locks`: whether the new one lacks locks that other members are about to merge.
+    pub(super) fn interrupt(&mut self, queue: &mut MergeQueue, lacks_locks: bool) {
         self.step += 1;
         // What is being saved must be on disk before anything else is submitted.
         if !matches!(self.state, State::Saving(_)) {
             self.state = State::Ready;
         }
         queue.interrupted();
-        self.is_unfinished = queue.has_changes();
+        self.has_changes = queue.has_changes();
+        self.awaits_others |= lacks_locks && !queue.is_empty();
     }
 
     pub(super) fn step(&self) -> u64 {
@@ -114,9 +122,15 @@ impl Merging {
         }
     }
 
-    /// Takes the steps that are possible. `may_submit`: whether this node can make changes. Returns whether the merge
-    /// has just finished, as far as it can.
-    pub(super) fn advance(&mut self, now: Now, may_submit: bool, parts: &mut Parts<'_>) -> bool {
+    /// Takes the steps that are possible. `may_submit`: whether this node can make changes. `has_others`: whether the
+    /// merges of other members have yet to arrive. Returns whether the merge has just finished, as far as it can.
+    pub(super) fn advance(
+        &mut self,
+        now: Now,
+        may_submit: bool,
+        has_others: bool,
+        parts: &mut Parts<'_>,
+    ) -> bool {
         for (step, at, result) in parts.callers.take_for_merge() {
             self.answered(step, at, result);
         }
@@ -126,9 +140,10 @@ impl Merging {
         self.take_steps(now, may_submit, parts);
         let queue = parts.member.merge_queue();
         let is_stuck = matches!(self.state, State::Idle(_)) && !queue.is_waiting();
-        let has_finished = self.is_unfinished && (is_stuck || !queue.has_changes());
-        self.is_unfinished &= !has_finished;
-        has_finished
+        let was_unfinished = self.is_unfinished();
+        self.has_changes &= !is_stuck && queue.has_changes();
+        self.awaits_others &= has_others;
+        was_unfinished && !self.is_unfinished()
     }
 
     fn take_steps(&mut self, now: Now, may_submit: bool, parts: &mut Parts<'_>) {
@@ -221,7 +236,7 @@ mod tests {
     #[test]
     fn answer_to_interrupted_attempt_is_ignored() {
         let mut merging = Merging::default();
-        merging.interrupt(&mut MergeQueue::default());
+        merging.interrupt(&mut MergeQueue::default(), false);
         merging.state = State::Submitting(vec![None]);
         merging.answered(0, 0, Err(ProposeError::Busy));
         assert!(matches!(merging.state, State::Submitting(it) if it[0].is_none()));

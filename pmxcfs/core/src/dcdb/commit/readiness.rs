@@ -1,7 +1,7 @@
 //! When a node gets its write bits: once it shows the tree of its session, with all that the members have to merge.
 //!
 //! The election names the members that may have changes which the leader lacks. Each says in a note when those have
-//! arrived. A node that has write bits already does not wait for them.
+//! arrived. A node that has write bits already waits for them only if they bring locks that it has shown.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -31,8 +31,8 @@ impl AwaitedMerges {
         }
     }
 
-    pub(super) fn contains(&self, member: MemberId) -> bool {
-        self.members.contains(&member)
+    pub(super) fn has_node(&self, node: u32) -> bool {
+        self.members.iter().any(|member| member.node == node)
     }
 
     /// The tree of this version has all that the member has brought.
@@ -56,10 +56,11 @@ impl AwaitedMerges {
         std::mem::take(&mut self.owes_note)
     }
 
-    /// Gives up on merges of which nothing arrives.
+    /// Gives up on merges of which nothing arrives, if this node `is_waiting` for them.
     pub(super) fn expire(
         &mut self,
         now: Instant,
+        is_waiting: bool,
         own: &Member,
         callers: &Callers,
         out: &mut Outputs,
@@ -67,12 +68,12 @@ impl AwaitedMerges {
         let is_active = own.is_active() && own.quorum.is_quorate;
         self.since = is_active.then(|| self.since.unwrap_or(now));
         let moved_at = self.since.map(|at| callers.moved_since(at));
-        if own.is_ready || moved_at.is_none_or(|at| now < at + MERGE_WAIT) {
+        if !is_waiting || moved_at.is_none_or(|at| now < at + MERGE_WAIT) {
             return;
         }
         for member in std::mem::take(&mut self.members) {
             let text = format!(
-                "{} has not merged its offline changes; this node becomes writable without them",
+                "{} has not merged its offline changes; this node continues without them",
                 own.name_of(member.node)
             );
             out.log(Severity::Warning, text);

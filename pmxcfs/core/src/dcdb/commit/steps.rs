@@ -334,13 +334,18 @@ impl Committer {
     fn merge(&mut self, now: Now) {
         let may_submit =
             self.member.is_active() && self.accepts().is_ok() && self.view.follows(self.tree());
+        let awaited = &self.awaited_merges;
+        let has_others = !awaited.is_empty() || self.view.version() < awaited.version();
         let mut parts = Parts {
             member: &mut self.member,
             disk: &mut self.disk,
             callers: &mut self.callers,
             out: &mut self.out,
         };
-        if self.merging.advance(now, may_submit, &mut parts) {
+        if self
+            .merging
+            .advance(now, may_submit, has_others, &mut parts)
+        {
             self.show();
         }
     }
@@ -396,14 +401,20 @@ impl Committer {
 
     /// Tells the other members when this one has merged, and gives up on those that take too long.
     fn follow_merges(&mut self, now: Now) {
-        let is_merging = self.merging.is_unfinished() && self.disk.trouble().is_none();
+        let is_merging = self.merging.has_changes() && self.disk.trouble().is_none();
         let has_finished = self.member.has_entered() && !is_merging && !self.expects_changes(now);
         if has_finished && self.awaited_merges.take_note() {
             let version = self.member.version();
             self.group.send_control(Control::Merged { version });
         }
-        self.awaited_merges
-            .expire(now.at, &self.member, &self.callers, &mut self.out);
+        let is_waiting = !self.member.is_ready || self.merging.is_unfinished();
+        self.awaited_merges.expire(
+            now.at,
+            is_waiting,
+            &self.member,
+            &self.callers,
+            &mut self.out,
+        );
     }
 
     /// Whether this node may report quorum, as far as its readers are concerned.

@@ -2,6 +2,7 @@
 //! these are the waits and their limits.
 
 use super::*;
+use crate::test_support::mkdir;
 
 const ALL: [u32; 3] = [1, 2, 3];
 
@@ -83,4 +84,22 @@ fn step_of_a_merge_that_is_sent_again_passes_the_callers_that_wait_for_it() {
         events.contains("n1 done") && c.node(2).shows("a"),
         "{events}"
     );
+}
+
+/// n1 and n2 have made offline changes together, and n2 cannot finish its merge.
+#[test]
+fn merging_node_waits_for_the_lock_of_another_but_not_for_ever() {
+    for (path, waits) in [("priv/lock/job", true), ("priv/other", false)] {
+        let mut c = Cluster::new(5);
+        c.make(1, ["priv", "priv/lock"].map(mkdir));
+        c.form(&[3, 4, 5], &[3, 4, 5]).force(&[1, 2]);
+        c.make(2, [mkdir(path)]).make(3, [mkdir("theirs")]);
+        c.node(2).syncs_left = 1;
+        let all = [1, 2, 3, 4, 5];
+        c.form(&all, &all).wait(2);
+        assert_eq!(c.node(1).shows("theirs"), !waits, "{path}");
+        assert!(c.node(1).shows(path));
+        c.wait(50);
+        assert!(c.node(1).shows("theirs"));
+    }
 }
