@@ -30,15 +30,12 @@ pub(super) fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
     let (Some(own), Some(theirs)) = (&claim.recent, &majority.recent) else {
         return false;
     };
-    let Some(oldest) = theirs.iter().map(|(version, _)| *version).min() else {
+    if theirs.is_empty() {
         return false;
-    };
-    let is_whole = theirs.len() < RECENT_MAX;
-    let listed = if is_whole { TreeVersion::ZERO } else { oldest };
+    }
+    let listed = listed_from(theirs);
+    let (answered, committed) = (answered(majority), committed(majority));
     let theirs = BTreeMap::from_iter(theirs.iter().copied());
-    let offline = majority.lineage.offline;
-    let answered = offline.map_or(majority.maybe_confirmed, |it| it.base);
-    let committed = majority.committed.unwrap_or_default().min(answered);
     let replaces_committed = |(version, sum): &(TreeVersion, u32)| {
         let is_other = match theirs.get(version) {
             Some(their_sum) => their_sum != sum,
@@ -57,4 +54,44 @@ pub(super) fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
     let in_terms = Vec::from_iter(own.iter().filter(|it| is_in_terms(it.0)));
     let is_shared = |(version, sum): &&(TreeVersion, u32)| theirs.get(version) == Some(sum);
     own.iter().any(replaces_committed) || !(in_terms.is_empty() || in_terms.iter().any(is_shared))
+}
+
+/// Whether the majority's tree has replaced more entries of the one without a term than its uncommitted changes can have.
+/// A member that `is_alone` a majority has committed all that it has stored.
+pub(super) fn lacks_committed(claim: &Claim, majority: &Claim, is_alone: bool) -> bool {
+    let (Some(own), Some(theirs)) = (&claim.recent, &majority.recent) else {
+        return false;
+    };
+    let committed = match is_alone && majority.lineage.offline.is_none() {
+        true => majority.version,
+        false => committed(majority),
+    };
+    let known = listed_from(theirs)..=committed;
+    let theirs = BTreeMap::from_iter(theirs.iter().copied());
+    let replaced = own
+        .iter()
+        .filter(|(version, _)| known.contains(version) && !theirs.contains_key(version));
+    // A rename replaces two entries.
+    !theirs.is_empty() && replaced.count() as u64 > 2 * majority.version.since(committed)
+}
+
+/// The version up to which a majority has committed its tree.
+fn committed(majority: &Claim) -> TreeVersion {
+    majority
+        .committed
+        .unwrap_or_default()
+        .min(answered(majority))
+}
+
+fn answered(majority: &Claim) -> TreeVersion {
+    let offline = majority.lineage.offline;
+    offline.map_or(majority.maybe_confirmed, |it| it.base)
+}
+
+/// The version from which a list of recent entries is complete.
+fn listed_from(recent: &[(TreeVersion, u32)]) -> TreeVersion {
+    let oldest = recent.iter().map(|(version, _)| *version).min();
+    oldest
+        .filter(|_| recent.len() >= RECENT_MAX)
+        .unwrap_or_default()
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     dcdb::after_repair,
     numbers::{SessionId, Term},
-    test_support::{apply_all, create, delete, stamp},
+    test_support::{apply_all, create, delete, put, stamp},
 };
 
 fn with_files(count: u32) -> Cluster {
@@ -178,4 +178,20 @@ fn node_without_its_database_does_not_make_a_hung_one_spare() {
     assert_eq!(c.node(2).core.members().count(), 3);
     c.resume(1).wait(2);
     assert!(c.node(3).shows("base") && !c.node(3).core.summary().is_offline);
+}
+
+/// Both sides have `clash`. The side with more changes keeps it, as among C daemons.
+#[test]
+fn majority_that_has_started_over_leads_only_with_the_higher_version() {
+    for (saves, winner) in [(1, "old"), (20, "new")] {
+        let mut c = with_files(3);
+        c.make(1, [create("clash")])
+            .make(1, vec![put("clash", "old"); 10]);
+        c.form(&[3], &[3]);
+        start_over(&mut c, &[1, 2]);
+        c.make(1, [create("clash")])
+            .make(1, vec![put("clash", "new"); saves]);
+        assert_eq!(c.meet(["base", "x"]), ([true; 2], vec!["clash".into()]));
+        assert_eq!(c.node(2).core.tree().file(b"clash").unwrap(), winner);
+    }
 }

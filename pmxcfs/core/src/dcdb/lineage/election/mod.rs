@@ -3,7 +3,8 @@
 //! Every daemon takes the state with the highest version. So the members that make claims agree on
 //! the best of them first, and the others present a state that loses. They take three steps:
 //!
-//! 1. A tree is credited with a term that its member has failed to store (`missed_terms`).
+//! 1. A tree is credited with a term that its member has failed to store (`missed_terms`), or loses one that nodes without
+//!    their databases have begun (`started_over`).
 //! 2. The trees are put in order, by one table (`order`).
 //! 3. The first one hands the lead over to a tree that continues it (`continuation`).
 //!
@@ -15,13 +16,14 @@ mod missed_terms;
 mod older;
 mod order;
 mod running;
+mod started_over;
 mod votes;
 
 use std::cmp::{Ordering, Reverse};
 
 use self::order::Rank;
 pub(in crate::dcdb) use self::votes::Votes;
-use super::recent::has_branched_off;
+use super::recent::{has_branched_off, lacks_committed};
 use crate::{
     dcdb::release::{Feature, Release},
     numbers::TreeVersion,
@@ -39,8 +41,8 @@ struct Rules {
     /// Whether the member with the second claim has left the one with the first.
     has_parted: fn(&Claim, &Claim) -> bool,
     rank: fn(&Election, &Claim) -> Rank,
-    /// Whether a tree from before the upgrade has left the history of the second one, which is a majority's.
-    has_branched_off: fn(&Claim, &Claim) -> bool,
+    /// Whether a tree from before the upgrade has left the history of that member's, which is a majority's.
+    has_branched_off: fn(&Election, &Claim, (usize, &Claim)) -> bool,
     /// Whether a tree that has no term loses to all sound ones.
     is_doubtful: fn(&Election, usize, &Claim) -> bool,
     /// The time that breaks a tie.
@@ -52,10 +54,16 @@ struct Rules {
 
 impl Rules {
     const CURRENT: Self = Self {
-        credit_terms: Election::credit_terms,
+        credit_terms: |election| {
+            election.credit_terms();
+            election.revoke_terms();
+        },
         has_parted,
         rank: Election::rank,
-        has_branched_off,
+        has_branched_off: |election, claim, (at, majority)| {
+            has_branched_off(claim, majority)
+                || lacks_committed(claim, majority, election.is_majority(at))
+        },
         is_doubtful: |election, at, claim| {
             // A node that has lost its database may have been alone since, and no other tree may have a term yet.
             claim.lineage.term.is_none() && claim.lineage.began_blank()
@@ -262,13 +270,15 @@ impl Election {
 
     /// Whether a majority has had this member, with another identity than it claims.
     fn is_known_as_another(&self, at: usize, claim: &Claim) -> bool {
-        let knows = |(_, other): (usize, &Claim)| {
-            let theirs = &other.lineage;
-            has_term(other)
-                && theirs.cluster != claim.lineage.cluster
-                && theirs.nodes.contains(&self.node(at))
-        };
-        self.claims().any(knows)
+        (self.claims()).any(|(_, other)| self.knows_as_another(other, at, claim))
+    }
+
+    /// The same for the majority that has had the `other` tree.
+    fn knows_as_another(&self, other: &Claim, at: usize, claim: &Claim) -> bool {
+        let theirs = &other.lineage;
+        has_term(other)
+            && theirs.cluster != claim.lineage.cluster
+            && theirs.nodes.contains(&self.node(at))
     }
 
     /// How many members merge before this one if its tree loses: those with the same tree, trust and offline state that

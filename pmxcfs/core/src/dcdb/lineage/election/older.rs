@@ -7,7 +7,10 @@ use super::{
     order::{Rank, Tier},
 };
 use crate::{
-    dcdb::release::{Feature, Release},
+    dcdb::{
+        lineage::recent::has_branched_off,
+        release::{Feature, Release},
+    },
     wire::lineage::{Claim, OfflineKind},
 };
 
@@ -16,7 +19,9 @@ impl Rules {
         match release {
             Release::V0_1_4 => Self::CURRENT,
             Release::V0_1_3 => Self {
+                credit_terms: Election::credit_terms,
                 rank: rank_in_0_1_3,
+                has_branched_off: |_, claim, (_, majority)| has_branched_off(claim, majority),
                 is_doubtful: Election::has_missed_identity,
                 ..Self::CURRENT
             },
@@ -33,7 +38,7 @@ impl Rules {
                 credit_terms: |_| {},
                 has_parted: |claim, other| other.lineage.promised > claim.lineage.promised,
                 rank: rank_in_0_1_0,
-                has_branched_off: |claim, majority| {
+                has_branched_off: |_, claim, (_, majority)| {
                     majority.lineage.offline.is_none()
                         && claim.newest.is_some_and(|time| time < majority.mtime)
                 },

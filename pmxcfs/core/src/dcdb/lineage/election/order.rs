@@ -86,7 +86,7 @@ impl Election {
             running: self.is_live(claim).then(|| self.ranked(at, claim)),
             contends: match has_term(claim) {
                 true => latest.is_some_and(|(latest, _)| latest == at),
-                false => latest.is_none_or(|(_, latest)| !self.predates(claim, latest)),
+                false => latest.is_none_or(|latest| !self.predates(claim, latest)),
             },
             strength: self.strength(at, claim),
             clock: (self.rules.clock)(claim),
@@ -174,12 +174,12 @@ impl Election {
     }
 
     /// Whether a tree from before the upgrade loses to that of a majority, whatever its version.
-    fn predates(&self, claim: &Claim, majority: &Claim) -> bool {
+    fn predates(&self, claim: &Claim, majority: (usize, &Claim)) -> bool {
         let lineage = &claim.lineage;
         let is_witnessed = lineage.offline.map(|it| it.kind) == Some(OfflineKind::Witnessed);
         let is_unknown =
             lineage.term.is_none() && lineage.trust != Trust::Verified && !is_witnessed;
-        is_unknown && (self.rules.has_branched_off)(claim, majority)
+        is_unknown && (self.rules.has_branched_off)(self, claim, majority)
     }
 
     fn strength(&self, at: usize, claim: &Claim) -> Strength {

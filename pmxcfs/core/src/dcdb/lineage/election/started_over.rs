@@ -1,0 +1,33 @@
+//! Nodes that have all lost their databases take themselves for a new cluster, and begin a term. That shows when a node
+//! with the old tree arrives: it knows them, and they have never met it.
+
+use super::{Candidate, Election};
+use crate::wire::lineage::Claim;
+
+impl Election {
+    /// Whether a member has started over, and has not come as far as the old tree. Otherwise C daemons too would prefer its
+    /// tree, which may hold months of work.
+    fn has_started_over(&self, at: usize, own: &Claim) -> bool {
+        let is_old = |(other, old): (usize, &Claim)| {
+            self.knows_as_another(old, at, own)
+                && !own.lineage.nodes.contains(&self.node(other))
+                && own.conf == old.conf
+                && own.version < old.version
+        };
+        own.lineage.began_blank() && self.claims().any(is_old)
+    }
+
+    /// Takes their term from such members, so that they lose and merge their files, even if they are serving.
+    pub(super) fn revoke_terms(&mut self) {
+        for at in 0..self.members.len() {
+            if self
+                .claim(at)
+                .is_some_and(|it| self.has_started_over(at, it))
+                && let Some((_, Candidate::Claim(claim))) = self.members.get_mut(at)
+            {
+                claim.lineage.term = None;
+                claim.continuous_members.clear();
+            }
+        }
+    }
+}
