@@ -16,7 +16,7 @@ use super::paths::{
 use super::reason::Reason;
 use super::receipts::{Receipt, key_of};
 use super::record::{self, Version};
-use super::{Caution, Divergence, Scope, Stretch};
+use super::{Caution, Divergence, Scope, Stretch, Unrecorded};
 use crate::memdb::{GuestPath, Tree, TreeEntry, components, split};
 use crate::numbers::TreeVersion;
 
@@ -230,9 +230,18 @@ impl Divergence<'_> {
     fn doubt_about(&self, entry: &TreeEntry) -> Option<&'static str> {
         let is_made_up = matches!(self.scope, Scope::Repaired { until } if entry.changed() > until);
         let is_local = entry.writer == 0 && !self.doubt.shares(entry.changed());
+        let is_status = || {
+            self.own
+                .path_of(entry.inode)
+                .is_some_and(|it| is_status(&it))
+        };
+        let is_above = match self.doubt.unrecorded {
+            Some(past) if !self.doubt.shares(entry.changed()) && is_status() => past.is_preferred,
+            _ => self.doubt.above.is_some_and(|it| entry.changed() > it),
+        };
         if is_made_up || self.is_own_change(entry) {
             None
-        } else if self.doubt.above.is_some_and(|it| entry.changed() > it) || is_local {
+        } else if is_above || is_local {
             Some(DOUBTFUL)
         } else {
             let is_missing =
@@ -448,7 +457,7 @@ impl<'a> Search<'a> {
             let is_missed = record::is_part(path) && trees.is_unproven(own.created());
             let existed = !is_missed && trees.existed(path, own);
             // Without a known common past, the cluster may never have had a status that it lacks.
-            let is_unrelated = matches!(trees.scope, Scope::Unverified { .. });
+            let is_unrelated = matches!(trees.scope, Scope::Unverified { .. } | Scope::Status);
             let is_newer = is_status(path)
                 && (trees.node.has_newer_status || is_unrelated)
                 && trees.has_room_for(path);
@@ -518,6 +527,12 @@ impl<'a> Search<'a> {
         } else if theirs.is_none() && (record::is_part(path) || trees.has_room_for(path)) {
             // A conflict that was resolved may open again, and a status come back. One that was lost is gone for good.
             self.apply(path, None, Some(own));
+        } else if let (Some(past), Some(theirs)) = (trees.doubt.unrecorded, theirs)
+            && is_status(path)
+            && past.is_preferred
+            && (theirs.changed() <= past.start || trees.node.has_newer_status)
+        {
+            self.apply(path, Some(theirs), Some(own));
         }
     }
 
@@ -529,9 +544,11 @@ impl<'a> Search<'a> {
             return;
         }
         if !trees.has_deleted(path, theirs) {
+            let is_unrecorded =
+                |past: Unrecorded| past.has_worked && theirs.changed() <= past.start;
             if trees.may_have_had(theirs) && !is_status(path) {
                 self.conflict(path, None, MISSED);
-            } else if Some(theirs.changed()) <= trees.doubt.unrecorded && !theirs.is_dir() {
+            } else if trees.doubt.unrecorded.is_some_and(is_unrecorded) && !theirs.is_dir() {
                 self.conflict(path, None, UNRECORDED);
             }
             return;

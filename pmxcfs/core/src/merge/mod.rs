@@ -166,8 +166,20 @@ pub(crate) struct Uncertainty {
     pub unproven: Option<(TreeVersion, TreeVersion)>,
     /// It may have had what the cluster created after the fork, up to this version, under lower versions.
     pub renumbered: Option<TreeVersion>,
-    /// It has worked under a daemon that keeps no lineage, and may have deleted the cluster's files up to this version.
-    pub unrecorded: Option<TreeVersion>,
+    /// Set if it comes from a daemon that keeps no lineage.
+    pub unrecorded: Option<Unrecorded>,
+}
+
+/// What two trees show of a past that no lineage has recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Unrecorded {
+    /// The version at which the cluster's lineage begins.
+    pub start: TreeVersion,
+    /// Whether the local tree visibly has changes of its own. It may then have deleted the cluster's files from before
+    /// `start`.
+    pub has_worked: bool,
+    /// Whether it has come further than `start`, so that C daemons would have kept its status files.
+    pub is_preferred: bool,
 }
 
 impl Uncertainty {

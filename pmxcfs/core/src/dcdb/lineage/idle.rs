@@ -1,10 +1,12 @@
 //! Status files alone are no work. If one side has written nothing else since two trees parted, the other side's tree
 //! applies in full.
 
+use bytes::Bytes;
+
 use super::ledger::differences;
 use crate::{
-    memdb::Tree,
-    merge::paths::{find, guest_elsewhere, is_alike, is_volatile, listed},
+    memdb::{Tree, TreeEntry},
+    merge::paths::{find, is_alike, is_volatile, listed},
     numbers::TreeVersion,
     wire::lineage::Lineage,
 };
@@ -28,39 +30,43 @@ impl Lineage {
         self.idle_since.filter(|_| self.repaired.is_none())
     }
 
-    /// The version since which this `tree` has had no work, if the `other` one went on further from their common past
-    /// before either had a lineage. `counted`: the version that it has reached so. `estimate`: see
-    /// [`estimate_fork`](crate::merge::estimate_fork).
+    /// The version since which this `tree` has had no work, if its lineage began no later than at the version `limit`, and
+    /// it shares an earlier past with the `other` tree. `estimate`: see [`estimate_fork`](crate::merge::estimate_fork).
     ///
     /// Nothing records what C daemons have done. So the higher version decides, as it does if both trees start together,
     /// unless this one visibly has changes of its own.
     pub(super) fn idle_behind(
         &self,
         (tree, other): (&Tree, &Tree),
-        counted: TreeVersion,
+        limit: TreeVersion,
         estimate: TreeVersion,
     ) -> Option<TreeVersion> {
         let first = self.spans.first().map(|span| span.start);
         let since = self.idle().filter(|it| Some(*it) == first)?;
-        let is_behind = (TreeVersion(1)..=since).contains(&estimate) && since < counted;
+        let is_behind = (TreeVersion(1)..=since).contains(&estimate) && since <= limit;
         (is_behind && !shows_work((tree, other), estimate, since)).then_some(since)
     }
 }
 
-/// Whether the entries of a `tree` up to the version `until` show that it has had work which the `other` one lacks: it has
-/// a later version of a file or guest, or has changed or deleted one that both had.
+/// Whether the entries of a `tree` up to the version `until` show that it has had work which the `other` one lacks. It has
+/// changed or deleted a file that both had, or it has one of its own that is no older than one of the other's own.
 pub(super) fn shows_work(
     (tree, other): (&Tree, &Tree),
     estimate: TreeVersion,
     until: TreeVersion,
 ) -> bool {
-    listed(other, |_| true).any(|(path, theirs)| {
-        let (own, moved) = (find(tree, &path), guest_elsewhere(tree, &path));
-        let later = own.or_else(|| find(tree, &moved?));
-        let is_later =
-            later.is_some_and(|it| (theirs.changed().next()..=until).contains(&it.changed()));
-        (theirs.changed() <= estimate || is_later)
-            && !is_volatile(&path)
-            && !own.is_some_and(|own| is_alike(own, theirs))
-    })
+    let Some(first) = unshared(other, tree).min() else {
+        return false;
+    };
+    first <= estimate || unshared(tree, other).any(|it| (first..=until).contains(&it))
+}
+
+/// The versions of the entries that the `other` tree lacks, or has with another content. Status files and locks are left
+/// out.
+fn unshared<'a>(tree: &'a Tree, other: &'a Tree) -> impl Iterator<Item = TreeVersion> + 'a {
+    let is_unshared = |(path, own): &(Bytes, &TreeEntry)| {
+        !is_volatile(path) && !find(other, path).is_some_and(|theirs| is_alike(own, theirs))
+    };
+    let entries = listed(tree, |_| true).filter(is_unshared);
+    entries.map(|(_, entry)| entry.changed())
 }

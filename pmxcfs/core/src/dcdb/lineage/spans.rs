@@ -5,7 +5,7 @@
 use crate::{
     dcdb::update::is_blank,
     merge::Stretch,
-    numbers::{SessionId, Term, TreeVersion},
+    numbers::{SessionId, Term, TreeVersion, capped},
     wire::lineage::{Claim, Lineage, Offline, Span},
 };
 
@@ -65,8 +65,13 @@ impl Lineage {
         self.spans.last().map(|span| span.session)
     }
 
+    /// How far a tree of this version had come when its lineage began.
+    pub(super) fn start(&self, version: TreeVersion) -> TreeVersion {
+        capped(version, self.spans.first().map(|span| span.start))
+    }
+
     /// Whether the tree has grown from an empty database.
-    pub(super) fn began_blank(&self) -> bool {
+    pub(in crate::dcdb) fn began_blank(&self) -> bool {
         self.spans
             .first()
             .is_some_and(|span| is_blank(span.start.0, 0))

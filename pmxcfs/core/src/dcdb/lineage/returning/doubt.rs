@@ -6,7 +6,7 @@ use super::{Leader, LocalTree};
 use crate::{
     dcdb::lineage::{idle::shows_work, spans::Fork},
     memdb::Tree,
-    merge::Uncertainty,
+    merge::{Uncertainty, Unrecorded},
     numbers::{TreeVersion, capped, non_zero},
     wire::lineage::{Lineage, Span, Trust},
 };
@@ -39,22 +39,16 @@ pub(super) fn doubt(
     }
     let is_cluster_damaged = Some(common) <= repaired;
     let is_own_damaged = Some(common) <= own.lineage.repaired;
+    let is_unrecorded = matches!(own.lineage.trust, Trust::Unverified { .. }) && fork.is_none();
     // Changes of local mode are known by their writer, and merged.
-    let has_worked = matches!(own.lineage.trust, Trust::Unverified { .. })
-        && fork.is_none()
-        && own
-            .tree
-            .entries()
-            .values()
-            .all(|it| it.writer != 0 || it.changed() <= estimate)
+    let mut entries = own.tree.entries().values();
+    let has_worked = is_unrecorded
+        && entries.all(|it| it.writer != 0 || it.changed() <= estimate)
         && own.tree.root().writer != 0
         && shows_work(
             (own.tree, new),
             estimate,
-            capped(
-                own.tree.version(),
-                own.lineage.spans.first().map(|it| it.start),
-            ),
+            own.lineage.start(own.tree.version()),
         );
     let is_uncertain = match own.lineage.trust {
         // A repair forgets which changes were offline.
@@ -76,12 +70,19 @@ pub(super) fn doubt(
         // A higher version suggests changes that the leader lacks, and some entries prove them.
         Trust::Unverified { .. } => own.tree.version() > new.version() || has_worked,
     };
-    let first = |it: &Lineage| it.spans.first().map_or(new.version(), |span| span.start);
+    let unrecorded = |theirs: &Lineage| {
+        let start = theirs.start(new.version());
+        Unrecorded {
+            start,
+            has_worked,
+            is_preferred: own.tree.version() > start,
+        }
+    };
     Uncertainty {
         above: is_uncertain.then_some(earliest),
         is_cluster_damaged,
         is_own_damaged,
-        unrecorded: theirs.filter(|_| has_worked).map(first),
+        unrecorded: theirs.filter(|_| is_unrecorded).map(unrecorded),
         ..Uncertainty::NONE
     }
 }

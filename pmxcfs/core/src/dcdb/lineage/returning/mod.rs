@@ -136,9 +136,9 @@ fn idle_side(
     match (lineage.trust, fork) {
         // A majority has had this tree, and the leader's has not heard of that: one of its nodes is from an old image.
         (Trust::Verified, Some(fork)) => {
-            let is_proven = lineage
-                .last_session()
-                .is_some_and(|it| !lineage.unproven.contains_key(&it));
+            // A dropout may lack changes from before the fork, which would pass for its deletions.
+            let later = lineage.stretches(fork.version, own.tree.version());
+            let is_proven = later.first().is_some_and(|it| it.proven > fork.version);
             let is_committed =
                 lineage.offline.is_none() && is_proven && own.committed > fork.version;
             let is_sole =
@@ -147,15 +147,11 @@ fn idle_side(
         }
         (_, Some(_)) => None,
         (_, None) => {
-            // How far a tree had come when its lineage began. Local mode does not count.
-            let counted =
-                |it: &Lineage, answered| capped(answered, it.spans.first().map(|it| it.start));
-            let (ours, leaders) = (
-                counted(lineage, own.maybe_confirmed),
-                counted(theirs, claim.maybe_confirmed),
-            );
+            // Local mode does not count.
+            let ours = lineage.start(own.maybe_confirmed);
+            let leaders = theirs.start(claim.maybe_confirmed);
+            let sole = theirs.idle_behind((new, own.tree), ours.previous(), estimate);
             let idle = || lineage.idle_behind((own.tree, new), leaders, estimate);
-            let sole = theirs.idle_behind((new, own.tree), ours, estimate);
             sole.map(whole)
                 .or_else(|| idle().map(|since| Case::Idle { since }))
         }
@@ -331,7 +327,7 @@ fn caution(
 ) -> Option<Caution> {
     let last_online = own.lineage.last_online(own.tree.version());
     let claim = leader.claim.as_ref().filter(|_| fork.next_term.is_none());
-    let is_proven = claim.and_then(|it| it.proven) >= Some(fork.version);
+    let is_proven = fork.is_at_start || claim.and_then(|it| it.proven) >= Some(fork.version);
     if fork.is_forgotten {
         let reason =
             "the node was away for too long to know whether the cluster has had this change";
