@@ -40,3 +40,9 @@ fn forced_work_on_c_daemons_survives_the_switch() {
 fn work_in_turn_is_kept_next_to_last_release() {
     play(include_str!("scripts/older-member.txt"));
 }
+
+#[test]
+#[ignore = "needs PMXCFS_RELEASE_BIN, which a long run sets"]
+fn guest_stays_next_to_last_release() {
+    play(include_str!("scripts/guest-next-to-older-member.txt"));
+}

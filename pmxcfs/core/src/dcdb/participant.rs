@@ -172,10 +172,11 @@ impl Participant {
     /// What this member's claim says about the programs on its host.
     fn running(&self) -> Running {
         let (tree, name) = (self.tree(), self.names.get(&self.own.node));
+        let lineage = self.standing.lineage();
         let is_here = |id: &u32| match tree.guests().get(*id) {
             Some(guest) => name.is_some_and(|name| *guest.node == **name),
             // The file may have been lost with the database.
-            None => self.standing.lineage().term.is_none(),
+            None => lineage.term.is_none() || lineage.began_blank(),
         };
         let guests = self.guests.iter().copied().filter(is_here);
         self.standing.running(tree, guests.collect())
@@ -278,6 +279,9 @@ impl Participant {
             self.return_to_base(now);
         }
         let session = self.session.as_ref().map_or(SessionId::OUTSIDE, |it| it.id);
+        let members = self.session.iter().flat_map(Session::members);
+        let partners = members.filter(|it| *it != self.own).map(|it| it.node);
+        let session = (session, partners.collect());
         self.standing
             .open_offline(kind, session, self.replica.tree(), shown);
     }
@@ -369,7 +373,7 @@ impl Participant {
             return;
         };
         session.begin(version);
-        let vetoed = (self.merge_queue).leave_running(&elected.leader.stakes, &self.names);
+        let vetoed = (self.merge_queue).leave_running(&elected.leader.stakes, version, &self.names);
         let peers = match session.legacy() {
             _ if !session.kind.is_offline() || session.is_alone() => OfflinePeers::None,
             [] => OfflinePeers::Current,
@@ -636,6 +640,10 @@ impl App for Participant {
             }
             if let Some(receipts) = before.find(RECEIPTS) {
                 self.standing.check_receipts(receipts, self.replica.tree());
+            }
+            let is_pair = |it: &Session| it.kind.is_offline() && it.members().count() == 2;
+            if from == self.own || !self.session.as_ref().is_some_and(is_pair) {
+                self.standing.stop_following(version);
             }
             if let Some(session) = &mut self.session {
                 session.applied(version, from, count);

@@ -32,8 +32,6 @@ pub(super) enum Feature {
     Adjournment,
     /// A rename that fails leaves its target in place.
     AtomicRenames,
-    /// Claims say what runs on their hosts.
-    Running,
     /// A node that has lost its database counts towards no majority.
     Recovery,
 }
@@ -48,7 +46,7 @@ impl Release {
             }
             Feature::DegradedSessions | Feature::Pieces => Self::V0_1_2,
             Feature::Adjournment | Feature::AtomicRenames => Self::V0_1_3,
-            Feature::Running | Feature::Recovery => Self::V0_1_4,
+            Feature::Recovery => Self::V0_1_4,
         };
         self >= since
     }

@@ -90,6 +90,10 @@ pub(crate) struct Stakes {
     pub own: Running,
     /// The guests that this node's changes must not move or delete, each with the node on which it runs.
     pub others: BTreeMap<u32, u32>,
+    /// The nodes that would keep their guests too, but whose daemons do not say which of them run.
+    pub silent: Vec<u32>,
+    /// The guests that any member is known to run, and the locks that another member holds.
+    pub used: Running,
     /// Whether the cluster's tree is that of a majority which is serving.
     pub is_overruled: bool,
 }

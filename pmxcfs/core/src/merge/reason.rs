@@ -29,6 +29,11 @@ impl Reason {
         Self::Running(format!("{RUNNING}{node}"))
     }
 
+    /// The same, if the daemon of that node does not say which guests run.
+    pub(super) fn may_be_running(node: &str) -> Self {
+        format!("the guest may be running on {node}, which has an older pmxcfs").into()
+    }
+
     fn text(&self) -> &str {
         match self {
             Self::Changed => "the cluster changed it too",

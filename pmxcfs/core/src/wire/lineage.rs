@@ -27,6 +27,8 @@ pub(crate) struct Lineage {
     /// Whether this node has been writable with the tree in a way that the spans do not show: in local mode, or in a
     /// minority that has changed nothing.
     pub(crate) was_writable: bool,
+    /// The other nodes of that minority.
+    pub(crate) partners: Vec<u32>,
     /// Whether this node has lost its database, and has not been in a majority's session since.
     pub(crate) is_recovering: bool,
     pub(crate) trust: Trust,
@@ -234,7 +236,8 @@ impl Lineage {
             out.put_u64_le(Term::number(span.term));
         });
         put_list(&mut out, &self.nodes, |out, node| out.put_u32_le(*node));
-        let has_unproven = !self.unproven.is_empty() || self.lost_receipts.is_some();
+        let has_lost = self.lost_receipts.is_some() || !self.partners.is_empty();
+        let has_unproven = !self.unproven.is_empty() || has_lost;
         if self.repaired.is_some() || has_unproven {
             out.put_u64_le(self.repaired.unwrap_or_default().0);
         }
@@ -244,8 +247,12 @@ impl Lineage {
                 out.put_u64_le(version.0);
             });
         }
-        self.lost_receipts
-            .inspect(|version| out.put_u64_le(version.0));
+        if has_lost {
+            out.put_u64_le(self.lost_receipts.unwrap_or_default().0);
+        }
+        if !self.partners.is_empty() {
+            put_list(&mut out, &self.partners, |out, node| out.put_u32_le(*node));
+        }
         out.freeze()
     }
 
@@ -297,7 +304,8 @@ impl Lineage {
             repaired: reader.version().ok().and_then(non_zero),
             unproven: list(reader, |it| Ok((SessionId(it.u64()?), it.version()?)))
                 .unwrap_or_default(),
-            lost_receipts: reader.version().ok(),
+            lost_receipts: reader.version().ok().and_then(non_zero),
+            partners: list(reader, Reader::u32).unwrap_or_default(),
         })
     }
 }
@@ -469,6 +477,7 @@ mod tests {
                 is_detached: true,
                 is_shared: false,
                 was_writable: false,
+                partners: Vec::new(),
                 is_recovering: false,
                 idle_since: None,
                 trust: Trust::Repaired {
@@ -551,6 +560,19 @@ mod tests {
             );
             assert_eq!(Lineage::decode(bytes), Ok(lineage));
         }
+    }
+
+    #[test]
+    fn partners_follow_the_fields_that_earlier_releases_know() {
+        let lineage = Lineage {
+            partners: vec![2],
+            ..sample().lineage
+        };
+        let rest = "0000000000000000 00000000 0000000000000000 01000000 02000000";
+        let [with, without] =
+            [&lineage, &sample().lineage].map(|it| crate::test_support::hex(&it.encode()));
+        assert_eq!(with, without + &rest.replace(' ', ""));
+        assert_eq!(Lineage::decode(lineage.encode()), Ok(lineage));
     }
 
     #[test]

@@ -49,6 +49,8 @@ pub(super) struct Standing {
     accepted: Option<OfflineKind>,
     /// Whether the running majority has gone on without this member, whose tree has not changed since.
     is_left_behind: bool,
+    /// All later changes have come from the only other member of their session. It is not stored.
+    followed_since: TreeVersion,
 }
 
 /// The other members of an offline session.
@@ -169,7 +171,7 @@ impl Standing {
                 until: TreeVersion::ZERO,
             };
         }
-        self.watermarks.maybe_confirmed = tree.version();
+        (self.watermarks.maybe_confirmed, self.followed_since) = (tree.version(), tree.version());
         if self.lineage.trust != Trust::Verified && tree.root().writer == 0 {
             // Another daemon has changed it in local mode.
             let ordered = tree.entries().values().filter(|entry| entry.writer != 0);
@@ -254,7 +256,8 @@ impl Standing {
             self.base = None;
         }
         lineage.promised = lineage.promised.max(own.promised).max(lineage.term);
-        (lineage.was_writable, lineage.is_recovering) = (own.was_writable, elected.is_recovering);
+        (lineage.was_writable, lineage.partners) = (own.was_writable, own.partners);
+        lineage.is_recovering = elected.is_recovering;
         lineage.idle_since = Some(capped(version, lineage.idle_since));
         lineage.is_mixed |= peers == OfflinePeers::Legacy;
         lineage.is_shared |= peers != OfflinePeers::None;
@@ -297,15 +300,16 @@ impl Standing {
         (lineage.is_mixed, lineage.is_shared) = (term.is_none(), false);
         lineage.trust = Trust::Verified;
         (lineage.offline, lineage.was_writable, lineage.is_recovering) = (None, false, false);
+        lineage.partners.clear();
         (self.base, self.before_local, self.shown) = (None, None, None);
     }
 
     /// A minority begins to accept offline changes on top of `tree`. `shown`: the committed tree, if callers
-    /// wait for later changes.
+    /// wait for later changes. `partners`: the other nodes of the session.
     pub(super) fn open_offline(
         &mut self,
         kind: OfflineKind,
-        session: SessionId,
+        (session, partners): (SessionId, Vec<u32>),
         tree: &Tree,
         shown: Option<&Tree>,
     ) {
@@ -319,6 +323,7 @@ impl Standing {
         let has_changes = self.lineage.last_session() == Some(session);
         // A lineage begins with a span even if nothing changes.
         self.lineage.was_writable = !has_changes || self.lineage.spans.len() == 1;
+        self.lineage.partners = partners;
         if let Some(offline) = &mut self.lineage.offline
             && (offline.kind == OfflineKind::Tentative || has_changes)
         {
@@ -392,6 +397,11 @@ impl Standing {
         self.go_offline(kind, before);
     }
 
+    /// This member has made the change of this version, or a member of a session with more than two.
+    pub(super) fn stop_following(&mut self, version: TreeVersion) {
+        self.followed_since = version;
+    }
+
     /// Records what an offline change has removed. `is_owner`: whether its writer is entitled to delete that guest.
     pub(super) fn note_removals(
         &mut self,
@@ -439,7 +449,7 @@ impl Standing {
             Some(_) => drop(self.before_local.get_or_insert_with(|| before.clone())),
         }
         self.change(session, before.version());
-        self.lineage.was_writable = true;
+        (self.lineage.was_writable, self.lineage.partners) = (true, Vec::new());
     }
 
     /// Records what a change in local mode has removed. It has no writer, so a guest counts as taken over if it has

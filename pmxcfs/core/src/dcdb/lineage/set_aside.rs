@@ -22,9 +22,9 @@ fn drop_outdated(queue: &mut MergeQueue, new: &Tree, leader: &Leader, kept: Tree
     let verified = leader.lineage().filter(|it| it.trust == Trust::Verified);
     let past = verified.map(|it| it.stretches(TreeVersion::ZERO, new.version()));
     let mut rows = queue.drop_contained(&past.unwrap_or_default());
-    // The tree has no trace of a lock that was granted and released.
+    // The tree has no trace of a lock that was granted and released, and an older leader does not say.
     let running = leader.claim.as_ref().and_then(|it| it.running.as_ref());
-    if running.is_some_and(|it| it.last_release > kept) {
+    if running.map_or(queue.is_outbid(new.version()), |it| it.last_release > kept) {
         rows.extend(queue.drop_local_locks());
     }
     rows
@@ -158,11 +158,16 @@ impl Standing {
         Some((self.rewind(base, tree), aside))
     }
 
-    /// The last changes of this tree are proven to a leader that has this node's report of them.
+    /// The last changes of this tree need no further proof if the leader has this node's report of them, or has gone
+    /// through the tree of the only other member, which has made them all.
     fn take_proof(&mut self, leader: &Leader, version: TreeVersion) {
-        if let (Some(session), Some(claim)) = (self.unproven_session(), &leader.claim)
-            && claim.has_report(self.node, &self.lineage, version)
-        {
+        let (Some(session), Some(claim)) = (self.unproven_session(), &leader.claim) else {
+            return;
+        };
+        let fork = self.lineage.fork(version, &claim.lineage, claim.version);
+        let has_followed = self.lineage.unproven.get(&session) >= Some(&self.followed_since)
+            && fork.is_some_and(|it| it.version == version);
+        if has_followed || claim.has_report(self.node, &self.lineage, version) {
             self.lineage.unproven.remove(&session);
         }
     }
@@ -241,6 +246,7 @@ impl Standing {
         rows.extend(queue.keep_running((old, new), (&leader.stakes, &leader.members), now));
         (self.base, self.shown, self.last_shown) = (None, None, None);
         (self.lineage.was_writable, self.last_release) = (false, TreeVersion::ZERO);
+        self.followed_since = new.version();
         self.watermarks = Watermarks {
             committed: self.watermarks.committed.min(plan.kept),
             leader_committed: TreeVersion::ZERO,

@@ -156,11 +156,11 @@ impl MergeQueue {
         self.discard(|change| change.is_local)
     }
 
-    fn discard(&mut self, is_meant: fn(&OfflineChange) -> bool) -> Rows {
-        self.interrupted();
+    pub(super) fn discard(&mut self, is_meant: impl Fn(&OfflineChange) -> bool) -> Rows {
         let meant = self.changes.iter().filter(|(_, it)| is_meant(it));
         let rows: Rows = meant.map(|(row, _)| (*row, None)).collect();
         for (row, _) in &rows {
+            self.interrupted();
             self.take(*row);
         }
         rows

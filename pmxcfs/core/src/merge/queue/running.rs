@@ -16,6 +16,7 @@ use crate::{
         receipts::key_of,
         record::Version,
     },
+    numbers::TreeVersion,
 };
 
 /// The change that gives a path what it has in this tree, whatever the cluster has done with it since the fork.
@@ -30,17 +31,41 @@ fn overruling(tree: &Tree, path: &Bytes, now: u32) -> OfflineChange {
 }
 
 impl MergeQueue {
-    /// Turns the waiting changes into conflicts that would take a guest from the node on which it runs. `names`: those of
-    /// the nodes, by ID.
-    pub(crate) fn leave_running(&mut self, stakes: &Stakes, names: &BTreeMap<u32, String>) -> Rows {
+    /// Whether C daemons would drop the waiting changes in favor of a tree with this version.
+    pub(crate) fn is_outbid(&self, version: TreeVersion) -> bool {
+        let mut origins = self.changes.values().filter_map(|it| it.origin);
+        origins.all(|origin| origin.version <= version)
+    }
+
+    /// Turns the waiting changes into conflicts that would take a guest from the node on which it runs. If a node does not
+    /// say, its guests stay where C daemons would leave them. A lock from local mode gives way to another member's.
+    /// `version`: that of the cluster's tree. `names`: those of the nodes, by ID.
+    pub(crate) fn leave_running(
+        &mut self,
+        stakes: &Stakes,
+        version: TreeVersion,
+        names: &BTreeMap<u32, String>,
+    ) -> Rows {
+        let is_outbid = self.is_outbid(version);
         let conflict = |(row, change): (&u64, &OfflineChange)| {
             let deleted = (change.wanted == Version::Absent).then_some(&change.path);
             let guest = GuestPath::parse(change.from.as_ref().or(deleted)?)?;
-            let node = names.get(stakes.others.get(&guest.id)?)?;
-            (change.phase == Phase::Pending && **node == *guest.node)
-                .then(|| (*row, change.as_conflict(Reason::was_running(node))))
+            let is_its = |node: &u32| names.get(node).is_some_and(|it| **it == *guest.node);
+            let may_run =
+                stakes.silent.iter().any(is_its) && !stakes.used.guests.contains(&guest.id);
+            let reason = if stakes.others.get(&guest.id).is_some_and(is_its) {
+                Reason::was_running(&guest.node)
+            } else if may_run && is_outbid && !change.is_takeover {
+                Reason::may_be_running(&guest.node)
+            } else {
+                return None;
+            };
+            (change.phase == Phase::Pending).then(|| (*row, change.as_conflict(reason)))
         };
-        self.update(self.changes.iter().filter_map(conflict).collect())
+        let mut rows = self.update(self.changes.iter().filter_map(conflict).collect());
+        let is_held = |lock: &OfflineChange| stakes.used.locks.contains(&key_of(&lock.path));
+        rows.extend(self.discard(|it| it.is_local && is_held(it)));
+        rows
     }
 
     /// After [`Self::add`]: brings back what runs on this node, if the `cluster` has taken it. The cluster's move or
