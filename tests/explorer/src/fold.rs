@@ -39,6 +39,8 @@ struct Ledger {
     spans: Vec<[u64; 3]>,
     /// Session and version.
     unproven: Vec<[u64; 2]>,
+    /// The IDs of the nodes with which it was last writable.
+    partners: Vec<u32>,
 }
 
 fn list<const N: usize>(row: &mut Bytes) -> Vec<[u64; N]> {
@@ -60,12 +62,16 @@ impl Ledger {
         let nodes = row.get_u32_le() as usize;
         // The nodes, and the version of the last repair if more follows.
         row.advance((4 * nodes + 8).min(row.len()));
+        let unproven = list(&mut row);
+        // The lost receipts, and the length of the next list.
+        row.advance(12.min(row.len()));
         Some(Self {
             versions: [version, committed, proven, base],
             terms: [promised, term],
             state: [flags, trust, kind],
             spans,
-            unproven: list(&mut row),
+            unproven,
+            partners: std::iter::from_fn(|| row.try_get_u32_le().ok()).collect(),
         })
     }
 }
@@ -199,6 +205,13 @@ impl Cluster {
                 for &[session, version] in &ledger.unproven {
                     (name(session), version.checked_sub(shared)).hash(&mut hasher);
                 }
+                let partners = ledger
+                    .partners
+                    .iter()
+                    .filter_map(|id| place(*id as usize - 1));
+                partners
+                    .fold(0u8, |set, at| set | 1 << at)
+                    .hash(&mut hasher);
                 let members = self
                     .daemon(node)
                     .into_iter()

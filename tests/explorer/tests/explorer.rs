@@ -254,6 +254,103 @@ fn work_outlasts_old_images_empty_databases_and_higher_versions() {
 }
 
 #[test]
+fn guests_and_locks_of_an_older_member_stay_as_among_c_daemons() {
+    let sequences = [
+        "release-0.1.3 1, run 1, kill 2, idle 1, local 2, start 2",
+        "release-0.1.3 1, kill 2, work 1, work 1, local 2, start 2",
+        "release-0.1.3 1, cut 1, run 1, work 1, work 2, heal",
+        "release-0.1.3 1, cut 1, work 1, work 2, run 2, heal",
+    ];
+    keeps_the_guarantees(Shape::TwoNode, &sequences);
+}
+
+#[test]
+fn majority_that_has_started_over_gives_way_to_the_old_tree() {
+    let events = "work 1, outage, wipe 1, wipe 2, work 1, boot 3";
+    keeps_the_guarantees(Shape::Three, &[events]);
+    let sequences = [
+        "work 1, kill 1, cut 1, wipe 1, status 1, heal",
+        "run 1, kill 1, kill 2, wipe 1, local 2, start 2",
+        "kill 1, kill 2, wipe 1, work 1, local 2, start 2",
+    ];
+    keeps_the_guarantees(Shape::Unequal, &sequences);
+}
+
+#[test]
+fn majority_of_old_images_gets_the_work_that_it_has_forgotten() {
+    let events = "work 1, kill 1, outage, restore 2, restore 3, boot 1";
+    keeps_the_guarantees(Shape::Three, &[events]);
+    let sequences = [
+        "work 1, kill 1, work 2, outage, restore 1, boot 2",
+        "work 1, image 1, work 1, outage, restore 1, boot 2",
+    ];
+    keeps_the_guarantees(Shape::Unequal, &sequences);
+}
+
+/// n1 merges what it has made together with n2, except the lock of n2.
+#[test]
+fn lock_is_never_free_while_two_members_merge() {
+    let events = "kill 1, status 2, alone 1, wipe 2, work 2, boot 3";
+    keeps_the_guarantees(Shape::Three, &[events]);
+}
+
+#[test]
+fn only_a_node_that_has_been_writable_apart_keeps_its_guests() {
+    let sequences = [
+        "run 1, kill 1, kill 2, local 2, start 2, start 1",
+        "kill 2, run 1, kill 1, local 2, start 2, start 1",
+    ];
+    keeps_the_guarantees(Shape::Unequal, &sequences);
+    let sequences = [
+        "alone 1, run 1, wipe 2, kill 1, work 2, start 1",
+        "cut 1, force 1, work 1, run 2, cut 2, heal",
+    ];
+    keeps_the_guarantees(Shape::Three, &sequences);
+}
+
+#[test]
+fn status_from_c_daemons_follows_the_highest_version() {
+    let sequences = [
+        "c-work 1, c-work 2, c-idle 3, boot 1, boot 2, boot 3",
+        "c-without 1, c-idle 1, c-work 2, boot 1, boot 3, boot 2",
+        "c-without 1, c-work 2, c-idle 3, alone 2, idle 2, boot 3",
+        "c-without 1, c-work 2, alone 1, run 1, boot 3, boot 2",
+    ];
+    keeps_the_guarantees(Shape::Three, &sequences);
+    let events = "c-idle 1, c-idle 2, alone 2, status 2, alone 1, boot 2";
+    keeps_the_guarantees(Shape::Unequal, &[events]);
+}
+
+/// Both sides have created guest 201 in the first two.
+#[test]
+fn work_on_c_daemons_is_told_from_none() {
+    let sequences = [
+        "c-without 1, c-work 2, c-work 3, boot 1, boot 2, boot 3",
+        "c-without 1, c-work 2, c-work 3, alone 2, idle 2, boot 3",
+        "c-without 1, c-work 1, c-work 1, alone 3, work 3, boot 1",
+        "c-without 1, boot 1, boot 2, alone 3, work 3, boot 1",
+    ];
+    keeps_the_guarantees(Shape::Three, &sequences);
+}
+
+#[test]
+fn higher_version_of_a_c_daemon_loses_to_a_majority_that_has_lost_power() {
+    let events = "c-idle 2, boot 1, work 1, power-loss 1, boot 2, boot 1";
+    keeps_the_guarantees(Shape::Unequal, &[events]);
+    let events = "c-idle 3, boot 1, boot 2, work 1, power-loss 1, power-loss 2, boot 3, boot 1";
+    keeps_the_guarantees(Shape::Three, &[events]);
+}
+
+/// n1 gets a change of n2, but not the note that follows it.
+#[test]
+fn last_change_of_the_only_other_member_makes_no_conflict() {
+    let events = |steps| format!("stall 1, work 2 after {steps}, cut 1, heal, resume 1");
+    let sequences = Vec::from_iter((25..45).map(events));
+    let sequences = Vec::from_iter(sequences.iter().map(String::as_str));
+    keeps_the_guarantees(Shape::QDevice, &sequences);
+}
+
+#[test]
 fn short_extended_sequences_keep_the_guarantees() {
     for shape in [Shape::TwoNode, Shape::QDevice, Shape::Three] {
         assert!(search(shape, true, "", 3, false) > 300);

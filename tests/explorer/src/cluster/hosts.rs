@@ -202,7 +202,7 @@ impl Cluster {
     fn run_release(&mut self, node: usize, release: Release) {
         self.end_daemon(node, true);
         self.hosts[node].release = Some(release);
-        self.oracle.has_member_of(release);
+        self.oracle.runs_release(node, release);
         self.start_daemon(node);
     }
 

@@ -163,12 +163,17 @@ impl Oracle {
         let committed = self.committed * Changes::from(self.is_majority(group));
         let met = self.pasts(self.known_to(group)) | self.floor_of(group) | committed;
         for (host, runner) in self.runners.iter().enumerate() {
-            let has_met = |id| group.contains(&host) || owner(tree, id) == Some(host);
-            let stays = |id| runner.at_home.contains(&id) && has_met(id);
+            let stays = |id| {
+                runner.at_home.contains(&id) && group.contains(&host)
+                    || runner.running.contains(&id) && owner(tree, id) == Some(host)
+            };
             let changes = self.all(|it| matches!(it.object, Object::Guest(id) if stays(id)));
             let is_overruled = self.is_surely_serving && self.is_overruled(host, group);
             let served = if is_overruled { self.served() } else { 0 };
-            self.yielded |= changes & runner.may.changes & met & !served;
+            let vetoed = changes & runner.may.changes & met & !served;
+            self.yielded |= vetoed;
+            // Keeping a guest is work, which the C daemon of an absent node has not seen.
+            self.is_linear &= vetoed == 0 || self.legacy & !met == 0;
         }
     }
 

@@ -117,6 +117,8 @@ pub(crate) struct Oracle {
     is_surely_serving: bool,
     /// The oldest release of any node, unless all run the present one.
     oldest: Option<Release>,
+    /// The nodes that run an older release.
+    older: Nodes,
     /// By node. Only an extended cluster has images.
     runners: Vec<Runner>,
     holders: Vec<Holder>,
@@ -157,6 +159,7 @@ impl Oracle {
             serving: 0,
             is_surely_serving: false,
             oldest: None,
+            older: 0,
             runners: vec![Runner::default(); nodes],
             holders: vec![Holder::default(); nodes],
             memories: vec![Memory::Whole; nodes],
@@ -410,6 +413,7 @@ impl Oracle {
     /// first, since they say which changes may yield.
     pub(crate) fn watches(&mut self, node: usize, tree: &Tree, group: &[usize]) -> Verdict {
         self.weighs_pasts(group);
+        self.weighs_releases(tree, group);
         self.keeps_guests(node, tree, group)?;
         self.drops_left_locks(node, tree, group)?;
         self.keeps_locks(node, tree, group)

@@ -4,7 +4,10 @@
 use pmxcfs::memdb::Tree;
 
 use super::{Changes, Floor, Nodes, Oracle, each, set_of};
-use crate::{objects::Object, release::Release};
+use crate::{
+    objects::{Object, owner},
+    release::Release,
+};
 
 /// What a node still has of its past.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -123,7 +126,8 @@ impl Oracle {
         self.is_linear &= !changes.any(|it| matches!(it.object, Object::LrmStatus(_)));
     }
 
-    pub(crate) fn has_member_of(&mut self, release: Release) {
+    pub(crate) fn runs_release(&mut self, node: usize, release: Release) {
+        self.older |= 1 << node;
         self.oldest = Some(self.oldest.map_or(release, |it| it.min(release)));
         self.is_linear &= self.goes_forward();
     }
@@ -149,13 +153,37 @@ impl Oracle {
             || (self.floor_of(group) ^ self.pasts(self.known[node])) & changes == 0
     }
 
-    /// Of the changes that no majority can vouch for, those that C daemons would drop may give way. They may be listed
-    /// if they meet a majority that is serving. Those of C daemons may be lost, unless they are all the work there is.
-    pub(super) fn weighs_pasts(&mut self, group: &[usize]) {
-        if self.legacy | self.forgotten == 0 {
+    /// An older member does not say which guests run on it, or whether a lock has been released. Where C daemons would drop
+    /// a change, it must not take a running guest or bring an outdated lock. So it may be a conflict if it takes any guest
+    /// from that member, and any lock of local mode may be dropped.
+    pub(super) fn weighs_releases(&mut self, tree: &Tree, group: &[usize]) {
+        let older = self.older & set_of(group);
+        if older == 0 {
             return;
         }
         let dropped = self.pasts(self.known_to(group)) & !self.floor_of(group);
+        let is_on_older = |id| owner(tree, id).is_some_and(|node| older >> node & 1 == 1);
+        self.yielded |=
+            dropped & self.all(|it| matches!(it.object, Object::Guest(id) if is_on_older(id)));
+        self.void |=
+            dropped & self.local & self.all(|it| it.object == Object::Lock && it.value.is_some());
+    }
+
+    /// Of the changes that no majority can vouch for, those that C daemons would drop may give way. They may be listed
+    /// if they meet a majority that is serving. Those of C daemons may be lost, unless they are all the work there is.
+    pub(super) fn weighs_pasts(&mut self, group: &[usize]) {
+        // No daemon of a majority that has lost all its databases can tell that from a first start.
+        let is_lost = |node: &usize| self.memories[*node] == Memory::Lost;
+        let has_started_over = self
+            .shape
+            .is_majority(group.iter().copied().filter(is_lost));
+        if self.legacy | self.forgotten == 0 && !has_started_over {
+            return;
+        }
+        let dropped = self.pasts(self.known_to(group)) & !self.floor_of(group);
+        if has_started_over {
+            self.yielded |= dropped & self.committed;
+        }
         if self.serving & set_of(group) != 0 && self.passes_for_majority(self.serving) {
             self.yielded |= dropped & (self.legacy | self.forgotten) & !self.served();
         }

@@ -147,6 +147,17 @@ fn older_member_leaves_a_running_guest_to_the_highest_version() {
     assert_eq!(rule, Some("a running guest stays"));
 }
 
+/// n2 gets the same messages whether or not the guests run on n1.
+#[test]
+fn older_member_may_keep_guests_that_do_not_run_only_with_the_highest_version() {
+    let events = format!("release-0.1.3 1, {IN_TURN}");
+    assert_eq!(allowed(Shape::QDevice, &events), [true, false]);
+    let events = format!("{events}, idle 1");
+    assert_eq!(allowed(Shape::QDevice, &events), [true, true]);
+    let events = format!("{IN_TURN}, idle 1");
+    assert_eq!(allowed(Shape::QDevice, &events), [true, false]);
+}
+
 #[test]
 fn running_holder_keeps_its_lock() {
     let cluster = after(Shape::QDevice, "shutdown 1, lock 2, alone 1, lock 1");
