@@ -39,22 +39,18 @@ pub fn on_all_cores<O: Debug, C: Debug + Default + Send>(
     total.into_inner().expect("no history panics")
 }
 
-/// Runs the histories of the seeds in a text, one per line, with `#` before comments. `run` also gets what
-/// follows the seed.
+/// Runs the histories of the seeds in a text, one per line, with `#` before comments.
 ///
 /// # Panics
 /// If one of them fails.
 pub fn replay<O: Debug, C: Debug + Default + Send>(
     seeds: &str,
-    run: impl Fn(u64, &str) -> Report<O, C> + Sync,
+    run: impl Fn(u64) -> Report<O, C> + Sync,
 ) {
     let is_seed = |line: &&str| !line.starts_with('#') && !line.is_empty();
     let seeds = seeds.lines().map(str::trim).filter(is_seed);
-    let seeds = Vec::from_iter(seeds.map(|line| line.split_once(' ').unwrap_or((line, ""))));
-    let history = |at| {
-        let (seed, rest) = seeds[usize::try_from(at).expect("an index")];
-        run(seed.parse().expect("a seed"), rest)
-    };
+    let seeds = Vec::from_iter(seeds.map(|line| line.parse::<u64>().expect("a seed")));
+    let history = |at| run(seeds[usize::try_from(at).expect("an index")]);
     on_all_cores(seeds.len() as u64, history, |_, _| {});
 }
 

@@ -43,9 +43,6 @@ struct Arguments {
     /// A fault of each history, in place of those that the seed determines; can be repeated
     #[arg(long, conflicts_with = "rings", value_enum, value_delimiter = ',')]
     fault: Vec<replication::Fault>,
-    /// What draws the parameters of a history
-    #[arg(long, conflicts_with = "rings", value_enum, default_value_t)]
-    generator: replication::Generator,
     /// Go on after a failure, and print one line for each
     #[arg(long)]
     keep_going: bool,
@@ -99,7 +96,7 @@ fn run(seed: u64, arguments: &Arguments) -> Outcome {
         counts.rings = report.counts;
         (report.steps, report.hash, report.failure_text())
     } else {
-        let drawn = replication::Options::draw_with(arguments.generator, seed);
+        let drawn = replication::Options::draw(seed);
         let mut options = if arguments.slow { drawn.slow() } else { drawn };
         if let Some(nodes) = arguments.nodes {
             options = options.with_nodes(nodes as usize);

@@ -26,7 +26,7 @@ mod world;
 pub(crate) use self::world::{compare, grown};
 
 pub use self::{
-    options::{Defect, Fault, Generator, Options},
+    options::{Defect, Fault, Options},
     votes::Votes,
     world::{Report, World},
 };

@@ -131,34 +131,11 @@ impl Fault {
     ];
 }
 
-/// What draws the parameters for a seed. Each has all that the one before has, and more. The older ones remain for
-/// the seeds that have failed with them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Generator {
-    /// Faults of the network, daemons and disks
-    First,
-    /// Nodes that return from old copies
-    Returning,
-    /// Direct notes, and rings that deliver after a gap
-    Direct,
-    /// Broken rings whose parts all go on writing
-    Splitting,
-    /// A killed daemon leaves the record of its unconfirmed changes
-    Resuming,
-    /// Slow disks and links, and messages in pieces
-    Slow,
-    /// Unequal votes, a QDevice and the watchdog
-    #[default]
-    Votes,
-}
-
 /// The parameters of one history.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The seed of all random decisions.
     pub seed: u64,
-    /// What has drawn the parameters.
-    pub generator: Generator,
     /// Number of nodes.
     pub nodes: usize,
     /// Their votes.
@@ -216,20 +193,14 @@ const SLOWNESS: [Fault; 7] = [
 ];
 
 impl Options {
-    /// Draws the parameters for a seed.
-    #[must_use]
-    pub fn draw(seed: u64) -> Self {
-        Self::draw_with(Generator::default(), seed)
-    }
-
-    /// Draws them for a scenario that sets its own faults: a history of no special kind, with equal votes.
+    /// Draws the parameters for a scenario that sets its own faults: a history of no special kind, with equal votes.
     #[must_use]
     pub fn plain(seed: u64) -> Self {
-        Self::draw_plain(Generator::default(), seed).0
+        Self::draw_plain(seed).0
     }
 
     /// Also returns the generator of random numbers, and how likely each fault is, per mille.
-    fn draw_plain(generator: Generator, seed: u64) -> (Self, Rng, u64) {
+    fn draw_plain(seed: u64) -> (Self, Rng, u64) {
         let mut rng = Rng::new(seed ^ 0x6f70_7469_6f6e_7321);
         let nodes = *rng.pick(&[1, 2, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7, 9]);
         let appetite = *rng.pick(&[0, 150, 300, 300, 600]);
@@ -237,7 +208,6 @@ impl Options {
         let faults: Vec<Fault> = faults.collect();
         let mut options = Self {
             seed,
-            generator,
             nodes,
             votes: Votes::Equal,
             steps: rng.between(1000, 10_000),
@@ -260,40 +230,35 @@ impl Options {
             is_whole: false,
             defect: None,
         };
-        if generator >= Generator::Direct {
-            let loss = *rng.pick(&[0, 0, 0, 10, 200, 1000]);
-            options.direct = rng.chance(900).then_some(loss);
-            options.gaps = rng.chance(700);
-        }
+        let loss = *rng.pick(&[0, 0, 0, 10, 200, 1000]);
+        options.direct = rng.chance(900).then_some(loss);
+        options.gaps = rng.chance(700);
         (options, rng, appetite)
     }
 
-    /// Draws the parameters for a seed, as that generator does.
+    /// Draws the parameters for a seed.
     #[must_use]
-    pub fn draw_with(generator: Generator, seed: u64) -> Self {
-        let (mut options, mut rng, appetite) = Self::draw_plain(generator, seed);
-        let is_slow = generator >= Generator::Slow && rng.chance(250);
-        if generator >= Generator::Slow && !is_slow {
+    pub fn draw(seed: u64) -> Self {
+        let (mut options, mut rng, appetite) = Self::draw_plain(seed);
+        let is_slow = rng.chance(250);
+        if !is_slow {
             let slow = [Fault::SlowDisk, Fault::SlowLink].into_iter();
             options.faults.extend(slow.filter(|_| rng.chance(appetite)));
         }
         let mut options = match () {
             () if is_slow => options.slow(),
-            () if generator >= Generator::Direct && rng.chance(200) => options.breaking(),
-            () if generator >= Generator::Splitting && rng.chance(250) => options.splitting(),
-            () if generator >= Generator::Returning && rng.chance(500) => options.returning(),
+            () if rng.chance(200) => options.breaking(),
+            () if rng.chance(250) => options.splitting(),
+            () if rng.chance(500) => options.returning(),
             () => options,
         };
-        if generator >= Generator::Votes {
-            options.votes =
-                *rng.pick(&[Votes::Equal, Votes::Equal, Votes::Unequal, Votes::QDevice]);
-            let stall = if is_slow {
-                Fault::Hang
-            } else {
-                Fault::Watchdog
-            };
-            options.faults.extend(rng.chance(appetite).then_some(stall));
-        }
+        options.votes = *rng.pick(&[Votes::Equal, Votes::Equal, Votes::Unequal, Votes::QDevice]);
+        let stall = if is_slow {
+            Fault::Hang
+        } else {
+            Fault::Watchdog
+        };
+        options.faults.extend(rng.chance(appetite).then_some(stall));
         options
     }
 
@@ -339,15 +304,11 @@ impl Options {
 
     /// What the command `sim` needs to run this history again.
     pub(super) fn arguments(&self) -> String {
-        let is_forced_slow = self.is_whole && !Self::draw_with(self.generator, self.seed).is_whole;
-        let generator = format!("{:?}", self.generator).to_lowercase();
+        let is_forced_slow = self.is_whole && !Self::draw(self.seed).is_whole;
         let slow = if is_forced_slow { "--slow " } else { "" };
         let faults = self.faults.iter().filter_map(Fault::to_possible_value);
         let faults = String::from_iter(faults.map(|it| format!("--fault {} ", it.get_name())));
-        format!(
-            "--generator {generator} --nodes {} {faults}{slow}{}",
-            self.nodes, self.seed
-        )
+        format!("--nodes {} {faults}{slow}{}", self.nodes, self.seed)
     }
 
     /// Turns a history into one of small clusters whose nodes are changed while they are away, and
@@ -366,7 +327,7 @@ impl Options {
             Fault::DieInRound,
         ];
         faults.extend(others.into_iter().filter(|_| rng.chance(600)));
-        faults.extend(self.pauses(&mut rng));
+        faults.extend(Self::pauses(&mut rng));
         Self {
             nodes: *rng.pick(&[2, 2, 2, 3, 3, 5]),
             steps: self.steps * if rng.chance(50) { 8 } else { 1 },
@@ -409,7 +370,7 @@ impl Options {
             nodes: *rng.pick(&[2, 2, 3, 4, 5, 5]),
             faults: [
                 vec![Fault::Gap, Fault::Gap, Fault::Partition],
-                self.pauses(&mut rng),
+                Self::pauses(&mut rng),
             ]
             .concat(),
             undoes: true,
@@ -419,8 +380,8 @@ impl Options {
     }
 
     /// Faults that degrade sessions, for a history that is about something else.
-    fn pauses(&self, rng: &mut Rng) -> Vec<Fault> {
-        let has_pauses = self.generator >= Generator::Slow && rng.chance(400);
+    fn pauses(rng: &mut Rng) -> Vec<Fault> {
+        let has_pauses = rng.chance(400);
         let faults = [Fault::Pause, Fault::DiskHangs].into_iter();
         faults.filter(|_| has_pauses).collect()
     }
@@ -433,7 +394,7 @@ impl Options {
 
     /// Returns whether most writes and updates are sent in pieces.
     pub(super) fn has_pieces(&self) -> bool {
-        self.generator >= Generator::Slow && self.seed % 4 == 1
+        self.seed % 4 == 1
     }
 
     /// Returns whether a fault can occur.

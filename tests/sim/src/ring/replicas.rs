@@ -19,7 +19,7 @@ use super::{
     world::{MS, World},
 };
 use crate::replication::{
-    self, Generator,
+    self,
     check::Checker,
     disk::Disk,
     net::{Asked, Event, Group, Net},
@@ -50,7 +50,9 @@ pub(super) struct Replicas {
 impl Replicas {
     pub(super) fn new(options: &Options) -> Self {
         let nodes = usize::try_from(options.nodes).unwrap_or(1);
-        let mut inner = replication::Options::draw_with(Generator::First, options.seed);
+        let mut inner = replication::Options::plain(options.seed);
+        // The ring carries all notes.
+        inner.direct = None;
         inner.nodes = nodes;
         inner.legacy = 0;
         let tree = replication::grown(&workload::skeleton(nodes));

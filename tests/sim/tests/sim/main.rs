@@ -4,10 +4,9 @@
 mod model;
 mod rings;
 
-use clap::ValueEnum as _;
 use sim::histories::{assert_reproducible, on_all_cores, replay};
 use sim::replication::waits::{Sickness, waits};
-use sim::replication::{self, Defect, Fault, Generator, Options, World, check::Counts};
+use sim::replication::{self, Defect, Fault, Options, Votes, World, check::Counts};
 
 /// Number of histories in a test run, limited to keep it short.
 const HISTORIES: u64 = 1200;
@@ -54,10 +53,7 @@ fn large_groups_keep_rules() {
 
 #[test]
 fn old_failures_stay_fixed() {
-    replay(include_str!("seeds.txt"), |seed, generator| {
-        let generator = Generator::from_str(generator, false).expect("a generator");
-        World::new(Options::draw_with(generator, seed)).run()
-    });
+    replay(include_str!("seeds.txt"), replication::run);
 }
 
 #[test]
@@ -159,7 +155,10 @@ fn long_stalls_amid_rejoins_keep_the_order() {
 #[test]
 fn member_that_stored_a_term_first_does_not_overrule_the_one_that_went_on() {
     run_all(
-        |_| Options::draw_with(Generator::Slow, 40_000_101_115).slow(),
+        |_| Options {
+            votes: Votes::Equal,
+            ..Options::draw(40_000_101_115).slow()
+        },
         1,
     );
 }

@@ -30,7 +30,7 @@ use super::{
     check::Checker,
     disk::Disk,
     net::{Event, Group, Net, Node, endpoints_of, node_of},
-    options::{Defect, Generator, Options},
+    options::{Defect, Options},
     trace::Trace,
 };
 use rng::Rng;
@@ -157,9 +157,8 @@ impl Daemon {
             place(stored) > place(&self.published)
                 && self.disk.load().is_ok_and(|it| it.root() == stored.root())
         };
-        let has_record = env.options.generator >= Generator::Resuming
-            && !env.options.is_legacy(self.node)
-            && self.stored.as_ref().is_some_and(is_ahead);
+        let has_record =
+            !env.options.is_legacy(self.node) && self.stored.as_ref().is_some_and(is_ahead);
         let shown = has_record.then(|| self.published.clone());
         Self {
             answers: self.answers.clone(),

@@ -77,7 +77,7 @@ fn histories_keep_rules() {
 
 #[test]
 fn old_failures_stay_fixed() {
-    replay(include_str!("seeds.txt"), |seed, _| ring::run(seed));
+    replay(include_str!("seeds.txt"), ring::run);
 }
 
 #[test]
