@@ -369,11 +369,14 @@ impl Participant {
     /// This member has the leader's tree.
     fn begin(&mut self, event: fn(TreeVersion) -> Event) {
         let version = self.version();
-        let (Some(elected), Some(session)) = (self.elected.take(), &mut self.session) else {
+        let (Some(mut elected), Some(session)) = (self.elected.take(), &mut self.session) else {
             return;
         };
         session.begin(version);
-        let vetoed = (self.merge_queue).leave_running(&elected.leader.stakes, version, &self.names);
+        // The claim leaves out a guest whose move to this node waits to be merged.
+        let stakes = &mut elected.leader.stakes;
+        stakes.used.guests.extend(&self.guests);
+        let vetoed = self.merge_queue.leave_running(stakes, version, &self.names);
         let peers = match session.legacy() {
             _ if !session.kind.is_offline() || session.is_alone() => OfflinePeers::None,
             [] => OfflinePeers::Current,

@@ -530,7 +530,8 @@ impl<'a> Search<'a> {
         } else if let (Some(past), Some(theirs)) = (trees.doubt.unrecorded, theirs)
             && is_status(path)
             && past.is_preferred
-            && (theirs.changed() <= past.start || trees.node.has_newer_status)
+            && (theirs.changed() <= past.start
+                || trees.node.has_newer_status && trees.own.version() > trees.cluster.version())
         {
             self.apply(path, Some(theirs), Some(own));
         }

@@ -182,7 +182,7 @@ pub(crate) struct Unrecorded {
     /// Whether the local tree visibly has changes of its own. It may then have deleted the cluster's files from before
     /// `start`.
     pub has_worked: bool,
-    /// Whether it has come further than `start`, so that C daemons would have kept its status files.
+    /// Whether it has parted from the cluster's before `start` and has come further, so that C daemons would have kept its status files.
     pub is_preferred: bool,
 }
 

@@ -102,6 +102,12 @@ impl Receipt {
         sessions.flat_map(|session| session.files.keys().copied())
     }
 
+    /// The version that the tree had reached.
+    pub(super) fn last_seen(&self) -> TreeVersion {
+        let sessions = self.sessions.values();
+        sessions.map(|it| it.seen).max().unwrap_or_default()
+    }
+
     pub(super) fn has_seen(&self, session: SessionId, version: TreeVersion) -> bool {
         self.sessions.get(&session).map(|it| it.seen) >= Some(version)
     }

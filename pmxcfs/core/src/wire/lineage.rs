@@ -27,7 +27,8 @@ pub(crate) struct Lineage {
     /// Whether this node has been writable with the tree in a way that the spans do not show: in local mode, or in a
     /// minority that has changed nothing.
     pub(crate) was_writable: bool,
-    /// The other nodes of that minority.
+    /// The other nodes of that minority. A claim has them in [`Running`] instead, since earlier releases would misread the
+    /// field before this one.
     pub(crate) partners: Vec<u32>,
     /// Whether this node has lost its database, and has not been in a majority's session since.
     pub(crate) is_recovering: bool,
@@ -128,6 +129,8 @@ pub(crate) struct Running {
     pub(crate) locks: BTreeSet<u32>,
     /// The version of the last release of any lock that the member has seen; 0 if it has seen none.
     pub(crate) last_release: TreeVersion,
+    /// See [`Lineage::partners`].
+    pub(crate) partners: Vec<u32>,
 }
 
 /// What a member says about its tree before a synchronization.
@@ -362,6 +365,9 @@ impl Claim {
                             put_list(&mut out, numbers, |out, number| out.put_u32_le(*number));
                         }
                         out.put_u64_le(running.last_release.0);
+                        put_list(&mut out, &running.partners, |out, node| {
+                            out.put_u32_le(*node)
+                        });
                     }
                 }
             }
@@ -426,6 +432,7 @@ impl Claim {
                     guests,
                     locks,
                     last_release: reader.version()?,
+                    partners: list(reader, Reader::u32)?,
                 });
             }
         }
@@ -514,6 +521,7 @@ mod tests {
                 guests: [29].into(),
                 locks: [30].into(),
                 last_release: TreeVersion(31),
+                partners: vec![32],
             }),
             departure: Some(Departure {
                 base: 25,
@@ -583,9 +591,9 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                91 | 92 | 108 | 116 | 132 => Some((Some(TreeVersion(17)), Some(19))),
-                136 => Some((Some(TreeVersion(17)), None)),
-                144 => Some((None, None)),
+                99 | 100 | 116 | 124 | 140 => Some((Some(TreeVersion(17)), Some(19))),
+                144 => Some((Some(TreeVersion(17)), None)),
+                152 => Some((None, None)),
                 _ => None,
             };
             assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");

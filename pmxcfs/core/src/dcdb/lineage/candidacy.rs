@@ -20,7 +20,7 @@ use crate::{
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
-        lineage::{Activity, Claim, Running},
+        lineage::{Activity, Claim, Lineage, Running},
     },
 };
 
@@ -161,7 +161,10 @@ impl Candidacy {
             config_version: self.config_version,
             votes: self.votes.0.iter().map(|(id, it)| (*id, *it)).collect(),
             continuous_members: self.continuous_members.clone(),
-            lineage: standing.lineage.clone(),
+            lineage: Lineage {
+                partners: Vec::new(),
+                ..standing.lineage.clone()
+            },
             committed: Some(standing.known_committed(tree)),
             newest: Some(times.fold(root.mtime, u32::max)),
             recent: Some(if self.is_upgrading(standing) {

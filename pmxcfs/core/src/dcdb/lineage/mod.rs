@@ -94,6 +94,7 @@ impl Standing {
             guests,
             locks: own_locks(tree, self.node, &self.abandoned),
             last_release: self.last_release,
+            partners: self.lineage.partners.clone(),
         }
     }
 

@@ -33,8 +33,8 @@ fn overruling(tree: &Tree, path: &Bytes, now: u32) -> OfflineChange {
 impl MergeQueue {
     /// Whether C daemons would drop the waiting changes in favor of a tree with this version.
     pub(crate) fn is_outbid(&self, version: TreeVersion) -> bool {
-        let mut origins = self.changes.values().filter_map(|it| it.origin);
-        origins.all(|origin| origin.version <= version)
+        let batch = self.batch.as_ref();
+        batch.is_none_or(|it| it.receipt().last_seen() <= version)
     }
 
     /// Turns the waiting changes into conflicts that would take a guest from the node on which it runs. If a node does not

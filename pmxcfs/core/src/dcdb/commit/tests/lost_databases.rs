@@ -180,13 +180,13 @@ fn node_without_its_database_does_not_make_a_hung_one_spare() {
     assert!(c.node(3).shows("base") && !c.node(3).core.summary().is_offline);
 }
 
-/// Both sides have `clash`. The side with more changes keeps it, as among C daemons.
+/// Both sides have `clash`. The old side keeps it if it has more changes, unless the new one has worked for long.
 #[test]
-fn majority_that_has_started_over_leads_only_with_the_higher_version() {
-    for (saves, winner) in [(1, "old"), (20, "new")] {
+fn majority_that_has_only_just_started_over_loses_to_a_higher_version() {
+    for (old_saves, saves, winner) in [(10, 1, "old"), (10, 20, "new"), (1100, 1000, "new")] {
         let mut c = with_files(3);
         c.make(1, [create("clash")])
-            .make(1, vec![put("clash", "old"); 10]);
+            .make(1, vec![put("clash", "old"); old_saves]);
         c.form(&[3], &[3]);
         start_over(&mut c, &[1, 2]);
         c.make(1, [create("clash")])

@@ -2,15 +2,14 @@
 //!
 //! Starting a guest changes no file, so the trees cannot show that. The claims say what runs.
 
-use super::Election;
+use super::{Candidate, Election};
 use crate::{
     merge::Stakes,
-    wire::lineage::{Lineage, Span},
+    wire::lineage::{Claim, Lineage, Span},
 };
 
-/// Whether a node has been writable since its tree parted from the `other` one, which this `node` has. If it was merely
-/// isolated, HA has taken its guests on purpose.
-fn was_writable_apart(own: &Lineage, other: &Lineage, node: u32) -> bool {
+/// Whether the spans show that a node has been writable since its tree parted from the `other` one.
+fn was_writable_apart(own: &Lineage, other: &Lineage) -> bool {
     let is_apart = |span: &&Span| other.spans.iter().all(|it| it.session != span.session);
     // The other tree has had the terms up to its own, even if its spans leave that out, but not one that it has just
     // inherited. A node that has gone back to an image begins a term again.
@@ -22,37 +21,67 @@ fn was_writable_apart(own: &Lineage, other: &Lineage, node: u32) -> bool {
         None => own.offline.is_some(),
     };
     let mut apart = own.spans.iter().rev().take_while(is_apart);
-    own.was_writable && !own.partners.contains(&node) || apart.any(was_writable)
+    apart.any(was_writable)
+}
+
+fn is_serving(claim: &Claim) -> bool {
+    claim.activity.is_some_and(|it| it.is_serving)
 }
 
 impl Election {
-    /// Whether the member `at` keeps what runs on it against the changes of the `other` one. A legacy member does not say
-    /// whether it has been writable.
+    /// Whether the member `at` keeps what runs on it against the changes of the `other` one: it has been writable since
+    /// their trees parted. If it was merely isolated, HA has taken its guests on purpose. A legacy member does not say.
     fn insists(&self, at: usize, other: usize) -> bool {
         let (Some(claim), Some(theirs)) = (self.claim(at), self.claim(other)) else {
             return true;
         };
-        claim.activity.is_some_and(|it| it.is_serving)
-            || was_writable_apart(&claim.lineage, &theirs.lineage, self.node(other))
+        let was_with_it = |holder: usize| {
+            let running = claim.running.as_ref();
+            holder == at || running.is_some_and(|it| it.partners.contains(&self.node(holder)))
+        };
+        let mut holders = (0..self.members.len()).filter(|it| self.have_same_tree(*it, other));
+        is_serving(claim)
+            || claim.lineage.was_writable && !holders.all(was_with_it)
+            || was_writable_apart(&claim.lineage, &theirs.lineage)
+    }
+
+    /// Whether the member `at` gives up the same tree as the one with this claim, and so has taken part in its changes.
+    fn loses_with(&self, at: usize, (own, claim): (usize, &Claim)) -> bool {
+        let is_same = match &self.members[at].1 {
+            Candidate::Claim(_) => self.have_same_tree(at, own),
+            Candidate::Legacy(it) => (it.version, it.mtime) == (claim.version.0, claim.mtime),
+        };
+        is_same && !self.leads(own)
     }
 
     /// What the merge of the member `own` has to respect.
     pub(in crate::dcdb) fn stakes(&self, own: usize) -> Stakes {
         let running = |at| self.claim(at)?.running.as_ref();
         let mut stakes = Stakes::default();
+        let Some(mine) = self.claim(own) else {
+            return stakes;
+        };
         if self.winner.is_some_and(|winner| self.insists(own, winner)) {
             stakes.own = running(own).cloned().unwrap_or_default();
         }
         stakes.is_overruled = self.has_serving_majority();
-        stakes.own.guests.retain(|_| !stakes.is_overruled);
+        // An older leader that is serving may have started the guests that it has taken, and C daemons would leave them.
+        let may_run_them =
+            |it: &Claim| it.running.is_none() && is_serving(it) && it.version > mine.version;
+        if stakes.is_overruled
+            || self
+                .winner
+                .and_then(|at| self.claim(at))
+                .is_some_and(may_run_them)
+        {
+            stakes.own.guests.clear();
+        }
         let said = (0..self.members.len()).filter_map(running);
         stakes.used.guests = said.flat_map(|it| it.guests.clone()).collect();
         for at in (0..self.members.len()).filter(|at| *at != own) {
             let Some(running) = running(at) else {
                 stakes.own.locks.clear();
-                // A member that gives up the same tree has taken part in these changes.
-                let is_partner = !self.leads(own) && self.have_same_tree(at, own);
-                if !is_partner && self.insists(at, own) {
+                if !self.loses_with(at, (own, mine)) && self.insists(at, own) {
                     stakes.silent.push(self.node(at));
                 }
                 continue;

@@ -2,11 +2,14 @@
 //! with the old tree arrives: it knows them, and they have never met it.
 
 use super::{Candidate, Election};
-use crate::wire::lineage::Claim;
+use crate::{numbers::TreeVersion, wire::lineage::Claim};
+
+/// Up to this version, such a tree has little more than what services write at their start. A later one may hold months of
+/// work, which a forgotten node must not overrule.
+const FRESH_MAX: TreeVersion = TreeVersion(1000);
 
 impl Election {
-    /// Whether a member has started over, and has not come as far as the old tree. Otherwise C daemons too would prefer its
-    /// tree, which may hold months of work.
+    /// Whether a member has only just started over, and C daemons would prefer the old tree.
     fn has_started_over(&self, at: usize, own: &Claim) -> bool {
         let is_old = |(other, old): (usize, &Claim)| {
             self.knows_as_another(old, at, own)
@@ -14,7 +17,7 @@ impl Election {
                 && own.conf == old.conf
                 && own.version < old.version
         };
-        own.lineage.began_blank() && self.claims().any(is_old)
+        own.lineage.began_blank() && own.version <= FRESH_MAX && self.claims().any(is_old)
     }
 
     /// Takes their term from such members, so that they lose and merge their files, even if they are serving.
@@ -25,7 +28,7 @@ impl Election {
                 .is_some_and(|it| self.has_started_over(at, it))
                 && let Some((_, Candidate::Claim(claim))) = self.members.get_mut(at)
             {
-                claim.lineage.term = None;
+                (claim.lineage.term, claim.lineage.was_writable) = (None, true);
                 claim.continuous_members.clear();
             }
         }

@@ -75,7 +75,7 @@ pub(super) fn doubt(
         Unrecorded {
             start,
             has_worked,
-            is_preferred: own.tree.version() > start,
+            is_preferred: estimate <= start && start < own.tree.version(),
         }
     };
     Uncertainty {
