@@ -367,7 +367,13 @@ impl Committer {
                     self.liveness.roster.set_lease(from, lease);
                 }
             }
-            Control::Merged { version } => self.awaited_merges.finished(from, version),
+            Control::Merged { version } => {
+                if !self.member.is_ready && self.awaited_merges.has_node(from.node) {
+                    // That member may have brought changes that readers have seen here.
+                    self.callers.sync_at_least(version);
+                }
+                self.awaited_merges.finished(from, version);
+            }
             Control::Exclude { among, .. } if self.liveness.roster.is_outdated(from, among) => {}
             // This member leaves even if it lists other members than the sender, which may have stopped waiting.
             Control::Exclude { member, .. } if member == own => self.leave_excluded(now, from),

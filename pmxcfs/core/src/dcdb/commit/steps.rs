@@ -325,7 +325,8 @@ impl Committer {
             has_majority: session.is_some() && !member.is_offline(),
             is_cut_off: !member.quorum.is_quorate || member.refused.is_some(),
             is_unmerged: self.view.is_withheld()
-                || self.merging.is_unfinished() && self.disk.trouble().is_some(),
+                || self.merging.is_unfinished() && self.disk.trouble().is_some()
+                || !member.is_ready && !self.awaited_merges.is_empty(),
             trouble: self.disk.trouble().cloned().map(ProposeError::from),
         }
     }

@@ -69,7 +69,7 @@ pub(crate) struct SyncFacts {
     pub(crate) has_majority: bool,
     /// Without quorum no change is under way, and only this node's disk can be asked.
     pub(crate) is_cut_off: bool,
-    /// Whether readers have seen changes that a merge has yet to bring.
+    /// Whether readers may have seen changes that a merge has yet to bring.
     pub(crate) is_unmerged: bool,
     /// Why this node's disk cannot be written.
     pub(crate) trouble: Option<ProposeError>,

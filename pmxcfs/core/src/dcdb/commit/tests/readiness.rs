@@ -64,6 +64,21 @@ fn node_that_arrives_waits_for_the_merge_of_another_but_not_for_ever() {
     }
 }
 
+/// Its old tree may have had a change that only the other node can bring.
+#[test]
+fn fsync_on_a_node_that_arrives_waits_for_the_merge_of_another() {
+    let mut c = with_stuck_merge();
+    restart(&mut c, 3);
+    c.form(&ALL, &ALL).wait(1);
+    c.ask(3, Request::Sync).expect(1, "");
+    c.node(1).syncs_left = u32::MAX;
+    let events = c.wait(1);
+    assert!(
+        events.contains("n3 done") && c.node(3).shows("a"),
+        "{events}"
+    );
+}
+
 #[test]
 fn step_of_a_merge_that_is_sent_again_passes_the_callers_that_wait_for_it() {
     let mut c = with_stuck_merge();
