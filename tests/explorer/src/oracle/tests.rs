@@ -5,7 +5,7 @@ use pmxcfs::memdb::{Op, Stamp, Tree};
 use crate::{
     cluster::Cluster,
     event::Shape,
-    objects::{FIRST_TEXT, LOCK, guest_path, write},
+    objects::{FIRST_TEXT, LOCK, Object, guest_path, write},
 };
 
 /// n2 takes over the guests of n1, which then boots alone.
@@ -87,11 +87,24 @@ fn verdict(cluster: &Cluster, tree: &Tree) -> Option<&'static str> {
     verdicts[0].as_ref().err().map(|it| it.rule)
 }
 
+/// A tree with the status that n1 has saved, which no result may lack.
+fn with_status_of_n1(cluster: &Cluster, mut tree: Tree) -> Tree {
+    let (own, path) = (tree_of(cluster, 0), Object::LrmStatus(0).to_string());
+    if let Some(status) = own.find(path.as_bytes()) {
+        let path = bytes::Bytes::from(path);
+        if tree.find(&path).is_none() {
+            apply(&mut tree, 1, &Op::Create { path: path.clone() });
+        }
+        apply(&mut tree, 1, &write(path, status.data()));
+    }
+    tree
+}
+
 /// Whether the move of n2 may stand, and whether n1 may keep its guests.
 fn allowed(shape: Shape, events: &str) -> [bool; 2] {
     let cluster = after(shape, events);
     [tree_of(&cluster, 1), with_guests_on_n1(&cluster, true)]
-        .map(|it| verdict(&cluster, &it).is_none())
+        .map(|it| verdict(&cluster, &with_status_of_n1(&cluster, it)).is_none())
 }
 
 #[test]
