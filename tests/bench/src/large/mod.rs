@@ -18,7 +18,9 @@ use lab::threads::{in_background, in_parallel};
 use lab::wait::{now, rest};
 use lab::{Lab, Program};
 
-/// How long the cluster is measured without an event.
+/// How long the cluster is measured as soon as all nodes have saved.
+const AFTER_START: Duration = Duration::from_secs(15);
+/// How long it is then measured without an event.
 const QUIET: Duration = Duration::from_secs(20);
 
 /// What to measure.
@@ -95,19 +97,10 @@ impl Run<'_> {
         self.start(1..=nodes)?;
         let took = begun.elapsed().as_secs_f64();
         (self.note)("all daemons start: until all have saved", "s", took);
-        self.await_rounds(nodes)?;
+        self.quiet("just after the start", AFTER_START)?;
+        let usual = self.quiet("no event", QUIET)?;
 
-        let ((packets, bytes), cpu, begun) = (self.traffic()?, self.cpu_time()?, now());
-        self.event("no event", nodes, |_| {
-            rest(QUIET);
-            Ok(())
-        })?;
-        let (sent, seconds) = (self.traffic()?, begun.elapsed().as_secs_f64());
-        let cpu = (self.cpu_time()? - cpu).as_secs_f64();
-        (self.note)("no event: packets", "1/s", (sent.0 - packets) / seconds);
-        (self.note)("no event: CPU time of all pmxcfs", "cores", cpu / seconds);
-
-        let (usual, begun) = ((sent.1 - bytes) / seconds, now());
+        let (sent, begun) = (self.traffic()?, now());
         self.event("one daemon restarts", nodes - 1, |run| {
             run.take(nodes)?.stop()?;
             run.start(nodes..=nodes)
@@ -136,6 +129,24 @@ impl Run<'_> {
             (self.note)(name, "times", count as f64);
         }
         Ok(())
+    }
+
+    /// Measures a time without an event. Returns the bytes that all hosts send in a second.
+    fn quiet(&mut self, name: &str, time: Duration) -> Result<f64> {
+        let ((packets, bytes), cpu, begun) = (self.traffic()?, self.cpu_time()?, now());
+        self.event(name, self.plan.nodes, |_| {
+            rest(time);
+            Ok(())
+        })?;
+        let (sent, seconds) = (self.traffic()?, begun.elapsed().as_secs_f64());
+        let cpu = (self.cpu_time()? - cpu).as_secs_f64();
+        for (figure, unit, amount) in [
+            ("packets", "1/s", sent.0 - packets),
+            ("CPU time of all pmxcfs", "cores", cpu),
+        ] {
+            (self.note)(&format!("{name}: {figure}"), unit, amount / seconds);
+        }
+        Ok((sent.1 - bytes) / seconds)
     }
 
     /// Notes the longest round on the first so many nodes, which the event does not touch.
