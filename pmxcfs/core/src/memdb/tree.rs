@@ -233,12 +233,20 @@ impl Tree {
         self.total_bytes += u64::from(entry.size());
         if let Some(old) = self.entries.insert(entry.inode, Arc::clone(&entry)) {
             self.total_bytes -= u64::from(old.size());
-            self.unlink_name(&old);
+            if (old.parent, &old.name) != (entry.parent, &entry.name) {
+                self.unlink_name(&old);
+            }
         }
         if entry.is_dir() && !self.children.contains_key(&entry.inode) {
             self.children.insert(entry.inode, OrdMap::new());
         }
-        if let Some(siblings) = self.children.get_mut(&entry.parent) {
+        // Changing a map copies it, since earlier trees share it.
+        let named = self
+            .children(entry.parent)
+            .and_then(|it| it.get(&*entry.name));
+        if named != Some(&entry.inode)
+            && let Some(siblings) = self.children.get_mut(&entry.parent)
+        {
             siblings.insert(Arc::clone(&entry.name), entry.inode);
         }
         entry
