@@ -101,6 +101,13 @@ impl Quorum {
         Ok(None)
     }
 
+    /// False if no change is pending. Unlike [`Self::take`], it makes no system call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_have_change(&self) -> bool {
+        self.connection.listener.may_have_event()
+    }
+
     /// Asks the daemon for a sign of life, without waiting. Returns whether the last ping was answered.
     /// Afterwards the connection serves only for pings and changes.
     ///

@@ -408,7 +408,7 @@ impl Link {
         for group in GroupName::ALL {
             loop {
                 let before = events.len();
-                // Without a connection, this fails after each event.
+                // Without a connection, this may fail after each event.
                 self.dispatch_group(group, events).unwrap_or_default();
                 if events.len() == before {
                     break;
@@ -522,7 +522,10 @@ impl Link {
             let Some(event) = taken? else {
                 return Ok(false);
             };
-            let quorum = self.dispatch_quorum(events);
+            let quorum = match self.quorum.may_have_change() {
+                true => self.dispatch_quorum(events),
+                false => Ok(()),
+            };
             match &event {
                 cpg::Event::Deliver { data, .. } => bytes += data.len(),
                 cpg::Event::Confchg { members, .. } if group == GroupName::Config => {

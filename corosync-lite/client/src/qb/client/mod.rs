@@ -344,6 +344,14 @@ impl Listener {
         Ok(is_there.then_some(message))
     }
 
+    /// False if there is certainly no event. Makes no system call, and does not notice the end of the connection.
+    pub(crate) fn may_have_event(&self) -> bool {
+        match &self.channel {
+            Events::Memory(ring) => ring.unread() > 0,
+            Events::Datagrams(_) => true,
+        }
+    }
+
     fn look(&mut self, message: &mut Vec<u8>) -> Result<bool, ClientError> {
         match &mut self.channel {
             Events::Memory(ring) => Ok(ring.take(message)?),
