@@ -46,6 +46,10 @@ pub(super) struct Reporter {
 type Sources = (Summary, u32, Vec<(Option<Bytes>, bool)>);
 
 impl Reporter {
+    pub(super) fn has_written(&self, summary: &Summary, detour: Option<&str>) -> bool {
+        (self.written.as_ref()).is_some_and(|it| it.0 == *summary && it.1.as_deref() == detour)
+    }
+
     /// `detour`: why changes are confirmed in the ring. `guests`: those that run here and are misplaced on some node.
     pub(super) fn update(
         &mut self,

@@ -98,6 +98,8 @@ pub(super) struct Runner<G> {
     reporter: Reporter,
     /// When the file for `pvecm` is compared next.
     report_at: Instant,
+    /// Whether anything but the summary may have changed since. Changes of files alone do not set it.
+    has_news: bool,
     connect_failure: Option<String>,
     nodes: NodeList,
     is_quorate: bool,
@@ -123,6 +125,7 @@ impl<G: Group> Runner<G> {
             tick_at: now,
             reporter: Reporter::default(),
             report_at: now,
+            has_news: true,
             connect_failure: None,
             nodes: NodeList::default(),
             is_quorate: false,
@@ -252,6 +255,12 @@ impl<G: Group> Runner<G> {
         if self.shared.freshness.is_behind() {
             (summary.is_writable, summary.read_only) = (false, Some(BEHIND.into()));
         }
+        self.report_at = now.at + REPORT;
+        if !std::mem::take(&mut self.has_news)
+            && self.reporter.has_written(&summary, detour.as_deref())
+        {
+            return None;
+        }
         self.reporter.update(
             path,
             summary,
@@ -260,7 +269,6 @@ impl<G: Group> Runner<G> {
             self.misplaced.announced(),
             &self.shared.status,
         );
-        self.report_at = now.at + REPORT;
         None
     }
 
@@ -303,6 +311,13 @@ impl<G: Group> Runner<G> {
     /// concerns the configuration group.
     fn handle_status(&mut self, event: &GroupEvent) -> bool {
         let (now, status) = (clock::steady_seconds, &self.shared.status);
+        self.has_news |= !matches!(
+            event,
+            GroupEvent::Deliver {
+                group: GroupName::Config,
+                ..
+            }
+        );
         match event {
             GroupEvent::Deliver {
                 group: GroupName::Status,
@@ -454,7 +469,7 @@ impl<G: Group> Runner<G> {
         if now < self.tick_at {
             return;
         }
-        self.tick_at = now + TICK;
+        (self.tick_at, self.has_news) = (now + TICK, true);
         self.log_slow_start(now);
         if let Some(start) = self.start.take_if(|start| start.has_settled(now)) {
             start.forget();
