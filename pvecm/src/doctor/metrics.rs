@@ -1,12 +1,17 @@
 //! The verdict, and the facts behind it, as text for Prometheus. What is unknown has no sample.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
+use std::fmt;
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use nix::sys::statvfs::{Statvfs, statvfs};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
+use serde_json::Number;
 
 use super::monitor::Look;
 use crate::host::corosync::state::summary;
@@ -62,30 +67,23 @@ pub(crate) const GAUGES: [(&str, &str); 24] = [
     ),
 ];
 
-/// Samples by metric and labels.
-#[derive(Default)]
-struct Samples(BTreeMap<&'static str, BTreeMap<String, String>>);
+/// The names and texts of the labels of a sample.
+type Labels = Vec<(&'static str, String)>;
+
+/// Samples by metric and labels. A whole number is printed without a decimal point.
+#[derive(Debug, Default)]
+struct Samples(BTreeMap<&'static str, BTreeMap<Labels, Number>>);
 
 impl Samples {
-    fn add(&mut self, name: &'static str, labels: &[(&str, &str)], value: impl Display) {
-        let label = |(label, text): &(&str, &str)| {
-            let text = text
-                .replace('\\', r"\\")
-                .replace('"', "\\\"")
-                .replace('\n', r"\n");
-            format!("{label}=\"{text}\"")
-        };
-        let labels = match labels {
-            [] => String::new(),
-            _ => format!(
-                "{{{}}}",
-                labels.iter().map(label).collect::<Vec<_>>().join(",")
-            ),
-        };
-        self.0
-            .entry(name)
-            .or_default()
-            .insert(labels, value.to_string());
+    fn add(
+        &mut self,
+        name: &'static str,
+        labels: &[(&'static str, &str)],
+        value: impl Into<Number>,
+    ) {
+        let labels = labels.iter().map(|&(label, text)| (label, text.to_owned()));
+        let samples = self.0.entry(name).or_default();
+        samples.insert(labels.collect(), value.into());
     }
 
     fn flag(&mut self, name: &'static str, node: &str, flag: Option<bool>) {
@@ -105,18 +103,31 @@ impl Samples {
         }
     }
 
-    fn text(&self) -> String {
-        let mut text = String::new();
+    fn text(self) -> String {
+        let (mut registry, mut text) = (Registry::with_prefix("pvecm"), String::new());
+        registry.register_collector(Box::new(self));
+        prometheus_text::encode(&mut text, &registry).expect("a String takes everything");
+        text
+    }
+}
+
+impl Collector for Samples {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         for (name, help) in GAUGES {
             let Some(samples) = self.0.get(name) else {
                 continue;
             };
-            text += &format!("# HELP pvecm_{name} {help}.\n# TYPE pvecm_{name} gauge\n");
+            let help = format!("{help}.");
+            let mut gauge = encoder.encode_descriptor(name, &help, None, MetricType::Gauge)?;
             for (labels, value) in samples {
-                text += &format!("pvecm_{name}{labels} {value}\n");
+                let mut sample = gauge.encode_family(labels)?;
+                match value.as_i64() {
+                    Some(whole) => sample.encode_gauge(&whole)?,
+                    None => sample.encode_gauge(&value.as_f64().unwrap_or(f64::NAN))?,
+                }
             }
         }
-        text
+        Ok(())
     }
 }
 
@@ -190,12 +201,12 @@ fn of_ring(samples: &mut Samples, look: &Look) {
         for (number, link) in &node.links {
             let labels = [("node", &*name), ("link", &number.to_string())];
             samples.add("link_up", &labels, u8::from(link.up));
-            if let Some(ms) = link.latency_ms.filter(|_| link.up) {
-                samples.add(
-                    "link_latency_seconds",
-                    &labels,
-                    format!("{:.6}", ms / 1000.0),
-                );
+            let micros = link
+                .latency_ms
+                .filter(|_| link.up)
+                .map(|ms| (ms * 1e3).round());
+            if let Some(seconds) = micros.and_then(|it| Number::from_f64(it / 1e6)) {
+                samples.add("link_latency_seconds", &labels, seconds);
             }
         }
     }
@@ -240,4 +251,34 @@ fn of_daemon(paths: &Paths) -> Option<String> {
     let mut answer = String::new();
     socket.read_to_string(&mut answer).ok()?;
     Some(answer.split_once("\r\n\r\n")?.1.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_has_escaped_labels_and_plain_numbers() {
+        let mut samples = Samples::default();
+        samples.add(
+            "link_latency_seconds",
+            &[("node", "n2"), ("link", "0")],
+            Number::from_f64(0.000_12).unwrap(),
+        );
+        samples.add("problem", &[("node", "a\"\\\n")], 1);
+        samples.add("health", &[], 2);
+        let text = samples.text();
+        let lines = Vec::from_iter(text.lines().filter(|it| !it.starts_with("# HELP pvecm_")));
+        assert_eq!(
+            lines,
+            [
+                "# TYPE pvecm_health gauge",
+                "pvecm_health 2",
+                "# TYPE pvecm_problem gauge",
+                r#"pvecm_problem{node="a\"\\\n"} 1"#,
+                "# TYPE pvecm_link_latency_seconds gauge",
+                r#"pvecm_link_latency_seconds{node="n2",link="0"} 0.00012"#,
+            ]
+        );
+    }
 }
