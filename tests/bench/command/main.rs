@@ -74,7 +74,7 @@ struct Arguments {
     /// Measure what services and scripts do on a node instead
     #[arg(long, conflicts_with_all = ["ops", "seconds", "only", "nodes", "far", "sizes", "faults"])]
     services: bool,
-    /// Measure what a round of HA costs a member that only follows instead. Requires strace
+    /// Measure what a round of HA costs a member that only follows instead. Requires strace and Valgrind
     #[arg(long, conflicts_with_all = ["seconds", "only", "far", "sizes", "round_trip", "faults", "services"])]
     follower: bool,
     /// NAME=PROGRAM starts this pmxcfs on a standalone node, NAME=PROGRAM:MESSAGING starts a cluster

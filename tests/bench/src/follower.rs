@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{fmt, fs};
@@ -16,14 +17,18 @@ use super::files::TargetSpec;
 use super::large::agents::round;
 use super::start_cluster;
 use lab::cluster::{Cluster, SYNC_DEADLINE};
+use lab::daemon::wrapped;
 use lab::wait::{eventually_ok, rest, unix_seconds};
 
 /// Rounds that are not measured, while the daemons finish their start.
 const WARM_UP: u32 = 30;
-/// Rounds in which system calls are counted. That slows the daemon down, so they come last.
+/// Rounds in which system calls or instructions are counted. That slows the daemon down, so they come last.
 const TRACED: u32 = 50;
 /// Pause after a round, so that the follower does not handle two at once.
 const PAUSE: Duration = Duration::from_millis(10);
+
+/// Where Valgrind takes commands, on the follower's host.
+const PIPES: &str = "--vgdb-prefix=/run/vgdb";
 
 /// Amounts by the name of a thread or a system call.
 type Amounts = BTreeMap<String, f64>;
@@ -35,6 +40,8 @@ struct Cost {
     cpu_ms: Amounts,
     wake_ups: Amounts,
     system_calls: Amounts,
+    /// Outside the kernel, in thousands.
+    instructions: f64,
 }
 
 /// The results.
@@ -51,7 +58,7 @@ struct Run {
 /// Measures so many rounds on a cluster of each target.
 ///
 /// # Errors
-/// If a target is no cluster of `pmxcfs`, does not start or loses a round, or if `strace` fails.
+/// If a target is no cluster of `pmxcfs`, does not start or loses a round, or if `strace` or Valgrind fails.
 pub fn measure(targets: &[TargetSpec], nodes: usize, rounds: u32) -> Result<Costs> {
     let start = |it: &TargetSpec| Run::start(it, nodes).with_context(|| it.name.clone());
     let mut runs = targets.iter().map(start).collect::<Result<Vec<_>>>()?;
@@ -67,6 +74,7 @@ pub fn measure(targets: &[TargetSpec], nodes: usize, rounds: u32) -> Result<Cost
             cpu_ms,
             wake_ups,
             system_calls: mean(&Amounts::new(), &run.trace()?, TRACED),
+            instructions: run.count_instructions()? / f64::from(TRACED) / 1e3,
         });
         run.check().with_context(|| target.name.clone())?;
     }
@@ -142,6 +150,34 @@ impl Run {
         Ok(lines?.iter().filter_map(|line| counted(line)).collect())
     }
 
+    /// Restarts the follower under Valgrind, and counts its instructions in [`TRACED`] rounds. Unlike the counters of
+    /// the CPU, that works in any virtual machine.
+    fn count_instructions(&mut self) -> Result<f64> {
+        let (id, cluster) = (self.cluster.lab.hosts().len(), &mut self.cluster);
+        // The C daemon sometimes hangs when it is asked to stop.
+        cluster.pmxcfs[id - 1].take().context("no daemon")?.kill();
+        let valgrind = format!(
+            "set -- --tool=callgrind --callgrind-out-file=/dev/null {PIPES} '{}' \"$@\"",
+            cluster.binaries[id - 1].display()
+        );
+        let script = cluster.lab.dir().join("callgrind");
+        cluster.binaries[id - 1] = wrapped(script, &valgrind, Path::new("valgrind"))?;
+        cluster.start_pmxcfs(id, &[])?;
+        cluster.await_in_sync()?;
+        self.rounds(WARM_UP)?;
+        let before = self.instructions()?;
+        self.rounds(TRACED)?;
+        Ok(self.instructions()? - before)
+    }
+
+    fn instructions(&self) -> Result<f64> {
+        // No writer waits for a C daemon, so it may lag behind.
+        self.check()?;
+        let host = self.cluster.lab.hosts().last().context("no host")?;
+        let status = host.sh_ok(&format!("vgdb {PIPES} status internal"))?;
+        instructions_in(&status).with_context(|| format!("Valgrind has counted nothing: {status}"))
+    }
+
     /// A benchmark of lost writes would be worthless.
     fn check(&self) -> Result<()> {
         let follower = self.cluster.lab.hosts().len();
@@ -157,6 +193,18 @@ impl Run {
 fn counted(line: &str) -> Option<(String, f64)> {
     let (calls, name) = line.trim().split_once(' ')?;
     Some((name.to_owned(), calls.parse().ok()?)).filter(|_| name != "total")
+}
+
+/// The sum of Valgrind's lines `events-THREAD: COUNT`. Those with two numbers in their name are about calls under way.
+fn instructions_in(status: &str) -> Option<f64> {
+    let of_thread = |line: &str| {
+        let (thread, count) = line.strip_prefix("events-")?.split_once(": ")?;
+        thread
+            .parse::<u32>()
+            .ok()
+            .and(count.trim().parse::<f64>().ok())
+    };
+    status.lines().filter_map(of_thread).reduce(|a, b| a + b)
 }
 
 fn mean(before: &Amounts, after: &Amounts, rounds: u32) -> Amounts {
@@ -182,14 +230,22 @@ fn cell(amounts: &Amounts, first: &Amounts, digits: usize) -> String {
 impl fmt::Display for Costs {
     /// Writes a Markdown table, with the multiples of the first target's costs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "| one round | CPU time, ms | wake-ups | system calls |")?;
-        write!(f, "|---|---|---|---|")?;
+        writeln!(
+            f,
+            "| one round | CPU time, ms | wake-ups | system calls | 1,000 instructions |"
+        )?;
+        write!(f, "|---|---|---|---|---|")?;
         for cost in &self.0 {
             let first = &self.0[0];
             let cells = [
                 cell(&cost.cpu_ms, &first.cpu_ms, 3),
                 cell(&cost.wake_ups, &first.wake_ups, 1),
                 cell(&cost.system_calls, &first.system_calls, 1),
+                format!(
+                    "{:.0} ({:.2})",
+                    cost.instructions,
+                    cost.instructions / first.instructions
+                ),
             ];
             write!(f, "\n| {} | {} |", cost.target, cells.join(" | "))?;
         }
@@ -200,6 +256,13 @@ impl fmt::Display for Costs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn instructions_of_each_thread_count_once() {
+        let status = "events: Ir\nevents-1: 1300\nframes-1: 1\nevents-1-0: 54\nevents-2: 700\n";
+        assert_eq!(instructions_in(status), Some(2000.0));
+        assert_eq!(instructions_in("events: Ir\n"), None);
+    }
 
     #[test]
     fn summary_of_strace_becomes_calls_per_round() {
