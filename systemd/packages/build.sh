@@ -43,7 +43,7 @@ if [ "$arch" != "$own_arch" ]; then
     folder=$triple/$folder
 fi
 if [ -n "$build" ] && [ ! -e "$target/$folder/pvecm" ]; then
-    echo "The first build takes about ten minutes on two cores; later ones only compile what has changed."
+    echo "The first build takes ten minutes or more on two cores; later ones only compile what has changed."
 fi
 # The same packer everywhere; it stays in the target folder. It only copies files, so it needs no
 # optimization.
