@@ -19,6 +19,7 @@ check "packages install on n2" n2 "$install"
 check "packages install on n3" n3 "$install"
 
 number=0 wrong=""
+: >"$dir/page.log"
 for name in $(python3 tests/packages/typed.py "$page"); do
     number=$((number + 1))
     if [ ! -e "$dir/$name/init" ]; then
@@ -29,8 +30,7 @@ for name in $(python3 tests/packages/typed.py "$page"); do
             await 90 "$on has quorum" "$on" "$mounted && $quorate"
         done
     fi
-    PASSWORD=$password python3 tests/packages/typed.py "$page" "$number" "$(cat "$dir/$name/init")" \
-        || wrong=1
+    python3 tests/packages/typed.py "$page" "$number" "$(cat "$dir/$name/init")" "$dir/page.log" || wrong=1
     # The host of a 'systemctl poweroff' is off before the next command is typed.
     case "$(on "$name" 'systemctl is-system-running' 2>/dev/null)" in
         starting | running | degraded) ;;

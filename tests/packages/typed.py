@@ -1,9 +1,9 @@
 """Types the commands of a manual page on test hosts and compares the output with the page.
 
 typed.py PAGE                 prints the host of each command
-typed.py PAGE NUMBER PID      types this command on the host whose init process is PID
+typed.py PAGE NUMBER PID LOG  types this command on the host whose init process is PID
 
-The password for prompts is in the environment variable PASSWORD.
+LOG collects the output of the commands, from which later ones copy a token or a version.
 """
 
 import difflib
@@ -14,16 +14,16 @@ import sys
 import termios
 
 PROMPT = re.compile(r"    root@(?P<host>\w+):~# (?P<command>.*)")
-ANSWERS = {
-    rb"password for '[^']*':\s*$": os.environb.get(b"PASSWORD", b""),
-    rb"\(yes/no\)\? $": b"yes",
-    rb"\[Y/n\] $": b"Y",
-}
+TOKEN = r"PVEJOIN1-\S+"
+# A line of 'pmxcfs history' begins with these.
+VERSION_AND_TIME = r"(\d+) +\d{4}-\d\d-\d\d \d\d:\d\d:\d\dZ"
 # Printed only by a step that takes long.
 SLOW = re.compile(r"waiting for (?!quorum\.).*\.\.\.")
 # What differs between two runs.
 VARYING = [
-    (r"([0-9A-F]{2}:){31}[0-9A-F]{2}", "FINGERPRINT"),
+    (TOKEN, "TOKEN"),
+    (r"\b[0-9a-f]{16}\b", "ID"),
+    (VERSION_AND_TIME, "VERSION"),
     (r"SHA256:[\w+/]+", "KEY"),
     (r"\b\d{10}\b", "TIME"),
 ]
@@ -45,7 +45,7 @@ def read_page(path):
     return commands
 
 
-def type_in(init, command):
+def type_in(init, command, answers):
     """Runs a command in a terminal on a host, answers its questions, and returns its output."""
     child, terminal = pty.fork()
     if child == 0:
@@ -63,10 +63,10 @@ def type_in(init, command):
         if not piece:
             break
         output += piece
-        for question, answer in ANSWERS.items():
+        for question, answer in answers.items():
             if re.search(question, output[seen:]):
                 seen = len(output)
-                os.write(terminal, answer + b"\n")
+                os.write(terminal, answer.encode() + b"\n")
     os.waitpid(child, 0)
     lines = [line.rstrip() for line in output.decode().replace("\r", "").splitlines()]
     return [line for line in lines if not SLOW.fullmatch(line)]
@@ -86,14 +86,26 @@ def agree(expected, actual):
     return re.fullmatch(pattern, normalise(actual)) is not None
 
 
+def with_real_versions(text, commands, log):
+    """Replaces the versions that the page lists by those that the hosts have listed."""
+    page = "\n".join(line for _, _, output in commands for line in output)
+    real = dict(zip(re.findall(VERSION_AND_TIME, page), re.findall(VERSION_AND_TIME, log)))
+    return re.sub(r"(?<= )\d+$", lambda number: real.get(number[0], number[0]), text)
+
+
 def main():
     commands = read_page(sys.argv[1])
     if len(sys.argv) == 2:
         print(*(host for host, _, _ in commands))
         return 0
     host, command, expected = commands[int(sys.argv[2]) - 1]
-    print(f"   root@{host}:~# {command}", flush=True)
-    actual = type_in(sys.argv[3], command)
+    with open(sys.argv[4], "r+", encoding="utf-8") as file:
+        log = file.read()
+        command, *expected = (with_real_versions(it, commands, log) for it in [command, *expected])
+        answers = {rb"\[Y/n\] $": "Y", rb"Join token: $": "".join(re.findall(TOKEN, log)[-1:])}
+        print(f"   root@{host}:~# {command}", flush=True)
+        actual = type_in(sys.argv[3], command, answers)
+        print(*actual, sep="\n", file=file)
     # systemctl may lose its connection to a host that shuts down.
     if command == "systemctl poweroff" or agree(expected, actual):
         return 0
