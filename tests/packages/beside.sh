@@ -26,9 +26,11 @@ check "corosync-lite runs after a reboot" n3 "$quorate && pgrep -x corosync-lite
 log "Corosync is installed and removed next to corosync-lite"
 same='test "$(pgrep -x corosync-lite)" = "$(cat /tmp/pid)" && ! pgrep -x corosync \
     && sha256sum --quiet --check /root/conf && systemctl is-active corosync corosync-lite'
-on n3 'pgrep -x corosync-lite >/tmp/pid; sha256sum /etc/corosync/corosync.conf /etc/corosync/authkey >/root/conf'
+remedy='systemctl stop corosync-lite && systemctl enable --now corosync-lite'
 check "doctor reports that the next boot would start Corosync" n3 'systemctl disable --now corosync && \
-    pvecm doctor | grep "the next boot starts Corosync instead" && systemctl enable corosync-lite'
+    pvecm doctor >/tmp/said; grep "the next boot starts Corosync instead" /tmp/said'
+check "its remedy works" n3 "tr -s ' \\n' ' ' </tmp/said | grep -F '$remedy' && $remedy"
+on n3 'pgrep -x corosync-lite >/tmp/pid; sha256sum /etc/corosync/corosync.conf /etc/corosync/authkey >/root/conf'
 check "an upgrade of Corosync restarts nothing" n3 "apt-get -q -y --reinstall install corosync && $same"
 check "the policy lets no disabled service start" n3 'test -e /usr/sbin/policy-rc.d && \
     systemctl disable --now ssh && invoke-rc.d ssh start && invoke-rc.d ssh restart && \
@@ -49,7 +51,8 @@ boot n3
 await 120 "the node is back" n3 "$quorate && pgrep -x corosync-lite"
 check "doctor reports a name that is masked too" n3 'systemctl mask corosync && \
     pvecm doctor | grep "corosync-lite is disabled: after the next boot"'
-check "it can be enabled under that name" n3 'systemctl unmask corosync && systemctl enable --now corosync && \
+check "it can be enabled under that name" n3 'systemctl stop corosync-lite && \
+    systemctl unmask corosync && systemctl enable --now corosync && \
     test "$(systemctl is-enabled corosync-lite)" = enabled'
 
 log "The unit name 'corosync' is masked, or an alias of an earlier version"

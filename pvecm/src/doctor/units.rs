@@ -57,7 +57,8 @@ fn messaging(unit: &str, lite: &str) -> Finding {
     let check = Check::new("services", MESSAGING);
     let (id, state) = (property(unit, "Id"), property(unit, "LoadState"));
     let is_lite_running = property(lite, "ActiveState") == "active";
-    let enable = "'systemctl enable corosync-lite'";
+    // Enabling it gives it a second name. If it is running then, systemd may lose track of it (systemd issue 14141).
+    let enable = "'systemctl stop corosync-lite && systemctl enable --now corosync-lite'";
     let lost = "after the next boot, this node has no messaging and no quorum";
     match state {
         _ if property(lite, "UnitFileState") == "enabled" => check.ok("starts at boot"),
@@ -108,7 +109,8 @@ mod tests {
     /// The states are those that systemd 257 shows.
     #[test]
     fn boot_without_messaging_is_a_finding() {
-        let (enable, unmask) = ("enable corosync-lite", "unmask corosync");
+        let enable = "stop corosync-lite && systemctl enable --now corosync-lite";
+        let unmask = "unmask corosync";
         for (id, load, lite, level, remedy) in [
             (LITE, "loaded", "active enabled", Level::Ok, ""),
             (LITE, "loaded", "active indirect", Level::Ok, ""),
