@@ -104,6 +104,21 @@ const LATE_ANSWERS: usize = 12;
 const UNREADABLE: &str = "Unable to decrypt packet from ";
 const BEFORE_UNREADABLE: [&str; 2] = ["Digest does not match", "Unable to decrypt/auth packet"];
 
+/// What libknet logs about a packet from an address that is not that of one of its links.
+const UNKNOWN_SENDER: [&str; 2] = ["Unable to determine source link", "Packet rejected"];
+
+/// The lines of a log, except those about unknown senders while Corosync exits. It then stops forwarding data, and
+/// removes its links one by one, but still receives from nodes that have not noticed yet.
+fn lines_with_known_links(log: &str) -> impl Iterator<Item = &str> {
+    let mut is_exiting = false;
+    log.lines().filter(move |line| {
+        if let Some((_, state)) = line.split_once("Data forwarding is ") {
+            is_exiting = state == "disabled";
+        }
+        !(is_exiting && UNKNOWN_SENDER.iter().any(|text| line.contains(text)))
+    })
+}
+
 /// Complaints in the log of a daemon. `corosyncs` are the addresses of nodes that run Corosync: if
 /// one of them could not read a packet of another, that says nothing about corosync-lite. It
 /// happens during a change of keys on a busy machine, because Corosync's threads get the new key
@@ -111,7 +126,7 @@ const BEFORE_UNREADABLE: [&str; 2] = ["Digest does not match", "Unable to decryp
 #[must_use]
 pub fn complaints(kind: Messaging, log: &str, corosyncs: &[String]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
-    for line in log.lines().filter(|line| is_complaint(line)) {
+    for line in lines_with_known_links(log).filter(|line| is_complaint(line)) {
         let sender = line.split_once(UNREADABLE).map(|(_, sender)| sender);
         let is_of = |address: &String| {
             let rest = sender.and_then(|sender| sender.strip_prefix(address.as_str()));
@@ -177,6 +192,21 @@ mod tests {
             1
         );
     }
+
+    #[test]
+    fn unknown_sender_counts_unless_corosync_exits() {
+        let start = "debug   [KNET  ] handle: Data forwarding is enabled\n";
+        let exit = "debug   [KNET  ] handle: Data forwarding is disabled\n";
+        let unknown = "debug   [KNET  ] rx: Unable to determine source link for data packet. \
+            Discarding packet.\n";
+        let short = "debug   [KNET  ] rx: Packet is too short: 3\n";
+        let count = |lines: &[&str]| complaints(Messaging::Corosync, &lines.concat(), &[]).len();
+        assert_eq!(count(&[start, exit, unknown]), 0);
+        assert_eq!(count(&[start, exit, short]), 1);
+        assert_eq!(count(&[start, unknown, exit]), 1);
+        assert_eq!(count(&[start, exit, start, unknown]), 1);
+    }
+
     #[test]
     fn complaints_exclude_known_corosync_messages() {
         let log = "error   [KNET  ] nsscrypto: Digest does not match. Check crypto key and configuration.\n\
