@@ -76,7 +76,6 @@ pub fn measure(targets: &[TargetSpec], nodes: usize, rounds: u32) -> Result<Cost
             system_calls: mean(&Amounts::new(), &run.trace()?, TRACED),
             instructions: run.count_instructions()? / f64::from(TRACED) / 1e3,
         });
-        run.check().with_context(|| target.name.clone())?;
     }
     Ok(Costs(costs))
 }
@@ -153,6 +152,7 @@ impl Run {
     /// Restarts the follower under Valgrind, and counts its instructions in [`TRACED`] rounds. Unlike the counters of
     /// the CPU, that works in any virtual machine.
     fn count_instructions(&mut self) -> Result<f64> {
+        self.check()?;
         let (id, cluster) = (self.cluster.lab.hosts().len(), &mut self.cluster);
         // The C daemon sometimes hangs when it is asked to stop.
         cluster.pmxcfs[id - 1].take().context("no daemon")?.kill();
