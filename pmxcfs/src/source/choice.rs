@@ -8,12 +8,11 @@
 
 use std::{error::Error, fmt};
 
-use corosync_os::text::ShellCommand;
+use corosync_os::text::{ShellCommand, counted};
 
 use super::{
     Request,
     evidence::{self, Extent},
-    inventory::counted,
     members::{Body, plain},
     search::{self, Candidate, Form},
     unpack::Archive,

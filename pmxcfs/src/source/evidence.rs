@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use corosync_os::text::counted;
+
 use super::{
-    inventory::{Inventory, counted},
+    inventory::Inventory,
     members::{Body, Members, below, rules},
 };
 use crate::memdb::{

@@ -5,6 +5,8 @@ use std::{
     fmt,
 };
 
+use corosync_os::text::counted;
+
 use super::members::{Body, Members};
 use crate::{
     memdb::{GuestPath, Tree, components},
@@ -76,8 +78,4 @@ impl fmt::Display for Inventory {
             nodes => write!(f, "{guests} of {}", counted(nodes, "node")),
         }
     }
-}
-
-pub(super) fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

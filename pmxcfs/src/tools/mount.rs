@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     ffi::OsStr,
     fs::{self, File},
-    io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _},
+    io::{self, Write as _},
     os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
     path::{Path, PathBuf},
 };
@@ -46,17 +46,13 @@ fn write(path: &Path, data: &[u8]) -> io::Result<()> {
 
 /// Asks on the terminal; only `yes` continues.
 pub(super) fn confirm(question: &str) -> Result<()> {
-    let input = io::stdin();
-    if !input.is_terminal() {
-        bail!("cannot ask for confirmation without a terminal: {question} Use --yes to confirm");
+    match corosync_os::cli::ask(&format!("{question} (yes/no) "))? {
+        Some(true) => Ok(()),
+        Some(false) => bail!("nothing was changed"),
+        None => {
+            bail!("cannot ask for confirmation without a terminal: {question} Use --yes to confirm")
+        }
     }
-    write!(io::stderr(), "{question} (yes/no) ")?;
-    let mut answer = Vec::new();
-    input.lock().take(4096).read_until(b'\n', &mut answer)?;
-    if !matches!(&*answer.trim_ascii().to_ascii_lowercase(), b"y" | b"yes") {
-        bail!("nothing was changed");
-    }
-    Ok(())
 }
 
 /// Sort key under which [`Mount::put`] can apply several changes: guests move before their

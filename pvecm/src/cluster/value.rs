@@ -320,11 +320,6 @@ pub(crate) fn listed(items: impl IntoIterator<Item: ToString>) -> String {
     items.join(", ")
 }
 
-/// A number with its noun, which gets an "s" unless the number is one.
-pub(crate) fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
 /// Parses an option that takes a network.
 ///
 /// # Errors

@@ -63,7 +63,7 @@ mod tests;
 use std::fmt;
 use std::net::IpAddr;
 
-use corosync_os::text::one_line;
+use corosync_os::text::{counted, one_line};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -72,7 +72,6 @@ use files::excuse_key_of_proxmox_ve;
 pub use gather::{gather, interfaces};
 use needed::add_missing_files;
 
-use crate::cluster::value::counted;
 use crate::error::{CommandError, CommandResult};
 use crate::host::health::Health;
 use crate::host::terminal::output::notice;
@@ -320,8 +319,8 @@ impl fmt::Display for Report {
             f,
             "{} ok, {}, {}, {} not checked",
             self.count(Level::Ok),
-            counted(self.count(Level::Warn) as u64, "warning"),
-            counted(self.count(Level::Fail) as u64, "failure"),
+            counted(self.count(Level::Warn), "warning"),
+            counted(self.count(Level::Fail), "failure"),
             self.count(Level::Unknown)
         )
     }

@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
-use corosync_os::text::one_line;
+use corosync_os::text::{counted, one_line};
 use serde::{Deserialize, Serialize};
 
 use super::marks::{self, Mark};
 use super::{Paths, pve, wait};
-use crate::cluster::value::counted;
 
 /// Written by the daemon; that of Proxmox VE does not write it.
 const FILE: &str = "run/pve-cluster/replication.json";
@@ -213,7 +212,7 @@ impl Replication {
             add(true, "Read-only", &what, SEE_LOG);
         }
         if let Some(count) = self.conflicts.filter(|count| *count > 0) {
-            let title = counted(count as u64, "open conflict");
+            let title = counted(count, "open conflict");
             let what = format!("{title}: offline changes that were not applied");
             let remedy = "list them with 'pmxcfs conflicts', and choose which version of each file \
                           to keep";

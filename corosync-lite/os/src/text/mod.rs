@@ -14,6 +14,7 @@ mod command;
 mod log;
 
 use std::borrow::Cow;
+use std::fmt::Display;
 use std::io::{self, Write};
 
 #[cfg(feature = "output")]
@@ -40,6 +41,14 @@ pub fn printable(text: &str) -> Cow<'_, str> {
 #[must_use]
 pub fn one_line(text: &str) -> Cow<'_, str> {
     escaped(text, |ch| is_control(ch) && ch != '\t')
+}
+
+/// A number with its noun, which gets an "s" unless the number is one.
+#[doc(hidden)]
+#[must_use]
+pub fn counted<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
+    let ending = if count == N::from(1) { "" } else { "s" };
+    format!("{count} {noun}{ending}")
 }
 
 fn escaped(text: &str, must_escape: impl Fn(char) -> bool) -> Cow<'_, str> {

@@ -88,7 +88,7 @@ pub fn authenticate(
     ));
     report(&format!("X509 SHA256 key fingerprint is {found}."));
     let answer = ask.line("Are you sure you want to continue connecting (yes/no)? ")?;
-    if crate::host::terminal::question::is_yes(&answer) {
+    if corosync_os::cli::is_yes(&answer) {
         Ok(Trust::Pinned(found))
     } else {
         Err(CommandError::refused(

@@ -2,11 +2,11 @@
 //! do.
 
 use corosync_client::status::{Link, Node};
+use corosync_os::text::counted;
 use serde::Serialize;
 
 use super::{Member, State, display_name, expected, flags};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
-use crate::cluster::value::counted;
 
 /// Latency above which a cluster starts to suffer, in milliseconds.
 pub const LATENCY_WARN_MS: f64 = 5.0;
@@ -258,7 +258,7 @@ fn steps_to_quorum(state: &State, nodes: &[Node], missing: &[&Node]) -> Vec<Stri
     let enough = if lacking == 0 {
         "all of them are required".to_owned()
     } else {
-        format!("{} missing for quorum", counted(lacking.into(), "vote"))
+        format!("{} missing for quorum", counted(lacking, "vote"))
     };
     let mut lines = vec![format!(
         "start {} or repair their links: {enough}",
