@@ -40,8 +40,19 @@ await 60 "n2 is up" n2 'systemctl is-active --quiet multi-user.target'
 check "packages install" n2 "$install"
 check "its SSH server is started by connections" n2 'systemctl disable --now ssh && systemctl enable --now ssh.socket'
 fingerprint=$(on n1 'pvecm join-info' | sed -n 's/.*"pve_fp": *"\([^"]*\)".*/\1/p' | head -n 1)
-echo "$password" >"$dir/n2/root/root/password"
-check "it joins" n2 "pvecm add n1 --password-file /root/password --fingerprint $fingerprint"
+cat >"$dir/expected.log" <<END
+    root@n2:~# pvecm add n1
+    ...
+    Please enter superuser (root) password for 'n1': ...
+    X509 SHA256 key fingerprint is $fingerprint.
+    Are you sure you want to continue connecting (yes/no)? yes
+    ...
+    successfully added node 'n2' to cluster.
+    ...
+END
+: >"$dir/join.log"
+PASSWORD=$password python3 tests/packages/typed.py "$dir/expected.log" 1 "$(cat "$dir/n2/init")" "$dir/join.log" \
+    || fail "it joins with root's password"
 await 60 "quorum on n2" n2 "$quorate"
 check "n2 writes" n2 'echo of-n2 >/etc/pve/y'
 await 10 "n1 has it" n1 'test "$(cat /etc/pve/y)" = of-n2 && test "$(cat /etc/pve/x)" = x'

@@ -4,6 +4,7 @@ typed.py PAGE                 prints the host of each command
 typed.py PAGE NUMBER PID LOG  types this command on the host whose init process is PID
 
 LOG collects the output of the commands, from which later ones copy a token or a version.
+The password for prompts is in the environment variable PASSWORD.
 """
 
 import difflib
@@ -14,6 +15,11 @@ import sys
 import termios
 
 PROMPT = re.compile(r"    root@(?P<host>\w+):~# (?P<command>.*)")
+ANSWERS = {
+    rb"password for '[^']*':\s*$": os.environ.get("PASSWORD", ""),
+    rb"\(yes/no\)\? $": "yes",
+    rb"\[Y/n\] $": "Y",
+}
 TOKEN = r"PVEJOIN1-\S+"
 # A line of 'pmxcfs history' begins with these.
 VERSION_AND_TIME = r"(\d+) +\d{4}-\d\d-\d\d \d\d:\d\d:\d\dZ"
@@ -102,7 +108,7 @@ def main():
     with open(sys.argv[4], "r+", encoding="utf-8") as file:
         log = file.read()
         command, *expected = (with_real_versions(it, commands, log) for it in [command, *expected])
-        answers = {rb"\[Y/n\] $": "Y", rb"Join token: $": "".join(re.findall(TOKEN, log)[-1:])}
+        answers = ANSWERS | {rb"Join token: $": "".join(re.findall(TOKEN, log)[-1:])}
         print(f"   root@{host}:~# {command}", flush=True)
         actual = type_in(sys.argv[3], command, answers)
         print(*actual, sep="\n", file=file)
