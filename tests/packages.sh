@@ -119,6 +119,8 @@ prepare() {
         >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
     chroot "$base" apt-get -q -y --no-install-recommends --download-only install chrony corosync curl faketime \
         nftables python3 rrdcached >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
+    # As the tutorial installs them, with the packages that they recommend.
+    chroot "$base" apt-get -q -y --download-only install nginx curl >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
     umount "$base/packages"
 }
 

@@ -14,9 +14,6 @@ for number in 1 2 3; do
     await 60 "n$number is up" "n$number" 'systemctl is-active --quiet multi-user.target'
     check "n$number has the packages" "n$number" 'cp /packages/*.deb /root'
 done
-# The page shows the installation of n1 alone.
-check "packages install on n2" n2 "$install"
-check "packages install on n3" n3 "$install"
 
 number=0 wrong=""
 : >"$dir/page.log"

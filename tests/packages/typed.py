@@ -3,6 +3,7 @@
 typed.py PAGE                 prints the host of each command
 typed.py PAGE NUMBER PID LOG  types this command on the host whose init process is PID
 
+Commands that follow the words "on each node:" are typed on all hosts.
 LOG collects the output of the commands, from which later ones copy a token or a version.
 The password for prompts is in the environment variable PASSWORD.
 """
@@ -14,6 +15,7 @@ import re
 import sys
 import termios
 
+HOSTS = ["n1", "n2", "n3"]
 PROMPT = re.compile(r"    root@(?P<host>\w+):~# (?P<command>.*)")
 ANSWERS = {
     rb"password for '[^']*':\s*$": os.environ.get("PASSWORD", ""),
@@ -37,17 +39,19 @@ VARYING = [
 
 def read_page(path):
     """Returns host, command and expected output of each command on the page."""
-    commands = []
-    is_output = False
     with open(path, encoding="utf-8") as page:
-        for line in page.read().splitlines():
+        paragraphs = page.read().split("\n\n")
+    commands = []
+    for introduction, paragraph in zip(["", *paragraphs], paragraphs):
+        block = []
+        for line in paragraph.splitlines():
             if prompt := PROMPT.fullmatch(line):
-                commands.append((prompt["host"], prompt["command"], []))
-                is_output = True
-            elif is_output and line.startswith("    "):
-                commands[-1][2].append(line[4:])
-            else:
-                is_output = False
+                block.append((prompt["host"], prompt["command"], []))
+            elif block:
+                block[-1][2].append(line[4:])
+        if introduction.endswith("on each node:"):
+            block = [(host, command, output) for host in HOSTS for _, command, output in block]
+        commands += block
     return commands
 
 
