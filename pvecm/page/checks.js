@@ -1,7 +1,7 @@
 // The findings of `pvecm doctor`.
 
 import { get } from './api.js';
-import { advised, badge, element, message } from './element.js';
+import { advised, badge, element, message, sentence } from './element.js';
 
 /**
  * @typedef {{level: 'ok' | 'warn' | 'fail' | 'unknown', check: string, subject: string, what: string,
@@ -53,7 +53,8 @@ function findings(all) {
     shown.push(element('ul', { class: 'findings' }, ...troubles.map(entry)));
   }
   if (good.length > 0) {
-    const summary = element('summary', {}, `${good.length} checks passed`);
+    const checks = good.length === 1 ? '1 check' : `${good.length} checks`;
+    const summary = element('summary', {}, `${checks} passed`);
     shown.push(
       element('details', {}, summary, element('ul', { class: 'findings' }, ...good.map(entry))),
     );
@@ -70,8 +71,8 @@ function entry({ level, check, subject, what, advice }) {
     element(
       'div',
       {},
-      element('p', {}, element('strong', {}, `${check}: ${subject}`)),
-      element('p', {}, what),
+      element('p', {}, element('strong', {}, sentence(`${check}: ${subject}`))),
+      element('p', {}, sentence(what)),
       advice.length > 0 ? element('p', { class: 'fix' }, 'Fix: ', ...advised(advice)) : null,
     ),
   );

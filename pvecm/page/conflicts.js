@@ -2,7 +2,7 @@
 
 import { get, post } from './api.js';
 import { diffOf } from './diff.js';
-import { advised, ask, element, message, moment, pathOf, table } from './element.js';
+import { advised, ask, element, message, moment, pathOf, sentence, table } from './element.js';
 
 /**
  * @typedef {{id: string, secret: boolean, path?: string, change?: string, node?: string,
@@ -61,7 +61,7 @@ export function conflictNotice(path) {
     }
   };
   get('/pvecm/conflicts').then(show, (failure) => {
-    notice.append(`This file may have conflicts: ${message(failure)}`);
+    notice.append(`This file may have conflicts. ${message(failure)}`);
     notice.hidden = false;
   });
   return notice;
@@ -82,7 +82,10 @@ function list(all) {
     'When a node returns with changes that collide with those of the cluster, the cluster’s version ' +
     'wins. The offline change is kept here until you resolve the conflict.';
   const rows = all.map(({ id, secret, path, change, node, time, timed, reason, error }) => [
-    [pathOf(path ?? id), element('p', { class: 'hint' }, reason ?? `unreadable: ${error}`)],
+    [
+      pathOf(path ?? id),
+      element('p', { class: 'hint' }, sentence(reason ?? `unreadable: ${error}`)),
+    ],
     time === undefined
       ? []
       : [`${change} on ${node}`, element('p', { class: 'hint' }, when(time, timed))],

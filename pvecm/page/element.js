@@ -87,7 +87,7 @@ export function showErrors(form, failure) {
     const text = errors.get(name);
     errors.delete(name);
     if (place) {
-      place.textContent = text ?? '';
+      place.textContent = sentence(text ?? '');
       place.hidden = !text;
       input.setAttribute('aria-invalid', String(Boolean(text)));
       if (text && input instanceof HTMLElement) first ??= input;
@@ -121,7 +121,17 @@ export function failurePlace() {
  * @returns {string}
  */
 export function message(failure) {
-  return failure instanceof Error ? failure.message : String(failure);
+  return sentence(failure instanceof Error ? failure.message : String(failure));
+}
+
+/**
+ * A text of the command line with a capital first letter, unless it begins with a program or a name
+ * such as `n2` or `corosync.conf`.
+ * @param {string} text
+ */
+export function sentence(text) {
+  const word = /^(?!pmxcfs|pvecm|rrdcached|ssh|systemd)[a-z](?=[a-z]*[ ,:])/;
+  return text.replace(word, (letter) => letter.toUpperCase());
 }
 
 /**
