@@ -41,4 +41,4 @@ systemctl daemon-reload
 set -- pve-cluster corosync-lite pve-cluster-backup.timer pvecm-ssh-keys pvecm-serve
 systemctl --quiet enable pve-guests "$@"
 systemctl restart "$@"
-echo "/etc/pve is mounted. Next: 'pvecm create NAME', or 'pvecm add ADDRESS'."
+echo "/etc/pve is mounted. Next, run 'pvecm create NAME --keep-sshd-config' or 'pvecm add ADDRESS --keep-sshd-config'."

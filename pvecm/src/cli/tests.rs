@@ -374,7 +374,7 @@ fn change_commands_support_dry_run() {
 fn join_with_address_leads_to_add() {
     let stop = parsed("join 10.0.0.1").unwrap_err();
     stop.text
-        .assert_contains("'pvecm add ADDRESS' on the new node");
+        .assert_contains("'pvecm add ADDRESS --keep-sshd-config' on the new node");
     assert!(matches!(command("join"), Command::JoinInfo(_)));
 }
 
