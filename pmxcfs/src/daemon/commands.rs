@@ -398,7 +398,7 @@ pub struct RestoreTo {
     /// Skip the confirmation prompt of --delete
     #[arg(long)]
     pub yes: bool,
-    /// With the whole tree, set corosync.conf back too
+    /// With the whole tree, roll corosync.conf back too
     #[arg(long)]
     pub with_corosync_conf: bool,
 }

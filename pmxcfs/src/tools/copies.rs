@@ -139,7 +139,7 @@ pub(super) fn restore(
         writeln!(
             out,
             "on a member of a cluster that has changed since, the content of the other nodes replaces it; \
-             'pmxcfs replace' sets a running cluster back"
+             'pmxcfs replace' rolls a running cluster back"
         )?;
     }
     Ok(())

@@ -162,7 +162,7 @@ fn check(content: &Content, database: &Database) -> Result<bool> {
     });
     if is_in_use {
         bail!(
-            "it has guests or is a member of a cluster; use 'pmxcfs replace' to set its files back, or \
+            "it has guests or is a member of a cluster; use 'pmxcfs replace' to roll its files back, or \
              'pmxcfs restore' for its database alone"
         );
     }
