@@ -157,7 +157,8 @@ fn signing(key: &AuthorityKey) -> Option<Finding> {
             "'pvecm updatecerts' on every node creates a new CA and issues certificates",
         ),
         AuthorityKey::Other => (
-            "no certificate in '/etc/pve/pve-root-ca.pem' matches this key: what it signs is not trusted",
+            "no certificate in '/etc/pve/pve-root-ca.pem' matches this key: \
+             what it signs is not trusted",
             "'pvecm updatecerts' on every node creates a CA certificate for it and issues new ones",
         ),
         AuthorityKey::Unusable => (

@@ -111,8 +111,7 @@ pub(super) fn names(facts: &Facts) -> Vec<Finding> {
             Some(_) => check.fail(what, advice()),
             None => {
                 let what = format!(
-                    "{what}; a standalone node needs no address, but a member of a \
-                                    cluster does"
+                    "{what}; a standalone node needs no address, but a member of a cluster does"
                 );
                 let remedy = format!(
                     "before this node joins a cluster, give its name an address that the other \

@@ -18,8 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// What local mode is, and how it ends.
 pub(crate) const LOCAL_MODE: &str =
     "this node is in local mode ('pmxcfs -l'): changes stay here, and are merged when it returns";
-pub(crate) const LEAVE_LOCAL_MODE: &str = "to return, 'kill $(cat /run/pve-cluster.pid)', then 'systemctl start corosync pve-cluster'; with a \
-     QDevice, start corosync-qdevice too";
+pub(crate) const LEAVE_LOCAL_MODE: &str = "to return, 'kill $(cat /run/pve-cluster.pid)', \
+     then 'systemctl start corosync pve-cluster'; with a QDevice, start corosync-qdevice too";
 const SEE_LOG: &str = "see 'journalctl -u pve-cluster'";
 
 /// The state of replication on this node.

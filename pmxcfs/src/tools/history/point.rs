@@ -50,12 +50,14 @@ pub(super) fn find(reader: &Reader, path: &[u8], to: &RestoreTo) -> Result<(Past
         Ok(version) => Ok((since(version)?, version)),
         Err(Unplaced::TooEarly(None)) => bail!("there is no history of this tree; {}", earlier()),
         Err(Unplaced::TooEarly(Some(first))) => bail!(
-            "the history of this tree begins at {}, after {shown}; name a version with --before, {}",
+            "the history of this tree begins at {}, after {shown}; \
+             name a version with --before, {}",
             utc(first),
             earlier()
         ),
         Err(Unplaced::InHole(since, until)) => bail!(
-            "the history lacks the changes around {shown}, between versions {since} and {until}; {}",
+            "the history lacks the changes around {shown}, \
+             between versions {since} and {until}; {}",
             reader.elsewhere(since, until)
         ),
         Err(Unplaced::Disputed(first, last)) => bail!(

@@ -124,7 +124,8 @@ pub fn refuse_self(host: &Host, peer: &str, by_ssh: bool, machine: &dyn Machine)
     };
     match at.iter().find(|address| local.contains(address)) {
         Some(address) => Err(CommandError::refused(format!(
-            "'{peer}' is this node itself, '{}' at {address}: run 'pvecm add' on the new node, and name a member of the cluster",
+            "'{peer}' is this node itself, '{}' at {address}: run 'pvecm add' on the new node, \
+             and name a member of the cluster",
             host.name
         ))),
         None => Ok(()),

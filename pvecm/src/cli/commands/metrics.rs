@@ -52,7 +52,7 @@ pub(crate) fn as_json(host: &Host) -> CommandResult {
     show_as_is(&format!("{samples:#}\n"))
 }
 
-/// A line `NAME{LABEL="TEXT",...} VALUE`; none for a comment.
+/// A line `NAME{LABEL="TEXT",...} VALUE`; none for a comment. The library writes this format, but cannot read it.
 fn sample(line: &str) -> Option<Value> {
     let (series, value) = line.rsplit_once(' ').filter(|_| !line.starts_with('#'))?;
     let (name, mut rest) = series.split_once('{').unwrap_or((series, ""));
