@@ -190,13 +190,12 @@ mod tests {
         assert_eq!(number_of(&newer, true, [1, 2]), None);
     }
 
-    /// Needs permission to open an ICMP socket; reports if that is missing.
     #[test]
     fn full_packets_reach_local_host() {
         let here: IpAddr = "127.0.0.1".parse().unwrap();
         match one(here, here) {
             Ok(found) => assert_eq!(found, None),
-            Err(error) => eprintln!("not tried: {error}"),
+            Err(error) => skip::report(&format!("cannot send ICMP: {error}")),
         }
     }
 }

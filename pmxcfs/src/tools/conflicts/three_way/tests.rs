@@ -369,8 +369,7 @@ fn compare_with_git(seeds: u64) {
         let mut git = Command::new("git");
         let git = git.args(["merge-file", "-p", "ours", "base", "theirs"]);
         let Ok(git) = git.current_dir(&dir).output() else {
-            assert!(std::env::var_os("PMXCFS_TEST_ALL").is_none());
-            return eprintln!("skipped: git is not installed");
+            return skip::report("git is not installed");
         };
         of_git += u64::from(git.status.success());
         if let Ok(text) = merged("f", texts.each_ref().map(String::as_str)) {

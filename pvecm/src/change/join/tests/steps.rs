@@ -542,6 +542,6 @@ fn join_rolls_back_on_full_disk() {
         nix::Result::Ok(())
     });
     if let Err(error) = tried.join().unwrap() {
-        eprintln!("not tried on a full disk: {error}");
+        skip::report(&format!("cannot mount a small disk: {error}"));
     }
 }
