@@ -42,7 +42,7 @@ COROSYNC_BIN=corosync-lite:corosync tests/scripts/campaign.sh "$BIN/debug/guaran
 END
 lane corosync <<'END'
 COROSYNC_BIN=corosync tests/scripts/program.sh nodes $NOT_APART
-PMXCFS_PEER_BIN=$PMXCFS_RELEASE_BIN COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes mixed::
+PMXCFS_PEER_BIN=$PMXCFS_RELEASE_BIN COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes mixed:: on_released_node other_release
 END
 lane lite <<'END'
 COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes $NOT_APART
@@ -52,6 +52,8 @@ END
 cost=idle_node_needs_no_more_memory_than_peer
 lane stack <<END
 tests/scripts/program.sh nodes stack:: --skip $cost
+# It takes the warning of a messaging daemon that gets no real-time priority for a defect.
+PMXCFS_LAB_SHARED= tests/scripts/campaign.sh "$BIN/debug/soak" --seed $SEED --cluster 1 --minutes 10
 END
 lane cost <<END
 PMXCFS_BIN=\$BIN/release/pmxcfs tests/scripts/program.sh nodes --ignored $cost
