@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 use pmxcfs::memdb::VIRTUAL_NAMES;
 
+use crate::host::storage::OF_FORMER_CLUSTER;
 use crate::host::{Paths, files};
 
 /// What `pvecm` and the file system maintain, each also with any extension.
-const MAINTAINED: [&str; 15] = [
+const MAINTAINED: [&str; 16] = [
     "authkey.pub",
     "corosync.conf",
     "priv/.merged",
@@ -23,6 +24,7 @@ const MAINTAINED: [&str; 15] = [
     "priv/rotate-keys",
     "pve-root-ca.pem",
     "pve-www.key",
+    OF_FORMER_CLUSTER,
 ];
 /// The same in the directory of each node.
 const OF_NODE: [&str; 3] = ["pve-ssl", "ssh_known_hosts", "ssh_root_keys"];

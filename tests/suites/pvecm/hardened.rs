@@ -115,8 +115,10 @@ fn every_command_works_or_refuses() {
     nodes.host(3).run("systemctl stop corosync");
     nodes.pvecm(1, "delnode n3 --purge");
     let said = nodes.pvecm(3, &format!("readd --yes {} 2>&1", with_token(&nodes, 1, 3)));
+    // Every join lists the files that it replaces.
+    let advice = said.replacen("\n  storage.cfg\n", "\n", 1);
     assert!(
-        !said.contains("storage"),
+        !advice.contains("storage"),
         "advice for a node that stays away: {said}"
     );
     nodes.power_off(3);

@@ -33,6 +33,7 @@ fn own_files_are_named_with_their_commands() {
         "nodes/n2/pve-ssl.pem",
         "nodes/old/config",
         "priv/pve-root-ca.key",
+        "storage.former-cluster",
     ];
     let named = "':\n  caddy/Caddyfile\n  caddy/sites/a\n  nginx/my site.conf\n  nginx/same.conf\n  \
                  nodes/old/config\n  storage.cfg\nafter the join, 'pmxcfs replace";
