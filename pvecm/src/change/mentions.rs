@@ -7,6 +7,8 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::fs::File;
+use std::io::ErrorKind::{IsADirectory, NotADirectory, NotFound};
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -151,9 +153,16 @@ pub(super) fn matching(host: &Host, matches: &dyn Fn(&str) -> bool) -> CommandRe
     Ok(found)
 }
 
-/// The text of a file; none if it is binary, a key or a certificate.
+/// The text of a file; none if it is binary, a key or a certificate, or if it is gone. Since the files were listed,
+/// another node may have put a directory in its place, or a file in that of its directory.
 fn read(host: &Host, file: &Path) -> CommandResult<String> {
-    let content = files::read(&host.paths.pve(file))?;
+    let path = host.paths.pve(file);
+    let content = match File::open(&path).and_then(|it| files::read_limited(it, files::CONTENT_MAX))
+    {
+        Ok(content) => Some(content),
+        Err(error) if matches!(error.kind(), NotFound | IsADirectory | NotADirectory) => None,
+        Err(error) => return Err(files::failed("read", &path, &error)),
+    };
     let text = content.filter(|it| !it.contains(&0) && !it.starts_with(b"-----BEGIN"));
     Ok(String::from_utf8_lossy(&text.unwrap_or_default()).into_owned())
 }
@@ -178,7 +187,17 @@ fn has_address(line: &str, address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::test_node::TestNode;
     use crate::test_support::ip;
+
+    #[test]
+    fn listed_file_may_have_been_replaced() {
+        let host = TestNode::new("n1", &["etc/pve/directory"]);
+        host.write("etc/pve/file", "n2");
+        let texts = ["file", "gone", "directory", "file/inner"]
+            .map(|path| read(&host, Path::new(path)).unwrap());
+        assert_eq!(texts, ["n2", "", "", ""]);
+    }
 
     fn has_name(line: &str, name: &str) -> bool {
         before_name(line, name).next().is_some()
