@@ -7,8 +7,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::fs::File;
-use std::io::ErrorKind::{IsADirectory, NotADirectory, NotFound};
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -153,16 +151,9 @@ pub(super) fn matching(host: &Host, matches: &dyn Fn(&str) -> bool) -> CommandRe
     Ok(found)
 }
 
-/// The text of a file; none if it is binary, a key or a certificate, or if it is gone. Since the files were listed,
-/// another node may have put a directory in its place, or a file in that of its directory.
+/// The text of a file; none if it is binary, a key or a certificate, or if it is gone.
 fn read(host: &Host, file: &Path) -> CommandResult<String> {
-    let path = host.paths.pve(file);
-    let content = match File::open(&path).and_then(|it| files::read_limited(it, files::CONTENT_MAX))
-    {
-        Ok(content) => Some(content),
-        Err(error) if matches!(error.kind(), NotFound | IsADirectory | NotADirectory) => None,
-        Err(error) => return Err(files::failed("read", &path, &error)),
-    };
+    let content = files::read_listed(&host.paths.pve(file))?;
     let text = content.filter(|it| !it.contains(&0) && !it.starts_with(b"-----BEGIN"));
     Ok(String::from_utf8_lossy(&text.unwrap_or_default()).into_owned())
 }

@@ -99,9 +99,20 @@ fn put(
 /// # Errors
 /// Names the file; also if it is larger than [`CONTENT_MAX`].
 pub fn read(path: &Path) -> CommandResult<Option<Vec<u8>>> {
+    read_unless(path, &[io::ErrorKind::NotFound])
+}
+
+/// Like [`read`], for a file from a listing. Since then, another node may have put a directory in its place, or a
+/// file in the place of its directory.
+pub(crate) fn read_listed(path: &Path) -> CommandResult<Option<Vec<u8>>> {
+    use io::ErrorKind::{IsADirectory, NotADirectory, NotFound};
+    read_unless(path, &[NotFound, IsADirectory, NotADirectory])
+}
+
+fn read_unless(path: &Path, gone: &[io::ErrorKind]) -> CommandResult<Option<Vec<u8>>> {
     match File::open(path).and_then(|file| read_limited(file, CONTENT_MAX)) {
         Ok(content) => Ok(Some(content)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if gone.contains(&error.kind()) => Ok(None),
         Err(error) => Err(failed("read", path, &error)),
     }
 }
