@@ -131,7 +131,7 @@ impl Committer {
     /// The process or its messaging daemon has not run for a while, and the others may have stopped
     /// waiting for it.
     pub fn handle_pause(&mut self) {
-        self.liveness.lease.require_barrier();
+        self.liveness.lease.handle_pause();
         self.pieces.handle_pause();
     }
 

@@ -60,6 +60,8 @@ pub(in crate::dcdb::commit) struct OwnLease {
     returned: u64,
     passed: u64,
     sent_at: Option<Instant>,
+    /// The number of the first probe after the last pause of this process.
+    after_pause: u64,
     /// Whether a roll call waits for the next probe.
     owes_answer: bool,
     /// `wanted` is the barrier for which readers wait. `required` must be passed before the lease counts.
@@ -202,6 +204,17 @@ impl OwnLease {
             self.passed = self.passed.max(count);
             self.returns.pop_front();
         }
+    }
+
+    /// This process has not run for a while.
+    pub(crate) fn handle_pause(&mut self) {
+        self.after_pause = self.sent + 1;
+        self.require_barrier();
+    }
+
+    /// Whether this member has read all that the others sent while it was paused.
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.returned >= self.after_pause
     }
 
     pub(super) fn probes_sent(&self) -> u64 {

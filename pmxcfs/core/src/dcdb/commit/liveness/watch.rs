@@ -431,6 +431,8 @@ fn may_exclude(facts: Facts<'_>, member: MemberId, due: Due) -> bool {
     holds_up_synchronization
         && facts.roster.has_used_up_its_time(member)
         && facts.dfsm.app().has_running_tree()
+        // Otherwise the member may have answered long ago, and this one may have lost the running tree since.
+        && facts.lease.has_caught_up()
         && facts.is_majority(others().filter(counts))
         // A daemon that has not said hello would ignore the exclusion, and keep waiting.
         && others().all(|other| facts.roster.knows(other, Feature::Leases))

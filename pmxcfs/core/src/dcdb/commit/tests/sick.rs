@@ -225,6 +225,31 @@ fn slow_member_is_not_excluded_in_favor_of_another_slow_one() {
     assert!(!c.resume(2).wait(1).contains("leaves"));
 }
 
+/// n1 is paused with a probe under way. When it reads that probe, the answer of n2 is next in its queue.
+#[test]
+fn member_that_was_paused_excludes_nobody_before_it_has_caught_up() {
+    let all = [1, 2, 3];
+    for millis in (0..).step_by(50) {
+        let mut c = Cluster::new(3);
+        c.form(&[1, 2], &all).form(&[3], &all).wait(1);
+        c.pause(2).form(&all, &all);
+        c.run(Duration::from_millis(3000 + millis));
+        if c.node(1).core.members().count() < 3 {
+            return assert!(millis > 0);
+        }
+        c.pause(1).run(Duration::from_millis(100));
+        let now = c.now;
+        for message in c.node(1).step_unheard(now) {
+            for id in all {
+                let event = Missed::Message(member(1), message.clone());
+                c.node(id).receive(now, event);
+            }
+        }
+        let events = [c.resume(2).wait(2), c.resume(1).wait(1)].concat();
+        assert!(!events.contains("leaves"), "{millis}: {events}");
+    }
+}
+
 #[test]
 fn member_that_sends_a_long_state_is_not_silent() {
     let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
