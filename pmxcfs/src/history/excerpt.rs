@@ -248,6 +248,8 @@ impl<'a> Excerpt<'a> {
         self.add(Vec::from_iter(self.index.tip()?.filter(is_no_head)))?;
         for (id, head, is_past) in heads {
             self.waiting.extend(is_past.then_some(head.end()));
+            self.waiting
+                .extend((is_past && !self.needs_content).then_some(head.start()));
             let place = self.index.place(id)?;
             if !self.slots.contains_key(&place) {
                 self.insert(place, Source::Index(id), head);
@@ -294,6 +296,10 @@ impl<'a> Excerpt<'a> {
         while let Some(point) = self.waiting.pop() {
             if self.is_indexed(point.1)? && self.surrounded.insert(point) {
                 self.add(self.index.around(point)?)?;
+                // No settled change keeps these in the past, so the index has to learn if they leave it.
+                if !self.needs_content {
+                    self.add(self.index.last_notes(point)?)?;
+                }
             }
         }
         Ok(())

@@ -295,6 +295,16 @@ impl Index {
         self.ids(&sql, [mark, low, high])
     }
 
+    /// The notes in a state that are in the tree's past, and later than the last change that ends in it up to a version.
+    pub(super) fn last_notes(&self, (version, mark): Point) -> Result<Vec<Id>> {
+        let sql = format!(
+            "SELECT id FROM edges WHERE mark = ?1 AND is_past = 1 AND reach = ?3 AND version <= ?2 \
+             AND version > coalesce((SELECT max(version) {ENDING} AND version <= ?2), -1)"
+        );
+        let note = Reach::Note as u8;
+        self.ids(&sql, (mark.cast_signed(), signed(version), note))
+    }
+
     /// The changes and notes that end in a state, and did not lead to the tree so far.
     pub(super) fn others_into(&self, mark: Mark) -> Result<Vec<Id>> {
         let sql = "SELECT id FROM edges WHERE mark = ?1 AND is_past = 0 AND reach IN (0, ?2)";

@@ -386,3 +386,33 @@ fn hole_is_filled_across_two_segments() {
     while files.index(u64::MAX) {}
     assert!(PATHS.into_iter().all(|path| files.check(path)));
 }
+
+/// Only status files have changed from version 1 to 3. The edge that fills the hole begins before the note.
+#[test]
+fn note_leaves_the_past_with_its_bridge() {
+    let mut files = Files::new(vec![1, 2, 2, 2, 3]);
+    files.append(files.edge(Reach::Changes, 0, 1), false);
+    files.append(files.edge(Reach::Note, 3, 3), true);
+    files.append(files.edge(Reach::Jump, 3, 4), false);
+    files.seal();
+    while files.index(u64::MAX) {}
+    files.check_index();
+    files.append(files.edge(Reach::Changes, 2, 4), true);
+    files.seal();
+    while files.index(u64::MAX) {}
+    files.check_index();
+}
+
+/// The node gets another tree before it has made a change.
+#[test]
+fn note_leaves_the_past_with_its_start() {
+    let mut files = Files::new(vec![1, 2, 3]);
+    files.append(files.edge(Reach::Start, 1, 1), false);
+    files.append(files.edge(Reach::Note, 1, 1), true);
+    files.seal();
+    while files.index(u64::MAX) {}
+    files.append(files.edge(Reach::Start, 2, 2), false);
+    files.seal();
+    while files.index(u64::MAX) {}
+    files.check_index();
+}
