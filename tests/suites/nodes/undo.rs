@@ -203,10 +203,13 @@ fn wrong_clock_is_outvoted_or_ignored() {
     restart_with_clock(&mut cluster, 2, YEAR);
     sh(&cluster, 2, "echo idle >/etc/pve/nodes/n2/lrm_status");
     restart_with_clock(&mut cluster, 2, 0);
-    let undo_mistake = |cluster: &Cluster, path: &str, id| {
+    let mistake = |cluster: &Cluster| {
         sh(cluster, 1, "echo $RANDOM >/etc/pve/priv/authkey.key");
         let good = by_time(cluster, 1);
         sh(cluster, 1, "echo mistake >/etc/pve/priv/authkey.key");
+        good
+    };
+    let undo = |cluster: &Cluster, path: &str, id, good: &Point| {
         let restore = format!("history restore /etc/pve/{path} {}", good.option);
         let script = format!("'{}' {restore}", binary().unwrap().display());
         let output = cluster.lab.host(id).sh(&script).unwrap();
@@ -215,7 +218,7 @@ fn wrong_clock_is_outvoted_or_ignored() {
         Ok(())
     };
     for id in [1, 2] {
-        undo_mistake(&cluster, "", id).unwrap();
+        undo(&cluster, "", id, &mistake(&cluster)).unwrap();
     }
 
     stop(&mut cluster, 3);
@@ -223,10 +226,9 @@ fn wrong_clock_is_outvoted_or_ignored() {
     restart_with_clock(&mut cluster, 2, YEAR);
     sh(&cluster, 2, "sed -i s/^/outvoted/ /etc/pve/storage.cfg");
     for id in NODES {
-        // The dispute is announced a moment after the change.
-        await_ok(SYNC_DEADLINE, "two votes", || {
-            undo_mistake(&cluster, "", id)
-        });
+        // The dispute is announced up to a second after each change.
+        let good = mistake(&cluster);
+        await_ok(SYNC_DEADLINE, "two votes", || undo(&cluster, "", id, &good));
     }
 
     // One clock against another matters only to the files that were changed then.
@@ -238,11 +240,11 @@ fn wrong_clock_is_outvoted_or_ignored() {
     sh(&cluster, 1, "echo later >/etc/pve/priv/authkey.key");
     let said = go_back(&cluster, 1, &doubtful).unwrap_err();
     assert_contains(&said, "the clocks disagree");
-    undo_mistake(&cluster, "priv", 1).unwrap();
+    undo(&cluster, "priv", 1, &mistake(&cluster)).unwrap();
     // It came before a change on which the clocks agree.
     await_ok(SYNC_DEADLINE, "two equal readings", || {
         sh(&cluster, 2, "echo $RANDOM >/etc/pve/storage.cfg");
-        undo_mistake(&cluster, "", 1)
+        undo(&cluster, "", 1, &mistake(&cluster))
     });
     cluster.stop().unwrap();
 }
