@@ -154,13 +154,14 @@ impl Host {
     /// Runs a shell command that must succeed, and returns its output.
     ///
     /// # Errors
-    /// If it fails; the message contains its error output.
+    /// If it fails; the message contains all that it has printed.
     pub fn sh_ok(&self, script: &str) -> Result<String> {
         let output = self.sh(script)?;
         let (name, status, errors) = (self.name(), output.status, output.stderr.trim());
         ensure!(
             status.success(),
-            "{name}: '{script}' failed: {status}: {errors}"
+            "{name}: '{script}' failed: {status}: {}{errors}",
+            output.stdout
         );
         Ok(output.stdout)
     }
