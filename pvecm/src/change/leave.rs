@@ -20,7 +20,7 @@ use crate::error::CommandResult;
 use crate::host::corosync::{conf_file, ring};
 use crate::host::database::{self, FILES};
 use crate::host::files::{self, SECRET, failed};
-use crate::host::keys::updatecerts::UpdateOptions;
+use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::keys::{cert, ssh};
 use crate::host::pve::{self, State};
 use crate::host::services::{FILE_SYSTEM, MESSAGING};
@@ -355,6 +355,7 @@ impl<'a> Change<'a> for Separation<'a> {
                 |it: &mut Self, transaction| {
                     let Node { host, machine } = it.node;
                     machine.services().in_local_mode(host, &mut || {
+                        updatecerts::forget_cluster_lock(&host.paths)?;
                         transaction.save(&ssh::memory_path(host))?;
                         ssh::leave_cluster(host)?;
                         it.leave_plan.forget_jobs(host)?;
@@ -408,10 +409,8 @@ impl Separation<'_> {
 
     fn certify(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Node { host, machine } = self.node;
-        if host.has_proxmox_ve() {
-            // If it stays, the update below says so.
-            drop(fs::remove_dir(host.paths.pve(AUTHKEY_LOCK)));
-        }
+        // This command or another node has left it. If it stays, the update below says so.
+        drop(fs::remove_dir(host.paths.pve(AUTHKEY_LOCK)));
         self.node.save_own_files(transaction)?;
         for file in ssh::local_files(host) {
             transaction.save(&file)?;

@@ -1,11 +1,12 @@
-//! An unprivileged user can hold no lock of the three programs, and root's other programs still can.
+//! An unprivileged user can hold no lock of the three programs, and root's other programs still can. The locks of
+//! other nodes do not keep a node from leaving.
 
 use tests::expect::{assert_contains, await_ok, await_path};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
 use tests::or_skip;
 
-use crate::support::{create, fresh};
+use crate::support::{cluster, create, fresh};
 
 const AS_NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
 
@@ -69,4 +70,17 @@ fn only_root_holds_locks() {
     });
     assert_contains(&host.run("stat -c %i /var/lock/pvecm.lock"), &before);
     drop(root);
+}
+
+#[test]
+fn node_that_lost_contact_leaves_despite_locks_of_others() {
+    let nodes = or_skip!(cluster(&[Lite; 2], 1));
+    let locks = ["authkey", "file-corosync_conf", "updatecerts"];
+    for lock in locks.map(|name| format!("priv/lock/{name}")) {
+        nodes.host(1).run(&format!("mkdir -p /etc/pve/{lock}"));
+        await_path(SYNC_DEADLINE, &nodes.path(2, &lock));
+    }
+    let host = nodes.host(2);
+    host.run("systemctl stop corosync && pvecm leave --yes");
+    host.run("test ! -e /etc/pve/corosync.conf && test -s /etc/pve/local/pve-ssl.pem");
 }

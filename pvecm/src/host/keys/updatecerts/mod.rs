@@ -288,6 +288,23 @@ fn take(paths: &Paths, timeout: Duration) -> CommandResult<ClusterLock> {
     }
 }
 
+/// Removes the cluster lock from the tree of a node that is leaving. Another node may have held it when this one
+/// lost contact, and cannot release it here. Nor would it expire, as each restart of the file system renews it.
+///
+/// # Errors
+/// If a command of this node holds it, or it cannot be removed.
+pub(crate) fn forget_cluster_lock(paths: &Paths) -> CommandResult {
+    let lock = paths.pve("priv/lock").join(SHARED_FILES);
+    if !lock.exists() {
+        return Ok(());
+    }
+    let _own = NodeLock::take(&node_lock(paths))?;
+    match fs::remove_dir(&lock) {
+        Err(error) if lock.exists() => Err(failed("remove", &lock, &error)),
+        _ => Ok(()),
+    }
+}
+
 /// Path of the lock of this node for changes of its certificates and keys.
 #[must_use]
 pub fn node_lock(paths: &Paths) -> std::path::PathBuf {
