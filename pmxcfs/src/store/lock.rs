@@ -10,7 +10,6 @@ use std::{
     io::{self, Seek, Write},
     os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    sync::mpsc::{RecvTimeoutError, sync_channel},
     thread,
     time::{Duration, UNIX_EPOCH},
 };
@@ -21,8 +20,11 @@ use nix::{
 };
 use thiserror::Error;
 
+use crate::clock;
+
 /// Seconds by which the last start may seem to be in the future.
 const CLOCK_STEP_MAX: u32 = 3600;
+const POLL: Duration = Duration::from_millis(10);
 
 /// Why the lock could not be taken.
 #[derive(Debug, Error)]
@@ -95,8 +97,8 @@ impl InstanceLock {
             if let Some(waiting) = waiting.take() {
                 waiting(holder());
             }
-            let locked = wait_for(file, timeout).map_err(|source| io(&path, source))?;
-            locked.ok_or_else(|| LockError::Held {
+            let is_locked = wait_for(&file, timeout).map_err(|source| io(&path, source))?;
+            is_locked.then_some(file).ok_or_else(|| LockError::Held {
                 holder: holder(),
                 path: path.clone(),
             })
@@ -198,29 +200,20 @@ fn last_start(file: &File) -> io::Result<Option<u32>> {
     Ok(seconds.filter(|_| meta.len() > 0))
 }
 
-/// Waits for the lock in a thread that blocks on it, so that it is taken as soon as it is free.
-///
-/// After a timeout the thread keeps waiting; once it gets the lock, it releases it immediately.
-fn wait_for(file: File, timeout: Duration) -> io::Result<Option<File>> {
-    let (sender, receiver) = sync_channel(0);
-    thread::Builder::new()
-        .name("instance-lock".into())
-        .spawn(move || {
-            let result = loop {
-                match file.lock() {
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    Err(error) => break Err(error),
-                    Ok(()) => break Ok(file),
-                }
-            };
-            // If sending fails, the wait has timed out, and the lock is dropped with the message.
-            drop(sender.send(result));
-        })?;
-    match receiver.recv_timeout(timeout) {
-        Ok(result) => result.map(Some),
-        Err(RecvTimeoutError::Timeout) => Ok(None),
-        Err(RecvTimeoutError::Disconnected) => Err(io::Error::other("the waiting thread ended")),
+/// Whether the lock became free in time.
+fn wait_for(file: &File, timeout: Duration) -> io::Result<bool> {
+    let start = clock::monotonic();
+    while clock::monotonic() - start < timeout {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a wait in the kernel has no timeout, and would take the lock later"
+        )]
+        thread::sleep(POLL);
+        if try_lock(file)? {
+            return Ok(true);
+        }
     }
+    Ok(false)
 }
 
 /// Whether another process serves the database in that directory.
@@ -282,6 +275,8 @@ pub(super) fn user(path: &Path) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::AsRawFd as _;
+
     use super::*;
 
     #[test]
@@ -305,7 +300,7 @@ mod tests {
     #[test]
     fn second_instance_names_lock_holder() {
         let dir = tempfile::tempdir().unwrap();
-        let lock = InstanceLock::acquire(dir.path(), Duration::ZERO, |_| {}).unwrap();
+        let _lock = InstanceLock::acquire(dir.path(), Duration::ZERO, |_| {}).unwrap();
         let mut told = None;
         let error = InstanceLock::acquire(dir.path(), Duration::from_millis(1), |pid| told = pid);
         let pid = std::process::id();
@@ -316,10 +311,17 @@ mod tests {
         assert!(error.to_string().contains(&format!("process {pid}")));
         let mode = fs::metadata(dir.path().join(InstanceLock::FILE)).unwrap();
         assert_eq!(mode.mode() & 0o777, 0o600);
-        drop(lock);
-        // The thread of the wait that timed out may hold the lock for a moment before it releases
-        // it.
-        InstanceLock::acquire(dir.path(), Duration::from_secs(10), |_| {}).unwrap();
+    }
+
+    #[test]
+    fn refused_attempt_cannot_take_the_lock_later() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = InstanceLock::acquire(dir.path(), Duration::ZERO, |_| {}).unwrap();
+        InstanceLock::acquire(dir.path(), POLL, |_| {}).unwrap_err();
+        let holder = lock.file.as_raw_fd().to_string();
+        let is_other =
+            |pid, descriptor: &OsStr| pid == std::process::id() && *descriptor != *holder;
+        assert_eq!(find_user(&lock.path, is_other), None);
     }
 
     #[test]
