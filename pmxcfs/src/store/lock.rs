@@ -58,12 +58,11 @@ fn by(holder: Option<u32>) -> String {
 /// The lock, held until this is dropped.
 ///
 /// A child process inherits it: the lock is released when the last process has closed it, and
-/// dropping this value in one process leaves it locked for the others. (Hence nothing unlocks;
-/// files are only closed.)
+/// dropping this value in one process leaves it locked for the others.
 #[derive(Debug)]
 pub struct InstanceLock {
     file: File,
-    _directory: Option<File>,
+    directory: Option<File>,
     path: PathBuf,
     /// Start time of the last daemon.
     last_start: Option<u32>,
@@ -120,7 +119,7 @@ impl InstanceLock {
         let last_start = last_start(&file).map_err(|source| io(&path, source))?;
         let mut lock = Self {
             file,
-            _directory: directory,
+            directory,
             path,
             last_start,
         };
@@ -162,6 +161,27 @@ impl InstanceLock {
         self.file.set_len(0)?;
         self.file.rewind()?;
         self.file.write_all(text)
+    }
+}
+
+/// The lock of a command, which no child inherits: it is free as soon as this is dropped. Closing the files would not
+/// do, since a program that another thread is starting has copies of them.
+#[derive(Debug)]
+pub(crate) struct CommandLock(InstanceLock);
+
+impl CommandLock {
+    /// Takes the lock without waiting.
+    pub(crate) fn acquire(dir: &Path) -> Result<Self, LockError> {
+        InstanceLock::acquire(dir, Duration::ZERO, |_| {}).map(Self)
+    }
+}
+
+impl Drop for CommandLock {
+    fn drop(&mut self) {
+        for file in self.0.directory.iter().chain([&self.0.file]) {
+            // If that fails, closing it releases the lock.
+            file.unlock().unwrap_or_default();
+        }
     }
 }
 
@@ -322,6 +342,17 @@ mod tests {
         let is_other =
             |pid, descriptor: &OsStr| pid == std::process::id() && *descriptor != *holder;
         assert_eq!(find_user(&lock.path, is_other), None);
+    }
+
+    #[test]
+    fn lock_of_command_is_released_despite_copies_of_its_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = CommandLock::acquire(dir.path()).unwrap();
+        let files = [&lock.0.file, lock.0.directory.as_ref().unwrap()];
+        let _copies = files.map(|file| file.try_clone().unwrap());
+        drop(lock);
+        let next = CommandLock::acquire(dir.path()).unwrap();
+        assert!(next.0.directory.is_some());
     }
 
     #[test]

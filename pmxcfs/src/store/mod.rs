@@ -62,7 +62,7 @@ pub use error::{Evidence, Problem, Refusal, StoreError};
 pub(crate) use files::new_scratch;
 pub use install::{finish_install, install, write_tree};
 pub(crate) use ledger::{readable_ledger, write_ledger};
-pub(crate) use lock::is_served;
+pub(crate) use lock::{CommandLock, is_served};
 pub use lock::{InstanceLock, LockError};
 pub use offline::{StoredRows, backup_folder, backups, copy, scratch, stored_rows};
 pub use rows::StoredRow;

@@ -31,7 +31,6 @@ use std::{
     ffi::{OsStr, OsString},
     io::{self, Write as _},
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use anyhow::{Result, anyhow};
@@ -52,7 +51,7 @@ use crate::{
     files,
     memdb::Tree,
     source::Need,
-    store::{self, DB_FILE, InstanceLock, LockError, Report, StoreError},
+    store::{self, CommandLock, DB_FILE, InstanceLock, LockError, Report, StoreError},
     sweeper::Sweeper,
 };
 
@@ -116,7 +115,7 @@ impl Database {
     }
 
     /// Locks the database, so that no daemon uses it. `action` is a verb for the error message.
-    fn lock(&self, action: &str) -> Result<Option<InstanceLock>> {
+    fn lock(&self, action: &str) -> Result<Option<CommandLock>> {
         // No lock file is created for a copy elsewhere: no daemon serves it.
         if !self.is_in_directory_of_a_daemon() {
             return Ok(None);
@@ -125,9 +124,8 @@ impl Database {
     }
 
     /// Like [`Database::lock`], for commands that add to a database: two at once would lose changes.
-    fn lock_anywhere(&self, action: &str) -> Result<InstanceLock> {
-        let locked = InstanceLock::acquire(self.dir(), Duration::ZERO, |_| {});
-        locked.map_err(|error| match error {
+    fn lock_anywhere(&self, action: &str) -> Result<CommandLock> {
+        CommandLock::acquire(self.dir()).map_err(|error| match error {
             LockError::Held { holder, .. } => {
                 let by = holder.map_or("another process".to_owned(), |pid| format!("process {pid}"));
                 anyhow!(
