@@ -13,6 +13,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, UNIX_EPOCH};
 
 use corosync_os::text::ShellCommand;
+use nix::fcntl::Flock;
 
 use super::files;
 use super::lock_file::LockFile;
@@ -30,7 +31,7 @@ const FRESH: Duration = Duration::from_secs(30);
 /// This node's lock.
 #[derive(Debug)]
 pub struct NodeLock {
-    file: File,
+    file: Flock<File>,
 }
 
 impl NodeLock {

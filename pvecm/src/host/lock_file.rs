@@ -5,11 +5,13 @@
 //!
 //! Invariant: a file that a running, privileged process has locked is never replaced.
 
-use std::fs::{self, File, Metadata, OpenOptions, TryLockError};
+use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
 use nix::sys::stat::{major, minor};
 use nix::unistd::geteuid;
 
@@ -24,7 +26,7 @@ pub(super) struct LockFile<'a> {
 }
 
 enum Attempt {
-    Taken(File),
+    Taken(Flock<File>),
     /// A privileged process has it, or the file has just changed.
     Wait,
     /// Another user has locked the file, or has put something else in its place.
@@ -37,13 +39,13 @@ impl<'a> LockFile<'a> {
     }
 
     /// Returns the locked file, or nothing if the caller has to wait.
-    pub(super) fn try_lock(&self) -> io::Result<Option<File>> {
+    pub(super) fn try_lock(&self) -> io::Result<Option<Flock<File>>> {
         let mut attempt = self.attempt(true)?;
         if let Attempt::Obstructed = attempt {
             let guard = open(&self.path.with_file_name(GUARD), true)?;
-            if !try_lock(&guard)? {
+            let Some(_guard) = try_lock(guard)? else {
                 return Ok(None);
-            }
+            };
             attempt = self.attempt(true)?;
             if let Attempt::Obstructed = attempt {
                 return self.replace();
@@ -69,10 +71,8 @@ impl<'a> LockFile<'a> {
 
     fn attempt(&self, creates: bool) -> io::Result<Attempt> {
         let opened = open(self.path, creates);
-        let found = match (self.path.symlink_metadata(), &opened) {
-            (Ok(found), _) => found,
-            (Err(_), Ok(_)) => return Ok(Attempt::Wait),
-            (Err(_), Err(_)) => return opened.map(Attempt::Taken),
+        let Ok(found) = self.path.symlink_metadata() else {
+            return opened.map(|_| Attempt::Wait);
         };
         if is_trusted(&found) {
             let file = opened?;
@@ -80,7 +80,7 @@ impl<'a> LockFile<'a> {
             if (meta.dev(), meta.ino()) != (found.dev(), found.ino()) {
                 return Ok(Attempt::Wait);
             }
-            if try_lock(&file)? {
+            if let Some(file) = try_lock(file)? {
                 let is_in_place = file.metadata()?.nlink() > 0;
                 return Ok(if is_in_place {
                     Attempt::Taken(file)
@@ -99,7 +99,7 @@ impl<'a> LockFile<'a> {
     }
 
     /// Puts a locked, private file in its place.
-    fn replace(&self) -> io::Result<Option<File>> {
+    fn replace(&self) -> io::Result<Option<Flock<File>>> {
         let new = self.unused_name()?;
         let mut options = OpenOptions::new();
         let file = options
@@ -107,7 +107,7 @@ impl<'a> LockFile<'a> {
             .create_new(true)
             .mode(SECRET)
             .open(&new)?;
-        file.lock()?;
+        let file = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno)?;
         match fs::rename(&new, self.path) {
             Ok(()) => Ok(Some(file)),
             Err(error) if error.kind() == ErrorKind::IsADirectory => {
@@ -140,11 +140,13 @@ fn open(path: &Path, creates: bool) -> io::Result<File> {
         .open(path)
 }
 
-fn try_lock(file: &File) -> io::Result<bool> {
-    match file.try_lock() {
-        Ok(()) => Ok(true),
-        Err(TryLockError::WouldBlock) => Ok(false),
-        Err(TryLockError::Error(error)) => Err(error),
+/// The result unlocks when it is dropped. Closing the file would not do, since a program that another thread is
+/// starting has a copy of it.
+fn try_lock(file: File) -> io::Result<Option<Flock<File>>> {
+    match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+        Ok(locked) => Ok(Some(locked)),
+        Err((_, Errno::EWOULDBLOCK)) => Ok(None),
+        Err((_, errno)) => Err(errno.into()),
     }
 }
 
@@ -197,7 +199,18 @@ mod tests {
         assert!(lock.is_held() && lock.try_lock().unwrap().is_none());
         older.unlock().unwrap();
         let _held = lock.try_lock().unwrap().unwrap();
-        assert!(!try_lock(&older).unwrap());
+        assert!(try_lock(older).unwrap().is_none());
+    }
+
+    #[test]
+    fn lock_is_released_despite_copy_of_its_file() {
+        let node = TestNode::new("n1", &["var/lock"]);
+        let path = node.paths.at("var/lock/x.lock");
+        let lock = LockFile::new(&path);
+        let held = lock.try_lock().unwrap().unwrap();
+        let _copy = held.try_clone().unwrap();
+        drop(held);
+        assert!(!lock.is_held());
     }
 
     #[test]
