@@ -368,6 +368,7 @@ mod tests {
 
     #[test]
     fn copies_of_descriptor_are_counted() {
+        skip::own_process!();
         let dir = tempfile::tempdir().unwrap();
         let file = File::create(dir.path().join("copied")).unwrap();
         let (metadata, me) = (file.metadata().unwrap(), std::process::id());

@@ -63,6 +63,7 @@ mod tests {
 
     #[test]
     fn socket_and_port_answer_alike() {
+        skip::own_process!();
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join(SOCKET);
         let free = TcpListener::bind("127.0.0.1:0")

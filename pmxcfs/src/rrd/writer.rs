@@ -396,6 +396,7 @@ mod tests {
 
     #[test]
     fn updates_wait_one_minute_for_rrdcached() {
+        skip::own_process!();
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("socket");
         let mut writer = Writer::new(Options {

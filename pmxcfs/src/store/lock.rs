@@ -301,6 +301,7 @@ mod tests {
 
     #[test]
     fn program_with_open_file_is_named() {
+        skip::own_process!();
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.db");
         let file = File::create(&path).unwrap();
@@ -357,6 +358,7 @@ mod tests {
 
     #[test]
     fn lock_outlasts_its_file() {
+        skip::own_process!();
         let dir = tempfile::tempdir().unwrap();
         let _lock = InstanceLock::acquire(dir.path(), Duration::ZERO, |_| {}).unwrap();
         fs::remove_file(dir.path().join(InstanceLock::FILE)).unwrap();
@@ -375,11 +377,10 @@ mod tests {
 
     #[test]
     fn start_times_are_never_reused() {
+        skip::own_process!();
         let dir = tempfile::tempdir().unwrap();
         let start = |now| {
-            // A program that another test is starting may have a copy of the last lock's file.
-            let wait = Duration::from_secs(60);
-            let lock = InstanceLock::acquire(dir.path(), wait, |_| {}).unwrap();
+            let lock = InstanceLock::acquire(dir.path(), Duration::ZERO, |_| {}).unwrap();
             lock.start_time(now)
         };
         let starts = [100, 100, 100, 101, 200, 5000, 300, 300].map(start);

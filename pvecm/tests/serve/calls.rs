@@ -380,6 +380,7 @@ fn new_certificate_is_used_without_restart() {
 
 #[test]
 fn shutdown_completes_open_requests() {
+    skip::own_process!();
     let (mut api, login) = Api::logged_in();
     let mut idle = api.connect();
     let head =

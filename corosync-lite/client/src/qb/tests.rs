@@ -266,6 +266,7 @@ fn silent_clients_are_limited() {
 
 #[test]
 fn clients_wait_while_server_is_busy() {
+    skip::own_process!();
     let mut demo = Demo::new(|_| ());
     let mut clients = Vec::new();
     for _ in 0..18 {

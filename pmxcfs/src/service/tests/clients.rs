@@ -120,6 +120,7 @@ fn clients_are_served_in_parallel() {
 
 #[test]
 fn socket_name_is_taken_over_when_free() {
+    skip::own_process!();
     let first = Running::new();
     let second = Running::named(&first.name);
     assert_eq!(call(&mut first.connect(), 2, b"").unwrap().0, 0);

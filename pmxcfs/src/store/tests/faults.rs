@@ -238,6 +238,7 @@ fn oversized_backup_leaves_nothing() {
 
 #[test]
 fn read_only_disk_is_rejected_at_start() {
+    skip::own_process!();
     on_tmpfs("1m", |dir| {
         let mut opened = open(dir);
         run(&mut opened, &[create("f")]);

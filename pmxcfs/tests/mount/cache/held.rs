@@ -87,6 +87,7 @@ fn expect(path: &Path, text: &str) {
 
 #[test]
 fn bind_mount_shows_every_change() {
+    skip::own_process!();
     for is_read in [false, true] {
         let (mounted, target) = (with_file(), tempfile::NamedTempFile::new().unwrap());
         let bind = format!("mount --bind f {}", target.path().display());
@@ -105,6 +106,7 @@ fn bind_mount_shows_every_change() {
 
 #[test]
 fn path_descriptor_shows_every_change() {
+    skip::own_process!();
     let mounted = with_file();
     let mut options = File::options();
     let held = mounted.open_with("f", options.read(true).custom_flags(libc::O_PATH));
@@ -123,6 +125,7 @@ fn path_descriptor_shows_every_change() {
 
 #[test]
 fn masks_stay() {
+    skip::own_process!();
     for is_read in [false, true] {
         let mounted = with_file();
         mounted.sh("mkdir priv; echo secret > priv/key");
@@ -155,6 +158,7 @@ fn masks_stay() {
 
 #[test]
 fn working_directory_keeps_its_path() {
+    skip::own_process!();
     let mounted = with_file();
     mounted.sh("mkdir -p a/b");
     let (dir, is_done) = (mounted.path("a/b"), AtomicBool::new(false));
@@ -177,6 +181,7 @@ fn working_directory_keeps_its_path() {
 
 #[test]
 fn lock_of_writer_excludes_across_changes() {
+    skip::own_process!();
     let mounted = with_file();
     let holder = mounted.open_with("f", File::options().read(true).write(true));
     holder.lock().unwrap();
@@ -188,6 +193,7 @@ fn lock_of_writer_excludes_across_changes() {
 
 #[test]
 fn lock_of_reader_excludes_across_changes() {
+    skip::own_process!();
     let mounted = with_file();
     let holder = File::open(mounted.path("f")).unwrap();
     holder.lock().unwrap();
@@ -211,6 +217,7 @@ fn versions() -> [String; 4] {
 
 #[test]
 fn slow_reader_of_bind_mount_keeps_its_version() {
+    skip::own_process!();
     let [old, others @ ..] = versions();
     for new in others {
         let (mounted, target) = (with_file(), tempfile::NamedTempFile::new().unwrap());
@@ -241,6 +248,7 @@ fn slow_reader_of_bind_mount_keeps_its_version() {
 
 #[test]
 fn reader_with_lock_keeps_its_version() {
+    skip::own_process!();
     let [old, others @ ..] = versions();
     for (new, first) in others
         .iter()
@@ -265,6 +273,7 @@ fn reader_with_lock_keeps_its_version() {
 
 #[test]
 fn watch_reports_local_writes_after_changes() {
+    skip::own_process!();
     for is_read in [false, true] {
         let mounted = with_file();
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).unwrap();

@@ -101,6 +101,7 @@ fn conf(node: &Fake) -> String {
 
 #[test]
 fn interrupted_qdevice_change_is_rolled_back() {
+    skip::own_process!();
     let force = format!("{SETUP} --force");
     // The change that each needs before, and one way to interrupt it.
     let cases = [
@@ -130,6 +131,7 @@ fn interrupted_qdevice_change_is_rolled_back() {
 
 #[test]
 fn qdevice_remove_leaves_nothing() {
+    skip::own_process!();
     let node = nodes();
     let (before, _) = state(&node);
     set_up(&node, SETUP).unwrap();
@@ -144,6 +146,7 @@ fn qdevice_remove_leaves_nothing() {
 
 #[test]
 fn qdevice_setup_names_missing_parts_first() {
+    skip::own_process!();
     let refusal = |spoil: &dyn Fn(&Fake), line: &str| {
         let node = nodes();
         spoil(&node);

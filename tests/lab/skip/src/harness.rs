@@ -1,4 +1,4 @@
-//! Reports skipped tests as ignored.
+//! Runs tests in their own processes, and reports skipped ones as ignored.
 //!
 //! Rust's own harness decides at compile time what is ignored, so a skipped test would count as passed.
 //! Where tests may be skipped, `libtest-mimic` therefore takes over. It has that harness run each test in
@@ -6,6 +6,7 @@
 
 use std::env;
 use std::process::Command;
+use std::thread;
 
 use clap::Parser;
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
@@ -25,6 +26,17 @@ macro_rules! report_as_ignored {
     };
 }
 
+/// Gives this test a process of its own; must be its first statement. A program that another test is starting has copies
+/// of all open files, so in a shared process a file, lock or socket may stay open after the test has closed it.
+#[macro_export]
+macro_rules! own_process {
+    () => {
+        if !$crate::harness::is_alone() {
+            return $crate::harness::repeat_alone();
+        }
+    };
+}
+
 #[derive(Parser)]
 struct CommandLine {
     #[command(flatten)]
@@ -32,7 +44,9 @@ struct CommandLine {
     more_filters: Vec<String>,
 }
 
-pub(crate) fn is_alone() -> bool {
+/// Whether this process runs a single test.
+#[must_use]
+pub fn is_alone() -> bool {
     env::var_os(ALONE).is_some()
 }
 
@@ -66,6 +80,19 @@ pub extern "C" fn take_over() {
     libtest_mimic::run(&options, trials).exit()
 }
 
+/// Runs the calling test in a new process.
+///
+/// # Panics
+/// If it fails there.
+pub fn repeat_alone() {
+    let test = thread::current();
+    match run_alone(test.name().expect("a test names its thread"), true) {
+        Ok(Completion::Completed) => {}
+        Ok(Completion::Ignored { reason }) => crate::report(&reason.unwrap_or_default()),
+        Err(failed) => panic!("{}", failed.message().unwrap_or_default()),
+    }
+}
+
 fn this_program() -> Command {
     let mut command = Command::new(env::current_exe().expect("a suite has a path"));
     command.env(ALONE, "1");
@@ -79,7 +106,7 @@ fn run_alone(name: &str, with_ignored: bool) -> Result<Completion, Failed> {
         .output()?;
     let text = [output.stdout, output.stderr].join(&b'\n');
     let text = String::from_utf8_lossy(&text);
-    if !output.status.success() {
+    if !output.status.success() || !text.contains("running 1 test\n") {
         return Err(format!("{text}{}", output.status).into());
     }
     let after = |prefix: &str| text.lines().find_map(|line| line.strip_prefix(prefix));

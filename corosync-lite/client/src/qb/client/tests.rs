@@ -127,6 +127,7 @@ fn events_and_end_keep_descriptor_readable() {
 
 #[test]
 fn client_detects_silent_or_gone_daemon() {
+    skip::own_process!();
     with_client("silent", |mut client| {
         let moment = Duration::from_millis(20);
         let error = client.caller.call(&[&request(2, b"")], moment).unwrap_err();
@@ -157,6 +158,7 @@ fn client_detects_silent_or_gone_daemon() {
 
 #[test]
 fn refusals_are_explained() {
+    skip::own_process!();
     let service = name("refuse");
     let error = Client::connect(&service, TIMEOUT).unwrap_err();
     assert!(error.to_string().contains(&service), "{error}");
