@@ -133,7 +133,7 @@ pub(super) fn under_locks<T>(
     work: impl FnOnce(&mut Changes<'_>) -> CommandResult<T>,
 ) -> CommandResult<T> {
     let _own = NodeLock::take(&updatecerts::node_lock(&host.paths))?;
-    let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), SHARED_FILES)?;
+    let _lock = ClusterLock::take(&host.paths.locks(), SHARED_FILES)?;
     let changes = Changes::new(host, Mode::Apply, false).with_keys(keys);
     work(&mut changes.before(wait::now() + updatecerts::LOCK_USE))
 }

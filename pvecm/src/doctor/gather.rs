@@ -285,7 +285,7 @@ fn cluster_files(paths: &Paths) -> ClusterFiles {
         members: pve::members(paths).ok(),
         conf: text(&paths.cluster_conf()),
         certificates: found,
-        locks: locks(&paths.pve("priv/lock"), now),
+        locks: locks(&paths.locks(), now),
         directories,
         storages: Vec::new(),
         newest: newest(&paths.pve("")),

@@ -33,6 +33,11 @@ impl Paths {
         below(self.at("etc/pve"), path.as_ref())
     }
 
+    /// The directory of the cluster's locks.
+    pub(crate) fn locks(&self) -> PathBuf {
+        self.pve("priv/lock")
+    }
+
     /// The shared cluster configuration.
     #[must_use]
     pub fn cluster_conf(&self) -> PathBuf {
@@ -87,7 +92,7 @@ mod tests {
         let paths = Paths::default();
         for (path, text) in [
             (paths.pve(""), "/etc/pve"),
-            (paths.pve("priv/lock"), "/etc/pve/priv/lock"),
+            (paths.locks(), "/etc/pve/priv/lock"),
             (paths.node("n1", ""), "/etc/pve/nodes/n1"),
             (paths.corosync(""), "/etc/corosync"),
             (paths.database(""), "/var/lib/pve-cluster"),

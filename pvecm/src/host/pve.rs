@@ -118,7 +118,7 @@ pub(crate) fn when_writable<T>(
 /// # Errors
 /// If the mount is still read-only after `timeout`.
 pub(crate) fn await_accepted_change(paths: &Paths, timeout: Duration) -> CommandResult {
-    let locks = paths.pve("priv/lock");
+    let locks = paths.locks();
     when_writable(timeout, || {
         let touched = File::open(&locks).and_then(|it| it.set_modified(UNIX_EPOCH + unix_time()));
         touched.map_err(|error| files::failed("change", &locks, &error))

@@ -23,7 +23,7 @@ pub fn lowest_free(host: &Host, guests: &BTreeMap<u32, Guest>, range: NextId) ->
 /// Path of the lock that reserves a VMID.
 #[must_use]
 pub fn reservation(host: &Host, number: u32) -> PathBuf {
-    host.paths.pve(format!("priv/lock/vmid-{number}"))
+    host.paths.locks().join(format!("vmid-{number}"))
 }
 
 /// Whether a VMID is reserved.

@@ -33,7 +33,7 @@ pub(super) fn follow(host: &Host, old: &str, new: &str) -> CommandResult<Vec<&'s
         if edited()?.is_none() {
             continue;
         }
-        let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), lock)?;
+        let _lock = ClusterLock::take(&host.paths.locks(), lock)?;
         if let Some(text) = edited()? {
             files::replace(&host.paths.pve(file), &text, PUBLIC)?;
             changed.push(file);

@@ -39,7 +39,7 @@ pub(super) fn member() -> Fake {
     node.host.write("etc/corosync/authkey", "key");
     node.remount();
     node.ring.joined.borrow_mut().extend([1, 2]);
-    fs::create_dir_all(node.host.paths.pve("priv/lock")).unwrap();
+    fs::create_dir_all(node.host.paths.locks()).unwrap();
     ssh::merge(&mut Changes::new(&node.host, Mode::Apply, true)).unwrap();
     node
 }
@@ -272,7 +272,7 @@ fn purge_that_would_end_quorum_is_refused() {
 fn lost_lock_prevents_write() {
     let node = member();
     let old = clusterconf::read(&node.host).unwrap();
-    let locks = node.host.paths.pve("priv/lock");
+    let locks = node.host.paths.locks();
     let lock = clusterconf::lock(&node.host).unwrap();
     fs::rename(locks.join("file-corosync_conf"), locks.join("freed")).unwrap();
     let follow = |lock| roll_out(&node, lock, &old, &[with_priority(&old, 7)]);
@@ -409,7 +409,7 @@ fn addnode_keeps_concurrently_added_keys() {
     let node = member();
     node.host.write("root/.ssh/id_rsa.pub", own);
     let keys = node.host.paths.pve("priv/authorized_keys");
-    let lock = ClusterLock::take(&node.host.paths.pve("priv/lock"), SHARED_FILES).unwrap();
+    let lock = ClusterLock::take(&node.host.paths.locks(), SHARED_FILES).unwrap();
     let before = fs::read_to_string(&keys).unwrap_or_default();
     let other = std::thread::spawn({
         let keys = keys.clone();

@@ -57,7 +57,7 @@ pub fn find(host: &Host, wanted: Option<u32>) -> CommandResult<u32> {
 fn reserve(host: &Host, wanted: Option<u32>) -> CommandResult<u32> {
     pve::need_quorum(&host.paths)?;
     let guests = pve::guests(&host.paths)?;
-    files::make_directory(&host.paths.pve("priv/lock"))?;
+    files::make_directory(&host.paths.locks())?;
     free_old_reservations(host, &guests);
     if let Some(number) = wanted {
         check(host, &guests, number)?;
@@ -119,7 +119,7 @@ fn take(host: &Host, number: u32) -> CommandResult<bool> {
 
 /// Removes reservations of VMIDs that have a guest, and asks for the release of the others.
 fn free_old_reservations(host: &Host, guests: &BTreeMap<u32, Guest>) {
-    let Ok(locks) = fs::read_dir(host.paths.pve("priv/lock")) else {
+    let Ok(locks) = fs::read_dir(host.paths.locks()) else {
         return;
     };
     for lock in locks.flatten() {

@@ -320,7 +320,7 @@ fn remedy_of_removed_node_keeps_copy() {
 fn remedy_of_lock_works_with_odd_names() {
     for name in ["file-x", "a b", "a'b", "$(reboot)", "a\nb"] {
         mends("locks", |node| {
-            let path = node.host.paths.pve("priv/lock").join(name);
+            let path = node.host.paths.locks().join(name);
             fs::create_dir(&path).unwrap();
             let hour_ago = std::time::UNIX_EPOCH + unix_time() - Duration::from_secs(3600);
             File::open(path).unwrap().set_modified(hour_ago).unwrap();

@@ -153,10 +153,7 @@ fn refused(verb: &str, path: &str, error: &std::io::Error) -> ApiError {
 
 /// Takes the lock that Proxmox VE's services take for a file.
 pub(super) fn lock(host: &Host, inner: &Path) -> Result<ClusterLock, ApiError> {
-    Ok(ClusterLock::take(
-        &host.paths.pve("priv/lock"),
-        &lock_name(inner),
-    )?)
+    Ok(ClusterLock::take(&host.paths.locks(), &lock_name(inner))?)
 }
 
 /// Rejects a path that leads out of `/etc/pve` or names a secret, whether it exists or not.

@@ -140,7 +140,7 @@ pub fn change(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     }
     params.finish()?;
     pve::need_quorum(&host.paths)?;
-    let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), "file-datacenter_cfg")?;
+    let _lock = ClusterLock::take(&host.paths.locks(), "file-datacenter_cfg")?;
     let mut config = Config::read(&host.paths)?;
     config.values.extend(changed);
     if let Some(description) = description {

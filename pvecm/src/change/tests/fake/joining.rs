@@ -83,7 +83,7 @@ impl Fake {
                         .map_err(CommandError::failed)?;
                 }
                 fs::rename(paths.pve(""), paths.at(OWN_TREE)).unwrap();
-                fs::create_dir_all(paths.pve("priv/lock")).unwrap();
+                fs::create_dir_all(paths.locks()).unwrap();
                 self.seek_quorum();
             }
             "start" if cluster.overtakes.get() > 0 => {

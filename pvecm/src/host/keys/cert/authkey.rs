@@ -39,7 +39,7 @@ pub(super) fn ensure(changes: &mut Changes<'_>) -> CommandResult {
         changes.put(&secret, &key, SECRET)?;
     }
     if !is_whole(changes.host())? && due(changes, "generate the key that signs tickets")? {
-        let _lock = ClusterLock::take(&paths.pve("priv/lock"), LOCK)?;
+        let _lock = ClusterLock::take(&paths.locks(), LOCK)?;
         if !is_whole(changes.host())? {
             let key = match x509::key(&paths.pve("priv/authkey.key"))?.usable() {
                 Some(key) => key,
@@ -67,7 +67,7 @@ pub fn rotate(host: &Host, now: Duration) -> CommandResult<bool> {
         return Ok(false);
     }
     let key = x509::new_key(KEY_BITS)?;
-    let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), LOCK)?;
+    let _lock = ClusterLock::take(&host.paths.locks(), LOCK)?;
     // Another node may have done it in the meantime.
     if !is_old(host, now) {
         return Ok(false);
@@ -86,7 +86,7 @@ pub fn rotate(host: &Host, now: Duration) -> CommandResult<bool> {
 /// Replaces both keys, and keeps no previous one: all tickets and CSRF tokens become invalid.
 pub(crate) fn replace(host: &Host) -> CommandResult {
     let (key, secret) = (x509::new_key(KEY_BITS)?, x509::new_key(KEY_BITS)?);
-    let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), LOCK)?;
+    let _lock = ClusterLock::take(&host.paths.locks(), LOCK)?;
     let (paths, mut changes) = (&host.paths, Changes::new(host, Mode::Apply, true));
     changes.absent(&paths.pve("authkey.pub.old"))?;
     changes.put(

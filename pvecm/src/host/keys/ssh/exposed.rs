@@ -52,7 +52,7 @@ pub(crate) fn renew_root_key(host: &Host) -> CommandResult<Vec<String>> {
     if !fingerprints(&root::public(host)?).is_disjoint(&keys(host)?) {
         root::replace(host)?;
     }
-    let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), SHARED_FILES)?;
+    let _lock = ClusterLock::take(&host.paths.locks(), SHARED_FILES)?;
     authorized::merge(changes)?;
     let public = root::public(host)?;
     let new = named(&public, &fingerprints(&public)).unwrap_or_default();

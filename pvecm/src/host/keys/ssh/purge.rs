@@ -53,7 +53,7 @@ pub(crate) fn purge_own(host: &Host) -> CommandResult<Vec<String>> {
 
 fn remove(host: &Host, node: &NodeName) -> CommandResult<Vec<String>> {
     pve::need_quorum(&host.paths)?;
-    let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), SHARED_FILES)?;
+    let _lock = ClusterLock::take(&host.paths.locks(), SHARED_FILES)?;
     step(&mut Changes::new(host, Mode::Apply, true), node)
 }
 

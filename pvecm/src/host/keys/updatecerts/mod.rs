@@ -139,7 +139,7 @@ pub fn merge_keys(host: &Host) -> CommandResult {
         return Ok(());
     }
     let _own = NodeLock::take(&node_lock(&host.paths))?;
-    let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), SHARED_FILES)?;
+    let _lock = ClusterLock::take(&host.paths.locks(), SHARED_FILES)?;
     ssh::merge(&mut Changes::new(host, Mode::Apply, true).before(now() + LOCK_USE))
 }
 
@@ -281,7 +281,7 @@ fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated,
 fn take(paths: &Paths, timeout: Duration) -> CommandResult<ClusterLock> {
     let end = now() + timeout;
     loop {
-        match ClusterLock::take(&paths.pve("priv/lock"), SHARED_FILES) {
+        match ClusterLock::take(&paths.locks(), SHARED_FILES) {
             Err(failure) if failure.code() == code::REFUSED && now() < end => {}
             taken => return taken,
         }
@@ -294,7 +294,7 @@ fn take(paths: &Paths, timeout: Duration) -> CommandResult<ClusterLock> {
 /// # Errors
 /// If a command of this node holds it, or it cannot be removed.
 pub(crate) fn forget_cluster_lock(paths: &Paths) -> CommandResult {
-    let lock = paths.pve("priv/lock").join(SHARED_FILES);
+    let lock = paths.locks().join(SHARED_FILES);
     if !lock.exists() {
         return Ok(());
     }
