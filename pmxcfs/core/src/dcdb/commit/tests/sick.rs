@@ -229,7 +229,7 @@ fn slow_member_is_not_excluded_in_favor_of_another_slow_one() {
 #[test]
 fn member_that_was_paused_excludes_nobody_before_it_has_caught_up() {
     let all = [1, 2, 3];
-    for millis in (0..).step_by(50) {
+    for millis in (0..10_000).step_by(50) {
         let mut c = Cluster::new(3);
         c.form(&[1, 2], &all).form(&[3], &all).wait(1);
         c.pause(2).form(&all, &all);
@@ -248,6 +248,7 @@ fn member_that_was_paused_excludes_nobody_before_it_has_caught_up() {
         let events = [c.resume(2).wait(2), c.resume(1).wait(1)].concat();
         assert!(!events.contains("leaves"), "{millis}: {events}");
     }
+    panic!("n2 was never excluded");
 }
 
 #[test]
