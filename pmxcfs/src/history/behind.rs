@@ -11,7 +11,6 @@ use std::{
     fs::File,
     io,
     path::Path,
-    thread,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -104,18 +103,15 @@ pub(super) fn wait(dir: &File, mut timeout: Timeout<'_>) -> io::Result<()> {
         return Ok(());
     };
     while missing(dir, rounds)?.is_some() && !timeout.has_expired(clock::monotonic()) {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the kernel cannot wait for a lock without taking it"
-        )]
-        thread::sleep(POLL);
+        // The kernel cannot wait for a lock without taking it.
+        clock::pause(POLL);
     }
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::{sync::Arc, thread};
 
     use super::*;
     use crate::{

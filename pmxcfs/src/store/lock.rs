@@ -10,7 +10,6 @@ use std::{
     io::{self, Seek, Write},
     os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    thread,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -224,11 +223,8 @@ fn last_start(file: &File) -> io::Result<Option<u32>> {
 fn wait_for(file: &File, timeout: Duration) -> io::Result<bool> {
     let start = clock::monotonic();
     while clock::monotonic() - start < timeout {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "a wait in the kernel has no timeout, and would take the lock later"
-        )]
-        thread::sleep(POLL);
+        // A wait in the kernel has no timeout, and would take the lock later.
+        clock::pause(POLL);
         if try_lock(file)? {
             return Ok(true);
         }
