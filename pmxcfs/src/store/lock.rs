@@ -316,8 +316,9 @@ mod tests {
 
     #[test]
     fn second_instance_names_lock_holder() {
+        skip::own_process!();
         let dir = tempfile::tempdir().unwrap();
-        let _lock = InstanceLock::acquire(dir.path(), Duration::ZERO, |_| {}).unwrap();
+        let lock = InstanceLock::acquire(dir.path(), Duration::ZERO, |_| {}).unwrap();
         let mut told = None;
         let error = InstanceLock::acquire(dir.path(), Duration::from_millis(1), |pid| told = pid);
         let pid = std::process::id();
@@ -328,6 +329,8 @@ mod tests {
         assert!(error.to_string().contains(&format!("process {pid}")));
         let mode = fs::metadata(dir.path().join(InstanceLock::FILE)).unwrap();
         assert_eq!(mode.mode() & 0o777, 0o600);
+        drop(lock);
+        InstanceLock::acquire(dir.path(), Duration::ZERO, |_| {}).unwrap();
     }
 
     #[test]

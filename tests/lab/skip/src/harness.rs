@@ -26,7 +26,7 @@ macro_rules! report_as_ignored {
     };
 }
 
-/// Gives this test a process of its own; must be its first statement. A program that another test is starting has copies
+/// Gives this test its own process; must be its first statement. A program that another test is starting has copies
 /// of all open files, so in a shared process a file, lock or socket may stay open after the test has closed it.
 #[macro_export]
 macro_rules! own_process {
