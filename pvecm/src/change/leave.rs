@@ -54,7 +54,7 @@ pub(crate) enum Purpose {
 /// Directory for backups.
 const BACKUP: &str = "/var/lib/pve-cluster/backup";
 /// The lock of the key that signs tickets.
-const AUTHKEY_LOCK: &str = "priv/lock/authkey";
+const AUTHKEY_LOCK: &str = "authkey";
 /// Directories of guests in a node's directory.
 const GUESTS: [&str; 3] = ["lxc", "openvz", "qemu-server"];
 
@@ -410,7 +410,7 @@ impl Separation<'_> {
     fn certify(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Node { host, machine } = self.node;
         // This command or another node has left it. If it stays, the update below says so.
-        drop(fs::remove_dir(host.paths.pve(AUTHKEY_LOCK)));
+        drop(fs::remove_dir(host.paths.locks().join(AUTHKEY_LOCK)));
         self.node.save_own_files(transaction)?;
         for file in ssh::local_files(host) {
             transaction.save(&file)?;
@@ -474,7 +474,7 @@ fn forget_cluster(
     files::remove(&host.paths.cluster_conf())?;
     if host.has_proxmox_ve() {
         // `pvestatd` would take it to replace the key, and could not release it once local mode has ended.
-        files::make_directory(&host.paths.pve(AUTHKEY_LOCK))?;
+        files::make_directory(&host.paths.locks().join(AUTHKEY_LOCK))?;
     }
     cert::forget(host)?;
     let nodes = host.paths.pve("nodes");
