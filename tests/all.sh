@@ -10,13 +10,19 @@ set -eu
 cd "$(dirname "$0")/.."
 . tests/scripts/setup.sh
 . tests/scripts/hosts.sh
+. tests/scripts/releases.sh
 export RUSTC_WRAPPER="${RUSTC_WRAPPER-$PWD/tests/scripts/unoptimized.sh}"
 
-# prepare PURPOSE. Where clusters can run, or PMXCFS_TEST_ALL is set, a test fails instead of being skipped.
+# prepare PURPOSE. Where all clusters can run, or PMXCFS_TEST_ALL is set, a test fails instead of being skipped.
 prepare() {
     prepare_hosts "$1"
     if [ -z "$lacks" ]; then
-        export PMXCFS_TEST_ALL=1
+        if has_releases; then
+            export PMXCFS_TEST_ALL=1
+        elif [ -n "${PMXCFS_TEST_ALL+set}" ]; then
+            echo "mixed clusters need the commits of earlier releases; clone with the history, or run: git fetch --unshallow" >&2
+            exit 1
+        fi
         case $1 in
             tests | pvecm) install_clients ;;
         esac
@@ -51,6 +57,7 @@ one_suite() {
         nodes | ring) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs ;;
         *) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs --bin pvecm ;;
     esac
+    [ "$suite" != nodes ] || build_releases
     # A filter of the caller selects instead of the module, since two filters add up.
     case ${1:--} in
         -*) set -- ${module:+"$module"} "$@" ;;
@@ -82,6 +89,7 @@ case "$*" in
     *)
         prepare tests
         cargo build --locked --workspace --bins
+        build_releases
         exec cargo test --no-fail-fast --locked --workspace "$@"
         ;;
 esac
@@ -118,6 +126,7 @@ export NOT_APART="--skip daemon:: --skip crash:: --skip guarantees:: --skip stac
 # Everything is built first: next to the compiler, the tests of real daemons would run into their time limits.
 # It is one build, so that no core is idle while the last crates of a part are compiled.
 timed build build
+timed "build: earlier releases" build_releases
 
 if [ "$*" = --long ]; then
     . tests/scripts/long.sh

@@ -13,21 +13,6 @@ echo "seed $SEED; repeat with: SEED=$SEED tests/all.sh --long"
 if [ -e /usr/share/perl5/PVE/Cluster.pm ]; then
     export PMXCFS_PVE_PERL="${PMXCFS_PVE_PERL:-/usr/share/perl5}"
 fi
-# build_release COMMIT: builds its pmxcfs, and prints the path.
-build_release() {
-    mkdir -p "$BIN/released/$1"
-    git archive "$1" | tar -x -C "$BIN/released/$1"
-    (cd "$BIN/released/$1" && cargo build --locked --package pmxcfs --target-dir target)
-    echo "$BIN/released/$1/target/debug/pmxcfs"
-}
-
-if [ -z "${PMXCFS_PEER_BIN:-}" ]; then
-    # Without a C daemon, the other implementation is the last release with its protocol.
-    PMXCFS_PEER_BIN=$(build_release fcf0c29)
-fi
-PMXCFS_RELEASE_BIN=${PMXCFS_RELEASE_BIN:-$(build_release a644e675)}
-export PMXCFS_PEER_BIN PMXCFS_RELEASE_BIN
-echo "mixed clusters run $PMXCFS_PEER_BIN and $PMXCFS_RELEASE_BIN"
 if [ -n "${PMXCFS_PVE_PERL:-}" ]; then
     # The packages as systemd/packages/build.sh selects them, so that both builds share the libraries.
     timed "build: release" cargo build --locked --release --bin pmxcfs \
@@ -42,7 +27,7 @@ COROSYNC_BIN=corosync-lite:corosync tests/scripts/campaign.sh "$BIN/debug/guaran
 END
 lane corosync <<'END'
 COROSYNC_BIN=corosync tests/scripts/program.sh nodes $NOT_APART
-PMXCFS_PEER_BIN=$PMXCFS_RELEASE_BIN COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes mixed:: on_released_node other_release
+PMXCFS_PEER_BIN=$PMXCFS_RELEASE_BIN COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes mixed:: other_release
 END
 lane lite <<'END'
 COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes $NOT_APART

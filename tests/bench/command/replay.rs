@@ -51,7 +51,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let mut sides = vec![side(binary()?, false)];
     if arguments.compare {
         sides.push(side(
-            peer_binary().context("no daemon to compare with")?,
+            peer_binary().context("--compare needs a daemon in PMXCFS_PEER_BIN")?,
             true,
         ));
     }

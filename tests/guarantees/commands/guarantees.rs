@@ -81,7 +81,7 @@ fn check(arguments: &Arguments) -> Result<bool> {
     let (plans, left) = (plans(arguments)?, &AtomicI64::new(arguments.faults));
     let other = arguments
         .compare
-        .then(|| peer_binary().context("--compare needs a daemon"));
+        .then(|| peer_binary().context("--compare needs a daemon in PMXCFS_PEER_BIN"));
     let other = other.transpose()?;
     let run = &|plan: &Plan| match (plan.is_graded, arguments.offline) {
         (true, _) => run_graded(plan, other.as_deref(), left, log),
@@ -112,7 +112,7 @@ fn plans(arguments: &Arguments) -> Result<Vec<Plan>> {
     let peer = match arguments.peers.as_slice() {
         [] => None,
         nodes => Some((
-            peer_binary().context("--peers needs a daemon")?,
+            peer_binary().context("--peers needs a daemon in PMXCFS_PEER_BIN")?,
             nodes.to_vec(),
         )),
     };

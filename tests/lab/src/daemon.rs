@@ -22,6 +22,8 @@ pub const STOP_DEADLINE: Duration = Duration::from_secs(15);
 pub const MOUNT_POINT: &str = "/etc/pve";
 /// Names the other implementation.
 const PEER_VARIABLE: &str = "PMXCFS_PEER_BIN";
+/// Names the daemon of the last release.
+const RELEASE_VARIABLE: &str = "PMXCFS_RELEASE_BIN";
 
 /// A running daemon.
 #[derive(Debug)]
@@ -177,13 +179,30 @@ pub fn built(name: &str, variable: &str) -> Result<PathBuf> {
     })
 }
 
-/// A daemon of another implementation for mixed tests, from `PMXCFS_PEER_BIN`. If that is not set,
-/// reports on stderr that the test is skipped.
+/// The daemon of another implementation, if `PMXCFS_PEER_BIN` names one.
 #[must_use]
 pub fn peer_binary() -> Option<PathBuf> {
-    let found = std::env::var_os(PEER_VARIABLE).map(PathBuf::from);
+    std::env::var_os(PEER_VARIABLE).map(PathBuf::from)
+}
+
+/// That daemon, for a test that is [skipped](skip::report) without it.
+#[must_use]
+pub fn needed_peer() -> Option<PathBuf> {
+    needed(PEER_VARIABLE)
+}
+
+/// The daemon of the last release, for a test that is [skipped](skip::report) without it.
+#[must_use]
+pub fn needed_release() -> Option<PathBuf> {
+    needed(RELEASE_VARIABLE)
+}
+
+fn needed(variable: &str) -> Option<PathBuf> {
+    let found = std::env::var_os(variable).map(PathBuf::from);
     if found.is_none() {
-        eprintln!("skipped: mixed clusters need another daemon, set by PMXCFS_PEER_BIN");
+        skip::report(&format!(
+            "this needs the daemon in {variable}, which tests/all.sh builds in a full clone"
+        ));
     }
     found
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use pmxcfs::store::{self, Source};
 use tests::expect::assert_contains;
 use tests::lab::compare::read_tree;
-use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
+use tests::lab::daemon::{Pmxcfs, binary, needed_peer};
 use tests::lab::{Host, Lab, available, needs};
 use tests::or_skip;
 
@@ -156,5 +156,5 @@ fn archives_are_read_as_gnu_tar_extracts_them() {
 
 #[test]
 fn so_are_those_of_a_tree_that_the_peer_serves() {
-    peer_binary().inspect(|peer| compare_served_by(peer));
+    compare_served_by(&or_skip!(needed_peer()));
 }

@@ -1,12 +1,10 @@
 //! `pmxcfs history forget` succeeds only if no node's history has the secret any more.
 
-use std::process::Command;
-
 use rand_core::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 use tests::expect::{assert_contains, await_true};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
-use tests::lab::daemon::{binary, peer_binary};
+use tests::lab::daemon::{binary, needed_release};
 use tests::or_skip;
 
 use crate::support::{NODES, in_local_mode, merged, sh, stop, three_nodes};
@@ -161,13 +159,7 @@ fn request_in_local_mode_reaches_all_nodes_later() {
 
 #[test]
 fn copies_on_released_node_are_admitted_and_do_not_spread() {
-    let peer = or_skip!(peer_binary());
-    let help = Command::new(&peer)
-        .args(["history", "forget", "-h"])
-        .output();
-    if !help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--yes")) {
-        return eprintln!("skipped: the other daemon cannot forget");
-    }
+    let peer = or_skip!(needed_release());
     let mut cluster = or_skip!(three_nodes());
     stop(&mut cluster, 3);
     cluster.binaries[2].clone_from(&peer);

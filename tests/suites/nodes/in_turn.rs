@@ -1,6 +1,6 @@
 //! Nodes that were writable in turn, or lack a past, meet again. Each script in `scripts` says what has to hold.
 
-use tests::lab::daemon::peer_binary;
+use tests::lab::daemon::{needed_peer, needed_release};
 use tests::or_skip;
 use tests::replay::parse;
 
@@ -31,18 +31,18 @@ fn lost_database_does_not_help_older_files_to_win() {
 
 #[test]
 fn forced_work_on_c_daemons_survives_the_switch() {
-    or_skip!(peer_binary());
+    or_skip!(needed_peer());
     play(include_str!("scripts/past-on-c-daemons.txt"));
 }
 
 #[test]
-#[ignore = "needs PMXCFS_RELEASE_BIN, which a long run sets"]
 fn work_in_turn_is_kept_next_to_last_release() {
+    or_skip!(needed_release());
     play(include_str!("scripts/older-member.txt"));
 }
 
 #[test]
-#[ignore = "needs PMXCFS_RELEASE_BIN, which a long run sets"]
 fn guest_stays_next_to_last_release() {
+    or_skip!(needed_release());
     play(include_str!("scripts/guest-next-to-older-member.txt"));
 }

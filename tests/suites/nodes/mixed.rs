@@ -9,7 +9,7 @@ use std::fs;
 use tests::files;
 use tests::lab::cluster::Cluster;
 use tests::lab::corosync::Settings;
-use tests::lab::daemon::{binary, peer_binary};
+use tests::lab::daemon::{binary, needed_peer};
 use tests::lab::{available, needs};
 use tests::or_skip;
 use tests::sample::write_sample_tree;
@@ -33,7 +33,7 @@ struct Mixed {
 impl Mixed {
     /// Runs a test on each kind of cluster. Does nothing if there is no other implementation.
     fn each(test: impl Fn(&mut Self)) {
-        let peer = or_skip!(peer_binary());
+        let peer = or_skip!(needed_peer());
         or_skip!(available(&needs::CLUSTER));
         for peers in PLACES {
             eprintln!("the other implementation on {peers:?}");

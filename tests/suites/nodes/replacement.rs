@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use tests::files;
 use tests::lab::cluster::Cluster;
 use tests::lab::compare::{Rows, Tree, equal, read_database, read_tree};
-use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
+use tests::lab::daemon::{Pmxcfs, binary, needed_peer};
 use tests::lab::{Host, Lab, available, needs};
 use tests::or_skip;
 use tests::sample::write_sample_tree;
@@ -45,7 +45,7 @@ fn rows(host: &Host) -> Rows {
 
 #[test]
 fn database_works_with_both_implementations() {
-    let peer = or_skip!(peer_binary());
+    let peer = or_skip!(needed_peer());
     or_skip!(available(&needs::MOUNTS));
     let own = binary().unwrap();
     for [first, second] in [[&own, &peer], [&peer, &own]] {
@@ -75,7 +75,7 @@ fn change(daemon: &Pmxcfs) {
 
 #[test]
 fn daemons_replaced_under_load_lose_nothing() {
-    let peer = or_skip!(peer_binary());
+    let peer = or_skip!(needed_peer());
     or_skip!(available(&needs::CLUSTER));
     let own = binary().unwrap();
     let mut cluster = Cluster::start(NODES.len()).unwrap();

@@ -10,7 +10,7 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::read_tree;
 use tests::lab::conflicts::Conflict;
 use tests::lab::corosync::Settings;
-use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
+use tests::lab::daemon::{Pmxcfs, binary, needed_peer};
 use tests::or_skip;
 use tests::wait::eventually;
 
@@ -229,7 +229,7 @@ fn is_refused(cluster: &mut Cluster) {
 
 #[test]
 fn local_edits_of_other_implementation_are_merged() {
-    let peer = or_skip!(peer_binary());
+    let peer = or_skip!(needed_peer());
     let mut cluster = or_skip!(three_nodes());
     for first in [100, 110] {
         let name = format!("edited-{first}");

@@ -7,7 +7,7 @@ use tests::expect::await_true;
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::{FORM_DEADLINE, Settings, Transport};
-use tests::lab::daemon::{binary, peer_binary};
+use tests::lab::daemon::{binary, needed_peer};
 use tests::lab::{available, needs};
 use tests::or_skip;
 
@@ -113,7 +113,7 @@ fn lock_that_a_node_has_missed_is_not_granted_again() {
 
 #[test]
 fn node_of_a_mixed_cluster_gets_the_lock_that_it_has_missed() {
-    let peer = or_skip!(peer_binary());
+    let peer = or_skip!(needed_peer());
     or_skip!(available(&needs::CLUSTER));
     let cluster = start([peer.clone(), binary().unwrap(), peer]);
     grant_and_break(&cluster);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tests::lab::cluster::Cluster;
 use tests::lab::corosync::Settings;
-use tests::lab::daemon::{binary, peer_binary};
+use tests::lab::daemon::{binary, needed_peer};
 use tests::lab::needs;
 use tests::lab::process::{Memory, cpu_time};
 use tests::or_skip;
@@ -62,7 +62,7 @@ fn measure(binaries: &[&Path; 3]) -> Vec<(Duration, u64)> {
 #[ignore = "measures release builds for six minutes"]
 fn idle_node_needs_no_more_memory_than_peer() {
     or_skip!(is_runnable(&needs::CLUSTER));
-    let peer = or_skip!(peer_binary());
+    let peer = or_skip!(needed_peer());
     let own = binary().unwrap();
     let mut used: BTreeMap<&Path, Vec<(Duration, u64)>> = BTreeMap::new();
     // The first node becomes the master of the HA manager, which has more to do.

@@ -1,0 +1,40 @@
+#!/bin/sh
+# Builds the daemons of earlier releases, for mixed clusters. Sourced by tests/all.sh.
+# shellcheck disable=SC2154 # lacks is set by hosts.sh
+
+# Without a C daemon, the other implementation is the last release with its protocol.
+peer_commit=fcf0c29
+release_commit=a644e675
+
+# Whether both daemons are supplied or can be built. A source archive or a shallow clone lacks their commits.
+has_releases() {
+    [ -z "${PMXCFS_PEER_BIN:+${PMXCFS_RELEASE_BIN:-}}" ] || return 0
+    git rev-parse --quiet "$peer_commit^{commit}" "$release_commit^{commit}" >/dev/null 2>&1
+}
+
+# build_release COMMIT: builds its pmxcfs unless an earlier run has, and prints the path.
+build_release() (
+    set -e
+    released=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/released")
+    program=$released/pmxcfs-$1
+    if [ ! -x "$program" ]; then
+        mkdir -p "$released/$1"
+        git archive "$1" | tar -x -C "$released/$1"
+        cd "$released/$1"
+        # Without their profiles, the releases share their libraries. Only the checksums of the tree need optimizing.
+        sed -i '/^\[profile/,$d' Cargo.toml
+        CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 cargo build --locked --package pmxcfs \
+            --target-dir ../target --config profile.dev.package.sha2.opt-level=3
+        mv ../target/debug/pmxcfs "$program"
+    fi
+    echo "$program"
+)
+
+# Builds the daemons that the caller has not supplied, and names both for the tests.
+build_releases() {
+    [ -z "$lacks" ] && has_releases || return 0
+    PMXCFS_PEER_BIN=${PMXCFS_PEER_BIN:-$(build_release $peer_commit)}
+    PMXCFS_RELEASE_BIN=${PMXCFS_RELEASE_BIN:-$(build_release $release_commit)}
+    export PMXCFS_PEER_BIN PMXCFS_RELEASE_BIN
+    echo "mixed clusters run $PMXCFS_PEER_BIN and $PMXCFS_RELEASE_BIN"
+}
