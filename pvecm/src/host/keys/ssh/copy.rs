@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::edits::{combined, extended, without};
 use super::keys::{Entry, Keys, fingerprints, gained, lost, named};
+use super::late::OldFile;
 use super::ledger::{self, Ledger, Memory};
 use super::root::DIRECTORY;
 use crate::error::CommandResult;
@@ -384,9 +385,11 @@ impl KeyFiles {
             }
         } else {
             let mut memory = self.announce(changes, &update.seen)?;
+            let old = OldFile::open(paths, self.own.as_deref());
             if !changes.swap(&path, self.own.as_deref(), &update.own, SECRET)? {
                 return Ok(());
             }
+            old.map_or(Ok(()), OldFile::follow)?;
             memory.withdrawn.clone_from(&update.withdrawn);
             memory.write(changes)?;
             changes.file(&record_path(paths), &update.seen, SECRET)?;

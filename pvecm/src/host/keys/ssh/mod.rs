@@ -7,6 +7,7 @@
 //! | `list` | which keys may enter that file |
 //! | `copy` | root's copy of that file |
 //! | `edits` | combining versions of it |
+//! | `late`, `writers` | edits of the copy that arrive after it was replaced; whether a program is writing it |
 //! | `ledger` | which keys were revoked |
 //! | `nodes` | the keys with which the nodes log in |
 //! | `removed`, `exposed` | those of removed nodes; replacing one that a member has too |
@@ -25,6 +26,7 @@ mod copy;
 mod edits;
 mod exposed;
 pub(crate) mod hosts;
+mod late;
 mod ledger;
 mod list;
 mod nodes;
@@ -34,6 +36,7 @@ mod root;
 pub(crate) mod sshd;
 #[cfg(test)]
 mod tests;
+mod writers;
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -1,11 +1,14 @@
 //! Single situations, on the nodes of the seeded histories.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, OpenOptions};
+use std::io::Write as _;
 use std::path::Path;
+use std::time::Duration;
 
 use super::{History, IN_TREE, NODES, OWN, Setup, keys_in, line, merge_keys, take_notices};
 use crate::host::keys::ssh;
+use crate::host::wait;
 use crate::test_support::{AssertText as _, conf};
 
 const LEDGER: &str = "etc/pve/priv/authorized_keys.ledger";
@@ -217,4 +220,32 @@ fn clones_renew_the_key_of_a_removed_one() {
     }
     assert!(!n1.read(IN_TREE).contains(&old));
     assert_eq!(ssh::exposed_members(n1), Ok(Vec::new()));
+}
+
+/// A program opens root's file on the first node, and writes a key only after the cluster has revoked another.
+fn write_late(options: &OpenOptions) {
+    let mut history = with_keys(0, &(admin(1) + &admin(2)));
+    let path = history.nodes[0].host.paths.at(OWN);
+    let mut writer = options.open(path).unwrap();
+    let list = history.cluster.read(IN_TREE).replace(&admin(1), "");
+    history.cluster.write(IN_TREE, &list);
+    history.nodes[0].sync();
+    assert_eq!(history.nodes[0].host.read(OWN), list);
+
+    writer.write_all(admin(3).as_bytes()).unwrap();
+    drop(writer);
+    let has_key = || history.nodes[0].host.read(OWN).contains(&admin(3));
+    wait::until(Duration::from_secs(30), || has_key().then_some(())).expect("the key is lost");
+    history.nodes[0].sync();
+    assert_eq!(history.cluster.read(IN_TREE), list + &admin(3));
+}
+
+#[test]
+fn key_that_is_appended_to_replaced_file_is_kept() {
+    write_late(OpenOptions::new().append(true));
+}
+
+#[test]
+fn key_that_is_written_long_after_truncation_is_kept() {
+    write_late(OpenOptions::new().write(true).truncate(true));
 }
