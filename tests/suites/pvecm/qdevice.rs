@@ -339,6 +339,7 @@ fn qdevice_vote_follows_joins_and_leaves() {
     nodes.host(1).run("systemctl stop corosync-qdevice");
     let shown = step("joined", || nodes.pvecm(3, &join));
     assert_contains(&shown, "start corosync-qdevice");
+    assert!(!shown.contains("does not have the vote"), "{shown}");
     nodes.host(1).run("systemctl start corosync-qdevice");
     await_votes(&nodes, &[1, 2, 3], 4);
     let state = status(&nodes, 3);

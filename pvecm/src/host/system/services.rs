@@ -1,6 +1,7 @@
 //! The services and programs of a machine.
 
 use std::io::{self, Seek as _};
+use std::net::IpAddr;
 use std::process::Child;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use nix::unistd::Pid;
 use super::{ThisMachine, wait_for_writable};
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::{is_installed, own_program, program, program_line};
+use crate::host::corosync::ring;
 use crate::host::keys::ssh;
 use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::services::{self, MESSAGING};
@@ -19,6 +21,8 @@ use crate::host::{Host, pve, wait};
 
 /// How long the cluster file system may take to mount or unmount.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a member of the ring may take to announce its address. A daemon that has left the status group rejoins after 5 s.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Controls services, and runs programs.
 pub trait Services {
@@ -86,12 +90,7 @@ impl Services for ThisMachine {
         if node == host.name.as_str() {
             return Ok(["bash", "-c"].map(str::to_owned).into());
         }
-        let address = pve::members(&host.paths)?.address(node);
-        let address = address.ok_or_else(|| {
-            CommandError::refused(format!(
-                "the address of node '{node}' is unknown: see 'systemctl status pve-cluster' there"
-            ))
-        })?;
+        let address = address_of(host, node, |id| ring::is_joined(id) == Ok(true))?;
         Ok(ssh::command_line(host, node, address))
     }
 
@@ -158,6 +157,24 @@ impl Services for ThisMachine {
     }
 }
 
+/// The address that a node has announced. It arrives apart from the files, so a node that has just joined can have quorum
+/// before it knows the addresses of the others.
+fn address_of(host: &Host, node: &str, is_in_ring: impl Fn(u32) -> bool) -> CommandResult<IpAddr> {
+    let known = wait::until(ADDRESS_TIMEOUT, || {
+        let member = pve::members(&host.paths).map(|mut all| all.nodelist.remove(node));
+        match member {
+            Ok(Some(member)) if member.ip.is_none() && is_in_ring(member.id) => None,
+            other => Some(other),
+        }
+    });
+    let member = known.transpose()?.flatten();
+    member.and_then(|it| it.ip).ok_or_else(|| {
+        CommandError::refused(format!(
+            "the address of node '{node}' is unknown: see 'systemctl status pve-cluster' there"
+        ))
+    })
+}
+
 fn end(local: &mut Child) -> CommandResult {
     let unable = |what: &str| CommandError::failed(format!("cannot stop 'pmxcfs -l': {what}"));
     let pid = i32::try_from(local.id()).map_err(|error| unable(&error.to_string()))?;
@@ -177,5 +194,37 @@ fn end(local: &mut Child) -> CommandResult {
         Err(CommandError::failed(format!(
             "'pmxcfs -l' failed: {status}: see its messages above"
         )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::host::test_node::TestNode;
+    use crate::test_support::AssertResult as _;
+
+    #[test]
+    fn only_address_of_ring_member_is_awaited() {
+        let host = TestNode::mounted(&[]);
+        let list = |more: &str| {
+            let text = format!(r#"{{"nodelist":{{"n2":{{"id":2,"online":0{more}}}}}}}"#);
+            host.write("etc/pve/.members", text);
+        };
+        list("");
+        let looks = Cell::new(0);
+        let is_absent = |_| {
+            looks.set(looks.get() + 1);
+            false
+        };
+        address_of(&host, "n2", is_absent).assert_fails("is unknown");
+        assert_eq!(looks.get(), 1);
+
+        let announces = |id| {
+            list(r#","ip":"10.0.0.2""#);
+            id == 2
+        };
+        assert_eq!(address_of(&host, "n2", announces), Ok([10, 0, 0, 2].into()));
     }
 }
