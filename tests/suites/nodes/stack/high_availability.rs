@@ -127,6 +127,8 @@ impl<'a> Managed<'a> {
                 .unwrap()
                 .stop()
                 .unwrap();
+            // Until pmxcfs has noticed, the waits below would be satisfied by the old ring.
+            self.cluster.await_writable(id, false).unwrap();
             let started = Corosync::start_program(self.cluster.lab.host(id), &to.binary().unwrap());
             self.cluster.corosync[id - 1] = Some(started.unwrap());
             self.cluster.await_online(id, nodes.len()).unwrap();
