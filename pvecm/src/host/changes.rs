@@ -174,6 +174,19 @@ impl<'a> Changes<'a> {
         content: &[u8],
         mode: u32,
     ) -> CommandResult<bool> {
+        let replace = || files::replace_unless_changed(path, old, content, mode);
+        self.swap_with(path, old, content, mode, replace)
+    }
+
+    /// Like [`swap`](Self::swap), with the caller's way to replace the file.
+    pub(crate) fn swap_with(
+        &mut self,
+        path: &Path,
+        old: Option<&[u8]>,
+        content: &[u8],
+        mode: u32,
+        replace: impl FnOnce() -> CommandResult<bool>,
+    ) -> CommandResult<bool> {
         if old == Some(content) {
             return self.protected(path, mode).map(|()| true);
         }
@@ -181,7 +194,7 @@ impl<'a> Changes<'a> {
             return Ok(true);
         }
         self.allowed(path)?;
-        files::replace_unless_changed(path, old, content, mode)
+        replace()
     }
 
     /// Writes a file immediately; only for callers that [`due`](Self::due) told to do so.

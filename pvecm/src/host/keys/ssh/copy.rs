@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::edits::{combined, extended, without};
 use super::keys::{Entry, Keys, fingerprints, gained, lost, named};
-use super::late::OldFile;
+use super::late::RootFile;
 use super::ledger::{self, Ledger, Memory};
 use super::root::DIRECTORY;
 use crate::error::CommandResult;
@@ -385,11 +385,11 @@ impl KeyFiles {
             }
         } else {
             let mut memory = self.announce(changes, &update.seen)?;
-            let old = OldFile::open(paths, self.own.as_deref());
-            if !changes.swap(&path, self.own.as_deref(), &update.own, SECRET)? {
+            let old = self.own.as_deref();
+            let replace = || RootFile::new(paths).replace(old, &update.own);
+            if !changes.swap_with(&path, old, &update.own, SECRET, replace)? {
                 return Ok(());
             }
-            old.map_or(Ok(()), OldFile::follow)?;
             memory.withdrawn.clone_from(&update.withdrawn);
             memory.write(changes)?;
             changes.file(&record_path(paths), &update.seen, SECRET)?;

@@ -5,8 +5,7 @@
 //!
 //! Invariant: while this process runs, what is written to the old file is applied to the new one.
 
-use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt as _;
+use std::fs::File;
 use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
@@ -22,43 +21,57 @@ use crate::host::{Paths, wait};
 /// How long a command waits for a writer, before it leaves that to a thread.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Root's file, as it was before a replacement.
-pub(super) struct OldFile {
-    file: File,
-    /// The content that the new file is based on.
-    base: Vec<u8>,
+/// Root's file.
+#[derive(Clone)]
+pub(super) struct RootFile {
     path: PathBuf,
     lock: PathBuf,
 }
 
-impl OldFile {
-    /// Opens the file, if there is one. It will be replaced only if its content is `base`.
-    pub(super) fn open(paths: &Paths, base: Option<&[u8]>) -> Option<Self> {
-        Self::at(paths.ssh("authorized_keys"), super::lock_path(paths), base)
+impl RootFile {
+    pub(super) fn new(paths: &Paths) -> Self {
+        Self {
+            path: paths.ssh("authorized_keys"),
+            lock: super::lock_path(paths),
+        }
     }
 
-    fn at(path: PathBuf, lock: PathBuf, base: Option<&[u8]>) -> Option<Self> {
-        Some(Self {
-            file: File::open(&path).ok()?,
-            base: base?.to_vec(),
-            path,
-            lock,
+    /// Returns false, and changes nothing, unless the file still has the content `base`.
+    pub(super) fn replace(&self, base: Option<&[u8]>, content: &[u8]) -> CommandResult<bool> {
+        let old = base.and_then(|base| self.open(base));
+        if !files::replace_unless_changed(&self.path, base, content, SECRET)? {
+            return Ok(false);
+        }
+        old.map_or(Ok(()), OldFile::follow).map(|()| true)
+    }
+
+    fn open(&self, base: &[u8]) -> Option<OldFile> {
+        Some(OldFile {
+            file: File::open(&self.path).ok()?,
+            base: base.to_vec(),
+            new: self.clone(),
         })
     }
+}
 
-    /// If the file was replaced, applies its late edits to the new one, where they count as edits of this node.
-    pub(super) fn follow(self) -> CommandResult {
-        let inode = |meta: fs::Metadata| meta.ino();
-        if self.file.metadata().map(inode).ok() == fs::metadata(&self.path).map(inode).ok() {
-            return Ok(());
-        }
+/// Root's file, as it was before a replacement.
+struct OldFile {
+    file: File,
+    /// The content that the new file is based on.
+    base: Vec<u8>,
+    new: RootFile,
+}
+
+impl OldFile {
+    /// Applies its late edits to the new file, where they count as edits of this node.
+    fn follow(self) -> CommandResult {
         if wait::until(PATIENCE, || (!has_writer(&self.file)).then_some(())).is_some() {
             return self.apply();
         }
         notice(&format!(
             "warning: '{}' was replaced while a program was writing it; check the file when that \
-             program has ended",
-            self.path.display()
+             program has exited",
+            self.new.path.display()
         ));
         let spawned = thread::Builder::new().spawn(move || {
             if let Err(failure) = self.await_writer() {
@@ -71,29 +84,26 @@ impl OldFile {
     }
 
     fn await_writer(self) -> CommandResult {
-        while has_writer(&self.file) {
+        // Another command may hold the lock for longer than one attempt waits.
+        while has_writer(&self.file) || NodeLock::is_held(&self.new.lock) {
             wait::pause(super::KeyFiles::INTERVAL);
         }
-        // Another command may hold it for longer than one attempt waits.
-        while NodeLock::is_held(&self.lock) {
-            wait::pause(super::KeyFiles::INTERVAL);
-        }
-        let _lock = NodeLock::take(&self.lock)?;
+        let _lock = NodeLock::take(&self.new.lock)?;
         self.apply()
     }
 
     fn apply(self) -> CommandResult {
         let late = files::read_limited(&self.file, CONTENT_MAX);
-        let late = late.map_err(|error| failed("read", &self.path, &error))?;
+        let late = late.map_err(|error| failed("read", &self.new.path, &error))?;
         if late == self.base {
             return Ok(());
         }
+        // Without a limit: the edit exists nowhere else, so nobody could repeat it.
         loop {
-            let found = files::read(&self.path)?;
-            let next = Self::at(self.path.clone(), self.lock.clone(), found.as_deref());
+            let found = files::read(&self.new.path)?;
             let text = combined(&self.base, found.as_deref().unwrap_or_default(), &late);
-            if files::replace_unless_changed(&self.path, found.as_deref(), &text, SECRET)? {
-                return next.map_or(Ok(()), Self::follow);
+            if self.new.replace(found.as_deref(), &text)? {
+                return Ok(());
             }
         }
     }
@@ -101,6 +111,7 @@ impl OldFile {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::io::Write as _;
 
     use super::super::keys::tests::line;
@@ -113,7 +124,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (path, base) = (dir.path().join("keys"), key(1) + &key(2));
         fs::write(&path, &base).unwrap();
-        let old = OldFile::at(path.clone(), dir.path().join("lock"), Some(base.as_bytes()));
+        let root = RootFile {
+            path: path.clone(),
+            lock: dir.path().join("lock"),
+        };
+        let old = root.open(base.as_bytes());
 
         // An editor removes one key and adds another, while the cluster adds a third.
         let mut editor = File::create(&path).unwrap();
