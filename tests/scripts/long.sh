@@ -1,6 +1,6 @@
 #!/bin/sh
 # The lanes of 'tests/all.sh --long'.
-# shellcheck disable=SC2154 # logs is set by lanes.sh
+# shellcheck disable=SC2154 # logs is set by lanes.sh, and peer_commit by releases.sh
 
 # A campaign prints nothing until it ends.
 # shellcheck disable=SC2034 # for lanes.sh
@@ -13,7 +13,10 @@ echo "seed $SEED; repeat with: SEED=$SEED tests/all.sh --long"
 if [ -e /usr/share/perl5/PVE/Cluster.pm ]; then
     export PMXCFS_PVE_PERL="${PMXCFS_PVE_PERL:-/usr/share/perl5}"
 fi
+cost_peer=$PMXCFS_PEER_BIN
 if [ -n "${PMXCFS_PVE_PERL:-}" ]; then
+    # The test of an idle node would be too easy to pass against an unoptimized peer.
+    case $cost_peer in */pmxcfs-"$peer_commit") cost_peer=$(build_release "$peer_commit" optimized) ;; esac
     # The packages as systemd/packages/build.sh selects them, so that both builds share the libraries.
     timed "build: release" cargo build --locked --release --bin pmxcfs \
         --package corosync-lite --package pmxcfs --package pvecm --package pages
@@ -41,7 +44,7 @@ tests/scripts/program.sh nodes stack:: --skip $cost
 PMXCFS_LAB_SHARED= tests/scripts/campaign.sh "$BIN/debug/soak" --seed $SEED --cluster 1 --minutes 10
 END
 lane cost <<END
-PMXCFS_BIN=\$BIN/release/pmxcfs tests/scripts/program.sh nodes --ignored $cost
+PMXCFS_BIN=\$BIN/release/pmxcfs PMXCFS_PEER_BIN='$cost_peer' tests/scripts/program.sh nodes --ignored $cost
 tests/scripts/campaign.sh "\$BIN/debug/fuzz" --seed $SEED --seconds 3
 END
 while read -r name package program; do

@@ -12,17 +12,17 @@ has_releases() {
     git rev-parse --quiet "$peer_commit^{commit}" "$release_commit^{commit}" >/dev/null 2>&1
 }
 
-# build_release COMMIT: builds its pmxcfs unless an earlier run has, and prints the path.
+# build_release COMMIT [optimized]: builds its pmxcfs unless an earlier run has, and prints the path.
 build_release() (
     set -e
     released=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/released")
-    program=$released/pmxcfs-$1
+    program=$released/pmxcfs-$1${2:+-$2}
     if [ ! -x "$program" ]; then
         mkdir -p "$released/$1"
         git archive "$1" | tar -x -C "$released/$1"
         cd "$released/$1"
         # Without their profiles, the releases share their libraries. Only the checksums of the tree need optimizing.
-        sed -i '/^\[profile/,$d' Cargo.toml
+        [ -n "${2:-}" ] || sed -i '/^\[profile/,$d' Cargo.toml
         CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 cargo build --locked --package pmxcfs \
             --target-dir ../target --config profile.dev.package.sha2.opt-level=3
         mv ../target/debug/pmxcfs "$program"
