@@ -23,11 +23,12 @@
 # shared base system. Everything except the base systems is removed at the end.
 set -eu
 cd "$(dirname "$0")/.."
+. tests/scripts/releases.sh
 dir=${PACKAGES_DIR:-/var/tmp/pmxcfs-packages}
 target=${CARGO_TARGET_DIR:-target}
 
 # The commit from which hosts are upgraded, and the version that they get.
-released=a644e675
+released=$release_commit
 # shellcheck disable=SC2034 # the parts use it
 own_version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 
