@@ -30,7 +30,7 @@ COROSYNC_BIN=corosync-lite:corosync tests/scripts/campaign.sh "$BIN/debug/guaran
 END
 lane corosync <<'END'
 COROSYNC_BIN=corosync tests/scripts/program.sh nodes $NOT_APART
-PMXCFS_PEER_BIN=$PMXCFS_RELEASE_BIN COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes mixed:: other_release
+PMXCFS_PEER_BIN=$PMXCFS_RELEASE_BIN COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes mixed::
 END
 lane lite <<'END'
 COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes $NOT_APART

@@ -8,7 +8,7 @@ use rand_pcg::Pcg64Mcg;
 use tests::expect::{assert_contains, await_ok, await_true};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::{Entry, read_tree};
-use tests::lab::daemon::{binary, peer_binary};
+use tests::lab::daemon::{binary, needed_release, peer_binary};
 use tests::or_skip;
 
 use crate::support::{NODES, in_local_mode, sh, stop, three_nodes};
@@ -304,16 +304,12 @@ fn missing_versions_are_mentioned_where_they_matter() {
     cluster.stop().unwrap();
 }
 
-/// Logs of several segments, with the daemon in `PMXCFS_PEER_BIN` on node 3 if that has the same exchange.
+/// Logs of several segments, with the last release on node 3.
 #[test]
 fn long_history_survives_other_release_and_names_who_has_more() {
+    let peer = or_skip!(needed_release());
     let mut cluster = or_skip!(filled());
-    let peer = peer_binary().filter(|peer| {
-        let mut forget = std::process::Command::new(peer);
-        let help = forget.args(["history", "forget", "-h"]).output();
-        String::from_utf8_lossy(&help.unwrap().stdout).contains("--stdin")
-    });
-    let (own, peer) = (binary().unwrap(), peer.unwrap_or(binary().unwrap()));
+    let own = binary().unwrap();
     let write = |cluster: &Cluster, id: usize, name: &str| {
         let files = format!("for n in {{1..8}}; do printf %100000s $n >/etc/pve/{name}$n; done");
         sh(cluster, id, &format!("{files}; echo {name} >/etc/pve/motd"));
