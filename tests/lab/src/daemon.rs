@@ -21,9 +21,9 @@ pub const STOP_DEADLINE: Duration = Duration::from_secs(15);
 /// Mountpoint on a host.
 pub const MOUNT_POINT: &str = "/etc/pve";
 /// Names the other implementation.
-const PEER_VARIABLE: &str = "PMXCFS_PEER_BIN";
+pub const PEER_VARIABLE: &str = "PMXCFS_PEER_BIN";
 /// Names the daemon of the last release.
-const RELEASE_VARIABLE: &str = "PMXCFS_RELEASE_BIN";
+pub const RELEASE_VARIABLE: &str = "PMXCFS_RELEASE_BIN";
 
 /// A running daemon.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use super::script::{Build, Event, Layout, Line, Step, significant};
 use lab::cluster::Cluster;
 use lab::conflicts::{self, STATE};
 use lab::corosync::{Corosync, FORM_DEADLINE, Settings};
-use lab::daemon::{Pmxcfs, STOP_DEADLINE};
+use lab::daemon::{PEER_VARIABLE, Pmxcfs, RELEASE_VARIABLE, STOP_DEADLINE};
 use lab::files::unshared;
 use lab::tenants::{device, device_server, quick_device_section};
 use lab::wait::{self, patiently};
@@ -325,8 +325,8 @@ impl Stage {
     fn install(&mut self, id: usize, build: Build) -> Result<()> {
         let named = |variable| env::var_os(variable).with_context(|| format!("set {variable}"));
         self.cluster.binaries[id - 1] = match build {
-            Build::Release if !self.options.is_peer => named("PMXCFS_RELEASE_BIN")?.into(),
-            Build::Peer if !self.options.is_peer => named("PMXCFS_PEER_BIN")?.into(),
+            Build::Release if !self.options.is_peer => named(RELEASE_VARIABLE)?.into(),
+            Build::Peer if !self.options.is_peer => named(PEER_VARIABLE)?.into(),
             _ => self.options.binary.clone(),
         };
         match build {
