@@ -98,7 +98,7 @@ impl OldFile {
         if late == self.base {
             return Ok(());
         }
-        // Without a limit: the edit exists nowhere else, so nobody could repeat it.
+        // Without a limit: the edit exists nowhere else, so giving up would lose it.
         loop {
             let found = files::read(&self.new.path)?;
             let text = combined(&self.base, found.as_deref().unwrap_or_default(), &late);

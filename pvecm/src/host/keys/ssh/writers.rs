@@ -13,7 +13,7 @@ const F_SETSIG: libc::c_int = 10;
 const REMOTE: [FsType; 3] = [NFS_SUPER_MAGIC, FsType(0xff53_4d42), FsType(0xfe53_4d42)];
 
 /// Linux refuses a lease on such a file, even if it has no name any more. `file` must be open only for reading. Returns false
-/// where leases do not tell.
+/// on a network file system, and on one without leases.
 pub(super) fn has_writer(file: &File) -> bool {
     if fstatfs(file).is_ok_and(|it| REMOTE.contains(&it.filesystem_type())) {
         return false;
