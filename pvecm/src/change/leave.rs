@@ -409,6 +409,8 @@ impl Separation<'_> {
 
     fn certify(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Node { host, machine } = self.node;
+        // The service for keys may have held it when local mode ended.
+        updatecerts::forget_cluster_lock(&host.paths)?;
         // This command or another node has left it. If it stays, the update below says so.
         drop(fs::remove_dir(host.paths.locks().join(AUTHKEY_LOCK)));
         self.node.save_own_files(transaction)?;

@@ -1,5 +1,5 @@
-//! An unprivileged user can hold no lock of the three programs, and root's other programs still can. The locks of
-//! other nodes do not keep a node from leaving.
+//! An unprivileged user can hold no lock of the three programs, and root's other programs still can. Stale locks
+//! do not keep a node from leaving.
 
 use tests::expect::{assert_contains, await_ok, await_path};
 use tests::lab::cluster::SYNC_DEADLINE;
@@ -83,4 +83,23 @@ fn node_that_lost_contact_leaves_despite_locks_of_others() {
     let host = nodes.host(2);
     host.run("systemctl stop corosync && pvecm leave --yes");
     host.run("test ! -e /etc/pve/corosync.conf && test -s /etc/pve/local/pve-ssl.pem");
+}
+
+/// The service for keys can take the lock just before local mode ends. A wrapper of `systemctl` leaves the same state.
+#[test]
+fn node_leaves_despite_lock_that_outlasts_local_mode() {
+    let nodes = or_skip!(cluster(&[Lite; 2], 1));
+    let host = nodes.host(2);
+    let lock = "/etc/pve/priv/lock/updatecerts";
+    host.run(&format!(
+        r#"cat >/root/wrapper <<'END'
+#!/bin/sh -e
+/root/systemctl "$@"
+case "$*" in *start*pve-cluster*) mkdir -p {lock}; touch /root/locked ;; esac
+END"#
+    ));
+    host.run("cp $(command -v systemctl) /root && chmod +x /root/wrapper");
+    host.run("mount --bind /root/wrapper $(command -v systemctl)");
+    host.run("systemctl stop corosync && pvecm leave --yes");
+    host.run("test -e /root/locked && test -s /etc/pve/local/pve-ssl.pem");
 }

@@ -288,8 +288,8 @@ fn take(paths: &Paths, timeout: Duration) -> CommandResult<ClusterLock> {
     }
 }
 
-/// Removes the cluster lock from the tree of a node that is leaving. Another node may have held it when this one
-/// lost contact, and cannot release it here. Nor would it expire, as each restart of the file system renews it.
+/// Removes the cluster lock from the tree of a node that is leaving. Its holder cannot release it after losing
+/// contact with this tree, or across a restart of the file system. Nor would it expire, as each restart renews it.
 ///
 /// # Errors
 /// If a command of this node holds it, or it cannot be removed.
