@@ -514,7 +514,7 @@ fn killed_qdevice_setup_rolls_back_all_nodes() {
     ] {
         let killed = format!(
             "pvecm qdevice setup {at} >/run/setup 2>&1 & setup=$!; \
-             timeout 60 grep -q -m 1 \"{line}\" <(tail --pid=$setup -n +1 -F /run/setup 2>&1); \
+             grep -q -m 1 \"{line}\" <(tail --pid=$setup -n +1 -F /run/setup 2>&1); \
              kill -KILL $setup; wait $setup; code=$?; cat /run/setup; echo $code"
         );
         let said = host.run(&killed);
