@@ -14,8 +14,8 @@ use crate::host::changes::{Changes, Mode};
 use crate::host::keys::cert::list::{Listed, list};
 use crate::host::keys::cert::rollover::{self, Phase};
 use crate::host::keys::cert::{self, Facts};
-use crate::host::keys::updatecerts;
-use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
+use crate::host::keys::{ssh, updatecerts};
+use crate::host::lock::{ClusterLock, SHARED_FILES};
 use crate::host::system::ThisMachine;
 use crate::host::terminal::output::{Format, show, show_as_is};
 use crate::host::{Host, pve, unix_time, wait};
@@ -132,7 +132,7 @@ pub(super) fn under_locks<T>(
     keys: Vec<PKey<Private>>,
     work: impl FnOnce(&mut Changes<'_>) -> CommandResult<T>,
 ) -> CommandResult<T> {
-    let _own = NodeLock::take(&updatecerts::node_lock(&host.paths))?;
+    let _own = ssh::lock_keys(&host.paths)?;
     let _lock = ClusterLock::take(&host.paths.locks(), SHARED_FILES)?;
     let changes = Changes::new(host, Mode::Apply, false).with_keys(keys);
     work(&mut changes.before(wait::now() + updatecerts::LOCK_USE))

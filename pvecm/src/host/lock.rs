@@ -40,8 +40,13 @@ impl NodeLock {
     /// # Errors
     /// If another command holds it for more than ten seconds.
     pub fn take(path: &Path) -> CommandResult<Self> {
+        Self::take_within(path, TIMEOUT)
+    }
+
+    /// Like [`take`](Self::take), but waits for `timeout` if that is longer.
+    pub(crate) fn take_within(path: &Path, timeout: Duration) -> CommandResult<Self> {
         let (mut told, file) = (false, LockFile::new(path));
-        let taken = until(TIMEOUT, || {
+        let taken = until(timeout.max(TIMEOUT), || {
             let taken = file.try_lock().transpose();
             if taken.is_none() && !std::mem::replace(&mut told, true) {
                 crate::host::terminal::output::notice("trying to acquire lock...");

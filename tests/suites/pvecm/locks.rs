@@ -103,3 +103,15 @@ END"#
     host.run("systemctl stop corosync && pvecm leave --yes");
     host.run("test -e /root/locked && test -s /etc/pve/local/pve-ssl.pem");
 }
+
+#[test]
+fn command_waits_for_service_that_generates_keys_slowly() {
+    let nodes = or_skip!(fresh(&[Lite]));
+    let host = nodes.host(1);
+    // Longer than a command waits for another command.
+    let slow = "touch /run/held; sleep 15";
+    let args = ["/var/lock/pvecm-updatecerts.lock", "sh", "-c", slow];
+    let _service = host.start("service", "flock".as_ref(), &args).unwrap();
+    await_path(SYNC_DEADLINE, &host.path("/run/held"));
+    assert_contains(&host.run("pvecm create lab 2>&1"), "trying to acquire lock");
+}

@@ -251,7 +251,7 @@ pub(crate) fn leave_cluster(host: &Host) -> CommandResult {
 
 /// Keeps out the service that maintains the copy.
 fn lock_copy(host: &Host) -> CommandResult<Option<NodeLock>> {
-    let lock = || NodeLock::take(&super::lock_path(&host.paths));
+    let lock = || super::lock_keys(&host.paths);
     KeyFiles::read(host)?.is_copy().then(lock).transpose()
 }
 

@@ -6,10 +6,10 @@ use super::edits::extended;
 use super::keys::{fingerprints, named};
 use super::nodes::{members, recorded};
 use super::removed::root_keys as keys;
-use super::{authorized, lock_path, root};
+use super::{authorized, lock_keys, root};
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
-use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
+use crate::host::lock::{ClusterLock, SHARED_FILES};
 use crate::host::{Host, pve};
 
 /// The members whose root key a removed node has too.
@@ -46,7 +46,7 @@ pub(crate) fn renew_root_key(host: &Host) -> CommandResult<Vec<String>> {
     if !root_key_is_exposed(host)? {
         return Ok(Vec::new());
     }
-    let _own = NodeLock::take(&lock_path(&host.paths))?;
+    let _own = lock_keys(&host.paths)?;
     let changes = &mut Changes::new(host, Mode::Apply, true);
     root::key(changes, true)?;
     if !fingerprints(&root::public(host)?).is_disjoint(&keys(host)?) {

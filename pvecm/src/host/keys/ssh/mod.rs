@@ -40,6 +40,7 @@ mod writers;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 pub use authorized::carry_over;
 pub(crate) use authorized::{
@@ -56,6 +57,7 @@ pub use sshd::permit_root_login;
 
 use crate::error::CommandResult;
 use crate::host::changes::Changes;
+use crate::host::lock::NodeLock;
 pub(crate) use crate::host::public_keys as keys;
 use crate::host::{Host, Paths};
 
@@ -108,6 +110,11 @@ pub fn local_files(host: &Host) -> Vec<PathBuf> {
 /// Path of the lock of this node for changes of its certificates and keys.
 pub(super) fn lock_path(paths: &Paths) -> PathBuf {
     paths.at("var/lock/pvecm-updatecerts.lock")
+}
+
+/// Takes that lock for a command. The services hold it while they generate keys, which is slow on a small or busy host.
+pub(crate) fn lock_keys(paths: &Paths) -> CommandResult<NodeLock> {
+    NodeLock::take_within(&lock_path(paths), Duration::from_secs(80))
 }
 
 /// The file in which this node remembers where its keys came from.

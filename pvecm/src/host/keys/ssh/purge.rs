@@ -17,7 +17,7 @@ use crate::cluster::value::NodeName;
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, SECRET};
-use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
+use crate::host::lock::{ClusterLock, SHARED_FILES};
 use crate::host::{Host, pve};
 
 /// Searches for keys of a former node without changing anything. Returns a line for each.
@@ -47,7 +47,7 @@ pub fn purge(host: &Host, node: &NodeName) -> CommandResult<Vec<String>> {
 /// As for [`purge`].
 pub(crate) fn purge_own(host: &Host) -> CommandResult<Vec<String>> {
     // The service that copies the keys would add this node's again with an edit that it has begun.
-    let _own = NodeLock::take(&super::lock_path(&host.paths))?;
+    let _own = super::lock_keys(&host.paths)?;
     remove(host, &host.name)
 }
 

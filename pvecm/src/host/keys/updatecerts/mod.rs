@@ -109,7 +109,7 @@ impl From<CommandError> for Stop {
 /// # Errors
 /// If something cannot be created.
 pub fn prepare_local(host: &Host) -> CommandResult {
-    let _lock = NodeLock::take(&node_lock(&host.paths))?;
+    let _lock = ssh::lock_keys(&host.paths)?;
     let mut changes = Changes::new(host, Mode::Apply, false);
     local_steps(&mut changes, false)?;
     report(&changes);
@@ -254,7 +254,8 @@ fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated,
         });
     }
     pve::need_quorum(&host.paths)?;
-    let _own = NodeLock::take(&node_lock(&host.paths)).map_err(Stop::Late)?;
+    let _own =
+        NodeLock::take_within(&node_lock(&host.paths), options.timeout).map_err(Stop::Late)?;
     let mut looked = Changes::new(host, Mode::Check, options.silent);
     let found = shared_steps(&mut looked, options, facts);
     if looked.found().is_empty() {
@@ -298,7 +299,7 @@ pub(crate) fn forget_cluster_lock(paths: &Paths) -> CommandResult {
     if !lock.exists() {
         return Ok(());
     }
-    let _own = NodeLock::take(&node_lock(paths))?;
+    let _own = ssh::lock_keys(paths)?;
     match fs::remove_dir(&lock) {
         Err(error) if lock.exists() => Err(failed("remove", &lock, &error)),
         _ => Ok(()),
