@@ -514,11 +514,11 @@ fn killed_qdevice_setup_rolls_back_all_nodes() {
     ] {
         let killed = format!(
             "pvecm qdevice setup {at} >/run/setup 2>&1 & setup=$!; \
-             grep -q -m 1 \"{line}\" <(tail --pid=$setup -n +1 -F /run/setup 2>&1); \
-             kill -KILL $setup; wait $setup; code=$?; cat /run/setup; echo $code"
+             timeout 600 grep -q -m 1 \"{line}\" <(tail --pid=$setup -n +1 -F /run/setup 2>&1); \
+             found=$?; kill -KILL $setup; wait $setup; code=$?; cat /run/setup; echo $found $code"
         );
         let said = host.run(&killed);
-        assert!(said.ends_with("\n137\n"), "{said}");
+        assert!(said.ends_with("\n0 137\n"), "{said}");
         assert_ne!(left(&nodes, 1), "", "{line}");
         nodes.pvecm(1, "undo --yes");
         for id in [1, 2] {
