@@ -108,10 +108,20 @@ END"#
 fn command_waits_for_service_that_generates_keys_slowly() {
     let nodes = or_skip!(fresh(&[Lite]));
     let host = nodes.host(1);
-    // Longer than a command waits for another command.
-    let slow = "touch /run/held; sleep 15";
-    let args = ["/var/lock/pvecm-updatecerts.lock", "sh", "-c", slow];
-    let _service = host.start("service", "flock".as_ref(), &args).unwrap();
-    await_path(SYNC_DEADLINE, &host.path("/run/held"));
-    assert_contains(&host.run("pvecm create lab 2>&1"), "trying to acquire lock");
+    for (name, command) in [("create", "create lab"), ("update", "updatecerts")] {
+        // From the moment that the command waits, longer than it would for another command.
+        let slow = format!(
+            "touch /run/{name}; until grep -q 'trying to acquire lock' /run/{name}; do sleep 0.1; done; sleep 12"
+        );
+        let args = ["/var/lock/pvecm-updatecerts.lock", "sh", "-c", &slow];
+        let _service = host.start(name, "flock".as_ref(), &args).unwrap();
+        await_path(SYNC_DEADLINE, &host.path(format!("/run/{name}")));
+        host.run(&format!(
+            "pvecm {command} >>/run/{name} 2>&1 || ! cat /run/{name}"
+        ));
+        assert_contains(
+            &host.run(&format!("cat /run/{name}")),
+            "trying to acquire lock",
+        );
+    }
 }

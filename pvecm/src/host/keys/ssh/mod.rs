@@ -112,9 +112,13 @@ pub(super) fn lock_path(paths: &Paths) -> PathBuf {
     paths.at("var/lock/pvecm-updatecerts.lock")
 }
 
-/// Takes that lock for a command. The services hold it while they generate keys, which is slow on a small or busy host.
+/// How long a command waits for that lock. The services hold it while they generate keys, which is slow on a small or
+/// busy host.
+pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(80);
+
+/// Takes that lock for a command.
 pub(crate) fn lock_keys(paths: &Paths) -> CommandResult<NodeLock> {
-    NodeLock::take_within(&lock_path(paths), Duration::from_secs(80))
+    NodeLock::take_within(&lock_path(paths), LOCK_TIMEOUT)
 }
 
 /// The file in which this node remembers where its keys came from.

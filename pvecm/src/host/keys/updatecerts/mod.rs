@@ -11,7 +11,7 @@ mod ha;
 mod tests;
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult, code};
@@ -27,8 +27,8 @@ use crate::host::{Host, Paths};
 
 /// Limit for writes under the cluster lock, before it expires.
 pub const LOCK_USE: Duration = Duration::from_secs(100);
-/// How long to wait for quorum; must be shorter than the start timeout of the services.
-pub const TIMEOUT: Duration = Duration::from_secs(80);
+/// How long to wait for quorum and locks; must be shorter than the start timeout of the services.
+pub const TIMEOUT: Duration = ssh::LOCK_TIMEOUT;
 /// How long everything else may take before the cluster file system counts as hung.
 const GRACE: Duration = Duration::from_secs(8);
 /// Interval of reminders while waiting.
@@ -63,7 +63,7 @@ pub struct UpdateOptions {
     pub unmerge_known_hosts: bool,
     /// Show the steps without changing anything.
     pub dry_run: bool,
-    /// How long to wait for the cluster lock.
+    /// How long to wait for quorum and locks, in total.
     pub timeout: Duration,
 }
 
@@ -175,25 +175,25 @@ pub fn directories_of(paths: &Paths, name: &NodeName) -> Vec<std::path::PathBuf>
 pub fn update_node(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
     let paths = host.paths.clone();
     timed(GRACE, move || Ok(pve::need_mount(&paths)?))?;
+    let end = now() + options.timeout;
+    let rest = || UpdateOptions {
+        timeout: end.saturating_duration_since(now()),
+        ..options
+    };
     if !options.dry_run {
-        let _lock = NodeLock::take(&node_lock(&host.paths)).map_err(Stop::Late)?;
+        let lock =
+            NodeLock::take_within(&node_lock(&host.paths), options.timeout).map_err(Stop::Late)?;
         let mut changes = Changes::new(host, Mode::Apply, options.silent);
         local_steps(&mut changes, options.silent)?;
         report(&changes);
+        drop(lock);
+        let (host, rest) = (host.clone(), rest());
+        timed(rest.timeout + GRACE, move || await_quorum(&host, rest))?;
     }
-    let host = host.clone();
-    let (end, waiting) = (now() + options.timeout, host.clone());
-    if !options.dry_run {
-        timed(options.timeout + GRACE, move || {
-            await_quorum(&waiting, options)
-        })?;
-    }
-    let timeout = end.saturating_duration_since(now());
+    let (host, rest) = (host.clone(), rest());
     // Even without a wait for quorum, there must be time to generate keys.
-    let limit = timeout + TIMEOUT.saturating_sub(options.timeout) + GRACE;
-    timed(limit, move || {
-        shared(&host, UpdateOptions { timeout, ..options })
-    })
+    let limit = rest.timeout + TIMEOUT.saturating_sub(options.timeout) + GRACE;
+    timed(limit, move || shared(&host, rest))
 }
 
 /// Runs `work` in a separate thread: a hung cluster file system must not block the start of
@@ -254,6 +254,7 @@ fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated,
         });
     }
     pve::need_quorum(&host.paths)?;
+    let end = now() + options.timeout;
     let _own =
         NodeLock::take_within(&node_lock(&host.paths), options.timeout).map_err(Stop::Late)?;
     let mut looked = Changes::new(host, Mode::Check, options.silent);
@@ -267,7 +268,7 @@ fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated,
         return Ok(Updated::default());
     }
     let keys = cert::keys_for(&looked)?;
-    let _lock = take(&host.paths, options.timeout).map_err(Stop::Late)?;
+    let _lock = take(&host.paths, end).map_err(Stop::Late)?;
     let changes = Changes::new(host, Mode::Apply, options.silent).with_keys(keys);
     let mut changes = changes.before(now() + LOCK_USE);
     let new_certificate = shared_steps(&mut changes, options, facts);
@@ -278,9 +279,8 @@ fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated,
     })
 }
 
-/// Takes the lock, waiting as long as possible: all nodes of a large cluster may start at once.
-fn take(paths: &Paths, timeout: Duration) -> CommandResult<ClusterLock> {
-    let end = now() + timeout;
+/// Takes the lock, waiting until `end`: all nodes of a large cluster may start at once.
+fn take(paths: &Paths, end: Instant) -> CommandResult<ClusterLock> {
     loop {
         match ClusterLock::take(&paths.locks(), SHARED_FILES) {
             Err(failure) if failure.code() == code::REFUSED && now() < end => {}
