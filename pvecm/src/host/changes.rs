@@ -166,20 +166,8 @@ impl<'a> Changes<'a> {
     }
 
     /// Like [`file`](Self::file), for a file that others edit without a lock. Returns false, and changes
-    /// nothing, unless it still has the content `old`.
+    /// nothing, unless `replace` still finds the content `old`.
     pub(crate) fn swap(
-        &mut self,
-        path: &Path,
-        old: Option<&[u8]>,
-        content: &[u8],
-        mode: u32,
-    ) -> CommandResult<bool> {
-        let replace = || files::replace_unless_changed(path, old, content, mode);
-        self.swap_with(path, old, content, mode, replace)
-    }
-
-    /// Like [`swap`](Self::swap), with the caller's way to replace the file.
-    pub(crate) fn swap_with(
         &mut self,
         path: &Path,
         old: Option<&[u8]>,

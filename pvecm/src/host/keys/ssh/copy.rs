@@ -387,7 +387,7 @@ impl KeyFiles {
             let mut memory = self.announce(changes, &update.seen)?;
             let old = self.own.as_deref();
             let replace = || RootFile::new(paths).replace(old, &update.own);
-            if !changes.swap_with(&path, old, &update.own, SECRET, replace)? {
+            if !changes.swap(&path, old, &update.own, SECRET, replace)? {
                 return Ok(());
             }
             memory.withdrawn.clone_from(&update.withdrawn);

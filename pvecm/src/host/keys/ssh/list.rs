@@ -8,7 +8,7 @@ use super::edits::{extended, without};
 use super::keys::{Entry, Keys, exceeding, fingerprints, gained, lost, named};
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Changes;
-use crate::host::files::SECRET;
+use crate::host::files::{self, SECRET};
 
 /// How often a change starts, if admins edit the file at the same time. They take no lock.
 const ATTEMPTS: usize = 3;
@@ -73,7 +73,9 @@ impl Decision {
         if !removed.is_empty() {
             found.note(changes, &removed)?;
         }
-        changes.swap(&changes.host().paths.pve(SHARED), old, &self.list, SECRET)
+        let path = changes.host().paths.pve(SHARED);
+        let replace = || files::replace_unless_changed(&path, old, &self.list, SECRET);
+        changes.swap(&path, old, &self.list, SECRET, replace)
     }
 }
 
