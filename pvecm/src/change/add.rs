@@ -22,7 +22,7 @@ use crate::host::remote::peer::{Peer, Request};
 use crate::host::services::need_units;
 use crate::host::system::{Machine, ThisMachine};
 use crate::host::terminal::secret::{self, Prompt, Secret};
-use crate::host::{Host, clusterconf};
+use crate::host::{Host, clusterconf, wait};
 
 /// `add`.
 #[derive(Args, Clone, Debug)]
@@ -226,7 +226,7 @@ impl<'a> Joining<'a> {
             again,
             leaves,
             force: args.force,
-            timeout: Duration::from_secs(args.timeout),
+            timeout: wait::limit(args.timeout),
             import,
         })
     }
@@ -354,7 +354,7 @@ fn over_ssh(
 ) -> CommandResult {
     let run = |name: &str, args: &[String]| ssh_program(name, args).output();
     // The longest pause is the wait for quorum.
-    let idle = Duration::from_secs(args.timeout).saturating_add(PAUSE);
+    let idle = wait::limit(args.timeout) + PAUSE;
     let mut peer = SshPeer::new(host, &target.host, idle, &run);
     peer.open(&|| {
         if args.dry_run {

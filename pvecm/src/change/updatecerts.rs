@@ -1,17 +1,15 @@
 //! `updatecerts`: creates and repairs certificates, keys and directories of this node.
 
-use std::time::Duration;
-
 use clap::Args;
 
 use super::need_root;
 use super::proxmox_ve::following_certificate;
 use super::step::Node;
 use crate::error::CommandResult;
-use crate::host::Host;
 use crate::host::keys::updatecerts::{Stop, UpdateOptions, update_node};
 use crate::host::system::ThisMachine;
 use crate::host::terminal::output::notice;
+use crate::host::{Host, wait};
 
 /// `updatecerts`.
 #[derive(Args, Clone, Copy, Debug, Default)]
@@ -45,7 +43,7 @@ pub fn run(host: &Host, args: &Updatecerts) -> CommandResult {
         silent: args.silent,
         unmerge_known_hosts: args.unmerge_known_hosts,
         dry_run: args.dry_run,
-        timeout: Duration::from_secs(args.timeout),
+        timeout: wait::limit(args.timeout),
     };
     let machine = ThisMachine::unwatched();
     match following_certificate(Node::new(host, &machine), || update_node(host, options)) {

@@ -10,6 +10,11 @@ pub use crate::released::in_wait::*;
 /// Polling interval.
 const INTERVAL: Duration = Duration::from_millis(100);
 
+/// The time limit that an option gives in seconds. The clock cannot add the largest numbers, which mean "forever".
+pub(crate) fn limit(seconds: u64) -> Duration {
+    Duration::from_secs(seconds.min(u32::MAX.into()))
+}
+
 /// Polls until `look` returns something, or `timeout` has passed.
 pub fn until<T>(timeout: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let end = now() + timeout;

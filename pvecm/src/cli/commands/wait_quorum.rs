@@ -9,7 +9,7 @@ use crate::host::Host;
 use crate::host::pve::{self, State};
 use crate::host::services::START_FILE_SYSTEM;
 use crate::host::terminal::output::show;
-use crate::host::wait::until;
+use crate::host::wait::{self, until};
 
 /// Length of one wait if there is no limit; it is repeated.
 const LONG: Duration = Duration::from_secs(3600);
@@ -19,7 +19,7 @@ const LONG: Duration = Duration::from_secs(3600);
 /// # Errors
 /// If the time limit is reached.
 pub fn run(host: &Host, args: &WaitQuorum) -> CommandResult {
-    let limit = args.timeout.map(Duration::from_secs);
+    let limit = args.timeout.map(wait::limit);
     let mut told = State::Writable;
     loop {
         let quorate = until(limit.unwrap_or(LONG), || {
@@ -71,5 +71,13 @@ mod tests {
         // Outside the cluster file system, a symbolic link always looks writable.
         host.mount();
         wait().unwrap();
+    }
+
+    #[test]
+    fn wait_quorum_takes_largest_limit() {
+        let host = TestNode::new("n1", &[]);
+        host.mount();
+        let timeout = Some(u64::MAX);
+        run(&host, &WaitQuorum { timeout }).unwrap();
     }
 }
