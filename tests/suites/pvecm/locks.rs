@@ -125,3 +125,25 @@ fn command_waits_for_service_that_generates_keys_slowly() {
         );
     }
 }
+
+#[test]
+fn slow_key_generation_does_not_shorten_wait_for_quorum() {
+    let nodes = or_skip!(fresh(&[Lite]));
+    let host = nodes.host(1);
+    create(&nodes, 1, "lab", 1);
+    host.run("systemctl stop corosync && rm /root/.ssh/id_rsa*");
+    nodes.await_writable(1, false).unwrap();
+    host.run(
+        r#"cat >/root/wrapper <<'END'
+#!/bin/sh
+sleep 4 && /root/ssh-keygen "$@" && date +%s >/root/generated
+END"#,
+    );
+    host.run("cp /usr/bin/ssh-keygen /root && chmod +x /root/wrapper");
+    host.run("mount --bind /root/wrapper /usr/bin/ssh-keygen");
+    let waited = host.run(
+        "pvecm updatecerts --silent --timeout 4 >&2 \
+         && echo $(($(date +%s) - $(cat /root/generated)))",
+    );
+    assert!(waited.trim().parse::<u64>().unwrap() >= 4, "{waited}");
+}

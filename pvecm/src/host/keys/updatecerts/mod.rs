@@ -11,7 +11,7 @@ mod ha;
 mod tests;
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult, code};
@@ -175,18 +175,19 @@ pub fn directories_of(paths: &Paths, name: &NodeName) -> Vec<std::path::PathBuf>
 pub fn update_node(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
     let paths = host.paths.clone();
     timed(GRACE, move || Ok(pve::need_mount(&paths)?))?;
-    let end = now() + options.timeout;
+    let mut timeout = options.timeout;
+    if !options.dry_run {
+        let _lock = take_node_lock(&host.paths, &mut timeout)?;
+        let mut changes = Changes::new(host, Mode::Apply, options.silent);
+        local_steps(&mut changes, options.silent)?;
+        report(&changes);
+    }
+    let end = now() + timeout;
     let rest = || UpdateOptions {
         timeout: end.saturating_duration_since(now()),
         ..options
     };
     if !options.dry_run {
-        let lock =
-            NodeLock::take_within(&node_lock(&host.paths), options.timeout).map_err(Stop::Late)?;
-        let mut changes = Changes::new(host, Mode::Apply, options.silent);
-        local_steps(&mut changes, options.silent)?;
-        report(&changes);
-        drop(lock);
         let (host, rest) = (host.clone(), rest());
         timed(rest.timeout + GRACE, move || await_quorum(&host, rest))?;
     }
@@ -254,9 +255,8 @@ fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated,
         });
     }
     pve::need_quorum(&host.paths)?;
-    let end = now() + options.timeout;
-    let _own =
-        NodeLock::take_within(&node_lock(&host.paths), options.timeout).map_err(Stop::Late)?;
+    let mut timeout = options.timeout;
+    let _own = take_node_lock(&host.paths, &mut timeout)?;
     let mut looked = Changes::new(host, Mode::Check, options.silent);
     let found = shared_steps(&mut looked, options, facts);
     if looked.found().is_empty() {
@@ -268,7 +268,7 @@ fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated,
         return Ok(Updated::default());
     }
     let keys = cert::keys_for(&looked)?;
-    let _lock = take(&host.paths, end).map_err(Stop::Late)?;
+    let _lock = take(&host.paths, timeout).map_err(Stop::Late)?;
     let changes = Changes::new(host, Mode::Apply, options.silent).with_keys(keys);
     let mut changes = changes.before(now() + LOCK_USE);
     let new_certificate = shared_steps(&mut changes, options, facts);
@@ -279,8 +279,18 @@ fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated,
     })
 }
 
-/// Takes the lock, waiting until `end`: all nodes of a large cluster may start at once.
-fn take(paths: &Paths, end: Instant) -> CommandResult<ClusterLock> {
+/// Takes this node's lock, and subtracts the wait from `timeout`. Generating keys is not waiting, and can take as long
+/// on a slow host.
+fn take_node_lock(paths: &Paths, timeout: &mut Duration) -> Result<NodeLock, Stop> {
+    let start = now();
+    let lock = NodeLock::take_within(&node_lock(paths), *timeout);
+    *timeout = timeout.saturating_sub(now() - start);
+    lock.map_err(Stop::Late)
+}
+
+/// Takes the lock, waiting as long as possible: all nodes of a large cluster may start at once.
+fn take(paths: &Paths, timeout: Duration) -> CommandResult<ClusterLock> {
+    let end = now() + timeout;
     loop {
         match ClusterLock::take(&paths.locks(), SHARED_FILES) {
             Err(failure) if failure.code() == code::REFUSED && now() < end => {}
