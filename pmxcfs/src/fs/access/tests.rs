@@ -43,6 +43,22 @@ fn rule_covers_its_directory_only() {
 }
 
 #[test]
+fn released_rules_give_the_same_groups_and_modes() {
+    let released = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/0.1.4");
+    let (released, dir) = (std::path::Path::new(released), tempfile::tempdir().unwrap());
+    let database = dir.path().join("config.db");
+    std::fs::copy(released.join("config.db"), &database).unwrap();
+    let rules = Rules::of(&crate::store::check(&database).unwrap().tree);
+    assert_eq!(rules.bad_lines(), []);
+    for line in include_str!("../../../../tests/vectors/0.1.4/modes.txt").lines() {
+        let [path, kind, group, mode] = Vec::from_iter(line.split(' ')).try_into().unwrap();
+        let grant = rules.grant(path.as_bytes(), kind == "d");
+        let found = (grant.group_name(), format!("{:o}", grant.mode));
+        assert_eq!(found, (group, mode.to_owned()), "{path}");
+    }
+}
+
+#[test]
 fn directories_of_proxmox_keep_their_modes() {
     let others = ["nodes/n1/pve-ssl.key", "local/x", "ceph/x"];
     for path in OBSERVED_PATHS.into_iter().chain(others) {

@@ -4,7 +4,7 @@ mod aged;
 mod excerpts;
 mod simulated;
 
-use std::{collections::BTreeMap, fs};
+use std::{collections::BTreeMap, fs, time::UNIX_EPOCH};
 
 use nix::{sys::stat::Mode, unistd::mkfifo};
 use serde_json::Value;
@@ -80,27 +80,62 @@ fn writers_do_not_wait_for_hanging_log() {
     assert!(is_kept(QUEUED), "from the last tree");
 }
 
+fn vectors(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/vectors/{name}"))
+}
+
+/// Copies a released database and the segments of its log into `dir`, and returns the new database.
+fn install(dir: &Path, released: &Path, log: &Path) -> PathBuf {
+    let database = dir.join("config.db");
+    fs::copy(released.join("config.db"), &database).unwrap();
+    fs::create_dir(directory(&database)).unwrap();
+    for number in segments::numbers(log).unwrap() {
+        let copy = segments::path(&directory(&database), number);
+        fs::copy(segments::path(log, number), copy).unwrap();
+    }
+    database
+}
+
+/// Checks that the history lists what the release has listed.
+fn assert_lists(database: &Path, released: &Path) {
+    let lists = fs::read(released.join("lists.json")).unwrap();
+    let lists: BTreeMap<String, Vec<Value>> = serde_json::from_slice(&lists).unwrap();
+    for (path, wanted) in lists {
+        let history = PathHistory::read(database, &path).unwrap();
+        let mut found = history.changes(usize::MAX, |_| true).unwrap();
+        found.reverse();
+        assert_eq!(found, wanted, "{path}");
+    }
+}
+
+#[test]
+fn released_index_is_used_and_gives_the_same_answers() {
+    let (dir, released) = (tempfile::tempdir().unwrap(), vectors("0.1.4"));
+    let database = install(dir.path(), &released, &released.join("history"));
+    let log = directory(&database);
+    assert_lists(&database, &released);
+
+    fs::copy(released.join("history/index.db"), log.join("index.db")).unwrap();
+    // Git does not keep the times of files, by which the index recognizes its segments.
+    for (number, nanoseconds) in [(1_798_993_268, 65_529_540), (1_798_993_272, 169_529_538)] {
+        let time = UNIX_EPOCH + Duration::new(1_798_993_272, nanoseconds);
+        let segment = File::open(segments::path(&log, number)).unwrap();
+        segment.set_modified(time).unwrap();
+    }
+    let excerpt = read(&database, Changes::None.into()).unwrap();
+    assert_ne!(excerpt.since, 0, "the index is used");
+    assert_lists(&database, &released);
+    let diff = PathHistory::read(&database, "list1").unwrap().diff(None);
+    assert!(diff.unwrap().ends_with("+1199\n+1200\n"));
+}
+
 #[test]
 fn released_history_is_whole_with_any_index() {
-    let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/vectors/history");
-    let dir = tempfile::tempdir().unwrap();
-    let database = dir.path().join("config.db");
+    let (dir, released) = (tempfile::tempdir().unwrap(), vectors("history"));
+    let database = install(dir.path(), &released, &released);
     let log = directory(&database);
-    fs::create_dir(&log).unwrap();
-    fs::copy(vectors.join("config.db"), &database).unwrap();
-    for file in segments::list(&vectors).unwrap() {
-        let [from, to] = [&vectors, &log].map(|dir| segments::path(dir, file.number));
-        fs::copy(from, to).unwrap();
-    }
-    let lists = fs::read(vectors.join("lists.json")).unwrap();
-    let lists: BTreeMap<String, Vec<Value>> = serde_json::from_slice(&lists).unwrap();
     let check = || {
-        for (path, wanted) in &lists {
-            let history = PathHistory::read(&database, path).unwrap();
-            let mut found = history.changes(usize::MAX, |_| true).unwrap();
-            found.reverse();
-            assert_eq!(&found, wanted, "{path}");
-        }
+        assert_lists(&database, &released);
         let diff = PathHistory::read(&database, "motd").unwrap().diff(None);
         assert!(diff.unwrap().ends_with("-two\n+three\n"));
     };

@@ -57,6 +57,32 @@ fn staged_key_is_installed_and_taken_back() {
 }
 
 #[test]
+fn rotation_that_0_1_4_left_unfinished_is_completed() {
+    let sample = |name: &str| {
+        let samples = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/0.1.4");
+        std::fs::read(format!("{samples}/rotation/{name}")).unwrap()
+    };
+    let host = TestNode::mounted(&[]);
+    for name in ["authkey", "authkey.next", "authkey.previous"] {
+        host.write(&format!("etc/corosync/{name}"), sample(name));
+    }
+    let note = "rotate-keys.unfinished";
+    host.write(&format!("etc/pve/priv/{note}"), sample(note));
+    rotation::need_none(&host.paths).assert_fails("was interrupted");
+    let key = ring_key::half_installed(&[ring_key::stored(&host).unwrap()]).unwrap();
+
+    // As on a node that had yet to install the new key.
+    host.write(KEY, sample("authkey.previous"));
+    run(&host, Task::Install, &key).unwrap();
+    run(&host, Task::Discard, "").unwrap();
+    let installed = std::fs::read(host.paths.corosync("authkey")).unwrap();
+    assert_eq!(installed, sample("authkey.next"));
+    assert_eq!(host.paths.corosync("").read_dir().unwrap().count(), 1);
+    rotation::end(&host.paths).unwrap();
+    rotation::need_none(&host.paths).unwrap();
+}
+
+#[test]
 fn key_named_in_configuration_is_refused() {
     ring_key::need_usual_file(&with_totem(&[("keyfile", "/etc/corosync/authkey")])).unwrap();
     for setting in [("keyfile", "/etc/key"), ("key", "text")] {
