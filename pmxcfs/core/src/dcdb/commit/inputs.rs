@@ -480,6 +480,9 @@ impl Committer {
                     .handle_contact(now.at, from, contact, &self.member)
             }
             Event::Polled(from, version) => {
+                if from != self.member.own() {
+                    self.reports.doubt_paths(now.at, report_facts!(self));
+                }
                 self.reports.handle_poll(from, version, &self.member);
                 self.disk.prove(self.member.standing().proven());
             }

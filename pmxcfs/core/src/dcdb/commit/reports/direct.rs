@@ -501,6 +501,23 @@ impl Reports {
         }
     }
 
+    /// Another member has polled. If a change of this member has waited so long that it can be the reason, a path may
+    /// have failed. The own timer does not show that if it allows for a longer round trip than the timers of the
+    /// others, since their polls then end each wait.
+    pub(crate) fn doubt_paths(&mut self, now: Instant, facts: Facts<'_>) {
+        let Some(late) = self.change_late(facts) else {
+            return;
+        };
+        // The others wait for at least four spacings, and a poll for a proof comes at once.
+        let limits = facts.limits();
+        let shortest_wait = 3 * limits.spacing + LARGE_GROUP_WAIT * u32::from(limits.is_large);
+        if now + self.direct_timeout(facts) >= late + shortest_wait
+            && let Some(paths) = &mut self.direct.exchange.paths
+        {
+            paths.search_again(now);
+        }
+    }
+
     pub(crate) fn handle_poll(&mut self, from: MemberId, version: TreeVersion, own: &Member) {
         self.notes.require(version.min(own.version()));
         self.notes.awaited = match from == own.own() {

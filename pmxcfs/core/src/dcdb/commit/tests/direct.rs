@@ -87,6 +87,36 @@ fn ring_takes_over_until_datagrams_pass_again() {
 }
 
 #[test]
+fn writer_searches_for_a_path_if_another_member_polls_first() {
+    let mut c = Cluster::with_direct(3, 3);
+    c.blocked = Some(1);
+    c.mkdir(1, "a").wait(10);
+    // A busy moment makes n1 alone measure a long round trip, so it waits longer than the others do.
+    (c.blocked, c.latency) = (None, Duration::from_millis(100));
+    c.wait(20);
+    (c.blocked, c.latency) = (Some(1), Duration::ZERO);
+    c.mkdir(1, "b").expect(1, "200: n1 done");
+    c.mkdir(1, "c").expect(1, "0: n1 done");
+    c.blocked = None;
+    c.wait(10);
+    c.mkdir(1, "d").expect(1, "0: n1 done");
+    assert_eq!(c.sent(), (1, 6));
+}
+
+#[test]
+fn early_poll_of_another_member_starts_no_search() {
+    let mut c = Cluster::with_direct(3, 3);
+    c.latency = Duration::from_millis(65);
+    c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
+    c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
+    c.mkdir(1, "a").run(Duration::from_millis(140));
+    let (now, core) = (c.now.at, &mut c.node(1).core);
+    core.reports.doubt_paths(now, report_facts!(core));
+    c.expect(1, "55: n1 done");
+    assert_eq!(c.sent(), (0, 0));
+}
+
+#[test]
 fn later_change_in_the_ring_confirms_one_whose_datagrams_are_lost() {
     let mut c = Cluster::with_direct(3, 3);
     c.blocked = Some(1);
