@@ -1,7 +1,8 @@
 #!/bin/sh
-# Runs the tests, and ends with the seconds of each step and their counts.
+# Runs the tests, and ends with the slowest ones and the counts.
 #   tests/all.sh                            those that every change has to pass; skips those that cannot run here
-#   tests/all.sh --long                     all the rest, with new random seeds; requires root
+#   tests/all.sh --long [PART]...           all the rest, with new random seeds; requires root. Its parts are
+#                                           timed, soak, simulations, ignored, stack, corosync, lite and fuzz
 #   tests/all.sh --quick                    nearly all unit tests, which need neither root nor a cluster
 #   tests/all.sh --unit PACKAGE [FILTER]    the unit tests of one package
 #   tests/all.sh --test SUITE [FILTER]      one suite; installs and builds only what that needs
@@ -11,6 +12,7 @@ cd "$(dirname "$0")/.."
 . tests/scripts/setup.sh
 . tests/scripts/hosts.sh
 . tests/scripts/releases.sh
+. tests/scripts/long.sh
 export RUSTC_WRAPPER="${RUSTC_WRAPPER-$PWD/tests/scripts/unoptimized.sh}"
 
 # prepare PURPOSE. Where all clusters can run, or PMXCFS_TEST_ALL is set, a test fails instead of being skipped.
@@ -68,12 +70,8 @@ one_suite() {
 case "$*" in
     "") prepare tests ;;
     --help | -h) exec sed -n '2,/^set/s/^# //p' tests/all.sh ;;
-    --long)
-        export PMXCFS_TEST_ALL=1
-        prepare tests
-        install_missing ceph
-        ;;
-    --quick) install_missing units ;;
+    --long | "--long "*) prepare_long "$@" ;;
+    --quick) install_missing quick ;;
     "--unit "*)
         case $2 in
             pvecm | fuzz | tests) install_missing units ;;
@@ -94,78 +92,74 @@ case "$*" in
         ;;
 esac
 
-# Cluster tests mostly wait for tokens, timeouts and locks, so they run in parallel lanes. The output of
-# the lanes is shown when all have finished.
-. tests/scripts/lanes.sh
-export PMXCFS_LAB_SHARED=1 TEST_PROGRAMS="$logs/programs"
+begun=$(date +%s)
+programs=""
+export PMXCFS_LAB_SHARED=1
 
-if [ "$*" = --quick ]; then
-    # The two longest simulations would take a quarter of the time.
-    lane units <<'END'
-tests/scripts/units.sh --skip keys_agree_after_any_history --skip knet_delivers_once_and_recovers
-END
-    await_lanes
-    exit
-fi
-
-# Builds the tests with the programs of their packages, and lists the suites for tests/scripts/program.sh. Every
-# build selects the whole workspace: another selection has other features, for which Cargo compiles everything again.
+# build TARGETS: builds tests with the programs of their packages, and lists them for the runner. It selects the
+# whole workspace: another selection has other features, for which Cargo compiles everything again.
 build() {
-    cargo test --no-run --locked --workspace --lib --bin pages --test '*' \
-        --message-format json-render-diagnostics >"$logs/build"
-    jq --raw-output --arg root "$(pwd -P)/" 'select(.executable and .target.kind == ["test"])
-        | "\(.target.name) \(.manifest_path | ltrimstr($root) | rtrimstr("/Cargo.toml")) \(.executable)"' \
-        "$logs/build" >"$TEST_PROGRAMS.new"
-    mv "$TEST_PROGRAMS.new" "$TEST_PROGRAMS"
+    programs=$(cargo test --no-run --locked --workspace --message-format json-render-diagnostics "$@")
 }
-
-# The modules of the suite 'nodes' that choose their messaging daemon themselves, or need none.
-export APART="daemon:: crash:: guarantees:: stack::"
-export NOT_APART="--skip daemon:: --skip crash:: --skip guarantees:: --skip stack::"
 
 # Everything is built first: next to the compiler, the tests of real daemons would run into their time limits.
 # It is one build, so that no core is idle while the last crates of a part are compiled.
-timed build build
-timed "build: earlier releases" build_releases
+build_all() {
+    build --lib --bin pages --test '*'
+    build_releases
+}
 
-if [ "$*" = --long ]; then
-    . tests/scripts/long.sh
-    await_lanes
-    exit
-fi
-
-lane pvecm <<'END'
-tests/scripts/program.sh pvecm --test-threads=3 --skip page:: --skip remedies:: --skip five::
+# run_plan [OPTIONS]: runs the plan on standard input, and exits. tests/scripts/runner.py explains both.
+run_plan() {
+    echo "the builds took $(($(date +%s) - begun)) s"
+    exec tests/scripts/runner.py /dev/fd/3 "$@" 3<<END
+$programs
 END
-lane nodes <<'END'
-tests/scripts/program.sh nodes cluster:: $NOT_APART
-COROSYNC_BIN=corosync-lite tests/scripts/program.sh nodes cluster:: $NOT_APART
+}
+
+# The modules of the suite 'nodes' that choose their messaging daemon themselves, or need none.
+apart="daemon:: crash:: guarantees:: stack::"
+not_apart="--skip daemon:: --skip crash:: --skip guarantees:: --skip stack::"
+slow_units="change::tests::qdevice:: srp::tests:: unseen::"
+
+case ${1:-} in
+    --quick)
+        build --lib --bin pages
+        run_plan <<END
+cores units $slow_units
+# The two longest simulations would take a quarter of the time.
+cores units --skip keys_agree_after_any_history --skip knet_delivers_once_and_recovers
+END
+        ;;
+    --long) run_long ;;
+esac
+
+# These two suites have fixed seeds and read no file, so the same program gives the same result.
+once="--once sim --once explorer"
+[ -z "${CI:-}" ] || once=""
+mixed_ring=COROSYNC_BIN=corosync-lite:corosync
+build_all
+[ -z "$lacks" ] || printf 'The tests with real nodes will be skipped:\n%s\n' "$lacks"
+# Long tests come first in each pool, so that none is left to run alone at the end.
+# shellcheck disable=SC2086 # several words, or none
+run_plan $once <<END
+rings PMXCFS_LAB_SHARED= ring
+# Of two nodes that join at once, the second waits only 10 s for the lock of the first.
+hosts:5 pvecm five::
+hosts $mixed_ring nodes age_of_locks:: in_turn:: mixed::
+hosts nodes $apart
+hosts pvecm accidents:: page:: remedies:: rotation::
+hosts pvecm
 # On a mixed ring, each test meets both messaging daemons.
-COROSYNC_BIN=corosync-lite:corosync tests/scripts/program.sh nodes $NOT_APART
-tests/scripts/program.sh pvecm five::
+hosts $mixed_ring nodes $not_apart
+hosts nodes cluster:: $not_apart
+hosts COROSYNC_BIN=corosync-lite nodes cluster:: $not_apart
+cores sim
+cores explorer
+cores fuzz
+cores units $slow_units knet::tests::
+cores serve
+cores database_tools
+cores units
+hosts *
 END
-lane simulations <<'END'
-# These have no time limits, and get the CPU time that the other lanes leave. Linux shares that by session.
-echo 15 2>/dev/null >/proc/self/autogroup || :
-nice tests/scripts/program.sh sim
-nice tests/scripts/program.sh explorer
-nice tests/scripts/program.sh fuzz
-END
-cat >"$logs/first.commands" <<'END'
-# The tests of the messaging daemons leave them their real-time priority.
-PMXCFS_LAB_SHARED= tests/scripts/program.sh ring --test-threads=3
-tests/scripts/program.sh pvecm page:: remedies::
-tests/scripts/program.sh nodes $APART
-tests/scripts/units.sh
-END
-{
-    cat "$logs/first.commands"
-    # All suites that are not named above.
-    while read -r name _; do
-        grep -qE "program.sh $name( |$)" "$logs"/*.commands || echo "tests/scripts/program.sh $name"
-    done <"$TEST_PROGRAMS"
-} >"$logs/rest"
-lane others <"$logs/rest"
-
-await_lanes
-[ -z "$lacks" ] || printf 'The tests with real nodes were skipped:\n%s\n' "$lacks"

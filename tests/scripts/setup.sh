@@ -107,7 +107,9 @@ groups_for() {
         compiler | sim | explorer) ;;
         demo) echo hosts ;;
         demo-corosync) echo hosts corosync ;;
-        no-hosts) echo pvecm archives ssh json ;;
+        quick) echo pvecm runner ;;
+        simulations) echo runner ;;
+        no-hosts) echo pvecm archives ssh runner ;;
         packages) echo pvecm debs ;;
         arm64) echo pvecm archives debs hosts corosync ssh emulation ;;
         units | fuzz) echo pvecm ;;
@@ -116,10 +118,10 @@ groups_for() {
         database_tools) echo mounts archives ;;
         ceph) echo ceph ;;
         debian) echo hosts corosync rrd ;;
-        ring) echo pvecm hosts corosync qdevice pacemaker ;;
+        ring) echo pvecm hosts corosync qdevice pacemaker runner ;;
         nodes) echo pvecm hosts corosync archives faults "${PMXCFS_PVE_PERL:+qdevice rrd}" ;;
         pvecm) echo pvecm hosts corosync qdevice ssh web ;;
-        *) echo pvecm hosts corosync qdevice pacemaker archives faults libqb rrd ssh web writers scripts ;;
+        *) echo pvecm hosts corosync qdevice pacemaker archives faults libqb rrd ssh web writers runner scripts ;;
     esac
 }
 
@@ -227,11 +229,8 @@ need_group() {
             need_package mmdebstrap mmdebstrap
             need_package qemu-system-aarch64 qemu-system-arm
             ;;
-        json) need_package jq jq ;;
-        scripts)
-            need_group json
-            need_package shellcheck shellcheck
-            ;;
+        runner) need_package python3 python3 ;;
+        scripts) need_package shellcheck shellcheck ;;
     esac
 }
 

@@ -1,10 +1,8 @@
 //! Helpers for the tests in this directory.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use tests::expect::await_ok;
@@ -53,13 +51,15 @@ fn make_keys(nodes: &PveLab, id: usize) {
         "/root/.ssh/id_rsa.pub",
         "/etc/pve/priv/pve-root-ca.key",
     ];
-    type Keys = [Vec<u8>; 3];
-    static MADE: Mutex<BTreeMap<(usize, usize), Keys>> = Mutex::new(BTreeMap::new());
     thread_local!(static HOSTS: Cell<usize> = const { Cell::new(0) });
     let (host, number) = (nodes.host(id), HOSTS.replace(HOSTS.get() + 1));
     host.run("mkdir -p -m 700 /root/.ssh && mkdir -p /etc/pve/priv");
-    let made = MADE.lock().unwrap().get(&(number, id)).cloned();
-    if let Some(keys) = made {
+    // Each test has its own process, so they share the keys in a file.
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("keys-{number}-n{id}.json"));
+    let file = File::options().append(true).create(true).open(&path);
+    let file = file.unwrap();
+    file.lock().unwrap();
+    if let Ok(keys) = serde_json::from_slice::<[String; 3]>(&fs::read(&path).unwrap()) {
         for (file, key) in FILES.iter().zip(keys) {
             fs::write(host.path(file), key).unwrap();
         }
@@ -68,9 +68,11 @@ fn make_keys(nodes: &PveLab, id: usize) {
         let make = "ssh-keygen -q -t rsa -b 2048 -N '' -f /root/.ssh/id_rsa && \
                     openssl genrsa -out /etc/pve/priv/pve-root-ca.key 2048";
         host.run(make);
-        let keys = FILES.map(|file| fs::read(host.path(file)).unwrap());
-        MADE.lock().unwrap().insert((number, id), keys);
+        let keys = FILES.map(|file| fs::read_to_string(host.path(file)).unwrap());
+        fs::write(&path, serde_json::to_vec(&keys).unwrap()).unwrap();
     }
+    // A program that another thread is starting would keep the lock of a file that is merely closed.
+    file.unlock().unwrap();
 }
 
 /// Creates a cluster on one node.

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tests::expect::{assert_contains, await_ok, await_true};
+use tests::expect::{await_ok, await_true};
 use tests::lab::corosync::{Corosync, Settings, await_quorate};
 use tests::lab::daemon::Pmxcfs;
 use tests::lab::{Host, LINKS, Lab, Limit, Limited, Program, available, needs};
@@ -306,102 +306,4 @@ fn in_use(namespaces: &[File]) -> usize {
     let of = |path: &Path| ["net", "pid"].map(|kind| fs::metadata(path.join("ns").join(kind)));
     let all = processes.flat_map(|process| of(&process.path())).flatten();
     all.filter(|found| numbers.contains(&found.ino())).count()
-}
-
-#[test]
-fn skipped_tests_are_counted_with_their_reason() {
-    let log = "test a ... ignored, slow
-successes:
----- b stdout ----
-skipped: no disk
-skipped: no disk
-failures:
----- c stdout ----
-skipped: one part
-test result: FAILED. 3 passed; 1 failed; 1 ignored; 0 measured
-";
-    let output = Command::new("sh")
-        .args([
-            "-c",
-            "printf %s \"$0\" | awk -f ../scripts/counts.awk | LC_ALL=C sort",
-            log,
-        ])
-        .output()
-        .unwrap();
-    assert_eq!(
-        String::from_utf8_lossy(&output.stdout),
-        "   1 skipped: left to --long: slow\n   1 skipped: no disk\n=== counts\n\
-         tests: 2 passed, 1 failed, 2 skipped\n"
-    );
-}
-
-/// Runs a script in the repository; it must exit with code 1.
-fn failing_script(script: &str) -> std::process::Output {
-    let output = Command::new("sh")
-        .args(["-c", script])
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
-        .output()
-        .unwrap();
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
-    output
-}
-
-#[test]
-fn lane_that_hangs_is_killed_and_named() {
-    let script = "set -eu; PMXCFS_SILENCE_SECONDS=1; . tests/scripts/lanes.sh
-lane stuck <<'END'
-touch \"$0.begun\"; sleep infinity
-END
-until [ -e \"$logs/stuck.begun\" ]; do sleep 0.1; done
-await_lanes";
-    let said = String::from_utf8(failing_script(script).stderr).unwrap();
-    assert_contains(
-        &said,
-        "failed in stuck: killed after 1 s without output: stuck: touch",
-    );
-}
-
-#[test]
-fn download_that_stalls_ends_with_the_next_step() {
-    let script =
-        "PMXCFS_DOWNLOAD_SECONDS=1; . tests/scripts/setup.sh; download tools sleep infinity";
-    let said = String::from_utf8(failing_script(script).stderr).unwrap();
-    assert_contains(
-        &said,
-        "downloading tools took more than 1 s; check the network",
-    );
-}
-
-#[test]
-fn lane_runs_all_commands_and_names_those_that_fail() {
-    let script = "set -eu; . tests/scripts/lanes.sh
-timed build true
-lane one <<'END'
-false first
-# A comment.
-WORD=second sh -c \\
-    'echo $WORD; exit 3'
-echo third
-END
-lane two <<'END'
-echo fourth
-END
-await_lanes";
-    let output = failing_script(script);
-    let without_seconds: String = String::from_utf8_lossy(&output.stdout)
-        .split_inclusive('\n')
-        .map(|line| line.trim_start_matches(|ch: char| ch == ' ' || ch.is_ascii_digit()))
-        .collect();
-    assert_eq!(
-        without_seconds,
-        "=== tests: one\nsecond\nthird\n=== tests: two\nfourth\n\
-         === seconds\nbuild\none: false first\none: WORD=second sh -c 'echo $WORD; exit 3'\n\
-         one: echo third\ntwo: echo fourth\nin all\n\
-         === counts\ntests: 0 passed, 0 failed, 0 skipped\n"
-    );
-    assert_eq!(
-        String::from_utf8_lossy(&output.stderr),
-        "failed in one: false first\nfailed in one: WORD=second sh -c 'echo $WORD; exit 3'\n\
-         tests failed in: one\n"
-    );
 }

@@ -18,6 +18,7 @@ mod pacemaker;
 mod qdevice;
 mod reload;
 mod rules;
+mod scripts;
 mod slow;
 mod support;
 mod tools;
