@@ -12,13 +12,19 @@ has_releases() {
     git rev-parse --quiet "$peer_commit^{commit}" "$release_commit^{commit}" >/dev/null 2>&1
 }
 
-# build_release COMMIT [optimized]: builds its pmxcfs unless an earlier run has, and prints the path.
+# build_release COMMIT [optimized]: builds its pmxcfs unless a run in any clone has, and prints the path.
 build_release() (
     set -e
     released=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/released")
     program=$released/pmxcfs-$1${2:+-$2}
-    if [ ! -x "$program" ]; then
-        mkdir -p "$released/$1"
+    cached=${XDG_CACHE_HOME:-${HOME:-$released}/.cache}/pmxcfs-tests/$(uname -m)/${program##*/}
+    mkdir -p "$released/$1"
+    if [ -x "$program" ]; then
+        :
+    elif "$cached" --version >/dev/null 2>&1; then
+        # The hosts of the tests have their own /root.
+        copy_whole "$cached" "$program"
+    else
         git archive "$1" | tar -x -C "$released/$1"
         cd "$released/$1"
         # Without their profiles, the releases share their libraries. Only the checksums of the tree need optimizing.
@@ -26,9 +32,15 @@ build_release() (
         CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 cargo build --locked --package pmxcfs \
             --target-dir ../target --config profile.dev.package.sha2.opt-level=3
         mv ../target/debug/pmxcfs "$program"
+        copy_whole "$program" "$cached" || echo "cannot keep $cached for other clones" >&2
     fi
     echo "$program"
 )
+
+# copy_whole FROM TO: an interrupted copy leaves no half program.
+copy_whole() {
+    mkdir -p "${2%/*}" && cp "$1" "$2.$$" && mv "$2.$$" "$2"
+}
 
 # Builds the daemons that the caller has not supplied, and names both for the tests.
 build_releases() {
