@@ -5,7 +5,7 @@
 #   --no-build      use the existing packages in target/debian
 #   --debug         build them, and the release, in the development profile
 #   --release NAME  Debian release: bookworm (12, the default) or trixie (13)
-#   --from COMMIT   release from which hosts are upgraded; default: the last one
+#   --from COMMIT   release from which hosts are upgraded; default: 0.1.3
 #   --part PART     run only 'cluster' (two hosts, from installation to removal), 'beside' (Corosync and
 #                   corosync-lite on one host), 'page' (all commands of docs/first-cluster.md),
 #                   'proxmox' (all commands of docs/proxmox.md, with stand-ins for the packages of Proxmox

@@ -4,6 +4,7 @@
 
 # Without a C daemon, the other implementation is the last release with its protocol.
 peer_commit=fcf0c29
+# Release 0.1.3, whose election and merge differ from today's.
 release_commit=a644e675
 
 # Whether both daemons are supplied or can be built. A source archive or a shallow clone lacks their commits.
