@@ -1,6 +1,7 @@
 //! Each election is held by the rules of every release. Arrays of five results go from 0.1.0 to the current one.
 
 mod properties;
+mod recorded;
 
 use super::*;
 use crate::{
