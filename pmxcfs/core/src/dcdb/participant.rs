@@ -64,6 +64,8 @@ pub(super) struct Participant {
     announced: (Route, u64),
     election: Option<Election>,
     elected: Option<Elected>,
+    /// See [`Election::awaited_voters`].
+    awaited_voters: Vec<u32>,
 }
 
 impl Participant {
@@ -92,6 +94,7 @@ impl Participant {
             announced: (Route::Ring, 0),
             election: None,
             elected: None,
+            awaited_voters: Vec::new(),
         }
     }
 
@@ -209,6 +212,18 @@ impl Participant {
 
     pub(super) fn set_votes(&mut self, config_version: u64, votes: Votes) {
         self.candidacy.set_votes(config_version, votes);
+    }
+
+    pub(super) fn set_ring(&mut self, ring: Vec<u32>) {
+        self.candidacy.set_ring(ring);
+    }
+
+    /// Whether this ring has a node whose absence has kept the members from being a majority, although it may only
+    /// vote. True only once for each such node.
+    pub(super) fn finds_voter(&mut self, ring: &[u32]) -> bool {
+        let count = self.awaited_voters.len();
+        self.awaited_voters.retain(|node| !ring.contains(node));
+        self.awaited_voters.len() < count
     }
 
     /// The members change. `stays`: whether a node has been in the group without a break.
@@ -358,6 +373,7 @@ impl Participant {
             session.adjourn();
         }
         (self.session, self.elected) = (Some(session), Some(elected));
+        self.awaited_voters = election.awaited_voters();
         let mut mergers = election.mergers();
         mergers.retain(|_| !self.is_alone);
         self.events.push_back(Event::Elected {

@@ -13,6 +13,7 @@ pub(super) enum Release {
     V0_1_2,
     V0_1_3,
     V0_1_4,
+    V0_1_5,
 }
 
 /// A part of the protocol that older members lack.
@@ -34,10 +35,12 @@ pub(super) enum Feature {
     AtomicRenames,
     /// A node that has lost its database counts towards no majority.
     Recovery,
+    /// Claims list the ring, which shows the nodes that only vote.
+    Voters,
 }
 
 impl Release {
-    pub(super) const CURRENT: Self = Self::V0_1_4;
+    pub(super) const CURRENT: Self = Self::V0_1_5;
 
     pub(super) fn knows(self, feature: Feature) -> bool {
         let since = match feature {
@@ -47,6 +50,7 @@ impl Release {
             Feature::DegradedSessions | Feature::Pieces => Self::V0_1_2,
             Feature::Adjournment | Feature::AtomicRenames => Self::V0_1_3,
             Feature::Recovery => Self::V0_1_4,
+            Feature::Voters => Self::V0_1_5,
         };
         self >= since
     }
@@ -57,7 +61,8 @@ impl Release {
             Claim { is_slow: None, .. } => Self::V0_1_1,
             Claim { activity: None, .. } => Self::V0_1_2,
             Claim { running: None, .. } => Self::V0_1_3,
-            _ => Self::V0_1_4,
+            Claim { ring: None, .. } => Self::V0_1_4,
+            _ => Self::V0_1_5,
         }
     }
 

@@ -181,6 +181,9 @@ pub(crate) struct Claim {
     pub(crate) index: Option<[u8; 32]>,
     /// It follows `index`. A member whose claim ends before it counts a node that has lost its database as a witness.
     pub(crate) running: Option<Running>,
+    /// The nodes in the member's ring. It follows `running`. A member whose claim ends before it elects by the rules of
+    /// release 0.1.4.
+    pub(crate) ring: Option<Vec<u32>>,
 }
 
 impl Departure {
@@ -368,6 +371,9 @@ impl Claim {
                         put_list(&mut out, &running.partners, |out, node| {
                             out.put_u32_le(*node)
                         });
+                        if let Some(ring) = &self.ring {
+                            put_list(&mut out, ring, |out, node| out.put_u32_le(*node));
+                        }
                     }
                 }
             }
@@ -415,6 +421,7 @@ impl Claim {
             departure: None,
             index: None,
             running: None,
+            ring: None,
         };
         if let Ok(flags) = reader.u8() {
             claim.activity = Some(Activity {
@@ -434,6 +441,8 @@ impl Claim {
                     last_release: reader.version()?,
                     partners: list(reader, Reader::u32)?,
                 });
+                let ring = (reader.remaining() > 0).then(|| list(reader, Reader::u32));
+                claim.ring = ring.transpose()?;
             }
         }
         Ok(claim)
@@ -523,6 +532,7 @@ mod tests {
                 last_release: TreeVersion(31),
                 partners: vec![32],
             }),
+            ring: Some(vec![33]),
             departure: Some(Departure {
                 base: 25,
                 has_erased: true,
@@ -591,9 +601,9 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                99 | 100 | 116 | 124 | 140 => Some((Some(TreeVersion(17)), Some(19))),
-                144 => Some((Some(TreeVersion(17)), None)),
-                152 => Some((None, None)),
+                8 | 107 | 108 | 124 | 132 | 148 => Some((Some(TreeVersion(17)), Some(19))),
+                152 => Some((Some(TreeVersion(17)), None)),
+                160 => Some((None, None)),
                 _ => None,
             };
             assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");

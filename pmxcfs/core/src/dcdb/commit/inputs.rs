@@ -169,6 +169,7 @@ impl Committer {
         self.settle(now);
         let was_quorate = self.member.quorum.is_quorate;
         self.liveness.handle_quorum(quorum.is_quorate, &quorum.ring);
+        self.member.dfsm.app_mut().set_ring(quorum.ring.clone());
         self.member.quorum = quorum;
         self.member.admit(false);
         if !self.member.quorum.is_quorate {

@@ -248,14 +248,17 @@ impl Member {
     }
 
     /// Whether this member has to start a new session, because the configured votes differ from those of the current
-    /// one. True only once for each list of nodes.
+    /// one, or a node that only votes has booted. True only once for each list of nodes, and for each such node.
     pub(super) fn takes_new_votes(&mut self) -> bool {
         let is_outdated =
             |it: &Session| it.votes != *self.dfsm.app().votes() && it.legacy().is_empty();
-        self.entered().is_some_and(is_outdated)
-            && self.dfsm.is_lowest()
+        let Some(is_outdated) = self.entered().map(is_outdated) else {
+            return false;
+        };
+        self.dfsm.is_lowest()
             && self.dfsm.are_all_synced()
-            && !std::mem::replace(&mut self.has_resynced, true)
+            && (is_outdated && !std::mem::replace(&mut self.has_resynced, true)
+                || self.dfsm.app_mut().finds_voter(&self.quorum.ring))
     }
 
     pub(super) fn validate(&self) -> Result<(), &'static str> {

@@ -40,6 +40,8 @@ pub(in crate::dcdb) struct Candidacy {
     /// See [`Claim::is_slow`].
     is_slow: bool,
     activity: Activity,
+    /// See [`Claim::ring`].
+    ring: Vec<u32>,
 }
 
 /// The outcome of an election, until this member has the leader's tree.
@@ -74,6 +76,10 @@ impl Candidacy {
 
     pub(in crate::dcdb) fn set_votes(&mut self, config_version: u64, votes: Votes) {
         (self.config_version, self.votes) = (config_version, votes);
+    }
+
+    pub(in crate::dcdb) fn set_ring(&mut self, ring: Vec<u32>) {
+        self.ring = ring;
     }
 
     pub(in crate::dcdb) fn set_slow(&mut self, is_slow: bool) {
@@ -182,6 +188,7 @@ impl Candidacy {
             departure: standing.departure().cloned(),
             index: None,
             running: Some(Running::default()),
+            ring: Some(self.ring.clone()),
         }
     }
 }

@@ -195,3 +195,19 @@ fn majority_that_has_only_just_started_over_loses_to_a_higher_version() {
         assert_eq!(c.node(2).core.tree().file(b"clash").unwrap(), winner);
     }
 }
+
+/// n3 only votes. If it is off when n2 gets the files, nothing shows that it has no later ones, until it has booted.
+#[test]
+fn node_that_only_votes_is_not_absent() {
+    for ring in [&[1, 2, 3][..], &[1, 2]] {
+        let mut c = Cluster::new(3);
+        (1..=3).for_each(|id| c.wipe(id));
+        c.form(&[1, 2], &[1, 2, 3]).wait(1);
+        c.make(1, ["base", "other"].map(create)).wipe(2);
+        c.form(&[1], ring).wait(1);
+        c.form(&[1, 2], ring).wait(2);
+        assert_eq!(c.node(2).core.summary().is_offline, ring.len() == 2);
+        c.form(&[1, 2], &[1, 2, 3]).wait(2);
+        assert!(c.node(2).shows("base") && !c.node(2).core.summary().is_offline);
+    }
+}

@@ -18,6 +18,7 @@ mod order;
 mod running;
 mod started_over;
 mod votes;
+mod witnesses;
 
 use std::cmp::{Ordering, Reverse};
 
@@ -25,7 +26,7 @@ use self::order::Rank;
 pub(in crate::dcdb) use self::votes::Votes;
 use super::recent::{has_branched_off, lacks_committed};
 use crate::{
-    dcdb::release::{Feature, Release},
+    dcdb::release::Release,
     numbers::TreeVersion,
     wire::{
         MemberId,
@@ -242,25 +243,6 @@ impl Election {
         self.claim(at).is_some_and(is_unknown) && self.claims().any(knows)
     }
 
-    /// Whether a member has lost its database, and has not been in a majority's session since. One that joins for the
-    /// first time has lost nothing.
-    pub(super) fn is_recovering(&self, at: usize) -> bool {
-        self.claim(at)
-            .is_some_and(|it| it.lineage.is_recovering || self.is_known_as_another(at, it))
-    }
-
-    /// Whether the last majority may have consisted of nodes that are absent or recovering. No member can say then what
-    /// it has committed. If all nodes are present, there is no better tree to wait for.
-    pub(super) fn lacks_witness(&self) -> bool {
-        let position = |node: &u32| self.members.iter().position(|it| it.0.node == *node);
-        let nodes = || self.votes.0.keys().copied();
-        let ignorant = nodes().filter(|it| position(it).is_none_or(|at| self.is_recovering(at)));
-        self.oldest.knows(Feature::Recovery)
-            && self.best_legacy().is_none()
-            && nodes().any(|node| position(&node).is_none())
-            && self.votes.is_majority(ignorant)
-    }
-
     /// Whether a member has an identity that no majority has stored: n3 was upgraded, took part in the first
     /// synchronization of n1 and n2, and left before it had their tree. They count it as upgraded, so their claims list no
     /// entries by which [`has_branched_off`] could judge it.
@@ -333,10 +315,6 @@ impl Election {
     /// Whether a member is a majority on its own.
     pub(super) fn is_majority(&self, at: usize) -> bool {
         self.votes.is_majority([self.node(at)])
-    }
-
-    pub(super) fn has_recovering_member(&self) -> bool {
-        (0..self.members.len()).any(|at| self.is_recovering(at))
     }
 
     fn have_same_tree(&self, one: usize, other: usize) -> bool {

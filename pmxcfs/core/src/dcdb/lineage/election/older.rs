@@ -17,7 +17,7 @@ use crate::{
 impl Rules {
     pub(super) fn of(release: Release) -> Self {
         match release {
-            Release::V0_1_4 => Self::CURRENT,
+            Release::V0_1_4 | Release::V0_1_5 => Self::CURRENT,
             Release::V0_1_3 => Self {
                 credit_terms: Election::credit_terms,
                 rank: rank_in_0_1_3,

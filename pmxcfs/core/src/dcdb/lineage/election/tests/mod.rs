@@ -1,4 +1,5 @@
-//! Each election is held by the rules of every release. Arrays of five results go from 0.1.0 to the current one.
+//! Each election is held by the rules of several releases. Arrays of five results are those of 0.1.0 to 0.1.3, and the
+//! current one. `recorded` has those of 0.1.4.
 
 mod properties;
 mod recorded;
@@ -23,6 +24,7 @@ fn claim(term: u64, version: u64) -> Claim {
         is_slow: Some(false),
         activity: Some(Activity::default()),
         running: Some(Running::default()),
+        ring: Some(vec![1, 2, 3]),
         votes: vec![(1, 1), (2, 1), (3, 1)],
         lineage: Lineage {
             cluster: Some(7),
@@ -56,6 +58,9 @@ fn offline(kind: OfflineKind, term: u64, base: u64) -> Claim {
 
 /// Removes the fields that a release does not send.
 fn sent_by(release: Release, mut claim: Claim) -> Claim {
+    if release < Release::V0_1_5 {
+        claim.ring = None;
+    }
     if release < Release::V0_1_4 {
         claim.running = None;
     }
