@@ -49,7 +49,7 @@ pub(super) enum Event {
     /// [`Election`](super::lineage::election::Election).
     Elected {
         mergers: Vec<MemberId>,
-        has_serving_majority: bool,
+        has_writable_majority: bool,
     },
     /// This member has the tree of a new session, at this version.
     Began(TreeVersion),

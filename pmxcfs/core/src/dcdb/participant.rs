@@ -378,7 +378,7 @@ impl Participant {
         mergers.retain(|_| !self.is_alone);
         self.events.push_back(Event::Elected {
             mergers,
-            has_serving_majority: !self.is_alone && election.has_serving_majority(),
+            has_writable_majority: !self.is_alone && election.has_writable_majority(),
         });
     }
 

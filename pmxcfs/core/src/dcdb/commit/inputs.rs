@@ -491,10 +491,10 @@ impl Committer {
             Event::Switch { from, degrades } => self.switch_session(now, from, degrades),
             Event::Elected {
                 mergers,
-                has_serving_majority,
+                has_writable_majority,
             } => {
                 self.awaited_merges = AwaitedMerges::new(mergers, self.member.own());
-                if has_serving_majority {
+                if has_writable_majority {
                     self.liveness.absent.clear();
                 }
             }

@@ -117,6 +117,15 @@ fn only_a_majority_that_is_serving_overrules_a_running_guest() {
 }
 
 #[test]
+fn one_node_of_two_is_no_serving_majority_whatever_its_votes() {
+    let mut c = with_guest(2);
+    c.favor_first().make(1, [rename(HOME, AWAY)]);
+    c.form(&[1], &[1, 2]).force(&[2]).run_guest(2);
+    c.make(1, [rename(AWAY, HOME)]);
+    assert_eq!(c.meet([AWAY]), ([true], vec![HOME.into()]));
+}
+
+#[test]
 fn lock_from_before_a_boot_loses_to_a_running_holder() {
     for (has_booted, holder) in [(true, 1), (false, 2)] {
         let mut c = with_guest(3);

@@ -39,13 +39,13 @@ fn continues(claim: &Claim, earlier: &Claim, node: u32) -> bool {
 }
 
 impl Election {
-    /// Lets a tree that continues the winner's lead in its place, with its term. A majority that is serving keeps the
+    /// Lets a tree that continues the winner's lead in its place, with its term. A majority that is writable keeps the
     /// lead: it has not waited for the other tree, and its callers may be building on its own.
     pub(super) fn hand_over(&mut self) {
         while let Some((at, winner)) = self.winner.and_then(|at| Some((at, self.claim(at)?))) {
             // Only a running tree is defended against a legacy member's higher version.
             let is_defended = self.is_live(winner) && self.best_legacy().is_some();
-            if !has_term(winner) || is_defended || self.has_serving_majority() {
+            if !has_term(winner) || is_defended || self.has_writable_majority() {
                 return;
             }
             let next = self.best_ranked(|it| continues(it, winner, self.node(at)));

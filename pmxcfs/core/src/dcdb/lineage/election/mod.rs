@@ -51,6 +51,8 @@ struct Rules {
     hand_over: fn(&mut Election),
     /// Whether a winner withdraws the changes that no reader has seen.
     withdraws: bool,
+    /// Whether the others wait for a member that gives up its tree, because it may bring back a guest.
+    brings_guests: fn(&Election, usize) -> bool,
 }
 
 impl Rules {
@@ -73,6 +75,7 @@ impl Rules {
         clock: |_| None,
         hand_over: Election::hand_over,
         withdraws: true,
+        brings_guests: |election, at| !election.insisted(at).guests.is_empty(),
     };
 }
 
@@ -224,16 +227,20 @@ impl Election {
         }
     }
 
-    /// Whether a claim is for the running tree: a majority has stayed with its member since their last session began.
-    /// No other majority can have changed anything then.
+    /// The nodes that have stayed with the member of this claim since their last session began.
+    fn continuous_nodes(&self, claim: &Claim) -> impl Iterator<Item = u32> {
+        let has_parted = move |other| (self.rules.has_parted)(claim, other);
+        let agrees = move |at: &usize| !self.claim(*at).is_some_and(has_parted);
+        let nodes = (0..self.members.len())
+            .filter(agrees)
+            .map(|at| self.node(at));
+        nodes.filter(|node| claim.continuous_members.contains(node))
+    }
+
+    /// Whether a claim is for the running tree: a majority has stayed with its member. No other majority can have
+    /// changed anything then.
     pub(in crate::dcdb) fn is_live(&self, claim: &Claim) -> bool {
-        let has_parted = |other| (self.rules.has_parted)(claim, other);
-        let agrees = |at: usize| !self.claim(at).is_some_and(has_parted);
-        let continuous_members = (0..self.members.len()).filter(|at| agrees(*at));
-        let continuous_members = continuous_members.map(|at| self.node(at));
-        let continuous_members =
-            continuous_members.filter(|node| claim.continuous_members.contains(node));
-        !claim.is_blank && self.votes.is_majority(continuous_members)
+        !claim.is_blank && self.votes.is_majority(self.continuous_nodes(claim))
     }
 
     /// Whether a member of this cluster comes with a database that has never been in it.
@@ -340,11 +347,22 @@ impl Election {
         (0..self.members.len()).any(|other| self.have_same_tree(other, at) && is_serving(other))
     }
 
-    /// Whether the winner is a majority that has stayed together, and is serving.
-    pub(in crate::dcdb) fn has_serving_majority(&self) -> bool {
-        let is_serving =
-            |at| self.claim(at).is_some_and(|it| self.is_live(it)) && self.is_served(at);
-        self.winner.is_some_and(is_serving)
+    /// Whether a member has the running tree, and some node shows that with write bits.
+    fn is_writable_majority(&self, at: usize) -> bool {
+        self.claim(at).is_some_and(|it| self.is_live(it)) && self.is_served(at)
+    }
+
+    pub(in crate::dcdb) fn has_writable_majority(&self) -> bool {
+        self.winner.is_some_and(|at| self.is_writable_majority(at))
+    }
+
+    /// Whether such a majority also has more than half of the nodes. One node with most votes is writable as soon as it
+    /// has booted, before its links are up, so its write bits do not show that it is in service.
+    fn is_serving_majority(&self, at: usize) -> bool {
+        let nodes = self
+            .claim(at)
+            .map_or(0, |it| self.continuous_nodes(it).count());
+        self.is_writable_majority(at) && 2 * nodes > self.votes.0.len()
     }
 
     /// The members that may have changes which the winner lacks, and will say when they have merged them.
@@ -355,7 +373,7 @@ impl Election {
                 let common = winner.and_then(|winner| fork_of(claim, winner));
                 !claim.is_blank && !self.leads(at) && common < Some(claim.version)
             };
-            let insists = || !self.leads(at) && !self.stakes(at).own.guests.is_empty();
+            let insists = || !self.leads(at) && (self.rules.brings_guests)(self, at);
             claim
                 .activity
                 .is_some_and(|it| it.is_merging || it.is_adjourning || is_ahead() || insists())

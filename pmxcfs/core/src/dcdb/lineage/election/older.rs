@@ -1,4 +1,6 @@
-//! The rules of releases 0.1.0 to 0.1.3. They apply while such a member takes part, since all must decide alike.
+//! The rules of releases 0.1.0 to 0.1.4. They apply while such a member takes part, since all must decide alike.
+//!
+//! They build on the current rules, so a change of those needs an entry here. `tests::recorded` fails without one.
 
 use super::{
     Election, Rules,
@@ -17,13 +19,21 @@ use crate::{
 impl Rules {
     pub(super) fn of(release: Release) -> Self {
         match release {
-            Release::V0_1_4 | Release::V0_1_5 => Self::CURRENT,
+            Release::V0_1_5 => Self::CURRENT,
+            Release::V0_1_4 => Self {
+                brings_guests: |election, at| {
+                    election.winner.is_some()
+                        && !election.has_writable_majority()
+                        && !election.insisted(at).guests.is_empty()
+                },
+                ..Self::CURRENT
+            },
             Release::V0_1_3 => Self {
                 credit_terms: Election::credit_terms,
                 rank: rank_in_0_1_3,
                 has_branched_off: |_, claim, (_, majority)| has_branched_off(claim, majority),
                 is_doubtful: Election::has_missed_identity,
-                ..Self::CURRENT
+                ..Self::of(Release::V0_1_4)
             },
             Release::V0_1_2 => Self {
                 rank: rank_in_0_1_2,
@@ -46,6 +56,7 @@ impl Rules {
                 clock: |claim| Some(claim.mtime),
                 hand_over: |_| {},
                 withdraws: false,
+                ..Self::of(Release::V0_1_4)
             },
         }
     }
@@ -59,7 +70,7 @@ impl Election {
             && self.oldest.knows(Feature::Adjournment)
             && self.best_legacy().is_none()
             && activities().all(|it| it.is_adjourning || !it.is_serving)
-            && !self.has_serving_majority()
+            && !self.has_writable_majority()
     }
 }
 

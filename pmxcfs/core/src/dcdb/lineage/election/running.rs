@@ -5,7 +5,7 @@
 use super::{Candidate, Election};
 use crate::{
     merge::Stakes,
-    wire::lineage::{Claim, Lineage, Span},
+    wire::lineage::{Claim, Lineage, Running, Span},
 };
 
 /// Whether the spans show that a node has been writable since its tree parted from the `other` one.
@@ -54,42 +54,59 @@ impl Election {
         is_same && !self.leads(own)
     }
 
-    /// What the merge of the member `own` has to respect.
-    pub(in crate::dcdb) fn stakes(&self, own: usize) -> Stakes {
-        let running = |at| self.claim(at)?.running.as_ref();
-        let mut stakes = Stakes::default();
-        let Some(mine) = self.claim(own) else {
-            return stakes;
+    fn running(&self, at: usize) -> Option<&Running> {
+        self.claim(at)?.running.as_ref()
+    }
+
+    fn has_serving_majority(&self) -> bool {
+        self.winner.is_some_and(|at| self.is_serving_majority(at))
+    }
+
+    /// What runs on the member `own` alone, and stands against the winner's tree.
+    pub(super) fn insisted(&self, own: usize) -> Running {
+        let (Some(mine), Some(winner)) = (self.claim(own), self.winner) else {
+            return Running::default();
         };
-        if self.winner.is_some_and(|winner| self.insists(own, winner)) {
-            stakes.own = running(own).cloned().unwrap_or_default();
-        }
-        stakes.is_overruled = self.has_serving_majority();
+        let insisted = self.running(own).filter(|_| self.insists(own, winner));
+        let mut insisted = insisted.cloned().unwrap_or_default();
         // An older leader that is serving may have started the guests that it has taken, and C daemons would leave them.
         let may_run_them =
             |it: &Claim| it.running.is_none() && is_serving(it) && it.version > mine.version;
-        if stakes.is_overruled
-            || self
-                .winner
-                .and_then(|at| self.claim(at))
-                .is_some_and(may_run_them)
-        {
-            stakes.own.guests.clear();
+        if self.has_serving_majority() || self.claim(winner).is_some_and(may_run_them) {
+            insisted.guests.clear();
         }
-        let said = (0..self.members.len()).filter_map(running);
+        for at in (0..self.members.len()).filter(|at| *at != own) {
+            let Some(theirs) = self.running(at) else {
+                insisted.locks.clear();
+                continue;
+            };
+            // What both sides are using stays as the leader has it.
+            insisted.guests.retain(|id| !theirs.guests.contains(id));
+            insisted.locks.retain(|key| !theirs.locks.contains(key));
+        }
+        insisted
+    }
+
+    /// What the merge of the member `own` has to respect.
+    pub(in crate::dcdb) fn stakes(&self, own: usize) -> Stakes {
+        let Some(mine) = self.claim(own) else {
+            return Stakes::default();
+        };
+        let mut stakes = Stakes {
+            own: self.insisted(own),
+            is_overruled: self.has_serving_majority(),
+            ..Stakes::default()
+        };
+        let said = (0..self.members.len()).filter_map(|at| self.running(at));
         stakes.used.guests = said.flat_map(|it| it.guests.clone()).collect();
         for at in (0..self.members.len()).filter(|at| *at != own) {
-            let Some(running) = running(at) else {
-                stakes.own.locks.clear();
+            let Some(running) = self.running(at) else {
                 if !self.loses_with(at, (own, mine)) && self.insists(at, own) {
                     stakes.silent.push(self.node(at));
                 }
                 continue;
             };
             stakes.used.locks.extend(&running.locks);
-            // What both sides are using stays as the leader has it.
-            stakes.own.guests.retain(|id| !running.guests.contains(id));
-            stakes.own.locks.retain(|key| !running.locks.contains(key));
             // A node that has lost its database cannot know whether it has been writable.
             if !running.guests.is_empty() && (self.insists(at, own) || self.is_recovering(at)) {
                 (stakes.others).extend(running.guests.iter().map(|id| (*id, self.node(at))));
