@@ -2,9 +2,10 @@
 //!
 //! Starting a guest changes no file, so the trees cannot show that. The claims say what runs.
 
-use super::{Candidate, Election};
+use super::{Candidate, Election, has_shown_offline};
 use crate::{
     merge::Stakes,
+    numbers::TreeVersion,
     wire::lineage::{Claim, Lineage, Running, Span},
 };
 
@@ -62,27 +63,51 @@ impl Election {
         self.winner.is_some_and(|at| self.is_serving_majority(at))
     }
 
+    /// The version by which C daemons would judge the tree of a member.
+    fn version(&self, at: usize) -> TreeVersion {
+        match &self.members[at].1 {
+            Candidate::Claim(claim) => claim.version,
+            Candidate::Legacy(index) => TreeVersion(index.version),
+        }
+    }
+
+    /// Whether the guests of the member `own` give way to the winner's tree. A leader that does not say what it runs may
+    /// have started those that it has taken, so they stay where C daemons would leave them.
+    fn is_overruled(&self, own: usize) -> bool {
+        let is_higher = |version| version > self.version(own);
+        let Some(winner) = self.winner.and_then(|at| self.claim(at)) else {
+            return (self.best_legacy()).is_some_and(|it| is_higher(TreeVersion(it.version)));
+        };
+        self.has_serving_majority()
+            || winner.running.is_none() && is_serving(winner) && is_higher(winner.version)
+    }
+
     /// What runs on the member `own` alone, and stands against the winner's tree.
     pub(super) fn insisted(&self, own: usize) -> Running {
-        let (Some(mine), Some(winner)) = (self.claim(own), self.winner) else {
-            return Running::default();
+        let insists = |mine: &Claim| match self.winner {
+            Some(winner) => self.insists(own, winner),
+            None => is_serving(mine) || mine.lineage.was_writable || has_shown_offline(mine),
         };
-        let insisted = self.running(own).filter(|_| self.insists(own, winner));
+        let insisted = self
+            .running(own)
+            .filter(|_| self.claim(own).is_some_and(insists));
         let mut insisted = insisted.cloned().unwrap_or_default();
-        // An older leader that is serving may have started the guests that it has taken, and C daemons would leave them.
-        let may_run_them =
-            |it: &Claim| it.running.is_none() && is_serving(it) && it.version > mine.version;
-        if self.has_serving_majority() || self.claim(winner).is_some_and(may_run_them) {
+        if self.is_overruled(own) {
             insisted.guests.clear();
         }
         for at in (0..self.members.len()).filter(|at| *at != own) {
-            let Some(theirs) = self.running(at) else {
-                insisted.locks.clear();
-                continue;
-            };
-            // What both sides are using stays as the leader has it.
-            insisted.guests.retain(|id| !theirs.guests.contains(id));
-            insisted.locks.retain(|key| !theirs.locks.contains(key));
+            match self.running(at) {
+                // What both sides are using stays as the leader has it.
+                Some(theirs) => {
+                    insisted.guests.retain(|id| !theirs.guests.contains(id));
+                    insisted.locks.retain(|key| !theirs.locks.contains(key));
+                }
+                // It may hold any lock, which it keeps unless C daemons would drop its tree.
+                None if self.has_serving_majority() || self.version(at) > self.version(own) => {
+                    insisted.locks.clear();
+                }
+                None => {}
+            }
         }
         insisted
     }

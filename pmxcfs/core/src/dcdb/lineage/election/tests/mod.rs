@@ -549,3 +549,18 @@ fn session_is_adjourned_only_while_no_other_node_is_writable() {
         [false; 5]
     );
 }
+
+/// The C daemon leads in both cases, since forced changes do not count against it.
+#[test]
+fn guests_and_locks_stand_against_a_c_daemon_with_a_lower_version() {
+    let forced = with(offline(OfflineKind::Forced, 5, 20), |it| {
+        let running = it.running.as_mut().unwrap();
+        (running.guests, running.locks) = ([100].into(), [1].into());
+    });
+    for (version, count) in [(30, 1), (901, 0)] {
+        let election = election([forced.clone()], Some(version));
+        let own = election.stakes(0).own;
+        assert_eq!(election.winner(), None);
+        assert_eq!([own.guests.len(), own.locks.len()], [count; 2]);
+    }
+}
