@@ -3,10 +3,10 @@
 use bytes::{Buf, BufMut, Bytes};
 use sha2::{Digest as _, Sha256};
 
-use super::paths::{is_lock, is_status};
+use super::paths::{find, is_lock, is_status};
 use super::reason::Reason;
 use super::record::{self, Version};
-use crate::memdb::{Digest, Op, TreeEntry};
+use crate::memdb::{Digest, Op, Tree, TreeEntry};
 use crate::numbers::{SessionId, TreeVersion};
 
 /// First byte of a row without an origin, and of one with it.
@@ -102,6 +102,17 @@ impl OfflineChange {
             is_by_owner: false,
             is_local: false,
             origin: None,
+        }
+    }
+
+    /// The change that gives a path what it has in this tree, whatever the cluster has done with it since the fork.
+    pub(super) fn overruling(tree: &Tree, path: &Bytes, now: u32) -> Self {
+        let entry = find(tree, path);
+        Self {
+            wanted: Version::new(entry),
+            is_timed: entry.is_some(),
+            is_takeover: true,
+            ..Self::deletion(path.clone(), entry.map_or(now, |it| it.mtime))
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{paths::listed, record::Record};
+use super::{Divergence, paths::listed, record::Record};
 use crate::{
     memdb::{GuestPath, Tree, TreeEntry, VMID_MIN, components, split},
     numbers::TreeVersion,
@@ -41,16 +41,38 @@ fn is_identifier(word: &[u8]) -> bool {
     has(36, b'-', 4) || has(17, b':', 5)
 }
 
+fn identifiers(data: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let words = data.split(|byte| b",= \n".contains(byte));
+    words.filter(|word| is_identifier(word))
+}
+
 /// The marks of a guest's configuration, none of them 0. Two files are of one guest if they have a mark in common: the
 /// content, an identifier, or an inode from before the fork. Proxmox VE replaces the inode with each edit.
 fn marks(id: u32, entry: &TreeEntry, fork: TreeVersion) -> Vec<u32> {
     let (data, inode) = (entry.data(), entry.inode.0.to_le_bytes());
-    let words = data.split(|byte| b",= \n".contains(byte));
-    let mut parts = Vec::from_iter(words.filter(|word| is_identifier(word)));
+    let mut parts = Vec::from_iter(identifiers(&data));
     parts.push(&data);
     parts.extend((entry.created() <= fork).then_some(&inode[..]));
     let mark = |part: &[u8]| crc32fast::hash(&[&id.to_le_bytes(), part].concat()).max(1);
     parts.into_iter().map(mark).collect()
+}
+
+/// Whether the node's file and the cluster's are those of two guests with one VMID. Files without identifiers count as one
+/// guest if the VMID was in use at the fork.
+pub(super) fn are_two_guests(trees: &Divergence<'_>, id: u32, files: [&TreeEntry; 2]) -> bool {
+    let fork = trees.last_common();
+    let [own, theirs] = files.map(|file| marks(id, file, fork));
+    if own.iter().any(|mark| theirs.contains(mark)) {
+        return false;
+    }
+    let is_in_base = trees
+        .base
+        .is_some_and(|base| base.guests().get(id).is_some());
+    let was_in_use = is_in_base || files.iter().any(|file| file.created() <= fork);
+    !was_in_use
+        || files
+            .iter()
+            .all(|file| identifiers(&file.data()).next().is_some())
 }
 
 /// The guests whose files are newer than a version, each with its marks.

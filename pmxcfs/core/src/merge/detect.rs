@@ -18,7 +18,7 @@ use super::receipts::{Receipt, key_of};
 use super::record::{self, Version};
 use super::{Caution, Divergence, Scope, Stretch, Unrecorded};
 use crate::memdb::{GuestPath, Tree, TreeEntry, components, split};
-use crate::numbers::TreeVersion;
+use crate::numbers::{TreeVersion, capped};
 
 const DAMAGED: &str = "it was missing after a repair: deleted, or lost to the damage";
 const MISSED: &str = "the node lacks it: deleted, or missed as the node lost its connection";
@@ -186,6 +186,11 @@ impl Divergence<'_> {
             };
         let is_intact = matches!(self.scope, Scope::All | Scope::Whole { .. } | Scope::Status);
         (is_intact || is_offline) && !self.doubt.is_own_damaged
+    }
+
+    /// The last version that both trees are known to have had.
+    pub(super) fn last_common(&self) -> TreeVersion {
+        capped(self.fork, self.doubt.shared)
     }
 
     /// Whether the local tree is known to have had no file at a path between its base and this version.

@@ -14,6 +14,7 @@ pub mod companions;
 mod conflicts;
 mod decide;
 mod detect;
+mod guests;
 mod locks;
 pub mod paths;
 mod queue;

@@ -225,25 +225,30 @@ impl Standing {
         // A member that is not the first to merge needs a receipt to learn that an earlier one has merged the changes.
         let has_receipt = leader.oldest.knows(Feature::Receipts) && !plan.sessions.is_empty();
         let merges = earlier == 0 || has_receipt || !queue.is_empty();
-        if let Some((fork, scope)) = plan.merge.filter(|_| merges) {
-            let divergence = Divergence {
-                own: old,
-                cluster: new,
-                fork,
-                estimate: plan.estimate,
-                doubt: plan.doubt,
-                base: self.base.as_ref(),
-                scope,
-                sessions: &plan.sessions,
-                past: &self.past(old),
-                lost_receipts: self.lineage.lost_receipts,
-                caution: plan.caution,
-                node: &self.returner(leader),
-            };
+        let merge = plan.merge.filter(|_| merges);
+        let unchanged = Scope::Unverified {
+            until: TreeVersion::ZERO,
+        };
+        let (fork, scope) = merge.unwrap_or((plan.kept.max(plan.estimate), unchanged));
+        let divergence = Divergence {
+            own: old,
+            cluster: new,
+            fork,
+            estimate: plan.estimate,
+            doubt: plan.doubt,
+            base: self.base.as_ref(),
+            scope,
+            sessions: &plan.sessions,
+            past: &self.past(old),
+            lost_receipts: self.lineage.lost_receipts,
+            caution: plan.caution,
+            node: &self.returner(leader),
+        };
+        if merge.is_some() {
             rows.extend(queue.add(&divergence, now));
             rows.extend(queue.wait_for(earlier, new));
         }
-        rows.extend(queue.keep_running((old, new), (&leader.stakes, &leader.members), now));
+        rows.extend(queue.keep_running(&divergence, &leader.stakes, now));
         (self.base, self.shown, self.last_shown) = (None, None, None);
         (self.lineage.was_writable, self.last_release) = (false, TreeVersion::ZERO);
         self.followed_since = new.version();

@@ -1,17 +1,18 @@
 //! Running counts as a change of a guest, and the side on which it runs stands. The same goes for a lock whose holder runs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::MergeQueue;
 use crate::{
-    memdb::{GuestPath, Tree},
+    memdb::GuestPath,
     merge::{
-        Rows, Stakes,
+        Divergence, Rows, Stakes,
         change::{OfflineChange, Phase, State},
+        guests::{Keeper, Parted},
         locks::locks,
-        paths::{find, guest_path},
+        paths::{find, guest_elsewhere},
         reason::Reason,
         receipts::key_of,
         record::Version,
@@ -19,15 +20,24 @@ use crate::{
     numbers::TreeVersion,
 };
 
-/// The change that gives a path what it has in this tree, whatever the cluster has done with it since the fork.
-fn overruling(tree: &Tree, path: &Bytes, now: u32) -> OfflineChange {
-    let entry = find(tree, path);
-    OfflineChange {
-        wanted: Version::new(entry),
-        is_timed: entry.is_some(),
-        is_takeover: true,
-        ..OfflineChange::deletion(path.clone(), entry.map_or(now, |it| it.mtime))
+/// The changes that take back the locks which this node holds, and the cluster has granted to another.
+fn held_locks(trees: &Divergence<'_>, stakes: &Stakes, now: u32) -> Vec<OfflineChange> {
+    let mut changes = Vec::new();
+    for (path, theirs) in locks(trees.cluster) {
+        // A member that held it would have said so.
+        let has_no_holder = trees.node.members.contains(&theirs.writer);
+        if stakes.own.locks.contains(&key_of(&path))
+            && find(trees.own, &path).is_some_and(|it| it.writer != theirs.writer)
+            && (has_no_holder || !stakes.is_overruled)
+        {
+            let (seen, since) = (theirs.changed(), trees.cluster.version());
+            changes.push(OfflineChange {
+                phase: Phase::Attempted { seen, since },
+                ..OfflineChange::overruling(trees.own, &path, now)
+            });
+        }
     }
+    changes
 }
 
 impl MergeQueue {
@@ -68,65 +78,82 @@ impl MergeQueue {
         rows
     }
 
-    /// After [`Self::add`]: brings back what runs on this node, if the `cluster` has taken it. The cluster's move or
-    /// deletion of a guest becomes a conflict. `members`: the nodes that this one meets.
+    /// After [`Self::add`]: settles the guests that the trees have in different places, and brings back this node's locks.
     pub(crate) fn keep_running(
         &mut self,
-        (own, cluster): (&Tree, &Tree),
-        (stakes, members): (&Stakes, &[u32]),
+        trees: &Divergence<'_>,
+        stakes: &Stakes,
         now: u32,
     ) -> Rows {
-        let (mut found, mut rows) = (Vec::new(), Rows::new());
-        let written = self
-            .changes
-            .values()
-            .filter(|it| it.wanted != Version::Absent);
-        let written = BTreeSet::from_iter(written.map(|it| &it.path));
-        for &id in &stakes.own.guests {
-            let (path, from) = (guest_path(own, id), guest_path(cluster, id));
-            let is_taken = |path: &Bytes| from.as_ref() != Some(path) && !written.contains(path);
-            let (Some(path), Some(guest)) = (path.filter(is_taken), own.guests().get(id)) else {
-                continue;
-            };
-            let theirs = overruling(cluster, from.as_ref().unwrap_or(&path), now);
-            let expected = State::new(find(cluster, &theirs.path));
-            found.push(theirs.as_conflict(Reason::was_running(&guest.node)));
-            found.push(OfflineChange {
-                from,
-                expected,
-                ..overruling(own, &path, now)
-            });
-            // The guest's firewall rules are deleted with it.
-            let rules = Bytes::from(format!("firewall/{id}.fw"));
-            if expected == State::Absent && own.find(&rules).is_some() && !written.contains(&rules)
-            {
-                found.push(overruling(own, &rules, now));
+        let arrivals = self.arrivals(trees);
+        let (mut first, mut rows) = (Vec::new(), Rows::new());
+        for guest in stakes
+            .own
+            .guests
+            .iter()
+            .filter_map(|id| Parted::new(trees, *id))
+        {
+            let arrival = arrivals.get(&guest.own).copied();
+            match guest.keeper(trees, stakes, arrival.is_some()) {
+                Some(Keeper::Node(reason)) if arrival.is_none() => {
+                    first.extend(guest.bring_back(trees, reason, now));
+                }
+                Some(Keeper::Cluster(reason)) => rows.extend(self.list(trees, &guest, reason, now)),
+                Some(Keeper::Node(_)) | None => {}
             }
         }
+        first.extend(held_locks(trees, stakes, now));
+        rows.extend(self.put_first(first));
+        rows
+    }
+
+    /// The paths at which waiting changes create a guest, or to which they move one from where the cluster has it; each
+    /// with the row of its change.
+    fn arrivals(&self, trees: &Divergence<'_>) -> BTreeMap<Bytes, u64> {
+        let arrives = |change: &OfflineChange| {
+            let place = guest_elsewhere(trees.cluster, &change.path);
+            GuestPath::parse(&change.path).is_some()
+                && change.wanted != Version::Absent
+                && change.from == place
+                && (place.is_some() || change.expected == State::Absent)
+        };
+        let arrivals = self.changes.iter().filter(|(_, change)| arrives(change));
+        arrivals
+            .map(|(row, change)| (change.path.clone(), *row))
+            .collect()
+    }
+
+    /// Lists this node's version of a guest that runs here, since the cluster's tree has no file for it.
+    fn list(&mut self, trees: &Divergence<'_>, guest: &Parted, reason: Reason, now: u32) -> Rows {
+        if self.conflicts.iter().any(|(_, it)| it.path == guest.own) {
+            return Rows::new();
+        }
+        let mut conflict =
+            OfflineChange::overruling(trees.own, &guest.own, now).as_conflict(reason);
+        conflict.is_takeover = false;
+        self.enqueue(vec![conflict])
+    }
+
+    /// Queues changes before those that wait, which may build on them.
+    fn put_first(&mut self, mut first: Vec<OfflineChange>) -> Rows {
+        let mut rows = Rows::new();
+        if first.is_empty() {
+            return rows;
+        }
+        self.interrupted();
         // This node's own versions of these files were conflicts, and would hold back the files that name the guests.
+        let applied = first.iter().filter(|it| !it.is_conflict());
+        let applied = BTreeMap::from_iter(applied.map(|it| (&it.path, &it.wanted)));
         self.conflicts.retain(|(row, old)| {
-            let is_applied = |new: &OfflineChange| {
-                !new.is_conflict() && (&new.path, &new.wanted) == (&old.path, &old.wanted)
-            };
-            let is_moot = found.iter().any(is_applied);
+            let is_moot = applied.get(&old.path) == Some(&&old.wanted);
             rows.extend(is_moot.then_some((*row, None)));
             !is_moot
         });
-        for (path, theirs) in locks(cluster) {
-            // A member that held it would have said so.
-            let has_no_holder = members.contains(&theirs.writer);
-            if stakes.own.locks.contains(&key_of(&path))
-                && find(own, &path).is_some_and(|it| it.writer != theirs.writer)
-                && (has_no_holder || !stakes.is_overruled)
-            {
-                let (seen, since) = (theirs.changed(), cluster.version());
-                found.push(OfflineChange {
-                    phase: Phase::Attempted { seen, since },
-                    ..overruling(own, &path, now)
-                });
-            }
+        for row in Vec::from_iter(self.changes.keys().copied()) {
+            rows.push((row, None));
+            first.extend(self.take(row));
         }
-        rows.extend(self.enqueue(found));
+        rows.extend(self.enqueue(first));
         rows
     }
 }

@@ -26,6 +26,10 @@ impl Cluster {
         self
     }
 
+    fn text(&mut self, path: &str) -> Bytes {
+        self.node(2).core.tree().file(path.as_bytes()).unwrap()
+    }
+
     /// Restarts a daemon as the first one after a boot of its host.
     fn reboot(&mut self, id: u32) {
         let core = self.restart(id, |_, _| {});
@@ -52,10 +56,7 @@ fn move_of_a_running_guest_is_a_conflict_whichever_tree_leads() {
     for leader in [1, 2] {
         let mut c = apart(&[rename(HOME, AWAY), put(AWAY, "edited")], leader);
         assert_eq!(c.meet([HOME, AWAY]), ([true, false], vec![AWAY.into()]));
-        assert_eq!(
-            c.node(2).core.tree().file(HOME.as_bytes()).unwrap(),
-            "guest"
-        );
+        assert_eq!(c.text(HOME), "guest");
     }
 }
 
@@ -74,10 +75,47 @@ fn guest_keeps_the_edits_of_its_node() {
     let mut c = apart(&[rename(HOME, AWAY)], 2);
     c.make(1, [put(HOME, "edited")]);
     assert_eq!(c.meet([HOME]), ([true], vec![AWAY.into()]));
-    assert_eq!(
-        c.node(2).core.tree().file(HOME.as_bytes()).unwrap(),
-        "edited"
-    );
+    assert_eq!(c.text(HOME), "edited");
+}
+
+#[test]
+fn guest_keeps_the_edits_of_local_mode() {
+    let mut c = apart(&[rename(HOME, AWAY)], 2);
+    c.change_locally(1, &[put(HOME, "edited")]);
+    assert_eq!(c.run_guest(1).meet([HOME]), ([true], vec![AWAY.into()]));
+    assert_eq!(c.text(HOME), "edited");
+}
+
+/// Each side creates a guest 100, and n2 gives its own a firewall.
+#[test]
+fn running_guest_does_not_take_the_place_of_another_with_its_vmid() {
+    let mut c = with_guest(2);
+    c.make(1, [delete(HOME), delete(RULES)]);
+    c.form(&[1], &[1]).force(&[2]).get_ahead(2);
+    c.make(2, new_file(AWAY, "theirs"))
+        .make(2, new_file(RULES, "theirs"));
+    c.force(&[1]).make(1, new_file(HOME, "own")).run_guest(1);
+    assert_eq!(c.meet([HOME, AWAY]), ([false, true], vec![HOME.into()]));
+}
+
+/// n2 destroys the guest, and gives its VMID to a new one.
+#[test]
+fn running_guest_is_listed_if_another_has_got_its_vmid() {
+    let mac = |last| format!("net0: virtio=BC:24:11:0A:1B:{last}\n");
+    let mut c = with_guest(2);
+    c.make(1, [put(HOME, mac("2C"))]);
+    c.form(&[1], &[1]).force(&[2]).make(2, [delete(HOME)]);
+    c.make(2, new_file(AWAY, mac("FF")))
+        .force(&[1])
+        .run_guest(1);
+    assert_eq!(c.meet([HOME, AWAY]), ([false, true], vec![HOME.into()]));
+}
+
+#[test]
+fn guest_without_identifiers_is_the_same_after_it_was_saved_again() {
+    let [created, written] = new_file(AWAY, "saved");
+    let mut c = apart(&[delete(HOME), created, written], 2);
+    assert_eq!(c.meet([HOME]), ([true], vec![AWAY.into()]));
 }
 
 #[test]

@@ -1,0 +1,96 @@
+//! Where a guest ends up if the two trees have it in different places. Starting a guest changes no file, so the trees alone
+//! cannot decide that.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{
+    Divergence, Stakes,
+    change::{OfflineChange, State},
+    companions::are_two_guests,
+    paths::{find, guest_path},
+    reason::Reason,
+};
+
+/// A guest of this node's tree that the cluster has elsewhere, or not at all.
+#[derive(Debug)]
+pub(super) struct Parted {
+    pub(super) id: u32,
+    /// The name of the node that has it in this node's tree.
+    pub(super) node: Arc<str>,
+    pub(super) own: Bytes,
+    pub(super) theirs: Option<Bytes>,
+}
+
+/// Whose version of a guest stands. The other one is a conflict, for this reason.
+#[derive(Debug)]
+pub(super) enum Keeper {
+    Node(Reason),
+    Cluster(Reason),
+}
+
+impl Parted {
+    pub(super) fn new(trees: &Divergence<'_>, id: u32) -> Option<Self> {
+        let (own, theirs) = (guest_path(trees.own, id)?, guest_path(trees.cluster, id));
+        let node = trees.own.guests().get(id)?.node.clone();
+        (theirs.as_ref() != Some(&own)).then_some(Self {
+            id,
+            node,
+            own,
+            theirs,
+        })
+    }
+
+    /// The cluster's path, if it has another guest under this VMID.
+    fn namesake(&self, trees: &Divergence<'_>) -> Option<&Bytes> {
+        let theirs = self.theirs.as_ref()?;
+        let files = [find(trees.own, &self.own)?, find(trees.cluster, theirs)?];
+        are_two_guests(trees, self.id, files).then_some(theirs)
+    }
+
+    /// The table for guests; `None` leaves a guest to the rules for all files. `is_brought`: whether a waiting change
+    /// puts it into its place in this node's tree.
+    pub(super) fn keeper(
+        &self,
+        trees: &Divergence<'_>,
+        stakes: &Stakes,
+        is_brought: bool,
+    ) -> Option<Keeper> {
+        if let Some(place) = self.namesake(trees).filter(|_| !is_brought) {
+            // The firewall rules and permissions under this VMID are those of the cluster's guest.
+            return Some(Keeper::Cluster(Reason::vmid_taken(place)));
+        }
+        if stakes.own.guests.contains(&self.id) {
+            return Some(Keeper::Node(Reason::was_running(&self.node)));
+        }
+        None
+    }
+
+    /// The conflict that keeps the cluster's version, and the changes that put this node's in its place.
+    pub(super) fn bring_back(
+        &self,
+        trees: &Divergence<'_>,
+        reason: Reason,
+        now: u32,
+    ) -> Vec<OfflineChange> {
+        let place = self.theirs.as_ref().unwrap_or(&self.own);
+        let mut changes = vec![
+            OfflineChange::overruling(trees.cluster, place, now).as_conflict(reason),
+            OfflineChange {
+                from: self.theirs.clone(),
+                expected: State::new(find(trees.cluster, place)),
+                ..OfflineChange::overruling(trees.own, &self.own, now)
+            },
+        ];
+        // The guest's firewall rules are deleted with it.
+        let rules = Bytes::from(format!("firewall/{}.fw", self.id));
+        if self.theirs.is_none()
+            && trees.own.find(&rules).is_some()
+            && trees.cluster.find(&rules).is_none()
+        {
+            changes.push(OfflineChange::overruling(trees.own, &rules, now));
+        }
+        changes
+    }
+}
