@@ -392,7 +392,9 @@ impl Participant {
         // The claim leaves out a guest whose move to this node waits to be merged.
         let stakes = &mut elected.leader.stakes;
         stakes.used.guests.extend(&self.guests);
-        let vetoed = self.merge_queue.leave_running(stakes, version, &self.names);
+        let vetoed =
+            self.merge_queue
+                .leave_running(stakes, self.replica.tree(), &self.names, self.unix);
         let peers = match session.legacy() {
             _ if !session.kind.is_offline() || session.is_alone() => OfflinePeers::None,
             [] => OfflinePeers::Current,

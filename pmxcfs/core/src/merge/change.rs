@@ -84,6 +84,10 @@ pub(super) struct OfflineChange {
     pub is_by_owner: bool,
     /// It takes a lock that was granted in local mode.
     pub is_local: bool,
+    /// It takes the lock of the HA manager, or replaces its status, even if the cluster changes them meanwhile.
+    pub is_unconditional: bool,
+    /// It keeps the HA manager on this node from refreshing its lock for a while.
+    pub is_suspension: bool,
     pub origin: Option<Origin>,
 }
 
@@ -101,6 +105,8 @@ impl OfflineChange {
             is_with_node: false,
             is_by_owner: false,
             is_local: false,
+            is_unconditional: false,
+            is_suspension: false,
             origin: None,
         }
     }
@@ -147,7 +153,11 @@ impl OfflineChange {
     /// Whether it keeps the cluster's version of a guest that this merge is about to take back. That is listed first, so
     /// that it is never just gone.
     pub(super) fn is_listed_first(&self) -> bool {
-        self.is_takeover && matches!(self.phase, Phase::Conflict(Reason::Running(_)))
+        self.is_takeover
+            && matches!(
+                self.phase,
+                Phase::Conflict(Reason::Running(_) | Reason::Managed)
+            )
     }
 
     /// Whether an entry of this version (or `ABSENT`) is from before the fork, and so cannot have had the change.
@@ -163,9 +173,14 @@ impl OfflineChange {
             self.is_timed,
             self.is_by_owner,
             self.is_local,
-        ]
-        .map(u8::from);
-        row.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2 | flags[3] << 3 | flags[4] << 4);
+            self.is_unconditional,
+            self.is_suspension,
+        ];
+        row.put_u8(
+            flags
+                .iter()
+                .rfold(0, |bits, flag| bits << 1 | u8::from(*flag)),
+        );
         row.put_u32_le(self.time);
         put_bytes(&mut row, &self.path);
         put_bytes(&mut row, self.from.as_deref().unwrap_or_default());
@@ -268,6 +283,8 @@ impl OfflineChange {
             is_with_node: flags & 2 != 0,
             is_by_owner: flags & 8 != 0,
             is_local: flags & 16 != 0,
+            is_unconditional: flags & 32 != 0,
+            is_suspension: flags & 64 != 0,
             origin,
         })
     }

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use super::batch::Past;
 use super::change::{OfflineChange, Phase, State, write};
 use super::companions::Disputed;
-use super::paths::{CONF, ancestors, guest_elsewhere, is_lock, is_status, node_dir};
+use super::ha::SUSPENSION_SECS;
+use super::paths::{CONF, ancestors, find, guest_elsewhere, is_lock, is_status, node_dir};
 use super::reason::Reason;
 use super::receipts::key_of;
 use super::record::{self, Version};
@@ -84,11 +85,28 @@ pub(super) fn decide(
     match examine(change, tree, node, promised) {
         Ok(None) => Verdict::Done,
         Ok(Some((change, attempt))) => Verdict::Submit(change.into(), attempt),
+        Err(_) if change.is_unconditional => delete_status(change, tree),
         Err(_) if is_status(&change.path) => Verdict::Done,
         // The cluster has this conflict already, or has resolved it.
         Err(Reason::Changed | Reason::Deleted) if record::is_part(&change.path) => Verdict::Done,
         Err(reason) => Verdict::Conflict(reason),
     }
+}
+
+/// HA has written its status since the trees met, and may have moved guests. No status is right then but a new one.
+fn delete_status(change: &OfflineChange, tree: &Tree) -> Verdict {
+    let Some(found) = find(tree, &change.path) else {
+        return Verdict::Done;
+    };
+    let deletion = OfflineChange {
+        expected: State::new(Some(found)),
+        wanted: Version::Absent,
+        phase: Phase::Pending,
+        ..change.clone()
+    };
+    let (path, seen) = (change.path.clone(), found.changed());
+    let (op, is_last) = (Op::Delete { path }, true);
+    Verdict::Submit(deletion.into(), Attempt { op, seen, is_last })
 }
 
 /// Takes or releases a lock, unless another node has done something with it since the fork.
@@ -99,7 +117,7 @@ fn decide_lock(change: &OfflineChange, tree: &Tree, node: &Context) -> Verdict {
     let is_replaced = |lock: &TreeEntry| {
         let is_meant =
             matches!(change.phase, Phase::Attempted { seen, .. } if seen == lock.changed());
-        is_wanted && (change.is_untouched(lock.changed()) || is_meant)
+        is_wanted && (change.is_unconditional || change.is_untouched(lock.changed()) || is_meant)
     };
     // Another node's lock is replaced by renaming a directory over it. Otherwise it would be free for a moment.
     let spare = Bytes::from(format!("priv/lock.tmp.{}", key_of(&path)));
@@ -119,7 +137,8 @@ fn decide_lock(change: &OfflineChange, tree: &Tree, node: &Context) -> Verdict {
         None if is_wanted => (Op::Mkdir { path }, true),
         Some(lock) if lock.writer == node.id && is_wanted => {
             // The other members have not seen the refreshes, and may take the lock for expired.
-            let mtime = node.now.max(lock.mtime);
+            let ahead = SUSPENSION_SECS * u32::from(change.is_suspension);
+            let mtime = node.now.saturating_add(ahead).max(lock.mtime);
             (Op::Mtime { path, mtime }, true)
         }
         Some(lock) if lock.writer == node.id => (Op::Delete { path }, true),

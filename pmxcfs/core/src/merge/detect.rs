@@ -430,6 +430,8 @@ impl<'a> Search<'a> {
             is_with_node,
             is_local: is_lock(path) && new.is_some_and(|entry| entry.writer == 0),
             is_by_owner: new.is_none() && GuestPath::parse(path).is_some_and(is_destroyed),
+            is_unconditional: false,
+            is_suspension: false,
             origin: self.trees.origin(path),
         }
     }

@@ -23,11 +23,10 @@ pub(super) struct Parted {
     pub(super) theirs: Option<Bytes>,
 }
 
-/// Whose version of a guest stands. The other one is a conflict, for this reason.
-#[derive(Debug)]
-pub(super) enum Keeper {
-    Node(Reason),
-    Cluster(Reason),
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    Node,
+    Cluster,
 }
 
 impl Parted {
@@ -49,22 +48,28 @@ impl Parted {
         are_two_guests(trees, self.id, files).then_some(theirs)
     }
 
-    /// The table for guests; `None` leaves a guest to the rules for all files. `is_brought`: whether a waiting change
-    /// puts it into its place in this node's tree.
+    /// The table for guests: whose version stands, and why the other is a conflict. `None` leaves a guest to the rules
+    /// for all files. `is_brought`: whether a waiting change puts it into its place in this node's tree.
+    /// `ha`: the side of HA's state, if HA manages the guest.
     pub(super) fn keeper(
         &self,
         trees: &Divergence<'_>,
         stakes: &Stakes,
         is_brought: bool,
-    ) -> Option<Keeper> {
+        ha: Option<Side>,
+    ) -> Option<(Side, Reason)> {
         if let Some(place) = self.namesake(trees).filter(|_| !is_brought) {
             // The firewall rules and permissions under this VMID are those of the cluster's guest.
-            return Some(Keeper::Cluster(Reason::vmid_taken(place)));
+            return Some((Side::Cluster, Reason::vmid_taken(place)));
         }
-        if stakes.own.guests.contains(&self.id) {
-            return Some(Keeper::Node(Reason::was_running(&self.node)));
+        if stakes.on_own_side.contains(&self.id) {
+            return Some((Side::Node, Reason::was_running(&self.node)));
         }
-        None
+        let theirs = trees.cluster.guests().get(self.id)?;
+        if stakes.on_leader.contains(&self.id) {
+            return Some((Side::Cluster, Reason::was_running(&theirs.node)));
+        }
+        Some((ha?, Reason::Managed))
     }
 
     /// The conflict that keeps the cluster's version, and the changes that put this node's in its place.

@@ -51,6 +51,11 @@ pub(crate) fn missing_holders<'a>(old: &'a Tree, new: &'a Tree) -> impl Iterator
 }
 
 impl Returner {
+    /// Whether a program on this node may hold a lock.
+    pub(super) fn holds(&self, lock: &TreeEntry) -> bool {
+        lock.writer == self.id && self.brings(lock)
+    }
+
     /// Whether this node is to bring a lock or a temporary file.
     pub(super) fn brings(&self, entry: &TreeEntry) -> bool {
         let is_theirs = entry.writer != self.id && self.members.contains(&entry.writer);

@@ -15,6 +15,7 @@ mod conflicts;
 mod decide;
 mod detect;
 mod guests;
+mod ha;
 mod locks;
 pub mod paths;
 mod queue;
@@ -95,7 +96,11 @@ pub(crate) struct Stakes {
     pub silent: Vec<u32>,
     /// The guests that any member is known to run, and the locks that another member holds.
     pub used: Running,
-    /// Whether the cluster's tree is that of a majority which is serving.
+    /// The guests that any member with this node's tree insists on.
+    pub on_own_side: BTreeSet<u32>,
+    /// The same for the members with the cluster's tree.
+    pub on_leader: BTreeSet<u32>,
+    /// Whether the cluster's tree is that of a serving majority.
     pub is_overruled: bool,
 }
 

@@ -10,6 +10,11 @@ pub const CONF: &[u8] = b"corosync.conf";
 /// The receipts of merges.
 pub(crate) const RECEIPTS: &[u8] = b"priv/.merged";
 
+/// The files and the lock of the HA manager.
+pub(super) const HA_STATUS: &[u8] = b"ha/manager_status";
+pub(super) const HA_COMMANDS: &[u8] = b"ha/crm_commands";
+pub(super) const HA_LOCK: &[u8] = b"priv/lock/ha_manager_lock";
+
 /// Whether a path is a lock, or the directory of locks.
 pub fn is_lock(path: &[u8]) -> bool {
     path == b"priv/lock" || is_lock_path(path)
@@ -19,7 +24,7 @@ pub fn is_lock(path: &[u8]) -> bool {
 pub fn is_status(path: &[u8]) -> bool {
     let (dir, name) = split(path);
     is_temporary(path)
-        || matches!(path, b"ha/manager_status" | b"ha/crm_commands" | RECEIPTS)
+        || matches!(path, HA_STATUS | HA_COMMANDS | RECEIPTS)
         || (name == b"lrm_status" && split(dir).0 == b"nodes")
 }
 

@@ -15,6 +15,8 @@ pub(super) enum Reason {
     Undone,
     /// It moves or deletes a guest that ran on another node.
     Running(String),
+    /// It moves a guest that HA manages, and HA's state comes from the other side.
+    Managed,
     Other(String),
 }
 
@@ -39,6 +41,9 @@ impl Reason {
             Self::Changed => "the cluster changed it too",
             Self::Deleted => "the cluster deleted it",
             Self::Undone => "the node may have undone this change, which another one has brought",
+            Self::Managed => {
+                "HA manages the guest, and the state of HA was taken from the other side"
+            }
             Self::Running(text) | Self::Other(text) => text,
         }
     }
@@ -46,7 +51,7 @@ impl Reason {
 
 impl From<String> for Reason {
     fn from(text: String) -> Self {
-        let mut named = [Self::Changed, Self::Deleted, Self::Undone].into_iter();
+        let mut named = [Self::Changed, Self::Deleted, Self::Undone, Self::Managed].into_iter();
         let found = named.find(|it| it.text() == text);
         found.unwrap_or_else(|| match text.starts_with(RUNNING) {
             true => Self::Running(text),

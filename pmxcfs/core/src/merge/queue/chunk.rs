@@ -10,7 +10,7 @@ use crate::{
         change::{OfflineChange, State},
         companions::is_companion,
         decide::Attempt,
-        paths::ancestors,
+        paths::{HA_LOCK, ancestors},
         record::Version,
     },
     numbers::TreeVersion,
@@ -56,6 +56,8 @@ impl Chunk {
             // `Batch::vanished` could not tell these deletions from that of the new file.
             && (!self.has_deletion || change.expected != State::Absent)
             && !self.paths.contains(path)
+            // It can take two operations to stop the HA manager, which must not see the changes that follow.
+            && !self.paths.contains(HA_LOCK)
             && !self.parents.contains(path)
             && !ancestors(path).any(|dir| self.paths.contains(dir))
             && guest_of(change).is_none_or(|guest| !self.guests.contains(&guest))

@@ -6,6 +6,7 @@
 
 mod adoption;
 mod chunk;
+mod ha_status;
 mod running;
 mod turn;
 
@@ -20,7 +21,7 @@ use super::change::{OfflineChange, Phase, State};
 use super::companions::{Disputed, is_companion, reassigned};
 use super::conflicts::{self, ConflictPlanner, Need};
 use super::decide::{UNCERTAIN, Verdict, decide};
-use super::paths::{CONF, RECEIPTS, guest_elsewhere, is_volatile};
+use super::paths::{CONF, HA_STATUS, RECEIPTS, guest_elsewhere, is_volatile};
 use super::reason::Reason;
 use super::receipts::{Receipt, Receipts};
 use super::record::{DIR, Record, Version, is_part};
@@ -156,7 +157,12 @@ impl MergeQueue {
 
     /// The next step. The node must be quorate and in sync, and the previous step must have ended.
     pub(crate) fn next(&mut self, tree: &Tree, node: &Context) -> Step {
-        self.take_turn(tree);
+        if self.take_turn(tree) {
+            let rows = self.match_ha_status(tree, &BTreeSet::new(), false, node.now);
+            if !rows.is_empty() {
+                return Step::Save(rows);
+            }
+        }
         if self.is_waiting() {
             return Step::Idle;
         }
@@ -339,14 +345,20 @@ impl MergeQueue {
         let next = self.changes.iter().take(CHUNK);
         let mut disputed = self.disputed(next.clone().map(|(_, change)| change), tree);
         let pasts = self.pasts(next.clone().map(|(_, change)| change), tree, node);
+        let mut unmoved = BTreeSet::new();
         for ((&row, change), past) in next.zip(pasts) {
-            if !chunk.admits(change) {
+            if !chunk.admits(change) || change.path == HA_STATUS && !unmoved.is_empty() {
                 break;
             }
             let verdict = decide(change, tree, node, chunk.bytes);
             let verdict = verdict
                 .once(change, past)
                 .with_guests(change, tree, &disputed);
+            let is_tried =
+                matches!(verdict, Verdict::Submit(..)) && self.final_refusal(row).is_none();
+            if change.from.is_some() && !is_tried && tree.find(&change.path).is_none() {
+                unmoved.extend(guest_of(change));
+            }
             let reason = match (verdict, self.final_refusal(row)) {
                 (Verdict::Done, _) => {
                     self.report
@@ -369,6 +381,7 @@ impl MergeQueue {
             updated.push((row, change.as_conflict(reason)));
         }
         rows.extend(self.update(updated));
+        rows.extend(self.give_up_ha_status(tree, &unmoved, node.now));
         self.stage = Stage::Sync;
         if !chunk.ops.is_empty() {
             rows.extend(self.announce(chunk.ops, tree, node));

@@ -1,18 +1,19 @@
 //! Running counts as a change of a guest, and the side on which it runs stands. The same goes for a lock whose holder runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::MergeQueue;
+use super::{MergeQueue, chunk::guest_of};
 use crate::{
-    memdb::GuestPath,
+    memdb::{GuestPath, Tree},
     merge::{
         Divergence, Rows, Stakes,
         change::{OfflineChange, Phase, State},
-        guests::{Keeper, Parted},
+        guests::{Parted, Side},
+        ha,
         locks::locks,
-        paths::{find, guest_elsewhere},
+        paths::{find, guest_path},
         reason::Reason,
         receipts::key_of,
         record::Version,
@@ -21,13 +22,28 @@ use crate::{
 };
 
 /// The changes that take back the locks which this node holds, and the cluster has granted to another.
-fn held_locks(trees: &Divergence<'_>, stakes: &Stakes, now: u32) -> Vec<OfflineChange> {
+fn held_locks(
+    trees: &Divergence<'_>,
+    stakes: &Stakes,
+    managed: &BTreeSet<u32>,
+    now: u32,
+) -> Vec<OfflineChange> {
+    // The other side may have taken the agent's lock to fence this node, and HA's guests are still running here.
+    let guest = stakes
+        .own
+        .guests
+        .intersection(managed)
+        .find_map(|id| trees.own.guests().get(*id));
+    let agents = guest.map(|guest| ha::agent_lock(&guest.node));
     let mut changes = Vec::new();
     for (path, theirs) in locks(trees.cluster) {
+        let Some(own) = find(trees.own, &path).filter(|own| own.writer != theirs.writer) else {
+            continue;
+        };
+        let is_agents = agents.as_ref() == Some(&path) && trees.node.holds(own);
         // A member that held it would have said so.
         let has_no_holder = trees.node.members.contains(&theirs.writer);
-        if stakes.own.locks.contains(&key_of(&path))
-            && find(trees.own, &path).is_some_and(|it| it.writer != theirs.writer)
+        if (is_agents || stakes.own.locks.contains(&key_of(&path)))
             && (has_no_holder || !stakes.is_overruled)
         {
             let (seen, since) = (theirs.changed(), trees.cluster.version());
@@ -49,14 +65,15 @@ impl MergeQueue {
 
     /// Turns the waiting changes into conflicts that would take a guest from the node on which it runs. If a node does not
     /// say, its guests stay where C daemons would leave them. A lock from local mode gives way to another member's.
-    /// `version`: that of the cluster's tree. `names`: those of the nodes, by ID.
+    /// `tree`: the cluster's. `names`: those of the nodes, by ID.
     pub(crate) fn leave_running(
         &mut self,
         stakes: &Stakes,
-        version: TreeVersion,
+        tree: &Tree,
         names: &BTreeMap<u32, String>,
+        now: u32,
     ) -> Rows {
-        let is_outbid = self.is_outbid(version);
+        let is_outbid = self.is_outbid(tree.version());
         let conflict = |(row, change): (&u64, &OfflineChange)| {
             let deleted = (change.wanted == Version::Absent).then_some(&change.path);
             let guest = GuestPath::parse(change.from.as_ref().or(deleted)?)?;
@@ -72,55 +89,80 @@ impl MergeQueue {
             };
             (change.phase == Phase::Pending).then(|| (*row, change.as_conflict(reason)))
         };
-        let mut rows = self.update(self.changes.iter().filter_map(conflict).collect());
+        let vetoed = Vec::from_iter(self.changes.iter().filter_map(conflict));
+        let guests = vetoed
+            .iter()
+            .filter_map(|(_, change)| guest_of(change))
+            .collect();
+        let mut rows = self.update(vetoed);
+        rows.extend(self.match_ha_status(tree, &guests, stakes.is_overruled, now));
         let is_held = |lock: &OfflineChange| stakes.used.locks.contains(&key_of(&lock.path));
         rows.extend(self.discard(|it| it.is_local && is_held(it)));
         rows
     }
 
-    /// After [`Self::add`]: settles the guests that the trees have in different places, and brings back this node's locks.
+    /// After [`Self::add`]: settles the guests that the trees have in different places, HA's state, and this node's locks.
     pub(crate) fn keep_running(
         &mut self,
         trees: &Divergence<'_>,
         stakes: &Stakes,
         now: u32,
     ) -> Rows {
-        let arrivals = self.arrivals(trees);
+        let managed = &ha::managed(trees.own) | &ha::managed(trees.cluster);
+        let ha_side = ha::side(trees, stakes, &managed);
+        let arrivals = self.arrivals(trees.cluster);
         let (mut first, mut rows) = (Vec::new(), Rows::new());
-        for guest in stakes
-            .own
-            .guests
-            .iter()
-            .filter_map(|id| Parted::new(trees, *id))
-        {
-            let arrival = arrivals.get(&guest.own).copied();
-            match guest.keeper(trees, stakes, arrival.is_some()) {
-                Some(Keeper::Node(reason)) if arrival.is_none() => {
+        // Whether each guest that HA manages ends up where the status of that side has it.
+        let mut has_status = true;
+        for id in stakes.own.guests.union(&managed) {
+            let Some(guest) = Parted::new(trees, *id) else {
+                continue;
+            };
+            let arrival = arrivals.get(id).filter(|(path, _)| *path == guest.own);
+            let ha = ha_side.filter(|_| managed.contains(id) && guest.theirs.is_some());
+            let Some((keeper, reason)) = guest.keeper(trees, stakes, arrival.is_some(), ha) else {
+                continue;
+            };
+            has_status &= ha.is_none_or(|side| side == keeper);
+            match (keeper, arrival) {
+                // No receipt covers that, so a member that waits for an earlier one does it only for its own guests.
+                (Side::Node, None) if !self.is_waiting() || stakes.own.guests.contains(id) => {
                     first.extend(guest.bring_back(trees, reason, now));
                 }
-                Some(Keeper::Cluster(reason)) => rows.extend(self.list(trees, &guest, reason, now)),
-                Some(Keeper::Node(_)) | None => {}
+                (Side::Cluster, Some((_, row))) => rows.extend(self.refuse(*row, reason)),
+                (Side::Cluster, None) if stakes.own.guests.contains(id) => {
+                    rows.extend(self.list(trees, &guest, reason, now));
+                }
+                (Side::Node, _) | (Side::Cluster, None) => {}
             }
         }
-        first.extend(held_locks(trees, stakes, now));
-        rows.extend(self.put_first(first));
+        first.extend(held_locks(trees, stakes, &managed, now));
+        rows.extend(match ha_side {
+            Some(side) => self.settle_ha(trees, has_status.then_some(side), first, now),
+            None => self.put_first(first),
+        });
         rows
     }
 
-    /// The paths at which waiting changes create a guest, or to which they move one from where the cluster has it; each
-    /// with the row of its change.
-    fn arrivals(&self, trees: &Divergence<'_>) -> BTreeMap<Bytes, u64> {
-        let arrives = |change: &OfflineChange| {
-            let place = guest_elsewhere(trees.cluster, &change.path);
-            GuestPath::parse(&change.path).is_some()
-                && change.wanted != Version::Absent
-                && change.from == place
-                && (place.is_some() || change.expected == State::Absent)
+    pub(super) fn refuse(&mut self, row: u64, reason: Reason) -> Rows {
+        let conflict = self
+            .changes
+            .get(&row)
+            .map(|it| (row, it.as_conflict(reason)));
+        self.update(conflict.into_iter().collect())
+    }
+
+    /// The guests that waiting changes create, or move from where the cluster has them; each with its new path, and the
+    /// row of that change.
+    pub(super) fn arrivals(&self, cluster: &Tree) -> BTreeMap<u32, (Bytes, u64)> {
+        let arrival = |(row, change): (&u64, &OfflineChange)| {
+            let id = GuestPath::parse(&change.path)?.id;
+            let arrives = change.wanted != Version::Absent
+                && change.from == guest_path(cluster, id)
+                && (change.from.is_some() || change.expected == State::Absent);
+            arrives.then(|| (id, (change.path.clone(), *row)))
         };
-        let arrivals = self.changes.iter().filter(|(_, change)| arrives(change));
-        arrivals
-            .map(|(row, change)| (change.path.clone(), *row))
-            .collect()
+        self.changes.iter().filter_map(arrival).collect()
     }
 
     /// Lists this node's version of a guest that runs here, since the cluster's tree has no file for it.
@@ -135,7 +177,7 @@ impl MergeQueue {
     }
 
     /// Queues changes before those that wait, which may build on them.
-    fn put_first(&mut self, mut first: Vec<OfflineChange>) -> Rows {
+    pub(super) fn put_first(&mut self, mut first: Vec<OfflineChange>) -> Rows {
         let mut rows = Rows::new();
         if first.is_empty() {
             return rows;

@@ -55,10 +55,10 @@ impl MergeQueue {
         self.is_waiting() && tree.find(RECEIPTS).map(|entry| entry.changed()) != self.turn.receipts
     }
 
-    /// Ends the wait if the earlier members have finished or stalled.
-    pub(super) fn take_turn(&mut self, tree: &Tree) {
+    /// Ends the wait if the earlier members have finished or stalled. Returns whether this one takes over from them.
+    pub(super) fn take_turn(&mut self, tree: &Tree) -> bool {
         let Some(batch) = self.batch.as_mut().filter(|batch| batch.earlier > 0) else {
-            return;
+            return false;
         };
         let turn = &mut self.turn;
         let version = tree.find(RECEIPTS).map(|entry| entry.changed());
@@ -77,5 +77,6 @@ impl MergeQueue {
         {
             batch.earlier = 0;
         }
+        batch.earlier == 0 && !is_finished
     }
 }

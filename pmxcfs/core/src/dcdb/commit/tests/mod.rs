@@ -6,6 +6,7 @@ mod answers;
 mod direct;
 mod disks;
 mod dropouts;
+mod ha;
 mod idle;
 mod large_groups;
 mod lost_databases;

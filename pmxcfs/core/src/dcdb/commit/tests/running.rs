@@ -6,12 +6,12 @@ use crate::{
     test_support::{create, delete, mkdir, new_file, put, rename},
 };
 
-const HOME: &str = "nodes/n1/lxc/100.conf";
-const AWAY: &str = "nodes/n2/lxc/100.conf";
+pub(super) const HOME: &str = "nodes/n1/lxc/100.conf";
+pub(super) const AWAY: &str = "nodes/n2/lxc/100.conf";
 const RULES: &str = "firewall/100.fw";
 const LOCK: &str = "priv/lock/agent";
 
-fn with_guest(count: u32) -> Cluster {
+pub(super) fn with_guest(count: u32) -> Cluster {
     let mut c = Cluster::new(count);
     let dirs = "priv priv/lock firewall nodes nodes/n1 nodes/n1/lxc nodes/n2 nodes/n2/lxc";
     c.make(1, dirs.split(' ').map(mkdir))
@@ -21,23 +21,23 @@ fn with_guest(count: u32) -> Cluster {
 }
 
 impl Cluster {
-    fn run_guest(&mut self, id: u32) -> &mut Self {
+    pub(super) fn run_guest(&mut self, id: u32) -> &mut Self {
         self.node(id).core.set_running_guests([100].into());
         self
     }
 
-    fn text(&mut self, path: &str) -> Bytes {
+    pub(super) fn text(&mut self, path: &str) -> Bytes {
         self.node(2).core.tree().file(path.as_bytes()).unwrap()
     }
 
     /// Restarts a daemon as the first one after a boot of its host.
-    fn reboot(&mut self, id: u32) {
+    pub(super) fn reboot(&mut self, id: u32) {
         let core = self.restart(id, |_, _| {});
         core.set_abandoned(&abandoned::record(core.tree()));
     }
 
     /// Makes so many changes that this node's tree leads.
-    fn get_ahead(&mut self, id: u32) -> &mut Self {
+    pub(super) fn get_ahead(&mut self, id: u32) -> &mut Self {
         self.make(id, [create("ahead")])
             .make(id, (0..9).map(|count| put("ahead", [count])))
     }

@@ -122,6 +122,8 @@ impl Election {
             is_overruled: self.has_serving_majority(),
             ..Stakes::default()
         };
+        let own_side = (0..self.members.len()).filter(|at| self.have_same_tree(*at, own));
+        stakes.on_own_side = own_side.flat_map(|at| self.insisted(at).guests).collect();
         let said = (0..self.members.len()).filter_map(|at| self.running(at));
         stakes.used.guests = said.flat_map(|it| it.guests.clone()).collect();
         for at in (0..self.members.len()).filter(|at| *at != own) {
@@ -135,6 +137,10 @@ impl Election {
             // A node that has lost its database cannot know whether it has been writable.
             if !running.guests.is_empty() && (self.insists(at, own) || self.is_recovering(at)) {
                 (stakes.others).extend(running.guests.iter().map(|id| (*id, self.node(at))));
+                // This member's own tree is the winner's if a legacy member has overruled it.
+                if self.leads(at) && !self.leads(own) {
+                    stakes.on_leader.extend(&running.guests);
+                }
             }
         }
         stakes

@@ -550,6 +550,24 @@ fn session_is_adjourned_only_while_no_other_node_is_writable() {
     );
 }
 
+/// The C daemon has the higher version, so the majority has to put its changes back.
+#[test]
+fn guests_of_an_overruled_majority_do_not_count_for_the_other_tree() {
+    let live = with(claim(5, 20), |it| {
+        (
+            it.continuous_members,
+            it.activity.as_mut().unwrap().is_serving,
+        ) = (vec![1, 2], true);
+    });
+    let running = with(live.clone(), |it| {
+        it.running.as_mut().unwrap().guests = [100].into()
+    });
+    assert_eq!(
+        election([live, running], Some(30)).stakes(0).on_leader,
+        [].into()
+    );
+}
+
 /// The C daemon leads in both cases, since forced changes do not count against it.
 #[test]
 fn guests_and_locks_stand_against_a_c_daemon_with_a_lower_version() {
