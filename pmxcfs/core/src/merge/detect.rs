@@ -553,7 +553,7 @@ impl<'a> Search<'a> {
         }
         if !trees.has_deleted(path, theirs) {
             let is_unrecorded =
-                |past: Unrecorded| past.has_worked && theirs.changed() <= past.start;
+                |past: Unrecorded| past.has_worked && theirs.created() <= past.start;
             if trees.may_have_had(theirs) && !is_status(path) {
                 self.conflict(path, None, MISSED);
             } else if trees.doubt.unrecorded.is_some_and(is_unrecorded) && !theirs.is_dir() {

@@ -185,7 +185,7 @@ pub(crate) struct Uncertainty {
 pub(crate) struct Unrecorded {
     /// The version at which the cluster's lineage begins.
     pub start: TreeVersion,
-    /// Whether the local tree visibly has changes of its own. It may then have deleted the cluster's files from before
+    /// Whether the local tree is known to have changes of its own. It may then have deleted the cluster's files from before
     /// `start`.
     pub has_worked: bool,
     /// Whether it has parted from the cluster's before `start` and has come further, so that C daemons would have kept its status files.

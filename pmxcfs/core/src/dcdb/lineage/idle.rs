@@ -1,5 +1,5 @@
-//! Status files alone are no work. If one side has written nothing else since two trees parted, the other side's tree
-//! applies in full.
+//! Whether a tree has had work: changes of anything but status files and locks. The lineage records that. For the time
+//! before it began, the entries are all there is to go by.
 
 use bytes::Bytes;
 
@@ -30,21 +30,17 @@ impl Lineage {
         self.idle_since.filter(|_| self.repaired.is_none())
     }
 
-    /// The version since which this `tree` has had no work, if its lineage began no later than at the version `limit`, and
-    /// it shares an earlier past with the `other` tree. `estimate`: see [`estimate_fork`](crate::merge::estimate_fork).
-    ///
-    /// Nothing records what C daemons have done. So the higher version decides, as it does if both trees start together,
-    /// unless this one visibly has changes of its own.
-    pub(super) fn idle_behind(
-        &self,
-        (tree, other): (&Tree, &Tree),
-        limit: TreeVersion,
-        estimate: TreeVersion,
-    ) -> Option<TreeVersion> {
-        let first = self.spans.first().map(|span| span.start);
-        let since = self.idle().filter(|it| Some(*it) == first)?;
-        let is_behind = (TreeVersion(1)..=since).contains(&estimate) && since <= limit;
-        (is_behind && !shows_work((tree, other), estimate, since)).then_some(since)
+    /// The version at which the lineage began, if the tree has had no work since.
+    pub(super) fn idle_from_start(&self) -> Option<TreeVersion> {
+        let first = self.spans.first()?;
+        self.idle().filter(|since| *since == first.start)
+    }
+
+    /// The highest version that a tree can have if it shares no session with this one, which has that `version`, and is
+    /// merely behind it. A C daemon may have followed the work of a majority, but no offline changes.
+    pub(super) fn reach(&self, version: TreeVersion) -> TreeVersion {
+        let base = self.offline.map(|offline| offline.base);
+        self.idle_from_start().or(base).unwrap_or(version)
     }
 }
 

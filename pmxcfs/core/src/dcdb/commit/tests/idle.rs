@@ -70,44 +70,86 @@ fn majority_with_an_old_image_gets_the_work_that_it_has_forgotten() {
 
 /// n1 has worked alone under the C daemon, and the others have made these changes under it.
 fn switched(theirs: &[Op]) -> Cluster {
+    switched_after(&work(), theirs)
+}
+
+fn switched_after(first: &[Op], theirs: &[Op]) -> Cluster {
     let mut c = Cluster::new(3);
     for id in 1..=3 {
         let mut tree = Tree::new();
         apply_all(&mut tree, stamp(3, 1), &first_changes());
-        let own = if id == 1 { &work()[..] } else { theirs };
+        let own = if id == 1 { first } else { theirs };
         apply_all(&mut tree, stamp(id.min(2), 2), own);
         c.put_back(id, &(tree.clone(), Ledger::load(tree, &[]).1));
     }
     c
 }
 
+#[track_caller]
+fn assert_work_is_listed(c: &mut Cluster) {
+    let (shown, mut listed) = c.meet([GUEST, "new"]);
+    listed.sort();
+    assert_eq!(shown, [true, false]);
+    assert_eq!(listed, ["new", GUEST, "user.cfg"]);
+}
+
+/// The others have written one status, and so have the lower version.
 #[test]
-fn work_under_the_c_daemon_applies_in_full() {
+fn work_under_the_c_daemon_leads_unless_a_majority_is_serving() {
     for is_serving in [true, false] {
         let mut c = switched(&[]);
         idle(&mut c);
-        for id in [2, 3].into_iter().filter(|_| !is_serving) {
-            c.restart(id, |_, _| {});
+        if is_serving {
+            assert_work_is_listed(&mut c);
+        } else {
+            for id in [2, 3] {
+                c.restart(id, |_, _| {});
+            }
+            assert_work_applies(&mut c);
         }
-        assert_work_applies(&mut c);
     }
 }
 
 #[test]
-fn work_under_the_c_daemon_outlasts_a_node_that_has_idled_alone() {
-    let mut c = switched(&[]);
-    c.form(&[1], &[1]).form(&[3], &[3]).force(&[2]);
-    c.make(2, vec![put(STATUS, "idle"); 9]);
-    assert_work_applies(&mut c);
+fn version_of_a_node_that_has_idled_alone_counts_as_it_is() {
+    for (saves, check) in [
+        (1, assert_work_applies as fn(&mut Cluster)),
+        (9, assert_work_is_listed),
+    ] {
+        let mut c = switched(&[]);
+        c.form(&[1], &[1]).form(&[3], &[3]).force(&[2]);
+        c.make(2, vec![put(STATUS, "idle"); saves]);
+        check(&mut c);
+    }
+}
+
+/// n1 has only written its status, and came further than n2 and n3, which have created a file.
+#[test]
+fn higher_version_at_the_switch_deletes_nothing_of_a_majority_that_has_passed_it() {
+    for is_serving in [true, false] {
+        let mut c = switched_after(&vec![put(STATUS, "alone"); 5], &new_file("theirs", "new"));
+        idle(&mut c).make(2, vec![put(STATUS, "idle"); 5]);
+        for id in [2, 3].into_iter().filter(|_| !is_serving) {
+            c.restart(id, |_, _| {});
+        }
+        assert_eq!(c.meet(["theirs"]), ([true], vec!["theirs".into()]));
+    }
+}
+
+#[test]
+fn node_that_was_off_during_the_switch_lists_nothing() {
+    let mut c = switched_after(&[], &work());
+    idle(&mut c).make(2, [delete("old"), create("later")]);
+    assert_eq!(
+        c.meet([GUEST, "old", "new"]),
+        ([false, false, true], vec![])
+    );
 }
 
 /// C daemons would drop it. Nothing shows that the leader has not made the differences.
 #[test]
 fn work_with_the_lower_version_under_the_c_daemon_is_listed() {
-    let mut c = switched(&vec![put(STATUS, "idle"); 9]);
-    let mut listed = c.meet([]).1;
-    listed.sort();
-    assert_eq!(listed, ["new", GUEST, "user.cfg"]);
+    assert_work_is_listed(&mut switched(&vec![put(STATUS, "idle"); 9]));
 }
 
 #[test]

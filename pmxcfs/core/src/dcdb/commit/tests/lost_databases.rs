@@ -180,10 +180,10 @@ fn node_without_its_database_does_not_make_a_hung_one_spare() {
     assert!(c.node(3).shows("base") && !c.node(3).core.summary().is_offline);
 }
 
-/// Both sides have `clash`. The old side keeps it if it has more changes, unless the new one has worked for long.
+/// Both sides have `clash`. The side with more changes keeps it, however long the new one has worked.
 #[test]
-fn majority_that_has_only_just_started_over_loses_to_a_higher_version() {
-    for (old_saves, saves, winner) in [(10, 1, "old"), (10, 20, "new"), (1100, 1000, "new")] {
+fn majority_that_has_started_over_loses_to_a_higher_version() {
+    for (old_saves, saves, winner) in [(10, 1, "old"), (10, 20, "new"), (1100, 1000, "old")] {
         let mut c = with_files(3);
         c.make(1, [create("clash")])
             .make(1, vec![put("clash", "old"); old_saves]);

@@ -3,8 +3,8 @@
 //! Every daemon takes the state with the highest version. So the members that make claims agree on
 //! the best of them first, and the others present a state that loses. They take three steps:
 //!
-//! 1. A tree is credited with a term that its member has failed to store (`missed_terms`), or loses one that nodes without
-//!    their databases have begun (`started_over`).
+//! 1. A tree is credited with a term that its member has failed to store (`missed_terms`), or loses its term to a tree with
+//!    another identity (`identities`).
 //! 2. The trees are put in order, by one table (`order`).
 //! 3. The first one hands the lead over to a tree that continues it (`continuation`).
 //!
@@ -12,11 +12,11 @@
 //! release among them sets the rules (`older`).
 
 mod continuation;
+mod identities;
 mod missed_terms;
 mod older;
 mod order;
 mod running;
-mod started_over;
 mod votes;
 mod witnesses;
 
@@ -46,6 +46,8 @@ struct Rules {
     has_branched_off: fn(&Election, &Claim, (usize, &Claim)) -> bool,
     /// Whether a tree that has no term loses to all sound ones.
     is_doubtful: fn(&Election, usize, &Claim) -> bool,
+    /// Whether the forced changes of a tree count when versions are compared.
+    counts_forced: fn(&Election, &Claim) -> bool,
     /// The time that breaks a tie.
     clock: fn(&Claim) -> Option<u32>,
     hand_over: fn(&mut Election),
@@ -72,6 +74,7 @@ impl Rules {
             claim.lineage.term.is_none() && claim.lineage.began_blank()
                 || election.has_missed_identity(at, claim)
         },
+        counts_forced: Election::counts_forced,
         clock: |_| None,
         hand_over: Election::hand_over,
         withdraws: true,

@@ -13,6 +13,7 @@ use crate::{
         lineage::recent::has_branched_off,
         release::{Feature, Release},
     },
+    numbers::TreeVersion,
     wire::lineage::{Claim, OfflineKind},
 };
 
@@ -21,6 +22,11 @@ impl Rules {
         match release {
             Release::V0_1_5 => Self::CURRENT,
             Release::V0_1_4 => Self {
+                credit_terms: |election| {
+                    election.credit_terms();
+                    revoke_terms_in_0_1_4(election);
+                },
+                counts_forced: |_, _| false,
                 brings_guests: |election, at| {
                     election.winner.is_some()
                         && !election.has_writable_majority()
@@ -91,6 +97,23 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
         && own.term < theirs.term
         && theirs.term <= own.promised
         && fork >= Some(start.max(offline.base))
+}
+
+/// Release 0.1.4 takes its term only from a tree that has started over, up to version 1,000.
+fn revoke_terms_in_0_1_4(election: &mut Election) {
+    for at in 0..election.members.len() {
+        let gives_way = |own: &Claim| {
+            let is_old = |(other, old): (usize, &Claim)| {
+                election.has_started_over((at, own), (other, old))
+                    && own.conf == old.conf
+                    && own.version < old.version
+            };
+            own.version <= TreeVersion(1000) && election.claims().any(is_old)
+        };
+        if election.claim(at).is_some_and(gives_way) {
+            election.revoke_term(at);
+        }
+    }
 }
 
 /// Release 0.1.3 takes a tree that is withheld for one that readers have seen.

@@ -182,25 +182,47 @@ impl Election {
         is_unknown && (self.rules.has_branched_off)(self, claim, majority)
     }
 
-    fn strength(&self, at: usize, claim: &Claim) -> Strength {
+    pub(super) fn is_sound(&self, at: usize, claim: &Claim) -> bool {
+        self.condition(at, claim) == Condition::Sound
+    }
+
+    fn condition(&self, at: usize, claim: &Claim) -> Condition {
         let is_doubtful = matches!(claim.lineage.trust, Trust::Repaired { .. })
             || self.has_lost_identity(at)
             || (self.rules.is_doubtful)(self, at, claim);
-        let (counted, rest) = match claim.lineage.offline {
-            Some(offline) => match offline.kind {
-                OfflineKind::Witnessed => (claim.version, Rest::Offline),
-                OfflineKind::Forced => (offline.base, Rest::Offline),
-                OfflineKind::Tentative | OfflineKind::Local => (offline.base, Rest::Unanswered),
-            },
+        condition(claim.is_blank, is_doubtful)
+    }
+
+    /// Forced changes count as they do among C daemons, unless the lineages show that the tree lacks changes of another.
+    /// A legacy member cannot merge, so they never count against it.
+    pub(super) fn counts_forced(&self, claim: &Claim) -> bool {
+        let is_ahead =
+            |other: &Claim| fork_of(claim, other).is_some_and(|fork| fork < other.version);
+        self.best_legacy().is_none() && !self.claims().any(|(_, other)| is_ahead(other))
+    }
+
+    /// The version up to which the changes of a tree count.
+    pub(super) fn counted(&self, claim: &Claim) -> TreeVersion {
+        let Some(offline) = claim.lineage.offline else {
+            return claim.maybe_confirmed;
+        };
+        match offline.kind {
+            OfflineKind::Witnessed => claim.version,
+            OfflineKind::Forced if (self.rules.counts_forced)(self, claim) => claim.version,
+            OfflineKind::Forced | OfflineKind::Tentative | OfflineKind::Local => offline.base,
+        }
+    }
+
+    fn strength(&self, at: usize, claim: &Claim) -> Strength {
+        let rest = match claim.lineage.offline {
+            Some(offline) if offline.kind >= OfflineKind::Forced => Rest::Offline,
             // A majority may have committed changes that nobody has answered yet.
-            None if has_term(claim) || claim.maybe_confirmed >= claim.version => {
-                (claim.maybe_confirmed, Rest::Nothing)
-            }
-            None => (claim.maybe_confirmed, Rest::Unanswered),
+            None if has_term(claim) || claim.maybe_confirmed >= claim.version => Rest::Nothing,
+            Some(_) | None => Rest::Unanswered,
         };
         Strength {
-            condition: condition(claim.is_blank, is_doubtful),
-            counted,
+            condition: self.condition(at, claim),
+            counted: self.counted(claim),
             rest,
             version: claim.version,
         }

@@ -39,17 +39,13 @@ pub(super) fn doubt(
     }
     let is_cluster_damaged = Some(common) <= repaired;
     let is_own_damaged = Some(common) <= own.lineage.repaired;
-    let is_unrecorded = matches!(own.lineage.trust, Trust::Unverified { .. }) && fork.is_none();
-    // Changes of local mode are known by their writer, and merged.
-    let mut entries = own.tree.entries().values();
-    let has_worked = is_unrecorded
-        && entries.all(|it| it.writer != 0 || it.changed() <= estimate)
-        && own.tree.root().writer != 0
-        && shows_work(
-            (own.tree, new),
-            estimate,
-            own.lineage.start(own.tree.version()),
-        );
+    let is_unrecorded = fork.is_none()
+        && match own.lineage.trust {
+            Trust::Unverified { .. } => true,
+            Trust::Verified => theirs.is_some_and(|it| it.cluster != own.lineage.cluster),
+            Trust::Repaired { .. } => false,
+        };
+    let has_worked = is_unrecorded && is_not_behind(own, new, theirs, estimate);
     let is_uncertain = match own.lineage.trust {
         // A repair forgets which changes were offline.
         Trust::Repaired { .. } => true,
@@ -65,7 +61,7 @@ pub(super) fn doubt(
                     || has_other_changes(own.tree, new, common.next()..=own.committed)
             };
             let is_overruled = own.lineage.term.is_some() && theirs.is_some_and(has_other_past);
-            fork.is_none() && (is_overruled || is_cluster_damaged || is_own_damaged)
+            fork.is_none() && (is_overruled || has_worked || is_cluster_damaged || is_own_damaged)
         }
         // A higher version suggests changes that the leader lacks, and some entries prove them.
         Trust::Unverified { .. } => own.tree.version() > new.version() || has_worked,
@@ -85,6 +81,28 @@ pub(super) fn doubt(
         unrecorded: theirs.filter(|_| is_unrecorded).map(unrecorded),
         ..Uncertainty::NONE
     }
+}
+
+/// Whether a tree that shares no session with the leader's has had changes before its lineage began that the leader lacks.
+fn is_not_behind(
+    own: LocalTree<'_>,
+    new: &Tree,
+    theirs: Option<&Lineage>,
+    estimate: TreeVersion,
+) -> bool {
+    // Changes of local mode are known by their writer, and merged.
+    let reached = own.lineage.start(own.maybe_confirmed);
+    if theirs.is_some_and(|it| reached > it.reach(new.version())) {
+        return true;
+    }
+    let mut entries = own.tree.entries().values();
+    entries.all(|it| it.writer != 0 || it.changed() <= estimate)
+        && own.tree.root().writer != 0
+        && shows_work(
+            (own.tree, new),
+            estimate,
+            own.lineage.start(own.tree.version()),
+        )
 }
 
 /// Whether the entries of `new` show that it had other changes than `own` in `versions`. The range must lie above the

@@ -4,6 +4,7 @@ mod doubt;
 
 use self::doubt::{doubt, doubt_dropout};
 use super::{
+    idle::shows_work,
     ledger::{name_of, sum_of},
     spans::Fork,
 };
@@ -99,9 +100,11 @@ enum Case {
     Whole {
         idle: TreeVersion,
     },
-    /// The same, the other way round.
+    /// It shares no session with the leader's, and has had no work since its lineage began. `is_behind`: nothing shows
+    /// earlier work that the leader lacks either.
     Idle {
         since: TreeVersion,
+        is_behind: bool,
     },
     /// The other nodes have lost their databases, and started over.
     Recreated,
@@ -120,41 +123,68 @@ fn is_recreated(own: &Lineage, theirs: Option<&Lineage>) -> bool {
     own.term.is_some() && theirs.is_some_and(|it| it.cluster.is_some() && it.cluster != own.cluster)
 }
 
-/// The case in which one side has only written status files, if the others would doubt the work of the second side.
+/// The case of a tree that a majority has had, if the leader's has had no work since the `fork`. One of its nodes is from
+/// an old image, and so it has not heard of that majority.
+fn sole_work(own: LocalTree<'_>, theirs: &Lineage, fork: Fork) -> Option<Case> {
+    // A dropout may lack changes from before the fork, which would pass for its deletions.
+    let later = own.lineage.stretches(fork.version, own.tree.version());
+    let is_proven = later.first().is_some_and(|it| it.proven > fork.version);
+    let is_committed = own.lineage.offline.is_none() && is_proven && own.committed > fork.version;
+    let idle = theirs.idle().filter(|idle| *idle <= fork.version)?;
+    let is_sole = own.lineage.trust == Trust::Verified && (fork.has_later_term || is_committed);
+    is_sole.then_some(Case::Whole { idle })
+}
+
+/// The case of a tree that C daemons would have taken, if the leader's has had no work that it lacks. Such a tree loses by
+/// the rules of older releases, or if it has changed `corosync.conf`.
+fn passed_over(
+    own: LocalTree<'_>,
+    new: &Tree,
+    theirs: &Lineage,
+    estimate: TreeVersion,
+) -> Option<Case> {
+    let idle = theirs.idle_from_start()?;
+    let is_higher = own.lineage.start(own.maybe_confirmed) > new.version();
+    let is_behind =
+        (TreeVersion(1)..=idle).contains(&estimate) && !shows_work((new, own.tree), estimate, idle);
+    (is_higher && is_behind).then_some(Case::Whole { idle })
+}
+
+/// The case of a tree that shares no session with the leader's, and has had no work since its lineage began.
+fn without_work(
+    own: LocalTree<'_>,
+    new: &Tree,
+    claim: &Claim,
+    estimate: TreeVersion,
+) -> Option<Case> {
+    let (lineage, theirs) = (own.lineage, &claim.lineage);
+    let since = lineage.idle_from_start()?;
+    // Local mode does not count for the leader's version.
+    let is_behind = (TreeVersion(1)..=since).contains(&estimate)
+        && since <= theirs.start(claim.maybe_confirmed)
+        && !shows_work((own.tree, new), estimate, since);
+    let has_lost_term =
+        lineage.trust == Trust::Verified && lineage.term.is_some() && theirs.cluster.is_none();
+    (is_behind || has_lost_term).then_some(Case::Idle { since, is_behind })
+}
+
+/// The case in which the lineages show that one side has only written status files.
 fn idle_side(
     own: LocalTree<'_>,
     new: &Tree,
     leader: &Leader,
-    (fork, estimate): (Option<Fork>, TreeVersion),
+    fork: Option<Fork>,
+    estimate: TreeVersion,
 ) -> Option<Case> {
-    let (lineage, claim) = (own.lineage, leader.claim.as_ref()?);
-    let theirs = &claim.lineage;
-    if leader.is_takeover || lineage.repaired.or(theirs.repaired).is_some() {
+    let claim = leader.claim.as_ref()?;
+    if leader.is_takeover || own.lineage.repaired.or(claim.lineage.repaired).is_some() {
         return None;
     }
-    let whole = |idle| Case::Whole { idle };
-    match (lineage.trust, fork) {
-        // A majority has had this tree, and the leader's has not heard of that: one of its nodes is from an old image.
-        (Trust::Verified, Some(fork)) => {
-            // A dropout may lack changes from before the fork, which would pass for its deletions.
-            let later = lineage.stretches(fork.version, own.tree.version());
-            let is_proven = later.first().is_some_and(|it| it.proven > fork.version);
-            let is_committed =
-                lineage.offline.is_none() && is_proven && own.committed > fork.version;
-            let is_sole =
-                |idle: &TreeVersion| (fork.has_later_term || is_committed) && *idle <= fork.version;
-            theirs.idle().filter(is_sole).map(whole)
-        }
-        (_, Some(_)) => None,
-        (_, None) => {
-            // Local mode does not count.
-            let ours = lineage.start(own.maybe_confirmed);
-            let leaders = theirs.start(claim.maybe_confirmed);
-            let sole = theirs.idle_behind((new, own.tree), ours.previous(), estimate);
-            let idle = || lineage.idle_behind((own.tree, new), leaders, estimate);
-            sole.map(whole)
-                .or_else(|| idle().map(|since| Case::Idle { since }))
-        }
+    match fork {
+        Some(fork) => sole_work(own, &claim.lineage, fork),
+        None => passed_over(own, new, &claim.lineage, estimate)
+            .filter(|_| !leader.stakes.is_overruled)
+            .or_else(|| without_work(own, new, claim, estimate)),
     }
 }
 
@@ -249,7 +279,9 @@ fn row(
     old: LocalTree<'_>,
     new: &Tree,
     leader: &Leader,
-    (known, estimate): (Option<Fork>, TreeVersion),
+    case: Case,
+    known: Option<Fork>,
+    estimate: TreeVersion,
 ) -> Row {
     let (own, lineage, version) = (old.tree, old.lineage, old.tree.version());
     let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
@@ -263,8 +295,7 @@ fn row(
     let named = |merge, after, caution| Row::named(old, merge, after, caution);
     let intact =
         |fork: Fork, caution| named(Some((fork.version, Scope::All)), fork.version, caution);
-    let idle = idle_side(old, new, leader, (known, estimate));
-    match idle.unwrap_or_else(|| classify(old, leader, known)) {
+    match case {
         Case::Overruled => Row {
             merge: Some((estimate, Scope::Takeover)),
             ..Row::default()
@@ -280,7 +311,7 @@ fn row(
             likely_fork,
             None,
         ),
-        Case::Idle { since } => named(Some((since, Scope::Status)), since, None),
+        Case::Idle { since, .. } => named(Some((since, Scope::Status)), since, None),
         Case::Recreated => named(Some((estimate, all_writes)), estimate, None),
         Case::OfflineAfter(base) => {
             // The others may have started over before this member had a term.
@@ -361,11 +392,13 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
     let known = theirs.and_then(|theirs| lineage.fork(version, theirs, new.version()));
     let kept = known.map_or(TreeVersion::ZERO, |fork| fork.version);
     let (estimate, earliest) = (estimate_fork(own, new), earliest_fork(own, new).max(kept));
+    let case = idle_side(old, new, leader, known, estimate)
+        .unwrap_or_else(|| classify(old, leader, known));
     let Row {
         merge,
         sessions,
         caution,
-    } = row(old, new, leader, (known, estimate));
+    } = row(old, new, leader, case, known, estimate);
     let is_verified = lineage.trust == Trust::Verified;
     let mut doubt = doubt(old, new, theirs, known, (earliest, estimate));
     let nothing =
@@ -375,7 +408,11 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
     }
     // Both trees may have gone on from an earlier version than the fork that is assumed.
     doubt.shared = Some(capped(earliest, doubt.shared));
-    if let Some((_, Scope::Whole { .. } | Scope::Status)) = merge {
+    if let Case::Whole { .. }
+    | Case::Idle {
+        is_behind: true, ..
+    } = case
+    {
         doubt = Uncertainty::NONE;
     }
     MergePlan {

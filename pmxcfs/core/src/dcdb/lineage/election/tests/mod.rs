@@ -416,7 +416,8 @@ fn only_the_first_release_compares_the_time_of_a_tree_without_term() {
     assert_eq!(winners([upgraded(6), majority()]), [1, 0, 0, 0, 0]);
     assert_eq!(winners([upgraded(7), majority()]), [0; 5]);
     let forced = with(offline(OfflineKind::Forced, 5, 20), |it| it.mtime = 7);
-    assert_eq!(winners([upgraded(6), forced]), [0; 5]);
+    // Its forced changes have taken it to version 900, which only the current rules count.
+    assert_eq!(winners([upgraded(6), forced]), [0, 0, 0, 0, 1]);
     let downgraded = with(upgraded(6), |it| it.lineage.term = Term::new(5));
     assert_eq!(winners([downgraded, majority()]), [0; 5]);
 }

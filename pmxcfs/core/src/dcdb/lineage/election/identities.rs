@@ -1,0 +1,61 @@
+//! A term says nothing about a tree with another identity, or with none. Such trees meet after a start over, and after the
+//! switch from C daemons. The higher version leads then, as it does among C daemons.
+
+use super::{Candidate, Election, has_term};
+use crate::wire::lineage::Claim;
+
+impl Election {
+    /// Whether the member `at` has lost its database and started over: the `old` tree lists its node, and its own does not
+    /// list the node of that tree.
+    pub(super) fn has_started_over(
+        &self,
+        (at, own): (usize, &Claim),
+        (other, old): (usize, &Claim),
+    ) -> bool {
+        own.lineage.began_blank()
+            && self.knows_as_another(old, at, own)
+            && !own.lineage.nodes.contains(&self.node(other))
+    }
+
+    /// Whether the best tree of an identity gives way to the `other` one in spite of its term.
+    fn gives_way(
+        &self,
+        best @ (at, own): (usize, &Claim),
+        other @ (other_at, theirs): (usize, &Claim),
+    ) -> bool {
+        let is_rival = own.lineage.cluster != theirs.lineage.cluster
+            && own.conf == theirs.conf
+            && self.is_sound(other_at, theirs);
+        if !is_rival || self.counted(theirs) <= own.version {
+            return false;
+        }
+        if self.has_started_over(best, other) {
+            return true;
+        }
+        if self.is_serving_majority(at) || theirs.lineage.repaired.is_some() {
+            return false;
+        }
+        // A tree from before the switch must not undo the work that a majority has committed since.
+        has_term(theirs) || own.lineage.idle_from_start().is_some()
+    }
+
+    /// Takes the terms from all trees of an identity that gives way.
+    pub(super) fn revoke_terms(&mut self) {
+        let gives_way = |&(_, claim): &(usize, &Claim)| {
+            let best =
+                self.best_ranked(|it| has_term(it) && it.lineage.cluster == claim.lineage.cluster);
+            best.is_some_and(|best| self.claims().any(|other| self.gives_way(best, other)))
+        };
+        for at in Vec::from_iter(self.claims().filter(gives_way).map(|(at, _)| at)) {
+            self.revoke_term(at);
+        }
+    }
+
+    /// The member loses even if it is running, and merges what it has recorded.
+    pub(super) fn revoke_term(&mut self, at: usize) {
+        if let Some((_, Candidate::Claim(claim))) = self.members.get_mut(at) {
+            (claim.lineage.term, claim.lineage.was_writable) = (None, true);
+            claim.continuous_members.clear();
+        }
+    }
+}
