@@ -551,6 +551,17 @@ impl App for Participant {
             .iter()
             .position(|(member, _)| *member == leader)
             .unwrap_or(own);
+        let (node, version) = (election.node(leader), index.version);
+        let name = self
+            .names
+            .get(&node)
+            .cloned()
+            .unwrap_or_else(|| format!("node {node}"));
+        let reason = match evaluation.synced.contains(&false) {
+            true => election.reason(leader),
+            false => "all nodes have the same files",
+        };
+        tracing::info!("election: the files of {name} lead, at version {version}: {reason}");
         self.conclude(&election, leader, &evaluation.synced, own);
         if self.drops_waiting() {
             let keeps_tree = evaluation.synced.get(own) == Some(&true);

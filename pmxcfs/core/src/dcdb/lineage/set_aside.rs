@@ -172,15 +172,13 @@ impl Standing {
         }
     }
 
-    /// The leader's tree replaces this member's. `is_doubtful`: whether the trees suggest a loss.
-    pub(in crate::dcdb) fn replace(
+    /// What becomes of the `old` tree, and whether the `new` one is known to continue it.
+    fn plan(
         &mut self,
         (old, new): (&Tree, &Tree),
         leader: &Leader,
-        is_doubtful: bool,
-        queue: &mut MergeQueue,
-        now: u32,
-    ) -> SetAside {
+        queue: &MergeQueue,
+    ) -> (MergePlan, bool) {
         self.leave_unproven(old);
         let version = old.version();
         self.take_proof(leader, version);
@@ -214,6 +212,24 @@ impl Standing {
         if has_followed {
             plan = MergePlan::nothing(version);
         }
+        (plan, is_continued)
+    }
+
+    /// The leader's tree replaces this member's. `is_doubtful`: whether the trees suggest a loss.
+    pub(in crate::dcdb) fn replace(
+        &mut self,
+        (old, new): (&Tree, &Tree),
+        leader: &Leader,
+        is_doubtful: bool,
+        queue: &mut MergeQueue,
+        now: u32,
+    ) -> SetAside {
+        let (plan, is_continued) = self.plan((old, new), leader, queue);
+        tracing::info!(
+            "this node takes the leader's files in place of its version {}: {}",
+            old.version(),
+            plan.outcome
+        );
         let mut rows = drop_outdated(queue, new, leader, plan.kept);
         let waiting = queue.len();
         // A member whose own merge is under way does not wait for earlier mergers: its queued changes may build on the

@@ -55,7 +55,7 @@ impl Election {
                 return;
             };
             claim.lineage.term = claim.lineage.term.max(term);
-            self.winner = next;
+            (self.winner, self.has_handed_over) = (next, true);
         }
     }
 }

@@ -160,6 +160,7 @@ pub(in crate::dcdb) struct Election {
     pub(super) oldest: Release,
     rules: Rules,
     winner: Option<usize>,
+    has_handed_over: bool,
 }
 
 impl Election {
@@ -174,6 +175,7 @@ impl Election {
             oldest,
             rules: Rules::of(oldest),
             winner: None,
+            has_handed_over: false,
         };
         (election.rules.credit_terms)(&mut election);
         election.winner = election.first();

@@ -79,21 +79,69 @@ enum Rest {
 }
 
 impl Election {
+    fn places(&self) -> impl Iterator<Item = (Place, usize, &Claim)> {
+        let latest = self.best_ranked(has_term);
+        self.claims().map(move |(at, claim)| {
+            let place = Place {
+                running: self.is_live(claim).then(|| self.ranked(at, claim)),
+                contends: match has_term(claim) {
+                    true => latest.is_some_and(|(latest, _)| latest == at),
+                    false => latest.is_none_or(|latest| !self.predates(claim, latest)),
+                },
+                strength: self.strength(at, claim),
+                clock: (self.rules.clock)(claim),
+                has_term: has_term(claim),
+                member: Reverse(at),
+            };
+            (place, at, claim)
+        })
+    }
+
+    /// Why the tree of a member leads, for the log: the first field in which it differs from the next best one.
+    pub(in crate::dcdb) fn reason(&self, leader: usize) -> &'static str {
+        let has_won =
+            |(_, at, _): &(Place, usize, &Claim)| Some(*at) == self.winner && self.leads(leader);
+        let Some((own, _, claim)) = self.places().find(has_won) else {
+            return "it has an older pmxcfs, which goes by the highest version";
+        };
+        if self.has_handed_over {
+            return "they have all changes of the node that would have led, and more";
+        }
+        let others = self.places().filter(|(_, at, _)| !self.leads(*at));
+        let Some((next, _, other)) = others.max_by_key(|(place, ..)| *place) else {
+            return "no node has other files with a higher version";
+        };
+        let (rank, other_rank) = (
+            (self.rules.rank)(self, claim),
+            (self.rules.rank)(self, other),
+        );
+        let have_terms = own.has_term && next.has_term;
+        if next.strength.condition == Condition::Blank {
+            "the other nodes have no files"
+        } else if own.running.is_some() {
+            "a majority has stayed together with them"
+        } else if have_terms && rank.term != other_rank.term {
+            "a later majority has had them"
+        } else if have_terms && rank.tier > other_rank.tier.max(Tier::Plain) {
+            "they have offline changes, and lack nothing that a majority has committed"
+        } else if have_terms && (rank.tier, rank.proven) != (other_rank.tier, other_rank.proven)
+            || !next.has_term && !next.contends
+        {
+            "the other nodes lack changes that a majority may have committed"
+        } else if next.strength.condition < own.strength.condition {
+            "the other nodes have lost their databases, or have had them repaired"
+        } else if claim.version > other.version {
+            "they have the highest version"
+        } else if own.strength != next.strength {
+            "the last changes of the other nodes were made without a majority"
+        } else {
+            "the versions are equal, and it has the lowest node ID"
+        }
+    }
+
     /// The member whose tree comes first; `None` if that of a legacy member is better.
     pub(super) fn first(&self) -> Option<usize> {
-        let latest = self.best_ranked(has_term);
-        let place = |&(at, claim): &(usize, &Claim)| Place {
-            running: self.is_live(claim).then(|| self.ranked(at, claim)),
-            contends: match has_term(claim) {
-                true => latest.is_some_and(|(latest, _)| latest == at),
-                false => latest.is_none_or(|latest| !self.predates(claim, latest)),
-            },
-            strength: self.strength(at, claim),
-            clock: (self.rules.clock)(claim),
-            has_term: has_term(claim),
-            member: Reverse(at),
-        };
-        let (at, claim) = self.claims().max_by_key(place)?;
+        let (_, at, claim) = self.places().max_by_key(|(place, ..)| *place)?;
         // At equal versions, a legacy member picks the tree with the later time, so this decision must do the same.
         let legacy = self.best_legacy().map(|it| (legacy_strength(it), it.mtime));
         let beats_legacy = legacy <= Some((self.strength(at, claim), claim.mtime));

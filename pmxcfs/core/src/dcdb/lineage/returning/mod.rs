@@ -79,6 +79,8 @@ pub(in crate::dcdb) struct MergePlan {
     pub(in crate::dcdb) kept: TreeVersion,
     /// Whether the new tree has left their last common session at the version of the old one.
     pub(in crate::dcdb) ends_alike: bool,
+    /// For the log.
+    pub(in crate::dcdb) outcome: &'static str,
     /// Whether the lineages show that every change which a caller may know of is kept.
     is_lossless: bool,
     /// Whether the lineages show that the old tree has, or may have, changes that the new one lacks.
@@ -116,6 +118,41 @@ enum Case {
     Unverified {
         until: TreeVersion,
     },
+}
+
+impl Case {
+    /// What becomes of the member's tree, for the log.
+    fn outcome(self) -> &'static str {
+        match self {
+            Self::Overruled => {
+                "an older pmxcfs has overruled the majority, whose changes are put back"
+            }
+            Self::Behind => "it was behind",
+            Self::Ahead(_) => "the changes that it has made since they parted are merged",
+            Self::LeftOpen(_) => {
+                "its last changes may not have been committed, and are merged only into untouched files"
+            }
+            Self::Whole { .. } => {
+                "the leader has only written status files, so its changes apply in full"
+            }
+            Self::Idle {
+                is_behind: true, ..
+            } => "it was behind, and only its status files and locks are merged",
+            Self::Idle { .. } => {
+                "their common past is unknown, so the files that differ are listed as conflicts"
+            }
+            Self::Recreated => "one side has started over, and the files of both are merged",
+            Self::OfflineAfter(_) => {
+                "their common past is unknown, and its offline changes are merged"
+            }
+            Self::Repaired { .. } => {
+                "its database was repaired, so files that differ may be listed as conflicts"
+            }
+            Self::Unverified { .. } => {
+                "another program has written its database, so files that differ may be listed as conflicts"
+            }
+        }
+    }
 }
 
 /// Whether the other nodes have lost their databases, and started over.
@@ -423,6 +460,10 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
             && old.maybe_confirmed.min(version) <= kept,
         is_ahead: is_verified && (merge.is_some() || known.is_some()),
         merge: merge.or(nothing),
+        outcome: match is_blank(version.0, own.entries().len()) {
+            true => "it had no files",
+            false => case.outcome(),
+        },
         estimate,
         doubt,
         sessions,
@@ -460,6 +501,7 @@ impl MergePlan {
             caution: None,
             kept: version,
             ends_alike: false,
+            outcome: Case::Behind.outcome(),
             is_lossless: true,
             is_ahead: false,
         }

@@ -583,3 +583,32 @@ fn guests_and_locks_stand_against_a_c_daemon_with_a_lower_version() {
         assert_eq!([own.guests.len(), own.locks.len()], [count; 2]);
     }
 }
+
+#[test]
+fn reason_names_what_has_decided() {
+    let live = with(claim(5, 20), |it| {
+        (it.continuous_members, it.votes) = (vec![1], vec![(1, 2), (2, 1)])
+    });
+    let forced = || offline(OfflineKind::Forced, 5, 20);
+    let repaired = with(claim(5, 500), |it| {
+        it.lineage.trust = Trust::Repaired { until: V(500) }
+    });
+    for (claims, words) in [
+        ([live, claim(5, 21)], "stayed together"),
+        ([claim(6, 20), claim(5, 21)], "later majority"),
+        ([claim(5, 21), claim(5, 20)], "highest version"),
+        ([forced(), claim(5, 20)], "have offline changes"),
+        ([claim(5, 21), forced()], "may have committed"),
+        ([claim(5, 20), repaired], "repaired"),
+        (idle_and_continuation(), "and more"),
+    ] {
+        let election = election(claims, None);
+        let reason = election.reason(election.winner().unwrap());
+        assert!(reason.contains(words), "{words}: {reason}");
+    }
+    assert!(
+        election([claim(5, 20)], Some(30))
+            .reason(1)
+            .contains("older pmxcfs")
+    );
+}
