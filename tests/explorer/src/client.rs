@@ -8,7 +8,10 @@ use pmxcfs::{
     memdb::{Op, Tree},
 };
 
-use crate::objects::{JOURNAL, LOCK, MANAGER_STATUS, Object, guest_path, guests_of, write};
+use crate::objects::{
+    FIRST_NEW, JOURNAL, LOCK, MANAGED, MANAGER_STATUS, Object, firewall_path, guest_path,
+    guests_of, owner, write,
+};
 
 /// So many saves make more changes than the work on any of four nodes.
 const IDLE_SAVES: usize = 7;
@@ -85,7 +88,8 @@ impl fmt::Display for Call {
 }
 
 /// The work that follows the lock, given the tree that the node shows then.
-fn work(node: usize, others: &[usize], text: &str, tree: &Tree) -> Vec<Call> {
+fn work(node: usize, plan: &Plan, tree: &Tree) -> Vec<Call> {
+    let Plan { others, text, .. } = plan;
     let mut calls = Vec::new();
     for [kept, destroyed] in others.iter().copied().map(guests_of) {
         for id in [kept, destroyed] {
@@ -97,14 +101,33 @@ fn work(node: usize, others: &[usize], text: &str, tree: &Tree) -> Vec<Call> {
             calls.push(Call::Remove(guest_path(node, destroyed)));
         }
     }
-    let free = (200..).find(|id| tree.guests().get(*id).is_none());
+    let free = (FIRST_NEW..)
+        .find(|id| tree.guests().get(*id).is_none())
+        .unwrap_or(0);
+    let is_taken = others.iter().any(|it| guests_of(*it).contains(&MANAGED));
+    let place = owner(tree, MANAGED).map(|old| if is_taken { node } else { old });
     calls.extend([
-        Call::Create(guest_path(node, free.unwrap_or(0)), text.into()),
+        Call::Create(guest_path(node, free), text.into()),
         Call::Append(JOURNAL.into(), text.into()),
-        Call::Save(MANAGER_STATUS.into(), text.into()),
-        Call::Fsync(MANAGER_STATUS.into()),
+        Call::Save(
+            MANAGER_STATUS.into(),
+            format!("{text}@{}", place.map_or(0, |it| it + 1)),
+        ),
     ]);
+    calls.extend(
+        plan.has_firewall
+            .then(|| Call::Create(firewall_path(free), text.into())),
+    );
+    calls.push(Call::Fsync(MANAGER_STATUS.into()));
     calls
+}
+
+#[derive(Clone, Debug)]
+struct Plan {
+    /// The nodes whose guests it takes over.
+    others: Vec<usize>,
+    text: String,
+    has_firewall: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -113,16 +136,27 @@ pub(crate) struct Client {
     /// The first one is under way if `requests` has its rest.
     pub(crate) calls: VecDeque<Call>,
     requests: VecDeque<Request>,
-    /// The nodes whose guests it takes over, and the text that it writes, until that work is planned.
-    unplanned: Option<(Vec<usize>, String)>,
+    /// The work that follows, until its calls are known.
+    unplanned: Option<Plan>,
 }
 
 impl Client {
     /// Takes the lock, or releases it if it `has_lock`. Then it takes over two guests of each of the `others`,
-    /// destroys one of them, creates another, adds to the journal, and saves `ha/manager_status` with `fsync`.
-    pub(crate) fn working(node: usize, others: Vec<usize>, text: String, has_lock: bool) -> Self {
+    /// destroys one of them, creates another, adds to the journal, and saves `ha/manager_status` with `fsync`. That has the
+    /// node of the guest that HA can manage. The new guest and its firewall have the same text.
+    pub(crate) fn working(
+        node: usize,
+        others: Vec<usize>,
+        text: String,
+        has_lock: bool,
+        has_firewall: bool,
+    ) -> Self {
         Self {
-            unplanned: Some((others, text)),
+            unplanned: Some(Plan {
+                others,
+                text,
+                has_firewall,
+            }),
             ..Self::locking(node, has_lock)
         }
     }
@@ -137,6 +171,10 @@ impl Client {
             node,
             [Call::Save(Object::LrmStatus(node).to_string(), text)],
         )
+    }
+
+    pub(crate) fn saving(node: usize, (path, text): (String, String)) -> Self {
+        Self::making(node, [Call::Save(path, text)])
     }
 
     pub(crate) fn idling(node: usize, text: &str) -> Self {
@@ -164,8 +202,8 @@ impl Client {
 
     /// The next request, given the tree that the node shows.
     pub(crate) fn request(&mut self, tree: &Tree) -> Option<Request> {
-        if let Some((others, text)) = self.unplanned.take_if(|_| self.calls.is_empty()) {
-            self.calls = work(self.node, &others, &text, tree).into();
+        if let Some(plan) = self.unplanned.take_if(|_| self.calls.is_empty()) {
+            self.calls = work(self.node, &plan, tree).into();
         }
         if self.requests.is_empty() {
             self.requests = self.calls.front()?.requests(tree);

@@ -21,6 +21,9 @@ pub enum Shape {
     /// The first node has two votes
     #[value(name = "2+unequal")]
     Unequal,
+    /// With a third node that only votes
+    #[value(name = "2+voter")]
+    Voter,
     /// Three nodes
     #[value(name = "3")]
     Three,
@@ -32,10 +35,20 @@ pub enum Shape {
 impl Shape {
     pub(crate) fn nodes(self) -> usize {
         match self {
-            Self::Two | Self::TwoNode | Self::QDevice | Self::Unequal => 2,
+            Self::Two | Self::TwoNode | Self::QDevice | Self::Unequal | Self::Voter => 2,
             Self::Three => 3,
             Self::Four => 4,
         }
+    }
+
+    /// The nodes in the node list. One that only votes is the last, and is always on.
+    pub(crate) fn listed_nodes(self) -> usize {
+        self.nodes() + usize::from(self == Self::Voter)
+    }
+
+    /// Whether the hosts that are not cut off get one more vote.
+    pub(crate) fn has_third_vote(self) -> bool {
+        matches!(self, Self::QDevice | Self::Voter)
     }
 
     pub(crate) fn votes(self, nodes: impl IntoIterator<Item = usize>) -> u32 {
@@ -45,7 +58,7 @@ impl Shape {
 
     /// The votes in the node list.
     pub(crate) fn listed(self) -> u32 {
-        self.votes(0..self.nodes())
+        self.votes(0..self.listed_nodes())
     }
 
     pub(crate) fn is_majority(self, nodes: impl IntoIterator<Item = usize>) -> bool {
@@ -92,6 +105,8 @@ pub enum Action {
     Halt,
     /// It saves its `lrm_status` until that makes more changes than any work.
     Idle,
+    /// An administrator edits the first guest whose file it has.
+    Edit,
     /// A program on it takes or releases the lock. Only played on request: `work` does that too.
     Lock,
     /// All hosts shut down at once.
@@ -110,7 +125,12 @@ pub enum Action {
     CIdle,
     /// In such a past, it is the only host that is off, and an administrator works on the next one.
     CWithout,
-    /// From the beginning, it runs the previous release.
+    /// From the beginning, HA manages the first guest of n1. Whoever works is its manager.
+    Ha,
+    /// From the beginning, it runs an older release. Only played on request.
+    #[value(name = "release-0.1.4")]
+    Release0_1_4,
+    /// The same, but part of each search.
     #[value(name = "release-0.1.3")]
     Release0_1_3,
     /// Only played on request.
@@ -127,8 +147,11 @@ impl Action {
     }
 
     pub(crate) fn is_on_request(self) -> bool {
-        use Action::{Lock, Release0_1_1, Release0_1_2, Watchdog};
-        matches!(self, Watchdog | Lock | Release0_1_2 | Release0_1_1)
+        use Action::{Lock, Release0_1_1, Release0_1_2, Release0_1_4, Watchdog};
+        matches!(
+            self,
+            Watchdog | Lock | Release0_1_4 | Release0_1_2 | Release0_1_1
+        )
     }
 
     pub(crate) fn is_legacy(self) -> bool {
@@ -137,6 +160,7 @@ impl Action {
 
     pub(crate) fn release(self) -> Option<Release> {
         match self {
+            Self::Release0_1_4 => Some(Release::V0_1_4),
             Self::Release0_1_3 => Some(Release::V0_1_3),
             Self::Release0_1_2 => Some(Release::V0_1_2),
             Self::Release0_1_1 => Some(Release::V0_1_1),
@@ -150,7 +174,7 @@ impl Action {
 pub struct Event {
     /// What happens.
     pub action: Action,
-    /// Index of the node; 0 for [`Action::Heal`] and [`Action::Outage`].
+    /// Index of the node; 0 for [`Action::Heal`], [`Action::Outage`] and [`Action::Ha`].
     pub node: usize,
     /// After how many of its steps the next event interrupts it.
     pub steps: Option<u32>,
@@ -174,7 +198,7 @@ impl fmt::Display for Shape {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_name(f, &self.action)?;
-        if !matches!(self.action, Action::Heal | Action::Outage) {
+        if !matches!(self.action, Action::Heal | Action::Outage | Action::Ha) {
             write!(f, " {}", self.node + 1)?;
         }
         self.steps.map_or(Ok(()), |it| write!(f, " after {it}"))

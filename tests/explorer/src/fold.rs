@@ -20,7 +20,7 @@ use crate::{
     daemon::{Daemon, node_of},
     disk::Disk,
     event::Shape,
-    objects::{Object, conflicts, guests_of, owner},
+    objects::{FIRST_NEW, Object, conflicts, guests_of, owner},
 };
 
 /// Kinds of rows in the ledger; see `docs/internals/formats.md`.
@@ -114,7 +114,7 @@ fn extended_state(node: usize, host: &Host) -> Option<impl std::hash::Hash + use
     // Its own guests are those that the other nodes take over.
     let kind = |id: &u32| {
         let has_file = owner(&host.disk.stored.tree, *id) == Some(node);
-        (guests_of(node).contains(id), *id >= 200, has_file)
+        (guests_of(node).contains(id), *id >= FIRST_NEW, has_file)
     };
     Some((
         BTreeSet::from_iter(host.guests.iter().map(kind)),
@@ -219,7 +219,7 @@ impl Cluster {
                 let members = members.filter_map(|it| place(node_of(it)));
                 members.fold(0u8, |set, at| set | 1 << at).hash(&mut hasher);
             }
-            self.era.hash(&mut hasher);
+            (self.era, self.oracle.is_managed.then(|| place(0))).hash(&mut hasher);
             knowledge.hash_in(&order, &mut hasher);
             let caller = self.caller.as_ref().map(|it| &it.client);
             caller

@@ -4,7 +4,7 @@
 //! the network loses nothing and the cluster comes to rest after each event, so all sequences can be tried. A second
 //! pass lets one event interrupt another at each of its steps.
 //!
-//! [`Cluster::extended`] adds guests that run, lost databases, old images, C daemons and older releases.
+//! [`Cluster::extended`] adds guests that run, edits, HA, lost databases, old images, C daemons and older releases.
 //!
 //! [`Load`] runs the same daemons in a large cluster.
 

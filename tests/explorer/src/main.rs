@@ -15,7 +15,7 @@ struct Arguments {
     /// Length of the sequences
     #[arg(long, default_value_t = 7)]
     events: usize,
-    /// Add guests that run, lost databases, old images, a past under C daemons and the previous release
+    /// Add guests that run, edits, HA, lost databases, old images, a past under C daemons and an older release
     #[arg(long)]
     extended: bool,
     /// Let the last event interrupt the one before it at each step, then bring all nodes back

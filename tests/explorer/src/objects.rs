@@ -11,6 +11,13 @@ pub(crate) const LOCK: &str = "priv/lock/job";
 pub(crate) const MANAGER_STATUS: &str = "ha/manager_status";
 pub(crate) const JOURNAL: &str = "journal";
 
+pub(crate) const RESOURCES: &str = "ha/resources.cfg";
+
+/// The guest that HA can manage.
+pub(crate) const MANAGED: u32 = 100;
+/// The lowest VMID of the guests that clients create.
+pub(crate) const FIRST_NEW: u32 = 200;
+
 /// The content of the guests with which a cluster begins.
 pub(crate) const FIRST_TEXT: &str = "t0";
 
@@ -37,6 +44,10 @@ pub(crate) fn guest_path(node: usize, id: u32) -> String {
     format!("nodes/n{}/qemu-server/{id}.conf", node + 1)
 }
 
+pub(crate) fn firewall_path(id: u32) -> String {
+    format!("firewall/{id}.fw")
+}
+
 /// The node that has the file of a guest.
 pub(crate) fn owner(tree: &Tree, id: u32) -> Option<usize> {
     let number = tree.guests().get(id)?.node.strip_prefix('n')?;
@@ -54,7 +65,7 @@ pub(crate) fn write(path: Bytes, data: Bytes) -> Op {
 
 /// The directories and files of the tree with which a cluster begins.
 pub(crate) fn first_changes(shape: Shape) -> Vec<Op> {
-    let mut dirs = ["priv", "priv/lock", "ha", "nodes"]
+    let mut dirs = ["priv", "priv/lock", "ha", "firewall", "nodes"]
         .map(String::from)
         .to_vec();
     let mut files = Vec::new();
@@ -99,6 +110,12 @@ impl Object {
         let others = [Self::Lock, Self::Journal, Self::ManagerStatus];
         let mut others = others.into_iter().chain((0..4).map(Self::LrmStatus));
         guest.or_else(|| others.find(|it| it.to_string().as_bytes() == path))
+    }
+
+    /// The guest whose firewall has this path.
+    pub(crate) fn behind_firewall(path: &str) -> Option<Self> {
+        let id = path.strip_prefix("firewall/")?.strip_suffix(".fw")?;
+        id.parse().ok().map(Self::Guest)
     }
 
     pub(crate) fn path(self, tree: &Tree) -> Option<String> {

@@ -15,6 +15,7 @@ pub(crate) enum Release {
     V0_1_1,
     V0_1_2,
     V0_1_3,
+    V0_1_4,
 }
 
 /// Copies the fields that a release knows.
@@ -52,9 +53,10 @@ impl Cutter {
         self.keep(1);
     }
 
-    fn claim_of_0_1_3(&mut self) {
+    /// The flags that a release knows, and the departure and the index that they announce.
+    fn claim_with_flags(&mut self, known: u8) {
         self.claim_of_0_1_2();
-        let flags = self.rest.get_u8() & 0b1_1111;
+        let flags = self.rest.get_u8() & known;
         self.kept.push(flags);
         let (has_departure, has_index) = (flags & 4 != 0, flags & 8 != 0);
         if has_departure {
@@ -65,6 +67,19 @@ impl Cutter {
         if has_index {
             self.keep(32);
         }
+    }
+
+    fn claim_of_0_1_3(&mut self) {
+        self.claim_with_flags(0b1_1111);
+    }
+
+    fn claim_of_0_1_4(&mut self) {
+        self.claim_with_flags(0b111_1111);
+        // Running guests, locks, the last release and partners.
+        self.keep_list(4);
+        self.keep_list(4);
+        self.keep(8);
+        self.keep_list(4);
     }
 
     fn hello_of_0_1_1(&mut self) {
@@ -87,6 +102,7 @@ impl Release {
             Self::V0_1_1 if is_claim => Cutter::claim_of_0_1_1,
             Self::V0_1_2 if is_claim => Cutter::claim_of_0_1_2,
             Self::V0_1_3 if is_claim => Cutter::claim_of_0_1_3,
+            Self::V0_1_4 if is_claim => Cutter::claim_of_0_1_4,
             Self::V0_1_1 if is_hello => Cutter::hello_of_0_1_1,
             Self::V0_1_2 | Self::V0_1_3 if is_hello => Cutter::hello_of_0_1_2,
             _ => return message.clone(),

@@ -12,6 +12,9 @@ use crate::{
     oracle::Violation,
 };
 
+/// Leaves a cluster of which n3 has never had the files.
+const WITH_VOTER: &str = "cluster 3\nstop 1\nstop 2\nstop 3\nwipe 1\nwipe 2\nstart 1\nstart 2";
+
 /// The objects that a tree has, or may have had.
 fn objects(shape: Shape, tree: &Tree) -> BTreeSet<Object> {
     let first = first_changes(shape).into_iter();
@@ -75,7 +78,7 @@ fn steps(before: &Cluster, after: &Cluster, event: Event) -> Vec<String> {
         Action::Run | Action::Halt => Vec::new(),
         Action::Outage => outage(before),
         Action::Alone => {
-            let has_votes = after.shape == Shape::QDevice && !after.hosts[event.node].is_cut;
+            let has_votes = after.shape.has_third_vote() && !after.hosts[event.node].is_cut;
             match has_votes || after.shape.is_majority([event.node]) {
                 true => [outage(before), lines(&["boot"])].concat(),
                 false => [outage(before), lines(&["boot", "force"])].concat(),
@@ -125,7 +128,9 @@ fn lines_of(cluster: &mut Cluster, event: Event) -> Result<Option<Vec<String>>, 
         return Ok(None);
     }
     let lines = match event.action {
-        Action::Work | Action::Status | Action::Idle | Action::Lock => calls,
+        Action::Work | Action::Status | Action::Idle | Action::Edit | Action::Lock | Action::Ha => {
+            calls
+        }
         Action::Local => [
             vec![event.to_string()],
             calls,
@@ -151,7 +156,11 @@ pub fn random_script(
     seed: u64,
 ) -> Result<String, Violation> {
     let (shape, mut rng) = (cluster.shape, Rng::new(seed));
-    let mut lines = vec![format!("# seed {seed}"), format!("cluster {shape}")];
+    let mut lines = vec![format!("# seed {seed}")];
+    lines.push(match shape {
+        Shape::Voter => WITH_VOTER.into(),
+        _ => format!("cluster {shape}"),
+    });
     lines.extend(first_changes(shape).iter().map(|op| {
         let path = op.path().escape_ascii();
         match op {

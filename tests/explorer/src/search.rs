@@ -46,6 +46,7 @@ impl Finding {
         let name = |action: Action| match action {
             Action::Local => Some("local mode"),
             Action::Run => Some("running guests"),
+            Action::Ha => Some("HA"),
             Action::Wipe => Some("lost database"),
             Action::Restore => Some("old image"),
             _ if action.is_legacy() => Some("C daemons"),
@@ -155,6 +156,8 @@ fn fault_of(action: Action) -> u8 {
         Action::Stall => 1,
         Action::Wipe => 2,
         Action::Image | Action::Restore => 4,
+        Action::Ha => 32,
+        Action::Edit => 64,
         _ if action.is_legacy() => 8,
         _ if action.release().is_some() => 16,
         _ => 0,

@@ -351,6 +351,46 @@ fn last_change_of_the_only_other_member_makes_no_conflict() {
 }
 
 #[test]
+fn running_guest_gets_no_firewall_of_another_with_its_vmid() {
+    keeps_the_guarantees(
+        Shape::TwoNode,
+        &["cut 1, work 1, idle 1, work 2, run 2, heal"],
+    );
+}
+
+#[test]
+fn node_with_most_votes_overrules_no_running_guest() {
+    keeps_the_guarantees(
+        Shape::Unequal,
+        &["shutdown 2, work 1, alone 2, run 2, idle 2, cut 2, boot 1, heal"],
+    );
+}
+
+#[test]
+fn ha_gets_the_state_of_one_side() {
+    let sequences = [
+        "ha, shutdown 1, work 2, alone 1, work 1, idle 1, outage, boot 1, boot 2",
+        "ha, shutdown 1, work 2, idle 2, alone 1, work 1, boot 2",
+        "ha, shutdown 1, work 2, alone 1, run 1, boot 2",
+    ];
+    keeps_the_guarantees(Shape::QDevice, &sequences);
+}
+
+#[test]
+fn status_on_c_daemons_deletes_no_guest() {
+    keeps_the_guarantees(
+        Shape::Three,
+        &["c-without 3, c-idle 3, boot 1, boot 2, idle 1, boot 3"],
+    );
+}
+
+#[test]
+fn node_recovers_next_to_one_that_only_votes() {
+    let events = "stop 2, wipe 2, work 1, cut 2, force 2, work 2, idle 2, heal";
+    keeps_the_guarantees(Shape::Voter, &[events]);
+}
+
+#[test]
 fn short_extended_sequences_keep_the_guarantees() {
     for shape in [Shape::TwoNode, Shape::QDevice, Shape::Three] {
         assert!(search(shape, true, "", 3, false) > 300);

@@ -11,7 +11,7 @@ use crate::{
     daemon::node_id,
     disk::Disk,
     event::Action,
-    objects::Object,
+    objects::{MANAGED, Object, RESOURCES, guest_path},
     oracle::{Verdict, Violation},
 };
 
@@ -48,10 +48,21 @@ impl Cluster {
             Action::Status => Client::saving_status(node, text),
             Action::Idle => Client::idling(node, &text),
             Action::Lock => Client::locking(node, has_lock),
-            _ => Client::working(node, others, text, has_lock),
+            Action::Edit | Action::Ha => {
+                Client::saving(node, self.file_to_save(node, action, text))
+            }
+            _ => Client::working(node, others, text, has_lock, self.is_extended()),
         };
+        self.unfinished_clients += 1;
         let pending = None;
         self.caller = Some(Caller { client, pending });
+    }
+
+    fn file_to_save(&self, node: usize, action: Action, text: String) -> (String, String) {
+        match self.first_guest(node).filter(|_| action == Action::Edit) {
+            Some(id) => (guest_path(node, id), text),
+            None => (RESOURCES.into(), format!("vm:{MANAGED}")),
+        }
     }
 
     /// The client's next request, on a node that shows this tree.
@@ -144,6 +155,7 @@ impl Cluster {
             Ok(_) | Err(ProposeError::Outdated) => true,
             Err(error) => was_at_lock && matches!(error, ProposeError::Op(_)),
         };
+        self.unfinished_clients -= u32::from(goes_on && caller.client.is_done());
         self.caller = (goes_on && !caller.client.is_done()).then_some(caller);
         Ok(())
     }

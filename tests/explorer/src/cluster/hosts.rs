@@ -9,7 +9,7 @@ use crate::{
     daemon::Daemon,
     disk::Disk,
     event::{Action, Event},
-    objects::{blank_tree, first_tree, owner},
+    objects::{FIRST_NEW, blank_tree, first_tree, owner},
     oracle::Verdict,
     release::Release,
 };
@@ -71,6 +71,13 @@ impl Cluster {
         self.daemon(node).filter(is_serving).map(|it| &it.shown)
     }
 
+    /// The lowest VMID that a node serves as its own, of those with which the cluster began.
+    pub(super) fn first_guest(&self, node: usize) -> Option<u32> {
+        let tree = self.served(node)?;
+        let mut ids = tree.guests().iter().map(|(id, _)| id);
+        ids.find(|id| *id < FIRST_NEW && owner(tree, *id) == Some(node))
+    }
+
     /// The guests that a node can start.
     fn startable(&self, node: usize) -> BTreeSet<u32> {
         let Some(tree) = self.served(node) else {
@@ -89,10 +96,14 @@ impl Cluster {
             Action::Run => !self.startable(node).is_empty(),
             Action::Halt => !host.guests.is_empty(),
             Action::Idle | Action::Lock => self.caller.is_none() && self.served(node).is_some(),
+            Action::Edit => self.caller.is_none() && self.first_guest(node).is_some(),
+            Action::Ha => is_at_beginning && node == 0 && !self.oracle.is_managed,
             Action::Outage => node == 0 && self.hosts.iter().any(|it| it.quorum.is_some()),
             Action::Alone => true,
             Action::Wipe => host.daemon.is_none(),
             Action::Image | Action::Restore => host.has_left_image(),
+            // Such a past begins with the first tree, which has no guest under HA.
+            _ if action.is_legacy() && self.oracle.is_managed => false,
             Action::CWork | Action::CIdle => self.era != Some(Era::Later),
             Action::CWithout => is_at_beginning && self.hosts.len() > 2,
             _ => is_at_beginning && host.release.is_none(),
@@ -104,7 +115,11 @@ impl Cluster {
         match action {
             Action::Run => self.start_guests(node),
             Action::Halt => self.set_guests(node, BTreeSet::new()),
-            Action::Idle | Action::Lock => self.begin_calls(node, action),
+            Action::Idle | Action::Edit | Action::Lock => self.begin_calls(node, action),
+            Action::Ha => {
+                self.oracle.is_managed = true;
+                self.begin_calls(node, action);
+            }
             Action::Outage => self.switch_all_off(),
             Action::Alone => {
                 self.switch_all_off();
@@ -191,7 +206,8 @@ impl Cluster {
             }
         }
         self.work_on_legacy(node, action)?;
-        self.oracle.has_run_legacy(node, peers);
+        self.oracle
+            .has_run_legacy(node, peers, &self.hosts[node].disk.stored.tree);
         self.switch_off(node, true);
         for peer in peers {
             self.hosts[*peer].disk = self.hosts[node].disk.clone();

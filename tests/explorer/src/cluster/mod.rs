@@ -63,6 +63,8 @@ pub struct Cluster {
     /// Counts the processes, and the texts that clients write.
     processes: u32,
     texts: u32,
+    /// How many clients have begun, and not made all their calls.
+    unfinished_clients: u32,
     /// The calls and their results, if they are recorded.
     pub(crate) calls: Option<Vec<String>>,
     /// Whether it prints what happens.
@@ -99,6 +101,7 @@ impl Cluster {
             next: 0,
             processes: 0,
             texts: 0,
+            unfinished_clients: 0,
             calls: None,
             is_loud: false,
         };
@@ -227,7 +230,7 @@ impl Cluster {
             Action::Local => self.work_locally(node)?,
             _ => self.begin_extended(event)?,
         }
-        if event.action.release().is_none() {
+        if event.action.release().is_none() && event.action != Action::Ha {
             let is_legacy = event.action.is_legacy();
             self.era = self
                 .era
@@ -266,7 +269,7 @@ impl Cluster {
     fn start_daemon(&mut self, node: usize) {
         let (now, member) = (self.now(), self.next_member(node));
         let host = &mut self.hosts[node];
-        let nodes = node_list(self.shape.nodes(), |node| self.shape.votes([node]));
+        let nodes = node_list(self.shape.listed_nodes(), |node| self.shape.votes([node]));
         let daemon = Daemon::start(now, nodes, member, &host.disk, &mut host.runtime);
         host.daemon = Some(daemon);
         self.oracle.starts(node);

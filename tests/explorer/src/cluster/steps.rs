@@ -9,7 +9,6 @@ use pmxcfs::{
 use super::{Cluster, Host};
 use crate::{
     daemon::{Daemon, Input, Turn, is_change, node_id, node_of},
-    event::Shape,
     oracle::{Verdict, Violation, violation},
     quorum::Quorum,
 };
@@ -38,8 +37,8 @@ impl Cluster {
     }
 
     fn votes_present(&self, node: usize) -> u32 {
-        let has_device = self.shape == Shape::QDevice && !self.hosts[node].is_cut;
-        self.shape.votes(self.ring(node)) + u32::from(has_device)
+        let has_third = self.shape.has_third_vote() && !self.hosts[node].is_cut;
+        self.shape.votes(self.ring(node)) + u32::from(has_third)
     }
 
     /// Changes power or cables, and forms the rings that result.
@@ -68,7 +67,14 @@ impl Cluster {
     }
 
     pub(super) fn tell_quorum(&mut self, node: usize) {
-        let ring = self.ring(node).into_iter().map(node_id).collect();
+        let voters = self.shape.nodes()..self.shape.listed_nodes();
+        let voters = voters.filter(|_| !self.hosts[node].is_cut);
+        let ring = self
+            .ring(node)
+            .into_iter()
+            .chain(voters)
+            .map(node_id)
+            .collect();
         let host = &mut self.hosts[node];
         if let (Some(daemon), Some(quorum)) = (&mut host.daemon, host.quorum) {
             daemon.receive(Input::Quorum(QuorumState {
@@ -141,6 +147,9 @@ impl Cluster {
                 && let Some(tree) = self.served(node).cloned()
             {
                 self.oracle.watches(node, &tree, &self.group(node))?;
+                if self.unfinished_clients == 0 {
+                    self.oracle.has_whole_guests(node, &tree)?;
+                }
             }
             self.oracle.meet(&self.peers(node));
             match self.is_catching_up(node) {

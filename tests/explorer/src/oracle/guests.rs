@@ -6,14 +6,17 @@
 //! | has only had write bits for a while, or has worked in local mode | may be a conflict |
 //! | has never been writable | is judged as if nothing ran |
 //!
-//! A majority that is serving overrules all that. If the guest runs on both sides, either may keep it.
+//! A serving majority overrules all that. If the guest runs on both sides, or each has created one under its VMID, either
+//! may keep it.
 
 use std::collections::BTreeSet;
 
 use pmxcfs::memdb::Tree;
 
 use super::{Change, Changes, Nodes, Oracle, Verdict, each, set_of, violation};
-use crate::objects::{Object, has_started_over, owner};
+use crate::objects::{
+    FIRST_NEW, MANAGED, MANAGER_STATUS, Object, firewall_path, has_started_over, owner,
+};
 
 /// A reason for which a node keeps its guests.
 #[derive(Clone, Copy, Debug, Default)]
@@ -177,6 +180,49 @@ impl Oracle {
         }
     }
 
+    /// HA's state comes from one side, if both have changed it or a guest stays against the other. So the changes of its
+    /// guest may be conflicts then, and any status may go.
+    pub(super) fn weighs_ha(&mut self) {
+        let guest = self.all(|it| it.object == Object::Guest(MANAGED) && it.node.is_some());
+        if self.is_managed && (!self.is_linear || self.yielded & guest != 0) {
+            self.yielded |= guest | self.all(|it| it.object == Object::ManagerStatus);
+        }
+    }
+
+    /// Checks that each guest is whole and has its own firewall, and that HA's status has its guest where the file is. Clients leave
+    /// every tree so, if they finish.
+    pub(crate) fn has_whole_guests(&self, node: usize, tree: &Tree) -> Verdict {
+        let text = |path: &str| tree.file(path.as_bytes()).filter(|it| !it.is_empty());
+        for (id, _) in tree.guests().iter() {
+            let value = Object::Guest(id).read(tree);
+            if self.with_value(Object::Guest(id), &value) == 0 {
+                return violation(
+                    "a guest is as some client has left it",
+                    node,
+                    format!("has {value:?}"),
+                );
+            }
+            let guest = Object::Guest(id).path(tree).and_then(|path| text(&path));
+            if let Some(firewall) = text(&firewall_path(id)).filter(|it| guest.as_ref() != Some(it))
+            {
+                let text = format!("has {firewall:?} for guest {id}, which is {guest:?}");
+                return violation("a guest has its own firewall", node, text);
+            }
+        }
+        let place = owner(tree, MANAGED).filter(|_| self.is_managed && self.oldest.is_none());
+        // HA adds a guest that its status lacks.
+        let status = text(MANAGER_STATUS).filter(|it| !it.ends_with(b"@0"));
+        match (status, place) {
+            (Some(status), Some(place))
+                if !status.ends_with(format!("@{}", place + 1).as_bytes()) =>
+            {
+                let text = format!("has the status {status:?}, and the guest on n{}", place + 1);
+                violation("HA's state is of one side", node, text)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Checks a tree that a node in this `group` shows with write bits.
     pub(super) fn keeps_guests(&mut self, node: usize, tree: &Tree, group: &[usize]) -> Verdict {
         if self.runners.iter().all(|it| it.running.is_empty()) {
@@ -189,7 +235,10 @@ impl Oracle {
             let object = Object::Guest(id);
             let has_runner = |it: usize| self.runners[it].running.contains(&id);
             let winners = self.value_in(object, tree) & !self.pasts(self.known[node]);
+            // No client changes a guest that a client has created.
+            let has_namesake = id >= FIRST_NEW && winners != 0 && owner(tree, id).is_some();
             let may_leave = owner(tree, id).is_some_and(has_runner)
+                || has_namesake
                 || winners & !(runner.must.changes | runner.lacks) != 0
                 || self.is_overruled(node, group)
                 || !self.may_insist(node, object, group);

@@ -115,8 +115,13 @@ pub(crate) struct Oracle {
     /// The majority that is serving, if there is one, and whether all of it answers and has its past.
     serving: Nodes,
     is_surely_serving: bool,
-    /// The oldest release of any node, unless all run the present one.
+    /// Whether HA manages a guest.
+    pub(crate) is_managed: bool,
+    /// The oldest release of any node, unless all say what runs on them.
     oldest: Option<Release>,
+    /// The nodes that have not been in a majority since the switch from C daemons. No member can tell that they have lost
+    /// their databases.
+    unlisted: Nodes,
     /// The nodes that run an older release.
     older: Nodes,
     /// By node. Only an extended cluster has images.
@@ -124,10 +129,16 @@ pub(crate) struct Oracle {
     holders: Vec<Holder>,
     memories: Vec<Memory>,
     images: Vec<Image>,
+    /// The tree that C daemons have left.
+    switched: Vec<Option<Tree>>,
 }
 
 fn set_of(nodes: &[usize]) -> Nodes {
     nodes.iter().fold(0, |set, node| set | 1 << node)
+}
+
+fn content(value: &Value) -> Option<&str> {
+    Some(value.as_ref()?.split_once('=')?.1)
 }
 
 fn each(set: Changes) -> impl Iterator<Item = usize> {
@@ -158,12 +169,15 @@ impl Oracle {
             exposed: Changes::MAX,
             serving: 0,
             is_surely_serving: false,
+            is_managed: false,
             oldest: None,
+            unlisted: 0,
             older: 0,
             runners: vec![Runner::default(); nodes],
             holders: vec![Holder::default(); nodes],
             memories: vec![Memory::Whole; nodes],
             images: Vec::new(),
+            switched: vec![None; nodes],
         }
     }
 
@@ -180,12 +194,15 @@ impl Oracle {
         self.all(|it| it.object == object && it.value == *value)
     }
 
-    /// The changes whose value an object has in a tree. A file that is still empty counts as absent: the protocol cannot
-    /// create one with its content.
+    /// The changes whose value an object has in a tree. A file that is still empty counts as absent, and a guest that has
+    /// moved as being where it was until its content follows: the protocol has no single change for either.
     fn value_in(&self, object: Object, tree: &Tree) -> Changes {
         let value = object.read(tree);
         match self.with_value(object, &value) {
-            0 if value.is_some_and(|it| it.ends_with('=')) => self.with_value(object, &None),
+            0 if content(&value) == Some("") => self.with_value(object, &None),
+            0 if value.is_some() && matches!(object, Object::Guest(_)) => {
+                self.all(|it| it.object == object && content(&it.value) == content(&value))
+            }
             changes => changes,
         }
     }
@@ -315,7 +332,8 @@ impl Oracle {
         let object = self.changes[at].object;
         let released = self.released(object) | self.broken;
         let held = self.known_to(members) & self.all(|it| it.object == object) & !(1 << at);
-        match held & !released & !self.void {
+        // The VMID of a guest that is only listed is free.
+        match held & !released & !self.void & !(self.yielded & self.legacy) {
             0 => Ok(()),
             _ => violation("exclusive", node, format!("grants {object} again")),
         }
@@ -412,9 +430,10 @@ impl Oracle {
     /// Applies the rules of an extended cluster to a tree that a node in this `group` shows with write bits. They come
     /// first, since they say which changes may yield.
     pub(crate) fn watches(&mut self, node: usize, tree: &Tree, group: &[usize]) -> Verdict {
-        self.weighs_pasts(group);
+        self.weighs_pasts(tree, group);
         self.weighs_releases(tree, group);
         self.keeps_guests(node, tree, group)?;
+        self.weighs_ha();
         self.drops_left_locks(node, tree, group)?;
         self.keeps_locks(node, tree, group)
     }
@@ -427,7 +446,7 @@ impl Oracle {
             self.keeps(node, tree, due, "write bits come with all changes")?;
         }
         let is_needless = |path: &&String| {
-            let object = Object::at(path.as_bytes());
+            let object = Object::at(path.as_bytes()).or(Object::behind_firewall(path));
             self.is_linear && self.all(|it| Some(it.object) == object) & self.yielded == 0
         };
         if let Some(path) = conflicts(tree).iter().find(is_needless) {
@@ -469,6 +488,7 @@ impl Oracle {
         let promised = self.all(|it| self.goes_forward() || !it.object.is_volatile());
         self.keeps(node, tree, self.known_to(members) & promised, "no takeover")?;
         self.shares(node, tree, members);
+        self.keeps_floor(node, tree)?;
         self.keeps(
             node,
             tree,

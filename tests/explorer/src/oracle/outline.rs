@@ -74,7 +74,12 @@ impl Oracle {
                 // Grants and releases may have come and gone since a lock was left.
                 let releases = self.with_value(Object::Lock, &None) & !self.local;
                 let left = holder.left.map(|(_, had)| releases & !had != 0);
-                (holder.is_running, left, self.serving >> node & 1).hash(&mut hasher);
+                (
+                    holder.is_running,
+                    left,
+                    [self.serving, self.unlisted].map(|it| it >> node & 1),
+                )
+                    .hash(&mut hasher);
             }
             hasher.finish()
         };

@@ -3,7 +3,7 @@
 
 use pmxcfs::memdb::Tree;
 
-use super::{Changes, Floor, Nodes, Oracle, each, set_of};
+use super::{Changes, Floor, Nodes, Oracle, Verdict, each, set_of, violation};
 use crate::{
     objects::{Object, owner},
     release::Release,
@@ -26,6 +26,13 @@ pub(super) struct Image {
     pub(super) known: Changes,
     floor: Floor,
     pub(super) memory: Memory,
+}
+
+/// Whether a tree may be an earlier state of the `later` one, as far as their entries show.
+fn may_precede(tree: &Tree, later: &Tree) -> bool {
+    let version = tree.root().version;
+    let mut entries = later.entries().values().filter(|it| it.version <= version);
+    version < later.root().version && entries.all(|it| tree.get(it.inode) == Some(it))
 }
 
 impl Oracle {
@@ -98,10 +105,16 @@ impl Oracle {
             .is_majority(nodes.iter().copied().filter(is_witness))
     }
 
-    /// Whether these nodes have the right to take themselves for a majority.
+    /// Whether these nodes have the right to take themselves for a serving majority: that needs more than half of the nodes
+    /// too.
     pub(super) fn passes_for_majority(&self, nodes: Nodes) -> bool {
-        let counts = |node: &usize| self.memories[*node] != Memory::Lost || self.oldest.is_some();
+        let counts = |node: &usize| {
+            self.memories[*node] != Memory::Lost
+                || self.oldest.is_some()
+                || self.unlisted >> node & 1 == 1
+        };
         self.shape.is_majority(each(nodes.into()).filter(counts))
+            && 2 * nodes.count_ones() as usize > self.shape.listed_nodes()
     }
 
     /// These nodes are in sync. With a majority, or with all nodes, each has learned what it had lost.
@@ -110,14 +123,16 @@ impl Oracle {
             for node in peers {
                 self.memories[*node] = Memory::Whole;
             }
+            self.unlisted &= !set_of(peers);
         }
     }
 
-    /// All changes so far were made on C daemons. These nodes were in sync with the `writer`.
-    pub(crate) fn has_run_legacy(&mut self, writer: usize, peers: &[usize]) {
-        self.legacy = self.all(|it| it.node.is_some());
+    /// All changes so far were made on C daemons. These nodes were in sync with the `writer`, which has this tree.
+    pub(crate) fn has_run_legacy(&mut self, writer: usize, peers: &[usize], tree: &Tree) {
+        (self.legacy, self.unlisted) = (self.all(|it| it.node.is_some()), Nodes::MAX);
         for node in peers {
             self.known[*node] |= self.known[writer];
+            self.switched[*node] = Some(tree.clone());
         }
         self.meet(peers);
         self.syncs(writer);
@@ -127,6 +142,9 @@ impl Oracle {
     }
 
     pub(crate) fn runs_release(&mut self, node: usize, release: Release) {
+        if release >= Release::V0_1_4 {
+            return;
+        }
         self.older |= 1 << node;
         self.oldest = Some(self.oldest.map_or(release, |it| it.min(release)));
         self.is_linear &= self.goes_forward();
@@ -169,9 +187,9 @@ impl Oracle {
             dropped & self.local & self.all(|it| it.object == Object::Lock && it.value.is_some());
     }
 
-    /// Of the changes that no majority can vouch for, those that C daemons would drop may give way. They may be listed
-    /// if they meet a majority that is serving. Those of C daemons may be lost, unless they are all the work there is.
-    pub(super) fn weighs_pasts(&mut self, group: &[usize]) {
+    /// Of the changes that no majority can vouch for, those that C daemons would drop may give way, and so may those that
+    /// meet a serving majority. But they have to be listed, unless no daemon can tell their tree from one that is merely behind.
+    pub(super) fn weighs_pasts(&mut self, tree: &Tree, group: &[usize]) {
         // No daemon of a majority that has lost all its databases can tell that from a first start.
         let is_lost = |node: &usize| self.memories[*node] == Memory::Lost;
         let has_started_over = self
@@ -180,14 +198,36 @@ impl Oracle {
         if self.legacy | self.forgotten == 0 && !has_started_over {
             return;
         }
-        let dropped = self.pasts(self.known_to(group)) & !self.floor_of(group);
+        let met = self.pasts(self.known_to(group));
+        let dropped = met & !self.floor_of(group);
+        self.yielded |= dropped & self.legacy;
+        let old_trees = group
+            .iter()
+            .filter_map(|node| self.switched[*node].as_ref());
+        let hidden = old_trees.filter(|old| may_precede(old, tree));
+        let hidden = hidden.fold(0, |all, old| all | self.pasts(self.values_in(old)));
+        self.void |= dropped & self.legacy & hidden;
         if has_started_over {
             self.yielded |= dropped & self.committed;
         }
-        if self.serving & set_of(group) != 0 && self.passes_for_majority(self.serving) {
-            self.yielded |= dropped & (self.legacy | self.forgotten) & !self.served();
+        if self.serving & set_of(group) != 0 {
+            self.yielded |= (met & self.legacy | dropped & self.forgotten) & !self.served();
         }
-        let may_be_lost = self.all(|it| !self.is_linear || !it.object.is_work());
-        self.void |= dropped & self.legacy & may_be_lost;
+    }
+
+    /// Checks that the work of C daemons with the highest version is in the tree, and not merely listed, if nothing else
+    /// decides: nobody has worked since the switch, and no majority that is serving has met it.
+    pub(super) fn keeps_floor(&self, node: usize, tree: &Tree) -> Verdict {
+        let work = self.all(|it| it.node.is_some() && !it.object.is_volatile());
+        let due =
+            self.floors[node].changes & work & !self.yielded & !self.pasts(self.values_in(tree));
+        match each(due).next().filter(|_| work & !self.legacy == 0) {
+            Some(at) => violation(
+                "the highest version is in the tree",
+                node,
+                format!("lacks {:?}", self.changes[at].value),
+            ),
+            None => Ok(()),
+        }
     }
 }

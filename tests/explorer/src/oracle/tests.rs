@@ -206,10 +206,17 @@ fn node_without_its_database_completes_no_majority() {
 }
 
 #[test]
-fn work_on_c_daemons_is_owed_in_full() {
-    let cluster = after(Shape::Three, "c-work 2, boot 1, boot 3");
-    assert_eq!(verdict(&cluster, &tree_of(&cluster, 1)), None);
-    assert!(verdict(&cluster, &with_guests_on_n1(&cluster, true)).is_some());
+fn work_on_c_daemons_may_be_listed_only_if_it_meets_a_serving_majority() {
+    for (events, may_be_listed) in [
+        ("c-work 2, boot 1", false),
+        ("c-work 2, boot 1, boot 3", true),
+    ] {
+        let cluster = after(Shape::Three, events);
+        assert_eq!(verdict(&cluster, &tree_of(&cluster, 1)), None);
+        let listed = verdict(&cluster, &with_guests_on_n1(&cluster, true));
+        assert_eq!(listed.is_none(), may_be_listed, "{events}");
+        assert!(verdict(&cluster, &with_guests_on_n1(&cluster, false)).is_some());
+    }
 }
 
 /// Release 0.1.2 hands no lead over, so the work of n1 is merged, and leaves a receipt.
