@@ -1,17 +1,27 @@
 //! Nodes that were writable in turn, or lack a past, meet again. Each script in `scripts` says what has to hold.
 
+use std::fs;
+
+use tests::expect::assert_contains;
+use tests::lab::conflicts::STATE;
 use tests::lab::daemon::{needed_peer, needed_release};
 use tests::or_skip;
-use tests::replay::parse;
+use tests::replay::{Layout, Stage, parse};
 
-use crate::support::stage;
+use crate::support::{sh, stage};
 
-fn play(text: &str) {
+/// Plays the scripts of a file, and `then` goes on with each cluster.
+fn play_and(text: &str, then: impl Fn(&mut Stage)) {
     for script in parse(text).unwrap() {
         let mut stage = or_skip!(stage(script.layout, false));
         let differences = stage.play(&script.lines);
         assert_eq!(differences.first().map(ToString::to_string), None);
+        then(&mut stage);
     }
+}
+
+fn play(text: &str) {
+    play_and(text, |_| {});
 }
 
 #[test]
@@ -30,9 +40,69 @@ fn lost_database_does_not_help_older_files_to_win() {
 }
 
 #[test]
-fn forced_work_on_c_daemons_survives_the_switch() {
+fn running_guest_takes_no_firewall_and_yields_to_no_single_node() {
+    play(include_str!("scripts/running-guests.txt"));
+}
+
+#[test]
+fn guest_and_lock_stay_next_to_c_daemon() {
     or_skip!(needed_peer());
-    play(include_str!("scripts/past-on-c-daemons.txt"));
+    play(include_str!("scripts/guest-next-to-c-daemon.txt"));
+}
+
+#[test]
+fn one_command_takes_back_forced_work_on_c_daemons() {
+    or_skip!(needed_peer());
+    play_and(include_str!("scripts/past-on-c-daemons.txt"), |stage| {
+        sh(
+            &stage.cluster,
+            2,
+            "pmxcfs conflicts take offline --all --yes",
+        );
+        let result = "see 3 writable nodes/n1/qemu-server/100.conf=first nodes/n1/qemu-server/101.conf=second
+            see 3 writable nodes/n1/qemu-server/200.conf=taken nodes/n2/qemu-server/200.conf=-
+            see 3 writable nodes/n1/qemu-server/201.conf=- nodes/n2/qemu-server/201.conf=-
+            conflicts 1 0";
+        stage.run(result).unwrap();
+    });
+}
+
+#[test]
+fn status_on_c_daemons_deletes_no_guest() {
+    or_skip!(needed_peer());
+    play(include_str!("scripts/idle-on-c-daemons.txt"));
+}
+
+/// The services of two nodes write that many versions in a quarter of an hour.
+#[test]
+fn old_keys_stand_however_long_nodes_have_idled_after_starting_over() {
+    let mut stage = or_skip!(stage(Layout::Plain(3), false));
+    let idle = |stage: &Stage, saves| {
+        let script = format!("for n in $(seq {saves}); do echo $n >/etc/pve/status; done");
+        sh(&stage.cluster, 1, &script);
+    };
+    stage.run("call 1 create pve-root-ca.pem old = ok").unwrap();
+    idle(&stage, 1200);
+    let start_over = "stop 3\nstop 1\nstop 2\nwipe 1\nwipe 2\ncut 3\nstart 1\nstart 2";
+    stage.run(start_over).unwrap();
+    stage.run("call 1 create pve-root-ca.pem new = ok").unwrap();
+    idle(&stage, 1100);
+    stage
+        .run("start 3\nheal\nsee 1 writable pve-root-ca.pem=old")
+        .unwrap();
+}
+
+#[test]
+fn node_recovers_its_database_next_to_one_that_only_votes() {
+    let mut stage = or_skip!(stage(Layout::Plain(3), false));
+    let script = "stop 1\nstop 2\nstop 3\nwipe 1\nwipe 2\nstart 1\nstart 2
+        call 1 create user.cfg old = ok
+        stop 2\nwipe 2\nstart 2
+        call 2 append user.cfg +new = ok
+        see 1 writable user.cfg=old+new";
+    stage.run(script).unwrap();
+    let state = fs::read_to_string(stage.cluster.lab.host(2).path(STATE));
+    assert_contains(&state.unwrap(), r#""offline":false"#);
 }
 
 #[test]

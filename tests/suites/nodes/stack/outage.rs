@@ -119,25 +119,42 @@ impl Outage {
         });
     }
 
-    /// Plays everything up to the return of the others. The node `busy` makes many changes while it is ahead.
-    fn start_on_old_files(&mut self, busy: usize, boot: &str) {
-        let work = |outage: &Self, id| {
-            for count in (0..MANY).filter(|_| id == busy) {
-                outage.write(id, "notes", &count.to_string());
-            }
-        };
+    /// Makes many changes on a node, if it is the `busy` one.
+    fn work(&self, id: usize, busy: usize) {
+        for count in (0..MANY).filter(|_| id == busy) {
+            self.write(id, "notes", &count.to_string());
+        }
+    }
+
+    /// n1 shuts down, HA recovers the guest to n2, and the others shut down too.
+    fn recover_to_n2(&mut self, busy: usize) {
         await_state(ROUNDS, "the guest on n1", || self.check_on(1));
         self.shut_down(&[1]);
         await_state(RECOVERY, "the guest on n2", || self.check_on(2));
-        work(self, 2);
+        self.work(2, busy);
         let others = self.nodes[1..].to_vec();
         self.shut_down(&others);
+    }
 
+    /// Plays everything up to the return of the others. The node `busy` makes many changes while it is ahead.
+    fn start_on_old_files(&mut self, busy: usize, boot: &str) {
+        self.recover_to_n2(busy);
         self.stage.run(boot).unwrap();
         self.start_services(1);
         self.await_rounds(10, || ());
         await_state(ROUNDS, "the guest on n1 again", || self.check_on(1));
-        work(self, 1);
+        self.work(1, busy);
+    }
+
+    /// Checks that the guest comes to run on this node, and stays there.
+    fn settles_on(&self, id: usize) {
+        await_state(RECOVERY, "the guest", || {
+            let status = self.status(id)?;
+            assert_ne!(status["service_status"]["vm:100"]["state"], "error");
+            self.check_on(id)
+        });
+        self.await_rounds(30, || assert_eq!(self.places(), [id]));
+        self.check_on(id).unwrap();
     }
 
     /// Boots the others, and checks that HA notices nothing.
@@ -217,4 +234,105 @@ fn guest_stays_on_busy_node_with_forced_quorum() {
 #[ignore = "takes minutes"]
 fn guest_stays_on_idle_node_with_forced_quorum() {
     guest_stays(Layout::Plain(3), 2);
+}
+
+fn can_run_with_qdevice() -> bool {
+    is_runnable(&needs::CLUSTER) && available(&[Requirement::Qdevice])
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn guest_starts_where_it_ran_longer_if_both_nodes_boot() {
+    or_skip!(can_run_with_qdevice());
+    let mut outage = Outage::start(Layout::QDevice, 2);
+    outage.start_on_old_files(1, "boot 1");
+    outage.shut_down(&[1]);
+    outage.stage.run("&boot 1\nboot 2").unwrap();
+    [1, 2].into_iter().for_each(|id| outage.start_services(id));
+    outage.settles_on(1);
+}
+
+/// Only the manager runs on n1 when n2 returns. Its agent would start the guest within seconds.
+#[test]
+#[ignore = "takes minutes"]
+fn guest_starts_on_the_returning_node_if_the_other_has_only_become_master() {
+    or_skip!(can_run_with_qdevice());
+    let mut outage = Outage::start(Layout::QDevice, 2);
+    outage.recover_to_n2(2);
+    outage.stage.run("boot 1").unwrap();
+    outage
+        .services
+        .insert(1, start(outage.host(1), "ha", &["CRM"]));
+    outage.await_rounds(1, || ());
+    outage.stage.run("boot 2").unwrap();
+    outage.start_services(2);
+    outage.settles_on(2);
+}
+
+/// n2 recovers two guests, and runs only the second. n1 runs the first from its old files. So neither status is right.
+/// `is_master`: whether the manager on n1 has got its lock when they meet, or may still be waiting for it.
+fn manager_builds_a_new_status(is_master: bool) {
+    or_skip!(can_run_with_qdevice());
+    let mut outage = Outage::start(Layout::QDevice, 2);
+    let request = |outage: &Outage, id, [first, second]: [&str; 2]| {
+        let resources = format!("vm: 100\n\tstate {first}\n\nvm: 200\n\tstate {second}\n");
+        outage.write(id, "ha/resources.cfg", &resources);
+    };
+    outage.write(1, "nodes/n1/qemu-server/200.conf", "memory: 512\n");
+    request(&outage, 1, ["started", "stopped"]);
+    await_state(ROUNDS, "the guest on n1", || outage.check_on(1));
+    outage.shut_down(&[1]);
+    await_state(RECOVERY, "the guest on n2", || outage.check_on(2));
+    request(&outage, 2, ["stopped", "started"]);
+    let runs_second = |it: &Outage| it.host(2).path("/run/qemu-server/200.pid").exists();
+    await_state(ROUNDS, "only the second guest on n2", || {
+        ensure!(runs_second(&outage) && outage.places().is_empty());
+        Ok(())
+    });
+    outage.stage.run("cut 2\nforce 2\nboot 1").unwrap();
+    outage.start_services(1);
+    await_state(RECOVERY, "the guest on n1 again", || outage.check_on(1));
+
+    if is_master {
+        outage.await_rounds(1, || ());
+    }
+    let logs = |it: &Outage| [1, 2].map(|id| it.host(id).log("ha")).concat();
+    let additions = |it: &Outage| {
+        logs(it)
+            .matches("adding new service 'vm:200' on node 'n2'")
+            .count()
+    };
+    assert_eq!(additions(&outage), 0);
+    outage.stage.run("heal").unwrap();
+    await_state(RECOVERY, "a status with both guests", || {
+        let status = outage.status(1)?;
+        let [first, second] = ["vm:100", "vm:200"].map(|it| &status["service_status"][it]);
+        assert!(
+            first["state"] != "error" && second["state"] != "error",
+            "{status}"
+        );
+        ensure!(additions(&outage) == 1, "no manager has built a new status");
+        // The merge has applied what n2 has requested.
+        ensure!(
+            first["node"] == "n1" && first["state"] == "stopped",
+            "{first}"
+        );
+        ensure!(
+            second["node"] == "n2" && second["running"] == 1 && runs_second(&outage),
+            "{second}"
+        );
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn status_is_built_again_if_two_masters_each_keep_a_guest() {
+    manager_builds_a_new_status(true);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn status_is_built_again_while_a_manager_waits_for_its_lock() {
+    manager_builds_a_new_status(false);
 }

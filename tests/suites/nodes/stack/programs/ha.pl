@@ -1,6 +1,6 @@
-# Runs both services of the HA manager on this node. Guests are idle processes with the PID file of QEMU, and the
-# watchdog resets nothing: it prints how long each service has made it wait, and touches /run/watchdog-fed.
-# SIGTERM stops the services as a shutdown of the node does.
+# Runs the services of the HA manager on this node: CRM and LRM, or those that are named. Guests are idle processes
+# with the PID file of QEMU, and the watchdog resets nothing: it prints how long each service has made it wait, and
+# touches /run/watchdog-fed. SIGTERM stops the services as a shutdown of the node does.
 
 use strict;
 use warnings;
@@ -68,7 +68,7 @@ my $watchdog = IO::Socket::UNIX->new(Local => '/run/watchdog-mux.sock', Listen =
     or die "cannot listen: $!\n";
 
 my @services;
-for my $service ('PVE::HA::CRM', 'PVE::HA::LRM') {
+for my $service (map { "PVE::HA::$_" } @ARGV ? @ARGV : ('CRM', 'LRM')) {
     my $pid = fork() // die "cannot fork: $!\n";
     if ($pid) {
         unshift(@services, $pid);
