@@ -1,6 +1,6 @@
 #!/bin/sh
 # The parts of 'tests/all.sh --long'.
-# shellcheck disable=SC2154 # not_apart is set by all.sh, and peer_commit by releases.sh
+# shellcheck disable=SC2154 # not_apart is set by all.sh, and the commits by releases.sh
 
 all_parts="timed soak simulations ignored stack corosync lite fuzz"
 largest=largest_tree_is_adopted_within_the_limit_of_the_watchdog
@@ -42,6 +42,7 @@ build_long() {
     if [ -e /usr/share/perl5/PVE/Cluster.pm ]; then
         export PMXCFS_PVE_PERL="${PMXCFS_PVE_PERL:-/usr/share/perl5}"
     fi
+    ! has_part lite || last_release=$(build_release "$last_commit")
     cost_peer=${PMXCFS_PEER_BIN:-}
     if has_part stack && [ -n "${PMXCFS_PVE_PERL:-}" ]; then
         # The test of an idle node would be too easy to pass against an unoptimized peer.
@@ -84,6 +85,7 @@ END
         lite) cat <<END ;;
 hosts:2 COROSYNC_BIN=corosync-lite -- '$bin/debug/guarantees' --seed $SEED --nodes 2,3 --faults 16 --offline
 hosts COROSYNC_BIN=corosync-lite PMXCFS_PEER_BIN='$PMXCFS_RELEASE_BIN' nodes mixed::
+hosts COROSYNC_BIN=corosync-lite PMXCFS_PEER_BIN='$last_release' nodes mixed::
 hosts COROSYNC_BIN=corosync-lite nodes $not_apart
 END
         fuzz) cat <<END ;;

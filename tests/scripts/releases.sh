@@ -6,6 +6,9 @@
 peer_commit=fcf0c29
 # Release 0.1.3, whose election and merge differ from today's.
 release_commit=a644e675
+# Release 0.1.4, which only --long needs.
+# shellcheck disable=SC2034
+last_commit=2712b7e3
 
 # Whether both daemons are supplied or can be built. A source archive or a shallow clone lacks their commits.
 has_releases() {
