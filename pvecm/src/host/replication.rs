@@ -215,7 +215,8 @@ impl Replication {
             let title = counted(count, "open conflict");
             let what = format!("{title}: offline changes that were not applied");
             let remedy = "list them with 'pmxcfs conflicts', and choose which version of each file \
-                          to keep";
+                          to keep; if the wrong side has won, 'pmxcfs conflicts take offline --all' \
+                          takes them all back";
             add(false, &title, &what, remedy);
         }
         if self.offline && !self.is_local() && !self.misses_only_marked() {
