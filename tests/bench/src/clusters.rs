@@ -1,5 +1,8 @@
 //! Measures whole clusters of several sizes: hosts with a messaging daemon and `pmxcfs`, and the timers
 //! of a new cluster. Shows how traffic, CPU time, latency and failover grow with the number of nodes.
+//!
+//! Idle figures are means of 10 s. If a link to a frozen messaging daemon times out, writes wait up to about 2 s
+//! longer, until it is up again and the token is retransmitted.
 
 use std::fmt;
 use std::fs;

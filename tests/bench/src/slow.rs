@@ -4,6 +4,19 @@
 //! congests the link. For each situation and daemon, a new ring first forms on an unlimited
 //! network. Then all nodes write small messages, then long ones. Finally two of them keep writing
 //! while the third is killed and restarted.
+//!
+//! | word | meaning |
+//! |---|---|
+//! | host | the host's interface is limited (`tbf`, queue of 300 ms), and tells the sender when it is full |
+//! | switch | the switch's port towards the host is limited, and drops packets without notice |
+//! | full | eight TCP streams fill the link (queue of 20 ms) |
+//! | small writes | all nodes send 2.5 kB ten times a second |
+//! | long writes | all nodes send 60, 2.5, 200 and 2.5 kB in turn, one message every 250 ms |
+//! | a node is lost | two nodes send small messages while the third is killed and restarted; the slowest write is the pause |
+//! | hangs | a write had not arrived 30 s or more after the end of the load; the next load is not measured then |
+//!
+//! A write counts when it has been delivered on the node that sent it. Corosync delivers a message there as soon as the
+//! interface's queue has taken it; 200 kB to two nodes fill a link of 10 Mbit/s for 0.33 s.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,8 @@
-//! Writes a long history of files, in the format that `docs/internals/formats.md` describes.
+//! Writes a long history of files, in the format that `history::record` and `history::edge` of `pmxcfs` describe.
+//!
+//! The changes have 2 KiB, and go to 2,000 guests over 60 days. The newest sixteenth is in segments of 256 KiB, as in a
+//! full log just before it is pruned, and the rest in the large segments of version 0.1.3. The last segment, which
+//! every question reads, is nearly empty.
 
 use std::fs;
 use std::path::Path;

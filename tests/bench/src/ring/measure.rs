@@ -1,4 +1,12 @@
 //! The measurements on one ring with one daemon, from forming the ring to its end.
+//!
+//! | row | measures |
+//! |---|---|
+//! | form | from the start of the first daemon until the client on each node sees all others |
+//! | latency | one sender, 64 bytes, one message at a time, until the message is delivered on its own node |
+//! | latency at rest | the same with a pause of 100 ms before each message, so that the ring is idle |
+//! | N sending SIZE | messages per second of N senders that send as fast as flow control allows, until the last node has the last message |
+//! | death, return seen by all | from `kill -9` of a daemon, and from its start, until all clients see the new membership |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
