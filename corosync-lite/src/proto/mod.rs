@@ -1,4 +1,17 @@
 //! Protocol cores: state machines without sockets, clocks, threads or their own randomness.
+//!
+//! These details differ from Corosync on purpose:
+//!
+//! | Corosync | corosync-lite |
+//! |---|---|
+//! | detects replays by a 16-bit sequence number | compares a datagram's bytes with recent ones, so a restarted peer is accepted at once |
+//! | takes a link down on ICMP "unreachable" | pings rapidly first, since anyone can forge ICMP |
+//! | ignores ICMP "too large" | probes the current size, at most once a second |
+//! | pings at its own pace on each side | answers a ping with a ping, so the first messages are not lost |
+//! | counts withdrawn membership proposals, so five nodes can form and break rings forever | does not count them |
+//! | ignores its exclusion until its own timers expire | leaves at once, so it does not stay quorate |
+//! | accepts a token from any node, so two can assign the same number | accepts only the predecessor's, and rejects impossible numbers in tokens and joins |
+//! | gives new members only the end of an interrupted message | retransmits it whole |
 pub mod cfg;
 pub mod cmap;
 pub mod cpg;

@@ -12,6 +12,22 @@
 //!
 //! The lock `core` is held while the rules run, and never while a disk is waited for or a caller is
 //! answered. The status service has its own lock, taken last.
+//!
+//! Storing on the thread that applies a change, with another thread ready to take over, would save four wake-ups in a
+//! round of HA. That was measured as only 5 % of the time.
+//!
+//! These details of the protocol differ from the C daemon on purpose:
+//!
+//! | the C daemon | this daemon |
+//! |---|---|
+//! | leaves the group on a verification message outside normal operation | ignores it, and sends none for 10 s after a synchronization |
+//! | rejoins about 6 s after an error, with one futile attempt | rejoins after 5 s with a new handle |
+//! | reads out of bounds on invalid states | checks lengths, order and offsets |
+//! | reports success if a state transfer's transaction cannot begin | leaves and rejoins |
+//! | fails until a restart after a failed state transfer | synchronizes again from the stored tree |
+//! | crashes on a received rename without a target | leaves the group and rejoins |
+//! | pads messages with process memory | pads with zeros |
+//! | cuts the NUL off a long log text, so other nodes reject it | truncates earlier |
 
 mod abandoned;
 mod drive;
