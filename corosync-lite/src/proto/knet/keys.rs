@@ -12,6 +12,8 @@
 //!   while the other half is silent. It returns to the old suite if that half comes back without the
 //!   new one.
 //! - Corosync does not wait for other nodes; see [`Event::NextKeysUsed`].
+//!
+//! Half of the nodes may switch, since half of the votes can be quorate with a tie breaker or a quorum device.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,6 +6,10 @@
 //! replayed pong has no effect.
 //!
 //! Limit: [`MAX_OUTSTANDING`] pings are remembered.
+//!
+//! A link that has been flapping needs up to four times as many pongs. The last link to a node gets ten times the
+//! timeout if it is lossy, since the ring copes better with the loss than without the node. The quick pings decide
+//! within 0.2 s.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -1,6 +1,9 @@
 //! Received datagrams: authentication, filters and reassembly, and the answers to control packets.
 //!
 //! Invariant: nothing in a datagram is used before it has been authenticated.
+//!
+//! A packet is accepted if it comes from a configured address, is authentic, names that address's node and link, and
+//! does not repeat the bytes of a recent one.
 
 use std::net::IpAddr;
 use std::time::Instant;

@@ -15,6 +15,10 @@
 //!
 //! Invariants: a member that answers a ping on any link is not given up. One whose datagrams arrive is
 //! not taken for dead.
+//!
+//! A closed port counts only if the host itself reports it, not a router. The time of a step down counts from the first
+//! ping that is not answered on any link. A node that was paused for too long leaves its old ring when it hears a
+//! member in a newer one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

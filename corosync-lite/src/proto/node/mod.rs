@@ -24,6 +24,20 @@
 //! ordinary messages are sent only when all services are synchronized; a ring ID is output for
 //! storage before any datagram that contains it; responses to a client are in the order of its
 //! requests.
+//!
+//! # Limits
+//!
+//! Anything beyond these is rejected or dropped:
+//!
+//! - 65536 bytes in a decompressed ring message, and 1114112 in a reassembled one.
+//! - Per peer, 16384 remembered datagrams, and 32 messages in reassembly, for 1 s.
+//! - 65536 datagrams waiting to be sent; 4096 or 4 MiB that no key decrypts, the oldest dropped first.
+//! - 64 MiB of messages received out of order; more are requested again.
+//!
+//! These push back instead:
+//!
+//! - With 16384 messages of a ring in memory, no new ones are sent.
+//! - A queue holds 4 MiB of frames. Clients are held back from 75 % until it is below 70 %.
 
 mod drive;
 mod egress;

@@ -8,6 +8,11 @@
 //! limited because reading may involve name lookups.
 //!
 //! Invariant: the wait is bounded in time and memory.
+//!
+//! A Corosync node that loads the key too late requests a message five visits later, when the old key is gone. So a
+//! node that sees another one use the new key first retransmits recent messages with the old one, and passes the token
+//! on before it switches. Incoming messages wait for the configuration for up to 500 ms, and no longer once there are
+//! 4096 of them or 4 MiB.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

@@ -7,6 +7,9 @@
 //!
 //! Invariants: memory and log lines are bounded, whatever arrives. A member is not ignored while the
 //! ring makes progress.
+//!
+//! A sender is ignored after three unreadable messages and a second without progress. It is tried again when it
+//! restarts, or after a minute, doubling up to an hour.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

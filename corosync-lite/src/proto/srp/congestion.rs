@@ -11,6 +11,12 @@
 //!
 //! Invariant: at least one message may be sent at one of two visits, unless earlier ones are still
 //! waiting.
+//!
+//! A retransmit request halves the amount. Frames get shorter with it, down to two datagrams, so that a lost datagram
+//! costs little. Corosync reassembles them like any other.
+//!
+//! On a slow ring, a missing message is requested at the second visit of the token instead of the fifth. A busy ring
+//! retransmits its token after 25 ms plus twice the slowest recent rotation, at the latest after `token_retransmit`.
 
 use std::time::{Duration, Instant};
 

@@ -9,6 +9,9 @@
 //! answers in kind. Both then form their rings, which merge with empty lists.
 //!
 //! Invariant: no outsider can make this node fail a member.
+//!
+//! Corosync distrusts outsiders since a sick node could otherwise break a healthy ring. This node fails an outsider
+//! when their lists have differed for a sixteenth of `consensus`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
