@@ -1,5 +1,8 @@
 //! Locks and temporary files belong to a running program. They are merged only while it may still run, and by its own
 //! node if that is there: no other node could refresh the lock.
+//!
+//! To take a lock from its holder, the merge renames a new directory over the cluster's, so that the lock is never
+//! free.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,10 @@
 //! Whose tree survives: where a tree comes from, which one leads, and what a returning node brings.
 //!
 //! Invariant: only the transitions of [`Standing`] change a lineage.
+//!
+//! A majority's session takes a term above all that its members have promised, and callers wait until a majority has
+//! synced that promise. So no two sessions commit under one term, and every later majority includes a member with every
+//! committed change.
 
 pub(super) mod candidacy;
 mod departure;

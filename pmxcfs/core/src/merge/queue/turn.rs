@@ -2,6 +2,8 @@
 //! ones have failed.
 //!
 //! Waiting spares conflicts: a merge does not know how far another one has come.
+//!
+//! The next member takes over when a merge has stalled for 30 s.
 
 use super::MergeQueue;
 use crate::{

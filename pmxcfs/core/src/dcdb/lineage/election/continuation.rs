@@ -1,5 +1,9 @@
 //! Whether one tree continues another: it has all of its changes, and more. Such a tree takes the lead, since nothing
 //! has to be merged then.
+//!
+//! A higher term does not mean newer files. Say `pmxcfs` is stopped on n1, and then on n2 and n3, which have begun a
+//! term in between but changed nothing. n1 starts alone and makes forced changes. When n2 starts, it wins by its term.
+//! But n1 has all of its changes and more, so n1 leads instead.
 
 use super::{Candidate, Election, has_shown_offline, has_term};
 use crate::{

@@ -1,4 +1,6 @@
 //! The order of the trees. Each type is a table: the first field in which two trees differ decides, and greater is better.
+//!
+//! Witnessed changes rank first, since no other partition can have had quorum at the same time.
 
 use std::cmp::Reverse;
 
