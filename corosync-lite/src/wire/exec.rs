@@ -2,6 +2,47 @@
 //!
 //! A message is decoded only if the length in its header matches its actual length: all known
 //! senders set it correctly, and trusting the field could cause reads out of bounds.
+//!
+//! # Layout
+//!
+//! The header:
+//!
+//! ```text
+//!  0  u32   service * 65536 + function
+//!  4        reserved (4)
+//!  8  u32   exact length of the whole message
+//! 12        reserved (4)
+//! ```
+//!
+//! In the table, "source" is a node ID (u32), 4 reserved bytes and a connection ID (u64). "P32" is a u32 followed by 4
+//! reserved bytes. A group name is its length (P32) and 128 bytes; a long name is its length (u16), 6 reserved bytes
+//! and 256 bytes.
+//!
+//! | service | function | message | after the header |
+//! |---|---|---|---|
+//! | 0 cmap | 0 | values | reason u8 (0 sync, 1 new version), reserved (7), n u8, reserved (23), n items |
+//! | 1 cfg | 0 | ring reenable | source; ignored |
+//! | | 1 | kill | node P32, reason as a long name |
+//! | | 2 | shutdown of the sender | - |
+//! | | 3 | reload | source |
+//! | | 4 | step of a key change | P32: 1 encrypt with the new key, 2 discard the old one |
+//! | 2 cpg | 0, 1 | join, leave | group, process ID P32, reason P32 |
+//! | | 2 | the sender's processes | reserved (8), then for each: process ID P32, group |
+//! | | 3 | message | group, length P32, process ID P32, source, bytes |
+//! | | 5 | lost nodes | previous members P32, n P32, 384 nodes (u32) |
+//! | | 6 | fragment of a message | group, length of the whole P32, of the fragment P32, process ID P32, position P32 (1 first, 2 middle, 3 last), source, bytes |
+//! | 5 votequorum | 0 | votes | node u32 (0: the device), votes u32, expected u32, flags u32 |
+//! | | 1 | change | node u32, value u32, parameter u8 (1 expected votes, 2 votes, 3 cancel `wait_for_all`), reserved (7) |
+//! | | 2 | device | registered u32 (0, 1), name (255, with NUL), reserved (5) |
+//! | | 3 | device renamed | old and new name (255 each, with NUL), reserved (2) |
+//!
+//! A cmap item is: key as a long name, type u8 (0 absent, 8 a u64), reserved (7), length u64, value padded to a
+//! multiple of 8. The only key that is sent is `totem.config_version`.
+//!
+//! The reasons in cpg are 1 join, 2 leave, 3 node down, 4 node up and 5 process exited.
+//!
+//! The flags in votequorum are 1 quorate, 2 leaving, 4 `wait_for_all` pending, and 8 no other node seen yet; for the
+//! device, 16 registered, 32 alive, 64 casts its vote and 128 master wins.
 
 use bytes::Bytes;
 

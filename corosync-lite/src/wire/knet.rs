@@ -2,6 +2,20 @@
 //!
 //! Integers are big endian here, except for the size in path MTU packets: it is in the byte order
 //! of the probing node, which is the only one to read it.
+//!
+//! # Layout
+//!
+//! The common header has 6 bytes: version 1 (u8), type (u8), sending node (u16), reserved (2).
+//!
+//! | type | name | after the header |
+//! |---|---|---|
+//! | 0x00 | data | sequence number u16 (never 0), compression u8 (0 none, 1 zlib, 2 lz4, 3 lz4hc, 4 lzo2, 5 lzma, 6 bzip2, 7 zstd), reserved u8, broadcast flag u8, fragments u8 (1 to 254), fragment number u8 (0 if there is only one, otherwise from 1), channel i8 (0), payload |
+//! | 0x81 | ping | link u8, time (16, opaque), sequence number of the last data packet u16, timed flag u8 |
+//! | 0x82 | pong | the ping, unchanged |
+//! | 0x83 | MTU probe | link u8, size of the IP packet u16 (in the sender's byte order), zeros up to that size |
+//! | 0x84 | MTU reply | link u8, size u16, unchanged |
+//!
+//! The fragments of a ring message share one sequence number. It is compressed as a whole, before it is split.
 
 use super::{DecodeError, Put, Reader};
 

@@ -2,6 +2,22 @@
 //!
 //! A frame contains whole messages and fragments of one sender. Its first piece may continue the
 //! last one of the sender's previous frame, and its last piece may continue in the next frame.
+//!
+//! # Layout
+//!
+//! ```text
+//! 0  u16   version 0
+//! 2  u16   type 0
+//! 4  u8    0 if the last packed message is complete; otherwise a number that the sender's next frame
+//!          repeats
+//! 5  u8    0 if the first packed message starts here; otherwise the number from the previous frame
+//! 6  u16   n, number of packed messages
+//! 8  2 n   their lengths (u16)
+//!          their bytes; the lengths add up to the rest of the frame
+//! ```
+//!
+//! A reassembled message starts with its destination groups: their number (u16), lengths (u16 each) and names. There is
+//! always exactly one: `a` for the services or `sync` for the barrier.
 
 use bytes::Bytes;
 

@@ -1,4 +1,11 @@
 //! Messages of the synchronization phase that follows each new membership.
+//!
+//! # Layout
+//!
+//! The header is that of service messages with the plain number as ID, followed by the ring ID and 4 reserved bytes.
+//!
+//! ID 0 is the barrier message. ID 1, build, continues with the number of services (u32), 4 reserved bytes, and 128
+//! service numbers (u32), ascending, with 0 for unused ones.
 
 use bytes::Bytes;
 

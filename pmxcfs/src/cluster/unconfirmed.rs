@@ -1,6 +1,17 @@
 //! The file that tells the next daemon which of the stored changes readers have not seen.
 //!
 //! It is in the runtime directory, where a write never waits for a disk, so it does not outlast a boot.
+//!
+//! # Layout
+//!
+//! | type | field |
+//! |---|---|
+//! | u32 | CRC-32 of the rest |
+//! | list of roots | the trees that the database may have; a root is u64 version, u32 writer, u32 time |
+//! | root | the tree that readers see |
+//! | to the end | for each entry that differs: u64 inode, u32 length (0 if readers do not see it), the payload of an UPDATE |
+//!
+//! A list starts with its u32 length.
 
 use std::{
     fs::{self, File},

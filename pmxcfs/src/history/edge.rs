@@ -2,6 +2,23 @@
 //!
 //! A state is identified by its [`Mark`], which is the same on every node. So edges from different logs fit
 //! together, a missing edge leaves a visible break, and the edges of another tree connect to nothing.
+//!
+//! A node that returns records the difference between its old and its new tree. That edge counts only for the part of
+//! its absence of which no other edges are known.
+//!
+//! # Layout
+//!
+//! An edge is framed like a record, and a text is a u32 length followed by its bytes. The payload:
+//!
+//! | type | field |
+//! |---|---|
+//! | u8 | kind: 0 all changes, 1 only the difference, 2 unknown changes, 3 start, 4 author or time of a change, 5 record from before edges, 6 forgotten path, 7 records of no known state |
+//! | u8 | flags: 1 fetched from another node, 2 author known |
+//! | 4 u64 | versions before and after; states before and after |
+//! | 2 u32 | time by the clock of the writer, and of the node that recorded it |
+//! | u32, text | only with flag 2: the author, as in a record |
+//! | text | the forgotten path; in kind 4, empty or the u32 ID of the node that recorded the second time |
+//! | u32, u64 each | number of its records; the last version in which each is known to hold |
 
 use std::ops::Range;
 

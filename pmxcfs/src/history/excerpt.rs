@@ -6,6 +6,14 @@
 //! this one meets, and the walk takes the same steps there as in the whole log.
 //!
 //! Invariant: an excerpt is used only if its chain still has every stretch of the index. Otherwise the whole log is read.
+//!
+//! The daemon then builds the index again when it closes the segment. It does that at once after it has started with
+//! another tree, or has fetched what it missed or more than a few edges.
+//!
+//! `restore --at` and the lists of recent changes go back until they have enough. These read the whole log: `forget`,
+//! the list of all changes, a restore to before an edge of unknown changes, and all commands while the log has records
+//! of version 0.1.0. So does a daemon that starts with a tree which the end of its log does not explain, or that is
+//! asked by a node which has forgotten a path that it has not.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map},

@@ -2,6 +2,20 @@
 //!
 //! Invariants: it covers only whole segments that are never appended to again, and holds no content of a file. It is
 //! used only while those segments are unchanged, and can be deleted at any time.
+//!
+//! The daemon builds it again, 4 MiB at a time, if it is missing or if the length or time of a segment differs. So
+//! older releases can use the log, and their `forget` leaves no secret in the index.
+//!
+//! | table | a row is |
+//! |---|---|
+//! | `segments` | a segment with its length and time |
+//! | `edges` | an edge: its place, the states in which it starts and ends, and whether it is part of the past. A start, an edge across missed changes and a request to forget also have their `head`: the edge without its records |
+//! | `paths`, `records` | a path, and an edge that has records of it |
+//! | `mentions` | a version, and an edge of another version that has a record of it, such as a replaced file |
+//! | `stretches` | a part of the past without missing changes: its last and its first state |
+//! | `memo` | when the log was pruned, and how far it was compared with each node |
+//!
+//! The *past* is that of the last state which this node has recorded in those segments.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +50,7 @@ const OFFSET_BITS: u32 = 40;
 /// The offset that stands for all loose records of a segment.
 pub(super) const LOOSE: usize = (1 << OFFSET_BITS) - 1;
 
-/// `docs/internals/formats.md` explains the tables. A `reach` of 0 is [`Reach::Changes`].
+/// The top of this module explains the tables. A `reach` of 0 is [`Reach::Changes`].
 const SCHEMA: &str = "
     CREATE TABLE segments (id INTEGER PRIMARY KEY, number, len, modified, tip, has_old);
     CREATE TABLE edges (id INTEGER PRIMARY KEY, len, reach, since INTEGER, start INTEGER, version INTEGER, mark INTEGER,

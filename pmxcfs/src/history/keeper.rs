@@ -10,6 +10,8 @@
 //! The same way, what the log lacks for any other reason is recorded before it is replaced: versions
 //! from before the daemon started, those that came with the whole tree of another node, and those of an
 //! earlier period, which leave the log long before the change that replaces them.
+//!
+//! A period lasts a sixteenth of the age limit, or until the log has grown by a sixteenth of the size limit.
 
 use std::collections::BTreeMap;
 

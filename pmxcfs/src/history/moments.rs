@@ -4,6 +4,11 @@
 //! of its writer, and that of each node that recorded it. If they differ, the majority decides. Without a
 //! majority, the change may have happened at any time between the readings, but not before an earlier change or
 //! after a later one whose time a majority confirms.
+//!
+//! If the two times of a change differ by more than 2 s, the node announces that. Each node that has recorded the
+//! change then offers its own time in an edge of kind 4, so that a reader can find the majority. If the only clock that
+//! has read a change was outvoted just before or after it, its time is not used: the change lies somewhere between the
+//! confirmed ones around it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

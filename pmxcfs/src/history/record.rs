@@ -2,6 +2,32 @@
 //!
 //! Each record starts with a mark, its length and a CRC-32. After a damaged record, reading resumes at
 //! the next mark that starts an intact one.
+//!
+//! # Layout
+//!
+//! ```text
+//!  0  4     mark: f1 68 76, then 31 for a record or 32 for an edge
+//!  4  u32   length of the payload
+//!  8  u32   CRC-32 of the payload
+//! 12        payload
+//! ```
+//!
+//! The payload of a record:
+//!
+//! | type | field |
+//! |---|---|
+//! | u8 | flags: 1 removed, 2 moved, 4 author known, 8 newly created, 16 part of the next edge |
+//! | u64 | version of the tree after the change |
+//! | u32 | time |
+//! | u32 | ID of the node that made it; 0 without a cluster |
+//! | u32, text | only with flag 4: user ID; name of the program, or type of a task, a zero byte and its user |
+//! | text | path |
+//! | text | only with flag 2: the old path; with flag 1, the new one |
+//! | rest | content; empty with flag 1 |
+//!
+//! A text is a u32 length followed by its bytes. Three kinds of path cannot name a file, so readers that do not know
+//! them skip their records. One that ends in `/` creates or removes a directory. A zero byte and a path marks the first
+//! of the versions that were left out. A zero byte alone says that changes of any file may be missing up to that time.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 

@@ -2,6 +2,15 @@
 //!
 //! First go the older samples of files that change all the time. Then whole edges go, in the order of their changes,
 //! whether this node has recorded or fetched them.
+//!
+//! 1. Samples leave first, if they take more than a sixteenth of the size limit or the log is full. Samples are the
+//!    versions of status files, and those in a series of at least 30 changes without a pause of two hours, except at
+//!    its ends. The files with the most bytes lose their oldest samples, until a thirty-second of the limit is left, or
+//!    half of that in a full log. Gaps take their place.
+//! 2. Edges leave if their change is more than the age limit before a change that is itself a period old, so a clock
+//!    that jumps ahead does not empty the log. From a full log, more leave until a sixteenth is free. Those that led to
+//!    the tree leave in the order of their versions, so a wrong clock cannot drop a recent change. A start then says
+//!    since when the tree had the first state that is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 

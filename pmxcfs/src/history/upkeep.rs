@@ -1,4 +1,7 @@
 //! Keeps the index up to date, and the log within its limits.
+//!
+//! Every reader checks the length and time of each segment, so their number must not grow with the log. The daemon
+//! therefore joins neighbours up to 1/64 of the size limit whenever it removes anything, or if there are more than 256.
 
 use std::{collections::BTreeMap, fs::File, io, ops::Range, path::Path};
 

@@ -1,4 +1,23 @@
 //! Decodes requests. The checks and their order decide which error a client gets.
+//!
+//! # Layout
+//!
+//! | ID | request after the header | response after the header |
+//! |---|---|---|
+//! | 1 | | text of `.version` |
+//! | 2 | | text of `.members` |
+//! | 3 | | text of `.vmlist`; shorter JSON if that is over 1 MiB |
+//! | 4 | key (256), value | |
+//! | 5 | key (256), node name (256), empty for this node | value |
+//! | 6 | path | content of the file |
+//! | 7 | priority u8, lengths of user and program u8, user, program, text | |
+//! | 8 | number of entries u32 (0: 50), reserved (12), user, empty for all | the newest log entries, like `.clusterlog` |
+//! | 10 | | text of `.rrd` |
+//! | 11 | VMID u32 (0: all guests), name of a property | values: `{"100":{"lock": "backup"}}` |
+//! | 12 | `USER@REALM!TOKEN VALUE` | |
+//! | 13 | VMID u32, number of names u8, names of properties | as for 11 |
+//!
+//! Texts end in NUL. An error is a negative errno, without data.
 
 use nix::errno::Errno;
 

@@ -9,6 +9,28 @@
 //! | no log, or an empty one | the file opened as immutable: no lock, no other file is touched |
 //! | a write-ahead log (after a crash, or in use) | a read-only connection; it creates the `-shm` index, which is scratch data, or keeps it in memory if the disk is full |
 //! | a rollback journal (another program crashed) | a private copy of both, where SQLite rolls back |
+//!
+//! # Verdicts
+//!
+//! A missing file gives a new database, with a warning if the node had one. An empty file or table gives one too, but
+//! is rejected if the node had a database or the log has content. These are rejected as well:
+//!
+//! - a file that is not SQLite, has damaged or unlinked pages, or no usable table;
+//! - a log (`-wal`) or rollback journal (`-journal`) of another database, as after a backup was copied over
+//!   `config.db`;
+//! - inode 0 with another name, a missing or impossible name, an unknown type, a directory with data, or an inode above
+//!   the version of the tree;
+//! - a parent that is missing or is a file, a cycle, or two rows with the same parent and name.
+//!
+//! These are loaded with a warning:
+//!
+//! - an entry with a version above that of the version row, which stays the tree's;
+//! - a log with intact changes after a damaged part. They are left out, and the files are first copied to the backup
+//!   directory;
+//! - a duplicate VMID, a file at `nodes/X/qemu-server`, `lxc` or `openvz`, or an entry with the name of a virtual file.
+//!
+//! If the version row is missing, or its version is lower than an inode, the version is calculated from the entries.
+//! Files and trees over their limits are loaded.
 
 use std::{
     fs::{self, File},

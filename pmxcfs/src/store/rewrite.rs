@@ -3,6 +3,20 @@
 //! The old files are not read, since the kernel may have dropped pages that it could not write. Nor are they
 //! overwritten: ext4 does not record that such a page has reached the disk after all. A checkpoint would do
 //! both, so they stay as they are, with all that was synced before, until the new ones are on the disk.
+//!
+//! A sync of the log, of the database or of their directory can fail, also within a commit or a checkpoint. The daemon
+//! then takes these steps:
+//!
+//! 1. It creates `.config.db-unsynced`, so that the next daemon knows too. Syncs fail, and no checkpoint runs.
+//! 2. It writes its tree and ledger from memory to a new file, syncs that, and puts it in place as `config.db-next`.
+//!    This needs space for a second copy of the database. Tables and indexes that other programs have added are not
+//!    copied.
+//! 3. It removes `.config.db-unsynced`, and continues with a new log.
+//!
+//! The daemon tries step 2 every 4 s, when it starts or stops, and before each transaction. Transactions fail until it
+//! has succeeded. A power cut before then leaves the old files, with all that was synced before the failure. A daemon
+//! that starts before the rewrite has only the kernel's cache to read from, so it lacks those unsynced changes that the
+//! kernel has dropped.
 
 use std::{sync::Arc, time::Duration};
 

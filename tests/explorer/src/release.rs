@@ -1,7 +1,7 @@
 //! Makes a member look like one of an older release, to itself and to the others.
 //!
 //! A release shows in the fields that it has added to the claim and the hello, and all members follow the rules of the
-//! oldest one. See `docs/internals/formats.md` for these messages.
+//! oldest one. See `wire::lineage` and `wire::note` for these messages.
 
 use bytes::{Buf as _, Bytes};
 use pmxcfs::wire::dfsm::STATE_HEADER_LEN;

@@ -4,6 +4,24 @@
 //! machines are little endian. Padding between fields is written as zeros and ignored when read.
 //!
 //! Invariant: no input makes a decoder panic or read out of bounds.
+//!
+//! # Layout
+//!
+//! | step | bytes |
+//! |---|---|
+//! | client | ID -1 (i32), reserved (4), size 24 (i32), reserved (4), largest message u32, reserved (4) |
+//! | server | 12328 bytes: ID -1 (i32), reserved (4), size (i32), reserved (4), error i32, reserved (4), type u32 (1 shared memory), largest message u32, connection ID u64, names of three rings (4096 each) |
+//! | then | one byte for each request and each event as a wakeup; end of stream closes the connection |
+//!
+//! The error is -11 if the server is not ready yet, -13 if the client is neither root nor allowed by `uidgid`, -24 for
+//! too many connections, and -22 if the largest message is over the limit.
+//!
+//! The largest message is what the client requests, but at least 12328 bytes and at most 16 MiB.
+//!
+//! A request starts with its ID and size, a response or event with ID, size and error. Each is an i32 followed by 4
+//! reserved bytes.
+//!
+//! A request with ID -3 closes the connection.
 
 #![warn(clippy::indexing_slicing)]
 

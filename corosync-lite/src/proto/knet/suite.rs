@@ -3,6 +3,9 @@
 //! An encrypted datagram is `salt (16) | AES-CBC of the padded packet | HMAC of both`; a signed one
 //! is `packet | HMAC of it`. The cipher key is the start of the key file, the HMAC key is the whole
 //! file. The HMAC is verified before anything else is parsed.
+//!
+//! The salt is the initialization vector, and the padding is that of PKCS. The cipher key has 16, 24 or 32 bytes, and
+//! the HMAC 16 (md5), 20 (sha1), 32, 48 or 64.
 
 use std::fmt;
 

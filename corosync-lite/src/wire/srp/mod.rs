@@ -5,6 +5,38 @@
 //! Invariants: decoding never panics or reads out of bounds, the length of lists is limited
 //! ([`NODES_MAX`], [`RTR_MAX`]), and encoding a decoded message yields the original bytes, without
 //! any trailing data.
+//!
+//! # Layout
+//!
+//! Common header of 13 bytes:
+//!
+//! ```text
+//! 0  u16   0xC070; swapped if the sender has the other byte order, which is rejected with an error that
+//!          names the node
+//! 2  u8    version 3
+//! 3  u8    type
+//! 4  u8    encapsulation: 1 for a message of the old ring, 2 for an ordinary one, 0 if it is not a
+//!          multicast
+//! 5  u32   sending node; 0 in a leave message
+//! 9  u32   receiving node (tokens over knet), 0 for all
+//! ```
+//!
+//! A **ring ID** is the lowest node ID (u32) and a sequence number (u64). Message and token sequence numbers are u32
+//! and wrap.
+//!
+//! | type | name | after the header |
+//! |---|---|---|
+//! | 0 | token | seq, token seq, aru, node that lowered aru (u32 each), ring ID, backlog, messages in this rotation, recovery flag (u32 each), number of requests i32 (at most 30), requests |
+//! | 1 | multicast | sender u32, seq u32, sender's counter i32, ring ID, announcement (`asks`: the sender asks for the token whenever it needs it; 4 bytes, 0 from Corosync, which ignores them), guarantee i32 (unused by Corosync; corosync-lite sends 0x51 in the highest byte, and in the others the milliseconds after which it steps down), body: a frame, or a complete multicast of the old ring |
+//! | 2 | merge detect | sender u32, ring ID |
+//! | 3 | join | sender u32, number of nodes i32, number of failed nodes i32 (at most 384 each), ring seq u64, nodes, failed nodes (u32 each) |
+//! | 4 | commit token | token seq u32, ring ID, 0 (u32), completed entries i32, number of members i32 (at most 384), members (u32 each, ascending), entries |
+//! | 5 | hold cancel | ring ID |
+//!
+//! A retransmit request is a ring ID and a seq (u32). An entry of a commit token has the previous ring ID, aru (u32),
+//! last delivered seq (u32) and a flag that nothing is missing (u32). A leave message is a join with sender 0 in the
+//! header, whose sender is in the list of failed nodes and not in the list of nodes. Trailing bytes are ignored, except
+//! in a multicast.
 
 use std::fmt;
 

@@ -1,4 +1,24 @@
 //! An entry of the tree, file or directory, and its digests.
+//!
+//! # Digests
+//!
+//! The digests of an entry are computed over these bytes, called the common part below:
+//!
+//! | bytes | value |
+//! |---|---|
+//! | 8 | version |
+//! | 4 | writer |
+//! | 4 | mtime |
+//! | 4 | size; 0 for directories |
+//! | 1 | type, 4 or 8 |
+//! | 8 | parent |
+//! | n | name without NUL; empty for the root |
+//! | size | data of a file; nothing for a file that has a length but no data |
+//!
+//! All digests are SHA-256. An entry's index digest covers the common part, and a lock's checksum its inode (8) and
+//! common part. The checksum of the tree covers both for all entries, by ascending inode.
+//!
+//! The root is included as inode 0, parent 0, type 4, size 0, with the version, writer and mtime of the tree.
 
 use std::{
     fmt,
@@ -217,7 +237,7 @@ impl fmt::Debug for TreeEntry {
     }
 }
 
-/// Computes the digests of entries and of the whole tree: see `docs/internals/formats.md`;
+/// Computes the digests of entries and of the whole tree, as the top of this module describes;
 /// little-endian.
 #[derive(Default, Debug)]
 pub struct TreeHasher(Sha256);

@@ -1,4 +1,21 @@
-//! One offline change, and the row in which it is saved: see `docs/internals/formats.md`.
+//! One offline change, and the row in which it is saved.
+//!
+//! # Layout
+//!
+//! | type | field |
+//! |---|---|
+//! | u8 | format: 1 or 2 |
+//! | u8 | flags: 1 made by a quorate cluster whose tree was replaced, 2 part of deleting a node's directory, 4 timed, 8 deletes a guest on its owner's behalf, 16 a lock of local mode, 32 takes the lock of the HA manager or replaces its status, whatever the cluster has done since, 64 sets the time of that lock 30 s ahead |
+//! | u32 | time at which it was made, with flag 4; otherwise, found |
+//! | bytes | path |
+//! | bytes | for a moved guest, its path in the cluster; otherwise empty |
+//! | u8, ... | what the cluster must have, or in a conflict, what both sides had: 0 nothing; 1 a directory; 2 a file, then the SHA-256 of its content |
+//! | u8, ... | the result: 0 nothing; 1 a directory; 2 a file, then bytes with its content |
+//! | u8, ... | 0 not submitted; 1 the empty file may be created, then u64 tree version; 2 may be applied, then u64 entry version and u64 tree version; 3 a conflict, then bytes with the reason; 4 changed and changed back |
+//! | 3 u64 | only in format 2: the fork, and the change's session and version |
+//! | u32 | CRC-32 of all preceding bytes |
+//!
+//! Here, "bytes" is a u64 length followed by the data. A row that cannot be decoded is kept and reported.
 
 use bytes::{Buf, BufMut, Bytes};
 use sha2::{Digest as _, Sha256};

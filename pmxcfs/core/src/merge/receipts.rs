@@ -1,7 +1,21 @@
-//! What the cluster remembers of its merges, in a file of the tree: see `docs/internals/formats.md`.
+//! What the cluster remembers of its merges, in a file of the tree.
 //!
 //! A session and a version name a change on every node that has it. A receipt says which changes the
 //! merging node had seen, and under which names it brought its files.
+//!
+//! # Layout
+//!
+//! `priv/.merged` has a line for each merge, oldest first:
+//!
+//! ```text
+//! VERSION NODE STEP open|closed [SESSION:SEEN:MERGED [KEY:VERSION]...]... [*] [<tab>PATH]...
+//! ```
+//!
+//! `VERSION` is that of the tree before the line was written, and `STEP` a unique number. Each session has the last
+//! version that the node has seen, the last proven one that it merges, and its files: a `KEY` is a VMID or the CRC-32
+//! of a path. `*` replaces more than 2000 keys. Steps, sessions and keys are in hex. The paths, escaped as in a
+//! conflict, are those that the step creates. The line `forgotten VERSION` replaces the oldest lines, and lines that
+//! were deleted or overwritten.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 

@@ -4,6 +4,32 @@
 //! order as all members: length of the common header, version, length of the normal or state
 //! header. A state message with an invalid *payload* still decodes, as [`Message::Malformed`]:
 //! whether it matters depends on its epoch, which the receiver compares first.
+//!
+//! # Layout
+//!
+//! | offset | type | common header (16 bytes) |
+//! |---|---|---|
+//! | 0 | u16 | type |
+//! | 2 | u16 | subtype: the group's own message number for type 0, otherwise 0 |
+//! | 4 | u32 | protocol version |
+//! | 8 | u32 | time of the sender |
+//! | 12 | u32 | 0, or the mark of a change; other daemons do not read it |
+//!
+//! In messages of type 0 a u64 follows: the sequence number of the message among those that its process has sent to the
+//! group, starting at 1. All other types continue with the epoch: counter, time, node ID and process ID, each a u32.
+//! Then comes the payload.
+//!
+//! | type | name | payload |
+//! |---|---|---|
+//! | 0 | NORMAL | by subtype |
+//! | 1 | SYNC_START | none |
+//! | 2 | STATE | state of the member, not empty |
+//! | 3 | UPDATE | one entry |
+//! | 4 | UPDATE_COMPLETE | none |
+//! | 5 | VERIFY_REQUEST | u64 number |
+//! | 6 | VERIFY | u64 number, checksum of the tree (32) |
+//!
+//! The status group uses only types 0 to 2.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

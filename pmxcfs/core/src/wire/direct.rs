@@ -2,6 +2,19 @@
 //!
 //! Each member announces a key for the session in the ring. A datagram is authenticated with that of its
 //! receiver, and names both ends. All notes are cumulative, so a replayed one changes nothing.
+//!
+//! # Layout
+//!
+//! A direct note is a datagram: u64 session; u32 node and process ID of the sender, then of the receiver; a u8 kind and
+//! its fields; the first 16 bytes of an HMAC-SHA-256 of all that, with the receiver's key.
+//!
+//! - 1 ping, 2 pong: u8 position of the link; u16 port.
+//! - 3 report: u64 version applied, its digest, and the versions stored, shown and synced.
+//! - 4 commit, 5 sync: u64 version.
+//!
+//! The digest is 0 when a session begins. After each message that changes the tree, it is the first 8 bytes of the
+//! SHA-256 of three u64: the previous digest, the sender's node ID × 2³² + process ID, and the sequence number. A
+//! report has that digest XOR the version that was proven at that point.
 
 use std::{
     fmt,

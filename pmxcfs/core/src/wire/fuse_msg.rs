@@ -3,6 +3,27 @@
 //! A path ends at the first NUL of its field; its components are not checked: whether it exists is
 //! decided when the change is applied, in the same way on all members. Fields that an operation
 //! does not use are ignored.
+//!
+//! # Layout
+//!
+//! The subtypes are 1 WRITE, 2 MKDIR, 3 DELETE, 4 RENAME, 5 CREATE, 6 MTIME, 7 UNLOCK_REQUEST and 8 UNLOCK. The time in
+//! the header is the mtime of the change; 6 and 7 do not use it.
+//!
+//! Only WRITE has data. Its offset field is the position of the data, or the new length if the data is empty and flags
+//! is 1. In MTIME that field is the time to set; otherwise it is 0.
+//!
+//! Payload of subtypes 1 to 6:
+//!
+//! ```text
+//!  0  u32   size of the data
+//!  4  u32   offset field
+//!  8  u32   length of the path
+//! 12  u32   length of the target path; 0 unless RENAME
+//! 16  u32   flags; non-zero truncates the file at the end of the data
+//! 20        path, target path, data
+//! ```
+//!
+//! Paths have no leading slash. Payload of subtypes 7 and 8: checksum of the lock (32), path with NUL.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -2,6 +2,36 @@
 //!
 //! The blob lists every entry of the tree with its digest. Members compare blobs byte for byte, so
 //! the encoding of a tree is unique.
+//!
+//! # Layout
+//!
+//! The index:
+//!
+//! ```text
+//!  0  u64   version of the tree
+//!  8  u64   highest inode in the tree
+//! 16  u32   writer of the last change
+//! 20  u32   mtime of the last change
+//! 24  u32   n, number of entries including the root
+//! 28  u32   32 + 40 n
+//! 32  40 n  inode (u64) and index digest (32) of each entry, by ascending inode
+//! ```
+//!
+//! The payload of an UPDATE:
+//!
+//! ```text
+//!  0  u64   parent
+//!  8  u64   inode
+//! 16  u64   version
+//! 24  u32   writer
+//! 28  u32   mtime
+//! 32  u32   size of the data
+//! 36  u32   length of the name
+//! 40  u8    type
+//! 41        name with NUL, data
+//! ```
+//!
+//! The root is sent as inode 0, parent 0, type 4 with an empty name.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -1,4 +1,13 @@
 //! A key of the status group and its value.
+//!
+//! # Layout
+//!
+//! Subtype 1 sets a key of the sending node: key (256 bytes, padded with NUL, at most 255 used), value (0 to 32768
+//! bytes; an empty value deletes the key).
+//!
+//! A claim in the status group has the epoch of the synchronization, and the SHA-256 of the sender's STATE. If all
+//! members have sent one, their keys follow in messages of subtype 0x8001: several payloads of subtype 1, each after
+//! its u32 length.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

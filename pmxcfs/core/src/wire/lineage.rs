@@ -1,6 +1,59 @@
 //! The lineage of a tree, as members store it, and the claim in which they exchange it.
 //!
 //! Decoders ignore bytes after the last known field, so that later versions can add fields.
+//!
+//! # Layout
+//!
+//! A list starts with its u32 length. A lineage has these fields:
+//!
+//! | type | field |
+//! |---|---|
+//! | 3 u64 | identity, promise, term |
+//! | u8 | flags: 1 legacy members were needed, 2 has run standalone, 4 shared by a minority, 8 this node was writable outside the spans, 16 it has lost its database, 32 the tree is not verified, and idle since its first span |
+//! | u8, u64 | trust (0 verified, 1 unverified, 2 repaired) and its version; for a verified tree, the version since which it is idle, or 0 |
+//! | u8, u64 | kind of offline changes (0 none, 1 tentative, 2 local, 3 forced, 4 witnessed) and the version of the base |
+//! | list | spans: u64 session, start, term |
+//! | list | u32 node IDs |
+//! | u64 | optional from here on: the version at the last repair, or 0 |
+//! | list | u64 session, and the version after which it is unproven |
+//! | u64 | version of the newest receipt that was lost, or 0 |
+//! | list | u32 IDs of the other nodes with which this one was last writable without a majority |
+//!
+//! A departure, as the ledger stores it:
+//!
+//! | type | field |
+//! |---|---|
+//! | 2 u64 | names of the tree with which the row was written, and of the base. A name is the upper half of the seal's digest XOR the version |
+//! | u8 | 1 if another node's files were deleted in place |
+//! | list | deleted guests: u32 VMID, and u8 1 if the guest was always deleted on its own node |
+//! | list | paths at which a file was made and replaced: u32 key, as in a receipt, and u64 inode of the first such file. Key 0 stands for all paths beyond 256 |
+//!
+//! A claim:
+//!
+//! | type | field |
+//! |---|---|
+//! | 4 u32 | epoch of the synchronization |
+//! | 2 u64, u32 | nonce; version and time of the tree |
+//! | u128 | digest, as in the seal |
+//! | u32 | CRC of `corosync.conf` |
+//! | u8 | 1 if the tree is blank |
+//! | 2 u64 | last version that may have been answered; `config_version` |
+//! | list | u32 node ID and votes |
+//! | list | u32 IDs of the nodes that have stayed together |
+//! | u32, bytes | length, and the lineage |
+//! | u64 | optional from here on: last version known to be committed |
+//! | u32 | latest time in the tree |
+//! | list | u64 version and u32 checksum of the newest entries before any offline changes; empty once all nodes have been in a majority |
+//! | u64 | proven version |
+//! | list | u32 node ID and u64 reported version; empty unless the tree ends with unproven changes of a minority |
+//! | u8 | 1 if the member is slow |
+//! | u8 | flags: 1 the member is writable, 2 it has changes to merge or expects a member back, 16 it runs 0.1.3 and asks to adjourn the session, 64 it withholds its tree; 4, 8 and 32 announce the next three fields |
+//! | with flag 4 | its departure, without the first field |
+//! | with flag 8 | the SHA-256 of its index |
+//! | with flag 32 | a list of the u32 VMIDs of its running guests; a list of the u32 keys of the paths of its locks; the u64 version of the last release of a lock that it has seen; the last list of the lineage, which a claim leaves out there |
+//! | list | u32 IDs of the nodes in its ring |
+//!
+//! A claim grows by 24 bytes with each session that has made changes, up to 12 KiB.
 
 use std::collections::{BTreeMap, BTreeSet};
 

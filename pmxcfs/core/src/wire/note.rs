@@ -4,6 +4,33 @@
 //! Every daemon ignores a state message whose epoch is not the current one, in any mode, and no
 //! synchronization has [`EPOCH`]. No daemon reads the last field of the common header. So both carry
 //! additions, which have their place in the one order of all changes.
+//!
+//! # Layout
+//!
+//! Claims have the type 0x8001, notes 0x8002 and pieces 0x8003. Readers ignore unknown notes, and bytes after the last
+//! field. `lineage` has the fields of a claim.
+//!
+//! | message | payload |
+//! |---|---|
+//! | note 1, progress | u8 1; u64 session; u64 number of the note; u8 1 if promised; u64 versions stored, shown, synced, and wanted on disk |
+//! | note 2, skip | u8 2; u64 session; u32 node ID, process ID; u64 version that this member has to show |
+//! | note 3, refused | u8 3 |
+//! | note 4, hello | u8 4; u8 0 if the sender holds a read lease, 1 if it is read-only until it has the tree, 2 if it has lost the lease; optionally u8 flags: 1 if it knows note 11 and pieces, 2 if its tree has no identity or it has lost its database |
+//! | note 5, probe | u8 5; u64 number; u8 1 if the sender holds a lease from here on; u8 1 for a roll call; optionally u128 with a bit for each node that must answer, by its ID modulo 128 |
+//! | notes 6 and 7, revoke and expire | u8 6 or 7; u32 node ID, process ID; u64 ID of the revocation |
+//! | note 8, exclude | u8 8; u32 node ID, process ID; u32 CRC-32 of the node and process IDs of all members |
+//! | note 9, contact | u8 9; u64 session; key (32); u8 count, and for each socket u8 position of the link, IPv6 or IPv4-mapped address (16), u16 port |
+//! | note 10, poll | u8 10; u64 session; u64 version that the sender has applied, up to which all report in the ring |
+//! | note 11, switch | u8 11; u64 session; u8 1 to degrade it, 0 to restore it |
+//! | note 12, away | u8 12: the sender leaves to start a synchronization over, and will join again |
+//! | note 13, disk | u8 13; u8 1 if the sender's disk has failed, 0 if it works again; a hello counts as 0 |
+//! | note 14, merged | u8 14; u64 version that has all that the sender has merged since the synchronization |
+//! | note 15, merging | u8 15: the sender has given up its lease for the time of its merge |
+//! | piece | u8 0 for a change, 1 for an update; u8 1 for the head of the message, 0 for a piece of its tail; u32 number of the message; u32 bytes of the tail that were sent before; u32 length, and the data |
+//!
+//! The two highest bits of a mark are 1 for an append, and 2 for a condition. With a condition, the other 30 bits are
+//! the low bits of the version that the entry must have, or 0 if it must not exist. Without a condition, the lowest bit
+//! asks for direct notes.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

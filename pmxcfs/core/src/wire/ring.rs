@@ -6,6 +6,9 @@
 //!
 //! This module only knows the layout; order, duplicates and merging belong to the cluster log.
 //! Invariant: a walk ends and stays inside the blob, whatever the blob contains.
+//!
+//! The ring has 131072 bytes, and both fields of its header are u32. A new entry goes after the newest one, or to
+//! offset 8 if it would extend past the end. In a state, the size may be smaller: `pmxcfs` omits what was never used.
 
 use bytes::Bytes;
 

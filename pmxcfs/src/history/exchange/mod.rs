@@ -12,6 +12,15 @@
 //!
 //! Invariants: only members with quorum take part, and they send only edges that led to their present tree. A lost
 //! message can leave versions missing, which the chain shows, but never produces a wrong version.
+//!
+//! With its offer, each node reports where its changes begin, which ones it lacks, and where its index ends. The next
+//! comparison begins at that end, unless the node has gained older changes. So that a command finds little left to
+//! compare, a node also fetches when its index has grown, at most every ten minutes. The first comparison with a node
+//! goes through the whole log, 1 MiB at a time. Only for the ranges of versions that differ does the fetching node keep
+//! a hash of each record in memory.
+//!
+//! A daemon whose thread works for long tells the other nodes so once a second. A node that makes no progress for 5 s
+//! is reported as not answering.
 
 mod catalog;
 mod message;

@@ -1,4 +1,21 @@
-//! What a node answers to a request to forget: see `docs/internals/formats.md`.
+//! What a node answers to a request to forget.
+//!
+//! If the ID ends in `-2`, the answer is:
+//!
+//! ```text
+//! done 2
+//! records 12
+//! omitted 0
+//! unlisted 0
+//! removed 3 token
+//! current token~
+//! conflict 7404df6876003fd8
+//! backup /var/lib/pve-cluster/backup/config-1798031491.db
+//! ```
+//!
+//! `records` counts what was erased, and `removed` the versions of one file; `unlisted` files did not fit. `current`
+//! and `conflict` name what is left in the tree, and `omitted` counts those beyond the first 200. Unknown lines are
+//! ignored. For other IDs, and after an error, the answer is a line with `done` or the error, and one with each backup.
 
 use std::collections::BTreeMap;
 

@@ -3,6 +3,9 @@
 //! The records of the path are deleted. Other records become gaps that are marked as erased. Without the gap,
 //! the file's previous version would seem to have lasted longer; without the mark, the content could be fetched back
 //! from other nodes.
+//!
+//! Such a gap is "moved" to a zero byte, followed by `new` if its record created the file. A request for a text is
+//! noted as an edge whose forgotten path is a zero byte, so the log keeps no hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 

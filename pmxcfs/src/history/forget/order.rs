@@ -1,4 +1,21 @@
-//! What a request asks for: see `docs/internals/formats.md`.
+//! What a request asks for.
+//!
+//! `priv/forget/ID` has one of these:
+//!
+//! | request | content |
+//! |---|---|
+//! | a path | the path and a zero byte |
+//! | a text | the line `text LENGTH SALT FILTER DIGEST` |
+//! | a dry run | the line `dry-run path PATH`, or `dry-run text ...` |
+//!
+//! `SALT` is a random u64, and the last three fields are hexadecimal. `DIGEST` is the first half of the SHA-256 of the
+//! salt (big-endian) and the text. `FILTER` is the top 16 bits of a rolling hash, which adds each byte and then
+//! multiplies by `SALT | 1`, modulo 2^64. A node computes the digest only where the filter matches.
+//!
+//! Each node rewrites its log, and answers in `priv/forget/ID.NODE`. The command deletes these files when all nodes
+//! have confirmed, and after a dry run. Otherwise they stay until it is run again for the same path or text. Until
+//! then, each daemon repeats the request once per start and once per merge, because it may have answered with an older
+//! version or away from the cluster.
 
 use bytes::Bytes;
 

@@ -17,7 +17,7 @@ pub struct Tally {
     pub datagrams: usize,
 }
 
-/// See `docs/internals/formats.md`.
+/// See `wire::dfsm` and `wire::note` for the layouts.
 fn kind_of(message: &[u8]) -> &'static str {
     match (&message[..2], message.get(32)) {
         ([0, 0], _) => "change",

@@ -8,6 +8,25 @@
 //!
 //! Invariant: this side keeps its indexes in private memory, and all values from shared memory are
 //! checked before use. Invalid data from the peer causes a [`RingError`] and nothing else.
+//!
+//! # Layout
+//!
+//! Each client has a directory `/dev/shm/qb-SERVER-CLIENT-NUMBER-XXXXXX`, mode 0770, with two files for each of
+//! `request`, `response` and `event`: `qb-KIND-SERVICE-header` and `-data`. The header file has:
+//!
+//! ```text
+//!    0  u32   write index, in words of 4 bytes
+//!    4  u32   read index
+//!    8  u32   size of the data in words
+//!   12  4096  path of the header file
+//! 4108  4096  path of the data file
+//! 8204  u32   number of attached sides
+//! 8208  32    semaphore that counts unread chunks
+//! 8240  u32   flow control
+//! ```
+//!
+//! A chunk in the data file is a length (u32), a state (u32: 0xA110CED0 being written, 0xA1A1A1A1 complete, 0xD0D0D0D0
+//! read) and its bytes. Chunks wrap at the end of the data.
 
 use std::fs::{File, OpenOptions};
 use std::io;

@@ -3,6 +3,19 @@
 //!
 //! Invariant: every transaction on the tree also renews the seal, which has the version and the
 //! combined digests of the tree. If they do not match, another program has changed the database.
+//!
+//! # Layout
+//!
+//! `wire::lineage` has the lineage and the departure. The seal has these fields, and readers ignore bytes after them:
+//!
+//! | type | field |
+//! |---|---|
+//! | u64 | version |
+//! | u128 | XOR of the first 16 bytes of the index digests of all entries but the root |
+//! | u64 | last version shown to readers |
+//! | u8, 2 u32 | 1 if the rows of kind 3 are complete, and then the writer and time of the root of the base (0 if missing) |
+//! | u64, 2 u32 | only with rows of kind 5: version, writer and time of their root |
+//! | u64 | optional: the proven version |
 
 use std::sync::Arc;
 

@@ -3,6 +3,31 @@
 //! An entry is a 48-byte structure whose strings start at byte 44, so four bytes of padding follow
 //! the text. They have no meaning, but are sent, stored and counted. Entries are kept as raw bytes:
 //! members compare and merge them unchanged, including the padding.
+//!
+//! # Layout
+//!
+//! ```text
+//!  0  u32   offset of the previous entry; 0 on the wire
+//!  4  u32   offset after this entry; 0 on the wire
+//!  8  u32   sequence number within the logging process, from 1
+//! 12  u32   time
+//! 16  u64   digest of the node name
+//! 24  u64   digest of the user
+//! 32  u32   process ID
+//! 36  u8    priority, 0 to 7
+//! 37  u8    length of the node name
+//! 38  u8    length of the user
+//! 39  u8    length of the tag
+//! 40  u32   length of the text
+//! 44        node name, user, tag, text, each with NUL
+//!     4     padding: sent as zeros, ignored when received
+//! ```
+//!
+//! The size is 48 plus the four lengths, at most 4096. Names are truncated to 254 bytes. The digest is 64-bit FNV-1a
+//! (initial value `cbf29ce484222325`, prime `100000001b3`, hexadecimal) over the string and its NUL, at most 255 bytes
+//! in total. The text is stored as ASCII: `"` as `\"`; characters below 32 and 127 as `#` and three decimal digits; 128
+//! to 65535 as `\u` and four hexadecimal digits; higher ones are dropped. In text that is not UTF-8, bytes from 127 up
+//! become `?`. Backslashes are stored unescaped.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
