@@ -80,6 +80,59 @@ enum Rest {
     Offline,
 }
 
+const HIGHEST: &str = "they have the highest version";
+const LACK_CHANGES: &str = "the other nodes lack changes that a majority may have committed";
+
+/// The text of the first field that differs.
+fn first_difference<const N: usize>(fields: [(bool, &'static str); N]) -> Option<&'static str> {
+    let first = fields.into_iter().find(|(differs, _)| *differs);
+    first.map(|(_, text)| text)
+}
+
+impl Rank {
+    /// Why this is above the other, for the log.
+    fn advantage(self, other: Self) -> Option<&'static str> {
+        let Self {
+            term,
+            tier,
+            proven,
+            version,
+        } = self;
+        let of_tier = match tier > Tier::Plain {
+            true => "they have offline changes, and lack nothing that a majority has committed",
+            false => LACK_CHANGES,
+        };
+        first_difference([
+            (term != other.term, "a later majority has had them"),
+            (tier != other.tier, of_tier),
+            (proven != other.proven, LACK_CHANGES),
+            (version != other.version, HIGHEST),
+        ])
+    }
+}
+
+impl Strength {
+    /// Why this is above the other, for the log.
+    fn advantage(self, other: Self) -> Option<&'static str> {
+        let Self {
+            condition,
+            counted,
+            rest,
+            version,
+        } = self;
+        let damaged = "the other nodes have lost their databases, or have had them repaired";
+        let of_changes = match version > other.version {
+            true => HIGHEST,
+            false => "the last changes of the other nodes were made without a majority",
+        };
+        first_difference([
+            (condition != other.condition, damaged),
+            ((counted, rest) != (other.counted, other.rest), of_changes),
+            (version != other.version, HIGHEST),
+        ])
+    }
+}
+
 impl Election {
     fn places(&self) -> impl Iterator<Item = (Place, usize, &Claim)> {
         let latest = self.best_ranked(has_term);
@@ -113,32 +166,19 @@ impl Election {
         let Some((next, _, other)) = others.max_by_key(|(place, ..)| *place) else {
             return "no node has other files with a higher version";
         };
-        let (rank, other_rank) = (
-            (self.rules.rank)(self, claim),
-            (self.rules.rank)(self, other),
-        );
-        let have_terms = own.has_term && next.has_term;
-        if next.strength.condition == Condition::Blank {
-            "the other nodes have no files"
-        } else if own.running.is_some() {
-            "a majority has stayed together with them"
-        } else if have_terms && rank.term != other_rank.term {
-            "a later majority has had them"
-        } else if have_terms && rank.tier > other_rank.tier.max(Tier::Plain) {
-            "they have offline changes, and lack nothing that a majority has committed"
-        } else if have_terms && (rank.tier, rank.proven) != (other_rank.tier, other_rank.proven)
-            || !next.has_term && !next.contends
-        {
-            "the other nodes lack changes that a majority may have committed"
-        } else if next.strength.condition < own.strength.condition {
-            "the other nodes have lost their databases, or have had them repaired"
-        } else if claim.version > other.version {
-            "they have the highest version"
-        } else if own.strength != next.strength {
-            "the last changes of the other nodes were made without a majority"
+        let rank = |claim: &Claim| (self.rules.rank)(self, claim);
+        let advantage = if next.strength.condition == Condition::Blank {
+            Some("the other nodes have no files")
+        } else if own.running.is_some() && next.running.is_none() {
+            Some("a majority has stayed together with them")
+        } else if (own.running, own.contends) == (next.running, next.contends) {
+            own.strength.advantage(next.strength)
+        } else if next.has_term {
+            rank(claim).advantage(rank(other))
         } else {
-            "the versions are equal, and it has the lowest node ID"
-        }
+            Some(LACK_CHANGES)
+        };
+        advantage.unwrap_or("the versions are equal, and it has the lowest node ID")
     }
 
     /// The member whose tree comes first; `None` if that of a legacy member is better.
