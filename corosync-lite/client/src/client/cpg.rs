@@ -124,6 +124,10 @@ impl Sender {
     /// # Errors
     /// See [`Error`]. The others then see a process that died, as soon as both halves are dropped.
     pub fn leave(mut self) -> Result<(), Error> {
+        // Corosync reads no request while it holds back messages, as for the 30 s in which it waits for a QDevice.
+        if self.caller.is_held_back().map_err(because(NAME))? {
+            return accepted(NAME, Status::TRY_AGAIN);
+        }
         let request = Request::Leave {
             group: self.group.clone(),
             pid: std::process::id(),
