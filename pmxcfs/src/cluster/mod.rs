@@ -340,6 +340,10 @@ impl Backend for ClusterDb {
         self.shared.freshness.may_cache(clock::monotonic())
     }
 
+    fn left_out_nodes(&self) -> Vec<u32> {
+        self.shared.lock_core().committer.left_out_nodes()
+    }
+
     fn sync(&self) -> Result<(), ProposeError> {
         let ask = |committer: &mut Committer, now, ticket| {
             committer.handle_request(now, ticket, Request::Sync);

@@ -38,6 +38,8 @@ pub(super) struct Reporter {
     /// What the last list of nodes was made from.
     sources: Option<Sources>,
     online: BTreeSet<u32>,
+    /// The silent nodes for which all changes wait.
+    awaited: Vec<u32>,
     /// When each node last left, in seconds since 1970.
     left_at: BTreeMap<u32, u64>,
 }
@@ -46,6 +48,12 @@ pub(super) struct Reporter {
 type Sources = (Summary, u32, Vec<(Option<Bytes>, bool)>);
 
 impl Reporter {
+    pub(super) fn set_awaited(&mut self, nodes: Vec<u32>) {
+        if self.awaited != nodes {
+            (self.awaited, self.sources) = (nodes, None);
+        }
+    }
+
     pub(super) fn has_written(&self, summary: &Summary, detour: Option<&str>) -> bool {
         (self.written.as_ref()).is_some_and(|it| it.0 == *summary && it.1.as_deref() == detour)
     }
@@ -133,6 +141,7 @@ impl Reporter {
                 "writable": flag("writable"),
                 "in_sync": is_unsynced.then_some(false).or(flag("in_sync")),
                 "left_behind": is_behind,
+                "awaited": self.awaited.contains(&node.id),
                 "read_only": state["read_only"].as_str().filter(|_| is_online),
                 "version": state["version"].as_str(),
                 "programs": programs_of(status, &node.name).to_string(),

@@ -177,6 +177,7 @@ impl<G: Group> Runner<G> {
             if let Some(at) = drained {
                 shared.freshness.drained(at);
             }
+            self.guide_status();
             self.tick();
             self.log_events();
             self.drain_status();
@@ -250,6 +251,7 @@ impl<G: Group> Runner<G> {
         }
         let core = self.shared.lock_core();
         let (mut summary, detour) = (core.committer.summary(), core.committer.detour(now));
+        self.reporter.set_awaited(core.committer.awaited_nodes());
         METRICS.fallbacks.set_total(core.committer.fallbacks());
         drop(core);
         if self.shared.freshness.is_behind() {
@@ -442,12 +444,29 @@ impl<G: Group> Runner<G> {
         }
     }
 
+    /// The status group follows the configuration group, which knows who is silent and why. It does not wait for the
+    /// nodes that are left out there, and does not leave for a timeout while that one is still waiting too.
+    fn guide_status(&self) {
+        if self.shared.status.lock().mode() != Mode::StartSync {
+            return;
+        }
+        let core = self.shared.lock_core();
+        let (mode, left_out) = (core.committer.mode(), core.committer.left_out_nodes());
+        drop(core);
+        let (now, mut status) = (clock::steady_seconds(), self.shared.status.lock());
+        if mode == Mode::StartSync {
+            status.wait_longer(now);
+        }
+        status.do_without(now, &left_out);
+    }
+
     /// An entry that is written during a synchronization reaches the others only with the next one, so this waits
     /// for its end.
     fn log_events(&mut self) {
         if self.events.is_empty() {
             return;
         }
+        let left_out = self.shared.lock_core().committer.left_out_nodes();
         let (now, status) = (clock::monotonic(), self.shared.status.lock());
         if status.mode() != Mode::Synced
             && now < *self.events_at.get_or_insert(now + EVENT_DELAY_MAX)
@@ -455,9 +474,8 @@ impl<G: Group> Runner<G> {
             return;
         }
         self.events_at = None;
-        let entries = self
-            .events
-            .take(status.own().node, |id| logs_events(status.app(), id));
+        let reports = |id| !left_out.contains(&id) && logs_events(status.app(), id);
+        let entries = self.events.take(status.own().node, reports);
         drop(status);
         for (priority, text) in entries {
             self.shared.status.log(priority, "cluster", &text);

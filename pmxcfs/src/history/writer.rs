@@ -102,6 +102,9 @@ impl Writer {
             if has_news || has_unsent {
                 self.forget();
             }
+            if let Some(answerer) = self.answerer.get().filter(|_| self.exchange.has_log()) {
+                self.exchange.do_without(&answerer.left_out_nodes());
+            }
             let is_member = self.answerer.get().is_some_and(Answerer::is_writable);
             self.peers
                 .serve(inputs, &mut self.exchange, &mut self.disk, is_member, begun);

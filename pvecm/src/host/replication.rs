@@ -64,6 +64,9 @@ pub(crate) struct Daemon {
     pub in_sync: Option<bool>,
     /// Whether changes do not wait for it any longer.
     pub left_behind: bool,
+    /// Whether it is silent, and all changes wait for it.
+    #[serde(skip_serializing)]
+    pub awaited: bool,
     /// Why it accepts no changes, if not for lack of quorum.
     pub read_only: Option<String>,
     pub version: Option<String>,

@@ -192,6 +192,12 @@ pub trait Backend: Send + Sync + 'static {
         true
     }
 
+    /// The nodes whose daemons are silent, and for which nothing should wait.
+    #[doc(hidden)]
+    fn left_out_nodes(&self) -> Vec<u32> {
+        Vec::new()
+    }
+
     /// Stores all submitted changes in one transaction, waits for it, and answers them. If another
     /// thread is running a transaction, returns at once and leaves them to that thread.
     fn commit_submitted(&self) {

@@ -202,8 +202,8 @@ impl Participant {
         *self.candidacy.activity_mut() = activity;
     }
 
-    pub(super) fn doubt_order(&mut self) {
-        self.doubts_order = true;
+    pub(super) fn set_doubts_order(&mut self, doubts_order: bool) {
+        self.doubts_order = doubts_order;
     }
 
     pub(super) fn doubts_order(&self) -> bool {

@@ -207,14 +207,15 @@ impl Replica {
         self.locks.follow(effect, now);
     }
 
-    /// Handles a request to release a lock; the lowest node decides.
+    /// Handles a request to release a lock. Among C daemons only the lowest node answers, but that one may hang.
+    /// No member's timer starts before the last refresh, and only the first answer has an effect.
     fn unlock_request(&mut self, now: u64, path: Bytes, checksum: Digest) {
         let current = self
             .tree
             .find(&path)
             .filter(|entry| entry.is_dir() && is_lock_path(&path));
         let unchanged = current.is_some_and(|entry| entry.lock_checksum() == checksum);
-        if unchanged && self.lowest && self.locks.expired(&path, &checksum, now) {
+        if unchanged && self.locks.expired(&path, &checksum, now) {
             self.effects
                 .push_back(Effect::GrantUnlock { path, checksum });
         }

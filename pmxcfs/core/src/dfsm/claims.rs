@@ -74,9 +74,32 @@ impl<A: App> Dfsm<A> {
         }
     }
 
+    /// Continues a synchronization that waits only for members on these nodes, as if their states were empty.
+    ///
+    /// Each member decides that by itself, so it is only for a group whose members need not evaluate the same states.
+    #[doc(hidden)]
+    pub fn do_without(&mut self, now: u64, nodes: &[u32]) {
+        let is_left_out = |member: &MemberId| nodes.contains(&member.node);
+        let (step, awaited) = self.awaited();
+        if self.mode != Mode::StartSync || !awaited.iter().all(is_left_out) {
+            return;
+        }
+        if step > 0 {
+            let members = self.members.iter_mut();
+            for member in members.filter(|member| awaited.contains(&member.id)) {
+                member.state = Some(Bytes::new());
+            }
+            self.continue_round(now);
+        } else if self.members().find(|member| !is_left_out(member)) == Some(self.own) {
+            self.state_timer.started();
+            self.synchronize_again(now);
+        }
+    }
+
     /// The members that have yet to send their states are slow, and have not missed the synchronization. To
     /// leave and rejoin would not help.
-    pub(crate) fn wait_longer(&mut self, now: u64) {
+    #[doc(hidden)]
+    pub fn wait_longer(&mut self, now: u64) {
         self.state_timer.extend(now);
     }
 
@@ -105,7 +128,7 @@ impl<A: App> Dfsm<A> {
                     member.claim = Some(claim);
                     self.state_timer.extend(now);
                 }
-                self.state_if_opened(now);
+                self.continue_round(now);
             }
             Aside::Claim(..) => {}
         }

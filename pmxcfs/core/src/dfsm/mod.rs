@@ -59,6 +59,7 @@ struct Member {
     id: MemberId,
     synced: bool,
     claim: Option<Bytes>,
+    /// Empty if this process [does without it](Dfsm::do_without).
     state: Option<Bytes>,
     /// The position of an earlier member that sends the same state for both.
     twin: Option<usize>,
@@ -448,10 +449,15 @@ impl<A: App> Dfsm<A> {
         let Some(member) = self.members.iter_mut().find(|member| member.id == from) else {
             return self.leave(format!("state from {from}, which is not a member"));
         };
-        if member.state.replace(blob).is_some() {
+        if member.state.replace(blob).is_some_and(|it| !it.is_empty()) {
             return self.leave(format!("second state from {from} in one round"));
         }
         self.state_timer.extend(now);
+        self.continue_round(now);
+    }
+
+    /// Sends this member's state, and evaluates all, as far as the claims and states so far allow.
+    fn continue_round(&mut self, now: u64) {
         self.state_if_opened(now);
         let collected = |member: &Member| {
             let sender = member
@@ -460,7 +466,7 @@ impl<A: App> Dfsm<A> {
             Some((member.id, sender.state.clone()?))
         };
         let states: Option<Vec<_>> = self.members.iter().map(collected).collect();
-        if let Some(states) = states {
+        if let Some(states) = states.filter(|_| self.mode == Mode::StartSync) {
             self.evaluate(now, &states);
         }
     }

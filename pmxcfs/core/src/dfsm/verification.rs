@@ -24,6 +24,13 @@ impl<A: App> Dfsm<A> {
         self.verification.id = self.verify_counter;
     }
 
+    /// This process requests the hourly verifications until the members change, even if it is not the lowest.
+    pub(crate) fn take_over_verification(&mut self) {
+        if !self.is_verifier && !self.is_lowest() {
+            (self.is_verifier, self.verification.id) = (true, self.verify_counter);
+        }
+    }
+
     pub(super) fn request_verification(&mut self, now: u64) {
         let due = *self.next_verify.get_or_insert(now + VERIFY_INTERVAL_SECS);
         let settled = now.saturating_sub(self.synced_since) >= VERIFY_SETTLE_SECS;

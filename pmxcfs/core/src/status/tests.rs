@@ -270,27 +270,30 @@ proptest! {
     }
 }
 
-/// Delivers messages between members until none is left to send.
-fn deliver_all(nodes: &mut [Dfsm<Status>], ids: &[MemberId]) {
+/// Delivers what the members send until none sends more. Returns all of it, for the one that `hangs`.
+fn deliver_all(group: &mut [Dfsm<Status>], hangs: Option<MemberId>) -> Vec<(MemberId, Bytes)> {
+    let (mut missed, left_out) = (Vec::new(), Vec::from_iter(hangs.map(|it| it.node)));
     loop {
         let mut sent = Vec::new();
-        for (node, id) in nodes.iter_mut().zip(ids) {
-            while let Some(action) = node.poll_action() {
+        for dfsm in group.iter_mut().filter(|it| Some(it.own()) != hangs) {
+            dfsm.do_without(5, &left_out);
+            while let Some(action) = dfsm.poll_action() {
                 match action {
-                    Action::Send { message, .. } => sent.push((*id, message)),
-                    Action::Leave { reason } => panic!("{id} leaves: {reason}"),
+                    Action::Send { message, .. } => sent.push((dfsm.own(), message)),
+                    Action::Leave { reason } => panic!("{reason}"),
                     Action::Answer { .. } | Action::Log(_) => {}
                 }
             }
         }
         if sent.is_empty() {
-            return;
+            return missed;
         }
-        for (from, message) in &sent {
-            nodes
-                .iter_mut()
-                .for_each(|node| node.handle_message(5, *from, message));
+        for dfsm in group.iter_mut().filter(|it| Some(it.own()) != hangs) {
+            for (from, message) in &sent {
+                dfsm.handle_message(5, *from, message);
+            }
         }
+        missed.append(&mut sent);
     }
 }
 
@@ -302,7 +305,7 @@ fn members_exchange_status_through_state_machine() {
     for node in &mut nodes {
         node.handle_membership(5, &ids, true);
     }
-    deliver_all(&mut nodes, &ids);
+    deliver_all(&mut nodes, None);
     let late = nodes[0].app_mut().set(0, b"late", "2".into()).unwrap();
     let (_, message) = nodes[0].make_normal(5, late.subtype, late.payload);
     nodes
@@ -314,5 +317,36 @@ fn members_exchange_status_through_state_machine() {
     assert_eq!(n1.log_text(0, None), n2.log_text(0, None));
     for text in [n1.members_text(true), n2.members_text(true)] {
         assert_eq!(text.matches("\"ip\": \"10.77.0.9\"").count(), 2, "{text}");
+    }
+}
+
+#[test]
+fn keys_are_exchanged_without_a_member_that_hangs_and_with_it_when_it_resumes() {
+    let members = [(N1, "n1"), (N2, "n2"), (N3, "n3")];
+    for (hung, has_equal_logs) in [(0, false), (2, false), (0, true), (2, true)] {
+        let mut group = members.map(|(own, name)| Dfsm::new(status(own, name), own));
+        let regroup = |group: &mut [Dfsm<Status>]| {
+            for dfsm in group {
+                dfsm.handle_membership(0, &[N1, N2, N3], true);
+            }
+        };
+        if has_equal_logs {
+            regroup(&mut group);
+            deliver_all(&mut group, None);
+        }
+        for dfsm in &mut group {
+            dfsm.app_mut().set(0, b"key", "value".into()).unwrap();
+        }
+        regroup(&mut group);
+        let missed = deliver_all(&mut group, Some(members[hung].0));
+        let known =
+            |dfsm: &Dfsm<Status>| members.map(|it| dfsm.app().value(it.1, b"key").is_some());
+        assert_eq!(known(&group[1]), [0, 1, 2].map(|at| at != hung));
+
+        for (from, message) in &missed {
+            group[hung].handle_message(0, *from, message);
+        }
+        deliver_all(&mut group, None);
+        assert_eq!(group.each_ref().map(known), [[true; 3]; 3]);
     }
 }

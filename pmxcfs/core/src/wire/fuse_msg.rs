@@ -72,7 +72,7 @@ pub enum FuseMessage {
         /// Seconds since 1970.
         mtime: u32,
     },
-    /// A node wants the lock at `path`: asks the lowest node whether the lock has expired.
+    /// A node wants the lock at `path`: asks the members whether the lock has expired.
     UnlockRequest {
         /// Checksum of the lock's entry on the asking node.
         checksum: [u8; 32],

@@ -239,6 +239,14 @@ impl Exchange {
         self.is_due |= self.older.is_empty();
     }
 
+    /// These nodes are known to be silent, so the fetch does not wait for their offers.
+    pub(super) fn do_without(&mut self, nodes: &[u32]) {
+        if let Some(fetch) = &mut self.fetch {
+            let silent = nodes.iter().filter(|node| fetch.awaited.remove(node));
+            fetch.silent.extend(silent);
+        }
+    }
+
     /// This node has not looked at its messages for so long, which is no fault of the others.
     pub(super) fn extend_deadline(&mut self, time: Duration) {
         if let Some(fetch) = &mut self.fetch {

@@ -219,6 +219,17 @@ fn busy_node_is_awaited() {
 }
 
 #[test]
+fn node_that_is_left_out_is_named_but_not_awaited() {
+    let mut pair = Pair::new();
+    let (exchange, log) = &mut pair.nodes[1];
+    exchange.fetch_now();
+    exchange.advance(Some(log), pair.now);
+    exchange.do_without(&[1]);
+    exchange.advance(Some(log), pair.now);
+    assert_eq!(exchange.take_outputs().pop(), Some(Output::Ended(vec![1])));
+}
+
+#[test]
 fn comparison_is_repeated_for_older_gains() {
     let mut pair = Pair::new();
     let earlier = Extent {

@@ -144,6 +144,11 @@ impl Answerer {
         self.is_writable() && write().unwrap_or(false)
     }
 
+    pub(super) fn left_out_nodes(&self) -> Vec<u32> {
+        let backend = self.backend.upgrade();
+        backend.map_or_else(Vec::new, |backend| backend.left_out_nodes())
+    }
+
     pub(super) fn is_writable(&self) -> bool {
         let backend = self.backend.upgrade();
         backend.is_some_and(|backend| backend.writable().is_ok())

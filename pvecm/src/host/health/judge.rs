@@ -318,7 +318,13 @@ fn of_nodes(seen: Seen<'_>, state: &State, offline: &[&Node]) -> Vec<Problem> {
 fn of_daemon(daemon: &Daemon, is_own: bool) -> Option<Problem> {
     const SEE_LOG: &str = "see 'journalctl -u pve-cluster' on that node";
     let name = &daemon.name;
-    let (title, what, remedy) = if let Some(why) = &daemon.read_only {
+    let (title, what, remedy) = if daemon.awaited {
+        (
+            "Node hangs",
+            format!("all changes wait for pmxcfs on {name}, which does not answer"),
+            "if that lasts, run 'systemctl restart pve-cluster' on that node, or switch it off",
+        )
+    } else if let Some(why) = &daemon.read_only {
         // `Replication::notes` already reports that this node is read-only.
         (!is_own).then(|| {
             (

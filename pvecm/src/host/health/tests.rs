@@ -150,6 +150,16 @@ fn most_urgent_problem_is_the_headline() {
 }
 
 #[test]
+fn node_that_holds_up_all_changes_is_the_headline() {
+    let mut it = cluster(&[1, 2, 3]);
+    it.replication.nodes[0].in_sync = Some(false);
+    let hung = &mut it.replication.nodes[2];
+    (hung.left_behind, hung.awaited) = (true, true);
+    let sentence = "all changes wait for pmxcfs on n3, which does not answer";
+    assert_eq!(it.verdict().1, sentence);
+}
+
+#[test]
 fn vote_that_one_node_lacks_is_none_to_spare() {
     let mut it = cluster(&[1, 2]);
     it.nodes.pop();

@@ -68,7 +68,7 @@ impl Committer {
         self.callers.park(proposal, seen);
     }
 
-    /// Asks the lowest node to release an old lock; does not wait for it.
+    /// Asks the members to release an old lock; does not wait for it.
     ///
     /// # Errors
     /// If this node is read-only.
@@ -233,8 +233,9 @@ impl Committer {
 
     /// Corosync has skipped a ring, so the members may have got different messages, even if it reports no change.
     ///
-    /// They synchronize at the first hello, since members of older releases do not notice the ring. Until then, this one
-    /// confirms nothing. A legacy member would ignore that synchronization, so the trees are verified instead.
+    /// They synchronize at the first hello, since members of older releases do not notice the ring. This one calls the
+    /// roll, and says hello when it hears another. Until then it confirms nothing, unless all others are left out. A
+    /// legacy member would ignore that synchronization, so the trees are verified instead.
     #[doc(hidden)]
     pub fn handle_skipped_ring(&mut self, now: Now) {
         if !matches!(self.mode(), Mode::Synced | Mode::Update) || self.members().count() < 2 {
@@ -243,8 +244,9 @@ impl Committer {
         let says_hello = |member: &MemberId| self.liveness.roster.knows(*member, Feature::Leases);
         if self.members().all(|member| says_hello(&member)) {
             self.settle(now);
-            self.member.dfsm.app_mut().doubt_order();
-            self.say_hello(now);
+            self.member.dfsm.app_mut().set_doubts_order(true);
+            self.liveness.roster.owe_hello();
+            self.liveness.watch.hurry();
         } else if self.members().find(says_hello) == Some(self.member.own()) {
             self.member.dfsm.verify_soon();
         }
@@ -281,6 +283,11 @@ impl Committer {
             return;
         }
         self.liveness.heard(now.at, from, message.len());
+        if from != self.member.own() && self.liveness.roster.take_hello() {
+            self.settle(now);
+            self.member.dfsm.app_mut().set_doubts_order(true);
+            self.say_hello(now);
+        }
         if self.mode() == Mode::StartSync
             && from != self.member.own()
             && self.member.dfsm.awaited().1.contains(&from)
@@ -470,6 +477,8 @@ impl Committer {
             Event::Conf { reload } => self.view.conf_changed(reload),
             Event::GrantUnlock { path, checksum } => {
                 self.send_aside(now, &FuseMessage::Unlock { checksum, path });
+                // No caller waits for the commit, so a barrier has to find out if a silent member holds it up.
+                self.liveness.lease.begin_barrier();
             }
             Event::Ledger(edits) => drop(self.disk.edit(edits)),
             Event::Dropped { keeps_tree: true } => self.callers.send_again(u64::MAX),

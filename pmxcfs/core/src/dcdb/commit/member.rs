@@ -247,7 +247,7 @@ impl Member {
         self.has_resynced = false;
     }
 
-    /// Whether this member has to start a new session, because the configured votes differ from those of the current
+    /// Whether a new session is due, because the configured votes differ from those of the current
     /// one, or a node that only votes has booted. True only once for each list of nodes, and for each such node.
     pub(super) fn takes_new_votes(&mut self) -> bool {
         let is_outdated =
@@ -255,8 +255,7 @@ impl Member {
         let Some(is_outdated) = self.entered().map(is_outdated) else {
             return false;
         };
-        self.dfsm.is_lowest()
-            && self.dfsm.are_all_synced()
+        self.dfsm.are_all_synced()
             && (is_outdated && !std::mem::replace(&mut self.has_resynced, true)
                 || self.dfsm.app_mut().finds_voter(&self.quorum.ring))
     }

@@ -387,6 +387,20 @@ impl Committer {
         }
     }
 
+    /// The nodes whose daemons are silent, and without which the others go on.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn left_out_nodes(&self) -> Vec<u32> {
+        self.liveness.roster.left_out_nodes(&self.member)
+    }
+
+    /// The nodes whose daemons are silent, and for which all changes wait.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaited_nodes(&self) -> Vec<u32> {
+        self.liveness.watch.awaited_nodes().collect()
+    }
+
     /// How often this process has waited in vain for the direct notes about a change.
     #[must_use]
     pub fn fallbacks(&self) -> u64 {

@@ -42,6 +42,7 @@ impl Committer {
         }
         // First what the input has made possible: each of these steps can enable the next.
         self.watch_disk(now);
+        self.trust_order_if_alone();
         self.activate(now);
         self.settle(now);
         self.merge(now);
@@ -79,7 +80,11 @@ impl Committer {
         self.liveness.tick(now.at, &self.member, &mut self.group);
         self.resync_if_votes_changed(now);
         self.look_for_lost(now);
-        if self.member.dfsm.app().doubts_order() && !self.group.has_unsent() {
+        if self.is_first() {
+            self.member.dfsm.take_over_verification();
+        }
+        let has_said_hello = !self.liveness.roster.owes_hello();
+        if self.member.dfsm.app().doubts_order() && has_said_hello && !self.group.has_unsent() {
             // An overloaded Corosync drops messages.
             self.say_hello(now);
         }
@@ -87,8 +92,24 @@ impl Committer {
             .look_again(self.member.version(), self.member.merge_queue());
     }
 
+    /// Whether this is the lowest member that is not left out.
+    fn is_first(&self) -> bool {
+        let first = self.liveness.roster.present(&self.member).next();
+        first.is_some_and(|member| member.node == self.member.own().node)
+    }
+
+    /// After a skipped ring, a member that is left out confirms nothing before the trees have been compared. So if all
+    /// others are, this one goes on, and they synchronize when one of them speaks.
+    fn trust_order_if_alone(&mut self) {
+        let (own, roster) = (&self.member, &self.liveness.roster);
+        if roster.owes_hello() && own.has_entered() && roster.present(own).eq([own.own()]) {
+            self.member.dfsm.app_mut().set_doubts_order(false);
+        }
+    }
+
     pub(super) fn resync_if_votes_changed(&mut self, now: Now) {
-        if !self.member.takes_new_votes() {
+        let would_block = (self.liveness.roster).would_block_synchronization(&self.member);
+        if !self.is_first() || would_block || !self.member.takes_new_votes() {
             return;
         }
         if self.member.is_alone() {
@@ -353,6 +374,10 @@ impl Committer {
 
     /// Sends the notes about progress that are due.
     fn report(&mut self, now: Now) {
+        if self.member.dfsm.app().doubts_order() {
+            // A member of an older release would count them, since it does not notice a skipped ring.
+            return;
+        }
         self.reports
             .exchange_directly(now.at, report_facts!(self), &mut self.group);
         self.note_progress();
@@ -462,6 +487,7 @@ impl Committer {
             accepts: self.accepts(),
             merge_step: self.merging.step(),
             holds_callers: self.lacks_merges(now)
+                || self.member.dfsm.app().doubts_order()
                 || self.reports.awaits_paths(now.at, report_facts!(self)),
             may_split: may_split(&self.member, &self.liveness.roster),
             route: self.reports.route(now.at, report_facts!(self)),

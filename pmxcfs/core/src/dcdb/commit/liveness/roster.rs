@@ -5,6 +5,9 @@
 //! waiting, once the holder has either read the revocation or been out of touch for so long that it no longer trusts
 //! its lease. All members treat an excluded member as gone, although the messaging daemon still lists it.
 //!
+//! A member is *left out* while it is silent and has no lease. It still counts in the size of a majority, but no step
+//! that can do without it waits for it, or is left to it.
+//!
 //! Invariant: the members that take part depend only on the order of delivery. A member that this one
 //! knows nothing about is waited for.
 
@@ -83,6 +86,8 @@ pub(in crate::dcdb::commit) struct Roster {
     exclusions: BTreeMap<u32, (MemberId, u32)>,
     /// The members that have reported a failed disk since their last hello, this one included.
     failed_disks: BTreeSet<MemberId>,
+    /// Whether Corosync has skipped a ring, and no other member has been heard since.
+    owes_hello: bool,
     pub(super) roll: Roll,
 }
 
@@ -120,7 +125,7 @@ impl Roster {
         self.listed = members.to_vec();
         // New members do not know of earlier exclusions, so all exclusions end and must be repeated.
         self.excluded.clear();
-        self.excluded_since_hello = 0;
+        (self.excluded_since_hello, self.owes_hello) = (0, false);
         self.unheard.extend(joined);
         for member in members {
             let last = self.processes.insert(member.node, *member);
@@ -148,6 +153,10 @@ impl Roster {
         self.excluded.insert(member);
         self.leaving.insert(member);
         self.leases.insert(member, Lease::Expired);
+        if !self.knows(member, Feature::Leases) {
+            // This process has started since the member's last hello. Only one that has said hello is excluded.
+            self.greeted.insert(member.node, (member, Release::V0_1_1));
+        }
         // A change of membership makes the members repeat an exclusion, which counts once.
         if self.silent.insert(member, Duration::MAX) != Some(Duration::MAX) {
             let count = self.exclusions_of(member).saturating_add(1);
@@ -157,6 +166,11 @@ impl Roster {
 
     pub(crate) fn is_excluded(&self, member: MemberId) -> bool {
         self.excluded.contains(&member)
+    }
+
+    /// Whether the member has been excluded, and has not spoken since.
+    pub(super) fn was_excluded(&self, member: MemberId) -> bool {
+        self.silent.get(&member) == Some(&Duration::MAX)
     }
 
     /// Whether the member is bound to leave, because it has an exclusion in its queue.
@@ -289,6 +303,49 @@ impl Roster {
     }
 }
 
+/// Members that are left out.
+impl Roster {
+    pub(crate) fn is_left_out(&self, member: MemberId) -> bool {
+        self.is_silent(member) && !self.is_awaited(member)
+    }
+
+    /// The members that are not left out, in order. The first one takes the steps that are up to the lowest member.
+    pub(crate) fn present(&self, own: &Member) -> impl Iterator<Item = MemberId> {
+        own.members().filter(|member| !self.is_left_out(*member))
+    }
+
+    /// The nodes of the members that are left out, or excluded. None next to a legacy member, which waits for all.
+    pub(crate) fn left_out_nodes(&self, own: &Member) -> Vec<u32> {
+        let says_hello = |member| self.knows(member, Feature::Leases);
+        if !self.present(own).all(says_hello) {
+            return Vec::new();
+        }
+        let left_out = self.listed.iter().filter(|it| self.is_left_out(**it));
+        left_out.map(|member| member.node).collect()
+    }
+
+    /// Whether a synchronization would wait for a member that is left out, because that cannot be excluded.
+    pub(crate) fn would_block_synchronization(&self, own: &Member) -> bool {
+        let can_exclude =
+            || own.dfsm.app().has_running_tree() && own.is_majority(self.present(own));
+        own.members().any(|member| self.is_left_out(member)) && !can_exclude()
+    }
+
+    /// Corosync has skipped a ring.
+    pub(crate) fn owe_hello(&mut self) {
+        self.owes_hello = true;
+    }
+
+    pub(crate) fn owes_hello(&self) -> bool {
+        self.owes_hello
+    }
+
+    /// Whether this member has yet to say hello after a skipped ring. True only once.
+    pub(crate) fn take_hello(&mut self) -> bool {
+        std::mem::take(&mut self.owes_hello)
+    }
+}
+
 /// Silent members, and failed disks.
 impl Roster {
     pub(super) fn heard(&mut self, now: Instant, from: MemberId) {
@@ -363,9 +420,13 @@ impl Roster {
         slow.map(|(member, _)| member.node)
     }
 
-    /// Forgets all leases, because any member may have left and come back unnoticed. Returns the members.
+    /// Forgets the leases, because a member may have left and come back unnoticed. Returns the members.
+    ///
+    /// One that was excluded has not come back, or it would have said hello.
     pub(crate) fn forget_leases(&mut self) -> Vec<MemberId> {
-        self.leases.clear();
+        let mut leases = std::mem::take(&mut self.leases);
+        leases.retain(|member, _| self.was_excluded(*member));
+        self.leases = leases;
         self.listed.clone()
     }
 

@@ -101,15 +101,15 @@ impl Suspect {
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::dcdb::commit) struct Watch {
-    /// Since when this member has been in no session, or in one that is not established.
+    /// Since when this member has been in no session, in one that is not established, or in doubt about the order.
     inactive_since: Option<Instant>,
     /// When the first probe of this wait is due, and the next one.
     first_probe: Option<Instant>,
     next_probe: Option<Instant>,
     /// When the last probe came back; `None` if the time since then counts against nobody.
     last_return: Option<Instant>,
-    /// Whether a second member has to be excluded, so that the next probe follows at once.
-    has_more_to_exclude: bool,
+    /// Whether the next probe follows at once.
+    is_urgent: bool,
     suspects: BTreeMap<MemberId, Suspect>,
     /// By how much each member has been late, as of when.
     lateness: BTreeMap<MemberId, (Duration, Instant)>,
@@ -139,7 +139,8 @@ impl Watch {
         let (limits, calm) = (facts.limits(), self.congested_until());
         // An inactive minority waits for its grace period to end, not for any of its members.
         let is_in_grace = facts.has_entered() && facts.is_offline();
-        let is_inactive = facts.is_member() && !facts.is_active() && !is_in_grace;
+        let is_inactive = facts.is_member()
+            && (!facts.is_active() && !is_in_grace || facts.dfsm.app().doubts_order());
         self.inactive_since = is_inactive.then(|| self.inactive_since.unwrap_or(now));
         let revoking = facts.roster.is_revoking().then_some(now);
         // Direct reports go only to the writer. So in a large group, another member whose readers wait for the change
@@ -163,13 +164,18 @@ impl Watch {
                     next = next.max(first);
                 }
                 let next = calm.map_or(next, |at| next.max(at + limits.spacing));
-                self.next_probe = Some(if self.has_more_to_exclude { now } else { next });
+                self.next_probe = Some(if self.is_urgent { now } else { next });
             }
             _ => {
                 (self.next_probe, self.last_return) = (None, None);
                 self.suspects.clear();
             }
         }
+    }
+
+    /// Has the next probe sent without the usual wait.
+    pub(crate) fn hurry(&mut self) {
+        self.is_urgent = true;
     }
 
     /// Whether the planned probe is due. If it can be left to other members, it is skipped.
@@ -183,7 +189,7 @@ impl Watch {
     }
 
     pub(crate) fn probed(&mut self, now: Instant, own: &Member) {
-        self.has_more_to_exclude = false;
+        self.is_urgent = false;
         self.next_probe = self.next_probe.map(|_| now + own.limits().spacing);
     }
 
@@ -206,13 +212,13 @@ impl Watch {
         have_others_begun || !awaited.is_empty() && awaited.into_keys().all(is_revoked)
     }
 
-    /// Whether this member has been waiting for another one for so long that its probes are roll calls.
+    /// Whether this member's probes are roll calls: it has long been waiting for another one, or for any to speak.
     pub(crate) fn is_calling_roll(&self, roster: &Roster) -> bool {
         let is_late = |suspect: &Suspect| match suspect.due {
             None | Some(Due::Answer) => false,
             Some(_) => suspect.owing.max(suspect.silent) >= PATIENCE / 2,
         };
-        roster.is_revoking() || self.suspects.values().any(is_late)
+        roster.is_revoking() || roster.owes_hello() || self.suspects.values().any(is_late)
     }
 
     /// The members that must answer this one's next probe.
@@ -332,6 +338,13 @@ impl Watch {
         overdue.map(|(member, ..)| member.node)
     }
 
+    /// The silent nodes for which a synchronization waits.
+    pub(crate) fn awaited_nodes(&self) -> impl Iterator<Item = u32> {
+        let awaited = (self.owing())
+            .filter(|(_, due, suspect)| matches!(due, Due::Step(_)) && suspect.silent >= SILENCE);
+        awaited.map(|(member, ..)| member.node)
+    }
+
     /// Whether the synchronization will end by itself, however long that takes. It may be stuck instead if a member
     /// runs an older daemon, which can miss its start, or if a member answers roll calls and still does not take its
     /// step.
@@ -368,7 +381,7 @@ impl Watch {
         }
         // One at a time, since the majority may need the second one once the first is gone.
         if let Some(&member) = excluded.first() {
-            self.has_more_to_exclude = excluded.len() > 1;
+            self.is_urgent = excluded.len() > 1;
             let among = checksum(facts.members());
             group.send_control(Control::Exclude { member, among });
         }
@@ -430,7 +443,8 @@ fn may_exclude(facts: Facts<'_>, member: MemberId, due: Due) -> bool {
     let counts = |it: &MemberId| !facts.roster.lacks_past(*it) && !facts.roster.is_leaving(*it);
     holds_up_synchronization
         && facts.roster.has_used_up_its_time(member)
-        && facts.dfsm.app().has_running_tree()
+        // A member that has an exclusion in its queue leaves when it resumes, so its answer would never come.
+        && (facts.dfsm.app().has_running_tree() || facts.roster.was_excluded(member))
         // Otherwise the member may have answered long ago, and this one may have lost the running tree since.
         && facts.lease.has_caught_up()
         && facts.is_majority(others().filter(counts))

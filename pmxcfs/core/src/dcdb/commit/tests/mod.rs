@@ -9,6 +9,7 @@ mod dropouts;
 mod ha;
 mod idle;
 mod large_groups;
+mod left_out;
 mod lost_databases;
 mod members;
 mod missed_terms;

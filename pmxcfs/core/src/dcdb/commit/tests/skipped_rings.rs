@@ -13,7 +13,7 @@ fn with_missed_lock() -> Cluster {
 }
 
 impl Cluster {
-    fn skip_ring(&mut self, ids: &[u32]) -> &mut Self {
+    pub(super) fn skip_ring(&mut self, ids: &[u32]) -> &mut Self {
         let now = self.now;
         for id in ids {
             self.node(*id).core.handle_skipped_ring(now);
