@@ -84,6 +84,7 @@ hosts COROSYNC_BIN=corosync nodes $not_apart
 END
         lite) cat <<END ;;
 hosts:2 COROSYNC_BIN=corosync-lite -- '$bin/debug/guarantees' --seed $SEED --nodes 2,3 --faults 16 --offline
+hosts COROSYNC_BIN=corosync-lite -- '$bin/debug/guarantees' --seed $SEED --nodes 3 --faults 1 --only hang-for-good
 hosts COROSYNC_BIN=corosync-lite PMXCFS_PEER_BIN='$PMXCFS_RELEASE_BIN' nodes mixed::
 hosts COROSYNC_BIN=corosync-lite PMXCFS_PEER_BIN='$last_release' nodes mixed::
 hosts COROSYNC_BIN=corosync-lite nodes $not_apart

@@ -119,7 +119,7 @@ groups_for() {
         ceph) echo ceph ;;
         debian) echo hosts corosync rrd ;;
         ring) echo pvecm hosts corosync qdevice pacemaker runner ;;
-        nodes) echo pvecm hosts corosync archives faults "${PMXCFS_PVE_PERL:+qdevice rrd}" ;;
+        nodes) echo pvecm hosts corosync qdevice archives faults "${PMXCFS_PVE_PERL:+rrd}" ;;
         pvecm) echo pvecm hosts corosync qdevice ssh web ;;
         *) echo pvecm hosts corosync qdevice pacemaker archives faults libqb rrd ssh web writers runner scripts ;;
     esac

@@ -83,6 +83,25 @@ impl Turn {
     }
 }
 
+/// What a daemon can know about the others, from the last time that it served in a cluster at rest.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Company {
+    /// The members of its session that have stayed with it.
+    pub(crate) stayed: Vec<MemberId>,
+    /// The other members of the group, as long as they stay and hang.
+    pub(crate) left_out: Vec<MemberId>,
+    /// Whether no member has joined or left since.
+    pub(crate) is_unchanged: bool,
+}
+
+impl Company {
+    fn regroup(&mut self, members: &[MemberId]) {
+        self.stayed.retain(|it| members.contains(it));
+        self.left_out.retain(|it| members.contains(it));
+        self.is_unchanged = false;
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Daemon {
     pub(crate) core: Committer,
@@ -91,6 +110,7 @@ pub(crate) struct Daemon {
     pub(crate) is_joined: bool,
     /// The members that it was last told of.
     pub(crate) listed: Vec<MemberId>,
+    pub(crate) company: Company,
     /// The tree that readers see.
     pub(crate) shown: Tree,
     pub(crate) is_stalled: bool,
@@ -157,6 +177,7 @@ impl Daemon {
             inbox: VecDeque::new(),
             is_joined: false,
             listed: Vec::new(),
+            company: Company::default(),
             shown: shown.unwrap_or(tree),
             is_stalled: false,
             is_quorate: false,
@@ -207,6 +228,7 @@ impl Daemon {
     pub(crate) fn list(&mut self, all: &[MemberId]) {
         if !self.is_joined {
             self.listed.clear();
+            self.company = Company::default();
         } else if all != self.listed {
             let is_new = |it: &&MemberId| match self.listed.is_empty() {
                 true => **it == self.member,
@@ -215,6 +237,7 @@ impl Daemon {
             let new = all.iter().filter(is_new).copied().collect();
             self.receive(Input::Members(all.to_vec(), new));
             self.listed = all.to_vec();
+            self.company.regroup(all);
         }
     }
 

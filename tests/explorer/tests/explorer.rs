@@ -83,6 +83,17 @@ fn release_does_not_have_to_end_the_grant_of_the_other_side() {
     }
 }
 
+#[test]
+fn daemon_that_hangs_for_good_holds_nothing_up() {
+    for events in [
+        "work 1, stall 1, work 2",
+        "stall 3, stop 2, start 2, stop 1, start 1, work 1, stop 2, start 2, work 2, resume 3",
+    ] {
+        let mut cluster = Cluster::new(Shape::Three).unwrap();
+        assert_eq!(cluster.play_all(&events.parse().unwrap()), Ok(()));
+    }
+}
+
 /// Returns how many sequences it has played.
 fn search(shape: Shape, is_extended: bool, after: &str, events: usize, interrupts: bool) -> u64 {
     let search = Search {

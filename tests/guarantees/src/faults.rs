@@ -39,6 +39,8 @@ pub(super) enum Kind {
     RestartLoop,
     /// The pmxcfs of the first of two nodes is suspended, and that of the second restarts.
     HangAndRestart,
+    /// The pmxcfs of the first node is suspended until a lock of its node has expired. All others restart in turn.
+    HangForGood,
     KillMessaging,
     /// Both daemons of all nodes. A majority returns first.
     KillAll,
@@ -131,7 +133,7 @@ impl fmt::Display for Graded {
 }
 
 /// Each kind with its name. One that is listed twice occurs twice as often.
-const KINDS: [(Kind, &str); 28] = [
+const KINDS: [(Kind, &str); 29] = [
     (Kind::Cut, "cut"),
     (Kind::Cut, "cut"),
     (Kind::Cut, "cut"),
@@ -150,6 +152,7 @@ const KINDS: [(Kind, &str); 28] = [
     (Kind::KillPmxcfs, "kill-pmxcfs"),
     (Kind::RestartLoop, "restart-loop"),
     (Kind::HangAndRestart, "hang-and-restart"),
+    (Kind::HangForGood, "hang-for-good"),
     (Kind::KillMessaging, "kill-messaging"),
     (Kind::KillAll, "kill-all"),
     (Kind::PowerCut, "power-cut"),
@@ -190,7 +193,11 @@ impl Kind {
     pub(super) fn suspends(self) -> bool {
         matches!(
             self,
-            Self::PausePmxcfs | Self::Stutter(_) | Self::LowMemory | Self::HangAndRestart
+            Self::PausePmxcfs
+                | Self::Stutter(_)
+                | Self::LowMemory
+                | Self::HangAndRestart
+                | Self::HangForGood
         )
     }
 
@@ -214,7 +221,7 @@ impl Kind {
     }
 
     fn hits_all(self) -> bool {
-        self.stops_all() || self == Self::Split
+        self.stops_all() || matches!(self, Self::Split | Self::HangForGood)
     }
 }
 
@@ -238,7 +245,7 @@ impl Fault {
                 &self.nodes
             }
             Kind::Graded(graded) if !graded.ends_node() => &self.nodes,
-            Kind::HangAndRestart => &self.nodes[..1],
+            Kind::HangAndRestart | Kind::HangForGood => &self.nodes[..1],
             _ => &[],
         }
     }
@@ -330,9 +337,15 @@ pub(super) struct Sequence {
 impl Sequence {
     pub(super) fn new(plan: &Plan) -> Result<Self> {
         let (mut deck, shape) = (Deck::new(&KINDS, &plan.only)?, plan.shape);
-        // Not every machine has swap.
+        // Not every machine has swap, and a lock takes two minutes to expire.
+        let is_on_request = |kind| matches!(kind, Kind::LowMemory | Kind::HangForGood);
         deck.all
-            .retain(|kind| *kind != Kind::LowMemory || kind.is_named(plan));
+            .retain(|kind| !is_on_request(*kind) || kind.is_named(plan));
+        ensure!(
+            !Kind::HangForGood.is_named(plan)
+                || shape.running() > shape.majority() && plan.peer.is_none(),
+            "'hang-for-good' needs a majority without the node that hangs, and no other daemon"
+        );
         // If the ring of two nodes breaks, either both go on or neither does.
         if shape.running() == 2 {
             deck.all

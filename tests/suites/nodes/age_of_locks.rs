@@ -109,3 +109,25 @@ fn locks_belong_to_one_node_until_expiry() {
     there_on_all(&cluster, "priv/lock/kept");
     cluster.await_equal().unwrap();
 }
+
+/// Among C daemons, only the lowest member releases locks.
+#[test]
+fn lock_of_a_daemon_that_hangs_expires() {
+    let cluster = or_skip!(three_nodes());
+    let lock = |id: usize| cluster.path(id, "priv/lock/agent");
+    fs::create_dir_all(lock(1)).unwrap();
+    let taken = now();
+    cluster.pmxcfs(1).unwrap().freeze().unwrap();
+    sh(
+        &cluster,
+        2,
+        "pmxcfs lock --timeout 150 agent -- true; mkdir /etc/pve/priv/lock/agent",
+    );
+    assert!(taken.elapsed() > LOCK_LIFETIME - Duration::from_secs(5));
+    let time = fs::metadata(lock(2)).unwrap().mtime();
+    cluster.pmxcfs(1).unwrap().thaw().unwrap();
+    let refreshed = files::set_time(&lock(1), time + 1);
+    assert_eq!(files::errno(refreshed), Errno::EACCES);
+    cluster.await_equal().unwrap();
+    files::set_time(&lock(2), time + 1).unwrap();
+}

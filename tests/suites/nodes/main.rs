@@ -24,6 +24,7 @@ mod forward;
 mod guarantees;
 mod in_turn;
 mod jobs;
+mod left_out;
 mod mixed;
 mod once;
 mod operations;

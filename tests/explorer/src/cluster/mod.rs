@@ -1,6 +1,7 @@
 //! A whole cluster: what each event does to it, and how it comes to rest.
 
 mod calls;
+mod hangs;
 mod hosts;
 mod steps;
 

@@ -16,7 +16,7 @@ use crate::{
 /// A cluster rests when nothing has moved for so long. All disks have synced by then.
 const REST: Duration = Duration::from_secs(6);
 
-/// A node with quorum gets write bits within this time, unless a daemon hangs.
+/// A node with quorum gets write bits within this time, unless it has to wait for a daemon that hangs.
 const RECOVERY: Duration = Duration::from_secs(60);
 
 /// A cluster that has not come to rest by this time never will, as when a node is rejected again and again.
@@ -156,6 +156,8 @@ impl Cluster {
                 true => self.clone().judge_after_wait(node)?,
                 false => self.judge_at_rest(node)?,
             }
+            self.note_company(node);
+            self.judge_expiry(node)?;
         }
         if self.is_extended() {
             self.note_serving();
@@ -211,7 +213,6 @@ impl Cluster {
 
     /// Lets time pass until the next timer. Returns false if the cluster rests.
     fn wait(&mut self) -> Result<bool, Violation> {
-        let is_stalled = |node: &usize| self.daemon(*node).is_some_and(|it| it.is_stalled);
         let is_overdue = |node: &usize| {
             let is_quorate = self.hosts[*node].quorum.is_some_and(|it| it.is_quorate);
             let is_calling = self
@@ -219,9 +220,7 @@ impl Cluster {
                 .as_ref()
                 .is_some_and(|it| it.client.node == *node);
             let is_busy = |it: &Daemon| !it.has_write_bits() || !it.core.is_idle() || is_calling;
-            is_quorate
-                && self.daemon(*node).is_some_and(is_busy)
-                && !self.ring(*node).iter().any(is_stalled)
+            is_quorate && self.daemon(*node).is_some_and(is_busy) && !self.may_wait_for_hang(*node)
         };
         if self.elapsed >= self.moved_at + REST {
             let Some(node) = (0..self.hosts.len()).find(is_overdue) else {

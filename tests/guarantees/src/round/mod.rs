@@ -1,6 +1,7 @@
 //! A round: clients work on new objects, faults begin and end, and all nodes are in sync again.
 
 mod graded;
+mod hang;
 
 use std::fs::{self, File};
 use std::time::Duration;
@@ -300,6 +301,7 @@ impl Round<'_> {
                 self.begin_on(Kind::PausePmxcfs, ids[0])?;
                 self.begin_on(Kind::KillPmxcfs, ids[1])?;
             }
+            Kind::HangForGood => self.hang_with_lock(ids[0])?,
             kind => ids.iter().try_for_each(|id| self.begin_on(kind, *id))?,
         }
         self.note_down(ids, begun);
@@ -346,7 +348,9 @@ impl Round<'_> {
     fn paused(&self, kind: Kind, id: usize) -> Result<Vec<&Program>> {
         let cluster = &self.nodes.cluster;
         Ok(match kind {
-            Kind::PausePmxcfs | Kind::HangAndRestart => vec![cluster.pmxcfs(id)?],
+            Kind::PausePmxcfs | Kind::HangAndRestart | Kind::HangForGood => {
+                vec![cluster.pmxcfs(id)?]
+            }
             Kind::PauseMessaging => vec![cluster.corosync(id)?],
             Kind::PauseBoth => vec![cluster.pmxcfs(id)?, cluster.corosync(id)?],
             _ => Vec::new(),
@@ -362,6 +366,7 @@ impl Round<'_> {
                 self.start(&fault.nodes[1..])?;
                 rest(fault.lasts);
             }
+            Kind::HangForGood => self.outlast_hang(&fault.nodes[1..])?,
             _ => rest(fault.lasts),
         }
         if fault.kind.stops_all() {

@@ -11,6 +11,7 @@
 pub mod check;
 pub mod disk;
 mod faults;
+pub mod hang;
 pub mod net;
 pub mod node;
 pub mod options;

@@ -55,6 +55,15 @@ pub struct Waits {
 /// # Errors
 /// If a rule is violated, or the cluster does not recover.
 pub fn waits(seed: u64, nodes: usize, sickness: Sickness) -> Result<Waits, Failure> {
+    on_prompt_cluster(seed, nodes, |world| world.measure(sickness))
+}
+
+/// Runs `history` on an idle cluster that has no faults or clients but those which it adds.
+pub(super) fn on_prompt_cluster<T>(
+    seed: u64,
+    nodes: usize,
+    history: impl FnOnce(&mut World) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let mut world = World::new(Options {
         nodes,
         faults: Vec::new(),
@@ -66,7 +75,12 @@ pub fn waits(seed: u64, nodes: usize, sickness: Sickness) -> Result<Waits, Failu
         direct: (!seed.is_multiple_of(4)).then_some(0),
         ..Options::plain(seed)
     });
-    with_seed(seed, || world.measure(sickness)).map_err(|mut failure| {
+    world.busy = false;
+    let run = || {
+        world.settle("the new cluster becomes idle")?;
+        history(&mut world)
+    };
+    with_seed(seed, run).map_err(|mut failure| {
         failure.text = [vec![failure.text], world.env.trace.lines()]
             .concat()
             .join("\n");
@@ -76,8 +90,6 @@ pub fn waits(seed: u64, nodes: usize, sickness: Sickness) -> Result<Waits, Failu
 
 impl World {
     fn measure(&mut self, sickness: Sickness) -> Result<Waits, Failure> {
-        self.busy = false;
-        self.settle("the new cluster becomes idle")?;
         let nodes = self.env.options.nodes;
         let sick = self.env.rng.index(nodes);
         let is_double = sickness == Sickness::HangAndRestart;
