@@ -245,7 +245,7 @@ fn sick_node_delays_the_others_once_and_for_less_than_5_s() {
 #[test]
 fn daemon_that_hangs_for_good_holds_nothing_up() {
     for (seed, nodes) in (0..24).zip([2, 3, 3, 4, 5, 7].into_iter().cycle()) {
-        sim::replication::hang::hang_for_good(seed, nodes)
+        replication::hang::hang_for_good(seed, nodes)
             .unwrap_or_else(|it| panic!("seed {seed}: {}: {}", it.checker, it.text));
     }
 }
