@@ -12,6 +12,8 @@
 pub mod address;
 #[cfg_attr(doc, doc(hidden))]
 pub mod clock;
+#[doc(hidden)]
+pub mod closed;
 #[cfg_attr(doc, doc(hidden))]
 pub mod cluster;
 pub mod confwatch;

@@ -199,6 +199,7 @@ impl ClusterDb {
         let rows = storage.ledger().map_err(io::Error::other)?;
         let (now, seed) = (drive::now(), getrandom::u64().map_err(io::Error::other)?);
         let mut committer = Committer::new(now, &options.node_name, tree.clone(), &rows, seed);
+        committer.set_review(crate::closed::review);
         let shown = shown.inspect(|it| committer.begin_with(it));
         if let Some(dir) = runtime_dir {
             committer.set_abandoned(&abandoned_at_boot(dir, &tree));

@@ -453,6 +453,8 @@ pub(crate) struct Reading {
     /// `--any-mode` of `restore-host`.
     pub(crate) any_mode: bool,
     pub(crate) allows_loss: bool,
+    /// Also of `history restore` and `conflicts take`.
+    pub(crate) with_retired_keys: bool,
 }
 
 impl Reading {
@@ -469,16 +471,28 @@ impl Reading {
         let allow_loss = allow_loss
             .action(ArgAction::SetTrue)
             .help("Accept an archive that has none of the present keys, VMs or containers");
+        let retired = Arg::new("with_retired_keys").long("with-retired-keys");
+        let retired = retired
+            .action(ArgAction::SetTrue)
+            .help("Also bring back keys and join tokens that were retired or revoked");
         match command.get_name() {
+            "history" | "conflicts" => command.mut_subcommands(|it| match it.get_name() {
+                "restore" | "take" => it.arg(&retired),
+                _ => it,
+            }),
+            "import" => command.args([from, retired]),
+            "replace" => command.args([from, allow_loss, retired]),
             "restore-host" => command.args([from, any_mode, allow_loss]),
-            "replace" | "restore" => command.args([from, allow_loss]),
-            "backup" | "cat" | "check" | "export" | "import" | "ls" => command.arg(from),
+            "restore" => command.args([from, allow_loss]),
+            "backup" | "cat" | "check" | "export" | "ls" => command.arg(from),
             _ => command,
         }
     }
 
     pub(super) fn from_matches(matches: &ArgMatches) -> Self {
+        let last = matches.subcommand().map_or(matches, |(_, below)| below);
         Self {
+            with_retired_keys: matches!(last.try_get_one("with_retired_keys"), Ok(Some(true))),
             from: matches.try_get_one("from").ok().flatten().cloned(),
             any_mode: matches!(matches.try_get_one("any_mode"), Ok(Some(true))),
             allows_loss: matches!(matches.try_get_one("allow_loss"), Ok(Some(true))),

@@ -12,13 +12,20 @@ use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use tar::{Builder, EntryType, Header};
 
-use super::{Database, access, output, root_keys};
+use super::{
+    Database, access,
+    amend::{self, Asked},
+    output, root_keys,
+};
 use crate::{
     clock,
+    closed::in_tree,
+    daemon::Reading,
     dcdb::guard,
     files::is_standard_stream,
     fs::{Grant, RULES, Rules, USUAL_GROUP, find_group},
     memdb::{Inode, Op, Stamp, Tree, TreeEntry, is_lock_path, join, printable},
+    merge::record::Version,
     store::{self, Store},
 };
 
@@ -109,6 +116,7 @@ pub(super) fn import(
     database: &Database,
     backup: &Database,
     any_mode: bool,
+    reading: &Reading,
     out: &mut dyn Write,
 ) -> Result<()> {
     let _lock = database.lock_anywhere("import into")?;
@@ -135,8 +143,8 @@ pub(super) fn import(
     let (store, mut tree) = (opened.store, opened.tree);
     let before = tree.clone();
     let mut changes = Vec::new();
-    for (path, entry) in walk(&content.tree) {
-        for op in operations(&tree, &path, entry) {
+    for (path, (version, mtime)) in amended(&before, &content.tree, reading, out)? {
+        for op in operations(&tree, &path, &version, mtime) {
             let path = || format!("cannot import '{from}': '{}'", printable(&path));
             let op = guard::checked(&tree, op).with_context(path)?;
             let outcome = tree.apply(
@@ -171,10 +179,42 @@ pub(super) fn import(
     Ok(writeln!(out, "imported {count} entries into '{path}'")?)
 }
 
+/// What an import writes, each with its time.
+fn amended(
+    now: &Tree,
+    then: &Tree,
+    reading: &Reading,
+    out: &mut dyn Write,
+) -> Result<BTreeMap<Bytes, (Version, u32)>> {
+    let (at_present, mut all, mut changes) = (in_tree(now), BTreeMap::new(), Vec::new());
+    for (path, entry) in walk(then) {
+        let (path, version) = (Bytes::from(path), Version::new(Some(entry)));
+        if at_present(&path)? != version {
+            changes.push((path.clone(), version.clone()));
+        }
+        all.insert(path, (version, entry.mtime));
+    }
+    let asked = Asked {
+        named: &[],
+        with_retired_keys: reading.with_retired_keys,
+    };
+    for amendment in asked.check((&at_present, &in_tree(then)), &changes)? {
+        amend::note(&amendment).map_or(Ok(()), |line| writeln!(out, "{line}"))?;
+        match amendment.instead {
+            Some(instead) => all.insert(amendment.path, (instead, clock::unix_seconds_u32())),
+            None => all.remove(&amendment.path),
+        };
+    }
+    Ok(all)
+}
+
 /// Operations that make an entry of the tree match one of the backup.
-fn operations(tree: &Tree, path: &[u8], member: &TreeEntry) -> Vec<Op> {
+fn operations(tree: &Tree, path: &[u8], version: &Version, mtime: u32) -> Vec<Op> {
     let path = Bytes::copy_from_slice(path);
-    let data = (!member.is_dir()).then(|| member.data());
+    let data = match version {
+        Version::File(data) => Some(data.clone()),
+        _ => None,
+    };
     let known = tree.find(&path);
     let is_same = known.is_some_and(|entry| match &data {
         None => entry.is_dir(),
@@ -200,10 +240,9 @@ fn operations(tree: &Tree, path: &[u8], member: &TreeEntry) -> Vec<Op> {
         None if !is_same => ops.push(Op::Mkdir { path: path.clone() }),
         _ => {}
     }
-    let is_on_time = known.is_some_and(|entry| entry.mtime == member.mtime);
+    let is_on_time = known.is_some_and(|entry| entry.mtime == mtime);
     // The time of a lock shows its age, so it is not overwritten.
     if !(is_same && is_on_time || is_lock_path(&path)) {
-        let mtime = member.mtime;
         ops.push(Op::Mtime { path, mtime });
     }
     ops
@@ -256,6 +295,7 @@ mod tests {
                     &database(),
                     &Database::new(Some(&slow)),
                     false,
+                    &Reading::default(),
                     &mut Vec::new(),
                 )
             });
@@ -265,6 +305,7 @@ mod tests {
                 &database(),
                 &Database::new(Some(&quick)),
                 false,
+                &Reading::default(),
                 &mut Vec::new(),
             );
             pipe.write_all(&tar(&[("etc/pve/slow", "1")])).unwrap();
@@ -277,6 +318,7 @@ mod tests {
             &database(),
             &Database::new(Some(&quick)),
             false,
+            &Reading::default(),
             &mut Vec::new(),
         )
         .unwrap();
@@ -304,6 +346,7 @@ mod tests {
                 &database,
                 &Database::new(Some(&archive)),
                 false,
+                &Reading::default(),
                 &mut Vec::new(),
             )
             .unwrap();

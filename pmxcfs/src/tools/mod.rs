@@ -4,6 +4,7 @@
 //! keep the files that they replace; or they make ordinary changes in the mounted tree.
 
 mod access;
+mod amend;
 mod archive;
 mod conflicts;
 mod content;
@@ -310,7 +311,7 @@ fn execute(command: &Command, reading: &Reading, out: &mut dyn io::Write) -> Res
             path,
             database,
             action,
-        } => history::run(path.as_deref(), database, action.as_ref(), out),
+        } => history::run(path.as_deref(), database, action.as_ref(), reading, out),
         Command::Export { file, database } => {
             archive::export(&backup(database.path(), Need::Part), file, out)
         }
@@ -320,7 +321,13 @@ fn execute(command: &Command, reading: &Reading, out: &mut dyn io::Write) -> Res
             database,
         } => {
             let database = Database::new(database.path());
-            archive::import(&database, &backup(Some(file), Need::Part), *any_mode, out)
+            archive::import(
+                &database,
+                &backup(Some(file), Need::Part),
+                *any_mode,
+                reading,
+                out,
+            )
         }
         Command::Conflicts {
             json,
@@ -329,7 +336,7 @@ fn execute(command: &Command, reading: &Reading, out: &mut dyn io::Write) -> Res
             action,
         } => match action {
             None => conflicts::list(&mount.mountpoint, database.as_deref(), *json, out),
-            Some(action) => conflicts::run(action, out),
+            Some(action) => conflicts::run(action, reading, out),
         },
         Command::Replace(args) => replace::run(args, reading, out),
         Command::Watch(options) => watch::run(options, out),

@@ -58,6 +58,7 @@ pub(super) fn run(args: &Replace, reading: &Reading, out: &mut dyn Write) -> Res
         path,
         deletes: !args.keep_newer,
         with_conf: args.with_corosync_conf,
+        with_retired_keys: reading.with_retired_keys,
     };
     let mut plan = Plan::new(&mount, &stored(&content.tree), &scope)?;
     match content.source.is_unpacked() {

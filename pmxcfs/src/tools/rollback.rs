@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, anyhow};
 use corosync_os::text::ShellCommand;
 
 use super::{
+    amend::{self, Asked},
     loss::{Holdings, Loss},
     mount::{Mount, USUAL, is_virtual, order},
 };
@@ -23,6 +24,7 @@ use crate::{
         paths::{CONF, is_lock, is_status},
         record::{DIR, Version},
     },
+    ssh_keys::lost,
 };
 
 pub(super) type Files = BTreeMap<Vec<u8>, Version>;
@@ -34,6 +36,7 @@ pub(super) struct Scope<'a> {
     /// Whether other files are deleted, and guests are moved.
     pub(super) deletes: bool,
     pub(super) with_conf: bool,
+    pub(super) with_retired_keys: bool,
 }
 
 struct Change {
@@ -54,6 +57,8 @@ pub(super) struct Plan {
     pub(super) moves_guests: bool,
     /// Whether `--with-corosync-conf` has that file replaced.
     replaces_conf: bool,
+    /// Whether it takes SSH keys out of their file, which revokes them.
+    revokes_keys: bool,
     /// A warning of the SSH keys that it lets in.
     new_keys: Option<String>,
 }
@@ -115,6 +120,7 @@ impl Plan {
         let mut changes = plan.changes.iter();
         if let Some(new) = changes.find(|it| it.path == super::root_keys::PATH) {
             let old = mount.read(&new.path)?;
+            plan.revokes_keys = lost(old.data(), new.wanted.data()).is_some();
             plan.new_keys = super::root_keys::warning(&new.path, old.data(), new.wanted.data());
         }
         if let Some(new) = plan.changes.iter().find(|it| it.path == RULES.as_bytes()) {
@@ -192,6 +198,7 @@ impl Plan {
         if is_inside(CONF) {
             plan.add_conf(mount, wanted.get(CONF).unwrap_or(&Version::Absent), scope)?;
         }
+        plan.amend(mount, wanted, scope)?;
         if scope.deletes {
             let guests = guests.values().map(|path| (path, false));
             plan.find_loss(mount, current.iter().map(with_kind).chain(guests))?;
@@ -199,6 +206,27 @@ impl Plan {
         plan.changes
             .sort_by_cached_key(|it| order(&it.path, &it.wanted));
         Ok(plan)
+    }
+
+    /// Keeps closed what the admin has closed.
+    fn amend(&mut self, mount: &Mount<'_>, wanted: &Files, scope: &Scope<'_>) -> Result<()> {
+        let asked = Asked {
+            named: &[scope.path],
+            with_retired_keys: scope.with_retired_keys,
+        };
+        let then = |path: &[u8]| Ok(wanted.get(path).cloned().unwrap_or(Version::Absent));
+        let changes = self.changes.iter();
+        let changes = Vec::from_iter(changes.map(|it| (it.path.clone().into(), it.wanted.clone())));
+        for amendment in asked.check((&|path| mount.read(path), &then), &changes)? {
+            let path = &amendment.path;
+            self.changes.retain(|it| it.path != *path);
+            if let Some(instead) = &amendment.instead {
+                let line = format!("{:7} {}", instead.verb(), printable(path));
+                self.add(path, instead, line);
+            }
+            self.notes.extend(amend::note(&amendment));
+        }
+        Ok(())
     }
 
     fn add_needed(&mut self, mount: &Mount<'_>, wanted: &Files, scope: &Scope<'_>) {
@@ -285,6 +313,9 @@ impl Plan {
     ) -> ShellCommand {
         if self.replaces_conf {
             command = command.words("--with-corosync-conf");
+        }
+        if self.revokes_keys {
+            command = command.words("--with-retired-keys");
         }
         if mountpoint != Path::new(USUAL) {
             command = command.words("--mountpoint").arg(mountpoint);

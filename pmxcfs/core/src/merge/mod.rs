@@ -30,6 +30,7 @@ use bytes::Bytes;
 pub(crate) use self::detect::{earliest_fork, estimate_fork};
 pub(crate) use self::locks::{held, lock_count, missing_holders, own_locks};
 pub(crate) use self::queue::MergeQueue;
+pub use self::queue::{Amendment, Review};
 pub(crate) use self::receipts::{key_of, lost_receipts};
 use crate::{
     memdb::{Digest, Op, Tree},

@@ -102,10 +102,10 @@ impl Conflicts {
         let conflict = conflict.context("there is no such conflict")?;
         let Resolution::Take(side) = resolution else {
             let proposal = Proposal::new(conflict, &open, &Bases::new(&self.database), &mount);
-            return proposal.context("cannot merge")?.apply(&mount);
+            return proposal.context("cannot merge")?.apply(&mount, true);
         };
         let mut done = Vec::new();
-        resolve_sides(&[id.into()], side, true, &mount, &mut done)?;
+        resolve_sides(&[id.into()], side, (true, false), &mount, &mut done)?;
         Ok(String::from_utf8_lossy(&done).into_owned())
     }
 }

@@ -20,7 +20,9 @@ use corosync_os::text;
 pub use self::api::{Comparison, Conflicts, Resolution};
 use self::proposal::{Bases, Proposal};
 use super::{
-    Database, diff,
+    Database,
+    amend::Asked,
+    diff,
     inspect::tree,
     mount::{Mount, confirm, is_absent, order},
     paths::tree_path,
@@ -28,7 +30,7 @@ use super::{
 };
 use crate::{
     clock,
-    daemon::{ConflictAction, Side},
+    daemon::{ConflictAction, Reading, Side},
     memdb::{GuestPath, printable, split},
     merge::{
         companions::{guests_of, has_other_changes},
@@ -152,7 +154,7 @@ pub(super) fn list(
     Ok(text::write(&mut io::stderr(), advice)?)
 }
 
-pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
+pub(super) fn run(action: &ConflictAction, reading: &Reading, out: &mut dyn Write) -> Result<()> {
     match action {
         ConflictAction::Show { conflicts, mount } => {
             let mount = Mount::open(&mount.mountpoint).context("cannot show conflicts")?;
@@ -177,7 +179,13 @@ pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
             let mount = Mount::open(&mount.mountpoint)
                 .and_then(|mount| mount.check_writable().map(|()| mount))
                 .context("cannot resolve conflicts")?;
-            resolve_sides(conflicts, *side, *yes, &mount, out)
+            resolve_sides(
+                conflicts,
+                *side,
+                (*yes, reading.with_retired_keys),
+                &mount,
+                out,
+            )
         }
     }
 }
@@ -186,7 +194,7 @@ pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
 fn resolve_sides(
     names: &[OsString],
     side: Side,
-    is_confirmed: bool,
+    (is_confirmed, with_retired_keys): (bool, bool),
     mount: &Mount<'_>,
     out: &mut dyn Write,
 ) -> Result<()> {
@@ -195,7 +203,17 @@ fn resolve_sides(
     if side == Side::Offline {
         prepare_offline(&mut selected, mount, is_confirmed)?;
     }
-    take(&selected, side, mount, out)
+    let mut named = Vec::new();
+    for conflict in &selected {
+        if let (Ok(record), true) = (&conflict.record, conflict.is_named(names)?) {
+            named.push(&record.path[..]);
+        }
+    }
+    let asked = Asked {
+        named: &named,
+        with_retired_keys,
+    };
+    take(&selected, side, asked, mount, out)
 }
 
 /// The conflicts with these IDs, or at or below these paths; all if there are none. A guest brings
@@ -315,10 +333,16 @@ fn check_deletions(conflicts: &[Conflict], mount: &Mount<'_>) -> Result<()> {
 }
 
 /// A conflict that cannot be resolved stays open, and does not hold up the others.
-fn take(conflicts: &[Conflict], side: Side, mount: &Mount<'_>, out: &mut dyn Write) -> Result<()> {
+fn take(
+    conflicts: &[Conflict],
+    side: Side,
+    asked: Asked<'_>,
+    mount: &Mount<'_>,
+    out: &mut dyn Write,
+) -> Result<()> {
     let (mut lines, mut failed) = (String::new(), 0);
     for conflict in conflicts {
-        match conflict.resolve(side, mount) {
+        match conflict.resolve(side, asked, mount) {
             Ok(line) => lines += &format!("{}: {line}\n", conflict.id),
             Err(error) => {
                 failed += 1;
@@ -368,6 +392,15 @@ impl Conflict {
             .ok()
             .and_then(|it| it.path.strip_prefix(name));
         self.id.as_bytes() == name || rest.is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+    }
+
+    /// Whether one of these names is its ID or its path, and not only a directory above that.
+    fn is_named(&self, names: &[OsString]) -> Result<bool> {
+        let node = crate::address::node_name()?;
+        let is_own = |name: &[u8]| {
+            self.id.as_bytes() == name || self.record.as_ref().is_ok_and(|it| it.path == name)
+        };
+        Ok(names.iter().any(|it| is_own(&tree_path(it, &node, is_own))))
     }
 
     /// A line that says so, if the cluster's side has changed since the conflict was listed, and would
@@ -498,10 +531,13 @@ impl Conflict {
     }
 
     /// Returns what was done.
-    fn resolve(&self, side: Side, mount: &Mount<'_>) -> Result<String> {
+    fn resolve(&self, side: Side, asked: Asked<'_>, mount: &Mount<'_>) -> Result<String> {
         let line = match (&self.record, side) {
             (Ok(record), Side::Offline) => {
-                mount.put(&record.path, &record.kept)?;
+                let amendment = asked.put(mount, &record.path, &record.kept)?;
+                if amendment.is_some_and(|it| it.why.is_some()) {
+                    return Ok(format!("'{}' stays a conflict", printable(&record.path)));
+                }
                 format!("took the offline side of '{}'", printable(&record.path))
             }
             (Ok(record), Side::Cluster) => {

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 
 use super::{Conflict, read_mount, select, three_way};
+use crate::tools::amend::Asked;
 use crate::{
     confwatch,
     daemon::MergeConflicts,
@@ -122,13 +123,20 @@ impl<'a> Proposal<'a> {
     }
 
     /// Returns the line that says what was done.
-    pub(super) fn apply(&self, mount: &Mount<'_>) -> Result<String> {
+    pub(super) fn apply(&self, mount: &Mount<'_>, is_named: bool) -> Result<String> {
         let path = printable(self.path);
         ensure!(
             mount.read(self.path)? == Version::File(self.cluster.clone()),
             "cannot merge '{path}': it was changed after the merge was shown; run the command again"
         );
-        mount.put(self.path, &Version::File(self.merged.clone()))?;
+        let asked = Asked {
+            named: if is_named { &[self.path] } else { &[] },
+            ..Asked::default()
+        };
+        let amendment = asked.put(mount, self.path, &Version::File(self.merged.clone()))?;
+        if amendment.is_some_and(|it| it.why.is_some()) {
+            return Ok(format!("{}: '{path}' stays a conflict\n", self.conflict.id));
+        }
         self.conflict.remove(mount)?;
         let id = &self.conflict.id;
         Ok(format!("{id}: merged both sides of '{path}'\n"))
@@ -183,7 +191,8 @@ pub(in crate::tools) fn run(args: &MergeConflicts, out: &mut dyn Write) -> Resul
         confirm("This makes the changes above on all nodes. Continue?")?;
     }
     for proposal in &proposals {
-        out.write_all(proposal.apply(&mount)?.as_bytes())?;
+        let is_named = proposal.conflict.is_named(&args.conflicts)?;
+        out.write_all(proposal.apply(&mount, is_named)?.as_bytes())?;
     }
     Ok(())
 }

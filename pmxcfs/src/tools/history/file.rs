@@ -15,6 +15,7 @@ use crate::{
     memdb::{GuestPath, printable},
     merge::record::Version as Wanted,
     tools::{
+        amend::Asked,
         diff,
         mount::{Mount, is_mounted},
         root_keys,
@@ -223,7 +224,11 @@ impl<'a> Versions<'a> {
                 mountpoint.display()
             );
         }
-        mount.put(&path, &Wanted::File(data.clone()))?;
+        let asked = Asked {
+            named: &[&path],
+            ..Asked::default()
+        };
+        asked.put(&mount, &path, &Wanted::File(data.clone()))?;
         Ok(writeln!(out, "restored '{target}' to version {number}")?)
     }
 }

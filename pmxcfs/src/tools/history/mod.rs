@@ -19,7 +19,7 @@ pub use self::api::PathHistory;
 use self::{file::Versions, past::Past, reader::Reader};
 use super::{Database, mount::Mount};
 use crate::{
-    daemon::{HistoryAction, Named},
+    daemon::{HistoryAction, Named, Reading},
     history::Changes,
 };
 
@@ -27,6 +27,7 @@ pub(super) fn run(
     path: Option<&OsStr>,
     database: &Named,
     action: Option<&HistoryAction>,
+    reading: &Reading,
     out: &mut dyn Write,
 ) -> Result<()> {
     let listing = database.listing;
@@ -55,7 +56,14 @@ pub(super) fn run(
         }) => match (version.is_empty(), to.at.is_some() || to.before.is_some()) {
             (false, false) => reader.of(&found)?,
             (true, true) => {
-                return restore::run(&reader, &found, to, mountpoint, database.path(), out);
+                return restore::run(
+                    &reader,
+                    &found,
+                    (to, reading),
+                    mountpoint,
+                    database.path(),
+                    out,
+                );
             }
             _ => bail!(
                 "name one of a version, --at TIME and --before VERSION; 'pmxcfs history' lists them"

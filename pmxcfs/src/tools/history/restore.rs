@@ -18,7 +18,8 @@ use super::{
     reader::Reader,
 };
 use crate::{
-    daemon::RestoreTo,
+    closed::keys::RETIRED,
+    daemon::{Reading, RestoreTo},
     history::State,
     memdb::{GuestPath, inside, printable, split},
     merge::record::Version,
@@ -40,7 +41,7 @@ pub(super) fn check_member(to: &RestoreTo, mountpoint: &Path) -> Result<()> {
 pub(super) fn run(
     reader: &Reader,
     path: &[u8],
-    to: &RestoreTo,
+    (to, reading): (&RestoreTo, &Reading),
     mountpoint: &Path,
     database: Option<&Path>,
     out: &mut dyn Write,
@@ -61,6 +62,7 @@ pub(super) fn run(
         path,
         deletes: to.delete,
         with_conf: to.with_corosync_conf,
+        with_retired_keys: reading.with_retired_keys,
     };
     let then = Then::new(&past, version, path);
     let mut plan = Plan::new(&mount, &then.files, &scope).with_context(failed)?;
@@ -178,6 +180,8 @@ impl<'a> Then<'a> {
                 (_, None) if is_needed(path) && timeline.doubt(version).is_none() => {
                     Version::File(line.last_content().cloned().unwrap_or_default())
                 }
+                // Today's would vouch for the keys of that time.
+                _ if name == RETIRED.as_bytes() => continue,
                 (state, today) => {
                     let why = match state {
                         State::Lost => "its version of that time was not kept",

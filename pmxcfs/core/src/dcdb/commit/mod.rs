@@ -174,6 +174,13 @@ impl Committer {
         self.member.dfsm.app_mut().set_abandoned(digests.collect());
     }
 
+    /// To be called at the start, with the check for offline changes.
+    #[doc(hidden)]
+    pub fn set_review(&mut self, review: crate::merge::Review) {
+        let queue = self.member.dfsm.app_mut().merge_queue_mut();
+        queue.set_review(review);
+    }
+
     /// The VMIDs of the guests that run on this host. To be called before each input that can begin a synchronization.
     #[doc(hidden)]
     pub fn set_running_guests(&mut self, guests: BTreeSet<u32>) {

@@ -264,6 +264,7 @@ impl Standing {
             rows.extend(queue.add(&divergence, now));
             rows.extend(queue.wait_for(earlier, new));
         }
+        rows.extend(queue.review(old, new, now));
         rows.extend(queue.keep_running(&divergence, &leader.stakes, now));
         (self.base, self.shown, self.last_shown) = (None, None, None);
         (self.lineage.was_writable, self.last_release) = (false, TreeVersion::ZERO);

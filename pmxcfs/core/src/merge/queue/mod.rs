@@ -7,6 +7,7 @@
 mod adoption;
 mod chunk;
 mod ha_status;
+mod review;
 mod running;
 mod turn;
 
@@ -15,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use self::chunk::{CHUNK, CHUNK_BYTES, Chunk, Planned, guest_of};
+pub use self::review::{Amendment, Review};
 use self::turn::Turn;
 use super::batch::{Batch, Past};
 use super::change::{OfflineChange, Phase, State};
@@ -60,6 +62,7 @@ pub(crate) struct MergeQueue {
     /// The conflicts wait until [`conflicts::fingerprint`] differs from this.
     blocked: Option<[u64; 4]>,
     report: Report,
+    review: Option<Review>,
 }
 
 #[derive(Clone, Debug, Default)]

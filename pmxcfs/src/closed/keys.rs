@@ -1,0 +1,320 @@
+//! Retired keys and join tokens, and revoked SSH keys, do not come back as a side effect.
+//!
+//! Whatever retires the content of a file gives its path a higher number in [`RETIRED`]. That file is part of each
+//! backup, so a tree with a lower number is from before. This also covers keys that the cluster has long forgotten,
+//! such as the daily keys of login tickets.
+//!
+//! Invariant: no restore takes anything away from the records of what is retired.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use bytes::Bytes;
+
+use super::{Amendment, Lookup, Return};
+use crate::{
+    memdb::split,
+    merge::record::Version,
+    ssh_keys::{Entry, entries},
+};
+
+/// The paths whose earlier content is retired, as a [`Ledger`].
+pub const RETIRED: &str = "priv/retired-keys";
+/// The directory of join tokens. In the ledger, it stands for all of them, and `DIRECTORY/ID` for one.
+pub const TOKENS: &str = "priv/join-tokens";
+/// Root's SSH keys, and the fingerprints of all that this file has had, as a [`Ledger`].
+const AUTHORIZED: &[u8] = b"priv/authorized_keys";
+const EVER_AUTHORIZED: &[u8] = b"priv/authorized_keys.ledger";
+/// The keys of removed nodes.
+const OF_REMOVED: [&[u8]; 2] = [
+    b"priv/authorized_keys.exposed",
+    b"priv/authorized_keys.removed",
+];
+/// Exists while `rotate-keys` is unfinished.
+const ROTATION: &[u8] = b"priv/rotate-keys.unfinished";
+const HEADER: &str = "# Written by pvecm. These files are not restored from a tree in which they have a lower number.\n";
+/// Beyond this number of lines, those of single tokens give way to one for all.
+const LINES_MAX: usize = 1024;
+
+/// Lines `NAME NUMBER`.
+#[derive(Debug, Default)]
+struct Ledger(BTreeMap<String, u64>);
+
+impl Ledger {
+    /// Of several lines for a name, the highest number counts.
+    fn parse(text: &[u8]) -> Self {
+        let mut numbers = BTreeMap::new();
+        for line in String::from_utf8_lossy(text).lines() {
+            if let Some((name, Ok(number))) = line.split_once(' ').map(|(a, b)| (a, b.parse())) {
+                let highest = numbers.entry(name.to_owned()).or_default();
+                *highest = u64::max(*highest, number);
+            }
+        }
+        Self(numbers)
+    }
+
+    /// Its text, below the comments of an `earlier` one.
+    fn text(&self, earlier: &[u8]) -> Vec<u8> {
+        let comments = lines(earlier).filter(|line| line.starts_with(b"#"));
+        let own = self.0.iter().map(|(name, at)| format!("{name} {at}\n"));
+        let own = own.flat_map(String::into_bytes);
+        comments.flatten().copied().chain(own).collect()
+    }
+
+    fn is_ahead(&self, other: &Self, name: &str) -> bool {
+        self.0.get(name) > other.0.get(name)
+    }
+}
+
+fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.split_inclusive(|byte| *byte == b'\n')
+}
+
+/// The next text of [`RETIRED`], in which all that these paths have held is retired.
+#[must_use]
+pub fn retire(text: &[u8], paths: &[String]) -> Vec<u8> {
+    let mut ledger = Ledger::parse(text);
+    let next = ledger.0.values().max().map_or(1, |it| it.saturating_add(1));
+    ledger.0.extend(paths.iter().map(|it| (it.clone(), next)));
+    if ledger.0.len() > LINES_MAX || paths.iter().any(|it| it == TOKENS) {
+        ledger.0.retain(|path, _| !path.starts_with(TOKENS));
+        ledger.0.insert(TOKENS.to_owned(), next);
+    }
+    ledger.text(HEADER.as_bytes())
+}
+
+/// The records of both trees.
+struct Records<'a> {
+    back: &'a Return<'a>,
+    retired: [Ledger; 2],
+    ever_authorized: [Ledger; 2],
+    authorized: BTreeSet<String>,
+}
+
+pub(super) fn check(back: &Return<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<Amendment>> {
+    let read = |tree: Lookup<'_>, path| tree(path).map(|it| Ledger::parse(it.data()));
+    let both = |path| anyhow::Ok([read(back.now, path)?, read(back.then, path)?]);
+    let authorized = (back.now)(AUTHORIZED)?;
+    let records = Records {
+        back,
+        retired: both(RETIRED.as_bytes())?,
+        ever_authorized: both(EVER_AUTHORIZED)?,
+        authorized: BTreeSet::from_iter(entries(authorized.data()).map(|it| it.key.fingerprint())),
+    };
+    let mut amendments = Vec::new();
+    for (path, wanted) in changes {
+        if back.named.contains(&&path[..]) {
+            continue;
+        }
+        let (instead, why) = if is_record(path, back) {
+            (joined(path, &(back.now)(path)?, wanted), None)
+        } else if !back.with_retired_keys
+            && let Some((instead, why)) = records.judge(path, wanted)?
+        {
+            (instead, Some(why))
+        } else {
+            continue;
+        };
+        let path = path.clone();
+        amendments.push(Amendment { path, instead, why });
+    }
+    Ok(amendments)
+}
+
+/// A merge passes on the offline side's other records as any file: its edits of them are meant.
+fn is_record(path: &[u8], back: &Return<'_>) -> bool {
+    path == RETIRED.as_bytes()
+        || !back.is_merge
+            && (OF_REMOVED.contains(&path) || [EVER_AUTHORIZED, ROTATION].contains(&path))
+}
+
+/// What both versions of a record know, if that is more than the present one does.
+fn joined(path: &[u8], now: &Version, then: &Version) -> Option<Version> {
+    let (now, then) = (now.data(), then.data());
+    let text = if path == ROTATION {
+        return None;
+    } else if now.is_empty() {
+        then.to_vec()
+    } else if OF_REMOVED.contains(&path) {
+        let more = lines(then).filter(|line| lines(now).all(|it| it != *line));
+        lines(now).chain(more).flatten().copied().collect()
+    } else {
+        Ledger::parse(&[now, b"\n", then].concat()).text(now)
+    };
+    (text != now).then(|| Version::File(text.into()))
+}
+
+impl Records<'_> {
+    /// If a file must not get this content: what it can get, and why.
+    fn judge(&self, path: &[u8], wanted: &Version) -> Result<Option<(Option<Version>, String)>> {
+        let (Version::File(text), Ok(name)) = (wanted, str::from_utf8(path)) else {
+            return Ok(None);
+        };
+        let (dir, file) = split(path);
+        // The key of a member's root is authorized for as long as it is in this file.
+        if path == AUTHORIZED || file == b"ssh_root_keys" && split(dir).0 == b"nodes" {
+            let revoked = entries(text).filter(|it| self.is_revoked(it));
+            let revoked = Vec::from_iter(revoked.map(|it| it.name()));
+            if revoked.is_empty() {
+                return Ok(None);
+            }
+            let is_kept = |line: &&[u8]| Entry::parse(line).is_none_or(|it| !self.is_revoked(&it));
+            let rest = Version::File(lines(text).filter(is_kept).flatten().copied().collect());
+            // A merge must not overrule the cluster's edits of the file.
+            let is_written =
+                path == AUTHORIZED && !self.back.is_merge && rest != (self.back.now)(path)?;
+            let why = format!("it has revoked SSH keys: {}", revoked.join(", "));
+            return Ok(Some((is_written.then_some(rest), why)));
+        }
+        let why = if dir == TOKENS.as_bytes() {
+            let token = name.split_once('.').map_or(name, |(token, _)| token);
+            let used = format!("{token}.used");
+            let is_used = name != used && (self.back.now)(used.as_bytes())? != Version::Absent;
+            (is_used || self.is_retired(token) || self.is_retired(TOKENS))
+                .then_some("the join token was used, or may have been revoked")
+        } else {
+            // A key in service stays with its certificate.
+            let certificate = name.strip_suffix(".key").map(|it| format!("{it}.pem"));
+            let is_in_pair = certificate.is_some_and(|it| self.is_retired(&it))
+                && (self.back.now)(path)? != Version::Absent;
+            (is_in_pair || self.is_retired(name))
+                .then_some("this version may be from before its key was retired")
+        };
+        Ok(why.map(|why| (None, why.to_owned())))
+    }
+
+    fn is_retired(&self, path: &str) -> bool {
+        let [now, then] = &self.retired;
+        now.is_ahead(then, path)
+    }
+
+    fn is_revoked(&self, entry: &Entry<'_>) -> bool {
+        let ([now, then], key) = (&self.ever_authorized, entry.key.fingerprint());
+        // A node that was away can authorize a key again, and the loss of the whole list revokes none.
+        let needs_news = self.back.is_merge || self.authorized.is_empty();
+        !self.authorized.contains(&key)
+            && now.is_ahead(if needs_news { then } else { &NO_LEDGER }, &key)
+    }
+}
+
+static NO_LEDGER: Ledger = Ledger(BTreeMap::new());
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &str =
+        "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f\n";
+    const OTHER: &str =
+        "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAB\n";
+    const LIST: &str = "priv/authorized_keys";
+    const LEDGER: &str = "priv/authorized_keys.ledger";
+
+    type Files<'a> = &'a [(&'a str, &'a str)];
+
+    fn at(files: Files<'_>, path: &[u8]) -> Version {
+        let found = files.iter().find(|it| it.0.as_bytes() == path);
+        found.map_or(Version::Absent, |it| Version::File(it.1.to_owned().into()))
+    }
+
+    /// What `path` holds after it was set back from `now` to `then`. `way`: `merge`, `named`, `option` or nothing.
+    fn after(now: Files<'_>, then: Files<'_>, path: &str, way: &str) -> String {
+        let named = [path.as_bytes()];
+        let back = Return {
+            now: &|path| Ok(at(now, path)),
+            then: &|path| Ok(at(then, path)),
+            is_merge: way == "merge",
+            named: if way == "named" { &named } else { &[] },
+            with_retired_keys: way == "option",
+        };
+        let wanted = at(then, path.as_bytes());
+        let mut found = check(&back, &[(path.to_owned().into(), wanted.clone())]).unwrap();
+        let amended = |it: Amendment| it.instead.unwrap_or(at(now, path.as_bytes()));
+        String::from_utf8(found.pop().map_or(wanted, amended).data().to_vec()).unwrap()
+    }
+
+    #[test]
+    fn key_returns_unless_it_was_retired_since() {
+        let (key, other) = ("priv/authkey.key", "pve-www.key");
+        let now = [(key, "new"), (RETIRED, "priv/authkey.key 2\n")];
+        let old = [
+            (key, "old"),
+            (other, "old"),
+            (RETIRED, "priv/authkey.key 1"),
+        ];
+        for (way, wanted) in [
+            ("", "new"),
+            ("merge", "new"),
+            ("named", "old"),
+            ("option", "old"),
+        ] {
+            assert_eq!(after(&now, &old, key, way), wanted, "{way}");
+        }
+        assert_eq!(after(&now, &old[..1], key, ""), "new");
+        assert_eq!(after(&now, &old, other, ""), "old");
+        assert_eq!(after(&now, &[(key, "lost"), now[1]], key, ""), "lost");
+        assert_eq!(after(&[], &old, key, ""), "old");
+    }
+
+    #[test]
+    fn key_in_service_stays_with_its_certificate() {
+        let key = "nodes/n1/pve-ssl.key";
+        let now = [(RETIRED, "nodes/n1/pve-ssl.pem 1"), (key, "new")];
+        assert_eq!(after(&now, &[(key, "old")], key, ""), "new");
+        assert_eq!(after(&now[..1], &[(key, "old")], key, ""), "old");
+    }
+
+    #[test]
+    fn revoked_and_used_tokens_stay_out() {
+        let token = "priv/join-tokens/a.json";
+        for (now, wanted) in [
+            ((RETIRED, "priv/join-tokens/b 1"), "old"),
+            ((RETIRED, "priv/join-tokens/a 1"), ""),
+            ((RETIRED, "priv/join-tokens 1"), ""),
+            (("priv/join-tokens/a.used", "old"), ""),
+        ] {
+            assert_eq!(after(&[now], &[(token, "old")], token, ""), wanted);
+        }
+        let many = Vec::from_iter((0..=LINES_MAX).map(|id| format!("{TOKENS}/{id}")));
+        let text = retire(b"pve-www.key 4\n", &many);
+        assert!(text.ends_with(b".\npriv/join-tokens 5\npve-www.key 4\n"));
+    }
+
+    #[test]
+    fn only_revoked_ssh_keys_are_left_out() {
+        let print = Entry::parse(KEY.as_bytes()).unwrap().key.fingerprint();
+        let (first, second) = (format!("{print} 1"), format!("{print} 2"));
+        let (both, rest) = (format!("#\n{KEY}{OTHER}"), format!("#\n{OTHER}"));
+        let then = [(LIST, &*both), (LEDGER, &*first)];
+        for (list, ledger, way, wanted) in [
+            (OTHER, &first, "", &*rest),
+            (OTHER, &first, "named", &both),
+            (KEY, &second, "", &both),
+            ("", &first, "", &both),
+            ("", &second, "", &rest),
+            (OTHER, &first, "merge", &both),
+            (OTHER, &second, "merge", OTHER),
+        ] {
+            let now = [(LIST, list), (LEDGER, ledger)];
+            assert_eq!(after(&now, &then, LIST, way), wanted, "{now:?} {way}");
+        }
+        let (own, now) = ("nodes/n1/ssh_root_keys", [(LIST, OTHER), then[1]]);
+        assert_eq!(after(&now, &[(own, KEY)], own, ""), "");
+    }
+
+    #[test]
+    fn records_only_grow() {
+        let removed = "priv/authorized_keys.removed";
+        let note = "priv/rotate-keys.unfinished";
+        for (path, now, then, wanted) in [
+            (RETIRED, "# x\na 2\n", "a 1\nb 1\n", "# x\na 2\nb 1\n"),
+            (LEDGER, "a 2\n", "a 1\n", "a 2\n"),
+            (removed, "k n3\n", "j n2\n", "k n3\nj n2\n"),
+            (note, "", "running", ""),
+        ] {
+            let found = after(&[(path, now)], &[(path, then)], path, "option");
+            assert_eq!(found, wanted);
+            assert_eq!(after(&[(path, now)], &[], path, ""), now);
+        }
+    }
+}

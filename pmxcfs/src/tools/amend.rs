@@ -1,0 +1,69 @@
+//! Passes what a command is about to write through the [check](crate::closed) for old content.
+
+use anyhow::Result;
+use bytes::Bytes;
+
+use super::mount::Mount;
+use crate::{
+    closed::{self, Amendment, Lookup, Return},
+    memdb::printable,
+    merge::record::Version,
+};
+
+/// What the admin has asked for expressly.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Asked<'a> {
+    pub(super) named: &'a [&'a [u8]],
+    pub(super) with_retired_keys: bool,
+}
+
+impl Asked<'_> {
+    /// For changes that come from the tree `then`, and go to `now`.
+    pub(super) fn check(
+        self,
+        (now, then): (Lookup<'_>, Lookup<'_>),
+        changes: &[(Bytes, Version)],
+    ) -> Result<Vec<Amendment>> {
+        let back = Return {
+            now,
+            then,
+            is_merge: false,
+            named: self.named,
+            with_retired_keys: self.with_retired_keys,
+        };
+        closed::check(&back, changes)
+    }
+
+    /// Writes one version whose tree is unknown, as far as the check allows. Returns the amendment of its path.
+    pub(super) fn put(
+        self,
+        mount: &Mount<'_>,
+        path: &[u8],
+        wanted: &Version,
+    ) -> Result<Option<Amendment>> {
+        let change = [(Bytes::copy_from_slice(path), wanted.clone())];
+        let trees: (Lookup<'_>, Lookup<'_>) = (&|it| mount.read(it), &|_| Ok(Version::Absent));
+        let amendments = self.check(trees, &change)?;
+        for amendment in &amendments {
+            if let Some(instead) = &amendment.instead {
+                mount.put(&amendment.path, instead)?;
+            }
+            note(amendment).inspect(|line| eprintln!("{line}"));
+        }
+        let own = amendments.into_iter().find(|it| it.path == path);
+        if own.is_none() {
+            mount.put(path, wanted)?;
+        }
+        Ok(own)
+    }
+}
+
+/// The line that tells the admin of an amendment.
+pub(super) fn note(amendment: &Amendment) -> Option<String> {
+    let (path, why) = (printable(&amendment.path), amendment.why.as_ref()?);
+    let what = match amendment.instead {
+        Some(_) => "is taken only in part",
+        None => "is skipped",
+    };
+    Some(format!("{path} {what}: {why}; to get it, name the file"))
+}
