@@ -47,17 +47,3 @@ pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> 
     });
     replaced.map_err(|error| io::Error::new(error.kind(), format!("{step}: {error}")))
 }
-
-/// The text of a file as editors of other systems save it: with a byte order mark, or other line ends.
-pub(crate) fn decode(bytes: &[u8]) -> String {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<_> = rest.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).replace('\u{feff}', ""),
-    };
-    text.replace("\r\n", "\n").replace('\r', "\n")
-}

@@ -144,6 +144,7 @@ impl Reporter {
                 "awaited": self.awaited.contains(&node.id),
                 "read_only": state["read_only"].as_str().filter(|_| is_online),
                 "version": state["version"].as_str(),
+                "keeps_rules": state["keeps_rules"] == true || node.id == own,
                 "programs": programs_of(status, &node.name).to_string(),
                 "last_seen": self.left_at.get(&node.id).filter(|_| !is_online),
                 "guests": Vec::from_iter(guests),
@@ -183,6 +184,7 @@ fn own_state(summary: &Summary, own: u32, programs: Programs, guests: Vec<Value>
     let mut state = json!({
         "programs": programs.to_string(),
         "logs_events": true,
+        "keeps_rules": true,
         "version": env!("CARGO_PKG_VERSION"),
         "writable": summary.is_writable,
         "in_sync": summary.is_synced && summary.read_only.is_none() && summary.refused.is_none(),

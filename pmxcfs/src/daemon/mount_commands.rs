@@ -20,8 +20,8 @@ pub(crate) enum MountCommand {
     /// List and set who may read and execute the files of a directory
     ///
     /// A rule gives a directory at the top of /etc/pve, and everything in it, its own group and mode on all nodes.
-    /// Only root can write. The rules are kept in /etc/pve/priv/pmxcfs-access.conf. Nodes that run an older release or
-    /// Proxmox VE's daemon ignore them.
+    /// Only root can write. The rules are kept in /etc/pve/priv/pmxcfs-access.conf. While that file is missing or
+    /// empty, the last rules apply. Nodes that run release 0.1.3 or older, or Proxmox VE's daemon, ignore them.
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     Access {
         /// Print the list as JSON

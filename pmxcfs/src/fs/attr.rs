@@ -421,12 +421,14 @@ impl Fs {
         let path = Bytes::from(tree.path_of(inode).ok_or(FsError::Stale)?);
         let mtime = (self.clock)();
         if entry.size() as usize != size {
-            self.backend.propose(Op::Write {
+            let op = Op::Write {
                 path,
                 offset: u32::try_from(size).map_err(|_| FsError::TooLarge)?,
                 data: Bytes::new(),
                 truncate: true,
-            })?;
+            };
+            self.keep_rules_before(&op);
+            self.backend.propose(op)?;
         } else if entry.mtime != mtime {
             self.backend.propose(Op::Mtime { path, mtime })?;
         }

@@ -63,6 +63,7 @@ impl Fs {
             Ok(rename) => rename,
             Err(error) => return done(Err(error)),
         };
+        self.keep_rules_before(&op);
         let changing = dirs.map(|dir| self.changing.enter(dir));
         let fs = Arc::clone(self);
         let answer = move |result: Result<u32, ProposeError>| {
@@ -147,7 +148,9 @@ impl Fs {
             drop(changing);
             done(result.map(drop).map_err(FsError::from));
         };
-        self.backend.submit(Op::Delete { path }, Box::new(answer));
+        let op = Op::Delete { path };
+        self.keep_rules_before(&op);
+        self.backend.submit(op, Box::new(answer));
     }
 }
 

@@ -396,6 +396,7 @@ impl Fs {
             Request::Write(planned) => planned,
             Request::Time(op) => return self.backend.submit(op, done),
         };
+        self.keep_rules_before(&op);
         match kind {
             WriteKind::Own => self.backend.submit_for(&seen, op, done),
             WriteKind::Append => self.backend.append(&seen, op, done),

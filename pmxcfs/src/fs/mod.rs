@@ -43,7 +43,7 @@ use std::{
 };
 
 pub use access::Rules;
-pub(crate) use access::{Access, Grant, RULES, Rule, USUAL_GROUP, directory, edited, find_group};
+pub(crate) use access::{Access, find_group, is_file_of_proxmox};
 pub use attr::{Attr, Kind, SetAttr, Stats, TimeChange};
 pub use change::ChangeDone;
 pub(crate) use contest::{Contested, Halt};
@@ -62,6 +62,7 @@ pub use virt::{StatusSource, Virtual, vmlist};
 
 use corosync_os::locks::Unpoisoned as _;
 
+pub(crate) use crate::merge::rules::{Grant, RULES, USUAL_GROUP};
 use crate::{
     dcdb::Backend,
     memdb::{Inode, Tree},
@@ -234,6 +235,7 @@ impl Fs {
         let Some(old) = self.access.follow(tree) else {
             return;
         };
+        self.restore_last_rules(tree);
         let new = self.access.rules();
         for inode in known.entries() {
             let (path, is_dir) = (tree.path_of(inode).unwrap_or_default(), tree.is_dir(inode));

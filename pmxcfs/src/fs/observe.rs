@@ -18,7 +18,9 @@ use std::{
 use imbl::ordmap::DiffItem;
 
 use super::{
-    Fs, Invalidation, ROOT_INO, ino_of,
+    Fs, Invalidation, ROOT_INO,
+    access::is_copy,
+    ino_of,
     known::{Known, Retired},
     open::RemovedBy,
 };
@@ -120,16 +122,16 @@ struct Follower<'a> {
 
 impl Follower<'_> {
     fn change(&mut self, before: &Before<'_>, applied: &Applied) {
-        let Applied { change, own, .. } = applied;
+        let (change, own) = (&applied.change, applied.own && !is_copy(applied));
         let mut vacant = None;
         if let Some(old) = change.delete.and_then(|inode| before.get(inode)) {
             let is_replaced = !own && change.upsert.as_ref().is_some_and(|it| same_name(old, it));
-            vacant = self.removed(old, *own, is_replaced);
+            vacant = self.removed(old, own, is_replaced);
         }
         if let Some(new) = &change.upsert {
             let old = before.get(new.inode);
             match old {
-                Some(old) if *own => self.changed_here(old, new),
+                Some(old) if own => self.changed_here(old, new),
                 Some(old) => self.changed_elsewhere(old, new),
                 None => {}
             }

@@ -17,10 +17,11 @@ use super::{
     stream::{BLOCK, Format, HEAD, Stream, UNPACKED_MAX, format, has_data, invalid},
 };
 use crate::{
-    fs::{RULES, Rules},
+    fs::Rules,
     memdb::{
         MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, components, inside, join, printable, split,
     },
+    merge::rules::text_among,
     store::{DB_FILE, error::too_large, files::write_new},
 };
 
@@ -96,10 +97,11 @@ pub(super) type Members = BTreeMap<Vec<u8>, Member>;
 
 /// The access rules among the files of a tree.
 pub(super) fn rules(files: &Members) -> Rules {
-    match files.get(RULES.as_bytes()).map(|member| &member.body) {
-        Some(Body::File(text)) => Rules::parse(text),
-        _ => Rules::default(),
-    }
+    let read = |path: &str| match files.get(path.as_bytes()).map(|member| &member.body) {
+        Some(Body::File(text)) => text.clone(),
+        _ => Bytes::new(),
+    };
+    Rules::parse(&text_among(read))
 }
 
 /// A directory and all members in it.

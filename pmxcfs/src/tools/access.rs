@@ -13,14 +13,19 @@ use serde_json::{Value, json};
 
 use super::{
     lock::ClusterLock,
-    mount::{Mount, is_absent},
+    mount::{Mount, USUAL},
 };
 use crate::{
+    cluster::REPORT_FILE,
     daemon::AccessAction,
     files,
-    fs::{RULES, Rule, Rules, directory, edited},
+    fs::{Rules, is_file_of_proxmox},
     memdb::LOCK_LIFETIME_SECS,
+    merge::rules::{Edits, RULES, Rule, directory, edited},
 };
+
+/// The runtime directory of the daemon that serves the default mount point.
+const RUNTIME_DIR: &str = "/run/pve-cluster";
 
 /// Keeps two commands from overwriting each other's rules.
 const LOCK: &str = "pmxcfs-access";
@@ -31,7 +36,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(LOCK_LIFETIME_SECS + 10);
 pub(super) fn list(mountpoint: &Path, is_json: bool, out: &mut dyn Write) -> Result<()> {
     Mount::open(mountpoint)?;
     let rules = read(mountpoint)?;
-    let rows = rules.iter();
+    let rows = rules.0.iter();
     let rows = rows.map(|(dir, rule)| (dir, &*rule.group, format!("{:04o}", rule.mode)));
     let rows = Vec::from_iter(rows);
     if is_json {
@@ -79,6 +84,9 @@ fn change(mountpoint: &Path, typed: &str, rule: Option<&Rule>) -> Result<()> {
     if rule.is_some() && path.is_file() {
         bail!("'{}' is a file; rules are for directories", path.display());
     }
+    if rule.is_some() && !path.exists() && is_file_of_proxmox(dir) {
+        bail!("'{dir}' is the name of a file of Proxmox VE; rules are for directories");
+    }
     let waiting = super::waiting(&format!("the lock '{LOCK}'"));
     let Some(lock) = ClusterLock::take(mountpoint, LOCK.as_ref(), Some(LOCK_TIMEOUT))? else {
         bail!("another 'pmxcfs access' is running; try again when it is done");
@@ -94,18 +102,15 @@ fn change(mountpoint: &Path, typed: &str, rule: Option<&Rule>) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the file in one step: without it, or with a part of it, directories would be open that are not meant to be.
+/// While the file is missing or empty, it starts from the last rules.
 fn write(mountpoint: &Path, dir: &str, rule: Option<&Rule>) -> Result<()> {
     let file = mountpoint.join(RULES);
-    let old = match fs::read(&file) {
-        Err(error) if is_absent(&error) => Vec::new(),
-        read => read.with_context(|| format!("cannot read '{}'", file.display()))?,
-    };
-    let new = edited(&old, dir, rule);
-    if rule.is_none() && new.lines().count() == files::decode(&old).lines().count() {
+    let old = Rules::text(mountpoint).with_context(|| format!("cannot read '{RULES}'"))?;
+    let new = edited(&old, &Edits::from([(dir.to_owned(), rule.cloned())]));
+    if rule.is_none() && new == edited(&old, &Edits::new()) {
         bail!("'{dir}' has none; 'pmxcfs access' lists the rules");
     }
-    if new.as_bytes() != old {
+    if fs::read(&file).ok().as_deref() != Some(new.as_bytes()) {
         files::replace(&file, new.as_bytes(), 0o600)
             .with_context(|| format!("cannot write '{}'", file.display()))?;
     }
@@ -117,7 +122,11 @@ pub(super) fn read(mountpoint: &Path) -> Result<Rules> {
 }
 
 fn warn(rules: &Rules, mountpoint: &Path) {
-    for (what, fix) in rules.problems(mountpoint) {
+    let mut problems = rules.problems(mountpoint);
+    if mountpoint == Path::new(USUAL) {
+        problems.extend(rules.older_daemons(&Path::new(RUNTIME_DIR).join(REPORT_FILE)));
+    }
+    for (what, fix) in problems {
         // The rules are in place, whether or not this can be shown.
         text::write(&mut io::stderr(), &format!("warning: {what}; {fix}\n")).ok();
     }
@@ -125,7 +134,7 @@ fn warn(rules: &Rules, mountpoint: &Path) {
 
 /// A warning for each directory that `exists` and gets more readers when `new` replaces `old`.
 pub(super) fn warnings(old: &Rules, new: &Rules, exists: impl Fn(&[u8]) -> bool) -> Vec<String> {
-    let widened = new.widened(old).into_iter();
+    let widened = new.0.widened(&old.0).into_iter();
     let present = widened.filter(|(dir, _)| exists(dir.as_bytes()));
     let line = |(dir, grant): (&str, crate::fs::Grant<'_>)| {
         let readers = grant.readers();

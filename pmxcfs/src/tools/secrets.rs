@@ -121,7 +121,7 @@ fn lost_rule(
     staying: &Rules,
     is_taken: impl Fn(&[u8]) -> bool,
 ) -> Option<String> {
-    let mut widened = BTreeMap::from_iter(staying.widened(own));
+    let mut widened = BTreeMap::from_iter(staying.0.widened(&own.0));
     // Without a rule in the backup, the target's rule is the only one that was ever chosen.
     widened.retain(|dir, _| own.grant(dir.as_bytes(), true).group.is_some());
     let files = tree

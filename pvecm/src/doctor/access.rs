@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use super::facts::{Access, Facts};
 use super::{Check, Finding};
 use crate::host::keys::ssh::keys::{fingerprints, named};
 use crate::host::keys::ssh::{KeyFiles, REVOKE, removed, returned_path, root_key_fault};
-use crate::host::{Host, files, wait};
+use crate::host::{Host, files, replication, wait};
 
 const CHECK: &str = "access";
 /// The group of Debian's web servers, and the default of the file system.
@@ -101,7 +102,12 @@ pub(super) fn rules(host: &Host, facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     }
     let mountpoint = host.paths.pve("");
-    let look = move || Rules::read(&mountpoint).map(|rules| (rules.problems(&mountpoint), rules));
+    let report = host.paths.at(replication::FILE);
+    let look = move || {
+        let rules = Rules::read(&mountpoint)?;
+        let problems = [rules.problems(&mountpoint), rules.older_daemons(&report)];
+        io::Result::Ok((problems.concat(), rules))
+    };
     let check = Check::new(CHECK, "rules");
     match wait::with_timeout(LOOKUP_TIMEOUT, look) {
         Some(Ok((_, rules))) if rules == Rules::default() => Vec::new(),

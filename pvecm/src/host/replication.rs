@@ -11,7 +11,7 @@ use super::marks::{self, Mark};
 use super::{Paths, pve, wait};
 
 /// Written by the daemon; that of Proxmox VE does not write it.
-const FILE: &str = "run/pve-cluster/replication.json";
+pub(crate) const FILE: &str = "run/pve-cluster/replication.json";
 /// Time limit for counting the conflicts.
 const TIMEOUT: Duration = Duration::from_secs(5);
 

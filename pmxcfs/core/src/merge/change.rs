@@ -105,6 +105,8 @@ pub(super) struct OfflineChange {
     pub is_unconditional: bool,
     /// It keeps the HA manager on this node from refreshing its lock for a while.
     pub is_suspension: bool,
+    /// It wants no content, but access rules that are at least as strict as these.
+    pub is_guard: bool,
     pub origin: Option<Origin>,
 }
 
@@ -124,6 +126,7 @@ impl OfflineChange {
             is_local: false,
             is_unconditional: false,
             is_suspension: false,
+            is_guard: false,
             origin: None,
         }
     }
@@ -192,6 +195,7 @@ impl OfflineChange {
             self.is_local,
             self.is_unconditional,
             self.is_suspension,
+            self.is_guard,
         ];
         row.put_u8(
             flags
@@ -302,6 +306,7 @@ impl OfflineChange {
             is_local: flags & 16 != 0,
             is_unconditional: flags & 32 != 0,
             is_suspension: flags & 64 != 0,
+            is_guard: flags & 128 != 0,
             origin,
         })
     }

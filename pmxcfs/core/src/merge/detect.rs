@@ -302,6 +302,14 @@ impl Divergence<'_> {
         }
     }
 
+    /// What was at a path at the fork, if that is known.
+    pub(super) fn at_fork(&self, path: &[u8]) -> Option<&TreeEntry> {
+        match self.common(path) {
+            Common::Entry(entry) => Some(entry),
+            _ => None,
+        }
+    }
+
     /// Whether an entry has the content that its path had at the fork.
     fn is_unchanged(&self, path: &[u8], entry: &TreeEntry) -> bool {
         let old = self.common(path).entry();
@@ -432,6 +440,7 @@ impl<'a> Search<'a> {
             is_by_owner: new.is_none() && GuestPath::parse(path).is_some_and(is_destroyed),
             is_unconditional: false,
             is_suspension: false,
+            is_guard: false,
             origin: self.trees.origin(path),
         }
     }

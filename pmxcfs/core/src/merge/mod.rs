@@ -22,6 +22,7 @@ mod queue;
 mod reason;
 mod receipts;
 pub mod record;
+pub mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 

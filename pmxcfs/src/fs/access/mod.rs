@@ -2,7 +2,8 @@
 //!
 //! | module | task |
 //! |---|---|
-//! | `rules` | reads the file, and gives a path its group and mode |
+//! | `rules` | gives a path its group and mode |
+//! | `last` | keeps the last rules in the tree while their file is missing or empty |
 //! | `groups` | looks up groups without stalling the daemon |
 //! | `problems` | finds rules that do not work |
 //!
@@ -10,6 +11,7 @@
 //! So whoever takes a tree first and asks here afterwards never judges it by older rules.
 
 mod groups;
+mod last;
 mod problems;
 mod rules;
 #[cfg(test)]
@@ -17,16 +19,18 @@ mod tests;
 
 use std::sync::{Arc, RwLock};
 
+use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
 
 use self::groups::{Find, Groups};
+pub(super) use self::last::is_copy;
 pub use self::rules::Rules;
-pub(crate) use self::{
-    groups::find_group,
-    rules::{Grant, RULES, Rule, USUAL_GROUP, directory, edited},
-};
+pub(crate) use self::{groups::find_group, problems::is_file_of_proxmox};
 use super::{Fs, InvalidationQueue, Node, perm::masked};
-use crate::memdb::{Tree, TreeEntry};
+use crate::{
+    memdb::{Tree, TreeEntry},
+    merge::rules::{Grant, LAST_RULES, RULES, is_blank, text_of},
+};
 
 /// The group and mode that this host shows for a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +43,13 @@ pub(super) struct Permissions {
 
 #[derive(Debug, Default)]
 struct Loaded {
-    file: Option<Arc<TreeEntry>>,
+    /// The file of the rules and the copy of the last ones, in a tree of this generation.
+    files: [Option<Arc<TreeEntry>>; 2],
+    generation: u64,
+    /// What `rules` was read from.
+    text: Bytes,
+    /// Whether that is not the content of their file.
+    is_last: bool,
     rules: Arc<Rules>,
     changes: u64,
 }
@@ -75,25 +85,45 @@ impl Access {
 
     /// Takes the rules of a tree. Returns the earlier ones if their file has changed. Never waits.
     pub(crate) fn follow(&self, tree: &Tree) -> Option<Arc<Rules>> {
-        let file = tree.find(RULES.as_bytes());
-        if file.map(Arc::as_ptr)
-            == self
-                .loaded
-                .read()
-                .unpoisoned()
-                .file
-                .as_ref()
-                .map(Arc::as_ptr)
-        {
+        let files = [RULES, LAST_RULES].map(|path| tree.find(path.as_bytes()));
+        let loaded = self.loaded.read().unpoisoned();
+        let is_continued = loaded.generation == tree.generation();
+        let [has_same_file, has_same_copy] = [0, 1]
+            .map(|at| files[at].map(Arc::as_ptr) == loaded.files[at].as_ref().map(Arc::as_ptr));
+        if has_same_file && has_same_copy && (is_continued || loaded.text == text_of(tree)) {
+            drop(loaded);
+            if !is_continued {
+                self.loaded.write().unpoisoned().generation = tree.generation();
+            }
             return None;
         }
-        let rules = Arc::new(Rules::of(tree));
-        let names = rules.iter().map(|(_, rule)| &*rule.group);
+        let is_missing = files[0].is_none_or(|file| is_blank(&file.data()));
+        let mut text = text_of(tree);
+        // An older daemon removes the file without making a copy.
+        if is_missing && is_continued && (has_same_copy || is_blank(&text)) && loaded.changes > 0 {
+            text = loaded.text.clone();
+        }
+        let was_last = loaded.is_last;
+        drop(loaded);
+        let rules = Arc::new(Rules::parse(&text));
+        let is_last = is_missing && !rules.0.is_empty();
+        if is_last && !was_last {
+            tracing::warn!("'{RULES}' is missing or empty; the last access rules apply");
+        } else if was_last && !is_missing {
+            tracing::info!("'{RULES}' has content again");
+        }
+        let names = rules.0.iter().map(|(_, rule)| &*rule.group);
         self.groups.reload(&names.collect());
         let mut loaded = self.loaded.write().unpoisoned();
-        loaded.file = file.cloned();
-        loaded.changes += 1;
-        Some(std::mem::replace(&mut loaded.rules, rules))
+        let new = Loaded {
+            files: files.map(Option::<&_>::cloned),
+            generation: tree.generation(),
+            text,
+            is_last,
+            rules,
+            changes: loaded.changes + 1,
+        };
+        Some(std::mem::replace(&mut *loaded, new).rules)
     }
 
     pub(crate) fn gid(&self) -> u32 {
@@ -151,7 +181,7 @@ impl Fs {
     /// The group of an inode, if it is missing and being looked up: call [`Self::await_group`] before its attributes
     /// are shown. The kernel asks for those before it denies anything, so no other call has to wait.
     pub(crate) fn pending_group(&self, ino: u64) -> Option<String> {
-        let rules = Some(self.access.rules()).filter(|rules| !rules.is_empty())?;
+        let rules = Some(self.access.rules()).filter(|rules| !rules.0.is_empty())?;
         let Node::Entry(inode) = self.known().node(ino) else {
             return None;
         };

@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     memdb::OBSERVED_PATHS,
+    merge::rules::{Edits, Rule, edited},
     test_support::{apply_all, mkdir, new_file, stamp},
 };
 
@@ -39,7 +40,7 @@ fn rule_covers_its_directory_only() {
     ] {
         assert_eq!(shown(rules, path), wanted, "{path}");
     }
-    assert_eq!(Rules::parse(rules.as_bytes()).bad_lines(), []);
+    assert_eq!(Rules::parse(rules.as_bytes()).0.bad_lines(), []);
 }
 
 #[test]
@@ -49,7 +50,7 @@ fn released_rules_give_the_same_groups_and_modes() {
     let database = dir.path().join("config.db");
     std::fs::copy(released.join("config.db"), &database).unwrap();
     let rules = Rules::of(&crate::store::check(&database).unwrap().tree);
-    assert_eq!(rules.bad_lines(), []);
+    assert_eq!(rules.0.bad_lines(), []);
     for line in include_str!("../../../../tests/vectors/0.1.4/modes.txt").lines() {
         let [path, kind, group, mode] = Vec::from_iter(line.split(' ')).try_into().unwrap();
         let grant = rules.grant(path.as_bytes(), kind == "d");
@@ -99,7 +100,7 @@ fn bad_line_leaves_its_directory_to_root() {
         let rules = format!("e g 0644\n{line}\n").replace("e g", "e h");
         assert_eq!(shown(&rules, "d/f"), "root 600", "{line}");
         assert_eq!(shown(&rules, "e/f"), "h 644", "{line}");
-        let bad = Rules::parse(rules.as_bytes()).bad_lines().to_vec();
+        let bad = Rules::parse(rules.as_bytes()).0.bad_lines().to_vec();
         assert_eq!(bad.len(), 1, "{line}");
         assert_eq!(bad[0].number, rules.lines().count());
     }
@@ -123,6 +124,10 @@ fn file_is_read_as_editors_save_it() {
 
 #[test]
 fn edit_keeps_other_lines_and_comments() {
+    let edited = |text: &[u8], dir: &str, rule: Option<&Rule>| {
+        edited(text, &Edits::from([(dir.to_owned(), rule.cloned())]))
+    };
+    assert!(edited(b"a g 640\n\n", "a", None).starts_with('#'));
     let text = b"# a\na g 0640  # why\nb a 0640\n'a',bad\n";
     let rule = Rule::new("h", "755").unwrap();
     let set = edited(text, "a", Some(&rule));
@@ -135,7 +140,7 @@ fn edit_keeps_other_lines_and_comments() {
 fn widened_names_directories_with_new_readers() {
     let old = Rules::parse(b"a g 640\nb g 640\nc g 600\nd g 644\ne g 640\nf www-data 640");
     let new = Rules::parse(b"a g 750\nb h 640\nd h 640\ne g 644\nx root 640\ny g 640");
-    let dirs = Vec::from_iter(new.widened(&old).into_iter().map(|(dir, _)| dir));
+    let dirs = Vec::from_iter(new.0.widened(&old.0).into_iter().map(|(dir, _)| dir));
     assert_eq!(dirs, ["b", "c", "e", "y"]);
 }
 

@@ -62,6 +62,7 @@ impl MergeQueue {
             }
             found.extend(change);
         }
+        rows.extend(self.guard_access(trees, &mut found, now));
         rows.extend(self.enqueue(found));
         if needs_receipt {
             let files = listed(trees.own, |entry| !entry.is_dir());

@@ -4,6 +4,7 @@
 //! that needs two operations stays in the queue, and is part of the next chunk again. Conflicts come
 //! after all changes, because a change can make one pointless, except those that keep what a change overrules.
 
+mod access;
 mod adoption;
 mod chunk;
 mod ha_status;
@@ -27,6 +28,7 @@ use super::paths::{CONF, HA_STATUS, RECEIPTS, guest_elsewhere, is_volatile};
 use super::reason::Reason;
 use super::receipts::{Receipt, Receipts};
 use super::record::{DIR, Record, Version, is_part};
+use super::rules::RULES;
 use super::{Context, Outcome, Rows, Step};
 use crate::memdb::{Op, Tree, components, printable};
 use crate::numbers::TreeVersion;
@@ -343,6 +345,10 @@ impl MergeQueue {
     }
 
     fn plan_changes(&mut self, tree: &Tree, node: &Context) -> Option<Step> {
+        let (&first, change) = self.changes.first_key_value()?;
+        if change.is_guard {
+            return self.plan_guard(first, tree, node);
+        }
         let mut rows = self.give_up_vanished(tree);
         let (mut chunk, mut updated) = (Chunk::default(), Vec::new());
         let next = self.changes.iter().take(CHUNK);
@@ -353,8 +359,13 @@ impl MergeQueue {
             if !chunk.admits(change) || change.path == HA_STATUS && !unmoved.is_empty() {
                 break;
             }
+            // The access rules wait for the outcome of all earlier changes.
+            if change.path == RULES && row != first {
+                break;
+            }
             let verdict = decide(change, tree, node, chunk.bytes);
-            let verdict = verdict
+            let verdict = self
+                .with_access(verdict, change, tree, node)
                 .once(change, past)
                 .with_guests(change, tree, &disputed);
             let is_tried =
@@ -441,6 +452,7 @@ impl MergeQueue {
         let vanished = self.changes.iter().filter(|(row, change)| {
             paths.contains(&change.path)
                 && change.expected == State::Absent
+                && !change.is_guard
                 && !self.refusals.contains_key(row)
         });
         let conflicts = vanished.map(|(row, it)| (*row, it.as_conflict(UNCERTAIN)));

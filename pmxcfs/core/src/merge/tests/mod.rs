@@ -1,5 +1,6 @@
 //! A node and a cluster in memory, for the tests of the merge.
 
+mod access;
 mod adoption;
 mod limits;
 mod once;
