@@ -56,7 +56,7 @@ one_suite() {
     prepare "$suite"
     case $suite in
         sim | explorer | fuzz | mount | debian | database_tools | check_config) ;;
-        nodes | ring) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs ;;
+        ring) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs ;;
         *) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs --bin pvecm ;;
     esac
     [ "$suite" != nodes ] || build_releases

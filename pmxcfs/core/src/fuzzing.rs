@@ -220,6 +220,7 @@ fn conflict_record() -> merge::record::Record {
         is_timed: true,
         base: Some(merge::record::base_digest(b"old")),
         cluster: Some("e".to_owned()),
+        rule: None,
     }
 }
 

@@ -3,6 +3,7 @@
 //! `replace`, `import`, `history restore`, `conflicts` and the merge pass their changes to [`check`], and follow its
 //! amendments. `pvecm` keeps the records that it reads.
 
+pub(crate) mod access;
 pub mod keys;
 
 use anyhow::Result;
@@ -31,6 +32,7 @@ pub(crate) struct Return<'a> {
 /// How these changes must be amended. Each rule has its own paths.
 pub(crate) fn check(back: &Return<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<Amendment>> {
     let mut amendments = Vec::new();
+    amendments.extend(access::check(back, changes)?);
     amendments.extend(keys::check(back, changes)?);
     Ok(amendments)
 }

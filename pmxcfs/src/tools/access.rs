@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{self, Write},
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -12,16 +12,25 @@ use corosync_os::text;
 use serde_json::{Value, json};
 
 use super::{
+    Database, archive,
+    content::Content,
     lock::ClusterLock,
     mount::{Mount, USUAL},
+    repair,
 };
 use crate::{
+    clock, closed,
     cluster::REPORT_FILE,
     daemon::AccessAction,
     files,
     fs::{Rules, is_file_of_proxmox},
-    memdb::LOCK_LIFETIME_SECS,
-    merge::rules::{Edits, RULES, Rule, directory, edited},
+    memdb::{LOCK_LIFETIME_SECS, Stamp, Tree},
+    merge::{
+        paths::CONF,
+        record::Version,
+        rules::{Edits, RULES, Rule, directory, edited, text_of},
+    },
+    store::{Opened, Store},
 };
 
 /// The runtime directory of the daemon that serves the default mount point.
@@ -130,6 +139,54 @@ fn warn(rules: &Rules, mountpoint: &Path) {
         // The rules are in place, whether or not this can be shown.
         text::write(&mut io::stderr(), &format!("warning: {what}; {fix}\n")).ok();
     }
+}
+
+/// Replaces a database, and keeps its stricter rules. Returns where the old one is kept.
+pub(super) fn put_keeping_rules(
+    database: &Database,
+    content: &Content,
+    out: &mut dyn Write,
+) -> Result<Option<PathBuf>> {
+    let present = database.path.exists().then(|| database.content().ok());
+    let kept = repair::put(database, &content.source.database)?;
+    if let Some(present) = present.flatten() {
+        keep_rules(database, &present.tree, &content.tree, out).context(
+            "the database was restored, but with the access rules of the backup; see 'pmxcfs access'",
+        )?;
+    }
+    Ok(kept)
+}
+
+/// On a member, it only warns: the cluster's rules apply unless all nodes go back, and those must have the same tree.
+fn keep_rules(database: &Database, old: &Tree, new: &Tree, out: &mut dyn Write) -> Result<()> {
+    let text = text_of(new);
+    let edits = closed::access::keeping(&closed::in_tree(old), &text)?;
+    let Some(note) = closed::access::note(&edits) else {
+        return Ok(());
+    };
+    if new.find(CONF).is_some() {
+        let lines = warnings(&Rules::of(old), &Rules::of(new), |dir| {
+            new.find(dir).is_some()
+        });
+        return Ok(lines.iter().try_for_each(|line| writeln!(out, "{line}"))?);
+    }
+    let mtime = clock::unix_seconds_u32();
+    let Opened {
+        store,
+        tree: before,
+        ..
+    } = Store::open(database.dir(), mtime)?;
+    let (mut tree, mut changes) = (before.clone(), Vec::new());
+    let rules = Version::File(edited(&text, &edits).into());
+    for (path, version) in [("priv", Version::Directory), (RULES, rules)] {
+        for op in archive::operations(&tree, path.as_bytes(), &version, mtime) {
+            let outcome = tree.apply(&op, Stamp { writer: 0, mtime });
+            outcome.result?;
+            changes.extend(outcome.change);
+        }
+    }
+    archive::commit(database, store, &before, &changes)?;
+    Ok(writeln!(out, "{note}")?)
 }
 
 /// A warning for each directory that `exists` and gets more readers when `new` replaces `old`.

@@ -7,7 +7,7 @@ use super::mount::Mount;
 use crate::{
     closed::{self, Amendment, Lookup, Return},
     memdb::printable,
-    merge::record::Version,
+    merge::{record::Version, rules::RULES},
 };
 
 /// What the admin has asked for expressly.
@@ -34,16 +34,21 @@ impl Asked<'_> {
         closed::check(&back, changes)
     }
 
-    /// Writes one version whose tree is unknown, as far as the check allows. Returns the amendment of its path.
+    /// Writes one version of whose tree only the access `rules` are known, as far as the check allows. Returns the
+    /// amendment of its path.
     pub(super) fn put(
         self,
         mount: &Mount<'_>,
         path: &[u8],
         wanted: &Version,
+        rules: &[u8],
     ) -> Result<Option<Amendment>> {
         let change = [(Bytes::copy_from_slice(path), wanted.clone())];
-        let trees: (Lookup<'_>, Lookup<'_>) = (&|it| mount.read(it), &|_| Ok(Version::Absent));
-        let amendments = self.check(trees, &change)?;
+        let then = |path: &[u8]| match path == RULES.as_bytes() {
+            true => Ok(Version::File(Bytes::copy_from_slice(rules))),
+            false => Ok(Version::Absent),
+        };
+        let amendments = self.check((&|it| mount.read(it), &then), &change)?;
         for amendment in &amendments {
             if let Some(instead) = &amendment.instead {
                 mount.put(&amendment.path, instead)?;
@@ -60,6 +65,9 @@ impl Asked<'_> {
 
 /// The line that tells the admin of an amendment.
 pub(super) fn note(amendment: &Amendment) -> Option<String> {
+    if amendment.path == RULES {
+        return amendment.why.clone();
+    }
     let (path, why) = (printable(&amendment.path), amendment.why.as_ref()?);
     let what = match amendment.instead {
         Some(_) => "is taken only in part",

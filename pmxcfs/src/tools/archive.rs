@@ -24,7 +24,7 @@ use crate::{
     dcdb::guard,
     files::is_standard_stream,
     fs::{Grant, RULES, Rules, USUAL_GROUP, find_group},
-    memdb::{Inode, Op, Stamp, Tree, TreeEntry, is_lock_path, join, printable},
+    memdb::{Change, Inode, Op, Stamp, Tree, TreeEntry, is_lock_path, join, printable},
     merge::record::Version,
     store::{self, Store},
 };
@@ -164,11 +164,7 @@ pub(super) fn import(
         let backups = store::backup_folder(&database.path)?;
         let kept = store.backup(&backups, clock::unix_seconds(), None)?;
         store::rotate_safety_copies(&kept)?;
-        // On a member, these are offline changes.
-        let storage = Box::new(store::SqliteStorage::new(store, backups));
-        let mut storage = crate::dcdb::offline_storage(&before, storage, getrandom::u64()?)?;
-        storage.commit(&changes)?;
-        storage.syncer().sync()?;
+        commit(database, store, &before, &changes)?;
         root_keys::warn(&before.file(root_keys::PATH).unwrap_or_default(), &tree);
         for line in access::warnings(&rules, &Rules::of(&tree), |dir| before.find(dir).is_some()) {
             eprintln!("{line}");
@@ -177,6 +173,20 @@ pub(super) fn import(
     }
     let (count, path) = (content.tree.entries().len(), database.path.display());
     Ok(writeln!(out, "imported {count} entries into '{path}'")?)
+}
+
+/// Stores changes of the tree `before`; durable on return. On a member, these are offline changes.
+pub(super) fn commit(
+    database: &Database,
+    store: Store,
+    before: &Tree,
+    changes: &[Change],
+) -> Result<()> {
+    let backups = store::backup_folder(&database.path)?;
+    let storage = Box::new(store::SqliteStorage::new(store, backups));
+    let mut storage = crate::dcdb::offline_storage(before, storage, getrandom::u64()?)?;
+    storage.commit(changes)?;
+    Ok(storage.syncer().sync()?)
 }
 
 /// What an import writes, each with its time.
@@ -209,7 +219,7 @@ fn amended(
 }
 
 /// Operations that make an entry of the tree match one of the backup.
-fn operations(tree: &Tree, path: &[u8], version: &Version, mtime: u32) -> Vec<Op> {
+pub(super) fn operations(tree: &Tree, path: &[u8], version: &Version, mtime: u32) -> Vec<Op> {
     let path = Bytes::copy_from_slice(path);
     let data = match version {
         Version::File(data) => Some(data.clone()),

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{Database, host, output, repair, secrets};
+use super::{Database, access, host, output, secrets};
 use crate::{clock, confwatch, files::is_standard_stream, store};
 
 /// What a backup has.
@@ -126,7 +126,7 @@ pub(super) fn restore(
     content
         .compare(database, allows_loss, out)
         .with_context(failed)?;
-    let kept = repair::put(database, &content.source.database)?;
+    let kept = access::put_keeping_rules(database, &content, out)?;
     if let Some(kept) = kept {
         writeln!(out, "the files as they were are in '{}'", kept.display())?;
     }

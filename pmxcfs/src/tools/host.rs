@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, bail};
 use nix::unistd::geteuid;
 use tar::{Builder, Header};
 
-use super::{Database, OWN_DATABASE, content::Content, mount::HOST_CONF, repair};
+use super::{Database, OWN_DATABASE, access, content::Content, mount::HOST_CONF};
 use crate::{
     clock, confwatch,
     daemon::{Reading, settings},
@@ -172,7 +172,7 @@ fn check(content: &Content, database: &Database) -> Result<bool> {
 fn install(content: &Content, database: &Database, out: &mut dyn Write) -> Result<()> {
     fs::create_dir_all(database.dir())?;
     let _lock = database.lock("restore")?;
-    if let Some(kept) = repair::put(database, &content.source.database)? {
+    if let Some(kept) = access::put_keeping_rules(database, content, out)? {
         writeln!(out, "the database as it was is in '{}'", kept.display())?;
     }
     for (path, (data, mode)) in &content.source.host_files {

@@ -124,8 +124,8 @@ impl Plan {
             plan.new_keys = super::root_keys::warning(&new.path, old.data(), new.wanted.data());
         }
         if let Some(new) = plan.changes.iter().find(|it| it.path == RULES.as_bytes()) {
-            let [old, new] =
-                [&mount.read(&new.path)?, &new.wanted].map(|it| Rules::parse(it.data()));
+            let old = super::access::read(&mount.at(b""))?;
+            let new = Rules::parse(new.wanted.data());
             let is_deleted = |dir: &[u8]| {
                 let mut changes = plan.changes.iter();
                 changes.any(|it| it.path == dir && it.wanted == Version::Absent)

@@ -1,8 +1,6 @@
 //! Keeps the secrets of an archive from the web server, which can read the files outside of `priv`, and from those
 //! whom an access rule lets in.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use crate::{
@@ -48,6 +46,12 @@ pub(super) fn exposure(
     let files = files.filter_map(|(path, access)| {
         let entry = &**tree.find(path)?;
         let [had, grant] = [&own, rules].map(|it| it.grant(path, entry.is_dir()));
+        // A stricter rule comes back with its files.
+        let grant = if had.group.is_some() && grant.widens(had) {
+            had
+        } else {
+            grant
+        };
         (!grant.is_private()).then(|| Member::new(path, *access, entry, had, grant))
     });
     let files: Vec<_> = files.collect();
@@ -66,16 +70,14 @@ pub(super) fn exposure(
         return Some(Exposure { is_certain, text });
     }
     let mut suspects = files.iter().filter_map(|it| Some((it, suspicion(it)?)));
-    let text = match suspects.next() {
-        Some((first, why)) => format!(
-            "'{}' ({why}){} would become readable by {}; put them into a 'priv' \
-             directory, or add --any-mode",
-            printable(first.path),
-            and_more(suspects.count()),
-            first.grant.readers()
-        ),
-        None => lost_rule(tree, &own, staying?, is_taken)?,
-    };
+    let (first, why) = suspects.next()?;
+    let text = format!(
+        "'{}' ({why}){} would become readable by {}; put them into a 'priv' \
+         directory, or add --any-mode",
+        printable(first.path),
+        and_more(suspects.count()),
+        first.grant.readers()
+    );
     let is_certain = false;
     Some(Exposure { is_certain, text })
 }
@@ -112,31 +114,6 @@ impl<'a> Member<'a> {
             has_same_readers: keeps_rule || access.is_shared() && !grant.widens(usual),
         }
     }
-}
-
-/// Names a directory of the backup that had a stricter rule there than it has in the target.
-fn lost_rule(
-    tree: &Tree,
-    own: &Rules,
-    staying: &Rules,
-    is_taken: impl Fn(&[u8]) -> bool,
-) -> Option<String> {
-    let mut widened = BTreeMap::from_iter(staying.0.widened(&own.0));
-    // Without a rule in the backup, the target's rule is the only one that was ever chosen.
-    widened.retain(|dir, _| own.grant(dir.as_bytes(), true).group.is_some());
-    let files = tree
-        .entries()
-        .values()
-        .filter(|it| !it.is_dir() && !widened.is_empty());
-    let paths = files.filter_map(|entry| tree.path_of(entry.inode));
-    paths.filter(|path| is_taken(path)).find_map(|path| {
-        let (dir, grant) = widened.get_key_value(str::from_utf8(components(&path).next()?).ok()?)?;
-        Some(format!(
-            "'{dir}' has a stricter access rule in the backup, and would become readable by {}; give it a \
-             rule with 'pmxcfs access set', or add --any-mode",
-            grant.readers()
-        ))
-    })
 }
 
 fn and_more(count: usize) -> String {

@@ -5,13 +5,18 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::thread;
 
+use anyhow::Context as _;
+use serde_json::Value;
 use tests::expect::{assert_contains, await_log, await_ok};
-use tests::lab::cluster::SYNC_DEADLINE;
-use tests::lab::daemon::{Pmxcfs, binary};
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::corosync::Settings;
+use tests::lab::daemon::{Pmxcfs, binary, built, needed_release};
 use tests::lab::{Host, Lab, available, needs};
 use tests::or_skip;
 
-use crate::support::{NODES, sh_on, three_nodes};
+use crate::support::{
+    NODES, has_everywhere, in_local_mode, log, merged, sh, sh_on, stop, three_nodes,
+};
 
 const RULES: &str = "/etc/pve/priv/pmxcfs-access.conf";
 /// The start of a command line for a user in the group of the mount, and for one in no group.
@@ -143,11 +148,26 @@ fn rules_apply_on_standalone_node_and_after_restart() {
         ("set ha app 0640", "keeps its modes"),
         ("set app/sub app 0640", "at the top"),
         ("set f app 0644", "is a file"),
+        ("set user.cfg app 0640", "a file of Proxmox VE"),
         ("set app app 0660", "only root can write"),
         ("remove other", "has none"),
     ] {
         assert_contains(&refusal(host, &format!("pmxcfs access {line}")), why);
     }
+    // The kernel has cached that there is no copy. The advice brings the file back.
+    let gone = format!("! test -e /etc/pve/priv/.pmxcfs-access.last; rm {RULES}");
+    host.run(&gone);
+    let said = await_ok(SYNC_DEADLINE, "the last rules", || {
+        let said = sh_on(host, "pmxcfs access 2>&1");
+        let advice = said
+            .split_once("to get it back, run '")
+            .map(|it| it.1.to_owned());
+        advice.context(said)
+    });
+    host.run(said.split('\'').next().unwrap());
+    assert_contains(&host.run(&format!("cat {RULES}")), "own root 0600");
+    host.run(&format!("seq 1000 | sed 's/^/bad /' > {RULES}"));
+    assert_eq!(doctor(host).matches("is not a rule").count(), 10);
 }
 
 #[test]
@@ -161,11 +181,15 @@ fn missing_group_has_no_access_until_it_is_added() {
     assert_contains(&said, "this host has no group 'late'");
     assert_eq!(host.run("stat -c '%a %g' /etc/pve/app/f"), "600 0\n");
     assert!(!can(host, WEB, read) && !can(host, &member_of(0), read));
-    host.run("echo late:x:4001: >> /etc/group");
-    let member = format!("{} {read}", member_of(4001));
+    // With `DynamicUser=`, systemd refuses a group without the user of the same name.
+    let advice = "useradd --system --user-group --shell /usr/sbin/nologin late";
+    assert_contains(&said, advice);
+    let group = host.run(&format!("{advice}; id -g late"));
+    let group = group.trim().parse().unwrap();
+    let member = format!("{} {read}", member_of(group));
     await_ok(SYNC_DEADLINE, "access", || host.sh_ok(&member));
     host.run(&format!("echo 'app late 0666' >> {RULES}"));
-    assert!(!can(host, &member_of(4001), read));
+    assert!(!can(host, &member_of(group), read));
     assert_contains(&sh_on(host, "pmxcfs access 2>&1"), "line 2 is not a rule");
 }
 
@@ -224,7 +248,7 @@ fn watchers_are_told_only_what_they_can_read() {
 
 #[test]
 fn backups_keep_the_rules_and_restores_respect_them() {
-    let (lab, _daemon) = or_skip!(standalone());
+    let (lab, daemon) = or_skip!(standalone());
     let host = lab.host(1);
     let fill = "echo app:x:4001: >> /etc/group; pmxcfs access set app app 0640
                 pmxcfs access set own root 0600; cd /etc/pve; echo x > own/shadow
@@ -271,16 +295,171 @@ fn backups_keep_the_rules_and_restores_respect_them() {
         "cd /root; pmxcfs import --database db --from . own.tar",
     );
 
-    // Without them, the files would be open to the web server.
-    sh_on(host, "rm /etc/pve/own/*; pmxcfs access remove own");
-    let refused = refusal(host, &format!("{replace} all.tar own"));
-    assert_contains(&refused, "the secret 'own/shadow'");
-    let refused = refusal(host, &format!("{replace} all.db own"));
-    assert_contains(&refused, "'own' has a stricter access rule in the backup");
-    let newer =
-        "pmxcfs access set new root 0600; pmxcfs replace --keep-newer --dry-run /root/all.db";
-    assert_contains(
-        &sh_on(host, newer),
-        "'new' becomes readable by the group www-data",
+    // A directory brings its rule back, and old rules open nothing.
+    for backup in ["all.tar", "all.db"] {
+        sh_on(host, "rm /etc/pve/own/*; pmxcfs access remove own");
+        let said = sh_on(host, &format!("{replace} {backup} own"));
+        assert_contains(&said, "the stricter access rule applies: 'own root 0600'");
+        assert!(!can(host, WEB, "cat /etc/pve/own/shadow"));
+    }
+    sh_on(host, "pmxcfs access set app root 0600");
+    for back in [
+        "replace --yes /root/all.db",
+        "replace --yes /root/all.tar priv",
+    ] {
+        assert_contains(&sh_on(host, &format!("pmxcfs {back}")), "'app root 0600'");
+        assert!(!can(host, &member_of(4001), "cat /etc/pve/app/db.pw"));
+    }
+    daemon.stop_ok().unwrap();
+    for back in ["import /root/all.tar", "restore /root/all.db"] {
+        assert_contains(&sh_on(host, &format!("pmxcfs {back}")), "'app root 0600'");
+        assert_contains(&sh_on(host, "pmxcfs ls app"), "-rw-------");
+    }
+}
+
+#[test]
+fn undo_keeps_the_stricter_rule() {
+    let (lab, _daemon) = or_skip!(standalone());
+    let host = lab.host(1);
+    // The version of the last change of a path that has left it with content.
+    let last = |path: &str| {
+        let versions = sh_on(host, &format!("pmxcfs history --json {path}"));
+        let versions: Vec<Value> = serde_json::from_str(&versions).unwrap();
+        let filled = versions.iter().filter(|it| it["size"].as_u64() > Some(0));
+        filled.filter_map(|it| it["before"].as_u64()).max().unwrap()
+    };
+    let restore = |what: String| {
+        let said = sh_on(host, &format!("pmxcfs history restore {what} 2>&1"));
+        assert_contains(&said, "the stricter access rule applies: 'db root 0600'");
+        assert!(!can(host, WEB, "cat /etc/pve/db/key"), "{what}");
+        assert_eq!(host.run("cat /etc/pve/db/key"), "secret\n");
+    };
+    sh_on(host, "pmxcfs access set other root 0600");
+    let open = last(RULES);
+    sh_on(
+        host,
+        "pmxcfs access set db root 0600; echo secret > /etc/pve/db/key",
     );
+    let key = last("db/key");
+    restore(format!("{RULES} {open}"));
+    restore(format!("/etc/pve --before {}", open + 1));
+    for what in [format!("db/key {key}"), format!("db --before {}", key + 1)] {
+        sh_on(host, "rm -r /etc/pve/db; pmxcfs access remove db");
+        restore(what);
+    }
+}
+
+/// Does `work` while `www-data` keeps trying to read `db/key` on a host.
+fn while_web_reads(host: &Host, work: impl FnOnce()) {
+    let script =
+        "echo trying; while :; do read -r line < /etc/pve/db/key && echo $line; done 2> /dev/null";
+    let words = Vec::from_iter(WEB.split(' ').skip(1).chain(["sh", "-c", script]));
+    let reader = host.start("reader", Path::new("setpriv"), &words).unwrap();
+    await_log(SYNC_DEADLINE, &reader, "trying");
+    work();
+    assert!(!reader.log().contains("secret"), "www-data has read it");
+}
+
+fn doctor(host: &Host) -> String {
+    let pvecm = built("pvecm", "PVECM_BIN").unwrap();
+    host.sh(&format!("'{}' doctor", pvecm.display()))
+        .unwrap()
+        .stdout
+}
+
+#[test]
+fn rules_outlast_editors_deletion_and_merge() {
+    let mut cluster = or_skip!(three_nodes());
+    let is_closed = |cluster: &Cluster, file: &str| {
+        let read = format!("cat /etc/pve/{file}");
+        NODES
+            .iter()
+            .all(|id| !can(cluster.lab.host(*id), WEB, &read))
+    };
+    let fill = format!(
+        "pmxcfs access set db root 0600; echo secret > /etc/pve/db/key; cp {RULES} /root/rules"
+    );
+    sh(&cluster, 1, &fill);
+    // The first line has the steps of vim.
+    let saves = format!(
+        "for i in 1 2 3 4 5; do
+         mv {RULES} {RULES}~; cat /root/rules > {RULES}; rm {RULES}~
+         install -m 600 /root/rules {RULES}
+         cp /root/rules /root/new; mv /root/new {RULES}
+         truncate -s 0 {RULES}; echo > {RULES}; cat /root/rules > {RULES}; done; rm {RULES}"
+    );
+    while_web_reads(cluster.lab.host(2), || drop(sh(&cluster, 1, &saves)));
+    assert_contains(&log(&cluster, 2), "the last access rules apply");
+    assert_contains(&doctor(cluster.lab.host(2)), "so the last rules apply");
+
+    // All daemons restart, and that of n3 has lost its database.
+    NODES.into_iter().for_each(|id| stop(&mut cluster, id));
+    cluster
+        .lab
+        .host(3)
+        .run("rm /var/lib/pve-cluster/config.db*");
+    merged(&mut cluster);
+    assert!(is_closed(&cluster, "db/key"));
+    sh(&cluster, 3, "pmxcfs access set second root 0600");
+    assert!(is_closed(&cluster, "db/key"));
+
+    // Both sides change the rules, and save the same file.
+    sh(&cluster, 1, "rm /etc/pve/db/key; pmxcfs access remove db");
+    in_local_mode(&mut cluster, 3, |cluster| {
+        let work = "pmxcfs access set db root 0600; cd /etc/pve/db; echo secret | tee key both";
+        sh(cluster, 3, work);
+    });
+    sh(
+        &cluster,
+        1,
+        "pmxcfs access set third root 0600; echo plain > /etc/pve/db/both",
+    );
+    assert_eq!(merged(&mut cluster).len(), 2);
+    has_everywhere(&cluster, "db/key", "secret\n");
+    assert!(is_closed(&cluster, "db/key"));
+    let take =
+        "rm /etc/pve/db/key; pmxcfs access remove db; pmxcfs conflicts take offline --yes db/both";
+    sh(&cluster, 1, take);
+    has_everywhere(&cluster, "db/both", "secret\n");
+    assert!(is_closed(&cluster, "db/both"));
+    let rules = sh(
+        &cluster,
+        1,
+        "pmxcfs conflicts take offline --all --yes; pmxcfs access",
+    );
+    assert_contains(&rules, "\nthird ");
+
+    // Only a request opens the directory.
+    sh(
+        &cluster,
+        1,
+        "for dir in db second third; do pmxcfs access remove $dir; done",
+    );
+    assert!(sh(&cluster, 1, &format!("cat {RULES}")).starts_with('#'));
+    assert!(can(cluster.lab.host(2), WEB, "cat /etc/pve/db/both"));
+}
+
+#[test]
+fn older_daemon_is_named_and_opens_nothing_on_other_nodes() {
+    let (old, own) = (or_skip!(needed_release()), binary().unwrap());
+    or_skip!(available(&needs::CLUSTER));
+    let mut cluster = Cluster::start_with(&Settings::new(2), &[own, old]).unwrap();
+    let said = sh(&cluster, 1, "pmxcfs access set db root 0600 2>&1");
+    for said in [said, doctor(cluster.lab.host(1))] {
+        assert_contains(&said, "on n2, Proxmox VE's daemon");
+    }
+    cluster.lab.host(1).run("echo secret > /etc/pve/db/key");
+    while_web_reads(cluster.lab.host(1), || {
+        cluster.lab.host(2).run(&format!("rm {RULES}"));
+        let copy = || {
+            cluster
+                .lab
+                .host(1)
+                .sh_ok("grep -q db /etc/pve/priv/.pmxcfs-access.last")
+        };
+        await_ok(SYNC_DEADLINE, "the copy of the rules", copy);
+    });
+    stop(&mut cluster, 1);
+    cluster.start_pmxcfs(1, &[]).unwrap();
+    assert!(!can(cluster.lab.host(1), WEB, "cat /etc/pve/db/key"));
 }

@@ -5,7 +5,7 @@
 //! | type | field |
 //! |---|---|
 //! | u8 | format: 1 or 2 |
-//! | u8 | flags: 1 made by a quorate cluster whose tree was replaced, 2 part of deleting a node's directory, 4 timed, 8 deletes a guest on its owner's behalf, 16 a lock of local mode, 32 takes the lock of the HA manager or replaces its status, whatever the cluster has done since, 64 sets the time of that lock 30 s ahead |
+//! | u8 | flags: 1 made by a quorate cluster whose tree was replaced, 2 part of deleting a node's directory, 4 timed, 8 deletes a guest on its owner's behalf, 16 a lock of local mode, 32 takes the lock of the HA manager or replaces its status, whatever the cluster has done since, 64 sets the time of that lock 30 s ahead, 128 its content is access rules, and the cluster's are made as strict as those |
 //! | u32 | time at which it was made, with flag 4; otherwise, found |
 //! | bytes | path |
 //! | bytes | for a moved guest, its path in the cluster; otherwise empty |

@@ -218,6 +218,7 @@ mod tests {
                 is_timed: false,
                 base: None,
                 cluster: None,
+                rule: None,
             };
             let found = has_other_changes(&record, cluster.as_bytes());
             assert_eq!(found, is_other, "{new}");

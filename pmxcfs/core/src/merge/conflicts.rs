@@ -125,6 +125,7 @@ mod tests {
             is_timed: false,
             base: None,
             cluster: None,
+            rule: None,
         };
         let size = record.description().len() as u64;
         for (count, bytes, entries) in [(2, 9 * size, 9), (9, 2 * size, 9), (9, 9 * size, 2)] {

@@ -80,6 +80,8 @@ pub struct Record {
     pub base: Option<String>,
     /// The fingerprint of what the cluster had when the conflict was listed. Earlier versions have none.
     pub cluster: Option<String>,
+    /// The access rule of its directory at that time, as a line.
+    pub rule: Option<String>,
 }
 
 impl Record {
@@ -94,6 +96,7 @@ impl Record {
             ("cluster", self.cluster.as_deref()),
             ("timed", self.is_timed.then_some("yes")),
             ("base", self.base.as_deref()),
+            ("rule", self.rule.as_deref()),
         ];
         let line = |(key, value): (_, Option<&str>)| {
             Some(format!("{key}: {}\n", escape(value?.as_bytes())))
@@ -141,6 +144,7 @@ impl Record {
             is_timed: string("timed").is_ok(),
             base: string("base").ok(),
             cluster: string("cluster").ok(),
+            rule: string("rule").ok(),
         };
         let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && !name.contains(&0);
         if !record.path.split(|byte| *byte == b'/').all(is_name) {

@@ -101,6 +101,11 @@ impl Rule {
         }
     }
 
+    /// As it is written in the file.
+    pub fn line(&self, dir: &str) -> String {
+        format!("{dir} {} {:04o}", self.group, self.mode)
+    }
+
     /// Whoever can read the files can list and enter the directories.
     pub fn dir_mode(&self) -> u16 {
         let readers = self.mode & 0o044;
@@ -123,7 +128,8 @@ impl<'a> Grant<'a> {
         self.group.unwrap_or(USUAL_GROUP)
     }
 
-    fn is_public(self) -> bool {
+    /// Whether all users can read.
+    pub fn is_public(self) -> bool {
         self.mode & 0o004 != 0
     }
 
@@ -229,6 +235,11 @@ impl RuleSet {
         self.valid.iter().map(|(dir, rule)| (&**dir, rule))
     }
 
+    /// Whether a directory has a line that is a rule.
+    pub fn has_rule(&self, dir: &str) -> bool {
+        self.valid.contains_key(dir)
+    }
+
     /// The first [`BAD_LINES_MAX`] of the others.
     pub fn bad_lines(&self) -> &[BadLine] {
         &self.bad
@@ -300,7 +311,6 @@ pub fn directory_of(file: &[u8]) -> Option<&str> {
 /// The text with new rules in place of the lines that begin with their directories. Other lines and comments stay.
 /// It is never blank.
 pub fn edited(text: &[u8], edits: &Edits) -> String {
-    let line_of = |dir: &str, rule: &Rule| format!("{dir} {} {:04o}", rule.group, rule.mode);
     let new = edits
         .iter()
         .filter_map(|(dir, it)| Some((&**dir, it.as_ref()?)));
@@ -315,11 +325,11 @@ pub fn edited(text: &[u8], edits: &Edits) -> String {
             None => lines.push(line.to_owned()),
             Some(dir) => {
                 let comment = &line[content.trim_end().len()..];
-                lines.extend(new.remove(dir).map(|rule| line_of(dir, rule) + comment));
+                lines.extend(new.remove(dir).map(|rule| rule.line(dir) + comment));
             }
         }
     }
-    lines.extend(new.into_iter().map(|(dir, rule)| line_of(dir, rule)));
+    lines.extend(new.into_iter().map(|(dir, rule)| rule.line(dir)));
     let text: String = lines.into_iter().map(|it| it + "\n").collect();
     match is_blank(text.as_bytes()) {
         true => HEADING.to_owned(),

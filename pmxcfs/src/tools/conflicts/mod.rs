@@ -534,7 +534,8 @@ impl Conflict {
     fn resolve(&self, side: Side, asked: Asked<'_>, mount: &Mount<'_>) -> Result<String> {
         let line = match (&self.record, side) {
             (Ok(record), Side::Offline) => {
-                let amendment = asked.put(mount, &record.path, &record.kept)?;
+                let rule = record.rule.as_deref().unwrap_or_default().as_bytes();
+                let amendment = asked.put(mount, &record.path, &record.kept, rule)?;
                 if amendment.is_some_and(|it| it.why.is_some()) {
                     return Ok(format!("'{}' stays a conflict", printable(&record.path)));
                 }

@@ -133,7 +133,10 @@ impl<'a> Proposal<'a> {
             named: if is_named { &[self.path] } else { &[] },
             ..Asked::default()
         };
-        let amendment = asked.put(mount, self.path, &Version::File(self.merged.clone()))?;
+        let record = self.conflict.record.as_ref().ok();
+        let rule = record.and_then(|it| it.rule.as_deref()).unwrap_or_default();
+        let merged = Version::File(self.merged.clone());
+        let amendment = asked.put(mount, self.path, &merged, rule.as_bytes())?;
         if amendment.is_some_and(|it| it.why.is_some()) {
             return Ok(format!("{}: '{path}' stays a conflict\n", self.conflict.id));
         }

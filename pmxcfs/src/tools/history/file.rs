@@ -13,7 +13,10 @@ use super::past::{Past, Row};
 use crate::{
     history::{Event, Kind, Listed, Origin, forget::is_covered},
     memdb::{GuestPath, printable},
-    merge::record::Version as Wanted,
+    merge::{
+        record::Version as Wanted,
+        rules::{RULES, is_blank},
+    },
     tools::{
         amend::Asked,
         diff,
@@ -228,7 +231,24 @@ impl<'a> Versions<'a> {
             named: &[&path],
             ..Asked::default()
         };
-        asked.put(&mount, &path, &Wanted::File(data.clone()))?;
-        Ok(writeln!(out, "restored '{target}' to version {number}")?)
+        let rules = self.last_rules_of(self.find(number)?.listed);
+        match asked.put(&mount, &path, &Wanted::File(data.clone()), rules)? {
+            Some(amendment) if amendment.instead.is_none() => {
+                Ok(writeln!(out, "nothing was changed")?)
+            }
+            _ => Ok(writeln!(out, "restored '{target}' to version {number}")?),
+        }
+    }
+
+    /// The access rules at the moment when a version was replaced or deleted.
+    fn last_rules_of(&self, version: &Listed) -> &'a [u8] {
+        let is_akin = |it: &&Listed| [Origin::Own, version.origin].contains(&it.origin);
+        let orders = self.versions.iter().map(|it| it.listed).filter(is_akin);
+        let end = orders.map(Listed::order).find(|it| *it > version.order());
+        let line = self.past.timeline.lines.get(RULES.as_bytes());
+        let rules = line.into_iter().flat_map(|it| &it.listed).filter(is_akin);
+        let earlier = rules.filter(|it| end.is_none_or(|end| it.order() < end));
+        let mut texts = earlier.filter_map(|it| it.entry.record.event.content());
+        texts.rfind(|text| !is_blank(text)).map_or(&[], |text| text)
     }
 }

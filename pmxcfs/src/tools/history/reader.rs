@@ -8,7 +8,7 @@ use super::{names::nodes_in, past::Past};
 use crate::{
     history::{self, Changes, Log, Scope, Timeline},
     memdb::{Tree, inside},
-    merge::paths::CONF,
+    merge::{paths::CONF, rules::RULES},
     tools::{Database, inspect, paths::tree_path},
 };
 
@@ -75,7 +75,9 @@ impl Reader {
     }
 
     pub(super) fn read(&self, path: Option<&[u8]>, changes: Changes<'_>) -> Result<Past> {
-        let paths = &Vec::from_iter(path.into_iter().chain([CONF]));
+        // A version that is restored brings its access rule.
+        let rules = path.map(|_| RULES.as_bytes());
+        let paths = &Vec::from_iter(path.into_iter().chain([CONF]).chain(rules));
         let mut own = self.nodes.iter();
         let own = own.find_map(|(id, name)| (*name == self.node).then_some(*id));
         let read = |changes| -> Result<_> {

@@ -18,7 +18,9 @@ use crate::{
         decide::{Attempt, Verdict},
         paths::{find, listed},
         record::Version,
-        rules::{Edits, LAST_RULES, RULES, RuleSet, directory_of, edited, is_blank, text_of},
+        rules::{
+            Edits, LAST_RULES, RULES, RuleSet, directory, directory_of, edited, is_blank, text_of,
+        },
     },
     numbers::TreeVersion,
 };
@@ -37,6 +39,12 @@ fn filled<'a>(changes: impl Iterator<Item = &'a OfflineChange>) -> BTreeSet<&'a 
 
 fn is_of_rules(change: &OfflineChange) -> bool {
     change.path == RULES && !change.is_guard
+}
+
+/// The line of the rule that applies to a file, which its conflict keeps.
+pub(super) fn rule_of(tree: &Tree, file: &[u8]) -> Option<String> {
+    let dir = directory(directory_of(file)?).ok()?;
+    Some(RuleSet::of(tree).get(dir)?.line(dir))
 }
 
 impl MergeQueue {

@@ -657,13 +657,14 @@ fn record(change: &OfflineChange, tree: &Tree, node: &Context) -> Record {
         base: change.base(),
         cluster: (!change.is_listed_first())
             .then(|| Version::new(theirs.map(|entry| &**entry)).fingerprint()),
+        rule: access::rule_of(tree, &change.path),
     }
 }
 
 /// Not only root can read the cluster log, so it does not name private files.
 fn log_line(id: &str, record: &Record) -> String {
     let verb = record.kept.verb();
-    if components(&record.path).any(|name| name == b"priv") {
+    if record.rule.is_some() || components(&record.path).any(|name| name == b"priv") {
         return format!("conflict {id}: did not {verb} a private file");
     }
     let path = printable(&record.path);

@@ -94,6 +94,16 @@ fn rule_that_the_cluster_has_removed_returns_with_a_file() {
 }
 
 #[test]
+fn conflict_keeps_its_rule_and_is_not_named_in_the_log() {
+    let mut world = world(Some(CLOSED));
+    world.offline().put("db/key", "secret");
+    world.online().put(RULES, "#\n").put("db/key", "plain");
+    let world = merged(&world);
+    assert_eq!(world.records()[0].rule.as_deref(), Some(CLOSED.trim()));
+    assert!(!world.log.concat().contains("db/key"), "{:?}", world.log);
+}
+
+#[test]
 fn directory_opens_last_and_only_with_what_the_admin_has_seen() {
     let mut base = world(Some(CLOSED)).base;
     Editor(&mut base, 1).put("db/old", "secret");

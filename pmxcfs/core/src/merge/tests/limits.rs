@@ -291,6 +291,7 @@ fn record_with_invalid_path_is_rejected() {
             is_timed: false,
             base: None,
             cluster: None,
+            rule: None,
         };
         let parsed = Record::parse(&record.id(), record.description().as_bytes(), None);
         assert_eq!(parsed.ok(), is_valid.then_some(record));
