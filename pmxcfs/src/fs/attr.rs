@@ -1,6 +1,6 @@
 //! File attributes: reading them, and setting those that can be set.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
@@ -115,7 +115,11 @@ impl Fs {
             (Node::Entry(Inode::ROOT), _) => Ok(self.root_attr()),
             (Node::Entry(inode), Some(old)) => {
                 let mut attr = self.retired_attr(old);
-                attr.nlink *= u32::from(inode == old.entry.inode);
+                // Programs such as Postfix open a file again if it has changed or has no link. An append shows in the size.
+                let is_latest = |new: &Arc<TreeEntry>| new.data() == old.latest().data();
+                let is_linked =
+                    inode == old.entry.inode && self.snapshot().get(inode).is_some_and(is_latest);
+                attr.nlink *= u32::from(is_linked);
                 Ok(attr)
             }
             (Node::Entry(inode), None) => {

@@ -113,6 +113,13 @@ fn rules_apply_on_all_nodes_at_once() {
             assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, mode);
         }
     }
+    // A reader notices that its version is outdated, as Postfix does.
+    let reader = fs::File::open(&file).unwrap();
+    hosts[0].run("echo new > /etc/pve/app/sub/f");
+    assert_eq!(fs::read_to_string(&file).unwrap(), "new\n");
+    let old = reader.metadata().unwrap();
+    assert_eq!((old.nlink(), old.len()), (0, 2));
+    assert_eq!(fs::metadata(&file).unwrap().nlink(), 1);
     // No command overwrites the rule of another.
     thread::scope(|scope| {
         for host in hosts {

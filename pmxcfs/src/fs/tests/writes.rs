@@ -182,6 +182,16 @@ fn remote_replacement_keeps_readers_fails_writers() {
 }
 
 #[test]
+fn reader_of_an_overwritten_file_sees_no_link() {
+    let (backend, fs) = with_file("f", b"old");
+    let (number, _reader) = (ino(&fs, "f"), open(&fs, "f", libc::O_RDONLY));
+    backend.remote(op::write_at("f", 3, "er", false));
+    assert_eq!(fs.getattr(number).unwrap().nlink, 1);
+    backend.remote(op::put("f", "new"));
+    assert_eq!(fs.getattr(number).unwrap().nlink, 0);
+}
+
+#[test]
 fn replaced_tree_keeps_open_files() {
     let (backend, fs) = with_file("f", b"old");
     let file = open(&fs, "f", libc::O_RDONLY);
