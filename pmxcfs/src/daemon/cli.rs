@@ -222,6 +222,7 @@ pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, 
         Some(word) if OF_PVECM.split(' ').any(|name| name == word) => return Err(of_pvecm(word)),
         _ => {}
     }
+    let is_lock = args.get(1).is_some_and(|word| word == "lock");
     let cli = read(args).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Stop {
             code: 0,
@@ -230,7 +231,10 @@ pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, 
         ErrorKind::UnknownArgument => {
             let context = error.get(clap::error::ContextKind::InvalidArg);
             let option = context.map(ToString::to_string).unwrap_or_default();
-            let text = format!("option parsing failed: Unknown option {option}\n");
+            let text = match is_lock && !option.starts_with('-') {
+                true => "option parsing failed: put '--' before the command\n".to_owned(),
+                false => format!("option parsing failed: Unknown option {option}\n"),
+            };
             Stop {
                 code: EXIT_USAGE,
                 text,
@@ -388,6 +392,7 @@ mod tests {
             "history a",
             "history diff a",
             "history show a 1",
+            "locks",
             "watch a",
         ] {
             let with = |options: &str| {
@@ -450,6 +455,9 @@ mod tests {
         }
         let unknown = "option parsing failed: Unknown option --x";
         assert!(stop("--x").text.starts_with(unknown));
+        assert!(stop("lock --x job").text.starts_with(unknown));
+        let bare = stop("lock job ls -l");
+        assert!(bare.code == 1 && bare.text.contains("put '--' before the command"));
         assert_eq!(stop("/mnt").text, "too many arguments\n");
         assert_eq!(stop("help history"), stop("history --help"));
         assert_eq!(stop("help"), stop("--help"));

@@ -1,14 +1,16 @@
-//! Command-line arguments of `access` and `lock`. [`Command`](super::Command) is public, and cannot get new variants.
+//! Command-line arguments of `access`, `lock` and `locks`. [`Command`](super::Command) is public, and cannot get new variants.
 
-use std::{ffi::OsString, time::Duration};
+use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
+use jiff::{Span, SpanRelativeTo};
 
 use super::commands::Mountpoint;
 
 const LOCK_CODES: &str = "\
 Exit codes:
   that of COMMAND, or 128 plus the number of the signal that ended it
+  0    also if COMMAND was skipped (--once-per)
   75   the lock is held by another process (--conflict-exit-code)
   126  COMMAND cannot be executed
   127  COMMAND was not found
@@ -37,9 +39,20 @@ pub(crate) enum MountCommand {
     /// Waits for the lock /etc/pve/priv/lock/NAME, runs the command, and releases the lock. Signals and the exit code
     /// are passed on. The lock is refreshed every 10 seconds. If that has failed for 90 seconds, or the lock was removed,
     /// the command and all its child processes get SIGTERM, and 15 seconds later SIGKILL. Other nodes can take the lock
-    /// 120 seconds after its last refresh.
+    /// 120 seconds after its last refresh. 'pmxcfs locks' lists the holders.
     #[command(after_long_help = LOCK_CODES)]
     Lock(LockOptions),
+    /// List the locks of the cluster, with the nodes that hold them and wait for them
+    Locks {
+        /// Print the list as JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        mount: Mountpoint,
+        /// Database of that mount, or its directory [default: /var/lib/pve-cluster/config.db]
+        #[arg(long, value_name = "FILE")]
+        database: Option<PathBuf>,
+    },
 }
 
 impl MountCommand {
@@ -88,6 +101,9 @@ pub(crate) struct LockOptions {
     /// Exit code for giving up on a lock that is held
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = 75)]
     pub(crate) conflict_exit_code: u8,
+    /// Skip the command if a successful run with this option began less than PERIOD ago, on any node; such as 30m or 12h
+    #[arg(long, value_name = "PERIOD", value_parser = period)]
+    pub(crate) once_per: Option<Duration>,
     #[command(flatten)]
     pub(crate) mount: Mountpoint,
     /// The program and its arguments
@@ -99,4 +115,30 @@ fn seconds(text: &str) -> Result<Duration, &'static str> {
     let time = text.parse().ok().map(Duration::try_from_secs_f64);
     time.and_then(Result::ok)
         .ok_or("not a number of seconds, such as 30 or 0.5")
+}
+
+fn period(text: &str) -> Result<Duration, &'static str> {
+    let with_unit = || {
+        let span = text.parse::<Span>().ok()?;
+        let time = span.to_duration(SpanRelativeTo::days_are_24_hours());
+        time.ok()?.try_into().ok()
+    };
+    let time = seconds(text).ok().or_else(with_unit);
+    time.filter(|time| *time >= Duration::from_secs(1))
+        .ok_or("not a period of at least a second, such as 90s, 30m, 12h or 6d")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn period_takes_units_or_seconds() {
+        for (text, seconds) in [("90", 90), ("30m", 1800), ("1h30m", 5400), ("6d", 518_400)] {
+            assert_eq!(period(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
+        for bad in ["0", "0s", "-1h", "1h ago", "1 month", "daily", "inf"] {
+            period(bad).expect_err(bad);
+        }
+    }
 }

@@ -174,6 +174,11 @@ pub fn run_line(cli: &Cli) -> Option<u8> {
 fn execute_on_mount(command: &MountCommand, out: &mut dyn io::Write) -> Result<u8> {
     let done = match command {
         MountCommand::Lock(options) => return lock::run(options),
+        MountCommand::Locks {
+            json,
+            mount,
+            database,
+        } => lock::list(&mount.mountpoint, database.as_deref(), *json, out),
         MountCommand::Access {
             json,
             mount,

@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ fn job_ends_before_its_lock_expires() {
         "pmxcfs lock --timeout 3 kept -- true || echo $?",
     );
     assert_eq!(other, "75\n");
-    assert_eq!(kept.stop(SYNC_DEADLINE).unwrap().code(), Some(143));
+    assert_eq!(kept.stop(SYNC_DEADLINE).unwrap().signal(), Some(15));
 }
 
 #[test]

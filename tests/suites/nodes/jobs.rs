@@ -1,12 +1,13 @@
-//! `pmxcfs lock`. What takes as long as the lifetime of a lock is in `age_of_locks`.
+//! `pmxcfs lock`. What takes as long as the lifetime of a lock is in `age_of_locks`, and terminals are in `flock`.
 
 use std::fs;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::thread;
 
 use nix::sys::signal::Signal;
 use tests::expect::{assert_contains, await_log, await_true};
-use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::daemon::{Pmxcfs, binary};
 use tests::lab::{Host, Lab, Program, available, needs};
 use tests::or_skip;
@@ -35,9 +36,87 @@ fn code(host: &Host, args: &str) -> String {
     sh_on(host, &script).trim().to_owned()
 }
 
+/// Whether the unit that stops before the messaging daemon would wait.
+fn delays_shutdown(host: &Host) -> bool {
+    let unit = include_str!("../../../systemd/pmxcfs-locks.service");
+    let stop = unit.lines().find_map(|it| it.strip_prefix("ExecStop=-"));
+    let at_once = stop.unwrap().replace("--timeout 30", "--timeout 0");
+    !host.sh(&at_once).unwrap().status.success()
+}
+
 fn is_held(host: &Host, name: &str) -> bool {
     host.path(Path::new("/etc/pve/priv/lock").join(name))
         .exists()
+}
+
+/// Starts a job that notes its node in `/etc/pve/order`, and waits until `list` shows it as a waiter.
+fn start_waiter(cluster: &Cluster, id: usize, list: &str) -> Program {
+    let note = format!("echo n{id} >> /etc/pve/order");
+    let args = ["lock", "turns", "--", "sh", "-c", &note];
+    let host = cluster.lab.host(id);
+    let waiter = host.start("waiter", &binary().unwrap(), &args).unwrap();
+    await_true(SYNC_DEADLINE, list, || {
+        sh(cluster, 1, "pmxcfs locks").ends_with(&format!("Z  {list}\n"))
+    });
+    waiter
+}
+
+fn waiters_are_listed_and_served_in_order(cluster: &Cluster) {
+    let first = cluster.lab.host(1);
+    first.run("mkdir /etc/pve/priv/lock/turns");
+    let killed = start_waiter(cluster, 1, "n1");
+    let ended = start_waiter(cluster, 2, "n1, n2");
+    let waiters = [(3, "n1, n2, n3"), (2, "n1, n2, n3, n2")];
+    let waiters = waiters.map(|(id, list)| start_waiter(cluster, id, list));
+    killed.kill();
+    assert_eq!(ended.stop(SYNC_DEADLINE).unwrap().signal(), Some(15));
+    let list = sh(cluster, 2, "pmxcfs locks --json");
+    assert_contains(&list, r#""name":"turns","node":"n1","#);
+    assert_contains(&list, r#""waiting":["n1","n3","n2"]"#);
+
+    // The holder comes back at once, as in a loop.
+    let again = "rmdir priv/lock/turns; pmxcfs lock turns -- sh -c 'echo n1 >> order'";
+    let order = sh(cluster, 1, &format!("cd /etc/pve; {again}; cat order"));
+    assert_eq!(order, "n3\nn2\nn1\n");
+    for waiter in waiters {
+        assert!(waiter.wait(SYNC_DEADLINE).unwrap().success());
+    }
+    assert_eq!(sh(cluster, 1, "pmxcfs locks"), "no lock is held\n");
+}
+
+/// The indented lines of a section of the guide.
+fn recipe(title: &str) -> Vec<&'static str> {
+    let manual = include_str!("../../../docs/file-system.md");
+    let (_, section) = manual.split_once(&format!("# {title}\n")).unwrap();
+    let lines = section.split("\n#").next().unwrap().lines();
+    lines.filter_map(|line| line.strip_prefix("    ")).collect()
+}
+
+/// The guide's recipes, with the command of the unit in place of its timer.
+fn nightly_job_runs_until_it_succeeds(cluster: &Cluster) {
+    let script = "#!/bin/sh\nhostname >> /etc/pve/runs; test -e /etc/pve/works";
+    fs::write(cluster.lab.host(1).path("/run/backup"), script).unwrap();
+    let share = recipe("Share scripts").join("\n");
+    sh(cluster, 1, &format!("cd /run; {share}"));
+    let mut lines = recipe("A nightly job").into_iter();
+    let job = lines.find_map(|line| line.strip_prefix("ExecStart=pmxcfs lock "));
+    let job = job.unwrap();
+    assert_eq!(code(cluster.lab.host(2), job), "1");
+    let interrupted = "sh -c 'trap \"exit 0\" TERM; kill $PPID; while :; do :; done'";
+    let interrupted = format!("--once-per 1h backup -- {interrupted}");
+    assert_eq!(code(cluster.lab.host(3), &interrupted), "0");
+
+    sh(cluster, 1, "touch /etc/pve/works");
+    thread::scope(|scope| {
+        for host in cluster.lab.hosts() {
+            scope.spawn(move || assert_eq!(code(host, job), "0"));
+        }
+    });
+    assert_eq!(sh(cluster, 1, "wc -l < /etc/pve/runs"), "2\n");
+    let earlier = "date -u -d '13 hours ago' '+%FT%TZ n1' > /etc/pve/priv/pmxcfs-runs/backup";
+    sh(cluster, 1, earlier);
+    assert_eq!(code(cluster.lab.host(3), job), "0");
+    assert_eq!(sh(cluster, 1, "tail -n +3 /etc/pve/runs"), "n3\n");
 }
 
 #[test]
@@ -66,6 +145,9 @@ fn jobs_of_all_nodes_run_one_at_a_time() {
         assert_eq!(code(last, &format!("{options} job -- echo ran")), wanted);
     }
     first.run("rmdir /etc/pve/priv/lock/job");
+
+    waiters_are_listed_and_served_in_order(&cluster);
+    nightly_job_runs_until_it_succeeds(&cluster);
 
     cluster.lab.isolate(3).unwrap();
     cluster.await_writable(3, false).unwrap();
@@ -108,16 +190,79 @@ fn job_gets_signals_and_does_not_outlast_its_lock() {
     job.signal(Signal::SIGUSR1).unwrap();
     await_log(SYNC_DEADLINE, &job, "got it");
     assert!(is_running(host, "/run/step") && is_held(host, "signals"));
-    assert_eq!(job.stop(SYNC_DEADLINE).unwrap().code(), Some(143));
+    assert!(delays_shutdown(host));
+    assert_eq!(job.stop(SYNC_DEADLINE).unwrap().signal(), Some(15));
     assert!(!is_running(host, "/run/step") && !is_held(host, "signals"));
 
-    let job = start_job(host, "killed", "echo $$ > /run/step; begun; exec sleep 600");
+    assert!(!delays_shutdown(host));
+
+    // The step ignores the first signal, and the admin does not wait.
+    let stubborn = format!("echo $$ > /run/shell; trap '' TERM; {step}");
+    let stubborn = stubborn.replace("begun", "trap - TERM; begun");
+    let job = start_job(host, "killed", &stubborn);
+    job.signal(Signal::SIGTERM).unwrap();
+    await_true(SYNC_DEADLINE, "the end of the shell", || {
+        !is_running(host, "/run/shell")
+    });
     job.signal(Signal::SIGKILL).unwrap();
-    await_true(SYNC_DEADLINE, "its end", || !is_running(host, "/run/step"));
+    await_true(SYNC_DEADLINE, "the release", || !is_held(host, "killed"));
+    assert!(!is_running(host, "/run/step"));
+
+    // The job's parent is the guard.
+    let job = start_job(
+        host,
+        "guard",
+        &step.replace("begun", "begun; kill -9 $PPID"),
+    );
+    assert_eq!(job.wait(SYNC_DEADLINE).unwrap().code(), Some(137));
+    assert!(!is_running(host, "/run/step") && !is_held(host, "guard"));
+
+    let leaves = "job -- sh -c 'sleep 600 > /dev/null 2>&1 & echo $! > /run/step'";
+    assert_eq!(code(host, leaves), "0");
+    assert!(is_running(host, "/run/step") && !delays_shutdown(host));
+    host.run("kill $(cat /run/step)");
 
     let job = start_job(host, "stolen", step);
     host.run("cd /etc/pve/priv/lock; rmdir stolen; mkdir stolen");
     assert_eq!(job.wait(SYNC_DEADLINE).unwrap().code(), Some(255));
     assert_contains(&job.log(), "cannot keep the lock 'stolen'");
     assert!(!is_running(host, "/run/step") && is_held(host, "stolen"));
+}
+
+/// The jobs end while the daemon is away.
+#[test]
+fn shared_script_outlasts_restart_of_daemon() {
+    or_skip!(available(&needs::MOUNTS));
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let daemon = Pmxcfs::start(host, &[]).unwrap();
+    sh_on(host, "pmxcfs access set scripts root 0755");
+    let gate = fs::File::create(host.path("/run/gate")).unwrap();
+    gate.lock().unwrap();
+    let padding = "# Far more than a shell reads at once.\n".repeat(999);
+    let jobs = [
+        ("dash", "#!/bin/sh", ""),
+        ("bash", "#!/usr/bin/env bash", "timeout 600"),
+        ("named", "", "sh -e"),
+    ];
+    let jobs = jobs.map(|(name, first, before)| {
+        let path = format!("/etc/pve/scripts/{name}");
+        let text = format!("{first}\necho begun; flock /run/gate true\n{padding}echo end of $0");
+        fs::write(host.path(&path), text).unwrap();
+        let line = format!("lock {name} -- {before} {path}");
+        let args = Vec::from_iter(line.split_whitespace());
+        let job = host.start(name, &binary().unwrap(), &args).unwrap();
+        await_log(SYNC_DEADLINE, &job, "begun");
+        (job, format!("end of {path}\n"))
+    });
+    daemon.stop_ok().unwrap();
+    gate.unlock().unwrap();
+    for (job, end) in &jobs {
+        await_log(SYNC_DEADLINE, job, end);
+    }
+    let _daemon = Pmxcfs::start(host, &[]).unwrap();
+    for (job, _) in jobs {
+        assert!(job.wait(SYNC_DEADLINE).unwrap().success());
+    }
+    assert_eq!(host.run("ls /etc/pve/priv/lock"), "");
 }

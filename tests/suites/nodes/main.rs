@@ -19,6 +19,7 @@ mod ending;
 mod failed_disk;
 mod failed_sync;
 mod faults;
+mod flock;
 mod forget;
 mod forward;
 mod guarantees;

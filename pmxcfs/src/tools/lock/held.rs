@@ -1,30 +1,22 @@
 //! Takes, refreshes and releases a directory in `priv/lock`.
 //!
 //! Invariants:
-//! * every call starts from a descriptor of the mount, so nothing is locked in the bare directory while the daemon is away;
 //! * the age of a lock counts from before the call that took or refreshed it. Every node starts its timer later than that;
 //! * a lock that is no longer this one is neither refreshed nor removed.
 
-use std::{
-    ffi::OsStr,
-    fs::File,
-    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{ffi::OsStr, fs::File, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use nix::{
     errno::Errno,
-    fcntl::{OFlag, open, openat},
-    sys::{
-        stat::{Mode, futimens, mkdirat},
-        statfs::{FUSE_SUPER_MAGIC, fstatfs},
-        time::TimeSpec,
-    },
+    sys::stat::{Mode, mkdirat},
     unistd::{UnlinkatFlags, unlinkat},
 };
 
+use super::{
+    place::{LOCKS, Place, make_dirs, set_time},
+    queue::{Queue, Turn},
+};
 use crate::{
     clock,
     memdb::{LOCK_LIFETIME_SECS, printable},
@@ -33,13 +25,14 @@ use crate::{
 /// How long a lock is relied on without a refresh. The rest of its lifetime is for ending the work.
 pub(super) const TRUSTED_FOR: Duration = Duration::from_secs(LOCK_LIFETIME_SECS - 30);
 
-/// Pauses between attempts: at first, and at most. Each attempt is a message to all nodes.
-const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
+/// Pauses between attempts: after the queue has moved, and at most.
+const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(250)];
+
+/// How often a waiter asks for the release of an expired lock. Each request is a message to all nodes.
+const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// How long the release of an expired lock is waited for, even after the timeout. Another node carries it out.
 const RELEASE_WITHIN: Duration = Duration::from_secs(2);
-
-const DIRECTORY: OFlag = OFlag::O_DIRECTORY.union(OFlag::O_CLOEXEC);
 
 /// Why a lock was not refreshed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,37 +49,22 @@ enum Attempt {
     Held {
         looks_expired: bool,
     },
+    /// It is free, but an earlier waiter still has time to take it.
+    Offered,
     /// The node has no quorum or no daemon, or the cluster does not answer.
     Unavailable(Errno),
 }
 
-/// The name of a lock in a mount.
-#[derive(Clone, Debug)]
-struct Place {
-    mountpoint: PathBuf,
-    /// From the root of the tree.
-    path: PathBuf,
+/// Tries to take a lock, again and again.
+struct Waiter {
+    place: Place,
+    queue: Queue,
+    /// When it last asked for a release, since the boot.
+    asked: Option<Duration>,
 }
 
-impl Place {
-    fn root(&self) -> Result<File, Errno> {
-        let root = open(&self.mountpoint, DIRECTORY, Mode::empty())?;
-        match fstatfs(&root)?.filesystem_type() {
-            FUSE_SUPER_MAGIC => Ok(root.into()),
-            _ => Err(Errno::ENOTCONN),
-        }
-    }
-
-    /// The directory, its inode number and its time.
-    fn open(&self, root: &File) -> Result<(File, u64, u64), Errno> {
-        let dir = File::from(openat(root, &self.path, DIRECTORY, Mode::empty())?);
-        let found = dir
-            .metadata()
-            .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO)))?;
-        Ok((dir, found.ino(), found.mtime().unsigned_abs()))
-    }
-
-    fn attempt(&self) -> Result<Attempt> {
+impl Waiter {
+    fn attempt(&mut self) -> Result<Attempt> {
         match self.make() {
             Ok(attempt) => Ok(attempt),
             Err(Errno::ENOTDIR) => bail!("a file has its name; delete that file"),
@@ -95,20 +73,21 @@ impl Place {
         }
     }
 
-    fn make(&self) -> Result<Attempt, Errno> {
-        let root = self.root()?;
-        for dir in ["priv", "priv/lock"] {
-            match mkdirat(&root, dir, Mode::S_IRWXU) {
-                Ok(()) | Err(Errno::EEXIST) => {}
-                Err(error) => return Err(error),
-            }
-        }
+    fn make(&mut self) -> Result<Attempt, Errno> {
+        let place = &self.place;
+        let root = place.root()?;
+        make_dirs(&root, &["priv", LOCKS])?;
+        let is_free = matches!(place.open(&root), Err(Errno::ENOENT));
         let since = clock::since_boot();
-        let is_made = match mkdirat(&root, &self.path, Mode::S_IRWXU) {
-            Err(Errno::EEXIST) => false,
-            made => made.map(|()| true)?,
+        let is_made = match self.queue.turn(&root, is_free)? {
+            Turn::Own => match mkdirat(&root, &place.path, Mode::S_IRWXU) {
+                Err(Errno::EEXIST) => false,
+                made => made.map(|()| true)?,
+            },
+            Turn::Offered => return Ok(Attempt::Offered),
+            Turn::Taken => false,
         };
-        let (dir, number, mtime) = match self.open(&root) {
+        let (dir, number, mtime) = match place.open(&root) {
             Err(Errno::ENOENT | Errno::ESTALE) => {
                 return Ok(Attempt::Held {
                     looks_expired: true,
@@ -117,23 +96,21 @@ impl Place {
             opened => opened?,
         };
         let lock = ClusterLock {
-            place: self.clone(),
+            place: place.clone(),
             number,
             since,
         };
         if is_made && lock.age() < TRUSTED_FOR {
             return Ok(Attempt::Taken(lock));
         }
-        // The time 0 asks for the release of an expired lock. The call fails in any case.
-        set_time(&dir, 0).ok();
+        if self.asked.is_none_or(|asked| since >= asked + ASK_EVERY) {
+            // The time 0 asks for the release of an expired lock. The call fails in any case.
+            set_time(&dir, 0).ok();
+            self.asked = Some(since);
+        }
         let looks_expired = clock::unix_seconds().saturating_sub(mtime) >= LOCK_LIFETIME_SECS;
         Ok(Attempt::Held { looks_expired })
     }
-}
-
-fn set_time(dir: &File, seconds: u64) -> Result<(), Errno> {
-    let time = TimeSpec::from_duration(Duration::from_secs(seconds));
-    futimens(dir, &time, &time)
 }
 
 /// A lock that this process has taken. It expires unless it is refreshed or released.
@@ -153,32 +130,37 @@ impl ClusterLock {
         name: &OsStr,
         timeout: Option<Duration>,
     ) -> Result<Option<Self>> {
-        Self::take_with(mountpoint, name, timeout, clock::pause)
+        Self::take_with(mountpoint, name, timeout, |time| {
+            clock::pause(time);
+            true
+        })
     }
 
-    /// Like [`Self::take`]; `pause` lets the time between two attempts pass.
+    /// Like [`Self::take`]; `pause` lets the time between two attempts pass, and returns whether to continue.
     pub(super) fn take_with(
         mountpoint: &Path,
         name: &OsStr,
         timeout: Option<Duration>,
-        pause: impl Fn(Duration),
+        pause: impl Fn(Duration) -> bool,
     ) -> Result<Option<Self>> {
         let is_name = !matches!(name.as_bytes(), b"" | b"." | b"..");
         ensure!(
             is_name && !name.as_bytes().contains(&b'/'),
             "use a name without a slash, such as 'my-job'"
         );
-        let place = Place {
-            mountpoint: mountpoint.to_owned(),
-            path: Path::new("priv/lock").join(name),
+        let mut waiter = Waiter {
+            place: Place::new(mountpoint, LOCKS, name),
+            queue: Queue::new(mountpoint, name)?,
+            asked: None,
         };
         let (start, mut next_pause) = (clock::monotonic(), PAUSES[0]);
         loop {
-            let (grace, result) = match place.attempt()? {
+            let (grace, result) = match waiter.attempt()? {
                 Attempt::Taken(lock) => return Ok(Some(lock)),
                 Attempt::Held { looks_expired } => {
                     (RELEASE_WITHIN * looks_expired.into(), Ok(None))
                 }
+                Attempt::Offered => (Duration::MAX, Ok(None)),
                 Attempt::Unavailable(error) => (Duration::ZERO, Err(explain(error))),
             };
             let limit = timeout.unwrap_or(Duration::MAX).max(grace);
@@ -186,7 +168,15 @@ impl ClusterLock {
             if left.is_zero() {
                 return result;
             }
-            pause(next_pause.min(left));
+            if timeout != Some(Duration::ZERO) {
+                waiter.queue.stay();
+            }
+            if waiter.queue.has_moved() {
+                next_pause = PAUSES[0];
+            }
+            if !pause(next_pause.min(left)) {
+                return Ok(None);
+            }
             next_pause = PAUSES[1].min(next_pause * 2);
         }
     }

@@ -1,26 +1,38 @@
 //! A command and all processes that it starts.
 //!
-//! They stay in this process group, so that a terminal works as without the lock. This process adopts those whose
-//! parent exits, so each one is found below it in `/proc`, also if it has left the session.
+//! They stay in this process group, so that a terminal works as without the lock. Between this process and the command
+//! is a guard, since nothing handles `SIGKILL`: if one of the two is killed, the other ends the job. Both adopt
+//! processes whose parent exits, so each one is found below them in `/proc`, also if it has left the session.
 
-#![expect(unsafe_code, reason = "sets up the signals of a child")]
+#![expect(unsafe_code, reason = "forks, and sets up the signals of a child")]
 
 use std::{
     collections::BTreeMap,
-    ffi::{OsStr, OsString},
-    fs, io,
-    os::unix::process::CommandExt as _,
-    process::Command,
+    fs,
+    io::{self, Read as _, Write as _},
+    mem,
+    os::{
+        fd::{AsFd as _, BorrowedFd},
+        unix::{net::UnixStream, process::CommandExt as _},
+    },
+    process::{self, Command},
+    time::Duration,
 };
 
 use nix::{
     errno::Errno,
     sys::{
-        prctl::{set_child_subreaper, set_pdeathsig},
-        signal::{SigHandler, SigSet, Signal, kill, signal},
+        prctl::{set_child_subreaper, set_name, set_pdeathsig},
+        signal::{SigHandler, Signal, kill, signal},
+        wait::waitpid,
     },
-    unistd::{Pid, getpid},
+    unistd::{ForkResult, Pid, fork, getpgid, getpgrp, getpid, getppid, setsid},
 };
+
+use super::signals::{Arrival, Signals};
+
+/// How often the guard repeats `SIGKILL`, for processes that were being created.
+const KILL_AGAIN: Duration = Duration::from_millis(100);
 
 /// How the command has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,75 +42,222 @@ pub(super) struct Exit {
     pub(super) is_by_signal: bool,
 }
 
+impl Exit {
+    fn from_status(status: i32) -> Self {
+        let is_by_signal = libc::WIFSIGNALED(status);
+        let code = match is_by_signal {
+            true => 128 + libc::WTERMSIG(status),
+            false => libc::WEXITSTATUS(status),
+        };
+        let code = u8::try_from(code).unwrap_or(u8::MAX);
+        Self { code, is_by_signal }
+    }
+}
+
+/// Dropping it leaves the remaining processes running.
 #[derive(Debug)]
 pub(super) struct Job {
     command: Pid,
     exit: Option<Exit>,
+    guard: Option<Pid>,
+    /// The guard sends three numbers: the command's process ID or a negative error number, its wait status, and
+    /// any number when no process is left.
+    reports: UnixStream,
+    is_over: bool,
 }
 
 impl Job {
-    /// Starts the command with `mask` as its blocked signals. It is killed if the calling thread exits.
-    pub(super) fn start(program: &OsStr, args: &[OsString], mask: SigSet) -> io::Result<Self> {
+    /// Starts the command; if that cannot be executed, its process calls `refused` for an exit code. If this process is
+    /// killed, the guard kills the job, and then calls `clean_up`.
+    ///
+    /// This process must have only one thread.
+    pub(super) fn start(
+        mut command: Command,
+        signals: &Signals,
+        refused: impl FnOnce(io::Error) -> u8,
+        clean_up: impl FnOnce(),
+    ) -> io::Result<Self> {
         set_child_subreaper(true)?;
         // SAFETY: no handler is installed. If the parent had this signal ignored, exit codes would be lost.
         unsafe { signal(Signal::SIGCHLD, SigHandler::SigDfl) }?;
-        let mut command = Command::new(program);
-        let prepare =
-            move || Ok(set_pdeathsig(Signal::SIGKILL).and_then(|()| mask.thread_set_mask())?);
-        // SAFETY: the closure makes two system calls, and neither allocates nor locks.
-        unsafe { command.args(args).pre_exec(prepare) };
+        let (parent, (reports, link)) = (getpid(), UnixStream::pair()?);
+        // SAFETY: there is no other thread, so the child may do whatever this process may.
+        let forked = unsafe { fork() }?;
+        let ForkResult::Parent { child } = forked else {
+            drop(reports);
+            let execute = || match signals.inherited.thread_set_mask() {
+                Ok(()) => refused(command.exec()),
+                Err(error) => refused(error.into()),
+            };
+            match spawn(&link, execute) {
+                Ok(command) => {
+                    guard(command, parent, &link, signals);
+                    clean_up();
+                }
+                Err(error) => send(&link, -error.raw_os_error().unwrap_or(libc::EIO)),
+            }
+            process::exit(0);
+        };
+        drop(link);
+        let started = receive(&reports)?;
+        if started < 0 {
+            return Err(io::Error::from_raw_os_error(-started));
+        }
+        reports.set_nonblocking(true)?;
         Ok(Self {
-            command: Pid::from_raw(command.spawn()?.id().cast_signed()),
+            command: Pid::from_raw(started),
             exit: None,
+            guard: Some(child),
+            reports,
+            is_over: false,
         })
     }
 
     /// Collects the processes that have ended. Returns whether any is left.
     pub(super) fn reap(&mut self) -> bool {
-        loop {
-            let mut status = 0;
-            // SAFETY: the kernel writes one integer. The wrapper in nix fails for real-time signals.
-            let pid = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG) };
-            match Errno::result(pid) {
-                Ok(0) => return true,
-                Ok(pid) if pid == self.command.as_raw() => {
-                    let is_by_signal = libc::WIFSIGNALED(status);
-                    let code = match is_by_signal {
-                        true => 128 + libc::WTERMSIG(status),
-                        false => libc::WEXITSTATUS(status),
-                    };
-                    let code = u8::try_from(code).unwrap_or(u8::MAX);
-                    self.exit = Some(Exit { code, is_by_signal });
-                }
-                Ok(_) | Err(Errno::EINTR) => {}
-                Err(_) => return false,
+        let has_children = reap(|pid, status| {
+            self.guard.take_if(|guard| *guard == pid);
+            if pid == self.command {
+                self.exit.get_or_insert(Exit::from_status(status));
+            }
+        });
+        while let Ok(number) = receive(&self.reports) {
+            match self.exit {
+                None => self.exit = Some(Exit::from_status(number)),
+                Some(_) => self.is_over = true,
             }
         }
+        if !has_children {
+            // A guard that is killed can take the status with it.
+            self.exit.get_or_insert(Exit::from_status(libc::SIGKILL));
+        }
+        has_children && !self.is_over
     }
 
     pub(super) fn exit(&self) -> Option<Exit> {
         self.exit
     }
 
-    /// Sends a signal to the command itself, if it still runs.
-    pub(super) fn signal(&self, signal: Signal) {
-        if self.exit.is_none() {
-            kill(self.command, signal).ok();
+    /// Becomes readable when the command exits, and when the last process does.
+    pub(super) fn news(&self) -> Option<BorrowedFd<'_>> {
+        self.guard.map(|_| self.reports.as_fd())
+    }
+
+    /// Sends a signal to the command itself, unless it has exited or has got the signal from the terminal.
+    pub(super) fn pass_on(&self, arrival: &Arrival) {
+        // `timeout`, for one, leaves the process group.
+        let has_it = arrival.is_typed && getpgid(Some(self.command)) == Ok(getpgrp());
+        if self.exit.is_none() && !has_it {
+            kill(self.command, arrival.signal).ok();
         }
     }
 
     /// Sends a signal to the command and all processes that it has started.
     pub(super) fn signal_all(&self, signal: Signal) {
-        let mut children = children_by_parent();
-        let mut waiting = children.remove(&getpid()).unwrap_or_default();
-        if !waiting.contains(&self.command) {
-            self.signal(signal);
+        let command = self.exit.is_none().then_some(self.command);
+        signal_descendants(signal, command, self.guard);
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        if let Some(guard) = self.guard {
+            let killed = kill(guard, Signal::SIGKILL);
+            killed.and_then(|()| waitpid(guard, None)).ok();
         }
-        while let Some(pid) = waiting.pop() {
+    }
+}
+
+/// In the guard: creates the command's process, which calls `execute` once the guard is in place.
+fn spawn(link: &UnixStream, execute: impl FnOnce() -> u8) -> io::Result<Pid> {
+    set_child_subreaper(true)?;
+    link.set_nonblocking(true)?;
+    let (gate, opener) = UnixStream::pair()?;
+    // SAFETY: the guard has only one thread.
+    let forked = unsafe { fork() }?;
+    let ForkResult::Parent { child } = forked else {
+        drop(opener);
+        let is_guarded = set_pdeathsig(Signal::SIGKILL).is_ok() && receive(&gate).is_ok();
+        process::exit(if is_guarded { execute().into() } else { 126 });
+    };
+    // With another name and another session, it survives `killall pmxcfs` and a kill of the process group.
+    set_name(c"lock-guard")?;
+    setsid()?;
+    send(link, child.as_raw());
+    send(&opener, 0);
+    Ok(child)
+}
+
+/// Returns when `parent` has died, and no process of the job is left. A parent that ends normally kills the guard first.
+fn guard(command: Pid, parent: Pid, link: &UnixStream, signals: &Signals) {
+    let (mut running, mut is_over) = (Some(command), false);
+    loop {
+        // The command takes this process for `pmxcfs lock`. Other senders, such as systemd, signal both.
+        for arrival in signals.arrivals() {
+            if arrival.sender == command && getppid() == parent {
+                kill(parent, arrival.signal).ok();
+            }
+        }
+        let is_any_left = reap(|pid, status| {
+            if running.take_if(|command| *command == pid).is_some() {
+                send(link, status);
+            }
+        });
+        let is_alone = receive(link).is_err_and(|it| it.kind() != io::ErrorKind::WouldBlock);
+        if !is_any_left && is_alone {
+            return;
+        }
+        if !is_any_left && !mem::replace(&mut is_over, true) {
+            send(link, 0);
+        }
+        if is_alone {
+            signal_descendants(Signal::SIGKILL, running, None);
+            signals.wait(None, KILL_AGAIN);
+        } else {
+            signals.wait(Some(link.as_fd()), Duration::MAX);
+        }
+    }
+}
+
+fn send(mut link: &UnixStream, number: i32) {
+    // A process that has died needs no news.
+    link.write_all(&number.to_ne_bytes()).ok();
+}
+
+fn receive(mut link: &UnixStream) -> io::Result<i32> {
+    let mut bytes = [0; 4];
+    link.read_exact(&mut bytes)?;
+    Ok(i32::from_ne_bytes(bytes))
+}
+
+/// Calls `ended` with the wait status of each child that has ended. Returns whether any is left.
+fn reap(mut ended: impl FnMut(Pid, i32)) -> bool {
+    loop {
+        let mut status = 0;
+        // SAFETY: the kernel writes one integer. The wrapper in nix fails for real-time signals.
+        let pid = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG) };
+        match Errno::result(pid) {
+            Ok(0) => return true,
+            Ok(pid) => ended(Pid::from_raw(pid), status),
+            Err(Errno::EINTR) => {}
+            Err(_) => return false,
+        }
+    }
+}
+
+/// Signals all processes below this one but the guard; `command` even if `/proc` does not show it.
+fn signal_descendants(signal: Signal, command: Option<Pid>, guard: Option<Pid>) {
+    let mut children = children_by_parent();
+    let mut waiting = children.remove(&getpid()).unwrap_or_default();
+    if let Some(command) = command {
+        kill(command, signal).ok();
+    }
+    while let Some(pid) = waiting.pop() {
+        if ![command, guard].contains(&Some(pid)) {
             // It may have ended by now.
             kill(pid, signal).ok();
-            waiting.extend(children.remove(&pid).unwrap_or_default());
         }
+        waiting.extend(children.remove(&pid).unwrap_or_default());
     }
 }
 

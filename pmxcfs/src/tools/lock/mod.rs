@@ -5,10 +5,20 @@
 
 mod held;
 mod job;
+mod list;
+mod period;
+mod place;
+mod queue;
+mod script;
+mod signals;
 
 use std::{
-    io,
-    os::{fd::AsFd as _, unix::ffi::OsStrExt as _},
+    env,
+    fs::File,
+    io::{self, IsTerminal as _},
+    mem,
+    os::unix::{ffi::OsStrExt as _, fs::OpenOptionsExt as _},
+    process::Command,
     sync::{
         Arc, Mutex,
         mpsc::{self, RecvTimeoutError, Sender},
@@ -19,20 +29,17 @@ use std::{
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use corosync_os::{locks::Unpoisoned as _, text};
-use nix::{
-    poll::{PollFd, PollFlags, poll},
-    sys::{
-        signal::{SigSet, SigmaskHow, Signal},
-        signalfd::{SfdFlags, SignalFd},
-    },
-};
+use nix::{errno::Errno, sys::signal::Signal};
 
-pub(super) use self::held::ClusterLock;
+pub(super) use self::{held::ClusterLock, list::list};
 use self::{
     held::{Failure, TRUSTED_FOR, explain},
     job::Job,
+    period::LastRun,
+    script::Plan,
+    signals::Signals,
 };
-use super::mount::Mount;
+use super::{mount::Mount, time::utc};
 use crate::{
     clock,
     daemon::LockOptions,
@@ -48,32 +55,29 @@ const GRACE: Duration = Duration::from_secs(15);
 
 const _: () = assert!(TRUSTED_FOR.as_secs() + GRACE.as_secs() + 10 <= LOCK_LIFETIME_SECS);
 
-/// How often the main thread looks at the age of the lock, in milliseconds.
-const TICK: u16 = 250;
+/// How often the main thread looks at the age of the lock.
+const TICK: Duration = Duration::from_millis(250);
 
-/// The signals that are passed on to the command.
-const PASSED: [Signal; 7] = [
-    Signal::SIGHUP,
-    Signal::SIGINT,
-    Signal::SIGQUIT,
-    Signal::SIGTERM,
-    Signal::SIGALRM,
-    Signal::SIGUSR1,
-    Signal::SIGUSR2,
-];
+/// How long the last changes of a job wait for a daemon that is restarting.
+const RESTART_WITHIN: Duration = Duration::from_secs(10);
 
-/// Returns the exit code of the program.
+/// Each job has a shared `flock` on this file. At a shutdown, `pmxcfs-locks.service` waits for an exclusive one.
+const RUNNING: &str = "/run/pmxcfs-locks";
+
+/// Returns the exit code of the program, unless it dies of a signal.
 pub(super) fn run(options: &LockOptions) -> Result<u8> {
+    let signals = Signals::take()?;
+    let code = take_and_run(options, &signals).unwrap_or_else(|error| super::fail(&error));
+    signals.die_if_ended(code);
+    Ok(code)
+}
+
+fn take_and_run(options: &LockOptions, signals: &Signals) -> Result<u8> {
     let name = printable(options.name.as_bytes());
-    let (program, args) = options.command.split_first().context("no command")?;
-    let taken = SigSet::from_iter(PASSED) | Signal::SIGCHLD;
-    let inherited = taken.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
-    let signals = SignalFd::with_flags(&taken, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-    // A signal ends this process only between two attempts, when it cannot leave a lock behind.
+    // A signal ends the wait only between two attempts, when it cannot leave a lock behind.
     let pause = |time| {
-        inherited.thread_set_mask().ok();
-        clock::pause(time);
-        taken.thread_block().ok();
+        signals.wait(None, time);
+        signals.interruption().is_none()
     };
     let mountpoint = &options.mount.mountpoint;
     let timeout = options
@@ -82,24 +86,23 @@ pub(super) fn run(options: &LockOptions) -> Result<u8> {
     let lock = Mount::open(mountpoint)
         .and_then(|_| ClusterLock::take_with(mountpoint, &options.name, timeout, pause))
         .with_context(|| format!("cannot take the lock '{name}'"))?;
-    let Some(lock) = lock else {
+    let Some(mut lock) = lock else {
+        if let Some(code) = signals.interruption() {
+            return Ok(code);
+        }
         // With 0, a held lock is the expected case, as in a cron job on all nodes.
         if options.conflict_exit_code != 0 {
             say(&format!("the lock '{name}' is held by another process"));
         }
         return Ok(options.conflict_exit_code);
     };
-    let keeper = Keeper::start(lock)?;
-    let ended = match Job::start(program, args, inherited) {
-        Ok(job) => supervise(job, &signals, &keeper, &name),
-        Err(error) => {
-            let program = printable(program.as_bytes());
-            say(&format!("cannot run '{program}': {error}"));
-            let is_missing = error.kind() == io::ErrorKind::NotFound;
-            Ok(if is_missing { 127 } else { 126 })
-        }
+    // Without it, a shutdown does not wait, and the lock expires.
+    let _running = delay_shutdown().ok();
+    let ended = match options.once_per {
+        Some(period) => run_if_due(options, period, signals, &mut lock),
+        None => run_command(options, signals, &mut lock),
     };
-    match (keeper.stop().remove(), ended?) {
+    match (release(&lock), ended?) {
         (Ok(()), code) => Ok(code),
         (Err(Failure::Lost), _) => bail!(
             "the lock '{name}' was removed while the command ran; check whether it has run twice"
@@ -114,15 +117,108 @@ pub(super) fn run(options: &LockOptions) -> Result<u8> {
     }
 }
 
+fn delay_shutdown() -> io::Result<File> {
+    let mut options = File::options();
+    let file = options
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(RUNNING)?;
+    file.try_lock_shared()?;
+    Ok(file)
+}
+
+/// Runs the command unless a successful run has begun within the period, and records its success.
+fn run_if_due(
+    options: &LockOptions,
+    period: Duration,
+    signals: &Signals,
+    lock: &mut ClusterLock,
+) -> Result<u8> {
+    let name = printable(options.name.as_bytes());
+    let last = LastRun::new(&options.mount.mountpoint, &options.name)?;
+    let found = patiently(|| last.read(), |error| is_passing(*error)).map_err(explain);
+    let found = found.with_context(|| format!("cannot read when '{name}' last ran"))?;
+    let now = clock::unix_seconds_u32();
+    if let Some(run) = found.filter(|run| run.is_within(period, now)) {
+        // Cron would mail this from all nodes but one.
+        if io::stderr().is_terminal() || env::var_os("JOURNAL_STREAM").is_some() {
+            let (node, time) = (run.node, utc(run.began));
+            say(&format!("skipped '{name}': it ran on {node} at {time}"));
+        }
+        return Ok(0);
+    }
+    let code = run_command(options, signals, lock)?;
+    if code == 0
+        && !signals.ask_to_end()
+        && let Err(error) = patiently(|| last.write(now), |error| is_passing(*error))
+    {
+        let why = explain(error);
+        say(&format!(
+            "cannot record the run of '{name}', so it may run again: {why}"
+        ));
+    }
+    Ok(code)
+}
+
+/// Returns the exit code of the command. Refreshes the lock meanwhile.
+fn run_command(options: &LockOptions, signals: &Signals, lock: &mut ClusterLock) -> Result<u8> {
+    let mountpoint = &options.mount.mountpoint;
+    let is_shared = script::in_mount(mountpoint);
+    let command = match script::plan(&options.command, &is_shared) {
+        Some(Plan::Run(command)) => command,
+        Some(Plan::Exposed(script)) => {
+            let script = printable(script.as_bytes());
+            say(&format!(
+                "'{script}' tests with 'return' whether it is sourced, so a restart of pve-cluster can cut \
+                 it short; compare $BASH_SOURCE with $0 instead"
+            ));
+            options.command.clone()
+        }
+        None => options.command.clone(),
+    };
+    let (program, args) = command.split_first().context("no command")?;
+    if let Some(code) = signals.interruption() {
+        return Ok(code);
+    }
+    // The guard has nowhere to report to, and a lock that stays expires.
+    let clean_up = || _ = release(lock);
+    let refused = |error: io::Error| {
+        let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+        let advice = match is_denied && is_shared(program.as_ref()) {
+            true => "; 'pmxcfs access set DIRECTORY root 0755' makes files executable",
+            false => "",
+        };
+        let program = printable(program.as_bytes());
+        say(&format!("cannot run '{program}': {error}{advice}"));
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        if is_missing { 127 } else { 126 }
+    };
+    let mut command = Command::new(program);
+    command.args(args);
+    let job = match Job::start(command, signals, refused, clean_up) {
+        Ok(job) => job,
+        Err(error) => return Ok(refused(error)),
+    };
+    let keeper = Keeper::start(lock.clone()).inspect_err(|_| job.signal_all(Signal::SIGKILL))?;
+    let ended = supervise(job, signals, &keeper, &printable(options.name.as_bytes()));
+    *lock = keeper.stop();
+    ended
+}
+
 /// Waits for the command, and returns its exit code. Fails if it had to be ended.
-fn supervise(mut job: Job, signals: &SignalFd, keeper: &Keeper, name: &str) -> Result<u8> {
-    let (mut kill_at, mut danger, mut is_signalled) = (None, None, false);
+fn supervise(mut job: Job, signals: &Signals, keeper: &Keeper, name: &str) -> Result<u8> {
+    let (mut kill_at, mut danger) = (None, None);
     loop {
         let is_any_left = job.reap();
+        // In this order, a signal to the whole process group is seen no later than the exit that it causes.
+        signals.arrivals().iter().for_each(|it| job.pass_on(it));
         let (age, failure) = keeper.state();
         let is_lost = failure == Some(Failure::Lost) || age >= TRUSTED_FOR;
         // A shell that dies of a signal leaves its present step running, which must not outlast the lock.
-        let is_cut_short = job.exit().is_some_and(|it| it.is_by_signal || is_signalled);
+        let is_cut_short = job
+            .exit()
+            .is_some_and(|it| it.is_by_signal || signals.ask_to_end());
         match job.exit() {
             Some(exit) if !is_any_left || kill_at.is_none() && !is_cut_short => {
                 return danger.map_or(Ok(exit.code), Err);
@@ -149,27 +245,41 @@ fn supervise(mut job: Job, signals: &SignalFd, keeper: &Keeper, name: &str) -> R
         if kill_at.is_some_and(|at| at <= now || age >= TRUSTED_FOR + GRACE) {
             job.signal_all(Signal::SIGKILL);
         }
-        // After an error, the next round comes sooner.
-        poll(&mut [PollFd::new(signals.as_fd(), PollFlags::POLLIN)], TICK).ok();
-        is_signalled |= pass_on(signals, &job);
+        signals.wait(job.news(), TICK);
     }
 }
 
-/// Passes pending signals on to the command. Returns whether one of them asks it to end.
-fn pass_on(signals: &SignalFd, job: &Job) -> bool {
-    let mut asks_to_end = false;
-    while let Ok(Some(info)) = signals.read_signal() {
-        let Ok(signal) = Signal::try_from(info.ssi_signo.cast_signed()) else {
-            continue;
-        };
-        let is_key = matches!(signal, Signal::SIGINT | Signal::SIGQUIT);
-        asks_to_end |= is_key || signal == Signal::SIGTERM;
-        // A terminal sends these to the whole process group, so the command has got them already.
-        if signal != Signal::SIGCHLD && !(is_key && info.ssi_code == libc::SI_KERNEL) {
-            job.signal(signal);
+fn release(lock: &ClusterLock) -> Result<(), Failure> {
+    let mut is_repeated = false;
+    let remove = || match (lock.clone().remove(), mem::replace(&mut is_repeated, true)) {
+        // The daemon has removed it just before it stopped.
+        (Err(Failure::Lost), true) => Ok(()),
+        (result, _) => result,
+    };
+    patiently(
+        remove,
+        |failure| matches!(failure, Failure::Failed(error) if is_passing(*error)),
+    )
+}
+
+/// Whether a restart of the daemon causes this error.
+fn is_passing(error: Errno) -> bool {
+    use Errno::{EACCES, EBUSY, ECONNABORTED, ENOTCONN};
+    matches!(error, EACCES | EBUSY | ECONNABORTED | ENOTCONN)
+}
+
+/// Repeats a call for as long as a restart takes.
+fn patiently<T, E>(
+    mut call: impl FnMut() -> Result<T, E>,
+    may_pass: impl Fn(&E) -> bool,
+) -> Result<T, E> {
+    let end = clock::since_boot() + RESTART_WITHIN;
+    loop {
+        match call() {
+            Err(error) if may_pass(&error) && clock::since_boot() < end => clock::pause(TICK),
+            result => return result,
         }
     }
-    asks_to_end
 }
 
 /// Refreshes a lock on its own thread.
