@@ -6,7 +6,8 @@
 #   --debug         build them, and the release, in the development profile
 #   --release NAME  Debian release: bookworm (12, the default) or trixie (13)
 #   --from COMMIT   release from which hosts are upgraded; default: 0.1.3
-#   --part PART     run only 'cluster' (two hosts, from installation to removal), 'beside' (Corosync and
+#   --part PART     run only 'jobs' (pmxcfs lock under timers, and at a shutdown),
+#                   'cluster' (two hosts, from installation to removal), 'beside' (Corosync and
 #                   corosync-lite on one host), 'page' (all commands of docs/first-cluster.md),
 #                   'proxmox' (all commands of docs/proxmox.md, with stand-ins for the packages of Proxmox
 #                   VE), 'access' (SSH logins from the released version to the purge), 'guest' (what
@@ -37,7 +38,7 @@ usage() {
     exit 64
 }
 
-build=1 debug="" shell="" release=bookworm parts="cluster beside page proxmox access guest demo watchdog plain"
+build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox access guest demo watchdog plain"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--no-build "*) build="" ;;
