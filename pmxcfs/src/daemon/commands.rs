@@ -191,7 +191,8 @@ pub struct WatchOptions {
     /// Run-time directory of the daemon
     #[arg(long, value_name = "DIR", default_value = "/run/pve-cluster")]
     pub runtime_dir: PathBuf,
-    /// Run this after each burst of changes. Its input has the paths, each with a NUL at its end
+    /// Run this after each burst of changes, and again after the second of the last save if it has started within that
+    /// second. Its input has the paths, each with a NUL at its end
     #[arg(value_name = "COMMAND", last = true)]
     pub command: Vec<OsString>,
 }

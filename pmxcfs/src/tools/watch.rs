@@ -5,13 +5,18 @@ use std::{
     ffi::{OsStr, OsString},
     fs::File,
     io::{self, BufWriter, ErrorKind, Write},
+    mem,
     os::unix::{ffi::OsStrExt as _, fs::FileExt as _},
+    path::Path,
     process::{Command, ExitStatus},
     time::Duration,
 };
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use corosync_os::text::{self, ShellCommand};
+use corosync_os::{
+    clock::since_1970,
+    text::{self, ShellCommand},
+};
 use nix::{
     errno::Errno,
     sys::memfd::{MFdFlags, memfd_create},
@@ -45,12 +50,46 @@ pub(super) fn run(options: &WatchOptions, out: &mut dyn Write) -> Result<()> {
         report(&present)?;
     }
     drop(present);
+    while options.command.is_empty() {
+        report(&watch.changes(None))?;
+    }
+    let mut repeat = Repeat::default();
     loop {
-        let events = match options.command.is_empty() {
-            true => watch.changes(None),
-            false => burst(&mut watch),
-        };
-        report(&events)?;
+        let (events, saved) = burst(&mut watch, repeat.timeout(since_1970()));
+        let events = repeat.next(events, saved, since_1970());
+        if !events.is_empty() {
+            report(&events)?;
+        }
+    }
+}
+
+/// Times of files have whole seconds. So a command that runs in the second of a save cannot tell that save from the
+/// next, and runs again when the second has passed.
+#[derive(Debug, Default)]
+struct Repeat {
+    /// The second of the last save.
+    saved: u64,
+    /// The events that the command has got within that second.
+    owed: BTreeMap<Vec<u8>, Event>,
+}
+
+impl Repeat {
+    fn timeout(&self, now: Duration) -> Option<Duration> {
+        let left = Duration::from_secs(self.saved + 1).saturating_sub(now);
+        (!self.owed.is_empty()).then_some(left.min(Duration::from_secs(1)))
+    }
+
+    /// The events for the next run. `saved` is the second of the last of `events`.
+    fn next(&mut self, events: Vec<Event>, saved: u64, now: Duration) -> Vec<Event> {
+        if !events.is_empty() {
+            self.saved = saved;
+        }
+        let by_path = events.iter().map(|it| (it.path.clone(), it.clone()));
+        self.owed.extend(by_path);
+        match now.as_secs() == self.saved {
+            true => events,
+            false => mem::take(&mut self.owed).into_values().collect(),
+        }
     }
 }
 
@@ -89,8 +128,13 @@ fn begin(options: &WatchOptions) -> Result<(Watch, Vec<Event>)> {
         paths.iter().map(|path| path.len() + 1).sum::<usize>() <= REQUEST_MAX,
         "the paths are longer than {REQUEST_MAX} bytes together: watch their directory instead"
     );
-    let socket = options.runtime_dir.join(SOCKET);
-    Watch::begin(socket.clone(), &paths).map_err(|error| {
+    connect(&options.runtime_dir, &paths)
+}
+
+/// Begins to watch paths of the tree; also returns what is present.
+pub(super) fn connect(runtime_dir: &Path, paths: &[Vec<u8>]) -> Result<(Watch, Vec<Event>)> {
+    let socket = runtime_dir.join(SOCKET);
+    Watch::begin(socket.clone(), paths).map_err(|error| {
         let advice = match error.kind() {
             ErrorKind::PermissionDenied => "run this as root, or in the group that owns /etc/pve",
             ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
@@ -105,18 +149,24 @@ fn begin(options: &WatchOptions) -> Result<(Watch, Vec<Event>)> {
     })
 }
 
-/// The last event of each path in the next burst of changes.
-fn burst(watch: &mut Watch) -> Vec<Event> {
-    let mut events = watch.changes(None);
+/// The last event of each path in the next burst of changes, and the second in which the last has arrived. With a
+/// `timeout`, there may be none.
+pub(super) fn burst(watch: &mut Watch, timeout: Option<Duration>) -> (Vec<Event>, u64) {
+    // A socket takes no timeout of 0.
+    let mut events = watch.changes(timeout.map(|it| it.max(Duration::from_millis(1))));
+    if events.is_empty() && !watch.is_connected() {
+        clock::pause(PAUSE);
+    }
     let end = clock::monotonic() + BURST_MAX;
-    let mut last = BTreeMap::new();
+    let (mut last, mut second) = (BTreeMap::new(), 0);
     while !events.is_empty() {
+        second = clock::unix_seconds();
         last.extend(events.drain(..).map(|event| (event.path.clone(), event)));
         if clock::monotonic() < end {
             events = watch.changes(Some(PAUSE));
         }
     }
-    last.into_values().collect()
+    (last.into_values().collect(), second)
 }
 
 fn run_command(
@@ -191,4 +241,32 @@ fn write(options: &WatchOptions, events: &[Event], out: &mut dyn Write) -> io::R
         }
     }
     out.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn changed(paths: &[&str]) -> Vec<Event> {
+        let event = |path: &&str| Event {
+            kind: Kind::Changed,
+            path: path.as_bytes().to_vec(),
+            is_dir: false,
+        };
+        paths.iter().map(event).collect()
+    }
+
+    #[test]
+    fn run_within_second_of_save_is_repeated() {
+        let (mut repeat, at) = (Repeat::default(), Duration::from_millis);
+        assert_eq!(repeat.next(changed(&["a"]), 7, at(7200)), changed(&["a"]));
+        assert_eq!(repeat.next(changed(&["b"]), 7, at(7600)), changed(&["b"]));
+        assert_eq!(repeat.timeout(at(7700)), Some(at(300)));
+        assert_eq!(repeat.next(Vec::new(), 0, at(7800)), []);
+        assert_eq!(repeat.next(Vec::new(), 0, at(8000)), changed(&["a", "b"]));
+        assert_eq!(repeat.timeout(at(8100)), None);
+
+        assert_eq!(repeat.next(changed(&["c"]), 8, at(9050)), changed(&["c"]));
+        assert_eq!(repeat.timeout(at(9100)), None);
+    }
 }

@@ -81,6 +81,10 @@ impl Watch {
         }
     }
 
+    pub(crate) fn is_connected(&self) -> bool {
+        self.connection.is_some()
+    }
+
     fn connect(&mut self) -> io::Result<Vec<Event>> {
         let mut stream = UnixStream::connect(&self.socket)?;
         stream.write_all(&self.request)?;
