@@ -32,6 +32,10 @@ for unit in "$here"/*.service "$here"/*.timer; do
         *) install -m 644 "$unit" $units ;;
     esac
 done
+for check in "$here"/checks/*.conf; do
+    install -D -m 644 "$check" "$units/pmxcfs-check@$(basename "$check" .conf).service.d/10-check.conf"
+done
+install -D -m 644 "$here/checks/named.conf" $units/pmxcfs-check@bind9.service.d/10-check.conf
 # The name by which pvecm and other units know it.
 ln -sf corosync-lite.service $units/corosync.service
 [ -e /etc/pam.d/proxmox-ve-auth ] || install -m 644 "$here/packages/pvecm/pam" /etc/pam.d/proxmox-ve-auth

@@ -16,7 +16,7 @@ pub use commands::{
     WatchOptions,
 };
 pub(crate) use commands::{Forgetting, MergeConflicts, Reading};
-pub(crate) use mount_commands::{AccessAction, LockOptions, MountCommand};
+pub(crate) use mount_commands::{AccessAction, LockOptions, MountCommand, RolloutOptions};
 pub use start::run;
 pub use texts::Texts;
 

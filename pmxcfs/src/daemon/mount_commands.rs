@@ -1,4 +1,5 @@
-//! Command-line arguments of `access`, `lock` and `locks`. [`Command`](super::Command) is public, and cannot get new variants.
+//! Command-line arguments of `access`, `lock`, `locks` and `rollout`. [`Command`](super::Command) is public, and cannot get
+//! new variants.
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
@@ -53,6 +54,13 @@ pub(crate) enum MountCommand {
         #[arg(long, value_name = "FILE")]
         database: Option<PathBuf>,
     },
+    /// Reload a service after changes of its directory, on one node at a time
+    ///
+    /// This is the program of the unit pmxcfs-watch@NAME. When names or bytes in /etc/pve/NAME have changed, and the
+    /// saves have paused for 2 seconds, the nodes take turns. Each runs the unit pmxcfs-check@NAME, and then reloads or
+    /// restarts NAME.service. If the check fails or the service does not stay up, no other node follows, and 'pvecm status'
+    /// says why. A unit that has failed is started again, and one that was stopped is not.
+    Rollout(RolloutOptions),
 }
 
 impl MountCommand {
@@ -61,6 +69,31 @@ impl MountCommand {
         let all = parent.get_subcommands().cloned();
         // After the commands that have a place of their own in the help.
         all.map(|command| command.display_order(100)).collect()
+    }
+}
+
+/// Arguments of [`MountCommand::Rollout`].
+#[derive(Args, Clone, Debug)]
+pub(crate) struct RolloutOptions {
+    /// Name of the service, and of its directory at the top of /etc/pve
+    #[arg(value_parser = service_name)]
+    pub(crate) name: String,
+    /// How long the service must stay up before the next node follows
+    #[arg(long, value_name = "SECONDS", default_value = "3", value_parser = seconds)]
+    pub(crate) stay_up: Duration,
+    #[command(flatten)]
+    pub(crate) mount: Mountpoint,
+    /// Run-time directory of the daemon
+    #[arg(long, value_name = "DIR", default_value = "/run/pve-cluster")]
+    pub(crate) runtime_dir: PathBuf,
+}
+
+fn service_name(text: &str) -> Result<String, &'static str> {
+    let is_allowed = |ch: char| ch.is_ascii_alphanumeric() || ":-_.\\@".contains(ch);
+    match text {
+        "priv" => Err("the rollout itself writes to this directory; use another"),
+        _ if !text.starts_with('.') && text.chars().all(is_allowed) => Ok(text.to_owned()),
+        _ => Err("not the name of a service, such as nginx"),
     }
 }
 

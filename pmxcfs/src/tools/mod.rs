@@ -21,6 +21,7 @@ mod paths;
 mod repair;
 mod replace;
 mod rollback;
+mod rollout;
 mod root_keys;
 mod secrets;
 mod shown;
@@ -41,6 +42,7 @@ use self::copies::Extent;
 pub use self::{
     conflicts::{Comparison, Conflicts, Resolution, count as count_conflicts},
     history::PathHistory,
+    rollout::{StoppedRollout, stopped_rollouts},
     watch::run_with_input,
 };
 use crate::{
@@ -187,6 +189,7 @@ fn execute_on_mount(command: &MountCommand, out: &mut dyn io::Write) -> Result<u
             None => access::list(&mount.mountpoint, *json, out),
             Some(action) => access::run(action),
         },
+        MountCommand::Rollout(options) => rollout::run(options),
     };
     done.map(|()| 0)
 }

@@ -32,6 +32,15 @@ fn recipe(title: &str) -> String {
         .replace("enable --now", "start")
 }
 
+/// Test hosts have no checks, and their services cannot fail later.
+fn install_watch(nodes: &PveLab, id: usize, name: &str) {
+    let watch = UNIT.replace("-- %i", "--stay-up 0 %i").replace("%i", name);
+    for (unit, text) in [("watch", &*watch), ("check", "ExecStart=/bin/true")] {
+        let unit = format!("pmxcfs-{unit}@{name}");
+        nodes.install_unit(id, &unit, text).unwrap();
+    }
+}
+
 /// The site is read by nginx's master process, as root, and the page by a worker.
 fn publish(nodes: &PveLab, id: usize, text: &str) {
     fs::write(nodes.path(id, format!("nginx/{text}.html")), text).unwrap();
@@ -100,10 +109,7 @@ fn access_findings(nodes: &PveLab, id: usize) -> String {
 fn dnsmasq_reads_its_directory(nodes: &PveLab) {
     for id in [1, 2] {
         nodes.install_unit(id, "dnsmasq", DNSMASQ).unwrap();
-        let unit = UNIT.replace("%i", "dnsmasq");
-        nodes
-            .install_unit(id, "pmxcfs-watch@dnsmasq", &unit)
-            .unwrap();
+        install_watch(nodes, id, "dnsmasq");
         let host = nodes.host(id);
         host.run("mkdir -p /etc/dnsmasq.d; rm -f /etc/resolv.conf; echo nameserver 127.0.0.1 > /etc/resolv.conf");
         host.run(&recipe("A service with its own user"));
@@ -136,8 +142,7 @@ fn services_follow_changes_from_all_nodes() {
     let mut nodes = or_skip!(cluster(&[Lite, Lite, Lite], 1));
     for id in 1..=3 {
         nodes.install_unit(id, "nginx", NGINX).unwrap();
-        let unit = UNIT.replace("%i", "nginx");
-        nodes.install_unit(id, "pmxcfs-watch@nginx", &unit).unwrap();
+        install_watch(&nodes, id, "nginx");
         let own = "mount -t tmpfs nginx /var/log/nginx && mount -t tmpfs nginx /var/lib/nginx";
         nodes
             .host(id)
@@ -169,6 +174,11 @@ fn services_follow_changes_from_all_nodes() {
     await_served(&nodes, &[1, 2, 3], "stopped");
 
     nodes.await_online(&[1, 2, 3]).unwrap();
+    // A node that is isolated while it releases the lock would keep it for two minutes.
+    await_ok(SYNC_DEADLINE, "the end of the last turn", || {
+        ensure!(!nodes.path(1, "priv/lock/pmxcfs-watch@nginx").exists());
+        Ok(())
+    });
     nodes.lab.isolate(3).unwrap();
     nodes.await_online(&[1, 2]).unwrap();
     publish(&nodes, 1, "isolated");
