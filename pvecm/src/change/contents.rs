@@ -8,7 +8,7 @@ use crate::host::storage::OF_FORMER_CLUSTER;
 use crate::host::{Paths, files};
 
 /// What `pvecm` and the file system maintain, each also with any extension.
-const MAINTAINED: [&str; 16] = [
+const MAINTAINED: [&str; 17] = [
     "authkey.pub",
     "corosync.conf",
     "priv/.merged",
@@ -21,6 +21,7 @@ const MAINTAINED: [&str; 16] = [
     "priv/lock",
     "priv/pve-root-ca",
     "priv/pve-root-ca-next",
+    "priv/rollout",
     "priv/rotate-keys",
     "pve-root-ca.pem",
     "pve-www.key",

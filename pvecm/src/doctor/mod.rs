@@ -13,7 +13,7 @@
 //! | `rotation` | reporting a replacement of the keys that has not ended |
 //! | `strays` | reporting files that were written while nothing was mounted |
 //! | `units` | asking systemd for the services of `pvecm`, and checking them |
-//! | `watches` | asking systemd for the services that reload others, and checking them |
+//! | `watches` | checking the services that reload others, and reporting their stopped rollouts |
 //! | `ha` | checking what HA makes of members without Proxmox VE |
 //! | `hazards` | checking `corosync.conf` against the programs of each node |
 //! | `in_force` | comparing `corosync.conf` with what runs |
@@ -243,7 +243,10 @@ impl Report {
         }
         // These come first: they explain why a daemon has not started.
         let mut findings = risks::of_machine(host, &facts);
-        let health = facts.health_with(&risks::find(&facts, &findings));
+        let mut problems = risks::find(&facts, &findings);
+        let stopped = watches::stopped(host, &facts);
+        problems.extend(stopped.iter().map(watches::problem));
+        let health = facts.health_with(&problems);
         findings.extend(examine(&facts));
         networks::admit_gaps(&gaps, &mut findings);
         add_missing_files(host, &facts, &mut findings);
@@ -258,7 +261,7 @@ impl Report {
         findings.extend(storage::check(host, &facts));
         findings.extend(strays::check(host));
         findings.extend(units::check(host, &facts));
-        findings.extend(watches::check(host));
+        findings.extend(watches::check(host, &stopped));
         Self {
             health,
             ..Self::new(&facts, findings)

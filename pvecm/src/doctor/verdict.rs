@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use corosync_client::status::{Node, Status};
 
-use super::{gather, risks};
+use super::{gather, risks, watches};
 use crate::cluster::conf::ClusterConf;
 use crate::host::corosync::running;
 use crate::host::corosync::state::{self, NoState, State};
@@ -61,7 +61,9 @@ fn find_risks(
     let (own, replication) = (host.clone(), replication.clone());
     let find = move || {
         let facts = gather::glance(&own, replication, status);
-        risks::find(&facts, &risks::of_machine(&own, &facts))
+        let mut problems = risks::find(&facts, &risks::of_machine(&own, &facts));
+        problems.extend(watches::stopped(&own, &facts).iter().map(watches::problem));
+        problems
     };
     wait::with_timeout(TIMEOUT, find).unwrap_or_else(|| vec![risks::unknown(host.name.as_str())])
 }

@@ -1,18 +1,47 @@
-//! Checks the services `pmxcfs-watch@NAME`, which report a failed command in their status text.
+//! Checks the services `pmxcfs-watch@NAME`, which report their trouble in their status text, and a stopped rollout
+//! in the tree.
 
 use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
+use pmxcfs::tools::{StoppedRollout, stopped_rollouts};
 
-use super::{Check, Finding};
+use super::{Check, Facts, Finding};
 use crate::host::command::program;
+use crate::host::health::{Kind, Problem};
+use crate::host::replication::Note;
 use crate::host::{Host, wait};
 
 const UNITS: &str = "pmxcfs-watch@*.service";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The stopped rollouts of all nodes. Other checks report a mount that cannot be read.
+pub(super) fn stopped(host: &Host, facts: &Facts) -> Vec<StoppedRollout> {
+    let mountpoint = host.paths.pve("");
+    let read = move || stopped_rollouts(&mountpoint).ok();
+    let found = facts.is_served().then(|| wait::with_timeout(TIMEOUT, read));
+    found.flatten().flatten().unwrap_or_default()
+}
+
+pub(super) fn problem(stopped: &StoppedRollout) -> Problem {
+    let title = format!("The rollout of {} has stopped", stopped.service);
+    let note = Note::new(false, &title, &stopped.what, &stopped.remedy);
+    Problem::new(Kind::Service, &stopped.node, note)
+}
+
+/// A stopped rollout replaces what this node's unit says.
+pub(super) fn check(host: &Host, stopped: &[StoppedRollout]) -> Vec<Finding> {
+    let mut findings = of_units(host);
+    for rollout in stopped {
+        let unit = format!("pmxcfs-watch@{}.service", rollout.service);
+        findings.retain(|it| it.subject != unit);
+        findings.push(Check::new("watch", &unit).warn(&rollout.what, &rollout.remedy));
+    }
+    findings
+}
+
 /// Asks systemd; a host without it has no such services.
-pub(super) fn check(host: &Host) -> Vec<Finding> {
+fn of_units(host: &Host) -> Vec<Finding> {
     if !host.paths.at("run/systemd/system").is_dir() {
         return Vec::new();
     }

@@ -157,7 +157,7 @@ impl View {
                 ));
                 // The summary has the other kinds; the command itself reports a missing mount.
                 let notes = health.problems.iter().filter(|it| {
-                    it.kind == Kind::Replication
+                    matches!(it.kind, Kind::Replication | Kind::Service)
                         || it.kind == Kind::Disk && has_words
                         || it.kind == Kind::Mount && (has_words || it.node != host.name.as_str())
                 });

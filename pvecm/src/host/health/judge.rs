@@ -25,7 +25,7 @@ pub(crate) struct Seen<'a> {
     pub replication: &'a Replication,
     /// The space for the database, if it is known.
     pub disk: Option<Disk>,
-    /// What the checks of `doctor` have found, of the kind [`Kind::Risk`].
+    /// What the checks of `doctor` have found, of the kinds [`Kind::Risk`] and [`Kind::Service`].
     pub risks: &'a [Problem],
 }
 
@@ -51,6 +51,8 @@ pub(crate) enum Kind {
     Guest,
     Node,
     Qdevice,
+    /// The rollout of its files has stopped.
+    Service,
     /// Costs a node or quorum at the next restart or partition.
     Risk,
     Link,
@@ -67,6 +69,7 @@ impl From<Kind> for &str {
             Kind::Guest => "guest",
             Kind::Node => "node",
             Kind::Qdevice => "qdevice",
+            Kind::Service => "service",
             Kind::Risk => "risk",
             Kind::Link => "link",
             Kind::Disk => "disk",
@@ -429,6 +432,7 @@ fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
         Kind::Guest => title.clone(),
         Kind::Node => format!("{cluster} continues without {}", names.join(", ")),
         Kind::Qdevice => format!("The QDevice gives no vote to {}", names.join(", ")),
+        Kind::Service => note.title.clone(),
         Kind::Risk => format!("{node} is at risk: {}", note.title.to_lowercase()),
         Kind::Link => format!("{cluster} has a link problem"),
         Kind::Disk => format!("The disk of {node} is nearly full"),
