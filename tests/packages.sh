@@ -12,7 +12,8 @@
 #                   'proxmox' (all commands of docs/proxmox.md, with stand-ins for the packages of Proxmox
 #                   VE), 'access' (SSH logins from the released version to the purge), 'guest' (what
 #                   changes on a host, and what a purge leaves), 'demo' (the demo, then the installation),
-#                   'watchdog' (paused and deadlocked daemons) or 'plain' (installation without packages)
+#                   'watchdog' (paused and deadlocked daemons), 'services' (pmxcfs-watch@ with real
+#                   programs) or 'plain' (installation without packages)
 #   --shell         open a shell on the first host at the end
 #
 # PACKAGES_DIR     directory of the hosts and of the Debian base systems, which are kept for the next
@@ -38,7 +39,7 @@ usage() {
     exit 64
 }
 
-build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox access guest demo watchdog plain"
+build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox access guest demo watchdog services plain"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--no-build "*) build="" ;;
@@ -54,6 +55,7 @@ while [ $# -gt 0 ]; do
     shift
 done
 base=$dir/$release
+service_programs="bind9 bind9-dnsutils curl git nginx postfix python3 rsync unbound vim"
 
 # ---- preparation, which needs the machine's network ----
 
@@ -123,6 +125,11 @@ prepare() {
         nftables python3 rrdcached >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
     # As the tutorial installs them, with the packages that they recommend.
     chroot "$base" apt-get -q -y --download-only install nginx curl >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
+    case $parts in *services*)
+        # shellcheck disable=SC2086 # one word per package
+        chroot "$base" apt-get -q -y --no-install-recommends --download-only install $service_programs \
+            >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; } ;;
+    esac
     umount "$base/packages"
 }
 
@@ -151,7 +158,7 @@ fail() {
         if [ -e "$dir/$name/init" ]; then
             echo "-- $name" >&2
             on $name 'systemctl --no-pager --failed; journalctl --no-pager -n 40 -u pve-cluster \
-                -u corosync-lite -u pvecm-serve -u pvecm-ssh-keys -u pve-guests' >&2 || true
+                -u corosync-lite -u pvecm-serve -u pvecm-ssh-keys -u pve-guests -u "pmxcfs-watch@*"' >&2 || true
         fi
     done
     exit 1
