@@ -50,8 +50,11 @@ impl Key {
     /// Parses `TYPE BASE64`.
     #[must_use]
     pub fn parse(kind: &[u8], text: &[u8]) -> Option<Self> {
-        // sshd's decoder skips these two kinds of white space.
-        let text = text.iter().copied().filter(|it| !b"\x0b\x0c".contains(it));
+        // sshd's decoder skips these kinds of white space.
+        let text = text
+            .iter()
+            .copied()
+            .filter(|it| !b"\x0b\x0c\r".contains(it));
         let blob = STANDARD.decode(text.collect::<Vec<u8>>()).ok()?;
         let (inner, mut rest) = split_field(&blob)?;
         let (kind, fields) = usual_type(kind);
@@ -69,6 +72,13 @@ impl Key {
         }
         key.extend(rest);
         Some(Self(key))
+    }
+
+    /// Whether its type is known, and it has exactly the fields of that.
+    pub(super) fn is_whole(&self) -> bool {
+        let (kind, rest) = split_field(&self.0).unwrap_or_default();
+        let mut fields = usual_type(kind).1.iter();
+        fields.try_fold(rest, |rest, _| Some(split_field(rest)?.1)) == Some(b"")
     }
 
     /// Formats the key as `TYPE BASE64`.

@@ -36,12 +36,19 @@ impl<'a> Entry<'a> {
         }
         let entry = |options, rest| {
             let (kind, rest) = split_word(rest);
-            let (text, comment) = split_word(rest);
-            Some(Self {
-                options,
-                key: Key::parse(kind, text)?,
-                comment,
-            })
+            let until = |ends: &[u8]| {
+                let (text, comment) = split_unquoted(rest, ends);
+                Some(Self {
+                    options,
+                    key: Key::parse(kind, text)?,
+                    comment: comment.trim_ascii_start(),
+                })
+            };
+            // A carriage return may end the key, or be inside it.
+            match until(b" \t\r") {
+                Some(entry) if entry.key.is_whole() => Some(entry),
+                short => until(b" \t").or(short),
+            }
         };
         entry(b"", line).or_else(|| {
             let (options, rest) = split_unquoted(line, b" \t");
@@ -157,6 +164,16 @@ mod tests {
         assert_eq!(gained(&file("#"), &file("no-pty|")).unwrap(), NAME);
         assert_eq!(lost(&file(""), &file("#")).unwrap(), NAME);
         assert_eq!(gained(&file(""), &file("#")), None);
+    }
+
+    #[test]
+    fn carriage_returns_hide_no_key() {
+        for at in "ssh-ed25519 ".len()..=KEY.len() {
+            let line = format!("{}\r{} ann", &KEY[..at], &KEY[at..]);
+            assert_eq!(Entry::parse(line.as_bytes()).unwrap().name(), NAME, "{at}");
+        }
+        let line = format!("{KEY}\rAAAA");
+        assert!(Entry::parse(line.as_bytes()).unwrap().key.text() == KEY);
     }
 
     #[test]

@@ -45,6 +45,7 @@ fn spellings(kind: &str, key: &str) -> Vec<String> {
             format!(" \t{kind}\t \t{key}\r"),
             format!("{kind} {key}\rcomment"),
             format!("{kind} {key}\0comment"),
+            format!("{kind} {head}\r\r{tail}"),
             format!("{kind} {head}\x0b\x0c{tail}"),
             format!(r#"command="true # \" ssh-rsa AAAA",NO-PTY {kind} {key}"#),
             format!("restrict,\t{kind} {key}"),
