@@ -22,6 +22,10 @@ use crate::{
 pub const RETIRED: &str = "priv/retired-keys";
 /// The directory of join tokens. In the ledger, it stands for all of them, and `DIRECTORY/ID` for one.
 pub const TOKENS: &str = "priv/join-tokens";
+/// In the ledger, these stand for the files of each node that has no line of its own.
+pub const NODE_KEYS: &str = "nodes/*/pve-ssl.key";
+/// See [`NODE_KEYS`].
+pub const NODE_CERTIFICATES: &str = "nodes/*/pve-ssl.pem";
 /// Root's SSH keys, and the fingerprints of all that this file has had, as a [`Ledger`].
 const AUTHORIZED: &[u8] = b"priv/authorized_keys";
 const EVER_AUTHORIZED: &[u8] = b"priv/authorized_keys.ledger";
@@ -61,34 +65,98 @@ impl Ledger {
         comments.flatten().copied().chain(own).collect()
     }
 
-    fn is_ahead(&self, other: &Self, name: &str) -> bool {
-        self.0.get(name) > other.0.get(name)
+    fn number(&self, name: &str) -> u64 {
+        let number = self
+            .0
+            .get(name)
+            .or_else(|| self.0.get(&for_all_nodes(name)?));
+        number.copied().unwrap_or(0)
     }
+
+    fn is_ahead(&self, other: &Self, name: &str) -> bool {
+        self.number(name) > other.number(name)
+    }
+}
+
+fn for_all_nodes(path: &str) -> Option<String> {
+    let (_, file) = path.strip_prefix("nodes/")?.split_once('/')?;
+    Some(format!("nodes/*/{file}"))
 }
 
 fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split_inclusive(|byte| *byte == b'\n')
 }
 
-/// The next text of [`RETIRED`], in which all that these paths have held is retired.
+/// The next text of [`RETIRED`], in which all that these paths have held is retired. The nodes that are `spared`
+/// keep their own files.
 #[must_use]
-pub fn retire(text: &[u8], paths: &[String]) -> Vec<u8> {
+pub fn retire(text: &[u8], paths: &[&str], spared: &[String]) -> Vec<u8> {
     let mut ledger = Ledger::parse(text);
     let next = ledger.0.values().max().map_or(1, |it| it.saturating_add(1));
-    ledger.0.extend(paths.iter().map(|it| (it.clone(), next)));
-    if ledger.0.len() > LINES_MAX || paths.iter().any(|it| it == TOKENS) {
+    let own = paths.iter().filter(|it| it.contains('*'));
+    let own = own.flat_map(|path| spared.iter().map(|node| path.replace('*', node)));
+    let own = Vec::from_iter(own.map(|path| (ledger.number(&path), path)));
+    for (path, number) in &mut ledger.0 {
+        if for_all_nodes(path).is_some_and(|it| paths.contains(&&*it)) {
+            *number = next;
+        }
+    }
+    ledger
+        .0
+        .extend(paths.iter().map(|&it| (it.to_owned(), next)));
+    ledger
+        .0
+        .extend(own.into_iter().map(|(at, path)| (path, at)));
+    if ledger.0.len() > LINES_MAX || paths.contains(&TOKENS) {
         ledger.0.retain(|path, _| !path.starts_with(TOKENS));
         ledger.0.insert(TOKENS.to_owned(), next);
     }
     ledger.text(HEADER.as_bytes())
 }
 
+/// For a rollback of `pvecm`: the fingerprints of the keys in an `old` list that a restore would leave out. The other
+/// two are the texts of the present list and of its ledger.
+#[must_use]
+pub fn revoked(old: &[u8], authorized: &[u8], ledger: &[u8]) -> BTreeSet<String> {
+    let keys = RootKeys::new(
+        authorized,
+        [Ledger::parse(ledger), Ledger::default()],
+        false,
+    );
+    let revoked = entries(old).filter(|it| keys.is_revoked(it));
+    revoked.map(|it| it.key.fingerprint()).collect()
+}
+
+/// What tells a revoked SSH key from others.
+struct RootKeys {
+    authorized: BTreeSet<String>,
+    /// A key that is not authorized is revoked if the first is ahead of the second.
+    ledgers: [Ledger; 2],
+}
+
+impl RootKeys {
+    fn new(authorized: &[u8], [now, then]: [Ledger; 2], is_merge: bool) -> Self {
+        let authorized = BTreeSet::from_iter(entries(authorized).map(|it| it.key.fingerprint()));
+        // A node that was away can authorize a key again, and the loss of the whole list revokes none.
+        let needs_news = is_merge || authorized.is_empty();
+        let ledgers = [now, if needs_news { then } else { Ledger::default() }];
+        Self {
+            authorized,
+            ledgers,
+        }
+    }
+
+    fn is_revoked(&self, entry: &Entry<'_>) -> bool {
+        let ([now, then], key) = (&self.ledgers, entry.key.fingerprint());
+        !self.authorized.contains(&key) && now.is_ahead(then, &key)
+    }
+}
+
 /// The records of both trees.
 struct Records<'a> {
     back: &'a Return<'a>,
     retired: [Ledger; 2],
-    ever_authorized: [Ledger; 2],
-    authorized: BTreeSet<String>,
+    root_keys: RootKeys,
 }
 
 pub(super) fn check(back: &Return<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<Amendment>> {
@@ -98,8 +166,7 @@ pub(super) fn check(back: &Return<'_>, changes: &[(Bytes, Version)]) -> Result<V
     let records = Records {
         back,
         retired: both(RETIRED.as_bytes())?,
-        ever_authorized: both(EVER_AUTHORIZED)?,
-        authorized: BTreeSet::from_iter(entries(authorized.data()).map(|it| it.key.fingerprint())),
+        root_keys: RootKeys::new(authorized.data(), both(EVER_AUTHORIZED)?, back.is_merge),
     };
     let mut amendments = Vec::new();
     for (path, wanted) in changes {
@@ -153,12 +220,13 @@ impl Records<'_> {
         let (dir, file) = split(path);
         // The key of a member's root is authorized for as long as it is in this file.
         if path == AUTHORIZED || file == b"ssh_root_keys" && split(dir).0 == b"nodes" {
-            let revoked = entries(text).filter(|it| self.is_revoked(it));
+            let revoked = entries(text).filter(|it| self.root_keys.is_revoked(it));
             let revoked = Vec::from_iter(revoked.map(|it| it.name()));
             if revoked.is_empty() {
                 return Ok(None);
             }
-            let is_kept = |line: &&[u8]| Entry::parse(line).is_none_or(|it| !self.is_revoked(&it));
+            let is_kept =
+                |line: &&[u8]| Entry::parse(line).is_none_or(|it| !self.root_keys.is_revoked(&it));
             let rest = Version::File(lines(text).filter(is_kept).flatten().copied().collect());
             // A merge must not overrule the cluster's edits of the file.
             let is_written =
@@ -187,17 +255,7 @@ impl Records<'_> {
         let [now, then] = &self.retired;
         now.is_ahead(then, path)
     }
-
-    fn is_revoked(&self, entry: &Entry<'_>) -> bool {
-        let ([now, then], key) = (&self.ever_authorized, entry.key.fingerprint());
-        // A node that was away can authorize a key again, and the loss of the whole list revokes none.
-        let needs_news = self.back.is_merge || self.authorized.is_empty();
-        !self.authorized.contains(&key)
-            && now.is_ahead(if needs_news { then } else { &NO_LEDGER }, &key)
-    }
 }
-
-static NO_LEDGER: Ledger = Ledger(BTreeMap::new());
 
 #[cfg(test)]
 mod tests {
@@ -265,6 +323,16 @@ mod tests {
     }
 
     #[test]
+    fn keys_of_all_nodes_are_retired_unless_spared() {
+        let text = retire(b"", &[NODE_KEYS], &["n1".to_owned(), "n2".to_owned()]);
+        let text = String::from_utf8(retire(&text, &[NODE_KEYS], &["n1".to_owned()])).unwrap();
+        for (node, wanted) in [("n1", "old"), ("n2", ""), ("gone", "")] {
+            let key = &NODE_KEYS.replace('*', node);
+            assert_eq!(after(&[(RETIRED, &text)], &[(key, "old")], key, ""), wanted);
+        }
+    }
+
+    #[test]
     fn revoked_and_used_tokens_stay_out() {
         let token = "priv/join-tokens/a.json";
         for (now, wanted) in [
@@ -276,7 +344,11 @@ mod tests {
             assert_eq!(after(&[now], &[(token, "old")], token, ""), wanted);
         }
         let many = Vec::from_iter((0..=LINES_MAX).map(|id| format!("{TOKENS}/{id}")));
-        let text = retire(b"pve-www.key 4\n", &many);
+        let text = retire(
+            b"pve-www.key 4\n",
+            &Vec::from_iter(many.iter().map(|it| &**it)),
+            &[],
+        );
         assert!(text.ends_with(b".\npriv/join-tokens 5\npve-www.key 4\n"));
     }
 

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use nix::unistd::geteuid;
+use pmxcfs::closed::keys::revoked;
 
 use super::unfinished::give_back_votes;
 use crate::error::{CommandError, CommandResult};
-use crate::host::keys::ssh::REVOKE;
 use crate::host::keys::ssh::keys::{gained, lost};
+use crate::host::keys::ssh::{self, REVOKE};
 use crate::host::lock::NodeLock;
 use crate::host::terminal::output::notice;
 use crate::host::undo::journal::{self, InterruptedCommand};
@@ -74,10 +75,33 @@ pub(crate) fn roll_back(host: &Host, control: Control<'_>) -> CommandResult {
     give_back_votes(host);
     let read = |path: PathBuf| files::read(&path).ok().flatten();
     let own = || read(host.paths.ssh("authorized_keys"));
-    let before = own().unwrap_or_default();
+    let shared = || read(host.paths.pve("priv/authorized_keys"));
+    let (before, ledger) = (
+        own().unwrap_or_default(),
+        ssh::ledger_text(host).unwrap_or_default(),
+    );
     let recovered = rollback::recover_with(&journal::directory(&host.paths), control)?;
+    let old = [own(), shared()]
+        .map(Option::unwrap_or_default)
+        .join(&b'\n');
+    let keys = revoked(&old, &before, ledger.as_bytes());
+    // Without root's file, it is unknown what was authorized.
+    let is_known = !before.is_empty() && !keys.is_empty();
+    if is_known
+        && recovered
+            .as_ref()
+            .is_some_and(|it| !journal::is_join(&it.command))
+    {
+        match ssh::revoke_again(host, &keys) {
+            Ok(None) => {}
+            Ok(Some(keys)) => notice(&format!(
+                "these SSH keys stay revoked: {keys}; to authorize one, add it again"
+            )),
+            Err(failure) => notice(&format!("warning: {failure}")),
+        }
+    }
     // A restored database has keys that are about to be copied.
-    let after = [own(), read(host.paths.pve("priv/authorized_keys"))];
+    let after = [own(), shared()];
     let mut lines = BTreeSet::new();
     for after in after.iter().flatten() {
         let (back, gone) = (gained(&before, after), lost(&before, after));

@@ -20,6 +20,7 @@ use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::two_node;
 use crate::cluster::value::{NodeName, listed};
 use crate::error::{CommandError, CommandResult, code};
+use crate::host::keys::ssh;
 use crate::host::keys::token::Tokens;
 use crate::host::system::{Machine, ThisMachine, await_version, online_nodes};
 use crate::host::terminal::output::{notice, progress, waiting};
@@ -194,6 +195,8 @@ impl<'a> Change<'a> for Removal<'a> {
                 Step::new(
                     format!("write '{}':\n{shown}", path.display()),
                     move |it: &mut Self, transaction| {
+                        // Before the removal, which may end quorum.
+                        ssh::note_removal(it.node.host, &it.args.node)?;
                         rollout::write(it.node, transaction, &before, &conf)
                     },
                 ),
@@ -290,7 +293,9 @@ fn settle(
 fn is_leftover(host: &Host, args: &Delnode) -> CommandResult<bool> {
     let name = args.node.as_str();
     let is_known = || clusterconf::read(host).map(|conf| conf.node(name).is_some());
-    Ok(args.purge && host.paths.node(name, "").is_dir() && !is_known()?)
+    let is_left =
+        host.paths.node(name, "").is_dir() || ssh::removed::unpurged(host)?.contains_key(name);
+    Ok(args.purge && is_left && !is_known()?)
 }
 
 /// Purges what is left of the node, if requested, and reports the rest.

@@ -1,16 +1,20 @@
-//! Task logs for the commands that Proxmox VE runs as tasks.
+//! Task logs for the commands that Proxmox VE runs as tasks, and tasks that outlive their terminal.
 //!
 //! Invariant: if a log cannot be written, the user is warned and the command runs anyway.
 
 use std::fs::File;
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use crate::error::CommandResult;
+use crate::error::{CommandError, CommandResult};
+use crate::host::command::own_program;
 use crate::host::files::failed;
+use crate::host::system::{Machine, poll_for};
 use crate::host::task::{MARK, Upid, make_room, new_log, process_start};
 use crate::host::terminal::output;
-use crate::host::{Host, unix_time};
+use crate::host::{Host, services, unix_time};
 
 /// The user of commands from the command line.
 const USER: &str = "root@pam";
@@ -26,25 +30,78 @@ pub fn logged(
     id: &str,
     work: impl FnOnce() -> CommandResult,
 ) -> CommandResult {
+    with_log(host, kind, id, |_| work())
+}
+
+/// Runs this program with `args`, and waits for it. It has the same outputs, but continues if this command ends, or its
+/// terminal or login does. It must call [`without_terminal`].
+pub(super) fn detach(host: &Host, machine: &dyn Machine, args: &[&str]) -> CommandResult {
+    let cannot = |error| CommandError::failed(format!("cannot run the task: {error}"));
+    let mut words = services::scope_prefix(&host.paths, "a task of pvecm");
+    words.push(own_program());
+    let mut command = Command::new(words.remove(0));
+    machine.checkpoint()?;
+    let started = command.args(words).args(args).stdin(Stdio::null()).spawn();
+    let mut child = started.map_err(cannot)?;
+    loop {
+        let ended = poll_for(machine, Duration::from_secs(60), || {
+            child.try_wait().transpose()
+        });
+        let ended = ended.map_err(|_| CommandError::failed("interrupted; the task continues"))?;
+        return match ended.transpose().map_err(cannot)?.map(|it| it.code()) {
+            None => continue,
+            Some(Some(0)) => Ok(()),
+            // It has printed its error.
+            Some(Some(code)) => Err(CommandError::quiet(u8::try_from(code).unwrap_or(1))),
+            Some(None) => Err(CommandError::failed("the task was killed").after_changes()),
+        };
+    }
+}
+
+/// In the program that [`detach`] has started: leaves the terminal's session, and runs `work` with a log.
+pub(super) fn without_terminal(
+    host: &Host,
+    kind: &str,
+    work: impl FnOnce() -> CommandResult,
+) -> CommandResult {
+    nix::unistd::setsid()
+        .map_err(|error| CommandError::failed(format!("cannot leave the terminal: {error}")))?;
+    with_log(host, kind, "", |log| {
+        let log = log.map(|it| format!("; its log is '{}'", it.display()));
+        output::notice(&format!(
+            "this task (process {}) continues if the terminal is closed{}",
+            std::process::id(),
+            log.unwrap_or_default()
+        ));
+        work()
+    })
+}
+
+fn with_log(
+    host: &Host,
+    kind: &str,
+    id: &str,
+    work: impl FnOnce(Option<&Path>) -> CommandResult,
+) -> CommandResult {
     if std::env::var_os(MARK).is_some() {
-        return work();
+        return work(None);
     }
     let log = open(host, kind, id).and_then(|(path, log)| {
         let copy = log.try_clone();
         let copy = copy.map_err(|error| failed("write the log", &path, &error))?;
-        Ok((log, copy))
+        Ok((path, log, copy))
     });
     match log {
-        Ok((log, copy)) => {
+        Ok((path, log, copy)) => {
             output::copy_to(Some(copy));
-            let outcome = work();
+            let outcome = work(Some(&path));
             output::copy_to(None);
             end(log, &outcome);
             outcome
         }
         Err(failure) => {
             output::notice(&format!("cannot write a task log: {failure}"));
-            work()
+            work(None)
         }
     }
 }
@@ -95,7 +152,6 @@ mod tests {
     use corosync_os::locks::Unpoisoned as _;
 
     use super::*;
-    use crate::error::CommandError;
     use crate::host::task::status;
     use crate::host::test_node::TestNode;
     use crate::test_support::AssertText as _;

@@ -147,7 +147,7 @@ pub(super) enum Request {
     /// Replaces Corosync's key, the cluster CA, the TLS keys of all nodes and the keys of logins, revokes all join
     /// tokens and the SSH keys of removed nodes, and renews root keys that such a node shares. Run it on any member.
     /// All nodes must be online, and run the service 'pvecm-serve' (on Proxmox VE, 'pvecm-rs-page'). The cluster keeps
-    /// its quorum; all users must log in again. After an interruption, run it again.
+    /// its quorum; all users must log in again. Once begun, it continues if the terminal is closed. If it fails, run it again.
     RotateKeys(RotateKeys),
 }
 

@@ -272,6 +272,14 @@ fn assert_readmits(nodes: &PveLab, script: &str) {
     assert_contains(&nodes.host(1).run(&format!("cat {OWN}")), " ann\n");
 }
 
+/// Checks that a script leaves the revoked key out, and says so.
+fn assert_stays_revoked(nodes: &PveLab, script: &str) {
+    let said = nodes.host(1).run(&format!("exec 2>&1; {script}"));
+    assert_names(&said, "revoked", "(ann)");
+    let keys = nodes.host(1).run(&format!("cat {OWN} {SHARED}"));
+    assert!(keys.contains("root@") && !keys.contains(" ann\n"), "{keys}");
+}
+
 #[test]
 fn restores_name_readmitted_keys() {
     let nodes = or_skip!(fresh(&[Lite]));
@@ -287,21 +295,26 @@ fn restores_name_readmitted_keys() {
     };
     for script in [
         &stopped("restore"),
-        &stopped("import"),
-        "pmxcfs replace --yes /root/old.db",
+        &stopped("import --with-retired-keys"),
+        "pmxcfs replace --yes --with-retired-keys /root/old.db",
+        "pmxcfs replace --yes /root/old.db priv/authorized_keys",
         "pmxcfs restore-host /root/old.tar.gz",
     ] {
         host.run(REVOKE);
         assert_readmits(&nodes, script);
     }
+    host.run(REVOKE);
+    for script in [&stopped("import"), "pmxcfs replace --yes /root/old.db"] {
+        assert_stays_revoked(&nodes, script);
+    }
 }
 
 #[test]
-fn rollback_names_readmitted_keys() {
+fn rollback_readmits_no_revoked_key() {
     let nodes = or_skip!(fresh(&[Lite]));
     let host = nodes.host(1);
-    host.run(&format!("{GRANT} && pvecm updatecerts"));
     let kill_and_revoke = || {
+        host.run(&format!("rm -f /root/ann; {GRANT} && pvecm updatecerts"));
         // The command waits for this lock to create the certificate.
         host.run("rm -f /etc/pve/local/pve-ssl.pem; mkdir -p /etc/pve/priv/lock/updatecerts");
         let command = host
@@ -312,9 +325,10 @@ fn rollback_names_readmitted_keys() {
         host.run(REVOKE);
         fails_with(&nodes, 1, "catch-up", 2, "you must decide");
         assert_contains(&nodes.pvecm(1, "undo --dry-run"), "(ann)");
-        assert_readmits(&nodes, "pvecm undo --yes");
+        assert_stays_revoked(&nodes, "pvecm undo --yes");
+        host.run("rmdir /etc/pve/priv/lock/updatecerts");
     };
-    // Root's file is a link, so the key returns with the database.
+    // Root's file is a link, so the key is in the saved database.
     kill_and_revoke();
     nodes.pvecm(1, "ssh-keys");
     kill_and_revoke();

@@ -6,7 +6,8 @@ use std::path::Path;
 use pvecm::host::keys::token::JoinToken;
 use pvecm::host::{Paths, unix_time};
 use pvecm::serve::ticket::Keys;
-use tests::expect::{assert_contains, await_log};
+use tests::expect::{assert_contains, await_log, await_ok};
+use tests::lab::Program;
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{self, Corosync, Lite};
 use tests::lab::quorum::QuorumView;
@@ -23,6 +24,40 @@ const RING_KEY: &str = "/etc/corosync/authkey";
 /// The files of the keys that all nodes have.
 const SHARED: &str = "/etc/corosync/authkey /etc/pve/pve-www.key /etc/pve/priv/authkey.key \
                       /etc/pve/priv/pve-root-ca.key /etc/pve/nodes/*/pve-ssl.key";
+
+/// The process that runs the rotation on a host, as a word for its shell.
+const TASK: &str = "$(tr -dc 0-9 </var/lock/pvecm.lock)";
+
+fn start(nodes: &PveLab, id: usize, name: &str) -> Program {
+    let program = Path::new("/usr/bin/pvecm");
+    nodes
+        .host(id)
+        .start(name, program, &["rotate-keys"])
+        .unwrap()
+}
+
+/// Runs the rotation until it prints a line, and kills its task.
+fn interrupt(nodes: &PveLab, id: usize, name: &str, line: &str) {
+    let command = start(nodes, id, name);
+    await_log(
+        10 * SYNC_DEADLINE,
+        &command,
+        line.trim_start_matches("would "),
+    );
+    // After the last steps, it may have ended already.
+    nodes.host(id).sh(&format!("kill -9 {TASK}")).unwrap();
+    command.kill();
+}
+
+/// What rotations leave, apart from random keys and counters.
+fn results(nodes: &PveLab, ids: &[usize]) -> Vec<String> {
+    let script = format!(
+        "find /etc/pve/ /etc/corosync /root/.ssh ! -name '.*' -printf '%p %m\\n' | sort; grep -v config_version {CONF}; \
+         cut -d ' ' -f 1 /etc/pve/priv/retired-keys; cat /etc/pve/priv/authorized_keys; \
+         grep -c BEGIN /etc/pve/*.pem /etc/pve/nodes/*/*.pem"
+    );
+    ids.iter().map(|id| nodes.host(*id).run(&script)).collect()
+}
 
 /// A cluster whose nodes run the API, and no SSH server.
 fn serving(messaging: &[Messaging]) -> Option<PveLab> {
@@ -180,7 +215,13 @@ fn removed_node_finds_each_secret_refused() {
     fails_with(&nodes, 1, "rotate-keys", 2, "offline nodes (n3)");
     fails_with(&nodes, 1, "delnode n2 --purge", 2, "would lose quorum");
     assert_eq!(settings(&nodes), conf);
+    let version = nodes.host(1).run(
+        "ssh-keygen -q -t ed25519 -N '' -C ann -f /root/ann && cat /root/ann.pub >>/etc/pve/priv/authorized_keys && \
+         pmxcfs backup /root/old.db >&2 && echo >/etc/pve/mark && pmxcfs history --json mark",
+    );
+    let version: serde_json::Value = serde_json::from_str(&version).unwrap();
     assert_contains(&nodes.pvecm(1, "delnode n3 2>&1"), "'pvecm rotate-keys'");
+    nodes.host(1).run("rm -r /etc/pve/nodes/n3");
     let known = accepted(&nodes, &tokens);
     assert!(
         known.len() == 9 && !known.contains(&"token of n3"),
@@ -193,24 +234,55 @@ fn removed_node_finds_each_secret_refused() {
         2,
         "rotate-keys",
         2,
-        "node 'n1': its API does not take part",
+        "pvecm-serve (on Proxmox VE, pveproxy) is not running there",
     );
     serve(&nodes, 1);
     assert_contains(
         &nodes.pvecm(2, "rotate-keys --dry-run"),
         "would replace Corosync's key",
     );
-    assert_eq!(digests(&nodes, 1), before);
+    // Only the last key, that of n3, is gone.
+    assert!(before.starts_with(&digests(&nodes, 1)));
 
     let (id, conf, mut writers) = (ring(&nodes), settings(&nodes), writers(&nodes, &[1, 2]));
     let rotate = |_: &_| {
-        let said = step("rotated", || nodes.pvecm(2, "rotate-keys 2>&1"));
+        let command = start(&nodes, 2, "rotate");
+        await_log(10 * SYNC_DEADLINE, &command, "stop admitting");
+        // As a terminal that is closed does.
+        let group = nodes
+            .host(2)
+            .run(&format!("cut -d ' ' -f 4 /proc/{TASK}/stat"));
+        nodes.host(2).run(&format!("kill -HUP -{}", group.trim()));
+        await_log(SYNC_DEADLINE, &command, "the task continues");
+        await_log(10 * SYNC_DEADLINE, &command, "belong to no member");
+        let log = "cat /var/log/pve/tasks/*/*rotatekeys*";
+        await_ok(SYNC_DEADLINE, "the end of the task", || {
+            nodes.host(2).sh_ok(&format!("{log} | grep -x 'TASK OK'"))
+        });
+        let said = nodes.host(2).run(log);
+        let (_, named) = said.split_once("belong to no member").unwrap();
+        assert!(
+            named.contains("(ann)") && !named.contains("root@"),
+            "{said}"
+        );
         assert_contains(&said, "root's password");
     };
     writers.during(rotate).unwrap();
     assert_eq!((ring(&nodes), settings(&nodes)), (id, conf));
     check(&mut writers, &nodes, &[1, 2]);
     assert_replaced(&nodes, &[1, 2], &before);
+    let after = digests(&nodes, 1);
+    for back in [
+        format!(
+            "history restore /etc/pve/priv --before {}",
+            version[0]["version"]
+        ),
+        "replace --yes /root/old.db".to_owned(),
+    ] {
+        let said = nodes.host(1).run(&format!("pmxcfs {back} 2>&1"));
+        assert_contains(&said, "priv/pve-root-ca.key is skipped");
+        assert_eq!(digests(&nodes, 1), after);
+    }
     assert_eq!(accepted(&nodes, &tokens), [""; 0]);
     only_new_key_joins_ring(&nodes);
 }
@@ -226,16 +298,7 @@ fn command_is_killed_in_each_step() {
         let kill_each = |_: &_| {
             // The last step would end the rotation.
             for (number, line) in plan.lines().enumerate().take(plan.lines().count() - 1) {
-                let (host, name) = (nodes.host(1 + number % 3), format!("rotate-{number}"));
-                let command = host
-                    .start(&name, Path::new("/usr/bin/pvecm"), &["rotate-keys"])
-                    .unwrap();
-                await_log(
-                    10 * SYNC_DEADLINE,
-                    &command,
-                    line.trim_start_matches("would "),
-                );
-                command.kill();
+                interrupt(&nodes, 1 + number % 3, &format!("rotate-{number}"), line);
             }
             assert_contains(&nodes.try_pvecm(2, "doctor").unwrap().stdout, "rotate-keys");
             fails_with(&nodes, 2, "addnode n4 --link0 10.77.0.4", 2, "rotate-keys");
@@ -246,6 +309,41 @@ fn command_is_killed_in_each_step() {
         check(&mut writers, &nodes, &[1, 2, 3]);
         assert_replaced(&nodes, &[1, 2, 3], &before);
     }
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn interrupted_run_leaves_what_a_clean_one_does() {
+    let nodes = or_skip!(serving(&[Corosync, Lite]));
+    let plan = nodes.pvecm(1, "rotate-keys --dry-run");
+    nodes.pvecm(1, "rotate-keys");
+    let clean = results(&nodes, &[1, 2]);
+    let complete = |what: &str| {
+        let before = digests(&nodes, 1);
+        step(what, || nodes.pvecm(2, "rotate-keys"));
+        assert_eq!(results(&nodes, &[1, 2]), clean, "{what}");
+        assert_replaced(&nodes, &[1, 2], &before);
+    };
+    for (number, line) in plan.lines().enumerate() {
+        interrupt(&nodes, 1, &format!("rotate-{number}"), line);
+        complete(line);
+    }
+
+    // The service that changes the ring's key is killed while corosync.conf has its temporary setting.
+    let command = start(&nodes, 1, "rotate");
+    await_log(10 * SYNC_DEADLINE, &command, "replace Corosync's key");
+    nodes.host(1).run(&format!(
+        "service=$(ss -Hltnp sport = :8006 | grep -oP 'pid=\\K\\d+' | head -n 1) && \
+         timeout 60 sh -c 'until grep -q miss_count {CONF}; do :; done' && kill -9 $service"
+    ));
+    await_log(10 * SYNC_DEADLINE, &command, "not all keys were replaced");
+    assert_contains(&settings(&nodes), "miss_count_const: 1");
+    // Its lock would expire after two minutes.
+    nodes
+        .host(1)
+        .run("rmdir /etc/pve/priv/lock/file-corosync_conf");
+    serve(&nodes, 1);
+    complete("a killed service");
 }
 
 /// The power has failed while the nodes installed the new key, and only n1 has it.
@@ -279,7 +377,7 @@ fn pveproxy_serves_new_certificate() {
     serve(&nodes, 1);
     start_public_proxy(&nodes, 2);
     let before = digests(&nodes, 1);
-    fails_with(&nodes, 1, "rotate-keys", 2, "pvecm-rs-page");
+    fails_with(&nodes, 1, "rotate-keys", 2, "pvecm-rs-page is not running");
     let page = ["serve", "--listen", "[::]:8016"];
     let page = nodes
         .host(2)

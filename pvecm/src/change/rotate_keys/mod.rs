@@ -5,7 +5,7 @@
 //! | `nodes` | the tasks, and how they get to the nodes |
 //! | `work` | what a node does for each task |
 //! | `ring_key` | the change of Corosync's key |
-//! | `remains` | the secrets that only the administrator can replace |
+//! | `remains` | what only the administrator can replace |
 //!
 //! The order matters in two ways. A root key, a ticket or a join token could fetch Corosync's new key, so these go
 //! first. And Corosync's old key decrypts whatever is written to `/etc/pve`, so its new key travels over TLS, and the
@@ -24,10 +24,10 @@ mod work;
 
 use clap::Args;
 
-use self::nodes::{Nodes, Task};
+use self::nodes::{Facts, Nodes, Task};
 pub(crate) use self::work::answer;
 use super::step::{self, Change, Node, Step, print_plan};
-use super::{begin_unless, need_root, show_plan};
+use super::{begin_unless, need_root, show_plan, task};
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult};
@@ -35,14 +35,19 @@ use crate::host::keys::cert::{self, rollover};
 use crate::host::keys::{rotation, ssh};
 use crate::host::system::{Machine as _, ThisMachine};
 use crate::host::terminal::output::notice;
-use crate::host::{Host, clusterconf, pve};
+use crate::host::{Host, clusterconf, pve, unix_time};
 
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct RotateKeys {
     /// Print the steps without changing anything
     #[arg(long)]
     dry_run: bool,
+    /// Be the task that the command starts
+    #[arg(long, hide = true, conflicts_with = "dry_run")]
+    as_task: bool,
 }
+
+const INTERRUPTED: &str = "the interrupted change of Corosync's key";
 
 pub(crate) fn run(host: &Host, args: RotateKeys) -> CommandResult {
     need_root()?;
@@ -53,47 +58,65 @@ pub(crate) fn run(host: &Host, args: RotateKeys) -> CommandResult {
         ));
     }
     let machine = ThisMachine::watched()?;
-    let _lock = begin_unless(args.dry_run, host)?;
+    if args.as_task {
+        return task::without_terminal(host, "rotatekeys", || rotate(host, &machine));
+    }
+    let lock = begin_unless(args.dry_run, host)?;
     let conf = clusterconf::read(host)?;
-    ring_key::need_usual_file(&conf)?;
+    let nodes = Nodes::new(host, &conf);
+    if interrupted_change(&nodes, &conf)?.is_none() {
+        let rotation = Rotation::prepare(Node::new(host, &machine), &nodes, &conf)?;
+        if args.dry_run {
+            print_plan(&rotation)?;
+            notice(&remains::text(
+                host,
+                &conf,
+                &rotation.members,
+                &rotation.leftovers,
+            )?);
+            return Ok(());
+        }
+    } else if args.dry_run {
+        return show_plan(&[format!("complete {INTERRUPTED}, and then replace all keys")]);
+    }
+    drop(lock);
+    // The end of all logins hangs up the shell of Proxmox VE's web interface.
+    task::detach(host, &machine, &["rotate-keys", "--as-task"])
+}
+
+/// The task. It checks everything again, since it has only now taken the lock.
+fn rotate(host: &Host, machine: &ThisMachine) -> CommandResult {
+    let _lock = begin_unless(false, host)?;
+    let conf = clusterconf::read(host)?;
+    let nodes = Nodes::new(host, &conf);
+    if let Some(key) = interrupted_change(&nodes, &conf)? {
+        machine.report(&format!("completing {INTERRUPTED}"));
+        ring_key::switch_to(&nodes, &key).map_err(CommandError::after_changes)?;
+    }
+    let node = Node::new(host, machine);
+    let mut rotation = Rotation::prepare(node, &nodes, &conf)?;
+    let ended = step::run(node, "pvecm rotate-keys", &mut rotation, None);
+    ended.map_err(|undone| {
+        let failure = undone.failure.context("not all keys were replaced");
+        failure.after_changes()
+    })?;
+    machine.report("the cluster has new keys; all users must log in again");
+    notice(&remains::text(host, &conf, &rotation.members, &[])?);
+    Ok(())
+}
+
+/// Checks that all nodes respond and are idle. Returns the digest of a key of Corosync that is half installed.
+fn interrupted_change(nodes: &Nodes<'_>, conf: &ClusterConf) -> CommandResult<Option<String>> {
+    let host = nodes.host;
+    ring_key::need_usual_file(conf)?;
     // An interrupted run may have split the ring, which only this command repairs.
     if !rotation::is_unfinished(&host.paths) {
-        need_all_online(host, &conf)?;
+        need_all_online(host, conf)?;
     }
-    let nodes = Nodes::new(host, &conf);
     nodes.inspect().map_err(cannot_take_part)?;
     let idle = nodes.on_all(Task::Idle, host.name.as_str());
     idle.map_err(cannot_take_part)?;
-    if let Some(key) = ring_key::half_installed(&nodes.inspect()?) {
-        let what = "the interrupted change of Corosync's key";
-        if args.dry_run {
-            return show_plan(&[format!("complete {what}, and then replace all keys")]);
-        }
-        machine.report(&format!("completing {what}"));
-        ring_key::switch_to(&nodes, &key).map_err(CommandError::after_changes)?;
-    }
-    need_all_online(host, &conf)?;
-    let exposed = nodes.on_all(Task::Check, "").map_err(cannot_take_part)?;
-    ring_key::need_one_key(&nodes.inspect()?)?;
-
-    let node = Node::new(host, &machine);
-    let mut rotation = Rotation::prepare(node, &nodes, exposed)?;
-    let remains = remains::find(host, &conf)?;
-    if args.dry_run {
-        print_plan(&rotation)?;
-    } else {
-        let ended = step::run(node, "pvecm rotate-keys", &mut rotation, None);
-        ended.map_err(|undone| {
-            let failure = undone.failure.context("not all keys were replaced");
-            failure.after_changes()
-        })?;
-        machine.report("the cluster has new keys; all users must log in again");
-    }
-    notice(&format!(
-        "only you can replace these, which a removed node may know too:\n- {}",
-        remains.join("\n- ")
-    ));
-    Ok(())
+    Ok(ring_key::half_installed(&nodes.inspect()?))
 }
 
 fn need_all_online(host: &Host, conf: &ClusterConf) -> CommandResult {
@@ -120,6 +143,7 @@ fn cannot_take_part(failure: CommandError) -> CommandError {
 struct Rotation<'a> {
     node: Node<'a>,
     nodes: &'a Nodes<'a>,
+    members: Vec<Facts>,
     /// What removed nodes have left in the files of SSH, one line each.
     leftovers: Vec<String>,
     /// The nodes whose root key a removed node has too.
@@ -131,9 +155,15 @@ struct Rotation<'a> {
 }
 
 impl<'a> Rotation<'a> {
-    fn prepare(node: Node<'a>, nodes: &'a Nodes<'a>, exposed: Vec<String>) -> CommandResult<Self> {
+    fn prepare(node: Node<'a>, nodes: &'a Nodes<'a>, conf: &ClusterConf) -> CommandResult<Self> {
         let (host, mut leftovers, mut certified) = (node.host, Vec::new(), Vec::new());
-        for name in work::removed_nodes(host) {
+        need_all_online(host, conf)?;
+        let valid = cert::need_valid_authority(host, unix_time());
+        valid.map_err(|failure| failure.context("cannot replace the keys"))?;
+        let exposed = nodes.on_all(Task::Check, "").map_err(cannot_take_part)?;
+        let members = nodes.inspect()?;
+        ring_key::need_one_key(&members)?;
+        for name in work::removed_nodes(host)? {
             leftovers.extend(ssh::leftovers(host, &name)?);
         }
         for name in nodes.names() {
@@ -149,6 +179,7 @@ impl<'a> Rotation<'a> {
                 .collect(),
             node,
             nodes,
+            members,
             leftovers,
             certified,
         })

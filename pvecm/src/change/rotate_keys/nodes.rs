@@ -3,8 +3,10 @@
 //! Invariants: every task can be repeated. A task and its input go only to a server that has proved before that it
 //! is the right node.
 
-use std::net::IpAddr;
+use std::io::ErrorKind;
+use std::net::{IpAddr, TcpStream};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use corosync_os::locks::Unpoisoned as _;
@@ -13,11 +15,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
-use crate::host::network::{PAGE_PORT, resolve};
-use crate::host::remote::member::{Answer, Member, SharedKey};
+use crate::host::network::{API_PORT, PAGE_PORT, resolve};
+use crate::host::remote::member::{Answer, Member, REJECTED, SharedKey};
 use crate::host::{Host, parallel, pve};
 
 const PATH: &str = "/pvecm/member/rotate-keys";
+/// How long a port may take to accept a connection.
+const PROBE: Duration = Duration::from_secs(3);
 
 /// Work on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -86,6 +90,9 @@ pub(super) struct Facts {
     pub(super) is_lite: bool,
     /// Whether it has quorum, and sees all nodes online.
     pub(super) sees_all: bool,
+    /// The fingerprints of its root's SSH key. 0.1.4 does not send them.
+    #[serde(default)]
+    pub(super) root_keys: Vec<String>,
 }
 
 /// All nodes of the cluster.
@@ -188,11 +195,44 @@ impl Peer {
                 Err(failure) => failures.push(format!("{address}: {failure}")),
             }
         }
+        let is_online = pve::members(&host.paths).is_ok_and(|it| it.is_online(&self.name));
+        let connect = |port| {
+            let address = self.addresses.first().ok_or(ErrorKind::NotFound)?;
+            let stream = TcpStream::connect_timeout(&(*address, port).into(), PROBE);
+            stream.map(drop).map_err(|error| error.kind())
+        };
+        let is_rejected = failures.first().is_some_and(|it| it.ends_with(REJECTED));
         Err(CommandError::failed(format!(
-            "its API does not take part ({}); upgrade it to this version, and run 'systemctl restart \
-             pvecm-serve' there (on Proxmox VE, 'systemctl restart pvecm-rs-page', which needs TCP port {PAGE_PORT})",
-            failures.join("; ")
+            "its API does not take part ({}); {}",
+            failures.join("; "),
+            reason(is_online, is_rejected, connect)
         )))
+    }
+}
+
+/// Why a node does not answer, and what to do. `is_rejected`: whether its API has refused the proof, as Proxmox VE's does.
+pub(super) fn reason(
+    is_online: bool,
+    is_rejected: bool,
+    connect: impl Fn(u16) -> Result<(), ErrorKind>,
+) -> String {
+    let (port, service) = match is_rejected {
+        true => (PAGE_PORT, "pvecm-rs-page"),
+        false => (API_PORT, "pvecm-serve (on Proxmox VE, pveproxy)"),
+    };
+    match connect(port) {
+        Err(ErrorKind::NotFound) => "it has no address that resolves".to_owned(),
+        Err(ErrorKind::ConnectionRefused) if is_rejected => format!(
+            "on Proxmox VE, {service} is not running, or TCP port {port} is closed: run 'systemctl start {service}' \
+             there; on other hosts, see 'pvecm doctor'"
+        ),
+        Err(ErrorKind::ConnectionRefused) => {
+            format!("{service} is not running there, or TCP port {port} is closed")
+        }
+        Err(_) if is_online => format!("TCP port {port} is closed: open it for the other nodes"),
+        Err(_) => "the node is off or disconnected: start it, or remove it with 'pvecm delnode'"
+            .to_owned(),
+        Ok(()) => format!("restart {service} there, which must be of a version after 0.1.3"),
     }
 }
 

@@ -22,6 +22,7 @@ use crate::cluster::value::{hex, listed};
 use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::ring;
 use crate::host::files::{self, KEY};
+use crate::host::keys::rotation;
 use crate::host::{Host, clusterconf, pve, wait};
 
 /// The file that Corosync reads, and the two that exist during a change.
@@ -32,6 +33,7 @@ const PREVIOUS: &str = "authkey.previous";
 const KEY_STEPS: &str = "runtime.services.cfg.4.tx";
 /// After how many visits of the token a node asks for a message that it lacks.
 const MISSES: &str = "miss_count_const";
+const AT_ONCE: &str = "1";
 /// How long the nodes may take to switch before they are asked to reload again.
 const SWITCH: Duration = Duration::from_secs(10);
 /// How long a ring that has split may take to form again.
@@ -234,23 +236,41 @@ fn load(nodes: &Nodes<'_>, is_done: impl Fn(&Facts, bool) -> bool) -> CommandRes
 /// five visits of the token later. By then the other has discarded the old key, and the ring breaks. A reload resets
 /// settings that are not in the file, so this one must be written there.
 fn with_early_retransmission(
-    Node { host, machine }: Node<'_>,
+    node: Node<'_>,
     conf: &ClusterConf,
     work: impl FnOnce() -> CommandResult,
 ) -> CommandResult {
-    let set = |value: Option<&str>| {
-        let mut new = clusterconf::read(host)?;
-        let old = new.clone();
-        new.set_totem(MISSES, value);
-        pve::when_writable(SWITCH, || clusterconf::replace(host, &old, &new))?;
-        Ok(new)
-    };
-    let applied = |new: ClusterConf| rollout::await_version_on(machine, &new, &new.nodes());
-    let done = applied(set(Some("1"))?).and_then(|()| work());
+    let (host, own) = (node.host, conf.setting("totem", MISSES));
+    if own != Some(AT_ONCE) {
+        let line = format!("{MISSES}: {}", own.unwrap_or_default());
+        pve::when_writable(SWITCH, || rotation::set_saved(&host.paths, Some(&line)))?;
+    }
+    let done = set_misses(node, Some(AT_ONCE)).and_then(|()| work());
     // The reload that this causes would split a ring whose nodes have different key files.
     let has_one_key = || need_one_key(&Nodes::new(host, conf).inspect()?);
     if done.is_err() && has_one_key().is_err() {
         return done;
     }
-    done.and(set(conf.setting("totem", MISSES)).and_then(applied))
+    done.and(put_back(node))
+}
+
+/// Undoes the setting of [`with_early_retransmission`], whichever run has made it. The configuration must be locked.
+pub(super) fn put_back(node: Node<'_>) -> CommandResult {
+    let paths = &node.host.paths;
+    let saved = rotation::saved(paths)?;
+    let Some((_, own)) = saved.as_ref().and_then(|line| line.split_once(": ")) else {
+        return Ok(());
+    };
+    if clusterconf::read(node.host)?.setting("totem", MISSES) == Some(AT_ONCE) {
+        set_misses(node, Some(own).filter(|it| !it.is_empty()))?;
+    }
+    pve::when_writable(SWITCH, || rotation::set_saved(paths, None))
+}
+
+fn set_misses(Node { host, machine }: Node<'_>, value: Option<&str>) -> CommandResult {
+    let mut new = clusterconf::read(host)?;
+    let old = new.clone();
+    new.set_totem(MISSES, value);
+    pve::when_writable(SWITCH, || clusterconf::replace(host, &old, &new))?;
+    rollout::await_version_on(machine, &new, &new.nodes())
 }

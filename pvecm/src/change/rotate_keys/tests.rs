@@ -4,8 +4,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::*;
+use crate::host::public_keys::tests::line;
 use crate::host::test_node::TestNode;
-use crate::host::unix_time;
 use crate::test_support::{AssertResult as _, AssertText as _, conf, text};
 
 const KEY: &str = "etc/corosync/authkey";
@@ -105,24 +105,47 @@ fn purge_takes_only_keys_of_removed_nodes() {
 }
 
 #[test]
-fn remains_name_only_what_the_command_leaves() {
-    let host = TestNode::mounted(&["etc/pve/priv/acme", "etc/pve/priv/lock/a"]);
-    cert::tests::install(&host, unix_time());
-    let encrypted = with_totem(&[("secauth", "on")]);
-    assert_eq!(remains::find(&host, &encrypted).unwrap().len(), 1);
-    for file in [
-        "priv/storage/pbs.pw",
-        "priv/token.cfg",
-        "nodes/n1/pveproxy-ssl.key",
+fn removed_node_is_known_without_its_directory() {
+    let host = TestNode::mounted(&["etc/pve/nodes/n2", "etc/pve/nodes/n3"]);
+    let [n2, n3, ann] = [(2, "root@n2"), (3, "root@template"), (4, "ann")]
+        .map(|(number, comment)| line("ssh-rsa", number, comment) + "\n");
+    let keys = "etc/pve/priv/authorized_keys";
+    host.write(keys, format!("{n2}{n3}{ann}"));
+    host.write("etc/pve/nodes/n3/ssh_root_keys", &n3);
+    host.write("etc/pve/corosync.conf", text(&conf(1..=3, "")));
+    ssh::note_removal(&host, &"n3".parse().unwrap()).unwrap();
+    assert_eq!(work::removed_nodes(&host).unwrap(), []);
+    let rest = conf(1..=2, "");
+    host.write("etc/pve/corosync.conf", text(&rest));
+    std::fs::remove_dir_all(host.paths.node("n3", "")).unwrap();
+
+    let members = [Facts {
+        root_keys: Vec::from_iter(ssh::keys::fingerprints(n2.as_bytes())),
+        ..Facts::default()
+    }];
+    let said = || remains::text(&host, &rest, &members, &[]).unwrap();
+    said().assert_contains_all(&["belong to no member", "(ann)", "(root@template)"]);
+    run(&host, Task::Purge, "").unwrap();
+    assert_eq!(host.read(keys), format!("{n2}{ann}"));
+    assert!(!said().contains("root@"), "{}", said());
+    assert_eq!(work::removed_nodes(&host).unwrap(), []);
+}
+
+#[test]
+fn silent_node_gets_its_real_reason() {
+    use std::io::ErrorKind::{ConnectionRefused, TimedOut};
+    for (is_online, is_rejected, error, wanted) in [
+        (false, false, TimedOut, "the node is off"),
+        (true, false, TimedOut, "port 8006 is closed: open"),
+        (true, true, TimedOut, "port 8016 is closed: open"),
+        (true, false, ConnectionRefused, "pvecm-serve"),
+        (
+            true,
+            true,
+            ConnectionRefused,
+            "pvecm-rs-page is not running",
+        ),
     ] {
-        host.write(&format!("etc/pve/{file}"), "secret");
+        nodes::reason(is_online, is_rejected, |_| Err(error)).assert_contains(wanted);
     }
-    let plain = with_totem(&[("secauth", "on"), ("crypto_cipher", "none")]);
-    let lines = remains::find(&host, &plain).unwrap().join("\n");
-    lines.assert_contains_all(&[
-        "priv/storage, ",
-        "token.cfg",
-        "pveproxy-ssl.key",
-        "not encrypted",
-    ]);
 }

@@ -1,5 +1,6 @@
 //! What the API service of a node does for each task.
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use corosync_os::locks::Unpoisoned as _;
@@ -15,7 +16,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::ring;
 use crate::host::keys::cert::{self, authkey, rollover};
 use crate::host::keys::token::Tokens;
-use crate::host::keys::{rotation, ssh};
+use crate::host::keys::{retired, rotation, ssh};
 use crate::host::services::START_MESSAGING;
 use crate::host::system::ThisMachine;
 use crate::host::undo::journal;
@@ -48,7 +49,10 @@ pub(super) fn run(node: Node<'_>, task: Task, input: &str) -> CommandResult<Stri
                 return Ok(host.name.to_string());
             }
         }
-        Task::Begin => rotation::begin(&host.paths)?,
+        Task::Begin => {
+            rotation::begin(&host.paths)?;
+            retire(host)?;
+        }
         Task::Purge => return purge(host),
         Task::RootKey => return Ok(ssh::renew_root_key(host)?.join("\n")),
         Task::Logins => {
@@ -66,7 +70,7 @@ pub(super) fn run(node: Node<'_>, task: Task, input: &str) -> CommandResult<Stri
             rollover::start_anew(changes, &cert::Facts::new(host))
         })?,
         Task::Certify => certify(node)?,
-        Task::Finish => finish(host)?,
+        Task::Finish => finish(node)?,
     }
     Ok(String::new())
 }
@@ -79,6 +83,7 @@ fn inspect(host: &Host) -> CommandResult<Facts> {
         key_steps: ring_key::key_steps(),
         is_lite: programs.contains("corosync-lite"),
         sees_all: are_online && pve::is_quorate(&host.paths),
+        root_keys: Vec::from_iter(ssh::keys::fingerprints(&ssh::root_key(host)?)),
         ..ring_key::stored(host)?
     })
 }
@@ -118,15 +123,33 @@ fn check(Node { host, machine }: Node<'_>) -> CommandResult {
     host.address().map(drop)
 }
 
-/// The removed nodes that have left a directory.
-pub(super) fn removed_nodes(host: &Host) -> Vec<NodeName> {
-    let names = clusterconf::removed_nodes(&host.paths);
-    names.iter().filter_map(|name| name.parse().ok()).collect()
+/// The removed nodes that have left a directory, or whose keys `delnode` has noted.
+pub(super) fn removed_nodes(host: &Host) -> CommandResult<Vec<NodeName>> {
+    let mut names = BTreeSet::from_iter(clusterconf::removed_nodes(&host.paths));
+    names.extend(ssh::removed::unpurged(host)?.into_keys());
+    Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
+}
+
+/// Retires the keys that the rotation replaces: at its start, and again at its end, for the backups in between.
+fn retire(host: &Host) -> CommandResult {
+    let mut names = vec![
+        "authkey.pub",
+        "authkey.pub.old",
+        "priv/authkey.key",
+        "pve-www.key",
+        retired::TOKENS,
+        retired::NODE_KEYS,
+        retired::NODE_CERTIFICATES,
+    ];
+    if rollover::is_possible(host)? {
+        names.extend(retired::AUTHORITY);
+    }
+    retired::note(&host.paths, &names, &cert::certified_elsewhere(host)?)
 }
 
 fn purge(host: &Host) -> CommandResult<String> {
     let mut said = String::new();
-    for name in removed_nodes(host) {
+    for name in removed_nodes(host)? {
         let lines = ssh::purge(host, &name)?.into_iter();
         said.extend(lines.map(|line| format!("removed: {line}\n")));
     }
@@ -147,7 +170,12 @@ fn certify(node: Node<'_>) -> CommandResult {
     Ok(())
 }
 
-fn finish(host: &Host) -> CommandResult {
+fn finish(node: Node<'_>) -> CommandResult {
+    let host = node.host;
+    if rotation::saved(&host.paths)?.is_some() {
+        let _lock = clusterconf::lock(host)?;
+        ring_key::put_back(node)?;
+    }
     let exposed = ssh::exposed_members(host)?;
     if !exposed.is_empty() {
         return Err(CommandError::failed(format!(
@@ -160,5 +188,13 @@ fn finish(host: &Host) -> CommandResult {
             rollover::step(changes, &cert::Facts::new(host), rollover::Step::Finish)
         })?;
     }
+    // The next node of that name would get a certificate for the old key.
+    for name in clusterconf::removed_nodes(&host.paths) {
+        if cert::can_issue(host, &name)? {
+            files::remove(&host.paths.node(&name, "pve-ssl.key"))?;
+            files::remove(&host.paths.node(&name, "pve-ssl.pem"))?;
+        }
+    }
+    retire(host)?;
     rotation::end(&host.paths)
 }

@@ -3,10 +3,12 @@
 //! | module | owns |
 //! |---|---|
 //! | [`cert`], [`ssh`], [`token`] | certificates, SSH keys, join tokens |
+//! | `retired` | the record of keys that must not come back |
 //! | `rotation` | the note that the keys are being replaced |
 //! | [`updatecerts`] | creating and repairing the files that a node needs in a cluster |
 
 pub mod cert;
+pub(crate) mod retired;
 pub(crate) mod rotation;
 pub mod ssh;
 pub mod token;

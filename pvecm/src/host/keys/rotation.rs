@@ -18,7 +18,20 @@ pub(crate) fn is_unfinished(paths: &Paths) -> bool {
 
 pub(crate) fn begin(paths: &Paths) -> CommandResult {
     pve::need_quorum(paths)?;
-    files::replace(&path(paths), format!("{UNFINISHED}\n").as_bytes(), SECRET)
+    set_saved(paths, saved(paths)?.as_deref())
+}
+
+/// The line that a run has left for whichever run ends the rotation.
+pub(crate) fn saved(paths: &Paths) -> CommandResult<Option<String>> {
+    let text = files::read(&path(paths))?.unwrap_or_default();
+    let text = String::from_utf8_lossy(&text);
+    Ok(text.lines().nth(1).map(str::to_owned))
+}
+
+pub(crate) fn set_saved(paths: &Paths, line: Option<&str>) -> CommandResult {
+    let lines = [UNFINISHED].into_iter().chain(line);
+    let text = String::from_iter(lines.flat_map(|line| [line, "\n"]));
+    files::replace(&path(paths), text.as_bytes(), SECRET)
 }
 
 pub(crate) fn end(paths: &Paths) -> CommandResult {

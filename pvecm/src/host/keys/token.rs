@@ -20,6 +20,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize as _, Zeroizing};
 
+use super::retired::{self, TOKENS};
 use crate::cluster::value::{Fingerprint, NodeName, hex};
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, SECRET, failed};
@@ -218,6 +219,7 @@ pub enum TokenRefused {
 /// The cluster's tokens.
 #[derive(Clone, Debug)]
 pub struct Tokens {
+    paths: Paths,
     directory: PathBuf,
 }
 
@@ -235,7 +237,8 @@ impl Tokens {
     #[must_use]
     pub fn new(paths: &Paths) -> Self {
         Self {
-            directory: paths.pve("priv/join-tokens"),
+            paths: paths.clone(),
+            directory: paths.pve(TOKENS),
         }
     }
 
@@ -297,16 +300,11 @@ impl Tokens {
     /// # Errors
     /// If the cluster file system is not writable.
     pub fn revoke(&self, id: &TokenId) -> CommandResult<bool> {
-        let mut found = false;
-        for state in [FRESH, USED] {
-            let path = self.path(id, state);
-            match fs::remove_file(&path) {
-                Ok(()) => found = true,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(failed("remove", &path, &error)),
-            }
+        let found = [FRESH, USED].map(|state| self.path(id, state));
+        if !found.iter().any(|path| path.exists()) {
+            return Ok(false);
         }
-        Ok(found)
+        self.retire(&found).map(|()| true)
     }
 
     /// The files of all tokens, or of those that `issuer` has created. A used token counts too: for a while, it can
@@ -326,8 +324,19 @@ impl Tokens {
 
     /// Revokes the tokens that [`files`](Self::files) finds.
     pub(crate) fn withdraw(&self, issuer: Option<&NodeName>) -> CommandResult {
-        let found = self.files(issuer)?;
-        found.iter().try_for_each(|path| files::remove(path))
+        self.retire(&self.files(issuer)?)
+    }
+
+    /// Removes these files of tokens for good.
+    fn retire(&self, found: &[PathBuf]) -> CommandResult {
+        if found.is_empty() {
+            return Ok(());
+        }
+        let ids = found.iter().filter_map(|path| path.file_stem()?.to_str());
+        let names = Vec::from_iter(ids.map(|id| format!("{TOKENS}/{id}")));
+        let names = Vec::from_iter(names.iter().map(String::as_str));
+        let remove = || found.iter().try_for_each(|path| files::remove(path));
+        retired::by(&self.paths, &names, &[], remove)
     }
 
     /// Checks whether a token can be used now.

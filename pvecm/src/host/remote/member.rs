@@ -31,6 +31,8 @@ use crate::host::{Host, files, pve};
 
 /// Requests carry `Authorization: PVEMember=KEY:NUMBER:PROOF`.
 pub(crate) const SCHEME: &str = "PVEMember";
+/// The error if a server refuses the proof.
+pub(crate) const REJECTED: &str = "it has another key, or a version without calls between nodes";
 /// How many numbers a server remembers.
 const SPENT_MAX: usize = 4096;
 
@@ -274,7 +276,7 @@ fn proven(host: &Host, (exchange, reply): &(Exchange, Reply)) -> CommandResult<A
     answer.ok_or_else(|| {
         CommandError::failed(match reply.status {
             200 => "its answer does not prove that it is in this cluster".to_owned(),
-            401 => "it has another key, or a version without calls between nodes".to_owned(),
+            401 => REJECTED.to_owned(),
             _ => reply.body["message"]
                 .as_str()
                 .unwrap_or(&reply.reason)

@@ -185,6 +185,11 @@ fn boot() -> String {
     id.map(|id| id.trim().to_owned()).unwrap_or_default()
 }
 
+/// Whether the command of a journal is a join. What its cluster has revoked does not count after the rollback.
+pub(crate) fn is_join(command: &str) -> bool {
+    command.starts_with("pvecm add ")
+}
+
 /// The interrupted change, if there is one.
 ///
 /// # Errors
@@ -211,9 +216,13 @@ pub fn interrupted(directory: &Path) -> CommandResult<Option<InterruptedCommand>
         .extend(dropped.map(|keys| format!("take root's access away from these SSH keys: {keys}")));
     // Only the user may let revoked keys in again.
     let keys = journal.changed_keys(directory, gained);
+    let unless = match is_join(&journal.command) {
+        true => "",
+        false => ", unless they were revoked",
+    };
     steps.extend(
         keys.iter()
-            .map(|keys| format!("let these SSH keys log in as root again: {keys}")),
+            .map(|keys| format!("let these SSH keys log in as root again{unless}: {keys}")),
     );
     Ok(Some(InterruptedCommand {
         command: journal.command,

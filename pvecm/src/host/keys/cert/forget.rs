@@ -35,7 +35,7 @@ pub(crate) fn forget(host: &Host) -> CommandResult {
         old.push(ca::path(paths));
         old.extend(["pve-ssl.key", "pve-ssl.pem"].map(|file| paths.node(host.name.as_str(), file)));
     }
-    Tokens::new(paths).withdraw(None)?;
+    old.extend(Tokens::new(paths).files(None)?);
     old.push(rotation::path(paths));
     old.iter().try_for_each(|path| files::remove(path))
 }

@@ -28,7 +28,9 @@ use std::time::Duration;
 
 pub(crate) use ca::{is_ours, new_key as new_ca_key};
 pub(crate) use forget::forget;
-pub(crate) use node::{can_issue, new_key as new_node_key, replace_key};
+pub(crate) use node::{
+    can_issue, certified_elsewhere, need_valid_authority, new_key as new_node_key, replace_key,
+};
 use openssl::error::ErrorStack;
 use openssl::sha::sha256;
 use openssl::x509::{GeneralNameRef, X509, X509Ref};

@@ -22,6 +22,7 @@ use super::{Facts, address_of};
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Changes;
 use crate::host::files::{self, PUBLIC, SECRET};
+use crate::host::keys::rotation;
 use crate::host::{Host, Paths, pve};
 
 /// Size of its key.
@@ -69,6 +70,13 @@ pub fn ensure(
             && x509::days_left(&it, facts.now) > 0
             && key.as_ref().is_some_and(|key| x509::is_of(&it, key))
     });
+    // A removed node knows the present key, so the new CA must not sign it.
+    let is_rotating =
+        rotation::is_unfinished(&host.paths) && matches!(authority, Authority::Signs { .. });
+    if is_rotating && serves && !force {
+        return Ok(false);
+    }
+    let key = key.filter(|_| !is_rotating);
     let made = renew(changes, facts, authority, names, key, &why);
     match made {
         // The existing certificate still works, so this is only an error if a new one was
@@ -96,6 +104,35 @@ pub(crate) fn can_issue(host: &Host, node: &str) -> CommandResult<bool> {
     Ok(key.is_some_and(|key| {
         found.is_none_or(|it| is_of_a_cluster(&it) || it.verify(&key).unwrap_or(false))
     }))
+}
+
+/// The nodes with a directory whose certificate the cluster cannot replace.
+pub(crate) fn certified_elsewhere(host: &Host) -> CommandResult<Vec<String>> {
+    let mut found = Vec::new();
+    for node in pve::node_directories(&host.paths) {
+        if !can_issue(host, &node)? {
+            found.push(node);
+        }
+    }
+    Ok(found)
+}
+
+/// Refuses an administrator's CA that has expired, or that would have to sign and is too close to that.
+pub(crate) fn need_valid_authority(host: &Host, now: Duration) -> CommandResult {
+    let bundle = x509::bundle(&ca::path(&host.paths))?;
+    let key = x509::key(&host.paths.pve("priv/pve-root-ca.key"))?.usable();
+    let signer = key.and_then(|key| bundle.iter().find(|it| x509::is_of(it, &key)));
+    let least = signer.map_or(0, |_| AUTHORITY_DAYS_MIN);
+    match signer.or(bundle.first()) {
+        Some(it) if !ca::is_ours(it) && x509::days_left(it, now) < least => {
+            Err(CommandError::refused(format!(
+                "your CA has expired, or does so within two weeks ({}): install a newer certificate as '{}'",
+                it.not_after(),
+                ca::path(&host.paths).display()
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Gives this node a new key, and a certificate for it.

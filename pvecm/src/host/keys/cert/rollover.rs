@@ -20,6 +20,7 @@ use super::{Facts, ca};
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Changes;
 use crate::host::files::{PUBLIC, SECRET};
+use crate::host::keys::retired::{self, AUTHORITY, NODE_CERTIFICATES};
 use crate::host::{Host, Paths, clusterconf, pve};
 
 /// Progress of a rollover.
@@ -219,11 +220,13 @@ fn switch(changes: &mut Changes<'_>, state: &State) -> CommandResult {
     };
     let paths = &changes.host().paths;
     let text = x509::key_text(key)?;
-    changes.put(&paths.pve("priv/pve-root-ca.key"), &text, SECRET)?;
     let (new, old): (Vec<&X509>, Vec<&X509>) =
         state.bundle.iter().partition(|it| x509::is_of(it, key));
-    write(changes, new.into_iter().chain(old))?;
-    changes.absent(&next(paths))
+    retired::by(paths, &AUTHORITY, &[], || {
+        changes.put(&paths.pve("priv/pve-root-ca.key"), &text, SECRET)?;
+        write(changes, new.into_iter().chain(old))?;
+        changes.absent(&next(paths))
+    })
 }
 
 /// Completes an interrupted switch, after which the new key signs already.
@@ -251,8 +254,17 @@ fn finish(changes: &mut Changes<'_>, state: &State) -> CommandResult {
         )));
     }
     if changes.due("stop trusting the old cluster CA")? {
-        write(changes, state.own())?;
-        changes.absent(&next(&changes.host().paths))?;
+        let (host, [bundle, next_key, _]) = (changes.host(), AUTHORITY);
+        let names = [bundle, next_key, NODE_CERTIFICATES];
+        retired::by(
+            &host.paths,
+            &names,
+            &super::certified_elsewhere(host)?,
+            || {
+                write(changes, state.own())?;
+                changes.absent(&next(&host.paths))
+            },
+        )?;
     }
     Ok(())
 }

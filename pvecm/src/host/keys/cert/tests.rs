@@ -456,6 +456,34 @@ fn ca_renewal_keeps_other_trusted_certificates() {
 }
 
 #[test]
+fn new_ca_signs_no_old_key_during_rotation() {
+    let node = certified();
+    let files = || ["key", "pem"].map(|it| node.text(&format!("nodes/n1/pve-ssl.{it}")));
+    let before = files();
+    node.write("priv/rotate-keys.unfinished", "");
+    let changes = || Changes::new(&node.host, Mode::Apply, true);
+    rollover::start_anew(&mut changes(), &node.facts).unwrap();
+    node.updated();
+    assert_eq!(files(), before);
+    update(&mut changes(), &node.facts, true).unwrap();
+    assert_ne!(files()[0], before[0]);
+}
+
+#[test]
+fn own_ca_must_be_valid_for_rotation() {
+    let today = crate::host::unix_time();
+    for (key, last_day) in [("priv/pve-root-ca.key", 15), ("own.key", 29)] {
+        let node = member();
+        node.openssl(&format!(
+            "req -x509 -newkey ed25519 -nodes -subj /CN=own -days 30 -keyout {key} -out pve-root-ca.pem"
+        ));
+        need_valid_authority(&node.host, today + DAY * last_day).unwrap();
+        need_valid_authority(&node.host, today + DAY * (last_day + 2)).assert_fails("expired");
+    }
+    need_valid_authority(&member().host, NOW + DAY * 4000).unwrap();
+}
+
+#[test]
 fn list_has_all_certificates() {
     let node = certified();
     node.copy("nodes/n1/pve-ssl.pem", "nodes/n2/pveproxy-ssl.pem");

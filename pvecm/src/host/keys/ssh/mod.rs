@@ -50,9 +50,10 @@ pub(crate) use authorized::{
 pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
 pub(crate) use exposed::{exposed_members, renew_root_key, root_key_is_exposed};
 pub use hosts::unmerge;
+pub(crate) use nodes::keys_of_others;
 pub use purge::{leftovers, purge};
-pub(crate) use purge::{preview_leave, purge_own};
-pub(crate) use root::fault as root_key_fault;
+pub(crate) use purge::{note_removal, preview_leave, purge_own, revoke_again};
+pub(crate) use root::{fault as root_key_fault, public as root_key};
 pub use sshd::permit_root_login;
 
 use crate::error::CommandResult;
@@ -119,6 +120,12 @@ pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(80);
 /// Takes that lock for a command.
 pub(crate) fn lock_keys(paths: &Paths) -> CommandResult<NodeLock> {
     NodeLock::take_within(&lock_path(paths), LOCK_TIMEOUT)
+}
+
+/// The text of the ledger of root's keys: the cluster's if it is mounted, and what this node remembers.
+pub(crate) fn ledger_text(host: &Host) -> CommandResult<String> {
+    let found = KeyFiles::read(host)?;
+    Ok(found.ledger.joined(&found.memory.ledger).text())
 }
 
 /// The file in which this node remembers where its keys came from.

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::copy::{KeyFiles, SHARED};
-use super::edits::without;
+use super::copy::{KeyFiles, SHARED, Tree};
+use super::edits::{extended, without};
 use super::hosts::{self, names_of, pinned, shared};
-use super::keys::{Entry, Key, entries, exceeding, lines, lost};
+use super::keys::{Entry, Key, Keys, entries, exceeding, fingerprints, lines, lost, named};
 use super::list::{Decision, Offer, until_written};
 use super::nodes::{members, recorded};
 use super::{PINS, ROOT_KEYS, removed, root};
@@ -39,6 +39,19 @@ pub fn purge(host: &Host, node: &NodeName) -> CommandResult<Vec<String>> {
         return Ok(Vec::new());
     }
     remove(host, node)
+}
+
+/// Notes the keys of a member that is about to be removed, for a later purge.
+///
+/// # Errors
+/// If a file cannot be read or written.
+pub(crate) fn note_removal(host: &Host, node: &NodeName) -> CommandResult {
+    let (name, list) = (node.as_str(), KeyFiles::read(host)?.present());
+    let mut keys = keys_of(host, name)?;
+    let alike = entries(&list).filter(|it| is_by_comment(it.comment, name));
+    keys.extend(&BTreeSet::from_iter(alike.map(|it| it.key)) - &keys_of_members(host, name)?);
+    let changes = &mut Changes::new(host, Mode::Apply, true);
+    removed::set_unpurged(changes, name, &Vec::from_iter(keys))
 }
 
 /// Removes the keys of this node from the cluster that it is about to leave.
@@ -91,6 +104,10 @@ fn step(changes: &mut Changes<'_>, node: &NodeName) -> CommandResult<Vec<String>
     }
 
     // Removed last: they list what to remove, in case this is interrupted.
+    if removed::unpurged(host)?.contains_key(name) && remains.is_empty() && !record.exists() {
+        remains.push(format!("the record of the SSH keys of '{name}'"));
+    }
+    removed::set_unpurged(changes, name, &[])?;
     for path in [&record, &pins] {
         if path.exists() {
             remains.push(format!("'{}'", path.display()));
@@ -102,7 +119,8 @@ fn step(changes: &mut Changes<'_>, node: &NodeName) -> CommandResult<Vec<String>
 
 fn keys_of(host: &Host, node: &str) -> CommandResult<BTreeSet<Key>> {
     let text = recorded(host, node)?;
-    Ok(entries(&text).map(|entry| entry.key).collect())
+    let noted = removed::unpurged(host)?.remove(node).unwrap_or_default();
+    Ok(entries(&text).map(|entry| entry.key).chain(noted).collect())
 }
 
 /// The cluster's file without the keys of a node, except for those that are `staying`.
@@ -170,6 +188,36 @@ pub(crate) fn preview_leave(host: &Host) -> CommandResult<Vec<String>> {
     );
     lines.extend(removed::warning(host, Some(own))?);
     Ok(lines)
+}
+
+/// After a rollback: takes these keys out again, except for those of nodes, which `leave` has removed itself. Returns
+/// their names.
+///
+/// # Errors
+/// If a lock is not free in time, or a file cannot be read or written.
+pub(crate) fn revoke_again(host: &Host, keys: &Keys) -> CommandResult<Option<String>> {
+    let _own = super::lock_keys(&host.paths)?;
+    let changes = &mut Changes::new(host, Mode::Apply, true);
+    until_written(changes, |changes, found| {
+        let Some(list) = &found.shared else {
+            return Ok(Some(None));
+        };
+        let all = extended(list, found.own.as_deref().unwrap_or_default());
+        let others = without_other_nodes(host, all)?;
+        let keys = &(keys & &fingerprints(&others)) - &fingerprints(&root::public(host)?);
+        let rest = |text: &[u8]| without(text, |it| keys.contains(&it.key.fingerprint()));
+        if let Some(own) = &found.own {
+            changes.file(&host.paths.ssh("authorized_keys"), &rest(own), SECRET)?;
+        }
+        let offer = Offer {
+            edited: rest(list),
+            ..Offer::default()
+        };
+        // The service passes the edit of root's copy on when the tree is writable.
+        let is_later = found.is_copy() && found.tree != Tree::Current;
+        let is_done = is_later || Decision::new(&found, &offer).write(changes, &found)?;
+        Ok(is_done.then(|| named(&others, &keys)))
+    })
 }
 
 /// What is left of a file of keys once this node has left its cluster.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::edits::without;
 use super::keys::{Key, Keys, entries, fingerprints, lines};
 use super::nodes::{members, recorded};
 use crate::cluster::value::listed;
@@ -12,12 +13,48 @@ use crate::host::{Host, pve};
 
 /// The shared keys of the nodes that were purged, in the tree.
 const SHARED: &str = "priv/authorized_keys.exposed";
+/// The keys of the nodes that were removed and not purged. Their directories may be deleted by hand.
+const UNPURGED: &str = "priv/authorized_keys.removed";
 /// Advice on such a key.
 pub(crate) const RENEW: &str = "to replace that key, run 'pvecm rotate-keys' on a member";
 
-/// Notes that a node that is being removed has these keys. Its name is their comment.
+/// Notes that a node that is being purged shares these keys.
 pub(super) fn note(changes: &mut Changes<'_>, node: &str, keys: &[Key]) -> CommandResult {
-    let path = changes.host().paths.pve(SHARED);
+    add(changes, SHARED, node, keys)
+}
+
+/// Notes the keys of a node that is being removed, in place of those of an earlier node of that name.
+pub(super) fn set_unpurged(changes: &mut Changes<'_>, node: &str, keys: &[Key]) -> CommandResult {
+    let path = changes.host().paths.pve(UNPURGED);
+    let text = files::read(&path)?.unwrap_or_default();
+    let others = without(&text, |it| it.comment == node.as_bytes());
+    if others.is_empty() {
+        changes.absent(&path)?;
+    } else if others != text {
+        changes.file(&path, &others, SECRET)?;
+    }
+    match keys {
+        [] => Ok(()),
+        keys => add(changes, UNPURGED, node, keys),
+    }
+}
+
+/// The keys that were noted for each node that has not joined again.
+pub(crate) fn unpurged(host: &Host) -> CommandResult<BTreeMap<String, BTreeSet<Key>>> {
+    let mut all: BTreeMap<String, BTreeSet<Key>> = BTreeMap::new();
+    for entry in entries(&files::read(&host.paths.pve(UNPURGED))?.unwrap_or_default()) {
+        let node = String::from_utf8_lossy(entry.comment).into_owned();
+        all.entry(node).or_default().insert(entry.key);
+    }
+    for node in members(host).chain([host.name.to_string()]) {
+        all.remove(&node);
+    }
+    Ok(all)
+}
+
+/// Adds keys to a file of the tree. The name of their node is their comment.
+fn add(changes: &mut Changes<'_>, file: &str, node: &str, keys: &[Key]) -> CommandResult {
+    let path = changes.host().paths.pve(file);
     let mut text = files::read(&path)?.unwrap_or_default();
     for line in keys.iter().map(|key| format!("{} {node}", key.text())) {
         if !lines(&text).any(|it| it == line.as_bytes()) {
@@ -33,6 +70,11 @@ fn by_node(host: &Host, leaving: Option<&str>) -> CommandResult<BTreeMap<String,
     for entry in entries(&files::read(&host.paths.pve(SHARED))?.unwrap_or_default()) {
         let node = String::from_utf8_lossy(entry.comment).into_owned();
         all.entry(node).or_default().insert(entry.key.fingerprint());
+    }
+    for (node, keys) in unpurged(host)? {
+        all.entry(node)
+            .or_default()
+            .extend(keys.iter().map(Key::fingerprint));
     }
     let members: Vec<String> = members(host).collect();
     for node in pve::node_directories(&host.paths) {

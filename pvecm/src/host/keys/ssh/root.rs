@@ -22,7 +22,7 @@ const CONFIG: &str = "Ciphers aes128-ctr,aes192-ctr,aes256-ctr,aes128-gcm@openss
 pub(super) const REPLACED: &str = "id_rsa.replaced";
 
 /// The content of root's public key file; empty if there is none.
-pub(super) fn public(host: &Host) -> CommandResult<Vec<u8>> {
+pub(crate) fn public(host: &Host) -> CommandResult<Vec<u8>> {
     Ok(files::read(&host.paths.ssh("id_rsa.pub"))?.unwrap_or_default())
 }
 

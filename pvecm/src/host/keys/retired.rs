@@ -1,0 +1,37 @@
+//! Notes which files have held keys that are retired, so that no restore or merge brings those back.
+
+use pmxcfs::closed::keys;
+pub(crate) use pmxcfs::closed::keys::{NODE_CERTIFICATES, NODE_KEYS, TOKENS};
+
+use crate::error::CommandResult;
+use crate::host::Paths;
+use crate::host::files::{self, SECRET};
+use crate::host::lock::ClusterLock;
+
+/// The files of the cluster CA.
+pub(crate) const AUTHORITY: [&str; 3] = [
+    "pve-root-ca.pem",
+    "priv/pve-root-ca-next.key",
+    "priv/pve-root-ca.key",
+];
+
+/// Retires all that these files of the tree have held, except for the files of the nodes that are `spared`.
+pub(crate) fn note(paths: &Paths, names: &[&str], spared: &[String]) -> CommandResult {
+    let _lock = ClusterLock::take(&paths.locks(), "retired-keys")?;
+    let path = paths.pve(keys::RETIRED);
+    let text = files::read(&path)?.unwrap_or_default();
+    files::replace(&path, &keys::retire(&text, names, spared), SECRET)
+}
+
+/// Runs `work`, which replaces or removes these files. The first note holds if that is killed; the second also covers
+/// a backup that was made in between.
+pub(crate) fn by<T>(
+    paths: &Paths,
+    names: &[&str],
+    spared: &[String],
+    work: impl FnOnce() -> CommandResult<T>,
+) -> CommandResult<T> {
+    note(paths, names, spared)?;
+    let done = work()?;
+    note(paths, names, spared).map(|()| done)
+}
