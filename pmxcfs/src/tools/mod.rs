@@ -275,6 +275,7 @@ fn fail(error: &anyhow::Error) -> u8 {
 
 fn execute(command: &Command, reading: &Reading, out: &mut dyn io::Write) -> Result<u8> {
     let backup = |named, need| Database::backup(named, reading, need);
+    let part = |named| backup(named, Need::Part);
     let done = match command {
         Command::Check { target } => {
             return inspect::check(&backup(target.path(), Need::Whole), out);
@@ -320,22 +321,14 @@ fn execute(command: &Command, reading: &Reading, out: &mut dyn io::Write) -> Res
             database,
             action,
         } => history::run(path.as_deref(), database, action.as_ref(), reading, out),
-        Command::Export { file, database } => {
-            archive::export(&backup(database.path(), Need::Part), file, out)
-        }
+        Command::Export { file, database } => archive::export(&part(database.path()), file, out),
         Command::Import {
             file,
             any_mode,
             database,
         } => {
-            let database = Database::new(database.path());
-            archive::import(
-                &database,
-                &backup(Some(file), Need::Part),
-                *any_mode,
-                reading,
-                out,
-            )
+            let to = Database::new(database.path());
+            archive::import(&to, &part(Some(file)), *any_mode, reading, out)
         }
         Command::Conflicts {
             json,

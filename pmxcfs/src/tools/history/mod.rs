@@ -56,14 +56,8 @@ pub(super) fn run(
         }) => match (version.is_empty(), to.at.is_some() || to.before.is_some()) {
             (false, false) => reader.of(&found)?,
             (true, true) => {
-                return restore::run(
-                    &reader,
-                    &found,
-                    (to, reading),
-                    mountpoint,
-                    database.path(),
-                    out,
-                );
+                let (to, database) = ((to, reading), database.path());
+                return restore::run(&reader, &found, to, mountpoint, database, out);
             }
             _ => bail!(
                 "name one of a version, --at TIME and --before VERSION; 'pmxcfs history' lists them"
