@@ -8,6 +8,7 @@
 mod accidents;
 mod ceph;
 mod certificates;
+mod closed;
 mod conflicts;
 mod create;
 mod five;
