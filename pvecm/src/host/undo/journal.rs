@@ -10,7 +10,7 @@ use std::{fs, io};
 use openssl::asn1::Asn1Time;
 use serde::{Deserialize, Serialize};
 
-use crate::error::CommandResult;
+use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, Owner, SECRET, failed};
 use crate::host::public_keys::{gained, lost};
 use crate::host::services::Verb;
@@ -117,7 +117,9 @@ impl Journal {
     }
 
     pub(super) fn write(&self, directory: &Path) -> CommandResult {
-        let text = serde_json::to_vec(self).unwrap_or_default();
+        let text = serde_json::to_vec(self).map_err(|error| {
+            CommandError::failed(format!("cannot record how to undo this command: {error}"))
+        })?;
         files::replace(&directory.join(JOURNAL), &text, SECRET)
     }
 
@@ -275,6 +277,18 @@ impl Undo {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn entry_that_cannot_be_recorded_leaves_the_journal_as_it_is() {
+        use std::os::unix::ffi::OsStringExt as _;
+
+        let (directory, mut journal) = (tempfile::tempdir().unwrap(), Journal::new("pvecm create"));
+        journal.write(directory.path()).unwrap();
+        let path = std::ffi::OsString::from_vec(b"/\xff".to_vec()).into();
+        journal.undo.push(Undo::Absent { path });
+        assert!(journal.write(directory.path()).is_err());
+        assert!(Journal::read(directory.path()).unwrap().is_some());
+    }
 
     #[test]
     fn retried_stop_keeps_its_start() {
