@@ -85,13 +85,15 @@ pub(super) fn undelete(
 /// The version with which the removal of a directory began. As nothing is in its place, bringing it
 /// back replaces no file, and so no secret.
 fn removal(host: &Host, path: &str) -> Result<u64, ApiError> {
-    let changes = read(host, path)?.changes(usize::MAX, |_| true);
+    files::check_path(&pve::access_rules(&host.paths)?, path)?;
+    // First, since the history of a directory that exists can be all of it.
     if host.paths.pve(path).symlink_metadata().is_ok() {
         let text = format!(
             "'{path}' exists: restore its files one by one, or use 'pmxcfs history restore'"
         );
         return Err(ApiError::new(409, text));
     }
+    let changes = read(host, path)?.changes(usize::MAX, |_| true);
     let start = start_of_removal(&changes.map_err(failed(404))?);
     start.ok_or_else(|| ApiError::new(404, format!("the history has no removal of '{path}'")))
 }
