@@ -16,8 +16,7 @@ pub(super) fn text(
     purged: &[String],
 ) -> CommandResult<String> {
     let mut lines = vec![
-        "root's password on each node; it can fetch the new keys, so run this command again if you \
-         change it now",
+        "root's password, which can fetch the new keys: change it on each node, then run this command again",
         "every other secret in /etc/pve, since the node knew all files: for example, storage keys, API \
          tokens, passwords in domains.cfg or sdn/ipams.cfg, the keys of your own certificates or CA, and \
          those of your services",
