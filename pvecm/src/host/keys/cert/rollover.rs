@@ -259,7 +259,7 @@ fn finish(changes: &mut Changes<'_>, state: &State) -> CommandResult {
         retired::by(
             &host.paths,
             &names,
-            &super::certified_elsewhere(host)?,
+            &super::node::certified_elsewhere(host)?,
             || {
                 write(changes, state.own())?;
                 changes.absent(&next(&host.paths))

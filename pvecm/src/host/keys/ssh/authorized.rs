@@ -7,10 +7,10 @@ use pmxcfs::tools::PathHistory;
 
 use super::copy::{KeyFiles, SHARED, Tree, Update};
 use super::edits::extended;
-use super::keys::{Entry, Keys, fingerprints, lines, named};
+use super::keys::{Entry, Keys, entries, fingerprints, lines, named};
 use super::ledger::{self, Ledger, Memory};
 use super::list::{Decision, Offer, until_written};
-use super::nodes::{lines_of_members, recorded};
+use super::nodes::{keys_of_nodes, lines_of_members, recorded};
 use super::{BACKUP, ROOT_KEYS, purge, removed, root};
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::{Changes, Mode};
@@ -161,6 +161,20 @@ pub(crate) fn join_files(host: &Host) -> CommandResult<BTreeMap<String, String>>
         .into_iter()
         .zip(texts)
         .collect())
+}
+
+/// The keys that log in as root on all nodes, without those that the members have recorded and those `of_members`.
+/// Each with its name.
+pub(crate) fn keys_of_others(
+    host: &Host,
+    of_members: &Keys,
+) -> CommandResult<BTreeMap<String, String>> {
+    let (known, list) = (
+        of_members | &keys_of_nodes(host)?,
+        KeyFiles::read(host)?.present(),
+    );
+    let all = entries(&list).map(|it| (it.key.fingerprint(), it.name()));
+    Ok(all.filter(|(key, _)| !known.contains(key)).collect())
 }
 
 /// Enters the keys of the cluster's file in its ledger. Every host has a service that does this all the time.

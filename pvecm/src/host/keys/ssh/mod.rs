@@ -44,13 +44,12 @@ use std::time::Duration;
 
 pub use authorized::carry_over;
 pub(crate) use authorized::{
-    JOIN_FILES, complete_ledger, join_files, keep_ledger, leave_cluster, preview_join,
-    preview_merge,
+    JOIN_FILES, complete_ledger, join_files, keep_ledger, keys_of_others, leave_cluster,
+    preview_join, preview_merge,
 };
 pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
 pub(crate) use exposed::{exposed_members, renew_root_key, root_key_is_exposed};
 pub use hosts::unmerge;
-pub(crate) use nodes::keys_of_others;
 pub use purge::{leftovers, purge};
 pub(crate) use purge::{note_removal, preview_leave, purge_own, revoke_again};
 pub(crate) use root::{fault as root_key_fault, public as root_key};

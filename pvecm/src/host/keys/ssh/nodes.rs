@@ -1,11 +1,8 @@
 //! The keys with which the nodes log in to each other.
 
-use std::collections::BTreeMap;
-
 use super::ROOT_KEYS;
-use super::copy::KeyFiles;
 use super::edits::extended;
-use super::keys::{Keys, entries, fingerprints};
+use super::keys::{Keys, fingerprints};
 use crate::error::CommandResult;
 use crate::host::corosync::conf_file;
 use crate::host::{Host, files};
@@ -26,20 +23,6 @@ pub(super) fn keys_of_nodes(host: &Host) -> CommandResult<Keys> {
         keys.extend(fingerprints(&recorded(host, &node)?));
     }
     Ok(keys)
-}
-
-/// The keys that log in as root on all nodes, without those that the members have recorded and those `of_members`.
-/// Each with its name.
-pub(crate) fn keys_of_others(
-    host: &Host,
-    of_members: &Keys,
-) -> CommandResult<BTreeMap<String, String>> {
-    let (known, list) = (
-        of_members | &keys_of_nodes(host)?,
-        KeyFiles::read(host)?.present(),
-    );
-    let all = entries(&list).map(|it| (it.key.fingerprint(), it.name()));
-    Ok(all.filter(|(key, _)| !known.contains(key)).collect())
 }
 
 /// The keys that a node has added for its root.
