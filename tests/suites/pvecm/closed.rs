@@ -29,6 +29,7 @@ enum Close {
     Rollover,
     Token,
     SshKey,
+    Rule,
 }
 
 /// Ways to bring old content back.
@@ -49,6 +50,8 @@ struct Closed {
     tokens: Vec<String>,
     /// Paths of private keys on n3.
     ssh_keys: Vec<String>,
+    /// Files that `www-data` must not read.
+    files: Vec<String>,
 }
 
 struct Run<'a> {
@@ -108,6 +111,13 @@ impl Run<'_> {
                 more.contents = self.digests(AUTHORITY);
                 "pvecm certs rollover announce && pvecm certs rollover switch".to_owned()
             }
+            Close::Rule => {
+                let dir = format!("service{}", self.backups.len());
+                self.sh(id, &format!("mkdir {dir} && echo secret >{dir}/key"));
+                more.files.push(format!("/etc/pve/{dir}/key"));
+                assert_eq!(read(self.nodes, &more), "secret\n");
+                format!("pmxcfs access set {dir} root 0600")
+            }
             Close::Token => format!("pvecm token revoke {}", new_token(&mut more, id)),
             Close::SshKey => {
                 let name = format!("key{}", self.backups.len());
@@ -135,6 +145,7 @@ impl Run<'_> {
         let mut closed = self.closed.lock().unwrap();
         closed.contents.extend(more.contents);
         closed.tokens.extend(more.tokens);
+        closed.files.extend(more.files);
         closed.ssh_keys.extend(more.ssh_keys);
     }
 
@@ -198,6 +209,7 @@ impl Run<'_> {
             let line = fs::read_to_string(self.nodes.host(3).path(format!("{key}.pub"))).unwrap();
             assert!(!list.contains(line.trim()), "{key}");
         }
+        assert_eq!(read(self.nodes, &closed), "");
         assert_eq!(attempt(self.nodes, &closed), "");
     }
 }
@@ -216,6 +228,15 @@ fn attempt(nodes: &PveLab, closed: &Closed) -> String {
     let script = String::from_iter(tokens.chain(keys));
     // The pause leaves the CPU to the cluster.
     nodes.host(3).run(&format!("{script} sleep 1; wait"))
+}
+
+/// Tries the restricted files on n1 as `www-data`, again and again. Returns what it has read.
+fn read(nodes: &PveLab, closed: &Closed) -> String {
+    nodes.host(1).run(&format!(
+        "setpriv --reuid www-data --regid www-data --clear-groups \
+         sh -c 'for _ in $(seq 25); do cat /dev/null {} 2>/dev/null; sleep 0.02; done' | sort -u",
+        closed.files.join(" ")
+    ))
 }
 
 /// Ends the attempts, also if the test fails.
@@ -257,18 +278,21 @@ fn closed_stays_closed_in_random_history() {
     assert_eq!(attempt(nodes, &open).lines().count(), 2);
     std::thread::scope(|scope| {
         let _stop = Stop(is_over);
-        scope.spawn(|| {
-            while !is_over.load(Relaxed) {
-                let closed = closed.lock().unwrap().clone();
-                assert_eq!(attempt(nodes, &closed), "");
-            }
-        });
+        for try_all in [attempt, read] {
+            scope.spawn(move || {
+                while !is_over.load(Relaxed) {
+                    let closed = closed.lock().unwrap().clone();
+                    assert_eq!(try_all(nodes, &closed), "");
+                }
+            });
+        }
         let mut closings = vec![
             Close::Rotation,
             Close::Rollover,
             Close::Token,
             Close::SshKey,
         ];
+        closings.extend([Close::Rule; 2]);
         let mut next = Some(Close::Removal);
         while let Some(way) = next {
             step(&format!("{way:?}"), || run.close(way));
