@@ -18,7 +18,7 @@ use crate::{
     ssh_keys::{Entry, entries},
 };
 
-/// The paths whose earlier content is retired, as a [`Ledger`].
+/// The paths whose earlier content is retired, as lines `PATH NUMBER`.
 pub const RETIRED: &str = "priv/retired-keys";
 /// The directory of join tokens. In the ledger, it stands for all of them, and `DIRECTORY/ID` for one.
 pub const TOKENS: &str = "priv/join-tokens";

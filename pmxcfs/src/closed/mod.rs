@@ -1,6 +1,6 @@
 //! What an admin has closed stays closed: the one check for all that writes old content into a tree. Does no I/O.
 //!
-//! `replace`, `import`, `history restore`, `conflicts` and the merge pass their changes to [`check`], and follow its
+//! `replace`, `import`, `history restore`, `conflicts` and the merge pass their changes to `check`, and follow its
 //! amendments. `pvecm` keeps the records that it reads.
 
 pub(crate) mod access;
