@@ -53,7 +53,16 @@ function summaryOf(state) {
   const { sentence } = condition(state);
   const { votes, summary } = state;
   // The summary covers the other kinds.
-  const kinds = ['replication', 'messaging', 'mount', 'guest', 'qdevice', 'service', 'risk', 'disk'];
+  const kinds = [
+    'replication',
+    'messaging',
+    'mount',
+    'guest',
+    'qdevice',
+    'service',
+    'risk',
+    'disk',
+  ];
   const problems = state.health?.problems.filter(({ kind }) => kinds.includes(kind)) ?? [];
   const notes = problems.map(({ what, advice }) =>
     advice.some(({ command }) => command === 'pmxcfs conflicts')
