@@ -21,7 +21,7 @@ stopped() {
         sys.exit(not (health[\"level\"] == \"warn\" and re.search(sys.argv[1], \" \".join(found))) and str(health))
         ' 'rollout of $1 has stopped.*$2'"
     rested "$1"
-    first=$(on n1 "grep -o '\"node\":\"n.' /etc/pve/priv/rollout/$1 | tail -c 3")
+    first=$(on n1 "grep -o '\"node\":\"n.' /etc/pve/priv/pmxcfs-rollouts/$1 | tail -c 3")
     others=$(echo "$all" | sed "s/$first//")
 }
 healthy() {

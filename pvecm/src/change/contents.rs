@@ -21,7 +21,7 @@ const MAINTAINED: [&str; 17] = [
     "priv/lock",
     "priv/pve-root-ca",
     "priv/pve-root-ca-next",
-    "priv/rollout",
+    "priv/pmxcfs-rollouts",
     "priv/rotate-keys",
     "pve-root-ca.pem",
     "pve-www.key",

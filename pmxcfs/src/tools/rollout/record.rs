@@ -1,4 +1,4 @@
-//! What the nodes tell each other about a rollout, in `priv/rollout`. Only the holder of its lock writes there.
+//! What the nodes tell each other about a rollout, in `priv/pmxcfs-rollouts`. Only the holder of its lock writes there.
 //!
 //! `NAME` says why the rollout has stopped. `NAME.tmp.0` is written before a turn acts, and is then renamed to `NAME` or
 //! removed. So a turn that was interrupted leaves it behind, and one that has worked leaves nothing in the history.
@@ -15,7 +15,7 @@ use crate::{
     tools::mount::Mount,
 };
 
-const DIRECTORY: &[u8] = b"priv/rollout";
+const DIRECTORY: &[u8] = b"priv/pmxcfs-rollouts";
 
 /// A turn that has begun or failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
