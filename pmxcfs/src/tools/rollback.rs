@@ -24,7 +24,6 @@ use crate::{
         paths::{CONF, is_lock, is_status},
         record::{DIR, Version},
     },
-    ssh_keys::lost,
 };
 
 pub(super) type Files = BTreeMap<Vec<u8>, Version>;
@@ -57,8 +56,6 @@ pub(super) struct Plan {
     pub(super) moves_guests: bool,
     /// Whether `--with-corosync-conf` has that file replaced.
     replaces_conf: bool,
-    /// Whether it takes SSH keys out of their file, which revokes them.
-    revokes_keys: bool,
     /// A warning of the SSH keys that it lets in.
     new_keys: Option<String>,
 }
@@ -120,7 +117,6 @@ impl Plan {
         let mut changes = plan.changes.iter();
         if let Some(new) = changes.find(|it| it.path == super::root_keys::PATH) {
             let old = mount.read(&new.path)?;
-            plan.revokes_keys = lost(old.data(), new.wanted.data()).is_some();
             plan.new_keys = super::root_keys::warning(&new.path, old.data(), new.wanted.data());
         }
         if let Some(new) = plan.changes.iter().find(|it| it.path == RULES.as_bytes()) {
@@ -313,9 +309,6 @@ impl Plan {
     ) -> ShellCommand {
         if self.replaces_conf {
             command = command.words("--with-corosync-conf");
-        }
-        if self.revokes_keys {
-            command = command.words("--with-retired-keys");
         }
         if mountpoint != Path::new(USUAL) {
             command = command.words("--mountpoint").arg(mountpoint);
