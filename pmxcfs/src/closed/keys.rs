@@ -168,13 +168,19 @@ pub(super) fn check(back: &Return<'_>, changes: &[(Bytes, Version)]) -> Result<V
         retired: both(RETIRED.as_bytes())?,
         root_keys: RootKeys::new(authorized.data(), both(EVER_AUTHORIZED)?, back.is_merge),
     };
+    // Without the file of a used token, the next restore would take the token for unused.
+    let ends_use = |(path, wanted): &(Bytes, Version)| *wanted == Version::Absent && is_use(path);
+    let keeps_uses = !back.is_merge && changes.iter().any(ends_use);
     let mut amendments = Vec::new();
-    for (path, wanted) in changes {
+    for change @ (path, wanted) in changes {
         if back.named.contains(&&path[..]) {
             continue;
         }
-        let (instead, why) = if is_record(path, back) {
+        // A merge passes on the offline side's other records as any file: its edits of them are meant.
+        let (instead, why) = if is_record(path) && (!back.is_merge || path == RETIRED) {
             (joined(path, &(back.now)(path)?, wanted), None)
+        } else if keeps_uses && (ends_use(change) || path == TOKENS) {
+            (None, None)
         } else if !back.with_retired_keys
             && let Some((instead, why)) = records.judge(path, wanted)?
         {
@@ -188,11 +194,18 @@ pub(super) fn check(back: &Return<'_>, changes: &[(Bytes, Version)]) -> Result<V
     Ok(amendments)
 }
 
-/// A merge passes on the offline side's other records as any file: its edits of them are meant.
-fn is_record(path: &[u8], back: &Return<'_>) -> bool {
-    path == RETIRED.as_bytes()
-        || !back.is_merge
-            && (OF_REMOVED.contains(&path) || [EVER_AUTHORIZED, ROTATION].contains(&path))
+/// Whether a file says that a join token was used.
+fn is_use(path: &[u8]) -> bool {
+    split(path).0 == TOKENS.as_bytes() && path.ends_with(b".used")
+}
+
+fn is_record(path: &[u8]) -> bool {
+    OF_REMOVED.contains(&path) || [RETIRED.as_bytes(), EVER_AUTHORIZED, ROTATION].contains(&path)
+}
+
+/// Whether no restore deletes this file.
+pub(super) fn is_lasting(path: &[u8]) -> bool {
+    is_record(path) || is_use(path)
 }
 
 /// What both versions of a record know, if that is more than the present one does.
@@ -350,6 +363,13 @@ mod tests {
             &[],
         );
         assert!(text.ends_with(b".\npriv/join-tokens 5\npve-www.key 4\n"));
+    }
+
+    #[test]
+    fn use_of_a_token_outlasts_a_restore() {
+        let used = "priv/join-tokens/a.used";
+        assert_eq!(after(&[(used, "n3")], &[], used, ""), "n3");
+        assert_eq!(after(&[(used, "n3")], &[], used, "merge"), "");
     }
 
     #[test]

@@ -10,7 +10,13 @@ use anyhow::Result;
 use bytes::Bytes;
 
 pub(crate) use crate::merge::Amendment;
-use crate::{memdb::Tree, merge::record::Version};
+use crate::{
+    memdb::Tree,
+    merge::{
+        record::Version,
+        rules::{LAST_RULES, RULES},
+    },
+};
 
 /// What a tree has at a path.
 pub(crate) type Lookup<'a> = &'a dyn Fn(&[u8]) -> Result<Version>;
@@ -35,6 +41,11 @@ pub(crate) fn check(back: &Return<'_>, changes: &[(Bytes, Version)]) -> Result<V
     amendments.extend(access::check(back, changes)?);
     amendments.extend(keys::check(back, changes)?);
     Ok(amendments)
+}
+
+/// Whether a file records what is closed, and so stays if a restore lacks it.
+pub(crate) fn is_lasting(path: &[u8]) -> bool {
+    keys::is_lasting(path) || [RULES, LAST_RULES].map(str::as_bytes).contains(&path)
 }
 
 /// The [`Lookup`] of a tree in memory.

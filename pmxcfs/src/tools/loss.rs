@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 
-use super::Database;
+use super::{Database, lock::RUNS, rollout::ROLLOUTS};
 use crate::{
+    closed,
     history::forget,
     memdb::{GuestKind, GuestPath, Tree, inside, printable, split},
     merge::{
@@ -73,11 +74,16 @@ pub(super) fn absent_kinds(source: &Source, tree: &Tree) -> Option<String> {
         .then(|| format!("it has no {}", absent.join(", no ")))
 }
 
+/// Whether a path is in a directory that describes the running cluster, which no restore sets back.
+pub(super) fn is_running_state(path: &[u8]) -> bool {
+    let dirs = [DIR.as_bytes(), forget::DIR, RUNS.as_bytes(), ROLLOUTS];
+    is_lock(path) || dirs.iter().any(|dir| inside(path, dir).is_some())
+}
+
+/// A file that stays in any case does not show that an archive has the keys.
 fn is_key(path: &[u8]) -> bool {
-    let is_own = |dir: &&[u8]| inside(path, dir).is_some();
-    let is_of_daemon = [DIR.as_bytes(), forget::DIR].iter().any(is_own);
-    PUBLIC_KEYS.contains(&path)
-        || path.starts_with(b"priv/") && !is_lock(path) && !is_status(path) && !is_of_daemon
+    let stays = is_running_state(path) || is_status(path) || closed::is_lasting(path);
+    PUBLIC_KEYS.contains(&path) || path.starts_with(b"priv/") && !stays
 }
 
 /// What a replacement takes away.

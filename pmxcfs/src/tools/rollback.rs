@@ -12,7 +12,7 @@ use corosync_os::text::ShellCommand;
 
 use super::{
     amend::{self, Asked},
-    loss::{Holdings, Loss},
+    loss::{Holdings, Loss, is_running_state},
     mount::{Mount, USUAL, is_virtual, order},
 };
 use crate::{
@@ -21,8 +21,8 @@ use crate::{
     history::forget,
     memdb::{GuestPath, inside, printable},
     merge::{
-        paths::{CONF, is_lock, is_status},
-        record::{DIR, Version},
+        paths::{CONF, is_status},
+        record::Version,
     },
 };
 
@@ -62,12 +62,7 @@ pub(super) struct Plan {
 
 /// Whether a path is left as it is, on either side.
 fn is_exempt(path: &[u8]) -> bool {
-    path == CONF
-        || is_lock(path)
-        || is_virtual(path)
-        || [DIR.as_bytes(), forget::DIR]
-            .iter()
-            .any(|dir| inside(path, dir).is_some())
+    path == CONF || is_virtual(path) || is_running_state(path)
 }
 
 /// Whether going back can change the content of a file.

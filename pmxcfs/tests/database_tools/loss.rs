@@ -79,6 +79,21 @@ fn archive_without_whole_kind_needs_choice() {
 }
 
 #[test]
+fn files_that_always_stay_do_not_count_as_keys() {
+    let daemon = node();
+    let staying = "retired-keys authorized_keys.ledger join-tokens/a.used pmxcfs-runs/job pmxcfs-rollouts/web";
+    daemon.in_mount(&format!(
+        "cd priv; mkdir join-tokens pmxcfs-runs pmxcfs-rollouts; echo 'a 1' | tee {staying}"
+    ));
+    daemon.sh("tar -cf a --exclude=mnt/priv mnt");
+    let replace = "$pmxcfs replace a --mountpoint mnt --yes";
+    let refused = shell(daemon.dir.path(), replace);
+    failed(replace, &refused, "none of the present keys in 'priv'");
+    daemon.sh(&format!("{replace} --allow-loss"));
+    daemon.in_mount(&format!("cd priv; test ! -e key; cat {staying}"));
+}
+
+#[test]
 fn own_backup_only_warns() {
     let daemon = Daemon::start();
     daemon.in_mount("mkdir -p priv nodes/n1; echo x | tee storage.cfg nodes/n1/config");

@@ -15,7 +15,7 @@ use crate::{
     tools::mount::Mount,
 };
 
-const DIRECTORY: &[u8] = b"priv/pmxcfs-rollouts";
+pub(in crate::tools) const ROLLOUTS: &[u8] = b"priv/pmxcfs-rollouts";
 
 /// A turn that has begun or failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -91,7 +91,7 @@ pub(super) struct Records {
 
 impl Records {
     pub(super) fn new(service: &str) -> Self {
-        let failed = join(DIRECTORY, service.as_bytes());
+        let failed = join(ROLLOUTS, service.as_bytes());
         let begun = [&failed[..], b".tmp.0"].concat();
         Self { failed, begun }
     }
@@ -135,7 +135,7 @@ pub struct StoppedRollout {
 /// If the caller is not root, or the tree is not mounted or cannot be read.
 pub fn stopped_rollouts(mountpoint: &Path) -> Result<Vec<StoppedRollout>> {
     let mount = Mount::open(mountpoint)?;
-    let mut paths = mount.list(DIRECTORY)?;
+    let mut paths = mount.list(ROLLOUTS)?;
     paths.sort();
     let mut all = Vec::new();
     for path in paths.iter().filter(|path| !is_temporary(path)) {
