@@ -8,10 +8,11 @@ use crate::host::storage::OF_FORMER_CLUSTER;
 use crate::host::{Paths, files};
 
 /// What `pvecm` and the file system maintain, each also with any extension.
-const MAINTAINED: [&str; 17] = [
+const MAINTAINED: [&str; 20] = [
     "authkey.pub",
     "corosync.conf",
     "priv/.merged",
+    "priv/.pmxcfs-access",
     "priv/authkey",
     "priv/authorized_keys",
     "priv/conflicts",
@@ -19,9 +20,11 @@ const MAINTAINED: [&str; 17] = [
     "priv/join-tokens",
     "priv/known_hosts",
     "priv/lock",
+    "priv/pmxcfs-rollouts",
+    "priv/pmxcfs-runs",
     "priv/pve-root-ca",
     "priv/pve-root-ca-next",
-    "priv/pmxcfs-rollouts",
+    "priv/retired-keys",
     "priv/rotate-keys",
     "pve-root-ca.pem",
     "pve-www.key",

@@ -320,7 +320,9 @@ fn locks(directory: &Path, now: Duration) -> Vec<Lock> {
             age: now.saturating_sub(changed),
         })
     };
-    entries.filter_map(lock).collect()
+    // Each waiting `pmxcfs lock` has a directory there, which holds nothing up.
+    let is_held = |lock: &Lock| lock.name.rsplit('.').nth(2) != Some("waiting");
+    entries.filter_map(lock).filter(is_held).collect()
 }
 
 fn changed(found: &fs::Metadata) -> Option<Duration> {
