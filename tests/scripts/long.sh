@@ -87,6 +87,7 @@ hosts:2 COROSYNC_BIN=corosync-lite -- '$bin/debug/guarantees' --seed $SEED --nod
 hosts COROSYNC_BIN=corosync-lite -- '$bin/debug/guarantees' --seed $SEED --nodes 3 --faults 1 --only hang-for-good
 hosts COROSYNC_BIN=corosync-lite PMXCFS_PEER_BIN='$PMXCFS_RELEASE_BIN' nodes mixed::
 hosts COROSYNC_BIN=corosync-lite PMXCFS_PEER_BIN='$last_release' nodes mixed::
+hosts COROSYNC_BIN=corosync-lite PMXCFS_PEER_BIN='$last_release' nodes --ignored age_of_locks::
 hosts COROSYNC_BIN=corosync-lite nodes $not_apart
 END
         fuzz) cat <<END ;;

@@ -5,19 +5,23 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::bail;
 use nix::errno::Errno;
 use tests::expect::{assert_contains, await_ok, await_true};
 use tests::files;
-use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::corosync::Settings;
+use tests::lab::daemon::{binary, needed_peer};
+use tests::lab::{available, needs};
 use tests::or_skip;
+use tests::threads::in_parallel;
 use tests::wait::now;
 
 use crate::jobs::{is_running, start_job};
-use crate::support::{gone_on_all, sh, stop, there_on_all, three_nodes};
+use crate::support::{NODES, gone_on_all, sh, stop, there_on_all, three_nodes};
 
 /// A lock that was not refreshed for this long can be taken over.
 const LOCK_LIFETIME: Duration = Duration::from_secs(120);
@@ -111,24 +115,40 @@ fn locks_belong_to_one_node_until_expiry() {
     cluster.await_equal().unwrap();
 }
 
-/// Among C daemons, only the lowest member releases locks.
-#[test]
-fn lock_of_a_daemon_that_hangs_expires() {
-    let cluster = or_skip!(three_nodes());
+/// The daemon of n1 hangs with a lock, which n2 takes. Among C daemons, only n1 would release it.
+fn lock_passes_on(binaries: [PathBuf; 3]) {
+    let cluster = Cluster::start_with(&Settings::new(3), &binaries).unwrap();
     let lock = |id: usize| cluster.path(id, "priv/lock/agent");
+    let begun = now();
     fs::create_dir_all(lock(1)).unwrap();
-    let taken = now();
+    there_on_all(&cluster, "priv/lock/agent");
     cluster.pmxcfs(1).unwrap().freeze().unwrap();
-    sh(
-        &cluster,
-        2,
-        "pmxcfs lock --timeout 150 agent -- true; mkdir /etc/pve/priv/lock/agent",
-    );
-    assert!(taken.elapsed() > LOCK_LIFETIME - Duration::from_secs(5));
-    let time = fs::metadata(lock(2)).unwrap().mtime();
+    await_ok(LOCK_LIFETIME + SYNC_DEADLINE, "the lock on n2", || {
+        // The request for the release always fails.
+        drop(files::set_time(&lock(2), 0));
+        Ok(fs::create_dir(lock(2))?)
+    });
+    assert!(begun.elapsed() > LOCK_LIFETIME);
+    let later = fs::metadata(lock(2)).unwrap().mtime() + 1;
     cluster.pmxcfs(1).unwrap().thaw().unwrap();
-    let refreshed = files::set_time(&lock(1), time + 1);
+    let refreshed = files::set_time(&lock(1), later);
     assert_eq!(files::errno(refreshed), Errno::EACCES);
     cluster.await_equal().unwrap();
-    files::set_time(&lock(2), time + 1).unwrap();
+    files::set_time(&lock(2), later).unwrap();
+}
+
+#[test]
+fn lock_of_a_daemon_that_hangs_expires() {
+    or_skip!(available(&needs::CLUSTER));
+    lock_passes_on(NODES.map(|_| binary().unwrap()));
+}
+
+#[test]
+#[ignore = "two more clusters wait for two minutes"]
+fn lock_of_a_daemon_that_hangs_expires_next_to_a_peer() {
+    let (peer, own) = (or_skip!(needed_peer()), binary().unwrap());
+    or_skip!(available(&needs::CLUSTER));
+    in_parallel([1, 2], |place| {
+        lock_passes_on(NODES.map(|id| if id == place { &peer } else { &own }.clone()));
+    });
 }
