@@ -64,6 +64,8 @@ pub(super) struct Participant {
     announced: (Route, u64),
     election: Option<Election>,
     elected: Option<Elected>,
+    /// See [`App::updater`].
+    updater: Option<MemberId>,
     /// See [`Election::awaited_voters`].
     awaited_voters: Vec<u32>,
 }
@@ -94,6 +96,7 @@ impl Participant {
             announced: (Route::Ring, 0),
             election: None,
             elected: None,
+            updater: None,
             awaited_voters: Vec::new(),
         }
     }
@@ -552,6 +555,9 @@ impl App for Participant {
             .position(|(member, _)| *member == leader)
             .unwrap_or(own);
         let (node, version) = (election.node(leader), index.version);
+        self.updater = states
+            .get(sender(leader, &evaluation.synced))
+            .map(|it| it.0);
         let name = self
             .names
             .get(&node)
@@ -568,6 +574,10 @@ impl App for Participant {
             self.events.push_back(Event::Dropped { keeps_tree });
         }
         Ok(evaluation)
+    }
+
+    fn updater(&self) -> Option<MemberId> {
+        self.updater
     }
 
     fn drops_waiting(&self) -> bool {

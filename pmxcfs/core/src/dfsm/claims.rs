@@ -113,11 +113,11 @@ impl<A: App> Dfsm<A> {
         self.mode == Mode::Synced && self.members.iter().all(|it| it.synced)
     }
 
-    /// The member whose updates this one waits for, if it does: the first with the leader's state.
+    /// The member whose updates this one waits for, if it does.
     pub(crate) fn updater_of(&self, id: MemberId) -> Option<MemberId> {
         let waits = self.members.iter().any(|it| it.id == id && !it.synced);
         let leader = self.members.iter().find(|it| it.synced && waits)?;
-        Some(leader.id)
+        self.app.updater().or(Some(leader.id))
     }
 
     pub(super) fn handle_aside(&mut self, now: u64, from: MemberId, aside: Aside) {

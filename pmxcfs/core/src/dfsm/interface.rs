@@ -109,6 +109,12 @@ pub trait App {
         None
     }
 
+    /// The member that sends the updates after the last evaluation, if that may be another than the leader.
+    #[doc(hidden)]
+    fn updater(&self) -> Option<MemberId> {
+        None
+    }
+
     /// Whether all members drop the messages that have waited for the last evaluation.
     fn drops_waiting(&self) -> bool {
         false

@@ -26,9 +26,7 @@ impl<A: App> Dfsm<A> {
 
     /// This process requests the hourly verifications until the members change, even if it is not the lowest.
     pub(crate) fn take_over_verification(&mut self) {
-        if !self.is_verifier && !self.is_lowest() {
-            (self.is_verifier, self.verification.id) = (true, self.verify_counter);
-        }
+        self.is_verifier = true;
     }
 
     pub(super) fn request_verification(&mut self, now: u64) {
@@ -40,7 +38,8 @@ impl<A: App> Dfsm<A> {
             return;
         }
         self.next_verify = Some(now + VERIFY_INTERVAL_SECS);
-        if self.verification.id != self.verify_counter {
+        let was_own = self.verification.id >> 32 == self.verify_counter >> 32;
+        if was_own && self.verification.id != self.verify_counter {
             // The last request is still unanswered.
             return;
         }

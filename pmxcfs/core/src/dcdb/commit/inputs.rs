@@ -233,9 +233,11 @@ impl Committer {
 
     /// Corosync has skipped a ring, so the members may have got different messages, even if it reports no change.
     ///
-    /// They synchronize at the first hello, since members of older releases do not notice the ring. This one calls the
-    /// roll, and says hello when it hears another. Until then it confirms nothing, unless all others are left out. A
-    /// legacy member would ignore that synchronization, so the trees are verified instead.
+    /// They synchronize at the first hello, since members of older releases do not notice the ring. Until then, this one
+    /// confirms nothing. A legacy member would ignore that synchronization, so the trees are verified instead.
+    ///
+    /// If the others have had to wait for this member, it calls the roll first, and says hello when it hears one of them.
+    /// So it goes on if they all hang.
     #[doc(hidden)]
     pub fn handle_skipped_ring(&mut self, now: Now) {
         if !matches!(self.mode(), Mode::Synced | Mode::Update) || self.members().count() < 2 {
@@ -245,8 +247,15 @@ impl Committer {
         if self.members().all(|member| says_hello(&member)) {
             self.settle(now);
             self.member.dfsm.app_mut().set_doubts_order(true);
-            self.liveness.roster.owe_hello();
-            self.liveness.watch.hurry();
+            let others = self.members().filter(|it| *it != self.member.own());
+            let is_needed = !self.member.is_majority(others);
+            if is_needed && self.liveness.lease.is_held() {
+                self.liveness.roster.owe_hello();
+                self.liveness.watch.hurry();
+            } else {
+                self.liveness.roster.take_hello();
+                self.say_hello(now);
+            }
         } else if self.members().find(says_hello) == Some(self.member.own()) {
             self.member.dfsm.verify_soon();
         }

@@ -101,7 +101,7 @@ impl Suspect {
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::dcdb::commit) struct Watch {
-    /// Since when this member has been in no session, in one that is not established, or in doubt about the order.
+    /// Since when this member has been in no session, or in one that is not established or settled.
     inactive_since: Option<Instant>,
     /// When the first probe of this wait is due, and the next one.
     first_probe: Option<Instant>,
@@ -139,8 +139,8 @@ impl Watch {
         let (limits, calm) = (facts.limits(), self.congested_until());
         // An inactive minority waits for its grace period to end, not for any of its members.
         let is_in_grace = facts.has_entered() && facts.is_offline();
-        let is_inactive = facts.is_member()
-            && (!facts.is_active() && !is_in_grace || facts.dfsm.app().doubts_order());
+        let is_unsettled = facts.dfsm.app().doubts_order() || left_out_updater(facts).is_some();
+        let is_inactive = facts.is_member() && (!facts.is_active() && !is_in_grace || is_unsettled);
         self.inactive_since = is_inactive.then(|| self.inactive_since.unwrap_or(now));
         let revoking = facts.roster.is_revoking().then_some(now);
         // Direct reports go only to the writer. So in a large group, another member whose readers wait for the change
@@ -428,7 +428,17 @@ fn awaited(facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
             }
         }
     }
+    due.extend(left_out_updater(facts).map(|member| (member, Due::Step(UPDATE_STEP))));
     due
+}
+
+/// The sender of updates that another member waits for, if it is left out. Only members with the tree can exclude it.
+fn left_out_updater(facts: Facts<'_>) -> Option<MemberId> {
+    if !facts.has_entered() || facts.dfsm.are_all_synced() {
+        return None;
+    }
+    let updater = facts.members().find_map(|it| facts.dfsm.updater_of(it));
+    updater.filter(|member| facts.roster.is_left_out(*member))
 }
 
 /// Whether a member may be excluded. It would miss changes, so the others must be certain that it has none that

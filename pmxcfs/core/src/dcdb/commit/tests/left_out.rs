@@ -171,3 +171,42 @@ fn trees_are_verified_while_the_lowest_member_hangs() {
     let events = c.wait(crate::dfsm::VERIFY_INTERVAL_SECS);
     assert!(events.contains("n3 leaves"), "{events}");
 }
+
+#[test]
+fn member_that_may_have_missed_a_lock_does_not_go_on_alone() {
+    // The others were a majority without it, or it has read that they have stopped waiting for it.
+    for (mut c, slow, others) in [(Cluster::new(3), 3, &[1, 2][..]), (with_voter(), 2, &[1])] {
+        c.pause(slow).saves(1, "a", 5);
+        let read = c.node(slow).paused.as_ref().unwrap().len() * usize::from(slow == 2);
+        c.saves(1, "lock", 0);
+        c.node(slow).paused.as_mut().unwrap().truncate(read);
+        others.iter().for_each(|id| _ = c.pause(*id));
+        let events = c
+            .resume(slow)
+            .skip_ring(&[slow])
+            .mkdir(slow, "lock")
+            .wait(40);
+        assert!(!events.contains("done"), "{events}");
+        assert!(!c.node(slow).core.awaited_nodes().is_empty());
+    }
+}
+
+#[test]
+fn node_gets_the_tree_although_its_sender_hangs() {
+    // A slow leader leaves the updates to n2.
+    for (is_leader_slow, sender) in [(false, 1), (true, 2)] {
+        let (mut c, all) = (Cluster::new(5), [1, 2, 3, 4, 5]);
+        c.form(&[5], &[5])
+            .form(&all[..4], &all[..4])
+            .saves(1, "a", 1);
+        if is_leader_slow {
+            c.pause(1).saves(2, "b", 5);
+            c.resume(1).wait(1);
+        }
+        c.refuses_updates = true;
+        c.form(&all, &all).wait(0);
+        c.pause(sender).refuses_updates = false;
+        c.wait(10);
+        assert!(c.node(5).shows("a") && c.node(5).core.writable().is_ok());
+    }
+}
