@@ -11,6 +11,10 @@
 # ARM64_DIR     directory of the arm64 system and kernels, which are kept, and of the logs; default /var/tmp/pmxcfs-arm64
 # ARM64_NATIVE  for 'cluster': directory with the amd64 programs, if they are built already
 #
+# The unit tests take more than an hour. They leave out two simulations of key changes, and simulate
+# 5 rings instead of 150. The part 'cluster' needs an idle machine, or calls on the emulated node
+# take longer than the 5 s that it allows.
+#
 # Like 'systemd/packages/build.sh --arch arm64', this adds that architecture to dpkg.
 set -eu
 cd "$(dirname "$0")/.."

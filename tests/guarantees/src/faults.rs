@@ -1,4 +1,7 @@
 //! The sequence of faults, determined by the seed.
+//!
+//! Most faults hit only a minority. Clusters of `2` (`two_node`), `2+qdevice` and `3-1` (one node
+//! off) get no faults that break the ring.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,18 @@
 //! What users get from a cluster in a round of graded faults, and where that is worse than with another daemon.
+//!
+//! It is a violation if ours has more double grants, lost changes or errors. It is also one if a
+//! node goes without a save for longer, or the cluster takes longer to get in sync, by more than
+//! 2 s of noise and the waits that the guarantees need. The report counts the rounds that use those
+//! waits.
+//!
+//! The comparison has three limits:
+//!
+//! - If a node's daemon runs only part of the time and has to wait for others, only its running
+//!   time counts. At the worst grades, that excuses any wait of that node within a round.
+//! - Times can be compared only while the machine has CPU time to spare. Two cores are enough for
+//!   about five pairs of clusters.
+//! - On a slow link, Corosync often never recovers from a burst of the C daemon. Such a round ends
+//!   after five minutes, and only ours is judged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,4 +1,19 @@
 //! Runs with graded faults: slow is not gone, and no daemon may do better under the same schedule.
+//!
+//! A sync takes up to 10 s, a link has as little as 0.5 Mbit/s or round trips of 100 ms, or
+//! `pmxcfs` runs for only 20 ms in 2.5 s.
+//!
+//! Calls must be linearizable, and a slow node may serve old files only while it is read-only. Time
+//! is not judged, but it is a violation if:
+//!
+//! - a change fails, except on a node whose daemon has ended and not saved since;
+//! - a change becomes a conflict;
+//! - a daemon that has restarted is not in sync within two minutes, while the hardware is still
+//!   slow;
+//! - five minutes pass in which the round neither ends nor finishes a large file.
+//!
+//! A slow link can break the ring, and the report counts those rounds. Errors and conflicts are
+//! then allowed, and with `two_node` the round is not judged, since both nodes had quorum.
 
 use std::path::Path;
 use std::sync::atomic::AtomicI64;

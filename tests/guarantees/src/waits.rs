@@ -1,6 +1,18 @@
 //! Judges how long system calls take on healthy nodes with quorum.
 //!
-//! The time in which the ring or the machine stalled does not count.
+//! On a node without a fault that stays in a quorate ring, it is a violation if:
+//!
+//! - a call takes more than 5 s, unless the majority needs a node whose daemon runs only for
+//!   moments;
+//! - 5 s after the first change under a fault, a call takes more than 1 s, unless the ring is hit
+//!   or the majority needs a slow node;
+//! - a change fails with `EACCES` or `EBUSY`, unless the fault hits the ring.
+//!
+//! Time in which the ring delivers nothing, or the machine's own disk stalls, does not count. Nor
+//! do the waits that the guarantees need for a frozen disk, for a full disk after a hung daemon,
+//! and for a synchronization in which no majority answers. Next to other daemons (`--peers`), time
+//! is reported but not judged, a slow node may be writable on old files, and the healthy nodes need
+//! not continue during a fault.
 
 use std::fmt;
 use std::time::Duration;

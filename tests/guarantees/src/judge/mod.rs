@@ -9,6 +9,9 @@
 //! | error or missing name on a node whose daemon is down | says nothing |
 //! | change without `fsync` in the 5 s before all nodes lose power | may be undone by that; unless it is a lock or the object is changed again, it may come back with a late node |
 //! | read of a file that a process on the same node has open for writing | says nothing: it may see those writes |
+//!
+//! A change that fails with `EBUSY`, or whose daemon dies, may or may not happen; after any other
+//! error it must not.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,4 +1,13 @@
 //! A round in which one node is changed away from the cluster, and returns.
+//!
+//! The node may have worked in local mode or under forced quorum, or its database may have been
+//! repaired or replaced by an old one. Sometimes its clock is an hour off, or it is killed while it
+//! merges.
+//!
+//! Every acknowledged change must be in the final tree, be superseded by a change that saw it, or
+//! be listed by `pmxcfs conflicts`. Without `--peers`, no change of a majority may end as a
+//! conflict. A node in `--peers` that leaves may lose its own offline changes, as the C daemon
+//! does.
 
 mod ledger;
 

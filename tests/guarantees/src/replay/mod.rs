@@ -1,6 +1,7 @@
 //! Plays scripts of events on real daemons, and compares the results with those in the script.
 //!
-//! `docs/internals/testing.md` describes the language. As in the simulator, the cluster comes to rest after each event.
+//! The module `script` describes the language. As in the simulator, the cluster comes to rest after
+//! each event.
 
 mod calls;
 mod disks;

@@ -1,4 +1,45 @@
 //! The language of scripts.
+//!
+//! A file has any number of scripts, and `#` begins a comment. `N` is the number of a node, paths
+//! are relative to `/etc/pve`, and a text has no spaces.
+//!
+//! - `cluster 2`, `3`, `4`, `2+two_node`, `2+qdevice` or `2+unequal` begins a script, with all
+//!   nodes in sync.
+//! - `stop N` and `kill N` send `SIGTERM` and `SIGKILL` to `pmxcfs`. `start N` starts it, and
+//!   `local N` does so with `-l`.
+//! - `shutdown N` stops the quorum device, the messaging daemon and `pmxcfs`, in the order of their
+//!   units.
+//! - `power-loss N` ends all processes; written data is kept.
+//! - `boot N` starts the messaging daemon and the quorum device, and `pmxcfs` once the ring has
+//!   formed.
+//! - `cut N` isolates a node, also from qnetd. `heal` reconnects all.
+//! - `force N` runs `pvecm expected` with the votes that are present; if it suspends the vote of a
+//!   quorum device, that ends until the next boot.
+//! - `stall N` suspends `pmxcfs`, and `resume N` lets it run again.
+//! - `watchdog N` treats a stall as a deadlock: it kills `pmxcfs` 20 s after the stall began, and
+//!   starts it 1 s later. The C daemon is killed at the same moment.
+//! - `run N VMID` and `halt N VMID` start and end a process whose PID is in
+//!   `/run/qemu-server/VMID.pid`.
+//! - `image N` copies `/var/lib/pve-cluster`. `restore N` puts that copy back, and `wipe N` empties
+//!   the directory; for these two, `pmxcfs` must not be running.
+//! - After `release N`, `peer N` or `own N`, the node's next start runs the daemon in
+//!   `PMXCFS_RELEASE_BIN` or `PMXCFS_PEER_BIN`, or the one under test. It must not be running.
+//! - `call N CALL = RESULT` makes a call. The result is `ok`, the name of an errno, `refused` for
+//!   any error, or `*`.
+//! - `see N writable PATH=TEXT ...` and `see N read-only ...` wait until the node shows this. The
+//!   text `/` is a directory, and `-` is nothing.
+//! - `conflicts N COUNT` waits until `pmxcfs conflicts` lists that many. That line is not compared
+//!   with the peer.
+//!
+//! A call is `mkdir PATH`, `create PATH TEXT` (with `O_EXCL`), `save PATH TEXT` (a temporary file
+//! and a rename), `append PATH TEXT` (a read, if the file exists, and a save), `rename FROM TO`,
+//! `remove PATH`, `fsync PATH` or `refresh PATH` (sets the time, which only the holder of a lock
+//! can do).
+//!
+//! After an event, and after a node's last call in a row, the replayer waits for rest, unless the
+//! line begins with `&`. At rest, the rings have the expected members, and the daemons of each are
+//! in sync, unless one of them stalls. With quorum, they also have write bits, nothing to merge,
+//! and equal trees.
 
 use std::fmt;
 

@@ -10,6 +10,10 @@
 //! | `locks` | clients that compete for a lock |
 //! | `memory` | memory of the daemons over time |
 //! | `report` | the result of a cluster |
+//!
+//! Within a minute after a fault, the nodes must have equal trees and databases with every
+//! acknowledged change; only in a mixed cluster may an isolated node lose its last changes. No
+//! daemon may log an internal error or grow in memory.
 
 mod faults;
 mod hosts;

@@ -7,6 +7,18 @@
 //! the cluster has to recover within a limit of virtual time.
 //!
 //! Invariant: the seed determines everything, see [the crate](crate).
+//!
+//! The faults include local mode, forced quorum, repairs, old databases, hanging disks and
+//! deadlocks. Some clusters have unequal votes or a quorum device. Most histories have direct
+//! notes, and rings that deliver after a gap when they break. In some, every part of such a ring
+//! has quorum. Others are small clusters with old disk images and skewed clocks, whose clients
+//! delete what they see. In every fourth history, most messages are sent in pieces.
+//!
+//! Syncs take up to 10 s, and links have as little as 0.5 Mbit/s or round trips of 100 ms. A
+//! quarter of the histories, and all with `--slow`, have a whole ring and nothing but slow, paused
+//! and rejoining members: they must keep one order, make no conflict, and fail no call that has
+//! waited for less than a minute. A daemon that has just started is exempt, and one that is killed
+//! amid offline changes may list conflicts.
 
 pub mod check;
 pub mod disk;

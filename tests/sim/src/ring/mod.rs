@@ -27,6 +27,11 @@
 //! | `journal` | the event log |
 //!
 //! Invariant: the seed determines everything, see [the crate](crate).
+//!
+//! A quarter of the histories run pmxcfs's replication on top, and in a seventh some members have
+//! Corosync's timers and membership rules. Links are cut, overflow, and lose, duplicate, delay,
+//! replay or garble datagrams; nodes pause, shut down, crash, lose their disks and change their
+//! configuration; clients send bursts and exit.
 
 mod check;
 mod cluster;
