@@ -1,6 +1,32 @@
 //! What the members of each release understand.
 //!
 //! No message names a release. It shows in the fields that each one has added to the hello and the claim.
+//!
+//! All members must decide alike, so the oldest release among them sets the rules. This is what
+//! differs while a member runs one of these:
+//!
+//! - 0.1.4 or older: Forced changes do not count when versions are compared. A tree loses its term
+//!   only if it has started over, and its version is at most 1,000. A node that only votes counts
+//!   as absent.
+//! - 0.1.3: That member waits up to 20 s for a daemon that has died, and says so in its claim.
+//!   Unless another node is writable, the session is then *adjourned*: the members promise and
+//!   change nothing, until that member starts the next synchronization (`Election::is_adjourned`).
+//! - 0.1.2 or older: Every member sends its complete state, and that member answers every roll
+//!   call. No session is adjourned, and no node waits for that member's merge. The winner of an
+//!   election does not hand the lead over, but among members of 0.1.2 and later, a continuation
+//!   leads within one term. A tree counts as having a term that it has missed only if it has forced
+//!   changes. A rename that fails because its source directory has just been filled removes its
+//!   empty target, as in the C daemon.
+//! - 0.1.1 or older: Nothing is sent in pieces, and the leader always sends the updates. No session
+//!   is degraded: changes wait for a silent member that the majority needs. A member whose slow
+//!   disk holds up the others for 12 s leaves the group. Release 0.1.1 itself excludes members
+//!   outside a synchronization too, and the others follow its note.
+//! - 0.1.0: No member is excluded. A member of that release that has not shown a committed change
+//!   after 3 s is skipped until it catches up. There are no polls and no receipts, so if several
+//!   members return with the same tree, only one keeps its changes. The trees' times decide whether
+//!   a tree without a term has left the majority's history (`has_branched_off`).
+//! - A legacy daemon: The same as with 0.1.0, and that member confirms nothing. It breaks a tie
+//!   between two trees by their time.
 
 use crate::wire::lineage::Claim;
 

@@ -3,6 +3,10 @@
 //! A member that makes a claim holds back its state until every member has sent a claim or a state.
 //! All of them reach that point with the same message, and so with the same knowledge. If the claims show that
 //! some states are equal, each is sent only once.
+//!
+//! All members send their states if one runs an older daemon, or if a state may differ from its
+//! claim: a member is foreign, may withdraw offline changes, or has a file with a length but no
+//! data.
 
 use bytes::Bytes;
 

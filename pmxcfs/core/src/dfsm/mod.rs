@@ -16,6 +16,24 @@
 //!   starts a new synchronization;
 //! - each queue is bounded by what members can have in flight during one synchronization
 //!   ([`QUEUE_LIMIT`]); a member that exceeds the limit leaves.
+//!
+//! # Messages in each mode
+//!
+//! - A normal message is applied in `Synced`, and queued in `Start`, `StartSync` and `Update`.
+//! - `SYNC_START` makes a member in `StartSync` or `Synced` adopt the epoch and send its claim or
+//!   state; a sole member ignores it. In `Start` and `Update`, the member leaves.
+//! - `STATE` is collected in `StartSync`, and `UPDATE` in `Update`. Both are ignored in `Synced`.
+//!   In any other mode, the member leaves.
+//! - At `UPDATE_COMPLETE`, a member in `Update` adopts the leader's tree, and one in `Synced`
+//!   drains the queue. In any other mode, the member leaves.
+//! - `VERIFY_REQUEST` and `VERIFY` are ignored outside `Synced`.
+//! - An unknown type is ignored in `Synced`. In any other mode, the member leaves.
+//!
+//! Apart from normal messages, notes and `SYNC_START`, only messages of the current epoch count.
+//! Instead of queueing a message from a process that is not a member, the node leaves. Messages
+//! with an older protocol version are ignored. In the configuration group, a member leaves when it
+//! receives a message shorter than its header or a normal message that it cannot decode. The status
+//! group ignores malformed content.
 
 mod claims;
 mod interface;

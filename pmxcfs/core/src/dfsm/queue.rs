@@ -3,6 +3,22 @@
 //! Invariant: the order in which the queue is processed depends only on the messages, so it is the
 //! same on all members. It is *not* the order of arrival: sequence numbers of different senders are
 //! compared with each other, as in Proxmox VE's pmxcfs.
+//!
+//! There are two queues. The message queue is filled outside `Synced`, and has the order above. The
+//! sync queue is filled in `Update` by members that are in sync, and keeps the order of arrival.
+//!
+//! The message queue is drained when its member becomes `Synced`: messages from members in sync are
+//! applied, messages from other members stay until `UPDATE_COMPLETE`, and messages from processes
+//! that have left are dropped. On entering `Update`, messages from members in sync move to the sync
+//! queue. After the leader's tree is adopted, the sync queue is applied first.
+//!
+//! If a member joins while messages are waiting, each member sends its own messages again,
+//! unchanged, and all members empty the queue. Later messages may then arrive first, which does not
+//! mean that an earlier one was lost. A queue holds 65536 messages; beyond that the member leaves.
+//!
+//! Without legacy members, all drop the message queue when they evaluate the states. A member that
+//! keeps its tree sends its changes again; one whose tree is replaced answers `EBUSY`. So no change
+//! is applied twice.
 
 use std::cmp::Ordering;
 

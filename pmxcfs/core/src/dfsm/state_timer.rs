@@ -1,4 +1,20 @@
 //! How long a member waits for others that do not send their state.
+//!
+//! A C daemon that has missed a change of membership ignores `SYNC_START`. So if states are still
+//! missing after 15 s, the lowest member leaves the group and rejoins. The next member does so
+//! after 30 s, and so on, and these times double with each attempt. If the lowest member itself has
+//! missed the change, no member sends `SYNC_START`, and the next one leaves after 15 s.
+//!
+//! Leaving does not help if a member is merely slow. So the timer starts again with each state that
+//! arrives, and after a pause of the waiting daemon. It stands still if no member can be a C daemon
+//! that has missed the change, unless a member answers roll calls and still sends no state
+//! (`Watch::is_merely_slow`). The timer of the status group stands still while the configuration
+//! group is waiting too.
+//!
+//! The callers of a member that leaves for this reason keep waiting, and get `EBUSY` only if its
+//! tree is replaced when it returns. If a legacy member has applied a change before such a
+//! synchronization, the others may apply it twice. The verification that follows finds members that
+//! differ, and they synchronize again.
 
 pub use crate::timing::{SILENT_MEMBER_SECS, STATE_TIMEOUT_SECS};
 

@@ -9,6 +9,12 @@
 //!
 //! A ping makes a member repeat its last report. A member that has waited for too long polls all others in the ring, and
 //! everything about slow and silent members is decided there.
+//!
+//! The writer waits 50 to 250 ms for reports, depending on the number of members, plus three
+//! measured round trips. In case the writer hangs, the other members poll after four times as long.
+//! After a poll, the writer keeps to the ring for 10 ms to 10 s, depending on how often that has
+//! happened. Whoever has polled, a writer whose change was late pings the members on all ports and
+//! links, and keeps to the ring until they have answered.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

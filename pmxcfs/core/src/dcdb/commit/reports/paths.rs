@@ -3,6 +3,10 @@
 //! In each session, every member announces its endpoints and a key in the ring. It then pings each of the others on one
 //! path after another, until it gets an answer. A member sends its notes on the path on which it was last pinged. So
 //! when a link fails, only the writer has to search for a new path.
+//!
+//! A member listens on ports 5404 and 5412 of each link, because each of Proxmox VE's two firewalls
+//! lets only one of them through. Notes go to the address at which Corosync reaches a node, since a
+//! node behind 1:1 NAT knows only its private address.
 
 use std::{
     collections::{BTreeMap, VecDeque},
