@@ -3,6 +3,38 @@
 //! Probes, roll calls and polls would only make them later. So a member sends none while many answers are arriving.
 //! The members that answer last are no sicker than the others, so they get twice the time that most have needed. In a
 //! healthy group that is a few milliseconds, and a member that hangs is found as soon as ever.
+//!
+//! # Large groups
+//!
+//! Each message in the ring costs every node some CPU time, so a step that all members take costs
+//! the square of their number. A group of six or more members therefore follows these rules, here
+//! and in other modules:
+//!
+//! - Late answers: While more than four answers are outstanding and keep arriving, a member sends
+//!   no probe or poll. The members that answer last get twice the time that half of all members
+//!   have needed, up to 5 s.
+//! - Probes: A member puts off its first probe for up to 2 s while four others are probing. It
+//!   sends no probe for a lease that another member has revoked, as long as it hears the revoking
+//!   member.
+//! - Roll calls: They name the members that must answer: those for which the sender is waiting, and
+//!   those that have not been heard for a while (`Limits::answer_lasts`). So one answer serves all
+//!   members that are calling the roll.
+//! - Lost datagrams: If up to four direct reports are missing, the writer pings those members, and
+//!   repeats its commit.
+//! - Fallback on the ring: The writer polls once its probes have found a late member, or if only
+//!   members without a lease are missing. Otherwise the writer and the other members wait 2 s
+//!   longer before they poll.
+//! - Slow members: Direct notes are used as long as all members answer pings, also those without a
+//!   lease. A member without a lease gets only 20 ms longer to report than the others.
+//! - Notes in the ring: A member sends no note just for a promise or a copy that a majority has
+//!   reported already.
+//! - History of files: In a cluster of nine or more, a fetch that no reader waits for asks only
+//!   four to six nodes.
+//! - New sessions: The paths of the last session are kept. Changes wait for the remaining paths
+//!   while other members' addresses or updates are arriving, for at most 2 s.
+//! - Changes of membership: If one interrupts a synchronization, the group waits 5 ms for each
+//!   member beyond five, in case more changes follow. So daemons that start together share one
+//!   synchronization.
 
 use std::time::{Duration, Instant};
 

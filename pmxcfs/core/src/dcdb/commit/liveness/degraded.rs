@@ -7,6 +7,13 @@
 //!
 //! Neither step needs a synchronization, for which the silent member would have to answer. Each is one note, and
 //! every member takes it at that point in the order.
+//!
+//! A degraded session can end before the slow members have reported its last changes. Say n3 writes
+//! a file and is shut down, and the slow n1 and n2 read the change only afterwards. When they
+//! synchronize, their claims show that both have the change, and pass on n3's report of it. That
+//! proves the change, so n3 lists no conflict when it returns, even if the file has changed again.
+//! A change from just before the switch is proven by the ID of the degraded session, so the lineage
+//! records that session even if it makes no change.
 
 use std::time::Instant;
 

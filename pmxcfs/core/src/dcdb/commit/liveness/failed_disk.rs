@@ -3,6 +3,18 @@
 //! Normally it leaves, and the others continue without it. But leaving starts a synchronization, which needs an answer
 //! from every member. So while another daemon hangs, it stays, and the others degrade the session instead. It tells
 //! them of its disk, so that `fsync` does not wait for a copy that cannot come.
+//!
+//! For example, n3's disk is full, and the daemon of n2 hangs:
+//!
+//! 1. n1 makes a change that only n1 stores, and calls the roll. n3 sees that n2 does not answer,
+//!    and stays.
+//! 2. n1 revokes both leases and degrades the session, about 3.75 s in all. From then on, neither
+//!    its changes nor `fsync` wait for n2 or n3.
+//! 3. n3 shows nothing that it has not stored itself, as in any session without a majority. So its
+//!    readers wait as they do without a lease, and `fsync` fails there.
+//! 4. n2 resumes and catches up. n1 and n2 restore the session. n3 stays until then: if it left the
+//!    degraded session, the changes of that session would be unproven, and n3 would list them as
+//!    conflicts. n3 leaves all the same if too few disks work to restore the session.
 
 use std::time::Instant;
 
