@@ -12,6 +12,10 @@
 //!
 //! Invariant: a checkpoint does not leave the log without a transaction that is still to be moved.
 //! Otherwise SQLite would restart it in the next commit, and sync its header there.
+//!
+//! A checkpoint runs after 300 changes or 4 MiB of log, after a state transfer, and two minutes
+//! after the previous one. Changes wait for it for up to 100 ms. They wait until its end only if
+//! the log has reached 32 MiB, or less than 16 MiB of the disk would stay free.
 
 use std::{
     error::Error,

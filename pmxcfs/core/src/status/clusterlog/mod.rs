@@ -7,6 +7,9 @@
 //! Invariant: an entry is only appended if it is newer than the newest seen entry of its node, by
 //! time and then sequence number. Entries of this node are always newer, even after the clock was
 //! set back.
+//!
+//! A merge orders the entries by time, node digest and sequence number, each compared by the sign
+//! of the 32-bit difference.
 
 use std::{
     cmp::Ordering,
