@@ -1,4 +1,8 @@
 //! File attributes: reading them, and setting those that can be set.
+//!
+//! The inode number is the one in the database plus 1; virtual files are at the top of the range.
+//! Directories have size 0. Blocks are units of 512 bytes, rounded up. `statfs` reports 32768
+//! blocks of 4096 bytes, 262144 files and a name length of 256. Free counts stop at 0.
 
 use std::sync::{Arc, Weak};
 

@@ -1,4 +1,8 @@
 //! Virtual entries of the root: links to this node's directories, and status files.
+//!
+//! Except for the write that switches `.debug`, writes and truncation fail with `EIO`. Unlink,
+//! rename and utime fail with `EACCES`, `O_EXCL` and mkdir with `EEXIST`, and rmdir and opendir
+//! with `ENOTDIR`.
 
 use std::fmt::Write as _;
 

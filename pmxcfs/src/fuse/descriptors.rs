@@ -16,6 +16,9 @@
 //!
 //! A process outside the daemon's PID namespace cannot be searched. Its close publishes what was
 //! written, so that errors reach it, but not an empty file.
+//!
+//! A file that would be left empty also waits for the children of the processes involved. If there
+//! are more than 64, it waits only for the children that have started since it was opened.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},

@@ -1,4 +1,15 @@
 //! Replies to the kernel, and how long it may cache them.
+//!
+//! In a cluster, the names of directories are cached for 1 s, except those of empty ones that are
+//! locks or less than ten minutes old. Other names and missing ones are not cached. Attributes last
+//! 1 s for a directory, and two ticks of the kernel for a file. So if the daemon is paused, the
+//! kernel stops answering from its cache after one second.
+//!
+//! On a standalone node, all names are cached for an hour. Attributes last an hour after a stat,
+//! and 1 s if they come with a name.
+//!
+//! Content is cached while the kernel has the inode. Each open asks the daemon, and drops the
+//! content if the file has changed. Virtual files are not cached.
 
 use std::time::{Duration, SystemTime};
 
