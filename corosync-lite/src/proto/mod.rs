@@ -12,6 +12,21 @@
 //! | ignores its exclusion until its own timers expire | leaves at once, so it does not stay quorate |
 //! | accepts a token from any node, so two can assign the same number | accepts only the predecessor's, and rejects impossible numbers in tokens and joins |
 //! | gives new members only the end of an interrupted message | retransmits it whole |
+//!
+//! These details of the local services differ too:
+//!
+//! - The lists, queues and keys of unknown nodes are limited.
+//! - After an interrupted exchange of process groups, the lists are discarded. Nodes that have gone
+//!   through other memberships count as gone until the next exchange, so all nodes have the same
+//!   view.
+//! - A process does not receive messages meant for its predecessor, as it can with Corosync.
+//! - `cpg_zcb_alloc` reads only the client's own files in `/dev/shm`. Corosync maps any file, as
+//!   root, and the client can truncate it.
+//! - `stats.knet.handle.*_time_*` is not measured, which saves a clock call per packet.
+//!   `stats.knet.handle.dropped.*`, `stats.knet.nodeN.linkL.ping_loss`, `stats.srp.token_retx`,
+//!   `stats.srp.back_offs` and `stats.srp.backing_off` are additions.
+//! - `totem.interface.N.bindnetaddr` survives a reload. Trackers of `stats.ipcs.` see every
+//!   connection at once, however short.
 pub mod cfg;
 pub mod cmap;
 pub mod cpg;

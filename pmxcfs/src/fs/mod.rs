@@ -11,6 +11,20 @@
 //!   contradict it (`known`, `observe`). That takes no lock in the kernel, so it never waits.
 //!
 //! Lock order: `known` before the locks of `open`; `shown` last.
+//!
+//! These details differ from the C daemon on purpose:
+//!
+//! - `.vmlist` and `.version` are sorted.
+//! - Keys in `.version`, and tags, users and backslashes in `.clusterlog`, are escaped, so they
+//!   cannot break the JSON.
+//! - `st_blocks` counts 512 bytes instead of 4096, and `statfs` does not wrap below zero.
+//! - Inode numbers are stable, and `readdir` gives the types of virtual files.
+//! - After `rewinddir`, a listing has the current entries instead of the old ones. Entries that are
+//!   deleted after the start of a listing are left out.
+//! - `utime` with only one of the two times sets the modification time, where the C daemon ignores
+//!   the call.
+//! - Shared mappings work, where the C daemon fails them with `ENODEV`.
+//! - A plain `O_CREAT` that loses a race opens the file instead of failing with `EEXIST`.
 
 mod access;
 mod answers;

@@ -11,6 +11,18 @@
 //!
 //! Invariant: no request waits for other nodes, for the disk or for another client, and no change of
 //! a file waits for a request.
+//!
+//! These details differ from the C daemon on purpose:
+//!
+//! - Invalid UTF-8 and control characters in one guest's properties are replaced or escaped, so
+//!   they cannot break the answer for all.
+//! - Of a repeated property, the last counts, as in Proxmox VE's parser. The C daemon takes the
+//!   second or a later one, depending on the query.
+//! - The log requests that the C daemon rejects at random are accepted.
+//! - While Corosync does not respond, setting a key returns at once instead of after 10 s, and the
+//!   newest value is sent later.
+//! - Two starts in one second report different start times, so no client keeps an outdated cache.
+//! - `.version` lists the watched files of both Proxmox VE 8 and 9; clients ignore the others.
 
 mod answer;
 mod guests;

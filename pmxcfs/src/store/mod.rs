@@ -16,6 +16,11 @@
 //!
 //! Threads: [`Store`] can move between threads and is used by one at a time. [`Syncer`] is
 //! independent of it, so that waiting for the disk blocks no other work.
+//!
+//! These details differ from the C daemon on purpose:
+//!
+//! - A database that is rejected is not switched to WAL mode.
+//! - New databases have pages of 1024 bytes instead of 4096, so small changes write less.
 
 mod backup;
 mod check;

@@ -11,6 +11,13 @@
 //! another one leave this group.
 //!
 //! Invariant: every message to others was stored here first, and rejected values are never sent.
+//!
+//! These details differ from the C daemon on purpose:
+//!
+//! - After the clock is set back, the log time is frozen until the clock catches up. The C daemon's
+//!   entries are dropped then.
+//! - An RRD value ends at an embedded NUL.
+//! - A sample of another version is sent whole; only the stored one is truncated.
 
 mod app;
 pub mod clusterlog;
