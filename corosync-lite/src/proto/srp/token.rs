@@ -3,6 +3,16 @@
 //! Invariants: a token is accepted once (its `token_seq` must be higher than the last); a node
 //! removes its additions to `fcc` and `backlog` at its next visit; `aru` in the token is never left
 //! above this node's own; only the predecessor's token is accepted.
+//!
+//! The holder:
+//!
+//! 1. retransmits what others request in the token, and requests what it has missed for
+//!    `miss_count_const` visits;
+//! 2. sends up to `max_messages` frames; all nodes share `window_size` per rotation, in proportion
+//!    to their backlog;
+//! 3. discards messages that two consecutive tokens have shown to be received everywhere;
+//! 4. passes the token on, and repeats it every `token_retransmit` until it is known to have
+//!    arrived.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
