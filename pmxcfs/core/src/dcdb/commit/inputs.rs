@@ -1,4 +1,8 @@
 //! Passes each input on to the parts that it concerns, and follows the events to which it leads.
+//!
+//! When the connection to Corosync is lost, the node handles the messages that were already
+//! delivered, and then acts as without quorum. It shows only itself as online, tries to reconnect
+//! five times a second, and then joins both groups.
 
 use std::{sync::Arc, time::Instant};
 
