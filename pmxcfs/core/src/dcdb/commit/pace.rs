@@ -3,6 +3,8 @@
 //! The messaging daemon sends the messages of a process in order. If it were handed the whole tree, the leader's
 //! answers and changes would wait behind that, for minutes on a slow link. So the entries go in batches: the
 //! next one when the last has come back, and each as large as the ring carries in a moment.
+//!
+//! A batch has 4 KiB to 1 MiB: what the ring has carried in 0.2 s or two round trips.
 
 use std::time::{Duration, Instant};
 

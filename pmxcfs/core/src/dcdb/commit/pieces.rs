@@ -7,6 +7,13 @@
 //!
 //! Invariant: all members assemble the same messages, because each forgets all pieces when a synchronization
 //! begins. A message that is cut off in this way is lost to all of them, and is sent again like any other lost one.
+//!
+//! After three attempts that a synchronization has cut off, the sender sends a write in one
+//! message.
+//!
+//! Short changes pass a write that is in pieces, also on the same node. Their callers are waiting
+//! at the same time, so either order is right. Changes of the same file, or of a directory above
+//! it, keep their order.
 
 use std::{collections::BTreeMap, time::Instant};
 

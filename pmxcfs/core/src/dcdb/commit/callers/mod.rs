@@ -1,6 +1,12 @@
 //! The callers of this node: their changes are parked, sent, delivered, and answered when confirmed.
 //!
 //! If another member may have applied a change, its caller gets `EBUSY` (outcome unknown), whatever went wrong here.
+//!
+//! The callers on an excluded node may have changes under way. When the node returns, the leader's
+//! lineage usually shows that the others have applied exactly the changes that were delivered to
+//! this node. It then answers their callers, and sends the remaining changes again. The callers get
+//! `EBUSY` if the leader's tree shows other changes, or if all members with that tree have
+//! restarted or left the ring before they stored a later term.
 
 mod answers;
 mod sending;
