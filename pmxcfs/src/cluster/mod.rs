@@ -26,6 +26,11 @@
 //! | reports success if a state transfer's transaction cannot begin | leaves and rejoins |
 //! | fails until a restart after a failed state transfer | synchronizes again from the stored tree |
 //! | crashes on a received rename without a target | leaves the group and rejoins |
+//! | lets writers hang if a member has a newer protocol | returns `EIO` |
+//! | resets the age of locks in a state transfer | keeps it for unchanged locks |
+//! | ages locks and RRD values when the clock is set | keeps their age |
+//! | does not sync the host's `corosync.conf` | syncs file and directory |
+//! | makes the writer of `corosync.conf` wait 1 s | reloads later, once for all changes in 1 s |
 //! | pads messages with process memory | pads with zeros |
 //! | cuts the NUL off a long log text, so other nodes reject it | truncates earlier |
 

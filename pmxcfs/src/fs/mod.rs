@@ -14,6 +14,8 @@
 //!
 //! These details differ from the C daemon on purpose:
 //!
+//! - A rewrite that does not change the content sends only the new time. A `utime`, `truncate` or
+//!   rewrite that changes neither content nor time sends nothing, except for locks.
 //! - `.vmlist` and `.version` are sorted.
 //! - Keys in `.version`, and tags, users and backslashes in `.clusterlog`, are escaped, so they
 //!   cannot break the JSON.
