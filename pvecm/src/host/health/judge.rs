@@ -152,6 +152,8 @@ pub(crate) fn judge(seen: Seen<'_>) -> Health {
         (true, kind) => (0, kind),
         (false, Kind::Replication) => (3, it.kind),
         (false, Kind::Node) => (1, it.kind),
+        // It is why the other daemons are still synchronizing.
+        (false, Kind::Mount) if it.note.title == HANGS => (1, it.kind),
         (false, kind) => (2, kind),
     });
     let (title, mut sentence) = headline(seen, &problems);
@@ -273,6 +275,7 @@ pub(crate) const AWAKE: &str = "Awake";
 /// The title for risks that are unknown.
 pub(crate) const UNCHECKED: &str = "Its checks time out";
 const ISOLATED: &str = "Isolated";
+const HANGS: &str = "Node hangs";
 
 /// The name of a node in verdicts and metrics.
 pub(crate) fn name_of(node: &Node) -> String {
@@ -323,7 +326,7 @@ fn of_daemon(daemon: &Daemon, is_own: bool) -> Option<Problem> {
     let name = &daemon.name;
     let (title, what, remedy) = if daemon.awaited {
         (
-            "Node hangs",
+            HANGS,
             format!("all changes wait for pmxcfs on {name}, which does not answer"),
             "if that lasts, run 'systemctl restart pve-cluster' on that node, or switch it off",
         )
