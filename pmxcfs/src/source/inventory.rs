@@ -72,10 +72,10 @@ impl Inventory {
 
 impl fmt::Display for Inventory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let guests = counted(self.guests.len(), "guest");
-        match self.nodes.len() {
-            0 => write!(f, "no guests, {}", counted(self.files.len(), "file")),
-            nodes => write!(f, "{guests} of {}", counted(nodes, "node")),
+        if self.guests.is_empty() {
+            return f.write_str(&counted(self.files.len(), "file"));
         }
+        let guests = counted(self.guests.len(), "guest");
+        write!(f, "{guests} of {}", counted(self.nodes.len(), "node"))
     }
 }

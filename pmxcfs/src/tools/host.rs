@@ -113,11 +113,8 @@ pub(super) fn restore(backup: &Database, reading: &Reading, out: &mut dyn Write)
         content.tree.entries().len(),
         content.tree.guests().iter().count(),
     );
-    writeln!(
-        out,
-        "restored '{}': {entries} entries, {guests} guests",
-        database.node
-    )?;
+    let size = super::inspect::size_of_tree(entries, guests);
+    writeln!(out, "restored '{}': {size}", database.node)?;
     if is_member {
         writeln!(
             out,

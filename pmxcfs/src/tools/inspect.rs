@@ -160,10 +160,19 @@ fn accepted(database: &Database, source: &Source, report: &Report) -> Verdict {
         errors,
         warnings,
         summary: format!(
-            "'{path}': {verdict}; version {version}, {entries} entries, {guests} guests"
+            "'{path}': {verdict}; version {version}, {}",
+            size_of_tree(entries, guests)
         ),
         counts: Some((version, entries, guests)),
         ..Verdict::default()
+    }
+}
+
+/// Such as "74 entries, 12 guests". Only Proxmox VE has guests, so none are not mentioned.
+pub(super) fn size_of_tree(entries: impl fmt::Display, guests: usize) -> String {
+    match guests {
+        0 => format!("{entries} entries"),
+        _ => format!("{entries} entries, {guests} guests"),
     }
 }
 
