@@ -12,7 +12,9 @@ use corosync_os::text;
 use serde_json::{Value, json};
 
 use super::{
-    Database, archive,
+    Database,
+    amend::access_warnings,
+    archive,
     content::Content,
     lock::ClusterLock,
     mount::{Mount, USUAL},
@@ -165,7 +167,7 @@ fn keep_rules(database: &Database, old: &Tree, new: &Tree, out: &mut dyn Write) 
         return Ok(());
     };
     if new.find(CONF).is_some() {
-        let lines = warnings(&Rules::of(old), &Rules::of(new), |dir| {
+        let lines = access_warnings(&Rules::of(old), &Rules::of(new), |dir| {
             new.find(dir).is_some()
         });
         return Ok(lines.iter().try_for_each(|line| writeln!(out, "{line}"))?);
@@ -187,15 +189,4 @@ fn keep_rules(database: &Database, old: &Tree, new: &Tree, out: &mut dyn Write) 
     }
     archive::commit(database, store, &before, &changes)?;
     Ok(writeln!(out, "{note}")?)
-}
-
-/// A warning for each directory that `exists` and gets more readers when `new` replaces `old`.
-pub(super) fn warnings(old: &Rules, new: &Rules, exists: impl Fn(&[u8]) -> bool) -> Vec<String> {
-    let widened = new.0.widened(&old.0).into_iter();
-    let present = widened.filter(|(dir, _)| exists(dir.as_bytes()));
-    let line = |(dir, grant): (&str, crate::fs::Grant<'_>)| {
-        let readers = grant.readers();
-        format!("warning: the access rules change, so '{dir}' becomes readable by {readers}")
-    };
-    present.map(line).collect()
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use super::mount::Mount;
 use crate::{
     closed::{self, Amendment, Lookup, Return},
+    fs::{Grant, Rules},
     memdb::printable,
     merge::{record::Version, rules::RULES},
 };
@@ -74,4 +75,19 @@ pub(super) fn note(amendment: &Amendment) -> Option<String> {
         None => "is skipped",
     };
     Some(format!("{path} {what}: {why}; to get it, name the file"))
+}
+
+/// A warning for each directory that `exists` and gets more readers when `new` replaces `old`.
+pub(super) fn access_warnings(
+    old: &Rules,
+    new: &Rules,
+    exists: impl Fn(&[u8]) -> bool,
+) -> Vec<String> {
+    let widened = new.0.widened(&old.0).into_iter();
+    let present = widened.filter(|(dir, _)| exists(dir.as_bytes()));
+    let line = |(dir, grant): (&str, Grant<'_>)| {
+        let readers = grant.readers();
+        format!("warning: the access rules change, so '{dir}' becomes readable by {readers}")
+    };
+    present.map(line).collect()
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tar::{Builder, EntryType, Header};
 
 use super::{
-    Database, access,
+    Database,
     amend::{self, Asked},
     output, root_keys,
 };
@@ -166,7 +166,9 @@ pub(super) fn import(
         store::rotate_safety_copies(&kept)?;
         commit(database, store, &before, &changes)?;
         root_keys::warn(&before.file(root_keys::PATH).unwrap_or_default(), &tree);
-        for line in access::warnings(&rules, &Rules::of(&tree), |dir| before.find(dir).is_some()) {
+        for line in
+            amend::access_warnings(&rules, &Rules::of(&tree), |dir| before.find(dir).is_some())
+        {
             eprintln!("{line}");
         }
         writeln!(out, "the database as it was is in '{}'", kept.display())?;

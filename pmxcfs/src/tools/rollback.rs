@@ -122,7 +122,7 @@ impl Plan {
                 changes.any(|it| it.path == dir && it.wanted == Version::Absent)
             };
             let stays = |dir: &[u8]| mount.at(dir).is_dir() && !is_deleted(dir);
-            let warnings = super::access::warnings(&old, &new, stays);
+            let warnings = amend::access_warnings(&old, &new, stays);
             plan.notes.extend(warnings);
         }
         Ok(plan)
