@@ -262,6 +262,7 @@ impl Disk {
         }
         self.seal()?;
         while self.index_some()? {}
+        self.loaded.observe(size);
         if index::exists(&self.dir) && upkeep::prune(&self.dir, self.limits, self.now)? {
             let start = self.here(Reach::Start);
             self.append(&start)?;
@@ -324,11 +325,11 @@ impl Disk {
         excerpt::read(&self.dir, Changes::All.into())
     }
 
-    /// Erases records from all segments. The index would still have their paths, so it goes too.
+    /// Erases records from all segments. The index goes first: its unused pages can have even paths that were pruned.
     pub(super) fn erase_all(&mut self, eraser: &Eraser) -> io::Result<()> {
         self.is_changed = true;
-        let erase = |log: &mut Log| eraser.erase_all(log);
-        self.segments.rewrite(erase, || index::remove(&self.dir))
+        index::remove(&self.dir)?;
+        self.segments.rewrite(|log| eraser.erase_all(log))
     }
 
     /// Removes those versions of a subject that were replaced or removed by this version of the tree.

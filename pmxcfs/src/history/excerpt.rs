@@ -203,7 +203,7 @@ impl<'a> Excerpt<'a> {
     }
 
     /// Adds edges of the index with their records. Returns their indices in the log of the excerpt.
-    fn add(&mut self, ids: Vec<Id>) -> Result<Vec<usize>> {
+    pub(super) fn add(&mut self, ids: Vec<Id>) -> Result<Vec<usize>> {
         let (mut open, mut added): (Option<(u64, File)>, _) = (None, Vec::new());
         for id in BTreeSet::from_iter(ids) {
             let place @ (number, offset) = self.index.place(id)?;

@@ -4,7 +4,8 @@
 //! used only while those segments are unchanged, and can be deleted at any time.
 //!
 //! The daemon builds it again, 4 MiB at a time, if it is missing or if the length or time of a segment differs. So
-//! older releases can use the log, and their `forget` leaves no secret in the index.
+//! older releases can use the log, and their `forget` leaves no secret in the index. Pruning replaces only the rows of
+//! the segments that it rewrites.
 //!
 //! | table | a row is |
 //! |---|---|
@@ -37,7 +38,7 @@ use super::{
     edge::{Edge, Log, Mark, Point, Reach, Stretch},
     record::{Entry, Kind},
     retention::{Change, Id, Indexed},
-    segments::{FILE_MODE, Stat},
+    segments::{FILE_MODE, Stat, if_found},
 };
 use crate::{clock, memdb::GuestPath, merge::paths::is_status};
 
@@ -80,6 +81,10 @@ const ENDING: &str =
 const OFFERED: &str =
     "FROM edges WHERE version BETWEEN ?1 AND ?2 AND NOT (is_idle AND is_past) AND reach != 7";
 
+/// The changes that make up a stretch.
+const OF_STRETCH: &str =
+    "FROM edges WHERE version BETWEEN floor_version AND top_version AND is_past AND reach = 0";
+
 /// An open transaction on the index.
 #[derive(Debug)]
 pub(super) struct Index {
@@ -118,10 +123,7 @@ pub(super) fn exists(dir: &Path) -> bool {
 
 pub(super) fn remove(dir: &Path) -> io::Result<()> {
     for name in [FILE, &format!("{FILE}-journal")] {
-        match fs::remove_file(dir.join(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        if_found(fs::remove_file(dir.join(name)))?;
     }
     Ok(())
 }
@@ -390,8 +392,8 @@ impl Index {
 
     /// All edges, by version.
     pub(super) fn edges(&self) -> Result<Vec<Indexed>> {
-        let sql = "SELECT version, mark, id, len, time, iif(reach IN (?1, ?2), since, NULL), is_past \
-            FROM edges ORDER BY version, id";
+        let sql = "SELECT version, mark, id, len, time, iif(reach IN (?1, ?2), since, NULL), is_past, \
+            iif(reach = 0, since, NULL) FROM edges ORDER BY version, id";
         self.all(sql, [Reach::Jump as u8, Reach::Gap as u8], |row| {
             Ok(Indexed {
                 end: point(row, 0)?,
@@ -400,6 +402,7 @@ impl Index {
                 time: row.get(4)?,
                 missed_since: row.get::<_, Option<i64>>(5)?.map(i64::cast_unsigned),
                 is_past: row.get(6)?,
+                changes_since: row.get::<_, Option<i64>>(7)?.map(i64::cast_unsigned),
             })
         })
     }
@@ -552,6 +555,34 @@ impl Index {
             )?;
         }
         Ok(())
+    }
+
+    /// Drops the rows of segments that are about to be rewritten. Until the commit, readers wait: the old index would
+    /// not fit the log, so they would read all of that.
+    pub(super) fn remove_segments(&mut self, files: &[Stat]) -> Result<()> {
+        self.conn.execute_batch("COMMIT; BEGIN EXCLUSIVE")?;
+        self.segments.retain(|_, file| !files.contains(file));
+        for file in files {
+            let sql = "DELETE FROM segments WHERE number = ?1";
+            self.run(sql, [file.number.cast_signed()])?;
+        }
+        let is_gone = format!(">> {OFFSET_BITS} NOT IN (SELECT id FROM segments)");
+        self.conn.execute_batch(&format!(
+            "DELETE FROM edges WHERE id {is_gone}; DELETE FROM records WHERE edge {is_gone};
+             DELETE FROM mentions WHERE edge {is_gone};
+             DELETE FROM paths WHERE NOT EXISTS (SELECT 1 FROM records WHERE path = paths.id)"
+        ))
+    }
+
+    /// Fits the stretches to the changes that pruning has left. It takes none from the middle that leads to another
+    /// state, so each stretch still has no hole.
+    pub(super) fn shorten_stretches(&self) -> Result<()> {
+        self.conn.execute_batch(&format!(
+            "UPDATE stretches SET
+                (top_version, top_mark) = (SELECT version, mark {OF_STRETCH} ORDER BY version DESC LIMIT 1),
+                (floor_version, floor_mark) = (SELECT since, start {OF_STRETCH} ORDER BY since LIMIT 1);
+             DELETE FROM stretches WHERE top_version ISNULL"
+        ))
     }
 
     /// Says whether an edge led to the tree.

@@ -211,9 +211,8 @@ pub(crate) fn others(database: &Path) -> Compared {
 /// Like [`versions`], for a part of the log.
 pub(crate) fn read(database: &Path, scope: Scope<'_>) -> io::Result<Log> {
     let dir = directory(database);
-    let opened = match File::open(&dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Log::default()),
-        opened => opened?,
+    let Some(opened) = segments::if_found(File::open(&dir))? else {
+        return Ok(Log::default());
     };
     // If the wait times out, the reader gets what is recorded so far.
     behind::wait(&opened, Timeout::new(&dir, READ_TIMEOUT))?;

@@ -38,6 +38,8 @@ pub(super) struct Indexed {
     pub(super) time: u32,
     /// The version before it, if it is a bridge.
     pub(super) missed_since: Option<u64>,
+    /// The same, if it is an edge of changes.
+    pub(super) changes_since: Option<u64>,
     /// Whether it led to the tree.
     pub(super) is_past: bool,
 }
@@ -76,6 +78,8 @@ pub(super) struct Plan {
     pub(super) dropped: BTreeSet<Id>,
     /// For each edge, the paths whose samples leave it, and whether a gap takes their place.
     pub(super) thinned: BTreeMap<Id, BTreeMap<Bytes, bool>>,
+    /// The bytes that each of those edges loses.
+    freed: BTreeMap<Id, u64>,
     /// Says since when the tree had the state with which the log then begins.
     pub(super) start: Option<Edge>,
 }
@@ -92,13 +96,10 @@ impl Plan {
         let total: u64 = edges.iter().map(|edge| edge.len).sum();
         let (step, is_full) = (limits.step(), limits.is_full(total));
         let sampled: u64 = samples.iter().flat_map(|it| &it.1).map(|it| it.size).sum();
-        let freed = match (is_full, sampled > step) {
-            (true, _) => plan.thin(samples, step / 4),
-            (false, true) => plan.thin(samples, step / 2),
-            (false, false) => BTreeMap::new(),
-        };
-        let len = |edge: &Indexed| edge.len.saturating_sub(*freed.get(&edge.id).unwrap_or(&0));
-        let mut left: u64 = edges.iter().map(len).sum();
+        if is_full || sampled > step {
+            plan.thin(samples, step / if is_full { 4 } else { 2 });
+        }
+        let mut left: u64 = edges.iter().map(|edge| plan.left(edge)).sum();
         let most = limits.size - if is_full { step } else { 0 };
         let dated = dated(edges, now);
         // The clock may have jumped ahead. It is believed as far as a change that is a period old confirms it.
@@ -112,7 +113,7 @@ impl Plan {
             if left <= most && date >= oldest {
                 break;
             }
-            left -= len(edge);
+            left -= plan.left(edge);
             plan.dropped.insert(edge.id);
             if edge.is_past && edge.end.0 > 0 {
                 cut = Some((edge.end, date));
@@ -129,15 +130,44 @@ impl Plan {
         plan
     }
 
-    /// Keeps the newest samples, `share` bytes in all. The files with the most lose first. Returns the bytes that each
-    /// edge loses.
-    fn thin(&mut self, samples: &[(Bytes, Vec<Change>)], mut share: u64) -> BTreeMap<Id, u64> {
+    pub(super) fn changes(&self, edge: Id) -> bool {
+        self.dropped.contains(&edge) || self.thinned.contains_key(&edge)
+    }
+
+    /// Whether it may thin away an edge of the past that another one overlaps, which happens around a hole. The first may be
+    /// the only way to a third. `edges`: the whole log by version.
+    pub(super) fn thins_overlap(&self, edges: &[Indexed]) -> bool {
+        let past = edges
+            .iter()
+            .filter(|it| it.is_past && !self.dropped.contains(&it.id));
+        let mut spans = BTreeMap::<_, bool>::new();
+        for (since, edge) in past.filter_map(|it| it.changes_since.zip(Some(it))) {
+            let paths = self.thinned.get(&edge.id);
+            let may_leave = paths.is_some_and(|it| it.values().all(|leaves_gap| !leaves_gap));
+            *spans.entry((since, edge.end.0)).or_default() |= may_leave;
+        }
+        // Where the earlier spans end, and where the thinned ones among them do.
+        let (mut end, mut thinned_end) = (0, 0);
+        spans.into_iter().any(|((since, version), is_thinned)| {
+            let overlaps = since < if is_thinned { end } else { thinned_end };
+            end = end.max(version);
+            thinned_end = thinned_end.max(if is_thinned { version } else { 0 });
+            overlaps
+        })
+    }
+
+    /// About how many bytes of an edge stay.
+    pub(super) fn left(&self, edge: &Indexed) -> u64 {
+        let freed = self.freed.get(&edge.id).unwrap_or(&0);
+        edge.len.saturating_sub(*freed) * u64::from(!self.dropped.contains(&edge.id))
+    }
+
+    /// Keeps the newest samples, `share` bytes in all. The files with the most lose first.
+    fn thin(&mut self, samples: &[(Bytes, Vec<Change>)], mut share: u64) {
         let mut by_size = Vec::from_iter(samples);
         by_size.sort_by_cached_key(|(_, changes)| changes.iter().map(|it| it.size).sum::<u64>());
-        let mut freed = BTreeMap::new();
-        for ((path, changes), files_left) in
-            by_size.into_iter().zip((1..=samples.len() as u64).rev())
-        {
+        for (files_done, (path, changes)) in by_size.into_iter().enumerate() {
+            let files_left = (samples.len() - files_done) as u64;
             let (own, mut used) = (share / files_left, 0);
             let mut newest = changes.iter().rev().peekable();
             while let Some(kept) = newest.next_if(|change| used + change.size <= own) {
@@ -147,14 +177,11 @@ impl Plan {
             for (at, change) in newest.enumerate() {
                 // One gap stands for all that a status file has lost, since no restore needs its versions.
                 let leaves_gap = at == 0 || !is_status(path);
-                self.thinned
-                    .entry(change.edge)
-                    .or_default()
-                    .insert(path.clone(), leaves_gap);
-                *freed.entry(change.edge).or_default() += change.size;
+                let paths = self.thinned.entry(change.edge).or_default();
+                paths.insert(path.clone(), leaves_gap);
+                *self.freed.entry(change.edge).or_default() += change.size;
             }
         }
-        freed
     }
 
     /// Drops the rest of the past up to a version, and the bridges that lead across it.
@@ -202,6 +229,7 @@ mod tests {
             len: 100,
             time: *time,
             missed_since: None,
+            changes_since: None,
             is_past: true,
         }));
         Plan::new(&edges, &[], LIMITS, now).dropped.len()

@@ -65,7 +65,7 @@ impl Limits {
     }
 
     /// Closed segments are joined up to this size. Readers check each segment, so a larger log must not have more.
-    fn joined(self) -> u64 {
+    pub(super) fn joined(self) -> u64 {
         (self.step() / 4).max(1)
     }
 }
@@ -119,19 +119,28 @@ pub(super) fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// The existing segments, oldest first.
+fn stat(dir: &Path, number: u64) -> io::Result<Stat> {
+    let file = path(dir, number).metadata()?;
+    let seconds = file.mtime().saturating_mul(1_000_000_000);
+    Ok(Stat {
+        number,
+        len: file.len(),
+        modified: seconds.saturating_add(file.mtime_nsec()),
+    })
+}
+
+/// The existing segments, oldest first. The daemon may delete one while they are listed.
 pub(super) fn list(dir: &Path) -> io::Result<Vec<Stat>> {
-    let stat = |number| match path(dir, number).metadata() {
-        // The daemon has just deleted it.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        found => Some(found.map(|file| Stat {
-            number,
-            len: file.len(),
-            modified:
-                (file.mtime().saturating_mul(1_000_000_000)).saturating_add(file.mtime_nsec()),
-        })),
-    };
-    numbers(dir)?.into_iter().filter_map(stat).collect()
+    let existing = |number| if_found(stat(dir, number)).transpose();
+    numbers(dir)?.into_iter().filter_map(existing).collect()
+}
+
+/// `None` if there is no such file.
+pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Whether segments are still as they were, except that the last one may have grown.
@@ -147,10 +156,8 @@ pub(super) fn are_intact(dir: &Path, files: &[Stat]) -> io::Result<bool> {
 
 /// A segment that was deleted is empty.
 pub(super) fn content(dir: &Path, number: u64) -> io::Result<Bytes> {
-    match fs::read(path(dir, number)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Bytes::new()),
-        content => content.map(Bytes::from),
-    }
+    let content = if_found(fs::read(path(dir, number)))?;
+    Ok(content.unwrap_or_default().into())
 }
 
 pub(super) fn read(dir: &Path, files: &[Stat]) -> io::Result<Log> {
@@ -216,7 +223,7 @@ pub(super) fn check_room(file: &File) -> io::Result<()> {
 }
 
 /// Removes the temporary files of a daemon that ended while it replaced a segment.
-fn remove_leftovers(dir: &Path) -> io::Result<()> {
+pub(super) fn remove_leftovers(dir: &Path) -> io::Result<()> {
     for item in fs::read_dir(dir)? {
         let (name, suffix) = (item?.file_name(), format!("{SUFFIX}."));
         let parts = name.to_str().and_then(|name| name.split_once(&suffix));
@@ -231,65 +238,16 @@ fn remove_leftovers(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives closed segments new content, in their order, and joins neighbours that have become small.
-pub(super) struct Rewriter<'a> {
-    dir: &'a Path,
-    limits: Limits,
-    /// The segments that are being joined, and their content.
-    numbers: Vec<u64>,
-    content: Vec<u8>,
-    is_changed: bool,
-}
-
-impl<'a> Rewriter<'a> {
-    pub(super) fn new(dir: &'a Path, limits: Limits) -> io::Result<Self> {
-        remove_leftovers(dir)?;
-        let (numbers, content, is_changed) = Default::default();
-        Ok(Self {
-            dir,
-            limits,
-            numbers,
-            content,
-            is_changed,
-        })
+/// Replaces neighbouring segments with one, or with none if there is no content. After a crash, edges can be in two
+/// segments, but none is lost.
+pub(super) fn replace(dir: &Path, run: &[Stat], content: &[u8]) -> io::Result<Option<Stat>> {
+    let mut numbers = run.iter().map(|file| file.number).peekable();
+    let first = numbers.next_if(|_| !content.is_empty());
+    if let Some(first) = first {
+        files::replace(&path(dir, first), content, FILE_MODE)?;
     }
-
-    pub(super) fn keep(&mut self, file: Stat) -> io::Result<()> {
-        match file.len < self.limits.joined() / 2 {
-            true => self.add(file, &content(self.dir, file.number)?, false),
-            false => self.flush(),
-        }
-    }
-
-    pub(super) fn replace(&mut self, file: Stat, content: &[u8]) -> io::Result<()> {
-        self.add(file, content, true)
-    }
-
-    fn add(&mut self, file: Stat, content: &[u8], is_changed: bool) -> io::Result<()> {
-        if (self.content.len() + content.len()) as u64 > self.limits.joined() {
-            self.flush()?;
-        }
-        self.is_changed |= is_changed || !self.numbers.is_empty();
-        self.numbers.push(file.number);
-        self.content.extend_from_slice(content);
-        Ok(())
-    }
-
-    /// After a crash, edges can be in two segments, but none is lost.
-    pub(super) fn flush(&mut self) -> io::Result<()> {
-        let mut paths = self.numbers.drain(..).map(|number| path(self.dir, number));
-        let (content, is_changed) = (
-            std::mem::take(&mut self.content),
-            std::mem::take(&mut self.is_changed),
-        );
-        if !content.is_empty()
-            && let Some(first) = paths.next()
-            && is_changed
-        {
-            files::replace(&first, &content, FILE_MODE)?;
-        }
-        paths.try_for_each(fs::remove_file)
-    }
+    numbers.try_for_each(|number| fs::remove_file(path(dir, number)))?;
+    first.map(|first| stat(dir, first)).transpose()
 }
 
 impl Segments {
@@ -354,13 +312,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Changes all segments, and drops whatever is damaged; durable on return. `prepare` is called before a segment is
-    /// replaced.
-    pub(super) fn rewrite(
-        &mut self,
-        change: impl Fn(&mut Log),
-        prepare: impl Fn() -> io::Result<()>,
-    ) -> io::Result<()> {
+    /// Changes all segments, and drops whatever is damaged; durable on return.
+    pub(super) fn rewrite(&mut self, change: impl Fn(&mut Log)) -> io::Result<()> {
         self.current = None;
         remove_leftovers(&self.dir)?;
         for number in numbers(&self.dir)? {
@@ -369,7 +322,6 @@ impl Segments {
             change(&mut log);
             let kept = log.encode();
             if kept != content {
-                prepare()?;
                 files::replace(&path(&self.dir, number), &kept, FILE_MODE)?;
             }
         }
@@ -524,7 +476,7 @@ mod tests {
             .and(fs::write(&other, ""))
             .unwrap();
         let mut log = Segments::new(dir.path().into(), LIMITS);
-        log.rewrite(|_| {}, || Ok(())).unwrap();
+        log.rewrite(|_| {}).unwrap();
         assert_eq!((copy.exists(), other.exists()), (false, true));
     }
 

@@ -2,6 +2,9 @@
 //!
 //! Every reader checks the length and time of each segment, so their number must not grow with the log. The daemon
 //! therefore joins neighbours up to 1/64 of the size limit whenever it removes anything, or if there are more than 256.
+//!
+//! Pruning reads and indexes only the segments that it rewrites. The edges that stay keep their place in the past, so the
+//! chain is walked only where edges have left.
 
 use std::{collections::BTreeMap, fs::File, io, ops::Range, path::Path};
 
@@ -11,13 +14,13 @@ use bytes::BufMut as _;
 use super::{
     behind,
     chain::Chain,
-    edge::{Edge, Log},
+    edge::{Edge, Log, Mark},
     excerpt::{Excerpt, Source},
     extent::{Compared, Extent},
     index::{self, Index, LOOSE},
     record::{Kind, list, put_list},
-    retention::{Id, Plan, SERIES_MIN, samples},
-    segments::{self, Limits, Rewriter, Stat},
+    retention::{Id, Indexed, Plan, SERIES_MIN, samples},
+    segments::{self, Limits, Stat},
 };
 use crate::{
     merge::paths::is_status,
@@ -124,7 +127,7 @@ impl Backlog {
             total += file.len;
             for piece in segments::pieces(dir, file, most)?.into_iter().rev() {
                 if size >= most {
-                    if !self.add(dir, std::mem::take(&mut batch))? {
+                    if !add(dir, &mut self.index, std::mem::take(&mut batch), &[])? {
                         return Ok(false);
                     }
                     size = 0;
@@ -133,56 +136,61 @@ impl Backlog {
                 batch.push((file, piece));
             }
         }
-        if !self.add(dir, batch)? {
+        if !add(dir, &mut self.index, batch, &[])? {
             return Ok(false);
         }
         self.index.set_memo(&memo.encode())?;
         self.index.commit()?;
         Ok(true)
     }
+}
 
-    /// Adds pieces of segments to the index. Returns whether they fit its chain.
-    fn add(&mut self, dir: &Path, pieces: Vec<(Stat, Range<u64>)>) -> Result<bool> {
-        behind::report_progress(dir);
-        let (mut excerpt, mut batch) = (Excerpt::new(dir, &self.index), Vec::new());
-        excerpt.needs_content = false;
-        for (file, piece) in pieces {
-            let (number, offset) = (file.number, piece.start.try_into()?);
-            let content = segments::piece(dir, number, &piece)?;
-            batch.push((file, excerpt.add_piece(number, offset, content)));
-        }
-        let (log, sources) = excerpt.finish()?;
-        let chain = log.tip().map(|tip| Chain::to(&log, tip));
-        if chain.as_ref().is_some_and(|chain| !chain.is_exact) {
-            return Ok(false);
-        }
-        let (past, stretches) = chain.map(|it| (it.edges, it.stretches)).unwrap_or_default();
-        let mut by_segment = BTreeMap::<u64, Vec<_>>::new();
-        for (at, (source, edge)) in sources.into_iter().zip(&log.edges).enumerate() {
-            let is_past = past.contains(&at);
-            match source {
-                Source::Index(id) => self.index.set_past(id, is_past)?,
-                Source::Segment(number, bytes) => {
-                    by_segment
-                        .entry(number)
-                        .or_default()
-                        .push((bytes, edge, is_past));
-                }
+/// A segment, and a range of its bytes.
+type Piece = (Stat, Range<u64>);
+
+/// Adds pieces of segments to the index, and notes which edges are in the past now. `exposed`: the states into which an
+/// edge is gone, so that another one may take its place. Returns whether the chain still has all that the index has in it.
+fn add(dir: &Path, index: &mut Index, pieces: Vec<Piece>, exposed: &[Mark]) -> Result<bool> {
+    behind::report_progress(dir);
+    let (mut excerpt, mut batch) = (Excerpt::new(dir, index), Vec::new());
+    excerpt.needs_content = false;
+    for (file, piece) in pieces {
+        let (number, offset) = (file.number, piece.start.try_into()?);
+        let content = segments::piece(dir, number, &piece)?;
+        batch.push((file, excerpt.add_piece(number, offset, content)));
+    }
+    for mark in exposed {
+        excerpt.add(index.others_into(*mark)?)?;
+    }
+    let (log, sources) = excerpt.finish()?;
+    let chain = log.tip().map(|tip| Chain::to(&log, tip));
+    if chain.as_ref().is_some_and(|chain| !chain.is_exact) {
+        return Ok(false);
+    }
+    let (past, stretches) = chain.map(|it| (it.edges, it.stretches)).unwrap_or_default();
+    let mut by_segment = BTreeMap::<u64, Vec<_>>::new();
+    for (at, (source, edge)) in sources.into_iter().zip(&log.edges).enumerate() {
+        let is_past = past.contains(&at);
+        match source {
+            Source::Index(id) => index.set_past(id, is_past)?,
+            Source::Segment(number, bytes) => {
+                let edges = by_segment.entry(number).or_default();
+                edges.push((bytes, edge, is_past));
             }
         }
-        for (file, loose) in batch {
-            let edges = by_segment.remove(&file.number).unwrap_or_default();
-            self.index.add_piece(file, &loose, edges.into_iter())?;
-        }
-        self.index.set_stretches(&stretches)?;
-        Ok(true)
     }
+    for (file, loose) in batch {
+        let edges = by_segment.remove(&file.number).unwrap_or_default();
+        index.add_piece(file, &loose, edges.into_iter())?;
+    }
+    index.set_stretches(&stretches)?;
+    Ok(true)
 }
 
 /// Prunes a log whose index covers all but its last, empty segment. Returns whether the log may no longer say which
 /// state the tree is in.
 pub(super) fn prune(dir: &Path, limits: Limits, now: u32) -> Result<bool> {
-    let (index, mut files) = (Index::read(dir)?, segments::list(dir)?);
+    let (mut index, mut files) = (Index::write(dir)?, segments::list(dir)?);
     files.pop();
     let (edges, mut sampled) = (index.edges()?, Vec::new());
     for (path, count) in index.paths()? {
@@ -191,52 +199,113 @@ pub(super) fn prune(dir: &Path, limits: Limits, now: u32) -> Result<bool> {
             sampled.extend((!samples.is_empty()).then_some((path, samples)));
         }
     }
-    let plan = Plan::new(&edges, &sampled, limits, now);
-    let is_changed = |id: &Id| plan.dropped.contains(id) || plan.thinned.contains_key(id);
-    let loses_tip = index.tip()?.as_ref().is_some_and(is_changed);
-    // The changed edges of each segment that has any edges, by offset.
-    let mut changed = BTreeMap::<u64, BTreeMap<usize, Id>>::new();
-    for edge in edges {
-        let (number, offset) = index.place(edge.id)?;
-        let of_segment = changed.entry(number).or_default();
-        of_segment.extend(is_changed(&edge.id).then_some((offset, edge.id)));
+    let (plan, mut places) = (Plan::new(&edges, &sampled, limits, now), BTreeMap::new());
+    for edge in &edges {
+        places.insert(index.place(edge.id)?, edge);
     }
-    drop(index);
-    let is_kept = |file: &Stat| changed.get(&file.number).is_some_and(BTreeMap::is_empty);
-    if files.iter().all(is_kept) && files.len() <= SEGMENTS_MAX {
+    let mut pruning = Pruning { plan, places };
+    if files.iter().all(|file| pruning.keeps(file)) && files.len() <= SEGMENTS_MAX {
         return Ok(false);
     }
-    index::remove(dir)?;
-    let (mut rewriter, mut start) = (Rewriter::new(dir, limits)?, plan.start.clone());
-    for file in files {
-        if is_kept(&file) && start.is_none() {
-            rewriter.keep(file)?;
-            continue;
-        }
-        let mut log = Log::default();
-        let places = log.read_placed(segments::content(dir, file.number)?);
-        let id_at = |offset| changed.get(&file.number)?.get(&offset).copied();
-        if id_at(LOOSE).is_some() {
-            log.loose.clear();
-        }
-        let edges = places.into_iter().zip(std::mem::take(&mut log.edges));
-        let left = edges.filter_map(|(bytes, edge)| match id_at(bytes.start) {
-            Some(id) => pruned(&plan, id, edge),
-            None => Some(edge),
-        });
-        log.edges = start.take().into_iter().chain(left).collect();
-        rewriter.replace(file, &log.encode())?;
+    let loses_tip = index.tip()?.is_some_and(|tip| pruning.plan.changes(tip));
+    let runs = pruning.runs(files, limits.joined());
+    let mut fits = !pruning.plan.thins_overlap(&edges);
+    index.remove_segments(&runs.concat())?;
+    segments::remove_leftovers(dir)?;
+    for run in runs {
+        fits &= pruning.rewrite(dir, &run, &mut index)?;
     }
-    rewriter.flush()?;
+    index.shorten_stretches()?;
+    let changed = edges.iter().filter(|edge| pruning.plan.changes(edge.id));
+    let exposed = Vec::from_iter(changed.map(|edge| edge.end.1));
+    match fits && index.tip()?.is_some() && add(dir, &mut index, Vec::new(), &exposed)? {
+        true => index.commit()?,
+        false => index::remove(dir)?,
+    }
     Ok(loses_tip)
+}
+
+struct Pruning<'a> {
+    plan: Plan,
+    /// The edges of the log, by segment and offset.
+    places: BTreeMap<(u64, usize), &'a Indexed>,
+}
+
+impl Pruning<'_> {
+    /// The edges of a segment that begin before an offset.
+    fn edges(&self, file: &Stat, end: usize) -> impl Iterator<Item = &Indexed> {
+        let edges = self.places.range((file.number, 0)..(file.number, end));
+        edges.map(|(_, edge)| *edge)
+    }
+
+    /// Whether a segment has edges, all of which stay as they are.
+    fn keeps(&self, file: &Stat) -> bool {
+        let mut edges = self.edges(file, usize::MAX).peekable();
+        edges.peek().is_some() && !edges.any(|edge| self.plan.changes(edge.id))
+    }
+
+    /// The segments to rewrite, in runs of neighbours that are joined into `most` bytes.
+    fn runs(&self, files: Vec<Stat>, most: u64) -> Vec<Vec<Stat>> {
+        let (mut runs, mut size) = (Vec::<Vec<Stat>>::new(), 0);
+        for file in files {
+            let left = self.edges(&file, usize::MAX).map(|it| self.plan.left(it));
+            let is_large = self.keeps(&file) && file.len >= most / 2;
+            let len = if is_large { most + 1 } else { left.sum() };
+            size += len;
+            if let Some(run) = runs.last_mut().filter(|_| size <= most) {
+                run.push(file);
+            } else {
+                runs.push(vec![file]);
+                size = len;
+            }
+        }
+        runs.retain(|run| run.len() > 1 || !self.keeps(&run[0]));
+        runs
+    }
+
+    /// Replaces a run with what stays of it, and indexes that. Returns whether the run had all edges that the index knew:
+    /// damage can make a hole.
+    fn rewrite(&mut self, dir: &Path, run: &[Stat], index: &mut Index) -> Result<bool> {
+        let mut left = Vec::from_iter(self.plan.start.take().map(|start| (start, true)));
+        let (mut kept, mut is_intact) = (Log::default(), true);
+        for file in run {
+            let mut log = Log::default();
+            let places = log.read_placed(segments::content(dir, file.number)?);
+            let lens = places.iter().map(|bytes| bytes.len() as u64);
+            is_intact &= lens.eq(self.edges(file, LOOSE).map(|edge| edge.len));
+            let indexed = |offset| self.places.get(&(file.number, offset));
+            if !indexed(LOOSE).is_some_and(|it| self.plan.changes(it.id)) {
+                kept.loose.append(&mut log.loose);
+            }
+            for (bytes, edge) in places.into_iter().zip(log.edges) {
+                left.extend(match indexed(bytes.start) {
+                    Some(it) => pruned(&self.plan, it.id, edge).zip(Some(it.is_past)),
+                    None => Some((edge, false)),
+                });
+            }
+        }
+        let mut content = kept.encode();
+        let placed = Vec::from_iter(left.iter().map(|(edge, is_past)| {
+            let start = content.len();
+            edge.encode(&mut content);
+            (start..content.len(), edge, *is_past)
+        }));
+        if let Some(file) = segments::replace(dir, run, &content)? {
+            index.add_piece(file, &kept.loose, placed.into_iter())?;
+        }
+        Ok(is_intact)
+    }
 }
 
 /// What a plan leaves of an edge.
 fn pruned(plan: &Plan, id: Id, mut edge: Edge) -> Option<Edge> {
-    let paths = plan
+    let Some(paths) = plan
         .thinned
         .get(&id)
-        .filter(|_| !plan.dropped.contains(&id))?;
+        .filter(|_| !plan.dropped.contains(&id))
+    else {
+        return (!plan.changes(id)).then_some(edge);
+    };
     edge.entries.retain_mut(|entry| {
         let leaves_gap = paths.get(&entry.record.path).copied();
         if leaves_gap.is_some() && entry.kind != Kind::Gap {

@@ -8,6 +8,7 @@ use rand_core::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 use tempfile::TempDir;
 
+use super::bytes_read;
 use crate::history::{
     chain::Chain,
     edge::{Edge, Log, Mark, Reach},
@@ -160,7 +161,8 @@ impl Files {
         let indexed = Index::read(dir).unwrap().edges().unwrap().into_iter();
         let mut past = Vec::from_iter(indexed.filter(|it| it.is_past).map(|it| it.time));
         past.sort_unstable();
-        let wanted = Vec::from_iter(chain.edges().map(|edge| edge.time));
+        let mut wanted = Vec::from_iter(chain.edges().map(|edge| edge.time));
+        wanted.sort_unstable();
         assert_eq!(past, wanted, "in\n{}", self.shape());
     }
 
@@ -186,6 +188,8 @@ struct Node {
     version: usize,
     /// How many questions were asked of a log with an index, and for how many an excerpt was read.
     counts: [usize; 2],
+    /// If the log is pruned: how often that has removed edges, and how often the index has outlasted that.
+    prunings: Option<[usize; 2]>,
 }
 
 impl Node {
@@ -197,6 +201,7 @@ impl Node {
             files: Files::new(vec![1, 2, 3]),
             version: 0,
             counts: [0; 2],
+            prunings: None,
         };
         for version in 3..Self::VERSIONS + 10 {
             let mark = match node.below(10) {
@@ -256,6 +261,32 @@ impl Node {
         }
         while self.files.index(u64::MAX) {}
         self.files.check_index();
+        if self.prunings.is_some() && self.below(2) == 0 {
+            self.prune();
+        }
+    }
+
+    /// Drops the oldest edges and joins the segments, or thins the samples of a log that is more or less full.
+    fn prune(&mut self) {
+        let (before, now) = (self.files.whole(), self.files.count);
+        let (size, age) = match self.below(2) {
+            0 => (1 << 17, 5 + self.below(40)),
+            _ => (before.encode().len() * (6 + self.below(12)) / 8, 1 << 30),
+        };
+        let (size, age) = (size as u64, age as u64);
+        let loses_tip = upkeep::prune(self.files.dir.path(), Limits { size, age }, now).unwrap();
+        let (after, is_indexed) = (self.files.whole(), index::exists(self.files.dir.path()));
+        if let Some([all, indexed]) = self.prunings.as_mut().filter(|_| after != before) {
+            (*all, *indexed) = (*all + 1, *indexed + usize::from(is_indexed));
+        }
+        if is_indexed {
+            self.files.check_index();
+        }
+        if loses_tip {
+            let start = self.files.edge(Reach::Start, self.version, self.version);
+            self.files.append(start, false);
+        }
+        self.ask();
     }
 
     /// The last version up to which only status files have changed after this one.
@@ -330,6 +361,36 @@ fn excerpt_has_chain_of_whole_log() {
     run(0..30);
 }
 
+fn run_pruned(seeds: std::ops::Range<u64>) {
+    let [mut all, mut indexed] = [0; 2];
+    for seed in seeds {
+        println!("seed {seed}");
+        let mut node = Node::new(seed);
+        node.prunings = Some([0; 2]);
+        while node.version < Node::VERSIONS {
+            node.step();
+        }
+        let prunings = node.prunings.unwrap();
+        (all, indexed) = (all + prunings[0], indexed + prunings[1]);
+    }
+    println!("the index has outlasted {indexed} of {all} prunings");
+    assert!(indexed * 4 > all * 3, "{indexed} of {all}");
+}
+
+#[test]
+fn pruned_index_has_chain_of_whole_log() {
+    run_pruned(0..30);
+    // An idle edge leaves that is the only way to other edges.
+    run_pruned(775_566_073_000..775_566_073_012);
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn pruned_index_has_chain_of_whole_log_with_new_seeds() {
+    let seed: u64 = std::env::var("PMXCFS_TEST_SEED").map_or(1, |it| it.parse().unwrap());
+    run_pruned(seed * 1000..seed * 1000 + 600);
+}
+
 #[test]
 #[ignore = "takes two minutes"]
 fn excerpt_has_chain_of_whole_log_with_new_seeds() {
@@ -344,6 +405,8 @@ fn long_log(count: usize) -> Files {
         let mut edge = files.edge(Reach::Changes, version - 1, version);
         let (data, from) = (vec![b'x'; 4000].into(), None);
         edge.entries[0].record.event = Event::Written { data, from };
+        // With such pauses, no version is only a sample.
+        files.count += 10_000;
         files.append(edge, false);
         files.seal();
     }
@@ -358,6 +421,44 @@ fn many_segments_are_joined() {
     upkeep::prune(dir, Limits { size, age }, 1000).unwrap();
     assert_eq!(segments::list(dir).unwrap().len(), 3);
     assert!(files.whole() == whole);
+}
+
+/// A full log of 200 segments with its index, and limits under which it loses a sixteenth.
+fn full_log() -> (Files, Limits) {
+    let files = long_log(200);
+    while files.index(u64::MAX) {}
+    let (size, age) = (files.whole().encode().len() as u64, 1 << 30);
+    (files, Limits { size, age })
+}
+
+#[test]
+fn pruning_reads_only_what_it_removes() {
+    let (files, limits) = full_log();
+    let dir = files.dir.path();
+    // The first one joins all segments.
+    upkeep::prune(dir, limits, files.count).unwrap();
+    while files.index(u64::MAX) {}
+    let (size, before) = (limits.size / 16 * 15 - 2000, bytes_read());
+    upkeep::prune(dir, Limits { size, ..limits }, files.count).unwrap();
+    while files.index(u64::MAX) {}
+    let read = bytes_read() - before;
+    assert!(read < size / 2, "{read} of {size}");
+    assert!(files.whole().edges.len() < 180);
+    files.check_index();
+    assert!(files.check("a"));
+}
+
+#[test]
+fn damage_that_pruning_drops_leaves_a_hole() {
+    let (files, limits) = full_log();
+    let path = segments::path(files.dir.path(), 100);
+    let segment = File::options().write(true).open(path).unwrap();
+    let modified = segment.metadata().unwrap().modified().unwrap();
+    (&segment).write_all(b"rot").unwrap();
+    segment.set_modified(modified).unwrap();
+    upkeep::prune(files.dir.path(), limits, files.count).unwrap();
+    while files.index(u64::MAX) {}
+    files.check_index();
 }
 
 /// A standalone daemon has no other thread that would say so.

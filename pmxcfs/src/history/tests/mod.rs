@@ -25,6 +25,12 @@ const SIZE: usize = 1 << 20;
 /// So many files fit into the queue.
 const QUEUED: usize = queue::BYTES_MAX / SIZE;
 
+/// How many bytes this thread has read from files.
+fn bytes_read() -> u64 {
+    let counts = fs::read_to_string("/proc/thread-self/io").unwrap();
+    counts.split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
 /// Writes files, each of which a daemon publishes with its creation.
 fn write_files(observer: &dyn Observer, count: usize, size: usize) {
     let mut old = Arc::new(Tree::new());
