@@ -19,7 +19,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, btree_map},
     fs::File,
     io,
-    ops::Range,
+    ops::{Range, RangeInclusive},
     os::unix::fs::FileExt as _,
     path::Path,
 };
@@ -163,18 +163,13 @@ impl<'a> Excerpt<'a> {
             wanted.extend(index.edges_of(path, 0)?);
         }
         self.add(wanted)?;
-        match scope.changes {
-            Changes::Undone(_, tree) | Changes::Last(.., tree) => {
-                self.add_replaced(dir, since, tree)?;
-            }
-            // The edge that leads to the state of a note may end in a later part.
-            Changes::Offered { .. } => {
-                let notes = self.log.edges.iter().filter(|it| it.reach == Reach::Note);
-                self.waiting.extend(notes.map(Edge::end));
-            }
-            Changes::None | Changes::All => {}
+        if let Changes::Undone(_, tree) | Changes::Last(.., tree) = scope.changes {
+            self.add_replaced(dir, since, tree)?;
         }
-        let (mut log, _) = self.finish()?;
+        let (mut log, _) = self.finish(match scope.changes {
+            Changes::Offered { last, .. } => since..=last,
+            _ => 0..=u64::MAX,
+        })?;
         log.since = since;
         ensure!(log.tip().is_some_and(|tip| Chain::to(&log, tip).is_exact));
         // Any file may have changed unnoticed in a gap.
@@ -188,7 +183,7 @@ impl<'a> Excerpt<'a> {
         let mut log = Log::default();
         let places = log.read_placed(content);
         for (bytes, edge) in places.into_iter().zip(log.edges) {
-            if edge.reach != Reach::Old {
+            if !matches!(edge.reach, Reach::Old | Reach::Note) {
                 self.waiting.push(edge.end());
             }
             let bytes = offset + bytes.start..offset + bytes.end;
@@ -249,8 +244,15 @@ impl<'a> Excerpt<'a> {
         self.add(wanted).map(drop)
     }
 
-    /// Adds what the chain needs. Returns the edges in the order of the whole log.
-    pub(super) fn finish(mut self) -> Result<(Log, Vec<Source>)> {
+    /// Adds what the chain needs, and what attaches the notes of these versions to it. Returns the edges in the order of
+    /// the whole log.
+    pub(super) fn finish(mut self, noted: RangeInclusive<u64>) -> Result<(Log, Vec<Source>)> {
+        let of_kind = |reach| self.log.edges.iter().filter(move |it| it.reach == reach);
+        let ends = BTreeSet::from_iter(of_kind(Reach::Changes).map(Edge::end));
+        // Most notes come with their change, and a search for each would cost more than all the rest.
+        let notes = of_kind(Reach::Note).map(Edge::end);
+        self.waiting
+            .extend(notes.filter(|end| noted.contains(&end.0) && !ends.contains(end)));
         let heads = self.index.heads()?;
         let is_no_head = |tip: &Id| heads.iter().all(|head| head.0 != *tip);
         self.add(Vec::from_iter(self.index.tip()?.filter(is_no_head)))?;

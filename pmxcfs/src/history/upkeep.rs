@@ -162,7 +162,7 @@ fn add(dir: &Path, index: &mut Index, pieces: Vec<Piece>, exposed: &[Mark]) -> R
     for mark in exposed {
         excerpt.add(index.others_into(*mark)?)?;
     }
-    let (log, sources) = excerpt.finish()?;
+    let (log, sources) = excerpt.finish(0..=u64::MAX)?;
     let chain = log.tip().map(|tip| Chain::to(&log, tip));
     if chain.as_ref().is_some_and(|chain| !chain.is_exact) {
         return Ok(false);

@@ -1,6 +1,9 @@
 //! Compares the log of this node with that of another, with one part of it in memory at a time.
 //!
 //! The parts divide the keys by their versions, so the sum of a window is that of its parts.
+//!
+//! A part has many windows. Reading one also costs all that the index lacks, so those who go through the windows, newest
+//! first, ask for a whole part: down to version 0.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -94,13 +97,14 @@ impl Survey<'_> {
 
     /// Adds the keys that this node has in a window.
     pub(super) fn add_known(mut self, window: Window, known: &mut BTreeSet<Key>) {
+        self.catalog((0, window.1));
         self.scan(window, |catalog, _| known.extend(&catalog.known));
     }
 
     /// See [`Catalog::give`].
     pub(super) fn give(mut self, want: &Want) -> (Bytes, u64) {
         let last = want.window.1.min(want.below.saturating_sub(1));
-        let versions = (want.window.0, last);
+        let versions = (0, last);
         let catalog = self.catalog(versions);
         // The copies of a path that only the other node has forgotten can be anywhere in the log.
         if catalog.last.is_some() && catalog.unheard(want).next().is_some() {

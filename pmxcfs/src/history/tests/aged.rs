@@ -7,6 +7,7 @@ use rand_core::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 use tempfile::TempDir;
 
+use super::bytes_read;
 use crate::history::{
     changes::{Between, Made, Published},
     disk::Disk,
@@ -441,6 +442,33 @@ fn first_comparison_reads_the_log_in_parts() {
             end = part.since;
         }
     }
+}
+
+/// The other nodes lack the authors of all saves, so each window differs.
+#[test]
+fn first_question_after_many_saves_reads_each_log_a_few_times() {
+    let mut cluster = Cluster::new(8, limits(64 << 10, 90), 0);
+    let paths = Vec::from_iter((0..130).map(|it| format!("f{it}")));
+    cluster.apply(0, &Vec::from_iter(paths.iter().map(|it| create(it))));
+    for round in 0..19 {
+        let saves = paths.iter().map(|path| put(path, round.to_string()));
+        cluster.apply(0, &Vec::from_iter(saves));
+    }
+    for reader in [0, 1] {
+        let files = cluster.nodes.iter().map(|it| segments::list(it.dir.path()));
+        let size: u64 = files.flat_map(Result::unwrap).map(|it| it.len).sum();
+        let before = bytes_read();
+        cluster.fetch(reader);
+        let read = bytes_read() - before;
+        assert!(read < 10 * size, "{read} bytes for logs of {size}");
+    }
+    let (_, timeline) = cluster.read(1, &[b"f7"], Changes::None);
+    let listed = &timeline.lines[&b"f7"[..]].listed;
+    assert!(
+        listed[1..]
+            .iter()
+            .all(|it| it.entry.record.author.is_some())
+    );
 }
 
 #[test]
