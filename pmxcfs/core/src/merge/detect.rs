@@ -349,6 +349,20 @@ impl Divergence<'_> {
         own.created() <= self.fork && !trees.any(was_elsewhere)
     }
 
+    /// Whether the cluster needs this file of a conflict, which is or may be a change. One that was resolved may open
+    /// again; one that was lost would be gone for good.
+    fn lacks_part(&self, path: &[u8], own: &TreeEntry) -> bool {
+        if !record::is_part(path) {
+            return false;
+        }
+        match find(self.cluster, path) {
+            // A merge that was cut short leaves it empty.
+            Some(theirs) => theirs.size() == 0 && own.size() > 0,
+            // The cluster has not resolved a conflict whose creation it may have missed.
+            None => !self.is_own_change(own) || self.is_unproven(own.created()),
+        }
+    }
+
     /// Whether the cluster has the directory of a path.
     fn has_room_for(&self, path: &[u8]) -> bool {
         self.cluster.lookup(split(path).0).is_some()
@@ -461,17 +475,16 @@ impl<'a> Search<'a> {
             return;
         }
         match trees.has_changed(path, own) {
-            None => return self.conflict(path, Some(own), TAKEN_BACK),
             Some(false) if self.is_takeover() => return self.restore(path, own),
             Some(false) => return,
+            _ if trees.lacks_part(path, own) => return self.apply(path, None, Some(own)),
+            None => return self.conflict(path, Some(own), TAKEN_BACK),
             Some(true) => {}
         }
         let from = guest_elsewhere(trees.cluster, path);
         let place = from.as_ref().unwrap_or(path);
         let Some(theirs) = find(trees.cluster, place) else {
-            // The cluster has not resolved a conflict whose creation it may have missed.
-            let is_missed = record::is_part(path) && trees.is_unproven(own.created());
-            let existed = !is_missed && trees.existed(path, own);
+            let existed = trees.existed(path, own);
             // Without a known common past, the cluster may never have had a status that it lacks.
             let is_unrelated = matches!(trees.scope, Scope::Unverified { .. } | Scope::Status);
             let is_newer = is_status(path)
@@ -487,10 +500,6 @@ impl<'a> Search<'a> {
         };
         if from.is_none() && is_alike(own, theirs) {
             return;
-        }
-        // A merge that was cut short leaves the file of a conflict empty.
-        if record::is_part(path) && theirs.size() == 0 {
-            return self.apply(path, None, Some(own));
         }
         if !trees.is_unchanged(place, theirs) {
             if !(self.is_takeover() || is_status(path) && trees.node.has_newer_status) {
@@ -540,7 +549,7 @@ impl<'a> Search<'a> {
         }
         if !record::is_part(path) && !is_status(path) {
             self.conflict(path, Some(own), reason);
-        } else if theirs.is_none() && (record::is_part(path) || trees.has_room_for(path)) {
+        } else if trees.lacks_part(path, own) || theirs.is_none() && trees.has_room_for(path) {
             // A conflict that was resolved may open again, and a status come back. One that was lost is gone for good.
             self.apply(path, None, Some(own));
         } else if let (Some(past), Some(theirs)) = (trees.doubt.unrecorded, theirs)
@@ -617,7 +626,7 @@ impl<'a> Search<'a> {
         for (path, own) in listed(trees.own, |it| !it.is_dir() && may_differ(it)) {
             let theirs = find(trees.cluster, &path);
             if record::is_part(&path) {
-                if theirs.is_none_or(|theirs| theirs.size() < own.size()) {
+                if trees.lacks_part(&path, own) {
                     self.apply(&path, None, Some(own));
                 }
             } else if theirs.is_none_or(|it| !is_alike(own, it)) && merged.brings(key_of(&path)) {

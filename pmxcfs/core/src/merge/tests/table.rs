@@ -310,6 +310,19 @@ fn doubtful_versions_are_kept_but_not_applied() {
 }
 
 #[test]
+fn doubtful_file_of_a_conflict_fills_the_clusters_empty_one() {
+    let conflict = format!("{DIR}/0123456789abcdef.data");
+    let mut w = world();
+    w.doubt.above = Some(w.own.version());
+    w.offline().put(&conflict, "the only copy");
+    w.base = w.own.clone();
+    let path = bytes(&conflict);
+    w.online().mkdir(DIR).run(&Op::Create { path });
+    w.merge(Scope::All, false);
+    assert_eq!(w.text(&conflict).unwrap(), "the only copy");
+}
+
+#[test]
 fn what_repaired_cluster_lacks_is_kept() {
     let conflict = format!("{DIR}/0123456789abcdef.data");
     let mut w = world();
