@@ -623,7 +623,9 @@ impl<'a> Search<'a> {
             trees.is_unproven(entry.changed())
                 || (agreed.next()..=trees.fork).contains(&entry.changed()) && !is_common
         };
-        for (path, own) in listed(trees.own, |it| !it.is_dir() && may_differ(it)) {
+        let doubted = BTreeSet::from_iter(self.found.iter().map(|it| it.path.clone()));
+        let unproven = listed(trees.own, |it| !it.is_dir() && may_differ(it));
+        for (path, own) in unproven.filter(|(path, _)| !doubted.contains(path)) {
             let theirs = find(trees.cluster, &path);
             if record::is_part(&path) {
                 if trees.lacks_part(&path, own) {

@@ -405,10 +405,15 @@ fn takeover_swaps_roles() {
 }
 
 #[test]
-fn merged_file_is_not_taken_for_its_namesake_in_another_directory() {
+fn merged_file_is_listed_once_unless_the_cluster_has_it_in_the_same_directory() {
     let create = |path: &str| Op::Create { path: bytes(path) };
-    for (theirs, listed) in [("dir/new", 0), ("priv/new", 1)] {
+    for (theirs, is_doubted, listed) in [
+        ("dir/new", false, 0),
+        ("priv/new", false, 1),
+        ("priv/new", true, 1),
+    ] {
         let mut w = world();
+        w.doubt.above = is_doubted.then(|| w.own.version());
         w.offline().run(&create("dir/new"));
         w.online().run(&create(theirs));
         let trees = Divergence {
@@ -416,7 +421,7 @@ fn merged_file_is_not_taken_for_its_namesake_in_another_directory() {
             cluster: &w.cluster,
             fork: w.own.version(),
             estimate: estimate_fork(&w.own, &w.cluster),
-            doubt: Uncertainty::NONE,
+            doubt: w.doubt,
             base: None,
             scope: Scope::All,
             sessions: &[],
@@ -432,7 +437,7 @@ fn merged_file_is_not_taken_for_its_namesake_in_another_directory() {
         assert_eq!(
             own.filter(|it| it.is_conflict()).count(),
             listed,
-            "{theirs}"
+            "{theirs} {is_doubted}"
         );
     }
 }
