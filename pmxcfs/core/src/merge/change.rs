@@ -131,14 +131,21 @@ impl OfflineChange {
         }
     }
 
-    /// The change that gives a path what it has in this tree, whatever the cluster has done with it since the fork.
-    pub(super) fn overruling(tree: &Tree, path: &Bytes, now: u32) -> Self {
-        let entry = find(tree, path);
+    /// The change that leaves this entry at a path.
+    pub(super) fn leaving(path: &Bytes, entry: Option<&TreeEntry>, now: u32) -> Self {
         Self {
             wanted: Version::new(entry),
             is_timed: entry.is_some(),
-            is_takeover: true,
+            // A deletion leaves no entry that would have its time.
             ..Self::deletion(path.clone(), entry.map_or(now, |it| it.mtime))
+        }
+    }
+
+    /// The change that gives a path what it has in this tree, whatever the cluster has done with it since the fork.
+    pub(super) fn overruling(tree: &Tree, path: &Bytes, now: u32) -> Self {
+        Self {
+            is_takeover: true,
+            ..Self::leaving(path, find(tree, path), now)
         }
     }
 

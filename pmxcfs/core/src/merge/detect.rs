@@ -1,4 +1,5 @@
-//! Finds the offline changes: compares two trees with their common base.
+//! Finds the offline changes. [`sides`](super::sides) says what each side has done with a path, and one table says what
+//! becomes of that: see [`Search::compare`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -10,22 +11,16 @@ use super::change::{OfflineChange, Origin, Phase, State};
 use super::companions::follows_guests;
 use super::locks::locks;
 use super::paths::{
-    CONF, RECEIPTS, find, guest_elsewhere, is_alike, is_lock, is_status, is_temporary, is_volatile,
-    listed, node_dir,
+    CONF, find, guest_elsewhere, is_lock, is_status, is_volatile, listed, node_dir,
 };
 use super::reason::Reason;
-use super::receipts::{Receipt, key_of};
+use super::receipts::Receipt;
 use super::record::{self, Version};
-use super::{Caution, Divergence, Scope, Stretch, Unrecorded};
+use super::sides::{Answer, Pair};
+use super::{Divergence, Scope, Stretch};
 use crate::memdb::{GuestPath, Tree, TreeEntry, components, split};
-use crate::numbers::{TreeVersion, capped};
+use crate::numbers::TreeVersion;
 
-const DAMAGED: &str = "it was missing after a repair: deleted, or lost to the damage";
-const MISSED: &str = "the node lacks it: deleted, or missed as the node lost its connection";
-const UNRECORDED: &str = "the node lacks it: deleted, or never had";
-const DOUBTFUL: &str = "it may be an offline change, or an outdated version";
-const TAKEN_BACK: &str = "it may take back a change that the node had in common with the cluster";
-const LOST: &str = "the cluster lacks it after a repair: deleted, or lost to the damage";
 const OVERRULED: &str = "a node that was away overwrote the cluster's version with it";
 const RESTORED: &str = "a node that was away deleted it, and the cluster restored it";
 
@@ -61,60 +56,20 @@ pub(super) fn changes(
     now: u32,
 ) -> Vec<OfflineChange> {
     let mut search = Search::new(trees, now);
-    for (path, entry) in listed(trees.own, |entry| trees.is_own_change(entry)) {
-        search.written(&path, entry);
+    let is_apart = has_merged_alone && trees.scope == Scope::All;
+    let agreed = if is_apart { trees.estimate } else { trees.fork };
+    for pair in trees.pairs() {
+        search.compare(&pair, trees.own_answer(&pair, merged, agreed));
     }
-    for (path, entry) in listed(trees.own, |entry| trees.doubt_about(entry).is_some()) {
-        search.doubted(&path, entry);
+    if search.is_takeover() {
+        search.restore();
     }
-    for (path, entry) in listed(trees.cluster, |entry| !trees.is_shared(entry)) {
-        search.deleted(&path, entry);
-    }
-    if trees.scope == Scope::Takeover {
-        let is_lost = |entry: &TreeEntry| {
-            entry.changed() <= trees.fork
-                && trees.cluster.get(entry.inode).is_none_or(|e| **e != *entry)
-        };
-        for (path, entry) in listed(trees.own, is_lost) {
-            search.restore(&path, entry);
-        }
-    }
-    if trees.has_all_writes() && (merged.is_abridged || merged.keys().next().is_some()) {
-        search.unproven(merged, has_merged_alone);
-    }
-    if trees.has_all_writes() || trees.scope == Scope::Takeover {
+    if trees.has_all_writes() || search.is_takeover() {
         search.locks();
     }
     let mut found = search.found;
-    if let Some(Caution {
-        until,
-        new_after,
-        reason,
-    }) = trees.caution
-    {
-        // A conflict that was resolved may open again; one that was lost would be gone for good.
-        let is_meant = |it: &OfflineChange| {
-            it.origin
-                .zip(until)
-                .is_none_or(|(origin, until)| origin.version <= until)
-                && !record::is_part(&it.path)
-                && !it.is_repeatable()
-        };
-        for change in found
-            .iter_mut()
-            .filter(|it| !it.is_conflict() && is_meant(it))
-        {
-            let theirs = find(trees.cluster, change.from.as_ref().unwrap_or(&change.path));
-            let is_new =
-                theirs.is_none() && new_after.is_some_and(|it| trees.is_first_at(&change.path, it));
-            if theirs.is_none_or(|theirs| theirs.changed() > trees.fork) && !is_new {
-                change.phase = Phase::Conflict(reason.into());
-            }
-        }
-    }
-    found.retain(|change| !(change.is_conflict() && is_volatile(&change.path)));
     // The files of a conflict are named by their content: the cluster has this one, or resolved it.
-    found.retain(|change| !(change.is_conflict() && record::is_part(&change.path)));
+    found.retain(|it| !(it.is_conflict() && (is_volatile(&it.path) || record::is_part(&it.path))));
     drop_implied_directories(&mut found);
     found.sort_by_cached_key(|change| {
         let (rank, depth) = match &change.wanted {
@@ -136,7 +91,7 @@ pub(super) fn reverted(trees: &Divergence<'_>, now: u32) -> Vec<OfflineChange> {
         !entry.is_dir() && trees.is_own_change(entry)
     })
     .filter(|(path, own)| {
-        !is_status(path) && !record::is_part(path) && trees.has_changed(path, own) == Some(false)
+        !is_status(path) && !record::is_part(path) && trees.rewrite(path, own) == Answer::Unchanged
     })
     .map(|(path, own)| OfflineChange {
         phase: Phase::Reverted,
@@ -155,59 +110,9 @@ fn drop_implied_directories(found: &mut Vec<OfflineChange>) {
     found.retain(|change| change.wanted != Version::Directory || !parents.contains(&change.path));
 }
 
-/// What was at a path at the fork.
-#[derive(Clone, Copy)]
-enum Common<'a> {
-    /// One of the trees still has it.
-    Entry(&'a TreeEntry),
-    /// This was there once, but the base is from before the fork, and lacks the changes in between.
-    Unknown(&'a TreeEntry),
-    /// None of the trees has an entry from then.
-    NotFound,
-    /// Nothing, whatever the base has: the cluster has had exactly the local tree, and made its entry later.
-    Vacant,
-}
-
-impl<'a> Common<'a> {
-    fn entry(self) -> Option<&'a TreeEntry> {
-        match self {
-            Self::Entry(entry) | Self::Unknown(entry) => Some(entry),
-            Self::NotFound | Self::Vacant => None,
-        }
-    }
-}
-
 impl Divergence<'_> {
-    /// Whether all that was written to the local tree after the fork counts as a change.
-    pub(super) fn has_all_writes(&self) -> bool {
-        let is_offline = self.scope
-            == Scope::Unverified {
-                until: self.own.version(),
-            };
-        let is_intact = matches!(self.scope, Scope::All | Scope::Whole { .. } | Scope::Status);
-        (is_intact || is_offline) && !self.doubt.is_own_damaged
-    }
-
-    /// The last version that both trees are known to have had.
-    pub(super) fn last_common(&self) -> TreeVersion {
-        capped(self.fork, self.doubt.shared)
-    }
-
-    /// Whether the local tree is known to have had no file at a path between its base and this version.
-    fn is_first_at(&self, path: &[u8], version: TreeVersion) -> bool {
-        let (Some(own), Some(replaced)) = (find(self.own, path), &self.node.replaced) else {
-            return false;
-        };
-        let earlier = [key_of(path), 0]
-            .into_iter()
-            .filter_map(|key| replaced.get(&key));
-        earlier
-            .chain([&own.created()])
-            .all(|inode| *inode > version)
-    }
-
     /// Where a change comes from.
-    fn origin(&self, path: &[u8]) -> Option<Origin> {
+    pub(super) fn origin(&self, path: &[u8]) -> Option<Origin> {
         let last = self.sessions.last()?;
         let made = find(self.own, path).map(|entry| entry.changed());
         let version = made.filter(|made| *made > self.fork).unwrap_or(last.end);
@@ -218,191 +123,10 @@ impl Divergence<'_> {
         })
     }
 
-    fn is_own_change(&self, entry: &TreeEntry) -> bool {
-        entry.changed() > self.fork
-            && match self.scope {
-                Scope::All | Scope::Whole { .. } | Scope::Takeover => true,
-                Scope::Status => self
-                    .own
-                    .path_of(entry.inode)
-                    .is_some_and(|it| is_volatile(&it)),
-                Scope::Repaired { until } => entry.changed() <= until,
-                Scope::Unverified { until } => entry.changed() <= until || entry.writer == 0,
-            }
-    }
-
-    /// Why an entry that is not known to be a change is kept all the same.
-    fn doubt_about(&self, entry: &TreeEntry) -> Option<&'static str> {
-        let is_made_up = matches!(self.scope, Scope::Repaired { until } if entry.changed() > until);
-        let is_local = entry.writer == 0 && !self.doubt.shares(entry.changed());
-        let is_status = || {
-            self.own
-                .path_of(entry.inode)
-                .is_some_and(|it| is_status(&it))
-        };
-        let is_above = match self.doubt.unrecorded {
-            Some(past) if !self.doubt.shares(entry.changed()) && is_status() => past.is_preferred,
-            _ => self.doubt.above.is_some_and(|it| entry.changed() > it),
-        };
-        if is_made_up || self.is_own_change(entry) {
-            None
-        } else if is_above || is_local {
-            Some(DOUBTFUL)
-        } else {
-            let is_missing =
-                self.doubt.is_cluster_damaged && self.cluster.get(entry.inode).is_none();
-            is_missing.then_some(LOST)
-        }
-    }
-
-    /// Whether neither side has touched an entry of the cluster.
-    fn is_shared(&self, entry: &TreeEntry) -> bool {
-        entry.changed() <= self.fork && self.own.get(entry.inode).is_some_and(|own| **own == *entry)
-    }
-
-    /// Whether the local tree has this path, or its guest at another one.
-    fn is_in_own(&self, path: &[u8]) -> bool {
-        self.own.find(path).is_some() || guest_elsewhere(self.own, path).is_some()
-    }
-
-    /// Whether the cluster is known to have at a path what it had at the fork, whichever version that was.
-    fn is_as_at_fork(&self, path: &[u8]) -> bool {
-        let is_older = |idle| find(self.cluster, path).is_some_and(|it| it.changed() <= idle);
-        matches!(self.scope, Scope::Whole { idle } if !is_volatile(path) || is_older(idle))
-    }
-
-    fn common(&self, path: &[u8]) -> Common<'_> {
-        let (theirs, is_intact) = (find(self.cluster, path), self.scope == Scope::All);
-        if self.is_as_at_fork(path) {
-            return theirs.map_or(Common::NotFound, Common::Entry);
-        }
-        if is_intact
-            && self.doubt.above.is_none()
-            && self.own.version() <= self.fork
-            && theirs.is_some_and(|entry| entry.changed() > self.fork)
-            && !self.is_in_own(path)
-        {
-            return Common::Vacant;
-        }
-        // It is exact, whereas a version in the cluster's tree may be from another history.
-        if let Some(base) = self.base.filter(|base| base.version() == self.fork) {
-            return find(base, path).map_or(Common::NotFound, Common::Entry);
-        }
-        let theirs = theirs.filter(|entry| self.doubt.shares(entry.changed()));
-        // A dropout may never have had it. If it has, its base shows that.
-        let theirs =
-            theirs.filter(|entry| self.base.is_none() || !self.is_unproven(entry.changed()));
-        let own = [Some(self.own), self.base].map(|tree| find(tree?, path));
-        let mut entries = [theirs].into_iter().chain(own).flatten();
-        let has_gap = self.base.is_some_and(|base| base.version() < self.fork);
-        match entries.find(|entry| entry.changed() <= self.fork) {
-            Some(entry) if is_intact && has_gap => Common::Unknown(entry),
-            Some(entry) => Common::Entry(entry),
-            None => Common::NotFound,
-        }
-    }
-
-    /// What was at a path at the fork, if that is known.
-    pub(super) fn at_fork(&self, path: &[u8]) -> Option<&TreeEntry> {
-        match self.common(path) {
-            Common::Entry(entry) => Some(entry),
-            _ => None,
-        }
-    }
-
-    /// Whether an entry has the content that its path had at the fork.
-    fn is_unchanged(&self, path: &[u8], entry: &TreeEntry) -> bool {
-        let old = self.common(path).entry();
-        old.is_some_and(|old| is_alike(old, entry))
-    }
-
-    /// Whether a local entry that was written after the fork differs from what was there. `None` if it only seems
-    /// unchanged: the cluster may have a change that this write has undone.
-    fn has_changed(&self, path: &[u8], own: &TreeEntry) -> Option<bool> {
-        let differs = || {
-            let place = guest_elsewhere(self.cluster, path);
-            let theirs = find(self.cluster, place.as_deref().unwrap_or(path));
-            theirs.is_none_or(|theirs| !is_alike(own, theirs))
-        };
-        match self.common(path) {
-            Common::Unknown(old) if is_alike(old, own) && !own.is_dir() && differs() => None,
-            common => Some(common.entry().is_none_or(|old| !is_alike(old, own))),
-        }
-    }
-
-    /// Whether the path, or the guest, of a local entry that the cluster lacks existed at the fork.
-    fn existed(&self, path: &[u8], own: &TreeEntry) -> bool {
-        if self.is_as_at_fork(path) {
-            return false;
-        }
-        let moved_from = self.base.and_then(|base| guest_elsewhere(base, path));
-        let common = self.common(moved_from.as_deref().unwrap_or(path));
-        if common.entry().is_some() {
-            return true;
-        }
-        // An old inode that had another path at the fork was renamed to this one.
-        let mut trees = [Some(self.cluster), self.base].into_iter().flatten();
-        let was_elsewhere = |tree: &Tree| {
-            tree.get(own.inode)
-                .is_some_and(|e| e.changed() <= self.fork)
-        };
-        own.created() <= self.fork && !trees.any(was_elsewhere)
-    }
-
-    /// Whether the cluster needs this file of a conflict, which is or may be a change. One that was resolved may open
-    /// again; one that was lost would be gone for good.
-    fn lacks_part(&self, path: &[u8], own: &TreeEntry) -> bool {
-        if !record::is_part(path) {
-            return false;
-        }
-        match find(self.cluster, path) {
-            // A merge that was cut short leaves it empty.
-            Some(theirs) => theirs.size() == 0 && own.size() > 0,
-            // The cluster has not resolved a conflict whose creation it may have missed.
-            None => !self.is_own_change(own) || self.is_unproven(own.created()),
-        }
-    }
-
-    /// Whether the cluster has the directory of a path.
-    fn has_room_for(&self, path: &[u8]) -> bool {
-        self.cluster.lookup(split(path).0).is_some()
-    }
-
     /// Whether a majority has deleted a guest that the local tree lacks, before any offline changes.
     fn was_deleted_online(&self, id: u32) -> bool {
         let lacks_it = |base: &Tree| base.version() > self.fork && base.guests().get(id).is_none();
         self.scope == Scope::All && (self.node.was_online || self.base.is_some_and(lacks_it))
-    }
-
-    pub(super) fn is_in_base(&self, path: &[u8]) -> bool {
-        self.base
-            .is_some_and(|base| base.find(path).is_some() || guest_elsewhere(base, path).is_some())
-    }
-
-    /// Whether the other tree may have another change under this version, before the fork.
-    fn is_unproven(&self, version: TreeVersion) -> bool {
-        let is_within = |(after, end)| after < version && version <= self.fork.min(end);
-        self.scope == Scope::All && self.doubt.unproven.is_some_and(is_within)
-    }
-
-    /// Whether the local tree had, and then lost, an entry of the cluster whose path it lacks.
-    fn has_deleted(&self, path: &[u8], theirs: &TreeEntry) -> bool {
-        let is_old = theirs.changed() <= self.fork
-            || (self
-                .base
-                .is_none_or(|base| base.version() < theirs.created())
-                && theirs.created() <= self.fork
-                && self.own.get(theirs.inode).is_none());
-        self.is_in_base(path)
-            || self.is_as_at_fork(path)
-            || (is_old && matches!(self.scope, Scope::All | Scope::Takeover))
-    }
-
-    /// Whether a dropout may have had an entry of the cluster under a lower version, and deleted it since.
-    fn may_have_had(&self, theirs: &TreeEntry) -> bool {
-        theirs.created() > self.fork
-            && Some(theirs.created()) <= self.doubt.renumbered
-            && self.own.version() > self.fork
     }
 }
 
@@ -418,6 +142,70 @@ impl<'a> Search<'a> {
             trees: *trees,
             now,
             found: Vec::new(),
+        }
+    }
+
+    /// The table for a path at which the trees differ. `own`: whether the node has changed it.
+    fn compare(&mut self, pair: &Pair<'_>, own: Answer) {
+        use Answer::{Changed, Unchanged, Unknown};
+        if own != Unchanged && self.trees.lacks_part(pair) {
+            return self.apply(&pair.path, None, pair.own);
+        }
+        match (own, self.trees.cluster_answer(pair)) {
+            (Unchanged, Unchanged | Changed | Unknown(_)) => {}
+            (Changed, Unchanged) => self.replace(pair, &Phase::Pending),
+            (Changed, Changed) => self.contest(pair),
+            (Changed, Unknown(why)) => self.replace(pair, &Phase::Conflict(why.into())),
+            (Unknown(why), Unchanged | Changed | Unknown(_)) => self.doubt(pair, why),
+        }
+    }
+
+    /// Puts the node's version in the place of the cluster's, or lists that change.
+    fn replace(&mut self, pair: &Pair<'_>, phase: &Phase) {
+        let Pair {
+            path, own, theirs, ..
+        } = pair;
+        // No operation turns a file into a directory, or the other way round.
+        let changes = match own.zip(*theirs) {
+            Some((own, theirs)) if own.is_dir() != theirs.is_dir() => vec![
+                self.change(pair.place(), Some(theirs), None),
+                self.change(path, None, Some(own)),
+            ],
+            _ => vec![OfflineChange {
+                from: pair.from.clone(),
+                ..self.change(path, *theirs, *own)
+            }],
+        };
+        for mut change in changes {
+            change.phase = phase.clone();
+            self.found.push(change);
+        }
+    }
+
+    /// Both sides have changed a path. The cluster's version stands, except after a takeover.
+    fn contest(&mut self, pair: &Pair<'_>) {
+        if self.is_takeover() || self.trees.has_better_status(pair, Answer::Changed) {
+            let reason = pair.theirs.map_or(RESTORED, |_| OVERRULED);
+            self.conflict(pair.place(), pair.theirs, reason);
+            return self.replace(pair, &Phase::Pending);
+        }
+        if pair.theirs.is_none() {
+            return self.conflict(&pair.path, pair.own, Reason::Deleted);
+        }
+        let reason = pair
+            .from
+            .as_deref()
+            .map_or(Reason::Changed, Reason::vmid_taken);
+        let base = pair.own.and(self.trees.common(&pair.path).entry());
+        let change = self.change(&pair.path, base, pair.own);
+        self.found.push(change.as_conflict(reason));
+    }
+
+    /// The node's version may be the only copy, or one that the cluster has since replaced or deleted.
+    fn doubt(&mut self, pair: &Pair<'_>, why: &'static str) {
+        match self.trees.has_better_status(pair, Answer::Unknown(why)) {
+            true => self.apply(&pair.path, pair.theirs, pair.own),
+            false => self.conflict(&pair.path, pair.own, why),
         }
     }
 
@@ -440,22 +228,13 @@ impl<'a> Search<'a> {
                     && !is_with_node
         };
         OfflineChange {
-            path: path.clone(),
-            from: None,
             expected: State::new(old),
-            wanted: Version::new(new),
-            phase: Phase::Pending,
-            // A deletion leaves no entry that would have its time.
-            time: new.map_or(self.now, |entry| entry.mtime),
-            is_timed: new.is_some(),
             is_takeover: self.is_takeover(),
             is_with_node,
             is_local: is_lock(path) && new.is_some_and(|entry| entry.writer == 0),
             is_by_owner: new.is_none() && GuestPath::parse(path).is_some_and(is_destroyed),
-            is_unconditional: false,
-            is_suspension: false,
-            is_guard: false,
             origin: self.trees.origin(path),
+            ..OfflineChange::leaving(path, new, self.now)
         }
     }
 
@@ -466,56 +245,6 @@ impl<'a> Search<'a> {
     fn conflict(&mut self, path: &Bytes, kept: Option<&TreeEntry>, reason: impl Into<Reason>) {
         self.found
             .push(self.change(path, None, kept).as_conflict(reason));
-    }
-
-    /// A local entry was created, written or renamed.
-    fn written(&mut self, path: &Bytes, own: &TreeEntry) {
-        let trees = self.trees;
-        if !own.is_dir() && (path == RECEIPTS || is_temporary(path) && !trees.node.brings(own)) {
-            return;
-        }
-        match trees.has_changed(path, own) {
-            Some(false) if self.is_takeover() => return self.restore(path, own),
-            Some(false) => return,
-            _ if trees.lacks_part(path, own) => return self.apply(path, None, Some(own)),
-            None => return self.conflict(path, Some(own), TAKEN_BACK),
-            Some(true) => {}
-        }
-        let from = guest_elsewhere(trees.cluster, path);
-        let place = from.as_ref().unwrap_or(path);
-        let Some(theirs) = find(trees.cluster, place) else {
-            let existed = trees.existed(path, own);
-            // Without a known common past, the cluster may never have had a status that it lacks.
-            let is_unrelated = matches!(trees.scope, Scope::Unverified { .. } | Scope::Status);
-            let is_newer = is_status(path)
-                && (trees.node.has_newer_status || is_unrelated)
-                && trees.has_room_for(path);
-            if existed && !self.is_takeover() && !is_newer {
-                return self.conflict(path, Some(own), Reason::Deleted);
-            }
-            if existed {
-                self.conflict(path, None, RESTORED);
-            }
-            return self.apply(path, None, Some(own));
-        };
-        if from.is_none() && is_alike(own, theirs) {
-            return;
-        }
-        if !trees.is_unchanged(place, theirs) {
-            if !(self.is_takeover() || is_status(path) && trees.node.has_newer_status) {
-                let reason = from.as_deref().map_or(Reason::Changed, Reason::vmid_taken);
-                let change = self.change(path, trees.common(path).entry(), Some(own));
-                return self.found.push(change.as_conflict(reason));
-            }
-            self.conflict(place, Some(theirs), OVERRULED);
-        }
-        if own.is_dir() == theirs.is_dir() {
-            let change = self.change(path, Some(theirs), Some(own));
-            self.found.push(OfflineChange { from, ..change });
-        } else {
-            self.apply(place, Some(theirs), None);
-            self.apply(path, None, Some(own));
-        }
     }
 
     /// Locks were taken, refreshed or released.
@@ -534,121 +263,20 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// A local entry may be the only copy, or one that the cluster has since replaced or deleted.
-    fn doubted(&mut self, path: &Bytes, own: &TreeEntry) {
-        let trees = self.trees;
-        let Some(reason) = trees.doubt_about(own) else {
-            return;
-        };
-        let theirs = find(trees.cluster, path);
-        let is_replaced = || theirs.is_some() || guest_elsewhere(trees.cluster, path).is_some();
-        let is_there =
-            theirs.is_some_and(|it| is_alike(own, it)) || reason == LOST && is_replaced();
-        if is_there || trees.own.has_children(own.inode) || path == RECEIPTS || is_temporary(path) {
-            return;
-        }
-        if !record::is_part(path) && !is_status(path) {
-            self.conflict(path, Some(own), reason);
-        } else if trees.lacks_part(path, own) || theirs.is_none() && trees.has_room_for(path) {
-            // A conflict that was resolved may open again, and a status come back. One that was lost is gone for good.
-            self.apply(path, None, Some(own));
-        } else if let (Some(past), Some(theirs)) = (trees.doubt.unrecorded, theirs)
-            && is_status(path)
-            && past.is_preferred
-            && (theirs.changed() <= past.start
-                || trees.node.has_newer_status && trees.own.version() > trees.cluster.version())
-        {
-            self.apply(path, Some(theirs), Some(own));
-        }
-    }
-
-    /// The local tree may lack an entry of the cluster.
-    fn deleted(&mut self, path: &Bytes, theirs: &TreeEntry) {
-        let trees = self.trees;
-        // A base from before the fork would make a deletion that both trees have had look like that of a later file.
-        if trees.is_in_own(path) || matches!(trees.common(path), Common::Vacant) {
-            return;
-        }
-        if !trees.has_deleted(path, theirs) {
-            let is_unrecorded =
-                |past: Unrecorded| past.has_worked && theirs.created() <= past.start;
-            if trees.may_have_had(theirs) && !is_status(path) {
-                self.conflict(path, None, MISSED);
-            } else if trees.doubt.unrecorded.is_some_and(is_unrecorded) && !theirs.is_dir() {
-                self.conflict(path, None, UNRECORDED);
+    /// After a takeover: puts back what the other side has deleted, if the cluster needs it.
+    fn restore(&mut self) {
+        let (trees, other) = (self.trees, self.trees.cluster);
+        for (path, own) in listed(trees.own, |_| true) {
+            let is_gone = other.find(&path).is_none() && guest_elsewhere(other, &path).is_none();
+            let is_needed = path == CONF
+                || GuestPath::parse(&path).is_some()
+                || node_dir(&path).is_some_and(|dir| other.find(dir).is_none());
+            let is_unchanged =
+                || !trees.is_own_change(own) || trees.rewrite(&path, own) == Answer::Unchanged;
+            if is_gone && is_needed && !is_status(&path) && is_unchanged() {
+                self.conflict(&path, None, RESTORED);
+                self.apply(&path, None, Some(own));
             }
-            return;
-        }
-        // The base is from after any repair, so what it has was really deleted.
-        let is_repaired = (trees.doubt.is_own_damaged && !trees.is_in_base(path))
-            || matches!(trees.scope, Scope::Repaired { .. });
-        // A tree that ends at the fork has deleted nothing since.
-        let may_have_missed =
-            trees.is_unproven(theirs.changed()) || trees.own.version() <= trees.fork;
-        if !theirs.is_dir() && is_status(path) {
-            // It only goes with its directory, which could not be removed otherwise.
-            if !is_repaired && trees.own.lookup(split(path).0).is_none() {
-                self.apply(path, Some(theirs), None);
-            }
-        } else if is_repaired {
-            self.conflict(path, None, DAMAGED);
-        } else if may_have_missed && !trees.is_in_base(path) {
-            self.conflict(path, None, MISSED);
-        } else if trees.is_unchanged(path, theirs) {
-            self.apply(path, Some(theirs), None);
-        } else if self.is_takeover() {
-            self.conflict(path, Some(theirs), OVERRULED);
-            self.apply(path, Some(theirs), None);
-        } else {
-            self.conflict(path, None, Reason::Changed);
-        }
-    }
-
-    /// A merge that went on offline has taken such files for applied or listed, but the cluster may never have
-    /// had them. That also holds for versions that are proven here: the cluster may descend from the dropout, and a
-    /// new term leaves no record of that. Only an identical entry shows how far the trees agree.
-    fn unproven(&mut self, merged: &Receipt, has_merged_alone: bool) {
-        let trees = self.trees;
-        let agreed = match has_merged_alone && trees.scope == Scope::All {
-            true => trees.estimate,
-            false => trees.fork,
-        };
-        let may_differ = |entry: &TreeEntry| {
-            // A file that is merely created in both trees has nothing to lose.
-            let is_common = entry.changed() == entry.created()
-                && trees
-                    .cluster
-                    .get(entry.inode)
-                    .is_some_and(|it| it.parent == entry.parent && it.name == entry.name);
-            trees.is_unproven(entry.changed())
-                || (agreed.next()..=trees.fork).contains(&entry.changed()) && !is_common
-        };
-        let doubted = BTreeSet::from_iter(self.found.iter().map(|it| it.path.clone()));
-        let unproven = listed(trees.own, |it| !it.is_dir() && may_differ(it));
-        for (path, own) in unproven.filter(|(path, _)| !doubted.contains(path)) {
-            let theirs = find(trees.cluster, &path);
-            if record::is_part(&path) {
-                if trees.lacks_part(&path, own) {
-                    self.apply(&path, None, Some(own));
-                }
-            } else if theirs.is_none_or(|it| !is_alike(own, it)) && merged.brings(key_of(&path)) {
-                self.conflict(&path, Some(own), DOUBTFUL);
-            }
-        }
-    }
-
-    /// After a takeover: the other side may have deleted an entry that the cluster needs.
-    fn restore(&mut self, path: &Bytes, own: &TreeEntry) {
-        let other = self.trees.cluster;
-        if other.find(path).is_some() || guest_elsewhere(other, path).is_some() || is_status(path) {
-            return;
-        }
-        let is_needed = path == CONF
-            || GuestPath::parse(path).is_some()
-            || node_dir(path).is_some_and(|dir| other.find(dir).is_none());
-        if is_needed {
-            self.conflict(path, None, RESTORED);
-            self.apply(path, None, Some(own));
         }
     }
 }

@@ -23,6 +23,7 @@ mod reason;
 mod receipts;
 pub mod record;
 pub mod rules;
+mod sides;
 
 use std::collections::{BTreeMap, BTreeSet};
 

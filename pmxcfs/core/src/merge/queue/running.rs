@@ -170,10 +170,8 @@ impl MergeQueue {
         if self.conflicts.iter().any(|(_, it)| it.path == guest.own) {
             return Rows::new();
         }
-        let mut conflict =
-            OfflineChange::overruling(trees.own, &guest.own, now).as_conflict(reason);
-        conflict.is_takeover = false;
-        self.enqueue(vec![conflict])
+        let own = OfflineChange::leaving(&guest.own, find(trees.own, &guest.own), now);
+        self.enqueue(vec![own.as_conflict(reason)])
     }
 
     /// Queues changes before those that wait, which may build on them.
