@@ -10,6 +10,7 @@ use crate::{
     merge::{
         Divergence, Rows, Stakes,
         change::{OfflineChange, Phase, State},
+        decide::{Verdict, decide_running},
         guests::{Parted, Side},
         ha,
         locks::locks,
@@ -63,9 +64,7 @@ impl MergeQueue {
         batch.is_none_or(|it| it.receipt().last_seen() <= version)
     }
 
-    /// Turns the waiting changes into conflicts that would take a guest from the node on which it runs. If a node does not
-    /// say, its guests stay where C daemons would leave them. A lock from local mode gives way to another member's.
-    /// `tree`: the cluster's. `names`: those of the nodes, by ID.
+    /// Saves what [`decide_running`] says about each waiting change. `tree`: the cluster's.
     pub(crate) fn leave_running(
         &mut self,
         stakes: &Stakes,
@@ -74,30 +73,17 @@ impl MergeQueue {
         now: u32,
     ) -> Rows {
         let is_outbid = self.is_outbid(tree.version());
-        let conflict = |(row, change): (&u64, &OfflineChange)| {
-            let deleted = (change.wanted == Version::Absent).then_some(&change.path);
-            let guest = GuestPath::parse(change.from.as_ref().or(deleted)?)?;
-            let is_its = |node: &u32| names.get(node).is_some_and(|it| **it == *guest.node);
-            let may_run =
-                stakes.silent.iter().any(is_its) && !stakes.used.guests.contains(&guest.id);
-            let reason = if stakes.others.get(&guest.id).is_some_and(is_its) {
-                Reason::was_running(&guest.node)
-            } else if may_run && is_outbid && !change.is_takeover {
-                Reason::may_be_running(&guest.node)
-            } else {
-                return None;
-            };
-            (change.phase == Phase::Pending).then(|| (*row, change.as_conflict(reason)))
-        };
-        let vetoed = Vec::from_iter(self.changes.iter().filter_map(conflict));
-        let guests = vetoed
-            .iter()
-            .filter_map(|(_, change)| guest_of(change))
-            .collect();
+        let verdict = |change: &OfflineChange| decide_running(change, stakes, names, is_outbid);
+        let (mut vetoed, mut guests) = (Vec::new(), BTreeSet::new());
+        for (row, change) in &self.changes {
+            if let Some(Verdict::Conflict(reason)) = verdict(change) {
+                vetoed.push((*row, change.as_conflict(reason)));
+                guests.extend(guest_of(change));
+            }
+        }
         let mut rows = self.update(vetoed);
         rows.extend(self.match_ha_status(tree, &guests, stakes.is_overruled, now));
-        let is_held = |lock: &OfflineChange| stakes.used.locks.contains(&key_of(&lock.path));
-        rows.extend(self.discard(|it| it.is_local && is_held(it)));
+        rows.extend(self.discard(|it| matches!(verdict(it), Some(Verdict::Done))));
         rows
     }
 
