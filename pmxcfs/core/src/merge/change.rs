@@ -149,6 +149,11 @@ impl OfflineChange {
         }
     }
 
+    /// The path of the entry that it replaces in the cluster's tree.
+    pub(super) fn place(&self) -> &Bytes {
+        self.from.as_ref().unwrap_or(&self.path)
+    }
+
     pub(super) fn as_conflict(&self, reason: impl Into<Reason>) -> Self {
         Self {
             phase: Phase::Conflict(reason.into()),

@@ -8,7 +8,9 @@ use super::batch::Past;
 use super::change::{OfflineChange, Phase, State, write};
 use super::companions::Disputed;
 use super::ha::SUSPENSION_SECS;
-use super::paths::{CONF, ancestors, find, guest_elsewhere, is_lock, is_status, node_dir};
+use super::paths::{
+    CONF, ancestors, find, guest_elsewhere, is_lock, is_status, node_dir, version_at,
+};
 use super::reason::Reason;
 use super::receipts::key_of;
 use super::record::{self, Version};
@@ -172,16 +174,12 @@ fn decide_lock(change: &OfflineChange, tree: &Tree, node: &Context) -> Verdict {
         Some(lock) if lock.writer == node.id => (Op::Delete { path }, true),
         _ => return Verdict::Done,
     };
-    let version_of = |path| {
-        tree.find(path)
-            .map_or(TreeVersion::ABSENT, |it| it.changed())
-    };
     let mut change = change.clone();
     if *op.path() == change.path {
-        let (seen, since) = (version_of(&change.path), tree.version());
+        let (seen, since) = (version_at(tree, &change.path), tree.version());
         change.phase = Phase::Attempted { seen, since };
     }
-    let seen = version_of(op.path());
+    let seen = version_at(tree, op.path());
     Verdict::Submit(change.into(), Attempt { op, seen, is_last })
 }
 
@@ -196,8 +194,7 @@ fn examine(
     if let Some(place) = elsewhere.as_ref().filter(|_| elsewhere != change.from) {
         return Err(Reason::vmid_taken(place));
     }
-    let found = tree.find(elsewhere.as_ref().unwrap_or(&change.path));
-    let found = found.map(|entry| &**entry);
+    let found = find(tree, elsewhere.as_ref().unwrap_or(&change.path));
     if elsewhere.is_none() {
         if Version::new(found) == change.wanted {
             return Ok(None);

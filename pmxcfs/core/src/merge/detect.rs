@@ -3,7 +3,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -26,25 +25,18 @@ const RESTORED: &str = "a node that was away deleted it, and the cluster restore
 
 /// The highest version of an entry that is identical in both trees; 0 if there is none.
 pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree) -> TreeVersion {
-    let common = identical(own, cluster);
-    common
-        .map(|entry| entry.changed())
-        .max()
-        .unwrap_or_default()
+    newest_identical(own, cluster, |_| true)
 }
 
 /// The same without the entries of local mode. Those do not name their node, so two nodes can make the same one.
 pub(crate) fn earliest_fork(own: &Tree, cluster: &Tree) -> TreeVersion {
-    let ordered = identical(own, cluster).filter(|entry| entry.writer != 0);
-    ordered
-        .map(|entry| entry.changed())
-        .max()
-        .unwrap_or_default()
+    newest_identical(own, cluster, |entry| entry.writer != 0)
 }
 
-fn identical<'a>(own: &'a Tree, cluster: &Tree) -> impl Iterator<Item = &'a Arc<TreeEntry>> {
-    let entries = own.entries().values();
-    entries.filter(|entry| cluster.get(entry.inode) == Some(entry))
+fn newest_identical(own: &Tree, cluster: &Tree, counts: fn(&TreeEntry) -> bool) -> TreeVersion {
+    let entries = own.entries().values().filter(|it| counts(it));
+    let identical = entries.filter(|it| cluster.get(it.inode) == Some(it));
+    identical.map(|it| it.changed()).max().unwrap_or_default()
 }
 
 /// The changes, in the order in which they can be applied. `merged`: what

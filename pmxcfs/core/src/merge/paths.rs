@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::memdb::{GuestPath, Tree, TreeEntry, components, is_lock_path, split};
+use crate::numbers::TreeVersion;
 
 /// The cluster configuration.
 pub const CONF: &[u8] = b"corosync.conf";
@@ -57,6 +58,11 @@ pub(crate) fn is_alike(one: &TreeEntry, other: &TreeEntry) -> bool {
 
 pub(crate) fn find<'a>(tree: &'a Tree, path: &[u8]) -> Option<&'a TreeEntry> {
     tree.find(path).map(|entry| &**entry)
+}
+
+/// The version of the entry at a path; `ABSENT` if there is none.
+pub(super) fn version_at(tree: &Tree, path: &[u8]) -> TreeVersion {
+    find(tree, path).map_or(TreeVersion::ABSENT, TreeEntry::changed)
 }
 
 /// Where a tree has the guest that `path` configures, if that is another path.

@@ -14,7 +14,7 @@ use crate::{
         companions::{is_companion, marks_of},
         decide::REPEATED,
         detect,
-        paths::listed,
+        paths::{listed, version_at},
         reason::Reason,
         receipts::{Receipt, key_of},
         record::{self, DIR, Version},
@@ -87,8 +87,7 @@ impl MergeQueue {
         };
         let past = batch.past(tree, trees.past, trees.lost_receipts);
         let repeated = self.changes.iter().filter(|(_, change)| {
-            let entry = tree.find(change.from.as_ref().unwrap_or(&change.path));
-            let version = entry.map_or(TreeVersion::ABSENT, |it| it.changed());
+            let version = version_at(tree, change.place());
             match change.phase {
                 _ if record::is_part(&change.path) => false,
                 Phase::Pending => past(change) != Past::New && !change.is_untouched(version),
@@ -187,12 +186,9 @@ impl MergeQueue {
     /// The rows of the waiting changes that have had no effect on this tree.
     fn unapplied<'a>(&'a self, tree: &'a Tree) -> impl Iterator<Item = u64> + 'a {
         self.changes.iter().filter_map(|(row, change)| {
-            let entry = tree.find(change.from.as_ref().unwrap_or(&change.path));
             let is_unapplied = match change.phase {
-                Phase::Attempted { seen, .. } => {
-                    seen == entry.map_or(TreeVersion::ABSENT, |it| it.changed())
-                }
-                Phase::Creating { .. } => entry.is_none(),
+                Phase::Attempted { seen, .. } => seen == version_at(tree, change.place()),
+                Phase::Creating { .. } => tree.find(change.place()).is_none(),
                 Phase::Pending | Phase::Conflict(_) | Phase::Reverted => true,
             };
             is_unapplied.then_some(*row)

@@ -24,7 +24,7 @@ use super::change::{OfflineChange, Phase, State};
 use super::companions::{Disputed, is_companion, reassigned};
 use super::conflicts::{self, ConflictPlanner, Need};
 use super::decide::{UNCERTAIN, Verdict, decide};
-use super::paths::{CONF, HA_STATUS, RECEIPTS, guest_elsewhere, is_volatile};
+use super::paths::{CONF, HA_STATUS, RECEIPTS, find, guest_elsewhere, is_volatile, version_at};
 use super::reason::Reason;
 use super::receipts::{Receipt, Receipts};
 use super::record::{DIR, Record, Version, is_part};
@@ -575,9 +575,7 @@ impl MergeQueue {
     /// Leaves out what has changed since the plan: not all members may honour conditions.
     fn submit(&mut self, mut ops: Vec<Planned>, tree: &Tree) -> Option<Step> {
         ops.retain(|planned| {
-            let version = tree
-                .find(planned.op.path())
-                .map_or(TreeVersion::ABSENT, |e| e.changed());
+            let version = version_at(tree, planned.op.path());
             let is_current = planned.condition.is_none_or(|seen| seen == version);
             if !is_current {
                 self.withdraw(planned);
@@ -633,8 +631,7 @@ impl MergeQueue {
 
 /// Whether the tree has what a conflict would keep. An undone change may still be on its way.
 fn is_moot(change: &OfflineChange, tree: &Tree) -> bool {
-    let found = tree.find(&change.path).map(|entry| &**entry);
-    Version::new(found) == change.wanted
+    Version::new(find(tree, &change.path)) == change.wanted
         && guest_elsewhere(tree, &change.path).is_none()
         && change.phase != Phase::Conflict(Reason::Undone)
         && !change.is_listed_first()
@@ -642,7 +639,7 @@ fn is_moot(change: &OfflineChange, tree: &Tree) -> bool {
 
 fn record(change: &OfflineChange, tree: &Tree, node: &Context) -> Record {
     let place = guest_elsewhere(tree, &change.path);
-    let theirs = tree.find(place.as_ref().unwrap_or(&change.path));
+    let theirs = find(tree, place.as_ref().unwrap_or(&change.path));
     let reason = match &change.phase {
         Phase::Conflict(reason) => reason.to_string(),
         _ => String::new(),
@@ -655,8 +652,7 @@ fn record(change: &OfflineChange, tree: &Tree, node: &Context) -> Record {
         time: change.time,
         is_timed: change.is_timed,
         base: change.base(),
-        cluster: (!change.is_listed_first())
-            .then(|| Version::new(theirs.map(|entry| &**entry)).fingerprint()),
+        cluster: (!change.is_listed_first()).then(|| Version::new(theirs).fingerprint()),
         rule: access::rule_of(tree, &change.path),
     }
 }

@@ -270,7 +270,6 @@ struct Row {
     merge: Option<(TreeVersion, Scope)>,
     /// The sessions that identify those changes in the receipt.
     sessions: Vec<Stretch>,
-    caution: Option<Caution>,
 }
 
 impl Row {
@@ -283,31 +282,19 @@ impl Row {
         };
         let version = own.tree.version();
         let name = name_of(sum_of(own.tree), version) ^ until.0.rotate_left(32);
-        Self {
-            merge,
-            sessions: vec![Stretch::new(SessionId(name), version)],
-            caution: None,
-        }
+        let sessions = vec![Stretch::new(SessionId(name), version)];
+        Self { merge, sessions }
     }
 
     /// For changes that the sessions `after` a version have made, if the lineage has those.
-    fn named(
-        own: LocalTree<'_>,
-        merge: Option<(TreeVersion, Scope)>,
-        after: TreeVersion,
-        caution: Option<Caution>,
-    ) -> Self {
+    fn named(own: LocalTree<'_>, merge: Option<(TreeVersion, Scope)>, after: TreeVersion) -> Self {
         let mut sessions = own.lineage.stretches(after, own.tree.version());
         let is_intact = matches!(merge, Some((_, Scope::All)));
         // Unproven changes are told apart by the session that follows them, if there is one.
         if sessions.last().map_or(!is_intact, |it| it.proven < it.end) {
             sessions.extend(Self::unnamed(own, merge).sessions);
         }
-        Self {
-            merge,
-            sessions,
-            caution,
-        }
+        Self { merge, sessions }
     }
 }
 
@@ -329,37 +316,24 @@ fn row(
     let is_related = |fork| fork > TreeVersion::ZERO || is_recreated;
     let all_writes = Scope::Unverified { until: version };
     let unnamed = |merge| Row::unnamed(old, merge);
-    let named = |merge, after, caution| Row::named(old, merge, after, caution);
-    let intact =
-        |fork: Fork, caution| named(Some((fork.version, Scope::All)), fork.version, caution);
+    let named = |fork, scope| Row::named(old, Some((fork, scope)), fork);
     match case {
         Case::Overruled => Row {
             merge: Some((estimate, Scope::Takeover)),
             ..Row::default()
         },
         Case::Behind => unnamed(None),
-        Case::Ahead(fork) => intact(fork, caution(old, leader, fork, estimate)),
-        Case::LeftOpen(fork) => {
-            let reason = "the node went down before it knew whether this change was committed";
-            intact(fork, Some(Caution::all(reason)))
-        }
-        Case::Whole { idle } => named(
-            Some((likely_fork, Scope::Whole { idle })),
-            likely_fork,
-            None,
-        ),
-        Case::Idle { since, .. } => named(Some((since, Scope::Status)), since, None),
-        Case::Recreated => named(Some((estimate, all_writes)), estimate, None),
+        Case::Ahead(fork) | Case::LeftOpen(fork) => named(fork.version, Scope::All),
+        Case::Whole { idle } => named(likely_fork, Scope::Whole { idle }),
+        Case::Idle { since, .. } => named(since, Scope::Status),
+        Case::Recreated => named(estimate, all_writes),
         Case::OfflineAfter(base) => {
             // The others may have started over before this member had a term.
             let is_member = lineage.cluster.is_some() || leader.knows_node || has_same_conf;
             // Of the changes up to the base, the leader cannot have more than its version.
             let merge = (base.min(new.version()), all_writes);
-            named(
-                (is_related(estimate) || is_member).then_some(merge),
-                base,
-                None,
-            )
+            let is_merged = is_related(estimate) || is_member;
+            Row::named(old, is_merged.then_some(merge), base)
         }
         Case::Repaired { until } => {
             // A cluster that has started over has had none of these changes, however far it has come.
@@ -386,13 +360,21 @@ fn row(
     }
 }
 
-/// Which changes of a tree that is ahead the cluster may have had, and undone.
+/// Which of the changes to merge the cluster may have had, and undone.
 fn caution(
     own: LocalTree<'_>,
     leader: &Leader,
-    fork: Fork,
+    case: Case,
     estimate: TreeVersion,
 ) -> Option<Caution> {
+    let fork = match case {
+        Case::Ahead(fork) => fork,
+        Case::LeftOpen(_) => {
+            let reason = "the node went down before it knew whether this change was committed";
+            return Some(Caution::all(reason));
+        }
+        _ => return None,
+    };
     let last_online = own.lineage.last_online(own.tree.version());
     let claim = leader.claim.as_ref().filter(|_| fork.next_term.is_none());
     let is_proven = fork.is_at_start || claim.and_then(|it| it.proven) >= Some(fork.version);
@@ -431,11 +413,7 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
     let (estimate, earliest) = (estimate_fork(own, new), earliest_fork(own, new).max(kept));
     let case = idle_side(old, new, leader, known, estimate)
         .unwrap_or_else(|| classify(old, leader, known));
-    let Row {
-        merge,
-        sessions,
-        caution,
-    } = row(old, new, leader, case, known, estimate);
+    let Row { merge, sessions } = row(old, new, leader, case, known, estimate);
     let is_verified = lineage.trust == Trust::Verified;
     let mut doubt = doubt(old, new, theirs, known, (earliest, estimate));
     let nothing =
@@ -467,7 +445,7 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         estimate,
         doubt,
         sessions,
-        caution,
+        caution: caution(old, leader, case, estimate),
         kept,
         ends_alike: known.is_some_and(|fork| fork.other_end == version),
     }
