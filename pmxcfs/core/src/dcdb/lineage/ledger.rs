@@ -28,11 +28,11 @@ use crate::{
         storage::{LedgerEdit, LedgerRow},
         update::{entry_from, update_of},
     },
-    memdb::{Digest, Root, Tree, TreeEntry},
+    memdb::{Digest, Inode, Root, Tree, TreeEntry},
     numbers::{SessionId, TreeVersion},
     wire::{
         DecodeError, Reader,
-        index::UpdateEntry,
+        index::{MemdbIndex, UpdateEntry},
         lineage::{Departure, Lineage, Offline, Trust},
     },
 };
@@ -121,6 +121,12 @@ fn share(digest: &Digest) -> u128 {
 pub(in crate::dcdb) fn sum_of(tree: &Tree) -> u128 {
     let entries = tree.entries().values();
     entries.fold(0, |sum, entry| sum ^ share(&entry.digest()))
+}
+
+/// The same for the tree that a state describes.
+pub(super) fn sum_of_index(index: &MemdbIndex) -> u128 {
+    let entries = index.entries.iter().filter(|it| it.inode != Inode::ROOT.0);
+    entries.fold(0, |sum, entry| sum ^ share(&entry.digest))
 }
 
 /// A number for the tree with this sum and version. Nodes with the same number have the same entries.

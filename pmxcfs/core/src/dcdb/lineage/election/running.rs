@@ -4,6 +4,7 @@
 
 use super::{Candidate, Election, has_shown_offline};
 use crate::{
+    dcdb::lineage::ledger::sum_of_index,
     merge::Stakes,
     numbers::TreeVersion,
     wire::lineage::{Claim, Lineage, Running, Span},
@@ -50,7 +51,7 @@ impl Election {
     fn loses_with(&self, at: usize, (own, claim): (usize, &Claim)) -> bool {
         let is_same = match &self.members[at].1 {
             Candidate::Claim(_) => self.have_same_tree(at, own),
-            Candidate::Legacy(it) => (it.version, it.mtime) == (claim.version.0, claim.mtime),
+            Candidate::Legacy(it) => (it.version, sum_of_index(it)) == (claim.version.0, claim.sum),
         };
         is_same && !self.leads(own)
     }
