@@ -1,15 +1,37 @@
 //! Finds the edges that led to a tree, and the stretches of its past that none covers. Free of I/O.
+//!
+//! In this log, the letters are states, and the numbers the versions in which the tree had them:
+//!
+//! ```text
+//!                                      /--> X8
+//!  r r    A1 --> B2 --> C3 ~~~~~~> D7 ----> E8 --> F9 --> G10
+//!         |------------- in the index -------------|      the tree
+//! ```
+//!
+//! `-->` is an edge of changes. `~~>` is a *bridge*: the node was away, and knows only the difference of the two states,
+//! or not even that. X is a fork, such as a change in local mode that the cluster has replaced.
+//!
+//! The walk begins at the tree and goes back, so it never comes to X.
+//!
+//! | word | meaning | here |
+//! |---|---|---|
+//! | flood | going back by all edges of changes, as far as they lead | from G to D, then from C to A |
+//! | stretch | what one flood covers, from its top to its floor | G to D, and C to A |
+//! | floor | the oldest state that the walk has reached | D after the first flood, A in the end |
+//! | hole | the versions under a bridge that no flood has covered | 4 to 6 |
+//! | resumption | the state after a hole | D |
+//! | settled | an edge of changes that the index has in the past. An excerpt can skip it, and cross its stretch in one step. | all from A to F, except the bridge |
+//! | bypass | a new edge that ends in the state of a settled one, in a later version, so that the walk misses the settled one. Then only the whole log has the answer. | a fetched edge from D7 to E9, if the edge to F began in E9 |
+//! | loose | a record without an edge, which the module `loose` puts before the floor | `r` |
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    edge::{Edge, Log, Mark, Point, Reach, Stretch, mark_of},
-    record::{Entry, Event, Kind},
+    edge::{Edge, Log, Mark, Point, Reach, Stretch, agreement, mark_of},
+    loose::old_edges,
+    record::{Entry, Kind},
 };
-use crate::{memdb::Tree, merge::paths::CONF};
-
-/// In a log of an earlier release, versions that fall after this many seconds are those of another tree.
-pub(super) const PAUSE_MIN: u32 = 2;
+use crate::memdb::Tree;
 
 /// The states after version `since` and before version `until` are unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -286,86 +308,4 @@ impl<'a> Chain<'a> {
     pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.edges().flat_map(|edge| &edge.entries)
     }
-}
-
-/// Whether a tree is of the line that has these records: `false` if it lacks one of their changes, else
-/// `true` if it has one.
-pub(super) fn agreement<'a>(entries: impl Iterator<Item = &'a Entry>, tree: &Tree) -> Option<bool> {
-    let mut agrees = None;
-    for Entry { record, .. } in entries.filter(|it| it.kind != Kind::Gap && !it.is_directory()) {
-        let found = tree.find(&record.path).filter(|it| !it.is_dir());
-        let Some(found) = found.filter(|it| it.version <= record.version) else {
-            continue;
-        };
-        if found.version < record.version || record.event.content() != Some(&found.data()) {
-            return Some(false);
-        }
-        agrees = agrees.or((found.size() > 0 && found.mtime == record.time).then_some(true));
-    }
-    agrees
-}
-
-/// The last loose records, as far back as they fit the tree. They do not say which tree they are of, or
-/// which of them repeat an older version: their order has to tell.
-fn old_edges(loose: &[Entry], tree: &Tree, anchor: Mark) -> Vec<Edge> {
-    let (gaps, records): (Vec<_>, Vec<_>) = loose.iter().partition(|it| it.record.path.is_empty());
-    let lost_until = gaps.iter().map(|it| it.record.time).max().unwrap_or(0);
-    let (mut runs, mut edges) = (Vec::new(), Vec::new());
-    let mut last: Option<&Entry> = None;
-    for (at, entry) in records.iter().enumerate() {
-        let record = &entry.record;
-        let next = records.get(at + 1).map(|it| &it.record);
-        let is_replaced = next.is_some_and(|it| it.path == record.path);
-        let is_plain = matches!(record.event, Event::Written { from: None, .. });
-        let is_older = last.is_some_and(|last| record.version <= last.record.version);
-        let changes_place = next.is_some_and(|it| (it.node == 0) != (record.node == 0));
-        let is_saved = is_plain
-            && record.author.is_none()
-            && !entry.is_directory()
-            && (is_older && entry.kind == Kind::Version
-                || is_replaced && (last.is_none() || changes_place));
-        if !is_saved {
-            let is_other = last.is_some_and(|Entry { record: last, .. }| {
-                (last.node == 0) != (record.node == 0)
-                    || is_older && record.time.saturating_sub(last.time) > PAUSE_MIN
-            });
-            if is_other {
-                // A version that is being replaced belongs to the change after it.
-                let is_saved = |it: &&Edge| it.since == it.version;
-                let saved = edges.iter().rev().take_while(is_saved).take(1).count();
-                let rest = edges.split_off(edges.len() - saved);
-                runs.push(std::mem::replace(&mut edges, rest));
-            }
-            last = last.filter(|_| is_older && !is_other).or(Some(entry));
-        }
-        edges.push(Edge {
-            since: record.version.saturating_sub((!is_saved).into()),
-            entries: vec![(*entry).clone()],
-            ..Edge::at(Reach::Old, record.version, anchor, record.time)
-        });
-        if !is_saved && record.time < lost_until {
-            (runs, edges) = (Vec::new(), Vec::new());
-        }
-    }
-    runs.push(edges);
-    let (in_cluster, mut limit) = (tree.find(CONF).is_some(), u64::MAX);
-    let fits = |run: &Vec<Edge>| {
-        let changes = || run.iter().filter(|it| it.since < it.version);
-        let is_alone = changes().any(|it| it.entries[0].record.node == 0);
-        let is_earlier = changes().all(|it| it.version <= limit);
-        limit = changes().map(|it| it.since).fold(limit, u64::min);
-        let agrees = agreement(changes().map(|it| &it.entries[0]), tree);
-        is_earlier && agrees.unwrap_or(!(is_alone && (in_cluster || skips(run, tree))))
-    };
-    let mut runs: Vec<_> = runs.into_iter().rev().take_while(fits).collect();
-    runs.reverse();
-    runs.concat()
-}
-
-/// Whether the tree has a version from the time of these records that they lack.
-fn skips(run: &[Edge], tree: &Tree) -> bool {
-    let versions: BTreeSet<_> = run.iter().map(|edge| edge.version).collect();
-    let files = tree.entries().values().filter(|it| it.size() > 0);
-    let mut versions_of_files = files.map(|it| it.version);
-    versions_of_files.any(|it| versions.first() < Some(&it) && Some(&it) <= versions.last())
 }

@@ -25,7 +25,7 @@ use std::ops::Range;
 use bytes::{BufMut as _, Bytes};
 use sha2::{Digest as _, Sha256};
 
-use super::record::{EDGE, Entry, Frame, Frames, field, put_field, put_frame};
+use super::record::{EDGE, Entry, Frame, Frames, Kind, field, put_field, put_frame};
 use crate::{
     dcdb::Author,
     memdb::{Tree, TreeEntry, inside, is_lock_path},
@@ -54,6 +54,23 @@ pub(super) fn mark_of(tree: &Tree) -> Mark {
     let weights = tree.entries().values();
     let weights = weights.filter_map(|entry| Some(weight(&path_in(tree, entry)?, entry)));
     weights.fold(0, u64::wrapping_add)
+}
+
+/// Whether a tree is of the line that has these records: `false` if it lacks one of their changes, else
+/// `true` if it has one.
+pub(super) fn agreement<'a>(entries: impl Iterator<Item = &'a Entry>, tree: &Tree) -> Option<bool> {
+    let mut agrees = None;
+    for Entry { record, .. } in entries.filter(|it| it.kind != Kind::Gap && !it.is_directory()) {
+        let found = tree.find(&record.path).filter(|it| !it.is_dir());
+        let Some(found) = found.filter(|it| it.version <= record.version) else {
+            continue;
+        };
+        if found.version < record.version || record.event.content() != Some(&found.data()) {
+            return Some(false);
+        }
+        agrees = agrees.or((found.size() > 0 && found.mtime == record.time).then_some(true));
+    }
+    agrees
 }
 
 /// The path of an entry in the history, where that of a directory ends in a slash; `None` if it has no

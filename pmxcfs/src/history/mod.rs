@@ -13,7 +13,7 @@
 //! | `segments` | the files of the log, in the directory `history` next to the database |
 //! | `index`, `excerpt` | where its edges are, and the part of it that a question needs |
 //! | `retention`, `upkeep` | what leaves the log, and the work of indexing and pruning it |
-//! | `chain` | the edges that led to a tree |
+//! | `chain`, `loose` | the edges that led to a tree, and those made of the records of the earliest logs |
 //! | `timeline`, `moments` | what each path had in each version, and which version there was at a time |
 //! | `exchange`, `extent` | fetches the edges that other nodes have, and compares only what is new |
 //! | `peers`, `input`, `socket` | the connection to them, and requests of readers |
@@ -49,6 +49,7 @@ pub(crate) mod fuzzing;
 mod index;
 mod input;
 mod keeper;
+mod loose;
 mod moments;
 mod peers;
 mod queue;

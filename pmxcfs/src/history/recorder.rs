@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 
 use super::{
-    chain::{Chain, agreement},
+    chain::Chain,
     changes::{Between, FileChange, Made, Published, advance, descends, difference, redo},
-    edge::{ENTRIES_MAX, Edge, Log, Mark, Reach, aside, mark_of},
+    edge::{ENTRIES_MAX, Edge, Log, Mark, Reach, agreement, aside, mark_of},
     keeper::{Keeper, saved},
     record::{Entry, Event, Kind, Record},
 };

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{
-    chain::{Chain, Hole, PAUSE_MIN},
+    chain::{Chain, Hole},
     edge::{Edge, Log, Reach, path_in},
     keeper::{FILL_TIME, saved},
+    loose::PAUSE_MIN,
     moments::{Moments, Unplaced},
     record::{Entry, Event, Kind, Record},
 };
