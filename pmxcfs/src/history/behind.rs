@@ -22,6 +22,7 @@ use nix::{
     },
 };
 
+use super::attempt;
 use crate::clock;
 
 /// How long a reader waits for the log or its index while the daemon makes no progress.
@@ -50,7 +51,8 @@ pub(super) fn announce(dir: &File, round: RoundNumber, is_behind: bool) {
         libc::F_UNLCK
     };
     // On a file system without locks, readers do not wait.
-    fcntl(dir, FcntlArg::F_OFD_SETLK(&lock(kind, round, 1))).unwrap_or_default();
+    let locked = fcntl(dir, FcntlArg::F_OFD_SETLK(&lock(kind, round, 1)));
+    attempt("have readers wait", locked);
 }
 
 /// The first and the number of the rounds that the log lacks, if any of these is among them. They follow each other, so
@@ -68,7 +70,7 @@ fn missing(
 /// Tells the readers that wait for the log in this directory that the daemon makes progress.
 pub(super) fn report_progress(dir: &Path) {
     let (now, flags) = (TimeSpec::UTIME_NOW, UtimensatFlags::FollowSymlink);
-    utimensat(AT_FDCWD, dir, &now, &now, flags).unwrap_or_default();
+    attempt("show progress", utimensat(AT_FDCWD, dir, &now, &now, flags));
 }
 
 /// A time limit that begins again whenever the daemon reports progress.

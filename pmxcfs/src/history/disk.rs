@@ -3,6 +3,7 @@
 use std::{borrow::Cow, io, path::PathBuf, sync::Arc};
 
 use super::{
+    attempt,
     changes::Published,
     edge::{Edge, Log, Reach},
     excerpt::{self, Changes},
@@ -65,28 +66,33 @@ impl Disk {
         }
     }
 
-    /// What cannot be read counts as missing.
-    pub(super) fn read(&self, changes: Changes<'_>) -> Log {
-        let log = excerpt::read(&self.dir, changes.into()).unwrap_or_default();
+    /// `None` if the log cannot be read.
+    pub(super) fn read(&self, changes: Changes<'_>) -> Option<Log> {
+        let log = readable(excerpt::read(&self.dir, changes.into()))?;
         self.loaded.observe(log.size());
-        log
+        Some(log)
     }
 
     /// What the exchange needs of the last of these versions.
-    pub(super) fn read_part(&self, (first, last): Window) -> Log {
+    pub(super) fn read_part(&self, (first, last): Window) -> Option<Log> {
         let most = PART_MAX.min(self.limits.step() / 2);
         self.read(Changes::Offered { first, last, most })
     }
 
-    /// What [`Disk::begin`] needs of the log.
+    /// What [`Disk::begin`] needs of the log. If that cannot be read, recording begins with a state of unknown origin.
     pub(super) fn read_end(&self) -> Log {
-        segments::read_end(&self.dir).unwrap_or_default()
+        readable(segments::read_end(&self.dir)).unwrap_or_default()
+    }
+
+    /// Segments that cannot be listed count as deleted, so that nothing relies on them.
+    fn numbers(&self) -> Vec<u64> {
+        attempt("list the log", segments::numbers(&self.dir)).unwrap_or_default()
     }
 
     /// Continues the log with the tree that the daemon starts with.
     pub(super) fn begin(&mut self, mut log: Log, tree: &Arc<Tree>) {
         if !Recorder::can_continue(&log, tree) {
-            log = self.read(Changes::All);
+            log = self.read(Changes::All).unwrap_or(log);
         }
         let recorder = Recorder::new(&log, Arc::clone(tree), self.now);
         self.last = log
@@ -94,7 +100,7 @@ impl Disk {
             .filter(|tip| tip.after == recorder.mark)
             .map(end_of);
         self.recorder = Some(recorder);
-        self.expected = segments::numbers(&self.dir).unwrap_or_default();
+        self.expected = self.numbers();
         let limits = [self.limits.size, self.limits.age];
         let memo = Memo::read(&self.dir).filter(|memo| memo.limits == limits);
         self.memo = memo.unwrap_or(Memo {
@@ -171,7 +177,7 @@ impl Disk {
     fn close(&mut self) {
         if let Some(round) = self.recorder.as_mut().map(Recorder::close) {
             // If it fails, the next edge says that changes are missing.
-            self.write(&round).unwrap_or_default();
+            attempt("close the last edge", self.write(&round));
         }
     }
 
@@ -187,7 +193,7 @@ impl Disk {
     fn update_index(&mut self) {
         if index::exists(&self.dir) {
             // If it fails, the next segment is indexed all the same.
-            self.seal().unwrap_or_default();
+            attempt("close the last segment", self.seal());
         }
     }
 
@@ -199,19 +205,14 @@ impl Disk {
     }
 
     fn save_memo(&self) {
-        if let Err(error) = self.memo.write(&self.dir) {
-            tracing::debug!("cannot write to the index of the history: {error:#}");
-        }
+        attempt("write to the index", self.memo.write(&self.dir));
     }
 
     /// Users may delete segments at any time.
     fn notice_deletions(&mut self) {
-        let found = segments::numbers(&self.dir).unwrap_or_default();
-        if self
-            .expected
-            .iter()
-            .any(|it| found.binary_search(it).is_err())
-        {
+        let found = self.numbers();
+        let is_gone = |number| found.binary_search(number).is_err();
+        if self.expected.iter().any(is_gone) {
             self.forget_comparisons();
             self.begin_period();
         }
@@ -238,7 +239,7 @@ impl Disk {
             self.memo.pruned = self.now.into();
             self.segments.delete_excess()?;
         }
-        self.expected = segments::numbers(&self.dir).unwrap_or_default();
+        self.expected = self.numbers();
         has_worked.map(drop)
     }
 
@@ -294,7 +295,7 @@ impl Disk {
     fn distrust_index(&self, error: &anyhow::Error) {
         let error = error.downcast_ref::<rusqlite::Error>();
         if error.is_some_and(|it| !index::is_locked(it)) {
-            index::remove(&self.dir).unwrap_or_default();
+            attempt("remove the index", index::remove(&self.dir));
         }
     }
 
@@ -356,23 +357,21 @@ impl Disk {
 }
 
 impl EdgeStore for Disk {
-    fn catalog(&mut self, node: u32, versions: Option<Window>) -> Catalog {
+    fn catalog(&mut self, node: u32, versions: Option<Window>) -> Option<Catalog> {
         // A batch at a time takes less memory than reading all that the index lacks.
         let mut has_more = self.recorder.is_some();
         while has_more {
-            let indexed = self.index_some();
-            has_more = indexed
-                .inspect_err(|it| self.distrust_index(it))
-                .unwrap_or(false);
+            let indexed = self.index_some().inspect_err(|it| self.distrust_index(it));
+            has_more = attempt("index the log", indexed) == Some(true);
         }
         let Some(recorder) = &self.recorder else {
-            return Catalog::default();
+            return Some(Catalog::default());
         };
-        let log = versions.map_or_else(|| self.read(Changes::All), |it| self.read_part(it));
+        let log = versions.map_or_else(|| self.read(Changes::All), |it| self.read_part(it))?;
         let mut catalog = Catalog::new(&log, &recorder.tree, recorder.mark, node);
         catalog.last = versions.filter(|_| log.is_excerpt()).map(|it| it.1);
         catalog.extent.settled = self.settled();
-        catalog
+        Some(catalog)
     }
 
     fn room(&self) -> Room {
@@ -429,6 +428,13 @@ impl EdgeStore for Disk {
         self.append(edges.iter())?;
         self.segments.flush()
     }
+}
+
+/// Users may delete the directory of the log, which leaves an empty one.
+fn readable(log: io::Result<Log>) -> Option<Log> {
+    let warn = |error| tracing::warn!("cannot read the history of files: {error}");
+    let found = segments::if_found(log).map_err(warn).ok()?;
+    Some(found.unwrap_or_default())
 }
 
 fn end_of(edge: &Edge) -> Edge {

@@ -27,8 +27,9 @@ pub(super) struct Memory {
 }
 
 impl EdgeStore for Memory {
-    fn catalog(&mut self, node: u32, _: Option<Window>) -> Catalog {
-        Catalog::new(&self.log, &self.tree, mark_of(&self.tree), node)
+    fn catalog(&mut self, node: u32, _: Option<Window>) -> Option<Catalog> {
+        let mark = mark_of(&self.tree);
+        Some(Catalog::new(&self.log, &self.tree, mark, node))
     }
 
     fn room(&self) -> Room {

@@ -65,6 +65,7 @@ mod upkeep;
 mod writer;
 
 use std::{
+    fmt::Display,
     fs::File,
     io,
     path::{Path, PathBuf},
@@ -106,6 +107,12 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Directory of the history that belongs to a database.
 fn directory(database: &Path) -> PathBuf {
     database.with_file_name("history")
+}
+
+/// For a step without which the history goes on: logs why it has failed.
+fn attempt<T>(what: &str, result: Result<T, impl Display>) -> Option<T> {
+    let log = |error| tracing::debug!("history of files: cannot {what}: {error:#}");
+    result.map_err(log).ok()
 }
 
 /// Records changes on a separate thread, which stops when this is dropped.

@@ -16,6 +16,7 @@ use std::{
 use corosync_os::locks::Unpoisoned as _;
 
 use super::{
+    attempt,
     behind::{self, Timeout},
     exchange::{Body, EdgeStore, Exchange, Message, Output},
     input::Input,
@@ -90,9 +91,9 @@ impl Peers {
         for output in exchange.take_outputs() {
             match output {
                 Output::Send(message) => {
-                    let sender = self.sender.as_ref().map(|it| it.lock().unpoisoned());
-                    if let Some(Err(error)) = sender.map(|mut it| it.mcast(&message.encode())) {
-                        tracing::debug!("cannot send to the history of other nodes: {error}");
+                    if let Some(sender) = &self.sender {
+                        let sent = sender.lock().unpoisoned().mcast(&message.encode());
+                        attempt("send to other nodes", sent);
                     }
                 }
                 Output::Begun => self.served.append(&mut self.waiting),
@@ -100,7 +101,7 @@ impl Peers {
                     let silent: Vec<_> = silent.into_iter().flat_map(u32::to_le_bytes).collect();
                     for mut reader in self.served.drain(..) {
                         // The reader may have given up already.
-                        reader.write_all(&silent).unwrap_or_default();
+                        attempt("answer a reader", reader.write_all(&silent));
                     }
                 }
             }
@@ -203,7 +204,7 @@ impl Receiver {
                 };
                 // If the lock is taken, the answer is on its way.
                 if let Some(mut sender) = self.sender.as_ref().and_then(|it| it.try_lock().ok()) {
-                    sender.mcast(&busy.encode()).unwrap_or_default();
+                    attempt("send to other nodes", sender.mcast(&busy.encode()));
                 }
             }
         }

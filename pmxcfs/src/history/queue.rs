@@ -110,7 +110,7 @@ impl Queue {
     pub(super) fn progress(&self) -> [u8; 64] {
         let mut text = [0; 64];
         if let Some(file) = self.schedstat.get() {
-            file.read_at(&mut text, 0).unwrap_or_default();
+            super::attempt("watch its thread", file.read_at(&mut text, 0));
         }
         text
     }

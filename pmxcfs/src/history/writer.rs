@@ -194,7 +194,7 @@ impl Disk {
                 tracing::warn!("cannot remove a forgotten file from the history: {error}");
             }
             // A failure is ignored, since the other nodes have recorded the request too.
-            self.bar(request).unwrap_or_default();
+            super::attempt("note a request to forget", self.bar(request));
             return None;
         }
         let log = self.whole_log();

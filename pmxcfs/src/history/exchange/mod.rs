@@ -73,8 +73,9 @@ const BACKLOG_MAX: usize = 1 << 14;
 /// The log of this node.
 pub(super) trait EdgeStore {
     /// A catalog of the last of these versions, and of as many before it as are read at once; without any, of the whole
-    /// log. `node`: the ID of this node.
-    fn catalog(&mut self, node: u32, versions: Option<Window>) -> Catalog;
+    /// log. `node`: the ID of this node. `None` if the log cannot be read: this node is then silent, so that no other
+    /// takes it for one that has nothing.
+    fn catalog(&mut self, node: u32, versions: Option<Window>) -> Option<Catalog>;
     fn room(&self) -> Room;
     fn store(&mut self, edges: &[Edge]) -> io::Result<()>;
     fn compared(&mut self) -> &Compared;
@@ -312,7 +313,7 @@ impl Exchange {
         match (message.body, store) {
             (Body::Ask(..), None) => self.send(from, number, Body::Offer(Vec::new())),
             (Body::Ask(horizon, sums), Some(store)) => {
-                for body in self.offer(horizon, sums, store, now) {
+                for body in self.offer(horizon, sums, store, now).into_iter().flatten() {
                     self.send(from, number, body);
                 }
             }
@@ -323,7 +324,9 @@ impl Exchange {
                 if given.is_none() {
                     self.send(from, number, Body::Extent(Extent::default()));
                 }
-                let (edges, below) = given.unwrap_or_default();
+                let Some((edges, below)) = given.unwrap_or(Some((Bytes::new(), 0))) else {
+                    return;
+                };
                 let answer = Unsent {
                     number,
                     edges,
@@ -353,7 +356,7 @@ impl Exchange {
                 notes.retain(|edge| edge.reach == Reach::Note && edge.entries.is_empty());
                 notes.truncate(NOTES_MAX);
                 // What the log cannot take is fetched when it is needed.
-                store.store(&notes).unwrap_or_default();
+                super::attempt("store the authors of changes", store.store(&notes));
             }
             (Body::Part(_) | Body::Give(..) | Body::Notes(_) | Body::Extent(_), _) => {}
         }
@@ -366,13 +369,13 @@ impl Exchange {
         sums: Vec<(u64, u64)>,
         store: &mut dyn EdgeStore,
         now: Instant,
-    ) -> [Body; 2] {
+    ) -> Option<[Body; 2]> {
         let windows = windows(sums.iter().map(|it| it.0).collect());
-        let (extent, own) = self.survey(store, now).sums(&windows, horizon);
+        let (extent, own) = self.survey(store, now).sums(&windows, horizon)?;
         let windows = windows.into_iter().zip(sums.into_iter().zip(own));
         let differing = windows.filter(|(_, ((_, theirs), own))| ![0, *theirs].contains(own));
         let firsts = differing.map(|(window, _)| window.0).collect();
-        [Body::Extent(extent), Body::Offer(firsts)]
+        Some([Body::Extent(extent), Body::Offer(firsts)])
     }
 
     fn take_offer(
@@ -394,13 +397,16 @@ impl Exchange {
         let firsts = BTreeSet::from_iter(firsts);
         let windows = fetch.windows.iter().rev();
         for &window in windows.filter(|it| firsts.contains(&it.0)) {
-            let Some(store) = &mut store else {
+            let compared = match &mut store {
+                Some(_) if fetch.offered.contains(&window) => Some(()),
+                Some(store) => self.survey(*store, now).add_known(window, &mut fetch.known),
+                None => None,
+            };
+            if compared.is_none() {
                 fetch.silent.insert(from);
                 break;
-            };
-            if fetch.offered.insert(window) {
-                self.survey(*store, now).add_known(window, &mut fetch.known);
             }
+            fetch.offered.insert(window);
             fetch.offers.insert((window, from));
         }
         self.fetch = Some(fetch);
@@ -625,14 +631,14 @@ impl Exchange {
     fn begin(&mut self, store: &mut dyn EdgeStore, phase: Phase, now: Instant) {
         let (awaited, since) = self.choose(store.compared(), &phase);
         let room = store.room();
-        let (horizon, sums, forgotten) = self.survey(store, now).begin(since, room.oldest);
         (self.is_due, self.number) = (false, self.number.wrapping_add(1));
+        let begun = self.survey(store, now).begin(since, room.oldest);
+        let Some((horizon, sums, forgotten)) = begun else {
+            return self.outputs.push(Output::Ended(Vec::from_iter(awaited)));
+        };
         let all = BTreeSet::from([0]);
-        for to in if awaited == self.others {
-            &all
-        } else {
-            &awaited
-        } {
+        let is_all = awaited == self.others;
+        for to in if is_all { &all } else { &awaited } {
             self.send(*to, self.number, Body::Ask(horizon, sums.clone()));
         }
         self.fetch = Some(Fetch {

@@ -2,6 +2,8 @@
 //!
 //! The parts divide the keys by their versions, so the sum of a window is that of its parts.
 //!
+//! Each function returns `None` if the log cannot be read.
+//!
 //! A part has many windows. Reading one also costs all that the index lacks, so those who go through the windows, newest
 //! first, ask for a whole part: down to version 0.
 
@@ -18,6 +20,9 @@ use crate::history::{extent::Extent, forget::Forgotten};
 /// The maximum number of windows in a comparison.
 const WINDOWS_MAX: usize = 1024;
 
+/// The first version and the sum of each window.
+pub(super) type Sums = Vec<(u64, u64)>;
+
 /// The catalog that was used last, and the time of that.
 pub(super) type Cached = Option<(Catalog, Instant)>;
 
@@ -31,21 +36,21 @@ pub(super) struct Survey<'a> {
 
 impl Survey<'_> {
     /// A catalog that covers at least the last of these versions.
-    fn catalog(&mut self, versions: Window) -> &Catalog {
-        self.cached.take_if(|(it, _)| !it.covers(versions.1));
-        let read = || (self.store.catalog(self.node, Some(versions)), self.now);
-        let (catalog, used) = self.cached.get_or_insert_with(read);
-        *used = self.now;
-        catalog
+    fn catalog(&mut self, versions: Window) -> Option<&Catalog> {
+        let cached = self.cached.take().filter(|(it, _)| it.covers(versions.1));
+        let read = || self.store.catalog(self.node, Some(versions));
+        let catalog = cached.map(|it| it.0).or_else(read)?;
+        Some(&self.cached.insert((catalog, self.now)).0)
     }
 
     /// Visits the parts of a range of versions, newest first.
-    fn scan(&mut self, (first, mut last): Window, mut visit: impl FnMut(&Catalog, Window)) {
+    fn scan(&mut self, range: Window, mut visit: impl FnMut(&Catalog, Window)) -> Option<()> {
+        let (first, mut last) = range;
         loop {
-            let catalog = self.catalog((first, last));
+            let catalog = self.catalog((first, last))?;
             visit(catalog, (catalog.since.max(first), last));
             if catalog.since <= first {
-                return;
+                return Some(());
             }
             last = catalog.since - 1;
         }
@@ -53,13 +58,9 @@ impl Survey<'_> {
 
     /// What a fetch begins with: the first version and the sum of each window from version `since` on, and what must not
     /// be fetched back.
-    pub(super) fn begin(
-        mut self,
-        since: u64,
-        oldest: u32,
-    ) -> (Horizon, Vec<(u64, u64)>, Forgotten) {
+    pub(super) fn begin(mut self, since: u64, oldest: u32) -> Option<(Horizon, Sums, Forgotten)> {
         *self.cached = None;
-        let newest = self.catalog((since, u64::MAX));
+        let newest = self.catalog((since, u64::MAX))?;
         let start = newest.extent.start;
         let horizon = Horizon { start, oldest };
         // A request to forget has also erased older versions.
@@ -70,18 +71,22 @@ impl Survey<'_> {
             forgotten.learn(&catalog.edges);
             let windows = catalog.windows((first.max(since), last));
             sums.extend(windows.map(|window| (window.0, catalog.sum(window, horizon))));
-        });
+        })?;
         sums.sort_unstable();
         let join = |sums: &[(u64, u64)]| {
             let sum = sums.iter().map(|it| it.1).fold(0, u64::wrapping_add);
             (sums[0].0, sum)
         };
         let joined = sums.chunks(sums.len().div_ceil(WINDOWS_MAX).max(1));
-        (horizon, joined.map(join).collect(), forgotten)
+        Some((horizon, joined.map(join).collect(), forgotten))
     }
 
     /// The sums of another node's windows, which are in order.
-    pub(super) fn sums(mut self, windows: &[Window], horizon: Horizon) -> (Extent, Vec<u64>) {
+    pub(super) fn sums(
+        mut self,
+        windows: &[Window],
+        horizon: Horizon,
+    ) -> Option<(Extent, Vec<u64>)> {
         *self.cached = None;
         let (mut extent, mut sums) = (Extent::default(), vec![0_u64; windows.len()]);
         let since = windows.first().map_or(u64::MAX, |it| it.0);
@@ -91,25 +96,25 @@ impl Survey<'_> {
                 let common = (window.0.max(first), window.1.min(last));
                 *sum = sum.wrapping_add(catalog.sum(common, horizon));
             }
-        });
-        (extent, sums)
+        })?;
+        Some((extent, sums))
     }
 
     /// Adds the keys that this node has in a window.
-    pub(super) fn add_known(mut self, window: Window, known: &mut BTreeSet<Key>) {
-        self.catalog((0, window.1));
-        self.scan(window, |catalog, _| known.extend(&catalog.known));
+    pub(super) fn add_known(mut self, window: Window, known: &mut BTreeSet<Key>) -> Option<()> {
+        self.catalog((0, window.1))?;
+        self.scan(window, |catalog, _| known.extend(&catalog.known))
     }
 
     /// See [`Catalog::give`].
-    pub(super) fn give(mut self, want: &Want) -> (Bytes, u64) {
+    pub(super) fn give(mut self, want: &Want) -> Option<(Bytes, u64)> {
         let last = want.window.1.min(want.below.saturating_sub(1));
         let versions = (0, last);
-        let catalog = self.catalog(versions);
+        let catalog = self.catalog(versions)?;
         // The copies of a path that only the other node has forgotten can be anywhere in the log.
         if catalog.last.is_some() && catalog.unheard(want).next().is_some() {
-            *self.cached = Some((self.store.catalog(self.node, None), self.now));
+            *self.cached = Some((self.store.catalog(self.node, None)?, self.now));
         }
-        self.catalog(versions).give(want)
+        Some(self.catalog(versions)?.give(want))
     }
 }

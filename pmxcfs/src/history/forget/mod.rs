@@ -115,7 +115,8 @@ impl Answerer {
             let report = source.and_then(|source| store::check(&source.database));
             report.map_or(true, |report| eraser.is_in(&report.tree))
         };
-        let backups = store::backups(database).unwrap_or_default().into_iter();
+        let backups = super::attempt("list the backups", store::backups(database));
+        let backups = backups.into_iter().flatten();
         let name = |backup: PathBuf| printable(backup.as_os_str().as_bytes());
         backups.filter(may_hold).map(name).collect()
     }

@@ -1,7 +1,7 @@
 //! A cluster that ages on real disks, with the traffic of HA, absences, joins and removals. What its histories say is
 //! compared with a plain list of all trees, and each excerpt with the whole log.
 
-use std::sync::Arc;
+use std::{fs, sync::Arc};
 
 use rand_core::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
@@ -435,9 +435,9 @@ fn first_comparison_reads_the_log_in_parts() {
     let bytes = cluster.fetch(0);
     assert!(bytes < 4000, "the sums agree: {bytes}");
     for (disk, _) in cluster.nodes.iter().filter_map(|it| it.daemon.as_ref()) {
-        let (mut end, whole) = (u64::MAX, disk.read(Changes::All).size());
+        let (mut end, whole) = (u64::MAX, disk.read(Changes::All).unwrap().size());
         while end > 0 {
-            let part = disk.read_part((0, end - 1));
+            let part = disk.read_part((0, end - 1)).unwrap();
             assert!(part.size() * 2 < whole, "{} of {whole}", part.size());
             end = part.since;
         }
@@ -472,6 +472,31 @@ fn first_question_after_many_saves_reads_each_log_a_few_times() {
 }
 
 #[test]
+fn log_that_cannot_be_read_is_not_taken_for_an_empty_one() {
+    let mut cluster = Cluster::new(1, limits(256, 90), 0);
+    fs::create_dir(segments::path(cluster.nodes[1].dir.path(), 1)).unwrap();
+    let mut daemons = Vec::from_iter(cluster.nodes.iter_mut().filter_map(|it| it.daemon.as_mut()));
+    let now = crate::clock::monotonic();
+    let mut fetch = |at: usize, other: u32| {
+        let (disk, exchange) = &mut *daemons[at];
+        exchange.set_others([other].into());
+        exchange.fetch_now();
+        exchange.advance(Some(disk), now);
+        exchange.take_outputs().pop().unwrap()
+    };
+    assert_eq!(fetch(1, 1), Output::Ended(vec![1]));
+    let Output::Send(question) = fetch(0, 2) else {
+        panic!()
+    };
+    let (disk, exchange) = &mut *daemons[1];
+    exchange.receive(1, question, Some(disk), now);
+    assert_eq!(exchange.take_outputs(), []);
+
+    fs::remove_dir_all(&cluster.nodes[1].dir).unwrap();
+    cluster.fetch(1);
+}
+
+#[test]
 fn forgetting_leaves_nothing_in_any_file() {
     let mut cluster = Cluster::new(4, limits(256, 90), 100);
     let ops = [("hidden-name", "one"), ("other", "hidden-text")];
@@ -482,11 +507,9 @@ fn forgetting_leaves_nothing_in_any_file() {
     (0..5).for_each(|_| cluster.tick());
     let Node { dir, daemon, .. } = &mut cluster.nodes[0];
     let files_with = |text: &str| {
-        let files = std::fs::read_dir(&dir)
-            .unwrap()
-            .map(|it| it.unwrap().path());
+        let files = fs::read_dir(&dir).unwrap().map(|it| it.unwrap().path());
         let has_text = |bytes: Vec<u8>| bytes.windows(text.len()).any(|it| it == text.as_bytes());
-        Vec::from_iter(files.filter(|it| has_text(std::fs::read(it).unwrap())))
+        Vec::from_iter(files.filter(|it| has_text(fs::read(it).unwrap())))
     };
     assert!(files_with("hidden-name").contains(&dir.path().join("index.db")));
     let (disk, _) = daemon.as_mut().unwrap();
@@ -558,13 +581,13 @@ fn question_costs_no_more_in_a_longer_log() {
     let bytes = cluster.fetch(0);
     assert!(bytes < 4000, "the last comparison is remembered: {bytes}");
     for (disk, _) in cluster.nodes.iter().filter_map(|it| it.daemon.as_ref()) {
-        let offered = disk.read_part((disk.settled() + 1, u64::MAX));
+        let offered = disk.read_part((disk.settled() + 1, u64::MAX)).unwrap();
         assert!(offered.edges.len() * 10 < all.edges.len());
     }
 
     // What is deleted comes back.
     let dir = cluster.nodes[0].dir.path();
-    std::fs::remove_file(segments::path(dir, segments::numbers(dir).unwrap()[0])).unwrap();
+    fs::remove_file(segments::path(dir, segments::numbers(dir).unwrap()[0])).unwrap();
     cluster.fetch(0);
     let (_, timeline) = cluster.read(0, &[b"wanted"], Changes::None);
     assert_eq!(timeline.lines[&b"wanted"[..]].listed.len(), 2);

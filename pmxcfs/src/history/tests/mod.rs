@@ -157,7 +157,11 @@ fn released_history_is_whole_with_any_index() {
     while disk.needs_upkeep() {
         disk.keep_up().unwrap();
     }
-    assert_ne!(disk.read(Changes::None).since, 0, "the index is used");
+    assert_ne!(
+        disk.read(Changes::None).unwrap().since,
+        0,
+        "the index is used"
+    );
     check();
 
     let index = fs::read(log.join("index.db")).unwrap();
