@@ -2,7 +2,9 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
-use super::{Daemon, bad, good};
+use pmxcfs::tools::PathHistory;
+
+use super::{Daemon, bad, eventually, good};
 
 /// A line of the list, without the time.
 #[derive(Debug, PartialEq, Eq)]
@@ -148,4 +150,32 @@ fn history_survives_replaced_database() {
     daemon.in_mount("echo 55555 >f");
     let all = [&old[..], &["root bash 6 current"]].concat();
     assert_eq!(rest(&list(&daemon, "f")), all);
+}
+
+#[test]
+fn small_answer_about_directory_reads_little_of_its_history() {
+    const SIZE: u64 = 100 * 100_000;
+    let daemon = Daemon::start();
+    daemon.in_mount(
+        "mkdir gone here; for n in $(seq 100); do for d in gone here; do head -c 100000 /dev/urandom >$d/$n; done; done
+         rm -r gone/*; for n in $(seq 50); do echo $n >gone/$n; done; rm -r gone",
+    );
+    daemon.await_history();
+    let bytes_read = || -> u64 {
+        let counts = fs::read_to_string("/proc/thread-self/io").unwrap();
+        counts.split_whitespace().nth(1).unwrap().parse().unwrap()
+    };
+    let is_cheap = |path: &str, ask: &dyn Fn(&PathHistory)| {
+        let history = PathHistory::read(&daemon.database(), path).unwrap();
+        let before = bytes_read();
+        ask(&history);
+        bytes_read() - before < SIZE / 2
+    };
+    let refused = |error: anyhow::Error| assert!(error.to_string().contains("is a directory"));
+    assert!(is_cheap("here", &|it| refused(it.diff(None).unwrap_err())));
+    let mount = daemon.path("mnt");
+    let restore = |it: &PathHistory| refused(it.restore("1", &mount).unwrap_err());
+    assert!(is_cheap("here", &restore));
+    let list = |it: &PathHistory| assert_eq!(it.changes(3, |_| true).unwrap().len(), 3);
+    eventually("the index", || is_cheap("gone", &list));
 }

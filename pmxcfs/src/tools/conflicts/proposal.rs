@@ -38,23 +38,27 @@ impl<'a> Bases<'a> {
         Self { database, fetched }
     }
 
-    fn find(&self, record: &Record) -> Option<Bytes> {
-        let digest = record.base.as_ref()?;
+    fn find(&self, record: &Record) -> Result<Option<Bytes>> {
+        let Some(digest) = &record.base else {
+            return Ok(None);
+        };
         let search = || {
             let (paths, changes) = (&[&record.path[..]], Changes::None);
-            // A history that cannot be read has no such version.
-            let log = history::read(self.database, Scope { paths, changes }).ok()?;
+            let log = history::read(self.database, Scope { paths, changes });
+            let log = log.context("cannot read the history")?;
             let own = log
                 .entries()
                 .filter(|entry| entry.record.path == record.path);
             let mut contents = own.filter_map(|entry| entry.record.event.content());
-            contents.find(|data| base_digest(data) == *digest).cloned()
+            Ok(contents.find(|data| base_digest(data) == *digest).cloned())
         };
-        search().or_else(|| {
-            self.fetched.set(()).ok()?;
-            history::fetch(self.database).ok();
-            search()
-        })
+        match search()? {
+            None if self.fetched.set(()).is_ok() => {
+                history::fetch(self.database).context("the history does not answer")?;
+                search()
+            }
+            found => Ok(found),
+        }
     }
 }
 
@@ -92,7 +96,7 @@ impl<'a> Proposal<'a> {
             !cluster.contains(&0) && !offline.contains(&0),
             "it is not text"
         );
-        let base = bases.find(record);
+        let base = bases.find(record)?;
         let base = base.context("the version that both sides have edited is unknown")?;
         let merged = match record.path == CONF {
             true => merge_conf([&base, &cluster, offline], mount)?,

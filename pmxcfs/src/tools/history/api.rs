@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, ffi::OsStr, path::Path};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::{file::Versions, listing, past::Past, reader::Reader};
@@ -57,10 +57,15 @@ impl PathHistory {
                 .count()
                 > most
         };
-        let past = match self.reader.tree.lookup(&self.path) {
-            Some(entry) if entry.is_none_or(|it| it.is_dir()) => {
-                self.reader.last(&self.path, most as u64, suffices)?
-            }
+        // A path that is gone may have been a directory, too.
+        let is_file = self
+            .reader
+            .tree
+            .find(&self.path)
+            .is_some_and(|it| !it.is_dir());
+        let last = (!is_file).then(|| self.reader.last(&self.path, most as u64, suffices));
+        let past = match last.transpose()? {
+            Some(past) if past.is_directory(&self.path) => past,
             _ => self.reader.of(&self.path)?,
         };
         if past.is_directory(&self.path) {
@@ -73,12 +78,20 @@ impl PathHistory {
         Ok(versions.map(|it| past.object(it.0, it.1)).collect())
     }
 
-    /// The number of the last version with content that any file had in the past of this tree; `path` is
-    /// relative to the mount.
+    /// Like [`PathHistory::try_last_version`], with `None` for an error.
     #[must_use]
     pub fn last_version(&self, path: &str) -> Option<String> {
+        self.try_last_version(path).ok()?
+    }
+
+    /// The number of the last version with content that any file had in the past of this tree; `path` is
+    /// relative to the mount.
+    ///
+    /// # Errors
+    /// If the history cannot be read.
+    pub fn try_last_version(&self, path: &str) -> Result<Option<String>> {
         let path = path.as_bytes();
-        let past = self.whole.take().or_else(|| self.reader.of(path).ok())?;
+        let past = self.whole.take().map_or_else(|| self.reader.of(path), Ok)?;
         let last = Versions::new(&past, path).ok().and_then(|versions| {
             let own = versions.numbered().into_iter();
             let mut own = own.filter(|it| it.1.origin == Origin::Own);
@@ -88,20 +101,33 @@ impl PathHistory {
             )
         });
         self.whole.set(past.is_whole.then_some(past));
-        last
+        Ok(last)
+    }
+
+    /// Like [`PathHistory::try_contents`], with as much as can be read in place of an error.
+    #[must_use]
+    pub fn contents(&self) -> Vec<Vec<u8>> {
+        self.known_contents().unwrap_or_default()
     }
 
     /// Every content that the file had in the past of this tree, as far as it is kept.
-    #[must_use]
-    pub fn contents(&self) -> Vec<Vec<u8>> {
-        let Ok(past) = self.reader.of(&self.path) else {
-            return Vec::new();
-        };
+    ///
+    /// # Errors
+    /// If some may be missing: the history or the database cannot be read, or a node does not answer.
+    pub fn try_contents(&self) -> Result<Vec<Vec<u8>>> {
+        let lacks = &self.reader.lacks;
+        ensure!(lacks.is_empty(), "it lacks {}", lacks.join("; and "));
+        self.known_contents()
+    }
+
+    fn known_contents(&self) -> Result<Vec<Vec<u8>>> {
+        let past = self.reader.of_file(&self.path)?;
+        // This fails only if no version is kept.
         let versions = Versions::new(&past, &self.path).map(|it| it.numbered());
         let versions = versions.into_iter().flatten();
         let own = versions.filter(|it| it.1.origin == Origin::Own);
-        own.filter_map(|it| Some(it.1.entry.record.event.content()?.to_vec()))
-            .collect()
+        let contents = own.filter_map(|it| it.1.entry.record.event.content());
+        Ok(contents.map(|it| it.to_vec()).collect())
     }
 
     /// What has changed since a version of the file, as a unified diff; without one, what the last
@@ -111,7 +137,7 @@ impl PathHistory {
     /// If there is no such version.
     pub fn diff(&self, version: Option<&str>) -> Result<String> {
         let mut text = Vec::new();
-        let past = self.reader.of(&self.path)?;
+        let past = self.reader.of_file(&self.path)?;
         Versions::new(&past, &self.path)?.diff(version, &mut text)?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
@@ -121,7 +147,7 @@ impl PathHistory {
     /// # Errors
     /// If there is no such version, or the mount does not take it.
     pub fn restore(&self, version: &str, mountpoint: &Path) -> Result<()> {
-        let past = self.reader.of(&self.path)?;
+        let past = self.reader.of_file(&self.path)?;
         Versions::new(&past, &self.path)?.restore(version, mountpoint, false, &mut Vec::new())
     }
 }

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use bytes::Bytes;
 
 use super::past::{Past, Row};
@@ -38,6 +38,14 @@ impl<'a> Version<'a> {
     }
 }
 
+/// For a directory in place of a file.
+pub(super) fn directory_error(path: &[u8]) -> Error {
+    let name = printable(path);
+    anyhow!(
+        "'/etc/pve/{name}' is a directory: it has no versions, but can be restored with --at or --before"
+    )
+}
+
 /// All known versions of one file, oldest first; of a guest, those on all nodes.
 pub(super) struct Versions<'a> {
     past: &'a Past,
@@ -67,9 +75,7 @@ impl<'a> Versions<'a> {
         let mut found: Vec<_> = found.filter(|it| !is_moved(it)).collect();
         found.sort_by_key(|it| it.order());
         if past.is_directory(path) && (found.is_empty() || past.tree.lookup(path).is_some()) {
-            bail!(
-                "'/etc/pve/{name}' is a directory: it has no versions, but can be restored with --at or --before"
-            );
+            return Err(directory_error(path));
         }
         if found.is_empty() {
             bail!(

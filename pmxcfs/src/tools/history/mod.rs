@@ -54,7 +54,7 @@ pub(super) fn run(
             to,
             ..
         }) => match (version.is_empty(), to.at.is_some() || to.before.is_some()) {
-            (false, false) => reader.of(&found)?,
+            (false, false) => reader.of_file(&found)?,
             (true, true) => {
                 let (to, database) = ((to, reading), database.path());
                 return restore::run(&reader, &found, to, mountpoint, database, out);
@@ -65,7 +65,8 @@ pub(super) fn run(
         },
         // It suggests similar paths.
         Some(HistoryAction::Forget { .. }) => reader.read(None, Changes::All)?,
-        _ => reader.of(&found)?,
+        Some(_) => reader.of_file(&found)?,
+        None => reader.of(&found)?,
     };
     let file = || Versions::new(&past, &found);
     match action {

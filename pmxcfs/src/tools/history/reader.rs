@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ffi::OsStr, path::PathBuf};
 
 use anyhow::{Context as _, Result};
 
-use super::{names::nodes_in, past::Past};
+use super::{file::directory_error, names::nodes_in, past::Past};
 use crate::{
     history::{self, Changes, Log, Scope, Timeline},
     memdb::{Tree, inside},
@@ -23,6 +23,8 @@ pub(super) struct Reader {
     /// The name of this node, and those of all by ID.
     pub(super) node: String,
     nodes: BTreeMap<u32, String>,
+    /// What the answers have to do without, each with the cause.
+    pub(super) lacks: Vec<String>,
 }
 
 impl Reader {
@@ -35,21 +37,27 @@ impl Reader {
             lists_all: false,
             node: database.node.clone(),
             nodes: BTreeMap::new(),
+            lacks: Vec::new(),
         };
+        let mut lacks = Vec::new();
         // Read the tree before the log, so that the log has all of the tree's changes.
         match inspect::tree(database) {
             Ok(tree) => reader.tree = tree,
             Err(error) if reader.log(Changes::All.into())?.is_empty() => return Err(error),
-            Err(error) => eprintln!("without the current version: {error:#}"),
+            Err(error) => lacks.push(format!("the current version: {error:#}")),
         }
         reader.nodes = nodes_in(&reader.tree.file(CONF).unwrap_or_default());
         match fetched {
-            Err(error) => eprintln!("without the history of the other nodes: {error}"),
-            Ok(silent) => silent.iter().for_each(|id| {
+            Err(error) => lacks.push(format!("the history of the other nodes: {error}")),
+            Ok(silent) => lacks.extend(silent.iter().map(|id| {
                 let name = reader.nodes.get(id).cloned().unwrap_or(id.to_string());
-                eprintln!("without the history of {name}: it does not answer");
-            }),
+                format!("the history of {name}: it does not answer")
+            })),
         }
+        for lack in &lacks {
+            eprintln!("without {lack}");
+        }
+        reader.lacks = lacks;
         Ok(reader)
     }
 
@@ -72,6 +80,20 @@ impl Reader {
     /// All versions of a file, or of all that was in a directory.
     pub(super) fn of(&self, path: &[u8]) -> Result<Past> {
         self.read(Some(path), Changes::None)
+    }
+
+    /// All versions of a file. A directory is refused first, since its history can be the whole log.
+    pub(super) fn of_file(&self, path: &[u8]) -> Result<Past> {
+        if self.is_directory(path) {
+            return Err(directory_error(path));
+        }
+        self.of(path)
+    }
+
+    /// Whether the present tree has a directory there.
+    fn is_directory(&self, path: &[u8]) -> bool {
+        let found = self.tree.lookup(path);
+        found.is_some_and(|entry| entry.is_none_or(|it| it.is_dir()))
     }
 
     pub(super) fn read(&self, path: Option<&[u8]>, changes: Changes<'_>) -> Result<Past> {
