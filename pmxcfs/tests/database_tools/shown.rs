@@ -45,3 +45,17 @@ fn diff_has_colours_only_on_terminal() {
         );
     }
 }
+
+#[test]
+fn diff_shows_escape_bytes_as_text_on_terminal() {
+    let daemon = Daemon::start();
+    daemon.in_mount(r"echo old >motd; printf '\033[2Jnew\n' >motd");
+    daemon.await_history();
+    let diff = "$pmxcfs history diff motd --database db";
+    for env in ["NO_COLOR=", "NO_COLOR=1"] {
+        let shown = daemon.sh(&format!("TERM=xterm {env} script -qec '{diff}' /dev/null"));
+        assert!(shown.contains("[2Jnew"), "{shown:?}");
+        assert!(!shown.contains("\u{1b}[2J"), "{shown:?}");
+    }
+    assert!(daemon.sh(diff).contains("+\u{1b}[2Jnew"));
+}
