@@ -16,6 +16,7 @@ use crate::cluster::value::{Links, NodeName};
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::program;
 use crate::host::corosync::ring;
+use crate::host::keys::ssh::keys::Keys;
 use crate::host::keys::{ssh, updatecerts};
 use crate::host::lock::{ClusterLock, NodeLock};
 use crate::host::remote::info::Admitted;
@@ -176,10 +177,9 @@ impl<'a> Change<'a> for Addition<'a> {
 impl Addition<'_> {
     fn merge_keys(&mut self) -> CommandResult {
         let host = self.node.host;
-        if let Err(failure) = ssh::complete_ledger(host) {
+        if let Err(failure) = ssh::complete_ledger(host, &self.decision.former_keys) {
             self.decision.warnings.push(format!(
-                "cannot look up revoked SSH keys in the history: {failure}; check the keys that \
-                 the new node brings"
+                "cannot note the revoked SSH keys: {failure}; check the keys that the new node brings"
             ));
         }
         if let Err(failure) = updatecerts::merge_keys(host) {
@@ -341,12 +341,31 @@ struct Decision {
     is_watched: bool,
     old: ClusterConf,
     new: ClusterConf,
+    /// The SSH keys that the history of the cluster's file has.
+    former_keys: Keys,
     warnings: Vec<String>,
+}
+
+/// Without the history, the new node could bring back keys that the cluster has revoked.
+fn former_keys(host: &Host, args: &Addnode, warnings: &mut Vec<String>) -> CommandResult<Keys> {
+    ssh::keys_in_history(host).or_else(|failure| {
+        if !args.force {
+            return Err(CommandError::refused(format!(
+                "{failure}; try again, or use --force and check the keys that the new node brings"
+            )));
+        }
+        warnings.push(format!(
+            "{failure}; check the keys that the new node brings"
+        ));
+        Ok(Keys::new())
+    })
 }
 
 fn decide(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<Decision> {
     crate::host::keys::rotation::need_none(&host.paths)?;
     let (old, mut warnings) = clusterconf::verified(host)?;
+    // Before the request is looked at: a node that joins over SSH asks for this with a dry run.
+    let former_keys = former_keys(host, args, &mut warnings)?;
     let mut conf = old.clone();
     let links = clusterconf::resolved(&conf, ClusterConf::addresses(&args.links.given()))?;
     let present = online_nodes(machine, &conf)?;
@@ -380,6 +399,7 @@ fn decide(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<D
         admission,
         old,
         new: conf,
+        former_keys,
         warnings,
     })
 }

@@ -64,11 +64,17 @@ fn missing_files(host: &Host, facts: &Facts) -> Vec<Finding> {
     }) else {
         return vec![check.unknown("the mount does not answer")];
     };
-    let versions = last_versions(host, &missing);
+    let (versions, unknown) = match last_versions(host, &missing) {
+        Ok(versions) => (versions, None),
+        Err(error) => {
+            let text = format!("cannot look for the missing files in the history: {error}");
+            (BTreeMap::new(), Some(check.unknown(text)))
+        }
+    };
     // The check of the certificates reports a node that was never set up.
     let certain = missing.iter().filter(|it| it.is_certain).count();
     if certain == all && versions.is_empty() {
-        return Vec::new();
+        return Vec::from_iter(unknown);
     }
     // The key of an external CA may be kept elsewhere on purpose.
     let needs_key = matches!(files.authority_key, AuthorityKey::Absent)
@@ -100,6 +106,7 @@ fn missing_files(host: &Host, facts: &Facts) -> Vec<Finding> {
     if missing.iter().all(|it| it.path != CA_KEY) && findings.is_empty() {
         findings.push(check.ok("it has the keys and certificates that the cluster needs"));
     }
+    findings.extend(unknown);
     findings
 }
 
@@ -131,10 +138,17 @@ fn needed(host: &Host, facts: &Facts) -> Vec<Needed> {
 }
 
 /// The number of the last version of each file that the history has.
-fn last_versions(host: &Host, missing: &[Needed]) -> BTreeMap<String, String> {
-    let database = host.paths.database("config.db");
-    let history = missing.first();
-    let history = history.and_then(|_| PathHistory::read(&database, "").ok());
-    let last = |it: &Needed| Some((it.path.clone(), history.as_ref()?.last_version(&it.path)?));
-    missing.iter().filter_map(last).collect()
+fn last_versions(host: &Host, missing: &[Needed]) -> Result<BTreeMap<String, String>, String> {
+    let mut versions = BTreeMap::new();
+    if missing.is_empty() || matches!(host.paths.database("history").try_exists(), Ok(false)) {
+        return Ok(versions);
+    }
+    let history = PathHistory::read(&host.paths.database("config.db"), "");
+    let history = history.map_err(|error| format!("{error:#}"))?;
+    for Needed { path, .. } in missing {
+        let last = history.try_last_version(path);
+        let last = last.map_err(|error| format!("{error:#}"))?;
+        versions.extend(last.map(|version| (path.clone(), version)));
+    }
+    Ok(versions)
 }

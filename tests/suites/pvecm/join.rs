@@ -48,6 +48,28 @@ fn stays_writable(path: PathBuf, work: impl FnOnce()) -> bool {
 }
 
 #[test]
+fn join_needs_force_while_a_history_cannot_be_read() {
+    let nodes = or_skip!(fresh(&[Lite; 3]));
+    cluster_of_one(&nodes, 1);
+    let damage = "mkdir /var/lib/pve-cluster/history/1.log";
+    let cause = "cannot look up revoked SSH keys in the history: it lacks the history of n2";
+    let add = |id: usize| {
+        let link = nodes.host(id).address(0);
+        format!("add {} --link0 {link}", with_token(&nodes, 1, id))
+    };
+    nodes.pvecm(2, &add(2));
+    nodes.host(2).run(damage);
+    let (add, before) = (add(3), state(&nodes, 3));
+    fails_with(&nodes, 3, &add, 2, cause);
+    fails_with(&nodes, 1, "addnode n3", 2, cause);
+    assert_eq!(state(&nodes, 3), before);
+    assert_contains(
+        &nodes.pvecm(3, &format!("{add} --force")),
+        "successfully added",
+    );
+}
+
+#[test]
 fn token_join_never_costs_quorum() {
     for messaging in [[Lite, Lite], [Corosync, Corosync]] {
         let nodes = or_skip!(fresh(&messaging));

@@ -271,6 +271,12 @@ fn check_cluster(
     {
         guests::check(guests, plan.request.name.as_str(), peer, &mut found);
     }
+    // The member checks this too, but takes a request that replaces an entry for a forced one.
+    if let Some(fault) = peer.history_fault(&plan.request.name) {
+        found.overridable(format!(
+            "'{name}' {fault}; try again, or use --force and check the keys that this node brings"
+        ));
+    }
     if machine.is_interrupted() {
         return Err(crate::host::stop::interrupted());
     }

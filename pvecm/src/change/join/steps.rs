@@ -245,7 +245,14 @@ impl Join<'_> {
         } else {
             Entry::Made
         };
-        let admitted = self.peer.admit(&request).map_err(|error| match error {
+        let mut answer = self.peer.admit(&request);
+        if self.plan.force
+            && matches!(&answer, Err(NotAdmitted::Refused(text)) if text.contains(ssh::NO_HISTORY))
+        {
+            request.force = true;
+            answer = self.peer.admit(&request);
+        }
+        let admitted = answer.map_err(|error| match error {
             NotAdmitted::Refused(text) => {
                 self.entry = Entry::None;
                 CommandError::refused(text)

@@ -121,14 +121,35 @@ pub(super) fn state(node: &Fake) -> (Tree, u64) {
 
 type Case = (&'static str, fn(&Fake) -> CommandResult);
 
+const JOIN: &str = "addnode n3 --new_node_ip 10.0.0.3 --probation";
+
+/// The member refuses a join for this cause, and changes nothing.
+fn assert_refuses_join(node: &Fake, cause: &str) {
+    let Command::Addnode(args) = command(JOIN) else {
+        panic!()
+    };
+    let before = state(node);
+    let failure = addnode::admit(&node.host, node, &args).unwrap_err();
+    failure.assert_contains_all(&["cannot look up revoked SSH keys", cause, "--force"]);
+    assert_eq!(state(node), before);
+}
+
 #[test]
-fn busy_history_does_not_fail_join() {
+fn history_that_does_not_answer_stops_join() {
     let node = member();
     let history = node.host.paths.database("history");
     fs::create_dir_all(&history).unwrap();
     // A daemon that does not finish its fetch.
     let _daemon = UnixListener::bind(history.join("fetch.sock")).unwrap();
-    let Command::Addnode(args) = command("addnode n3 --new_node_ip 10.0.0.3 --probation") else {
+    assert_refuses_join(&node, "it has not answered");
+}
+
+#[test]
+fn history_that_cannot_be_read_stops_join_unless_it_is_forced() {
+    let node = member();
+    fs::create_dir_all(node.host.paths.database("history/1.log")).unwrap();
+    assert_refuses_join(&node, "cannot read the history: Is a directory");
+    let Command::Addnode(args) = command(&format!("{JOIN} --force")) else {
         panic!()
     };
     let admitted = addnode::admit(&node.host, &node, &args).unwrap();

@@ -12,6 +12,7 @@ use super::peer::{ClusterNode, Facts, NotAdmitted, Peer, Request, VmidOwner};
 use crate::cluster::value::{LINK_MAX, NodeName};
 use crate::cluster::version::{PROGRAM, Version};
 use crate::error::{CommandError, CommandResult};
+use crate::host::keys::ssh::NO_HISTORY;
 use crate::host::network::PAGE_PORT;
 use crate::host::remote::info::Admitted;
 use crate::host::terminal::secret::{Prompt, Secret};
@@ -323,6 +324,11 @@ impl Peer for Session<'_> {
     fn key_files(&mut self) -> Option<BTreeMap<String, String>> {
         let reply = self.call(Method::GET, "/pvecm/ssh-keys", &[]).ok()?;
         serde_json::from_value(data(&reply)?.clone()).ok()
+    }
+
+    fn history_fault(&mut self, _: &NodeName) -> Option<String> {
+        let reply = self.call(Method::GET, "/pvecm/ssh-keys", &[]).ok()?;
+        Some(error_message(&reply)).filter(|text| text.contains(NO_HISTORY))
     }
 
     fn admit(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {

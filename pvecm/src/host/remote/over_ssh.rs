@@ -13,6 +13,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::NodeName;
 use crate::cluster::version::Version;
 use crate::error::{CommandError, CommandResult};
+use crate::host::keys::ssh::NO_HISTORY;
 use crate::host::pve::{self, Members};
 use crate::host::remote::info::Admitted;
 use crate::host::{Host, unix_time};
@@ -185,6 +186,14 @@ impl Peer for SshPeer<'_> {
                 .filter_map(read),
         );
         (!files.is_empty()).then_some(files)
+    }
+
+    fn history_fault(&mut self, name: &NodeName) -> Option<String> {
+        let asked = self.remote(&["pvecm", "addnode", name.as_str(), "--dry-run"]);
+        let text = asked.err()?.to_string();
+        let fault = &text[text.find(NO_HISTORY)?..];
+        // The member's advice follows.
+        Some(fault.rsplit_once("; ").map_or(fault, |it| it.0).to_owned())
     }
 
     fn admit(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {

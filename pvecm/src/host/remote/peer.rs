@@ -38,6 +38,11 @@ pub trait Peer {
         None
     }
 
+    /// The member's words, if it cannot look up revoked SSH keys in its history. `name` is that of this node.
+    fn history_fault(&mut self, _name: &NodeName) -> Option<String> {
+        None
+    }
+
     /// Requests the addition of this node.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::clusterconf;
+use crate::host::keys::ssh::NO_HISTORY;
 use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{Facts, NotAdmitted, Peer, Request, VmidOwner};
 use crate::test_support::{AssertResult as _, AssertText as _, assert_error};
@@ -43,6 +44,7 @@ pub struct FakePeer {
     pub broken: Option<&'static str>,
     /// VMIDs that are taken, if it reports them.
     pub taken: Option<BTreeMap<u32, VmidOwner>>,
+    history_fault: Option<String>,
 }
 
 impl FakePeer {
@@ -51,6 +53,7 @@ impl FakePeer {
             taken: Some(BTreeMap::new()),
             facts: facts(),
             broken: None,
+            history_fault: None,
             admit: Box::new(|_| Ok(admitted(true))),
             withdraw: Box::new(|| Ok(())),
             withdrawn: 0,
@@ -76,6 +79,10 @@ impl Peer for FakePeer {
         let taken = taken.ok_or_else(|| CommandError::failed("403"))?;
         let asked = taken.into_iter().filter(|(id, _)| ids.contains(id));
         Ok(asked.collect())
+    }
+
+    fn history_fault(&mut self, _: &NodeName) -> Option<String> {
+        self.history_fault.clone()
     }
 
     fn admit(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {
@@ -144,6 +151,23 @@ fn join_backs_up_old_database_as_text() {
     machine.assert_said("waiting for quorum...");
     machine.assert_said("OK");
     machine.assert_said("stopping pve-cluster service");
+}
+
+#[test]
+fn member_without_its_history_is_joined_only_by_force() {
+    let (machine, mut peer) = (Fake::joining(), FakePeer::new());
+    peer.history_fault = Some(format!("{NO_HISTORY}: it is busy"));
+    peer.admit = Box::new(|request| match request.force {
+        true => Ok(admitted(true)),
+        false => Err(NotAdmitted::Refused(NO_HISTORY.to_owned())),
+    });
+    for mut plan in [plan(), again()] {
+        rolled_back(&machine, &mut peer, &mut plan).assert_contains("it is busy");
+    }
+    assert_eq!(peer.requests, []);
+    let mut forced = plan();
+    forced.force = true;
+    run(&machine, &mut peer, &mut forced).unwrap();
 }
 
 #[test]

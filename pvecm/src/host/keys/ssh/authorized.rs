@@ -20,6 +20,8 @@ use crate::host::{Host, wait};
 
 /// The files of the tree that decide what a join does to root's keys.
 pub(crate) const JOIN_FILES: [&str; 3] = [SHARED, ledger::SHARED, ledger::IDENTITY];
+/// By these words, a joining node knows that only the member's history is in its way.
+pub(crate) const NO_HISTORY: &str = "cannot look up revoked SSH keys in the history";
 /// How long a member waits for the history during a join. The joining node waits a minute for all of the member's steps,
 /// while the history can wait for every other node.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -150,7 +152,7 @@ pub(crate) fn preview_join(
 /// The [`JOIN_FILES`] as a node that joins now would find them.
 ///
 /// # Errors
-/// If a file cannot be read, or the history is busy.
+/// If a file or the history cannot be read.
 pub(crate) fn join_files(host: &Host) -> CommandResult<BTreeMap<String, String>> {
     let found = KeyFiles::read(host)?;
     let list = String::from_utf8_lossy(&found.present()).into_owned();
@@ -193,29 +195,30 @@ pub(crate) fn keep_ledger(host: &Host) -> CommandResult {
     found.identify(changes)
 }
 
-/// Before a join, enters the keys that came and went while no service was looking.
+/// Before a join, enters the [`keys_in_history`], some of which came and went while no service was looking.
 ///
 /// # Errors
-/// If a file cannot be read or written, or the history is busy.
-pub(crate) fn complete_ledger(host: &Host) -> CommandResult {
-    let keys = keys_in_history(host)?;
-    KeyFiles::read(host)?.note(&mut Changes::new(host, Mode::Apply, true), &keys)
+/// If a file cannot be read or written.
+pub(crate) fn complete_ledger(host: &Host, keys: &Keys) -> CommandResult {
+    KeyFiles::read(host)?.note(&mut Changes::new(host, Mode::Apply, true), keys)
 }
 
 /// The keys in the earlier versions of the cluster's file. Proxmox VE's daemon keeps none.
-fn keys_in_history(host: &Host) -> CommandResult<Keys> {
-    if !host.paths.database("history").is_dir() {
+///
+/// # Errors
+/// If the history cannot be read or does not answer. The message begins with [`NO_HISTORY`].
+pub(crate) fn keys_in_history(host: &Host) -> CommandResult<Keys> {
+    if let Ok(false) = host.paths.database("history").try_exists() {
         return Ok(Keys::new());
     }
     let database = host.paths.database("config.db");
-    let read = move || {
-        let history = PathHistory::read(&database, SHARED).ok()?;
-        let contents = history.contents();
-        Some(contents.iter().flat_map(|it| fingerprints(it)).collect())
+    let read = move || PathHistory::read(&database, SHARED)?.try_contents();
+    let cause = match wait::with_timeout(HISTORY_TIMEOUT, read) {
+        Some(Ok(contents)) => return Ok(contents.iter().flat_map(|it| fingerprints(it)).collect()),
+        Some(Err(error)) => format!("{error:#}"),
+        None => format!("it has not answered in {} s", HISTORY_TIMEOUT.as_secs()),
     };
-    let keys = wait::with_timeout(HISTORY_TIMEOUT, read);
-    let keys = keys.ok_or_else(|| CommandError::failed("the history of files is busy"))?;
-    Ok(keys.unwrap_or_default())
+    Err(CommandError::failed(format!("{NO_HISTORY}: {cause}")))
 }
 
 /// Saves the currently authorized keys before a join, which replaces the files of this node. They

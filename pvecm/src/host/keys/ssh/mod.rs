@@ -44,8 +44,8 @@ use std::time::Duration;
 
 pub use authorized::carry_over;
 pub(crate) use authorized::{
-    JOIN_FILES, complete_ledger, join_files, keep_ledger, keys_of_others, leave_cluster,
-    preview_join, preview_merge,
+    JOIN_FILES, NO_HISTORY, complete_ledger, join_files, keep_ledger, keys_in_history,
+    keys_of_others, leave_cluster, preview_join, preview_merge,
 };
 pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
 pub(crate) use exposed::{exposed_members, renew_root_key, root_key_is_exposed};
