@@ -302,12 +302,8 @@ impl Disk {
     /// An edge that begins and ends in the present state.
     fn here(&self, reach: Reach) -> Option<Edge> {
         let recorder = self.recorder.as_ref()?;
-        Some(Edge::at(
-            reach,
-            recorder.tree.root().version,
-            recorder.mark,
-            self.now,
-        ))
+        let version = recorder.tree.root().version;
+        Some(Edge::at(reach, version, recorder.mark, self.now))
     }
 
     /// The last version that is in the index.
@@ -375,11 +371,8 @@ impl EdgeStore for Disk {
     }
 
     fn room(&self) -> Room {
-        Room::new(
-            self.limits.size,
-            self.segments.size(),
-            self.limits.oldest(self.now),
-        )
+        let oldest = self.limits.oldest(self.now);
+        Room::new(self.limits.size, self.segments.size(), oldest)
     }
 
     fn compared(&mut self) -> &Compared {

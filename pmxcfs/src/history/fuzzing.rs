@@ -182,13 +182,6 @@ pub(crate) fn exchange_seeds() -> Vec<Vec<u8>> {
         (2, Body::More(1 << 10)),
         (0, Body::Notes(edges)),
     ];
-    let encode = |(number, body)| {
-        Message {
-            to: 1,
-            number,
-            body,
-        }
-        .encode()
-    };
+    let encode = |(number, body)| Message::new(1, number, body).encode();
     messages.map(encode).into()
 }

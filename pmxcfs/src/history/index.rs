@@ -38,7 +38,7 @@ use super::{
     edge::{Edge, Log, Mark, Point, Reach, Stretch},
     record::{Entry, Kind},
     retention::{Change, Id, Indexed},
-    segments::{FILE_MODE, Stat, if_found},
+    segments::{FILE_MODE, Stat, if_found, unless_exists},
 };
 use crate::{clock, memdb::GuestPath, merge::paths::is_status};
 
@@ -152,15 +152,8 @@ impl Index {
     pub(super) fn write(dir: &Path) -> anyhow::Result<Self> {
         let (path, mut options) = (dir.join(FILE), OpenOptions::new());
         // Closing a descriptor of an existing file would release SQLite's locks.
-        match options
-            .write(true)
-            .create_new(true)
-            .mode(FILE_MODE)
-            .open(&path)
-        {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error.into()),
-            _ => {}
-        }
+        options.write(true).create_new(true).mode(FILE_MODE);
+        unless_exists(options.open(&path).map(drop))?;
         let conn = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
         conn.busy_timeout(LOCK_TIMEOUT)?;
         // A journal that comes and goes would make backup programs complain.
@@ -180,15 +173,12 @@ impl Index {
         let mut index = Self { conn, segments };
         let sql = "SELECT id, number, len, modified FROM segments";
         index.segments = index.all(sql, [], |row| {
-            let (number, len, modified) = (unsigned(row, 1)?, unsigned(row, 2)?, row.get(3)?);
-            Ok((
-                row.get(0)?,
-                Stat {
-                    number,
-                    len,
-                    modified,
-                },
-            ))
+            let stat = Stat {
+                number: unsigned(row, 1)?,
+                len: unsigned(row, 2)?,
+                modified: row.get(3)?,
+            };
+            Ok((row.get(0)?, stat))
         })?;
         Ok(index)
     }
@@ -249,9 +239,8 @@ impl Index {
 
     /// Whether the log has records of a release without edges. Only their order tells what they mean.
     pub(super) fn has_old(&self) -> Result<bool> {
-        Ok(!self
-            .ids("SELECT id FROM segments WHERE has_old", [])?
-            .is_empty())
+        let old = self.ids("SELECT id FROM segments WHERE has_old", [])?;
+        Ok(!old.is_empty())
     }
 
     /// All starts, bridges and requests to forget without their records, and whether each led to the tree.
@@ -461,10 +450,8 @@ impl Index {
             has_old = true;
         }
         // Records that belong to no state have no time, and take that of the next edge.
-        let (mut tip, mut time) = (
-            None,
-            u32::try_from(stat.modified / 1_000_000_000).unwrap_or(0),
-        );
+        let mut time = u32::try_from(stat.modified / 1_000_000_000).unwrap_or(0);
+        let mut tip = None;
         for (bytes, edge, is_past) in edges.rev() {
             if edge.reach != Reach::Aside {
                 time = edge.time.max(edge.seen);
@@ -473,23 +460,11 @@ impl Index {
             has_old |= edge.reach == Reach::Old;
             self.add_edge(id(bytes.start), bytes.len(), edge, time, is_past)?;
         }
-        let Stat {
-            number,
-            len,
-            modified,
-        } = stat;
-        let row = (
-            segment,
-            number.cast_signed(),
-            signed(len),
-            modified,
-            tip,
-            has_old,
-        );
+        let (number, len) = (stat.number.cast_signed(), signed(stat.len));
         self.segments.insert(segment, stat);
         let sql = "INSERT INTO segments VALUES (?1, ?2, ?3, ?4, ?5, ?6) \
             ON CONFLICT DO UPDATE SET tip = coalesce(tip, ?5), has_old = has_old OR ?6";
-        self.run(sql, row)
+        self.run(sql, (segment, number, len, stat.modified, tip, has_old))
     }
 
     fn add_edge(&self, id: Id, len: usize, edge: &Edge, time: u32, is_past: bool) -> Result<()> {
@@ -516,24 +491,18 @@ impl Index {
             is_past && edge.reach != Reach::Old,
             Some(head).filter(|head| !head.is_empty()),
         ];
-        self.run(
-            "INSERT INTO edges VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)",
-            row,
-        )?;
+        let sql = "INSERT INTO edges VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)";
+        self.run(sql, row)?;
         for entry in &edge.entries {
-            if entry.record.version != edge.version
-                && entry.is_shared()
-                && edge.reach != Reach::Aside
-            {
+            let is_offered = entry.is_shared() && edge.reach != Reach::Aside;
+            if is_offered && entry.record.version != edge.version {
                 let sql = "INSERT OR IGNORE INTO mentions VALUES (?1, ?2)";
                 self.run(sql, [signed(entry.record.version), id])?;
             }
             let path = &entry.record.path[..];
             let guest = GuestPath::parse(path).map(|guest| guest.id);
-            self.run(
-                "INSERT OR IGNORE INTO paths (path, guest) VALUES (?1, ?2)",
-                (path, guest),
-            )?;
+            let sql = "INSERT OR IGNORE INTO paths (path, guest) VALUES (?1, ?2)";
+            self.run(sql, (path, guest))?;
             // The record of a status file can leave as a whole; of any other, only the content.
             let size = match is_status(path) {
                 true => entry.size(),
@@ -542,17 +511,8 @@ impl Index {
             let is_lasting = entry.is_removal() || entry.kind == Kind::Creation && is_status(path);
             let sql = "INSERT INTO records VALUES ((SELECT id FROM paths WHERE path = ?1), ?2, ?3, ?4, ?5, ?6) \
                 ON CONFLICT DO UPDATE SET size = size + ?4, has_state = has_state OR ?5, is_lasting = is_lasting OR ?6";
-            self.run(
-                sql,
-                (
-                    path,
-                    version,
-                    id,
-                    signed(size),
-                    entry.kind != Kind::Gap,
-                    is_lasting,
-                ),
-            )?;
+            let (size, has_state) = (signed(size), entry.kind != Kind::Gap);
+            self.run(sql, (path, version, id, size, has_state, is_lasting))?;
         }
         Ok(())
     }

@@ -197,11 +197,7 @@ impl Receiver {
             let progress = self.queue.progress();
             if std::mem::replace(&mut self.pulse, (now, progress)).1 != progress {
                 behind::report_progress(&self.dir);
-                let busy = Message {
-                    to: 0,
-                    number: 0,
-                    body: Body::Busy,
-                };
+                let busy = Message::new(0, 0, Body::Busy);
                 // If the lock is taken, the answer is on its way.
                 if let Some(mut sender) = self.sender.as_ref().and_then(|it| it.try_lock().ok()) {
                     attempt("send to other nodes", sender.mcast(&busy.encode()));

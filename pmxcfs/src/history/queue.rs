@@ -125,22 +125,10 @@ impl Queue {
         self.lock().taken = None;
         let is_idle =
             |state: &mut State| state.steps.is_empty() && state.inputs.is_empty() && !state.closed;
-        let state = match timeout {
-            Some(timeout) => {
-                let waited = self
-                    .changed
-                    .wait_timeout_while(self.lock(), timeout, is_idle);
-                waited.unpoisoned().0
-            }
-            None => {
-                let waited = self.changed.wait_while(self.lock(), is_idle);
-                waited.unpoisoned()
-            }
-        };
-        let gather = timeout.map_or(GATHER, |timeout| timeout.min(GATHER));
-        let waited = self
-            .changed
-            .wait_timeout_while(state, gather, |state| !state.is_urgent());
+        let (changed, timeout) = (&self.changed, timeout.unwrap_or(Duration::MAX));
+        let waited = changed.wait_timeout_while(self.lock(), timeout, is_idle);
+        let (state, gather) = (waited.unpoisoned().0, timeout.min(GATHER));
+        let waited = changed.wait_timeout_while(state, gather, |state| !state.is_urgent());
         let mut state = waited.unpoisoned().0;
         if state.steps.is_empty() && state.closed {
             return None;

@@ -100,7 +100,12 @@ pub(super) struct Segments {
 
 /// Creates the directory of the log, which only root can read.
 pub(super) fn create_directory(dir: &Path) -> io::Result<()> {
-    match DirBuilder::new().mode(0o700).create(dir) {
+    unless_exists(DirBuilder::new().mode(0o700).create(dir))
+}
+
+/// The result of creating a file, which may exist already.
+pub(super) fn unless_exists(created: io::Result<()>) -> io::Result<()> {
+    match created {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
     }
@@ -148,10 +153,8 @@ pub(super) fn are_intact(dir: &Path, files: &[Stat]) -> io::Result<bool> {
     let (found, Some((last, closed))) = (list(dir)?, files.split_last()) else {
         return Ok(true);
     };
-    Ok(found.starts_with(closed)
-        && found
-            .get(closed.len())
-            .is_some_and(|it| it.number == last.number))
+    let next = found.get(closed.len()).map(|it| it.number);
+    Ok(found.starts_with(closed) && next == Some(last.number))
 }
 
 /// A segment that was deleted is empty.
@@ -347,9 +350,8 @@ impl Segments {
     }
 
     pub(super) fn is_last_full(&self) -> io::Result<bool> {
-        Ok(list(&self.dir)?
-            .pop()
-            .is_some_and(|last| last.len >= self.limits.segment()))
+        let last = list(&self.dir)?.pop();
+        Ok(last.is_some_and(|last| last.len >= self.limits.segment()))
     }
 
     /// Begins another segment, unless the last one is empty.

@@ -149,9 +149,8 @@ impl Line {
 
     /// The last content that it is known to have had.
     pub(crate) fn last_content(&self) -> Option<&Bytes> {
-        self.versions()
-            .rev()
-            .find_map(|it| it.record.event.content())
+        let mut newest = self.versions().rev();
+        newest.find_map(|it| it.record.event.content())
     }
 }
 
@@ -227,10 +226,8 @@ impl Timeline {
         let chain = Chain::new(log, tree);
         let in_cluster = tree.find(CONF).is_some() && tree.root().writer != 0;
         let old = chain.edges().filter(|edge| edge.reach == Reach::Old);
-        let old: BTreeSet<u64> = old
-            .filter(|it| it.since < it.version)
-            .map(|it| it.version)
-            .collect();
+        let old = old.filter(|it| it.since < it.version);
+        let old = BTreeSet::from_iter(old.map(|it| it.version));
         let start = old.first().map_or(u64::MAX, |first| first - 1);
         let changes = chain.edges().filter(|edge| edge.reach == Reach::Changes);
         let mut timeline = Self {
@@ -249,10 +246,8 @@ impl Timeline {
         let notes = chain.edges().filter(|edge| edge.reach == Reach::Note);
         let noted = notes.map(|it| (it.version, it.author));
         // Nodes make different records of one change, and only one of them knows its author.
-        let recorded = chain
-            .entries()
-            .map(|it| (it.record.version, it.record.author));
-        let authors = noted.chain(recorded);
+        let recorded = chain.entries().map(|it| &it.record);
+        let authors = noted.chain(recorded.map(|it| (it.version, it.author)));
         let authors: BTreeMap<_, _> = authors.filter_map(|it| Some((it.0, it.1?))).collect();
         for (path, line) in &mut timeline.lines {
             for it in line.listed.iter_mut().filter(|it| it.origin == Origin::Own) {
@@ -285,19 +280,14 @@ impl Timeline {
         }
         for entry in chain.old.iter().flat_map(|edge| &edge.entries) {
             let record = &entry.record;
-            self.add(
-                entry,
-                Origin::Own,
-                eras[&(&record.path, record.version, record.time)],
-            );
+            let era = eras[&(&record.path, record.version, record.time)];
+            self.add(entry, Origin::Own, era);
         }
         let mut overlapped = Vec::new();
         for (at, edge) in log.edges.iter().enumerate() {
             era += usize::from(edge.reach == Reach::Start && !edge.is_copy);
-            let (is_own, era) = (
-                chain.edges.contains(&at),
-                if edge.is_copy { 0 } else { era },
-            );
+            let is_own = chain.edges.contains(&at);
+            let era = if edge.is_copy { 0 } else { era };
             if let Some(known) = chain.overlapped_from(edge).filter(|_| is_own) {
                 overlapped.push((edge, known, era));
                 continue;

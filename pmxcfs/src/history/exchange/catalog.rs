@@ -71,15 +71,11 @@ impl Catalog {
         let fetched = fetched.flat_map(|(_, edge)| keys(edge));
         let is_request = |edge: &&Edge| edge.reach == Reach::Forget;
         let requests = edges.iter().filter(is_request);
+        let noted = log.edges.iter().filter(is_request);
         Self {
             known: own.iter().map(|it| it.0).chain(fetched).collect(),
             forgotten: requests.map(|it| (it.path.clone(), it.since)).collect(),
-            last_request: log
-                .edges
-                .iter()
-                .filter(is_request)
-                .map(|it| it.version)
-                .max(),
+            last_request: noted.map(|it| it.version).max(),
             keys: own,
             extent: Extent {
                 start: chain.start(),

@@ -70,6 +70,10 @@ pub(in crate::history) struct Message {
 }
 
 impl Message {
+    pub(in crate::history) fn new(to: u32, number: u32, body: Body) -> Self {
+        Self { to, number, body }
+    }
+
     pub(in crate::history) fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
         out.put_u32_le(self.to);
