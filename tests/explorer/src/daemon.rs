@@ -15,7 +15,7 @@ use pmxcfs::{
     wire::MemberId,
 };
 
-use crate::disk::Disk;
+use crate::{disk::Disk, engine::Engine, legacy::Legacy};
 
 /// What a process gets from the network.
 #[derive(Clone, Debug)]
@@ -104,7 +104,7 @@ impl Company {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Daemon {
-    pub(crate) core: Committer,
+    pub(crate) core: Engine,
     pub(crate) member: MemberId,
     pub(crate) inbox: VecDeque<Input>,
     pub(crate) is_joined: bool,
@@ -171,6 +171,16 @@ impl Daemon {
         let address = SocketAddr::from((member.node.to_be_bytes(), 5404));
         let secret = [member.pid.to_le_bytes()[0]; 32];
         core.handle_endpoints(secret, vec![Endpoint::new(0, address)]);
+        Self::new(Engine::Ours(core.into()), member, shown.unwrap_or(tree))
+    }
+
+    pub(crate) fn start_legacy(now: Now, member: MemberId, disk: &Disk) -> Self {
+        let tree = disk.load();
+        let legacy = Legacy::new(now, tree.clone(), member);
+        Self::new(Engine::Legacy(legacy.into()), member, tree)
+    }
+
+    fn new(core: Engine, member: MemberId, shown: Tree) -> Self {
         Self {
             core,
             member,
@@ -178,7 +188,7 @@ impl Daemon {
             is_joined: false,
             listed: Vec::new(),
             company: Company::default(),
-            shown: shown.unwrap_or(tree),
+            shown,
             is_stalled: false,
             is_quorate: false,
             had_write_bits: false,
@@ -257,75 +267,81 @@ impl Daemon {
             ..Turn::default()
         };
         self.is_woken = false;
-        if std::mem::take(&mut self.is_syncing) {
-            disk.sync();
-            self.core.handle_synced(now, Ok(()));
-        }
-        if let Some(job) = self.job.take() {
-            disk.run(*job);
-            self.core.handle_stored(now, Ok(()));
+        if let Some(core) = self.core.ours_mut() {
+            if std::mem::take(&mut self.is_syncing) {
+                disk.sync();
+                core.handle_synced(now, Ok(()));
+            }
+            if let Some(job) = self.job.take() {
+                disk.run(*job);
+                core.handle_stored(now, Ok(()));
+            }
         }
         self.read_inbox(now, &mut turn);
-        self.core.advance(now, &mut |message| {
-            turn.messages.push(message.clone());
-            Ok(())
-        });
-        turn.datagrams = std::iter::from_fn(|| self.core.poll_datagram()).collect();
-        while let Some(output) = self.core.poll() {
-            self.carry_out(output, &mut turn);
+        match &mut self.core {
+            Engine::Ours(_) => self.advance(now, &mut turn),
+            Engine::Legacy(legacy) => {
+                legacy.advance(now, disk, &mut turn);
+                self.is_joined = legacy.is_joined();
+            }
         }
-        if self.core.wants_join(now) {
-            self.core.handle_join(now, true);
-            (self.is_joined, turn.has_acted) = (true, true);
+        if let Some(tree) = turn.shown.last() {
+            (self.shown, self.is_woken) = (tree.clone(), true);
         }
         turn
     }
 
     fn read_inbox(&mut self, now: Now, turn: &mut Turn) {
         for input in self.inbox.drain(..) {
-            match input {
-                Input::Quorum(quorum) => {
-                    self.is_quorate = quorum.is_quorate;
-                    self.core.handle_quorum(now, quorum);
-                }
-                Input::Members(all, new) => self.core.handle_membership(now, &all, &new),
-                Input::Message(from, message) => {
-                    let before = is_change(&message).then(|| self.core.tree().clone());
-                    self.core.handle_message(now, from, &message);
-                    turn.applied
-                        .extend(before.map(|it| [it, self.core.tree().clone()]));
-                }
-                Input::Datagram(datagram) => self.core.handle_datagram(&datagram),
+            if let Input::Quorum(quorum) = &input {
+                self.is_quorate = quorum.is_quorate;
             }
+            let is_change = matches!(&input, Input::Message(_, message) if is_change(message));
+            let before = is_change.then(|| self.core.tree().clone());
+            self.core.handle(now, input);
+            turn.applied
+                .extend(before.map(|it| [it, self.core.tree().clone()]));
         }
     }
 
-    fn carry_out(&mut self, output: Output, turn: &mut Turn) {
-        match output {
-            Output::Publish(publication) => {
-                let tree = publication.tree;
-                self.core
-                    .handle_seen(tree.generation(), tree.root().version);
-                self.shown = tree.clone();
-                turn.shown.push(tree);
-                self.is_woken = true;
+    /// Carries out what our commit rules decide.
+    fn advance(&mut self, now: Now, turn: &mut Turn) {
+        let Some(core) = self.core.ours_mut() else {
+            return;
+        };
+        core.advance(now, &mut |message| {
+            turn.messages.push(message.clone());
+            Ok(())
+        });
+        turn.datagrams = std::iter::from_fn(|| core.poll_datagram()).collect();
+        while let Some(output) = core.poll() {
+            match output {
+                Output::Publish(publication) => {
+                    let tree = publication.tree;
+                    core.handle_seen(tree.generation(), tree.root().version);
+                    turn.shown.push(tree);
+                }
+                Output::Answer(_, answer) => turn.answer = Some(answer),
+                Output::Store(job) => self.job = Some(job),
+                Output::Sync => self.is_syncing = true,
+                Output::Leave(last) => {
+                    turn.messages.extend(last);
+                    (self.is_joined, turn.has_acted) = (false, true);
+                }
+                Output::Log(_, text) => turn.log.push(text),
+                Output::Conf(..) | Output::Synchronized => {}
             }
-            Output::Answer(_, answer) => turn.answer = Some(answer),
-            Output::Store(job) => self.job = Some(job),
-            Output::Sync => self.is_syncing = true,
-            Output::Leave(last) => {
-                turn.messages.extend(last);
-                (self.is_joined, turn.has_acted) = (false, true);
-            }
-            Output::Log(_, text) => turn.log.push(text),
-            Output::Conf(..) | Output::Synchronized => {}
+        }
+        if core.wants_join(now) {
+            core.handle_join(now, true);
+            (self.is_joined, turn.has_acted) = (true, true);
         }
     }
 
     /// Ends the process in good order, as far as its database is concerned.
     pub(crate) fn stop(&mut self, now: Now, disk: &mut Disk) {
         self.inbox.clear();
-        self.core.stop();
+        self.core.ours_mut().into_iter().for_each(Committer::stop);
         self.turn(now, disk);
         while self.job.is_some() {
             self.turn(now, disk);

@@ -58,6 +58,12 @@ impl Disk {
         self.stored.ledger = std::mem::take(&mut rows.lock().unpoisoned());
     }
 
+    /// Stores a tree as the C daemon does. That leaves no ledger which would be of use.
+    pub(crate) fn store_without_ledger(&mut self, tree: Tree) {
+        let ledger = BTreeMap::new();
+        self.stored = Rows { tree, ledger };
+    }
+
     pub(crate) fn ledger(&self) -> Vec<LedgerRow> {
         listed(&self.stored.ledger)
     }

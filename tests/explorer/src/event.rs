@@ -127,6 +127,8 @@ pub enum Action {
     CWithout,
     /// From the beginning, HA manages the first guest of n1. Whoever works is its manager.
     Ha,
+    /// From the beginning, it runs the C daemon.
+    CDaemon,
     /// From the beginning, it runs an older release. Only played on request.
     #[value(name = "release-0.1.4")]
     Release0_1_4,
@@ -160,6 +162,7 @@ impl Action {
 
     pub(crate) fn release(self) -> Option<Release> {
         match self {
+            Self::CDaemon => Some(Release::C),
             Self::Release0_1_4 => Some(Release::V0_1_4),
             Self::Release0_1_3 => Some(Release::V0_1_3),
             Self::Release0_1_2 => Some(Release::V0_1_2),

@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes};
-use pmxcfs::dcdb::commit::Now;
+use pmxcfs::dcdb::commit::{Committer, Now};
 
 use crate::{
     cluster::{Cluster, Host},
@@ -21,6 +21,7 @@ use crate::{
     disk::Disk,
     event::Shape,
     objects::{FIRST_NEW, Object, conflicts, guests_of, owner},
+    release::Release,
 };
 
 /// Kinds of rows in the ledger; see `docs/internals/formats.md`.
@@ -41,6 +42,7 @@ struct Ledger {
     unproven: Vec<[u64; 2]>,
     /// The IDs of the nodes with which it was last writable.
     partners: Vec<u32>,
+    is_legacy: bool,
 }
 
 fn list<const N: usize>(row: &mut Bytes) -> Vec<[u64; N]> {
@@ -50,6 +52,18 @@ fn list<const N: usize>(row: &mut Bytes) -> Vec<[u64; N]> {
 }
 
 impl Ledger {
+    /// A C daemon keeps none, and is judged by its version alone.
+    fn of_host(host: &Host) -> Self {
+        if host.release != Some(Release::C) {
+            return Self::of(&host.disk).unwrap_or_default();
+        }
+        Self {
+            versions: [host.disk.stored.tree.root().version, 0, 0, 0],
+            is_legacy: true,
+            ..Self::default()
+        }
+    }
+
     fn of(disk: &Disk) -> Option<Self> {
         let row = |kind| disk.stored.ledger.get(&(kind, 0)).cloned();
         let (seal, mut row) = (row(SEAL)?, row(LINEAGE)?);
@@ -72,20 +86,18 @@ impl Ledger {
             spans,
             unproven,
             partners: std::iter::from_fn(|| row.try_get_u32_le().ok()).collect(),
+            is_legacy: false,
         })
     }
 }
 
 /// How many spans all ledgers have in common, and the version up to which they share the last of those.
 fn common_past(ledgers: &[Ledger]) -> (usize, u64) {
+    let kept = || ledgers.iter().filter(|it| !it.is_legacy);
     let is_common =
-        |(at, span): &(usize, &[u64; 3])| ledgers.iter().all(|it| it.spans.get(*at) == Some(span));
-    let common = ledgers[0]
-        .spans
-        .iter()
-        .enumerate()
-        .take_while(is_common)
-        .count();
+        |(at, span): &(usize, &[u64; 3])| kept().all(|it| it.spans.get(*at) == Some(span));
+    let first = kept().take(1).flat_map(|it| &it.spans);
+    let common = first.enumerate().take_while(is_common).count();
     let end = |it: &Ledger| it.spans.get(common).map_or(it.versions[0], |next| next[1]);
     (common, ledgers.iter().map(end).min().unwrap_or(0))
 }
@@ -93,18 +105,18 @@ fn common_past(ledgers: &[Ledger]) -> (usize, u64) {
 /// What a stalled daemon would find in its queue.
 fn queue_state(stalled: &Daemon, now: Now) -> impl std::hash::Hash + use<> {
     let read = stalled.caught_up(now);
-    let (core, summary) = (&read.core, read.core.summary());
+    let core = &read.core;
+    let ours = |it: &Committer| {
+        let is_writable = it.summary().is_writable;
+        (it.may_cache(), is_writable, it.has_offline_changes())
+    };
     (
         core.tree()
             .root()
             .version
             .checked_sub(stalled.core.tree().root().version),
-        (core.mode() as u8, core.members().count(), core.may_cache()),
-        (
-            read.is_quorate,
-            summary.is_writable,
-            core.has_offline_changes(),
-        ),
+        (core.mode() as u8, core.members().count(), read.is_quorate),
+        core.ours().map(ours),
     )
 }
 
@@ -143,15 +155,14 @@ fn own_state(node: usize, host: &Host, now: Now) -> u64 {
     )
         .hash(&mut hasher);
     let daemon = host.daemon.as_ref().map(|it| {
-        let (core, summary) = (&it.core, it.core.summary());
+        let (core, summary) = (&it.core, it.core.ours().map(Committer::summary));
         let is_behind = it.shown.root() != rows.tree.root();
         (
             it.is_stalled.then(|| queue_state(it, now)),
             is_behind,
             core.mode() as u8,
             core.is_idle(),
-            summary.is_writable,
-            summary.is_offline,
+            summary.map(|it| (it.is_writable, it.is_offline)),
         )
     });
     daemon.hash(&mut hasher);
@@ -172,13 +183,9 @@ fn orders(nodes: usize) -> Vec<Vec<usize>> {
 impl Cluster {
     /// A number that equal states share.
     pub(crate) fn fingerprint(&self) -> u64 {
-        let ledgers = Vec::from_iter(
-            self.hosts
-                .iter()
-                .map(|it| Ledger::of(&it.disk).unwrap_or_default()),
-        );
+        let ledgers = Vec::from_iter(self.hosts.iter().map(Ledger::of_host));
         let (common, shared) = common_past(&ledgers);
-        let spans = ledgers.iter().flat_map(|it| &it.spans[common..]);
+        let spans = ledgers.iter().flat_map(|it| it.spans.iter().skip(common));
         let terms = ledgers.iter().flat_map(|it| it.terms);
         let terms = BTreeSet::from_iter(terms.chain(spans.map(|it| it[2])));
         let term = |term: u64| (term > 0).then(|| terms.range(1..term).count());
@@ -199,7 +206,7 @@ impl Cluster {
                 let ledger = &ledgers[node];
                 let versions = ledger.versions.map(|it| it.checked_sub(shared));
                 (own[node], versions, ledger.terms.map(term), ledger.state).hash(&mut hasher);
-                for &[session, start, its_term] in &ledger.spans[common..] {
+                for &[session, start, its_term] in ledger.spans.iter().skip(common) {
                     (name(session), start - shared, term(its_term)).hash(&mut hasher);
                 }
                 for &[session, version] in &ledger.unproven {

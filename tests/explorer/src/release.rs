@@ -2,6 +2,14 @@
 //!
 //! A release shows in the fields that it has added to the claim and the hello, and all members follow the rules of the
 //! oldest one. See `wire::lineage` and `wire::note` for these messages.
+//!
+//! Such a member runs the present code, so its own merge spares other nodes' running guests, which the real release does
+//! not. While the cluster has one, the oracle leaves out:
+//!
+//! | release | not required |
+//! |---|---|
+//! | 0.1.3 | the rules for running guests and locks, except where C daemons would give that result; that a lost database is noticed, so it counts as a `restore`; that a change which C daemons would drop is applied, if it takes a guest from that member or is a lock of local mode |
+//! | 0.1.2, 0.1.1 | also the three checks of each tree that is shown, and that locks and status files are kept where C daemons would drop them |
 
 use bytes::{Buf as _, Bytes};
 use pmxcfs::wire::dfsm::STATE_HEADER_LEN;
@@ -12,6 +20,8 @@ const HELLO: u8 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Release {
+    /// The C daemon. It runs other code, whose messages need no cutting.
+    C,
     V0_1_1,
     V0_1_2,
     V0_1_3,

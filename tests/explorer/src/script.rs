@@ -116,7 +116,7 @@ fn guests(before: &Cluster, after: &Cluster, event: Event) -> Vec<String> {
 fn lines_of(cluster: &mut Cluster, event: Event) -> Result<Option<Vec<String>>, Violation> {
     let before = cluster.clone();
     let is_blank = has_started_over(&before.hosts[event.node].disk.stored.tree);
-    let is_older = event.action.release().is_some() && event.action.is_on_request();
+    let is_older = event.action.release().is_some() && event.action != Action::Release0_1_3;
     cluster.calls = Some(Vec::new());
     cluster.play(event)?;
     let calls = cluster.calls.take().unwrap_or_default();

@@ -49,6 +49,7 @@ impl Finding {
             Action::Ha => Some("HA"),
             Action::Wipe => Some("lost database"),
             Action::Restore => Some("old image"),
+            Action::CDaemon => Some("C daemon as a member"),
             _ if action.is_legacy() => Some("C daemons"),
             _ => action.release().map(|_| "older release"),
         };

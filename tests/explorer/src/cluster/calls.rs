@@ -102,7 +102,7 @@ impl Cluster {
         if let (Some(request), Some(daemon)) =
             (self.next_request(&tree), &mut self.hosts[node].daemon)
         {
-            daemon.core.handle_request(now, 1, request);
+            daemon.core.handle_request(now, request);
             daemon.is_woken = true;
         }
     }

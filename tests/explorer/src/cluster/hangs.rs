@@ -77,9 +77,11 @@ impl Cluster {
         let mut later = self.clone();
         later.elapsed += Duration::from_secs(LOCK_LIFETIME_SECS + 2);
         let (now, end) = (later.now(), later.elapsed + RELEASE);
-        if let Some(daemon) = &mut later.hosts[node].daemon {
-            (daemon.core.request_unlock(now, &LOCK.into())).unwrap_or_default();
-        }
+        let daemon = later.hosts[node].daemon.as_mut();
+        let Some(core) = daemon.and_then(|it| it.core.ours_mut()) else {
+            return Ok(());
+        };
+        core.request_unlock(now, &LOCK.into()).unwrap_or_default();
         while has_lock(&later) && later.elapsed < end {
             later.run_unjudged();
             later.elapsed += RELEASE_STEP;

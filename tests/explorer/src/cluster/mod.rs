@@ -204,6 +204,8 @@ impl Cluster {
         for daemon in self.hosts.iter().filter_map(|it| it.daemon.as_ref()) {
             self.oracle.exposes(&daemon.shown);
         }
+        let trees = Vec::from_iter(self.hosts.iter().map(|it| &it.disk.stored.tree));
+        self.oracle.compares_with_c(&trees);
         match event.action {
             Action::Stop | Action::Kill => self.end_daemon(node, event.action == Action::Stop),
             Action::Start => self.start_daemon(node),
@@ -271,8 +273,10 @@ impl Cluster {
         let (now, member) = (self.now(), self.next_member(node));
         let host = &mut self.hosts[node];
         let nodes = node_list(self.shape.listed_nodes(), |node| self.shape.votes([node]));
-        let daemon = Daemon::start(now, nodes, member, &host.disk, &mut host.runtime);
-        host.daemon = Some(daemon);
+        host.daemon = Some(match host.release {
+            Some(Release::C) => Daemon::start_legacy(now, member, &host.disk),
+            _ => Daemon::start(now, nodes, member, &host.disk, &mut host.runtime),
+        });
         self.oracle.starts(node);
         self.tell_quorum(node);
     }

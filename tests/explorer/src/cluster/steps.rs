@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use pmxcfs::{
-    dcdb::commit::QuorumState, dfsm::Mode, memdb::Tree, timing::BARRIER_WAIT, wire::MemberId,
+    dcdb::commit::{Committer, QuorumState},
+    dfsm::Mode,
+    memdb::Tree,
+    timing::BARRIER_WAIT,
+    wire::MemberId,
 };
 
 use super::{Cluster, Host};
@@ -255,7 +259,9 @@ impl Cluster {
         let Some(daemon) = &mut host.daemon else {
             return Ok(false);
         };
-        daemon.core.set_running_guests(guests);
+        if let Some(core) = daemon.core.ours_mut() {
+            core.set_running_guests(guests);
+        }
         let was_joined = daemon.is_joined;
         let mut turn = daemon.turn(now, &mut host.disk);
         if let Some(release) = host.release {
@@ -263,7 +269,7 @@ impl Cluster {
                 .iter_mut()
                 .for_each(|it| *it = release.cut(it));
         }
-        if let Err(invariant) = daemon.core.validate() {
+        if let Some(Err(invariant)) = daemon.core.ours().map(Committer::validate) {
             violation(invariant, node, "breaks it")?;
         }
         let (from, listed) = (daemon.member, daemon.listed.clone());

@@ -229,7 +229,7 @@ impl Load {
         }
         if let Some(op) = node.round.front().filter(|_| may_call) {
             let request = Request::Change(op.clone(), node.daemon.shown.generation());
-            node.daemon.core.handle_request(now, 1, request);
+            node.daemon.core.handle_request(now, request);
             node.daemon.is_woken = true;
         }
     }

@@ -4,6 +4,7 @@
 //! Each change of an object builds on the one whose value it replaces. A tree *keeps* a change if it has the value of
 //! that change, or of one that builds on it. Two changes of an object are *rivals* if neither builds on the other.
 
+mod c_daemons;
 mod guests;
 mod locks;
 mod outline;
@@ -108,6 +109,10 @@ pub(crate) struct Oracle {
     legacy: Changes,
     /// What was committed, until too many of its copies were lost.
     forgotten: Changes,
+    /// What may give way next to a C daemon even if it has the highest version, as a listed conflict.
+    outranked: Changes,
+    /// See [`Self::compares_with_c`].
+    hidden: Changes,
     /// What may be a conflict although it has no rival.
     yielded: Changes,
     /// What readers could see before the present event, also without write bits. Everything, if that is not judged.
@@ -124,6 +129,8 @@ pub(crate) struct Oracle {
     unlisted: Nodes,
     /// The nodes that run an older release.
     older: Nodes,
+    /// Those of them that run the C daemon.
+    c_daemons: Nodes,
     /// By node. Only an extended cluster has images.
     runners: Vec<Runner>,
     holders: Vec<Holder>,
@@ -165,6 +172,8 @@ impl Oracle {
             local: 0,
             legacy: 0,
             forgotten: 0,
+            outranked: 0,
+            hidden: 0,
             yielded: 0,
             exposed: Changes::MAX,
             serving: 0,
@@ -173,6 +182,7 @@ impl Oracle {
             oldest: None,
             unlisted: 0,
             older: 0,
+            c_daemons: 0,
             runners: vec![Runner::default(); nodes],
             holders: vec![Holder::default(); nodes],
             memories: vec![Memory::Whole; nodes],
@@ -371,6 +381,7 @@ impl Oracle {
 
     /// C daemons on these nodes would have synchronized.
     pub(crate) fn meet(&mut self, nodes: &[usize]) {
+        self.weighs_c_daemons(nodes);
         let highest = nodes.iter().map(|node| self.floors[*node]).max();
         for node in nodes {
             self.floors[*node] = highest.unwrap_or_default();
@@ -432,6 +443,7 @@ impl Oracle {
     pub(crate) fn watches(&mut self, node: usize, tree: &Tree, group: &[usize]) -> Verdict {
         self.weighs_pasts(tree, group);
         self.weighs_releases(tree, group);
+        self.weighs_c_daemons(group);
         self.keeps_guests(node, tree, group)?;
         self.weighs_ha();
         self.drops_left_locks(node, tree, group)?;
@@ -489,6 +501,7 @@ impl Oracle {
         self.keeps(node, tree, self.known_to(members) & promised, "no takeover")?;
         self.shares(node, tree, members);
         self.keeps_floor(node, tree)?;
+        self.keeps_floor_next_to_c(node, tree, members)?;
         self.keeps(
             node,
             tree,

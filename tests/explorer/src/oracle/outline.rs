@@ -43,7 +43,7 @@ impl Oracle {
         let mut hasher = DefaultHasher::new();
         (
             [self.real, self.committed, self.void, self.broken].map(packed),
-            [self.legacy, self.forgotten, self.yielded].map(packed),
+            [self.legacy, self.forgotten, self.outranked, self.yielded].map(packed),
             self.is_surely_serving,
             self.is_linear,
         )

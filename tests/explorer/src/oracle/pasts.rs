@@ -146,6 +146,7 @@ impl Oracle {
             return;
         }
         self.older |= 1 << node;
+        self.c_daemons |= Nodes::from(release == Release::C) << node;
         self.oldest = Some(self.oldest.map_or(release, |it| it.min(release)));
         self.is_linear &= self.goes_forward();
     }
