@@ -243,6 +243,16 @@ fn files_of_a_c_daemon_reach_a_majority_that_has_started_over() {
     keeps_the_guarantees(Shape::Three, &[events]);
 }
 
+/// One node of two has the votes of a majority, but is not a serving one.
+#[test]
+fn guest_that_a_c_daemon_has_deleted_stays_deleted() {
+    let sequences = [
+        "c-daemon 2, c-work 2, boot 1, boot 2",
+        "c-daemon 2, kill 2, local 2, start 2",
+    ];
+    keeps_the_guarantees(Shape::Unequal, &sequences);
+}
+
 #[test]
 fn move_of_a_running_guest_is_listed_before_it_is_taken_back() {
     keeps_the_guarantees(Shape::TwoNode, &["cut 1, work 1, run 2, heal"]);

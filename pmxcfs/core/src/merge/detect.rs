@@ -261,7 +261,7 @@ impl<'a> Search<'a> {
         for (path, own) in listed(trees.own, |_| true) {
             let is_gone = other.find(&path).is_none() && guest_elsewhere(other, &path).is_none();
             let is_needed = path == CONF
-                || GuestPath::parse(&path).is_some()
+                || trees.node.is_serving && GuestPath::parse(&path).is_some()
                 || node_dir(&path).is_some_and(|dir| other.find(dir).is_none());
             let is_unchanged =
                 || !trees.is_own_change(own) || trees.rewrite(&path, own) == Answer::Unchanged;

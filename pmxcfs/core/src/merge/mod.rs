@@ -80,6 +80,8 @@ pub(crate) struct Returner {
     pub has_newer_status: bool,
     /// The digests of the locks and temporary files that it had when its host booted.
     pub abandoned: BTreeSet<Digest>,
+    /// Whether it is part of a serving majority, if a legacy member has overruled it.
+    pub is_serving: bool,
     /// Whether its tree has no offline changes.
     pub was_online: bool,
     /// The guests that its side has deleted on the node which had them by then.

@@ -39,6 +39,7 @@ impl Standing {
             members: leader.members.clone(),
             has_newer_status: leader.has_older_status,
             abandoned: self.abandoned.clone(),
+            is_serving: leader.stakes.is_overruled,
             was_online: self.lineage.offline.is_none(),
             destroyed: deleted
                 .filter_map(|(id, is_by_owner)| is_by_owner.then_some(*id))

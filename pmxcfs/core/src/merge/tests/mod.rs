@@ -120,6 +120,7 @@ impl World {
             returner: Returner {
                 id: OWN,
                 members: vec![1, 2, OWN],
+                is_serving: true,
                 ..Returner::default()
             },
             copy: 0,
