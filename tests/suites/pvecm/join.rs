@@ -89,7 +89,7 @@ fn token_join_never_costs_quorum() {
         let is_writable = stays_writable(nodes.path(1, "beat"), || {
             let shown = nodes.pvecm(2, &add);
             assert_contains(&shown, "successfully added node 'n2' to cluster.");
-            assert_contains(&shown, "'two_node: 1'");
+            assert_contains(&shown, "the cluster has two nodes");
             let log = "cat \"$(ls -t /var/log/pve/tasks/*/UPID:n2:*:clusterjoin::root@pam: | head -n 1)\"";
             let log = nodes.host(2).run(log);
             assert_contains(&log, "Request addition of this node");
@@ -248,7 +248,9 @@ fn join_checks_before_changing() {
     wrong_tokens_are_refused(&nodes);
     a_member_without_quorum_takes_nobody(&nodes);
     a_member_with_a_full_disk_takes_nobody(&nodes);
+    // What this test's own 'token' and 'token revoke' have written.
     fs::remove_dir_all(nodes.path(1, "priv/join-tokens")).unwrap();
+    fs::remove_file(nodes.path(1, "priv/retired-keys")).unwrap();
     fs::remove_dir_all(nodes.path(2, "nodes/n2/qemu-server")).ok();
     let after = (state(&nodes, 1), state(&nodes, 2));
     assert_eq!(after, before);
