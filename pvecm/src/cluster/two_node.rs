@@ -13,9 +13,7 @@ pub fn hint(conf: &ClusterConf) -> Option<String> {
     let is_bare = conf.nodes().len() == 2 && !conf.is_two_node() && !conf.has_device();
     is_bare.then(|| {
         "the cluster has two nodes: if one fails, the other becomes read-only. Add a third node, \
-         or the vote of a server with 'pvecm qdevice setup', or set 'two_node: 1' in the section \
-         quorum of /etc/pve/corosync.conf (increment config_version): then one node continues \
-         alone, but if only the network between them fails, both do (split-brain)"
+         or the vote of a server with 'pvecm qdevice setup'."
             .to_owned()
     })
 }
@@ -57,7 +55,7 @@ mod tests {
     fn two_nodes_get_hint() {
         hint(&conf(1..=2, ""))
             .unwrap()
-            .assert_contains("'two_node: 1'");
+            .assert_contains("Add a third node");
         let device = "  device {\n    model: net\n  }\n";
         for (nodes, option) in [(1, ""), (2, "  two_node: 1\n"), (2, device), (3, "")] {
             assert_eq!(hint(&conf(1..=nodes, option)), None, "{nodes} {option}");

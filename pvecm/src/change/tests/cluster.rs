@@ -16,7 +16,7 @@ use crate::host::keys::ssh;
 use crate::host::keys::token::{TokenRefused, Tokens};
 use crate::host::lock::{ClusterLock, SHARED_FILES};
 use crate::host::system::online_nodes;
-use crate::host::test_node::Tree;
+use crate::host::test_node::{Tree, tree};
 use crate::host::undo::journal;
 use crate::host::undo::rollback::recover;
 use crate::host::undo::transaction::Transaction;
@@ -128,10 +128,11 @@ fn assert_refuses_join(node: &Fake, cause: &str) {
     let Command::Addnode(args) = command(JOIN) else {
         panic!()
     };
-    let before = state(node);
+    let files = || tree(&node.host.paths.at("etc"));
+    let before = files();
     let failure = addnode::admit(&node.host, node, &args).unwrap_err();
     failure.assert_contains_all(&["cannot look up revoked SSH keys", cause, "--force"]);
-    assert_eq!(state(node), before);
+    assert_eq!(files(), before);
 }
 
 #[test]
@@ -491,7 +492,7 @@ fn third_node_removes_two_node_option() {
     // With two nodes, the option is not set again, and the user is told.
     let removed = remove(&node, "delnode n3").unwrap();
     assert!(!clusterconf::read(&node.host).unwrap().is_two_node());
-    let told = |line: &String| line.contains("'two_node: 1'");
+    let told = |line: &String| line.contains("the cluster has two nodes");
     assert!(removed.remains.iter().any(told), "{removed:?}");
 }
 
