@@ -47,6 +47,7 @@ Files:
   /etc/pmxcfs.conf                      lines 'NAME = VALUE' for the options group, metrics,
                                         threads, history-size and history-days; the command line
                                         takes precedence
+  /etc/pmxcfs.plain                     if it exists, the default group is root
   /etc/pve                              the mounted tree
   /etc/pve/.debug                       write 1 for debug messages, 0 to stop them
   /etc/pve/priv/pmxcfs-access.conf      groups and modes of directories, for 'pmxcfs access'
@@ -260,7 +261,7 @@ pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, 
 
 /// The commands that only `pvecm` has.
 const OF_PVECM: &str = "add addnode apiver catch-up certs create delnode doctor expected join-info keygen \
-    leave link metrics mtunnel nextid node nodes qdevice quorum readd renumber serve ssh-keys status token undo \
+    leave link login metrics mtunnel nextid node nodes plain qdevice quorum readd renumber serve ssh-keys status token undo \
     rotate-keys updatecerts wait-quorum";
 
 fn of_pvecm(word: &str) -> Stop {

@@ -12,6 +12,9 @@ use crate::{address::group_id, merge::rules::decode};
 /// The file, with lines such as `metrics = 127.0.0.1:9105`.
 pub const PATH: &str = "/etc/pmxcfs.conf";
 
+/// A host is plain while this file exists: it leaves out what only a drop-in for Proxmox VE needs.
+pub const PLAIN: &str = "/etc/pmxcfs.plain";
+
 /// Options that the file can set.
 const NAMES: [&str; 5] = [
     "group",
@@ -23,18 +26,23 @@ const NAMES: [&str; 5] = [
 
 /// Adds the settings of a file to the options that were parsed from `args`, unless they are given
 /// there. Returns a warning for each that is ignored.
+/// If [`PLAIN`] is in the same directory, the default group is root's.
 pub fn add(cli: &mut Cli, args: impl IntoIterator<Item = OsString>, path: &Path) -> Vec<String> {
-    let text = match fs::read(path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
-        Err(error) => return vec![format!("cannot read '{}': {error}", path.display())],
-    };
     let given = Cli::command().try_get_matches_from(args).ok();
     let is_given = |name: &str| {
         let source = given
             .as_ref()
             .map(|it| it.value_source(&name.replace('-', "_")));
         source.flatten() == Some(ValueSource::CommandLine)
+    };
+    let switch = path.with_file_name(Path::new(PLAIN).file_name().unwrap_or_default());
+    if switch.exists() && !is_given("group") {
+        "root".clone_into(&mut cli.group);
+    }
+    let text = match fs::read(path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
+        Err(error) => return vec![format!("cannot read '{}': {error}", path.display())],
     };
     let mut warnings = Vec::new();
     for (number, line) in (1..).zip(decode(&text).lines()) {
@@ -118,6 +126,21 @@ mod tests {
             let (cli, warnings) = with(text, &[]);
             assert_eq!((cli.group.as_str(), warnings), ("root", Vec::new()));
         }
+    }
+
+    #[test]
+    fn plain_host_lets_only_root_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let group = |args: &[&str]| {
+            let args = || ["pmxcfs"].iter().chain(args).map(OsString::from);
+            let mut cli = Cli::parse_from(args());
+            add(&mut cli, args(), &directory.path().join("pmxcfs.conf"));
+            cli.group
+        };
+        assert_eq!(group(&[]), "www-data");
+        fs::write(directory.path().join("pmxcfs.plain"), "").unwrap();
+        assert_eq!(group(&[]), "root");
+        assert_eq!(group(&["--group", "adm"]), "adm");
     }
 
     #[test]
