@@ -2,10 +2,10 @@
 
 import { get, post } from './api.js';
 import { copyable, element, failurePlace, message, nodes } from './element.js';
+import { isPlain } from './host.js';
 
 /** @returns {import('./main.js').View} */
 export function addView() {
-  const information = element('div', {}, element('p', { class: 'busy' }, 'Reading…'));
   const failed = failurePlace();
   const token = element('div', {});
   const make = element('button', { type: 'button' }, 'Create token');
@@ -26,44 +26,45 @@ export function addView() {
       make.disabled = false;
     }
   });
-  joinInformation().then(
-    (text) => information.replaceChildren(copyable(text, 'Join information')),
-    (failure) => information.replaceChildren(element('p', { class: 'failure' }, message(failure))),
+  const tokenPanel = element(
+    'section',
+    { class: 'panel' },
+    element('header', {}, element('h2', {}, 'One-time token')),
+    element('p', {}, 'Needs no password.'),
+    token,
+    failed,
+    element('div', { class: 'actions' }, make),
   );
-  const open = element(
-    'p',
-    {},
-    'Open this page on the new node, choose ',
+  const [command, choice] = [
+    element('code', {}, 'pvecm add'),
     element('strong', {}, 'Join a cluster'),
-  );
-  open.append(', and paste one of these:');
+  ];
+  const steps = isPlain
+    ? ['Run ', command, ' on the new node, and paste a token:']
+    : ['Open this page on the new node, choose ', choice, ', and paste one of these:'];
   return {
     title: 'Add a node',
     content: [
       element('h1', {}, 'Add a node'),
-      open,
-      element(
-        'div',
-        { class: 'columns' },
-        element(
-          'section',
-          { class: 'panel' },
-          element('header', {}, element('h2', {}, 'One-time token')),
-          element('p', {}, 'Needs no password.'),
-          token,
-          failed,
-          element('div', { class: 'actions' }, make),
-        ),
-        element(
-          'section',
-          { class: 'panel' },
-          element('header', {}, element('h2', {}, 'Join information')),
-          element('p', {}, 'Also needs the password of root on this node.'),
-          information,
-        ),
-      ),
+      element('p', {}, ...steps),
+      element('div', { class: 'columns' }, tokenPanel, isPlain ? null : informationPanel()),
     ],
   };
+}
+
+function informationPanel() {
+  const information = element('div', {}, element('p', { class: 'busy' }, 'Reading…'));
+  joinInformation().then(
+    (text) => information.replaceChildren(copyable(text, 'Join information')),
+    (failure) => information.replaceChildren(element('p', { class: 'failure' }, message(failure))),
+  );
+  return element(
+    'section',
+    { class: 'panel' },
+    element('header', {}, element('h2', {}, 'Join information')),
+    element('p', {}, 'Also needs the password of root on this node.'),
+    information,
+  );
 }
 
 /** The join information in the form that Proxmox VE uses. */

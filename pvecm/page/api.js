@@ -100,7 +100,7 @@ async function call(method, path, params) {
 }
 
 /**
- * Logs in with root's password, or with a valid ticket.
+ * Logs in with root's password, the secret of a link, or a valid ticket.
  * @param {string} password
  */
 export async function login(password) {

@@ -2,12 +2,28 @@
 
 import { ApiError, login } from './api.js';
 import { element, failurePlace, field, showErrors } from './element.js';
+import { isPlain } from './host.js';
 
 /**
  * @param {() => void} done
  * @param {string} [notice]
  */
 export function loginView(done, notice) {
+  const command = element('code', {}, 'pvecm login');
+  return element(
+    'main',
+    { class: 'login' },
+    element('img', { src: '/icon.svg', alt: '', width: 40, height: 40 }),
+    element('h1', {}, location.hostname),
+    notice ? element('p', { class: 'notice', role: 'status' }, notice) : null,
+    isPlain
+      ? element('p', {}, 'Run ', command, ' on this node, and open the link that it prints.')
+      : passwordForm(done),
+  );
+}
+
+/** @param {() => void} done */
+function passwordForm(done) {
   const password = element('input', {
     name: 'password',
     type: 'password',
@@ -47,12 +63,5 @@ export function loginView(done, notice) {
       button.textContent = 'Log in';
     }
   });
-  return element(
-    'main',
-    { class: 'login' },
-    element('img', { src: '/icon.svg', alt: '', width: 40, height: 40 }),
-    element('h1', {}, location.hostname),
-    notice ? element('p', { class: 'notice', role: 'status' }, notice) : null,
-    form,
-  );
+  return form;
 }

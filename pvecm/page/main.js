@@ -1,12 +1,13 @@
 // The frame of the page: login, navigation, and the state in the header.
 
 import { addView } from './add.js';
-import { ApiError, logout, resume } from './api.js';
+import { ApiError, login, logout, resume } from './api.js';
 import { conflictsView } from './conflicts.js';
 import { createView } from './create.js';
 import { badge, element, message, nodes } from './element.js';
 import { filesView } from './files.js';
 import { historyView } from './history.js';
+import { isPlain } from './host.js';
 import { joinView } from './join.js';
 import { logView } from './log.js';
 import { loginView } from './login.js';
@@ -32,13 +33,15 @@ import { condition, readState } from './state.js';
 
 /** Pause between two looks at the state, in milliseconds. */
 const INTERVAL = 3000;
+/** How the links of 'pvecm login' begin. */
+const LINK = '#login=';
 const SECTIONS = {
   '': 'Overview',
   files: 'Files',
   history: 'History',
   conflicts: 'Conflicts',
   log: 'Log',
-  options: 'Options',
+  ...(isPlain ? {} : { options: 'Options' }),
 };
 
 const title = element('strong');
@@ -170,7 +173,7 @@ function route() {
     add: () => addView(),
     create: () => createView(page),
     join: () => joinView(page),
-    options: () => optionsView(),
+    ...(isPlain ? {} : { options: () => optionsView() }),
     files: () => filesView(rest),
     history: () => historyView(rest),
     conflicts: () => conflictsView(rest[0]),
@@ -249,6 +252,7 @@ document.addEventListener('click', ({ target }) => {
   if (link instanceof HTMLAnchorElement && link.hash === location.hash && mayLeave()) route();
 });
 addEventListener('hashchange', () => {
+  if (location.hash.startsWith(LINK)) return void start();
   if (location.hash === address) return;
   if (!mayLeave()) {
     history.replaceState(null, '', address || '#/');
@@ -260,10 +264,27 @@ addEventListener('beforeunload', (event) => {
   if (view.isChanged?.()) event.preventDefault();
 });
 document.addEventListener('visibilitychange', () => {
-  if (!document.hidden && content.isConnected && !view.isQuiet) look();
+  if (document.hidden) return;
+  if (content.isConnected && !view.isQuiet) look();
+  // A link may have been opened in another tab, while this one has unsaved text.
+  if (isPlain && !content.isConnected && view.isChanged?.()) start();
 });
 
-resume().then(
-  (isLoggedIn) => (isLoggedIn ? open() : askForLogin()),
-  (failure) => askForLogin(message(failure)),
-);
+/** Logs in with the link that has opened the page, or continues an earlier login. */
+async function start() {
+  const secret = location.hash.startsWith(LINK) ? location.hash.slice(LINK.length) : '';
+  try {
+    if (secret) await login(secret);
+    // Only a page that is replaced by another leaves the browser's history.
+    if (secret && !view.isChanged?.()) return location.replace('/');
+    if (secret) history.replaceState(null, '', address);
+    if (secret || (await resume())) open();
+    else askForLogin();
+  } catch (failure) {
+    if (secret) history.replaceState(null, '', address || '/');
+    const isRefused = failure instanceof ApiError && failure.status === 401;
+    askForLogin(isRefused ? 'This link was already used, or has expired.' : message(failure));
+  }
+}
+
+start();

@@ -3,6 +3,7 @@
 import { post } from './api.js';
 import { checksSection } from './checks.js';
 import { advised, ask, badge, element, message } from './element.js';
+import { isPlain } from './host.js';
 import { condition } from './state.js';
 
 /** @typedef {import('./state.js').State} State */
@@ -269,7 +270,9 @@ async function removeNode(page, name) {
       'label',
       { class: 'check' },
       purge,
-      'Also delete its SSH keys and its directory (on Proxmox VE, a directory with guests is kept)',
+      isPlain
+        ? 'Also delete its directory'
+        : 'Also delete its SSH keys and its directory (on Proxmox VE, a directory with guests is kept)',
     ),
   );
   if (!answer) return;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use std::io::IsTerminal as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::change::join::{self, Plan, checks, guests, steps};
@@ -27,7 +27,8 @@ use crate::host::{Host, clusterconf, wait};
 /// `add`.
 #[derive(Args, Clone, Debug)]
 pub struct Add {
-    /// Address or host name of a member (not needed with --info or --token-file)
+    /// Address or host name of a member (not needed with --info or --token-file; without all three, a plain host asks
+    /// for a token)
     pub hostname: Option<String>,
     /// Addresses of this node by link.
     #[command(flatten)]
@@ -134,6 +135,11 @@ impl<'a> Joining<'a> {
     /// Writes a task log of `work`, except for dry runs.
     fn as_task(self, work: impl FnOnce(Self) -> CommandResult) -> CommandResult {
         need_root()?;
+        if self.args.use_ssh && self.host.is_plain() {
+            return Err(CommandError::refused(
+                "a plain host does not join over SSH: run 'pvecm token' on a member, and 'pvecm add' here",
+            ));
+        }
         if self.args.dry_run {
             return work(self);
         }
@@ -144,7 +150,7 @@ impl<'a> Joining<'a> {
     fn join_standalone(self, again: bool) -> CommandResult {
         let Self { host, args, .. } = self;
         let machine = begin_watch(host)?.keeping_sshd_config(self.keeps_sshd_config);
-        let target = JoinTarget::find(args, &Prompt::new(machine.signals()))?;
+        let target = JoinTarget::find(host, args, &Prompt::new(machine.signals()))?;
         let lock = begin_unless(args.dry_run, host)?;
         if let Some(cluster) = join::is_member(host, &target.host, &machine, args.dry_run)? {
             machine.report(&format!(
@@ -169,7 +175,7 @@ impl<'a> Joining<'a> {
     fn leave_and_join(self, leave: &dyn Fn() -> CommandResult) -> CommandResult {
         let Self { host, args, .. } = self;
         let machine = begin_watch(host)?.keeping_sshd_config(self.keeps_sshd_config);
-        let target = JoinTarget::find(args, &Prompt::new(machine.signals()))?;
+        let target = JoinTarget::find(host, args, &Prompt::new(machine.signals()))?;
         join::refuse_self(host, &target.host, args.use_ssh, &machine)?;
         let mut plan = self.plan(&machine, true, true)?;
         let leave = || {
@@ -271,13 +277,14 @@ struct JoinTarget {
 }
 
 impl JoinTarget {
-    fn find(args: &Add, prompt: &Prompt<'_>) -> CommandResult<Self> {
+    fn find(own: &Host, args: &Add, prompt: &Prompt<'_>) -> CommandResult<Self> {
         let mut target = Self {
             host: String::new(),
             fingerprint: None,
             authorization: None,
         };
-        if let Some(path) = &args.token_file {
+        let asks = own.is_plain() && args.hostname.is_none() && args.info.is_none();
+        if let Some(path) = args.token_file.as_deref().or(asks.then(|| Path::new("-"))) {
             let text = if path.as_os_str() == "-" && Prompt::is_terminal() {
                 prompt.secret("Join token: ")?
             } else {

@@ -81,7 +81,8 @@ pub fn run(host: &Host, args: &Addnode) -> CommandResult {
         change::warn_interrupted(host);
         pve::need_quorum(&host.paths)?;
         let decision = decide(host, &machine, args)?;
-        for warning in decision.warnings.iter().chain(&ssh::preview_merge(host)?) {
+        let keys = host.unless_plain(|| ssh::preview_merge(host))?;
+        for warning in decision.warnings.iter().chain(&keys) {
             notice(warning);
         }
         return print_plan(&Addition {
@@ -147,10 +148,15 @@ impl<'a> Change<'a> for Addition<'a> {
         let text = self.decision.new.text();
         let text = String::from_utf8_lossy(&text);
         let mut steps = vec![
-            Step::repeatable(
-                "merge this node's SSH key into the list of the cluster",
-                Self::merge_keys,
-            ),
+            match self.node.host.is_plain() {
+                true => {
+                    Step::repeatable("note which keys the cluster has revoked", Self::note_keys)
+                }
+                false => Step::repeatable(
+                    "merge this node's SSH key into the list of the cluster",
+                    Self::merge_keys,
+                ),
+            },
             Step::new(
                 format!("make the directories of node '{name}'"),
                 Self::make_directories,
@@ -175,14 +181,18 @@ impl<'a> Change<'a> for Addition<'a> {
 }
 
 impl Addition<'_> {
-    fn merge_keys(&mut self) -> CommandResult {
-        let host = self.node.host;
-        if let Err(failure) = ssh::complete_ledger(host, &self.decision.former_keys) {
+    fn note_keys(&mut self) -> CommandResult {
+        if let Err(failure) = ssh::complete_ledger(self.node.host, &self.decision.former_keys) {
             self.decision.warnings.push(format!(
                 "cannot note the revoked SSH keys: {failure}; check the keys that the new node brings"
             ));
         }
-        if let Err(failure) = updatecerts::merge_keys(host) {
+        Ok(())
+    }
+
+    fn merge_keys(&mut self) -> CommandResult {
+        self.note_keys()?;
+        if let Err(failure) = updatecerts::merge_keys(self.node.host) {
             let text = format!("failed to merge SSH keys: {failure}");
             self.decision.warnings.push(text);
         }

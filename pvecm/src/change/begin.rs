@@ -73,6 +73,19 @@ pub fn begin_unless(dry_run: bool, host: &Host) -> CommandResult<Option<NodeLock
 /// If the rollback was incomplete.
 pub(crate) fn roll_back(host: &Host, control: Control<'_>) -> CommandResult {
     give_back_votes(host);
+    let recover = || rollback::recover_with(&journal::directory(&host.paths), control);
+    let recovered = match host.is_plain() {
+        true => recover()?,
+        false => keeping_keys_revoked(host, recover)?,
+    };
+    recovered.map_or(Ok(()), |recovered| report(host, &recovered))
+}
+
+/// Runs a rollback, revokes root's keys again that it has brought back, and names those whose access has changed.
+fn keeping_keys_revoked(
+    host: &Host,
+    recover: impl FnOnce() -> CommandResult<Option<Recovered>>,
+) -> CommandResult<Option<Recovered>> {
     let read = |path: PathBuf| files::read(&path).ok().flatten();
     let own = || read(host.paths.ssh("authorized_keys"));
     let shared = || read(host.paths.pve("priv/authorized_keys"));
@@ -80,7 +93,7 @@ pub(crate) fn roll_back(host: &Host, control: Control<'_>) -> CommandResult {
         own().unwrap_or_default(),
         ssh::ledger_text(host).unwrap_or_default(),
     );
-    let recovered = rollback::recover_with(&journal::directory(&host.paths), control)?;
+    let recovered = recover()?;
     let old = [own(), shared()]
         .map(Option::unwrap_or_default)
         .join(&b'\n');
@@ -115,7 +128,7 @@ pub(crate) fn roll_back(host: &Host, control: Control<'_>) -> CommandResult {
     for line in lines {
         notice(&format!("warning: {line}"));
     }
-    recovered.map_or(Ok(()), |recovered| report(host, &recovered))
+    Ok(recovered)
 }
 
 fn report(host: &Host, recovered: &Recovered) -> CommandResult {

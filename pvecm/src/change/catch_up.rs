@@ -144,6 +144,9 @@ fn ask(host: &Host, name: &str, address: IpAddr) -> CommandResult<Offer> {
         Member::reach(host, address, SharedKey::Ring, (&Method::GET, path, &[]))
             .map(|(_, answer)| answer)
             .or_else(|api| {
+                if host.is_plain() {
+                    return Err(CommandError::failed(api));
+                }
                 let mut line = ssh::command_line(host, name, address);
                 line.insert(1, "-oServerAliveInterval=5".to_owned());
                 line.push(format!("timeout 10 sh -c '{READ}'"));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use pmxcfs::memdb::VIRTUAL_NAMES;
 
 use crate::host::storage::OF_FORMER_CLUSTER;
-use crate::host::{Paths, files};
+use crate::host::{Paths, files, plain};
 
 /// What `pvecm` and the file system maintain, each also with any extension.
 const MAINTAINED: [&str; 20] = [
@@ -31,7 +31,7 @@ const MAINTAINED: [&str; 20] = [
     OF_FORMER_CLUSTER,
 ];
 /// The same in the directory of each node.
-const OF_NODE: [&str; 3] = ["pve-ssl", "ssh_known_hosts", "ssh_root_keys"];
+const OF_NODE: [&str; 4] = [plain::MARK, "pve-ssl", "ssh_known_hosts", "ssh_root_keys"];
 
 /// The paths of those files within the tree, sorted.
 pub(super) fn list(paths: &Paths) -> Vec<PathBuf> {

@@ -78,7 +78,8 @@ pub(crate) fn run_keeping(host: &Host, args: &Create, keeps_sshd_config: bool) -
         let text = check(host, args)?;
         need_units()?;
         change::warn_interrupted(host);
-        ssh::preview_merge(host)?.iter().for_each(|it| notice(it));
+        let keys = host.unless_plain(|| ssh::preview_merge(host))?;
+        keys.iter().for_each(|it| notice(it));
         let machine = &ThisMachine::unwatched().keeping_sshd_config(keeps_sshd_config);
         let node = Node { host, machine };
         return print_plan(&Creation { node, text });
@@ -206,7 +207,7 @@ impl<'a> Change<'a> for Creation<'a> {
         };
         let (own, shared) = (paths.local_conf(), paths.cluster_conf());
         let (own, shared) = (own.display(), shared.display());
-        vec![
+        let mut steps = vec![
             Step::new(
                 format!("stop {FILE_SYSTEM}, and save its database"),
                 Self::save_database,
@@ -215,10 +216,12 @@ impl<'a> Change<'a> for Creation<'a> {
                 format!("start {FILE_SYSTEM} again"),
                 |it: &mut Self, transaction| it.node.start_file_system(transaction),
             ),
-            Step::new(self.node.ssh_preparation(), |it: &mut Self, transaction| {
-                let Node { host, machine } = it.node;
-                machine.services().prepare(host, transaction)
-            }),
+        ];
+        steps.extend(self.node.prepare_ssh(|it: &mut Self, transaction| {
+            let Node { host, machine } = it.node;
+            machine.services().prepare(host, transaction)
+        }));
+        steps.extend([
             Step::new(key, Self::make_key),
             // On a standalone node, the cluster file system does not write this file.
             Step::new(format!("write '{own}'"), Self::write_own)
@@ -236,7 +239,9 @@ impl<'a> Change<'a> for Creation<'a> {
                 Self::restart,
             )
             .reports("Restart corosync and cluster filesystem"),
-        ]
+        ]);
+        steps.extend(self.node.switch_api(Verb::Start, Verb::Stop));
+        steps
     }
 }
 

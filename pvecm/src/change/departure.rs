@@ -29,9 +29,17 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// # Errors
 /// If it is still a member.
 pub(super) fn depart(node: Node<'_>, others: &[NodeEntry]) -> CommandResult {
-    let Node { host, machine } = node;
+    let host = node.host;
     // A helper of an older version would keep them.
     Tokens::new(&host.paths).withdraw(Some(&host.name))?;
+    if host.unless_plain(|| ask_others(node, others))? {
+        return Ok(());
+    }
+    remove_self(node).map_err(|failure| failure.context("cannot remove this node from its cluster"))
+}
+
+/// Asks over SSH. Returns whether one of the others has removed this node.
+fn ask_others(Node { host, machine }: Node<'_>, others: &[NodeEntry]) -> CommandResult<bool> {
     let mut rest = clusterconf::read(host)?;
     let is_listed = rest.remove_node(host.name.as_str()).is_ok();
     let can_help = !is_listed || delnode::keep_quorum(machine, &rest, others);
@@ -54,10 +62,7 @@ pub(super) fn depart(node: Node<'_>, others: &[NodeEntry]) -> CommandResult {
     });
     let helpers = Vec::from_iter(helpers.into_iter().flatten().flatten());
     let run_on = |name: &str, command: &str| program_line(&line(name, command)?).output();
-    if request_removal(&helpers, host.name.as_str(), machine, &run_on)? {
-        return Ok(());
-    }
-    remove_self(node).map_err(|failure| failure.context("cannot remove this node from its cluster"))
+    request_removal(&helpers, host.name.as_str(), machine, &run_on)
 }
 
 fn remove_self(node: Node<'_>) -> CommandResult {
@@ -67,7 +72,7 @@ fn remove_self(node: Node<'_>) -> CommandResult {
     let Some(entry) = clusterconf::read(host)?.node(own) else {
         return Ok(());
     };
-    machine.report("no other node removes this one over SSH, so it removes itself");
+    machine.report("this node removes itself from the cluster");
     let (new, others) = drop_entry(node).map_err(|failure| {
         let give = |id, votes| machine.ring().give_votes(id, votes);
         let voted = (entry.votes > 0).then(|| probation::confirm(host, own, entry.votes, &give));

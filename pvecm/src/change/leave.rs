@@ -23,7 +23,7 @@ use crate::host::files::{self, SECRET, failed};
 use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::keys::{cert, ssh};
 use crate::host::pve::{self, State};
-use crate::host::services::{FILE_SYSTEM, MESSAGING};
+use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::system::{Machine, ThisMachine};
 use crate::host::terminal::output::{notice, progress};
 use crate::host::terminal::question::confirm;
@@ -108,7 +108,8 @@ pub(crate) fn separated(host: &Host, args: &Leave, purpose: Purpose) -> CommandR
     for line in [found, leave_plan.consequences(host.name.as_str())].concat() {
         notice(&line);
     }
-    ssh::preview_leave(host)?.iter().for_each(|it| notice(it));
+    let keys = host.unless_plain(|| ssh::preview_leave(host))?;
+    keys.iter().for_each(|it| notice(it));
     if args.dry_run {
         change::warn_interrupted(host);
         let machine = ThisMachine::unwatched();
@@ -317,11 +318,14 @@ impl<'a> Change<'a> for Separation<'a> {
         let ha = ha::Services::running(host);
         let mut steps = Vec::from_iter(ha.stop(self.node));
         if let Some(helper) = self.leave_plan.helper() {
-            let description = format!(
-                "have '{}' run {}, or else remove itself from corosync.conf",
-                helper.name,
-                removal(host)
-            );
+            let description = match host.is_plain() {
+                true => "remove this node from corosync.conf".to_owned(),
+                false => format!(
+                    "have '{}' run {}, or else remove itself from corosync.conf",
+                    helper.name,
+                    removal(host)
+                ),
+            };
             steps.push(Step::repeatable(description, |it: &mut Self| {
                 // HA may have brought a guest since the plan was made.
                 refuse_managed(it.node.host)?;
@@ -330,6 +334,7 @@ impl<'a> Change<'a> for Separation<'a> {
                 Ok(())
             }));
         }
+        steps.extend(self.node.switch_api(Verb::Stop, Verb::Start));
         let own = host.paths.corosync("");
         let state = host.paths.at("var/lib/corosync");
         steps.extend([
@@ -350,18 +355,14 @@ impl<'a> Change<'a> for Separation<'a> {
                 Self::remove_files,
             ),
             Step::new(
-                "remove corosync.conf, other nodes' directories and keys from the tree, and the \
-                 cluster's HA resources and replication jobs",
-                |it: &mut Self, transaction| {
-                    let Node { host, machine } = it.node;
-                    machine.services().in_local_mode(host, &mut || {
-                        updatecerts::forget_cluster_lock(&host.paths)?;
-                        transaction.save(&ssh::memory_path(host))?;
-                        ssh::leave_cluster(host)?;
-                        it.leave_plan.forget_jobs(host)?;
-                        forget_cluster(host, machine, transaction)
-                    })
+                match host.is_plain() {
+                    true => "remove corosync.conf, other nodes' directories and keys from the tree",
+                    false => {
+                        "remove corosync.conf, other nodes' directories and keys from the tree, and the \
+                         cluster's HA resources and replication jobs"
+                    }
                 },
+                Self::clear_tree,
             ),
             Step::new(
                 format!("start {FILE_SYSTEM}, alone"),
@@ -369,14 +370,7 @@ impl<'a> Change<'a> for Separation<'a> {
             ),
             Step::new("create keys and certificates of its own", Self::certify),
         ]);
-        if ssh::sshd::has_own_lines(host) {
-            let what = "'PermitRootLogin yes', which pvecm has added, from the settings of sshd";
-            let step = Step::new(format!("remove {what}"), |it: &mut Self, transaction| {
-                ssh::sshd::remove_own_lines(it.node.host, transaction);
-                Ok(())
-            });
-            steps.push(step.reports(format!("removing {what}")));
-        }
+        steps.extend(self.node.restore_sshd());
         if self.leave_plan.conf.has_device() {
             let description = "remove the service and key of the QDevice";
             steps.push(Step::repeatable(description, Self::remove_device).is_final());
@@ -407,6 +401,18 @@ impl Separation<'_> {
         Ok(())
     }
 
+    fn clear_tree(&mut self, transaction: &mut Transaction) -> CommandResult {
+        let Node { host, machine } = self.node;
+        machine.services().in_local_mode(host, &mut || {
+            updatecerts::forget_cluster_lock(&host.paths)?;
+            transaction.save(&ssh::memory_path(host))?;
+            ssh::leave_cluster(host)?;
+            host.unless_plain(|| ssh::keep_own_key(host))?;
+            self.leave_plan.forget_jobs(host)?;
+            forget_cluster(host, machine, transaction)
+        })
+    }
+
     fn certify(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Node { host, machine } = self.node;
         // The service for keys may have held it when local mode ended.
@@ -414,7 +420,7 @@ impl Separation<'_> {
         // This command or another node has left it. If it stays, the update below says so.
         drop(fs::remove_dir(host.paths.locks().join(AUTHKEY_LOCK)));
         self.node.save_own_files(transaction)?;
-        for file in ssh::local_files(host) {
+        for file in host.unless_plain(|| Ok(ssh::local_files(host)))? {
             transaction.save(&file)?;
         }
         let options = UpdateOptions {

@@ -25,6 +25,7 @@ pub mod link;
 pub(crate) mod mark;
 mod mentions;
 pub mod node;
+pub(crate) mod plain;
 pub mod probation;
 pub(crate) mod proxmox_ve;
 pub mod qdevice;

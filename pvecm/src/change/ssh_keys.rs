@@ -37,6 +37,7 @@ pub(crate) fn run(host: &Host, args: SshKeys) -> CommandResult {
             "Proxmox VE keeps root's keys in /etc/pve on this node: use 'pvecm updatecerts'",
         ));
     }
+    need_sharing(host)?;
     if args.dry_run {
         return dry_run(host);
     }
@@ -50,12 +51,22 @@ pub(crate) fn run(host: &Host, args: SshKeys) -> CommandResult {
     let mut done = None;
     loop {
         wait::pause(KeyFiles::INTERVAL);
+        need_sharing(host)?;
         let failure = look(host, &mut done).err();
         if failure != last {
             failure.iter().for_each(warn);
         }
         last = failure;
     }
+}
+
+fn need_sharing(host: &Host) -> CommandResult {
+    if host.is_plain() {
+        return Err(CommandError::refused(
+            "this host is plain, so it does not share root's keys; 'pvecm plain off' changes that",
+        ));
+    }
+    Ok(())
 }
 
 fn warn(failure: &CommandError) {

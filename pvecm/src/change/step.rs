@@ -20,9 +20,10 @@ use corosync_os::cli::colour;
 
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
+use crate::host::keys::ssh::sshd;
 use crate::host::keys::updatecerts::{UpdateOptions, own_files};
 use crate::host::lock::ClusterLock;
-use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb};
+use crate::host::services::{FILE_SYSTEM, MESSAGING, SERVE, Verb};
 use crate::host::system::{Machine, wait_for_writable};
 use crate::host::terminal::output::{notice, show_coloured};
 use crate::host::undo::transaction::Transaction;
@@ -64,12 +65,41 @@ impl<'a> Node<'a> {
         transaction.services_with(&control, verb, units, undo)
     }
 
-    /// Describes the step that prepares SSH.
-    pub(super) fn ssh_preparation(self) -> &'static str {
-        match self.machine.services().changes_sshd_config(self.host) {
+    /// The step that prepares SSH with `action`; a plain host has none.
+    pub(super) fn prepare_ssh<C>(
+        self,
+        action: impl FnOnce(&mut C, &mut Transaction) -> CommandResult + 'a,
+    ) -> Option<Step<'a, C>> {
+        if self.host.is_plain() {
+            return None;
+        }
+        let description = match self.machine.services().changes_sshd_config(self.host) {
             true => "prepare root's SSH key on this node, and set 'PermitRootLogin yes'",
             false => "prepare root's SSH key on this node",
-        }
+        };
+        Some(Step::new(description, action))
+    }
+
+    /// The step that takes back what that one has added to sshd's settings, if anything.
+    pub(super) fn restore_sshd<C>(self) -> Option<Step<'a, C>> {
+        let what = "'PermitRootLogin yes', which pvecm has added, from the settings of sshd";
+        let step = Step::new(format!("remove {what}"), move |_: &mut C, transaction| {
+            sshd::remove_own_lines(self.host, transaction);
+            Ok(())
+        });
+        sshd::has_own_lines(self.host).then(|| step.reports(format!("removing {what}")))
+    }
+
+    /// The step that starts or stops the API, which a plain host serves only as a member. A cluster works without it.
+    pub(super) fn switch_api<C>(self, verb: Verb, undo: Verb) -> Option<Step<'a, C>> {
+        let description = format!("{} {SERVE}", verb.word());
+        let step = Step::new(description, move |_: &mut C, transaction| {
+            if let Err(failure) = self.services(transaction, verb, &[SERVE], undo) {
+                self.machine.report(&format!("warning: {failure}"));
+            }
+            Ok(())
+        });
+        self.host.is_plain().then_some(step)
     }
 
     /// Creates or renews this node's certificate and its other files in the cluster.
@@ -88,9 +118,8 @@ impl<'a> Node<'a> {
     /// Lets a rollback restore what an update of its files changes on this node's own disk.
     pub(super) fn save_own_files(self, transaction: &mut Transaction) -> CommandResult {
         let files = own_files(&self.host.paths);
-        files
-            .into_iter()
-            .try_for_each(|file| transaction.save(&file))
+        self.host
+            .unless_plain(|| files.iter().try_for_each(|file| transaction.save(file)))
     }
 
     /// Stops the cluster file system, and Corosync if it runs: one that has exited, as it does when

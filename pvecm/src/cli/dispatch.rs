@@ -35,6 +35,8 @@ pub(super) fn run(request: Request) -> CommandResult {
             change::readd::run_keeping(&host()?, &args, added.keep_sshd_config)
         }
         Request::RotateKeys(args) => change::rotate_keys::run(&host()?, args),
+        Request::Login(args) => commands::login::run(&host()?, args),
+        Request::Plain(args) => change::plain::run(&host()?, args),
         Request::Certs(args) => change::certs::run(&host()?, &args),
         // A number is the same in both formats.
         Request::Apiver(_) => commands::apiver(),

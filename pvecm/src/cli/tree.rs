@@ -10,6 +10,7 @@ use super::args::{
     Doctor, Expected, JoinInfo, Metrics, Mtunnel, Nextid, QdeviceAction, Quorum, Serve, Show,
     Status, Token, WaitQuorum, Watch,
 };
+use super::commands::login::Login;
 use crate::change::add::Add;
 use crate::change::addnode::Addnode;
 use crate::change::catch_up::CatchUp;
@@ -21,6 +22,7 @@ use crate::change::leave::Leave;
 use crate::change::link::LinkAction;
 use crate::change::mark::{Marked, Marking};
 use crate::change::node::NodeAction;
+use crate::change::plain::Plain;
 use crate::change::qdevice;
 use crate::change::readd::Readd;
 use crate::change::renumber::Renumber;
@@ -149,6 +151,16 @@ pub(super) enum Request {
     /// All nodes must be online, and run the service 'pvecm-serve' (on Proxmox VE, 'pvecm-rs-page'). The cluster keeps
     /// its quorum; all users must log in again. Once begun, it continues if the terminal is closed. If it fails, run it again.
     RotateKeys(RotateKeys),
+    /// Print a link that logs in to this node's web page.
+    ///
+    /// The link works once, within five minutes, and also without quorum.
+    Login(Login),
+    /// Make this host plain, or a drop-in for Proxmox VE again.
+    ///
+    /// A plain host leaves root's SSH files, sshd and cron alone, lets only root read /etc/pve, takes no password on
+    /// TCP port 8006, and opens that port only as a member of a cluster. Neither direction revokes a key on another
+    /// node. Needs quorum, and restarts pve-cluster. If it is interrupted, run it again.
+    Plain(Plain),
 }
 
 /// The options of a public struct, which cannot get new fields, with those that came later.

@@ -8,7 +8,10 @@ use super::Cli;
 
 /// The commands by task, the everyday ones first.
 const TASKS: [(&str, &str); 6] = [
-    ("Check the cluster", "status doctor nodes watch metrics"),
+    (
+        "Check the cluster",
+        "status doctor nodes watch metrics login",
+    ),
     (
         "Add and remove nodes",
         "create add token join-info delnode leave readd",
@@ -17,7 +20,7 @@ const TASKS: [(&str, &str); 6] = [
     ("Recover", "quorum expected undo catch-up"),
     (
         "Keys and certificates",
-        "certs updatecerts ssh-keys keygen rotate-keys",
+        "certs updatecerts ssh-keys keygen rotate-keys plain",
     ),
     (
         "For scripts and services",
@@ -27,7 +30,7 @@ const TASKS: [(&str, &str); 6] = [
 
 /// The commands of Proxmox VE, then those of each release. Later ones do not take an abbreviation away
 /// from earlier ones.
-const GROUPS: [&[&str]; 4] = [
+const GROUPS: [&[&str]; 5] = [
     &[
         "add",
         "addnode",
@@ -60,6 +63,7 @@ const GROUPS: [&[&str]; 4] = [
     ],
     &["catch-up", "metrics", "renumber", "watch"],
     &["rotate-keys"],
+    &["login", "plain"],
 ];
 const HELP: &str = "\
 'pvecm help COMMAND' shows its arguments and options. Commands that show something have --json,

@@ -41,7 +41,8 @@ pub(super) fn gather(host: &Host) -> Option<Access> {
     Some(Access {
         group: group.map_or_else(|| id.to_string(), |group| group.name),
         readers: programs_in(&host.paths.at("proc"), id),
-        has_other_keys: wait::until(4 * KeyFiles::INTERVAL, are_equal).is_none(),
+        has_other_keys: !host.is_plain()
+            && wait::until(4 * KeyFiles::INTERVAL, are_equal).is_none(),
     })
 }
 

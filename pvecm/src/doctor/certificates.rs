@@ -112,9 +112,10 @@ fn until(from: &Asn1TimeRef, to: &Asn1TimeRef) -> Result<i64, ErrorStack> {
     Ok(i64::from(apart.days) * DAY + i64::from(apart.secs))
 }
 
+pub(super) const CHECK: &str = "certificates";
+
 /// Checks the certificates of all nodes.
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "certificates";
     let Some(files) = &facts.files else {
         return Vec::new();
     };

@@ -9,6 +9,7 @@
 //! | `services` | queries to the API services of other nodes |
 //! | `certificates` | reading and checking certificates |
 //! | `access` | finding and checking who has access besides root |
+//! | `plain` | naming the members that are not plain |
 //! | `root_login` | checking the setting of sshd that this program makes |
 //! | `rotation` | reporting a replacement of the keys that has not ended |
 //! | `strays` | reporting files that were written while nothing was mounted |
@@ -43,6 +44,7 @@ mod moved;
 mod needed;
 mod networks;
 mod node;
+mod plain;
 mod qdevice;
 mod replication;
 mod risks;
@@ -249,14 +251,22 @@ impl Report {
         let health = facts.health_with(&problems);
         findings.extend(examine(&facts));
         networks::admit_gaps(&gaps, &mut findings);
-        add_missing_files(host, &facts, &mut findings);
+        if host.may_listen() {
+            add_missing_files(host, &facts, &mut findings);
+        } else {
+            findings.retain(|it| it.check != certificates::CHECK);
+        }
         if host.has_proxmox_ve() {
             excuse_key_of_proxmox_ve(&facts, &mut findings);
         }
         findings.extend(ha::check(host, &facts));
         findings.extend(access::rules(host, &facts));
-        findings.extend(access::root_keys(host, &facts));
-        findings.extend(root_login::check(host, &facts));
+        if host.is_plain() {
+            findings.push(plain::check(host, &facts));
+        } else {
+            findings.extend(access::root_keys(host, &facts));
+            findings.extend(root_login::check(host, &facts));
+        }
         findings.extend(rotation::check(host));
         findings.extend(storage::check(host, &facts));
         findings.extend(strays::check(host));

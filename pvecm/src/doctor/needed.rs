@@ -15,6 +15,7 @@ const CHECK: &str = "files";
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CA: &str = "pve-root-ca.pem";
 const CA_KEY: &str = "priv/pve-root-ca.key";
+const ROOT_KEYS: &str = "priv/authorized_keys";
 
 /// Each file, and what fails without it.
 const OF_CLUSTER: [(&str, &str); 6] = [
@@ -23,7 +24,7 @@ const OF_CLUSTER: [(&str, &str); 6] = [
     ("authkey.pub", "logins fail"),
     ("priv/authkey.key", "logins fail"),
     ("pve-www.key", "changes on the web page fail"),
-    ("priv/authorized_keys", "root cannot log in on other nodes"),
+    (ROOT_KEYS, "root cannot log in on other nodes"),
 ];
 const OF_NODE: [(&str, &str); 3] = [
     ("pve-ssl.key", "its API service cannot start"),
@@ -134,7 +135,12 @@ fn needed(host: &Host, facts: &Facts) -> Vec<Needed> {
                 node: node.clone(),
             })
         });
-    of_cluster.into_iter().chain(of_nodes).collect()
+    let is_used = |it: &Needed| it.path != ROOT_KEYS || !host.is_plain();
+    of_cluster
+        .into_iter()
+        .filter(is_used)
+        .chain(of_nodes)
+        .collect()
 }
 
 /// The number of the last version of each file that the history has.

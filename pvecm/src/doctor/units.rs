@@ -5,11 +5,9 @@ use std::time::Duration;
 use super::facts::Facts;
 use super::{Check, Finding};
 use crate::host::command::program;
-use crate::host::services::MESSAGING;
+use crate::host::services::{MESSAGING, SERVE, SSH_KEYS};
 use crate::host::{Host, wait};
 
-const SSH_KEYS: &str = "pvecm-ssh-keys.service";
-const SERVE: &str = "pvecm-serve.service";
 const LITE: &str = "corosync-lite.service";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -21,7 +19,11 @@ pub(super) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
     let mut findings = vec![of_both.unwrap_or_else(|why| unknown(MESSAGING, why))];
     // Proxmox VE has services of its own for both purposes.
     if !host.has_proxmox_ve() {
-        findings.extend([SSH_KEYS, SERVE].map(|unit| match show(unit) {
+        let units = (!host.is_plain())
+            .then_some(SSH_KEYS)
+            .into_iter()
+            .chain([SERVE]);
+        findings.extend(units.map(|unit| match show(unit) {
             Ok(properties) => finding(unit, &properties),
             Err(why) => unknown(unit, why),
         }));

@@ -9,6 +9,7 @@
 //! | `public_keys`, `storage` | lines with SSH keys; shared storages |
 //! | [`clusterconf`], [`pve`] | the cluster configuration; the cluster file system's state |
 //! | [`replication`] | local mode, conflicts, and what limits the guarantees |
+//! | `plain` | whether a host leaves out what only Proxmox VE needs |
 //! | `marks` | nodes that sleep, or only vote |
 //! | [`database`], [`vmid`] | backups of the database; free and reserved VMIDs |
 //! | [`undo`] | reversible changes, and their rollback |
@@ -37,6 +38,7 @@ pub mod name;
 pub mod network;
 pub(crate) mod parallel;
 mod paths;
+pub(crate) mod plain;
 pub(crate) mod public_keys;
 pub mod pve;
 pub mod remote;

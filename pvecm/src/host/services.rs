@@ -13,6 +13,10 @@ pub use crate::released::in_services::*;
 pub const MESSAGING: &str = "corosync.service";
 /// The cluster file system's unit.
 pub const FILE_SYSTEM: &str = "pve-cluster.service";
+/// The unit of the API and the web page.
+pub(crate) const SERVE: &str = "pvecm-serve.service";
+/// The unit that shares root's keys.
+pub(crate) const SSH_KEYS: &str = "pvecm-ssh-keys.service";
 // Advice for a service that may have used up its restarts: systemd then refuses to start it.
 pub(crate) const START_FILE_SYSTEM: &str =
     "'systemctl reset-failed pve-cluster', then 'systemctl start pve-cluster'";
@@ -25,11 +29,7 @@ pub(crate) const RESTART_MESSAGING: &str =
     "'systemctl reset-failed corosync', then 'systemctl restart corosync'";
 
 /// Services that use the node's certificate and name.
-const API: [&str; 3] = [
-    "pvedaemon.service",
-    "pveproxy.service",
-    "pvecm-serve.service",
-];
+const API: [&str; 3] = ["pvedaemon.service", "pveproxy.service", SERVE];
 
 /// An action on services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

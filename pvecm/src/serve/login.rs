@@ -1,4 +1,4 @@
-//! Logins: issues a ticket for root's password or for a valid ticket.
+//! Logins: issues a ticket for root's password, the secret of a link, or a valid ticket.
 //!
 //! Invariants: passwords appear in no log and no response. A failed login returns no reason, and
 //! takes longer than a successful one.
@@ -21,6 +21,7 @@ use super::threads::{busy, on_thread};
 use super::throttle::{Ended, Throttle, Turn};
 use super::ticket::Keys;
 use crate::error::CommandError;
+use crate::host::keys::login_link;
 use crate::host::wait::now;
 use crate::host::{Paths, files, pve, unix_time};
 
@@ -107,6 +108,15 @@ fn conclude(mut attempt: Attempt, login: &Login) -> Result<Answer, ApiError> {
             tracing::warn!("authentication failure; rhost={from} user={user} msg={reason}");
             Err(ApiError::new(401, "authentication failure"))
         }
+        Err(Stop::NoPasswords) => {
+            attempt.ended = Ended::Failed;
+            tracing::warn!(
+                "authentication failure; rhost={from} user={user} msg=this host is plain"
+            );
+            let text =
+                "this node takes no password: run 'pvecm token' there to join it, or 'pvecm login'";
+            Err(ApiError::new(401, text))
+        }
         Err(Stop::Broken(reason)) => Err(cannot_check(&attempt.server.host.paths, &reason)),
     }
 }
@@ -150,6 +160,8 @@ fn read(mut params: Params) -> Result<Login, ApiError> {
 enum Stop {
     /// The password is wrong.
     Wrong(String),
+    /// The host is plain.
+    NoPasswords,
     /// The node cannot check it.
     Broken(CommandError),
 }
@@ -171,7 +183,14 @@ fn check(server: &Server, from: IpAddr, login: &Login) -> Result<Value, Stop> {
         return Err(wrong("the user is disabled"));
     }
     let ticket = keys.user(&login.password, unix_time())?;
-    if ticket.is_none_or(|ticket| ticket.user != login.user) {
+    if login.password.starts_with(login_link::PREFIX) {
+        if !login_link::redeem(paths, &login.password, unix_time())? {
+            return Err(wrong("the link was used, or has expired"));
+        }
+    } else if ticket.is_none_or(|ticket| ticket.user != login.user) {
+        if server.host.is_plain() {
+            return Err(Stop::NoPasswords);
+        }
         if has_second_factor(paths)? {
             let text = "the user has a second factor, which is not supported: use a token of \
                         'pvecm token'";

@@ -1,6 +1,6 @@
 //! The web page: files that are part of the program.
 //!
-//! They contain no data of the node. The page gets those from the API, with a login.
+//! They contain no data of the node, except whether it is plain. The page gets those from the API, with a login.
 //!
 //! Invariants: the browser loads nothing from elsewhere and runs no script that is not listed here;
 //! no other page can embed this one.
@@ -50,6 +50,7 @@ const FILES: &[(&str, &[u8])] = &files![
     "element.js"
     "files.js"
     "history.js"
+    "host.js"
     "join.js"
     "lines.js"
     "links.js"
@@ -67,12 +68,15 @@ const FILES: &[(&str, &[u8])] = &files![
 
 /// The response for a path of the page, if there is one.
 #[must_use]
-pub fn find(method: &Method, path: &str) -> Option<Answer> {
+pub fn find(method: &Method, path: &str, is_plain: impl FnOnce() -> bool) -> Option<Answer> {
     let name = match path.strip_prefix('/')? {
         "" => "index.html",
         name => name,
     };
-    let (_, content) = FILES.iter().find(|(known, _)| *known == name)?;
+    let content = match FILES.iter().find(|(known, _)| *known == name)? {
+        ("host.js", _) if is_plain() => b"export const isPlain = true;\n",
+        (_, content) => *content,
+    };
     if *method != Method::GET {
         return None;
     }
@@ -166,12 +170,12 @@ mod tests {
 
     #[test]
     fn unlisted_files_are_not_served() {
-        let get = |path| find(&Method::GET, path);
+        let get = |path| find(&Method::GET, path, || false);
         assert_eq!(get("/").unwrap().headers()[CONTENT_TYPE], kind("a.html"));
         assert!(get("/main.js").is_some());
         for path in ["", "main.js", "/../Cargo.toml", "/api2/json", "//main.js"] {
             assert!(get(path).is_none(), "{path}");
         }
-        assert!(find(&Method::POST, "/").is_none());
+        assert!(find(&Method::POST, "/", || false).is_none());
     }
 }

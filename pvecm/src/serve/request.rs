@@ -69,7 +69,7 @@ async fn handle(
     }
     let path = percent_decode_str(request.uri().path()).decode_utf8();
     let path = path.map_err(|_| ApiError::new(400, "the path is not UTF-8"))?;
-    if let Some(answer) = page::find(&method, &path) {
+    if let Some(answer) = page::find(&method, &path, || server.host.is_plain()) {
         return Ok(answer);
     }
     let path = path.strip_prefix(BASE).filter(|rest| rest.starts_with('/'));

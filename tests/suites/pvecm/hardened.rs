@@ -38,6 +38,7 @@ fn second_node_leaves(messaging: [Messaging; 2], option: &str) {
     nodes.pvecm(2, "token");
     let said = step("left", || nodes.pvecm(2, "leave --yes 2>&1"));
     assert_contains(&said, "'pvecm rotate-keys'");
+    assert!(!said.contains("get access as root on all nodes"), "{said}");
     assert_eq!(nodes.pvecm(1, "token list --json"), "[]\n");
     nodes.await_online(&[1]).unwrap();
     await_quorum(nodes.host(1), 1);

@@ -23,6 +23,7 @@ mod logs;
 mod nodes;
 mod outages;
 mod page;
+mod plain;
 mod qdevice;
 mod remedies;
 mod restore;

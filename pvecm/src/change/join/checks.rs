@@ -199,8 +199,7 @@ pub fn cluster(peer: &str, facts: &Facts, plan: &Plan, machine: &dyn Machine) ->
     let mut found = Faults::default();
     if facts.cluster.is_none() {
         found.fatal(format!(
-            "'{peer}' is not in a cluster: create one there with \
-             'pvecm create NAME --keep-sshd-config'"
+            "'{peer}' is not in a cluster: create one there with 'pvecm create NAME'"
         ));
         return found;
     }

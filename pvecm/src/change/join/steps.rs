@@ -127,7 +127,7 @@ impl<'a> Change<'a> for Join<'a> {
         let at = listed(plan.own_addresses());
         let key = paths.corosync("authkey");
         let backup = paths.database("backup");
-        let mut steps = vec![Step::new(self.node.ssh_preparation(), Self::prepare_ssh)];
+        let mut steps = Vec::from_iter(self.node.prepare_ssh(Self::prepare_ssh));
         let ha = ha::Services::running(self.node.host);
         steps.extend(ha.stop(self.node));
         if plan.replaces_leftover {
@@ -176,6 +176,7 @@ impl<'a> Change<'a> for Join<'a> {
                 },
             ),
         ]);
+        steps.extend(self.node.switch_api(Verb::Start, Verb::Stop));
         if self.facts.has_device {
             steps.push(Step::new(TAKE_DEVICE, Self::take_device));
         }
@@ -246,7 +247,8 @@ impl Join<'_> {
             Entry::Made
         };
         let mut answer = self.peer.admit(&request);
-        if self.plan.force
+        // A plain host brings no keys.
+        if (self.plan.force || host.is_plain())
             && matches!(&answer, Err(NotAdmitted::Refused(text)) if text.contains(ssh::NO_HISTORY))
         {
             request.force = true;
@@ -663,7 +665,10 @@ impl Join<'_> {
 /// The last steps after a successful join; their errors do not roll it back.
 pub fn finish(host: &Host, machine: &dyn Machine) {
     let names = services::api_names(host.has_proxmox_ve());
-    machine.report(&format!("generated new node certificate, restart {names}"));
+    machine.report(&match host.has_proxmox_ve() {
+        true => format!("generated new node certificate, restart {names}"),
+        false => format!("generated new node certificate, which {names} loads automatically"),
+    });
     machine.report(&format!(
         "successfully added node '{}' to cluster.",
         host.name

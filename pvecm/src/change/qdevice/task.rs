@@ -138,6 +138,8 @@ pub(super) struct Way {
     shell: Vec<String>,
     /// None for this node.
     address: Option<IpAddr>,
+    /// Whether both hosts use SSH; a plain one does not.
+    has_ssh: bool,
     /// Whether it is the API, once that is known.
     is_api: OnceCell<CommandResult<bool>>,
 }
@@ -151,6 +153,7 @@ impl Way {
             name: name.to_owned(),
             shell: machine.services().shell_on(host, name)?,
             address: members.address(name).filter(|_| name != host.name.as_str()),
+            has_ssh: !host.is_plain() && !host.is_plain_node(name),
             is_api: OnceCell::new(),
         })
     }
@@ -174,6 +177,13 @@ impl Way {
             Vec::from(words)
         };
         let is_api = self.is_api.get_or_init(|| {
+            if !self.has_ssh {
+                let unreachable = format!("cannot reach the API of node '{}'", self.name);
+                let answer = self.output(&api(Task::Look));
+                return answer
+                    .map(|_| true)
+                    .map_err(|it| CommandError::refused(it.context(unreachable)));
+            }
             let Err(ssh) = self.output(&self.script("true")) else {
                 return Ok(false);
             };

@@ -15,12 +15,19 @@ pub(super) fn text(
     members: &[Facts],
     purged: &[String],
 ) -> CommandResult<String> {
-    let mut lines = vec![
-        "root's password, which can fetch the new keys: change it on each node, then run this command again",
-        "every other secret in /etc/pve, since the node knew all files: for example, storage keys, API \
-         tokens, passwords in domains.cfg or sdn/ipams.cfg, the keys of your own certificates or CA, and \
-         those of your services",
-    ];
+    let are_plain = conf.nodes().iter().all(|it| host.is_plain_node(&it.name));
+    let mut lines = match are_plain {
+        true => vec![
+            "every other secret in /etc/pve, since the node knew all files: for example, the passwords and keys \
+             of your services, and the keys of your own certificates or CA",
+        ],
+        false => vec![
+            "root's password, which can fetch the new keys: change it on each node, then run this command again",
+            "every other secret in /etc/pve, since the node knew all files: for example, storage keys, API \
+             tokens, passwords in domains.cfg or sdn/ipams.cfg, the keys of your own certificates or CA, and \
+             those of your services",
+        ],
+    };
     if conf.has_device() {
         lines.push("the key of the QDevice, which is valid until its server has a new CA");
     }
@@ -38,7 +45,7 @@ pub(super) fn text(
     let of_members = members.iter().flat_map(|it| it.root_keys.clone()).collect();
     let mut others = ssh::keys_of_others(host, &of_members)?;
     others.retain(|key, _| !purged.iter().any(|line| line.contains(key)));
-    if !others.is_empty() {
+    if !others.is_empty() && !are_plain {
         text += &format!(
             "\nwarning: these SSH keys belong to no member, and still log in as root: {}; {REVOKE}, and run \
              this command again if a removed node has it",

@@ -6,6 +6,7 @@ pub mod doctor;
 pub mod expected;
 pub mod join_info;
 pub(super) mod links;
+pub(super) mod login;
 pub(super) mod metrics;
 pub mod mtunnel;
 pub mod nextid;

@@ -33,6 +33,11 @@ use crate::serve::{Actions, Limits, NodeUsers, Server, serve};
 /// # Errors
 /// If the node has no certificate, or the address is in use.
 pub fn run(host: &Host, args: &Serve) -> CommandResult {
+    if !host.may_listen() {
+        return Err(CommandError::refused(
+            "a plain host serves nothing until it is in a cluster: run 'pvecm create NAME' or 'pvecm add'",
+        ));
+    }
     log_to_stderr();
     // The first certificate needs quorum. If there is none in time, the server says what is missing.
     if !host.has_proxmox_ve()
@@ -82,11 +87,12 @@ async fn serve_at(server: Arc<Server>, host: Host, at: SocketAddr) -> CommandRes
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::warn!("cannot notify the service manager: {error}");
     }
-    let keeper = tokio::spawn(keep(host, reload));
+    let keeper = tokio::spawn(keep(host.clone(), reload));
     let end = async {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
+            () = until_standalone(&host) => tracing::info!("this plain host is not in a cluster"),
         }
         tracing::info!("ending");
         // Harmless if the notification fails.
@@ -95,6 +101,17 @@ async fn serve_at(server: Arc<Server>, host: Host, at: SocketAddr) -> CommandRes
     let served = serve(server, listener, end).await.map_err(cannot);
     keeper.abort();
     served
+}
+
+/// Ends when a plain host has lost its cluster without stopping this service, as in a rollback after a reboot.
+async fn until_standalone(host: &Host) {
+    loop {
+        sleep(TURN).await;
+        let host = host.clone();
+        if let Ok(false) = spawn_blocking(move || host.may_listen()).await {
+            return;
+        }
+    }
 }
 
 /// Takes the turns of the upkeep. A reload says that the node's name or address may have changed.

@@ -74,9 +74,12 @@ fn make(host: &Host, tokens: &Tokens, args: &Token) -> CommandResult {
                 token.id, args.minutes
             ));
             show(&format!("{}\n", *text))?;
-            notice(
-                "On the new node, with the token on standard input: pvecm add --token-file - --keep-sshd-config",
-            );
+            notice(match host.is_plain() {
+                true => "On the new node, run 'pvecm add', and paste the token.",
+                false => {
+                    "On the new node, with the token on standard input: pvecm add --token-file - --keep-sshd-config"
+                }
+            });
             Ok(())
         }
     }

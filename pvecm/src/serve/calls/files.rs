@@ -17,6 +17,7 @@ use super::super::auth::Caller;
 use super::super::params::Params;
 use crate::cluster::value::hex;
 use crate::host::files::{self, PUBLIC};
+use crate::host::keys::updatecerts::is_placeholder;
 use crate::host::lock::ClusterLock;
 use crate::host::{Host, clusterconf, pve};
 
@@ -39,7 +40,7 @@ pub fn show(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     let found = locate(host, &path)?;
     if found.metadata.is_dir() {
         let rules = pve::access_rules(&host.paths)?;
-        return Ok(json!({"type": "directory", "entries": entries(&found, &rules)?}));
+        return Ok(json!({"type": "directory", "entries": entries(host, &found, &rules)?}));
     }
     let content = read(&found)?;
     let digest = digest(&content);
@@ -178,10 +179,13 @@ fn check_public(rules: &Rules, path: &str, inner: &Path) -> Result<(), ApiError>
 }
 
 /// The entries of a directory; those that other programs compute, or are writing, are hidden.
-fn entries(directory: &Found, rules: &Rules) -> Result<Vec<Value>, ApiError> {
+fn entries(host: &Host, directory: &Found, rules: &Rules) -> Result<Vec<Value>, ApiError> {
     let names = files::names(&directory.path)?;
     let names = names.iter().filter_map(|name| name.to_str());
-    let visible = names.filter(|name| !name.starts_with('.'));
+    let is_plain = host.is_plain();
+    let is_clutter =
+        |name: &str| is_plain && is_placeholder(&host.paths, &directory.inner.join(name));
+    let visible = names.filter(|name| !name.starts_with('.') && !is_clutter(name));
     let entry = |name: &str| {
         // It may be gone by now.
         let metadata = fs::metadata(directory.path.join(name)).ok()?;

@@ -193,8 +193,9 @@ impl Unit {
     }
 
     fn start(&self) -> Result<()> {
-        let mut conditions = self.conditions.iter();
-        let is_wanted = conditions.all(|(path, there)| path.exists() == *there);
+        let holds = |(path, there): &(PathBuf, bool)| path.exists() == *there;
+        let is_wanted = self.conditions.iter().all(holds)
+            && (self.triggers.is_empty() || self.triggers.iter().any(holds));
         if !is_wanted || self.running().is_some() {
             return Ok(());
         }

@@ -29,6 +29,8 @@ pub(super) struct Unit {
     pub(super) wants: Vec<String>,
     /// Paths that must exist (`true`) or must not exist (`false`) for the unit to start.
     pub(super) conditions: Vec<(PathBuf, bool)>,
+    /// The same, but one of them is enough.
+    pub(super) triggers: Vec<(PathBuf, bool)>,
     pub(super) pid_file: Option<PathBuf>,
     /// Commands to run before the service starts.
     pub(super) prepare: Vec<Vec<String>>,
@@ -79,9 +81,13 @@ impl Unit {
             "Before" => self.before.extend(units()),
             "Wants" => self.wants.extend(units()),
             "ConditionPathExists" => {
+                let (list, value) = match value.strip_prefix('|') {
+                    Some(value) => (&mut self.triggers, value),
+                    None => (&mut self.conditions, value),
+                };
                 let absent = value.strip_prefix('!');
                 let path = absent.unwrap_or(value).into();
-                self.conditions.push((path, absent.is_none()));
+                list.push((path, absent.is_none()));
             }
             "PIDFile" => self.pid_file = Some(value.into()),
             "ExecStartPre" => self.prepare.push(words()),

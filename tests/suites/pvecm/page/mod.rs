@@ -10,7 +10,8 @@ use tests::or_skip;
 use tests::threads::in_parallel;
 
 use crate::joining::{PASSWORD, serve};
-use crate::support::{downloaded, fresh, step};
+use crate::plain::make_plain;
+use crate::support::{create, downloaded, fresh, step};
 
 /// The browser script, and the packages that it needs.
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/pvecm/page");
@@ -112,4 +113,16 @@ fn page_creates_cluster_and_removes_node() {
         conf.contains("name: n2") && !conf.contains("name: n3"),
         "{conf}"
     );
+}
+
+#[test]
+fn link_opens_the_page_of_a_plain_host_once() {
+    let browser = or_skip!(Browser::find());
+    let nodes = or_skip!(fresh(&[Messaging::Lite]));
+    make_plain(&nodes, 1);
+    create(&nodes, 1, "lab", 1);
+    let library = browser.library.display();
+    nodes.host(1).run(&format!(
+        "PLAYWRIGHT={library} node {SCRIPTS}/plain.js \"$(pvecm login)\""
+    ));
 }

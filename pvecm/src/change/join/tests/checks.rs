@@ -108,7 +108,7 @@ fn checks_reject_cluster_without_quorum() {
     only(&found, "has no quorum");
     assert_eq!(found.into_result(true, &|_| ()).unwrap_err().code(), 3);
     let alone = ask_if(|facts| facts.cluster = None);
-    only(&alone, "'pvecm create NAME --keep-sshd-config'");
+    only(&alone, "'pvecm create NAME'");
 }
 
 #[test]

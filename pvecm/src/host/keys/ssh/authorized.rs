@@ -101,10 +101,13 @@ fn try_merge(changes: &mut Changes<'_>, found: KeyFiles) -> CommandResult<Option
 /// # Errors
 /// If a file cannot be read.
 pub(crate) fn preview_merge(host: &Host) -> CommandResult<Vec<String>> {
-    let found = KeyFiles::read(host)?;
-    Ok(Decision::new(&found, &offer(host, &found)?)
-        .notices()
-        .to_vec())
+    notices(host, &KeyFiles::read(host)?)
+}
+
+/// The same for these files.
+pub(super) fn notices(host: &Host, found: &KeyFiles) -> CommandResult<Vec<String>> {
+    let decision = Decision::new(found, &offer(host, found)?);
+    Ok(decision.notices().to_vec())
 }
 
 /// What a join would do to root's keys, one line each. `files` are the member's [`JOIN_FILES`], if it sends them.
@@ -264,6 +267,22 @@ pub(crate) fn leave_cluster(host: &Host) -> CommandResult {
     found.remember_cluster();
     found.memory.write(changes)?;
     changes.absent(&host.paths.pve(ledger::IDENTITY))
+}
+
+/// Authorizes this node's root again on a node that is alone. Its cluster has revoked that key, which is no news.
+pub(crate) fn keep_own_key(host: &Host) -> CommandResult {
+    until_written(
+        &mut Changes::new(host, Mode::Apply, true),
+        |changes, found| {
+            let offer = Offer {
+                edited: found.present(),
+                of_members: own_key(host)?.unwrap_or_default(),
+                ..Offer::default()
+            };
+            let is_written = Decision::new(&found, &offer).write(changes, &found)?;
+            Ok(is_written.then_some(()))
+        },
+    )
 }
 
 /// Keeps out the service that maintains the copy.

@@ -13,6 +13,7 @@
 //! | `removed`, `exposed` | those of removed nodes; replacing one that a member has too |
 //! | `hosts` | host keys: stored by each node, and the shared file of older clusters |
 //! | `sshd` | the server's settings |
+//! | `sharing` | ending and resuming all this on one host |
 //! | `purge` | removal of a former node's keys |
 //!
 //! Each node keeps two files in its directory of the cluster file system: `ssh_known_hosts` has the
@@ -33,6 +34,7 @@ mod nodes;
 mod purge;
 pub(crate) mod removed;
 mod root;
+pub(crate) mod sharing;
 pub(crate) mod sshd;
 #[cfg(test)]
 mod tests;
@@ -44,8 +46,8 @@ use std::time::Duration;
 
 pub use authorized::carry_over;
 pub(crate) use authorized::{
-    JOIN_FILES, NO_HISTORY, complete_ledger, join_files, keep_ledger, keys_in_history,
-    keys_of_others, leave_cluster, preview_join, preview_merge,
+    JOIN_FILES, NO_HISTORY, complete_ledger, join_files, keep_ledger, keep_own_key,
+    keys_in_history, keys_of_others, leave_cluster, preview_join, preview_merge,
 };
 pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
 pub(crate) use exposed::{exposed_members, renew_root_key, root_key_is_exposed};
@@ -67,6 +69,8 @@ const BACKUP: &str = "authorized_keys.org";
 const PINS: &str = "ssh_known_hosts";
 /// File with the keys of a node's root, in its directory.
 const ROOT_KEYS: &str = "ssh_root_keys";
+/// The same for the keys that it had before it became plain.
+const FORMER_KEYS: &str = "ssh_root_keys.former";
 
 /// Creates root's key and client settings on this node.
 ///

@@ -1,8 +1,8 @@
 //! The keys with which the nodes log in to each other.
 
-use super::ROOT_KEYS;
 use super::edits::extended;
 use super::keys::{Keys, fingerprints};
+use super::{FORMER_KEYS, ROOT_KEYS};
 use crate::error::CommandResult;
 use crate::host::corosync::conf_file;
 use crate::host::{Host, files};
@@ -28,6 +28,12 @@ pub(super) fn keys_of_nodes(host: &Host) -> CommandResult<Keys> {
 /// The keys that a node has added for its root.
 pub(super) fn recorded(host: &Host, node: &str) -> CommandResult<Vec<u8>> {
     Ok(files::read(&host.paths.node(node, ROOT_KEYS))?.unwrap_or_default())
+}
+
+/// Those keys, and the ones that it had before it became plain.
+pub(super) fn ever_recorded(host: &Host, node: &str) -> CommandResult<Vec<u8>> {
+    let former = files::read(&host.paths.node(node, FORMER_KEYS))?.unwrap_or_default();
+    Ok(extended(&recorded(host, node)?, &former))
 }
 
 /// Names of the configured nodes; none if this node is not in a cluster.

@@ -11,8 +11,8 @@ use super::edits::{extended, without};
 use super::hosts::{self, names_of, pinned, shared};
 use super::keys::{Entry, Key, Keys, entries, exceeding, fingerprints, lines, lost, named};
 use super::list::{Decision, Offer, until_written};
-use super::nodes::{members, recorded};
-use super::{PINS, ROOT_KEYS, removed, root};
+use super::nodes::{ever_recorded, members, recorded};
+use super::{FORMER_KEYS, PINS, ROOT_KEYS, removed, root};
 use crate::cluster::value::NodeName;
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
@@ -108,7 +108,7 @@ fn step(changes: &mut Changes<'_>, node: &NodeName) -> CommandResult<Vec<String>
         remains.push(format!("the record of the SSH keys of '{name}'"));
     }
     removed::set_unpurged(changes, name, &[])?;
-    for path in [&record, &pins] {
+    for path in [&record, &host.paths.node(name, FORMER_KEYS), &pins] {
         if path.exists() {
             remains.push(format!("'{}'", path.display()));
             changes.absent(path)?;
@@ -118,7 +118,7 @@ fn step(changes: &mut Changes<'_>, node: &NodeName) -> CommandResult<Vec<String>
 }
 
 fn keys_of(host: &Host, node: &str) -> CommandResult<BTreeSet<Key>> {
-    let text = recorded(host, node)?;
+    let text = ever_recorded(host, node)?;
     let noted = removed::unpurged(host)?.remove(node).unwrap_or_default();
     Ok(entries(&text).map(|entry| entry.key).chain(noted).collect())
 }
@@ -232,16 +232,15 @@ pub(super) fn without_other_nodes(host: &Host, mut list: Vec<u8>) -> CommandResu
 }
 
 fn own_keys(host: &Host) -> CommandResult<BTreeSet<Key>> {
-    let mut keys = keys_of(host, host.name.as_str())?;
-    keys.extend(entries(&root::public(host)?).map(|entry| entry.key));
-    Ok(keys)
+    let both = extended(&recorded(host, host.name.as_str())?, &root::public(host)?);
+    Ok(entries(&both).map(|entry| entry.key).collect())
 }
 
 /// Root's keys on this node and the other members, but not on `node`.
 fn keys_of_members(host: &Host, node: &str) -> CommandResult<BTreeSet<Key>> {
     let mut keys = BTreeSet::new();
     for other in members(host).filter(|other| other != node) {
-        keys.extend(keys_of(host, &other)?);
+        keys.extend(entries(&recorded(host, &other)?).map(|entry| entry.key));
     }
     if node != host.name.as_str() {
         keys.extend(own_keys(host)?);

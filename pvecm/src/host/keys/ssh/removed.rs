@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::edits::without;
 use super::keys::{Key, Keys, entries, fingerprints, lines};
-use super::nodes::{members, recorded};
+use super::nodes::{ever_recorded, members, recorded};
 use crate::cluster::value::listed;
 use crate::error::CommandResult;
 use crate::host::changes::Changes;
@@ -79,7 +79,7 @@ fn by_node(host: &Host, leaving: Option<&str>) -> CommandResult<BTreeMap<String,
     let members: Vec<String> = members(host).collect();
     for node in pve::node_directories(&host.paths) {
         if leaving == Some(&node) || node != host.name.as_str() && !members.contains(&node) {
-            let keys = fingerprints(&recorded(host, &node)?);
+            let keys = fingerprints(&ever_recorded(host, &node)?);
             all.entry(node).or_default().extend(keys);
         }
     }

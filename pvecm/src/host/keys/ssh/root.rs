@@ -21,9 +21,9 @@ const CONFIG: &str = "Ciphers aes128-ctr,aes192-ctr,aes256-ctr,aes128-gcm@openss
 /// The name under which a replaced private key is kept: hosts outside the cluster may know only that one.
 pub(super) const REPLACED: &str = "id_rsa.replaced";
 
-/// The content of root's public key file; empty if there is none.
+/// The content of root's public key file; empty if there is none. On a plain host, such a file is the admin's.
 pub(crate) fn public(host: &Host) -> CommandResult<Vec<u8>> {
-    Ok(files::read(&host.paths.ssh("id_rsa.pub"))?.unwrap_or_default())
+    host.unless_plain(|| Ok(files::read(&host.paths.ssh("id_rsa.pub"))?.unwrap_or_default()))
 }
 
 /// Gives root a new key.
@@ -155,4 +155,13 @@ pub fn config(changes: &mut Changes<'_>) -> CommandResult {
         return Ok(());
     }
     changes.file(&path, CONFIG.as_bytes(), CONFIG_MODE)
+}
+
+/// Removes the client settings, unless the admin has written or edited them.
+pub(super) fn remove_config(changes: &mut Changes<'_>) -> CommandResult {
+    let path = changes.host().paths.ssh("config");
+    if files::read(&path)?.as_deref() != Some(CONFIG.as_bytes()) {
+        return Ok(());
+    }
+    changes.absent(&path)
 }

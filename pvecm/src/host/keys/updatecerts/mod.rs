@@ -11,6 +11,7 @@ mod ha;
 mod tests;
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use crate::cluster::value::NodeName;
@@ -23,7 +24,7 @@ use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
 use crate::host::pve::{self, State};
 use crate::host::terminal::output::{notice, progress, show};
 use crate::host::wait::{self, now, until};
-use crate::host::{Host, Paths};
+use crate::host::{Host, Paths, plain};
 
 /// Limit for writes under the cluster lock, before it expires.
 pub const LOCK_USE: Duration = Duration::from_secs(100);
@@ -36,7 +37,9 @@ const REMIND: Duration = Duration::from_secs(5);
 /// Mode of new directories; the cluster file system sets its own.
 const DIRECTORY: u32 = 0o755;
 /// Subdirectories of each node's directory.
-const OF_NODE: [&str; 5] = ["", "lxc", "qemu-server", "openvz", "priv"];
+const OF_NODE: [&str; 2] = ["", "priv"];
+/// Those for its guests.
+const OF_GUESTS: [&str; 3] = ["lxc", "qemu-server", "openvz"];
 /// Directories that all nodes watch.
 const OBSERVED: [&str; 7] = [
     "ha",
@@ -164,7 +167,27 @@ pub(crate) fn sync_keys(host: &Host) -> CommandResult {
 pub fn directories_of(paths: &Paths, name: &NodeName) -> Vec<std::path::PathBuf> {
     let mut directories = vec![paths.pve("priv")];
     directories.extend(OF_NODE.map(|directory| paths.node(name.as_str(), directory)));
+    if !paths.is_plain() {
+        directories.extend(OF_GUESTS.map(|directory| paths.node(name.as_str(), directory)));
+    }
     directories
+}
+
+/// Whether a path in the tree is only there for Proxmox VE, and has nothing that anybody has put there.
+pub(crate) fn is_placeholder(paths: &Paths, inner: &Path) -> bool {
+    let (path, text) = (paths.pve(inner), inner.to_string_lossy());
+    let in_node = text
+        .strip_prefix("nodes/")
+        .and_then(|it| it.split_once('/'));
+    match in_node.map_or(&*text, |(_, name)| name) {
+        "lrm_status" => in_node.is_some(),
+        "vzdump.cron" => fs::read(path).is_ok_and(|it| it == SCHEDULE.as_bytes()),
+        "priv" => false,
+        name if OF_GUESTS.contains(&name) || OBSERVED.contains(&&*text) => {
+            files::names(&path).is_ok_and(|names| names.is_empty())
+        }
+        _ => false,
+    }
 }
 
 /// Runs all steps. Each has a time limit, as the mount may hang.
@@ -330,7 +353,9 @@ fn report(changes: &Changes<'_>) {
 
 fn local_steps(changes: &mut Changes<'_>, silent: bool) -> CommandResult {
     let paths = &changes.host().paths;
-    ssh::prepare(changes, silent)?;
+    changes
+        .host()
+        .unless_plain(|| ssh::prepare(changes, silent))?;
     changes.protected(&paths.corosync("authkey"), KEY)
 }
 
@@ -350,6 +375,30 @@ fn shared_steps(
         changes.progress("generate new node certificate");
     }
     let certificate = cert::update(changes, facts, options.force);
+    let rest = match changes.host().is_plain() {
+        true => plain_steps(changes),
+        false => drop_in_steps(changes, options, facts),
+    };
+    rest.and(declined)?;
+    certificate
+}
+
+/// Tells the other members that this node is plain.
+fn plain_steps(changes: &mut Changes<'_>) -> CommandResult {
+    let host = changes.host();
+    ssh::sharing::withdraw(changes)?;
+    let mark = host.paths.node(host.name.as_str(), plain::MARK);
+    changes.file(&mark, b"# Written by pvecm: this node is plain.\n", PUBLIC)
+}
+
+/// Sets up SSH and the files of Proxmox VE.
+fn drop_in_steps(
+    changes: &mut Changes<'_>,
+    options: UpdateOptions,
+    facts: &Facts,
+) -> CommandResult {
+    let host = changes.host();
+    changes.absent(&host.paths.node(host.name.as_str(), plain::MARK))?;
     changes.progress("merge authorized SSH keys");
     let merged = ssh::merge(changes);
     let unmerged = if options.unmerge_known_hosts {
@@ -368,12 +417,7 @@ fn shared_steps(
             changes.directory(&path, DIRECTORY)?;
         }
     }
-    merged
-        .and(unmerged)
-        .and(pinned)
-        .and(schedule)
-        .and(declined)?;
-    certificate
+    merged.and(unmerged).and(pinned).and(schedule)
 }
 
 fn directories(changes: &mut Changes<'_>, name: &NodeName) -> CommandResult {
@@ -402,7 +446,7 @@ fn schedule_link(changes: &mut Changes<'_>) -> CommandResult {
     let paths = &changes.host().paths;
     let [link, kept] = own_files(paths);
     let schedule = paths.pve("vzdump.cron");
-    let has_directory = link.parent().is_some_and(std::path::Path::is_dir);
+    let has_directory = link.parent().is_some_and(Path::is_dir);
     if !schedule.exists() || !has_directory || link.is_symlink() {
         return Ok(());
     }
@@ -413,4 +457,18 @@ fn schedule_link(changes: &mut Changes<'_>) -> CommandResult {
         fs::remove_file(&link).map_err(|error| failed("remove", &link, &error))?;
     }
     changes.link(&link, &schedule)
+}
+
+/// Removes the link to the cluster's backup schedule, and puts back the file that it has replaced.
+pub(crate) fn unlink_schedule(changes: &mut Changes<'_>) -> CommandResult {
+    let paths = &changes.host().paths;
+    let [link, kept] = own_files(paths);
+    if !fs::read_link(&link).is_ok_and(|target| target == paths.pve("vzdump.cron")) {
+        return Ok(());
+    }
+    match files::read(&kept)? {
+        Some(content) => changes.put(&link, &content, PUBLIC)?,
+        None => changes.absent(&link)?,
+    }
+    changes.absent(&kept)
 }

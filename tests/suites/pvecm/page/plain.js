@@ -1,0 +1,54 @@
+// Opens a link of 'pvecm login' on a plain host, and looks at the page. Argument: the link.
+// Environment: PLAYWRIGHT.
+
+import assert from 'node:assert/strict';
+
+const { chromium } = await import(process.env.PLAYWRIGHT ?? '');
+const [link] = process.argv.slice(2);
+const [, secret] = link.split('#login=');
+
+// A profile of its own, since a private window keeps no history.
+const browser = await chromium.launchPersistentContext('', {
+  executablePath: '/usr/bin/chromium',
+  args: ['--disable-background-networking', '--disable-component-update', '--no-first-run'],
+});
+browser.setDefaultTimeout(60_000);
+const page = await browser.newPage();
+page.on('pageerror', (error) => {
+  console.error(error.stack);
+  process.exitCode = 1;
+});
+page.on('request', (request) => assert(!request.url().split('#')[0].includes(secret)));
+
+await page.goto(link).catch(() => {});
+await page.locator('#details-button').click();
+await page.locator('#proceed-link').click();
+await page.getByRole('heading', { name: /online|only node/ }).waitFor();
+await page.getByText(/checks? passed/).waitFor();
+const visited = await page.evaluate(() => navigation.entries().map(({ url }) => url));
+assert(!visited.join().includes(secret), `${visited}`);
+
+for (const [view, sign] of [
+  ['Add a node', 'Create token'],
+  ['Files', 'corosync.conf'],
+  ['Overview', 'passed'],
+]) {
+  await page.getByRole('link', { name: view, exact: true }).click();
+  await page.getByText(sign).first().waitFor();
+  const text = await page.locator('body').innerText();
+  assert.doesNotMatch(text, /guest|proxmox|vzdump|Options|password of root/i);
+}
+
+const history = await browser.newPage();
+await history.goto('chrome://history');
+const entries = history.locator('history-item a#link');
+await entries.first().waitFor();
+const listed = await entries.evaluateAll((links) => links.map(({ href }) => href));
+assert(!listed.join().includes(secret), `${listed}`);
+
+await page.getByRole('button', { name: 'Log out' }).click();
+await page.getByText('pvecm login').waitFor();
+assert.equal(await page.getByLabel('Password').count(), 0);
+await page.goto(link);
+await page.getByText('This link was already used').waitFor();
+await browser.close();
