@@ -1,14 +1,21 @@
 #!/bin/sh
 # Installs the programs without packages, with their units, and starts the services. Requires root.
-# systemd/install.sh DIRECTORY
+# systemd/install.sh [--plain] DIRECTORY
+#   --plain    leave root's SSH files, sshd and cron alone, and take no password on the network
 #   DIRECTORY  has pmxcfs, pvecm and corosync-lite: target/release, or ~/.cargo/bin
 set -eu
+plain=""
+if [ "${1:-}" = --plain ]; then
+    plain=1
+    shift
+fi
 if [ $# != 1 ] || [ ! -d "$1" ]; then
-    sed -n '2,4s/^# //p' "$0" >&2
+    sed -n '2,5s/^# //p' "$0" >&2
     exit 64
 fi
 here=$(dirname "$0")
 units=/etc/systemd/system
+switch=/etc/pmxcfs.plain
 fail() {
     echo "$*" >&2
     exit 1
@@ -23,6 +30,10 @@ for program in corosync-lite pmxcfs pvecm; do
 done
 if [ -x /usr/sbin/corosync ] && [ ! -L $units/corosync.service ] && systemctl --quiet is-active corosync; then
     fail "Corosync is running: run 'systemctl disable --now corosync' first"
+fi
+if [ -n "$plain" ] && [ ! -e $switch ]; then
+    [ ! -e $units/pvecm-serve.service ] || fail "this host is a drop-in: install without --plain, then run 'pvecm plain on'"
+    echo "# This host is plain while this file exists. Use 'pvecm plain off' to change that." >$switch
 fi
 
 install -m 755 "$1/corosync-lite" "$1/pmxcfs" "$1/pvecm" /usr/bin
@@ -45,4 +56,8 @@ systemctl daemon-reload
 set -- pve-cluster corosync-lite pve-cluster-backup.timer pvecm-ssh-keys pvecm-serve
 systemctl --quiet enable pve-guests "$@"
 systemctl restart "$@"
-echo "/etc/pve is mounted. Next, run 'pvecm create NAME --keep-sshd-config' or 'pvecm add ADDRESS --keep-sshd-config'."
+if [ -e $switch ]; then
+    echo "/etc/pve is mounted. Next, run 'pvecm create NAME' or 'pvecm add'."
+else
+    echo "/etc/pve is mounted. Next, run 'pvecm create NAME --keep-sshd-config' or 'pvecm add ADDRESS --keep-sshd-config'."
+fi
