@@ -5,15 +5,15 @@
 #   --no-build      use the existing packages in target/debian
 #   --debug         build them, and the release, in the development profile
 #   --release NAME  Debian release: bookworm (12, the default) or trixie (13)
-#   --from COMMIT   release from which hosts are upgraded; default: 0.1.3
+#   --from COMMIT   release from which hosts are upgraded; default: 0.1.4
 #   --part PART     run only 'jobs' (pmxcfs lock under timers, and at a shutdown),
 #                   'cluster' (two hosts, from installation to removal), 'beside' (Corosync and
-#                   corosync-lite on one host), 'page' (all commands of docs/first-cluster.md),
+#                   corosync-lite on one host), 'page' (docs/first-cluster.md on plain hosts, to the purge),
 #                   'proxmox' (all commands of docs/proxmox.md, with stand-ins for the packages of Proxmox
 #                   VE), 'access' (SSH logins from the released version to the purge), 'guest' (what
 #                   changes on a host, and what a purge leaves), 'demo' (the demo, then the installation),
 #                   'watchdog' (paused and deadlocked daemons), 'services' (pmxcfs-watch@ with real
-#                   programs) or 'plain' (installation without packages)
+#                   programs) or 'unpackaged' (installation without packages)
 #   --shell         open a shell on the first host at the end
 #
 # PACKAGES_DIR     directory of the hosts and of the Debian base systems, which are kept for the next
@@ -25,12 +25,13 @@
 # shared base system. Everything except the base systems is removed at the end.
 set -eu
 cd "$(dirname "$0")/.."
+. tests/scripts/setup.sh
 . tests/scripts/releases.sh
 dir=${PACKAGES_DIR:-/var/tmp/pmxcfs-packages}
 target=${CARGO_TARGET_DIR:-target}
 
 # The commit from which hosts are upgraded, and the version that they get.
-released=$release_commit
+released=$last_commit
 # shellcheck disable=SC2034 # the parts use it
 own_version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 
@@ -39,7 +40,7 @@ usage() {
     exit 64
 }
 
-build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox access guest demo watchdog services plain"
+build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox access guest demo watchdog services unpackaged"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--no-build "*) build="" ;;
@@ -72,6 +73,10 @@ prepare() {
         # shellcheck disable=SC2086 # one word per package
         DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends $missing
     fi
+    case $parts in *page*)
+        install_missing pvecm
+        install_clients ;;
+    esac
     if [ -n "$build" ]; then
         systemd/packages/build.sh $debug
         case $parts in *demo*) cargo build --locked --workspace --bin lab ;; esac
@@ -123,8 +128,9 @@ prepare() {
         >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
     chroot "$base" apt-get -q -y --no-install-recommends --download-only install chrony corosync curl faketime \
         nftables python3 rrdcached >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
-    # As the tutorial installs them, with the packages that they recommend.
-    chroot "$base" apt-get -q -y --download-only install nginx curl >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
+    # As the manual installs them, with the packages that they recommend. Debian 13 has no e2fsprogs in its base.
+    chroot "$base" apt-get -q -y --download-only install nginx curl e2fsprogs \
+        >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
     case $parts in *services*)
         # shellcheck disable=SC2086 # one word per package
         chroot "$base" apt-get -q -y --no-install-recommends --download-only install $service_programs \
@@ -316,6 +322,26 @@ fresh() { # NUMBER
 join() { # HOST MEMBER [COMMAND]
     on "$2" 'pvecm token' >"$dir/$1/root/root/token" 2>/dev/null || fail "no token on $2"
     check "$1 joins" "$1" "${3:-pvecm add} --token-file /root/token"
+}
+
+# Other packages answer for their own changes, so they come before a comparison of files.
+install_dependencies() { # HOST
+    check "$1 has the dependencies" "$1" "$update && apt-get -q -y --no-install-recommends install \
+        \$(apt-get --simulate --no-install-recommends install pvecm | sed -n 's/^Inst \([^ ]*\).*/\1/p' \
+        | grep -v -x -e corosync-lite -e pmxcfs -e pvecm)"
+}
+
+# Type, mode, owner, target and content of everything in /etc and /root, and what dpkg diverts.
+inventory='find /etc /root -xdev -printf "%p %y %m %u:%g %l\n" | sort; \
+    find /etc /root -xdev -type f -exec sha256sum {} + | sort -k 2; dpkg-divert --list; ls /usr/sbin'
+
+note_files() { # HOST
+    on "$1" "$inventory" >"$dir/$1/before"
+}
+
+has_noted_files() { # HOST
+    on "$1" "$inventory" | diff "$dir/$1/before" - >&2 || fail "/etc and /root of $1 differ from before"
+    echo "   /etc and /root of $1 are as before"
 }
 
 mountpoint -q $connections || mount -t fusectl none $connections

@@ -37,7 +37,12 @@ logs_in n1 n2 n3
 log "upgrade"
 upgrade="$update && apt-get -q -y --no-install-recommends upgrade corosync-lite pmxcfs pvecm && \
     test \$(dpkg-query --show corosync-lite pmxcfs pvecm | grep -cF $own_version+) = 3 && test ! -L $keys"
+access="($inventory) | grep -e /root -e /etc/ssh -e /etc/cron -e /etc/pmxcfs; \
+    stat --format '%a %U:%G' /etc/pve/corosync.conf; ss -Hlnt | awk '{print \$4}' | sort"
+on n1 "$access" >"$dir/n1/before"
 check "n1 is upgraded" n1 "$upgrade"
+await 60 "quorum on n1" n1 "$mounted && $quorate"
+on n1 "$access" | diff "$dir/n1/before" - >&2 || fail "the upgrade has changed who has access"
 check "n2 is upgraded while /etc/pve is not mounted" n2 \
     "systemctl disable --now pvecm-serve pve-cluster && $upgrade"
 logs_in n1 n2 n3

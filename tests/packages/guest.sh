@@ -1,19 +1,13 @@
 # What the packages and commands change on a host: announced, and gone after 'pvecm leave' and a purge.
 # shellcheck shell=sh # sourced by tests/packages.sh
 
-# Type, mode, owner, target and content of everything in /etc and /root, and what dpkg diverts.
-inventory='find /etc /root -printf "%p %y %m %u:%g %l\n" | sort; \
-    find /etc /root -type f -exec sha256sum {} + | sort -k 2; dpkg-divert --list; ls /usr/sbin'
 root_login='sshd -T | grep -x permitrootlogin'
 
 log "three hosts with different SSH settings"
 echo old >"$dir/archive"
 for number in 1 2 3; do
     fresh "$number"
-    # Other packages answer for their own changes.
-    check "n$number has the dependencies" "n$number" "$update && apt-get -q -y --no-install-recommends install \
-        \$(apt-get --simulate --no-install-recommends install pvecm | sed -n 's/^Inst \([^ ]*\).*/\1/p' \
-        | grep -v -x -e corosync-lite -e pmxcfs -e pvecm)"
+    install_dependencies "n$number"
 done
 check "n1 has no SSH files" n1 'rm -rf /root/.ssh'
 check "n2 forbids root's logins" n2 'echo "PermitRootLogin no" >/etc/ssh/sshd_config.d/hardening.conf && \
@@ -22,7 +16,7 @@ check "n3 has files of its own" n3 'mkdir -p -m 700 /root/.ssh && mkdir -p /etc/
     ssh-keygen -q -t rsa -b 2048 -N "" -f /root/.ssh/id_rsa && echo "Compression no" >/root/.ssh/config && \
     echo "# of this host" >/etc/cron.d/vzdump'
 for name in n1 n2 n3; do
-    on $name "$inventory" >"$dir/$name/before"
+    note_files $name
     check "the installation on $name announces its changes" $name "$install >/tmp/said && \
         grep /root/.ssh /tmp/said && grep /etc/cron.d/vzdump /tmp/said && grep 'diversion of /etc/corosync' /tmp/said"
 done
@@ -76,9 +70,7 @@ for name in n3 n2 n1; do
     [ $name != n1 ] || check "its sshd answers" n1 \
         "$connect && systemctl disable --now ssh.socket ssh && systemctl enable --now ssh"
     check "its packages are purged" $name 'apt-get -q -y purge pvecm pmxcfs corosync-lite'
-    on $name "$inventory" >"$dir/$name/after"
-    diff "$dir/$name/before" "$dir/$name/after" >&2 || fail "/etc and /root of $name differ from before"
-    echo "   /etc and /root are as before"
+    has_noted_files $name
     check "only the data is left in /var" $name \
         '! ls -d /var/lib/pvecm /var/lib/corosync /var/log/pve 2>/dev/null | grep . && ls /var/lib/pve-cluster'
 done

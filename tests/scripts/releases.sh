@@ -6,7 +6,7 @@
 peer_commit=fcf0c29
 # Release 0.1.3, whose election and merge differ from today's.
 release_commit=a644e675
-# Release 0.1.4, which only --long needs.
+# Release 0.1.4, which only --long and the tests of the packages need.
 # shellcheck disable=SC2034
 last_commit=2712b7e3
 

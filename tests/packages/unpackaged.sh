@@ -16,3 +16,10 @@ await 30 "quorum of one" n1 "$quorate && pgrep -x corosync-lite"
 check "the script can run again" n1 '/root/systemd/install.sh /root/built/usr/bin'
 await 30 "quorum of one" n1 "$quorate && systemctl is-active pvecm-serve"
 check "nothing has failed" n1 'test -z "$(systemctl --failed --quiet --plain)"'
+refuse "--plain does not pass a drop-in off as plain" n1 '/root/systemd/install.sh --plain /root/built/usr/bin'
+
+fresh 1
+cp -r systemd "$dir/n1/root/root"
+check "the script installs a plain host" n1 'for deb in /packages/*.deb; do dpkg-deb --extract "$deb" /root/built; done && \
+    /root/systemd/install.sh --plain /root/built/usr/bin && ! systemctl is-active pvecm-serve'
+check "its cluster needs no SSH key" n1 'pvecm create plain && pvecm login && test ! -e /root/.ssh/id_rsa'
