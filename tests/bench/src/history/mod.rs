@@ -27,6 +27,8 @@ const GUESTS: usize = 100;
 const VERSION: u64 = 100_000_000;
 /// Each question is asked so often.
 const RUNS: u32 = 10;
+/// Changes that follow each other too quickly for their authors to reach the other nodes.
+const SAVES: u32 = 10_200;
 /// The thread of a history has nothing to do if it does not run for so long.
 const IDLE: Duration = Duration::from_secs(2);
 
@@ -155,10 +157,23 @@ impl<'a> Run<'a> {
         }
         let script = format!("{get} -Z --parallel-immediate '{API}/pvecm/history?path={{,,,}}'");
         self.ask("page, four requests at once", &script, Some(&server))?;
+        let four = format!("'{API}/pvecm/undelete?path=nodes{{,/n1,/n1,/n1/qemu-server}}'");
+        let codes = "-w '%{http_code} ' | grep '409 409 409 409'";
+        let script = format!("{get} -Z --parallel-immediate {four} {codes}");
+        self.ask("four refused undeletes at once", &script, Some(&server))?;
         // It reads the history only to find what is missing.
         fs::remove_file(self.cluster.path(1, "pve-www.key"))?;
         let script = format!("'{pvecm}' doctor 2>&1 | grep 'history restore'");
         self.ask("doctor, with a deleted key", &script, None)?;
+
+        self.stop(&[1])?;
+        self.start_with(&[1], self.size - self.size / 16)?;
+        self.note_start("restart with a limit that is a sixteenth lower")?;
+        self.stop(&[1])?;
+        self.start(&[1])?;
+        let saves = format!("for n in $(seq {SAVES}); do echo $n >/etc/pve/quick-$n; done");
+        self.cluster.lab.host(ids.len()).sh_ok(&saves)?;
+        self.ask_times(1, "first question after many saves", &history, None)?;
         Ok(self.costs)
     }
 
@@ -171,7 +186,11 @@ impl<'a> Run<'a> {
 
     /// With a limit under which the log is nearly full.
     fn start(&mut self, ids: &[usize]) -> Result<()> {
-        let limit = (self.size + self.size / 16 + 1).to_string();
+        self.start_with(ids, self.size + self.size / 16 + 1)
+    }
+
+    fn start_with(&mut self, ids: &[usize], limit: u32) -> Result<()> {
+        let limit = limit.to_string();
         for id in ids {
             self.cluster
                 .start_pmxcfs(*id, &["--history-size", &limit])?;
@@ -237,8 +256,18 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Notes what a command on node 1 uses, or what it adds to a server. Then notes the most that it adds to a daemon.
     fn ask(&mut self, name: &str, script: &str, server: Option<&Program>) -> Result<()> {
+        self.ask_times(RUNS, name, script, server)
+    }
+
+    /// Notes what a command on node 1 uses, or what it adds to a server. Then notes the most that it adds to a daemon.
+    fn ask_times(
+        &mut self,
+        times: u32,
+        name: &str,
+        script: &str,
+        server: Option<&Program>,
+    ) -> Result<()> {
         let usage = |pid: u32| Ok((pid, cpu_time(pid)?, Usage::of(pid)?.rss));
         let pids = server.map(Program::pid).into_iter().chain(self.daemons());
         let before = pids.map(|pid| reset_peak_memory(pid).and_then(|()| usage(pid)));
@@ -246,7 +275,7 @@ impl<'a> Run<'a> {
         // A server's threads come and go, and only the coarser count includes those that have ended.
         let server_time = || server.map(|it| Usage::of(it.pid())).transpose();
         let served = server_time()?;
-        let runs = format!("set -e; for run in $(seq {RUNS}); do {script} >/dev/null; done");
+        let runs = format!("set -e; for run in $(seq {times}); do {script} >/dev/null; done");
         fs::write(self.host().path("/run/question"), runs)?;
         let time = "/usr/bin/time -o /run/used -f '%U %S %M' bash /run/question && cat /run/used";
         let used = self.host().sh_ok(time).with_context(|| name.to_owned())?;
@@ -265,10 +294,10 @@ impl<'a> Run<'a> {
                 ("command", cpu, kilobytes.parse::<u64>()? << 10)
             }
         };
-        self.note(format!("{name}: {who}"), cpu / RUNS, memory);
+        self.note(format!("{name}: {who}"), cpu / times, memory);
         let cpu = added.iter().map(|it| it.0).max().unwrap_or_default();
         let memory = added.iter().map(|it| it.1).max().unwrap_or_default();
-        self.note(format!("{name}: daemon"), cpu / RUNS, memory);
+        self.note(format!("{name}: daemon"), cpu / times, memory);
         Ok(())
     }
 }
