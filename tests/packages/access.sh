@@ -12,8 +12,26 @@ logs_in() { # HOST...
 }
 keys=/root/.ssh/authorized_keys
 
-log "two hosts with version $released, and one with this version"
+log "a plain host in a cluster of version $released"
 echo old >"$dir/archive"
+fresh 1
+fresh 2
+cp "$dir/$released"/*.deb "$dir/n1/root/root"
+cp "$target"/debian/plain/*.deb "$dir/n2/root/root"
+for name in n1 n2; do
+    check "$name has its packages" $name 'apt-get -q -y --no-install-recommends install /root/*.deb'
+done
+check "the cluster is created" n1 'pvecm create mixed'
+join n2 n1
+for name in n1 n2; do
+    check "$name replaces the keys" $name 'pvecm rotate-keys'
+done
+check "doctor names the drop-in" n2 'pvecm doctor | grep "TLS key: n1"'
+check "the plain host leaves" n2 'pvecm leave --yes'
+check "it has no keys" n2 'test -z "$(ls -A /root/.ssh)"'
+check "the cluster has only its own" n1 "test \$(grep -c ssh- $keys) = 1"
+
+log "two hosts with version $released, and one with this version"
 for number in 1 2 3; do
     fresh "$number"
 done
