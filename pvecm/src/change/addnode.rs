@@ -358,7 +358,7 @@ struct Decision {
 
 /// Without the history, the new node could bring back keys that the cluster has revoked.
 fn former_keys(host: &Host, args: &Addnode, warnings: &mut Vec<String>) -> CommandResult<Keys> {
-    ssh::keys_in_history(host).or_else(|failure| {
+    ssh::keys_in_history(host, args.dry_run).or_else(|failure| {
         if !args.force {
             return Err(CommandError::refused(format!(
                 "{failure}; try again, or use --force and check the keys that the new node brings"

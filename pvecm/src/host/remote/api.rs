@@ -328,7 +328,8 @@ impl Peer for Session<'_> {
 
     fn history_fault(&mut self, _: &NodeName) -> Option<String> {
         let reply = self.call(Method::GET, "/pvecm/ssh-keys", &[]).ok()?;
-        Some(error_message(&reply)).filter(|text| text.contains(NO_HISTORY))
+        let text = error_message(&reply);
+        Some(text[text.find(NO_HISTORY)?..].to_owned())
     }
 
     fn admit(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {

@@ -22,8 +22,9 @@ use crate::host::{Host, wait};
 pub(crate) const JOIN_FILES: [&str; 3] = [SHARED, ledger::SHARED, ledger::IDENTITY];
 /// By these words, a joining node knows that only the member's history is in its way.
 pub(crate) const NO_HISTORY: &str = "cannot look up revoked SSH keys in the history";
-/// How long a member waits for the history during a join. The joining node waits a minute for all of the member's steps,
-/// while the history can wait for every other node.
+/// How long a member waits for the history before a join. The joining node waits a minute for that answer.
+const HISTORY_TIMEOUT_BEFORE: Duration = Duration::from_secs(50);
+/// The same during the join, where all of the member's steps share a minute. Little is left to fetch by then.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Merges the keys, and updates the copy or creates the link.
@@ -159,7 +160,9 @@ pub(crate) fn preview_join(
 pub(crate) fn join_files(host: &Host) -> CommandResult<BTreeMap<String, String>> {
     let found = KeyFiles::read(host)?;
     let list = String::from_utf8_lossy(&found.present()).into_owned();
-    let ledger = found.ledger.noting(&keys_in_history(host)?, Keys::new());
+    let ledger = found
+        .ledger
+        .noting(&keys_in_history(host, true)?, Keys::new());
     let texts = [list, ledger.text(), found.identity.unwrap_or_default()];
     Ok(JOIN_FILES
         .map(str::to_owned)
@@ -210,16 +213,20 @@ pub(crate) fn complete_ledger(host: &Host, keys: &Keys) -> CommandResult {
 ///
 /// # Errors
 /// If the history cannot be read or does not answer. The message begins with [`NO_HISTORY`].
-pub(crate) fn keys_in_history(host: &Host) -> CommandResult<Keys> {
+pub(crate) fn keys_in_history(host: &Host, is_preview: bool) -> CommandResult<Keys> {
     if let Ok(false) = host.paths.database("history").try_exists() {
         return Ok(Keys::new());
     }
     let database = host.paths.database("config.db");
     let read = move || PathHistory::read(&database, SHARED)?.try_contents();
-    let cause = match wait::with_timeout(HISTORY_TIMEOUT, read) {
+    let timeout = match is_preview {
+        true => HISTORY_TIMEOUT_BEFORE,
+        false => HISTORY_TIMEOUT,
+    };
+    let cause = match wait::with_timeout(timeout, read) {
         Some(Ok(contents)) => return Ok(contents.iter().flat_map(|it| fingerprints(it)).collect()),
         Some(Err(error)) => format!("{error:#}"),
-        None => format!("it has not answered in {} s", HISTORY_TIMEOUT.as_secs()),
+        None => format!("it has not answered in {} s", timeout.as_secs()),
     };
     Err(CommandError::failed(format!("{NO_HISTORY}: {cause}")))
 }
@@ -274,8 +281,11 @@ pub(crate) fn keep_own_key(host: &Host) -> CommandResult {
     until_written(
         &mut Changes::new(host, Mode::Apply, true),
         |changes, found| {
+            let Some(edited) = found.shared.clone() else {
+                return Ok(Some(()));
+            };
             let offer = Offer {
-                edited: found.present(),
+                edited,
                 of_members: own_key(host)?.unwrap_or_default(),
                 ..Offer::default()
             };
