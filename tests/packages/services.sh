@@ -212,7 +212,10 @@ on n2 'cp /root/main.cf /etc/postfix && systemctl restart pmxcfs-watch@postfix'
 everywhere "mail for the new alias is accepted" "$accepts two"
 healthy
 rested postfix
-check "its instance fails on n3" n3 'systemctl kill --signal KILL postfix@-'
-await 30 "systemd notices" n3 'systemctl is-failed postfix@-'
+# In Debian 12, the unit 'postfix' only starts this one.
+instance=postfix
+[ "$release" != bookworm ] || instance=postfix@-
+check "its instance fails on n3" n3 "systemctl kill --signal KILL $instance"
+await 30 "systemd notices" n3 "systemctl is-failed $instance"
 alias_for three
 everywhere "mail for the third alias is accepted" "$accepts three"
