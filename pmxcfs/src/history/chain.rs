@@ -271,7 +271,9 @@ impl<'a> Chain<'a> {
                     && (record.node == 0) == (gap.record.node == 0)
             })
         };
-        let gaps = edge.entries.iter().filter(|it| it.kind == Kind::Gap);
+        // The gap of a thinned sample would lead to its own edge.
+        let is_within = |it: &&Entry| it.kind == Kind::Gap && it.until != edge.version;
+        let gaps = edge.entries.iter().filter(is_within);
         let later = ending.range((edge.before, edge.since)..);
         let within = later.take_while(|it| *it.0 < (edge.before, edge.version));
         let sampled = within.filter(|(end, edges)| {

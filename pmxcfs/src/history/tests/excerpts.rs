@@ -361,7 +361,7 @@ fn excerpt_has_chain_of_whole_log() {
     run(0..30);
 }
 
-fn run_pruned(seeds: std::ops::Range<u64>) {
+fn run_pruned(seeds: impl Iterator<Item = u64>) {
     let [mut all, mut indexed] = [0; 2];
     for seed in seeds {
         println!("seed {seed}");
@@ -379,9 +379,8 @@ fn run_pruned(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn pruned_index_has_chain_of_whole_log() {
-    run_pruned(0..30);
-    // An idle edge leaves that is the only way to other edges.
-    run_pruned(775_566_073_000..775_566_073_012);
+    // In these two, an idle edge leaves that is the only way to others, and a new edge bypasses a thinned one.
+    run_pruned((0..30).chain([775_566_073_011, 775_566_073_430]));
 }
 
 #[test]
