@@ -68,7 +68,7 @@ impl Disk {
 
     /// `None` if the log cannot be read.
     pub(super) fn read(&self, changes: Changes<'_>) -> Option<Log> {
-        let log = readable(excerpt::read(&self.dir, changes.into()))?;
+        let log = readable(excerpt::read(&self.dir, &[], changes))?;
         self.loaded.observe(log.size());
         Some(log)
     }
@@ -319,7 +319,7 @@ impl Disk {
         }
         self.close();
         self.loaded.observe(self.segments.size());
-        excerpt::read(&self.dir, Changes::All.into())
+        excerpt::read(&self.dir, &[], Changes::All)
     }
 
     /// Erases records from all segments. The index goes first: its unused pages can have even paths that were pruned.

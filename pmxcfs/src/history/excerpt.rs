@@ -37,18 +37,9 @@ use super::{
 };
 use crate::memdb::{Tree, inside};
 
-/// What a reader wants to know.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Scope<'a> {
-    /// All versions of these files, and of all that was in these directories.
-    pub(crate) paths: &'a [&'a [u8]],
-    pub(crate) changes: Changes<'a>,
-}
-
 /// Which changes of other files a reader wants. [`Log::since`] says where they begin.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Changes<'a> {
-    #[default]
     None,
     All,
     /// At least so many of the last ones in a directory, and what they have replaced in this tree.
@@ -64,21 +55,13 @@ pub(crate) enum Changes<'a> {
     },
 }
 
-impl<'a> From<Changes<'a>> for Scope<'a> {
-    fn from(changes: Changes<'a>) -> Self {
-        Self {
-            paths: &[],
-            changes,
-        }
-    }
-}
-
-pub(super) fn read(dir: &Path, scope: Scope<'_>) -> io::Result<Log> {
+/// Reads all versions of the files at these `paths`, and of all that was in these directories.
+pub(super) fn read(dir: &Path, paths: &[&[u8]], changes: Changes<'_>) -> io::Result<Log> {
     loop {
         // In this order, the index cannot cover more than the files that were listed.
         let index = Index::read(dir).ok();
         let files = segments::list(dir)?;
-        let part = index.and_then(|index| Excerpt::new(dir, &index).read(&files, scope).ok());
+        let part = index.and_then(|it| Excerpt::new(dir, &it).read(&files, paths, changes).ok());
         let log = part.map_or_else(|| segments::read(dir, &files), Ok)?;
         // Otherwise the daemon has pruned the log in the meantime.
         if segments::are_intact(dir, &files)? {
@@ -129,10 +112,10 @@ impl<'a> Excerpt<'a> {
     }
 
     /// Fails if the whole log is needed.
-    fn read(mut self, files: &[Stat], scope: Scope<'_>) -> Result<Log> {
+    fn read(mut self, files: &[Stat], paths: &[&[u8]], changes: Changes<'_>) -> Result<Log> {
         let index = self.index;
         let uncovered = index.uncovered(files).context("another log")?;
-        let since = match scope.changes {
+        let since = match changes {
             Changes::None => u64::MAX,
             Changes::All => 0,
             Changes::Last(dir, count, _) => index.version_back(dir, count)?,
@@ -143,30 +126,30 @@ impl<'a> Excerpt<'a> {
                 index.first_within(first, last, most)?
             }
         };
-        let dir = match scope.changes {
+        let dir = match changes {
             Changes::Last(dir, ..) => dir,
             _ => b"",
         };
-        let is_part = matches!(scope.changes, Changes::Offered { .. }) || !dir.is_empty();
-        ensure!((since > 0 || is_part) && !scope.paths.contains(&&b""[..]));
+        let is_part = matches!(changes, Changes::Offered { .. }) || !dir.is_empty();
+        ensure!((since > 0 || is_part) && !paths.contains(&&b""[..]));
         ensure!(!index.has_old()?);
         for file in uncovered {
             let loose = self.add_piece(file.number, 0, segments::content(self.dir, file.number)?);
             self.log.loose.extend(loose);
         }
-        let mut wanted = match (scope.changes, dir) {
+        let mut wanted = match (changes, dir) {
             (Changes::Offered { last, .. }, _) => index.edges_about(since, last)?,
             (_, []) => index.edges_since(since)?,
             (_, dir) => index.edges_of(dir, since)?,
         };
-        for path in scope.paths {
+        for path in paths {
             wanted.extend(index.edges_of(path, 0)?);
         }
         self.add(wanted)?;
-        if let Changes::Undone(_, tree) | Changes::Last(.., tree) = scope.changes {
+        if let Changes::Undone(_, tree) | Changes::Last(.., tree) = changes {
             self.add_replaced(dir, since, tree)?;
         }
-        let (mut log, _) = self.finish(match scope.changes {
+        let (mut log, _) = self.finish(match changes {
             Changes::Offered { last, .. } => since..=last,
             _ => 0..=u64::MAX,
         })?;
@@ -174,7 +157,7 @@ impl<'a> Excerpt<'a> {
         ensure!(log.tip().is_some_and(|tip| Chain::to(&log, tip).is_exact));
         // Any file may have changed unnoticed in a gap.
         let is_gap = |edge: &Edge| edge.reach == Reach::Gap && edge.version >= since;
-        ensure!(!matches!(scope.changes, Changes::Undone(..)) || !log.edges.iter().any(is_gap));
+        ensure!(!matches!(changes, Changes::Undone(..)) || !log.edges.iter().any(is_gap));
         Ok(log)
     }
 

@@ -86,7 +86,7 @@ use self::{
 };
 pub(crate) use self::{
     edge::Log,
-    excerpt::{Changes, Scope},
+    excerpt::Changes,
     extent::Compared,
     moments::Unplaced,
     record::Kind,
@@ -191,8 +191,7 @@ impl Drop for History {
 /// # Errors
 /// If the log cannot be read. A database without a history has no versions.
 pub fn versions(database: &Path, path: &[u8]) -> io::Result<Vec<Record>> {
-    let (paths, changes) = (&[path][..], Changes::None);
-    let mut timeline = Timeline::new(&read(database, Scope { paths, changes })?, &Tree::new());
+    let mut timeline = Timeline::new(&read(database, &[path], Changes::None)?, &Tree::new());
     let listed = timeline.lines.remove(path).unwrap_or_default().listed;
     let versions = listed.into_iter().filter(|it| it.entry.kind != Kind::Gap);
     Ok(versions.map(|it| it.entry.record).collect())
@@ -217,12 +216,12 @@ pub(crate) fn others(database: &Path) -> Compared {
 }
 
 /// Like [`versions`], for a part of the log.
-pub(crate) fn read(database: &Path, scope: Scope<'_>) -> io::Result<Log> {
+pub(crate) fn read(database: &Path, paths: &[&[u8]], changes: Changes<'_>) -> io::Result<Log> {
     let dir = directory(database);
     let Some(opened) = segments::if_found(File::open(&dir))? else {
         return Ok(Log::default());
     };
     // If the wait times out, the reader gets what is recorded so far.
     behind::wait(&opened, Timeout::new(&dir, READ_TIMEOUT))?;
-    excerpt::read(&dir, scope)
+    excerpt::read(&dir, paths, changes)
 }

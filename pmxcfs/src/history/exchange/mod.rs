@@ -94,15 +94,10 @@ pub(super) struct Room {
 
 impl Room {
     /// A nearly full log takes no edges from before its start, since it would fetch again what it has just deleted.
-    pub(super) fn new(limit: u64, size: u64, oldest: u32) -> Self {
-        Self {
-            bytes: limit,
-            oldest: if size < limit / 4 * 3 {
-                oldest
-            } else {
-                u32::MAX
-            },
-        }
+    pub(super) fn new(bytes: u64, size: u64, oldest: u32) -> Self {
+        let is_full = size >= bytes / 4 * 3;
+        let oldest = if is_full { u32::MAX } else { oldest };
+        Self { bytes, oldest }
     }
 }
 

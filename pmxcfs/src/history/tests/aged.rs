@@ -12,7 +12,7 @@ use crate::history::{
     changes::{Between, Made, Published},
     disk::Disk,
     edge::{Edge, Log, Reach, mark_of, path_in},
-    excerpt::{self, Changes, Scope},
+    excerpt::{self, Changes},
     exchange::{EdgeStore as _, Exchange, Message, Output},
     forget::{Needle, Subject},
     index,
@@ -264,7 +264,7 @@ impl Cluster {
     }
 
     fn read(&self, at: usize, paths: &[&[u8]], changes: Changes<'_>) -> (Log, Timeline) {
-        let log = excerpt::read(self.nodes[at].dir.path(), Scope { paths, changes }).unwrap();
+        let log = excerpt::read(self.nodes[at].dir.path(), paths, changes).unwrap();
         let timeline = Timeline::of_node(&log, &self.tree, Some(self.nodes[at].id));
         (log, timeline)
     }

@@ -12,7 +12,7 @@ use super::bytes_read;
 use crate::history::{
     chain::Chain,
     edge::{Edge, Log, Mark, Reach},
-    excerpt::{self, Changes, Scope},
+    excerpt::{self, Changes},
     index::{self, Index},
     record::{Entry, Event, Kind, Record},
     segments::{self, Limits},
@@ -116,8 +116,7 @@ impl Files {
 
     /// Returns whether an excerpt was read.
     fn check(&self, path: &str) -> bool {
-        let (paths, changes) = (&[path.as_bytes()][..], Changes::None);
-        let part = excerpt::read(self.dir.path(), Scope { paths, changes }).unwrap();
+        let part = excerpt::read(self.dir.path(), &[path.as_bytes()], Changes::None).unwrap();
         let whole = self.whole();
         let chain = |log: &Log| {
             let chain = Chain::to(log, log.tip().unwrap());
@@ -137,7 +136,7 @@ impl Files {
     fn check_offered(&self, last: u64) {
         let (first, most) = (0, 500);
         let changes = Changes::Offered { first, last, most };
-        let part = excerpt::read(self.dir.path(), changes.into()).unwrap();
+        let part = excerpt::read(self.dir.path(), &[], changes).unwrap();
         let versions = part.since..=last;
         let offered = |log: &Log| {
             let chain = Chain::to(log, log.tip().unwrap());

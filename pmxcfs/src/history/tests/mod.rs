@@ -128,7 +128,7 @@ fn released_index_is_used_and_gives_the_same_answers() {
         let segment = File::open(segments::path(&log, number)).unwrap();
         segment.set_modified(time).unwrap();
     }
-    let excerpt = read(&database, Changes::None.into()).unwrap();
+    let excerpt = read(&database, &[], Changes::None).unwrap();
     assert_ne!(excerpt.since, 0, "the index is used");
     assert_lists(&database, &released);
     let diff = PathHistory::read(&database, "list1").unwrap().diff(None);

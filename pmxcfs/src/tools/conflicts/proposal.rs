@@ -12,7 +12,7 @@ use crate::tools::amend::Asked;
 use crate::{
     confwatch,
     daemon::MergeConflicts,
-    history::{self, Changes, Scope},
+    history::{self, Changes},
     memdb::{GuestPath, printable},
     merge::{
         companions::guests_of,
@@ -43,8 +43,7 @@ impl<'a> Bases<'a> {
             return Ok(None);
         };
         let search = || {
-            let (paths, changes) = (&[&record.path[..]], Changes::None);
-            let log = history::read(self.database, Scope { paths, changes });
+            let log = history::read(self.database, &[&record.path], Changes::None);
             let log = log.context("cannot read the history")?;
             let own = log
                 .entries()

@@ -139,7 +139,7 @@ mod tests {
         let (database, size, age) = (dir.path().join("config.db"), 1 << 20, 1 << 40);
         let history = History::start(&database, Limits { size, age }).unwrap();
         (history.observer()).published(&old, &Arc::new(tree.clone()), Step::Changes(&applied));
-        let log = history::read(&database, Changes::All.into()).unwrap();
+        let log = history::read(&database, &[], Changes::All).unwrap();
         let timeline = Timeline::new(&log, &tree);
         let names = Names::new(&timeline, &tree, "n1");
         let listed = timeline.lines[&b"f"[..]].listed.iter();

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 
 use super::{file::directory_error, names::nodes_in, past::Past};
 use crate::{
-    history::{self, Changes, Log, Scope, Timeline},
+    history::{self, Changes, Log, Timeline},
     memdb::{Tree, inside},
     merge::{paths::CONF, rules::RULES},
     tools::{Database, inspect, paths::tree_path},
@@ -43,7 +43,7 @@ impl Reader {
         // Read the tree before the log, so that the log has all of the tree's changes.
         match inspect::tree(database) {
             Ok(tree) => reader.tree = tree,
-            Err(error) if reader.log(Changes::All.into())?.is_empty() => return Err(error),
+            Err(error) if reader.log(&[], Changes::All)?.is_empty() => return Err(error),
             Err(error) => lacks.push(format!("the current version: {error:#}")),
         }
         reader.nodes = nodes_in(&reader.tree.file(CONF).unwrap_or_default());
@@ -61,14 +61,13 @@ impl Reader {
         Ok(reader)
     }
 
-    fn log(&self, scope: Scope<'_>) -> Result<Log> {
-        history::read(&self.database, scope).context("cannot read the history")
+    fn log(&self, paths: &[&[u8]], changes: Changes<'_>) -> Result<Log> {
+        history::read(&self.database, paths, changes).context("cannot read the history")
     }
 
     pub(super) fn path(&self, typed: &OsStr) -> Vec<u8> {
         let has_existed = |path: &[u8]| {
-            let (paths, changes) = (&[path][..], Changes::None);
-            let log = self.log(Scope { paths, changes }).unwrap_or_default();
+            let log = self.log(&[path], Changes::None).unwrap_or_default();
             let mut entries = log.entries();
             entries.any(|it| inside(&it.record.path, path).is_some())
         };
@@ -103,7 +102,7 @@ impl Reader {
         let mut own = self.nodes.iter();
         let own = own.find_map(|(id, name)| (*name == self.node).then_some(*id));
         let read = |changes| -> Result<_> {
-            let log = self.log(Scope { paths, changes })?;
+            let log = self.log(paths, changes)?;
             let timeline = Timeline::of_node(&log, &self.tree, own);
             Ok((timeline, log.since, log.is_excerpt()))
         };
