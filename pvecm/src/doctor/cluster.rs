@@ -6,7 +6,7 @@ use corosync_client::status::{BACKING_OFF, Link, Node, Status};
 use corosync_os::text::ShellCommand;
 
 use super::facts::{Facts, Messaging};
-use super::{Check, Finding, Level};
+use super::{Check, Finding, Level, NEXT_STEP};
 use crate::cluster::value::listed;
 use crate::host::corosync::state::summary::{self, LATENCY_BAD_MS, LATENCY_WARN_MS, LinkFault};
 use crate::host::corosync::state::{display_name, revival};
@@ -51,7 +51,7 @@ pub(super) fn quorum(facts: &Facts) -> Vec<Finding> {
     let conf = conf.as_ref();
     let said = summary::summarize(state, nodes, conf);
     if !state.quorate {
-        let remedy = said.possible.join("; or ");
+        let remedy = said.possible.join(NEXT_STEP);
         return vec![check.fail(said.quorum, remedy)];
     }
     let mut findings = vec![check.ok(said.quorum)];

@@ -119,6 +119,21 @@ pub struct Finding {
     pub remedy: Option<String>,
 }
 
+/// Separates the steps towards quorum in a remedy.
+const NEXT_STEP: &str = ";\n";
+
+impl Finding {
+    /// The lines of the remedy. In those of other checks, a line break belongs to the name of a file.
+    fn steps(&self) -> impl Iterator<Item = &str> {
+        let most = if self.check == "quorum" {
+            usize::MAX
+        } else {
+            1
+        };
+        (self.remedy.iter()).flat_map(move |remedy| remedy.splitn(most, NEXT_STEP))
+    }
+}
+
 /// A check, and the node or file that it examines.
 #[derive(Clone, Copy)]
 struct Check<'a> {
@@ -323,8 +338,8 @@ impl fmt::Display for Report {
             let (level, check) = (finding.level.word(), finding.check);
             let (subject, what) = (one_line(&finding.subject), one_line(&finding.what));
             writeln!(f, "{level:<8} {check:<13} {subject}: {what}")?;
-            if let Some(remedy) = finding.remedy.as_deref().map(one_line) {
-                writeln!(f, "{:<8} {:<13} -> {remedy}", "", "")?;
+            for step in finding.steps() {
+                writeln!(f, "{:<8} {:<13} -> {}", "", "", one_line(step))?;
             }
         }
         writeln!(f, "\nHealth: {}", one_line(&self.health.sentence))?;

@@ -23,7 +23,9 @@ fn missing_quorum_is_found() {
         messaging.peers.clear();
     });
     found.assert_contains("FAIL quorum n1: 1 of 3 votes present, 2 required: not quorate");
-    found.assert_contains("'pvecm quorum --force-local'");
+    found.assert_contains(
+        "for quorum -> if all of them are powered off: 'pvecm quorum --force-local'",
+    );
     found.assert_contains(
         "FAIL members n2 (node 2): is not in the ring, and no link to it works (10.77.0.2, \
          10.78.0.2)",

@@ -210,7 +210,7 @@ fn after(spoil: impl FnOnce(&mut Facts)) -> Findings {
     let found = examine(&facts);
     let bad = found.into_iter().filter(|it| it.level != Level::Ok);
     let lines = bad.map(|it| {
-        let remedy = it.remedy.map_or_else(String::new, |it| format!(" -> {it}"));
+        let remedy = it.steps().fold(String::new(), |all, it| all + " -> " + it);
         let (level, check) = (it.level.word(), it.check);
         format!("{level} {check} {}: {}{remedy}", it.subject, it.what)
     });

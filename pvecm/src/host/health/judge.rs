@@ -247,7 +247,7 @@ fn of_this_node(seen: Seen<'_>) -> Vec<Problem> {
                 Kind::Quorum,
                 title,
                 &summary.quorum,
-                &summary.possible.join("; or "),
+                &summary.possible.join("; "),
             );
         }
         Ok(_) => {}
