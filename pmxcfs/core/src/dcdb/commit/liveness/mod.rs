@@ -92,6 +92,7 @@ impl Liveness {
     pub(super) fn handle_quorum(&mut self, is_quorate: bool, ring: &[u32]) {
         self.stall = Stall::default();
         self.absent.handle_ring(ring);
+        self.roster.handle_ring(ring);
         if !is_quorate {
             self.lease.give_up();
         }

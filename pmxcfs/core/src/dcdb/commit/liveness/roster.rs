@@ -84,6 +84,8 @@ pub(in crate::dcdb::commit) struct Roster {
     silent: BTreeMap<MemberId, Duration>,
     /// By node, the last process that was excluded, and how often since it last took a lease.
     exclusions: BTreeMap<u32, (MemberId, u32)>,
+    /// The nodes that have sent nothing since their last exclusion.
+    mute: BTreeSet<u32>,
     /// The members that have reported a failed disk since their last hello, this one included.
     failed_disks: BTreeSet<MemberId>,
     /// Whether Corosync has skipped a ring, and no other member has been heard since.
@@ -161,6 +163,16 @@ impl Roster {
         if self.silent.insert(member, Duration::MAX) != Some(Duration::MAX) {
             let count = self.exclusions_of(member).saturating_add(1);
             self.exclusions.insert(member.node, (member, count));
+            self.mute.insert(member.node);
+        }
+    }
+
+    /// A daemon that hangs has made no new attempt if its host merely leaves the ring and returns, so it gets no more time.
+    pub(super) fn handle_ring(&mut self, ring: &[u32]) {
+        for (node, (_, count)) in &mut self.exclusions {
+            if !ring.contains(node) && self.mute.remove(node) {
+                *count = count.saturating_sub(1);
+            }
         }
     }
 
@@ -353,6 +365,7 @@ impl Roster {
         self.unheard.remove(&from);
         self.notified.remove(&from);
         self.silent.remove(&from);
+        self.mute.remove(&from.node);
         if let Some(Lease::Revoked(revocation)) = self.leases.get_mut(&from) {
             revocation.is_answered = true;
         }

@@ -79,6 +79,16 @@ fn restarted_members_learn_who_is_left_out() {
 }
 
 #[test]
+fn wait_does_not_grow_if_the_host_of_a_hanging_daemon_keeps_losing_its_link() {
+    let mut c = Cluster::new(3);
+    c.pause(3);
+    for path in ["a", "b", "c", "d"] {
+        c.form(&[1, 2], &[1, 2]).wait(1);
+        c.form(&ALL, &ALL).saves(1, path, 5);
+    }
+}
+
+#[test]
 fn all_wait_and_name_the_member_if_none_has_kept_running() {
     let mut c = Cluster::new(3);
     c.pause(3).restart_after(1, 1).saves(1, "a", 5);
