@@ -80,6 +80,10 @@ impl Committer {
         let entry = self.tree().find(path);
         let lock = entry.filter(|entry| entry.is_dir() && is_lock_path(path));
         let Some(checksum) = lock.map(|entry| entry.lock_checksum()) else {
+            if self.view.tree().find(path).is_some() {
+                // Its release is not committed yet, and the caller that waits for that may be on a node that hangs.
+                self.liveness.lease.begin_barrier();
+            }
             return Ok(());
         };
         self.accepts()?;
