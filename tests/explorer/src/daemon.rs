@@ -1,6 +1,9 @@
 //! A process of the daemon: the commit rules, and a shell that carries out what they decide.
 
-use std::{collections::VecDeque, net::SocketAddr};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    net::SocketAddr,
+};
 
 use bytes::Bytes;
 use pmxcfs::{
@@ -111,6 +114,8 @@ pub(crate) struct Daemon {
     /// The members that it was last told of.
     pub(crate) listed: Vec<MemberId>,
     pub(crate) company: Company,
+    /// The processes of which it has read a message.
+    pub(crate) heard: BTreeSet<MemberId>,
     /// The tree that readers see.
     pub(crate) shown: Tree,
     pub(crate) is_stalled: bool,
@@ -188,6 +193,7 @@ impl Daemon {
             is_joined: false,
             listed: Vec::new(),
             company: Company::default(),
+            heard: BTreeSet::new(),
             shown,
             is_stalled: false,
             is_quorate: false,
@@ -293,8 +299,10 @@ impl Daemon {
 
     fn read_inbox(&mut self, now: Now, turn: &mut Turn) {
         for input in self.inbox.drain(..) {
-            if let Input::Quorum(quorum) = &input {
-                self.is_quorate = quorum.is_quorate;
+            match &input {
+                Input::Quorum(quorum) => self.is_quorate = quorum.is_quorate,
+                Input::Message(from, _) => _ = self.heard.insert(*from),
+                Input::Members(..) | Input::Datagram(_) => {}
             }
             let is_change = matches!(&input, Input::Message(_, message) if is_change(message));
             let before = is_change.then(|| self.core.tree().clone());

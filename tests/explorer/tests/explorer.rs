@@ -87,7 +87,26 @@ fn release_does_not_have_to_end_the_grant_of_the_other_side() {
 fn daemon_that_hangs_for_good_holds_nothing_up() {
     for events in [
         "work 1, stall 1, work 2",
+        "stop 1, work 2 after 1, stall 2",
         "stall 3, stop 2, start 2, stop 1, start 1, work 1, stop 2, start 2, work 2, resume 3",
+    ] {
+        let mut cluster = Cluster::new(Shape::Three).unwrap();
+        assert_eq!(cluster.play_all(&events.parse().unwrap()), Ok(()));
+    }
+}
+
+#[test]
+fn lock_goes_although_its_holder_hangs_as_it_releases_it() {
+    let events = "work 1, work 1 after 1, stall 1".parse().unwrap();
+    let mut cluster = Cluster::new(Shape::QDevice).unwrap();
+    assert_eq!(cluster.play_all(&events), Ok(()));
+}
+
+#[test]
+fn daemon_that_hangs_before_its_hello_is_named() {
+    for events in [
+        "stop 1, start 1 after 1, stall 1, resume 1",
+        "stop 1, cut 1, start 1, stall 1, heal, resume 1",
     ] {
         let mut cluster = Cluster::new(Shape::Three).unwrap();
         assert_eq!(cluster.play_all(&events.parse().unwrap()), Ok(()));

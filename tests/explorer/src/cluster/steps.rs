@@ -161,6 +161,7 @@ impl Cluster {
                 false => self.judge_at_rest(node)?,
             }
             self.note_company(node);
+            self.judge_saving(node)?;
             self.judge_expiry(node)?;
         }
         if self.is_extended() {
@@ -223,7 +224,10 @@ impl Cluster {
                 .caller
                 .as_ref()
                 .is_some_and(|it| it.client.node == *node);
-            let is_busy = |it: &Daemon| !it.has_write_bits() || !it.core.is_idle() || is_calling;
+            // A change that waits for a hanging daemon is no burden until a caller comes; see `judge_saving`.
+            let is_held_up = |it: &Daemon| it.core.mode() == Mode::Synced && self.meets_hang(*node);
+            let is_working = |it: &Daemon| !it.core.is_idle() && !is_held_up(it);
+            let is_busy = |it: &Daemon| !it.has_write_bits() || is_working(it) || is_calling;
             is_quorate && self.daemon(*node).is_some_and(is_busy) && !self.may_wait_for_hang(*node)
         };
         if self.elapsed >= self.moved_at + REST {
