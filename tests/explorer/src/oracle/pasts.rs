@@ -158,18 +158,23 @@ impl Oracle {
 
     /// The changes that C daemons on these nodes would keep. Between equal versions, their clocks would decide.
     pub(super) fn floor_of(&self, group: &[usize]) -> Changes {
+        self.highest(group).fold(Changes::MAX, |all, it| all & it)
+    }
+
+    /// The changes of each tree that has the highest version.
+    fn highest(&self, group: &[usize]) -> impl Iterator<Item = Changes> {
         let floors = group.iter().map(|node| self.floors[*node]);
         let version = floors.clone().map(|it| it.version).max();
-        let highest = floors.filter(|it| Some(it.version) == version);
-        highest.fold(Changes::MAX, |all, it| all & self.pasts(it.changes))
+        let highest = floors.filter(move |it| Some(it.version) == version);
+        highest.map(|it| self.pasts(it.changes))
     }
 
     /// Whether a node can insist on an object for what runs on it. Next to an older member, only if C daemons would
-    /// leave the object as the node knows it.
+    /// leave the object as the node knows it, whatever their clocks say.
     pub(super) fn may_insist(&self, node: usize, object: Object, group: &[usize]) -> bool {
         let changes = self.all(|it| it.object == object && it.node.is_some());
-        self.oldest.is_none()
-            || (self.floor_of(group) ^ self.pasts(self.known[node])) & changes == 0
+        let is_left = |kept| (kept ^ self.pasts(self.known[node])) & changes == 0;
+        self.oldest.is_none() || self.highest(group).all(is_left)
     }
 
     /// An older member does not say which guests run on it, or whether a lock has been released. Where C daemons would drop
