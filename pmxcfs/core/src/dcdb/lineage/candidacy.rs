@@ -237,6 +237,8 @@ impl Election {
         }
         if let (Some(winner), Some(rival), true) = (winner, self.best_legacy(), leads)
             && self.is_live(winner)
+            // Otherwise this majority may have lost its databases, and the legacy member may have the only copy.
+            && !winner.lineage.began_blank()
             && TreeVersion(rival.version) >= winner.version
             && rival.entries.len().min(replica.tree().entries().len()) >= UNRELATED_MIN
             && is_unrelated(replica.tree(), rival)
