@@ -272,6 +272,34 @@ fn guest_that_a_c_daemon_has_deleted_stays_deleted() {
     keeps_the_guarantees(Shape::Unequal, &sequences);
 }
 
+/// The guests that both sides destroy are newer than all entries which the trees still share.
+#[test]
+fn deletions_of_the_newest_files_outlast_a_takeover() {
+    let sequences = [
+        "c-daemon 1, kill 1, local 1, work 2, start 1",
+        "c-daemon 1, c-work 1, boot 2, boot 3, boot 1",
+    ];
+    keeps_the_guarantees(Shape::Three, &sequences);
+    let sequences = ["c-daemon 2, kill 1, local 1, idle 2, alone 1, boot 2"];
+    keeps_the_guarantees(Shape::Unequal, &sequences);
+}
+
+#[test]
+fn only_a_serving_majority_overrules_a_c_daemon() {
+    let sequences = [
+        "c-daemon 2, edit 1, kill 2, local 2, start 2",
+        "c-daemon 2, kill 2, edit 1, local 2, start 2",
+        "c-daemon 2, work 1, outage, restore 1, boot 2",
+    ];
+    keeps_the_guarantees(Shape::Unequal, &sequences);
+}
+
+#[test]
+fn majority_that_has_started_over_does_not_outbid_a_c_daemon() {
+    let sequences = ["c-daemon 2, outage, wipe 1, status 1, boot 2"];
+    keeps_the_guarantees(Shape::Unequal, &sequences);
+}
+
 #[test]
 fn move_of_a_running_guest_is_listed_before_it_is_taken_back() {
     keeps_the_guarantees(Shape::TwoNode, &["cut 1, work 1, run 2, heal"]);

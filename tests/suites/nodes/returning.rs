@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
-use tests::expect::assert_contains;
+use tests::expect::{assert_contains, await_true};
 use tests::files;
 use tests::lab::Lab;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
@@ -243,6 +243,70 @@ fn local_edits_of_other_implementation_are_merged() {
         has_guests(&cluster, 1, first..first + 3);
         has_everywhere(&cluster, &name, "text");
     }
+}
+
+/// No file that both sides have kept shows that the trees were still one when these two were made.
+#[test]
+fn deletions_of_newest_files_are_noticed_when_other_implementation_overrules() {
+    let peer = or_skip!(needed_peer());
+    let mut cluster = or_skip!(three_nodes());
+    stop(&mut cluster, 3);
+    cluster.binaries[2] = peer;
+    cluster.start_node(3).unwrap();
+    cluster.await_in_sync().unwrap();
+    for name in ["kept", "deleted-on-n1", "deleted-on-n3"] {
+        write(&cluster, 1, name, "text");
+    }
+    cluster.await_equal().unwrap();
+    in_local_mode(&mut cluster, 3, |cluster| {
+        for id in [1, 3] {
+            fs::remove_file(cluster.path(id, format!("deleted-on-n{id}"))).unwrap();
+        }
+        write_often(cluster, 3, "f", "edited");
+    });
+    cluster.start_node(3).unwrap();
+    let listed = || sh(&cluster, 2, "pmxcfs conflicts || true");
+    await_true(SYNC_DEADLINE, "both deletions settled", || {
+        let is_merged = |id| {
+            let has = |name| cluster.path(id, name).exists();
+            has("f") && has("deleted-on-n3") && !has("deleted-on-n1")
+        };
+        NODES.into_iter().all(is_merged) && listed().contains("deleted-on-n1")
+    });
+    assert_contains(&listed(), "deleted-on-n3");
+}
+
+#[test]
+fn majority_that_has_started_over_gets_the_files_of_other_implementation() {
+    // Without the first script, the trees share that entry if they import the file within one second.
+    for script in ["touch -d 2020-02-02 /etc/pve/corosync.conf", "true"] {
+        start_over_next_to_other_implementation(script);
+    }
+}
+
+fn start_over_next_to_other_implementation(script: &str) {
+    let peer = or_skip!(needed_peer());
+    let mut cluster = or_skip!(three_nodes());
+    sh(&cluster, 1, script);
+    create_guests(&cluster, 3, 100..120);
+    write(&cluster, 3, "key", "old");
+    cluster.binaries[2] = peer;
+    NODES.into_iter().for_each(|id| stop(&mut cluster, id));
+    for id in [1, 2] {
+        sh(&cluster, id, "rm /var/lib/pve-cluster/config.db*");
+        cluster.start_node(id).unwrap();
+    }
+    cluster.await_writable(1, true).unwrap();
+    write(&cluster, 1, "key", "new");
+    write(&cluster, 1, "priv/since", "text");
+    cluster.start_node(3).unwrap();
+    await_true(SYNC_DEADLINE, "the files of both sides", || {
+        let paths = [guest_name(3, 119), "priv/since".to_owned()];
+        let has_both = |id| paths.iter().all(|path| cluster.path(id, path).exists());
+        NODES.into_iter().all(has_both)
+    });
+    has_guests(&cluster, 3, 100..120);
+    has_everywhere(&cluster, "key", "old");
 }
 
 #[test]

@@ -328,6 +328,8 @@ impl Participant {
     /// Ends the session. Until the next one begins, this member neither counts nor sends notes about progress.
     fn end_session(&mut self) {
         let begun = self.session.take().filter(|_| self.elected.is_none());
+        let legacy = begun.iter().flat_map(Session::legacy).map(|it| it.node);
+        self.standing.part_from_legacy(legacy, self.replica.tree());
         if let Some(session) = begun.filter(|it| self.standing.unproven_session() == Some(it.id)) {
             self.candidacy.set_reports(session.id, session.reports());
         }

@@ -174,9 +174,12 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Both sides have changed a path. The cluster's version stands, except after a takeover.
+    /// Both sides have changed a path. The cluster's version stands, unless it has overruled a serving majority with which it
+    /// has a past in common.
     fn contest(&mut self, pair: &Pair<'_>) {
-        if self.is_takeover() || self.trees.has_better_status(pair, Answer::Changed) {
+        let is_related = self.trees.last_common() > TreeVersion::ZERO;
+        let prevails = self.is_takeover() && self.trees.node.is_serving && is_related;
+        if prevails || self.trees.has_better_status(pair, Answer::Changed) {
             let reason = pair.theirs.map_or(RESTORED, |_| OVERRULED);
             self.conflict(pair.place(), pair.theirs, reason);
             return self.replace(pair, &Phase::Pending);

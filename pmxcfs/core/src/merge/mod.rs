@@ -53,7 +53,7 @@ pub(crate) struct Divergence<'a> {
     pub estimate: TreeVersion,
     /// Which differences may or may not be changes.
     pub doubt: Uncertainty,
-    /// `own` when it went offline, if known. Its entries above `fork` are not common history.
+    /// `own` when it went offline, or when the legacy leader left, if known. Its entries above `fork` are not common history.
     pub base: Option<&'a Tree>,
     /// Which differences are changes.
     pub scope: Scope,
@@ -179,7 +179,8 @@ pub(crate) struct Uncertainty {
     /// After the first of these versions and up to the second, the node may have missed changes as it dropped
     /// out of the ring.
     pub unproven: Option<(TreeVersion, TreeVersion)>,
-    /// It may have had what the cluster created after the fork, up to this version, under lower versions.
+    /// It may have had what the cluster created after the fork, up to this version, under lower versions. After a takeover,
+    /// either side may have had what the other one created up to this version, because the fork is only an estimate.
     pub renumbered: Option<TreeVersion>,
     /// Set if it comes from a daemon that keeps no lineage.
     pub unrecorded: Option<Unrecorded>,

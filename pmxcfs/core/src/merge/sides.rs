@@ -397,6 +397,10 @@ impl<'a> Divergence<'a> {
         if self.is_as_at_fork(path) {
             return false;
         }
+        let was_early = Some(own.created()) <= self.doubt.renumbered;
+        if self.scope == Scope::Takeover && (was_early || self.is_in_base(path)) {
+            return true;
+        }
         let moved_from = self.base.and_then(|base| guest_elsewhere(base, path));
         let common = self.common(moved_from.as_deref().unwrap_or(path));
         if common.entry().is_some() {

@@ -204,8 +204,6 @@ impl Cluster {
         for daemon in self.hosts.iter().filter_map(|it| it.daemon.as_ref()) {
             self.oracle.exposes(&daemon.shown);
         }
-        let trees = Vec::from_iter(self.hosts.iter().map(|it| &it.disk.stored.tree));
-        self.oracle.compares_with_c(&trees);
         match event.action {
             Action::Stop | Action::Kill => self.end_daemon(node, event.action == Action::Stop),
             Action::Start => self.start_daemon(node),

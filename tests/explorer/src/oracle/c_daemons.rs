@@ -8,7 +8,6 @@
 use pmxcfs::memdb::Tree;
 
 use super::{Changes, Oracle, Verdict, each, set_of, violation};
-use crate::objects::Object;
 
 impl Oracle {
     /// What our nodes in this group have acknowledged or shown without a majority.
@@ -18,23 +17,11 @@ impl Oracle {
         self.pasts(known) & !self.pasts(self.committed | self.forgotten) & !self.legacy
     }
 
-    /// Before an event, the nodes have stored these trees. If a C daemon has deleted a guest that is newer than all entries
-    /// which it shares with a serving majority, no daemon can tell that from a guest which the majority has created since.
-    pub(crate) fn compares_with_c(&mut self, trees: &[&Tree]) {
-        self.hidden = 0;
-        let ours = each((self.serving & !self.c_daemons).into()).next();
-        let (Some(ours), Some(theirs)) = (ours, each(self.c_daemons.into()).next()) else {
-            return;
-        };
-        let (ours, theirs) = (trees[ours], trees[theirs]);
-        let entries = ours.entries().values();
-        let shared = entries.filter(|it| theirs.get(it.inode) == Some(it));
-        let newest = shared.map(|it| it.version).max();
-        let is_hidden = |object: Object| {
-            let entry = object.path(ours).and_then(|it| ours.find(it.as_bytes()));
-            object.read(theirs).is_none() && entry.map(|it| it.inode.0) > newest
-        };
-        self.hidden = self.all(|it| matches!(it.object, Object::Guest(_)) && is_hidden(it.object));
+    /// What only C daemons on other nodes have shown, while the caller still waits. They do not wait for a commit.
+    pub(super) fn shown_early(&self, node: usize) -> Changes {
+        let is_other_c = |it: &usize| self.c_daemons >> it & 1 == 1 && *it != node;
+        let (theirs, ours): (Vec<_>, Vec<_>) = (0..self.known.len()).partition(is_other_c);
+        self.known_to(&theirs) & !self.known_to(&ours) & !self.acknowledged
     }
 
     /// Notes which changes may give way when the trees of this group meet.
@@ -48,7 +35,6 @@ impl Oracle {
         if self.serving & set_of(group) & !self.c_daemons != 0 {
             served = self.served();
             self.outranked |= floor & !served;
-            self.void |= floor & !served & self.hidden;
         }
         self.outranked |= offline;
         self.void |= met & !floor & !offline & !served;

@@ -111,8 +111,6 @@ pub(crate) struct Oracle {
     forgotten: Changes,
     /// What may give way next to a C daemon even if it has the highest version, as a listed conflict.
     outranked: Changes,
-    /// See [`Self::compares_with_c`].
-    hidden: Changes,
     /// What may be a conflict although it has no rival.
     yielded: Changes,
     /// What readers could see before the present event, also without write bits. Everything, if that is not judged.
@@ -173,7 +171,6 @@ impl Oracle {
             legacy: 0,
             forgotten: 0,
             outranked: 0,
-            hidden: 0,
             yielded: 0,
             exposed: Changes::MAX,
             serving: 0,
@@ -498,7 +495,8 @@ impl Oracle {
         has_majority: bool,
     ) -> Verdict {
         let promised = self.all(|it| self.goes_forward() || !it.object.is_volatile());
-        self.keeps(node, tree, self.known_to(members) & promised, "no takeover")?;
+        let due = self.known_to(members) & promised & !self.shown_early(node);
+        self.keeps(node, tree, due, "no takeover")?;
         self.shares(node, tree, members);
         self.keeps_floor(node, tree)?;
         self.keeps_floor_next_to_c(node, tree, members)?;

@@ -354,9 +354,10 @@ impl Election {
         nodes.sort_unstable();
         nodes.dedup();
 
-        let is_takeover = |mine: &Claim| {
+        let is_overruled = |mine: &Claim| {
             self.is_live(mine) && !mine.continuous_members.contains(&self.node(leader))
         };
+        let is_takeover = self.claim(leader).is_none() && self.claim(own).is_some_and(is_overruled);
         Elected {
             session: SessionId(session),
             leader: Leader {
@@ -365,8 +366,7 @@ impl Election {
                 has_stayed: self
                     .claims()
                     .any(|(at, it)| has_tree(&at) && !it.continuous_members.is_empty()),
-                is_takeover: self.claim(leader).is_none()
-                    && self.claim(own).is_some_and(is_takeover),
+                takeover_by: is_takeover.then(|| self.node(leader)),
                 knows_node: self.has_lost_identity(own),
                 earlier_mergers: self.earlier_mergers(own),
                 oldest: self.oldest,

@@ -18,7 +18,7 @@ mod set_aside;
 mod spans;
 mod watermarks;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use self::{candidacy::Elected, watermarks::Watermarks};
 use crate::{
@@ -55,6 +55,9 @@ pub(super) struct Standing {
     is_left_behind: bool,
     /// All later changes have come from the only other member of their session. It is not stored.
     followed_since: TreeVersion,
+    /// By node, this tree as it was when a legacy member left. If that member overrules the majority on its return, it
+    /// shows what each side has deleted. It is not stored.
+    left_by_legacy: BTreeMap<u32, Tree>,
 }
 
 /// The other members of an offline session.
@@ -228,6 +231,7 @@ impl Standing {
         peers: OfflinePeers,
     ) {
         self.is_left_behind &= term.is_none();
+        (self.left_by_legacy).retain(|node, _| !elected.leader.members.contains(node));
         let own = std::mem::take(&mut self.lineage);
         let claimed = elected.leader.claim.as_ref().and_then(|it| it.committed);
         self.watermarks.leader_committed = claimed.unwrap_or(version).min(version);
@@ -357,6 +361,12 @@ impl Standing {
 
     pub(super) fn is_left_behind(&self) -> bool {
         self.is_left_behind
+    }
+
+    /// A session ends with this tree. The legacy members on these `nodes` may be absent from the next one.
+    pub(super) fn part_from_legacy(&mut self, nodes: impl Iterator<Item = u32>, tree: &Tree) {
+        let trees = nodes.map(|node| (node, tree.clone()));
+        self.left_by_legacy.extend(trees);
     }
 
     /// A minority accepts no more changes.

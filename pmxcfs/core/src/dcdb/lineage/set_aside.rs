@@ -225,7 +225,7 @@ impl Standing {
         queue: &mut MergeQueue,
         now: u32,
     ) -> SetAside {
-        let (plan, is_continued) = self.plan((old, new), leader, queue);
+        let (mut plan, is_continued) = self.plan((old, new), leader, queue);
         tracing::info!(
             "this node takes the leader's files in place of its version {}: {}",
             old.version(),
@@ -247,13 +247,18 @@ impl Standing {
             until: TreeVersion::ZERO,
         };
         let (fork, scope) = merge.unwrap_or((plan.kept.max(plan.estimate), unchanged));
+        let left = std::mem::take(&mut self.left_by_legacy);
+        let left = leader.takeover_by.and_then(|node| left.get(&node));
+        if leader.takeover_by.is_some() {
+            plan.doubt.renumbered = left.map(Tree::version).or(self.lineage.last_with_legacy());
+        }
         let divergence = Divergence {
             own: old,
             cluster: new,
             fork,
             estimate: plan.estimate,
             doubt: plan.doubt,
-            base: self.base.as_ref(),
+            base: left.or(self.base.as_ref()),
             scope,
             sessions: &plan.sessions,
             past: &self.past(old),

@@ -70,6 +70,12 @@ impl Lineage {
         capped(version, self.spans.first().map(|span| span.start))
     }
 
+    /// The version after which no legacy member can have followed the tree: all sessions since have had a term.
+    pub(in crate::dcdb) fn last_with_legacy(&self) -> Option<TreeVersion> {
+        let with_term = self.spans.iter().rev().take_while(|it| it.term.is_some());
+        with_term.last().map(|span| span.start)
+    }
+
     /// Whether the tree has grown from an empty database.
     pub(in crate::dcdb) fn began_blank(&self) -> bool {
         self.spans

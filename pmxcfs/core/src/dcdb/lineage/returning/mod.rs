@@ -27,8 +27,8 @@ pub(in crate::dcdb) struct Leader {
     /// Whether some member with that tree has stayed in the group since the tree was a majority's, even if the rest of
     /// that majority has left.
     pub(in crate::dcdb) has_stayed: bool,
-    /// Whether a legacy member overrules the running majority to which this member belongs.
-    pub(in crate::dcdb) is_takeover: bool,
+    /// The node of a legacy member that overrules the running majority to which this member belongs.
+    pub(in crate::dcdb) takeover_by: Option<u32>,
     /// Whether the cluster has had this member's node, with another database.
     pub(in crate::dcdb) knows_node: bool,
     /// How many members give up the same tree, and merge before this one.
@@ -214,7 +214,7 @@ fn idle_side(
     estimate: TreeVersion,
 ) -> Option<Case> {
     let claim = leader.claim.as_ref()?;
-    if leader.is_takeover || own.lineage.repaired.or(claim.lineage.repaired).is_some() {
+    if leader.takeover_by.is_some() || own.lineage.repaired.or(claim.lineage.repaired).is_some() {
         return None;
     }
     match fork {
@@ -235,7 +235,7 @@ fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
         theirs.term == lineage.term && kind >= Some(OfflineKind::Forced)
     };
     match (lineage.trust, offline, fork) {
-        _ if leader.is_takeover => Case::Overruled,
+        _ if leader.takeover_by.is_some() => Case::Overruled,
         (Trust::Verified, Some(_), Some(fork)) => Case::Ahead(fork),
         (Trust::Unverified { .. }, Some(offline), Some(fork)) if fork.version >= offline.base => {
             Case::Ahead(fork)
