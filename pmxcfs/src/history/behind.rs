@@ -45,10 +45,9 @@ fn lock(kind: libc::c_int, first: RoundNumber, count: RoundNumber) -> libc::floc
 
 /// Tells readers whether the log in this directory lacks a round. The lock is released if the daemon ends.
 pub(super) fn announce(dir: &File, round: RoundNumber, is_behind: bool) {
-    let kind = if is_behind {
-        libc::F_RDLCK
-    } else {
-        libc::F_UNLCK
+    let kind = match is_behind {
+        true => libc::F_RDLCK,
+        false => libc::F_UNLCK,
     };
     // On a file system without locks, readers do not wait.
     let locked = fcntl(dir, FcntlArg::F_OFD_SETLK(&lock(kind, round, 1)));

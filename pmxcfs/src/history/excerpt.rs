@@ -29,7 +29,7 @@ use bytes::Bytes;
 
 use super::{
     chain::Chain,
-    edge::{Edge, Log, Mark, Point, Reach, path_in},
+    edge::{Edge, Log, Mark, Point, Reach, Stretch, path_in},
     index::Index,
     record::{Entry, Event},
     retention::Id,
@@ -236,11 +236,14 @@ impl<'a> Excerpt<'a> {
         let notes = of_kind(Reach::Note).map(Edge::end);
         self.waiting
             .extend(notes.filter(|end| noted.contains(&end.0) && !ends.contains(end)));
-        let heads = self.index.heads()?;
+        let (heads, stretches) = (self.index.heads()?, self.index.stretches()?);
         let is_no_head = |tip: &Id| heads.iter().all(|head| head.0 != *tip);
         self.add(Vec::from_iter(self.index.tip()?.filter(is_no_head)))?;
         for (id, head, is_past) in heads {
-            self.waiting.extend(is_past.then_some(head.end()));
+            // Pruning can raise a floor, and so bring a bridge back into the past.
+            let spans = |it: &Stretch| head.since < it.floor.0 && it.floor.0 <= head.version;
+            let is_needed = is_past || stretches.iter().any(spans);
+            self.waiting.extend(is_needed.then_some(head.end()));
             self.waiting
                 .extend((is_past && !self.needs_content).then_some(head.start()));
             let place = self.index.place(id)?;
@@ -248,7 +251,6 @@ impl<'a> Excerpt<'a> {
                 self.insert(place, Source::Index(id), head);
             }
         }
-        let stretches = self.index.stretches()?;
         self.waiting
             .extend(stretches.iter().flat_map(|it| [it.top, it.floor]));
         self.log.skipped = Some(stretches);

@@ -378,8 +378,9 @@ fn run_pruned(seeds: impl Iterator<Item = u64>) {
 
 #[test]
 fn pruned_index_has_chain_of_whole_log() {
-    // In these two, an idle edge leaves that is the only way to others, and a new edge bypasses a thinned one.
-    run_pruned((0..30).chain([775_566_073_011, 775_566_073_430]));
+    // In these three, an idle edge leaves that is the only way to others, a new edge bypasses a thinned one, and a
+    // bridge is needed again.
+    run_pruned((0..30).chain([775_566_073_011, 775_566_073_430, 958_321_765_148]));
 }
 
 #[test]
