@@ -187,8 +187,9 @@ struct Node {
     version: usize,
     /// How many questions were asked of a log with an index, and for how many an excerpt was read.
     counts: [usize; 2],
-    /// If the log is pruned: how often that has removed edges, and how often the index has outlasted that.
-    prunings: Option<[usize; 2]>,
+    /// If the log is pruned: how often that has removed edges, how often the index has outlasted that, and how often it
+    /// has not although no overlapping edge was thinned.
+    prunings: Option<[usize; 3]>,
 }
 
 impl Node {
@@ -275,8 +276,9 @@ impl Node {
         let (size, age) = (size as u64, age as u64);
         let loses_tip = upkeep::prune(self.files.dir.path(), Limits { size, age }, now).unwrap();
         let (after, is_indexed) = (self.files.whole(), index::exists(self.files.dir.path()));
-        if let Some([all, indexed]) = self.prunings.as_mut().filter(|_| after != before) {
+        if let Some([all, indexed, needless]) = self.prunings.as_mut().filter(|_| after != before) {
             (*all, *indexed) = (*all + 1, *indexed + usize::from(is_indexed));
+            *needless += usize::from(!is_indexed && !has_thinned_overlap(&before, &after));
         }
         if is_indexed {
             self.files.check_index();
@@ -360,27 +362,44 @@ fn excerpt_has_chain_of_whole_log() {
     run(0..30);
 }
 
-fn run_pruned(seeds: impl Iterator<Item = u64>) {
-    let [mut all, mut indexed] = [0; 2];
+/// Whether an edge with only samples has changed or gone that has some of its versions in common with another.
+fn has_thinned_overlap(before: &Log, after: &Log) -> bool {
+    let changes = || before.edges.iter().filter(|it| it.reach == Reach::Changes);
+    let mut thinned = changes().filter(|it| it.is_idle() && !after.edges.contains(it));
+    thinned.any(|one| {
+        let mut others = changes().filter(|it| (it.since, it.version) != (one.since, one.version));
+        others.any(|it| it.since < one.version && one.since < it.version)
+    })
+}
+
+/// Returns how many prunings there were, and how many of them the index has outlasted.
+fn run_pruned(seeds: impl Iterator<Item = u64>) -> (usize, usize) {
+    let [mut all, mut indexed, mut needless] = [0; 3];
     for seed in seeds {
         println!("seed {seed}");
         let mut node = Node::new(seed);
-        node.prunings = Some([0; 2]);
+        node.prunings = Some([0; 3]);
         while node.version < Node::VERSIONS {
             node.step();
         }
         let prunings = node.prunings.unwrap();
         (all, indexed) = (all + prunings[0], indexed + prunings[1]);
+        needless += prunings[2];
     }
-    println!("the index has outlasted {indexed} of {all} prunings");
-    assert!(indexed * 4 > all * 3, "{indexed} of {all}");
+    println!(
+        "the index has outlasted {indexed} of {all} prunings, and was lost without an overlap in {needless}"
+    );
+    assert!(needless * 20 < all, "{needless} of {all}");
+    (all, indexed)
 }
 
 #[test]
 fn pruned_index_has_chain_of_whole_log() {
     // In these three, an idle edge leaves that is the only way to others, a new edge bypasses a thinned one, and a
     // bridge is needed again.
-    run_pruned((0..30).chain([775_566_073_011, 775_566_073_430, 958_321_765_148]));
+    let (all, indexed) =
+        run_pruned((0..30).chain([775_566_073_011, 775_566_073_430, 958_321_765_148]));
+    assert!(indexed * 4 > all * 3, "{indexed} of {all}");
 }
 
 #[test]
