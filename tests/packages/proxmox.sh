@@ -208,6 +208,8 @@ await 30 "the link to go down" n2 'pvecm quorum --force-local --dry-run'
 check "the other node changes corosync.conf" n2 'pvecm quorum --force-local --yes && \
     sed "s/config_version: .*/config_version: 99/" /etc/pve/corosync.conf >/tmp/conf && \
     cp /tmp/conf /etc/pve/corosync.conf'
+# Until then, n1 could join the ring with its old file.
+await 30 "the reload" n2 "corosync-lite status --json | grep -E '\"config_version\": ?99'"
 boot n1
 await 120 "quorum with the new file" n1 "$quorate && grep 'config_version: 99' /etc/corosync/corosync.conf"
 check "it runs corosync-lite after the reboot" n1 'pgrep -x corosync-lite && ! pgrep -x corosync'
