@@ -56,7 +56,7 @@ mod test_support;
 pub mod tools;
 mod watch;
 
-use pmxcfs_core::merge;
+use pmxcfs_core::{access_rules, merge};
 #[cfg_attr(doc, doc(hidden))]
 pub use pmxcfs_core::{dfsm, status};
 #[doc(inline)]

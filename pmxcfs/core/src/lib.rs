@@ -20,6 +20,8 @@ macro_rules! ensure {
     };
 }
 
+#[doc(hidden)]
+pub mod access_rules;
 pub mod confwatch;
 pub mod dcdb;
 pub mod dfsm;

@@ -8,10 +8,10 @@ use anyhow::Result;
 use bytes::Bytes;
 
 use super::{Amendment, Lookup, Return};
-use crate::merge::{
-    record::Version,
-    rules::{Edits, LAST_RULES, RULES, RuleSet, directory_of, edited, in_force, is_blank},
+use crate::access_rules::{
+    Edits, LAST_RULES, RULES, RuleSet, directory_of, edited, in_force, is_blank,
 };
+use crate::merge::record::Version;
 
 fn content(version: Version) -> Bytes {
     match version {

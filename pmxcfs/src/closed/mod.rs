@@ -11,11 +11,9 @@ use bytes::Bytes;
 
 pub(crate) use crate::merge::Amendment;
 use crate::{
+    access_rules::{LAST_RULES, RULES},
     memdb::Tree,
-    merge::{
-        record::Version,
-        rules::{LAST_RULES, RULES},
-    },
+    merge::record::Version,
 };
 
 /// What a tree has at a path.

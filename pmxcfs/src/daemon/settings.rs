@@ -7,7 +7,7 @@ use std::{ffi::OsString, fs, io, path::Path};
 use clap::{CommandFactory as _, Parser as _, parser::ValueSource};
 
 use super::cli::Cli;
-use crate::{address::group_id, merge::rules::decode};
+use crate::{access_rules::decode, address::group_id};
 
 /// The file, with lines such as `metrics = 127.0.0.1:9105`.
 pub const PATH: &str = "/etc/pmxcfs.conf";

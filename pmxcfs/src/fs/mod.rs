@@ -78,7 +78,7 @@ pub use virt::{StatusSource, Virtual, vmlist};
 
 use corosync_os::locks::Unpoisoned as _;
 
-pub(crate) use crate::merge::rules::{Grant, RULES, USUAL_GROUP};
+pub(crate) use crate::access_rules::{Grant, RULES, USUAL_GROUP};
 use crate::{
     dcdb::Backend,
     memdb::{Inode, Tree},

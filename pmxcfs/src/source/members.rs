@@ -17,11 +17,11 @@ use super::{
     stream::{BLOCK, Format, HEAD, Stream, UNPACKED_MAX, format, has_data, invalid},
 };
 use crate::{
+    access_rules::text_among,
     fs::Rules,
     memdb::{
         MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, components, inside, join, printable, split,
     },
-    merge::rules::text_among,
     store::{DB_FILE, error::too_large, files::write_new},
 };
 

@@ -21,17 +21,14 @@ use super::{
     repair,
 };
 use crate::{
+    access_rules::{Edits, RULES, Rule, directory, edited, text_of},
     clock, closed,
     cluster::REPORT_FILE,
     daemon::AccessAction,
     files,
     fs::{Rules, is_file_of_proxmox},
     memdb::{LOCK_LIFETIME_SECS, Stamp, Tree},
-    merge::{
-        paths::CONF,
-        record::Version,
-        rules::{Edits, RULES, Rule, directory, edited, text_of},
-    },
+    merge::{paths::CONF, record::Version},
     store::{Opened, Store},
 };
 

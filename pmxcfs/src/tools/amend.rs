@@ -5,10 +5,11 @@ use bytes::Bytes;
 
 use super::mount::Mount;
 use crate::{
+    access_rules::RULES,
     closed::{self, Amendment, Lookup, Return},
     fs::{Grant, Rules},
     memdb::printable,
-    merge::{record::Version, rules::RULES},
+    merge::record::Version,
 };
 
 /// What the admin has asked for expressly.

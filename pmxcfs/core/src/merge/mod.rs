@@ -22,7 +22,6 @@ mod queue;
 mod reason;
 mod receipts;
 pub mod record;
-pub mod rules;
 mod sides;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,9 +8,9 @@ use corosync_os::locks::Unpoisoned as _;
 
 use super::super::Fs;
 use crate::{
+    access_rules::{LAST_RULES, RULES, is_blank, text_of},
     dcdb::{Applied, Caller},
     memdb::{Op, Stamp, Tree, split},
-    merge::rules::{LAST_RULES, RULES, is_blank, text_of},
 };
 
 /// The operations that give the copy this content.

@@ -28,8 +28,8 @@ pub use self::rules::Rules;
 pub(crate) use self::{groups::find_group, problems::is_file_of_proxmox};
 use super::{Fs, InvalidationQueue, Node, perm::masked};
 use crate::{
+    access_rules::{Grant, LAST_RULES, RULES, is_blank, text_of},
     memdb::{Tree, TreeEntry},
-    merge::rules::{Grant, LAST_RULES, RULES, is_blank, text_of},
 };
 
 /// The group and mode that this host shows for a path.

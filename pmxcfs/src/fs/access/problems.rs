@@ -11,8 +11,8 @@ use super::{
     rules::{Rules, read_or_empty},
 };
 use crate::{
+    access_rules::{BAD_LINES_MAX, LAST_RULES, RULES, Rule, is_blank},
     memdb::OBSERVED_PATHS,
-    merge::rules::{BAD_LINES_MAX, LAST_RULES, RULES, Rule, is_blank},
 };
 
 /// Most problems that are named.

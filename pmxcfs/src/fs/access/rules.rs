@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::super::perm::{dir_mode, file_mode};
 use crate::{
+    access_rules::{Grant, RuleSet, in_force},
     memdb::{Tree, components},
-    merge::rules::{Grant, RuleSet, in_force},
 };
 
 /// The rules of a tree.

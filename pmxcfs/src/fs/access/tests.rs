@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
+    access_rules::{Edits, Rule, edited},
     memdb::OBSERVED_PATHS,
-    merge::rules::{Edits, Rule, edited},
     test_support::{apply_all, mkdir, new_file, stamp},
 };
 

@@ -11,12 +11,10 @@ use bytes::Bytes;
 
 use super::past::{Past, Row};
 use crate::{
+    access_rules::{RULES, is_blank},
     history::{Event, Kind, Listed, Origin, forget::is_covered},
     memdb::{GuestPath, printable},
-    merge::{
-        record::Version as Wanted,
-        rules::{RULES, is_blank},
-    },
+    merge::record::Version as Wanted,
     tools::{
         amend::Asked,
         diff,

@@ -6,9 +6,10 @@ use anyhow::{Context as _, Result};
 
 use super::{file::directory_error, names::nodes_in, past::Past};
 use crate::{
+    access_rules::RULES,
     history::{self, Changes, Log, Timeline},
     memdb::{Tree, inside},
-    merge::{paths::CONF, rules::RULES},
+    merge::paths::CONF,
     tools::{Database, inspect, paths::tree_path},
 };
 

@@ -10,6 +10,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::{MergeQueue, Stage, chunk::Chunk};
 use crate::{
+    access_rules::{
+        Edits, LAST_RULES, RULES, RuleSet, directory, directory_of, edited, is_blank, text_of,
+    },
     memdb::{Op, Tree},
     merge::{
         Context, Divergence, Rows, Step,
@@ -18,9 +21,6 @@ use crate::{
         decide::{Attempt, Verdict},
         paths::{find, listed},
         record::Version,
-        rules::{
-            Edits, LAST_RULES, RULES, RuleSet, directory, directory_of, edited, is_blank, text_of,
-        },
     },
     numbers::TreeVersion,
 };

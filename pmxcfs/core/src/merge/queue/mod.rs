@@ -28,8 +28,8 @@ use super::paths::{CONF, HA_STATUS, RECEIPTS, find, guest_elsewhere, is_volatile
 use super::reason::Reason;
 use super::receipts::{Receipt, Receipts};
 use super::record::{DIR, Record, Version, is_part};
-use super::rules::RULES;
 use super::{Context, Outcome, Rows, Step};
+use crate::access_rules::RULES;
 use crate::memdb::{Op, Tree, components, printable};
 use crate::numbers::TreeVersion;
 

@@ -1,7 +1,7 @@
 //! No step of a merge gives a restricted file new readers.
 
 use super::*;
-use crate::merge::rules::{LAST_RULES, RULES, RuleSet};
+use crate::access_rules::{LAST_RULES, RULES, RuleSet};
 
 const CLOSED: &str = "db root 0600\n";
 
