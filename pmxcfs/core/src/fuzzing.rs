@@ -206,8 +206,9 @@ pub fn merge_seeds() -> Vec<Bytes> {
         caution: None,
         node: &merge::Returner::default(),
     };
-    let rows = MergeQueue::default().add(&trees, STAMP.mtime).into_iter();
-    rows.filter_map(|(_, row)| row).collect()
+    let mut queue = MergeQueue::default();
+    queue.add(&trees, STAMP.mtime);
+    queue.take_unsaved().into_values().flatten().collect()
 }
 
 fn conflict_record() -> merge::record::Record {

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
     memdb::{Digest, GuestPath, Tree},
-    merge::{Context, MergeQueue, Rows, Step, paths::RECEIPTS},
+    merge::{Context, MergeQueue, Step, paths::RECEIPTS},
     numbers::{SessionId, Term, TreeVersion},
     wire::{
         MemberId,
@@ -351,7 +351,8 @@ impl Participant {
         self.events.push_back(Event::Conf { reload: true });
     }
 
-    fn save(&mut self, rows: Rows) {
+    fn save_merge_queue(&mut self) {
+        let rows = self.merge_queue.take_unsaved();
         if !rows.is_empty() {
             let edits = rows.into_iter().map(ledger::unmerged_edit);
             self.events.push_back(Event::Ledger(edits.collect()));
@@ -360,7 +361,7 @@ impl Participant {
 
     fn report_replaced(&mut self, tree: Box<Tree>, aside: SetAside) {
         self.candidacy.forget_reports();
-        self.save(aside.rows);
+        self.save_merge_queue();
         self.events.push_back(Event::Replaced {
             tree,
             warning: aside.warning,
@@ -397,9 +398,8 @@ impl Participant {
         // The claim leaves out a guest whose move to this node waits to be merged.
         let stakes = &mut elected.leader.stakes;
         stakes.used.guests.extend(&self.guests);
-        let vetoed =
-            self.merge_queue
-                .leave_running(stakes, self.replica.tree(), &self.names, self.unix);
+        self.merge_queue
+            .leave_running(stakes, self.replica.tree(), &self.names, self.unix);
         let peers = match session.legacy() {
             _ if !session.kind.is_offline() || session.is_alone() => OfflinePeers::None,
             [] => OfflinePeers::Current,
@@ -416,7 +416,7 @@ impl Participant {
         let nodes = session.members().filter(|_| is_running);
         self.candidacy
             .set_continuous(nodes.map(|member| member.node).collect());
-        self.save(vetoed);
+        self.save_merge_queue();
         self.events.push_back(event(version));
     }
 

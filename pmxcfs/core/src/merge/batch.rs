@@ -12,14 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{BufMut, Bytes};
 
 use super::{
-    Context, Divergence, Stretch,
+    Context, Divergence, Ops, Stretch,
     change::{OfflineChange, seal, unseal},
     paths::{is_lock, is_status, is_temporary, listed},
     receipts::{Receipt, Receipts, key_of},
     record::{self, Version},
 };
 use crate::{
-    memdb::{Op, Tree, TreeEntry},
+    memdb::{Tree, TreeEntry},
     numbers::TreeVersion,
 };
 
@@ -298,12 +298,7 @@ impl Batch {
     }
 
     /// The operations that put a receipt in place of the last one; none if the tree needs none.
-    pub(super) fn record(
-        &self,
-        tree: &Tree,
-        node: &Context,
-        mut receipt: Receipt,
-    ) -> Vec<(Op, Option<TreeVersion>)> {
+    pub(super) fn record(&self, tree: &Tree, node: &Context, mut receipt: Receipt) -> Ops {
         let mut receipts = Receipts::of(tree);
         // For members of earlier releases, whose lineage does not tell them.
         receipts.forgotten = receipts.forgotten.max(node.lost_receipts);

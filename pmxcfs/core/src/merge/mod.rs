@@ -254,16 +254,18 @@ pub(crate) struct Context {
 }
 
 /// Rows to put (`Some`) or delete (`None`), in one transaction.
-pub(crate) type Rows = Vec<(u64, Option<Bytes>)>;
+pub(crate) type Rows = BTreeMap<u64, Option<Bytes>>;
+
+/// Operations in order, each only if the entry at its path has that version (or is `ABSENT`).
+pub(crate) type Ops = Vec<(Op, Option<TreeVersion>)>;
 
 /// What the caller must do before it asks for the next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Store these rows on this node, and sync them.
     Save(Rows),
-    /// Submit these in order, each only if the entry at its path has that version (or is `ABSENT`).
-    /// Then call [`MergeQueue::submitted`].
-    Submit(Vec<(Op, Option<TreeVersion>)>),
+    /// Submit these, and then call [`MergeQueue::submitted`].
+    Submit(Ops),
     /// Wait until a quorum has everything so far on disk.
     Sync,
     /// Write this to the daemon's log and the cluster log.

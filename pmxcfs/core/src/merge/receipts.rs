@@ -22,7 +22,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use bytes::Bytes;
 
 use super::{
-    Stretch,
+    Ops, Stretch,
     change::write,
     paths::{RECEIPTS, ancestors},
     record::{escape, unescape},
@@ -287,7 +287,7 @@ impl Receipts {
     }
 
     /// The operations that replace those of the tree, unless they change first; or that create their file.
-    pub(super) fn store(self, tree: &Tree) -> Vec<(Op, Option<TreeVersion>)> {
+    pub(super) fn store(self, tree: &Tree) -> Ops {
         let path = Bytes::from_static(RECEIPTS);
         if let Some(entry) = tree.find(RECEIPTS) {
             return vec![(write(path, self.text().into()), Some(entry.changed()))];

@@ -24,7 +24,7 @@ use self::{candidacy::Elected, watermarks::Watermarks};
 use crate::{
     confwatch::TREE_NAME,
     memdb::{Digest, GuestPath, Tree, TreeEntry},
-    merge::{Rows, Stretch, lock_count, lost_receipts, own_locks},
+    merge::{Stretch, lock_count, lost_receipts, own_locks},
     numbers::{SessionId, Term, TreeVersion, capped, non_zero},
     wire::lineage::{Departure, Lineage, Offline, OfflineKind, Running, Span, Trust},
 };
@@ -74,8 +74,6 @@ pub(super) enum OfflinePeers {
 /// What remains of a tree that a member gives up.
 #[derive(Debug, Default)]
 pub(super) struct SetAside {
-    /// The changes that wait to be merged.
-    pub(super) rows: Rows,
     /// The warning with which a copy of the database is kept, if one is.
     pub(super) warning: Option<String>,
     /// Whether the new tree is known to continue the old one: the next session began with exactly the old tree.

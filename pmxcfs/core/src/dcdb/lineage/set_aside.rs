@@ -9,7 +9,7 @@ use super::{
 use crate::{
     dcdb::release::Feature,
     memdb::Tree,
-    merge::{Divergence, MergeQueue, Returner, Rows, Scope, Uncertainty, estimate_fork},
+    merge::{Divergence, MergeQueue, Returner, Scope, Uncertainty, estimate_fork},
     numbers::{TreeVersion, non_zero},
     wire::lineage::{Offline, OfflineKind, Trust},
 };
@@ -18,16 +18,15 @@ const WITHDRAWN: &str = "this node's tree may hold changes that the cluster does
     them back, and keeps a copy of the old database in the backup directory";
 
 /// Drops the waiting changes that the leader's tree has outdated. It has this member's up to the version `kept`.
-fn drop_outdated(queue: &mut MergeQueue, new: &Tree, leader: &Leader, kept: TreeVersion) -> Rows {
+fn drop_outdated(queue: &mut MergeQueue, new: &Tree, leader: &Leader, kept: TreeVersion) {
     let verified = leader.lineage().filter(|it| it.trust == Trust::Verified);
     let past = verified.map(|it| it.stretches(TreeVersion::ZERO, new.version()));
-    let mut rows = queue.drop_contained(&past.unwrap_or_default());
+    queue.drop_contained(&past.unwrap_or_default());
     // The tree has no trace of a lock that was granted and released, and an older leader does not say.
     let running = leader.claim.as_ref().and_then(|it| it.running.as_ref());
     if running.map_or(queue.is_outbid(new.version()), |it| it.last_release > kept) {
-        rows.extend(queue.drop_local_locks());
+        queue.drop_local_locks();
     }
-    rows
 }
 
 impl Standing {
@@ -78,7 +77,7 @@ impl Standing {
                 queue,
                 now,
             );
-            aside.rows.extend(queue.wait_for_any(&shown));
+            queue.wait_for_any(&shown);
         }
         Some((self.rewind(shown, tree), aside))
     }
@@ -106,8 +105,8 @@ impl Standing {
             caution: None,
             node,
         };
+        queue.add(&divergence, now);
         SetAside {
-            rows: queue.add(&divergence, now),
             warning: Some(MergePlan::merging(queue.len())),
             is_continued: false,
         }
@@ -231,7 +230,7 @@ impl Standing {
             old.version(),
             plan.outcome
         );
-        let mut rows = drop_outdated(queue, new, leader, plan.kept);
+        drop_outdated(queue, new, leader, plan.kept);
         let waiting = queue.len();
         // A member whose own merge is under way does not wait for earlier mergers: its queued changes may build on the
         // old tree, or be part of it.
@@ -267,11 +266,11 @@ impl Standing {
             node: &self.returner(leader),
         };
         if merge.is_some() {
-            rows.extend(queue.add(&divergence, now));
-            rows.extend(queue.wait_for(earlier, new));
+            queue.add(&divergence, now);
+            queue.wait_for(earlier, new);
         }
-        rows.extend(queue.review(old, new, now));
-        rows.extend(queue.keep_running(&divergence, &leader.stakes, now));
+        queue.review(old, new, now);
+        queue.keep_running(&divergence, &leader.stakes, now);
         (self.base, self.shown, self.last_shown) = (None, None, None);
         (self.lineage.was_writable, self.last_release) = (false, TreeVersion::ZERO);
         self.followed_since = new.version();
@@ -284,7 +283,6 @@ impl Standing {
         self.watermarks.assert_order(new.version());
         let warning = plan.warning(is_doubtful, queue.len().saturating_sub(waiting));
         SetAside {
-            rows,
             warning,
             is_continued,
         }

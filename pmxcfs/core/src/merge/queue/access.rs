@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-use super::{MergeQueue, Stage, chunk::Chunk};
+use super::{MergeQueue, chunk::Chunk};
 use crate::{
     access_rules::{
         Edits, LAST_RULES, RULES, RuleSet, directory, directory_of, edited, is_blank, text_of,
     },
     memdb::{Op, Tree},
     merge::{
-        Context, Divergence, Rows, Step,
+        Context, Divergence,
         batch::Past,
         change::{OfflineChange, Phase, State, write},
         decide::{Attempt, Verdict},
@@ -54,13 +54,13 @@ impl MergeQueue {
         trees: &Divergence<'_>,
         found: &mut Vec<OfflineChange>,
         now: u32,
-    ) -> Rows {
+    ) {
         // Each side's copy is of its own rules.
         found.retain(|change| change.path != LAST_RULES);
         found.sort_by_key(is_of_rules);
         let own = RuleSet::of(trees.own);
         if own.is_empty() {
-            return Rows::new();
+            return;
         }
         // The guard of waiting changes may have gone into the tree that is given up.
         let has_guard = self.changes.values().any(|it| it.is_guard);
@@ -75,7 +75,7 @@ impl MergeQueue {
         let rule_of = |dir: &&str| Some(((*dir).to_owned(), Some(own.get(dir)?.clone())));
         let needed: Edits = dirs.iter().filter_map(rule_of).collect();
         if needed.is_empty() {
-            return Rows::new();
+            return;
         }
         let edits = RuleSet::of(trees.cluster).stricter(&own, dirs);
         if !edits.is_empty() {
@@ -89,29 +89,31 @@ impl MergeQueue {
             wanted: Version::File(edited(HEADING, &needed).into()),
             is_guard: true,
             ..OfflineChange::deletion(RULES.into(), now)
-        }])
+        }]);
     }
 
     /// Takes the next step of the guard in this row.
-    pub(super) fn plan_guard(&mut self, row: u64, tree: &Tree, node: &Context) -> Option<Step> {
-        let guard = self.changes.get(&row)?.clone();
-        let edits = self.edits_for(&guard, tree, node);
-        self.stage = Stage::Sync;
+    pub(super) fn plan_guard(
+        &mut self,
+        row: u64,
+        guard: &OfflineChange,
+        tree: &Tree,
+        node: &Context,
+    ) {
+        let edits = self.edits_for(guard, tree, node);
         // It is none of the admin's changes, so it is not counted.
         self.report.repeated.insert(row);
         if edits.is_empty() {
             self.finished.insert(row, None);
-            return None;
+            return;
         }
         if self.final_refusal(row).is_some() {
             let is_exposed = |it: &OfflineChange| {
                 it.wanted != Version::Absent
                     && directory_of(&it.path).is_some_and(|dir| edits.contains_key(dir))
             };
-            let held = self.changes.iter();
-            let held = held.filter(|(at, it)| **at == row || is_exposed(it));
-            let conflicts = held.map(|(at, it)| (*at, it.as_conflict(UNGUARDED)));
-            return Some(Step::Save(self.update(conflicts.collect())));
+            let held = [vec![row], self.rows_of(is_exposed)].concat();
+            return self.refuse(held, UNGUARDED);
         }
         let (path, found) = (Bytes::from(RULES), find(tree, RULES.as_bytes()));
         let attempt = Attempt {
@@ -130,9 +132,8 @@ impl MergeQueue {
             self.report.log(false, text);
         }
         let mut chunk = Chunk::default();
-        chunk.attempt(tree, row, &guard, attempt);
-        let rows = self.announce(chunk.ops, tree, node);
-        (!rows.is_empty()).then_some(Step::Save(rows))
+        chunk.attempt(tree, row, guard, attempt);
+        self.announce(chunk.ops, tree, node);
     }
 
     /// What a guard has to change. Nothing for what another node has merged: the admin may have opened that since.

@@ -8,7 +8,7 @@ use super::{MergeQueue, is_moot};
 use crate::{
     memdb::Tree,
     merge::{
-        Divergence, Rows, Stretch,
+        Divergence, Stretch,
         batch::{Batch, Past},
         change::{OfflineChange, Phase},
         companions::{is_companion, marks_of},
@@ -23,12 +23,12 @@ use crate::{
 };
 
 impl MergeQueue {
-    /// Finds the offline changes. Returns the rows to store together with the cluster's tree.
-    pub(crate) fn add(&mut self, trees: &Divergence<'_>, now: u32) -> Rows {
+    /// Finds the offline changes.
+    pub(crate) fn add(&mut self, trees: &Divergence<'_>, now: u32) {
         self.interrupted();
-        let mut rows = self.give_up_vanished(trees.own);
-        rows.extend(self.give_up_repeated(trees));
-        rows.extend(self.add_undone(trees.own, trees.past, now));
+        self.give_up_vanished(trees.own);
+        self.give_up_repeated(trees);
+        self.add_undone(trees.own, trees.past, now);
         let mut batch = self.batch.clone().unwrap_or(Batch::new(self.next_row));
         // Other members may not have these changes.
         batch.earlier = 0;
@@ -55,15 +55,14 @@ impl MergeQueue {
             later.extend(self.unapplied(trees.own));
         }
         for row in later {
-            rows.push((row, None));
-            let mut change = self.take(row);
+            let mut change = self.remove(row);
             if let Some(origin) = change.as_mut().and_then(|it| it.origin.as_mut()) {
                 origin.fork = origin.fork.min(trees.fork);
             }
             found.extend(change);
         }
-        rows.extend(self.guard_access(trees, &mut found, now));
-        rows.extend(self.enqueue(found));
+        self.guard_access(trees, &mut found, now);
+        self.enqueue(found);
         if needs_receipt {
             let files = listed(trees.own, |entry| !entry.is_dir());
             batch.files.extend(files.map(|(path, _)| key_of(&path)));
@@ -73,20 +72,20 @@ impl MergeQueue {
                     _ => batch.files.remove(&key_of(&change.path)),
                 };
             }
-            rows.extend([batch.content_row(), batch.steps_row()]);
+            self.unsaved
+                .extend([batch.content_row(), batch.steps_row()]);
             self.batch = Some(batch);
         }
-        rows
     }
 
     /// Turns into conflicts the waiting changes that the old tree may have had, and undone. The next tree would not show
     /// that. What this one still has of them is found again.
-    fn give_up_repeated(&mut self, trees: &Divergence<'_>) -> Rows {
+    fn give_up_repeated(&mut self, trees: &Divergence<'_>) {
         let (tree, Some(batch)) = (trees.own, &self.batch) else {
-            return Rows::new();
+            return;
         };
         let past = batch.past(tree, trees.past, trees.lost_receipts);
-        let repeated = self.changes.iter().filter(|(_, change)| {
+        let repeated = self.rows_of(move |change| {
             let version = version_at(tree, change.place());
             match change.phase {
                 _ if record::is_part(&change.path) => false,
@@ -97,30 +96,23 @@ impl MergeQueue {
                 _ => false,
             }
         });
-        let conflicts = Vec::from_iter(repeated.map(|(row, it)| (*row, it.as_conflict(REPEATED))));
-        drop(past);
-        self.update(conflicts)
+        self.refuse(repeated, REPEATED);
     }
 
     /// Adds a conflict for each file of [`Batch::undone`] that no change or conflict is about.
-    pub(super) fn add_undone(&mut self, tree: &Tree, past: &[Stretch], now: u32) -> Rows {
+    pub(super) fn add_undone(&mut self, tree: &Tree, past: &[Stretch], now: u32) {
         let Some(batch) = &mut self.batch else {
-            return Rows::new();
+            return;
         };
         let key = |change: &OfflineChange| key_of(&change.path);
         let waiting: BTreeSet<u32> = self.changes.values().map(key).collect();
         let reverted = self.reverted.iter().map(|(row, it)| (key(it), (*row, it)));
         let reverted = BTreeMap::from_iter(reverted);
-        let (mut rows, mut found) = (Rows::new(), Vec::new());
-        let is_raced = batch.is_raced(tree);
-        let paths = reverted
-            .iter()
-            .map(|(key, (_, change))| (*key, &change.path));
+        let paths = reverted.iter().map(|(key, (_, it))| (*key, &it.path));
+        let (is_raced, mut found) = (batch.is_raced(tree), Vec::new());
         for path in batch.undone(tree, past, &paths.collect()) {
             let (row, change) = reverted.get(&key_of(&path)).copied().unzip();
-            let mut conflict = change
-                .cloned()
-                .unwrap_or(OfflineChange::deletion(path, now));
+            let mut conflict = change.map_or(OfflineChange::deletion(path, now), Clone::clone);
             let id = record::id_of(&conflict.path, &conflict.wanted);
             let listed = tree.find(format!("{DIR}/{id}").as_bytes());
             if listed.is_some_and(|entry| entry.size() > 0)
@@ -130,68 +122,43 @@ impl MergeQueue {
                 continue;
             }
             batch.files.insert(key(&conflict));
-            rows.extend(row.map(|row| (row, None)));
             (conflict.phase, conflict.origin) = (Phase::Conflict(Reason::Undone), None);
-            found.push(conflict);
+            found.push((row, conflict));
         }
-        for (row, _) in &rows {
-            self.reverted.remove(row);
+        self.unsaved
+            .extend(found.first().map(|_| batch.content_row()));
+        for (reverted, conflict) in found {
+            if let Some(row) = reverted {
+                self.remove(row);
+            }
+            self.enqueue([conflict]);
         }
-        rows.extend((!found.is_empty()).then(|| batch.content_row()));
-        rows.extend(self.enqueue(found));
-        rows
     }
 
     /// Drops the changes if a tree with this past has had them all along: it comes from a node that made them too.
-    pub(crate) fn drop_contained(&mut self, past: &[Stretch]) -> Rows {
+    pub(crate) fn drop_contained(&mut self, past: &[Stretch]) {
         let is_contained = |batch: &Batch| Receipt::of_sessions(past).includes(batch.receipt());
-        if !self.batch.as_ref().is_some_and(is_contained) {
-            return Rows::new();
+        if self.batch.as_ref().is_some_and(is_contained) {
+            self.discard(|change| change.origin.is_some());
         }
-        self.discard(|change| change.origin.is_some())
     }
 
     /// Drops the locks that were left in local mode.
-    pub(crate) fn drop_local_locks(&mut self) -> Rows {
-        self.discard(|change| change.is_local)
-    }
-
-    pub(super) fn discard(&mut self, is_meant: impl Fn(&OfflineChange) -> bool) -> Rows {
-        let meant = self.changes.iter().filter(|(_, it)| is_meant(it));
-        let rows: Rows = meant.map(|(row, _)| (*row, None)).collect();
-        for (row, _) in &rows {
-            self.interrupted();
-            self.take(*row);
-        }
-        rows
-    }
-
-    pub(super) fn enqueue(&mut self, changes: Vec<OfflineChange>) -> Rows {
-        let mut rows = Rows::new();
-        for change in changes {
-            rows.push((self.next_row, Some(change.encode())));
-            self.insert(self.next_row, change);
-            self.next_row = self.next_row.saturating_add(1);
-        }
-        rows
+    pub(crate) fn drop_local_locks(&mut self) {
+        self.discard(|change| change.is_local);
     }
 
     /// The rows of the waiting changes that were made on top of later versions than this one.
     pub(crate) fn on_top_of(&self, version: TreeVersion) -> Vec<u64> {
-        let is_on_top = |change: &OfflineChange| change.origin.is_some_and(|it| it.fork > version);
-        let on_top = self.changes.iter().filter(|(_, change)| is_on_top(change));
-        on_top.map(|(row, _)| *row).collect()
+        self.rows_of(|change| change.origin.is_some_and(|it| it.fork > version))
     }
 
     /// The rows of the waiting changes that have had no effect on this tree.
-    fn unapplied<'a>(&'a self, tree: &'a Tree) -> impl Iterator<Item = u64> + 'a {
-        self.changes.iter().filter_map(|(row, change)| {
-            let is_unapplied = match change.phase {
-                Phase::Attempted { seen, .. } => seen == version_at(tree, change.place()),
-                Phase::Creating { .. } => tree.find(change.place()).is_none(),
-                Phase::Pending | Phase::Conflict(_) | Phase::Reverted => true,
-            };
-            is_unapplied.then_some(*row)
+    fn unapplied(&self, tree: &Tree) -> Vec<u64> {
+        self.rows_of(|change| match change.phase {
+            Phase::Attempted { seen, .. } => seen == version_at(tree, change.place()),
+            Phase::Creating { .. } => tree.find(change.place()).is_none(),
+            Phase::Pending | Phase::Conflict(_) | Phase::Reverted => true,
         })
     }
 

@@ -6,7 +6,7 @@ use super::{MergeQueue, chunk::guest_of};
 use crate::{
     memdb::Tree,
     merge::{
-        Divergence, Rows,
+        Divergence,
         change::{OfflineChange, State},
         guests::Side,
         ha,
@@ -24,25 +24,23 @@ impl MergeQueue {
         side: Option<Side>,
         mut first: Vec<OfflineChange>,
         now: u32,
-    ) -> Rows {
-        let mut rows = self.discard(ha::is_managers);
+    ) {
+        self.discard(ha::is_managers);
         first.retain(|change| !ha::is_managers(change));
-        rows.extend(self.put_first(first));
+        self.put_first(first);
         // Of several members with one tree, the first acts for all.
         match side {
             _ if self.is_waiting() => {}
             Some(Side::Cluster) => {}
-            Some(Side::Node) => rows.extend(self.stop_manager(ha::replace_state(trees, now), now)),
-            None => rows.extend(self.stop_manager(ha::delete_state(now), now)),
+            Some(Side::Node) => self.stop_manager(ha::replace_state(trees, now), now),
+            None => self.stop_manager(ha::delete_state(now), now),
         }
-        rows
     }
 
     /// Takes the manager's lock before the waiting changes, and queues these after them.
-    fn stop_manager(&mut self, last: Vec<OfflineChange>, now: u32) -> Rows {
-        let mut rows = self.put_first(vec![ha::take_lock(now)]);
-        rows.extend(self.enqueue(last));
-        rows
+    fn stop_manager(&mut self, last: Vec<OfflineChange>, now: u32) {
+        self.put_first(vec![ha::take_lock(now)]);
+        self.enqueue(last);
     }
 
     /// Deals with the waiting moves of which the status will not know. They are from local mode, or were left by a member
@@ -54,9 +52,9 @@ impl MergeQueue {
         vetoed: &BTreeSet<u32>,
         is_overruled: bool,
         now: u32,
-    ) -> Rows {
+    ) {
         if !self.has_changes() || self.is_waiting() {
-            return Rows::new();
+            return;
         }
         let (status, managed) = (find(tree, HA_STATUS), ha::managed(tree));
         let is_queued = |path| {
@@ -75,7 +73,7 @@ impl MergeQueue {
                 .any(|it| it.path == HA_STATUS && it.expected == current);
         let is_broken = !managed.is_disjoint(vetoed);
         if has_status && !is_broken {
-            return Rows::new();
+            return;
         }
         // If no manager has run on either side since a move, that was the admin's own choice.
         let is_unknown = |change: &OfflineChange| {
@@ -89,38 +87,28 @@ impl MergeQueue {
         let mut moves = Vec::from_iter(self.arrivals(tree).into_values().map(|(_, row)| row));
         moves.retain(|row| self.changes.get(row).is_some_and(is_unknown));
         if moves.is_empty() && !is_broken && !is_planned {
-            return Rows::new();
+            return;
         }
-        let mut rows = self.discard(ha::is_managers);
+        self.discard(ha::is_managers);
         if !may_replace {
-            for row in moves {
-                rows.extend(self.refuse(row, Reason::Managed));
-            }
+            self.refuse(moves, Reason::Managed);
         } else if has_begun || !moves.is_empty() {
-            rows.extend(self.stop_manager(ha::delete_state(now), now));
+            self.stop_manager(ha::delete_state(now), now);
         }
-        rows
     }
 
     /// The moves of these guests have not been applied. If HA manages one, the status that was to follow is wrong.
-    pub(super) fn give_up_ha_status(
-        &mut self,
-        tree: &Tree,
-        guests: &BTreeSet<u32>,
-        now: u32,
-    ) -> Rows {
-        let is_status = |(_, it): &(&u64, &OfflineChange)| {
-            let applies =
-                || it.is_unconditional || it.expected == State::new(find(tree, HA_STATUS));
-            it.path == HA_STATUS && it.wanted != Version::Absent && applies()
-        };
-        let row = guests
-            .first()
-            .and_then(|_| self.changes.iter().find(is_status));
-        let Some((&row, _)) = row.filter(|_| !ha::managed(tree).is_disjoint(guests)) else {
-            return Rows::new();
-        };
-        self.take(row);
-        [vec![(row, None)], self.enqueue(ha::delete_state(now))].concat()
+    pub(super) fn give_up_ha_status(&mut self, tree: &Tree, guests: &BTreeSet<u32>, now: u32) {
+        if guests.is_empty() || ha::managed(tree).is_disjoint(guests) {
+            return;
+        }
+        let current = State::new(find(tree, HA_STATUS));
+        let applies = |it: &OfflineChange| it.is_unconditional || it.expected == current;
+        let rows =
+            self.rows_of(|it| it.path == HA_STATUS && it.wanted != Version::Absent && applies(it));
+        if let Some(&row) = rows.first() {
+            self.remove(row);
+            self.enqueue(ha::delete_state(now));
+        }
     }
 }

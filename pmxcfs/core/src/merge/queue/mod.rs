@@ -9,10 +9,12 @@ mod adoption;
 mod chunk;
 mod ha_status;
 mod review;
+mod rows;
 mod running;
 mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::take;
 
 use bytes::Bytes;
 
@@ -24,11 +26,11 @@ use super::change::{OfflineChange, Phase, State};
 use super::companions::{Disputed, is_companion, reassigned};
 use super::conflicts::{self, ConflictPlanner, Need};
 use super::decide::{UNCERTAIN, Verdict, decide};
-use super::paths::{CONF, HA_STATUS, RECEIPTS, find, guest_elsewhere, is_volatile, version_at};
+use super::paths::{HA_STATUS, RECEIPTS, find, guest_elsewhere, is_volatile, version_at};
 use super::reason::Reason;
 use super::receipts::{Receipt, Receipts};
 use super::record::{DIR, Record, Version, is_part};
-use super::{Context, Outcome, Rows, Step};
+use super::{Context, Ops, Outcome, Rows, Step};
 use crate::access_rules::RULES;
 use crate::memdb::{Op, Tree, components, printable};
 use crate::numbers::TreeVersion;
@@ -56,6 +58,8 @@ pub(crate) struct MergeQueue {
     turn: Turn,
     unreadable: usize,
     next_row: u64,
+    /// See [`rows`].
+    unsaved: Rows,
     /// How often the cluster refused a row, and why.
     refusals: BTreeMap<u64, (u8, String)>,
     stage: Stage,
@@ -163,47 +167,41 @@ impl MergeQueue {
     /// The next step. The node must be quorate and in sync, and the previous step must have ended.
     pub(crate) fn next(&mut self, tree: &Tree, node: &Context) -> Step {
         if self.take_turn(tree) {
-            let rows = self.match_ha_status(tree, &BTreeSet::new(), false, node.now);
-            if !rows.is_empty() {
-                return Step::Save(rows);
-            }
+            self.match_ha_status(tree, &BTreeSet::new(), false, node.now);
         }
         if self.is_waiting() {
             return Step::Idle;
         }
         loop {
+            if !self.unsaved.is_empty() {
+                return Step::Save(self.take_unsaved());
+            }
             if let Some(line) = self.report.lines.pop_front() {
                 return line;
             }
-            let step = match std::mem::take(&mut self.stage) {
-                Stage::Record(recording) => self.record(recording, tree, node),
-                Stage::Plan if self.can_list(tree, node) => {
-                    self.plan_conflicts(tree, node);
-                    None
-                }
+            let mut ops = Vec::new();
+            match take(&mut self.stage) {
+                Stage::Plan if self.can_list(tree, node) => self.plan_conflicts(tree, node),
                 Stage::Plan if !self.changes.is_empty() => self.plan_changes(tree, node),
                 Stage::Plan if self.conflicts.is_empty() && self.batch.is_some() => {
-                    let mut rows = self.add_undone(tree, &node.past, node.now);
-                    if rows.is_empty() {
-                        rows = self.announce(Vec::new(), tree, node);
+                    self.add_undone(tree, &node.past, node.now);
+                    if self.conflicts.is_empty() {
+                        self.announce(Vec::new(), tree, node);
                     }
-                    Some(Step::Save(rows))
                 }
-                Stage::Plan => {
-                    self.summarize();
-                    Some(self.report.lines.pop_front().unwrap_or(Step::Idle))
-                }
-                Stage::Submit(ops) => self.submit(ops, tree),
+                Stage::Plan => return self.summarize(),
+                Stage::Record(recording) => ops = self.record(recording, tree, node),
+                Stage::Submit(planned) => ops = self.submit(planned, tree),
                 // Without outcomes, the rows stay as attempted.
-                Stage::Submitted(_) | Stage::Sync if self.finished.is_empty() => None,
+                Stage::Submitted(_) | Stage::Sync if self.finished.is_empty() => {}
                 Stage::Submitted(_) | Stage::Sync => {
                     self.stage = Stage::Remove;
-                    Some(Step::Sync)
+                    return Step::Sync;
                 }
-                Stage::Remove => Some(self.remove_finished()),
-            };
-            if let Some(step) = step {
-                return step;
+                Stage::Remove => self.remove_finished(),
+            }
+            if !ops.is_empty() {
+                return Step::Submit(ops);
             }
         }
     }
@@ -219,7 +217,7 @@ impl MergeQueue {
         let Stage::Submitted(ops) = &mut self.stage else {
             return;
         };
-        let ops = std::mem::take(ops);
+        let ops = take(ops);
         self.stage = Stage::Sync;
         for (planned, outcome) in ops.into_iter().zip(outcomes) {
             let Some(row) = planned.row else { continue };
@@ -239,7 +237,7 @@ impl MergeQueue {
     /// Forgets the current chunk: a sync failed, or the tree was replaced.
     pub(crate) fn interrupted(&mut self) {
         if let Stage::Submit(unsent) | Stage::Record(Recording { ops: unsent, .. }) =
-            std::mem::take(&mut self.stage)
+            take(&mut self.stage)
         {
             unsent.iter().for_each(|planned| self.withdraw(planned));
         }
@@ -248,11 +246,11 @@ impl MergeQueue {
         self.blocked = None;
     }
 
-    /// Has the receipt written before these operations; without any, it is closed. Returns what to save first.
-    fn announce(&mut self, ops: Vec<Planned>, tree: &Tree, node: &Context) -> Rows {
+    /// Has the receipt written before these operations; without any, it is closed.
+    fn announce(&mut self, ops: Vec<Planned>, tree: &Tree, node: &Context) {
         let Some(batch) = &mut self.batch else {
             self.stage = Stage::Submit(ops);
-            return Rows::new();
+            return;
         };
         let creations = ops.iter().filter(|it| matches!(it.op, Op::Create { .. }));
         let creating = creations.map(|it| it.op.path().clone()).collect();
@@ -261,28 +259,26 @@ impl MergeQueue {
             receipt: batch.advance(tree, node, (!ops.is_empty()).then_some(creating)),
             ops,
         });
-        vec![batch.steps_row()]
+        self.unsaved.extend([batch.steps_row()]);
     }
 
-    /// Writes a receipt, and continues when the tree has it. If a rival comes first, the step is planned again.
-    fn record(&mut self, recording: Recording, tree: &Tree, node: &Context) -> Option<Step> {
-        let batch = self.batch.as_ref()?;
-        let (ops, rows) = (
-            batch.record(tree, node, recording.receipt.clone()),
-            batch.rows(),
-        );
+    /// Returns the operations that write a receipt, and continues when the tree has it. If a rival comes first, the step is
+    /// planned again.
+    fn record(&mut self, recording: Recording, tree: &Tree, node: &Context) -> Ops {
+        let Some(batch) = &self.batch else {
+            return Ops::new();
+        };
+        let rows = batch.rows();
+        let ops = batch.record(tree, node, recording.receipt.clone());
         if !ops.is_empty() && recording.rivals != batch.rivals(tree) {
-            recording
-                .ops
-                .iter()
-                .for_each(|planned| self.withdraw(planned));
-            return None;
+            recording.ops.iter().for_each(|it| self.withdraw(it));
+            return Ops::new();
         }
         let refusal = self.refusals.get(&rows[0]);
         let refusal = refusal.filter(|(count, _)| *count >= MAX_RECEIPT_REFUSALS);
         if refusal.is_none() && !ops.is_empty() {
             self.stage = Stage::Record(recording);
-            return Some(Step::Submit(ops));
+            return ops;
         }
         if let Some((_, why)) = refusal.filter(|_| recording.receipt.is_closed) {
             let text = format!(
@@ -298,36 +294,12 @@ impl MergeQueue {
             self.finished.extend(rows.map(|row| (*row, None)));
         }
         self.stage = Stage::Submit(recording.ops);
-        None
+        Ops::new()
     }
 
     fn count_refusal(&mut self, row: u64, why: String) {
         let (count, reason) = self.refusals.entry(row).or_default();
         (*count, *reason) = (count.saturating_add(1), why);
-    }
-
-    fn insert(&mut self, row: u64, change: OfflineChange) {
-        if change.is_conflict() {
-            match change.is_listed_first() {
-                true => self.conflicts.push_front((row, change)),
-                false => self.conflicts.push_back((row, change)),
-            }
-            return;
-        }
-        if change.phase == Phase::Reverted {
-            self.reverted.insert(row, change);
-            return;
-        }
-        if change.path == CONF && change.wanted != Version::Absent {
-            self.confs.insert(row);
-        }
-        self.changes.insert(row, change);
-    }
-
-    fn take(&mut self, row: u64) -> Option<OfflineChange> {
-        self.confs.remove(&row);
-        self.refusals.remove(&row);
-        self.changes.remove(&row)
     }
 
     /// A creation is known to have had no effect, which the tree cannot show.
@@ -344,12 +316,15 @@ impl MergeQueue {
         (*count >= MAX_REFUSALS).then_some(reason)
     }
 
-    fn plan_changes(&mut self, tree: &Tree, node: &Context) -> Option<Step> {
-        let (&first, change) = self.changes.first_key_value()?;
+    fn plan_changes(&mut self, tree: &Tree, node: &Context) {
+        let Some((&first, change)) = self.changes.first_key_value() else {
+            return;
+        };
+        self.stage = Stage::Sync;
         if change.is_guard {
-            return self.plan_guard(first, tree, node);
+            return self.plan_guard(first, &change.clone(), tree, node);
         }
-        let mut rows = self.give_up_vanished(tree);
+        self.give_up_vanished(tree);
         let (mut chunk, mut updated) = (Chunk::default(), Vec::new());
         let next = self.changes.iter().take(CHUNK);
         let mut disputed = self.disputed(next.clone().map(|(_, change)| change), tree);
@@ -394,13 +369,13 @@ impl MergeQueue {
             disputed.listed.extend(guest_of(change));
             updated.push((row, change.as_conflict(reason)));
         }
-        rows.extend(self.update(updated));
-        rows.extend(self.give_up_ha_status(tree, &unmoved, node.now));
-        self.stage = Stage::Sync;
-        if !chunk.ops.is_empty() {
-            rows.extend(self.announce(chunk.ops, tree, node));
+        for (row, change) in updated {
+            self.put(row, change);
         }
-        (!rows.is_empty()).then_some(Step::Save(rows))
+        self.give_up_ha_status(tree, &unmoved, node.now);
+        if !chunk.ops.is_empty() {
+            self.announce(chunk.ops, tree, node);
+        }
     }
 
     /// The VMIDs that these changes must not name.
@@ -443,32 +418,16 @@ impl MergeQueue {
     }
 
     /// Creates no file of [`Batch::vanished`] again. The files of a conflict are not undone by deleting them.
-    fn give_up_vanished(&mut self, tree: &Tree) -> Rows {
+    fn give_up_vanished(&mut self, tree: &Tree) {
         let paths = self.batch.iter().flat_map(|batch| batch.vanished(tree));
         let paths: BTreeSet<Bytes> = paths.filter(|path| !is_part(path)).collect();
         if paths.is_empty() {
-            return Rows::new();
+            return;
         }
-        let vanished = self.changes.iter().filter(|(row, change)| {
-            paths.contains(&change.path)
-                && change.expected == State::Absent
-                && !change.is_guard
-                && !self.refusals.contains_key(row)
-        });
-        let conflicts = vanished.map(|(row, it)| (*row, it.as_conflict(UNCERTAIN)));
-        self.update(conflicts.collect())
-    }
-
-    fn update(&mut self, changes: Vec<(u64, OfflineChange)>) -> Rows {
-        let mut rows = Rows::new();
-        for (row, change) in changes {
-            rows.push((row, Some(change.encode())));
-            if change.is_conflict() {
-                self.take(row);
-            }
-            self.insert(row, change);
-        }
-        rows
+        let is_creation = |it: &OfflineChange| it.expected == State::Absent && !it.is_guard;
+        let mut rows = self.rows_of(|it| paths.contains(&it.path) && is_creation(it));
+        rows.retain(|row| !self.refusals.contains_key(row));
+        self.refuse(rows, UNCERTAIN);
     }
 
     fn can_list(&self, tree: &Tree, node: &Context) -> bool {
@@ -573,7 +532,7 @@ impl MergeQueue {
     }
 
     /// Leaves out what has changed since the plan: not all members may honour conditions.
-    fn submit(&mut self, mut ops: Vec<Planned>, tree: &Tree) -> Option<Step> {
+    fn submit(&mut self, mut ops: Vec<Planned>, tree: &Tree) -> Ops {
         ops.retain(|planned| {
             let version = version_at(tree, planned.op.path());
             let is_current = planned.condition.is_none_or(|seen| seen == version);
@@ -582,13 +541,13 @@ impl MergeQueue {
             }
             is_current
         });
-        let step: Vec<_> = ops.iter().map(|p| (p.op.clone(), p.condition)).collect();
+        let step = ops.iter().map(|p| (p.op.clone(), p.condition)).collect();
         self.stage = Stage::Submitted(ops);
-        (!step.is_empty()).then_some(Step::Submit(step))
+        step
     }
 
-    fn remove_finished(&mut self) -> Step {
-        let finished = std::mem::take(&mut self.finished);
+    fn remove_finished(&mut self) {
+        let finished = take(&mut self.finished);
         let window = self.conflicts.len().min(CHUNK);
         let first: Vec<_> = self.conflicts.drain(..window).collect();
         for (row, change) in first.into_iter().rev() {
@@ -596,13 +555,10 @@ impl MergeQueue {
                 self.conflicts.push_front((row, change));
             }
         }
-        let mut rows = Rows::new();
         for (row, line) in finished {
-            rows.push((row, None));
             self.batch.take_if(|batch| batch.rows().contains(&row));
-            self.reverted.remove(&row);
             let is_repeated = self.report.repeated.remove(&row);
-            self.report.merged += usize::from(self.take(row).is_some() && !is_repeated);
+            self.report.merged += usize::from(self.remove(row).is_some() && !is_repeated);
             if let Some(line) = line {
                 self.report.kept += 1;
                 if self.report.kept <= MAX_LOGGED {
@@ -610,22 +566,21 @@ impl MergeQueue {
                 }
             }
         }
-        Step::Save(rows)
     }
 
-    fn summarize(&mut self) {
+    /// The line for the log when nothing more can be done, and then [`Step::Idle`].
+    fn summarize(&mut self) -> Step {
         let report = &mut self.report;
-        let (merged, kept) = (report.merged, report.kept);
-        (report.merged, report.kept) = (0, 0);
+        let (merged, kept) = (take(&mut report.merged), take(&mut report.kept));
         report.has_reported_block &= !self.conflicts.is_empty();
-        if kept > 0 {
-            let text = format!(
-                "offline changes: {merged} merged, {kept} kept as conflicts; run 'pmxcfs conflicts'"
-            );
-            report.log(true, text);
-        } else if merged > 0 {
-            report.log(false, format!("offline changes: {merged} merged"));
+        let mut text = format!("offline changes: {merged} merged");
+        let is_warning = kept > 0;
+        if is_warning {
+            text += &format!(", {kept} kept as conflicts; run 'pmxcfs conflicts'");
+        } else if merged == 0 {
+            return Step::Idle;
         }
+        Step::Log { is_warning, text }
     }
 }
 

@@ -6,7 +6,6 @@ use super::MergeQueue;
 use crate::{
     memdb::Tree,
     merge::{
-        Rows,
         change::{OfflineChange, State},
         paths::find,
         record::Version,
@@ -33,37 +32,27 @@ impl MergeQueue {
     }
 
     /// Amends all that waits, when the `cluster`'s tree replaces this node's. What is written instead comes first.
-    pub(crate) fn review(&mut self, own: &Tree, cluster: &Tree, now: u32) -> Rows {
+    pub(crate) fn review(&mut self, own: &Tree, cluster: &Tree, now: u32) {
         let Some(review) = self.review.filter(|_| self.has_changes()) else {
-            return Rows::new();
+            return;
         };
         let conflicts = self.conflicts.iter().map(|(_, it)| it);
         let all = conflicts.chain(self.changes.values());
         let all = Vec::from_iter(all.map(|it| (it.path.clone(), it.wanted.clone())));
-        let (mut rows, mut first) = (Rows::new(), Vec::new());
+        let mut first = Vec::new();
         for Amendment { path, instead, why } in review(own, cluster, &all) {
             self.interrupted();
             let is_meant = |it: &OfflineChange| it.path == path;
-            rows.extend(match why {
-                Some(why) => {
-                    let meant = self.changes.iter().filter(|(_, it)| is_meant(it));
-                    self.update(Vec::from_iter(
-                        meant.map(|(row, it)| (*row, it.as_conflict(&*why))),
-                    ))
-                }
+            match why {
+                Some(why) => self.refuse(self.rows_of(is_meant), why),
                 None => self.discard(is_meant),
-            });
+            }
             first.extend(instead.map(|wanted| OfflineChange {
                 expected: State::new(find(cluster, &path)),
                 wanted,
                 ..OfflineChange::deletion(path, now)
             }));
         }
-        if !first.is_empty() {
-            first.extend(self.changes.values().cloned());
-            rows.extend(self.discard(|_| true));
-            rows.extend(self.enqueue(first));
-        }
-        rows
+        self.put_first(first);
     }
 }

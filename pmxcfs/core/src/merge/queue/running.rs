@@ -8,7 +8,7 @@ use super::{MergeQueue, chunk::guest_of};
 use crate::{
     memdb::{GuestPath, Tree},
     merge::{
-        Divergence, Rows, Stakes,
+        Divergence, Stakes,
         change::{OfflineChange, Phase, State},
         decide::{Verdict, decide_running},
         guests::{Parted, Side},
@@ -71,33 +71,29 @@ impl MergeQueue {
         tree: &Tree,
         names: &BTreeMap<u32, String>,
         now: u32,
-    ) -> Rows {
+    ) {
         let is_outbid = self.is_outbid(tree.version());
         let verdict = |change: &OfflineChange| decide_running(change, stakes, names, is_outbid);
         let (mut vetoed, mut guests) = (Vec::new(), BTreeSet::new());
         for (row, change) in &self.changes {
             if let Some(Verdict::Conflict(reason)) = verdict(change) {
-                vetoed.push((*row, change.as_conflict(reason)));
+                vetoed.push((*row, reason));
                 guests.extend(guest_of(change));
             }
         }
-        let mut rows = self.update(vetoed);
-        rows.extend(self.match_ha_status(tree, &guests, stakes.is_overruled, now));
-        rows.extend(self.discard(|it| matches!(verdict(it), Some(Verdict::Done))));
-        rows
+        for (row, reason) in vetoed {
+            self.refuse(vec![row], reason);
+        }
+        self.match_ha_status(tree, &guests, stakes.is_overruled, now);
+        self.discard(|it| matches!(verdict(it), Some(Verdict::Done)));
     }
 
     /// After [`Self::add`]: settles the guests that the trees have in different places, HA's state, and this node's locks.
-    pub(crate) fn keep_running(
-        &mut self,
-        trees: &Divergence<'_>,
-        stakes: &Stakes,
-        now: u32,
-    ) -> Rows {
+    pub(crate) fn keep_running(&mut self, trees: &Divergence<'_>, stakes: &Stakes, now: u32) {
         let managed = &ha::managed(trees.own) | &ha::managed(trees.cluster);
         let ha_side = ha::side(trees, stakes, &managed);
         let arrivals = self.arrivals(trees.cluster);
-        let (mut first, mut rows) = (Vec::new(), Rows::new());
+        let mut first = Vec::new();
         // Whether each guest that HA manages ends up where the status of that side has it.
         let mut has_status = true;
         for id in stakes.own.guests.union(&managed) {
@@ -115,27 +111,18 @@ impl MergeQueue {
                 (Side::Node, None) if !self.is_waiting() || stakes.own.guests.contains(id) => {
                     first.extend(guest.bring_back(trees, reason, now));
                 }
-                (Side::Cluster, Some((_, row))) => rows.extend(self.refuse(*row, reason)),
+                (Side::Cluster, Some((_, row))) => self.refuse(vec![*row], reason),
                 (Side::Cluster, None) if stakes.own.guests.contains(id) => {
-                    rows.extend(self.list(trees, &guest, reason, now));
+                    self.list(trees, &guest, reason, now);
                 }
                 (Side::Node, _) | (Side::Cluster, None) => {}
             }
         }
         first.extend(held_locks(trees, stakes, &managed, now));
-        rows.extend(match ha_side {
+        match ha_side {
             Some(side) => self.settle_ha(trees, has_status.then_some(side), first, now),
             None => self.put_first(first),
-        });
-        rows
-    }
-
-    pub(super) fn refuse(&mut self, row: u64, reason: Reason) -> Rows {
-        let conflict = self
-            .changes
-            .get(&row)
-            .map(|it| (row, it.as_conflict(reason)));
-        self.update(conflict.into_iter().collect())
+        }
     }
 
     /// The guests that waiting changes create, or move from where the cluster has them; each with its new path, and the
@@ -152,34 +139,10 @@ impl MergeQueue {
     }
 
     /// Lists this node's version of a guest that runs here, since the cluster's tree has no file for it.
-    fn list(&mut self, trees: &Divergence<'_>, guest: &Parted, reason: Reason, now: u32) -> Rows {
-        if self.conflicts.iter().any(|(_, it)| it.path == guest.own) {
-            return Rows::new();
+    fn list(&mut self, trees: &Divergence<'_>, guest: &Parted, reason: Reason, now: u32) {
+        if self.conflicts.iter().all(|(_, it)| it.path != guest.own) {
+            let own = OfflineChange::leaving(&guest.own, find(trees.own, &guest.own), now);
+            self.enqueue([own.as_conflict(reason)]);
         }
-        let own = OfflineChange::leaving(&guest.own, find(trees.own, &guest.own), now);
-        self.enqueue(vec![own.as_conflict(reason)])
-    }
-
-    /// Queues changes before those that wait, which may build on them.
-    pub(super) fn put_first(&mut self, mut first: Vec<OfflineChange>) -> Rows {
-        let mut rows = Rows::new();
-        if first.is_empty() {
-            return rows;
-        }
-        self.interrupted();
-        // This node's own versions of these files were conflicts, and would hold back the files that name the guests.
-        let applied = first.iter().filter(|it| !it.is_conflict());
-        let applied = BTreeMap::from_iter(applied.map(|it| (&it.path, &it.wanted)));
-        self.conflicts.retain(|(row, old)| {
-            let is_moot = applied.get(&old.path) == Some(&&old.wanted);
-            rows.extend(is_moot.then_some((*row, None)));
-            !is_moot
-        });
-        for row in Vec::from_iter(self.changes.keys().copied()) {
-            rows.push((row, None));
-            first.extend(self.take(row));
-        }
-        rows.extend(self.enqueue(first));
-        rows
     }
 }

@@ -8,7 +8,7 @@
 use super::MergeQueue;
 use crate::{
     memdb::Tree,
-    merge::{Rows, paths::RECEIPTS, receipts::Receipts},
+    merge::{paths::RECEIPTS, receipts::Receipts},
     numbers::TreeVersion,
     timing::{MERGE_STAGGER_SECS, MERGE_STALL_SECS},
 };
@@ -27,24 +27,23 @@ pub(super) struct Turn {
 }
 
 impl MergeQueue {
-    /// Lets a number of members merge first into this tree. Returns the rows to store with it.
-    pub(crate) fn wait_for(&mut self, earlier: usize, tree: &Tree) -> Rows {
+    /// Lets a number of members merge first into this tree.
+    pub(crate) fn wait_for(&mut self, earlier: usize, tree: &Tree) {
         let Some(batch) = &mut self.batch else {
-            return Rows::new();
+            return;
         };
         batch.earlier = earlier as u64;
         self.turn = Turn {
             adopted: Some(tree.version()),
             ..Turn::default()
         };
-        vec![batch.steps_row()]
+        self.unsaved.extend([batch.steps_row()]);
     }
 
     /// Lets another member merge first into this tree, whichever changes it brings.
-    pub(crate) fn wait_for_any(&mut self, tree: &Tree) -> Rows {
-        let rows = self.wait_for(1, tree);
+    pub(crate) fn wait_for_any(&mut self, tree: &Tree) {
+        self.wait_for(1, tree);
         self.turn.is_last = true;
-        rows
     }
 
     /// Whether it waits for other members. [`Self::next`] must then be called once a second.

@@ -154,7 +154,8 @@ impl World {
             caution: self.caution,
             node: &self.returner,
         };
-        let rows = self.queue.add(&trees, 1000);
+        self.queue.add(&trees, 1000);
+        let rows = self.queue.take_unsaved();
         self.save(rows);
     }
 

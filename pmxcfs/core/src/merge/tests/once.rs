@@ -71,7 +71,8 @@ fn member_waits_for_its_turn_after_a_restart_and_reports_nothing() {
         ..first.clone()
     };
     second.add(Scope::All, true);
-    let rows = second.queue.wait_for(1, &second.cluster);
+    second.queue.wait_for(1, &second.cluster);
+    let rows = second.queue.take_unsaved();
     second.save(rows);
     second.restart_after(0);
     assert_eq!(second.next(), Step::Idle);
