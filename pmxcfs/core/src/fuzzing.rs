@@ -196,18 +196,15 @@ pub fn merge_seeds() -> Vec<Bytes> {
         own: &own,
         cluster: &base,
         fork: base.version(),
-        estimate: merge::estimate_fork(&own, &base),
         doubt: Uncertainty::NONE,
         base: Some(&base),
         scope: Scope::All,
         sessions: &[merge::Stretch::new(SessionId(1), own.version())],
-        past: &[],
-        lost_receipts: None,
         caution: None,
         node: &merge::Returner::default(),
     };
     let mut queue = MergeQueue::default();
-    queue.add(&trees, STAMP.mtime);
+    queue.add(&trees);
     queue.take_unsaved().into_values().flatten().collect()
 }
 

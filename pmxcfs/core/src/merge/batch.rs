@@ -113,8 +113,9 @@ impl Batch {
             .inherit(&Receipt::of_sessions(trees.sessions), true);
         if trees.has_all_writes() {
             // What the cluster may lack of its earlier sessions can arrive with another tree.
-            let unshared = trees.past.partition_point(|it| trees.doubt.shares(it.end));
-            let seen = Receipt::of_sessions(trees.past.get(unshared..).unwrap_or_default());
+            let past = &trees.node.past;
+            let unshared = past.partition_point(|it| trees.doubt.shares(it.end));
+            let seen = Receipt::of_sessions(past.get(unshared..).unwrap_or_default());
             self.receipt.inherit(&seen, false);
         }
         // What these steps did is found again as changes, which must not be repeated in that tree.

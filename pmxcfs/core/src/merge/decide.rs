@@ -97,30 +97,25 @@ pub(super) fn decide(
     }
 }
 
-/// What becomes of a waiting change because of what runs on the members; `None` leaves it to [`decide`]. Only the claims
-/// of this session say what runs, so the verdict must be saved when the session begins. `names`: those of the nodes, by
-/// ID. `is_outbid`: whether C daemons would drop the change.
-pub(super) fn decide_running(
+/// Why a waiting change must not take a guest from a member. `names`: those of the nodes, by ID. `is_outbid`: whether C
+/// daemons would drop the change.
+pub(super) fn veto(
     change: &OfflineChange,
     stakes: &Stakes,
     names: &BTreeMap<u32, String>,
     is_outbid: bool,
-) -> Option<Verdict> {
-    // A lock from local mode gives way to another member's.
-    if change.is_local && stakes.used.locks.contains(&key_of(&change.path)) {
-        return Some(Verdict::Done);
-    }
+) -> Option<Reason> {
     let deleted = (change.wanted == Version::Absent).then_some(&change.path);
     let taken = change.from.as_ref().or(deleted);
     let guest = GuestPath::parse(taken.filter(|_| change.phase == Phase::Pending)?)?;
     let is_its = |node: &u32| names.get(node).is_some_and(|it| **it == *guest.node);
     if stakes.others.get(&guest.id).is_some_and(is_its) {
-        return Some(Verdict::Conflict(Reason::was_running(&guest.node)));
+        return Some(Reason::was_running(&guest.node));
     }
     // If its node does not say, a guest stays where C daemons would leave it.
     let may_run = stakes.silent.iter().any(is_its) && !stakes.used.guests.contains(&guest.id);
     let stays = may_run && is_outbid && !change.is_takeover;
-    stays.then(|| Verdict::Conflict(Reason::may_be_running(&guest.node)))
+    stays.then(|| Reason::may_be_running(&guest.node))
 }
 
 /// HA has written its status since the trees met, and may have moved guests. No status is right then but a new one.

@@ -1,5 +1,5 @@
 //! Finds the offline changes. [`sides`](super::sides) says what each side has done with a path, and one table says what
-//! becomes of that: see [`Search::compare`].
+//! becomes of that: see [`Divergence::compare`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -45,21 +45,19 @@ pub(super) fn changes(
     trees: &Divergence<'_>,
     merged: &Receipt,
     has_merged_alone: bool,
-    now: u32,
 ) -> Vec<OfflineChange> {
-    let mut search = Search::new(trees, now);
-    let is_apart = has_merged_alone && trees.scope == Scope::All;
-    let agreed = if is_apart { trees.estimate } else { trees.fork };
-    for pair in trees.pairs() {
-        search.compare(&pair, trees.own_answer(&pair, merged, agreed));
+    let agreed = match has_merged_alone && trees.scope == Scope::All {
+        true => estimate_fork(trees.own, trees.cluster),
+        false => trees.fork,
+    };
+    let compare = |pair| trees.compare(&pair, trees.own_answer(&pair, merged, agreed));
+    let mut found = Vec::from_iter(trees.pairs().flat_map(compare));
+    if trees.is_takeover() {
+        found.extend(trees.restore());
     }
-    if search.is_takeover() {
-        search.restore();
+    if trees.has_all_writes() || trees.is_takeover() {
+        found.extend(trees.locks());
     }
-    if trees.has_all_writes() || search.is_takeover() {
-        search.locks();
-    }
-    let mut found = search.found;
     // The files of a conflict are named by their content: the cluster has this one, or resolved it.
     found.retain(|it| !(it.is_conflict() && (is_volatile(&it.path) || record::is_part(&it.path))));
     drop_implied_directories(&mut found);
@@ -77,19 +75,16 @@ pub(super) fn changes(
 }
 
 /// The files that were changed, and then changed back.
-pub(super) fn reverted(trees: &Divergence<'_>, now: u32) -> Vec<OfflineChange> {
-    let search = Search::new(trees, now);
-    listed(trees.own, |entry| {
-        !entry.is_dir() && trees.is_own_change(entry)
-    })
-    .filter(|(path, own)| {
+pub(super) fn reverted(trees: &Divergence<'_>) -> Vec<OfflineChange> {
+    let written = listed(trees.own, |it| !it.is_dir() && trees.is_own_change(it));
+    let reverted = written.filter(|(path, own)| {
         !is_status(path) && !record::is_part(path) && trees.rewrite(path, own) == Answer::Unchanged
-    })
-    .map(|(path, own)| OfflineChange {
+    });
+    let change = |(path, own)| OfflineChange {
         phase: Phase::Reverted,
-        ..search.change(&path, None, Some(own))
-    })
-    .collect()
+        ..trees.change(&path, None, Some(own))
+    };
+    reverted.map(change).collect()
 }
 
 /// A new directory needs no change if something is created in it.
@@ -120,92 +115,68 @@ impl Divergence<'_> {
         let lacks_it = |base: &Tree| base.version() > self.fork && base.guests().get(id).is_none();
         self.scope == Scope::All && (self.node.was_online || self.base.is_some_and(lacks_it))
     }
-}
-
-struct Search<'a> {
-    trees: Divergence<'a>,
-    now: u32,
-    found: Vec<OfflineChange>,
-}
-
-impl<'a> Search<'a> {
-    fn new(trees: &Divergence<'a>, now: u32) -> Self {
-        Self {
-            trees: *trees,
-            now,
-            found: Vec::new(),
-        }
-    }
 
     /// The table for a path at which the trees differ. `own`: whether the node has changed it.
-    fn compare(&mut self, pair: &Pair<'_>, own: Answer) {
+    fn compare(&self, pair: &Pair<'_>, own: Answer) -> Vec<OfflineChange> {
         use Answer::{Changed, Unchanged, Unknown};
-        if own != Unchanged && self.trees.lacks_part(pair) {
-            return self.apply(&pair.path, None, pair.own);
+        if own != Unchanged && self.lacks_part(pair) {
+            return vec![self.change(&pair.path, None, pair.own)];
         }
-        match (own, self.trees.cluster_answer(pair)) {
-            (Unchanged, Unchanged | Changed | Unknown(_)) => {}
-            (Changed, Unchanged) => self.replace(pair, &Phase::Pending),
+        match (own, self.cluster_answer(pair)) {
+            (Unchanged, Unchanged | Changed | Unknown(_)) => Vec::new(),
+            (Changed, Unchanged) => self.replace(pair),
             (Changed, Changed) => self.contest(pair),
-            (Changed, Unknown(why)) => self.replace(pair, &Phase::Conflict(why.into())),
-            (Unknown(why), Unchanged | Changed | Unknown(_)) => self.doubt(pair, why),
+            (Changed, Unknown(why)) => {
+                Vec::from_iter(self.replace(pair).iter().map(|it| it.as_conflict(why)))
+            }
+            (Unknown(why), Unchanged | Changed | Unknown(_)) => vec![self.doubt(pair, why)],
         }
     }
 
-    /// Puts the node's version in the place of the cluster's, or lists that change.
-    fn replace(&mut self, pair: &Pair<'_>, phase: &Phase) {
-        let Pair {
-            path, own, theirs, ..
-        } = pair;
-        // No operation turns a file into a directory, or the other way round.
-        let changes = match own.zip(*theirs) {
+    /// Puts the node's version in the place of the cluster's.
+    fn replace(&self, pair: &Pair<'_>) -> Vec<OfflineChange> {
+        match pair.own.zip(pair.theirs) {
+            // No operation turns a file into a directory, or the other way round.
             Some((own, theirs)) if own.is_dir() != theirs.is_dir() => vec![
                 self.change(pair.place(), Some(theirs), None),
-                self.change(path, None, Some(own)),
+                self.change(&pair.path, None, Some(own)),
             ],
             _ => vec![OfflineChange {
                 from: pair.from.clone(),
-                ..self.change(path, *theirs, *own)
+                ..self.change(&pair.path, pair.theirs, pair.own)
             }],
-        };
-        for mut change in changes {
-            change.phase = phase.clone();
-            self.found.push(change);
         }
     }
 
     /// Both sides have changed a path. The cluster's version stands, unless it has overruled a serving majority with which it
     /// has a past in common.
-    fn contest(&mut self, pair: &Pair<'_>) {
-        let is_related = self.trees.last_common() > TreeVersion::ZERO;
-        let prevails = self.is_takeover() && self.trees.node.is_serving && is_related;
-        if prevails || self.trees.has_better_status(pair, Answer::Changed) {
+    fn contest(&self, pair: &Pair<'_>) -> Vec<OfflineChange> {
+        let is_related = self.last_common() > TreeVersion::ZERO;
+        let prevails = self.is_takeover() && self.node.stakes.has_serving_majority && is_related;
+        if prevails || self.has_better_status(pair, Answer::Changed) {
             let reason = pair.theirs.map_or(RESTORED, |_| OVERRULED);
-            self.conflict(pair.place(), pair.theirs, reason);
-            return self.replace(pair, &Phase::Pending);
+            let overruled = self.conflict(pair.place(), pair.theirs, reason);
+            return [vec![overruled], self.replace(pair)].concat();
         }
         if pair.theirs.is_none() {
-            return self.conflict(&pair.path, pair.own, Reason::Deleted);
+            return vec![self.conflict(&pair.path, pair.own, Reason::Deleted)];
         }
-        let reason = pair
-            .from
-            .as_deref()
-            .map_or(Reason::Changed, Reason::vmid_taken);
-        let base = pair.own.and(self.trees.common(&pair.path).entry());
-        let change = self.change(&pair.path, base, pair.own);
-        self.found.push(change.as_conflict(reason));
+        let elsewhere = pair.from.as_deref();
+        let reason = elsewhere.map_or(Reason::Changed, Reason::vmid_taken);
+        let base = pair.own.and(self.common(&pair.path).entry());
+        vec![self.change(&pair.path, base, pair.own).as_conflict(reason)]
     }
 
     /// The node's version may be the only copy, or one that the cluster has since replaced or deleted.
-    fn doubt(&mut self, pair: &Pair<'_>, why: &'static str) {
-        match self.trees.has_better_status(pair, Answer::Unknown(why)) {
-            true => self.apply(&pair.path, pair.theirs, pair.own),
+    fn doubt(&self, pair: &Pair<'_>, why: &'static str) -> OfflineChange {
+        match self.has_better_status(pair, Answer::Unknown(why)) {
+            true => self.change(&pair.path, pair.theirs, pair.own),
             false => self.conflict(&pair.path, pair.own, why),
         }
     }
 
-    fn is_takeover(&self) -> bool {
-        self.trees.scope == Scope::Takeover
+    pub(super) fn is_takeover(&self) -> bool {
+        self.scope == Scope::Takeover
     }
 
     fn change(
@@ -214,13 +185,13 @@ impl<'a> Search<'a> {
         old: Option<&TreeEntry>,
         new: Option<&TreeEntry>,
     ) -> OfflineChange {
-        let is_gone = |dir| self.trees.own.find(dir).is_none();
+        let is_gone = |dir| self.own.find(dir).is_none();
         let is_with_node = new.is_none() && node_dir(path).is_some_and(is_gone);
         // Without a record of who has deleted a guest, it stays only if its node's whole directory is gone.
         let is_destroyed = |guest: GuestPath| {
-            self.trees.node.destroyed.contains(&guest.id)
-                || (self.trees.is_as_at_fork(path) || self.trees.was_deleted_online(guest.id))
-                    && !is_with_node
+            let departure = self.node.departure.as_ref();
+            departure.is_some_and(|it| it.deleted.get(&guest.id) == Some(&true))
+                || (self.is_as_at_fork(path) || self.was_deleted_online(guest.id)) && !is_with_node
         };
         OfflineChange {
             expected: State::new(old),
@@ -228,50 +199,47 @@ impl<'a> Search<'a> {
             is_with_node,
             is_local: is_lock(path) && new.is_some_and(|entry| entry.writer == 0),
             is_by_owner: new.is_none() && GuestPath::parse(path).is_some_and(is_destroyed),
-            origin: self.trees.origin(path),
-            ..OfflineChange::leaving(path, new, self.now)
+            origin: self.origin(path),
+            ..OfflineChange::leaving(path, new, self.node.now)
         }
     }
 
-    fn apply(&mut self, path: &Bytes, old: Option<&TreeEntry>, new: Option<&TreeEntry>) {
-        self.found.push(self.change(path, old, new));
+    fn conflict(
+        &self,
+        path: &Bytes,
+        kept: Option<&TreeEntry>,
+        why: impl Into<Reason>,
+    ) -> OfflineChange {
+        self.change(path, None, kept).as_conflict(why)
     }
 
-    fn conflict(&mut self, path: &Bytes, kept: Option<&TreeEntry>, reason: impl Into<Reason>) {
-        self.found
-            .push(self.change(path, None, kept).as_conflict(reason));
-    }
-
-    /// Locks were taken, refreshed or released.
-    fn locks(&mut self) {
-        let trees = self.trees;
-        for (path, own) in locks(trees.own) {
-            if own.changed() > trees.fork && trees.node.brings(own) {
-                self.apply(&path, None, Some(own));
-            }
-        }
-        for (path, theirs) in locks(trees.cluster) {
-            let is_released = trees.own.find(&path).is_none() && trees.has_deleted(&path, theirs);
-            if is_released && theirs.writer == trees.node.id {
-                self.apply(&path, Some(theirs), None);
-            }
-        }
+    /// The locks that were taken or refreshed, and those that were released.
+    fn locks(&self) -> impl Iterator<Item = OfflineChange> {
+        let is_taken = |own: &TreeEntry| own.changed() > self.fork && self.node.brings(own);
+        let taken = locks(self.own).filter(move |(_, own)| is_taken(own));
+        let released = locks(self.cluster).filter(|(path, theirs)| {
+            let is_gone = self.own.find(path).is_none() && self.has_deleted(path, theirs);
+            is_gone && theirs.writer == self.node.id
+        });
+        let taken = taken.map(|(path, own)| self.change(&path, None, Some(own)));
+        taken.chain(released.map(|(path, theirs)| self.change(&path, Some(theirs), None)))
     }
 
     /// After a takeover: puts back what the other side has deleted, if the cluster needs it.
-    fn restore(&mut self) {
-        let (trees, other) = (self.trees, self.trees.cluster);
-        for (path, own) in listed(trees.own, |_| true) {
+    fn restore(&self) -> Vec<OfflineChange> {
+        let (other, mut found) = (self.cluster, Vec::new());
+        for (path, own) in listed(self.own, |_| true) {
             let is_gone = other.find(&path).is_none() && guest_elsewhere(other, &path).is_none();
             let is_needed = path == CONF
-                || trees.node.is_serving && GuestPath::parse(&path).is_some()
+                || self.node.stakes.has_serving_majority && GuestPath::parse(&path).is_some()
                 || node_dir(&path).is_some_and(|dir| other.find(dir).is_none());
             let is_unchanged =
-                || !trees.is_own_change(own) || trees.rewrite(&path, own) == Answer::Unchanged;
+                || !self.is_own_change(own) || self.rewrite(&path, own) == Answer::Unchanged;
             if is_gone && is_needed && !is_status(&path) && is_unchanged() {
-                self.conflict(&path, None, RESTORED);
-                self.apply(&path, None, Some(own));
+                found.push(self.conflict(&path, None, RESTORED));
+                found.push(self.change(&path, None, Some(own)));
             }
         }
+        found
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    Divergence, Stakes,
+    Divergence,
     change::{OfflineChange, State},
     companions::are_two_guests,
     paths::{find, guest_path},
@@ -54,7 +54,6 @@ impl Parted {
     pub(super) fn keeper(
         &self,
         trees: &Divergence<'_>,
-        stakes: &Stakes,
         is_brought: bool,
         ha: Option<Side>,
     ) -> Option<(Side, Reason)> {
@@ -62,24 +61,19 @@ impl Parted {
             // The firewall rules and permissions under this VMID are those of the cluster's guest.
             return Some((Side::Cluster, Reason::vmid_taken(place)));
         }
-        if stakes.on_own_side.contains(&self.id) {
+        if trees.node.stakes.on_own_side.contains(&self.id) {
             return Some((Side::Node, Reason::was_running(&self.node)));
         }
         let theirs = trees.cluster.guests().get(self.id)?;
-        if stakes.on_leader.contains(&self.id) {
+        if trees.node.stakes.on_leader.contains(&self.id) {
             return Some((Side::Cluster, Reason::was_running(&theirs.node)));
         }
         Some((ha?, Reason::Managed))
     }
 
     /// The conflict that keeps the cluster's version, and the changes that put this node's in its place.
-    pub(super) fn bring_back(
-        &self,
-        trees: &Divergence<'_>,
-        reason: Reason,
-        now: u32,
-    ) -> Vec<OfflineChange> {
-        let place = self.theirs.as_ref().unwrap_or(&self.own);
+    pub(super) fn bring_back(&self, trees: &Divergence<'_>, reason: Reason) -> Vec<OfflineChange> {
+        let (place, now) = (self.theirs.as_ref().unwrap_or(&self.own), trees.node.now);
         let mut changes = vec![
             OfflineChange::overruling(trees.cluster, place, now).as_conflict(reason),
             OfflineChange {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{
-    Divergence, Scope, Stakes,
+    Divergence,
     change::{OfflineChange, State},
     guests::{Parted, Side},
     paths::{HA_COMMANDS, HA_LOCK, HA_STATUS, find},
@@ -34,16 +34,12 @@ pub(super) fn managed(tree: &Tree) -> BTreeSet<u32> {
 }
 
 /// The side from which HA's state comes; `None` if the trees agree on where the `managed` guests are.
-pub(super) fn side(
-    trees: &Divergence<'_>,
-    stakes: &Stakes,
-    managed: &BTreeSet<u32>,
-) -> Option<Side> {
+pub(super) fn side(trees: &Divergence<'_>, managed: &BTreeSet<u32>) -> Option<Side> {
     let parted = managed.iter().filter_map(|id| Parted::new(trees, *id));
     let (own, theirs): (Vec<_>, Vec<_>) =
         parted.filter_map(|it| Some((it.own, it.theirs?))).unzip();
     // After a takeover, all members of the majority put back their own changes.
-    if own.is_empty() || trees.scope == Scope::Takeover {
+    if own.is_empty() || trees.is_takeover() {
         return None;
     }
     let has_changed = |tree: &Tree, guests: &[Bytes], fork| {
@@ -58,7 +54,8 @@ pub(super) fn side(
     if !has_changed(trees.cluster, &theirs, trees.last_common()) {
         return Some(Side::Node);
     }
-    if stakes.is_overruled || !stakes.on_leader.is_disjoint(managed) {
+    let stakes = &trees.node.stakes;
+    if stakes.has_serving_majority || !stakes.on_leader.is_disjoint(managed) {
         return Some(Side::Cluster);
     }
     if !stakes.on_own_side.is_disjoint(managed) || trees.own.version() > trees.cluster.version() {
@@ -91,11 +88,11 @@ pub(super) fn take_lock(now: u32) -> OfflineChange {
 }
 
 /// The changes that follow the guests if this node's status stands. A manager that runs here goes on undisturbed.
-pub(super) fn replace_state(trees: &Divergence<'_>, now: u32) -> Vec<OfflineChange> {
+pub(super) fn replace_state(trees: &Divergence<'_>) -> Vec<OfflineChange> {
     let own_version = |path: &'static [u8]| OfflineChange {
         expected: State::new(find(trees.cluster, path)),
         is_unconditional: path == HA_STATUS,
-        ..OfflineChange::overruling(trees.own, &path.into(), now)
+        ..OfflineChange::overruling(trees.own, &path.into(), trees.node.now)
     };
     [HA_STATUS, HA_COMMANDS].map(own_version).into()
 }

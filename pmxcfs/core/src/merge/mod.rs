@@ -36,7 +36,7 @@ pub(crate) use self::receipts::{key_of, lost_receipts};
 use crate::{
     memdb::{Digest, Op, Tree},
     numbers::{SessionId, TreeVersion},
-    wire::lineage::Running,
+    wire::lineage::{Departure, Running},
 };
 
 /// Two trees with a common past.
@@ -48,8 +48,6 @@ pub(crate) struct Divergence<'a> {
     pub cluster: &'a Tree,
     /// The last version that both have in common.
     pub fork: TreeVersion,
-    /// See [`estimate_fork`].
-    pub estimate: TreeVersion,
     /// Which differences may or may not be changes.
     pub doubt: Uncertainty,
     /// `own` when it went offline, or when the legacy leader left, if known. Its entries above `fork` are not common history.
@@ -58,10 +56,6 @@ pub(crate) struct Divergence<'a> {
     pub scope: Scope,
     /// The sessions that made the changes, oldest first.
     pub sessions: &'a [Stretch],
-    /// All known sessions that made `own`.
-    pub past: &'a [Stretch],
-    /// `own` may have lost the receipts up to this version.
-    pub lost_receipts: Option<TreeVersion>,
     /// Which of the changes the cluster may have had already.
     pub caution: Option<Caution>,
     /// The node that gives up `own`.
@@ -79,14 +73,17 @@ pub(crate) struct Returner {
     pub has_newer_status: bool,
     /// The digests of the locks and temporary files that it had when its host booted.
     pub abandoned: BTreeSet<Digest>,
-    /// Whether it is part of a serving majority, if a legacy member has overruled it.
-    pub is_serving: bool,
+    pub stakes: Stakes,
+    /// All known sessions that made its tree.
+    pub past: Vec<Stretch>,
+    /// That tree may have lost the receipts up to this version.
+    pub lost_receipts: Option<TreeVersion>,
     /// Whether its tree has no offline changes.
     pub was_online: bool,
-    /// The guests that its side has deleted on the node which had them by then.
-    pub destroyed: BTreeSet<u32>,
-    /// See [`Departure::replaced`](crate::wire::lineage::Departure::replaced); `None` if that is not recorded.
-    pub replaced: Option<BTreeMap<u32, TreeVersion>>,
+    /// The record of its offline changes, if it has one.
+    pub departure: Option<Departure>,
+    /// Seconds since 1970.
+    pub now: u32,
 }
 
 /// What runs on the members, as far as it bears on the merge of one of them.
@@ -104,8 +101,9 @@ pub(crate) struct Stakes {
     pub on_own_side: BTreeSet<u32>,
     /// The same for the members with the cluster's tree.
     pub on_leader: BTreeSet<u32>,
-    /// Whether the cluster's tree is that of a serving majority.
-    pub is_overruled: bool,
+    /// Whether the tree that has won the election is that of a serving majority. It is the cluster's, unless a legacy member
+    /// has overruled it.
+    pub has_serving_majority: bool,
 }
 
 /// Changes that are applied only to an entry which the cluster has not touched since the fork.

@@ -313,15 +313,11 @@ impl<'a> Divergence<'a> {
 
     /// Whether the local tree is known to have had no file at a path between its base and this version.
     fn is_first_at(&self, path: &[u8], version: TreeVersion) -> bool {
-        let (Some(own), Some(replaced)) = (find(self.own, path), &self.node.replaced) else {
+        let (Some(own), Some(departure)) = (find(self.own, path), &self.node.departure) else {
             return false;
         };
-        let earlier = [key_of(path), 0]
-            .into_iter()
-            .filter_map(|key| replaced.get(&key));
-        earlier
-            .chain([&own.created()])
-            .all(|inode| *inode > version)
+        let earlier = [key_of(path), 0].map(|key| departure.replaced.get(&key).copied());
+        own.created() > version && earlier.into_iter().flatten().all(|inode| inode > version)
     }
 
     pub(super) fn is_own_change(&self, entry: &TreeEntry) -> bool {
@@ -398,7 +394,7 @@ impl<'a> Divergence<'a> {
             return false;
         }
         let was_early = Some(own.created()) <= self.doubt.renumbered;
-        if self.scope == Scope::Takeover && (was_early || self.is_in_base(path)) {
+        if self.is_takeover() && (was_early || self.is_in_base(path)) {
             return true;
         }
         let moved_from = self.base.and_then(|base| guest_elsewhere(base, path));

@@ -9,9 +9,9 @@ use super::{
 use crate::{
     dcdb::release::Feature,
     memdb::Tree,
-    merge::{Divergence, MergeQueue, Returner, Scope, Uncertainty, estimate_fork},
+    merge::{Divergence, MergeQueue, Returner, Scope, Uncertainty},
     numbers::{TreeVersion, non_zero},
-    wire::lineage::{Offline, OfflineKind, Trust},
+    wire::lineage::{OfflineKind, Trust},
 };
 
 const WITHDRAWN: &str = "this node's tree may hold changes that the cluster does not have; it takes \
@@ -30,20 +30,19 @@ fn drop_outdated(queue: &mut MergeQueue, new: &Tree, leader: &Leader, kept: Tree
 }
 
 impl Standing {
-    /// What a merge needs to know of this node, if it takes the tree of that leader.
-    fn returner(&self, leader: &Leader) -> Returner {
-        let deleted = self.departure().into_iter().flat_map(|it| &it.deleted);
+    /// What a merge needs to know of this node, if it gives up its `tree` for that of the leader.
+    fn returner(&self, tree: &Tree, leader: &Leader, now: u32) -> Returner {
         Returner {
             id: self.node,
             members: leader.members.clone(),
             has_newer_status: leader.has_older_status,
             abandoned: self.abandoned.clone(),
-            is_serving: leader.stakes.is_overruled,
+            stakes: leader.stakes.clone(),
+            past: self.past(tree),
+            lost_receipts: self.lineage.lost_receipts,
             was_online: self.lineage.offline.is_none(),
-            destroyed: deleted
-                .filter_map(|(id, is_by_owner)| is_by_owner.then_some(*id))
-                .collect(),
-            replaced: self.departure().map(|it| it.replaced.clone()),
+            departure: self.departure().cloned(),
+            now,
         }
     }
 
@@ -71,45 +70,27 @@ impl Standing {
             if !queue.is_empty() || election.has_recovering_member() {
                 return None;
             }
-            aside = self.set_aside(
-                (tree, &shown),
-                &self.returner(&Leader::default()),
-                queue,
-                now,
-            );
+            aside.warning = Some(self.set_aside(tree, &shown, queue, now));
             queue.wait_for_any(&shown);
         }
         Some((self.rewind(shown, tree), aside))
     }
 
-    /// Queues the changes that have led from the tree `before` to this member's `tree`.
-    fn set_aside(
-        &self,
-        (tree, before): (&Tree, &Tree),
-        node: &Returner,
-        queue: &mut MergeQueue,
-        now: u32,
-    ) -> SetAside {
+    /// Queues the changes that have led from the tree `before` to this member's `tree`. Returns the warning for that.
+    fn set_aside(&self, tree: &Tree, before: &Tree, queue: &mut MergeQueue, now: u32) -> String {
         let fork = before.version();
-        let divergence = Divergence {
+        queue.add(&Divergence {
             own: tree,
             cluster: before,
             fork,
-            estimate: estimate_fork(tree, before),
             doubt: Uncertainty::NONE,
             base: Some(before),
             scope: Scope::All,
             sessions: &self.lineage.stretches(fork, tree.version()),
-            past: &self.past(tree),
-            lost_receipts: self.lineage.lost_receipts,
             caution: None,
-            node,
-        };
-        queue.add(&divergence, now);
-        SetAside {
-            warning: Some(MergePlan::merging(queue.len())),
-            is_continued: false,
-        }
+            node: &self.returner(tree, &Leader::default(), now),
+        });
+        MergePlan::merging(queue.len())
     }
 
     /// An `earlier` state replaces `tree`.
@@ -132,29 +113,24 @@ impl Standing {
         queue: &mut MergeQueue,
         now: u32,
     ) -> Option<(Tree, SetAside)> {
-        let has_local_changes = self.has_local_changes();
-        let returner = self.returner(&Leader::default());
-        let before_local = self.before_local.take();
-        let is_unordered = |offline: &Offline| offline.kind <= OfflineKind::Local;
-        let unordered = self.base.take_if(|_| {
-            self.lineage
-                .offline
-                .take_if(|it| is_unordered(it))
-                .is_some()
-        });
-        let base = unordered.or_else(|| before_local.clone())?;
+        let is_unordered = (self.lineage.offline).is_some_and(|it| it.kind <= OfflineKind::Local);
+        let unordered = self.base.as_ref().filter(|_| is_unordered);
+        let base = unordered.or(self.before_local.as_ref())?.clone();
         let mut aside = SetAside::default();
-        if self.lineage.is_mixed {
-            // Next to legacy members, a tentative change may be one that its writer has answered.
-            aside.warning = Some(WITHDRAWN.to_owned());
-        }
-        if has_local_changes {
-            let before = before_local.as_ref().unwrap_or(&base);
-            aside = self.set_aside((tree, before), &returner, queue, now);
+        if self.has_local_changes() {
+            let before = self.before_local.as_ref().unwrap_or(&base);
+            aside.warning = Some(self.set_aside(tree, before, queue, now));
             // While alone, this member has claimed its whole tree as committed, but the base may end in
             // uncommitted changes.
             self.watermarks.leader_committed = TreeVersion::ZERO;
+        } else if self.lineage.is_mixed {
+            // Next to legacy members, a tentative change may be one that its writer has answered.
+            aside.warning = Some(WITHDRAWN.to_owned());
         }
+        if unordered.is_some() {
+            (self.base, self.lineage.offline) = (None, None);
+        }
+        self.before_local = None;
         Some((self.rewind(base, tree), aside))
     }
 
@@ -255,22 +231,19 @@ impl Standing {
             own: old,
             cluster: new,
             fork,
-            estimate: plan.estimate,
             doubt: plan.doubt,
             base: left.or(self.base.as_ref()),
             scope,
             sessions: &plan.sessions,
-            past: &self.past(old),
-            lost_receipts: self.lineage.lost_receipts,
             caution: plan.caution,
-            node: &self.returner(leader),
+            node: &self.returner(old, leader, now),
         };
         if merge.is_some() {
-            queue.add(&divergence, now);
+            queue.add(&divergence);
             queue.wait_for(earlier, new);
         }
         queue.review(old, new, now);
-        queue.keep_running(&divergence, &leader.stakes, now);
+        queue.keep_running(&divergence);
         (self.base, self.shown, self.last_shown) = (None, None, None);
         (self.lineage.was_writable, self.last_release) = (false, TreeVersion::ZERO);
         self.followed_since = new.version();

@@ -49,12 +49,7 @@ pub(super) fn rule_of(tree: &Tree, file: &[u8]) -> Option<String> {
 
 impl MergeQueue {
     /// Queues a guard for the changes that were `found`, and puts that of the rules last.
-    pub(super) fn guard_access(
-        &mut self,
-        trees: &Divergence<'_>,
-        found: &mut Vec<OfflineChange>,
-        now: u32,
-    ) {
+    pub(super) fn guard_access(&mut self, trees: &Divergence<'_>, found: &mut Vec<OfflineChange>) {
         // Each side's copy is of its own rules.
         found.retain(|change| change.path != LAST_RULES);
         found.sort_by_key(is_of_rules);
@@ -88,7 +83,7 @@ impl MergeQueue {
         self.put_first(vec![OfflineChange {
             wanted: Version::File(edited(HEADING, &needed).into()),
             is_guard: true,
-            ..OfflineChange::deletion(RULES.into(), now)
+            ..OfflineChange::deletion(RULES.into(), trees.node.now)
         }]);
     }
 

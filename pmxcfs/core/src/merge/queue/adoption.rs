@@ -24,17 +24,17 @@ use crate::{
 
 impl MergeQueue {
     /// Finds the offline changes.
-    pub(crate) fn add(&mut self, trees: &Divergence<'_>, now: u32) {
+    pub(crate) fn add(&mut self, trees: &Divergence<'_>) {
         self.interrupted();
         self.give_up_vanished(trees.own);
         self.give_up_repeated(trees);
-        self.add_undone(trees.own, trees.past, now);
+        self.add_undone(trees.own, &trees.node.past, trees.node.now);
         let mut batch = self.batch.clone().unwrap_or(Batch::new(self.next_row));
         // Other members may not have these changes.
         batch.earlier = 0;
         let since_fork = batch.add_tree(trees);
         let has_merged_alone = self.batch.is_some() || since_fork.has_any_merge;
-        let mut found = detect::changes(trees, batch.receipt(), has_merged_alone, now);
+        let mut found = detect::changes(trees, batch.receipt(), has_merged_alone);
         batch.add_names(trees, &found);
         self.drop_echoes(&mut found, trees.own);
         if found.iter().any(|change| is_companion(&change.path)) {
@@ -46,7 +46,7 @@ impl MergeQueue {
         let needs_receipt = !trees.sessions.is_empty() && (may_undo || !found.is_empty());
         if needs_receipt {
             self.next_row = self.next_row.max(batch.rows()[1].saturating_add(1));
-            found.extend(detect::reverted(trees, now));
+            found.extend(detect::reverted(trees));
         }
         // What was made on top of the new changes, in local mode, follows them. So does the rest of a merge
         // that has made them.
@@ -61,7 +61,7 @@ impl MergeQueue {
             }
             found.extend(change);
         }
-        self.guard_access(trees, &mut found, now);
+        self.guard_access(trees, &mut found);
         self.enqueue(found);
         if needs_receipt {
             let files = listed(trees.own, |entry| !entry.is_dir());
@@ -84,7 +84,7 @@ impl MergeQueue {
         let (tree, Some(batch)) = (trees.own, &self.batch) else {
             return;
         };
-        let past = batch.past(tree, trees.past, trees.lost_receipts);
+        let past = batch.past(tree, &trees.node.past, trees.node.lost_receipts);
         let repeated = self.rows_of(move |change| {
             let version = version_at(tree, change.place());
             match change.phase {

@@ -23,8 +23,8 @@ impl MergeQueue {
         trees: &Divergence<'_>,
         side: Option<Side>,
         mut first: Vec<OfflineChange>,
-        now: u32,
     ) {
+        let now = trees.node.now;
         self.discard(ha::is_managers);
         first.retain(|change| !ha::is_managers(change));
         self.put_first(first);
@@ -32,7 +32,7 @@ impl MergeQueue {
         match side {
             _ if self.is_waiting() => {}
             Some(Side::Cluster) => {}
-            Some(Side::Node) => self.stop_manager(ha::replace_state(trees, now), now),
+            Some(Side::Node) => self.stop_manager(ha::replace_state(trees), now),
             None => self.stop_manager(ha::delete_state(now), now),
         }
     }
@@ -50,7 +50,7 @@ impl MergeQueue {
         &mut self,
         tree: &Tree,
         vetoed: &BTreeSet<u32>,
-        is_overruled: bool,
+        has_serving_majority: bool,
         now: u32,
     ) {
         if !self.has_changes() || self.is_waiting() {
@@ -64,7 +64,7 @@ impl MergeQueue {
         };
         let is_planned = is_queued(HA_STATUS);
         let has_begun = is_planned && !is_queued(HA_LOCK);
-        let may_replace = has_begun || !is_overruled;
+        let may_replace = has_begun || !has_serving_majority;
         let current = State::new(status);
         let has_status = is_planned && may_replace
             || self
@@ -78,7 +78,7 @@ impl MergeQueue {
         // If no manager has run on either side since a move, that was the admin's own choice.
         let is_unknown = |change: &OfflineChange| {
             // A majority that a legacy member has overruled puts back its own moves.
-            let is_majoritys = change.is_takeover && is_overruled && !is_planned;
+            let is_majoritys = change.is_takeover && has_serving_majority && !is_planned;
             change.from.is_some()
                 && !is_majoritys
                 && guest_of(change).is_some_and(|id| managed.contains(&id))

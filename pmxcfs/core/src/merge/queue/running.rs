@@ -10,7 +10,7 @@ use crate::{
     merge::{
         Divergence, Stakes,
         change::{OfflineChange, Phase, State},
-        decide::{Verdict, decide_running},
+        decide::veto,
         guests::{Parted, Side},
         ha,
         locks::locks,
@@ -23,18 +23,11 @@ use crate::{
 };
 
 /// The changes that take back the locks which this node holds, and the cluster has granted to another.
-fn held_locks(
-    trees: &Divergence<'_>,
-    stakes: &Stakes,
-    managed: &BTreeSet<u32>,
-    now: u32,
-) -> Vec<OfflineChange> {
+fn held_locks(trees: &Divergence<'_>, managed: &BTreeSet<u32>) -> Vec<OfflineChange> {
+    let stakes = &trees.node.stakes;
     // The other side may have taken the agent's lock to fence this node, and HA's guests are still running here.
-    let guest = stakes
-        .own
-        .guests
-        .intersection(managed)
-        .find_map(|id| trees.own.guests().get(*id));
+    let mut guests = stakes.own.guests.intersection(managed);
+    let guest = guests.find_map(|id| trees.own.guests().get(*id));
     let agents = guest.map(|guest| ha::agent_lock(&guest.node));
     let mut changes = Vec::new();
     for (path, theirs) in locks(trees.cluster) {
@@ -45,12 +38,12 @@ fn held_locks(
         // A member that held it would have said so.
         let has_no_holder = trees.node.members.contains(&theirs.writer);
         if (is_agents || stakes.own.locks.contains(&key_of(&path)))
-            && (has_no_holder || !stakes.is_overruled)
+            && (has_no_holder || !stakes.has_serving_majority)
         {
             let (seen, since) = (theirs.changed(), trees.cluster.version());
             changes.push(OfflineChange {
                 phase: Phase::Attempted { seen, since },
-                ..OfflineChange::overruling(trees.own, &path, now)
+                ..OfflineChange::overruling(trees.own, &path, trees.node.now)
             });
         }
     }
@@ -64,7 +57,8 @@ impl MergeQueue {
         batch.is_none_or(|it| it.receipt().last_seen() <= version)
     }
 
-    /// Saves what [`decide_running`] says about each waiting change. `tree`: the cluster's.
+    /// Holds back the waiting changes that would take a guest or a lock from the member that uses it. Only the claims of this
+    /// session say what runs, so this must be saved when the session begins. `tree`: the cluster's.
     pub(crate) fn leave_running(
         &mut self,
         stakes: &Stakes,
@@ -73,25 +67,24 @@ impl MergeQueue {
         now: u32,
     ) {
         let is_outbid = self.is_outbid(tree.version());
-        let verdict = |change: &OfflineChange| decide_running(change, stakes, names, is_outbid);
-        let (mut vetoed, mut guests) = (Vec::new(), BTreeSet::new());
-        for (row, change) in &self.changes {
-            if let Some(Verdict::Conflict(reason)) = verdict(change) {
-                vetoed.push((*row, reason));
-                guests.extend(guest_of(change));
+        let mut vetoed = BTreeSet::new();
+        for row in self.rows_of(|change| guest_of(change).is_some()) {
+            let change = &self.changes[&row];
+            if let Some(reason) = veto(change, stakes, names, is_outbid) {
+                vetoed.extend(guest_of(change));
+                self.refuse(vec![row], reason);
             }
         }
-        for (row, reason) in vetoed {
-            self.refuse(vec![row], reason);
-        }
-        self.match_ha_status(tree, &guests, stakes.is_overruled, now);
-        self.discard(|it| matches!(verdict(it), Some(Verdict::Done)));
+        self.match_ha_status(tree, &vetoed, stakes.has_serving_majority, now);
+        // A lock from local mode gives way to another member's.
+        self.discard(|it| it.is_local && stakes.used.locks.contains(&key_of(&it.path)));
     }
 
     /// After [`Self::add`]: settles the guests that the trees have in different places, HA's state, and this node's locks.
-    pub(crate) fn keep_running(&mut self, trees: &Divergence<'_>, stakes: &Stakes, now: u32) {
+    pub(crate) fn keep_running(&mut self, trees: &Divergence<'_>) {
+        let stakes = &trees.node.stakes;
         let managed = &ha::managed(trees.own) | &ha::managed(trees.cluster);
-        let ha_side = ha::side(trees, stakes, &managed);
+        let ha_side = ha::side(trees, &managed);
         let arrivals = self.arrivals(trees.cluster);
         let mut first = Vec::new();
         // Whether each guest that HA manages ends up where the status of that side has it.
@@ -102,25 +95,25 @@ impl MergeQueue {
             };
             let arrival = arrivals.get(id).filter(|(path, _)| *path == guest.own);
             let ha = ha_side.filter(|_| managed.contains(id) && guest.theirs.is_some());
-            let Some((keeper, reason)) = guest.keeper(trees, stakes, arrival.is_some(), ha) else {
+            let Some((keeper, reason)) = guest.keeper(trees, arrival.is_some(), ha) else {
                 continue;
             };
             has_status &= ha.is_none_or(|side| side == keeper);
             match (keeper, arrival) {
                 // No receipt covers that, so a member that waits for an earlier one does it only for its own guests.
                 (Side::Node, None) if !self.is_waiting() || stakes.own.guests.contains(id) => {
-                    first.extend(guest.bring_back(trees, reason, now));
+                    first.extend(guest.bring_back(trees, reason));
                 }
                 (Side::Cluster, Some((_, row))) => self.refuse(vec![*row], reason),
                 (Side::Cluster, None) if stakes.own.guests.contains(id) => {
-                    self.list(trees, &guest, reason, now);
+                    self.list(trees, &guest, reason);
                 }
                 (Side::Node, _) | (Side::Cluster, None) => {}
             }
         }
-        first.extend(held_locks(trees, stakes, &managed, now));
+        first.extend(held_locks(trees, &managed));
         match ha_side {
-            Some(side) => self.settle_ha(trees, has_status.then_some(side), first, now),
+            Some(side) => self.settle_ha(trees, has_status.then_some(side), first),
             None => self.put_first(first),
         }
     }
@@ -139,9 +132,10 @@ impl MergeQueue {
     }
 
     /// Lists this node's version of a guest that runs here, since the cluster's tree has no file for it.
-    fn list(&mut self, trees: &Divergence<'_>, guest: &Parted, reason: Reason, now: u32) {
+    fn list(&mut self, trees: &Divergence<'_>, guest: &Parted, reason: Reason) {
         if self.conflicts.iter().all(|(_, it)| it.path != guest.own) {
-            let own = OfflineChange::leaving(&guest.own, find(trees.own, &guest.own), now);
+            let own =
+                OfflineChange::leaving(&guest.own, find(trees.own, &guest.own), trees.node.now);
             self.enqueue([own.as_conflict(reason)]);
         }
     }

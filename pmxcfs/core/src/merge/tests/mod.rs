@@ -17,7 +17,8 @@ use super::change::write;
 use super::paths::ancestors;
 use super::record::{self, DATA_SUFFIX, DIR, Record};
 use super::{
-    Context, Divergence, MergeQueue, Outcome, Returner, Rows, Scope, Step, Stretch, Uncertainty,
+    Context, Divergence, MergeQueue, Outcome, Returner, Rows, Scope, Stakes, Step, Stretch,
+    Uncertainty,
 };
 use crate::memdb::{Op, Stamp, Tree};
 use crate::numbers::{SessionId, TreeVersion};
@@ -120,7 +121,11 @@ impl World {
             returner: Returner {
                 id: OWN,
                 members: vec![1, 2, OWN],
-                is_serving: true,
+                stakes: Stakes {
+                    has_serving_majority: true,
+                    ..Stakes::default()
+                },
+                now: 1000,
                 ..Returner::default()
             },
             copy: 0,
@@ -140,21 +145,19 @@ impl World {
         let end = self.own.version();
         let stretch = self.session.map(|id| Stretch::new(SessionId(id), end));
         let sessions = [&self.earlier, stretch.as_slice()].concat();
+        self.returner.past = [&self.before[..], &sessions].concat();
         let trees = Divergence {
             own: &self.own,
             cluster: &self.cluster,
             fork: self.base.version(),
-            estimate: super::estimate_fork(&self.own, &self.cluster),
             doubt: self.doubt,
             base: has_base.then_some(&self.base),
             scope,
             sessions: &sessions,
-            past: &[&self.before[..], &sessions].concat(),
-            lost_receipts: None,
             caution: self.caution,
             node: &self.returner,
         };
-        self.queue.add(&trees, 1000);
+        self.queue.add(&trees);
         let rows = self.queue.take_unsaved();
         self.save(rows);
     }

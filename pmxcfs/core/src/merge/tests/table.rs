@@ -420,19 +420,16 @@ fn merged_file_is_listed_once_unless_the_cluster_has_it_in_the_same_directory() 
             own: &w.own,
             cluster: &w.cluster,
             fork: w.own.version(),
-            estimate: estimate_fork(&w.own, &w.cluster),
             doubt: w.doubt,
             base: None,
             scope: Scope::All,
             sessions: &[],
-            past: &[],
-            lost_receipts: None,
             caution: None,
             node: &w.returner,
         };
         let mut merged = Receipt::default();
         merged.add_file(key_of(b"dir/new"), SessionId(1), TreeVersion(1));
-        let found = detect::changes(&trees, &merged, true, 1000);
+        let found = detect::changes(&trees, &merged, true);
         let own = found.iter().filter(|change| change.path == "dir/new");
         assert_eq!(
             own.filter(|it| it.is_conflict()).count(),

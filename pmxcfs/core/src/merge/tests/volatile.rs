@@ -137,7 +137,7 @@ fn guest_that_was_taken_over_and_destroyed_goes_unless_the_cluster_has_changed_i
     for (is_changed, conflicts) in [(false, 0), (true, 1)] {
         let mut w = world();
         w.offline().rm(GUEST);
-        w.returner.destroyed.insert(100);
+        w.returner.departure.get_or_insert_default().deleted = [(100, true)].into();
         if is_changed {
             w.online().put(GUEST, "changed");
         }

@@ -120,7 +120,7 @@ impl Election {
         };
         let mut stakes = Stakes {
             own: self.insisted(own),
-            is_overruled: self.has_serving_majority(),
+            has_serving_majority: self.has_serving_majority(),
             ..Stakes::default()
         };
         let own_side = (0..self.members.len()).filter(|at| self.have_same_tree(*at, own));

@@ -220,7 +220,7 @@ fn idle_side(
     match fork {
         Some(fork) => sole_work(own, &claim.lineage, fork),
         None => passed_over(own, new, &claim.lineage, estimate)
-            .filter(|_| !leader.stakes.is_overruled)
+            .filter(|_| !leader.stakes.has_serving_majority)
             .or_else(|| without_work(own, new, claim, estimate)),
     }
 }
