@@ -196,7 +196,7 @@ pub fn merge_seeds() -> Vec<Bytes> {
         own: &own,
         cluster: &base,
         fork: base.version(),
-        doubt: Uncertainty::NONE,
+        doubt: Uncertainty::default(),
         base: Some(&base),
         scope: Scope::All,
         sessions: &[merge::Stretch::new(SessionId(1), own.version())],

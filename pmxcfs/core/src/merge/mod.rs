@@ -117,17 +117,6 @@ pub(crate) struct Caution {
     pub reason: &'static str,
 }
 
-impl Caution {
-    /// For all changes.
-    pub(crate) fn all(reason: &'static str) -> Self {
-        Self {
-            until: None,
-            new_after: None,
-            reason,
-        }
-    }
-}
-
 /// The changes of one session, which follow those of the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stretch {
@@ -162,7 +151,7 @@ impl Stretch {
 }
 
 /// Differences that are not known to be changes of either side. They become conflicts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Uncertainty {
     /// Local entries above this version may be outdated, or the only copy.
     pub above: Option<TreeVersion>,
@@ -196,16 +185,6 @@ pub(crate) struct Unrecorded {
 }
 
 impl Uncertainty {
-    pub(crate) const NONE: Self = Self {
-        above: None,
-        shared: None,
-        is_cluster_damaged: false,
-        is_own_damaged: false,
-        unproven: None,
-        renumbered: None,
-        unrecorded: None,
-    };
-
     /// Whether a version is not above [`Self::shared`].
     fn shares(&self, version: TreeVersion) -> bool {
         self.shared.is_none_or(|shared| version <= shared)

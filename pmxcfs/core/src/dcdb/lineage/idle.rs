@@ -44,6 +44,15 @@ impl Lineage {
     }
 }
 
+/// Whether the first of two trees has a past in common with the other, and shows no work of its own up to the version `until`.
+pub(super) fn is_merely_behind(
+    trees: (&Tree, &Tree),
+    estimate: TreeVersion,
+    until: TreeVersion,
+) -> bool {
+    (TreeVersion(1)..=until).contains(&estimate) && !shows_work(trees, estimate, until)
+}
+
 /// Whether the entries of a `tree` up to the version `until` show that it has had work which the `other` one lacks. It has
 /// changed or deleted a file that both had, or it has one of its own that is no older than one of the other's own.
 pub(super) fn shows_work(

@@ -3,19 +3,28 @@
 use super::{
     SetAside, Standing,
     election::Election,
-    returning::{self, Leader, LocalTree, MergePlan},
+    returning::{self, Leader, Meeting, MergePlan},
     watermarks::Watermarks,
 };
 use crate::{
     dcdb::release::Feature,
     memdb::Tree,
     merge::{Divergence, MergeQueue, Returner, Scope, Uncertainty},
-    numbers::{TreeVersion, non_zero},
+    numbers::TreeVersion,
     wire::lineage::{OfflineKind, Trust},
 };
 
 const WITHDRAWN: &str = "this node's tree may hold changes that the cluster does not have; it takes \
     them back, and keeps a copy of the old database in the backup directory";
+const REPLACED: &str = "this node's tree may hold changes that the cluster does not have; the \
+    cluster's tree replaces it, a copy of the old database is kept in the backup directory";
+
+fn merging(count: usize) -> String {
+    format!(
+        "this node has {count} changes that the cluster does not have; they are merged as soon \
+         as it has quorum, and a copy of its database is kept in the backup directory"
+    )
+}
 
 /// Drops the waiting changes that the leader's tree has outdated. It has this member's up to the version `kept`.
 fn drop_outdated(queue: &mut MergeQueue, new: &Tree, leader: &Leader, kept: TreeVersion) {
@@ -83,14 +92,14 @@ impl Standing {
             own: tree,
             cluster: before,
             fork,
-            doubt: Uncertainty::NONE,
+            doubt: Uncertainty::default(),
             base: Some(before),
             scope: Scope::All,
             sessions: &self.lineage.stretches(fork, tree.version()),
             caution: None,
             node: &self.returner(tree, &Leader::default(), now),
         });
-        MergePlan::merging(queue.len())
+        merging(queue.len())
     }
 
     /// An `earlier` state replaces `tree`.
@@ -153,25 +162,19 @@ impl Standing {
         &mut self,
         (old, new): (&Tree, &Tree),
         leader: &Leader,
+        is_doubtful: bool,
         queue: &MergeQueue,
     ) -> (MergePlan, bool) {
         self.leave_unproven(old);
         let version = old.version();
         self.take_proof(leader, version);
-        // Local mode has shown all of the tree, and its changes build on that.
-        let was_shown = !queue.on_top_of(version.previous()).is_empty();
-        let own = LocalTree {
-            tree: old,
-            lineage: &self.lineage,
-            committed: if was_shown {
-                version
-            } else {
-                self.watermarks.known_committed(version)
-            },
-            maybe_confirmed: self.watermarks.maybe_confirmed,
-            proven: non_zero(self.watermarks.proven),
+        let mut marks = self.watermarks;
+        marks.committed = match queue.on_top_of(version.previous()).is_empty() {
+            true => marks.known_committed(version),
+            // Local mode has shown all of the tree, and its changes build on that.
+            false => version,
         };
-        let mut plan = returning::plan(own, new, leader);
+        let mut plan = Meeting::new((old, new), &self.lineage, marks, leader).plan(is_doubtful);
         let is_contained = std::mem::take(&mut self.is_left_behind)
             && plan.kept == version
             && returning::builds_on(new, old);
@@ -200,7 +203,7 @@ impl Standing {
         queue: &mut MergeQueue,
         now: u32,
     ) -> SetAside {
-        let (mut plan, is_continued) = self.plan((old, new), leader, queue);
+        let (mut plan, is_continued) = self.plan((old, new), leader, is_doubtful, queue);
         tracing::info!(
             "this node takes the leader's files in place of its version {}: {}",
             old.version(),
@@ -254,7 +257,10 @@ impl Standing {
             proven: TreeVersion::ZERO,
         };
         self.watermarks.assert_order(new.version());
-        let warning = plan.warning(is_doubtful, queue.len().saturating_sub(waiting));
+        let warning = match queue.len().saturating_sub(waiting) {
+            0 => plan.may_lose.then(|| REPLACED.to_owned()),
+            count => Some(merging(count)),
+        };
         SetAside {
             warning,
             is_continued,

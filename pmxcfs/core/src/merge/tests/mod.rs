@@ -112,7 +112,7 @@ impl World {
             queue: MergeQueue::default(),
             rows: BTreeMap::new(),
             log: Vec::new(),
-            doubt: Uncertainty::NONE,
+            doubt: Uncertainty::default(),
             caution: None,
             session: None,
             earlier: Vec::new(),

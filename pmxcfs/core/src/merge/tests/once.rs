@@ -677,7 +677,11 @@ fn conflict_that_the_cluster_may_have_had_is_not_dropped() {
     let mut w = away();
     let part = format!("{DIR}/0123456789abcdef{DATA_SUFFIX}");
     w.offline().put(&part, "kept");
-    w.caution = Some(Caution::all("unknown"));
+    w.caution = Some(Caution {
+        until: None,
+        new_after: None,
+        reason: "unknown",
+    });
     w.merge(Scope::All, true);
     assert_eq!((w.text(&part), w.text(GUEST)), (Some("kept".into()), None));
 }
