@@ -82,7 +82,10 @@ impl Participant {
         Self {
             replica,
             standing,
-            candidacy: Candidacy::new(seed),
+            candidacy: Candidacy {
+                nonce: seed,
+                ..Candidacy::default()
+            },
             merge_queue,
             session: None,
             events: VecDeque::new(),
@@ -127,11 +130,11 @@ impl Participant {
     }
 
     pub(super) fn nonce(&self) -> u64 {
-        self.candidacy.nonce()
+        self.candidacy.nonce
     }
 
     pub(super) fn votes(&self) -> &Votes {
-        self.candidacy.votes()
+        &self.candidacy.votes
     }
 
     pub(super) fn session(&self) -> Option<&Session> {
@@ -201,8 +204,7 @@ impl Participant {
     }
 
     pub(super) fn describe(&mut self, is_slow: bool, activity: Activity) {
-        self.candidacy.set_slow(is_slow);
-        *self.candidacy.activity_mut() = activity;
+        (self.candidacy.is_slow, self.candidacy.activity) = (is_slow, activity);
     }
 
     pub(super) fn set_doubts_order(&mut self, doubts_order: bool) {
@@ -214,11 +216,11 @@ impl Participant {
     }
 
     pub(super) fn set_votes(&mut self, config_version: u64, votes: Votes) {
-        self.candidacy.set_votes(config_version, votes);
+        (self.candidacy.config_version, self.candidacy.votes) = (config_version, votes);
     }
 
     pub(super) fn set_ring(&mut self, ring: Vec<u32>) {
-        self.candidacy.set_ring(ring);
+        self.candidacy.ring = ring;
     }
 
     /// Whether this ring has a node whose absence has kept the members from being a majority, although it may only
@@ -231,15 +233,12 @@ impl Participant {
 
     /// The members change. `stays`: whether a node has been in the group without a break.
     pub(super) fn retain_continuous(&mut self, stays: impl FnMut(&u32) -> bool) {
-        self.candidacy.retain_continuous(stays);
+        self.candidacy.continuous_members.retain(stays);
     }
 
     #[cfg(test)]
     pub(super) fn continuous_members(&self) -> Vec<u32> {
-        self.candidacy
-            .clone()
-            .claim(self.tree(), &self.standing)
-            .continuous_members
+        self.candidacy.continuous_members.clone()
     }
 
     /// See [`Candidacy::is_upgrading`].
@@ -283,7 +282,7 @@ impl Participant {
     pub(super) fn start_over(&mut self) {
         self.end_session();
         self.doubts_order = false;
-        self.candidacy.set_continuous(Vec::new());
+        self.candidacy.continuous_members.clear();
     }
 
     /// See [`Standing::establish`].
@@ -331,7 +330,7 @@ impl Participant {
         let legacy = begun.iter().flat_map(Session::legacy).map(|it| it.node);
         self.standing.part_from_legacy(legacy, self.replica.tree());
         if let Some(session) = begun.filter(|it| self.standing.unproven_session() == Some(it.id)) {
-            self.candidacy.set_reports(session.id, session.reports());
+            self.candidacy.reports = Some((session.id, session.reports().collect()));
         }
         self.election = None;
         self.elected = None;
@@ -360,7 +359,8 @@ impl Participant {
     }
 
     fn report_replaced(&mut self, tree: Box<Tree>, aside: SetAside) {
-        self.candidacy.forget_reports();
+        // They were about the old tree.
+        self.candidacy.reports = None;
         self.save_merge_queue();
         self.events.push_back(Event::Replaced {
             tree,
@@ -414,8 +414,7 @@ impl Participant {
         }
         let is_running = !matches!(session.kind, Kind::Adjourned | Kind::Minority);
         let nodes = session.members().filter(|_| is_running);
-        self.candidacy
-            .set_continuous(nodes.map(|member| member.node).collect());
+        self.candidacy.continuous_members = nodes.map(|member| member.node).collect();
         self.save_merge_queue();
         self.events.push_back(event(version));
     }
@@ -461,7 +460,7 @@ impl Participant {
         let aside = self
             .standing
             .replace((old, &new), &leader, is_doubtful, queue, self.unix);
-        self.candidacy.set_continuous(Vec::new());
+        self.candidacy.continuous_members.clear();
         self.report_replaced(new, aside);
     }
 
@@ -502,7 +501,7 @@ impl App for Participant {
         self.end_session();
         self.doubts_order = false;
         self.return_to_base(now);
-        self.candidacy.activity_mut().is_merging |= self.merge_queue.has_changes();
+        self.candidacy.activity.is_merging |= self.merge_queue.has_changes();
         let mut claim = self.candidacy.claim(self.replica.tree(), &self.standing);
         (claim.index, claim.running) = (self.replica.index_digest(), Some(self.running()));
         Some(claim.encode())

@@ -30,18 +30,19 @@ const UNRELATED_MIN: usize = 4;
 /// What a member says about itself in every claim.
 #[derive(Clone, Debug, Default)]
 pub(in crate::dcdb) struct Candidacy {
-    nonce: u64,
-    config_version: u64,
-    votes: Votes,
-    /// See [`Claim::continuous_members`].
-    continuous_members: Vec<u32>,
-    /// A session that has ended, and its [`Claim::reports`].
-    reports: Option<(SessionId, Vec<(u32, TreeVersion)>)>,
+    /// That of the last claim.
+    pub(in crate::dcdb) nonce: u64,
+    pub(in crate::dcdb) config_version: u64,
+    pub(in crate::dcdb) votes: Votes,
+    /// See [`Claim::continuous_members`]. Empty if this member does not have a majority's tree.
+    pub(in crate::dcdb) continuous_members: Vec<u32>,
+    /// A minority's session that has ended with unproven changes of this tree, and its [`Claim::reports`].
+    pub(in crate::dcdb) reports: Option<(SessionId, Vec<(u32, TreeVersion)>)>,
     /// See [`Claim::is_slow`].
-    is_slow: bool,
-    activity: Activity,
+    pub(in crate::dcdb) is_slow: bool,
+    pub(in crate::dcdb) activity: Activity,
     /// See [`Claim::ring`].
-    ring: Vec<u32>,
+    pub(in crate::dcdb) ring: Vec<u32>,
 }
 
 /// The outcome of an election, until this member has the leader's tree.
@@ -57,62 +58,6 @@ pub(in crate::dcdb) struct Elected {
 }
 
 impl Candidacy {
-    /// `seed`: differs from that of every other process.
-    pub(in crate::dcdb) fn new(seed: u64) -> Self {
-        Self {
-            nonce: seed,
-            ..Self::default()
-        }
-    }
-
-    /// The nonce of the last claim.
-    pub(in crate::dcdb) fn nonce(&self) -> u64 {
-        self.nonce
-    }
-
-    pub(in crate::dcdb) fn votes(&self) -> &Votes {
-        &self.votes
-    }
-
-    pub(in crate::dcdb) fn set_votes(&mut self, config_version: u64, votes: Votes) {
-        (self.config_version, self.votes) = (config_version, votes);
-    }
-
-    pub(in crate::dcdb) fn set_ring(&mut self, ring: Vec<u32>) {
-        self.ring = ring;
-    }
-
-    pub(in crate::dcdb) fn set_slow(&mut self, is_slow: bool) {
-        self.is_slow = is_slow;
-    }
-
-    pub(in crate::dcdb) fn activity_mut(&mut self) -> &mut Activity {
-        &mut self.activity
-    }
-
-    /// Sets the nodes that share a majority's tree with this member; empty if this member has no such tree.
-    pub(in crate::dcdb) fn set_continuous(&mut self, nodes: Vec<u32>) {
-        self.continuous_members = nodes;
-    }
-
-    pub(in crate::dcdb) fn retain_continuous(&mut self, stays: impl FnMut(&u32) -> bool) {
-        self.continuous_members.retain(stays);
-    }
-
-    /// Keeps how far the other members have reported, for a minority's session that has ended with unproven changes.
-    pub(in crate::dcdb) fn set_reports(
-        &mut self,
-        session: SessionId,
-        reports: impl Iterator<Item = (u32, TreeVersion)>,
-    ) {
-        self.reports = Some((session, reports.collect()));
-    }
-
-    /// Forgets the reports, because this member's tree is replaced and they were about the old one.
-    pub(in crate::dcdb) fn forget_reports(&mut self) {
-        self.reports = None;
-    }
-
     /// Whether this member holds the running tree: a majority has stayed in the group with it since their last session
     /// began. No node can have a later change then.
     pub(in crate::dcdb) fn has_running_tree(&self) -> bool {
