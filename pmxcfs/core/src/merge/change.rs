@@ -31,8 +31,9 @@ const FORMAT: u8 = 1;
 const WITH_ORIGIN: u8 = 2;
 
 /// What is at a path, without the content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum State {
+    #[default]
     Absent,
     Directory,
     File(Digest),
@@ -49,9 +50,10 @@ impl State {
 }
 
 /// How far a change has come.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Nothing was submitted.
+    #[default]
     Pending,
     /// The empty file may have been created, after that version of the tree; the content was not
     /// submitted.
@@ -79,7 +81,7 @@ pub(super) struct Origin {
 }
 
 /// A change of one path.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct OfflineChange {
     pub path: Bytes,
     /// For a guest that was moved: where the cluster has it.
@@ -114,20 +116,8 @@ impl OfflineChange {
     pub(super) fn deletion(path: Bytes, time: u32) -> Self {
         Self {
             path,
-            from: None,
-            expected: State::Absent,
-            wanted: Version::Absent,
-            phase: Phase::Pending,
             time,
-            is_timed: false,
-            is_takeover: false,
-            is_with_node: false,
-            is_by_owner: false,
-            is_local: false,
-            is_unconditional: false,
-            is_suspension: false,
-            is_guard: false,
-            origin: None,
+            ..Self::default()
         }
     }
 

@@ -20,8 +20,9 @@ const FIRST_LINE: &str = "pmxcfs conflict 1";
 const ID_LEN: usize = 16;
 
 /// What one side has at a path.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Version {
+    #[default]
     Absent,
     Directory,
     File(Bytes),

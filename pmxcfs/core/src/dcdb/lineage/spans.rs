@@ -15,7 +15,7 @@ const SPANS_MAX: usize = 512;
 const SPANS_MIN: usize = 64;
 
 /// The last state that two trees have in common.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Fork {
     pub(super) version: TreeVersion,
     /// The last version that this tree has from the last common session.
@@ -254,14 +254,9 @@ impl Lineage {
             session_end: version,
             other_end: version,
             has_other_gone_on: true,
-            has_later_term: false,
             next_term: other.term,
             is_forgotten,
-            unproven_after: None,
-            other_unproven_after: None,
-            disputed_after: None,
-            is_offline: false,
-            is_at_start: false,
+            ..Fork::default()
         })
     }
 }
