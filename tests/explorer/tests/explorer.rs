@@ -401,6 +401,17 @@ fn work_on_c_daemons_is_told_from_none() {
     keeps_the_guarantees(Shape::Three, &sequences);
 }
 
+/// n1 leads by the older rules, as soon as it has booted. C daemons would take the files of n2.
+#[test]
+fn work_on_c_daemons_applies_in_full_next_to_an_older_release() {
+    let sequences = [
+        "release-0.1.3 1, c-work 2, boot 1, boot 2",
+        "release-0.1.3 2, c-work 2, boot 1, boot 2",
+        "release-0.1.4 1, c-work 2, boot 1, boot 2",
+    ];
+    keeps_the_guarantees(Shape::Unequal, &sequences);
+}
+
 #[test]
 fn higher_version_of_a_c_daemon_loses_to_a_majority_that_has_lost_power() {
     let events = "c-idle 2, boot 1, work 1, power-loss 1, boot 2, boot 1";

@@ -584,6 +584,19 @@ fn guests_and_locks_stand_against_a_c_daemon_with_a_lower_version() {
     }
 }
 
+/// The daemon of n3 does not say what it runs. If it has the tree of n2, it has taken part in the moves that n2 brings.
+#[test]
+fn silent_member_holds_back_no_move_of_its_own_side() {
+    let forced = offline(OfflineKind::Forced, 5, 20);
+    for (third, silent) in [(forced.clone(), vec![]), (claim(6, 30), vec![3])] {
+        let mut third = sent_by(Release::V0_1_3, third);
+        third.activity.as_mut().unwrap().is_serving = true;
+        let election = election([claim(6, 30), forced.clone(), third], None);
+        assert_eq!(election.winner(), Some(0));
+        assert_eq!(election.stakes(1).silent, silent);
+    }
+}
+
 #[test]
 fn reason_names_what_has_decided() {
     let live = with(claim(5, 20), |it| {
