@@ -54,12 +54,7 @@ const EVENINGS: [(Shape, &str); 11] = [
 #[test]
 fn ordinary_evenings_go_forward() {
     for (shape, events) in EVENINGS {
-        let mut cluster = Cluster::new(shape).unwrap();
-        assert_eq!(
-            cluster.play_all(&events.parse().unwrap()),
-            Ok(()),
-            "{events}"
-        );
+        plays(&Cluster::new(shape).unwrap(), &[events]);
     }
 }
 
@@ -67,50 +62,42 @@ fn ordinary_evenings_go_forward() {
 #[test]
 fn removal_releases_a_lock_that_two_sides_have_granted() {
     let events = "stop 1, work 2, local 1, start 1, work 1, work 3";
-    let mut cluster = Cluster::new(Shape::Three).unwrap();
-    assert_eq!(cluster.play_all(&events.parse().unwrap()), Ok(()));
+    plays(&Cluster::new(Shape::Three).unwrap(), &[events]);
 }
 
 /// One of the two holders releases the lock while the other is out of reach. The other one keeps it.
 #[test]
 fn release_does_not_have_to_end_the_grant_of_the_other_side() {
-    for events in [
+    let sequences = [
         "stop 1, work 2, local 1, start 1, stop 1, local 1, start 1",
         "kill 1, stop 2, local 2, local 1, start 2, work 2, start 1",
-    ] {
-        let mut cluster = Cluster::new(Shape::Three).unwrap();
-        assert_eq!(cluster.play_all(&events.parse().unwrap()), Ok(()));
-    }
+    ];
+    plays(&Cluster::new(Shape::Three).unwrap(), &sequences);
 }
 
 #[test]
 fn daemon_that_hangs_for_good_holds_nothing_up() {
-    for events in [
+    let sequences = [
         "work 1, stall 1, work 2",
         "stop 1, work 2 after 1, stall 2",
         "stall 3, stop 2, start 2, stop 1, start 1, work 1, stop 2, start 2, work 2, resume 3",
-    ] {
-        let mut cluster = Cluster::new(Shape::Three).unwrap();
-        assert_eq!(cluster.play_all(&events.parse().unwrap()), Ok(()));
-    }
+    ];
+    plays(&Cluster::new(Shape::Three).unwrap(), &sequences);
 }
 
 #[test]
 fn lock_goes_although_its_holder_hangs_as_it_releases_it() {
-    let events = "work 1, work 1 after 1, stall 1".parse().unwrap();
-    let mut cluster = Cluster::new(Shape::QDevice).unwrap();
-    assert_eq!(cluster.play_all(&events), Ok(()));
+    let events = "work 1, work 1 after 1, stall 1";
+    plays(&Cluster::new(Shape::QDevice).unwrap(), &[events]);
 }
 
 #[test]
 fn daemon_that_hangs_before_its_hello_is_named() {
-    for events in [
+    let sequences = [
         "stop 1, start 1 after 1, stall 1, resume 1",
         "stop 1, cut 1, start 1, stall 1, heal, resume 1",
-    ] {
-        let mut cluster = Cluster::new(Shape::Three).unwrap();
-        assert_eq!(cluster.play_all(&events.parse().unwrap()), Ok(()));
-    }
+    ];
+    plays(&Cluster::new(Shape::Three).unwrap(), &sequences);
 }
 
 /// Returns how many sequences it has played.
@@ -143,15 +130,24 @@ fn interrupted_return_of_a_node_that_has_worked_keeps_the_guarantees() {
     assert!(search(Shape::Three, false, after, 2, true) > 1000);
 }
 
-/// Plays sequences on extended clusters, and expects no finding.
-fn keeps_the_guarantees(shape: Shape, sequences: &[&str]) {
+/// Plays each sequence on a copy of the cluster, and expects no finding.
+fn plays(cluster: &Cluster, sequences: &[&str]) {
     let finding = |events: &&str| {
-        let mut cluster = Cluster::new(shape).expect("it starts").extended();
-        let verdict = cluster.play_all(&events.parse().expect("valid events"));
+        let verdict = cluster
+            .clone()
+            .play_all(&events.parse().expect("valid events"));
         verdict.err().map(|it| format!("'{events}': {it}"))
     };
     let findings = Vec::from_iter(sequences.iter().filter_map(finding));
     assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+/// The same on an extended cluster.
+fn keeps_the_guarantees(shape: Shape, sequences: &[&str]) {
+    plays(
+        &Cluster::new(shape).expect("it starts").extended(),
+        sequences,
+    );
 }
 
 /// With `idle 1`, n1 has made more changes than n2.
