@@ -271,9 +271,9 @@ fn deletions_of_newest_files_are_noticed_when_other_implementation_overrules() {
             let has = |name| cluster.path(id, name).exists();
             has("f") && has("deleted-on-n3") && !has("deleted-on-n1")
         };
-        NODES.into_iter().all(is_merged) && listed().contains("deleted-on-n1")
+        let is_listed = |name| listed().contains(name);
+        NODES.into_iter().all(is_merged) && is_listed("deleted-on-n1") && is_listed("deleted-on-n3")
     });
-    assert_contains(&listed(), "deleted-on-n3");
 }
 
 #[test]
