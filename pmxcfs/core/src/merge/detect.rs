@@ -119,7 +119,8 @@ impl Divergence<'_> {
     /// The table for a path at which the trees differ. `own`: whether the node has changed it.
     fn compare(&self, pair: &Pair<'_>, own: Answer) -> Vec<OfflineChange> {
         use Answer::{Changed, Unchanged, Unknown};
-        if own != Unchanged && self.lacks_part(pair) {
+        // A conflict that was resolved may open again; one that was lost would be gone for good.
+        if own != Unchanged && pair.lacks_part() {
             return vec![self.change(&pair.path, None, pair.own)];
         }
         match (own, self.cluster_answer(pair)) {

@@ -46,6 +46,12 @@ impl Pair<'_> {
     pub(super) fn place(&self) -> &Bytes {
         self.from.as_ref().unwrap_or(&self.path)
     }
+
+    /// Whether the node has a file of a conflict that the cluster lacks. A merge that is cut short leaves it empty.
+    pub(super) fn lacks_part(&self) -> bool {
+        let is_missing = self.theirs.is_none_or(|theirs| theirs.size() == 0);
+        self.own.is_some() && is_missing && record::is_part(&self.path)
+    }
 }
 
 /// What was at a path at the fork.
@@ -279,20 +285,6 @@ impl<'a> Divergence<'a> {
                 let is_ahead = is_newer && self.own.version() > self.cluster.version();
                 past.is_preferred && (theirs.changed() <= past.start || is_ahead)
             }),
-        }
-    }
-
-    /// Whether the cluster needs a file of a conflict, which is or may be a change. One that was resolved may open
-    /// again; one that was lost would be gone for good.
-    pub(super) fn lacks_part(&self, pair: &Pair<'_>) -> bool {
-        let Some(own) = pair.own.filter(|_| record::is_part(&pair.path)) else {
-            return false;
-        };
-        match pair.theirs {
-            // A merge that was cut short leaves it empty.
-            Some(theirs) => theirs.size() == 0,
-            // The cluster has not resolved a conflict whose creation it may have missed.
-            None => !self.is_own_change(own) || self.is_unproven(own.created()),
         }
     }
 

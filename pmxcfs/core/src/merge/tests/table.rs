@@ -309,6 +309,18 @@ fn doubtful_versions_are_kept_but_not_applied() {
     assert_eq!(texts, ["old", "old", "own", "whole"]);
 }
 
+/// The cluster may have lost the empty file in a repair, or never had it.
+#[test]
+fn file_of_a_conflict_that_was_filled_after_the_fork_is_not_taken_for_resolved() {
+    let conflict = format!("{DIR}/0123456789abcdef.data");
+    let mut w = world();
+    w.offline().put(&conflict, "");
+    w.base = w.own.clone();
+    w.offline().put(&conflict, "the only copy");
+    w.merge(Scope::All, true);
+    assert_eq!(w.text(&conflict).unwrap(), "the only copy");
+}
+
 #[test]
 fn doubtful_file_of_a_conflict_fills_the_clusters_empty_one() {
     let conflict = format!("{DIR}/0123456789abcdef.data");
