@@ -93,11 +93,12 @@ impl Batch {
         };
         let (earlier, had) = (self.receipt.clone(), std::mem::take(&mut self.files));
         let merges = || own.iter().filter(|it| is_later(it)).chain([&earlier]);
-        for receipt in own.iter().filter(|_| trees.has_all_writes()) {
+        for receipt in &own {
             let is_known =
                 cluster.all.contains(receipt) || Some(receipt.version) <= cluster.forgotten;
             if is_later(receipt) {
-                self.receipt.inherit(receipt, receipt.is_closed);
+                self.receipt
+                    .inherit(receipt, receipt.is_closed && trees.has_all_writes());
             } else if !is_known || receipt.creating.iter().any(has_appeared) {
                 self.receipt.inherit(receipt, false);
                 // Its later steps have never reached this tree, but another merge may have undone their files.
@@ -136,9 +137,11 @@ impl Batch {
             if let Some(first) = trees.sessions.iter().find(|it| Some(it.end) > absent_at) {
                 self.receipt.add_file(key, first.session, first.end.next());
             }
-            for version in [entry.created(), entry.changed()] {
-                let session = Stretch::session_of(trees.sessions, version);
-                if let Some(session) = session.filter(|_| version > trees.fork) {
+            let versions = [entry.created(), entry.changed()].into_iter();
+            for version in versions.filter(|it| *it > trees.fork) {
+                // A merge does not vouch for the sessions before a repair, but other nodes know the file by them.
+                let sessions = [trees.sessions, &trees.node.past].into_iter();
+                for session in sessions.filter_map(|it| Stretch::session_of(it, version)) {
                     self.receipt.add_file(key, session, version);
                 }
             }
@@ -238,18 +241,19 @@ impl Batch {
                     && (!rival.is_abridged || entry.is_none_or(is_its))
             })
         };
-        let is_seen = |entry: &TreeEntry| {
+        // A repaired tree vouches for none of its sessions, but its receipt names the files that it has brought.
+        let lineage = Receipt::of_sessions(sessions);
+        let is_seen = |path: &[u8], entry: &TreeEntry| {
             let version = entry.changed();
             Stretch::session_of(sessions, version).is_some_and(|it| own.has_seen(it, version))
+                || lineage.has_seen_file(own, key_of(path))
         };
         let is_undone = |(path, entry): &(Bytes, Option<&TreeEntry>)| {
             (!self.files.contains(&key_of(path)) || reverted.contains_key(&key_of(path)))
                 && !(is_status(path) || record::is_part(path))
-                && (is_brought(path, *entry) || entry.is_some_and(is_seen))
+                && (is_brought(path, *entry) || entry.is_some_and(|it| is_seen(path, it)))
         };
-        let is_candidate =
-            |entry: &TreeEntry| !entry.is_dir() && (!rivals.is_empty() || is_seen(entry));
-        let files = listed(tree, is_candidate).map(|(path, entry)| (path, Some(entry)));
+        let files = listed(tree, |it| !it.is_dir()).map(|(path, entry)| (path, Some(entry)));
         let coming = rivals.iter().flat_map(|rival| &rival.creating);
         let undone = files
             .chain(coming.map(|path| (path.clone(), None)))

@@ -74,7 +74,7 @@ pub(crate) struct Returner {
     /// The digests of the locks and temporary files that it had when its host booted.
     pub abandoned: BTreeSet<Digest>,
     pub stakes: Stakes,
-    /// All known sessions that made its tree.
+    /// All known sessions that made its tree, also before a repair.
     pub past: Vec<Stretch>,
     /// That tree may have lost the receipts up to this version.
     pub lost_receipts: Option<TreeVersion>,

@@ -176,21 +176,22 @@ impl Lineage {
         last.max(self.repaired.unwrap_or(last)).min(version)
     }
 
-    /// The sessions that have changed the tree between two versions, except those from before the last repair.
-    pub(super) fn stretches(&self, after: TreeVersion, version: TreeVersion) -> Vec<Stretch> {
-        let spans = self.with_ends(version);
-        let later = spans.filter(|(span, end)| {
-            *end > span.start.max(after) && Some(span.start) >= self.repaired
-        });
+    /// The sessions that have changed a tree of this version.
+    pub(super) fn makers(&self, version: TreeVersion) -> Vec<Stretch> {
+        let changed = (self.with_ends(version)).filter(|(span, end)| *end > span.start);
         let stretch = |(span, end): (&Span, TreeVersion)| Stretch {
             session: span.session,
             end,
-            proven: self
-                .unproven
-                .get(&span.session)
-                .map_or(end, |it| end.min(*it)),
+            proven: capped(end, self.unproven.get(&span.session).copied()),
         };
-        later.map(stretch).collect()
+        changed.map(stretch).collect()
+    }
+
+    /// Those of them that have changed it `after` a version, and after the last repair: the tree may have lost earlier changes.
+    pub(super) fn stretches(&self, after: TreeVersion, version: TreeVersion) -> Vec<Stretch> {
+        let mut stretches = self.makers(version);
+        stretches.retain(|it| it.end > after && Some(it.end) > self.repaired);
+        stretches
     }
 
     /// Where the tree with this lineage and version forked from another one, if the lineages show it.

@@ -22,7 +22,7 @@ fn start_over(c: &mut Cluster, ids: &[u32]) {
 }
 
 /// Restarts a node after a repair that has saved its ledger, and all entries but the `lost` one.
-fn repair_with_ledger(c: &mut Cluster, id: u32, lost: Option<&str>) {
+pub(super) fn repair_with_ledger(c: &mut Cluster, id: u32, lost: Option<&str>) {
     c.restart(id, |tree, standing| {
         let rows = written(Ledger::load(tree.clone(), &[]).0.next(tree, standing).1);
         let mut saved = Vec::from_iter(tree.entries().values().cloned());

@@ -18,6 +18,7 @@ mod pieces;
 mod readiness;
 mod receipts;
 mod released;
+mod repairs;
 mod resent;
 mod returns;
 mod running;
