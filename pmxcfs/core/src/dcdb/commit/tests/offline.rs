@@ -200,7 +200,7 @@ pub(super) fn conflicts(tree: &Tree) -> Vec<Bytes> {
 }
 
 /// Restarts a node whose database has lost its ledger and the entries with these names.
-fn repair(c: &mut Cluster, id: u32, lost: &[&str]) {
+pub(super) fn repair(c: &mut Cluster, id: u32, lost: &[&str]) {
     c.restart(id, |tree, standing| {
         let is_read = |entry: &&Arc<TreeEntry>| lost.iter().all(|it| *entry.name != *it.as_bytes());
         let rows = tree.entries().values().filter(is_read).cloned().collect();

@@ -1,7 +1,7 @@
 //! What the cluster has deleted does not come back with a repaired database.
 
-use super::{lost_databases::repair_with_ledger, *};
-use crate::test_support::{create, delete};
+use super::{lost_databases::repair_with_ledger, offline::repair, *};
+use crate::test_support::{create, delete, put};
 
 /// n4 and n5 create a file offline, and n4 is repaired. One of them brings the file, the cluster deletes it, and the other
 /// one returns.
@@ -21,6 +21,43 @@ fn change_that_a_repaired_node_shares_with_another_is_applied_once() {
     });
     let listed = ([false], vec!["f".into()]);
     assert_eq!(outcomes, [listed.clone(), listed]);
+}
+
+/// n3 has lost its ledger, and has the higher version. Nothing shows that the others have had the newest file from before
+/// they parted, but they cannot have had one with a version above theirs.
+#[test]
+fn higher_version_of_a_repaired_node_revives_no_file() {
+    let mut c = Cluster::new(3);
+    c.make(1, ["base", "f"].map(create)).form(&[1, 2], &[1, 2]);
+    c.force(&[3]).make(3, [create("own")]);
+    c.make(3, vec![put("own", "text"); 5])
+        .make(3, [create("later")]);
+    repair(&mut c, 3, &[]);
+    c.make(1, [delete("f")]);
+    for id in [1, 2] {
+        c.restart(id, |_, _| {});
+    }
+    let (shown, listed) = c.meet(["f", "later"]);
+    assert!(
+        shown == [false, true] && listed.contains(&"f".into()),
+        "{shown:?} {listed:?}"
+    );
+}
+
+/// n1 and n2 have lost their ledgers, and get a new identity. But they have not started over: they had the newest file of n3.
+#[test]
+fn repaired_majority_does_not_get_back_what_it_has_deleted() {
+    let mut c = Cluster::new(3);
+    c.make(1, ["base", "other", "f"].map(create));
+    c.form(&[1, 2], &[1, 2])
+        .force(&[3])
+        .make(3, [create("own")]);
+    c.make(1, ["x", "y"].map(create));
+    for id in [1, 2] {
+        repair(&mut c, id, &[]);
+    }
+    c.form(&[1, 2], &[1, 2]).make(1, [delete("f")]);
+    assert_eq!(c.meet(["f", "own"]), ([false, true], vec!["f".into()]));
 }
 
 /// n3 merges a change of local mode while it is forced, and is repaired. It brings the file, the cluster deletes it, and n3

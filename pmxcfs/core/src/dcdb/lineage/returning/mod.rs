@@ -333,7 +333,14 @@ impl<'a> Meeting<'a> {
             Case::Ahead(fork) | Case::LeftOpen(fork) => Some((fork.version, Scope::All)),
             Case::Whole { idle } => Some((likely_fork, Scope::Whole { idle })),
             Case::Idle { since, .. } => Some((since, Scope::Status)),
-            Case::Recreated => Some((estimate, all_writes)),
+            Case::Recreated => {
+                // Nodes that have lost only their lineage, in a repair, may have had all but the offline changes before that.
+                let has_past = |it: &&Lineage| estimate > TreeVersion::ZERO && !it.began_blank();
+                let repaired = leader.lineage().filter(has_past).and_then(|it| it.repaired);
+                let online = self.lineage.offline.map_or(until, |it| it.base);
+                let had = repaired.unwrap_or_default().min(online);
+                Some((had.max(estimate), all_writes))
+            }
             Case::OfflineAfter(base) => {
                 // The others may have started over before this member had a term.
                 let is_member =
@@ -342,10 +349,11 @@ impl<'a> Meeting<'a> {
                 (is_related(estimate) || is_member).then_some((base.min(new.version()), all_writes))
             }
             Case::Repaired { until } => {
-                // A cluster that has started over has had none of these changes, however far it has come.
-                let is_behind = (leader.is_live || new.version() >= until) && !self.is_recreated();
-                let fork = match self.fork.is_none() && is_behind {
-                    true => before_local_changes(own, likely_fork, until),
+                // The leader may have had, and undone, all changes up to its version, and a running majority any. But a
+                // cluster that has started over has had none, however far it has come.
+                let had = capped(until, (!leader.is_live).then(|| new.version()));
+                let fork = match self.fork.is_none() && !self.is_recreated() {
+                    true => before_local_changes(own, likely_fork, had),
                     false => likely_fork,
                 };
                 is_related(fork).then_some((fork, Scope::Repaired { until }))
