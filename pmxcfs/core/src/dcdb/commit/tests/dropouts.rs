@@ -1,6 +1,6 @@
 //! Rings that break while nodes write, so that one version names different changes.
 
-use super::*;
+use super::{lost_databases::repair_with_ledger, offline::conflicts, *};
 use crate::test_support::{apply_all, create, delete, new_file, put, stamp};
 
 /// Node 1 misses the acknowledged directory `kept`, and is delivered its own changes when the ring breaks. Then
@@ -24,6 +24,16 @@ fn dropout_with_other_changes_does_not_win_the_election() {
     let mut c = with_dropout();
     c.form(&[1, 2], &[1, 2]).wait(1);
     assert!(c.node(1).shows("kept") && !c.node(1).shows("b"));
+}
+
+/// Node 2 loses an entry, and with it the record of what is proven. So the dropout leads.
+#[test]
+fn committed_change_of_a_repaired_node_is_listed_if_a_dropout_leads() {
+    let mut c = with_dropout();
+    repair_with_ledger(&mut c, 2, Some("base"));
+    c.form(&[3], &[3]).form(&[1, 2], &[1, 2]).wait(2);
+    assert!(c.node(2).shows("b"));
+    assert_eq!(conflicts(c.node(1).core.tree()), ["kept"]);
 }
 
 #[test]
