@@ -111,6 +111,8 @@ pub struct Observed {
     pub is_unaware: bool,
     /// How many traced changes had been acknowledged when its disk was last copied.
     copied: usize,
+    /// Whether its database was repaired, and it has not synchronized since.
+    pub(super) is_repaired: bool,
 }
 
 /// Observes all nodes, and keeps the first violated invariant.
@@ -164,6 +166,7 @@ impl Checker {
             has_lease: false,
             is_unaware: false,
             copied: 0,
+            is_repaired: false,
         };
         Self {
             nodes: disks.iter().map(observed).collect(),
@@ -274,6 +277,7 @@ impl Checker {
 
     /// Checks a synchronized member after it processed `at` messages of a configuration.
     pub fn in_sync(&mut self, node: Node, view: u64, at: u64, tree: &Tree) {
+        self.nodes[node].is_repaired = false;
         match self.synced.get(&(view, at)) {
             None => {
                 self.synced.insert((view, at), (node, tree.clone()));

@@ -231,7 +231,12 @@ impl World {
             }
             Fault::LostDatabase => check.erode(node, |disk| disk.install(&Tree::new(), &[])),
             Fault::OldDatabase => check.restore_copy(node),
-            Fault::Repair => check.erode(node, |disk| damage_and_repair(disk, rng)),
+            Fault::Repair => {
+                // Without its records, a node can bring back what another one has undone: see merges.md.
+                let saves_records = self.env.options.undoes;
+                check.erode(node, |disk| damage_and_repair(disk, rng, saves_records));
+                check.nodes[node].is_repaired = true;
+            }
             Fault::LocalMode => {
                 self.change_locally(node);
                 if self.env.options.undoes && self.env.rng.chance(500) {
@@ -428,11 +433,18 @@ impl World {
 }
 
 /// Loses some files, and perhaps the ledger, and leaves what `pmxcfs repair` makes of the rest.
-fn damage_and_repair(disk: &Disk, rng: &mut Rng) {
+/// `saves_records`: whether the ledger and the receipts are spared.
+fn damage_and_repair(disk: &Disk, rng: &mut Rng, saves_records: bool) {
     let Ok(tree) = disk.load() else { return };
-    let is_read = |entry: &&Arc<TreeEntry>| entry.is_dir() || entry.inode.0 < 4 || rng.chance(800);
+    let is_read = |entry: &&Arc<TreeEntry>| {
+        let is_record = saves_records && *entry.name == *b".merged";
+        entry.is_dir() || entry.inode.0 < 4 || rng.chance(800) || is_record
+    };
     let rows = tree.entries().values().filter(is_read).cloned().collect();
-    let ledger = disk.ledger().ok().filter(|_| rng.chance(700));
+    let ledger = disk
+        .ledger()
+        .ok()
+        .filter(|_| rng.chance(700) || saves_records);
     if let Ok((repaired, _)) = Tree::load(tree.root(), rows) {
         let edits = after_repair(&repaired, tree.root().version, &ledger.unwrap_or_default());
         disk.install(&repaired, &edits);

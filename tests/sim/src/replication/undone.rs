@@ -118,7 +118,11 @@ impl Checker {
         members: &[Node],
         version: u64,
     ) {
-        let has = |member: &Node| self.nodes[*member].disk.version() >= version;
+        let has = |member: &Node| {
+            // A member may have been repaired between its note and this answer, which `forget` has not seen.
+            let other = &self.nodes[*member];
+            other.disk.version() >= version && (*member == node || !other.is_repaired)
+        };
         let holders: BTreeSet<Node> = members.iter().copied().filter(has).collect();
         if !matches!(change.op, Op::Create { .. }) && !holders.is_empty() {
             self.undone.changes.push(Undoing {
