@@ -75,15 +75,9 @@ pub(super) fn are_two_guests(trees: &Divergence<'_>, id: u32, files: [&TreeEntry
             .all(|file| identifiers(&file.data()).next().is_some())
 }
 
-/// The guests whose files are newer than a version, each with its marks.
-fn guests_after(
-    tree: &Tree,
-    version: TreeVersion,
-    fork: TreeVersion,
-) -> impl Iterator<Item = (u32, Vec<u32>)> {
-    let is_candidate =
-        move |entry: &TreeEntry| entry.changed() > version && entry.name.ends_with(b".conf");
-    listed(tree, is_candidate).filter_map(move |(path, entry)| {
+/// The guests of a tree, each with its marks.
+fn guests(tree: &Tree, fork: TreeVersion) -> impl Iterator<Item = (u32, Vec<u32>)> {
+    listed(tree, |entry| entry.name.ends_with(b".conf")).filter_map(move |(path, entry)| {
         let id = GuestPath::parse(&path)?.id;
         Some((id, marks(id, entry, fork)))
     })
@@ -91,14 +85,17 @@ fn guests_after(
 
 /// The marks of all guests of a tree.
 pub(super) fn marks_of(tree: &Tree, fork: TreeVersion) -> impl Iterator<Item = u32> {
-    guests_after(tree, TreeVersion::ZERO, fork).flat_map(|(_, marks)| marks)
+    guests(tree, fork).flat_map(|(_, marks)| marks)
 }
 
-/// The VMIDs under which the cluster has got a guest since the fork that has none of the node's marks.
+/// The VMIDs under which the cluster has a guest with none of the node's marks. Its age says nothing, since the fork may
+/// only be assumed.
 pub(super) fn reassigned(cluster: &Tree, fork: TreeVersion, own: &BTreeSet<u32>) -> BTreeSet<u32> {
-    let guests = guests_after(cluster, fork, fork);
-    let others = guests.filter(|(_, marks)| !marks.iter().any(|mark| own.contains(mark)));
-    others.map(|(id, _)| id).collect()
+    let is_other = |(_, marks): &(u32, Vec<u32>)| !marks.iter().any(|mark| own.contains(mark));
+    guests(cluster, fork)
+        .filter(is_other)
+        .map(|(id, _)| id)
+        .collect()
 }
 
 /// The VMID of `firewall/VMID.fw`.

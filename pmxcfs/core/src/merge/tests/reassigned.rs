@@ -78,3 +78,18 @@ fn what_names_a_guest_that_was_edited_or_moved_is_merged() {
         cluster.put(GUEST, "edited in place").mv(GUEST, MOVED);
     }));
 }
+
+/// No lineage shows the fork, and the trees have parted before the one that is assumed.
+#[test]
+fn guest_from_before_an_assumed_fork_can_be_another_one() {
+    let mut base = Tree::new();
+    Editor(&mut base, 1).put(GUEST, UUID).mkdir("firewall");
+    let mut w = World::new(base);
+    w.session = Some(7);
+    w.online().rm(GUEST).put(GUEST, MAC);
+    w.offline().put("a", "own").put("b", "own");
+    w.base = w.own.clone();
+    w.offline().put("firewall/101.fw", "own");
+    w.merge(Scope::All, false);
+    assert_eq!(w.conflicts(), ["write firewall/101.fw own"]);
+}
