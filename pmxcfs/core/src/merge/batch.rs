@@ -241,12 +241,14 @@ impl Batch {
                     && (!rival.is_abridged || entry.is_none_or(is_its))
             })
         };
-        // A repaired tree vouches for none of its sessions, but its receipt names the files that it has brought.
-        let lineage = Receipt::of_sessions(sessions);
         let is_seen = |path: &[u8], entry: &TreeEntry| {
-            let version = entry.changed();
-            Stretch::session_of(sessions, version).is_some_and(|it| own.has_seen(it, version))
-                || lineage.has_seen_file(own, key_of(path))
+            let session = |version| Stretch::session_of(sessions, version);
+            // A repaired tree vouches for none of its sessions, but its receipt names the files that it has brought.
+            let is_named = |at| session(at).is_some_and(|it| own.names(key_of(path), it, at));
+            let (created, changed) = (entry.created(), entry.changed());
+            session(changed).is_some_and(|it| own.has_seen(it, changed))
+                || is_named(created)
+                || is_named(changed)
         };
         let is_undone = |(path, entry): &(Bytes, Option<&TreeEntry>)| {
             (!self.files.contains(&key_of(path)) || reverted.contains_key(&key_of(path)))

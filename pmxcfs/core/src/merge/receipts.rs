@@ -130,6 +130,14 @@ impl Receipt {
         self.is_closed && self.sessions.get(&session).map(|it| it.merged) >= Some(version)
     }
 
+    /// Whether it brings a file under the name of this change.
+    pub(super) fn names(&self, key: u32, session: SessionId, version: TreeVersion) -> bool {
+        self.sessions
+            .get(&session)
+            .and_then(|it| it.files.get(&key))
+            == Some(&version)
+    }
+
     /// Whether it has seen a change under whose name the `other` merge brings this file.
     pub(super) fn has_seen_file(&self, other: &Self, key: u32) -> bool {
         other.sessions.iter().any(|(id, session)| {

@@ -92,3 +92,26 @@ fn deletion_of_a_file_that_a_repaired_node_has_brought_is_listed() {
         .make(3, [delete("f")]);
     assert_eq!(c.meet(["f"]), ([true], vec!["f".into()]));
 }
+
+/// That takes no repair. n3 merges a file of n2 and deletes it, while an image of n2 puts another file in its place.
+#[test]
+fn deletion_of_a_merged_file_says_nothing_about_a_later_one_at_its_path() {
+    let mut c = Cluster::new(5);
+    c.make(1, ["base", "other"].map(create))
+        .form(&[1, 4, 5], &[1, 4, 5]);
+    let image = c
+        .form(&[2], &[2])
+        .force(&[3])
+        .force(&[2])
+        .make(2, [create("f")])
+        .image(2);
+    c.make(3, ["a", "b"].map(create))
+        .force(&[2, 3])
+        .make(3, [delete("f")]);
+    c.put_back(2, &image);
+    c.force(&[3])
+        .force(&[2])
+        .make(2, [delete("f"), create("f")]);
+    c.make(2, vec![put("f", "later"); 12]);
+    assert_eq!(c.force(&[2, 3]).meet(["f", "a"]), ([true; 2], vec![]));
+}
