@@ -143,6 +143,18 @@ fn file_that_a_dropout_has_deleted_is_listed_if_the_leader_has_it_under_a_later_
     }
 }
 
+#[test]
+fn file_that_a_dropout_has_deleted_does_not_return_with_a_repaired_node() {
+    for (mut c, session) in shared_sessions() {
+        let others = Vec::from_iter(c.nodes.iter().skip(2).map(|node| node.id));
+        c.form(&others, &others);
+        split_while_writing(&mut c, true);
+        repair_with_ledger(c.make(2, [delete("two")]), 1, None);
+        let (shown, conflicts) = c.force(&[1, 2]).meet(["two"]);
+        assert!(!shown[0] || conflicts.contains(&"two".into()), "{session}");
+    }
+}
+
 /// Nodes 4 and 5 have stored different changes under one version, and cannot tell whether those were committed.
 #[test]
 fn receipt_for_an_open_change_does_not_cover_another_of_its_version() {

@@ -140,7 +140,9 @@ impl Case {
             Self::Idle { .. } => {
                 "their common past is unknown, so the files that differ are listed as conflicts"
             }
-            Self::Recreated => "one side has started over, and the files of both are merged",
+            Self::Recreated => {
+                "one side has a new identity, as after a start over, and the files of both are merged"
+            }
             Self::OfflineAfter(_) => {
                 "their common past is unknown, and its offline changes are merged"
             }
@@ -333,14 +335,7 @@ impl<'a> Meeting<'a> {
             Case::Ahead(fork) | Case::LeftOpen(fork) => Some((fork.version, Scope::All)),
             Case::Whole { idle } => Some((likely_fork, Scope::Whole { idle })),
             Case::Idle { since, .. } => Some((since, Scope::Status)),
-            Case::Recreated => {
-                // Nodes that have lost only their lineage, in a repair, may have had all but the offline changes before that.
-                let has_past = |it: &&Lineage| estimate > TreeVersion::ZERO && !it.began_blank();
-                let repaired = leader.lineage().filter(has_past).and_then(|it| it.repaired);
-                let online = self.lineage.offline.map_or(until, |it| it.base);
-                let had = repaired.unwrap_or_default().min(online);
-                Some((had.max(estimate), all_writes))
-            }
+            Case::Recreated => Some((estimate, all_writes)),
             Case::OfflineAfter(base) => {
                 // The others may have started over before this member had a term.
                 let is_member =
@@ -349,11 +344,10 @@ impl<'a> Meeting<'a> {
                 (is_related(estimate) || is_member).then_some((base.min(new.version()), all_writes))
             }
             Case::Repaired { until } => {
-                // The leader may have had, and undone, all changes up to its version, and a running majority any. But a
-                // cluster that has started over has had none, however far it has come.
-                let had = capped(until, (!leader.is_live).then(|| new.version()));
-                let fork = match self.fork.is_none() && !self.is_recreated() {
-                    true => before_local_changes(own, likely_fork, had),
+                // A cluster that has started over has had none of these changes, however far it has come.
+                let is_behind = (leader.is_live || new.version() >= until) && !self.is_recreated();
+                let fork = match self.fork.is_none() && is_behind {
+                    true => before_local_changes(own, likely_fork, until),
                     false => likely_fork,
                 };
                 is_related(fork).then_some((fork, Scope::Repaired { until }))
@@ -398,8 +392,10 @@ impl<'a> Meeting<'a> {
 
     /// Which of the changes to merge the cluster may have had, and undone.
     fn caution(&self, case: Case) -> Option<Caution> {
-        let (Case::Ahead(fork) | Case::LeftOpen(fork)) = case else {
-            return None;
+        let fork = match (case, self.fork) {
+            (Case::Ahead(fork) | Case::LeftOpen(fork), _)
+            | (Case::Repaired { .. } | Case::OfflineAfter(_), Some(fork)) => fork,
+            _ => return self.caution_without_lineage(case),
         };
         let last_online = self.lineage.last_online(self.own.version());
         let proven = self.leader.claim.as_ref().and_then(|it| it.proven);
@@ -425,6 +421,26 @@ impl<'a> Meeting<'a> {
             until,
             new_after,
             reason,
+        })
+    }
+
+    /// The same if a repair has lost the lineage of one tree, and only the entries show a common past.
+    fn caution_without_lineage(&self, case: Case) -> Option<Caution> {
+        let until = match case {
+            Case::Repaired { .. } if !self.is_recreated() => {
+                before_local_changes(self.own, self.estimate, self.new.version())
+            }
+            // The others have a new identity, but have not started over. They have had none of the offline changes.
+            Case::Recreated => {
+                let theirs = self.leader.lineage().filter(|it| !it.began_blank())?;
+                capped(theirs.repaired?, self.lineage.offline.map(|it| it.base))
+            }
+            _ => return None,
+        };
+        (self.estimate > TreeVersion::ZERO).then_some(Caution {
+            until: Some(until),
+            new_after: None,
+            reason: "a repair has lost the record of whether the cluster has had this change, and undone it",
         })
     }
 }
