@@ -123,9 +123,9 @@ impl Standing {
         Ok(())
     }
 
-    /// The sessions that have made the tree.
+    /// The sessions that have made the tree, also before a repair.
     pub(super) fn past(&self, tree: &Tree) -> Vec<Stretch> {
-        self.lineage.stretches(TreeVersion::ZERO, tree.version())
+        self.lineage.makers(tree.version())
     }
 
     /// The changes up to this version have been shown to readers.

@@ -47,7 +47,7 @@ impl Standing {
             has_newer_status: leader.has_older_status,
             abandoned: self.abandoned.clone(),
             stakes: leader.stakes.clone(),
-            past: self.lineage.makers(tree.version()),
+            past: self.past(tree),
             lost_receipts: self.lineage.lost_receipts,
             was_online: self.lineage.offline.is_none(),
             departure: self.departure().cloned(),

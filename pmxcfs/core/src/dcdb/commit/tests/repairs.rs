@@ -93,6 +93,26 @@ fn deletion_of_a_file_that_a_repaired_node_has_brought_is_listed() {
     assert_eq!(c.meet(["f"]), ([true], vec!["f".into()]));
 }
 
+/// n4 and n5 create a file offline. It waits on n5, while a majority takes the repaired tree of n4, and deletes it.
+#[test]
+fn waiting_change_that_the_cluster_had_before_a_repair_is_listed() {
+    let mut c = Cluster::new(5);
+    c.make(1, ["base", "other"].map(create));
+    c.form(&[1, 2, 3], &[1, 2, 3]).force(&[4, 5]);
+    c.make(4, ["f", "g"].map(create))
+        .make(1, [create("theirs")]);
+    c.form(&[2, 3], &[2, 3])
+        .form(&[4], &[4])
+        .form(&[1, 5], &[1, 5])
+        .wait(1);
+    for id in 2..=4 {
+        repair_with_ledger(&mut c, id, None);
+    }
+    c.form(&[2, 3, 4], &[2, 3, 4]).wait(2);
+    c.make(4, [delete("f")]);
+    assert_eq!(c.meet(["f", "g"]), ([false, true], vec!["f".into()]));
+}
+
 /// That takes no repair. n3 merges a file of n2 and deletes it, while an image of n2 puts another file in its place.
 #[test]
 fn deletion_of_a_merged_file_says_nothing_about_a_later_one_at_its_path() {
