@@ -42,7 +42,8 @@ impl MergeQueue {
         }
 
         // Without changes too: an earlier copy of the tree may have some that were undone.
-        let may_undo = trees.has_all_writes() && trees.fork < trees.own.version();
+        let may_undo = (trees.has_all_writes() || trees.doubt.is_own_damaged)
+            && trees.fork < trees.own.version();
         let needs_receipt = !trees.sessions.is_empty() && (may_undo || !found.is_empty());
         if needs_receipt {
             self.next_row = self.next_row.max(batch.rows()[1].saturating_add(1));

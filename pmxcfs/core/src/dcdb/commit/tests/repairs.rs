@@ -113,6 +113,19 @@ fn waiting_change_that_the_cluster_had_before_a_repair_is_listed() {
     assert_eq!(c.meet(["f", "g"]), ([false, true], vec!["f".into()]));
 }
 
+/// n4 and n5 create a file offline. n4 is repaired, deletes it alone, and returns before n5.
+#[test]
+fn file_that_a_repaired_node_has_deleted_does_not_return_with_another() {
+    let mut c = Cluster::new(5);
+    c.make(1, ["base", "other"].map(create));
+    c.form(&[1, 2, 3], &[1, 2, 3]).force(&[4, 5]);
+    c.make(4, [create("f")]).make(1, [create("theirs")]);
+    repair_with_ledger(&mut c, 4, None);
+    c.form(&[5], &[5]).force(&[4]).make(4, [delete("f")]);
+    c.form(&[1, 2, 3, 4], &[1, 2, 3, 4]).wait(2);
+    assert_eq!(c.meet(["f"]), ([false], vec!["f".into()]));
+}
+
 /// That takes no repair. n3 merges a file of n2 and deletes it, while an image of n2 puts another file in its place.
 #[test]
 fn deletion_of_a_merged_file_says_nothing_about_a_later_one_at_its_path() {

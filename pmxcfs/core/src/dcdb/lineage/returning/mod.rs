@@ -371,12 +371,13 @@ impl<'a> Meeting<'a> {
     /// The sessions that identify the changes of a [row](Self::row) in the receipt.
     fn sessions(&self, case: Case, merge: Option<(TreeVersion, Scope)>) -> Vec<Stretch> {
         let version = self.own.version();
-        let mut sessions = match (case, merge) {
+        let vouched = match (case, merge) {
             (Case::Overruled, _) => return Vec::new(),
             (Case::OfflineAfter(base), _) => self.lineage.stretches(base, version),
             (Case::Repaired { .. } | Case::Unverified { .. }, _) | (_, None) => Vec::new(),
             (_, Some((fork, _))) => self.lineage.stretches(fork, version),
         };
+        let mut sessions = Vec::from_iter(self.unvouched().chain(vouched));
         // Unproven changes are told apart by the session that follows them. If there is none, or no session is known, they go
         // by the digest of the whole tree, so only an identical copy of the tree is recognized as merged.
         let is_intact = matches!(merge, Some((_, Scope::All)));
@@ -388,6 +389,18 @@ impl<'a> Meeting<'a> {
             sessions.push(Stretch::new(SessionId(name), version));
         }
         sessions
+    }
+
+    /// The sessions before a repair that the leader lacks. The merge may not bring all their changes, but the member may have
+    /// undone them. A common session is left out, or each of its files that was lost would be listed as deleted.
+    fn unvouched(&self) -> impl Iterator<Item = Stretch> {
+        let is_unvouched = |it: &Stretch| {
+            let is_later = self.fork.is_none_or(|fork| it.end > fork.session_end);
+            is_later && Some(it.end) <= self.lineage.repaired
+        };
+        let makers = self.lineage.makers(self.own.version()).into_iter();
+        let proven = TreeVersion::ZERO;
+        (makers.filter(is_unvouched)).map(move |it| Stretch { proven, ..it })
     }
 
     /// Which of the changes to merge the cluster may have had, and undone.
