@@ -19,7 +19,7 @@ use pmxcfs::{
     },
     dfsm::{Dfsm, Mode},
     group::{self, NodeList},
-    memdb::Tree,
+    memdb::{Root, Tree},
     status::{ClusterConfig, NodeInfo, Status},
     timing::PAUSED,
     wire::MemberId,
@@ -103,6 +103,8 @@ pub struct Daemon {
     pub is_refused: bool,
     /// Whether it accepts changes without a majority.
     is_offline: bool,
+    /// The last tree that it has made then. It may show that only after a majority has taken it.
+    made_offline: Option<Root>,
     /// How many seconds the clock of this node is ahead.
     pub clock_ahead: u64,
     /// Answers to clients.
@@ -225,6 +227,7 @@ impl Daemon {
             is_up: true,
             is_refused: false,
             is_offline: false,
+            made_offline: None,
             clock_ahead,
             answers: Vec::new(),
             config,

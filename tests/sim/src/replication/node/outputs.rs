@@ -54,6 +54,9 @@ impl Daemon {
         if self.is_offline && !was_offline {
             env.check.begins_offline(committer.tree());
         }
+        if self.is_offline && committer.has_offline_changes() {
+            self.made_offline = Some(committer.tree().root());
+        }
         let returned = self.returning.take_if(|_| committer.is_quorate());
         if returned.is_some() {
             env.check.published(&self.published);
@@ -87,6 +90,7 @@ impl Daemon {
                 let data = [tree.root().version, changes.is_none().into()];
                 env.trace.add(env.now_ms, self.node, "publishes", data);
                 env.check.counts.replaced += u64::from(changes.is_none());
+                let is_offline = is_offline || self.made_offline == Some(tree.root());
                 if is_offline && tree.root() != self.published.root() {
                     env.check.relax();
                 }
