@@ -328,7 +328,7 @@ impl Options {
         ];
         faults.extend(others.into_iter().filter(|_| rng.chance(600)));
         faults.extend(Self::pauses(&mut rng));
-        faults.extend((self.seed % 3 == 0).then_some(Fault::Repair));
+        faults.extend(self.seed.is_multiple_of(3).then_some(Fault::Repair));
         Self {
             nodes: *rng.pick(&[2, 2, 2, 3, 3, 5]),
             steps: self.steps * if rng.chance(50) { 8 } else { 1 },

@@ -211,7 +211,6 @@ impl Daemon {
             Engine::Current(committer.into())
         };
         let published = shown.unwrap_or_else(|| tree.clone());
-        let wanted = env.options.defect.filter(|(_, at)| *at == node);
         // What a node shows before it has synchronized is not promised to be new.
         env.check.nodes[node].seen = published.clone();
         Self {
@@ -250,7 +249,7 @@ impl Daemon {
             published,
             stored: Some(tree),
             unseen: None,
-            defect: wanted.map(|(defect, _)| defect),
+            defect: (env.options.defect).and_then(|(it, at)| (at == node).then_some(it)),
             held: None,
             view: (0, 0),
         }

@@ -405,10 +405,12 @@ impl<'a> Meeting<'a> {
 
     /// Which of the changes to merge the cluster may have had, and undone.
     fn caution(&self, case: Case) -> Option<Caution> {
-        let fork = match (case, self.fork) {
-            (Case::Ahead(fork) | Case::LeftOpen(fork), _)
-            | (Case::Repaired { .. } | Case::OfflineAfter(_), Some(fork)) => fork,
-            _ => return self.caution_without_lineage(case),
+        let (
+            Case::Ahead(_) | Case::LeftOpen(_) | Case::Repaired { .. } | Case::OfflineAfter(_),
+            Some(fork),
+        ) = (case, self.fork)
+        else {
+            return self.caution_without_lineage(case);
         };
         let last_online = self.lineage.last_online(self.own.version());
         let proven = self.leader.claim.as_ref().and_then(|it| it.proven);
