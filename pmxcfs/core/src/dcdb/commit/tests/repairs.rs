@@ -47,17 +47,26 @@ fn higher_version_of_a_repaired_node_revives_no_file() {
 /// n1 and n2 have lost their ledgers, and get a new identity. But they have not started over: they had the newest file of n3.
 #[test]
 fn repaired_majority_does_not_get_back_what_it_has_deleted() {
-    let mut c = Cluster::new(3);
-    c.make(1, ["base", "other", "f"].map(create));
-    c.form(&[1, 2], &[1, 2])
-        .force(&[3])
-        .make(3, [create("own")]);
-    c.make(1, ["x", "y"].map(create));
-    for id in [1, 2] {
-        repair(&mut c, id, &[]);
+    for is_repaired_too in [false, true] {
+        let mut c = Cluster::new(3);
+        c.make(1, ["base", "other", "f"].map(create));
+        c.form(&[1, 2], &[1, 2])
+            .force(&[3])
+            .make(3, [create("own")]);
+        c.make(1, ["x", "y"].map(create));
+        for id in [1, 2] {
+            repair(&mut c, id, &[]);
+        }
+        c.form(&[1, 2], &[1, 2]).make(1, [delete("f")]);
+        if is_repaired_too {
+            // That forgets which of its changes are offline changes.
+            repair_with_ledger(&mut c, 3, None);
+        }
+        let (shown, mut listed) = c.meet(["f", "own"]);
+        listed.sort();
+        assert_eq!(shown, [false, !is_repaired_too]);
+        assert_eq!(listed, ["f", "own"][..1 + usize::from(is_repaired_too)]);
     }
-    c.form(&[1, 2], &[1, 2]).make(1, [delete("f")]);
-    assert_eq!(c.meet(["f", "own"]), ([false, true], vec!["f".into()]));
 }
 
 /// n3 merges a change of local mode while it is forced, and is repaired. It brings the file, the cluster deletes it, and n3

@@ -446,7 +446,7 @@ impl<'a> Meeting<'a> {
                 before_local_changes(self.own, self.estimate, self.new.version())
             }
             // The others have a new identity, but have not started over. They have had none of the offline changes.
-            Case::Recreated => {
+            Case::Recreated | Case::Repaired { .. } => {
                 let theirs = self.leader.lineage().filter(|it| !it.began_blank())?;
                 capped(theirs.repaired?, self.lineage.offline.map(|it| it.base))
             }
