@@ -5,17 +5,18 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::thread;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use serde_json::Value;
 use tests::expect::{assert_contains, await_log, await_ok};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::conflicts::STATE;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{Pmxcfs, binary, built, needed_release};
 use tests::lab::{Host, Lab, available, needs};
 use tests::or_skip;
 
 use crate::support::{
-    NODES, has_everywhere, in_local_mode, log, merged, sh, sh_on, stop, three_nodes,
+    NODES, has_everywhere, in_local_mode, json, log, merged, sh, sh_on, stop, three_nodes,
 };
 
 const RULES: &str = "/etc/pve/priv/pmxcfs-access.conf";
@@ -451,6 +452,12 @@ fn older_daemon_is_named_and_opens_nothing_on_other_nodes() {
     let (old, own) = (or_skip!(needed_release()), binary().unwrap());
     or_skip!(available(&needs::CLUSTER));
     let mut cluster = Cluster::start_with(&Settings::new(2), &[own, old]).unwrap();
+    // Both commands go by the daemon's report, which follows a change of the members after a moment.
+    await_ok(SYNC_DEADLINE, "n2 in the report", || {
+        let report = json(&cluster, 1, STATE)?;
+        ensure!(report["nodes"][1]["mounted"] == true, "{report}");
+        Ok(())
+    });
     let said = sh(&cluster, 1, "pmxcfs access set db root 0600 2>&1");
     for said in [said, doctor(cluster.lab.host(1))] {
         assert_contains(&said, "on n2, Proxmox VE's daemon");

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use nix::errno::Errno;
-use serde_json::Value;
 use tests::expect::{await_log, await_ok, await_true};
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
@@ -17,18 +16,12 @@ use tests::lab::{Lab, Requirement, available, needs};
 use tests::or_skip;
 use tests::wait::now;
 
-use crate::support::{has_everywhere, log, settle, stop, three_nodes, write};
+use crate::support::{has_everywhere, json, log, settle, stop, three_nodes, write};
 
 const LOCK: &str = "priv/lock/job";
 
 fn take_lock(cluster: &Cluster, id: usize) -> std::io::Result<()> {
     files::unshared(|| fs::create_dir(cluster.path(id, LOCK)))
-}
-
-fn json(cluster: &Cluster, id: usize, path: &str) -> anyhow::Result<Value> {
-    Ok(serde_json::from_slice(&fs::read(
-        cluster.lab.host(id).path(path),
-    )?)?)
 }
 
 /// Waits until one node has the address of another, which comes with the status group.

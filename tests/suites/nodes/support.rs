@@ -238,3 +238,9 @@ impl Load {
         self.0.check(&roots).unwrap();
     }
 }
+
+/// The content of a JSON file on a host.
+pub(crate) fn json(cluster: &Cluster, id: usize, path: &str) -> Result<serde_json::Value> {
+    let text = fs::read(cluster.lab.host(id).path(path))?;
+    Ok(serde_json::from_slice(&text)?)
+}
