@@ -130,9 +130,12 @@ pub enum Action {
     /// From the beginning, it runs the C daemon.
     CDaemon,
     /// From the beginning, it runs an older release. Only played on request.
+    #[value(name = "release-0.1.5")]
+    Release0_1_5,
+    /// Only played on request.
     #[value(name = "release-0.1.4")]
     Release0_1_4,
-    /// The same, but part of each search.
+    /// Part of each search.
     #[value(name = "release-0.1.3")]
     Release0_1_3,
     /// Only played on request.
@@ -149,10 +152,10 @@ impl Action {
     }
 
     pub(crate) fn is_on_request(self) -> bool {
-        use Action::{Lock, Release0_1_1, Release0_1_2, Release0_1_4, Watchdog};
+        use Action::{Lock, Release0_1_1, Release0_1_2, Release0_1_4, Release0_1_5, Watchdog};
         matches!(
             self,
-            Watchdog | Lock | Release0_1_4 | Release0_1_2 | Release0_1_1
+            Watchdog | Lock | Release0_1_5 | Release0_1_4 | Release0_1_2 | Release0_1_1
         )
     }
 
@@ -163,6 +166,7 @@ impl Action {
     pub(crate) fn release(self) -> Option<Release> {
         match self {
             Self::CDaemon => Some(Release::C),
+            Self::Release0_1_5 => Some(Release::V0_1_5),
             Self::Release0_1_4 => Some(Release::V0_1_4),
             Self::Release0_1_3 => Some(Release::V0_1_3),
             Self::Release0_1_2 => Some(Release::V0_1_2),

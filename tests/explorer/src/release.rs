@@ -26,6 +26,7 @@ pub(crate) enum Release {
     V0_1_2,
     V0_1_3,
     V0_1_4,
+    V0_1_5,
 }
 
 /// Copies the fields that a release knows.
@@ -92,6 +93,12 @@ impl Cutter {
         self.keep_list(4);
     }
 
+    fn claim_of_0_1_5(&mut self) {
+        self.claim_of_0_1_4();
+        // The ring.
+        self.keep_list(4);
+    }
+
     fn hello_of_0_1_1(&mut self) {
         self.keep(2);
     }
@@ -113,6 +120,7 @@ impl Release {
             Self::V0_1_2 if is_claim => Cutter::claim_of_0_1_2,
             Self::V0_1_3 if is_claim => Cutter::claim_of_0_1_3,
             Self::V0_1_4 if is_claim => Cutter::claim_of_0_1_4,
+            Self::V0_1_5 if is_claim => Cutter::claim_of_0_1_5,
             Self::V0_1_1 if is_hello => Cutter::hello_of_0_1_1,
             Self::V0_1_2 | Self::V0_1_3 if is_hello => Cutter::hello_of_0_1_2,
             _ => return message.clone(),

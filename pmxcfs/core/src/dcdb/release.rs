@@ -40,6 +40,7 @@ pub(super) enum Release {
     V0_1_3,
     V0_1_4,
     V0_1_5,
+    V0_1_6,
 }
 
 /// A part of the protocol that older members lack.
@@ -66,7 +67,7 @@ pub(super) enum Feature {
 }
 
 impl Release {
-    pub(super) const CURRENT: Self = Self::V0_1_5;
+    pub(super) const CURRENT: Self = Self::V0_1_6;
 
     pub(super) fn knows(self, feature: Feature) -> bool {
         let since = match feature {
@@ -88,7 +89,11 @@ impl Release {
             Claim { activity: None, .. } => Self::V0_1_2,
             Claim { running: None, .. } => Self::V0_1_3,
             Claim { ring: None, .. } => Self::V0_1_4,
-            _ => Self::V0_1_5,
+            Claim {
+                knows_fallback: false,
+                ..
+            } => Self::V0_1_5,
+            _ => Self::V0_1_6,
         }
     }
 

@@ -47,7 +47,7 @@
 //! | u64 | proven version |
 //! | list | u32 node ID and u64 reported version; empty unless the tree ends with unproven changes of a minority |
 //! | u8 | 1 if the member is slow |
-//! | u8 | flags: 1 the member is writable, 2 it has changes to merge or expects a member back, 16 it runs 0.1.3 and asks to adjourn the session, 64 it withholds its tree; 4, 8 and 32 announce the next three fields |
+//! | u8 | flags: 1 the member is writable, 2 it has changes to merge or expects a member back, 16 it runs 0.1.3 and asks to adjourn the session, 64 it withholds its tree, 128 it knows fallback sessions; 4, 8 and 32 announce the next three fields |
 //! | with flag 4 | its departure, without the first field |
 //! | with flag 8 | the SHA-256 of its index |
 //! | with flag 32 | a list of the u32 VMIDs of its running guests; a list of the u32 keys of the paths of its locks; the u64 version of the last release of a lock that it has seen; the last list of the lineage, which a claim leaves out there |
@@ -237,6 +237,8 @@ pub(crate) struct Claim {
     /// The nodes in the member's ring. It follows `running`. A member whose claim ends before it elects by the rules of
     /// release 0.1.4.
     pub(crate) ring: Option<Vec<u32>>,
+    /// Whether the member knows fallback sessions, which release 0.1.5 does not. It is sent with `activity`.
+    pub(crate) knows_fallback: bool,
 }
 
 impl Departure {
@@ -412,7 +414,8 @@ impl Claim {
                             | u8::from(self.index.is_some()) << 3
                             | u8::from(activity.is_adjourning) << 4
                             | u8::from(self.running.is_some()) << 5
-                            | u8::from(activity.is_withholding) << 6,
+                            | u8::from(activity.is_withholding) << 6
+                            | u8::from(self.knows_fallback) << 7,
                     );
                     self.departure.iter().for_each(|it| it.encode(&mut out));
                     out.extend(self.index.iter().flatten());
@@ -475,6 +478,7 @@ impl Claim {
             index: None,
             running: None,
             ring: None,
+            knows_fallback: false,
         };
         if let Ok(flags) = reader.u8() {
             claim.activity = Some(Activity {
@@ -483,6 +487,7 @@ impl Claim {
                 is_adjourning: flags & 16 != 0,
                 is_withholding: flags & 64 != 0,
             });
+            claim.knows_fallback = flags & 128 != 0;
             let departure = (flags & 4 != 0).then(|| Departure::decode(reader));
             claim.departure = departure.transpose()?;
             claim.index = (flags & 8 != 0).then(|| reader.array()).transpose()?;
@@ -586,6 +591,7 @@ mod tests {
                 partners: vec![32],
             }),
             ring: Some(vec![33]),
+            knows_fallback: true,
             departure: Some(Departure {
                 base: 25,
                 has_erased: true,

@@ -134,6 +134,7 @@ impl Candidacy {
             index: None,
             running: Some(Running::default()),
             ring: Some(self.ring.clone()),
+            knows_fallback: true,
         }
     }
 }

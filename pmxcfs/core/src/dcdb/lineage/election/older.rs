@@ -20,7 +20,7 @@ use crate::{
 impl Rules {
     pub(super) fn of(release: Release) -> Self {
         match release {
-            Release::V0_1_5 => Self::CURRENT,
+            Release::V0_1_6 | Release::V0_1_5 => Self::CURRENT,
             Release::V0_1_4 => Self {
                 credit_terms: |election| {
                     election.credit_terms();

@@ -25,6 +25,7 @@ fn claim(term: u64, version: u64) -> Claim {
         activity: Some(Activity::default()),
         running: Some(Running::default()),
         ring: Some(vec![1, 2, 3]),
+        knows_fallback: true,
         votes: vec![(1, 1), (2, 1), (3, 1)],
         lineage: Lineage {
             cluster: Some(7),
@@ -58,6 +59,9 @@ fn offline(kind: OfflineKind, term: u64, base: u64) -> Claim {
 
 /// Removes the fields that a release does not send.
 fn sent_by(release: Release, mut claim: Claim) -> Claim {
+    if release < Release::V0_1_6 {
+        claim.knows_fallback = false;
+    }
     if release < Release::V0_1_5 {
         claim.ring = None;
     }
