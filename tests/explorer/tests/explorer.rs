@@ -86,6 +86,22 @@ fn daemon_that_hangs_for_good_holds_nothing_up() {
 }
 
 #[test]
+fn daemon_that_hangs_next_to_a_c_daemon_holds_nothing_up() {
+    let sequences = [
+        "c-daemon 3, stall 2, work 1, work 3, work 1, resume 2, work 2",
+        "c-daemon 1, stall 2, work 3, kill 2, kill 3, start 2, work 2, start 3",
+        "c-daemon 3, stall 2, work 1, kill 2, outage, boot 1, boot 2, boot 3",
+        "c-daemon 3, stall 2, work 1, resume 2, stall 1, work 2, resume 1",
+    ];
+    for shape in [Shape::Three, Shape::Four] {
+        plays(&Cluster::new(shape).unwrap().extended(), &sequences);
+    }
+    // With n2 off, the ring would have quorum, since n4 still votes.
+    let events = "c-daemon 3, stop 4, stall 2, work 1, resume 2, start 4";
+    plays(&Cluster::new(Shape::Four).unwrap().extended(), &[events]);
+}
+
+#[test]
 fn lock_goes_although_its_holder_hangs_as_it_releases_it() {
     let events = "work 1, work 1 after 1, stall 1";
     plays(&Cluster::new(Shape::QDevice).unwrap(), &[events]);

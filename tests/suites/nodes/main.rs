@@ -18,6 +18,7 @@ mod disk;
 mod ending;
 mod failed_disk;
 mod failed_sync;
+mod fallback;
 mod faults;
 mod flock;
 mod forget;

@@ -473,7 +473,7 @@ impl Participant {
 fn term_of(kind: Kind) -> Option<Term> {
     match kind {
         Kind::Majority(term) => Some(term),
-        Kind::Mixed | Kind::Degraded(_) | Kind::Adjourned | Kind::Minority => None,
+        _ => None,
     }
 }
 
@@ -617,7 +617,7 @@ impl App for Participant {
             }
             // Several members may ask, and the first note decides.
             (Ok(Note::Switch { session, degrades }), Some(own))
-                if session == own.id && degrades != own.is_degraded() =>
+                if session == own.id && degrades != own.has_fewer_copies() =>
             {
                 self.events.push_back(Event::Switch { from, degrades });
             }

@@ -5,6 +5,8 @@
 //! All members must decide alike, so the oldest release among them sets the rules. This is what
 //! differs while a member runs one of these:
 //!
+//! - 0.1.5 or older: No session falls back on legacy members. So next to one, changes wait for a
+//!   silent member that the majority needs.
 //! - 0.1.4 or older: Forced changes do not count when versions are compared. A tree loses its term
 //!   only if it has started over, and its version is at most 1,000. A node that only votes counts
 //!   as absent.
@@ -64,6 +66,7 @@ pub(super) enum Feature {
     Recovery,
     /// Claims list the ring, which shows the nodes that only vote.
     Voters,
+    FallbackSessions,
 }
 
 impl Release {
@@ -78,6 +81,7 @@ impl Release {
             Feature::Adjournment | Feature::AtomicRenames => Self::V0_1_3,
             Feature::Recovery => Self::V0_1_4,
             Feature::Voters => Self::V0_1_5,
+            Feature::FallbackSessions => Self::V0_1_6,
         };
         self >= since
     }

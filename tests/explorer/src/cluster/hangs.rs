@@ -7,6 +7,7 @@ use pmxcfs::{
         ProposeError,
         commit::{Committer, Request},
     },
+    dfsm::Mode,
     memdb::{LOCK_LIFETIME_SECS, Op},
 };
 
@@ -45,8 +46,9 @@ impl Cluster {
         }
     }
 
-    /// Whether a node has the right to wait for a daemon that hangs. That is so only in a synchronization, if the others
-    /// are no majority, or if none of them can know that the hanging one has no newer tree, and is no C daemon.
+    /// Whether a node has the right to wait for a daemon that hangs. That is so only in a synchronization: next to a C
+    /// daemon or an older release, if the others are no majority, or if none of them can know that the hanging one has no
+    /// newer tree, and is no C daemon.
     pub(super) fn may_wait_for_hang(&self, node: usize) -> bool {
         let Some(own) = self.daemon(node).filter(|it| !it.is_stalled) else {
             return true;
@@ -67,8 +69,12 @@ impl Cluster {
         };
         let can_go_on = own.company.is_unchanged
             || self.oracle.is_majority(&running) && hanging.iter().all(is_known);
-        let has_older = ring.iter().any(|it| self.hosts[*it].release.is_some());
-        !hanging.is_empty() && (has_older || !can_go_on || self.names_stranger(node))
+        let is_synchronizing = |daemon: &Daemon| daemon.core.mode() != Mode::Synced;
+        let is_stuck = match ring.iter().any(|it| self.hosts[*it].release.is_some()) {
+            true => (running.iter().filter_map(|it| self.daemon(*it))).any(is_synchronizing),
+            false => !can_go_on,
+        };
+        !hanging.is_empty() && (is_stuck || self.names_stranger(node))
     }
 
     /// Whether a node says that it waits for a hanging process from which no running one has ever heard. That may be a

@@ -9,9 +9,9 @@ use serde_json::Value;
 use tests::expect::await_ok;
 use tests::lab::cluster::Cluster;
 use tests::lab::corosync::{Corosync, Messaging, Settings};
-use tests::lab::daemon::{binary, built, peer_binary};
+use tests::lab::daemon::{binary, built, needed_peer, peer_binary};
 use tests::lab::shape::Shape;
-use tests::lab::{Lab, Program, Requirement, available, needs};
+use tests::lab::{Disk, Lab, Program, Requirement, available, needs};
 use tests::or_skip;
 use tests::threads::in_parallel;
 
@@ -259,6 +259,43 @@ fn hung_daemon_costs_no_other_lock_with_qdevice() {
     if is_runnable(&needs::CLUSTER) && available(&[Requirement::Qdevice]) {
         others_keep_their_locks(Shape::QDevice);
     }
+}
+
+/// In one cluster the daemon of n1 hangs, and in a second its disk.
+#[test]
+fn hung_node_costs_no_other_lock_next_to_a_c_daemon() {
+    or_skip!(is_runnable(&needs::CLUSTER));
+    let binaries = [
+        binary().unwrap(),
+        binary().unwrap(),
+        or_skip!(needed_peer()),
+    ];
+    in_parallel([false, true], |hits_disk| {
+        let (shape, others) = (Shape::Whole(3), [2, 3]);
+        let mut settings = shape.settings();
+        settings.use_default_timers();
+        let lab = Lab::new(NODES.len()).unwrap();
+        let disk = Disk::new(lab.host(1), &["/var/lib/pve-cluster"]).unwrap();
+        let (mut cluster, _) = shape.start(lab, &settings, &binaries).unwrap();
+        cluster.lab.hosts().iter().for_each(install);
+        let managed = Managed::start(&mut cluster, &NODES);
+        assert_eq!(managed.await_running(&NODES, ROUNDS), NODES);
+
+        let _frozen = if hits_disk {
+            Some(disk.freeze(managed.cluster.lab.host(1)).unwrap())
+        } else {
+            managed.cluster.pmxcfs(1).unwrap().freeze().unwrap();
+            None
+        };
+        in_parallel(others, |id| {
+            managed.assert_renews(id, &format!("ha_agent_n{id}_lock"), HANGS);
+        });
+        let feeds = others.iter().flat_map(|id| managed.feeds(*id));
+        let longest = feeds.max().unwrap();
+        eprintln!("a watchdog has waited {longest} s at most");
+        assert!(longest < WATCHDOG.as_secs() / 2);
+        managed.assert_calm(&others);
+    });
 }
 
 #[test]

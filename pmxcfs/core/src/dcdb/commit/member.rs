@@ -161,6 +161,11 @@ impl Member {
         self.session().is_some_and(Session::is_degraded)
     }
 
+    /// See [`Session::has_fewer_copies`].
+    pub(super) fn has_fewer_copies(&self) -> bool {
+        self.session().is_some_and(Session::has_fewer_copies)
+    }
+
     pub(super) fn is_alone(&self) -> bool {
         self.session().is_some_and(Session::is_alone)
     }

@@ -146,7 +146,7 @@ impl Committer {
         self.disk.watch(now.at, &mut self.out);
         let (roster, failed_disk) = (&self.liveness.roster, &mut self.liveness.failed_disk);
         failed_disk.update(now.at, &self.member, roster, self.disk.has_failed());
-        let can_degrade = || roster.all_know(&self.member, Feature::DegradedSessions);
+        let can_degrade = || roster.allows_fewer_copies(&self.member);
         let is_blocked = |it: &Session| !it.is_alone() && it.committed() < self.member.version();
         if let Some(patience) = self.disk.patience(can_degrade)
             && self.member.session().is_some_and(is_blocked)
@@ -165,11 +165,12 @@ impl Committer {
         if !self.member.is_alone() {
             self.member.refused = None;
         }
-        if kind == Kind::Mixed {
+        if kind.relies_on_legacy() {
             self.member.dfsm.app_mut().establish(kind);
         }
         let state = self.disk.begin_session(self.member.standing().lineage());
-        if let Kind::Majority(_) = kind {
+        // Nobody waits for that in a fallback, but it shows whose disks work well enough to restore the session.
+        if let Kind::Majority(_) | Kind::Fallback(_) = kind {
             self.disk.want_synced(state);
         }
         let grace_ends = if self.member.is_degraded() {
@@ -181,9 +182,10 @@ impl Committer {
             promise: state,
             start: version,
         };
-        self.member.phase = match kind {
-            Kind::Mixed => Phase::Active { entry, from: state },
-            _ => Phase::Entering { entry, grace_ends },
+        self.member.phase = if kind.relies_on_legacy() {
+            Phase::Active { entry, from: state }
+        } else {
+            Phase::Entering { entry, grace_ends }
         };
         self.reports.begin(version);
         self.merging.wake();

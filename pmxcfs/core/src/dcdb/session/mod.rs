@@ -1,7 +1,7 @@
 //! Decides when a change is confirmed.
 //!
-//! A session lasts from one synchronization to the next, or until it is degraded or restored. Its members tell each
-//! other how far they have come, in versions of the tree:
+//! A session lasts from one synchronization to the next, or until a switch begins its [successor](Session::successor).
+//! Its members tell each other how far they have come, in versions of the tree:
 //!
 //! | a version is | when |
 //! |---|---|
@@ -48,6 +48,10 @@ pub(super) enum Kind {
     Mixed,
     /// The members are a majority, but too few of them keep up; with the term of their session before this one.
     Degraded(Term),
+    /// What a session with legacy members becomes instead of being degraded, since those cannot merge offline changes.
+    /// Their copies count as in [`Self::Mixed`], and are enough even if they make no majority. With the term of the session
+    /// before this one, if that had one.
+    Fallback(Option<Term>),
     /// The members are a majority, but one of release 0.1.3 waits for another daemon. They change nothing and begin no
     /// term, until that member starts the next synchronization.
     Adjourned,
@@ -59,6 +63,11 @@ impl Kind {
     /// Whether no majority confirms changes. Those that the members accept anyway are offline changes.
     pub(super) fn is_offline(self) -> bool {
         matches!(self, Self::Degraded(_) | Self::Adjourned | Self::Minority)
+    }
+
+    /// Whether the copies of legacy members count. Such a session has no term.
+    pub(super) fn relies_on_legacy(self) -> bool {
+        matches!(self, Self::Mixed | Self::Fallback(_))
     }
 }
 
@@ -217,29 +226,59 @@ impl Session {
     }
 
     /// The next session of the same members, begun without a synchronization. A majority's session is followed by a
-    /// degraded one, and a degraded one by a majority's with the next term. No other session has a successor.
+    /// degraded one, or next to legacy members by a fallback. Those are followed by a majority's again, with the next
+    /// term. No other session has a successor.
     pub(super) fn successor(&self, id: SessionId) -> Option<Self> {
         let members = Members {
             confirming: self.peers.keys().copied().collect(),
-            legacy: Vec::new(),
+            legacy: self.legacy.clone(),
             oldest: self.oldest,
             lacks_witness: false,
         };
         let with_term = |term| Self::new(id, term, self.own, members, self.votes.clone());
-        match self.kind {
-            Kind::Majority(term) if self.legacy.is_empty() => Some(Self {
-                kind: Kind::Degraded(term),
-                proven: None,
-                ..with_term(term)
-            }),
-            Kind::Degraded(term) => Some(with_term(term.next())),
-            _ => None,
-        }
+        let kind = match self.kind {
+            Kind::Majority(term) if self.legacy.is_empty() => Kind::Degraded(term),
+            Kind::Majority(term) => Kind::Fallback(Some(term)),
+            Kind::Mixed => Kind::Fallback(None),
+            Kind::Degraded(term) | Kind::Fallback(Some(term)) => {
+                return Some(with_term(term.next()));
+            }
+            Kind::Fallback(None) => Kind::Mixed,
+            Kind::Adjourned | Kind::Minority => return None,
+        };
+        // None of these has a term.
+        Some(Self {
+            kind,
+            proven: None,
+            ..with_term(Term::FIRST)
+        })
     }
 
-    /// Whether its members are a majority, but too few of them keep up.
+    /// See [`Kind::Degraded`].
     pub(super) fn is_degraded(&self) -> bool {
         matches!(self.kind, Kind::Degraded(_))
+    }
+
+    /// Whether it is degraded or a fallback: its members are a majority, but too few of them keep up.
+    pub(super) fn has_fewer_copies(&self) -> bool {
+        matches!(self.kind, Kind::Degraded(_) | Kind::Fallback(_))
+    }
+
+    /// Whether it has legacy members, and all others know how to rely on them.
+    pub(super) fn can_fall_back(&self) -> bool {
+        !self.legacy.is_empty()
+            && !self.kind.is_offline()
+            && self.oldest.knows(Feature::FallbackSessions)
+    }
+
+    /// Whether the copies of these members are enough for a session that has all its copies. Legacy members count only
+    /// if the others are no majority without them.
+    pub(super) fn is_majority(&self, members: impl Iterator<Item = MemberId>) -> bool {
+        let needs_legacy = matches!(self.kind, Kind::Mixed | Kind::Fallback(None));
+        let legacy = self.legacy.iter().copied().filter(|_| needs_legacy);
+        let confirming = members.filter(|member| self.peers.contains_key(member));
+        self.votes
+            .is_majority(confirming.chain(legacy).map(|member| member.node))
     }
 
     pub(super) fn members(&self) -> impl Iterator<Item = MemberId> + '_ {
@@ -410,7 +449,7 @@ impl Session {
 
     /// The highest version that a majority has reached.
     fn of_majority(&self, reached: impl Fn(&Peer) -> TreeVersion) -> TreeVersion {
-        let presumed = self.legacy.iter().filter(|_| self.kind == Kind::Mixed);
+        let presumed = self.legacy.iter().filter(|_| self.kind.relies_on_legacy());
         let peers = self.peers.iter();
         let mut all: Vec<(TreeVersion, u32)> = peers
             .map(|(member, peer)| (reached(peer), member.node))
@@ -423,14 +462,16 @@ impl Session {
     }
 
     fn update_committed(&mut self) {
+        let own = self.peers.get(&self.own);
+        let stored_here = own.map_or(TreeVersion::ZERO, |own| own.noted.stored);
         if self.kind.is_offline() {
-            self.committed = self
-                .peers
-                .get(&self.own)
-                .map_or(TreeVersion::ZERO, |own| own.noted.stored);
+            self.committed = stored_here;
             return;
         }
         self.committed = self.told.max(self.of_majority(|it| it.noted.stored));
+        if let Kind::Fallback(_) = self.kind {
+            self.committed = self.committed.max(stored_here.min(self.presumed));
+        }
         let unanimous = self.unanimous();
         if unanimous > self.committed {
             let stored = self.of_majority(|it| it.progress().stored);
@@ -490,16 +531,19 @@ impl Session {
 
     /// The highest version that survives a power cut of all nodes.
     pub(super) fn durable(&self, has_lease: impl HasLease) -> TreeVersion {
+        let on_all_awaited = || {
+            let synced = self.awaited(has_lease).map(|(_, progress)| progress.synced);
+            synced.min().unwrap_or_default()
+        };
+        let on_majority = || {
+            let reported = self.of_majority(|it| it.progress().synced);
+            let noted = self.of_majority(|it| it.noted.synced);
+            noted.max(reported.min(self.committed).min(self.unanimous()))
+        };
         match self.kind {
-            Kind::Degraded(_) | Kind::Adjourned | Kind::Minority => {
-                let synced = self.awaited(has_lease).map(|(_, progress)| progress.synced);
-                synced.min().unwrap_or_default()
-            }
-            Kind::Majority(_) | Kind::Mixed => {
-                let reported = self.of_majority(|it| it.progress().synced);
-                let noted = self.of_majority(|it| it.noted.synced);
-                noted.max(reported.min(self.committed).min(self.unanimous()))
-            }
+            Kind::Degraded(_) | Kind::Adjourned | Kind::Minority => on_all_awaited(),
+            Kind::Majority(_) | Kind::Mixed => on_majority(),
+            Kind::Fallback(_) => on_majority().max(on_all_awaited().min(self.committed)),
         }
     }
 

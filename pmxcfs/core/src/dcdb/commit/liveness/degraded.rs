@@ -5,6 +5,9 @@
 //! finds them in its queue and applies them before any of its own, and nothing is granted twice. Once a majority
 //! has caught up, the session is *restored*: it takes the next term, which makes the changes ordinary ones.
 //!
+//! A legacy member merges nothing, so next to one, the session *falls back* instead: the members go on as they would if
+//! the silent one were off, and count on the copies of the legacy members. That session is restored in the same way.
+//!
 //! Neither step needs a synchronization, for which the silent member would have to answer. Each is one note, and
 //! every member takes it at that point in the order.
 //!
@@ -19,13 +22,10 @@ use std::time::Instant;
 
 use super::Roster;
 use crate::{
-    dcdb::{
-        commit::{backoff::Backoff, group::GroupMembership, member::Member},
-        release::Feature,
-    },
+    dcdb::commit::{backoff::Backoff, group::GroupMembership, member::Member},
     numbers::TreeVersion,
     timing::DEGRADED_FOR,
-    wire::note::Note,
+    wire::{MemberId, note::Note},
 };
 
 #[derive(Clone, Debug, Default)]
@@ -73,7 +73,7 @@ impl Degraded {
         // fallen silent since would lack nothing, and its old notes would make it seem to keep up.
         let next = session.is_counted(own.own()).then(|| own.version());
         if let Some(mark) = std::mem::replace(&mut self.mark, next)
-            && own.is_majority(session.holders(mark).filter(|it| !roster.is_silent(*it)))
+            && session.is_majority(session.holders(mark).filter(|it| !roster.is_silent(*it)))
             && own.is_active()
             && self.restore_at <= Some(now)
         {
@@ -83,12 +83,20 @@ impl Degraded {
     }
 }
 
-/// Asks to degrade the session, if that is allowed. It is not before the leader's last update is delivered: a silent
-/// member would find changes in its queue without the tree on which they build.
-pub(super) fn degrade(own: &Member, roster: &Roster, group: &mut GroupMembership) {
-    if let Some(session) = own.session().filter(|it| !it.kind.is_offline())
+/// Asks for a session with fewer copies, if this one needs those of the members that are `given_up`. That is not allowed
+/// before the leader's last update is delivered: a silent member would find changes in its queue without the tree on
+/// which they build.
+pub(super) fn go_on_without(
+    given_up: &[MemberId],
+    own: &Member,
+    roster: &Roster,
+    group: &mut GroupMembership,
+) {
+    if let Some(session) = own.session()
+        && !(session.kind.is_offline() || session.has_fewer_copies())
+        && !session.is_majority(own.members().filter(|it| !given_up.contains(it)))
         && own.dfsm.are_all_synced()
-        && roster.all_know(own, Feature::DegradedSessions)
+        && roster.allows_fewer_copies(own)
     {
         let (session, degrades) = (session.id, true);
         group.send_note(&Note::Switch { session, degrades });

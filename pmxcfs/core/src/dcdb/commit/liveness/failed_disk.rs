@@ -19,10 +19,7 @@
 use std::time::Instant;
 
 use super::Roster;
-use crate::{
-    dcdb::{commit::member::Member, release::Feature},
-    timing::REPEAT,
-};
+use crate::{dcdb::commit::member::Member, timing::REPEAT};
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::dcdb::commit) struct FailedDisk {
@@ -58,8 +55,7 @@ impl FailedDisk {
     pub(crate) fn update(&mut self, now: Instant, own: &Member, roster: &Roster, has_failed: bool) {
         let with_disks = own.members().filter(|it| !roster.has_failed_disk(*it));
         self.stays = has_failed
-            && (roster.roll.would_block_others(own)
-                && roster.all_know(own, Feature::DegradedSessions)
+            && (roster.roll.would_block_others(own) && roster.allows_fewer_copies(own)
                 || self.stays && own.is_degraded() && own.is_majority(with_disks));
         if self.stays {
             self.stayed_at = Some(now);

@@ -100,7 +100,7 @@ impl Liveness {
 
     /// To be called once a second.
     pub(super) fn tick(&mut self, now: Instant, own: &Member, group: &mut GroupMembership) {
-        if own.is_degraded() {
+        if own.has_fewer_copies() {
             // Callers have waited for the silent daemon already. If it dies now, they must not wait again.
             self.stall.exhaust(now);
             self.degraded.restore_if_due(now, own, &self.roster, group);
@@ -124,8 +124,8 @@ impl Liveness {
     /// Checks the invariants.
     pub(super) fn validate(&self, own: &Member) -> Result<(), &'static str> {
         ensure!(
-            !own.is_degraded() || own.dfsm.are_all_synced() || own.mode() != Mode::Synced,
-            "all members of a degraded session have its tree, or find it in their queue"
+            !own.has_fewer_copies() || own.dfsm.are_all_synced() || own.mode() != Mode::Synced,
+            "all members of a session with fewer copies have its tree, or find it in their queue"
         );
         self.roster.validate(own)?;
         self.lease.validate()

@@ -308,6 +308,12 @@ impl Roster {
         own.members().all(|member| self.knows(member, feature))
     }
 
+    /// Whether all members can follow a switch to a session with fewer copies.
+    pub(crate) fn allows_fewer_copies(&self, own: &Member) -> bool {
+        self.all_know(own, Feature::DegradedSessions)
+            || own.session().is_some_and(Session::can_fall_back)
+    }
+
     /// Whether the member is known to expect a synchronization. A C daemon misses one if Corosync has not reported a
     /// change of membership, but Corosync always reports that a process has joined the group.
     pub(super) fn expects_synchronization(&self, member: MemberId) -> bool {
@@ -395,7 +401,7 @@ impl Roster {
     /// slow its disk is: the caller has asked for that wait. A disk that has failed is not waited for.
     pub(crate) fn must_sync(&self, session: &Session, member: MemberId) -> bool {
         let can_sync = !self.is_silent(member) && !self.has_failed_disk(member);
-        self.is_awaited(member) || session.is_degraded() && can_sync
+        self.is_awaited(member) || session.has_fewer_copies() && can_sync
     }
 }
 

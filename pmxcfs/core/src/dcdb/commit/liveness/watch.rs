@@ -9,7 +9,7 @@
 //! |---|---|
 //! | is silent, or late with changes, for [`PATIENCE`] | it is asked to give up its lease |
 //! | was asked [`LEASE`](crate::timing::LEASE) ago | callers stop waiting until it shows their changes |
-//! | has no lease, is needed for a majority, and is silent or stores nothing for [`SILENCE`] | the session is degraded |
+//! | has no lease, is needed for a majority, and is silent or stores nothing for [`SILENCE`] | the session is degraded, or falls back |
 //! | has no lease, is not needed, and is silent for [`SILENCE`] during a synchronization | it is excluded |
 //!
 //! A member that answers is never excluded, and the syncs of a working disk get much longer: [`SLOW_DISK`] and
@@ -385,9 +385,8 @@ impl Watch {
             let among = checksum(facts.members());
             group.send_control(Control::Exclude { member, among });
         }
-        let others = facts.members().filter(|member| !given_up.contains(member));
-        if !given_up.is_empty() && !facts.is_majority(others) {
-            degraded::degrade(&facts, facts.roster, group);
+        if !given_up.is_empty() {
+            degraded::go_on_without(&given_up, &facts, facts.roster, group);
         }
     }
 }
