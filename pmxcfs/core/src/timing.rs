@@ -49,7 +49,7 @@ pub const PROPOSE_LIMIT: Duration = Duration::from_secs(60);
 pub(crate) const LATE_CHANGE: Duration = Duration::from_secs(2);
 
 /// An answered change may not be on the other members' disks for this long: they sync within 5 s, and it takes as
-/// long again to notice that quorum is lost.
+/// long again to notice that quorum is lost. A change that starts no timer for a sync takes longer.
 pub(crate) const SYNCED_AFTER: Duration = Duration::from_secs(10);
 
 // Read leases

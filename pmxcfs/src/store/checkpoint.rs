@@ -31,7 +31,7 @@ use super::{
     LOG_BYTES, Options, SETUP, Store, StoreError, connect, log::Log, rewrite::keep_log_on_close,
     room,
 };
-use crate::clock;
+use crate::{clock, dcdb::SyncSchedule};
 
 /// The log is moved after this many changes.
 const CHANGES_MAX: usize = 300;
@@ -50,7 +50,7 @@ pub(super) struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            age: Duration::from_secs(120),
+            age: SyncSchedule::LATEST,
             pause: Duration::from_millis(100),
             log_max: 32 << 20,
         }
@@ -253,6 +253,10 @@ impl Checkpointer {
             let is_due = logged.changes > 0 || logged.phase == Phase::Due || is_last;
             if self.follow(&logged.store) && is_due {
                 logged = self.checkpoint(shared, logged);
+                if logged.changes > 0 {
+                    // Commits that start no timer rely on the sync of a checkpoint, and this one has not covered all.
+                    logged.store.syncer.unsynced.committed();
+                }
             }
             logged.phase = Phase::Idle;
             changed.notify_all();

@@ -19,7 +19,7 @@ use crate::{
 /// The rows of all tables. The entries are shared with the tree.
 #[derive(Debug)]
 pub(super) struct Contents {
-    entries: OrdMap<Inode, Arc<TreeEntry>>,
+    pub(super) entries: OrdMap<Inode, Arc<TreeEntry>>,
     pub(super) root: Root,
     ledger: BTreeMap<(u8, u64), Bytes>,
 }
@@ -38,16 +38,14 @@ impl Contents {
         (self.entries, self.root) = (tree.entries().clone(), tree.root());
     }
 
-    pub(super) fn change(&mut self, changes: &[Change]) {
-        for change in changes {
-            if let Some(inode) = change.delete {
-                self.entries.remove(&inode);
-            }
-            if let Some(entry) = &change.upsert {
-                self.entries.insert(entry.inode, Arc::clone(entry));
-            }
-            self.root = change.root;
+    pub(super) fn change(&mut self, change: &Change) {
+        if let Some(inode) = change.delete {
+            self.entries.remove(&inode);
         }
+        if let Some(entry) = &change.upsert {
+            self.entries.insert(entry.inode, Arc::clone(entry));
+        }
+        self.root = change.root;
     }
 
     pub(super) fn edit(&mut self, edits: &[LedgerEdit]) {

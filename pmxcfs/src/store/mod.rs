@@ -12,7 +12,7 @@
 //!   it: same schema, same conventions, in WAL mode.
 //!
 //! Not durable at once: a commit survives the end of the process; [`Syncer::sync`] makes it survive
-//! a power failure. [`SqliteStorage`] does that automatically within seconds.
+//! a power failure. [`SqliteStorage`] does that automatically, for most commits within seconds.
 //!
 //! Threads: [`Store`] can move between threads and is used by one at a time. [`Syncer`] is
 //! independent of it, so that waiting for the disk blocks no other work.
@@ -257,7 +257,13 @@ impl Store {
             }
             ledger::write(writer.conn, edits).map(Ok)
         })?;
-        self.contents.change(changes);
+        self.syncer.unsynced.schedule(|schedule, now| {
+            for change in changes {
+                schedule.stored(now, &self.contents.entries, change);
+                self.contents.change(change);
+            }
+            schedule.edited(now, self.contents.root.version, edits);
+        });
         self.contents.edit(edits);
         self.remember(self.contents.root.version);
         Ok(())
@@ -321,7 +327,9 @@ impl Store {
     /// # Errors
     /// [`StoreError::Sqlite`].
     pub fn probe(&mut self) -> Result<(), StoreError> {
-        self.transaction("write to", |writer, _| writer.touch().map(Ok))
+        self.transaction("write to", |writer, _| writer.touch().map(Ok))?;
+        self.syncer.unsynced.committed();
+        Ok(())
     }
 
     /// Creates `corosync.conf` with that content in a new database, in one transaction.
@@ -412,12 +420,10 @@ impl Store {
         body: impl FnOnce(&mut RowWriter<'_>, &Path) -> rusqlite::Result<Result<(), StoreError>>,
     ) -> Result<(), StoreError> {
         self.recover()?;
-        self.run_transaction(action, body)?;
-        self.syncer.unsynced.committed();
-        Ok(())
+        self.run_transaction(action, body)
     }
 
-    /// Like [`Store::transaction`], for one that may be lost in a power failure.
+    /// Like [`Store::transaction`], but it does not rewrite the database after a failed sync.
     fn run_transaction(
         &mut self,
         action: &'static str,

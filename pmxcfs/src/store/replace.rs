@@ -54,6 +54,10 @@ impl Store {
             }
             Ok(loads(new).map_err(|problems| refuse(path, problems)))
         })?;
+        self.syncer.unsynced.schedule(|schedule, now| {
+            schedule.stored_urgent(now, new.root().version);
+            schedule.edited(now, new.root().version, edits);
+        });
         self.contents.replace(new);
         self.contents.edit(edits);
         self.remember(new.root().version);

@@ -17,7 +17,7 @@ use crate::{
 /// How many backup copies are kept.
 const BACKUPS_KEPT: usize = 10;
 
-/// A [`Store`] whose commits are synced within five seconds, and the directory for its backups.
+/// A [`Store`] whose commits are synced within five seconds, except those of HA's status, and the directory for its backups.
 #[derive(Debug)]
 pub struct SqliteStorage {
     pub(super) logged: Checkpoints,
@@ -37,6 +37,10 @@ impl SqliteStorage {
     pub(super) fn with_limits(store: Store, backups: PathBuf, limits: Limits) -> Self {
         let syncer = store.syncer();
         let unsynced = Arc::clone(&syncer.unsynced);
+        if syncer.log().index.usage().is_some_and(|it| it.unmoved > 0) {
+            // The last daemon may have been killed before its timer ran out.
+            unsynced.committed();
+        }
         let logged = Checkpoints::new(store, limits);
         let (own, recover) = (syncer.clone(), logged.recovery());
         let sync = move || own.log().sync().is_ok() || recover();

@@ -1,4 +1,6 @@
 //! Syncs commits that nobody asks to sync, so that a power failure loses only the last seconds.
+//!
+//! [`SyncSchedule`] says which commits start the timer. The others are synced with those, or by the next checkpoint.
 
 use std::{
     io,
@@ -9,18 +11,27 @@ use std::{
 
 use corosync_os::locks::Unpoisoned as _;
 
-use crate::clock;
+use crate::{clock, dcdb::SyncSchedule};
 
 /// How long after a commit its sync starts: that leaves the disk one of the promised five seconds.
 pub(super) const SYNC_AFTER: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Time of the first commit after the start of the last sync.
-    since: Option<Instant>,
+    schedule: SyncSchedule,
+    /// Whether there has been a commit since the start of the last sync.
+    has_commits: bool,
     /// Whether the thread sleeps until it is woken.
     is_idle: bool,
     is_ended: bool,
+}
+
+impl State {
+    /// Returns whether there is anything to sync.
+    fn begin_sync(&mut self) -> bool {
+        self.schedule.begin_sync();
+        std::mem::take(&mut self.has_commits)
+    }
 }
 
 /// Whether there are commits that are not on disk.
@@ -31,28 +42,39 @@ pub(super) struct Unsynced {
 }
 
 impl Unsynced {
+    /// Starts the timer, for a commit of any kind.
     pub(super) fn committed(&self) {
+        self.schedule(SyncSchedule::start);
+    }
+
+    /// Lets `describe` tell the schedule what has just been committed.
+    pub(super) fn schedule(&self, describe: impl FnOnce(&mut SyncSchedule, Instant)) {
         let mut state = self.lock();
-        state.since.get_or_insert_with(clock::monotonic);
-        if std::mem::take(&mut state.is_idle) {
+        describe(&mut state.schedule, clock::monotonic());
+        state.has_commits = true;
+        if state.schedule.since().is_some() && std::mem::take(&mut state.is_idle) {
             self.changed.notify_one();
         }
     }
 
     /// A sync begins for which a caller waits.
     pub(super) fn begin_sync(&self) {
-        self.lock().since = None;
+        self.lock().begin_sync();
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_timed(&self) -> bool {
+        self.lock().schedule.since().is_some()
     }
 
     /// Waits until a sync is due; false at the end, if none is needed.
     fn wait(&self, delay: Duration) -> bool {
         let mut state = self.lock();
         loop {
-            let left = state
-                .since
+            let left = (state.schedule.since())
                 .map(|since| (since + delay).saturating_duration_since(clock::monotonic()));
             if state.is_ended || left == Some(Duration::ZERO) {
-                return state.since.take().is_some();
+                return state.begin_sync();
             }
             state.is_idle = left.is_none();
             state = match left {

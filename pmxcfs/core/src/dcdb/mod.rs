@@ -13,6 +13,7 @@ mod release;
 mod replica;
 mod session;
 mod storage;
+mod sync_schedule;
 mod update;
 
 pub use author::{Author, Caller};
@@ -23,6 +24,8 @@ pub use lineage::{ledger::after_repair, offline::offline_storage};
 pub use published::Published;
 pub use replica::{Effect, Replica};
 pub use storage::{BusyTimeout, Closed, LedgerEdit, LedgerRow, Storage, StorageError, Syncer};
+#[doc(hidden)]
+pub use sync_schedule::SyncSchedule;
 
 #[doc(hidden)]
 pub use crate::released::in_dcdb::*;

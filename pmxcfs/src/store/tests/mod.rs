@@ -5,6 +5,7 @@ mod faults;
 mod random;
 mod slow_disk;
 mod syncs;
+mod timer;
 mod verdicts;
 
 use std::{

@@ -17,7 +17,8 @@ use crate::{
     quorum::Quorum,
 };
 
-/// A cluster rests when nothing has moved for so long. All disks have synced by then.
+/// A cluster rests when nothing has moved for so long. All disks count as synced by then. For HA's status and the
+/// release of a lock, that takes a longer rest, in which nothing else happens either.
 const REST: Duration = Duration::from_secs(6);
 
 /// A node with quorum gets write bits within this time, unless it has to wait for a daemon that hangs.

@@ -8,6 +8,7 @@
 //! | read on a node that is away: from a fault, its exclusion from the ring or a refusal for lack of quorum until its next acknowledged change | may have happened at any earlier time, unless the node is only slow and shows write bits |
 //! | error or missing name on a node whose daemon is down | says nothing |
 //! | change without `fsync` in the 5 s before all nodes lose power | may be undone by that; unless it is a lock or the object is changed again, it may come back with a late node |
+//! | release of a lock without another change that follows it before those 5 s | may be undone by that too |
 //! | read of a file that a process on the same node has open for writing | says nothing: it may see those writes |
 //!
 //! A change that fails with `EBUSY`, or whose daemon dies, may or may not happen; after any other
@@ -19,11 +20,11 @@ use std::time::Duration;
 
 use libc::{EACCES, ECONNABORTED, ENOENT, ENOTCONN};
 
-use super::call::{Answer, Call, Object, Span};
+use super::call::{Answer, Call, Object, Request, Span};
 use super::model::{Event, Step, is_linearizable};
 use super::shrink::shrink;
 
-/// Everything is on the disk after this time.
+/// Everything is on the disk after this time, except the release of a lock: that goes with the next other change.
 pub(super) const SYNCED_AFTER: Duration = Duration::from_secs(5);
 /// Time for the checker per object, also on a busy machine. It usually needs milliseconds.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -205,12 +206,29 @@ impl History {
         all.map(until_back).collect()
     }
 
+    /// Up to when the changes were on the disks at the power cut, and up to when the releases of locks were.
+    fn synced_before_power_cut(&self) -> (Duration, Duration) {
+        let cut = self
+            .power_cut
+            .as_ref()
+            .map_or(Duration::ZERO, |it| *it.start());
+        let synced = cut.saturating_sub(SYNCED_AFTER);
+        let starts_timer = |call: &&Call| call.is_done() && call.object != Object::Lock;
+        let timed = self.calls.iter().filter(starts_timer);
+        let last = timed
+            .filter(|it| it.ended <= synced)
+            .map(|it| it.begun)
+            .max();
+        (synced, last.unwrap_or_default())
+    }
+
     /// What the calls say about an object.
     fn events(&self, object: Object, away: &[(usize, Span)]) -> Vec<Event> {
         let mut calls: Vec<_> = self.calls.iter().filter(|it| it.object == object).collect();
         calls.sort_by_key(|call| call.ended);
         let mut old_reads = BTreeSet::new();
         let mut events = Vec::new();
+        let (synced, releases_synced) = self.synced_before_power_cut();
         for call in calls.iter().copied() {
             let (mut from, mut to) = (call.begun, call.ended);
             let claims_current = call.is_writable && self.slow.contains(&call.node);
@@ -231,8 +249,10 @@ impl History {
                 from = Duration::ZERO;
             }
             let is_volatile = self.power_cut.as_ref().is_some_and(|cut| {
-                let is_recent =
-                    call.begun < *cut.end() && to > cut.start().saturating_sub(SYNCED_AFTER);
+                let is_release =
+                    object == Object::Lock && matches!(call.request, Request::Remove(_));
+                let synced = if is_release { releases_synced } else { synced };
+                let is_recent = call.begun < *cut.end() && to > synced;
                 is_recent && call.may_change() && call.answer != Answer::Synced
             });
             let step = Step::Call(call.clone(), is_volatile);

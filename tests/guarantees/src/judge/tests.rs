@@ -103,6 +103,28 @@ fn power_cut_undoes_only_recent_unsynced_changes() {
 }
 
 #[test]
+fn power_cut_undoes_the_release_of_a_lock_only_until_another_change_is_synced() {
+    let verdict = |object, other_change_at| {
+        let calls = [
+            (1, 1, Create(1), Done),
+            (5, 1, Request::Remove(1), Done),
+            (101, 2, Stat(1), Present(true)),
+        ];
+        let mut history = history(object, &calls);
+        let other = [(other_change_at, 1, Append(1), Done)];
+        history
+            .calls
+            .extend(self::history(Object::Appended, &other).calls);
+        history.power_cut = Some(at(20)..=at(21));
+        kinds(&history)
+    };
+    assert_eq!(verdict(Object::Lock, 3), []);
+    assert_eq!(verdict(Object::Lock, 17), []);
+    assert_ne!(verdict(Object::Lock, 10), []);
+    assert_ne!(verdict(Object::Exclusive, 3), []);
+}
+
+#[test]
 fn late_node_brings_back_only_unchanged_objects() {
     let verdict = |object, between| {
         let calls = [

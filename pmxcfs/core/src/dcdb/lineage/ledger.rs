@@ -174,6 +174,29 @@ pub(in crate::dcdb) fn unmerged_edit((number, value): (u64, Option<Bytes>)) -> L
     })
 }
 
+/// A row that is written with every change of the tree.
+pub(in crate::dcdb) enum Bookkeeping {
+    Seal {
+        committed: TreeVersion,
+        proven: TreeVersion,
+    },
+    Departure,
+}
+
+/// What an edit writes, if it is such a row.
+pub(in crate::dcdb) fn bookkeeping(edit: &LedgerEdit) -> Option<Bookkeeping> {
+    match edit {
+        LedgerEdit::Put(row) if row.kind == SEAL => {
+            let Seal {
+                committed, proven, ..
+            } = Seal::decode(row.value.clone()).ok()?;
+            Some(Bookkeeping::Seal { committed, proven })
+        }
+        LedgerEdit::Put(row) if row.kind == DEPARTURE => Some(Bookkeeping::Departure),
+        _ => None,
+    }
+}
+
 fn put(kind: u8, number: u64, value: Bytes) -> LedgerEdit {
     LedgerEdit::Put(LedgerRow {
         kind,

@@ -123,6 +123,7 @@ impl Callers {
             && let Some(done) = self.delivered.pop_front()
         {
             self.answered_at = Some(now);
+            self.synced_at = self.synced_at.max(Some(now + done.unsynced_for));
             self.reply(done.who, done.result, out);
         }
         let first = self.first_version();

@@ -13,7 +13,7 @@ mod sending;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 pub(super) use self::{
@@ -22,7 +22,7 @@ pub(super) use self::{
 };
 use super::{Output, Outputs, Severity, Ticket, member::Member};
 use crate::{
-    dcdb::{ProposeError, participant::Admission},
+    dcdb::{ProposeError, SyncSchedule, participant::Admission, sync_schedule},
     memdb::{Op, OpError},
     numbers::TreeVersion,
     timing::{LATE_CHANGE, PROPOSE_LIMIT, SYNCED_AFTER},
@@ -90,6 +90,8 @@ struct Awaiting {
     result: Result<u32, ProposeError>,
     since: Instant,
     deadline: Instant,
+    /// For how long after the answer the other members may not have synced the change.
+    unsynced_for: Duration,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -106,10 +108,12 @@ pub(super) struct Callers {
     held: Option<(TreeVersion, Instant)>,
     /// When a change of this node was last answered.
     answered_at: Option<Instant>,
+    /// From when on the other members have synced all changes that were answered here.
+    synced_at: Option<Instant>,
     /// When something slow last made progress: the leader's tree, a large file, a member for whose state all wait, or
     /// this process after a pause. No call times out while that goes on.
     moved_at: Option<Instant>,
-    /// Whether the last answer came so shortly before the loss of quorum that the others may not have synced it.
+    /// Whether an answer came so shortly before the loss of quorum that the others may not have synced it.
     may_be_unsynced: bool,
     /// Whether the changes in `sent` wait for this member to return from an exclusion.
     awaits_return: bool,
@@ -158,7 +162,7 @@ impl Callers {
     }
 
     pub(super) fn lose_quorum(&mut self, now: Instant) {
-        self.may_be_unsynced = self.answered_at.is_some_and(|at| now < at + SYNCED_AFTER);
+        self.may_be_unsynced = self.synced_at.is_some_and(|at| now < at);
     }
 
     pub(super) fn moved(&mut self, now: Instant) {
@@ -296,6 +300,7 @@ impl Callers {
             result: Ok(0),
             since: now,
             deadline: now + PROPOSE_LIMIT,
+            unsynced_for: Duration::ZERO,
         });
     }
 
@@ -413,12 +418,17 @@ impl Callers {
         if member.dfsm.app().admission() == Admission::Postponed {
             return self.park_before_unsent(proposal);
         }
+        let mut unsynced_for = SYNCED_AFTER;
+        if sync_schedule::may_wait(proposal.op.path()) {
+            unsynced_for += SyncSchedule::LATEST;
+        }
         self.delivered.push_back(Awaiting {
             who: proposal.who,
             version,
             result: result.map_err(ProposeError::from),
             since: now,
             deadline: proposal.deadline,
+            unsynced_for,
         });
     }
 

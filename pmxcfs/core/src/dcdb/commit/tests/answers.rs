@@ -56,9 +56,16 @@ fn change_waits_for_busy_corosync_with_limit() {
 
 #[test]
 fn fsync_without_quorum_fails_if_others_may_not_have_synced() {
-    for (pause, answer) in [(9, "0: n1 EBUSY"), (10, "0: n1 done")] {
+    for (path, pause, answer) in [
+        ("a", 9, "0: n1 EBUSY"),
+        ("a", 10, "0: n1 done"),
+        // This starts no timer for a sync.
+        ("ha/manager_status", 129, "0: n1 EBUSY"),
+        ("ha/manager_status", 130, "0: n1 done"),
+    ] {
         let mut c = Cluster::new(3);
-        c.mkdir(1, "a").wait(pause);
+        c.mkdir(1, "ha").wait(1);
+        c.create(1, path).wait(pause);
         assert!(c.node(1).core.is_quorate());
         c.form(&[1], &[1]).form(&[2, 3], &[2, 3]).wait(1);
         assert!(!c.node(1).core.is_quorate());
