@@ -22,8 +22,9 @@ use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 
 use tests::bench::files::{Batch, Op, Plan, Target, TargetSpec, run};
-use tests::bench::wear::{STATISTICS_OPTION, run_statistics};
-use tests::bench::{STREAM_OPTION, follower, run_stream, services, sizes, waits};
+use tests::bench::{
+    STATISTICS_OPTION, STREAM_OPTION, follower, run_statistics, run_stream, services, sizes, waits,
+};
 use tests::lab::agent::run_if_asked;
 use tests::lab::signals::stop_on_signal;
 use tests::print;

@@ -4,21 +4,18 @@ use anyhow::Result;
 use clap::Parser;
 
 use tests::bench::Side;
-use tests::bench::wear::{Plan, measure};
+use tests::bench::wear::measure;
 use tests::lab::daemon::{binary, peer_binary};
 use tests::lab::{needs, require};
 use tests::print;
 
-/// Measure how many bytes the pmxcfs daemons of three nodes write to disk in an hour in which only
-/// the services of the cluster work, and a few files are edited. Requires root.
+/// Count the bytes and flushes that reach a node's disk, on ext4 and btrfs, alone and in a cluster, idle and under HA.
+/// Requires root.
 #[derive(Debug, Parser)]
 pub struct Arguments {
-    /// Length of the simulated time
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..=60))]
+    /// How long it runs; an idle C daemon takes ten minutes to fill its log
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=600))]
     minutes: u32,
-    /// How many times faster than real time it passes
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..=200))]
-    speed: u32,
     /// Print the results as JSON
     #[arg(long)]
     json: bool,
@@ -28,7 +25,7 @@ pub struct Arguments {
 }
 
 pub fn compare(arguments: Arguments) -> Result<()> {
-    require(&needs::MOUNTS)?;
+    require(&needs::CLUSTER)?;
     let mut daemons = arguments.daemons;
     if daemons.is_empty() {
         let side = |name: &str, binary| Side {
@@ -38,10 +35,6 @@ pub fn compare(arguments: Arguments) -> Result<()> {
         daemons.extend(peer_binary().map(|peer| side("peer", peer)));
         daemons.push(side("pmxcfs", binary()?));
     }
-    let plan = Plan {
-        minutes: arguments.minutes,
-        speed: arguments.speed,
-    };
-    let report = measure(&daemons, plan, |line| eprintln!("{line}"))?;
+    let report = measure(&daemons, arguments.minutes)?;
     print(&report, arguments.json)
 }

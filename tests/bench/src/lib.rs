@@ -7,7 +7,7 @@
 //! | [`follower`] | `bench --follower` | what a round of HA costs a member that only follows |
 //! | [`services`] | `bench --services` | what services and scripts do on a node |
 //! | [`waits`] | `bench --faults` | the longest wait on a healthy node while another is sick |
-//! | [`wear`] | `bench wear` | bytes that pmxcfs writes to disk |
+//! | [`wear`] | `bench wear` | bytes and flushes that reach a node's disk |
 //! | [`history`] | `bench history` | CPU time and memory of questions about a long history of files |
 //! | [`ring`] | `bench ring` | latency, throughput, CPU time and memory of messaging daemons |
 //! | [`clusters`] | `bench ring --clusters` | whole clusters of several sizes |
@@ -29,6 +29,7 @@ pub mod ring;
 pub mod services;
 pub mod sizes;
 pub mod slow;
+mod statistics;
 mod stream;
 mod update;
 pub mod waits;
@@ -45,6 +46,7 @@ use lab::corosync::Settings;
 
 pub use lab::statistics::{millis, percentile};
 pub use report::{Report, Row};
+pub use statistics::{STATISTICS_OPTION, run_statistics};
 pub use stream::{STREAM_OPTION, run_stream};
 
 /// Starts a cluster with the timers of a real one: with the short ones of the tests, a large ring does not form.

@@ -8,6 +8,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::ops::Sub;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -58,7 +59,9 @@ pub enum Format {
 }
 
 impl Format {
-    fn name(self) -> &'static str {
+    /// Its name in `mkfs` and `mount`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
         match self {
             Self::Ext4 => "ext4",
             Self::Xfs => "xfs",
@@ -83,6 +86,26 @@ impl Format {
             ));
         }
         is_available
+    }
+}
+
+/// What has reached a device.
+#[derive(Clone, Copy, Debug)]
+pub struct Written {
+    /// Bytes, with those of the file system itself.
+    pub bytes: u64,
+    /// Requests to empty its cache.
+    pub flushes: u64,
+}
+
+impl Sub for Written {
+    type Output = Self;
+
+    fn sub(self, earlier: Self) -> Self {
+        Self {
+            bytes: self.bytes - earlier.bytes,
+            flushes: self.flushes - earlier.flushes,
+        }
     }
 }
 
@@ -181,6 +204,25 @@ impl Disk {
              sync -f {MOUNTED}"
         ))?;
         Ok(())
+    }
+
+    /// Writes back what the kernel has cached, and returns the counters of the device.
+    ///
+    /// # Errors
+    /// If the disk is not mounted.
+    pub fn written(&self, host: &Host) -> Result<Written> {
+        let find = format!("sync -f {MOUNTED} && findmnt --noheadings --output SOURCE {MOUNTED}");
+        let device = host.sh_ok(&find)?.trim().replace("/dev/", "/sys/block/");
+        let counters = fs::read_to_string(format!("{device}/stat"))?;
+        let field = |at| -> Result<u64> {
+            let field = counters.split_whitespace().nth(at);
+            Ok(field.context("too few counters")?.parse()?)
+        };
+        // The kernel counts sectors of 512 bytes, whatever the device has.
+        Ok(Written {
+            bytes: field(6)? * 512,
+            flushes: field(15)?,
+        })
     }
 
     /// Takes all free space.

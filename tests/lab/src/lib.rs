@@ -75,7 +75,7 @@ pub use rng;
 pub use skip::or_skip;
 
 use dir::LabDir;
-pub use disk::{Disk, Format, Frozen};
+pub use disk::{Disk, Format, Frozen, Written};
 pub use host::{Host, Output};
 pub use memory::Memory;
 use namespaces::Namespaces;

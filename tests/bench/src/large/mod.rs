@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 
 use self::agents::{Agents, INTERVAL};
 use super::report::{Report, Sheet};
-use super::{Side, database, wear::start_sender};
+use super::{Side, database, statistics::start_sender};
 use lab::cluster::Cluster;
 use lab::corosync::{Corosync, Settings};
 use lab::daemon::Pmxcfs;
