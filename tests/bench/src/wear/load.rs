@@ -4,8 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use lab::cluster::SYNC_DEADLINE;
 use lab::files;
-use lab::wait::unix_seconds;
+use lab::wait::{eventually, unix_seconds};
 use serde::Serialize;
 
 /// Seconds between two rounds of an idle agent, between two rounds of HA at work, and between two edits.
@@ -40,7 +41,12 @@ impl Services {
         fs::create_dir_all(services.lock(1, "ha_manager_lock"))?;
         for id in 1..=services.roots.len() {
             fs::create_dir_all(services.path(1, &format!("nodes/n{id}")))?;
-            fs::create_dir(services.lock(1, &format!("ha_agent_n{id}_lock")))?;
+        }
+        for id in 1..=services.roots.len() {
+            // A C daemon shows the changes of other nodes a moment later.
+            let dir = services.path(id, &format!("nodes/n{}", services.roots.len()));
+            eventually(SYNC_DEADLINE, "the directories", || dir.exists())?;
+            fs::create_dir(services.lock(id, &format!("ha_agent_n{id}_lock")))?;
         }
         Ok(services)
     }
