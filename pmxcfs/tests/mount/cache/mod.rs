@@ -8,9 +8,10 @@ use std::{
     fs::{self, File},
     io::{Read, Write},
     os::unix::fs::{FileExt, MetadataExt},
+    path::Path,
     sync::{
         Barrier,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread,
     time::Duration,
@@ -376,33 +377,84 @@ fn external_unmount_is_detected() {
     }
 }
 
+/// A text of several pages, each line of which has its number.
+fn numbered(number: usize) -> Vec<u8> {
+    let line = format!("{number:06}\n");
+    line.repeat(5_000 + number % 7 * 900).into_bytes()
+}
+
+/// Checks that a text is a whole [`numbered`] version, and not one before `least`. The error describes the text.
+fn check_version(text: &[u8], least: usize) -> Result<(), String> {
+    let first = text.split(|byte| *byte == b'\n').next().unwrap();
+    let Ok(number) = String::from_utf8_lossy(first).parse() else {
+        let start = text[..text.len().min(16)].escape_ascii();
+        return Err(format!("{} bytes that begin with '{start}'", text.len()));
+    };
+    let whole = numbered(number);
+    if text != whole {
+        let end = text[text.len().saturating_sub(16)..].escape_ascii();
+        let difference = difference(text, &whole);
+        return Err(format!("version {number}: {difference}; ends with '{end}'"));
+    }
+    if number < least {
+        return Err(format!("version {number} after {least}"));
+    }
+    Ok(())
+}
+
+/// Opens a file and reads it with one call, which asks for more than any [`numbered`] version has.
+fn read_once(path: &Path) -> Vec<u8> {
+    let mut text = vec![0; 1 << 17];
+    let len = File::open(path).unwrap().read(&mut text).unwrap();
+    text.truncate(len);
+    text
+}
+
+#[test]
+fn bad_reads_are_described() {
+    let (old, new) = (numbered(7), numbered(14));
+    let mixed = [&old[..4096], &new[4096..]].concat();
+    for (text, least, expected) in [
+        (&old[..], 8, "version 7 after 8"),
+        (&old[..700], 0, "version 7: 700 bytes of 35000"),
+        (&mixed, 0, "the first 4099 are right"),
+        (&[0; 9], 0, r"9 bytes that begin with '\x00"),
+    ] {
+        let found = check_version(text, least).unwrap_err();
+        assert!(found.contains(expected), "{found}");
+    }
+    for number in [0, 999_999, 1_000_000, 123_456_789] {
+        assert_eq!(check_version(&numbered(number), number), Ok(()));
+    }
+}
+
 /// Each read of a file that another node changes constantly returns a single version.
 #[test]
 fn read_during_remote_changes_is_consistent() {
     const READS: usize = 20_000;
     let mounted = Mounted::new();
-    let version = |number: usize| format!("{number:06}\n").repeat(5_000 + number % 7 * 900);
-    mounted.backend.remote_write("f", version(0).as_bytes());
+    mounted.backend.remote_write("f", &numbered(0));
     let path = mounted.path("f");
-    let end = AtomicBool::new(false);
-    thread::scope(|scope| {
+    let (end, done) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let bad = thread::scope(|scope| {
         scope.spawn(|| {
             for number in (1..).take_while(|_| !end.load(Ordering::Relaxed)) {
-                mounted
-                    .backend
-                    .remote_write("f", version(number).as_bytes());
+                mounted.backend.remote_write("f", &numbered(number));
+                done.store(number, Ordering::SeqCst);
                 thread::yield_now();
             }
         });
-        let mut mixed = 0;
-        let mut buffer = vec![0; 1 << 17];
-        for _ in repeatedly(READS) {
-            let len = File::open(&path).unwrap().read(&mut buffer).unwrap();
-            let text = std::str::from_utf8(&buffer[..len]).unwrap();
-            let number = text.get(..6).map_or(0, |text| text.parse().unwrap());
-            mixed += usize::from(text != version(number));
-        }
+        let reads = repeatedly(READS).filter_map(|read| {
+            let least = done.load(Ordering::SeqCst);
+            let error = check_version(&read_once(&path), least).err()?;
+            Some(format!("read {read}: {error}"))
+        });
+        let reader = scope.spawn(|| Vec::from_iter(reads)).join();
         end.store(true, Ordering::Relaxed);
-        assert_eq!(mixed, 0, "of {READS}");
+        reader.unwrap()
     });
+    if let Some(last) = bad.last() {
+        let (count, first) = (bad.len(), bad[..bad.len().min(10)].join("\n"));
+        panic!("{count} of {READS} reads were bad. The first:\n{first}\nThe last:\n{last}");
+    }
 }
