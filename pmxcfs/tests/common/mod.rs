@@ -41,6 +41,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// A mounted file system; unmounted on drop, even if a test panics.
 pub struct Mounted {
     pub backend: Arc<MemBackend>,
+    pub fs: Arc<Fs>,
     pub status: Arc<FixedStatus>,
     pub losses: Arc<AtomicU32>,
     pub session: Option<Session>,
@@ -80,9 +81,10 @@ impl Mounted {
         let on_unmount = move || {
             lost.fetch_add(1, Ordering::SeqCst);
         };
-        let session = mount(&config, fs, on_unmount).unwrap();
+        let session = mount(&config, Arc::clone(&fs), on_unmount).unwrap();
         Self {
             backend,
+            fs,
             status,
             losses,
             session: Some(session),

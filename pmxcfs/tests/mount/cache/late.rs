@@ -28,14 +28,14 @@ use super::{difference, repeatedly};
 use crate::common::{Mounted, TIMEOUT};
 
 /// Holds up one request until it is dropped.
-struct Gate {
+pub(super) struct Gate {
     reached: Receiver<()>,
     _release: Sender<()>,
 }
 
 impl Gate {
     /// For the next request that comes to this moment.
-    fn at(mounted: &Mounted, moment: Moment) -> Self {
+    pub(super) fn at(mounted: &Mounted, moment: Moment) -> Self {
         let ((reach, reached), (_release, released)) = (channel(), channel());
         let once = Mutex::new(Some((reach, released)));
         mounted.backend.intercept(move |now| {
@@ -48,7 +48,7 @@ impl Gate {
         Self { reached, _release }
     }
 
-    fn reached(self) -> Self {
+    pub(super) fn reached(self) -> Self {
         self.reached.recv_timeout(TIMEOUT).unwrap();
         self
     }

@@ -2,6 +2,7 @@
 
 mod held;
 mod late;
+mod orders;
 mod seen;
 
 use std::{
