@@ -119,7 +119,7 @@ groups_for() {
         ceph) echo ceph ;;
         debian) echo hosts corosync rrd ;;
         ring) echo pvecm hosts corosync qdevice pacemaker runner ;;
-        nodes) echo pvecm hosts corosync qdevice archives faults "${PMXCFS_PVE_PERL:+rrd}" ;;
+        nodes) echo pvecm hosts corosync qdevice archives faults nginx "${PMXCFS_PVE_PERL:+rrd}" ;;
         pvecm) echo pvecm hosts corosync qdevice ssh web ;;
         *) echo pvecm hosts corosync qdevice pacemaker archives faults libqb rrd ssh web writers runner scripts ;;
     esac
@@ -188,12 +188,15 @@ need_group() {
             need_package ssh openssh-client
             need_package openssl openssl
             ;;
+        nginx)
+            need_package /usr/sbin/nginx nginx-light
+            need_package curl curl
+            ;;
         # What pvecm's nodes and their clients run.
         web)
+            need_group nginx
             need_package /usr/sbin/sshd openssh-server
-            need_package /usr/sbin/nginx nginx-light
             need_package /usr/sbin/dnsmasq dnsmasq-base
-            need_package curl curl
             need_package rsync rsync
             # API clients are installed from PyPI into a directory of the tests.
             python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"

@@ -1,6 +1,7 @@
 //! File attributes: reading them, and setting those that can be set.
 //!
-//! The inode number is the one in the database plus 1; virtual files are at the top of the range.
+//! The inode number is the one in the database plus 1, unless it was renewed (`numbers`); virtual
+//! files are at the top of the range.
 //! Directories have size 0. Blocks are units of 512 bytes, rounded up. `statfs` reports 32768
 //! blocks of 4096 bytes, 262144 files and a name length of 256. Free counts stop at 0.
 
@@ -109,8 +110,15 @@ impl Fs {
     pub fn getattr(&self, ino: u64) -> Result<Attr, FsError> {
         match Virtual::from_ino(ino) {
             Some(entry) => Ok(self.virtual_attr(entry, &self.snapshot())),
-            None => self.attr_in(&self.known(), ino),
+            None => self.attr_for_kernel(&mut self.known(), ino),
         }
+    }
+
+    /// Attributes for an answer whose inode number the kernel stores.
+    pub(super) fn attr_for_kernel(&self, known: &mut Known, ino: u64) -> Result<Attr, FsError> {
+        let attr = self.attr_in(known, ino)?;
+        known.note_number(ino, attr.ino);
+        Ok(attr)
     }
 
     pub(super) fn attr_in(&self, known: &Known, ino: u64) -> Result<Attr, FsError> {
@@ -129,6 +137,7 @@ impl Fs {
             (Node::Entry(inode), None) => {
                 let tree = self.snapshot();
                 let mut attr = self.entry_attr(&tree, tree.get(inode).ok_or(FsError::Stale)?);
+                attr.ino = known.numbers.of(inode);
                 attr.lasting &= !known.get(ino).is_some_and(|known| known.is_shared);
                 Ok(attr)
             }
@@ -271,7 +280,7 @@ impl Fs {
         let size = written.map(|open| open.state().len() as u64);
         let given = self.permissions(&old.path, old.entry.is_dir());
         Attr {
-            ino: ino_of(old.entry.inode),
+            ino: old.number,
             generation: 0,
             kind: Kind::File,
             size: size.unwrap_or(old.entry.size().into()),

@@ -9,13 +9,15 @@
 //! |---|---|---|
 //! | part of a mount, locked, or watched by a reader | shows the new version, and the old one to the reader | the kernel can mix them up if both are asked for at the same moment |
 //! | any other | stays with the reader; the name gets a new one | the inotify watches of other processes stay with it too |
+//!
+//! Either way, the name shows a new inode number unless the file has only grown (`numbers`).
 
 use std::{collections::BTreeSet, time::Duration};
 
 use corosync_os::locks::Unpoisoned as _;
 
 use super::{
-    Attr, Fs, FsError, OpenRequest, Opened, Virtual, ino_of,
+    Attr, Fs, FsError, OpenRequest, Opened, Virtual,
     known::{Known, Retired},
 };
 use crate::clock;
@@ -42,7 +44,7 @@ pub(crate) enum Halt {
 pub(crate) struct Contested {
     pub(crate) path: Vec<u8>,
     /// The kernel shows one of these as the number of its inode.
-    pub(crate) numbers: [u64; 3],
+    pub(crate) numbers: Vec<u64>,
     /// The threads that have opened it.
     pub(crate) readers: BTreeSet<u32>,
 }
@@ -70,7 +72,7 @@ impl Fs {
             return Err(Halt::GoneNames(ino));
         }
         known.confirm(ino);
-        let attr = self.attr_in(&known, ino)?;
+        let attr = self.attr_for_kernel(&mut known, ino)?;
         let contested = known.get(ino).filter(|it| it.is_contested());
         let is_recent = contested.map(|it| clock::monotonic() < it.opened_at + READ_WITHIN);
         known.tell(ino, pid);
@@ -149,7 +151,8 @@ impl Fs {
             return;
         };
         let path = self.snapshot().path_of(it.inode).unwrap_or_default();
-        let numbers = [ino, ino_of(it.inode), ino_of(old.entry.inode)];
+        let mut numbers = known.shown_as(ino);
+        numbers.push(old.number);
         drop(known);
         let readers = self
             .open
@@ -178,6 +181,10 @@ impl Fs {
             self.queue_name(&old.entry, &self.snapshot());
         }
         known.leave_to_readers(ino);
+        let tree = self.snapshot();
+        if let Some(latest) = known.get(ino).and_then(|it| tree.get(it.inode)) {
+            known.renumber_for_readers(latest);
+        }
     }
 
     /// An inode shows the latest version from here on. Readers of an earlier one keep theirs.
@@ -187,17 +194,21 @@ impl Fs {
         };
         let (inode, old) = (it.inode, it.retired.take());
         if let (Some(old), Some(new)) = (&old, self.snapshot().get(inode))
-            && let old = old.latest().data()
-            && !new.data().starts_with(&old)
+            && !old.grows_into(new)
         {
+            let kept = old.latest().data();
             for handle in self.open.through(ino) {
                 if let Some(it) = handle.file.state().handles.get_mut(&handle.id) {
-                    it.kept.get_or_insert_with(|| old.clone());
+                    it.kept.get_or_insert_with(|| kept.clone());
                 }
             }
             // The pages are theirs until the next open drops them. A notification could cross the
             // answer that gives a reader its size, which the kernel would then discard.
-            return known.share(inode);
+            known.share(inode);
+            if old.number == known.numbers.of(inode) {
+                known.renumber(inode);
+            }
+            return;
         }
         if old.is_some() || known.current(inode) != Some(ino) {
             known.share(inode);

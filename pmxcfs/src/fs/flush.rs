@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Fs, FsError, ino_of,
+    Fs, FsError,
     open::{FileHandle, Handle, Lookalike, Publication, RemovedBy, State},
     pending_writes::{PendingWrites, WriteKind},
 };
@@ -155,13 +155,14 @@ impl Fs {
         let Handle::File(file) = self.open.get(handle)? else {
             return Ok(None);
         };
+        let ino = self.known().numbers.of(file.file.inode);
         let state = file.file.state();
         state.check_whole(handle)?;
         let Some(edits) = state.edits.get(&handle) else {
             return Ok(None);
         };
         Ok(Some(FlushProbe {
-            ino: ino_of(file.file.inode),
+            ino,
             flags: file.flags,
             opener: file.pid,
             writer: edits.writer_pid,
@@ -205,12 +206,15 @@ impl Fs {
             .map_or(Duration::ZERO, |file| file.opened_at)
     }
 
-    /// The number by which the kernel knows the file of a handle, and the handle that was opened last
-    /// for writing it.
-    pub(crate) fn inode_and_newest(&self, handle: u64) -> Option<(u64, u64)> {
-        let file = self.open.file(handle).ok()?;
-        let newest = file.file.state().newest;
-        Some((file.ino, newest))
+    /// The inode numbers that the descriptors of a handle may show in `/proc`.
+    pub(crate) fn shown_as(&self, handle: u64) -> Vec<u64> {
+        let file = self.open.file(handle);
+        file.map_or(Vec::new(), |file| self.known().shown_as(file.ino))
+    }
+
+    /// The handle that was opened last for writing the file of this one.
+    pub(crate) fn newest_writer(&self, handle: u64) -> Option<u64> {
+        Some(self.open.file(handle).ok()?.file.state().newest)
     }
 
     /// Publishes the edits of a handle on `close`; on failure they are dropped, and the handle

@@ -30,6 +30,7 @@ use super::{
     FsError, Node,
     answers::Answers,
     ino_of,
+    numbers::{Answered, Numbers},
     open::{FileHandle, OpenFile, can_write},
 };
 use crate::{
@@ -63,6 +64,8 @@ pub(crate) trait Kernel: fmt::Debug + Send + Sync {
 #[derive(Clone, Debug)]
 pub(super) struct Retired {
     pub(super) entry: Arc<TreeEntry>,
+    /// The inode number that it had.
+    pub(super) number: u64,
     /// Where it was, which determines its group and mode.
     pub(super) path: Vec<u8>,
     /// Whether the entry is gone from the tree.
@@ -80,6 +83,7 @@ impl Retired {
     pub(super) fn new(entry: &Arc<TreeEntry>, path: Vec<u8>) -> Self {
         Self {
             entry: Arc::clone(entry),
+            number: ino_of(entry.inode),
             path,
             is_removed: false,
             is_decided: false,
@@ -96,6 +100,11 @@ impl Retired {
     /// The version to read.
     pub(super) fn latest(&self) -> &Arc<TreeEntry> {
         self.longer.as_ref().unwrap_or(&self.entry)
+    }
+
+    /// Whether a later version only adds to that, so that its readers can follow.
+    pub(super) fn grows_into(&self, new: &TreeEntry) -> bool {
+        new.data().starts_with(&self.latest().data())
     }
 }
 
@@ -117,6 +126,7 @@ pub(super) struct KnownInode {
     /// Whether it has been open ever since it became shared.
     has_old_handles: bool,
     pub(super) answers: Answers,
+    answered: Answered,
     /// When the attributes expire that the kernel got before it became shared.
     cached_until: Option<Instant>,
     /// Whether the kernel has used it, and so will not miss a notification about it.
@@ -128,6 +138,10 @@ pub(super) struct KnownInode {
 }
 
 impl KnownInode {
+    fn is_plain(&self) -> bool {
+        !self.is_shared && self.retired.is_none()
+    }
+
     /// Whether its readers need it for an old version, and nobody has asked for the new one.
     pub(super) fn is_contested(&self) -> bool {
         let old = self.retired.as_ref();
@@ -151,6 +165,7 @@ pub(super) struct Known {
     of_entry: BTreeSet<(Inode, u64)>,
     /// The one of them that lookups get.
     current: BTreeMap<Inode, u64>,
+    pub(super) numbers: Numbers,
     spares: u64,
     kernel: Option<Arc<dyn Kernel>>,
     /// Threads whose open was answered with `ESTALE`, and the inode that they had come to.
@@ -234,7 +249,7 @@ impl Known {
     }
 
     fn add(&mut self, inode: Inode) -> u64 {
-        let mut ino = ino_of(inode);
+        let mut ino = self.numbers.of(inode);
         while self.inodes.contains_key(&ino) {
             ino = SPARE_MAX - self.spares;
             self.spares += 1;
@@ -252,6 +267,7 @@ impl Known {
             has_stale_pages: is_shared,
             has_old_handles: false,
             answers: Answers::default(),
+            answered: Answered::default(),
             cached_until: None,
             is_confirmed: false,
             opened_at: clock::monotonic(),
@@ -336,6 +352,44 @@ impl Known {
         self.supersede(ino);
     }
 
+    /// Gives an entry a new number, because a descriptor with the present one keeps old content.
+    pub(super) fn renumber(&mut self, inode: Inode) {
+        self.numbers.renew(inode);
+        for ino in self.all_of(inode) {
+            // The attributes of the others have no lifetime.
+            if self.get(ino).is_some_and(KnownInode::is_plain) {
+                self.drop_attributes(ino);
+            }
+        }
+    }
+
+    /// Renumbers an entry if its name has left readers behind who cannot follow it to this version.
+    pub(super) fn renumber_for_readers(&mut self, latest: &TreeEntry) {
+        let (number, current) = (self.numbers.of(latest.inode), self.current(latest.inode));
+        let is_behind = |ino| {
+            let open = self.get(ino).filter(|it| it.handles > 0);
+            let old = open.and_then(|it| it.retired.as_ref());
+            old.is_some_and(|old| old.number == number && !old.grows_into(latest))
+        };
+        let mut all = self.all_of(latest.inode).into_iter();
+        if all.any(|ino| Some(ino) != current && is_behind(ino)) {
+            self.renumber(latest.inode);
+        }
+    }
+
+    /// The kernel is about to get this number for an inode.
+    pub(super) fn note_number(&mut self, ino: u64, number: u64) {
+        if let Some(known) = self.get_mut(ino).filter(|_| number != ino) {
+            known.answered.note(number);
+        }
+    }
+
+    /// The numbers that `/proc` may show for an inode. After a lookup, that is the one by which the kernel knows it.
+    pub(super) fn shown_as(&self, ino: u64) -> Vec<u64> {
+        let answered = self.get(ino).into_iter().flat_map(|it| it.answered.iter());
+        answered.chain([ino]).collect()
+    }
+
     /// An inode that was [unlisted](Self::unlist) stands for the entry that has taken its path.
     pub(super) fn pass_on(&mut self, ino: u64, heir: Inode) {
         if let Some(known) = self.get_mut(ino) {
@@ -409,8 +463,7 @@ impl Known {
     /// A thread is about to get the attributes of an inode, in an answer that a notification cancels.
     pub(super) fn tell(&mut self, ino: u64, thread: u32) {
         // The kernel has the size of a plain inode already.
-        let is_plain = |it: &KnownInode| !it.is_shared && it.retired.is_none();
-        if !self.get(ino).is_none_or(is_plain) {
+        if !self.get(ino).is_none_or(KnownInode::is_plain) {
             self.note_answer(ino, thread);
         }
     }

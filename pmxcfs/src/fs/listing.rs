@@ -15,7 +15,7 @@ use crate::memdb::{Inode, Name};
 /// An entry of a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed<'a> {
-    /// Inode number, as the kernel knows it.
+    /// Inode number, as `stat` shows it.
     pub ino: u64,
     /// Type.
     pub kind: Kind,
@@ -74,12 +74,13 @@ impl Fs {
             }
         }
         let mut last = None;
+        let number = |inode| self.known().numbers.of(inode);
         for (place, (name, inode)) in pass.from(position.saturating_sub(fixed.len())) {
             let is_hidden = dir.inode == Inode::ROOT && Virtual::from_name(name).is_some();
             // Entries removed in the meantime are skipped.
             if let Some(entry) = tree.get(*inode).filter(|_| !is_hidden) {
                 let line = Listed {
-                    ino: ino_of(*inode),
+                    ino: number(*inode),
                     kind: if entry.is_dir() {
                         Kind::Directory
                     } else {

@@ -20,7 +20,8 @@
 //! - Keys in `.version`, and tags, users and backslashes in `.clusterlog`, are escaped, so they
 //!   cannot break the JSON.
 //! - `st_blocks` counts 512 bytes instead of 4096, and `statfs` does not wrap below zero.
-//! - Inode numbers are stable, and `readdir` gives the types of virtual files.
+//! - Inode numbers are stable, unless a descriptor keeps old content (`numbers`), and `readdir` gives
+//!   the types of virtual files.
 //! - After `rewinddir`, a listing has the current entries instead of the old ones. Entries that are
 //!   deleted after the start of a listing are left out.
 //! - `utime` with only one of the two times sets the modification time, where the C daemon ignores
@@ -45,6 +46,7 @@ mod late;
 mod link;
 mod listing;
 mod names;
+mod numbers;
 mod observe;
 mod open;
 mod pending_writes;
@@ -294,8 +296,9 @@ impl Node {
     }
 }
 
-/// The inode number that `stat` shows for an entry of the tree. The kernel knows the entry by the same
-/// number, unless that is in use, or the entry has replaced another.
+/// The inode number that `stat` shows for an entry of the tree, until a descriptor is left behind with
+/// old content. The kernel knows the entry by the same number, unless that is in use, or the entry has
+/// replaced another.
 #[must_use]
 pub fn ino_of(inode: Inode) -> u64 {
     inode.0.wrapping_add(1)

@@ -127,6 +127,7 @@ impl Follower<'_> {
         if let Some(old) = change.delete.and_then(|inode| before.get(inode)) {
             let is_replaced = !own && change.upsert.as_ref().is_some_and(|it| same_name(old, it));
             vacant = self.removed(old, own, is_replaced);
+            self.known.numbers.remove(old.inode);
         }
         if let Some(new) = &change.upsert {
             let old = before.get(new.inode);
@@ -167,6 +168,7 @@ impl Follower<'_> {
         for (ino, heir) in heirs {
             self.known.pass_on(ino, heir.inode);
         }
+        self.known.numbers.retain(tree);
         if self.fs.is_standalone {
             self.fs.invalidations.everything(self.tree);
         }
@@ -247,6 +249,9 @@ impl Follower<'_> {
                 self.fs.pages_are_stale(self.known, new.inode);
             }
         }
+        if !same {
+            self.known.renumber_for_readers(new);
+        }
         if self.fs.is_standalone {
             return;
         }
@@ -272,10 +277,15 @@ impl Follower<'_> {
         }
         let is_rewritten = !same_content(old, new) && old.content != new.content;
         let is_moved = !same_name(old, new);
+        let is_written = self.known.is_written(new.inode);
         match open {
             Some(open) if is_rewritten => {
-                let is_retired = |ino| self.known.retired(ino).is_some();
-                open.state().overwrite(new, is_retired);
+                // Without a writer, all inodes are retired below.
+                let is_retired = |ino| !is_written || self.known.retired(ino).is_some();
+                let is_left_behind = open.state().overwrite(new, is_retired);
+                if is_left_behind {
+                    self.known.renumber(new.inode);
+                }
             }
             Some(open) => open.state().entry = Arc::clone(new),
             None => {}
@@ -283,7 +293,6 @@ impl Follower<'_> {
         if !is_rewritten && !is_moved && old.mtime == new.mtime {
             return;
         }
-        let is_written = self.known.is_written(new.inode);
         for ino in all {
             if new.is_dir() && is_moved && self.known.was_named(ino) {
                 self.known.retire(ino, self.retired(old));
@@ -309,6 +318,7 @@ impl Follower<'_> {
             if is_written {
                 self.fs.pages_are_stale(self.known, new.inode);
             }
+            self.known.renumber_for_readers(new);
             self.extend_retired(new);
         }
     }
@@ -319,7 +329,7 @@ impl Follower<'_> {
             if let Some(it) = self.known.get_mut(ino).filter(|it| it.handles > 0)
                 && let Some(old) = &mut it.retired
                 && old.entry.inode == new.inode
-                && new.data().starts_with(&old.latest().data())
+                && old.grows_into(new)
             {
                 old.longer = Some(Arc::clone(new));
                 let ino = ino_of(new.inode);
@@ -331,7 +341,10 @@ impl Follower<'_> {
     }
 
     fn retired(&self, old: &Arc<TreeEntry>) -> Retired {
-        Retired::new(old, Fs::path_of(self.tree, old))
+        Retired {
+            number: self.known.numbers.of(old.inode),
+            ..Retired::new(old, Fs::path_of(self.tree, old))
+        }
     }
 
     fn queue_name(&self, entry: &TreeEntry) {

@@ -245,17 +245,24 @@ impl State {
     }
 
     /// Takes a version from another node. Readers keep theirs, unless it only grows. Those of a
-    /// retired inode read the version that it has, which may be older than the last one here.
-    pub(super) fn overwrite(&mut self, entry: &Arc<TreeEntry>, is_retired: impl Fn(u64) -> bool) {
-        let follows = |it: &Use| it.direct.is_some_and(|ino| !is_retired(ino));
+    /// retired inode read the version that it has, which may be older than the last one here. Returns
+    /// whether a reader has stopped following.
+    pub(super) fn overwrite(
+        &mut self,
+        entry: &Arc<TreeEntry>,
+        is_retired: impl Fn(u64) -> bool,
+    ) -> bool {
+        let follows = |it: &Use| it.kept.is_none() && it.direct.is_some_and(|ino| !is_retired(ino));
         let before = self.handles.values().any(follows).then(|| self.content());
         self.entry = Arc::clone(entry);
         self.rebuild();
-        if let Some(before) = before.filter(|before| !self.content().starts_with(before)) {
-            for reader in self.handles.values_mut().filter(|it| follows(it)) {
-                reader.kept.get_or_insert_with(|| before.clone());
-            }
+        let Some(before) = before.filter(|before| !self.content().starts_with(before)) else {
+            return false;
+        };
+        for reader in self.handles.values_mut().filter(|it| follows(it)) {
+            reader.kept = Some(before.clone());
         }
+        true
     }
 
     /// The other handles that have descriptors with the same open flags.

@@ -36,7 +36,8 @@ use crate::fs::{FlushProbe, Fs, FsError, Lookalike};
 /// Enough bytes for the relevant lines of a descriptor.
 const INFO_BYTES: usize = 256;
 
-/// How often a search is made if the file is opened for writing meanwhile, which looks like a copy.
+/// How often a search is made if the file is opened for writing meanwhile, which looks like a copy, or
+/// gets another inode number, which hides one.
 const SEARCHES_MAX: usize = 16;
 
 /// Of so many children, each is searched. Of more, only those that can have inherited the descriptor.
@@ -57,8 +58,8 @@ pub(super) struct Copies {
 /// The open file that is searched for.
 struct Wanted<'a> {
     probe: &'a FlushProbe,
-    /// The number by which the kernel knows it; it may show that instead of the inode number.
-    known_as: u64,
+    /// The inode numbers that it may show.
+    numbers: &'a [u64],
     device: &'a str,
     /// Where its last write ended.
     position: u64,
@@ -81,8 +82,8 @@ impl Copies {
     pub(super) fn is_last(&self, fs: &Fs, handle: u64, pid: u32) -> Result<bool, FsError> {
         fs.note_flush(handle);
         for _ in 0..SEARCHES_MAX {
-            let before = fs.inode_and_newest(handle);
-            let (Some(probe), Some((known_as, _))) = (fs.flush_probe(handle)?, before) else {
+            let (newest, numbers) = (fs.newest_writer(handle), fs.shown_as(handle));
+            let Some(probe) = fs.flush_probe(handle)? else {
                 return Ok(false);
             };
             if pid == 0 || !self.has_own_proc {
@@ -91,15 +92,16 @@ impl Copies {
             let (position, others) = fs.position_and_others(handle);
             let wanted = Wanted {
                 probe: &probe,
-                known_as,
+                numbers: &numbers,
                 device: &self.device,
                 position,
                 opened_at: fs.opened_at(handle),
                 others: &others,
             };
             match remains(&wanted, pid) {
+                Ok(false) if fs.shown_as(handle) != numbers => {}
                 Ok(false) => return Ok(true),
-                Ok(true) if fs.inode_and_newest(handle) != before => {}
+                Ok(true) if fs.newest_writer(handle) != newest => {}
                 Ok(true) => break,
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                     return Ok(!probe.emptied);
@@ -315,7 +317,7 @@ fn is_same(info: &str, wanted: &Wanted<'_>) -> bool {
     });
     // Kernels before 5.14 do not report the inode; there, each such file in the mount causes a delay.
     let ino = field(info, "ino:").and_then(|ino| ino.parse::<u64>().ok());
-    same_flags && ino.is_none_or(|ino| ino == wanted.probe.ino || ino == wanted.known_as)
+    same_flags && ino.is_none_or(|ino| wanted.numbers.contains(&ino))
 }
 
 /// Whether a mount, in the namespace of a process or in this one, is of that device. Once the device
@@ -387,7 +389,7 @@ mod tests {
         let device = format!("{}:{}", libc::major(number), libc::minor(number));
         let alone = Wanted {
             probe: &probe,
-            known_as: probe.ino,
+            numbers: &[probe.ino],
             device: &device,
             position: 0,
             opened_at: Duration::ZERO,
@@ -460,7 +462,7 @@ mod tests {
         };
         let probe = Wanted {
             probe: &probe,
-            known_as: 7,
+            numbers: &[5, 7],
             device: "",
             position: 0,
             opened_at: Duration::ZERO,

@@ -16,9 +16,8 @@ pub(super) fn is_held(device: &str, file: &Contested) -> bool {
 }
 
 fn is_locked((major, minor): (u32, u32), file: &Contested) -> bool {
-    let names = file
-        .numbers
-        .map(|ino| format!("{major:02x}:{minor:02x}:{ino}"));
+    let name = |ino| format!("{major:02x}:{minor:02x}:{ino}");
+    let names = Vec::from_iter(file.numbers.iter().map(name));
     let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
     let mut words = locks.split_whitespace();
     words.any(|word| names.iter().any(|name| name == word))
@@ -27,9 +26,8 @@ fn is_locked((major, minor): (u32, u32), file: &Contested) -> bool {
 /// Whether a reader has an inotify watch on it, as `tail -f` has.
 fn is_watched((major, minor): (u32, u32), file: &Contested) -> bool {
     let device = major << 20 | minor;
-    let names = file
-        .numbers
-        .map(|ino| format!(" ino:{ino:x} sdev:{device:x} "));
+    let name = |ino| format!(" ino:{ino:x} sdev:{device:x} ");
+    let names = Vec::from_iter(file.numbers.iter().map(name));
     let is_watch =
         |line: &str| line.starts_with("inotify") && names.iter().any(|name| line.contains(name));
     let lists = file

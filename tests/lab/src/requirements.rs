@@ -24,6 +24,8 @@ pub enum Requirement {
     Ssh,
     /// Chromium and Node.js.
     Browser,
+    /// nginx and curl.
+    Nginx,
 }
 
 impl Requirement {
@@ -42,6 +44,7 @@ impl Requirement {
                 .into_iter()
                 .all(is_installed),
             Self::Browser => ["chromium", "node"].into_iter().all(is_installed),
+            Self::Nginx => ["nginx", "curl"].into_iter().all(is_installed),
             Self::Ssh => ["sshd", "ssh", "ssh-keygen", "openssl"]
                 .into_iter()
                 .all(is_installed),
@@ -64,6 +67,7 @@ impl fmt::Display for Requirement {
                  pacemaker-cli-utils)"
             }
             Self::Browser => "the programs chromium and node (packages chromium, nodejs)",
+            Self::Nginx => "the programs nginx and curl (packages nginx-light, curl)",
             Self::Ssh => {
                 "the programs sshd, ssh, ssh-keygen and openssl (packages openssh-server, \
                  openssh-client, openssl)"

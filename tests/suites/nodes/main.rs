@@ -29,6 +29,7 @@ mod jobs;
 mod left_out;
 mod mixed;
 mod once;
+mod open_files;
 mod operations;
 mod recipes;
 mod replacement;

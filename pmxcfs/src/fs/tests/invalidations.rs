@@ -154,7 +154,8 @@ fn slow_reader_is_not_disturbed_by_a_reused_number() {
     let (backend, fs) = setup();
     backend.remote_write("f", b"first");
     let (number, slow) = open_by_name(&fs, "f");
-    backend.remote_write("f", b"second");
+    // After an append, the number can be used again.
+    backend.remote_write("f", b"first!");
     fs.decide(number, |_| false);
     assert_eq!(open_inode(&fs, number), Err(FsError::Stale.into()));
     release(&fs, slow);

@@ -2,6 +2,7 @@
 
 mod held;
 mod late;
+mod numbers;
 mod orders;
 mod seen;
 

@@ -47,12 +47,10 @@ fn next_call_sees_change() {
         expect(mounted, "a/f", None);
         remote.remote_write("a/f", b"one");
         expect(mounted, "a/f", Some("one"));
-        let number = fs::metadata(mounted.path("a/f")).unwrap().ino();
         let _held = hold("a/f");
         for text in ["two", "longer", "longer still", "s"] {
             remote.remote_write("a/f", text.as_bytes());
             expect(mounted, "a/f", Some(text));
-            assert_eq!(fs::metadata(mounted.path("a/f")).unwrap().ino(), number);
         }
         remote.remote(touch("a/f", 77));
         assert_eq!(fs::metadata(mounted.path("a/f")).unwrap().mtime(), 77);
