@@ -202,6 +202,16 @@ impl Fs {
         known.attach(kernel);
     }
 
+    /// Gives new inode numbers to the files among these paths, of which programs have broken descriptors.
+    pub(crate) fn renumber_files(&self, paths: impl Iterator<Item = Vec<u8>>) {
+        let tree = self.snapshot();
+        for path in paths {
+            if let Some(file) = tree.find(&path).filter(|entry| !entry.is_dir()) {
+                self.known().renumber(file.inode);
+            }
+        }
+    }
+
     /// See [`Backend::catch_up`].
     pub(crate) fn catch_up(&self) {
         self.backend.catch_up();

@@ -1,7 +1,7 @@
 //! The inode numbers that `stat` shows.
 //!
 //! A program that keeps a file open, such as nginx or `tail -F`, compares the number that it saw at the open with that of
-//! the name. So when a descriptor is left behind with old content, the entry gets a number that nothing has had. It keeps
+//! the name. So when a descriptor is left behind with old content, or broken by a restart, the entry gets a number that nothing has had. It keeps
 //! that while it is in the tree, since a way back would look like one more change.
 //!
 //! All other entries show [`ino_of`]: `cp` and editors refuse a file whose number changes while they open it, and

@@ -1,7 +1,7 @@
-//! Finds out from `/proc` whether a file is part of a mount, locked or watched. The kernel does not tell
-//! the daemon.
+//! Finds out from `/proc` whether a file is part of a mount, locked or watched, or is still open from an earlier
+//! mount. The kernel does not tell the daemon.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{collections::BTreeSet, fs, os::unix::ffi::OsStrExt as _, path::Path};
 
 use super::table::{self, Mount};
 use crate::fs::Contested;
@@ -13,6 +13,19 @@ pub(super) fn is_held(device: &str, file: &Contested) -> bool {
     let number = device.split_once(':').and_then(number);
     number.is_some_and(|number| is_locked(number, file) || is_watched(number, file))
         || is_mounted(device, &file.path)
+}
+
+/// The paths that the descriptors of all processes would have in the tree, if they were those of an earlier mount.
+/// A descriptor shows its path from the root of a detached mount, and in full where the broken mount is still in place.
+pub(super) fn open_paths(mountpoint: &Path) -> impl Iterator<Item = Vec<u8>> {
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let lists = processes.flat_map(|process| fs::read_dir(process.path().join("fd")));
+    lists.flatten().flatten().filter_map(move |descriptor| {
+        let link = fs::read_link(descriptor.path()).ok()?;
+        let below = link.strip_prefix(mountpoint).or(link.strip_prefix("/"));
+        let path = below.ok()?.as_os_str().as_bytes();
+        Some(path.strip_suffix(b" (deleted)").unwrap_or(path).to_vec())
+    })
 }
 
 fn is_locked((major, minor): (u32, u32), file: &Contested) -> bool {

@@ -24,6 +24,7 @@ use super::{
     abort::AbortOnDeath,
     adapter::Adapter,
     blocking::Blocking,
+    holders,
     notify::{AtOnce, Invalidator},
     table,
 };
@@ -340,6 +341,7 @@ fn serve(
     let connection = fuser::Session::from_fd(adapter, device, SessionACL::All, options)?;
     let notifier = connection.notifier();
     fs.attach(Some(Arc::new(AtOnce(notifier.clone()))));
+    fs.renumber_files(holders::open_paths(mountpoint));
     let life = Arc::new(Life::default());
     let on_unmount = OnUnmount::new(on_unmount);
     let workers = run_workers(|| connection.run(), &life, &on_unmount)?;

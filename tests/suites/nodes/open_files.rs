@@ -9,7 +9,7 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::{Program, Requirement, available};
 use tests::or_skip;
 
-use crate::support::{sh, three_nodes};
+use crate::support::{sh, stop, three_nodes};
 
 /// Longer, shorter, and as long as the one before.
 const PAGES: [&str; 4] = ["first", "the second page", "third", "other"];
@@ -57,6 +57,27 @@ fn nginx_gets_each_new_page() {
     for page in PAGES {
         publish(&cluster, page);
         await_served(&cluster, old.replace(page), page);
+    }
+}
+
+#[test]
+fn nginx_opens_its_files_again_after_a_restart_of_the_daemon() {
+    or_skip!(available(&[Requirement::Nginx]));
+    let mut cluster = or_skip!(three_nodes());
+    let _nginx = start_nginx(&cluster);
+    publish(&cluster, PAGES[0]);
+    await_served(&cluster, None, PAGES[0]);
+    for is_killed in [false, true] {
+        match is_killed {
+            true => cluster.pmxcfs[1].take().unwrap().kill(),
+            false => stop(&mut cluster, 2),
+        }
+        cluster.start_pmxcfs(2, &[]).unwrap();
+        // The kernel may still have the pages of the broken descriptor, so only a new text shows anything.
+        let page = PAGES[1 + usize::from(is_killed)];
+        cluster.await_in_sync().unwrap();
+        publish(&cluster, page);
+        await_served(&cluster, None, page);
     }
 }
 
