@@ -32,6 +32,7 @@ mod rotation;
 mod serve;
 mod stand_in;
 mod state;
+mod stored_0_1_5;
 mod support;
 mod watch;
 
