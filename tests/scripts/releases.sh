@@ -6,9 +6,9 @@
 peer_commit=fcf0c29
 # Release 0.1.3, whose election and merge differ from today's.
 release_commit=a644e675
-# Release 0.1.4, which only --long and the tests of the packages need.
+# Release 0.1.5, which only --long and the tests of the packages need.
 # shellcheck disable=SC2034
-last_commit=2712b7e3
+last_commit=a6c78533
 
 # Whether both daemons are supplied or can be built. A source archive or a shallow clone lacks their commits.
 has_releases() {
