@@ -3,6 +3,8 @@
 const BASE = '/api2/json';
 const COOKIE = 'PVEAuthCookie';
 const USER = 'root@pam';
+/** Where the browser keeps the number of seconds by which its clock is ahead of the node's. */
+const CLOCK_AHEAD = 'pvecm-clock-ahead';
 /** How long a ticket is valid, in seconds. */
 const LIFETIME = 2 * 3600;
 /** Age at which a ticket is renewed, in seconds. */
@@ -107,6 +109,7 @@ export async function login(password) {
   const made = await send('POST', '/access/ticket', { username: USER, password });
   csrfToken = made.CSRFPreventionToken;
   setCookie(made.ticket);
+  localStorage.setItem(CLOCK_AHEAD, String(Date.now() / 1000 - Number.parseInt(csrfToken, 16)));
 }
 
 /**
@@ -146,12 +149,13 @@ function ticketAge() {
 }
 
 /**
- * Seconds since a ticket or token was issued, which is 0 if there is none.
+ * Seconds since a ticket or token was issued, by the node's clock; 0 if there is none.
  * @param {string} [stamp] Starts with the time in hexadecimal digits.
  */
 function age(stamp = '') {
   const issued = Number.parseInt(stamp, 16);
-  return Number.isNaN(issued) ? 0 : Date.now() / 1000 - issued;
+  const ahead = Number(localStorage.getItem(CLOCK_AHEAD)) || 0;
+  return Number.isNaN(issued) ? 0 : Date.now() / 1000 - ahead - issued;
 }
 
 /**

@@ -13,6 +13,8 @@ const browser = await chromium.launchPersistentContext('', {
   args: ['--disable-background-networking', '--disable-component-update', '--no-first-run'],
 });
 browser.setDefaultTimeout(60_000);
+// The login must not depend on the browser's clock.
+await browser.clock.setSystemTime(Date.now() + 3 * 3600 * 1000);
 const page = await browser.newPage();
 page.on('pageerror', (error) => {
   console.error(error.stack);
