@@ -285,10 +285,11 @@ impl JoinTarget {
         };
         let asks = own.is_plain() && args.hostname.is_none() && args.info.is_none();
         if let Some(path) = args.token_file.as_deref().or(asks.then(|| Path::new("-"))) {
+            let is_whole = |text: &str| text.parse::<JoinToken>().is_ok();
             let text = if path.as_os_str() == "-" && Prompt::is_terminal() {
-                prompt.secret("Join token: ")?
+                prompt.pasted_secret("Join token: ", is_whole)?
             } else {
-                secret::from_file(path)?
+                secret::wrapped_from_file(path, is_whole)?
             };
             let token: JoinToken = text.expose().parse().map_err(CommandError::refused)?;
             target.fingerprint = Some(token.fingerprint);

@@ -36,7 +36,7 @@ fn listens(nodes: &PveLab, id: usize) -> bool {
 }
 
 /// Joins with a bare `pvecm add`.
-fn add(nodes: &PveLab, member: usize, new: usize) -> String {
+pub(crate) fn add(nodes: &PveLab, member: usize, new: usize) -> String {
     let file = secret(nodes, new, &token(nodes, member));
     let said = nodes.pvecm(new, &format!("add <{file} 2>&1"));
     all_vote(nodes, member);
@@ -120,6 +120,23 @@ fn cluster_needs_neither_ssh_nor_passwords() {
         assert!(!said.contains(word), "{said}");
     }
     assert_eq!([1, 2].map(|id| off_limits(&nodes, id)), before);
+}
+
+#[test]
+fn pasted_token_may_have_line_breaks_and_reaches_no_shell() {
+    const PASTE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/pvecm/paste.py");
+    let nodes = or_skip!(fresh(&[Lite; 2]));
+    (1..=2).for_each(|id| make_plain(&nodes, id));
+    create(&nodes, 1, "lab", 1);
+    let token = token(&nodes, 1);
+    for (text, line_break, code) in [(&token[..200], r"\n", 2), (token.trim(), r"\r\n", 0)] {
+        let shown = nodes
+            .host(2)
+            .run(&format!("python3 {PASTE} {text} '{line_break}'"));
+        assert_contains(&shown, &format!("exit code {code}\r\nleft: []"));
+        assert!(!shown.contains(&token[100..120]), "{shown}");
+    }
+    nodes.await_online(&[1, 2]).unwrap();
 }
 
 #[test]

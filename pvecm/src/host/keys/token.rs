@@ -65,8 +65,7 @@ pub struct JoinToken {
 /// Error for a text that is not a join token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not a valid join token: it starts with '{PREFIX}' and is a single line, as printed by 'pvecm \
-     token'"
+    "not a valid join token: it starts with '{PREFIX}'; copy all that 'pvecm token' has printed"
 )]
 pub struct NotAToken;
 
@@ -110,7 +109,9 @@ impl FromStr for JoinToken {
     type Err = NotAToken;
 
     fn from_str(text: &str) -> Result<Self, NotAToken> {
-        let text = text.trim().strip_prefix(PREFIX).ok_or(NotAToken)?;
+        // Terminals and mail programs wrap long lines.
+        let text = Zeroizing::new(String::from_iter(text.split_whitespace()));
+        let text = text.strip_prefix(PREFIX).ok_or(NotAToken)?;
         let json = Zeroizing::new(BASE64.decode(text).map_err(|_| NotAToken)?);
         let fields: Fields = serde_json::from_slice(&json).map_err(|_| NotAToken)?;
         let secret = TokenSecret::read(fields.secret).ok_or(NotAToken)?;

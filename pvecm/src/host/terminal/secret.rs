@@ -3,13 +3,15 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, BufReader, IsTerminal as _};
+use std::io::{self, BufRead, BufReader, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
+use std::time::Duration;
 
 use corosync_os::cli::Hidden;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::termios::{self, FlushArg, LocalFlags, SetArg, SpecialCharacterIndices};
 use zeroize::Zeroizing;
 
 use crate::error::{CommandError, CommandResult};
@@ -19,6 +21,9 @@ use crate::host::terminal::output::{notice, prompt};
 
 /// Maximum length of a secret; Proxmox VE limits passwords to 128.
 const SECRET_MAX: usize = 4096;
+/// A paste is over after this much silence: while the secret is incomplete, as on a slow link, and once it is whole.
+const PAUSE_WITHIN: Duration = Duration::from_secs(2);
+const PAUSE_AFTER: Duration = Duration::from_millis(200);
 
 /// A string that is never printed, and wiped when dropped.
 #[derive(Clone, PartialEq, Eq)]
@@ -77,6 +82,60 @@ impl<'a> Prompt<'a> {
         secret_of(line?, "standard input")
     }
 
+    /// Reads a secret from the terminal that may be pasted with line breaks: the lines up to the one with which it
+    /// `is_whole`. Nothing of the paste is left for the shell, which would run it and keep it in its history.
+    pub(crate) fn pasted_secret(
+        &self,
+        question: &str,
+        is_whole: impl Fn(&str) -> bool,
+    ) -> CommandResult<Secret> {
+        let hidden = Hidden::new();
+        let text = self
+            .line(question)
+            .and_then(|first| self.rest_of_paste(first, is_whole));
+        // If this fails, there is nothing else to try.
+        termios::tcflush(io::stdin(), FlushArg::TCIFLUSH).ok();
+        // The Enter key was not echoed either.
+        notice("");
+        drop(hidden);
+        secret_of(text?, "standard input")
+    }
+
+    /// Adds the lines that follow at once. It changes the terminal's mode, which [`Hidden`] restores.
+    fn rest_of_paste(
+        &self,
+        first: String,
+        is_whole: impl Fn(&str) -> bool,
+    ) -> CommandResult<String> {
+        let unreadable = |error| CommandError::refused(format!("cannot read the answer: {error}"));
+        // A terminal that collects lines would hide the last one until the user presses Enter.
+        let mut mode = termios::tcgetattr(io::stdin()).map_err(unreadable)?;
+        mode.local_flags.remove(LocalFlags::ICANON);
+        mode.control_chars[SpecialCharacterIndices::VMIN as usize] = 1;
+        termios::tcsetattr(io::stdin(), SetArg::TCSANOW, &mode).map_err(unreadable)?;
+        let mut is_done = is_whole(&first);
+        let (mut text, mut is_in_line) = (first, false);
+        loop {
+            let pause = match (is_done, is_in_line) {
+                (true, _) => Some(PAUSE_AFTER),
+                (false, false) => Some(PAUSE_WITHIN),
+                (false, true) => None,
+            };
+            let mut byte = [0];
+            if !self.wait_at_most(pause)? || nix::unistd::read(io::stdin(), &mut byte) != Ok(1) {
+                return Ok(text);
+            }
+            is_in_line = byte != *b"\n";
+            if is_done {
+                continue;
+            }
+            if is_in_line {
+                text.push(char::from(byte[0]));
+            }
+            is_done = text.len() > SECRET_MAX || !is_in_line && is_whole(&text);
+        }
+    }
+
     /// Reads a one-line answer.
     ///
     /// # Errors
@@ -84,22 +143,24 @@ impl<'a> Prompt<'a> {
     pub fn line(&self, question: &str) -> CommandResult<String> {
         // The question may be invisible, but can still be answered.
         prompt(question);
-        self.wait()?;
+        if self.signals.is_some() && Prompt::is_terminal() {
+            self.wait_at_most(None)?;
+        }
         let line = files::line(io::stdin().lock(), SECRET_MAX);
         line.map_err(|error| CommandError::refused(format!("cannot read the answer: {error}")))
     }
 
-    fn wait(&self) -> CommandResult {
-        let Some(signals) = self.signals.filter(|_| Prompt::is_terminal()) else {
-            return Ok(());
-        };
+    /// Returns whether there is input.
+    fn wait_at_most(&self, limit: Option<Duration>) -> CommandResult<bool> {
+        let limit = limit.and_then(|limit| PollTimeout::try_from(limit).ok());
         let input = io::stdin();
         loop {
-            let mut both = [
-                PollFd::new(input.as_fd(), PollFlags::POLLIN),
-                PollFd::new(signals.descriptor(), PollFlags::POLLIN),
-            ];
-            match poll(&mut both, PollTimeout::NONE) {
+            let descriptors = [Some(input.as_fd()), self.signals.map(Signals::descriptor)];
+            let descriptors = descriptors.into_iter().flatten();
+            let mut polled =
+                Vec::from_iter(descriptors.map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
+            match poll(&mut polled, limit.unwrap_or(PollTimeout::NONE)) {
+                Ok(0) => return Ok(false),
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(error) => {
                     return Err(CommandError::failed(format!(
@@ -107,11 +168,11 @@ impl<'a> Prompt<'a> {
                     )));
                 }
             }
-            if signals.seen() {
+            if self.signals.is_some_and(Signals::seen) {
                 return Err(interrupted());
             }
-            if both[0].any().unwrap_or(false) {
-                return Ok(());
+            if polled[0].any().unwrap_or(false) {
+                return Ok(true);
             }
         }
     }
@@ -122,9 +183,17 @@ impl<'a> Prompt<'a> {
 /// # Errors
 /// If the file cannot be read, or is empty.
 pub fn from_file(path: &Path) -> CommandResult<Secret> {
+    wrapped_from_file(path, |_| true)
+}
+
+/// The lines of a file, or of standard input for `-`, up to the one with which the secret `is_whole`.
+pub(crate) fn wrapped_from_file(
+    path: &Path,
+    is_whole: impl Fn(&str) -> bool,
+) -> CommandResult<Secret> {
     let (read, source) = if path == Path::new("-") {
         let source = "standard input".to_owned();
-        (files::line(io::stdin().lock(), SECRET_MAX), source)
+        (joined_lines(io::stdin().lock(), is_whole), source)
     } else {
         let file = File::open(path).map(BufReader::new);
         // An argument that is not a file may be the secret itself.
@@ -132,7 +201,7 @@ pub fn from_file(path: &Path) -> CommandResult<Secret> {
             Ok(_) => format!("'{}'", path.display()),
             Err(_) => "the given file".to_owned(),
         };
-        (file.and_then(|file| files::line(file, SECRET_MAX)), source)
+        (file.and_then(|file| joined_lines(file, is_whole)), source)
     };
     let line = read.map_err(|error| {
         let hint = match error.kind() {
@@ -147,6 +216,18 @@ pub fn from_file(path: &Path) -> CommandResult<Secret> {
         ))
     })?;
     secret_of(line, &source)
+}
+
+fn joined_lines(mut source: impl BufRead, is_whole: impl Fn(&str) -> bool) -> io::Result<String> {
+    let mut text = String::new();
+    // Empty lines count too, so that an endless file ends.
+    for _ in 0..SECRET_MAX {
+        text += &files::line(&mut source, SECRET_MAX)?;
+        if is_whole(&text) || text.len() > SECRET_MAX || source.fill_buf()?.is_empty() {
+            break;
+        }
+    }
+    Ok(text)
 }
 
 fn secret_of(line: String, source: &str) -> CommandResult<Secret> {
@@ -177,6 +258,13 @@ mod tests {
         assert_eq!(from_file(&path).unwrap_err().code(), 2);
         let absent = directory.path().join("no");
         assert_eq!(from_file(&absent).unwrap_err().code(), 2);
+    }
+
+    #[test]
+    fn wrapped_secret_ends_where_it_is_whole() {
+        let read = |text: &str| joined_lines(text.as_bytes(), |text| text == "abc").unwrap();
+        assert_eq!(read("\na\r\nb\n\nc\nrest\n"), "abc");
+        assert_eq!(read("a\nb"), "ab");
     }
 
     #[test]
