@@ -15,8 +15,8 @@ use crate::host::ThisHost;
 use crate::load::{self, ReadError};
 use crate::logging::{Log, Settings};
 use crate::names::{Addresses, Names};
-use crate::proto::node::{Node, NodeError, ShutdownReason, Stored};
-use crate::qb::{Options, Server, remove_leftovers};
+use crate::proto::node::{Node, NodeError, Service, ShutdownReason, Stored};
+use crate::qb::{Options, Server, Stranger, remove_leftovers};
 use crate::runtime::{ExitReason, Parts, Runtime, RuntimeError, Signals};
 use crate::store::{StateStore, StoreError};
 use crate::wire::NodeId;
@@ -26,13 +26,13 @@ const STATE_DIR: &str = "/var/lib/corosync";
 const STATE_DIR_VARIABLE: &str = "STATE_DIRECTORY";
 /// Directory of the client ring buffers.
 const RINGS: &str = "/dev/shm";
-/// Pause between lookups while the daemon cannot start without a name server.
-const NAMES_PAUSE: Duration = Duration::from_secs(3);
-/// How long a start waits for a name server. The service manager then starts the daemon again, but
+/// Pause between attempts while the daemon cannot start without a name server, or without its sockets.
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
+/// How long a start waits for either. The service manager then starts the daemon again, but
 /// holds up neither the boot nor `systemctl start` any longer.
-const NAMES_PATIENCE: Duration = Duration::from_secs(60);
-/// How long the service manager should wait for the next lookup, in microseconds.
-const NAMES_TIMEOUT_US: u32 = 60_000_000;
+const PATIENCE: Duration = Duration::from_secs(60);
+/// How long the service manager should wait for the next attempt, in microseconds.
+const RETRY_TIMEOUT_US: u32 = 60_000_000;
 
 /// Why the daemon exits early.
 #[derive(Debug)]
@@ -159,7 +159,7 @@ impl Start {
     /// Reads the configuration, or reports why not and returns the exit code. Waits for a while if
     /// only a name server can tell which node this one is.
     fn read(cli: &Cli) -> Result<Self, u8> {
-        let (until, mut is_told) = (clock::now() + NAMES_PATIENCE, false);
+        let (until, mut is_told) = (clock::now() + PATIENCE, false);
         loop {
             let keys = load::keys(&cli.config, &ThisHost).map_err(|error| refuse(&error))?;
             let last_names = StateStore::last_names(&state_directory(cli, &keys));
@@ -188,9 +188,7 @@ impl Start {
             if !std::mem::replace(&mut is_told, true) {
                 eprintln!("corosync-lite: cannot start yet: {error}; waiting for a name server");
             }
-            notify(sd_notify::NotifyState::Status("waiting for a name server"));
-            notify(sd_notify::NotifyState::ExtendTimeoutUsec(NAMES_TIMEOUT_US));
-            pause();
+            pause("waiting for a name server");
         }
     }
 
@@ -210,12 +208,36 @@ impl Start {
     }
 }
 
+/// Waits before the next attempt to start, and tells the service manager why.
 #[expect(
     clippy::disallowed_methods,
-    reason = "a name server does not say when it is there"
+    reason = "nothing says when a name server is there, or a socket is free"
 )]
-fn pause() {
-    std::thread::sleep(NAMES_PAUSE);
+fn pause(status: &str) {
+    notify(sd_notify::NotifyState::Status(status));
+    notify(sd_notify::NotifyState::ExtendTimeoutUsec(RETRY_TIMEOUT_US));
+    std::thread::sleep(RETRY_PAUSE);
+}
+
+/// Waits for a while if another user holds the socket of a service. A second daemon is reported later.
+fn await_sockets() -> Result<(), Stranger> {
+    let until = clock::now() + PATIENCE;
+    let find = |service: Service| Stranger::holding(service.name());
+    let mut reported = None;
+    while let Some(stranger) = Service::ALL.into_iter().find_map(find) {
+        if clock::now() >= until {
+            return Err(stranger);
+        }
+        if reported.as_ref() != Some(&stranger) {
+            tracing::warn!(target: "MAIN", "cannot start yet: {stranger}");
+        }
+        pause(&stranger.to_string());
+        reported = Some(stranger);
+    }
+    if reported.is_some() {
+        notify(sd_notify::NotifyState::Status(""));
+    }
+    Ok(())
 }
 
 /// The names that are given as addresses of nodes, and may resolve later. The `name` of a node does
@@ -252,6 +274,8 @@ fn serve(cli: &Cli, start: &Start, log: &Log, mut parent: Parent) -> Result<u8, 
         );
     }
     let fatal = |error: &dyn std::fmt::Display| Failure::new(code::FATAL, error);
+    // Before the signals are taken, so that they end the wait.
+    await_sockets().map_err(|error| fatal(&error))?;
     let signals = Signals::take().map_err(|error| fatal(&error))?;
     log.start_thread()
         .map_err(|error| Failure::new(code::LOGGING, error))?;

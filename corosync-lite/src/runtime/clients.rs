@@ -14,7 +14,7 @@ use nix::sys::resource::{Resource, getrlimit};
 use crate::config::votes::PROVIDER;
 use crate::proto::node::{Credentials, Flow, Node, Request, Service};
 use crate::qb::{
-    self, CloseReason, ConnectionId, Event, FlowControl, SendError, Server, ServiceId,
+    self, CloseReason, ConnectionId, Event, FlowControl, SendError, Server, ServiceId, Stranger,
 };
 use crate::service::{ClientId, Message, Status, cmap, cpg};
 
@@ -38,6 +38,21 @@ pub(super) enum Taken {
     Other,
 }
 
+/// Names the holder of a socket that is in use.
+fn explained(error: io::Error, service: &str) -> io::Error {
+    if error.kind() != io::ErrorKind::AddrInUse {
+        return error;
+    }
+    if let Some(stranger) = Stranger::holding(service) {
+        return io::Error::other(stranger);
+    }
+    let text = format!(
+        "the service '{service}' is offered by another program in this network namespace: is another \
+         Corosync running?"
+    );
+    io::Error::new(io::ErrorKind::AddrInUse, text)
+}
+
 #[derive(Debug)]
 pub(super) struct Clients {
     server: Server,
@@ -51,26 +66,17 @@ impl Clients {
     /// Offers the node's services.
     ///
     /// # Errors
-    /// `AddrInUse` if another daemon in this network namespace offers them.
+    /// `AddrInUse` if another daemon in this network namespace offers them; another error for a [`Stranger`].
     pub(super) fn new(mut server: Server, node: &Node) -> io::Result<Self> {
         let provider = node.config().quorum.provider.as_deref();
         let offered =
             |service: &Service| *service != Service::Votequorum || provider == Some(PROVIDER);
         let mut services = Vec::new();
         for service in Service::ALL.into_iter().filter(offered) {
+            let name = service.name();
             let id = server
-                .listen(service.name())
-                .map_err(|error| match error.kind() {
-                    io::ErrorKind::AddrInUse => io::Error::new(
-                        io::ErrorKind::AddrInUse,
-                        format!(
-                            "the service '{}' is offered by another program in this network \
-                         namespace: is another Corosync running?",
-                            service.name()
-                        ),
-                    ),
-                    _ => error,
-                })?;
+                .listen(name)
+                .map_err(|error| explained(error, name))?;
             services.push((id, service));
         }
         Ok(Self {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tests::expect::{assert_contains, await_key, await_log, await_ok, await_true};
 use tests::lab::corosync::{Corosync, FORM_DEADLINE, Settings};
-use tests::lab::daemon::built;
+use tests::lab::daemon::{Pmxcfs, built};
 use tests::lab::{Host, Lab, available, needs};
 use tests::or_skip;
 use tests::ring::is_complaint;
@@ -228,6 +228,51 @@ fn start_errors_have_codes_of_corosync() {
 
     let (code, text) = failing_start(host, &["-f", "--state-dir", "/proc/nothing"]);
     assert_eq!(code, Some(16), "{text}");
+}
+
+#[test]
+fn another_user_on_a_socket_is_named_and_not_trusted() {
+    const LISTEN: &str = r"import select, socket
+servers = [socket.socket(socket.AF_UNIX) for _ in range(2)]
+for server, name in zip(servers, ['cmap', 'quorum']):
+    server.bind('\0' + name.ljust(107, '\0'))
+    server.listen()
+print('listening', flush=True)
+while True:
+    client, _ = select.select(servers, [], [])[0][0].accept()
+    print('asked:', bool(client.recv(99)), flush=True)
+    client.close()";
+    or_skip!(available(&needs::MOUNTS));
+    let lab = or_skip!(lab(1));
+    let host = lab.host(1);
+    Settings::new(1).install(host).unwrap();
+    let user = "--reuid 65534 --regid 65534 --clear-groups /usr/bin/python3 -c";
+    let words = Vec::from_iter(user.split(' ').chain([LISTEN]));
+    let holder = host.start("holder", Path::new("setpriv"), &words).unwrap();
+    await_log(END_LIMIT, &holder, "listening");
+    let named = "(python3) of the user nobody";
+    let ask = || {
+        host.sh(&format!("'{}' status", binary().display()))
+            .unwrap()
+            .text()
+    };
+    assert_contains(&ask(), named);
+    let pmxcfs = Pmxcfs::start(host, &[]).unwrap();
+    await_log(END_LIMIT, pmxcfs.program(), named);
+    pmxcfs.stop_ok().unwrap();
+    assert!(!holder.log().contains("asked: True"));
+
+    // The owner of the key may run the daemon.
+    host.run("touch /etc/corosync/authkey; chown nobody /etc/corosync/authkey");
+    assert!(!ask().contains(named));
+    await_log(END_LIMIT, &holder, "asked: True");
+    assert_eq!(failing_start(host, &["-f"]).0, Some(18));
+    host.run("chown root /etc/corosync/authkey");
+
+    let daemon = host.start("waiting", &binary(), &["-f"]).unwrap();
+    await_log(END_LIMIT, &daemon, named);
+    holder.kill();
+    await_key(FORM_DEADLINE, host, "totem.version", 2);
 }
 
 #[test]

@@ -15,6 +15,7 @@
 //! | `event` | events from a server to its owner |
 //! | `server` | listeners, all connections, fairness, limits |
 //! | [`client`] | the client side, for this workspace's programs |
+//! | `holder` | who listens on a service's socket, and whether a client trusts that user |
 //! | `datagram` | the client's channels if a server offers no shared memory |
 //!
 //! Invariants: nothing that a client writes, on the stream or into memory that it shares with us,
@@ -28,6 +29,7 @@ pub mod client;
 mod connection;
 mod datagram;
 mod event;
+mod holder;
 mod ring;
 mod server;
 mod shm;
@@ -42,4 +44,5 @@ pub use channels::Credentials;
 pub use channels::remove_leftovers;
 pub use connection::{CloseReason, FlowControl, Traffic};
 pub use event::{ConnectionId, Event, Request, SendError, ServiceId};
+pub use holder::Stranger;
 pub use server::{Options, Server};

@@ -6,7 +6,7 @@
 //! being read.
 
 use std::io::{self, Read as _, Write as _};
-use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,11 +15,12 @@ use std::time::{Duration, Instant};
 use corosync_os::clock;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr, setsockopt, sockopt};
+use nix::sys::socket::{setsockopt, sockopt};
 
 use super::datagram::{Datagrams, EventSocket};
+use super::holder::{self, Stranger};
 use super::ring::{Ring, RingError};
-use super::wire::{ChannelKind, Channels, Hello, WELCOME_LEN, Welcome, WireError, abstract_name};
+use super::wire::{ChannelKind, Channels, Hello, WELCOME_LEN, Welcome, WireError};
 
 /// Bytes of the largest message that clients of Corosync ask for.
 const MESSAGE_MAX: u32 = 1 << 20;
@@ -401,21 +402,16 @@ impl AsFd for Listener {
     }
 }
 
+/// Connects to a trusted server.
 fn connect(service: &str, timeout: Duration) -> Result<UnixStream, ClientError> {
-    let (family, kind) = (AddressFamily::Unix, SockType::Stream);
-    let socket = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC, None);
-    let stream = UnixStream::from(socket.map_err(io::Error::from)?);
-    // Once the backlog of a daemon that hangs is full, nothing else ends the wait.
-    stream.set_write_timeout(Some(timeout))?;
-    let address = UnixAddr::new_abstract(&abstract_name(service)).map_err(io::Error::from)?;
-    loop {
-        return match socket::connect(stream.as_raw_fd(), &address) {
-            Ok(()) => Ok(stream),
-            Err(Errno::EINTR) => continue,
-            Err(Errno::ECONNREFUSED) => Err(ClientError::NotRunning(service.to_owned())),
-            Err(Errno::EAGAIN) => Err(ClientError::TimedOut(timeout)),
-            Err(error) => Err(io::Error::from(error).into()),
-        };
+    let stream = holder::connect(service, timeout).map_err(|error| match error.kind() {
+        io::ErrorKind::ConnectionRefused => ClientError::NotRunning(service.to_owned()),
+        io::ErrorKind::WouldBlock => ClientError::TimedOut(timeout),
+        _ => error.into(),
+    })?;
+    match Stranger::behind(&stream, service)? {
+        Some(stranger) => Err(io::Error::other(stranger).into()),
+        None => Ok(stream),
     }
 }
 

@@ -1,10 +1,13 @@
+use std::os::fd::AsRawFd as _;
 use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
+
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr};
 
 use super::super::{Event, FlowControl, Options, Server};
 use super::*;
 use crate::qb::test_client::next_event;
-use crate::qb::wire::{RESPONSE_HEADER_LEN, RequestHeader, ResponseHeader};
+use crate::qb::wire::{RESPONSE_HEADER_LEN, RequestHeader, ResponseHeader, abstract_name};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
