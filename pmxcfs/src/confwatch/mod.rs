@@ -3,6 +3,7 @@
 //! - [`check()`] decides whether the cluster may get a new file; it runs on the node where the file is
 //!   written, before it is sent. Pure.
 //! - `advice` adds to a rejection the command that goes back to an older file.
+//! - `example` recognizes the file that Debian's package installs.
 //! - `in_force` takes the host's file for the active one while the tree has none.
 //! - [`config_version`] finds the version of a delivered file. All nodes must agree on it, including
 //!   those with Proxmox VE's pmxcfs, so it searches in the same way. Pure.
@@ -13,6 +14,7 @@
 //! and a valid file is never replaced with an invalid one.
 
 mod advice;
+mod example;
 mod here;
 mod host;
 mod in_force;
@@ -23,6 +25,7 @@ pub(crate) use pmxcfs_core::confwatch::with_version;
 pub use pmxcfs_core::confwatch::{ConfError, Problem, TREE_NAME, check, config_version};
 
 pub(crate) use self::advice::explain;
+pub use self::example::{advice_on_example, is_example};
 pub use self::here::check_here;
 pub use self::host::{HOST_FILE, Outcome, SyncError, sync_host_file};
 pub(crate) use self::in_force::{check_in_force, deleted_in_cluster};

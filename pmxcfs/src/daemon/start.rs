@@ -360,6 +360,17 @@ fn open_database(cli: &Cli, name: &str) -> Result<(SqliteStorage, Tree)> {
         tracing::warn!("database: {note}");
     }
     match fs::read(&cli.corosync_conf) {
+        Ok(content)
+            if !cli.local && conf_of(&tree).is_none() && confwatch::is_example(&content) =>
+        {
+            let path = cli.corosync_conf.display().to_string();
+            let advice = confwatch::advice_on_example(&path);
+            let text = format!("'{path}' is the example of Debian's package corosync: {advice}");
+            if is_empty(&tree) {
+                anyhow::bail!("{text}, and start pve-cluster again");
+            }
+            tracing::warn!("{text}");
+        }
         Ok(content) if is_empty(&tree) && !cli.local => {
             confwatch::check(&content, None, name).with_context(|| {
                 format!(

@@ -77,9 +77,19 @@ impl Facts {
         self.messaging.as_ref().ok()?.state.as_ref()
     }
 
-    /// Whether there is no `corosync.conf`, not even an unreadable one.
+    /// Whether there is no `corosync.conf` of a cluster, not even an unreadable one.
     pub(super) fn is_standalone(&self) -> bool {
-        self.local_conf == Text::Absent && self.files.iter().all(|it| it.conf == Text::Absent)
+        self.local_conf == Text::Absent && self.lacks_shared_conf() || self.has_only_example()
+    }
+
+    /// Whether the only `corosync.conf` is the one that Debian's package installs.
+    pub(super) fn has_only_example(&self) -> bool {
+        matches!(&self.local_conf, Text::Found(text) if pmxcfs::confwatch::is_example(text))
+            && self.lacks_shared_conf()
+    }
+
+    fn lacks_shared_conf(&self) -> bool {
+        self.files.iter().all(|files| files.conf == Text::Absent)
     }
 
     /// Whether the mount responds.

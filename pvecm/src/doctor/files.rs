@@ -8,6 +8,7 @@ use std::time::Duration;
 use corosync_client::config;
 use corosync_client::host::any_node;
 use corosync_os::text::ShellCommand;
+use pmxcfs::confwatch::advice_on_example;
 
 use super::facts::{Facts, Interface, Mode, Text};
 use super::{Check, Finding};
@@ -40,9 +41,12 @@ impl Text {
 }
 
 impl Facts {
-    /// The shared configuration, or else the local copy.
+    /// The shared configuration, or else the local copy, unless that is Debian's example.
     #[must_use]
     pub fn conf(&self) -> Option<ClusterConf> {
+        if self.has_only_example() {
+            return None;
+        }
         let shared = self.files.as_ref().and_then(|files| files.conf.found());
         let text = shared.or_else(|| self.local_conf.found())?;
         ClusterConf::parse(text).ok()
@@ -70,6 +74,12 @@ impl Facts {
 
 /// Checks the configuration, its copies, and this node's entry.
 pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
+    if facts.has_only_example() {
+        return vec![Check::new(CONFIGURATION, LOCAL).fail(
+            "it is the example of Debian's package corosync, and describes no cluster",
+            advice_on_example(LOCAL),
+        )];
+    }
     let mut findings = copies(facts);
     if let Some(conf) = facts.conf() {
         findings.extend(content(facts, &conf));

@@ -156,3 +156,32 @@ fn sshd_config_that_cannot_be_replaced_fails_no_change() {
         assert_contains(&said, "the settings of sshd stay as they are");
     }
 }
+
+#[test]
+fn example_of_debian_is_to_be_moved_away() {
+    const EXAMPLE: &str = "totem {\n\tversion: 2\n\tcluster_name: debian\n\tcrypto_cipher: none\n\tcrypto_hash: none\n}\n\
+                           quorum {\n\tprovider: corosync_votequorum\n}\n\
+                           nodelist {\n\tnode {\n\t\tname: node1\n\t\tnodeid: 1\n\t\tring0_addr: 127.0.0.1\n\t}\n}\n";
+    const MOVE: &str = "mv /etc/corosync/corosync.conf /root/";
+    let nodes = or_skip!(fresh(&[Lite]));
+    let host = nodes.host(1);
+    fs::write(host.path("/etc/corosync/corosync.conf"), EXAMPLE).unwrap();
+    // With files in the tree, the daemon starts; with a new database, it does not.
+    for before in ["true", "rm /var/lib/pve-cluster/config.db*"] {
+        host.run(&format!(
+            "systemctl stop pve-cluster; {before}; : >/var/lib/lab/pve-cluster.log; systemctl start pve-cluster; true"
+        ));
+        for said in [
+            host.run("cat /var/lib/lab/pve-cluster.log"),
+            host.run("! pvecm doctor"),
+        ] {
+            assert!(
+                said.contains(MOVE) && !said.contains("config_version"),
+                "{said}"
+            );
+        }
+    }
+    host.run(&format!(
+        "systemctl stop corosync; {MOVE} && systemctl start pve-cluster"
+    ));
+}
