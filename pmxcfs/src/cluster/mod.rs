@@ -149,7 +149,11 @@ impl Shared {
         let check = |new: &[u8], old: Option<&[u8]>| {
             confwatch::check_in_force(new, old, name, host)
                 .map_err(|error| confwatch::explain(&error, new, seen))?;
-            self.check_readers(new, old)
+            // Editors move the active file away before they write.
+            let on_host = || std::fs::read(host).unwrap_or_default();
+            let active = old.map_or_else(on_host, <[u8]>::to_vec);
+            self.check_readers(new, &active)?;
+            confwatch::check_split(new, &active)
         };
         if let Err(ProposeError::InvalidContent(text)) = guard::check_conf(seen, &op, check) {
             tracing::error!("{text}");

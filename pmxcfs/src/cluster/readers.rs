@@ -12,14 +12,12 @@ const LOOK_LIMIT: Duration = Duration::from_secs(3);
 impl Shared {
     /// Rejects a new file that is known to stop a program on some node. A hazard that the active file has
     /// too must not block other changes.
-    pub(super) fn check_readers(&self, new: &[u8], old: Option<&[u8]>) -> Result<(), String> {
+    pub(super) fn check_readers(&self, new: &[u8], active: &[u8]) -> Result<(), String> {
         let found = hazards_here(new);
         if found.is_empty() {
             return Ok(());
         }
-        // Editors move the active file away before they write.
-        let on_host = || std::fs::read(&self.options.host_conf).unwrap_or_default();
-        let before = hazards_here(&old.map_or_else(on_host, <[u8]>::to_vec));
+        let before = hazards_here(active);
         let is_new = |hazard: &&Hazard| !before.iter().any(|it| it.is_like(hazard));
         let mut verdicts = found.iter().filter(is_new).filter_map(|it| self.judge(it));
         let certain = verdicts.find(|verdict| verdict.is_certain);

@@ -20,6 +20,7 @@ use corosync_client::client::{Error, cpg};
 use corosync_client::service::TRACK_CHANGES;
 use corosync_client::service::cpg::{Address, Reason};
 
+pub(crate) use self::ballot::Ballot;
 pub(crate) use self::fd::{Ready, wait_ready};
 use self::forced::Votes;
 use self::nodes::NodeMap;
@@ -30,6 +31,7 @@ use crate::clock;
 #[doc(hidden)]
 pub use crate::released::in_corosync::*;
 
+mod ballot;
 mod fd;
 mod forced;
 mod nodes;
