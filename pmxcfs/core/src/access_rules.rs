@@ -31,6 +31,9 @@ pub const BAD_LINES_MAX: usize = 20;
 /// The group of files without a rule, where the option `group` is not known.
 pub const USUAL_GROUP: &str = "www-data";
 
+/// The file in a node's directory that says that the node is plain, so that only root reads its files without a rule.
+pub const PLAIN_MARK: &str = "plain";
+
 /// The directories whose modes the cluster and Proxmox VE rely on.
 const RESERVED: [&str; 9] = [
     "ceph",
@@ -94,7 +97,8 @@ impl Rule {
         }
     }
 
-    fn only_root(mode: u16) -> Self {
+    /// The rule that leaves files of this mode to root.
+    pub fn only_root(mode: u16) -> Self {
         Self {
             group: "root".to_owned(),
             mode: mode & 0o700,
@@ -138,7 +142,15 @@ impl<'a> Grant<'a> {
         !self.is_public() && (self.mode & 0o040 == 0 || matches!(self.group, Some("root" | "0")))
     }
 
-    /// Whether a user can read the files who could not under `before`.
+    /// What it means on a host whose mount has this group.
+    pub fn on(self, mount_group: &'a str) -> Self {
+        Self {
+            group: self.group.or(Some(mount_group)),
+            ..self
+        }
+    }
+
+    /// Whether a user can read the files who could not under `before`. See [`MountGroups`] for files without a rule.
     pub fn widens(self, before: Grant<'_>) -> bool {
         let is_same_group = !before.is_private() && self.group_name() == before.group_name();
         !self.is_private() && !before.is_public() && (self.is_public() || !is_same_group)
@@ -150,6 +162,67 @@ impl<'a> Grant<'a> {
             true => "all users".to_owned(),
             false => format!("the group {}", self.group_name()),
         }
+    }
+}
+
+/// The groups that read the files without a rule. Each host has its own: root's on a plain host, `www-data` on a
+/// drop-in, or that of the option `group`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MountGroups(BTreeSet<String>);
+
+impl MountGroups {
+    /// This host's group, and those of the other nodes, for each of which it is known whether it is plain.
+    pub fn new(own: &str, are_plain: impl IntoIterator<Item = bool>) -> Self {
+        let others = are_plain.into_iter().map(Self::of_kind);
+        Self(others.map(str::to_owned).chain([own.to_owned()]).collect())
+    }
+
+    /// Those of the nodes of a tree.
+    pub fn of(tree: &Tree) -> Self {
+        let mut are_plain = Self::nodes(tree).map(|(_, is_plain)| is_plain);
+        Self::new(Self::of_kind(are_plain.next().unwrap_or(false)), are_plain)
+    }
+
+    /// The nodes that have a directory in a tree, each with whether it is plain.
+    pub fn nodes(tree: &Tree) -> impl Iterator<Item = (&[u8], bool)> {
+        let nodes = tree.find(b"nodes").and_then(|dir| tree.children(dir.inode));
+        nodes.into_iter().flatten().map(|(name, _)| {
+            let mark = [b"nodes", &name[..], PLAIN_MARK.as_bytes()].join(&b'/');
+            (&name[..], tree.find(&mark).is_some())
+        })
+    }
+
+    fn of_kind(is_plain: bool) -> &'static str {
+        if is_plain { "root" } else { USUAL_GROUP }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(String::as_str)
+    }
+
+    /// Whether files without a rule are restricted: on some host, the web server cannot read them.
+    pub fn restrict(&self) -> bool {
+        self.iter().any(|group| group != USUAL_GROUP)
+    }
+
+    /// What a grant means on a host where it has the most readers.
+    pub fn widest<'a>(&'a self, grant: Grant<'a>) -> Grant<'a> {
+        grant.on(self.iter().find(|group| *group != "root").unwrap_or("root"))
+    }
+
+    /// What `new` means on a host where it has a reader that `before` has not, if there is one.
+    pub fn widened<'a>(&'a self, new: Grant<'a>, before: Grant<'a>) -> Option<Grant<'a>> {
+        let group = self
+            .iter()
+            .find(|group| new.on(group).widens(before.on(group)));
+        group.map(|group| new.on(group))
+    }
+
+    /// Whether files that were restricted under `before` get a reader under `new`.
+    pub fn expose(&self, new: Grant<'_>, before: Grant<'_>) -> bool {
+        self.iter()
+            .filter(|group| before.group.is_some() || *group != USUAL_GROUP)
+            .any(|group| new.on(group).widens(before.on(group)))
     }
 }
 
@@ -246,26 +319,32 @@ impl RuleSet {
     }
 
     /// The directories whose files get more readers than under `before`, each with what it gets.
-    pub fn widened<'a>(&'a self, before: &'a Self) -> Vec<(&'a str, Grant<'a>)> {
+    pub fn widened<'a>(
+        &'a self,
+        before: &'a Self,
+        groups: &'a MountGroups,
+    ) -> Vec<(&'a str, Grant<'a>)> {
         let ruled = self.iter().chain(before.iter()).map(|(dir, _)| dir);
         let dirs = BTreeSet::from_iter(ruled.chain(before.closed.iter().map(|it| &**it)));
-        let widened = dirs.into_iter().filter_map(|dir| {
-            let new = self.grant(dir);
-            new.widens(before.grant(dir)).then_some((dir, new))
-        });
-        widened.collect()
+        let widened = |dir| Some((dir, groups.widened(self.grant(dir), before.grant(dir))?));
+        dirs.into_iter().filter_map(widened).collect()
     }
 
     /// The edits after which these directories can take files that had the rules of `origin`, without giving them a
     /// new reader. Two groups have only root in common.
-    pub fn stricter<'a>(&self, origin: &Self, dirs: impl IntoIterator<Item = &'a str>) -> Edits {
+    pub fn stricter<'a>(
+        &self,
+        origin: &Self,
+        dirs: impl IntoIterator<Item = &'a str>,
+        groups: &MountGroups,
+    ) -> Edits {
         let edit = |dir: &str| {
-            let (rule, here, there) = (origin.get(dir)?, self.grant(dir), origin.grant(dir));
-            let rule = match here.group.is_some() && there.widens(here) {
-                true => Rule::only_root(rule.mode),
-                false => rule.clone(),
+            let (here, there) = (self.grant(dir), origin.grant(dir));
+            let rule = match groups.expose(there, here) {
+                true => Some(Rule::only_root(there.mode)),
+                false => origin.get(dir).cloned(),
             };
-            here.widens(there).then(|| (dir.to_owned(), Some(rule)))
+            groups.expose(here, there).then(|| (dir.to_owned(), rule))
         };
         dirs.into_iter().filter_map(edit).collect()
     }

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use bytes::Bytes;
 
-use super::{Amendment, Lookup, Return};
+use super::{Amendment, Lookup, Restore};
 use crate::access_rules::{
-    Edits, LAST_RULES, RULES, RuleSet, directory_of, edited, in_force, is_blank,
+    Edits, LAST_RULES, MountGroups, RULES, RuleSet, directory_of, edited, in_force, is_blank,
 };
 use crate::merge::record::Version;
 
@@ -24,27 +24,25 @@ fn text_in(tree: Lookup<'_>) -> Result<Bytes> {
     in_force(|path| tree(path.as_bytes()).map(content))
 }
 
-pub(super) fn check(back: &Return<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<Amendment>> {
-    if back.is_merge {
-        return Ok(Vec::new());
-    }
+pub(super) fn check(restore: &Restore<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<Amendment>> {
     let changed = |path: &str| changes.iter().find(|it| it.0 == path).map(|it| &it.1);
-    let (now, then) = (text_in(back.now)?, text_in(back.then)?);
+    let (current, source) = (text_in(restore.current)?, text_in(restore.source)?);
     let is_restored = changed(RULES).or(changed(LAST_RULES)).is_some();
     let wanted = changed(RULES).cloned().map(content);
     let wanted = wanted.filter(|text| !is_blank(text));
-    let (base, mut edits) = match is_restored {
-        true => {
-            let base = wanted.clone().unwrap_or(then.clone());
-            let edits = keeping(back.now, &base)?;
-            (base, edits)
-        }
-        false => (now.clone(), Edits::new()),
+    let (base, mut edits) = if is_restored {
+        let base = wanted.clone().unwrap_or(source.clone());
+        let edits = keeping(restore.current, &base, restore.groups)?;
+        (base, edits)
+    } else {
+        (current.clone(), Edits::new())
     };
-    let files = changes.iter().filter(|it| matches!(it.1, Version::File(_)));
-    let dirs = BTreeSet::from_iter(files.filter_map(|it| directory_of(&it.0)));
-    let rules = RuleSet::parse(edited(&base, &edits).as_bytes());
-    edits.extend(rules.stricter(&RuleSet::parse(&then), dirs));
+    if restore.knows_rules {
+        let files = changes.iter().filter(|it| matches!(it.1, Version::File(_)));
+        let dirs = BTreeSet::from_iter(files.filter_map(|it| directory_of(&it.0)));
+        let rules = RuleSet::parse(edited(&base, &edits).as_bytes());
+        edits.extend(rules.stricter(&RuleSet::parse(&source), dirs, restore.groups));
+    }
 
     let mut amendments = Vec::new();
     // The copy is the daemon's.
@@ -56,7 +54,7 @@ pub(super) fn check(back: &Return<'_>, changes: &[(Bytes, Version)]) -> Result<V
     // Deleting or emptying the file would only leave the present rules in force.
     if !edits.is_empty() || is_restored && wanted.is_none() {
         let text = edited(&base, &edits);
-        let is_new = RuleSet::parse(text.as_bytes()) != RuleSet::parse(&now);
+        let is_new = RuleSet::parse(text.as_bytes()) != RuleSet::parse(&current);
         amendments.push(Amendment {
             path: RULES.into(),
             instead: is_new.then(|| Version::File(text.into())),
@@ -67,21 +65,21 @@ pub(super) fn check(back: &Return<'_>, changes: &[(Bytes, Version)]) -> Result<V
 }
 
 /// The edits that the `wanted` text needs, so that it opens nothing in a tree.
-pub(crate) fn keeping(tree: Lookup<'_>, wanted: &[u8]) -> Result<Edits> {
+pub(crate) fn keeping(tree: Lookup<'_>, wanted: &[u8], groups: &MountGroups) -> Result<Edits> {
     let text = text_in(tree)?;
-    let (now, wanted) = (RuleSet::parse(&text), RuleSet::parse(wanted));
+    let (current, wanted) = (RuleSet::parse(&text), RuleSet::parse(wanted));
     let mut edits = Edits::new();
-    for (dir, grant) in wanted.widened(&now) {
-        let stays = match now.get(dir) {
-            Some(_) if now.has_rule(dir) => true,
+    for (dir, grant) in wanted.widened(&current, groups) {
+        let exists = || anyhow::Ok(tree(dir.as_bytes())? == Version::Directory);
+        let stays = match current.get(dir) {
+            Some(_) if current.has_rule(dir) => true,
             // A bad line closes all of its words.
-            Some(_) => tree(dir.as_bytes())? == Version::Directory,
+            Some(_) => exists()?,
+            None if groups.expose(wanted.grant(dir), current.grant(dir)) => exists()?,
             // Its files are not restricted, but the admin has taken them from all other users.
-            None => {
-                grant.is_public() && !is_blank(&text) && tree(dir.as_bytes())? == Version::Directory
-            }
+            None => grant.is_public() && !is_blank(&text) && exists()?,
         };
-        edits.extend(stays.then(|| (dir.to_owned(), now.get(dir).cloned())));
+        edits.extend(stays.then(|| (dir.to_owned(), current.get(dir).cloned())));
     }
     Ok(edits)
 }
@@ -101,30 +99,16 @@ pub(crate) fn note(edits: &Edits) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::closed::tests::{Files, amendments, version};
 
-    type Files<'a> = &'a [(&'a str, &'a str)];
-
-    fn version(files: Files<'_>, path: &[u8]) -> Version {
-        match files.iter().find(|it| it.0.as_bytes() == path) {
-            Some((_, "/")) => Version::Directory,
-            Some((_, text)) => Version::File(Bytes::copy_from_slice(text.as_bytes())),
-            None => Version::Absent,
-        }
+    fn restored(now: Files<'_>, then: Files<'_>, paths: &[&str]) -> (String, bool) {
+        restored_on("www-data", now, then, paths)
     }
 
-    /// The rules after these paths are restored, and whether the admin is told of a difference.
-    fn restored(now: Files<'_>, then: Files<'_>, paths: &[&'static str]) -> (String, bool) {
-        let back = Return {
-            now: &|path| Ok(version(now, path)),
-            then: &|path| Ok(version(then, path)),
-            is_merge: false,
-            named: &[RULES.as_bytes()],
-            with_retired_keys: true,
-        };
-        let changes = paths
-            .iter()
-            .map(|it| (Bytes::from(*it), version(then, it.as_bytes())));
-        let amendments = check(&back, &Vec::from_iter(changes)).unwrap();
+    /// The rules after these paths are restored on a host whose mount has this group, and whether the admin is told of
+    /// a difference.
+    fn restored_on(group: &str, now: Files<'_>, then: Files<'_>, paths: &[&str]) -> (String, bool) {
+        let amendments = amendments((now, then), paths, group, |restore| restore);
         let is_skipped = |it: &Amendment| it.path == LAST_RULES && it.instead.is_none();
         assert_eq!(
             amendments.iter().any(is_skipped),
@@ -176,6 +160,26 @@ mod tests {
                 let found = restored(&[(RULES, now)], &[(place, then), ("d/f", "x")], &["d/f"]);
                 assert_eq!(found, (result.to_owned(), now != result), "{now} <- {then}");
             }
+        }
+    }
+
+    #[test]
+    fn directory_without_a_rule_has_the_group_of_the_host() {
+        let (none, web) = ("#\n", "#\nd www-data 0640\n");
+        for (group, now, then, path, result) in [
+            ("www-data", none, web, RULES, web),
+            ("root", none, web, RULES, none),
+            ("adm", none, web, RULES, none),
+            ("root", web, none, RULES, none),
+            ("adm", web, none, RULES, web),
+            ("www-data", web, none, "d/f", web),
+            ("root", web, none, "d/f", none),
+            ("adm", web, none, "d/f", "#\nd root 0600\n"),
+            ("root", none, web, "d/f", none),
+        ] {
+            let trees = ([(RULES, now), ("d", "/")], [(RULES, then), ("d/f", "x")]);
+            let (found, _) = restored_on(group, &trees.0, &trees.1, &[path]);
+            assert_eq!(found, result, "{group}, {path}: {now} <- {then}");
         }
     }
 

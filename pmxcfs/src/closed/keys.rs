@@ -11,31 +11,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use bytes::Bytes;
 
-use super::{Amendment, Lookup, Return};
+pub use super::paths::{NODE_CERTIFICATES, NODE_KEYS, RETIRED, TOKENS};
+use super::{
+    Amendment, Lookup, Restore, ledger,
+    paths::{AUTHORIZED, EVER_AUTHORIZED},
+    state::{Treatment, Way, treatment},
+};
 use crate::{
+    access_rules::decode,
     memdb::split,
     merge::record::Version,
     ssh_keys::{Entry, entries},
 };
 
-/// The paths whose earlier content is retired, as lines `PATH NUMBER`.
-pub const RETIRED: &str = "priv/retired-keys";
-/// The directory of join tokens. In the ledger, it stands for all of them, and `DIRECTORY/ID` for one.
-pub const TOKENS: &str = "priv/join-tokens";
-/// In the ledger, these stand for the files of each node that has no line of its own.
-pub const NODE_KEYS: &str = "nodes/*/pve-ssl.key";
-/// See [`NODE_KEYS`].
-pub const NODE_CERTIFICATES: &str = "nodes/*/pve-ssl.pem";
-/// Root's SSH keys, and the fingerprints of all that this file has had, as a [`Ledger`].
-const AUTHORIZED: &[u8] = b"priv/authorized_keys";
-const EVER_AUTHORIZED: &[u8] = b"priv/authorized_keys.ledger";
-/// The keys of removed nodes.
-const OF_REMOVED: [&[u8]; 2] = [
-    b"priv/authorized_keys.exposed",
-    b"priv/authorized_keys.removed",
-];
-/// Exists while `rotate-keys` is unfinished.
-const ROTATION: &[u8] = b"priv/rotate-keys.unfinished";
 const HEADER: &str = "# Written by pvecm. These files are not restored from a tree in which they have a lower number.\n";
 /// Beyond this number of lines, those of single tokens give way to one for all.
 const LINES_MAX: usize = 1024;
@@ -45,24 +33,25 @@ const LINES_MAX: usize = 1024;
 struct Ledger(BTreeMap<String, u64>);
 
 impl Ledger {
-    /// Of several lines for a name, the highest number counts.
     fn parse(text: &[u8]) -> Self {
-        let mut numbers = BTreeMap::new();
-        for line in String::from_utf8_lossy(text).lines() {
-            if let Some((name, Ok(number))) = line.split_once(' ').map(|(a, b)| (a, b.parse())) {
-                let highest = numbers.entry(name.to_owned()).or_default();
-                *highest = u64::max(*highest, number);
-            }
-        }
-        Self(numbers)
+        Self(ledger::numbers(text))
     }
 
     /// Its text, below the comments of an `earlier` one.
     fn text(&self, earlier: &[u8]) -> Vec<u8> {
-        let comments = lines(earlier).filter(|line| line.starts_with(b"#"));
+        let earlier = decode(earlier);
+        let comments = earlier.lines().filter(|line| line.starts_with('#'));
+        let comments = comments.map(|line| format!("{line}\n"));
         let own = self.0.iter().map(|(name, at)| format!("{name} {at}\n"));
-        let own = own.flat_map(String::into_bytes);
-        comments.flatten().copied().chain(own).collect()
+        String::from_iter(comments.chain(own)).into_bytes()
+    }
+
+    fn join(mut self, other: Self) -> Self {
+        for (name, number) in other.0 {
+            let highest = self.0.entry(name).or_default();
+            *highest = number.max(*highest);
+        }
+        self
     }
 
     fn number(&self, name: &str) -> u64 {
@@ -135,11 +124,18 @@ struct RootKeys {
 }
 
 impl RootKeys {
-    fn new(authorized: &[u8], [now, then]: [Ledger; 2], is_merge: bool) -> Self {
+    fn new(authorized: &[u8], [current, source]: [Ledger; 2], is_merge: bool) -> Self {
         let authorized = BTreeSet::from_iter(entries(authorized).map(|it| it.key.fingerprint()));
         // A node that was away can authorize a key again, and the loss of the whole list revokes none.
         let needs_news = is_merge || authorized.is_empty();
-        let ledgers = [now, if needs_news { then } else { Ledger::default() }];
+        let ledgers = [
+            current,
+            if needs_news {
+                source
+            } else {
+                Ledger::default()
+            },
+        ];
         Self {
             authorized,
             ledgers,
@@ -147,42 +143,42 @@ impl RootKeys {
     }
 
     fn is_revoked(&self, entry: &Entry<'_>) -> bool {
-        let ([now, then], key) = (&self.ledgers, entry.key.fingerprint());
-        !self.authorized.contains(&key) && now.is_ahead(then, &key)
+        let ([current, source], key) = (&self.ledgers, entry.key.fingerprint());
+        !self.authorized.contains(&key) && current.is_ahead(source, &key)
     }
 }
 
 /// The records of both trees.
 struct Records<'a> {
-    back: &'a Return<'a>,
+    restore: &'a Restore<'a>,
     retired: [Ledger; 2],
     root_keys: RootKeys,
 }
 
-pub(super) fn check(back: &Return<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<Amendment>> {
-    let read = |tree: Lookup<'_>, path| tree(path).map(|it| Ledger::parse(it.data()));
-    let both = |path| anyhow::Ok([read(back.now, path)?, read(back.then, path)?]);
-    let authorized = (back.now)(AUTHORIZED)?;
+/// What a file gets in place of the wanted content, if anything, and why.
+type Objection = (Option<Version>, String);
+
+pub(super) fn check(restore: &Restore<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<Amendment>> {
+    let read =
+        |tree: Lookup<'_>, path: &str| tree(path.as_bytes()).map(|it| Ledger::parse(it.data()));
+    let both = |path| anyhow::Ok([read(restore.current, path)?, read(restore.source, path)?]);
+    let authorized = (restore.current)(AUTHORIZED.as_bytes())?;
+    let is_merge = restore.way == Way::Merge;
     let records = Records {
-        back,
-        retired: both(RETIRED.as_bytes())?,
-        root_keys: RootKeys::new(authorized.data(), both(EVER_AUTHORIZED)?, back.is_merge),
+        restore,
+        retired: both(RETIRED)?,
+        root_keys: RootKeys::new(authorized.data(), both(EVER_AUTHORIZED)?, is_merge),
     };
-    // Without the file of a used token, the next restore would take the token for unused.
-    let ends_use = |(path, wanted): &(Bytes, Version)| *wanted == Version::Absent && is_use(path);
-    let keeps_uses = !back.is_merge && changes.iter().any(ends_use);
     let mut amendments = Vec::new();
-    for change @ (path, wanted) in changes {
-        if back.named.contains(&&path[..]) {
-            continue;
-        }
-        // A merge passes on the offline side's other records as any file: its edits of them are meant.
-        let (instead, why) = if is_record(path) && (!back.is_merge || path == RETIRED) {
-            (joined(path, &(back.now)(path)?, wanted), None)
-        } else if keeps_uses && (ends_use(change) || path == TOKENS) {
+    for (path, wanted) in changes.iter().filter(|(path, _)| !restore.is_named(path)) {
+        let treatment = treatment(path, restore.way);
+        let (instead, why) = if treatment == Treatment::Joined {
+            (joined(path, &(restore.current)(path)?, wanted), None)
+        } else if !is_merge && *wanted == Version::Absent && is_use(path) {
+            // Without the file of a used token, the next restore would take the token for unused.
             (None, None)
-        } else if !back.with_retired_keys
-            && let Some((instead, why)) = records.judge(path, wanted)?
+        } else if !restore.with_retired_keys
+            && let Some((instead, why)) = records.judge(path, treatment, wanted)?
         {
             (instead, Some(why))
         } else {
@@ -195,113 +191,113 @@ pub(super) fn check(back: &Return<'_>, changes: &[(Bytes, Version)]) -> Result<V
 }
 
 /// Whether a file says that a join token was used.
-fn is_use(path: &[u8]) -> bool {
+pub(super) fn is_use(path: &[u8]) -> bool {
     split(path).0 == TOKENS.as_bytes() && path.ends_with(b".used")
 }
 
-fn is_record(path: &[u8]) -> bool {
-    OF_REMOVED.contains(&path) || [RETIRED.as_bytes(), EVER_AUTHORIZED, ROTATION].contains(&path)
-}
-
-/// Whether no restore deletes this file.
-pub(super) fn is_lasting(path: &[u8]) -> bool {
-    is_record(path) || is_use(path)
-}
-
 /// What both versions of a record know, if that is more than the present one does.
-fn joined(path: &[u8], now: &Version, then: &Version) -> Option<Version> {
-    let (now, then) = (now.data(), then.data());
-    let text = if path == ROTATION {
-        return None;
-    } else if now.is_empty() {
-        then.to_vec()
-    } else if OF_REMOVED.contains(&path) {
-        let more = lines(then).filter(|line| lines(now).all(|it| it != *line));
-        lines(now).chain(more).flatten().copied().collect()
+fn joined(path: &[u8], current: &Version, source: &Version) -> Option<Version> {
+    let (current, source) = (current.data(), source.data());
+    let text = if current.is_empty() {
+        source.to_vec()
+    } else if [RETIRED, EVER_AUTHORIZED]
+        .map(str::as_bytes)
+        .contains(&path)
+    {
+        let both = Ledger::parse(current).join(Ledger::parse(source));
+        both.text(current)
     } else {
-        Ledger::parse(&[now, b"\n", then].concat()).text(now)
+        let more = lines(source).filter(|line| lines(current).all(|it| it != *line));
+        lines(current).chain(more).flatten().copied().collect()
     };
-    (text != now).then(|| Version::File(text.into()))
+    (text != current).then(|| Version::File(text.into()))
 }
 
 impl Records<'_> {
-    /// If a file must not get this content: what it can get, and why.
-    fn judge(&self, path: &[u8], wanted: &Version) -> Result<Option<(Option<Version>, String)>> {
+    fn judge(
+        &self,
+        path: &[u8],
+        treatment: Treatment,
+        wanted: &Version,
+    ) -> Result<Option<Objection>> {
         let (Version::File(text), Ok(name)) = (wanted, str::from_utf8(path)) else {
             return Ok(None);
         };
-        let (dir, file) = split(path);
-        // The key of a member's root is authorized for as long as it is in this file.
-        if path == AUTHORIZED || file == b"ssh_root_keys" && split(dir).0 == b"nodes" {
-            let revoked = entries(text).filter(|it| self.root_keys.is_revoked(it));
-            let revoked = Vec::from_iter(revoked.map(|it| it.name()));
-            if revoked.is_empty() {
-                return Ok(None);
+        let exists =
+            |path: &str| anyhow::Ok((self.restore.current)(path.as_bytes())? != Version::Absent);
+        let why = match treatment {
+            Treatment::RootKeys => return self.judge_root_keys(name, text),
+            // The key of a member's root is authorized for as long as it is in this file.
+            Treatment::NodeRecord if name.ends_with("/ssh_root_keys") => {
+                return self.judge_root_keys(name, text);
             }
-            let is_kept =
-                |line: &&[u8]| Entry::parse(line).is_none_or(|it| !self.root_keys.is_revoked(&it));
-            let rest = Version::File(lines(text).filter(is_kept).flatten().copied().collect());
-            // A merge must not overrule the cluster's edits of the file.
-            let is_written =
-                path == AUTHORIZED && !self.back.is_merge && rest != (self.back.now)(path)?;
-            let why = format!("it has revoked SSH keys: {}", revoked.join(", "));
-            return Ok(Some((is_written.then_some(rest), why)));
-        }
-        let why = if dir == TOKENS.as_bytes() {
-            let token = name.split_once('.').map_or(name, |(token, _)| token);
-            let used = format!("{token}.used");
-            let is_used = name != used && (self.back.now)(used.as_bytes())? != Version::Absent;
-            (is_used || self.is_retired(token) || self.is_retired(TOKENS))
-                .then_some("the join token was used, or may have been revoked")
-        } else {
-            // A key in service stays with its certificate.
-            let certificate = name.strip_suffix(".key").map(|it| format!("{it}.pem"));
-            let is_in_pair = certificate.is_some_and(|it| self.is_retired(&it))
-                && (self.back.now)(path)? != Version::Absent;
-            (is_in_pair || self.is_retired(name))
-                .then_some("this version may be from before its key was retired")
+            Treatment::Token => {
+                let token = name.split_once('.').map_or(name, |(token, _)| token);
+                let used = format!("{token}.used");
+                let is_used = name != used && exists(&used)?;
+                (is_used || self.is_retired(token) || self.is_retired(TOKENS))
+                    .then_some("the join token was used, or may have been revoked")
+            }
+            _ => {
+                // A key in service stays with its certificate.
+                let certificate = name.strip_suffix(".key").map(|it| format!("{it}.pem"));
+                let is_in_pair =
+                    certificate.is_some_and(|it| self.is_retired(&it)) && exists(name)?;
+                (is_in_pair || self.is_retired(name))
+                    .then_some("this version may be from before its key was retired")
+            }
         };
         Ok(why.map(|why| (None, why.to_owned())))
     }
 
+    fn judge_root_keys(&self, path: &str, text: &[u8]) -> Result<Option<Objection>> {
+        let revoked = entries(text).filter(|it| self.root_keys.is_revoked(it));
+        let revoked = Vec::from_iter(revoked.map(|it| it.name()));
+        if revoked.is_empty() {
+            return Ok(None);
+        }
+        let is_kept =
+            |line: &&[u8]| Entry::parse(line).is_none_or(|it| !self.root_keys.is_revoked(&it));
+        let rest = Version::File(lines(text).filter(is_kept).flatten().copied().collect());
+        // A merge must not overrule the cluster's edits of the file.
+        let is_written = path == AUTHORIZED
+            && self.restore.way != Way::Merge
+            && rest != (self.restore.current)(path.as_bytes())?;
+        let why = format!("it has revoked SSH keys: {}", revoked.join(", "));
+        Ok(Some((is_written.then_some(rest), why)))
+    }
+
     fn is_retired(&self, path: &str) -> bool {
-        let [now, then] = &self.retired;
-        now.is_ahead(then, path)
+        let [current, source] = &self.retired;
+        current.is_ahead(source, path)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::closed::tests::{Files, after_with};
 
     const KEY: &str =
         "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f\n";
     const OTHER: &str =
         "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAB\n";
-    const LIST: &str = "priv/authorized_keys";
-    const LEDGER: &str = "priv/authorized_keys.ledger";
-
-    type Files<'a> = &'a [(&'a str, &'a str)];
-
-    fn at(files: Files<'_>, path: &[u8]) -> Version {
-        let found = files.iter().find(|it| it.0.as_bytes() == path);
-        found.map_or(Version::Absent, |it| Version::File(it.1.to_owned().into()))
-    }
+    const LIST: &str = AUTHORIZED;
+    const LEDGER: &str = EVER_AUTHORIZED;
 
     /// What `path` holds after it was set back from `now` to `then`. `way`: `merge`, `named`, `option` or nothing.
     fn after(now: Files<'_>, then: Files<'_>, path: &str, way: &str) -> String {
-        let named = [path.as_bytes()];
-        let back = Return {
-            now: &|path| Ok(at(now, path)),
-            then: &|path| Ok(at(then, path)),
-            is_merge: way == "merge",
-            named: if way == "named" { &named } else { &[] },
+        const NAMED: [&[u8]; 2] = [b"priv/authkey.key", LIST.as_bytes()];
+        after_with((now, then), path, |restore| Restore {
+            way: if way == "merge" {
+                Way::Merge
+            } else {
+                Way::Undo
+            },
+            named: if way == "named" { &NAMED } else { &[] },
             with_retired_keys: way == "option",
-        };
-        let wanted = at(then, path.as_bytes());
-        let mut found = check(&back, &[(path.to_owned().into(), wanted.clone())]).unwrap();
-        let amended = |it: Amendment| it.instead.unwrap_or(at(now, path.as_bytes()));
-        String::from_utf8(found.pop().map_or(wanted, amended).data().to_vec()).unwrap()
+            ..restore
+        })
     }
 
     #[test]

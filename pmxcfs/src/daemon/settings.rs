@@ -67,6 +67,14 @@ pub fn add(cli: &mut Cli, args: impl IntoIterator<Item = OsString>, path: &Path)
     warnings
 }
 
+/// The group that a daemon without options gives its mount on this host.
+pub(crate) fn group() -> String {
+    let args = || [OsString::from("pmxcfs")];
+    let mut cli = Cli::parse_from(args());
+    add(&mut cli, args(), Path::new(PATH));
+    cli.group
+}
+
 fn set(cli: &mut Cli, name: &str, value: &str) -> Result<(), String> {
     let new = Cli::try_parse_from(["pmxcfs", &format!("--{name}={value}")]).map_err(|error| {
         let text = error.to_string();

@@ -6,7 +6,7 @@ use corosync_os::text::counted;
 
 use super::{
     inventory::Inventory,
-    members::{Body, Members, below, rules},
+    members::{Body, Members, below},
 };
 use crate::memdb::{
     GuestKind, GuestPath, OBSERVED_PATHS, components, inside, join, printable, split,
@@ -50,15 +50,7 @@ pub(super) enum Extent {
 
 /// Whether `pmxcfs export` has written an archive. Its tree may have any files.
 pub(super) fn is_export(members: &Members) -> bool {
-    let rules = rules(members);
-    !members.is_empty()
-        && members.iter().all(|(path, member)| {
-            let has_rule = rules
-                .grant(path, member.body == Body::Directory)
-                .group
-                .is_some();
-            member.is_exported && (member.access.has_group_of_mount || has_rule)
-        })
+    !members.is_empty() && members.values().all(|member| member.is_exported)
 }
 
 /// Whether a directory has the name of the mount point.
@@ -190,7 +182,7 @@ fn lacks_structure(members: &Members, root: &[u8]) -> Option<String> {
     // The directory of the mount has these, unless a filter such as `tar --newer` took them away.
     let is_filtered = members
         .get(root)
-        .is_some_and(|it| it.access.has_group_of_mount)
+        .is_some_and(|it| it.access.has_group_of_mount())
         && ![&b"local"[..], b".members"].into_iter().any(has);
     let is_of_node = |path: &&[u8]| path.starts_with(b"nodes/") && components(path).count() > 2;
     let lack = if !files.iter().any(is_of_node) {

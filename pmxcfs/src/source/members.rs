@@ -39,9 +39,9 @@ const CONTINUED: EntryType = EntryType::__Nonexhaustive(b'M');
 const OLD_EXTENDED: EntryType = EntryType::__Nonexhaustive(b'X');
 const VOLUME_LABEL: EntryType = EntryType::__Nonexhaustive(b'V');
 
-/// The group of the files in the mount that have no access rule, and its ID in Debian.
+/// The group of the files that have no access rule on a drop-in, and its ID in Debian.
 const GROUP: &[u8] = b"www-data";
-pub(super) const GROUP_ID: u64 = 33;
+const GROUP_ID: u64 = 33;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Body {
@@ -71,16 +71,43 @@ impl Body {
 }
 
 /// Who can read a member.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Access {
     pub(crate) mode: u32,
-    pub(super) has_group_of_mount: bool,
+    /// The name of its group; empty if that is unknown.
+    group: Box<[u8]>,
 }
 
 impl Access {
-    /// Whether the web server could read it where it was packed, as it can outside of `priv`.
-    pub(crate) fn is_shared(self) -> bool {
-        self.has_group_of_mount && self.mode & 0o040 != 0
+    /// `name` is empty if the archive has only the `id` of the group.
+    pub(super) fn new(mode: u32, name: &[u8], id: Option<u64>) -> Self {
+        let group = match (name, id) {
+            ([], Some(0)) => b"root",
+            ([], Some(GROUP_ID)) => GROUP,
+            _ => name,
+        };
+        let group = group.into();
+        Self { mode, group }
+    }
+
+    /// Whether it has the group that the mount has on a drop-in.
+    pub(super) fn has_group_of_mount(&self) -> bool {
+        *self.group == *GROUP
+    }
+
+    /// Whether the web server could read it where it was packed, as it can outside of `priv` on a drop-in.
+    pub(super) fn is_shared(&self) -> bool {
+        self.has_group_of_mount() && self.mode & 0o040 != 0
+    }
+
+    /// Whether it belongs to this group, which could read it where it was packed.
+    pub(crate) fn is_read_by(&self, group: &str) -> bool {
+        *self.group == *group.as_bytes() && self.mode & 0o040 != 0
+    }
+
+    /// Whether its group is root's, and other users could not read it.
+    pub(crate) fn is_for_root(&self) -> bool {
+        *self.group == *b"root" && self.mode & 0o004 == 0
     }
 }
 
@@ -190,7 +217,7 @@ fn without_label(mut stream: Stream) -> io::Result<Stream> {
 }
 
 /// Exports have no mark, but their headers are unlike those of other programs: the checksum has seven
-/// digits. GNU tar, libarchive, Python and Go write six, and git has another format and group.
+/// digits. GNU tar, libarchive, Python and Go write six, and git has another format.
 fn is_exported(header: &Header) -> bool {
     header
         .as_gnu()
@@ -294,16 +321,10 @@ impl<'a> Collector<'a> {
             _ => Body::Special,
         };
         let header = entry.header();
-        let has_group_of_mount = match header.groupname_bytes().unwrap_or_default() {
-            [] => header.gid().is_ok_and(|id| id == GROUP_ID),
-            name => name == GROUP,
-        };
+        let group = header.groupname_bytes().unwrap_or_default();
         let member = Member {
             body,
-            access: Access {
-                mode: header.mode()?,
-                has_group_of_mount,
-            },
+            access: Access::new(header.mode()?, group, header.gid().ok()),
             mtime: u32::try_from(header.mtime()?).unwrap_or(u32::MAX),
             is_exported: is_exported(header),
         };

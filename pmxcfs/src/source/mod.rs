@@ -54,6 +54,7 @@ use self::{
     unpack::{Archive, DATABASE_MAX, Unpacked},
 };
 use crate::{
+    access_rules::{is_blank, text_of},
     files::{is_standard_stream, sidecar},
     memdb::{Tree, inside, printable},
     store::{DB_FILE, StoreError, error::too_large, write_tree},
@@ -84,6 +85,8 @@ pub struct Source {
     pub(crate) part: Option<String>,
     /// Whether it has files that another program has packed, and the user has not accepted them as they are.
     pub(crate) may_be_selection: bool,
+    /// Whether `pmxcfs export` has packed it.
+    is_export: bool,
     /// Who can read the paths of the tree in an archive.
     pub(crate) access: BTreeMap<Vec<u8>, Access>,
     /// The files of an archive below `etc`, with their modes.
@@ -171,6 +174,7 @@ impl Source {
             notes: Vec::new(),
             part: None,
             may_be_selection: false,
+            is_export: false,
             access: BTreeMap::new(),
             host_files: HostFiles::new(),
             scratch,
@@ -213,6 +217,12 @@ impl Source {
         }
     }
 
+    /// Whether a directory without an access rule in `tree`, its content, had none. An archive that another program
+    /// has packed may lack the rules.
+    pub(crate) fn knows_rules(&self, tree: &Tree) -> bool {
+        self.access.is_empty() || self.is_export || !is_blank(&text_of(tree))
+    }
+
     fn take(&mut self, choice: choice::Choice, archive: &Archive) -> io::Result<()> {
         let taken = choice.taken;
         self.taken = Some(taken.name());
@@ -221,7 +231,10 @@ impl Source {
         (self.notes, self.may_be_selection) = (choice.notes, choice.may_be_selection);
         match taken.form {
             Form::Database { file, .. } => self.database = file,
-            Form::Files { files, .. } => {
+            Form::Files {
+                files, is_export, ..
+            } => {
+                self.is_export = is_export;
                 self.database = self.scratch.new_database()?;
                 let written = write_tree(&self.database, &layout::tree(&files)?);
                 written.map_err(|error| io::Error::other(error.chain()))?;

@@ -171,7 +171,7 @@ pub(super) fn directory(
         let has_rule = rules.grant(path, false).group.is_some();
         let unwanted = match layout::repository(path, member).filter(|_| !is_export) {
             Some(dir) => (dir, "version control has copies of secrets"),
-            None if !has_rule && layout::is_stray_database(path, member) => {
+            None if !has_rule && !is_export && layout::is_stray_database(path, member) => {
                 (&path[..], "a database has secrets")
             }
             None => return true,
@@ -299,7 +299,9 @@ impl Search<'_, '_> {
         for (path, member) in files {
             let is_hidden = |it: &Candidate| match it.form {
                 Form::Database { .. } => is_live(it) || hides(it, path),
-                Form::Files { .. } if member.access.has_group_of_mount => {
+                Form::Files { is_export, .. }
+                    if is_export || member.access.has_group_of_mount() =>
+                {
                     inside(path, &it.place).is_some()
                 }
                 Form::Files { is_mount: true, .. } if is_live(it) && !is_named(path) => true,

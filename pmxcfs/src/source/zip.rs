@@ -15,7 +15,7 @@ use rawzip::{
 };
 
 use super::{
-    members::{Access, Body, Collector, GROUP_ID, Member, plain},
+    members::{Access, Body, Collector, Member, plain},
     stream::{UNPACKED_MAX, invalid},
 };
 use crate::{memdb::printable, store::error::too_large};
@@ -129,13 +129,9 @@ fn access(header: &ZipFileHeaderRecord<'_>) -> Access {
         let bytes = rest.get(usize::from(*user_len) + 1..)?.iter().rev();
         Some(bytes.fold(0, |id: u64, byte| id << 8 | u64::from(*byte)))
     });
-    Access {
-        // Some libraries store no mode.
-        mode: Some(header.mode().permissions())
-            .filter(|mode| *mode != 0)
-            .unwrap_or(0o777),
-        has_group_of_mount: group == Some(GROUP_ID),
-    }
+    // Some libraries store no mode.
+    let mode = Some(header.mode().permissions()).filter(|mode| *mode != 0);
+    Access::new(mode.unwrap_or(0o777), b"", group)
 }
 
 fn seconds(time: &ZipDateTimeKind) -> Option<u32> {

@@ -19,6 +19,7 @@ use super::{
     lock::ClusterLock,
     mount::{Mount, USUAL},
     repair,
+    secrets::groups_for,
 };
 use crate::{
     access_rules::{Edits, RULES, Rule, directory, edited, text_of},
@@ -158,13 +159,13 @@ pub(super) fn put_keeping_rules(
 
 /// On a member, it only warns: the cluster's rules apply unless all nodes go back, and those must have the same tree.
 fn keep_rules(database: &Database, old: &Tree, new: &Tree, out: &mut dyn Write) -> Result<()> {
-    let text = text_of(new);
-    let edits = closed::access::keeping(&closed::in_tree(old), &text)?;
+    let (text, groups) = (text_of(new), groups_for(old));
+    let edits = closed::access::keeping(&closed::in_tree(old), &text, &groups)?;
     let Some(note) = closed::access::note(&edits) else {
         return Ok(());
     };
     if new.find(CONF).is_some() {
-        let lines = access_warnings(&Rules::of(old), &Rules::of(new), |dir| {
+        let lines = access_warnings(&Rules::of(old), &Rules::of(new), &groups, |dir| {
             new.find(dir).is_some()
         });
         return Ok(lines.iter().try_for_each(|line| writeln!(out, "{line}"))?);

@@ -3,10 +3,11 @@
 use anyhow::Result;
 use bytes::Bytes;
 
-use super::mount::Mount;
+use super::{effects::Effects, mount::Mount};
 use crate::{
-    access_rules::RULES,
-    closed::{self, Amendment, Lookup, Return},
+    access_rules::{MountGroups, RULES},
+    address::node_name,
+    closed::{self, Amendment, Lookup, Restore, Way},
     fs::{Grant, Rules},
     memdb::printable,
     merge::record::Version,
@@ -20,24 +21,44 @@ pub(super) struct Asked<'a> {
 }
 
 impl Asked<'_> {
-    /// For changes that come from the tree `then`, and go to `now`.
+    /// For changes that come from the tree `source`, and go to the mount. See [`Restore`] for `knows_rules`.
     pub(super) fn check(
         self,
-        (now, then): (Lookup<'_>, Lookup<'_>),
+        mount: &Mount<'_>,
+        source: Lookup<'_>,
+        knows_rules: bool,
         changes: &[(Bytes, Version)],
     ) -> Result<Vec<Amendment>> {
-        let back = Return {
-            now,
-            then,
-            is_merge: false,
+        let restore = Restore {
+            way: Way::Undo,
+            current: &|path| mount.read(path),
+            source,
+            knows_rules,
+            groups: &mount.groups()?,
+            own_node: &node_name()?,
             named: self.named,
             with_retired_keys: self.with_retired_keys,
         };
-        closed::check(&back, changes)
+        closed::check(&restore, changes)
     }
 
-    /// Writes one version of whose tree only the access `rules` are known, as far as the check allows. Returns the
-    /// amendment of its path.
+    /// For one version of whose tree only the access `rules` are known.
+    pub(super) fn check_file(
+        self,
+        mount: &Mount<'_>,
+        path: &[u8],
+        wanted: &Version,
+        rules: &[u8],
+    ) -> Result<Vec<Amendment>> {
+        let change = [(Bytes::copy_from_slice(path), wanted.clone())];
+        let source = |path: &[u8]| match path == RULES.as_bytes() {
+            true => Ok(Version::File(Bytes::copy_from_slice(rules))),
+            false => Ok(Version::Absent),
+        };
+        self.check(mount, &source, true, &change)
+    }
+
+    /// Writes such a version as far as the check allows. Returns the amendment of its path.
     pub(super) fn put(
         self,
         mount: &Mount<'_>,
@@ -45,12 +66,7 @@ impl Asked<'_> {
         wanted: &Version,
         rules: &[u8],
     ) -> Result<Option<Amendment>> {
-        let change = [(Bytes::copy_from_slice(path), wanted.clone())];
-        let then = |path: &[u8]| match path == RULES.as_bytes() {
-            true => Ok(Version::File(Bytes::copy_from_slice(rules))),
-            false => Ok(Version::Absent),
-        };
-        let amendments = self.check((&|it| mount.read(it), &then), &change)?;
+        let amendments = self.check_file(mount, path, wanted, rules)?;
         for amendment in &amendments {
             if let Some(instead) = &amendment.instead {
                 mount.put(&amendment.path, instead)?;
@@ -59,7 +75,9 @@ impl Asked<'_> {
         }
         let own = amendments.into_iter().find(|it| it.path == path);
         if own.is_none() {
+            let effects = Effects::of_file(path, &mount.in_force(path)?, wanted.data());
             mount.put(path, wanted)?;
+            effects.warnings().for_each(|line| eprintln!("{line}"));
         }
         Ok(own)
     }
@@ -82,9 +100,10 @@ pub(super) fn note(amendment: &Amendment) -> Option<String> {
 pub(super) fn access_warnings(
     old: &Rules,
     new: &Rules,
+    groups: &MountGroups,
     exists: impl Fn(&[u8]) -> bool,
 ) -> Vec<String> {
-    let widened = new.0.widened(&old.0).into_iter();
+    let widened = new.0.widened(&old.0, groups).into_iter();
     let present = widened.filter(|(dir, _)| exists(dir.as_bytes()));
     let line = |(dir, grant): (&str, Grant<'_>)| {
         let readers = grant.readers();

@@ -12,15 +12,11 @@ use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use tar::{Builder, EntryType, Header};
 
-use super::{
-    Database,
-    amend::{self, Asked},
-    output, root_keys,
-};
+use super::{Database, amend, content::Content, effects::Effects, output, root_keys, secrets};
 use crate::{
     clock,
-    closed::in_tree,
-    daemon::Reading,
+    closed::{self, Restore, Way, in_tree},
+    daemon::{Reading, settings},
     dcdb::guard,
     files::is_standard_stream,
     fs::{Grant, RULES, Rules, USUAL_GROUP, find_group},
@@ -36,7 +32,7 @@ pub(super) fn export(database: &Database, file: &Path, out: &mut dyn Write) -> R
     let failed = || format!("cannot export '{}'", database.path.display());
     let content = database.content().with_context(failed)?;
     content
-        .check_secrets(true, None, |_| true)
+        .check_secrets(true, None, &secrets::groups_for(&content.tree), |_| true)
         .with_context(failed)?;
     content.warn(database);
     let tree = &content.tree;
@@ -66,9 +62,9 @@ fn walk(tree: &Tree) -> impl Iterator<Item = (Vec<u8>, &TreeEntry)> {
 
 fn write(tree: &Tree, out: &mut dyn Write) -> Result<()> {
     let (rules, mut ids) = (Rules::of(tree), BTreeMap::new());
-    let mut archive = Builder::new(out);
+    let (mut archive, mount_group) = (Builder::new(out), settings::group());
     for (path, entry) in walk(tree) {
-        let grant = rules.grant(&path, entry.is_dir());
+        let grant = rules.grant(&path, entry.is_dir()).on(&mount_group);
         let name = grant.group_name();
         // Where the name is unknown too, `tar` uses the number. That of root lets no other user in.
         let unknown = if name == USUAL_GROUP {
@@ -125,12 +121,11 @@ pub(super) fn import(
     let content = backup.whole_content().with_context(failed)?;
     // A database that cannot be read is rejected below.
     let present = database.path.exists().then(|| database.content().ok());
-    let rules = present
-        .flatten()
-        .map_or_else(Rules::default, |it| Rules::of(&it.tree));
+    let present = present.flatten().map_or_else(Tree::new, |it| it.tree);
+    let (rules, groups) = (Rules::of(&present), secrets::groups_for(&present));
     let has_rules = content.tree.find(RULES.as_bytes()).is_some();
     content
-        .check_secrets(any_mode, (!has_rules).then_some(&rules), |_| true)
+        .check_secrets(any_mode, (!has_rules).then_some(&rules), &groups, |_| true)
         .with_context(failed)?;
     content.print_findings(backup, out)?;
     if database.path.file_name() != Some(OsStr::new(store::DB_FILE)) {
@@ -143,7 +138,7 @@ pub(super) fn import(
     let (store, mut tree) = (opened.store, opened.tree);
     let before = tree.clone();
     let mut changes = Vec::new();
-    for (path, (version, mtime)) in amended(&before, &content.tree, reading, out)? {
+    for (path, (version, mtime)) in amended(database, &before, &content, reading, out)? {
         for op in operations(&tree, &path, &version, mtime) {
             let path = || format!("cannot import '{from}': '{}'", printable(&path));
             let op = guard::checked(&tree, op).with_context(path)?;
@@ -166,8 +161,11 @@ pub(super) fn import(
         store::rotate_safety_copies(&kept)?;
         commit(database, store, &before, &changes)?;
         root_keys::warn(&before.file(root_keys::PATH).unwrap_or_default(), &tree);
-        for line in
-            amend::access_warnings(&rules, &Rules::of(&tree), |dir| before.find(dir).is_some())
+        let exists = |dir: &[u8]| before.find(dir).is_some();
+        let opened = amend::access_warnings(&rules, &Rules::of(&tree), &groups, exists);
+        for line in opened
+            .into_iter()
+            .chain(Effects::of_trees(&before, &tree).warnings())
         {
             eprintln!("{line}");
         }
@@ -193,24 +191,35 @@ pub(super) fn commit(
 
 /// What an import writes, each with its time.
 fn amended(
-    now: &Tree,
-    then: &Tree,
+    database: &Database,
+    current: &Tree,
+    source: &Content,
     reading: &Reading,
     out: &mut dyn Write,
 ) -> Result<BTreeMap<Bytes, (Version, u32)>> {
-    let (at_present, mut all, mut changes) = (in_tree(now), BTreeMap::new(), Vec::new());
-    for (path, entry) in walk(then) {
+    let (at_present, mut all, mut changes) = (in_tree(current), BTreeMap::new(), Vec::new());
+    for (path, entry) in walk(&source.tree) {
         let (path, version) = (Bytes::from(path), Version::new(Some(entry)));
         if at_present(&path)? != version {
             changes.push((path.clone(), version.clone()));
         }
         all.insert(path, (version, entry.mtime));
     }
-    let asked = Asked {
+    let restore = Restore {
+        way: if current.entries().is_empty() {
+            Way::Whole
+        } else {
+            Way::Import
+        },
+        current: &at_present,
+        source: &in_tree(&source.tree),
+        knows_rules: source.source.knows_rules(&source.tree),
+        groups: &secrets::groups_for(current),
+        own_node: &database.node,
         named: &[],
         with_retired_keys: reading.with_retired_keys,
     };
-    for amendment in asked.check((&at_present, &in_tree(then)), &changes)? {
+    for amendment in closed::check(&restore, &changes)? {
         amend::note(&amendment).map_or(Ok(()), |line| writeln!(out, "{line}"))?;
         match amendment.instead {
             Some(instead) => all.insert(amendment.path, (instead, clock::unix_seconds_u32())),

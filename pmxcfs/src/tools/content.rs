@@ -7,10 +7,12 @@ use corosync_os::text::ShellCommand;
 
 use super::{
     Database,
+    effects::Effects,
     loss::{self, Loss},
     repair, secrets,
 };
 use crate::{
+    access_rules::MountGroups,
     files::is_standard_stream,
     fs::Rules,
     memdb::{Inode, Tree},
@@ -193,7 +195,7 @@ impl Content {
         allows_loss: bool,
         out: &mut dyn Write,
     ) -> Result<()> {
-        let Some(loss) = Loss::of_database(database, &self.tree) else {
+        let Ok(present) = database.content() else {
             if let Some(absent) = loss::absent_kinds(&self.source, &self.tree) {
                 writeln!(out, "warning: {absent}")?;
             }
@@ -203,7 +205,9 @@ impl Content {
             }
             return Ok(());
         };
+        let loss = Loss::of_trees(&present.tree, &self.tree);
         loss.warnings()
+            .chain(Effects::of_trees(&present.tree, &self.tree).warnings())
             .try_for_each(|line| writeln!(out, "{line}"))?;
         loss.check(&self.source, allows_loss)
     }
@@ -214,9 +218,10 @@ impl Content {
         &self,
         any_mode: bool,
         staying: Option<&Rules>,
+        groups: &MountGroups,
         is_taken: impl Fn(&[u8]) -> bool,
     ) -> Result<()> {
-        match secrets::exposure(&self.source, &self.tree, staying, is_taken) {
+        match secrets::exposure(&self.source, &self.tree, staying, groups, is_taken) {
             Some(exposure) if exposure.is_certain || !any_mode => bail!(exposure.text),
             _ => Ok(()),
         }

@@ -89,8 +89,10 @@ fn write(database: &Database, target: &Path, is_full: bool, out: &mut dyn Write)
     store::copy(&source.database, copy).with_context(failed)?;
     let report = store::check(copy).ok();
     let exposure = report.as_ref();
-    let exposure =
-        exposure.and_then(|report| secrets::exposure(&source, &report.tree, None, |_| true));
+    let exposure = exposure.and_then(|report| {
+        let groups = secrets::groups_for(&report.tree);
+        secrets::exposure(&source, &report.tree, None, &groups, |_| true)
+    });
     if let Some(exposure) = exposure.filter(|it| it.is_certain) {
         bail!("{}: {}", failed(), exposure.text);
     }
@@ -120,7 +122,9 @@ pub(super) fn restore(
     let failed = || format!("cannot restore '{from}'");
     let content = backup.whole_content().with_context(failed)?;
     content
-        .check_secrets(any_mode, None, |_| true)
+        .check_secrets(any_mode, None, &secrets::groups_for(&content.tree), |_| {
+            true
+        })
         .with_context(failed)?;
     content.print_findings(backup, out)?;
     content

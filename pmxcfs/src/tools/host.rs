@@ -90,7 +90,12 @@ pub(super) fn restore(backup: &Database, reading: &Reading, out: &mut dyn Write)
     let database = Database::new(None);
     let content = backup.whole_content().with_context(failed)?;
     content
-        .check_secrets(reading.any_mode, None, |_| true)
+        .check_secrets(
+            reading.any_mode,
+            None,
+            &super::secrets::groups_for(&content.tree),
+            |_| true,
+        )
         .with_context(failed)?;
     content.print_findings(backup, out)?;
     let is_member = check(&content, &database).with_context(failed)?;

@@ -129,7 +129,8 @@ fn accepted(database: &Database, source: &Source, report: &Report) -> Verdict {
     let (path, version) = (database.path.display(), tree.root().version);
     let mut errors = Vec::new();
     let (lacks, choice) = lacks(database, source, tree);
-    let (code, verdict) = match secrets::exposure(source, tree, None, |_| true) {
+    let groups = secrets::groups_for(tree);
+    let (code, verdict) = match secrets::exposure(source, tree, None, &groups, |_| true) {
         Some(exposure) if exposure.is_certain => {
             errors.push(exposure.text);
             (EXIT_REFUSED, "cannot be restored as it is")
@@ -179,8 +180,8 @@ pub(super) fn size_of_tree(entries: impl fmt::Display, guests: usize) -> String 
 /// What a backup lacks, one line each, and why a restore on this node would need a choice of the user.
 fn lacks(database: &Database, source: &Source, tree: &Tree) -> (Vec<String>, Option<String>) {
     let mut lines = Vec::from_iter(loss::absent_kinds(source, tree));
-    let loss = (!database.is_own).then(|| Loss::of_database(&Database::new(None), tree));
-    let Some(loss) = loss.flatten() else {
+    let present = (!database.is_own).then(|| Database::new(None).content().ok());
+    let Some(loss) = present.flatten().map(|own| Loss::of_trees(&own.tree, tree)) else {
         let unknown = "it may lack files: this host has no database to compare it with";
         lines.extend(source.may_be_selection.then(|| unknown.to_owned()));
         return (lines, None);

@@ -6,15 +6,10 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 
-use super::{Database, lock::RUNS, rollout::ROLLOUTS};
 use crate::{
     closed,
-    history::forget,
-    memdb::{GuestKind, GuestPath, Tree, inside, printable, split},
-    merge::{
-        paths::{is_lock, is_status},
-        record::DIR,
-    },
+    memdb::{GuestKind, GuestPath, Tree, printable, split},
+    merge::paths::is_status,
     source::Source,
 };
 
@@ -74,15 +69,9 @@ pub(super) fn absent_kinds(source: &Source, tree: &Tree) -> Option<String> {
         .then(|| format!("it has no {}", absent.join(", no ")))
 }
 
-/// Whether a path is in a directory that describes the running cluster, which no restore sets back.
-pub(super) fn is_running_state(path: &[u8]) -> bool {
-    let dirs = [DIR.as_bytes(), forget::DIR, RUNS.as_bytes(), ROLLOUTS];
-    is_lock(path) || dirs.iter().any(|dir| inside(path, dir).is_some())
-}
-
 /// A file that stays in any case does not show that an archive has the keys.
 fn is_key(path: &[u8]) -> bool {
-    let stays = is_running_state(path) || is_status(path) || closed::is_lasting(path);
+    let stays = is_status(path) || closed::is_lasting(path);
     PUBLIC_KEYS.contains(&path) || path.starts_with(b"priv/") && !stays
 }
 
@@ -118,10 +107,9 @@ impl Loss {
         }
     }
 
-    /// What `database` loses if `next` replaces its tree. `None` if it has none that can be read.
-    pub(super) fn of_database(database: &Database, next: &Tree) -> Option<Self> {
-        let present = Holdings::of_tree(&database.content().ok()?.tree);
-        Some(Self::new(&present, &Holdings::of_tree(next)))
+    /// What is lost if `next` replaces the `present` tree.
+    pub(super) fn of_trees(present: &Tree, next: &Tree) -> Self {
+        Self::new(&Holdings::of_tree(present), &Holdings::of_tree(next))
     }
 
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {

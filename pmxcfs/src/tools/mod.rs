@@ -10,6 +10,7 @@ mod conflicts;
 mod content;
 mod copies;
 mod diff;
+mod effects;
 mod history;
 mod host;
 mod inspect;

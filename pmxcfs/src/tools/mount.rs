@@ -13,10 +13,11 @@ use std::{
 use anyhow::{Context as _, Result, anyhow, bail};
 use nix::{
     sys::statfs::{FUSE_SUPER_MAGIC, statfs},
-    unistd::{close, geteuid},
+    unistd::{Gid, Group, close, geteuid},
 };
 
 use crate::{
+    access_rules::{MountGroups, PLAIN_MARK},
     address::node_name,
     confwatch,
     fs::RULES,
@@ -129,6 +130,17 @@ impl<'a> Mount<'a> {
         }
     }
 
+    /// Who reads the files without a rule, on this host and on the other nodes.
+    pub(super) fn groups(&self) -> Result<MountGroups> {
+        let id = self.0.metadata()?.gid();
+        let group = Group::from_gid(Gid::from_raw(id)).ok().flatten();
+        let group = group.map_or(id.to_string(), |group| group.name);
+        let own = join(b"nodes", node_name()?.as_bytes());
+        let others = self.list(b"nodes")?.into_iter().filter(|dir| *dir != own);
+        let are_plain = others.map(|dir| self.at(&dir).join(PLAIN_MARK).exists());
+        Ok(MountGroups::new(&group, are_plain))
+    }
+
     /// The paths of all guests, by VMID.
     pub(super) fn guests(&self) -> Result<BTreeMap<u32, Vec<u8>>> {
         let list: serde_json::Value = serde_json::from_slice(self.read(b".vmlist")?.data())?;
@@ -217,6 +229,20 @@ impl<'a> Mount<'a> {
         })
     }
 
+    /// The content of a file that a restore would replace.
+    pub(super) fn in_force(&self, path: &[u8]) -> Result<Vec<u8>> {
+        if path == CONF {
+            return self.active_conf();
+        }
+        Ok(self.read(path)?.data().to_vec())
+    }
+
+    /// Whether the daemon is a member of a cluster, and not standalone or in local mode.
+    fn is_clustered(&self) -> Result<bool> {
+        let members: serde_json::Value = serde_json::from_slice(self.read(b".members")?.data())?;
+        Ok(members.get("cluster").is_some())
+    }
+
     /// A `corosync.conf` as the cluster can take it: with a version above the active one.
     pub(super) fn next_conf(&self, version: &Version) -> Result<Vec<u8>> {
         let Version::File(text) = version else {
@@ -233,6 +259,10 @@ impl<'a> Mount<'a> {
             Some(active).filter(|it| !it.is_empty()),
             &node_name()?,
         )?;
+        // The daemon would refuse it too, but only after all other files were written, and without a reason.
+        if self.is_clustered()? {
+            confwatch::check_split(&text, active).map_err(|why| anyhow!(why))?;
+        }
         Ok(text)
     }
 }

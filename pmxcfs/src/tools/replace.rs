@@ -52,13 +52,19 @@ pub(super) fn run(args: &Replace, reading: &Reading, out: &mut dyn Write) -> Res
     let replaces_rules = is_taken(RULES.as_bytes()) && (has_rules || !args.keep_newer);
     let rules = access::read(&args.mount.mountpoint)?;
     content
-        .check_secrets(args.any_mode, (!replaces_rules).then_some(&rules), is_taken)
+        .check_secrets(
+            args.any_mode,
+            (!replaces_rules).then_some(&rules),
+            &mount.groups()?,
+            is_taken,
+        )
         .with_context(failed)?;
     let scope = Scope {
         path,
         deletes: !args.keep_newer,
         with_conf: args.with_corosync_conf,
         with_retired_keys: reading.with_retired_keys,
+        knows_rules: content.source.knows_rules(&content.tree),
     };
     let mut plan = Plan::new(&mount, &stored(&content.tree), &scope)?;
     match content.source.is_unpacked() {

@@ -12,10 +12,12 @@ use corosync_os::text::ShellCommand;
 
 use super::{
     amend::{self, Asked},
-    loss::{Holdings, Loss, is_running_state},
+    effects::Effects,
+    loss::{Holdings, Loss},
     mount::{Mount, USUAL, is_virtual, order},
 };
 use crate::{
+    closed::{Treatment, Way, treatment},
     confwatch::with_version,
     fs::{RULES, Rules},
     history::forget,
@@ -36,6 +38,8 @@ pub(super) struct Scope<'a> {
     pub(super) deletes: bool,
     pub(super) with_conf: bool,
     pub(super) with_retired_keys: bool,
+    /// Whether a directory without a rule in the wanted tree had none.
+    pub(super) knows_rules: bool,
 }
 
 struct Change {
@@ -62,7 +66,8 @@ pub(super) struct Plan {
 
 /// Whether a path is left as it is, on either side.
 fn is_exempt(path: &[u8]) -> bool {
-    path == CONF || is_virtual(path) || is_running_state(path)
+    use Treatment::{Needed, OnRequest, Skipped};
+    is_virtual(path) || matches!(treatment(path, Way::Undo), OnRequest | Skipped | Needed)
 }
 
 /// Whether going back can change the content of a file.
@@ -73,7 +78,7 @@ pub(super) fn is_restored(path: &[u8]) -> bool {
 /// Whether a path that is never replaced comes back if it is missing: the directory of the locks, and
 /// the status file that every node must have.
 pub(super) fn is_needed(path: &[u8]) -> bool {
-    path == b"priv/lock" || is_status(path) && path.ends_with(b"/lrm_status")
+    treatment(path, Way::Undo) == Treatment::Needed
 }
 
 fn is_replaced(path: &[u8], version: &Version) -> bool {
@@ -122,9 +127,14 @@ impl Plan {
                 changes.any(|it| it.path == dir && it.wanted == Version::Absent)
             };
             let stays = |dir: &[u8]| mount.at(dir).is_dir() && !is_deleted(dir);
-            let warnings = amend::access_warnings(&old, &new, stays);
+            let warnings = amend::access_warnings(&old, &new, &mount.groups()?, stays);
             plan.notes.extend(warnings);
         }
+        let mut effects = Effects::default();
+        for Change { path, wanted, .. } in &plan.changes {
+            effects.add(path, &mount.in_force(path)?, wanted.data());
+        }
+        plan.notes.extend(effects.warnings());
         Ok(plan)
     }
 
@@ -205,10 +215,10 @@ impl Plan {
             named: &[scope.path],
             with_retired_keys: scope.with_retired_keys,
         };
-        let then = |path: &[u8]| Ok(wanted.get(path).cloned().unwrap_or(Version::Absent));
+        let source = |path: &[u8]| Ok(wanted.get(path).cloned().unwrap_or(Version::Absent));
         let changes = self.changes.iter();
         let changes = Vec::from_iter(changes.map(|it| (it.path.clone().into(), it.wanted.clone())));
-        for amendment in asked.check((&|path| mount.read(path), &then), &changes)? {
+        for amendment in asked.check(mount, &source, scope.knows_rules, &changes)? {
             let path = &amendment.path;
             self.changes.retain(|it| it.path != *path);
             if let Some(instead) = &amendment.instead {

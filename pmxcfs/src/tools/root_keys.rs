@@ -4,11 +4,12 @@ use std::fs;
 
 use super::Database;
 use crate::{
+    closed::paths::AUTHORIZED,
     memdb::Tree,
     ssh_keys::{gained, lost},
 };
 
-pub(super) const PATH: &[u8] = b"priv/authorized_keys";
+pub(super) const PATH: &[u8] = AUTHORIZED.as_bytes();
 
 /// A warning, if the `new` content of the file at `path` changes who can log in.
 pub(super) fn warning(path: &[u8], old: &[u8], new: &[u8]) -> Option<String> {

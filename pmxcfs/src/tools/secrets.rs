@@ -1,9 +1,12 @@
-//! Keeps the secrets of an archive from the web server, which can read the files outside of `priv`, and from those
-//! whom an access rule lets in.
+//! Keeps the secrets of an archive from the group of the mount, which can read the files outside of `priv`, and from
+//! those whom an access rule lets in.
 
 use bytes::Bytes;
 
 use crate::{
+    access_rules::MountGroups,
+    address::node_name,
+    daemon::settings,
     fs::{Grant, Rules},
     memdb::{Tree, TreeEntry, components, printable, split},
     source::{Access, Source},
@@ -32,27 +35,39 @@ pub(super) struct Exposure {
     pub(super) text: String,
 }
 
+/// Who would read the files of a tree that have no rule, on this host and on the other nodes.
+pub(super) fn groups_for(tree: &Tree) -> MountGroups {
+    let own = node_name().unwrap_or_default();
+    let others = MountGroups::nodes(tree).filter(|(name, _)| *name != own.as_bytes());
+    MountGroups::new(&settings::group(), others.map(|(_, is_plain)| is_plain))
+}
+
 /// Looks at the paths of `tree`, the content of `source`, for which `is_taken` holds. `staying`: the access rules
 /// of the target, if those in `tree` do not replace them.
 pub(super) fn exposure(
     source: &Source,
     tree: &Tree,
     staying: Option<&Rules>,
+    groups: &MountGroups,
     is_taken: impl Fn(&[u8]) -> bool,
 ) -> Option<Exposure> {
-    let own = Rules::of(tree);
+    let (own, knows_rules) = (Rules::of(tree), source.knows_rules(tree));
     let rules = staying.unwrap_or(&own);
     let files = source.access.iter().filter(|(path, _)| is_taken(path));
     let files = files.filter_map(|(path, access)| {
         let entry = &**tree.find(path)?;
         let [had, grant] = [&own, rules].map(|it| it.grant(path, entry.is_dir()));
         // A stricter rule comes back with its files.
-        let grant = if had.group.is_some() && grant.widens(had) {
+        let is_exposed = groups.expose(grant, had);
+        let grant = groups.widest(if is_exposed && knows_rules {
             had
         } else {
             grant
-        };
-        (!grant.is_private()).then(|| Member::new(path, *access, entry, had, grant))
+        });
+        (!grant.is_private()).then(|| Member {
+            is_from_root: is_exposed && !knows_rules && access.is_for_root(),
+            ..Member::new(path, access, entry, had, grant)
+        })
     });
     let files: Vec<_> = files.collect();
     let mut secrets = files
@@ -85,33 +100,33 @@ pub(super) fn exposure(
 /// A file or directory of an archive, and what it gets in the tree.
 struct Member<'a> {
     path: &'a [u8],
-    access: Access,
+    access: &'a Access,
     entry: &'a TreeEntry,
     grant: Grant<'a>,
     /// Whether those who can read it in the tree could read it where it was packed.
     has_same_readers: bool,
+    /// Whether only root could read it, as without a rule on a plain host, and its directory has been opened.
+    is_from_root: bool,
 }
 
 impl<'a> Member<'a> {
     /// `had` is what the archive's own rules give it.
     fn new(
         path: &'a [u8],
-        access: Access,
+        access: &'a Access,
         entry: &'a TreeEntry,
         had: Grant<'_>,
         grant: Grant<'a>,
     ) -> Self {
-        let usual = Grant {
-            group: None,
-            mode: 0o640,
-        };
         let keeps_rule = had.group.is_some() && !grant.widens(had) && access.mode & 0o040 != 0;
         Self {
             path,
             access,
             entry,
             grant,
-            has_same_readers: keeps_rule || access.is_shared() && !grant.widens(usual),
+            has_same_readers: keeps_rule
+                || access.is_read_by(grant.group_name()) && !grant.is_public(),
+            is_from_root: false,
         }
     }
 }
@@ -164,6 +179,8 @@ fn suspicion(member: &Member<'_>) -> Option<String> {
         "a private key"
     } else if Source::is_archive(&entry.data()) {
         "an archive"
+    } else if member.is_from_root {
+        "only root could read it"
     } else {
         return None;
     };

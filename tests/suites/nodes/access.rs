@@ -357,6 +357,81 @@ fn undo_keeps_the_stricter_rule() {
     }
 }
 
+#[test]
+fn restores_open_nothing_on_a_plain_host() {
+    let lab = or_skip!(available(&needs::MOUNTS).then(|| Lab::new(1).unwrap()));
+    let host = lab.host(1);
+    host.run("touch /etc/pmxcfs.plain");
+    let daemon = Pmxcfs::start(host, &[]).unwrap();
+    let (open, read) = (
+        "pmxcfs access set nginx www-data 0640",
+        "cat /etc/pve/nginx/key",
+    );
+    let last = |path: &str| {
+        let versions = sh_on(host, &format!("pmxcfs history --json {path}"));
+        let versions: Vec<Value> = serde_json::from_str(&versions).unwrap();
+        versions.last().unwrap()["before"].as_u64().unwrap()
+    };
+    let stays_closed = |restore: &str| {
+        let said = sh_on(host, &format!("cd /root; pmxcfs {restore} 2>&1"));
+        assert_contains(&said, "the stricter access rule applies: none for 'nginx'");
+        assert!(!can(host, WEB, read), "{restore}");
+        assert_contains(&host.run(read), "PRIVATE KEY");
+    };
+
+    // An old rule meets a new key.
+    sh_on(
+        host,
+        &format!("{open}; pmxcfs backup /root/open.db; pmxcfs access remove nginx"),
+    );
+    let removal = last(RULES);
+    host.run("echo '-----BEGIN PRIVATE KEY-----' >/etc/pve/nginx/key; echo x >/etc/pve/nginx/note");
+    let key = last("nginx/key");
+    stays_closed(&format!("history restore /etc/pve --before {removal}"));
+    stays_closed("replace --yes --keep-newer open.db");
+
+    // An old key meets a new rule.
+    let pack = "cd /root; pmxcfs backup closed.db; pmxcfs export closed.tar; tar -cf part.tar -C /etc/pve nginx/note";
+    sh_on(host, pack);
+    assert_contains(
+        &host.run("tar -tvf /root/closed.tar nginx/key"),
+        "-rw-r----- root/root",
+    );
+    let reopen = || sh_on(host, &format!("rm -f /etc/pve/nginx/*; {open}"));
+    for restore in [
+        &format!("history restore nginx/key {key}"),
+        &format!("history restore nginx --before {}", key + 1),
+        "replace --yes closed.db nginx",
+        "replace --yes closed.tar nginx",
+    ] {
+        reopen();
+        stays_closed(restore);
+    }
+    // An archive without the rules takes none away.
+    reopen();
+    let part = "pmxcfs replace --yes --from . /root/part.tar nginx";
+    assert_contains(&refusal(host, part), "only root could read it");
+    sh_on(host, &format!("{part} --any-mode"));
+    assert!(can(host, WEB, "cat /etc/pve/nginx/note"));
+
+    // An export goes back whole, whatever its files are.
+    let fill =
+        "pmxcfs access remove nginx; mkdir /etc/pve/app; cp /root/open.db /etc/pve/app/shadow";
+    sh_on(
+        host,
+        &format!("{fill}; pmxcfs export /root/all.tar; rm -r /etc/pve/app"),
+    );
+    sh_on(
+        host,
+        "pmxcfs replace --yes /root/all.tar; cmp /root/open.db /etc/pve/app/shadow",
+    );
+
+    sh_on(host, "cp /dev/null /etc/pve/nginx/key");
+    daemon.stop_ok().unwrap();
+    let said = sh_on(host, "pmxcfs restore /root/open.db");
+    assert_contains(&said, "none for 'nginx'");
+}
+
 /// Does `work` while `www-data` keeps trying to read `db/key` on a host.
 fn while_web_reads(host: &Host, work: impl FnOnce()) {
     let script =

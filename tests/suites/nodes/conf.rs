@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use nix::errno::Errno;
+use serde_json::Value;
 use tests::expect::{assert_contains, await_ok, await_true};
 use tests::files;
-use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE, await_writable};
 use tests::lab::compare::await_equal;
 use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::Pmxcfs;
@@ -16,7 +17,7 @@ use tests::lab::{Host, Lab, available, needs};
 use tests::or_skip;
 use tests::wait::now;
 
-use crate::support::{NODES, holds_on_all, settle, sh, stop, three_nodes};
+use crate::support::{NODES, holds_on_all, in_local_mode, merged, settle, sh, stop, three_nodes};
 
 const HOST_FILE: &str = "/etc/corosync/corosync.conf";
 
@@ -58,6 +59,101 @@ fn edited_configuration_applies_to_all_or_none() {
     cluster.start_pmxcfs(3, &[]).unwrap();
     in_force(&cluster, &settings);
     settle(&cluster);
+}
+
+#[test]
+fn no_save_splits_the_cluster() {
+    let mut cluster = or_skip!(three_nodes());
+    let with_nodes = |count, config_version| {
+        let mut settings = Settings::new(count);
+        settings.config_version = config_version;
+        settings.render()
+    };
+    // The history gets a version for one node, as that of every cluster has.
+    let history = "pmxcfs history --json corosync.conf";
+    in_local_mode(&mut cluster, 1, |cluster| {
+        let active = sh(cluster, 1, "cat /etc/pve/corosync.conf");
+        install(cluster, 1, with_nodes(1, 2).as_bytes()).unwrap();
+        sh(cluster, 1, "pmxcfs backup /root/one.db");
+        install(cluster, 1, active.as_bytes()).unwrap();
+    });
+    merged(&mut cluster);
+    let versions: Vec<Value> =
+        serde_json::from_str(&sh(&cluster, 1, &format!("{history} --all"))).unwrap();
+    let one = versions
+        .iter()
+        .find(|it| it["size"] == with_nodes(1, 2).len());
+    let one = one.unwrap()["version"].as_str().unwrap();
+
+    sh(&cluster, 1, "echo later >/etc/pve/note");
+    for restore in [
+        &format!("history restore corosync.conf {one}"),
+        &format!("history restore corosync.conf {one} --dry-run"),
+        "replace --yes --with-corosync-conf /root/one.db",
+    ] {
+        let said = sh(
+            &cluster,
+            1,
+            &format!("if pmxcfs {restore} 2>&1; then exit 1; fi"),
+        );
+        assert_contains(&said, "it drops n2, n3, which are connected");
+    }
+    assert_eq!(sh(&cluster, 1, "cat /etc/pve/note"), "later\n");
+    let refused = install(&cluster, 1, with_nodes(1, 2).as_bytes());
+    assert_eq!(files::errno(refused), Errno::EINVAL);
+    // As vim does.
+    let path = cluster.path(1, "corosync.conf");
+    fs::rename(&path, cluster.path(1, "corosync.conf~")).unwrap();
+    fs::File::create(&path).unwrap();
+    let refused = files::rewrite(&path, with_nodes(1, 2).as_bytes());
+    assert_eq!(files::errno(refused), Errno::EINVAL);
+    assert_contains(&cluster.pmxcfs(1).unwrap().log(), "the cluster would split");
+    install(&cluster, 1, with_nodes(3, 2).as_bytes()).unwrap();
+
+    // One at a time is allowed, however quickly.
+    sh(&cluster, 1, "pmxcfs backup /root/three.db");
+    for (count, version) in [(2, 3), (1, 4)] {
+        install(&cluster, 1, with_nodes(count, version).as_bytes()).unwrap();
+    }
+    for (id, is_writable) in [(2, false), (3, false), (1, true)] {
+        await_writable(cluster.lab.host(id), is_writable).unwrap();
+    }
+    let said = sh(
+        &cluster,
+        1,
+        "pmxcfs replace --dry-run --with-corosync-conf /root/three.db",
+    );
+    assert_contains(&said, "warning: this adds nodes to the cluster: n2, n3\n");
+}
+
+#[test]
+fn nodes_that_are_off_are_dropped_and_named() {
+    let mut cluster = or_skip!(three_nodes());
+    let mut settings = Settings::new(1);
+    settings.config_version += 1;
+    fs::write(
+        cluster.lab.host(1).path("/root/corosync.conf"),
+        settings.render(),
+    )
+    .unwrap();
+    for id in [2, 3] {
+        cluster.lab.power_off(id);
+    }
+    await_writable(cluster.lab.host(1), false).unwrap();
+    let force = || cluster.lab.host(1).sh_ok("corosync-quorumtool -e 1");
+    await_ok(SYNC_DEADLINE, "forced quorum", force);
+    await_writable(cluster.lab.host(1), true).unwrap();
+    let restore =
+        "tar -cC /root corosync.conf | pmxcfs replace --yes --any-mode --from . - corosync.conf";
+    let said = sh(&cluster, 1, restore);
+    assert_contains(
+        &said,
+        "warning: this drops nodes from the cluster: n2, n3\n",
+    );
+    assert_eq!(
+        sh(&cluster, 1, "cat /etc/pve/corosync.conf"),
+        settings.render()
+    );
 }
 
 #[test]
@@ -295,8 +391,7 @@ fn file_that_stops_a_program_on_any_node_is_rejected() {
             .host(1)
             .path("/run/pve-cluster/replication.json");
         await_true(SYNC_DEADLINE, words, || {
-            let report: serde_json::Value =
-                serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+            let report: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
             let programs = report["nodes"][1]["programs"].as_str().unwrap_or_default();
             programs.starts_with("corosync=") && programs.ends_with(words)
         });

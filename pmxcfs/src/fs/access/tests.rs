@@ -140,8 +140,18 @@ fn edit_keeps_other_lines_and_comments() {
 fn widened_names_directories_with_new_readers() {
     let old = Rules::parse(b"a g 640\nb g 640\nc g 600\nd g 644\ne g 640\nf www-data 640");
     let new = Rules::parse(b"a g 750\nb h 640\nd h 640\ne g 644\nx root 640\ny g 640");
-    let dirs = Vec::from_iter(new.0.widened(&old.0).into_iter().map(|(dir, _)| dir));
-    assert_eq!(dirs, ["b", "c", "e", "y"]);
+    for (group, wanted) in [
+        ("www-data", "b c e y"),
+        ("root", "b e y"),
+        ("adm", "b c e f y"),
+    ] {
+        let groups = crate::access_rules::MountGroups::new(group, []);
+        let widened = new.0.widened(&old.0, &groups).into_iter();
+        assert_eq!(
+            Vec::from_iter(widened.map(|(dir, _)| dir)).join(" "),
+            wanted
+        );
+    }
 }
 
 #[test]

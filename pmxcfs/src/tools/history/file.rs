@@ -14,10 +14,11 @@ use crate::{
     access_rules::{RULES, is_blank},
     history::{Event, Kind, Listed, Origin, forget::is_covered},
     memdb::{GuestPath, printable},
-    merge::record::Version as Wanted,
+    merge::{paths::CONF, record::Version as Wanted},
     tools::{
-        amend::Asked,
+        amend::{self, Asked},
         diff,
+        effects::Effects,
         mount::{Mount, is_mounted},
         root_keys,
     },
@@ -215,9 +216,27 @@ impl<'a> Versions<'a> {
                 "cannot restore '{name}': its VMID is in use by '{target}'; 'pmxcfs history show' prints the content"
             );
         }
+        let asked = Asked {
+            named: &[&path],
+            ..Asked::default()
+        };
+        let (wanted, rules) = (
+            Wanted::File(data.clone()),
+            self.last_rules_of(self.find(number)?.listed),
+        );
         if is_dry {
-            if let Some(warning) = root_keys::warning(&path, mount.read(&path)?.data(), data) {
-                writeln!(out, "{warning}")?;
+            if path == CONF {
+                let checked = mount.next_conf(&wanted);
+                checked.with_context(|| format!("cannot restore '{name}'"))?;
+            }
+            let (old, amendments) = (
+                mount.in_force(&path)?,
+                asked.check_file(&mount, &path, &wanted, rules)?,
+            );
+            let lines = amendments.iter().filter_map(amend::note);
+            let lines = lines.chain(root_keys::warning(&path, &old, data));
+            for line in lines.chain(Effects::of_file(&path, &old, data).warnings()) {
+                writeln!(out, "{line}")?;
             }
             return Ok(writeln!(
                 out,
@@ -231,12 +250,7 @@ impl<'a> Versions<'a> {
                 mountpoint.display()
             );
         }
-        let asked = Asked {
-            named: &[&path],
-            ..Asked::default()
-        };
-        let rules = self.last_rules_of(self.find(number)?.listed);
-        match asked.put(&mount, &path, &Wanted::File(data.clone()), rules)? {
+        match asked.put(&mount, &path, &wanted, rules)? {
             Some(amendment) if amendment.instead.is_none() => {
                 Ok(writeln!(out, "nothing was changed")?)
             }

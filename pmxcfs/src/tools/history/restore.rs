@@ -18,7 +18,7 @@ use super::{
     reader::Reader,
 };
 use crate::{
-    closed::keys::RETIRED,
+    closed::paths::RETIRED,
     daemon::{Reading, RestoreTo},
     history::State,
     memdb::{GuestPath, inside, printable, split},
@@ -63,6 +63,7 @@ pub(super) fn run(
         deletes: to.delete,
         with_conf: to.with_corosync_conf,
         with_retired_keys: reading.with_retired_keys,
+        knows_rules: true,
     };
     let then = Then::new(&past, version, path);
     let mut plan = Plan::new(&mount, &then.files, &scope).with_context(failed)?;

@@ -31,7 +31,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use corosync_os::{locks::Unpoisoned as _, text};
 use nix::{errno::Errno, sys::signal::Signal};
 
-pub(super) use self::{held::ClusterLock, list::list, period::RUNS};
+pub(super) use self::{held::ClusterLock, list::list};
 use self::{
     held::{Failure, TRUSTED_FOR, explain},
     job::Job,

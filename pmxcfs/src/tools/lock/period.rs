@@ -21,7 +21,7 @@ use super::place::{Place, errno, make_dirs};
 use crate::{address::node_name, memdb::printable};
 
 /// Has a file for each lock, with the line `TIME NODE`.
-pub(in crate::tools) const RUNS: &str = "priv/pmxcfs-runs";
+const RUNS: &str = "priv/pmxcfs-runs";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Run {

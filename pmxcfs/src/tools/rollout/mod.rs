@@ -24,7 +24,6 @@ use corosync_os::text;
 use nix::sys::statfs::fstatfs;
 use serde_json::Value;
 
-pub(super) use self::record::ROLLOUTS;
 pub use self::record::{StoppedRollout, stopped_rollouts};
 use self::{
     held::Held,

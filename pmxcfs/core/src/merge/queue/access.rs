@@ -11,7 +11,8 @@ use sha2::{Digest as _, Sha256};
 use super::{MergeQueue, chunk::Chunk};
 use crate::{
     access_rules::{
-        Edits, LAST_RULES, RULES, RuleSet, directory, directory_of, edited, is_blank, text_of,
+        Edits, LAST_RULES, MountGroups, RULES, Rule, RuleSet, directory, directory_of, edited,
+        is_blank, text_of,
     },
     memdb::{Op, Tree},
     merge::{
@@ -53,8 +54,8 @@ impl MergeQueue {
         // Each side's copy is of its own rules.
         found.retain(|change| change.path != LAST_RULES);
         found.sort_by_key(is_of_rules);
-        let own = RuleSet::of(trees.own);
-        if own.is_empty() {
+        let (own, groups) = (RuleSet::of(trees.own), MountGroups::of(trees.cluster));
+        if own.is_empty() && !groups.restrict() {
             return;
         }
         // The guard of waiting changes may have gone into the tree that is given up.
@@ -67,12 +68,21 @@ impl MergeQueue {
             let new = own.iter().filter(|(dir, it)| base.get(dir) != Some(it));
             dirs.extend(new.map(|(dir, _)| dir));
         }
-        let rule_of = |dir: &&str| Some(((*dir).to_owned(), Some(own.get(dir)?.clone())));
+        let theirs = RuleSet::of(trees.cluster);
+        let rule_of = |dir: &&str| {
+            // The text of a guard has only rules, so root's stands for none in a directory that the cluster has opened.
+            let is_opened = groups.expose(theirs.grant(dir), own.grant(dir));
+            let rule = own.get(dir).cloned();
+            let rule = rule.or(is_opened.then(|| Rule::only_root(0o600)))?;
+            Some(((*dir).to_owned(), Some(rule)))
+        };
         let needed: Edits = dirs.iter().filter_map(rule_of).collect();
         if needed.is_empty() {
             return;
         }
-        let edits = RuleSet::of(trees.cluster).stricter(&own, dirs);
+        let text = edited(HEADING, &needed);
+        let dirs = needed.keys().map(String::as_str);
+        let edits = theirs.stricter(&RuleSet::parse(text.as_bytes()), dirs, &groups);
         if !edits.is_empty() {
             let guarded = Sha256::digest(edited(&text_of(trees.cluster), &edits));
             let changes = found.iter_mut().filter(|it| is_of_rules(it));
@@ -81,7 +91,7 @@ impl MergeQueue {
             }
         }
         self.put_first(vec![OfflineChange {
-            wanted: Version::File(edited(HEADING, &needed).into()),
+            wanted: Version::File(text.into()),
             is_guard: true,
             ..OfflineChange::deletion(RULES.into(), trees.node.now)
         }]);
@@ -144,7 +154,8 @@ impl MergeQueue {
             true => origin.iter().map(|(dir, _)| dir).collect(),
             false => filled(open.into_iter()),
         };
-        RuleSet::of(tree).stricter(&origin, dirs)
+        let guarded = dirs.into_iter().filter(|dir| origin.has_rule(dir));
+        RuleSet::of(tree).stricter(&origin, guarded, &MountGroups::of(tree))
     }
 
     /// Holds back a change of the rules that would open more than the admin who made it has seen.
@@ -171,7 +182,8 @@ impl MergeQueue {
         // It overrules the other side's rules.
         let is_contested = self.conflicts.iter().any(|(_, it)| is_of_rules(it));
         let unseen = BTreeSet::from_iter(paths.iter().filter_map(|path| directory_of(path)));
-        let mut opened = new.widened(&old).into_iter().map(|(dir, _)| dir);
+        let groups = MountGroups::of(tree);
+        let mut opened = new.widened(&old, &groups).into_iter().map(|(dir, _)| dir);
         match opened.find(|dir| is_contested || unseen.contains(dir)) {
             Some(dir) => Verdict::Conflict(
                 format!("it would open '{dir}', where the cluster has changes too").into(),

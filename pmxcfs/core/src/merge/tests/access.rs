@@ -94,6 +94,29 @@ fn rule_that_the_cluster_has_removed_returns_with_a_file() {
 }
 
 #[test]
+fn files_without_a_rule_are_restricted_on_plain_nodes() {
+    let plain = || {
+        let mut base = Tree::new();
+        let mut editor = Editor(&mut base, 1);
+        editor.mkdir("priv").put("db/old", "old");
+        editor.put("nodes/n1/plain", "").put(RULES, "#\n");
+        let mut world = World::new(base);
+        world.session = Some(1);
+        world
+    };
+    const OPEN: &str = "db www-data 0640\n";
+    let mut world = plain();
+    world.offline().put("db/key", "secret");
+    world.online().put(RULES, OPEN);
+    assert_eq!(merged(&world).text(RULES).unwrap(), CLOSED);
+
+    let mut world = plain();
+    world.offline().put(RULES, OPEN);
+    world.online().put("db/key", "theirs");
+    assert_eq!(conflicting(&merged(&world)), [RULES]);
+}
+
+#[test]
 fn conflict_keeps_its_rule_and_is_not_named_in_the_log() {
     let mut world = world(Some(CLOSED));
     world.offline().put("db/key", "secret");
