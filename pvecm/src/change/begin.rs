@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use nix::unistd::geteuid;
 use pmxcfs::closed::keys::revoked;
+use pmxcfs::closed::paths::AUTHORIZED;
 
 use super::unfinished::give_back_votes;
 use crate::error::{CommandError, CommandResult};
@@ -88,7 +89,7 @@ fn keeping_keys_revoked(
 ) -> CommandResult<Option<Recovered>> {
     let read = |path: PathBuf| files::read(&path).ok().flatten();
     let own = || read(host.paths.ssh("authorized_keys"));
-    let shared = || read(host.paths.pve("priv/authorized_keys"));
+    let shared = || read(host.paths.pve(AUTHORIZED));
     let (before, ledger) = (
         own().unwrap_or_default(),
         ssh::ledger_text(host).unwrap_or_default(),

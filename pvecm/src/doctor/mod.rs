@@ -283,6 +283,7 @@ impl Report {
             findings.extend(root_login::check(host, &facts));
         }
         findings.extend(rotation::check(host));
+        findings.extend(rotation::retired(host));
         findings.extend(storage::check(host, &facts));
         findings.extend(strays::check(host));
         findings.extend(units::check(host, &facts));

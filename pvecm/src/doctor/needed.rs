@@ -15,7 +15,7 @@ const CHECK: &str = "files";
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CA: &str = "pve-root-ca.pem";
 const CA_KEY: &str = "priv/pve-root-ca.key";
-const ROOT_KEYS: &str = "priv/authorized_keys";
+const ROOT_KEYS: &str = pmxcfs::closed::paths::AUTHORIZED;
 
 /// Each file, and what fails without it.
 const OF_CLUSTER: [(&str, &str); 6] = [

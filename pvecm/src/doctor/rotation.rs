@@ -1,10 +1,13 @@
-//! Reports a replacement of the cluster's keys that has not ended.
+//! Reports a replacement of the cluster's keys that has not ended, and damage to the record of those that have.
 
 use std::time::Duration;
 
+use pmxcfs::closed::ledger::first_bad_line;
+use pmxcfs::closed::paths::RETIRED;
+
 use super::{Check, Finding};
 use crate::host::keys::rotation::{self, UNFINISHED};
-use crate::host::{Host, wait};
+use crate::host::{Host, files, wait};
 
 /// Time limit for looking at the mount.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -18,4 +21,17 @@ pub(super) fn check(host: &Host) -> Option<Finding> {
             "'pvecm rotate-keys', unless it is running",
         )
     })
+}
+
+pub(super) fn retired(host: &Host) -> Option<Finding> {
+    let path = host.paths.pve(RETIRED);
+    let subject = path.display().to_string();
+    let text = wait::with_timeout(TIMEOUT, move || files::read(&path))?.ok()??;
+    let line = first_bad_line(&text)?;
+    Some(Check::new("key", &subject).warn(
+        format!(
+            "line {line} is not of the form 'PATH NUMBER', so an undo can bring a retired key back"
+        ),
+        format!("correct that line; 'pmxcfs history diff {RETIRED}' shows the last change"),
+    ))
 }

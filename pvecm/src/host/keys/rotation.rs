@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use pmxcfs::closed::paths::ROTATION;
+
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, SECRET};
 use crate::host::{Paths, pve};
@@ -9,7 +11,7 @@ use crate::host::{Paths, pve};
 pub(crate) const UNFINISHED: &str = "'pvecm rotate-keys' is running, or was interrupted";
 
 pub(crate) fn path(paths: &Paths) -> PathBuf {
-    paths.pve("priv/rotate-keys.unfinished")
+    paths.pve(ROTATION)
 }
 
 pub(crate) fn is_unfinished(paths: &Paths) -> bool {

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+pub(super) use pmxcfs::closed::paths::{EVER_AUTHORIZED as SHARED, IDENTITY};
 use serde::{Deserialize, Serialize};
 
 use super::keys::Keys;
@@ -19,11 +20,6 @@ use crate::host::Paths;
 use crate::host::changes::Changes;
 use crate::host::files::{self, SECRET};
 
-/// The cluster's ledger, in the tree.
-pub(super) const SHARED: &str = "priv/authorized_keys.ledger";
-/// A random number that distinguishes the cluster from others of the same name. It has its own file, since 0.1.3
-/// would drop it from the ledger.
-pub(super) const IDENTITY: &str = "priv/authorized_keys.cluster";
 const HEADER: &str =
     "# Written by pvecm. Keys that are here and not in authorized_keys were revoked.\n";
 /// The oldest keys beyond this number are forgotten; the rest fill a quarter of the largest file.
@@ -56,12 +52,7 @@ impl Ledger {
     }
 
     pub(super) fn parse(text: &[u8]) -> Self {
-        let text = String::from_utf8_lossy(text);
-        let entry = |line: &str| {
-            let (key, number) = line.split_once(' ')?;
-            Some((key.to_owned(), number.parse().ok()?))
-        };
-        Self(text.lines().filter_map(entry).collect())
+        Self(pmxcfs::closed::ledger::numbers(text))
     }
 
     pub(super) fn text(&self) -> String {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pmxcfs::closed::paths::{EXPOSED, UNPURGED};
+
 use super::edits::without;
 use super::keys::{Key, Keys, entries, fingerprints, lines};
 use super::nodes::{ever_recorded, members, recorded};
@@ -11,16 +13,12 @@ use crate::host::changes::Changes;
 use crate::host::files::{self, SECRET};
 use crate::host::{Host, pve};
 
-/// The shared keys of the nodes that were purged, in the tree.
-const SHARED: &str = "priv/authorized_keys.exposed";
-/// The keys of the nodes that were removed and not purged. Their directories may be deleted by hand.
-const UNPURGED: &str = "priv/authorized_keys.removed";
 /// Advice on such a key.
 pub(crate) const RENEW: &str = "to replace that key, run 'pvecm rotate-keys' on a member";
 
 /// Notes that a node that is being purged shares these keys.
 pub(super) fn note(changes: &mut Changes<'_>, node: &str, keys: &[Key]) -> CommandResult {
-    add(changes, SHARED, node, keys)
+    add(changes, EXPOSED, node, keys)
 }
 
 /// Notes the keys of a node that is being removed, in place of those of an earlier node of that name.
@@ -67,7 +65,7 @@ fn add(changes: &mut Changes<'_>, file: &str, node: &str, keys: &[Key]) -> Comma
 /// The root keys of each removed node, as far as the cluster knows them, and of one that is `leaving`.
 fn by_node(host: &Host, leaving: Option<&str>) -> CommandResult<BTreeMap<String, Keys>> {
     let mut all: BTreeMap<String, Keys> = BTreeMap::new();
-    for entry in entries(&files::read(&host.paths.pve(SHARED))?.unwrap_or_default()) {
+    for entry in entries(&files::read(&host.paths.pve(EXPOSED))?.unwrap_or_default()) {
         let node = String::from_utf8_lossy(entry.comment).into_owned();
         all.entry(node).or_default().insert(entry.key.fingerprint());
     }
