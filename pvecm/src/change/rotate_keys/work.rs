@@ -16,7 +16,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::ring;
 use crate::host::keys::cert::{self, authkey, rollover};
 use crate::host::keys::token::Tokens;
-use crate::host::keys::{retired, rotation, ssh};
+use crate::host::keys::{rotated, rotation, ssh};
 use crate::host::services::START_MESSAGING;
 use crate::host::system::ThisMachine;
 use crate::host::undo::journal;
@@ -51,7 +51,7 @@ pub(super) fn run(node: Node<'_>, task: Task, input: &str) -> CommandResult<Stri
         }
         Task::Begin => {
             rotation::begin(&host.paths)?;
-            retire(host)?;
+            rotated::retire(host)?;
         }
         Task::Purge => return purge(host),
         Task::RootKey => return Ok(ssh::renew_root_key(host)?.join("\n")),
@@ -130,23 +130,6 @@ pub(super) fn removed_nodes(host: &Host) -> CommandResult<Vec<NodeName>> {
     Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
 }
 
-/// Retires the keys that the rotation replaces: at its start, and again at its end, for the backups in between.
-fn retire(host: &Host) -> CommandResult {
-    let mut names = vec![
-        "authkey.pub",
-        "authkey.pub.old",
-        "priv/authkey.key",
-        "pve-www.key",
-        retired::TOKENS,
-        retired::NODE_KEYS,
-        retired::NODE_CERTIFICATES,
-    ];
-    if rollover::is_possible(host)? {
-        names.extend(retired::AUTHORITY);
-    }
-    retired::note(&host.paths, &names, &cert::certified_elsewhere(host)?)
-}
-
 fn purge(host: &Host) -> CommandResult<String> {
     let mut said = String::new();
     for name in removed_nodes(host)? {
@@ -195,6 +178,6 @@ fn finish(node: Node<'_>) -> CommandResult {
             files::remove(&host.paths.node(&name, "pve-ssl.pem"))?;
         }
     }
-    retire(host)?;
+    rotated::retire(host)?;
     rotation::end(&host.paths)
 }

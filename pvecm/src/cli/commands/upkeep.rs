@@ -10,8 +10,8 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::{ring, state};
 use crate::host::keys::cert::authkey;
 use crate::host::keys::cert::rollover::{self, Phase};
-use crate::host::keys::ssh;
 use crate::host::keys::updatecerts::{self, UpdateOptions};
+use crate::host::keys::{rotated, ssh};
 use crate::host::pve::{self, State};
 use crate::host::replication::Replication;
 use crate::host::system::ThisMachine;
@@ -32,6 +32,8 @@ pub(super) struct Upkeep {
     host: Host,
     /// None if keys and certificates are left to another service.
     renew_at: Option<Instant>,
+    /// When to look for a rotation of the keys that is not on record; none once that is done.
+    search_at: Option<Instant>,
     ask_at: Instant,
     /// Pause after the other nodes were asked; it grows while nothing helps.
     pause: Duration,
@@ -63,6 +65,7 @@ impl Upkeep {
         Self {
             host,
             renew_at: Some(now() + if is_checked { RETRY } else { Duration::ZERO }),
+            search_at: Some(now()),
             ask_at: now() + TURN,
             pause: TURN,
             is_stopped_on_purpose: false,
@@ -86,7 +89,9 @@ impl Upkeep {
             State::Writable => {
                 (self.ask_at, self.pause) = (now() + 2 * TURN, TURN);
                 self.is_stopped_on_purpose = false;
-                ssh::keep_ledger(&self.host).and(self.renew())
+                ssh::keep_ledger(&self.host)
+                    .and(self.renew())
+                    .and(self.record_rotation())
             }
             State::ReadOnly if now() >= self.ask_at => self.catch_up(),
             State::ReadOnly | State::Unmounted => return None,
@@ -95,6 +100,18 @@ impl Upkeep {
             .err()
             .filter(|it| self.last_failure.as_ref() != Some(it))?;
         Some(self.last_failure.insert(failure))
+    }
+
+    fn record_rotation(&mut self) -> CommandResult {
+        if self.search_at.is_none_or(|at| now() < at) {
+            return Ok(());
+        }
+        self.search_at = Some(now() + RETRY);
+        if rotated::retire_unrecorded(&self.host)? {
+            notice("the keys that an earlier release has replaced are noted as retired");
+        }
+        self.search_at = None;
+        Ok(())
     }
 
     fn renew(&mut self) -> CommandResult {

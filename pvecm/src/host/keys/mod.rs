@@ -11,6 +11,7 @@
 pub mod cert;
 pub(crate) mod login_link;
 pub(crate) mod retired;
+pub(crate) mod rotated;
 pub(crate) mod rotation;
 pub mod ssh;
 pub mod token;

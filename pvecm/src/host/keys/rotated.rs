@@ -1,0 +1,68 @@
+//! Retires the keys that `rotate-keys` replaces, and those that release 0.1.4 has replaced without a record.
+
+use std::time::Duration;
+
+use pmxcfs::closed::ledger;
+use pmxcfs::closed::paths::{NODE_CERTIFICATES, NODE_KEYS, RETIRED, ROTATION, TOKENS};
+use pmxcfs::tools::PathHistory;
+
+use super::cert;
+use super::cert::rollover::{self, Phase};
+use super::retired;
+use crate::error::{CommandError, CommandResult};
+use crate::host::{Host, files, wait};
+
+/// Only a rotation retires this key.
+const CSRF_KEY: &str = "pve-www.key";
+/// Time limit for reading the history, which may ask other nodes.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A rotation calls this at its start, and again at its end, for the backups in between.
+pub(crate) fn retire(host: &Host) -> CommandResult {
+    let mut names = vec![
+        "authkey.pub",
+        "authkey.pub.old",
+        "priv/authkey.key",
+        CSRF_KEY,
+        TOKENS,
+        NODE_KEYS,
+        NODE_CERTIFICATES,
+    ];
+    if rollover::is_possible(host)? {
+        names.extend(retired::AUTHORITY);
+    }
+    retired::note(&host.paths, &names, &cert::certified_elsewhere(host)?)
+}
+
+/// Retires the keys of a rotation, or of a finished rollover, that the history shows and the ledger does not. Returns
+/// whether there was one.
+pub(crate) fn retire_unrecorded(host: &Host) -> CommandResult<bool> {
+    let text = files::read(&host.paths.pve(RETIRED))?.unwrap_or_default();
+    let (noted, [_, next_key, ca_key]) = (ledger::numbers(&text), retired::AUTHORITY);
+    if !noted.contains_key(CSRF_KEY) && has_existed(host, ROTATION)? {
+        return retire(host).map(|()| true);
+    }
+    let is_idle = || rollover::phase(host) == Phase::None;
+    if noted.contains_key(ca_key) || !has_existed(host, next_key)? || !is_idle() {
+        return Ok(false);
+    }
+    let names = [&retired::AUTHORITY[..], &[NODE_CERTIFICATES]].concat();
+    retired::note(&host.paths, &names, &cert::certified_elsewhere(host)?).map(|()| true)
+}
+
+/// Whether the history has a version of a file. A part that is missing here is left to the node that has it.
+fn has_existed(host: &Host, path: &'static str) -> CommandResult<bool> {
+    if !host.paths.database("history").exists() {
+        return Ok(false);
+    }
+    let database = host.paths.database("config.db");
+    let read = move || PathHistory::read(&database, path).map(|history| history.contents());
+    let cause = match wait::with_timeout(HISTORY_TIMEOUT, read) {
+        Some(Ok(versions)) => return Ok(!versions.is_empty()),
+        Some(Err(error)) => format!("{error:#}"),
+        None => "it does not answer".to_owned(),
+    };
+    Err(CommandError::failed(format!(
+        "cannot search the history for keys that were replaced: {cause}"
+    )))
+}
