@@ -52,8 +52,17 @@ export function historyView(names) {
   /** @param {Change} change */
   const restore = async ({ path, version }) => {
     const text = `${path} gets the content of version ${version} on all nodes. The present content stays in the history.`;
+    const wanted = { path, version: version ?? '' };
+    const effects = effectsOf((await get('/pvecm/restore', wanted)).text);
     if (!(await ask('Restore this version?', 'Restore', element('p', {}, text)))) return;
-    await post('/pvecm/restore', { path, version: version ?? '' });
+    if (effects.length > 0) {
+      const question =
+        path === 'corosync.conf'
+          ? 'Change the nodes of the cluster?'
+          : 'Change more than the file?';
+      if (!(await ask(question, 'Restore', ...effects))) return;
+    }
+    await post('/pvecm/restore', wanted);
     await read();
     result.replaceChildren(
       element('p', { class: 'done', role: 'status' }, `Restored version ${version} of ${path}`),
@@ -121,6 +130,15 @@ function isUndoable(change, all) {
 function planOf(text) {
   const lines = text.split('\n').filter((line) => line && !line.startsWith('changes: '));
   return element('ul', { class: 'log' }, ...lines.map((line) => element('li', {}, pathOf(line))));
+}
+
+/** @param {string} text The preview of a restore of one file: its warnings, the file, and the count. */
+function effectsOf(text) {
+  const lines = text.split('\n').filter((line) => line && !/^(write {3}|changes: )/.test(line));
+  const sentences = lines.map((line) => line.replace(/^warning: /, ''));
+  return sentences.map((line) =>
+    element('p', {}, `${line.charAt(0).toUpperCase()}${line.slice(1)}.`),
+  );
 }
 
 /** @param {Change} change */

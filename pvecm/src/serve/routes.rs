@@ -92,6 +92,8 @@ pub enum Call {
     History,
     /// GET /pvecm/diff
     Diff,
+    /// GET /pvecm/restore
+    PreviewRestore,
     /// POST /pvecm/restore
     Restore,
     /// GET /pvecm/undelete
@@ -215,6 +217,7 @@ fn own(method: &Method, segments: &[&str]) -> Option<Call> {
         ("POST", ["rename"]) => Call::RenameFile,
         ("GET", ["history"]) => Call::History,
         ("GET", ["diff"]) => Call::Diff,
+        ("GET", ["restore"]) => Call::PreviewRestore,
         ("POST", ["restore"]) => Call::Restore,
         ("GET", ["undelete"]) => Call::PreviewUndelete,
         ("POST", ["undelete"]) => Call::Undelete,

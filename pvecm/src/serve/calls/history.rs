@@ -36,6 +36,22 @@ pub(super) fn diff(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     Ok(json!({"diff": diff.map_err(failed(404))?}))
 }
 
+/// What a restore of one version would change besides the file.
+pub(super) fn preview_restore(host: &Host, mut params: Params) -> Result<Value, ApiError> {
+    let path = params.needed("path", PATH_MAX);
+    let version = params.needed("version", VERSION_MAX);
+    params.finish()?;
+    files::check_path(&pve::access_rules(&host.paths)?, &path)?;
+    // Anything else could be taken for an option.
+    if !version.starts_with(|first: char| first.is_ascii_digit()) {
+        return Err(ApiError::new(
+            404,
+            format!("there is no version {version:?}"),
+        ));
+    }
+    Ok(json!({"text": run_restore(host, &path, &[&version, "--dry-run"])?}))
+}
+
 pub(super) fn restore(host: &Host, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
     let path = params.needed("path", PATH_MAX);
     let version = params.needed("version", VERSION_MAX);
@@ -112,20 +128,17 @@ fn start_of_removal(changes: &[Value]) -> Option<u64> {
 }
 
 fn go_back(host: &Host, path: &str, before: u64, options: &[&str]) -> Result<String, ApiError> {
+    let before = before.to_string();
+    run_restore(host, path, &[&["--before", &before], options].concat())
+}
+
+fn run_restore(host: &Host, path: &str, arguments: &[&str]) -> Result<String, ApiError> {
     // An absolute path is never taken for an option.
-    let (path, before) = (format!("/etc/pve/{path}"), before.to_string());
+    let path = format!("/etc/pve/{path}");
     let database = host.paths.database("config.db");
     let database = database.to_string_lossy();
-    let words = [
-        "history",
-        "restore",
-        &path,
-        "--before",
-        &before,
-        "--database",
-        &database,
-    ];
-    super::pmxcfs(host, &[&words, options].concat(), 409)
+    let words = ["history", "restore", &path, "--database", &database];
+    super::pmxcfs(host, &[&words, arguments].concat(), 409)
 }
 
 fn read(host: &Host, path: &str) -> Result<PathHistory, ApiError> {

@@ -97,6 +97,7 @@ pub fn run(
         Call::RenameFile => files::rename(host, caller, params)?,
         Call::History => history::list(host, params)?,
         Call::Diff => history::diff(host, params)?,
+        Call::PreviewRestore => history::preview_restore(host, params)?,
         Call::Restore => history::restore(host, caller, params)?,
         Call::PreviewUndelete => history::preview_undelete(host, params)?,
         Call::Undelete => history::undelete(host, caller, params)?,

@@ -125,4 +125,5 @@ fn link_opens_the_page_of_a_plain_host_once() {
     nodes.host(1).run(&format!(
         "PLAYWRIGHT={library} node {SCRIPTS}/plain.js \"$(pvecm login)\""
     ));
+    nodes.host(1).run("! grep n9 /etc/pve/corosync.conf");
 }
