@@ -12,7 +12,7 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::unit::{Kind, Unit};
+use super::unit::{Kind, UNITS, Unit};
 use crate::messaging_prefix;
 use crate::wait::{eventually, eventually_ok};
 
@@ -64,7 +64,11 @@ pub fn systemctl(args: &[String]) -> Result<ExitCode> {
         "show" => units
             .iter()
             .for_each(|unit| println!("ActiveState={}", state(unit))),
-        "enable" | "disable" | "reset-failed" => {}
+        "enable" => units.iter().try_for_each(Unit::enable)?,
+        "disable" => units
+            .iter()
+            .for_each(|unit| drop(fs::remove_file(unit.link()))),
+        "reset-failed" => {}
         _ => bail!("'{verb}' is not supported by the systemctl of test hosts"),
     }
     Ok(ExitCode::SUCCESS)
@@ -155,6 +159,20 @@ fn state(unit: &Unit) -> &'static str {
 impl Unit {
     fn state(&self) -> PathBuf {
         Path::new(STATE).join(format!("{}.pid", self.name))
+    }
+
+    /// The link that shows that the unit is enabled. A test host starts no unit because of it.
+    fn link(&self) -> PathBuf {
+        Path::new(UNITS).join(format!("multi-user.target.wants/{}.service", self.name))
+    }
+
+    fn enable(&self) -> Result<()> {
+        let link = self.link();
+        fs::create_dir_all(link.with_file_name(""))?;
+        if !link.is_symlink() {
+            std::os::unix::fs::symlink(format!("{UNITS}/{}.service", self.name), link)?;
+        }
+        Ok(())
     }
 
     fn log(&self) -> Result<File> {
