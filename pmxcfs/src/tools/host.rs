@@ -13,8 +13,15 @@ use anyhow::{Context as _, Result, bail};
 use nix::unistd::geteuid;
 use tar::{Builder, Header};
 
-use super::{Database, OWN_DATABASE, access, content::Content, mount::HOST_CONF};
+use super::{
+    Database, OWN_DATABASE, access,
+    content::Content,
+    host_setup::{Setup, UNIT_LIST},
+    mount::HOST_CONF,
+    secrets,
+};
 use crate::{
+    access_rules::MountGroups,
     clock, confwatch,
     daemon::{Reading, settings},
     files,
@@ -60,6 +67,11 @@ pub(super) fn write_archive(database: &Path, node: &str, out: &mut dyn Write) ->
             )?;
         }
     }
+    let setup = Setup::read()?;
+    let units = (UNIT_LIST.into(), (setup.unit_list().into_bytes(), 0o644));
+    for (path, (data, mode)) in setup.files.into_iter().chain([units]) {
+        append(&mut archive, &path, (data.len() as u64, mode), &data[..])?;
+    }
     let file = File::open(database)?;
     append(
         &mut archive,
@@ -93,7 +105,7 @@ pub(super) fn restore(backup: &Database, reading: &Reading, out: &mut dyn Write)
         .check_secrets(
             reading.any_mode,
             None,
-            &super::secrets::groups_for(&content.tree),
+            &secrets::groups_for(&content.tree),
             |_| true,
         )
         .with_context(failed)?;
@@ -106,14 +118,21 @@ pub(super) fn restore(backup: &Database, reading: &Reading, out: &mut dyn Write)
         true => &["pve-cluster", "corosync"],
         false => &["pve-cluster"],
     };
-    systemctl("stop", units)?;
-    install(&content, &database, out).with_context(|| {
+    let present = Setup::read().with_context(failed)?;
+    let setup = setup_for(&content, &database.node, &present, out)?;
+    let stopped = units.iter().copied().chain(setup.units_to_stop(&present));
+    systemctl("stop", &Vec::from_iter(stopped))?;
+    install(&content, &setup, &database, out).with_context(|| {
         format!(
             "{}; the services are stopped, run the command again",
             failed()
         )
     })?;
     systemctl("start", units)?;
+    setup.start_units(&present, &systemctl, out)?;
+    for line in setup.differences(&present) {
+        writeln!(out, "as before: {line}")?;
+    }
     let (entries, guests) = (
         content.tree.entries().len(),
         content.tree.guests().iter().count(),
@@ -127,7 +146,51 @@ pub(super) fn restore(backup: &Database, reading: &Reading, out: &mut dyn Write)
              same file, then run 'pvecm updatecerts' on each"
         )?;
     }
+    if setup.makes_plain() {
+        writeln!(
+            out,
+            "this host was installed as a drop-in: once /etc/pve is writable, 'pvecm plain on' undoes \
+             its changes of root's SSH files"
+        )?;
+    }
     Ok(())
+}
+
+/// The files of the host in a backup, each with its mode.
+fn host_files(content: &Content) -> impl Iterator<Item = (PathBuf, &[u8], u32)> {
+    let files = content.source.host_files.iter();
+    files.map(|(path, (data, mode))| {
+        (
+            Path::new("/").join(OsStr::from_bytes(path)),
+            &data[..],
+            *mode,
+        )
+    })
+}
+
+/// The name of the host that has made a backup.
+fn host_name(content: &Content) -> Option<String> {
+    let (_, name, _) = host_files(content).find(|(path, ..)| path == Path::new(NAME))?;
+    Some(printable(name.trim_ascii()))
+}
+
+fn is_node(host_name: &str, node: &str) -> bool {
+    host_name.split('.').next() == Some(node)
+}
+
+/// The setup that a backup has for this node. That of another host is only listed.
+fn setup_for(content: &Content, node: &str, present: &Setup, out: &mut dyn Write) -> Result<Setup> {
+    let mut setup = Setup::saved(host_files(content));
+    let name = host_name(content);
+    if !name.as_ref().is_some_and(|name| is_node(name, node)) {
+        let name = name.map_or("an unnamed host".to_owned(), |name| format!("'{name}'"));
+        for line in std::mem::take(&mut setup).differences(present) {
+            writeln!(out, "not applied, since it is the setup of {name}: {line}")?;
+        }
+    }
+    let mut nodes = MountGroups::nodes(&content.tree);
+    setup.settle_kind(nodes.any(|(name, is_plain)| is_plain && name == node.as_bytes()));
+    Ok(setup)
 }
 
 /// Checks that the backup fits this host, and that the host has nothing to lose. Returns whether it is
@@ -142,15 +205,14 @@ fn check(content: &Content, database: &Database) -> Result<bool> {
     };
     // A host that is not a member can have the example file of Corosync, but no key.
     let conf = content.tree.file(CONF).or(saved(KEY).and(saved(HOST_CONF)));
-    let name = saved(NAME).map(|name| printable(name.trim_ascii()));
-    match (&conf, name) {
+    match (&conf, host_name(content)) {
         (Some(_), _) if saved(KEY).is_none() => bail!(
             "it lacks the key of the cluster; use one made by 'pmxcfs backup --full', or see 'All \
              nodes are lost' in backups.md"
         ),
         (Some(conf), _) => confwatch::check(conf, None, &database.node)
             .context("the host needs the name and address of one of the nodes")?,
-        (None, Some(name)) if name.split('.').next() != Some(&database.node) => {
+        (None, Some(name)) if !is_node(&name, &database.node) => {
             bail!(
                 "it is the backup of '{name}'; give the host that name with 'hostnamectl set-hostname'"
             )
@@ -171,23 +233,40 @@ fn check(content: &Content, database: &Database) -> Result<bool> {
     Ok(conf.is_some())
 }
 
-fn install(content: &Content, database: &Database, out: &mut dyn Write) -> Result<()> {
+fn install(
+    content: &Content,
+    setup: &Setup,
+    database: &Database,
+    out: &mut dyn Write,
+) -> Result<()> {
     fs::create_dir_all(database.dir())?;
     let _lock = database.lock("restore")?;
+    let own = setup.files.iter();
+    let own = own.map(|(path, (data, mode))| (path.clone(), &data[..], *mode));
+    // First, so that no interruption leaves the files of a plain host on a drop-in.
+    put_all(own, out)?;
     if let Some(kept) = access::put_keeping_rules(database, content, out)? {
         writeln!(out, "the database as it was is in '{}'", kept.display())?;
     }
-    for (path, (data, mode)) in &content.source.host_files {
-        let path = Path::new("/").join(OsStr::from_bytes(path));
-        if path.starts_with(COROSYNC) || path == Path::new(settings::PATH) {
-            let mode = if path == Path::new(KEY) {
-                0o400
-            } else {
-                mode & 0o644
-            };
-            put(&path, data, mode, out)
-                .with_context(|| format!("cannot write '{}'", path.display()))?;
-        }
+    let is_shared = |path: &Path| path.starts_with(COROSYNC) || path == Path::new(settings::PATH);
+    put_all(
+        host_files(content).filter(|(path, ..)| is_shared(path)),
+        out,
+    )
+}
+
+fn put_all<'a>(
+    files: impl Iterator<Item = (PathBuf, &'a [u8], u32)>,
+    out: &mut dyn Write,
+) -> Result<()> {
+    for (path, data, mode) in files {
+        let mode = if path == Path::new(KEY) {
+            0o400
+        } else {
+            mode & 0o644
+        };
+        put(&path, data, mode, out)
+            .with_context(|| format!("cannot write '{}'", path.display()))?;
     }
     Ok(())
 }
@@ -207,14 +286,15 @@ fn put(path: &Path, data: &[u8], mode: u32, out: &mut dyn Write) -> Result<()> {
 }
 
 fn systemctl(action: &str, units: &[&str]) -> Result<()> {
-    let command = format!("systemctl {action} {}", units.join(" "));
+    let command = [&["systemctl", action], units].concat().join(" ");
     let _waiting = super::waiting(&format!("'{command}'"));
     let status = Command::new("systemctl").arg(action).args(units).status();
     if !status
         .with_context(|| format!("cannot run '{command}'"))?
         .success()
     {
-        bail!("'{command}' failed; 'journalctl -u pve-cluster -u corosync' says why");
+        let journal = String::from_iter(units.iter().map(|unit| format!(" -u {unit}")));
+        bail!("'{command}' failed; 'journalctl{journal}' says why");
     }
     Ok(())
 }

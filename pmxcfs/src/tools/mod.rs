@@ -13,6 +13,7 @@ mod diff;
 mod effects;
 mod history;
 mod host;
+mod host_setup;
 mod inspect;
 mod lock;
 mod loss;

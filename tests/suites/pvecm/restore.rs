@@ -1,12 +1,19 @@
-//! A cluster that has lost all nodes comes back from a backup, by the steps in the manual.
+//! A lost cluster comes back from a backup, by the steps in the manual, and an undo leaves the cluster's own state true.
 
 use std::fs;
 
+use tests::expect::{assert_contains, await_ok};
+use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
+use tests::lab::services::PveLab;
 use tests::or_skip;
 
 use crate::joining::{serve, with_password};
-use crate::support::{cluster, fresh, link_args};
+use crate::plain::{add, make_plain};
+use crate::remedies::remedy;
+use crate::support::{await_text, cluster, create, fresh, link_args};
+
+const LEDGER: &str = "/etc/pve/priv/retired-keys";
 
 #[test]
 fn backup_restores_lost_cluster() {
@@ -35,4 +42,210 @@ fn backup_restores_lost_cluster() {
     nodes.await_online(&[1, 2]).unwrap();
     let shared = fs::read_to_string(nodes.path(2, "storage.cfg")).unwrap();
     assert_eq!(shared, "dir: shared\n");
+}
+
+/// Installs and enables the units as the packages do.
+fn install_packages(nodes: &PveLab, id: usize) {
+    let watch = include_str!("../../../systemd/pmxcfs-watch@.service");
+    for (name, text) in [
+        (
+            "pvecm-metrics",
+            include_str!("../../../systemd/pvecm-metrics.service"),
+        ),
+        (
+            "pvecm-ssh-keys",
+            include_str!("../../../systemd/pvecm-ssh-keys.service"),
+        ),
+        ("pmxcfs-watch@web", &watch.replace("%i", "web")),
+        ("pmxcfs-watch@dns", &watch.replace("%i", "dns")),
+    ] {
+        nodes.install_unit(id, name, text).unwrap();
+    }
+    let units = "pvecm-ssh-keys pvecm-serve";
+    nodes.host(id).run(&format!(
+        "systemctl enable {units} && systemctl start {units}"
+    ));
+}
+
+/// The settings, the enabled and the running units, and the listening ports of a host.
+fn setup(nodes: &PveLab, id: usize) -> String {
+    nodes.host(id).run(
+        "cd /etc; ls pmxcfs.plain; stat -c %G pve; cat pmxcfs.conf
+         find pmxcfs-shares systemd/system/{pmxcfs-*,web.service}.d -type f -printf '%p %m %s\\n' | sort
+         ls systemd/system/multi-user.target.wants | grep -E '^(pmxcfs|pve)'
+         systemctl is-active pvecm-ssh-keys pvecm-serve pvecm-metrics pmxcfs-watch@web pmxcfs-watch@dns
+         ss -Hlnt | awk '{print $4}' | sort",
+    )
+}
+
+fn await_setup(nodes: &PveLab, id: usize, check: impl Fn(&str) -> bool) -> String {
+    await_ok(SYNC_DEADLINE, "the setup of the host", || {
+        let found = setup(nodes, id);
+        anyhow::ensure!(check(&found), "{found}");
+        Ok(found)
+    })
+}
+
+#[test]
+fn restored_host_is_set_up_like_the_original() {
+    let (backup, originals) = {
+        let nodes = or_skip!(fresh(&[Lite; 2]));
+        make_plain(&nodes, 2);
+        (1..=2).for_each(|id| install_packages(&nodes, id));
+        create(&nodes, 1, "lab", 1);
+        nodes.pvecm(1, "plain on");
+        add(&nodes, 1, 2);
+        nodes.host(1).run(
+            "set -e; cd /etc; echo 'threads = 5' >pmxcfs.conf; mkdir pve/web pve/dns
+             mkdir pmxcfs-shares systemd/system/{pmxcfs-check@web,web}.service.d
+             install -m 600 <(echo '{}') pmxcfs-shares/files.json
+             printf '[Service]\\nExecStart=/bin/true\\n' >systemd/system/pmxcfs-check@web.service.d/own.conf
+             printf '[Unit]\\nAfter=pve-guests.service\\n' >systemd/system/web.service.d/wait.conf
+             systemctl enable pvecm-metrics pmxcfs-watch@web; systemctl start pvecm-metrics pmxcfs-watch@web
+             pmxcfs backup /root/pve.tar.gz",
+        );
+        // Each host gets the options in the backup.
+        nodes.host(2).run("echo 'threads = 5' >/etc/pmxcfs.conf");
+        let originals = [(1, ":9106"), (2, ":8006")]
+            .map(|(id, port)| await_setup(&nodes, id, |it| it.contains(port)));
+        (
+            fs::read(nodes.host(1).path("/root/pve.tar.gz")).unwrap(),
+            originals,
+        )
+    };
+    // First both hosts are installed as drop-ins; then n2 alone, as a plain host.
+    for is_second_plain in [false, true] {
+        let nodes = fresh(&[Lite; 2]).unwrap();
+        if is_second_plain {
+            make_plain(&nodes, 2);
+        }
+        let ids: &[usize] = if is_second_plain { &[2] } else { &[1, 2] };
+        for &id in ids {
+            install_packages(&nodes, id);
+            fs::write(nodes.host(id).path("/root/pve.tar.gz"), &backup).unwrap();
+            let said = nodes.host(id).run("pmxcfs restore-host /root/pve.tar.gz");
+            let start = ["as before", "not applied, since it is the setup of 'n1'"][id - 1];
+            assert_contains(
+                &said,
+                &format!("{start}: pmxcfs-watch@web.service is enabled"),
+            );
+            assert_contains(&said, &format!("{start}: /etc/pmxcfs-shares/files.json"));
+            await_setup(&nodes, id, |found| found == originals[id - 1]);
+        }
+        if !is_second_plain {
+            nodes.await_online(&[1, 2]).unwrap();
+            nodes.pvecm(1, "plain on");
+            nodes
+                .host(1)
+                .run("test ! -e /root/.ssh/config -a ! -L /etc/cron.d/vzdump");
+        }
+    }
+}
+
+#[test]
+fn backup_of_a_drop_in_leaves_a_host_plain() {
+    let nodes = or_skip!(fresh(&[Lite]));
+    nodes.pvecm(1, "updatecerts");
+    nodes.host(1).run("pmxcfs backup /root/pve.tar");
+    make_plain(&nodes, 1);
+    let restore = "pmxcfs restore-host /root/pve.tar >/dev/null && stat -c %G /etc/pve";
+    assert_eq!(nodes.host(1).run(restore), "root\n");
+}
+
+/// Makes a backup on n1. Returns the arguments of `pmxcfs` for the two ways to go back to this moment.
+fn ways_back(nodes: &PveLab) -> [String; 2] {
+    let mark = "pmxcfs backup /root/old.db >/dev/null; echo later >/etc/pve/mark; pmxcfs history --json mark";
+    let history: serde_json::Value = serde_json::from_str(&nodes.host(1).run(mark)).unwrap();
+    let version = &history[0]["before"];
+    [
+        format!("history restore /etc/pve --before {version} --delete --yes"),
+        "replace --yes /root/old.db".to_owned(),
+    ]
+}
+
+#[test]
+fn undo_keeps_what_nodes_say_about_themselves() {
+    let nodes = or_skip!(fresh(&[Lite; 2]));
+    install_packages(&nodes, 1);
+    create(&nodes, 1, "lab", 1);
+    nodes
+        .host(1)
+        .run("mkdir /etc/pve/priv/pmxcfs-rollouts && echo old >/etc/pve/priv/pmxcfs-rollouts/web");
+    let ways = ways_back(&nodes);
+    nodes.host(1).run("rm /etc/pve/priv/pmxcfs-rollouts/web");
+    make_plain(&nodes, 2);
+    add(&nodes, 1, 2);
+    nodes.pvecm(1, "plain on");
+    let records = "cd /etc/pve; md5sum priv/*.srl priv/*.cluster $(find nodes priv/pmxcfs-rollouts -type f | sort)";
+    let before = nodes.host(1).run(records);
+    assert_contains(&before, "nodes/n2/plain");
+    for way in ways {
+        let said = nodes.host(1).run(&format!("pmxcfs {way}"));
+        assert_contains(&said, "nodes/n1/plain is skipped");
+        assert_eq!(nodes.host(1).run(records), before, "{way}");
+    }
+    nodes.host(1).run(
+        "pmxcfs export --database /root/old.db - | tar --delete corosync.conf >/root/old.tar && \
+         systemctl stop pve-cluster && pmxcfs import /root/old.tar && systemctl start pve-cluster",
+    );
+    nodes.await_online(&[1, 2]).unwrap();
+    assert_eq!(nodes.host(1).run(records), before);
+}
+
+#[test]
+fn keys_stay_retired_without_a_proper_record() {
+    let nodes = or_skip!(cluster(&[Lite], 1));
+    let host = nodes.host(1);
+    serve(&nodes, 1);
+    let ways = ways_back(&nodes);
+    nodes.pvecm(1, "rotate-keys");
+    let keys = "cd /etc/pve; md5sum pve-root-ca.pem priv/*.key pve-www.key nodes/n1/pve-ssl.*";
+    let rotated = host.run(keys);
+    let assert_keys_stay = || {
+        for way in &ways {
+            let said = host.run(&format!("pmxcfs {way}"));
+            assert_contains(&said, "priv/pve-root-ca.key is skipped");
+            assert_eq!(host.run(keys), rotated, "{way}");
+        }
+    };
+    host.run(&format!(r"sed -i 's/$/ \r/' {LEDGER}"));
+    assert_keys_stay();
+    host.run(&format!("echo 'pve-www.key two' >>{LEDGER}"));
+    assert_contains(&remedy(&nodes, 1, "'PATH NUMBER'"), "correct that line");
+
+    // Release 0.1.4 has rotated without a ledger. Until the next release's service has run, the keys are named.
+    host.run(&format!("systemctl stop pvecm-serve; rm {LEDGER}"));
+    for way in &ways {
+        let said = host.run(&format!("pmxcfs {way} --dry-run"));
+        let warning = said.lines().find(|line| line.contains("replaces keys"));
+        assert_contains(
+            warning.expect(&said),
+            "priv/pve-root-ca.key, pve-root-ca.pem, pve-www.key;",
+        );
+    }
+    host.run("systemctl start pvecm-serve");
+    await_text(&nodes, &[1], LEDGER, "pve-www.key");
+    assert_keys_stay();
+    let said = host.run("systemctl stop pve-cluster; pmxcfs restore /root/old.db");
+    assert_contains(
+        &said,
+        "warning: this replaces keys and certificates: authkey.pub, ",
+    );
+}
+
+#[test]
+fn rollover_without_a_record_is_found_in_the_history() {
+    let nodes = or_skip!(cluster(&[Lite], 1));
+    let ways = ways_back(&nodes);
+    for step in ["announce", "switch", "finish"] {
+        nodes.pvecm(1, &format!("certs rollover {step}"));
+    }
+    nodes.host(1).run(&format!("rm {LEDGER}"));
+    serve(&nodes, 1);
+    await_text(&nodes, &[1], LEDGER, "priv/pve-root-ca.key");
+    for way in ways {
+        let said = nodes.host(1).run(&format!("pmxcfs {way}"));
+        assert_contains(&said, "priv/pve-root-ca.key is skipped");
+        assert!(!said.contains("replaces keys"), "{said}");
+    }
 }
