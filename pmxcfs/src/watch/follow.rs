@@ -40,6 +40,7 @@ pub(crate) struct Watch {
     socket: PathBuf,
     request: Vec<u8>,
     connection: Option<Connection>,
+    connections: u64,
     known: BTreeMap<Vec<u8>, State>,
 }
 
@@ -54,6 +55,7 @@ impl Watch {
                 .copied()
                 .collect(),
             connection: None,
+            connections: 0,
             known: BTreeMap::new(),
         };
         let mut present = watch.connect()?;
@@ -85,6 +87,11 @@ impl Watch {
         self.connection.is_some()
     }
 
+    /// How often it has reached the daemon. The number grows when the daemon is back after a stop.
+    pub(crate) fn connections(&self) -> u64 {
+        self.connections
+    }
+
     fn connect(&mut self) -> io::Result<Vec<Event>> {
         let mut stream = UnixStream::connect(&self.socket)?;
         stream.write_all(&self.request)?;
@@ -96,6 +103,7 @@ impl Watch {
         };
         let mut all = connection.batch(None)?;
         self.connection = Some(connection);
+        self.connections += 1;
         for path in self.known.keys() {
             all.entry(path.clone()).or_default();
         }
