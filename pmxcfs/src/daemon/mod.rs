@@ -25,7 +25,9 @@ pub use commands::{
     WatchOptions,
 };
 pub(crate) use commands::{Forgetting, MergeConflicts, Reading};
-pub(crate) use mount_commands::{AccessAction, LockOptions, MountCommand, RolloutOptions};
+pub(crate) use mount_commands::{
+    AccessAction, LockOptions, MountCommand, RolloutOptions, STAY_UP, ShareOptions, SharesAction,
+};
 pub use start::run;
 pub use texts::Texts;
 

@@ -1,5 +1,5 @@
-//! Command-line arguments of `access`, `lock`, `locks` and `rollout`. [`Command`](super::Command) is public, and cannot get
-//! new variants.
+//! Command-line arguments of `access`, the locks and the shared services. [`Command`](super::Command) is public, and
+//! cannot get new variants.
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
@@ -16,6 +16,16 @@ Exit codes:
   126  COMMAND cannot be executed
   127  COMMAND was not found
   255  the lock could not be taken for another reason, or was lost";
+
+const WAIT_CODES: &str = "\
+Exit codes:
+  0    no node that is online and shares the service has a turn left to take
+  1    the rollout has stopped, or the service is down on a node
+  75   the rollout has not ended in time
+  255  any other error";
+
+/// The default of `rollout --stay-up`.
+pub(crate) const STAY_UP: Duration = Duration::from_secs(3);
 
 /// A command on the mounted tree.
 #[derive(Clone, Debug, Subcommand)]
@@ -57,10 +67,37 @@ pub(crate) enum MountCommand {
     /// Reload a service after changes of its directory, on one node at a time
     ///
     /// This is the program of the unit pmxcfs-watch@NAME. When names or bytes in /etc/pve/NAME have changed, and the
-    /// saves have paused for 2 seconds, the nodes take turns. Each runs the unit pmxcfs-check@NAME, and then reloads or
-    /// restarts NAME.service. If the check fails or the service does not stay up, no other node follows, and 'pvecm status'
-    /// says why. A unit that has failed is started again, and one that was stopped is not.
+    /// saves have paused for 2 seconds, the nodes take turns. Each runs the unit pmxcfs-check@NAME, updates its copy if
+    /// 'pmxcfs share' has given it one, reloads or restarts the service, and runs pmxcfs-probe@NAME. If a step fails, no
+    /// other node follows, and 'pmxcfs shares' says why. A unit that has failed is started again, and one that was
+    /// stopped is not.
     Rollout(RolloutOptions),
+    /// Give a service on this node a checked copy of /etc/pve/NAME
+    ///
+    /// Point the service at DIRECTORY first, and run this on each node that has the service. After a change in
+    /// /etc/pve/NAME, the nodes take turns: each checks the files, copies them, and reloads the service. If that fails,
+    /// the node goes back to its previous files, and no other node follows. This command waits for the first turn, and
+    /// changes nothing if that fails. Run it again to change the options.
+    Share(ShareOptions),
+    /// Show the shared services on all nodes, wait for a rollout, or retry one
+    #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
+    Shares {
+        /// Print the list as JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        mount: Mountpoint,
+        #[command(subcommand)]
+        action: Option<SharesAction>,
+    },
+    /// Stop sharing a service on this node; its copy and the service stay as they are
+    Unshare {
+        /// Name of the shared directory
+        #[arg(value_parser = service_name)]
+        name: String,
+        #[command(flatten)]
+        mount: Mountpoint,
+    },
 }
 
 impl MountCommand {
@@ -86,13 +123,83 @@ pub(crate) struct RolloutOptions {
     /// Run-time directory of the daemon
     #[arg(long, value_name = "DIR", default_value = "/run/pve-cluster")]
     pub(crate) runtime_dir: PathBuf,
+    /// Only clean up after a watch that has exited
+    #[arg(long, hide = true)]
+    pub(crate) after_exit: bool,
+}
+
+/// Arguments of [`MountCommand::Share`].
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ShareOptions {
+    /// Name of the directory at the top of /etc/pve; it is created if it is missing
+    #[arg(value_parser = service_name)]
+    pub(crate) name: String,
+    /// New or empty directory for the copy, such as /etc/nginx/cluster
+    pub(crate) directory: PathBuf,
+    /// Service that reads the copy; can be repeated [default: NAME]
+    #[arg(long, value_name = "UNIT", value_parser = unit_name)]
+    pub(crate) unit: Vec<String>,
+    /// Reload nothing, as for scripts
+    #[arg(long, conflicts_with_all = ["unit", "restart"])]
+    pub(crate) no_unit: bool,
+    /// Shell command that must accept the new files, besides the units' own checks; it sees them in DIRECTORY
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) check: Option<String>,
+    /// Shell command that must succeed after the reload, besides the units' own probes
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) probe: Option<String>,
+    /// Restart the units instead of reloading them; always so for dnsmasq
+    #[arg(long)]
+    pub(crate) restart: bool,
+    /// Time limit for each reload or restart [default: 90]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub(crate) timeout: Option<u64>,
+    #[command(flatten)]
+    pub(crate) mount: Mountpoint,
+}
+
+/// What to do with a rollout.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum SharesAction {
+    /// Wait until the present files have reached the service on all nodes that are online
+    #[command(after_long_help = WAIT_CODES)]
+    Wait {
+        /// Name of the shared directory
+        #[arg(value_parser = service_name)]
+        name: String,
+        /// Give up after this many seconds
+        #[arg(short = 'w', long, value_name = "SECONDS", default_value = "600", value_parser = seconds)]
+        timeout: Duration,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        mount: Mountpoint,
+    },
+    /// Begin a stopped rollout again, on the node where it has failed
+    Retry {
+        /// Name of the shared directory
+        #[arg(value_parser = service_name)]
+        name: String,
+        #[command(flatten)]
+        mount: Mountpoint,
+    },
+    /// Undo the turns that a crash has interrupted; pmxcfs-shares.service runs this at boot
+    #[command(hide = true)]
+    PutBack,
+}
+
+fn unit_name(text: &str) -> Result<String, &'static str> {
+    service_name(text.strip_suffix(".service").unwrap_or(text))
 }
 
 fn service_name(text: &str) -> Result<String, &'static str> {
     let is_allowed = |ch: char| ch.is_ascii_alphanumeric() || ":-_.\\@".contains(ch);
     match text {
         "priv" => Err("the rollout itself writes to this directory; use another"),
-        _ if !text.starts_with('.') && text.chars().all(is_allowed) => Ok(text.to_owned()),
+        _ if !text.is_empty() && !text.starts_with('.') && text.chars().all(is_allowed) => {
+            Ok(text.to_owned())
+        }
         _ => Err("not the name of a service, such as nginx"),
     }
 }

@@ -44,7 +44,9 @@ use self::copies::Extent;
 pub use self::{
     conflicts::{Comparison, Conflicts, Resolution, count as count_conflicts},
     history::PathHistory,
-    rollout::{StoppedRollout, stopped_rollouts},
+    rollout::{
+        ServiceProblem, StoppedRollout, service_problems, shared_services, stopped_rollouts,
+    },
     watch::run_with_input,
 };
 use crate::{
@@ -192,6 +194,15 @@ fn execute_on_mount(command: &MountCommand, out: &mut dyn io::Write) -> Result<u
             Some(action) => access::run(action),
         },
         MountCommand::Rollout(options) => rollout::run(options),
+        MountCommand::Share(options) => rollout::share(options, out),
+        MountCommand::Shares {
+            json,
+            mount,
+            action,
+        } => {
+            return rollout::shares(&mount.mountpoint, *json, action.as_ref(), out);
+        }
+        MountCommand::Unshare { name, mount } => rollout::unshare(&mount.mountpoint, name, out),
     };
     done.map(|()| 0)
 }

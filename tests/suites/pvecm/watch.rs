@@ -1,4 +1,5 @@
-//! `pmxcfs watch`, and the manual's recipes for nginx and dnsmasq.
+//! `pmxcfs watch`, and watches without a copy for nginx and dnsmasq. A copy needs a real systemd: see
+//! `tests/packages/shares.sh`.
 
 use std::fs;
 
@@ -18,12 +19,15 @@ const NGINX: &str = "[Service]\nType=forking\nPIDFile=/run/nginx.pid\nExecStart=
 const DNSMASQ: &str = "[Service]\nType=forking\nPIDFile=/run/dnsmasq.pid\nExecStart=/usr/sbin/dnsmasq \
                        -x /run/dnsmasq.pid -u dnsmasq -7 /etc/dnsmasq.d --no-resolv\n\
                        ExecReload=/bin/kill -HUP $MAINPID\n";
+const DNSMASQ_SETUP: &str = "groupadd --system --force dnsmasq && pmxcfs access set dnsmasq dnsmasq 0640 && \
+                             printf 'group=dnsmasq\\naddn-hosts=/etc/pve/dnsmasq\\n' > /etc/dnsmasq.d/cluster.conf && \
+                             systemctl restart dnsmasq && systemctl start pmxcfs-watch@dnsmasq";
 const UNIT: &str = include_str!("../../../systemd/pmxcfs-watch@.service");
 
 /// The commands of a recipe; test hosts know no templates, and start nothing on `enable`.
 fn recipe(title: &str) -> String {
-    let manual = include_str!("../../../docs/file-system.md");
-    let (_, section) = manual.split_once(&format!("\n### {title}\n")).unwrap();
+    let manual = include_str!("../../../docs/reference/services.md");
+    let (_, section) = manual.split_once(&format!("\n## {title}\n")).unwrap();
     let section = section.split("\n#").next().unwrap();
     let commands = section.lines().filter_map(|line| line.strip_prefix("    "));
     commands
@@ -32,10 +36,14 @@ fn recipe(title: &str) -> String {
         .replace("enable --now", "start")
 }
 
-/// Test hosts have no checks, and their services cannot fail later.
+/// Test hosts have no checks or probes, and their services cannot fail later.
 fn install_watch(nodes: &PveLab, id: usize, name: &str) {
     let watch = UNIT.replace("-- %i", "--stay-up 0 %i").replace("%i", name);
-    for (unit, text) in [("watch", &*watch), ("check", "ExecStart=/bin/true")] {
+    for (unit, text) in [
+        ("watch", &*watch),
+        ("check", "ExecStart=/bin/true"),
+        ("probe", "ExecStart=/bin/true"),
+    ] {
         let unit = format!("pmxcfs-{unit}@{name}");
         nodes.install_unit(id, &unit, text).unwrap();
     }
@@ -112,7 +120,7 @@ fn dnsmasq_reads_its_directory(nodes: &PveLab) {
         install_watch(nodes, id, "dnsmasq");
         let host = nodes.host(id);
         host.run("mkdir -p /etc/dnsmasq.d; rm -f /etc/resolv.conf; echo nameserver 127.0.0.1 > /etc/resolv.conf");
-        host.run(&recipe("A service with its own user"));
+        host.run(DNSMASQ_SETUP);
     }
     for address in ["192.0.2.1", "192.0.2.2"] {
         fs::write(
@@ -155,13 +163,18 @@ fn services_follow_changes_from_all_nodes() {
         let advice = "echo 'group = root' >>/etc/pmxcfs.conf && systemctl restart pve-cluster";
         nodes.host(id).run(advice);
         nodes.pvecm(id, "wait-quorum --timeout 60");
-        nodes.host(id).run(&recipe("nginx"));
+        nodes.host(id).run(&recipe("Without a copy"));
         nodes.await_online(&[1, 2, 3]).unwrap();
     }
     for (id, text) in [(1, "one"), (2, "two")] {
         publish(&nodes, id, text);
         await_served(&nodes, &[1, 2, 3], text);
     }
+    let view = nodes
+        .host(3)
+        .sh_ok("pmxcfs shares wait --timeout 60 nginx")
+        .unwrap();
+    assert_eq!(view.matches("current  present").count(), 3, "{view}");
     let found = access_findings(&nodes, 2);
     assert!(
         found.contains("all apply") && !found.contains("warn"),

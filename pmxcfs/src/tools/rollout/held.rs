@@ -1,8 +1,9 @@
-//! Holds a lock of the cluster through `pmxcfs lock`, which refreshes it.
+//! Holds the locks of a turn through `pmxcfs lock`, which refreshes them.
 //!
 //! Its command is `cat`. That echoes a byte once the lock is taken, and exits when its input is closed.
 
 use std::{
+    collections::BTreeSet,
     io::{Read as _, Write as _},
     os::unix::process::CommandExt as _,
     path::Path,
@@ -11,21 +12,30 @@ use std::{
 
 use anyhow::{Context as _, Result};
 
+/// The name of the watch's unit without `.service`, which is also that of its lock.
+pub(super) fn watch_of(instance: &str) -> String {
+    format!("pmxcfs-watch@{instance}")
+}
+
 #[derive(Debug)]
-pub(super) struct Held(Child);
+pub(super) struct Held(Vec<Child>);
 
 impl Held {
-    /// Waits for the lock, and for quorum.
-    pub(super) fn take(mountpoint: &Path, name: &str) -> Result<Self> {
-        // This program, even if an upgrade has replaced its file.
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0("pmxcfs").env_remove("NOTIFY_SOCKET");
-        command.args(["lock", "--mountpoint"]).arg(mountpoint);
-        command.args([name, "--", "cat"]);
-        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut held = Self(child.context("cannot run 'pmxcfs lock'")?);
-        held.echo()
-            .with_context(|| format!("cannot take the lock '{name}'"))?;
+    /// Waits for the locks, and for quorum. All nodes take them in sorted order, so none waits in a circle.
+    pub(super) fn take(mountpoint: &Path, instances: &BTreeSet<&str>) -> Result<Self> {
+        let mut held = Self(Vec::new());
+        for instance in instances {
+            let name = watch_of(instance);
+            // This program, even if an upgrade has replaced its file.
+            let mut command = Command::new("/proc/self/exe");
+            command.arg0("pmxcfs").env_remove("NOTIFY_SOCKET");
+            command.args(["lock", "--mountpoint"]).arg(mountpoint);
+            command.args([&name, "--", "cat"]);
+            let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+            held.0.push(child.context("cannot run 'pmxcfs lock'")?);
+            held.echo()
+                .with_context(|| format!("cannot take the lock '{name}'"))?;
+        }
         Ok(held)
     }
 
@@ -35,14 +45,18 @@ impl Held {
     }
 
     fn echo(&mut self) -> Option<()> {
-        self.0.stdin.as_mut()?.write_all(b"\n").ok()?;
-        self.0.stdout.as_mut()?.read_exact(&mut [0]).ok()
+        self.0.iter_mut().try_for_each(|child| {
+            child.stdin.as_mut()?.write_all(b"\n").ok()?;
+            child.stdout.as_mut()?.read_exact(&mut [0]).ok()
+        })
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        // This closes the input first. `pmxcfs lock` reports its own errors.
-        self.0.wait().ok();
+        for child in self.0.iter_mut().rev() {
+            // This closes the input first. `pmxcfs lock` reports its own errors.
+            child.wait().ok();
+        }
     }
 }

@@ -1,88 +1,92 @@
-//! What the nodes tell each other about a rollout, in `priv/pmxcfs-rollouts`. Only the holder of its lock writes there.
+//! What the nodes tell each other about a rollout, in `priv/pmxcfs-rollouts`.
 //!
-//! `NAME` says why the rollout has stopped. `NAME.tmp.0` is written before a turn acts, and is then renamed to `NAME` or
-//! removed. So a turn that was interrupted leaves it behind, and one that has worked leaves nothing in the history.
+//! | file | says | written by |
+//! |---|---|---|
+//! | `NAME` | why the rollout has stopped | the holder of the lock |
+//! | `NAME.tmp.0` | that a turn has begun. It is renamed to `NAME` or removed, so an unfinished turn leaves it behind | the holder of the lock |
+//! | `NAME+NODE.tmp.0` | which files that node has | that node |
+//!
+//! The history ignores temporary files, so a rollout that works leaves nothing there.
 
-use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
+use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::PathBuf};
 
 use anyhow::{Context as _, Result};
-use corosync_os::text::ShellCommand;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use super::{members::Members, plan::Presence};
 use crate::{
     memdb::{join, printable, split},
     merge::{paths::is_temporary, record::Version},
     tools::mount::Mount,
 };
 
-pub(in crate::tools) const ROLLOUTS: &[u8] = b"priv/pmxcfs-rollouts";
+const ROLLOUTS: &[u8] = b"priv/pmxcfs-rollouts";
+const TEMPORARY: &str = ".tmp.0";
 
 /// A turn that has begun or failed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) node: String,
     /// The digest of the files.
     pub(super) files: String,
+    /// In the record of a turn that has begun, this is empty unless the turn is the second attempt.
     pub(super) why: String,
     /// Just before this version of the tree, the files last worked.
     pub(super) good_before: Option<u64>,
     /// The stamps of the units that the turn has left down.
-    pub(super) felled: Vec<String>,
+    #[serde(default, rename = "felled")]
+    pub(super) left_down: Vec<String>,
 }
 
 impl Record {
-    fn encode(&self) -> Version {
-        let object = json!({
-            "node": self.node,
-            "files": self.files,
-            "why": self.why,
-            "good_before": self.good_before,
-            "felled": self.felled,
-        });
-        Version::File(format!("{object}\n").into())
-    }
-
-    /// What is not a record stops nothing, and the next turn replaces it.
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let object: Value = serde_json::from_slice(bytes).ok()?;
-        let text = |value: &Value| value.as_str().map(str::to_owned);
-        let felled = object["felled"].as_array().into_iter().flatten();
-        Some(Self {
-            node: text(&object["node"])?,
-            files: text(&object["files"])?,
-            why: text(&object["why"])?,
-            good_before: object["good_before"].as_u64(),
-            felled: felled.filter_map(text).collect(),
-        })
-    }
-
-    pub(super) fn describe(self, service: &str, mount: &Mount<'_>) -> StoppedRollout {
-        let Self { node, why, .. } = self;
-        let directory = mount.at(service.as_bytes());
-        let undo = match self.good_before {
-            Some(version) => {
-                let restore = ShellCommand::new("pmxcfs history restore").arg(directory);
-                let restore = restore.words("--delete --before").arg(version.to_string());
-                format!("undo the change with {restore}")
-            }
-            None => {
-                let list = ShellCommand::new("pmxcfs history").arg(directory);
-                format!("restore a version that {list} lists")
-            }
-        };
-        let again = ShellCommand::new("systemctl restart").arg(format!("pmxcfs-watch@{service}"));
-        StoppedRollout {
-            service: service.to_owned(),
-            what: format!("the rollout of {service} has stopped on {node}: {why}"),
-            remedy: format!(
-                "correct the files, or {undo}; if they are right, repair {node} and run {again} there"
-            ),
-            node,
+    /// A retry is stored as a failure on other files than the present ones. Watches of all releases then begin anew,
+    /// on the node of the record.
+    pub(super) fn into_retry(self) -> Self {
+        Self {
+            files: String::new(),
+            why: "a retry was requested".to_owned(),
+            ..self
         }
+    }
+
+    pub(super) fn is_retry(&self) -> bool {
+        self.files.is_empty()
     }
 }
 
-/// The two files of one service.
+/// What a node's watch says about its service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Report {
+    pub(super) state: Reported,
+    /// The digest of the files that the service has.
+    pub(super) files: Option<String>,
+    /// The unit that is down, or what keeps the watch from its turn.
+    pub(super) detail: String,
+    pub(super) copy: Option<PathBuf>,
+    pub(super) has_check: bool,
+    /// Whether the node has passed its turn because no unit was to run, and none has been started since.
+    pub(super) has_passed: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Reported {
+    /// The admin has stopped the service.
+    Stopped,
+    Down,
+    /// The watch cannot take turns until the admin has done something.
+    Blocked,
+    /// The watch has exited.
+    Unwatched,
+    /// Another node has seen a turn of this one, whose release writes no reports.
+    Older,
+    #[default]
+    #[serde(other)]
+    Up,
+}
+
+/// The files of one service.
 #[derive(Debug)]
 pub(super) struct Records {
     pub(super) failed: Vec<u8>,
@@ -92,81 +96,124 @@ pub(super) struct Records {
 impl Records {
     pub(super) fn new(service: &str) -> Self {
         let failed = join(ROLLOUTS, service.as_bytes());
-        let begun = [&failed[..], b".tmp.0"].concat();
+        let begun = [&failed, TEMPORARY.as_bytes()].concat();
         Self { failed, begun }
+    }
+
+    /// The services of which there is any record or report.
+    pub(super) fn services(mount: &Mount<'_>) -> Result<BTreeSet<String>> {
+        let service = |path: &Vec<u8>| {
+            let name = printable(split(path).1);
+            let name = name.strip_suffix(TEMPORARY).unwrap_or(&name);
+            let service = name.split('+').next().unwrap_or(name);
+            (!is_temporary(service.as_bytes())).then(|| service.to_owned())
+        };
+        Ok(mount.list(ROLLOUTS)?.iter().filter_map(service).collect())
+    }
+
+    pub(super) fn report(&self, node: &str) -> Vec<u8> {
+        [&self.failed, format!("+{node}{TEMPORARY}").as_bytes()].concat()
+    }
+
+    /// Removes the reports of nodes that have left, since another host may get their name.
+    pub(super) fn forget_removed(&self, mount: &Mount<'_>, members: &Members) -> Result<()> {
+        let start = [&self.failed[..], b"+"].concat();
+        for path in mount.list(ROLLOUTS)? {
+            let node = path
+                .strip_prefix(&start[..])
+                .and_then(|rest| rest.strip_suffix(TEMPORARY.as_bytes()));
+            if node.is_some_and(|node| members.presence(&printable(node)) == Presence::Removed) {
+                mount.put(&path, &Version::Absent)?;
+            }
+        }
+        Ok(())
     }
 
     /// Notes that a turn begins. Returns a number that `--before` takes for the tree as it is.
     pub(super) fn begin(&self, mount: &Mount<'_>, record: &Record) -> Result<u64> {
-        mount.put(&self.begun, &Version::Absent)?;
-        mount.put(&self.begun, &record.encode())?;
+        // The record of an unfinished turn must not be missing even for a moment.
+        let new = [&self.failed[..], b".tmp.1"].concat();
+        mount.put(&new, &Version::Absent)?;
+        write(mount, &new, record)?;
         // The inode number of a file in the mount is one more than the version that has created it.
-        Ok(fs::metadata(mount.at(&self.begun))?.ino())
+        let version = fs::metadata(mount.at(&new))?.ino();
+        rename(mount, &new, &self.begun)?;
+        Ok(version)
     }
 
     pub(super) fn fail(&self, mount: &Mount<'_>, record: &Record) -> Result<()> {
-        mount.put(&self.begun, &record.encode())?;
-        fs::rename(mount.at(&self.begun), mount.at(&self.failed))
-            .with_context(|| format!("cannot write '{}'", printable(&self.failed)))
+        write(mount, &self.begun, record)?;
+        rename(mount, &self.begun, &self.failed)
+    }
+
+    pub(super) fn clear(&self, mount: &Mount<'_>) -> Result<()> {
+        mount.put(&self.failed, &Version::Absent)?;
+        mount.put(&self.begun, &Version::Absent)
+    }
+
+    /// Removes those of the two records that `is_obsolete` selects.
+    pub(super) fn clear_if(
+        &self,
+        mount: &Mount<'_>,
+        is_obsolete: impl Fn(&Record, bool) -> bool,
+    ) -> Result<()> {
+        for (path, has_failed) in [(&self.begun, false), (&self.failed, true)] {
+            if read(mount, path)?.is_some_and(|record| is_obsolete(&record, has_failed)) {
+                mount.put(path, &Version::Absent)?;
+            }
+        }
+        Ok(())
     }
 }
 
-pub(super) fn read(mount: &Mount<'_>, path: &[u8]) -> Result<Option<Record>> {
-    Ok(Record::decode(mount.read(path)?.data()))
+fn rename(mount: &Mount<'_>, from: &[u8], to: &[u8]) -> Result<()> {
+    let renamed = fs::rename(mount.at(from), mount.at(to));
+    renamed.with_context(|| format!("cannot write '{}'", printable(to)))
 }
 
-/// A change of a service's files that `pmxcfs-watch@` has not brought to all nodes, because it has failed on one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct StoppedRollout {
-    /// The name of the service.
-    pub service: String,
-    /// The node on which it has failed.
-    pub node: String,
-    /// What has happened, with the output of the check.
-    pub what: String,
-    /// What to do about it.
-    pub remedy: String,
+/// What is not a record stops nothing, and the next turn replaces it.
+pub(super) fn read<T: DeserializeOwned>(mount: &Mount<'_>, path: &[u8]) -> Result<Option<T>> {
+    Ok(serde_json::from_slice(mount.read(path)?.data()).ok())
 }
 
-/// Lists the rollouts that have stopped, on any node.
-///
-/// # Errors
-/// If the caller is not root, or the tree is not mounted or cannot be read.
-pub fn stopped_rollouts(mountpoint: &Path) -> Result<Vec<StoppedRollout>> {
-    let mount = Mount::open(mountpoint)?;
-    let mut paths = mount.list(ROLLOUTS)?;
-    paths.sort();
-    let mut all = Vec::new();
-    for path in paths.iter().filter(|path| !is_temporary(path)) {
-        let service = printable(split(path).1);
-        all.extend(read(&mount, path)?.map(|record| record.describe(&service, &mount)));
-    }
-    Ok(all)
+pub(super) fn write(mount: &Mount<'_>, path: &[u8], record: &impl Serialize) -> Result<()> {
+    let line = serde_json::to_string(record)? + "\n";
+    mount.put(path, &Version::File(line.into()))
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     #[test]
-    fn encode_decode_round_trip() {
-        let record = Record {
-            node: "n1".to_owned(),
-            files: "00ff".to_owned(),
-            why: "line \"1\"\n".to_owned(),
-            good_before: Some(7),
-            felled: vec!["a.service 12".to_owned()],
-        };
-        assert_eq!(Record::decode(record.encode().data()), Some(record));
-        for bytes in ["", "[]", "{}", r#"{"node":1}"#] {
-            assert_eq!(Record::decode(bytes.as_bytes()), None);
+    fn record_keeps_the_released_keys() {
+        let stored = json!({
+            "felled": ["a.service 12"], "files": "00ff", "good_before": 7, "node": "n1", "why": "line \"1\"\n",
+        });
+        let record: Record = serde_json::from_value(stored.clone()).unwrap();
+        assert_eq!(record.left_down, ["a.service 12"]);
+        assert_eq!(serde_json::to_value(record).unwrap(), stored);
+        for other in [Value::Null, json!([]), json!({}), json!({"node": 1})] {
+            serde_json::from_value::<Record>(other).unwrap_err();
         }
     }
 
     #[test]
-    fn history_ignores_begun_turn() {
+    fn report_of_a_later_release_opens() {
+        let report: Report =
+            serde_json::from_str(r#"{"state":"new","files":"ff","more":1}"#).unwrap();
+        assert_eq!(
+            (report.state, report.files.as_deref()),
+            (Reported::Up, Some("ff"))
+        );
+    }
+
+    #[test]
+    fn history_has_only_failures() {
         let records = Records::new("nginx");
-        assert!(is_temporary(&records.begun) && !is_temporary(&records.failed));
+        assert!(is_temporary(&records.begun) && is_temporary(&records.report("n1")));
+        assert!(!is_temporary(&records.failed));
     }
 }

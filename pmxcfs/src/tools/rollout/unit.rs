@@ -2,10 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Result;
+
+use super::systemctl::{PROMPT, systemctl};
+
+/// Those that this module and its users read.
+const PROPERTIES: &str = "--property=LoadState,ActiveState,SubState,Result,InvocationID,Job,\
+    PropagatesReloadTo,ConsistsOf,NeedDaemonReload,BindReadOnlyPaths,UnitFileState,StatusText,\
+    InactiveExitTimestampMonotonic,ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic,\
+    InactiveEnterTimestampMonotonic,ExecMainExitTimestampMonotonic";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Up,
-    Starting,
+    /// It is starting or reloading, and may have read its files already.
+    Busy,
     /// It is not known yet how it will end.
     Stopping,
     /// It has crashed, or has not started.
@@ -21,8 +32,13 @@ pub(super) struct Unit {
 }
 
 impl Unit {
+    pub(super) fn query(name: &str) -> Result<Self> {
+        let shown = systemctl(&["show", PROPERTIES, "--", name], PROMPT)?;
+        Ok(Self::parse(name, &shown))
+    }
+
     /// From the output of `systemctl show`.
-    pub(super) fn parse(name: &str, shown: &str) -> Self {
+    fn parse(name: &str, shown: &str) -> Self {
         let pairs = shown.lines().filter_map(|line| line.split_once('='));
         Self {
             name: name.to_owned(),
@@ -38,7 +54,7 @@ impl Unit {
         match (self.get("ActiveState"), self.get("SubState")) {
             ("deactivating", _) => State::Stopping,
             ("activating", part) if part.contains("auto-restart") => State::Failed,
-            ("activating", _) => State::Starting,
+            ("activating" | "reloading", _) => State::Busy,
             ("failed", _) if self.get("LoadState") == "loaded" && !self.was_stopped() => {
                 State::Failed
             }
@@ -56,6 +72,31 @@ impl Unit {
             ["start-limit-hit", "watchdog", "oom-kill"].contains(&self.get("Result"));
         // A program that ends its unit exits while that is up.
         !is_by_systemd && started <= up && exited != 0 && !(up..=down).contains(&exited)
+    }
+
+    /// Whether its program has exited without an error, although nobody has stopped the unit.
+    pub(super) fn has_quit(&self) -> bool {
+        self.get("ActiveState") == "inactive"
+            && self.time("ActiveEnter") != 0
+            && self.time("ExecMainExit") != 0
+            && !self.was_stopped()
+    }
+
+    /// Whether systemd is about to change its state.
+    pub(super) fn is_changing(&self) -> bool {
+        match self.state() {
+            State::Busy | State::Stopping => true,
+            // systemd would wait for `RestartSec=`.
+            State::Failed => false,
+            State::Up | State::Off => !self.get("Job").is_empty(),
+        }
+    }
+
+    /// The services that it passes a reload or a restart to, as Debian's `postfix` and `openvpn` do.
+    pub(super) fn parts(&self) -> impl Iterator<Item = &str> {
+        let lists = ["PropagatesReloadTo", "ConsistsOf"].map(|property| self.get(property));
+        let names = lists.into_iter().flat_map(str::split_whitespace);
+        names.filter(|name| name.ends_with(".service"))
     }
 
     /// Stays the same for as long as nobody starts a unit that is down.
@@ -102,7 +143,7 @@ mod tests {
             ("failed", "RemainAfterExit=yes", [1, 3, 4, 2], State::Off),
             ("failed", "LoadState=masked", crashed, State::Off),
             ("inactive", "", crashed, State::Off),
-            ("reloading", "", [1, 2, 0, 0], State::Up),
+            ("reloading", "", [1, 2, 0, 0], State::Busy),
         ] {
             assert_eq!(state(active, more, times), expected, "{more} {times:?}");
         }
