@@ -14,6 +14,7 @@ import { loginView } from './login.js';
 import { optionsView } from './options.js';
 import { overview } from './overview.js';
 import { keptTask, progressView } from './progress.js';
+import { servicesView } from './services.js';
 import { condition, readState } from './state.js';
 
 /**
@@ -38,6 +39,7 @@ const LINK = '#login=';
 const SECTIONS = {
   '': 'Overview',
   files: 'Files',
+  services: 'Services',
   history: 'History',
   conflicts: 'Conflicts',
   log: 'Log',
@@ -175,6 +177,7 @@ function route() {
     join: () => joinView(page),
     ...(isPlain ? {} : { options: () => optionsView() }),
     files: () => filesView(rest),
+    services: () => servicesView(),
     history: () => historyView(rest),
     conflicts: () => conflictsView(rest[0]),
     log: () => logView(),

@@ -14,7 +14,7 @@
 //! | `rotation` | reporting a replacement of the keys that has not ended |
 //! | `strays` | reporting files that were written while nothing was mounted |
 //! | `units` | asking systemd for the services of `pvecm`, and checking them |
-//! | `watches` | checking the services that reload others, and reporting their stopped rollouts |
+//! | `watches` | checking the services that reload others, and reporting the problems of shared services |
 //! | `ha` | checking what HA makes of members without Proxmox VE |
 //! | `hazards` | checking `corosync.conf` against the programs of each node |
 //! | `in_force` | comparing `corosync.conf` with what runs |
@@ -261,8 +261,8 @@ impl Report {
         // These come first: they explain why a daemon has not started.
         let mut findings = risks::of_machine(host, &facts);
         let mut problems = risks::find(&facts, &findings);
-        let stopped = watches::stopped(host, &facts);
-        problems.extend(stopped.iter().map(watches::problem));
+        let of_services = watches::problems(host, &facts);
+        problems.extend(of_services.iter().map(watches::problem));
         let health = facts.health_with(&problems);
         findings.extend(examine(&facts));
         networks::admit_gaps(&gaps, &mut findings);
@@ -287,7 +287,7 @@ impl Report {
         findings.extend(storage::check(host, &facts));
         findings.extend(strays::check(host));
         findings.extend(units::check(host, &facts));
-        findings.extend(watches::check(host, &stopped));
+        findings.extend(watches::check(host, &of_services));
         Self {
             health,
             ..Self::new(&facts, findings)

@@ -62,7 +62,7 @@ fn find_risks(
     let find = move || {
         let facts = gather::glance(&own, replication, status);
         let mut problems = risks::find(&facts, &risks::of_machine(&own, &facts));
-        problems.extend(watches::stopped(&own, &facts).iter().map(watches::problem));
+        problems.extend(watches::problems(&own, &facts).iter().map(watches::problem));
         problems
     };
     wait::with_timeout(TIMEOUT, find).unwrap_or_else(|| vec![risks::unknown(host.name.as_str())])

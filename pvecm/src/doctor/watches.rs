@@ -1,10 +1,10 @@
-//! Checks the services `pmxcfs-watch@NAME`, which report their trouble in their status text, and a stopped rollout
-//! in the tree.
+//! Checks the services `pmxcfs-watch@NAME`, which report their trouble in their status text, and the problems
+//! of shared services that the tree shows.
 
 use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
-use pmxcfs::tools::{StoppedRollout, stopped_rollouts};
+use pmxcfs::tools::{ServiceProblem, service_problems};
 
 use super::{Check, Facts, Finding};
 use crate::host::command::program;
@@ -15,27 +15,30 @@ use crate::host::{Host, wait};
 const UNITS: &str = "pmxcfs-watch@*.service";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The stopped rollouts of all nodes. Other checks report a mount that cannot be read.
-pub(super) fn stopped(host: &Host, facts: &Facts) -> Vec<StoppedRollout> {
+/// The problems of shared services on all nodes. Other checks report a mount that cannot be read.
+pub(super) fn problems(host: &Host, facts: &Facts) -> Vec<ServiceProblem> {
     let mountpoint = host.paths.pve("");
-    let read = move || stopped_rollouts(&mountpoint).ok();
+    let read = move || service_problems(&mountpoint).ok();
     let found = facts.is_served().then(|| wait::with_timeout(TIMEOUT, read));
     found.flatten().flatten().unwrap_or_default()
 }
 
-pub(super) fn problem(stopped: &StoppedRollout) -> Problem {
-    let title = format!("The rollout of {} has stopped", stopped.service);
-    let note = Note::new(false, &title, &stopped.what, &stopped.remedy);
-    Problem::new(Kind::Service, &stopped.node, note)
+pub(super) fn problem(found: &ServiceProblem) -> Problem {
+    let note = Note::new(false, &found.title, &found.what, &found.remedy);
+    Problem::new(Kind::Service, &found.node, note)
 }
 
-/// A stopped rollout replaces what this node's unit says.
-pub(super) fn check(host: &Host, stopped: &[StoppedRollout]) -> Vec<Finding> {
+/// The problems of a service replace what this node's unit says.
+pub(super) fn check(host: &Host, problems: &[ServiceProblem]) -> Vec<Finding> {
+    let unit = |problem: &ServiceProblem| format!("pmxcfs-watch@{}.service", problem.service);
     let mut findings = of_units(host);
-    for rollout in stopped {
-        let unit = format!("pmxcfs-watch@{}.service", rollout.service);
-        findings.retain(|it| it.subject != unit);
-        findings.push(Check::new("watch", &unit).warn(&rollout.what, &rollout.remedy));
+    findings.retain(|finding| {
+        problems
+            .iter()
+            .all(|problem| unit(problem) != finding.subject)
+    });
+    for problem in problems {
+        findings.push(Check::new("watch", &unit(problem)).warn(&problem.what, &problem.remedy));
     }
     findings
 }

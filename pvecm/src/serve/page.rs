@@ -61,6 +61,7 @@ const FILES: &[(&str, &[u8])] = &files![
     "options.js"
     "overview.js"
     "progress.js"
+    "services.js"
     "sshd.js"
     "start.js"
     "state.js"

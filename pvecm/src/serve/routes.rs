@@ -68,6 +68,8 @@ pub enum Call {
     Report,
     /// GET /pvecm/doctor
     Doctor,
+    /// GET /pvecm/shares
+    Shares,
     /// POST /pvecm/token
     Token,
     /// POST /pvecm/add
@@ -205,6 +207,7 @@ fn own(method: &Method, segments: &[&str]) -> Option<Call> {
     Some(match (method.as_str(), segments) {
         ("GET", ["status"]) => Call::Report,
         ("GET", ["doctor"]) => Call::Doctor,
+        ("GET", ["shares"]) => Call::Shares,
         ("POST", ["token"]) => Call::Token,
         ("POST", ["add"]) => Call::JoinWithToken,
         ("POST", ["delnode"]) => Call::RemoveNode,

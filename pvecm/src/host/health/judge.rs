@@ -51,7 +51,7 @@ pub(crate) enum Kind {
     Guest,
     Node,
     Qdevice,
-    /// The rollout of its files has stopped.
+    /// The rollout of its files has stopped, or it is down.
     Service,
     /// Costs a node or quorum at the next restart or partition.
     Risk,

@@ -85,6 +85,7 @@ pub fn run(
         Call::TaskLog => return tasks::log(server, params),
         Call::Report => own::report(server, params, &["status"])?,
         Call::Doctor => own::report(server, params, &["doctor"])?,
+        Call::Shares => own::shares(host, params)?,
         Call::Token => own::token(server, params)?,
         Call::JoinWithToken => own::add(server, caller, params)?,
         Call::RemoveNode => own::delnode(server, caller, params)?,

@@ -21,6 +21,12 @@ pub fn report(server: &Server, params: Params, args: &[&str]) -> Result<Value, A
     Ok(server.actions.report(args)?)
 }
 
+/// The shared services on all nodes, as `pmxcfs shares --json` prints them.
+pub(super) fn shares(host: &Host, params: Params) -> Result<Value, ApiError> {
+    params.finish()?;
+    pmxcfs::tools::shared_services(&host.paths.pve("")).map_err(super::failed(500))
+}
+
 /// Creates a join token.
 pub fn token(server: &Server, mut params: Params) -> Result<Value, ApiError> {
     let minutes = params.integer("minutes", 1..=u32::MAX);

@@ -289,7 +289,7 @@ async function undo(page) {
   await fitsPhone(page, 'versions');
 }
 
-/** Resolves conflicts, brings a removed directory back, and reads the log. */
+/** Resolves conflicts, brings a removed directory back, and reads the services and the log. */
 async function recover([address]) {
   const page = await newPage();
   const link = (name) => page.getByRole('link', { name, exact: true }).click();
@@ -355,6 +355,13 @@ async function recover([address]) {
   await page.getByText('Restored site').waitFor();
   const again = await api('get', '/pvecm/undelete', { path: 'site' });
   if (again !== 409) throw new Error(`a directory that exists gives ${JSON.stringify(again)}`);
+
+  await link('Services');
+  await page.getByRole('row', { name: /n1 Not shared/ }).waitFor();
+  await page
+    .getByRole('row', { name: /n2 Blocked Earlier .*cluster There is no unit <b>/ })
+    .waitFor();
+  await fitsPhone(page, 'services');
 
   await link('Log');
   await page.getByText('starting cluster log').first().waitFor();

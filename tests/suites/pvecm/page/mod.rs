@@ -94,6 +94,11 @@ fn page_creates_cluster_and_removes_node() {
     assert_eq!(written.trim_start(), options);
     step("conflicts", || {
         cause_conflicts(&nodes);
+        // What the watch on n2 would report.
+        let report =
+            r#"{"state":"blocked","detail":"there is no unit <b>","copy":"/etc/nginx/cluster"}"#;
+        fs::create_dir(nodes.path(1, "priv/pmxcfs-rollouts")).unwrap();
+        fs::write(nodes.path(1, "priv/pmxcfs-rollouts/nginx+n2.tmp.0"), report).unwrap();
         browser.run(&nodes, 1, "recover", &[1]);
         let files = "cd /etc/pve && cat settings motd issue site/a site/sub/b site/tls.key";
         let wanted = "a: 2\n\nb: 3\noffline\nlater\na\nb\nsecret\n";

@@ -1,0 +1,82 @@
+// The shared services: which node has the present files, and why the others do not.
+
+import { get } from './api.js';
+import { badge, element, message, sentence, table } from './element.js';
+
+/**
+ * @typedef {object} NodeState
+ * @property {string} node
+ * @property {string} state
+ * @property {boolean} has_present_files
+ * @property {string} detail
+ * @property {string | null} copy
+ * @property {boolean} has_check
+ *
+ * @typedef {{service: string, nodes: NodeState[]}} Service
+ */
+
+/** @type {Record<string, Parameters<typeof badge>[0]>} */
+const BADGES = {
+  current: { level: 'ok', text: 'Current' },
+  waiting: { level: 'unknown', text: 'Waiting' },
+  'in-turn': { level: 'unknown', text: 'In its turn' },
+  unfinished: { level: 'warn', text: 'Unfinished' },
+  failed: { level: 'fail', text: 'Failed' },
+  down: { level: 'fail', text: 'Down' },
+  blocked: { level: 'warn', text: 'Blocked' },
+  stopped: { level: 'unknown', text: 'Stopped' },
+  unwatched: { level: 'warn', text: 'Not watched' },
+  older: { level: 'unknown', text: 'Older release' },
+  offline: { level: 'warn', text: 'Offline' },
+  'not-shared': { level: 'unknown', text: 'Not shared' },
+};
+
+/** @returns {import('./main.js').View} */
+export function servicesView() {
+  const place = element('div', { class: 'stack' }, element('p', { class: 'busy' }, 'Reading…'));
+  let shown = '';
+  let isReading = false;
+  const read = async () => {
+    // With many files, an answer can take longer than the pause between two updates.
+    if (isReading) return;
+    isReading = true;
+    try {
+      /** @type {Service[]} */
+      const services = await get('/pvecm/shares');
+      // Replaced only after a change, so that selected text stays.
+      if (JSON.stringify(services) === shown) return;
+      shown = JSON.stringify(services);
+      const none = element('p', { class: 'panel hint' }, 'No service is shared.');
+      place.replaceChildren(...(services.length > 0 ? services.flatMap(section) : [none]));
+    } catch (failure) {
+      shown = '';
+      place.replaceChildren(element('p', { class: 'failure' }, message(failure)));
+    } finally {
+      isReading = false;
+    }
+  };
+  const hint = element(
+    'p',
+    { class: 'hint' },
+    element('code', {}, 'pmxcfs share'),
+    ' gives a service a checked copy of its files. ',
+    element('code', {}, 'pmxcfs shares retry'),
+    ' begins a stopped rollout again.',
+  );
+  return { title: 'Services', content: [element('h1', {}, 'Services'), hint, place], update: read };
+}
+
+/** @param {Service} service */
+function section({ service, nodes }) {
+  const columns = ['Node', 'State', 'Files', 'Copy', 'Note'];
+  return [element('h2', {}, service), table(columns, nodes.map(row), '')];
+}
+
+/** @param {NodeState} node */
+function row({ node, state, has_present_files, detail, copy, has_check }) {
+  const mark = badge(BADGES[state] ?? { level: 'unknown', text: state });
+  const note = detail ? sentence(detail) : '';
+  if (state === 'not-shared' || state === 'older') return [[node], [mark], [], [], [note]];
+  const files = has_present_files ? 'Present' : 'Earlier';
+  return [[node], [mark], [files], [copy ?? 'None'], [note || (has_check ? '' : 'No check')]];
+}
