@@ -1,32 +1,8 @@
-# pmxcfs-watch@ on three hosts, with nginx, unbound, BIND, Postfix and a service that cannot reload.
+# pmxcfs-watch@ without a copy, on three hosts, with nginx, unbound, BIND, Postfix and a service that cannot reload.
 # shellcheck shell=sh # sourced by tests/packages.sh
 
-all="n1 n2 n3"
-# everywhere WHAT COMMAND: waits until the command succeeds on each host
-everywhere() {
-    for each in $all; do await 90 "$1, on $each" "$each" "$2"; done
-    echo "   $1"
-}
-# rested NAME: waits until nothing is due. No event shows that, so no turn may begin for longer than a pause.
-rested() {
-    await 90 "the rollout of $1 rests" n1 "for look in \$(seq 20); do
-        test ! -e /etc/pve/priv/lock/pmxcfs-watch@$1 || exit 1; sleep 0.2; done"
-}
-# stopped NAME TEXT: waits until all hosts report it, and sets $first to the host on which it has stopped
-stopped() {
-    everywhere "all hosts report: $2" "pvecm status --json | python3 -c 'if True:
-        import json, re, sys
-        health = json.load(sys.stdin)[\"health\"]
-        found = [it[\"what\"] for it in health[\"problems\"] if it[\"kind\"] == \"service\"]
-        sys.exit(not (health[\"level\"] == \"warn\" and re.search(sys.argv[1], \" \".join(found))) and str(health))
-        ' 'rollout of $1 has stopped.*$2'"
-    rested "$1"
-    first=$(on n1 "grep -o '\"node\":\"n.' /etc/pve/priv/pmxcfs-rollouts/$1 | tail -c 3")
-    others=$(echo "$all" | sed "s/$first//")
-}
-healthy() {
-    everywhere "the health status has no such problem" 'pvecm status --json | grep -c "\"service\"" | grep -x 0'
-}
+. tests/packages/lib/services.sh
+
 # starts COUNT...: how often the service that cannot reload has started on the hosts since the last call, sorted
 starts() {
     rested plain
@@ -38,17 +14,7 @@ serves() { # TEXT
     everywhere "it runs with '$1'" "systemctl is-active plain && grep -x $1 /run/served"
 }
 
-log "three hosts with the services"
-echo old >"$dir/archive"
-for number in 1 2 3; do
-    fresh $number
-    check "packages install" "n$number" "$install"
-done
-check "the cluster is created" n1 'pvecm create services'
-await 30 "quorum of one" n1 "$quorate"
-join n2 n1
-join n3 n1
-everywhere "quorum" "$quorate"
+three_hosts bind9 bind9-dnsutils curl git nginx postfix python3 rsync unbound vim
 for each in $all; do
     on "$each" 'cat >/usr/local/bin/plain && chmod +x /usr/local/bin/plain' <<'END'
 #!/bin/sh
@@ -60,11 +26,7 @@ trap 'exit 143' TERM
 sleep infinity &
 wait
 END
-    on "$each" 'printf "[Service]\nExecStart=/usr/local/bin/plain\n" >/etc/systemd/system/plain.service
-        mkdir -p /etc/unbound/unbound.conf.d
-        printf "server:\n port: 5301\n" >/etc/unbound/unbound.conf.d/port.conf'
-    check "the programs install" "$each" \
-        "apt-get -q -y --no-install-recommends -o Dpkg::Options::=--force-unsafe-io install $service_programs"
+    on "$each" 'printf "[Service]\nExecStart=/usr/local/bin/plain\n" >/etc/systemd/system/plain.service'
 done
 
 log "a service that cannot reload"
@@ -136,9 +98,16 @@ await 150 "the lock expires" n3 'grep -x survived /run/served'
 serves survived
 starts 1 1 2
 
+log "a reload that never returns"
+check "the service is watched" n1 'printf "[Service]\nExecStart=sleep infinity\nExecReload=flock /run/hang true\nTimeoutStartSec=infinity\n" \
+    >/etc/systemd/system/stuck.service && systemctl start stuck && systemd-run --quiet --unit hang flock /run/hang sleep infinity &&
+    mkdir /etc/pve/stuck && systemctl start pmxcfs-watch@stuck'
+await 150 "doctor reports it" n2 'pvecm doctor | grep "^warn *watch.*has not returned within 90 s"'
+rested stuck
+check "the lock is free, and a retry works" n1 'systemctl stop hang && pmxcfs shares retry stuck && pmxcfs shares wait --timeout 60 stuck'
+
 log "nginx"
-recipe=$(sed -n '/^### nginx/,/^### A/s/^    //p' docs/file-system.md)
-for each in $all; do check "the guide's recipe" "$each" "set -e; $recipe"; done
+for each in $all; do check "the manual's recipe" "$each" "set -e; $(recipe reference/services.md 'Without a copy')"; done
 site() { on n1 "echo 'server { listen 8080; $1 }' >/etc/pve/nginx/site.conf"; }
 site 'return 200 one;'
 everywhere "the site is served" 'curl -s 127.0.0.1:8080 | grep -x one'
@@ -152,6 +121,17 @@ undo=$(on n3 'pvecm status 2>&1' | grep -o "pmxcfs history restore [^']*")
 check "the command in the report undoes the change" n3 "$undo --yes && grep -q one /etc/pve/nginx/site.conf &&
     test ! -e /etc/pve/nginx/new.conf"
 healthy
+rolled_out nginx
+check "nginx restarts while pve-cluster is stopped" n2 \
+    'systemctl stop pve-cluster && systemctl restart nginx && ! curl -s 127.0.0.1:8080 && systemctl start pve-cluster'
+await 90 "it gets its files when the mount returns" n2 'curl -s 127.0.0.1:8080 | grep -x one'
+rested nginx
+on n1 'sed -i s/8080/127.0.0.1:8080/ /etc/pve/nginx/site.conf'
+has_failed nginx "nginx has not taken the files"
+site 'return 200 one;'
+rolled_out nginx
+check "a watch that is disabled leaves the view" n3 \
+    "systemctl disable --now pmxcfs-watch@nginx && $(state nginx n3 not-shared)"
 
 log "unbound"
 record() { on n1 "printf 'server:\n $1: \"host.example. A $2\"\n' >/etc/pve/unbound/hosts.conf"; }

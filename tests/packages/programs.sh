@@ -1,0 +1,166 @@
+# The checks and probes that come with pmxcfs share, against the real programs, and the guide's recipes for them.
+# shellcheck shell=sh # sourced by tests/packages.sh
+
+. tests/packages/lib/services.sh
+three_hosts bind9 bind9-dnsutils certbot curl dnsmasq haproxy keepalived nginx openvpn pebble postfix python3 unbound
+
+save() { on n1 "mkdir -p /etc/pve/${1%/*} && printf '$2\n' >/etc/pve/$1"; }
+# share COMMAND: one host is enough to see what a program does
+share() { check "it is shared" n2 "$1"; }
+resolves() { echo "dig +short +tries=1 +norecurse -p $1 @127.0.0.1 $2 | grep -x $3"; }
+
+log "HAProxy"
+frontend() { save haproxy/site.cfg "frontend site\n  $1\n  http-request return status 200 content-type text/plain string $2"; }
+frontend 'bind :8081' one
+share 'mkdir /etc/haproxy/cluster && echo "EXTRAOPTS=\"-f /etc/haproxy/cluster\"" >>/etc/default/haproxy && systemctl restart haproxy &&
+    systemd-run --quiet python3 -m http.server 8099 --directory /var/empty && pmxcfs share haproxy /etc/haproxy/cluster'
+frontend 'bnid :8081' typo
+has_failed haproxy "the check failed.*bnid"
+frontend 'bind :8099' busy
+has_failed haproxy "HAProxy has not taken the files"
+check "it serves the old site, also after a restart" n2 \
+    'curl -s 127.0.0.1:8081 | grep -x one && systemctl restart haproxy && curl -s 127.0.0.1:8081 | grep -x one'
+frontend 'bind :8081' two
+rolled_out haproxy
+check "it serves the new one" n2 'curl -s 127.0.0.1:8081 | grep -x two && journalctl -u pmxcfs-watch@haproxy | grep "runs with"'
+
+log "unbound"
+record() { save unbound/hosts.conf "server:\n $1: \"host.example. A $2\""; }
+on n1 'pmxcfs access set unbound unbound 0640'
+record local-data 192.0.2.1
+share 'echo "include-toplevel: /etc/unbound/cluster/*.conf" >/etc/unbound/unbound.conf.d/cluster.conf &&
+    pmxcfs share unbound /etc/unbound/cluster'
+record local-dta 192.0.2.2
+has_failed unbound "unknown keyword .local-dta"
+check "the name still resolves" n2 "$(resolves 5301 host.example 192.0.2.1)"
+on n1 'pmxcfs access set unbound root 0600'
+record local-data 192.0.2.2
+has_failed unbound "the check failed.*Permission denied"
+on n1 'pmxcfs access set unbound unbound 0640'
+await 60 "the right rule begins a new rollout" n2 "$(resolves 5301 host.example 192.0.2.2)"
+
+log "BIND"
+zone() { save named/zone "\$TTL 60\n@ SOA ns root 1 60 60 60 60\n@ NS ns\nns A $1"; }
+on n1 'pmxcfs access set named bind 0640'
+zone 192.0.2.1
+save named/zones.conf 'zone example { type primary; file "/etc/bind/cluster/zone"; };'
+share "echo 'include \"/etc/bind/cluster/zones.conf\";' >/etc/bind/named.conf.local &&
+    pmxcfs share named /etc/bind/cluster --probe 'dig +short +norecurse @127.0.0.1 ns.example | grep ^192'"
+zone 192.0.2
+has_failed named "bad dotted quad"
+zone 198.51.100.1
+has_failed named "the probe failed"
+check "the zone that was put back is served" n2 "$(resolves 53 ns.example 192.0.2.1)"
+zone 192.0.2.2
+rolled_out named
+check "the correction is served" n2 "$(resolves 53 ns.example 192.0.2.2)"
+
+log "dnsmasq"
+share "set -e; $(recipe file-system.md 'A service with its own user')"
+save dnsmasq/hosts.conf 'host-record=printer.test,192.0.2.1'
+rolled_out dnsmasq
+check "an option takes effect" n2 "$(resolves 5302 printer.test 192.0.2.1)"
+save dnsmasq/hosts.conf 'host-recrod=printer.test,192.0.2.2'
+has_failed dnsmasq "the check failed.*bad option"
+check "the name still resolves" n2 "$(resolves 5302 printer.test 192.0.2.1)"
+
+log "keepalived"
+address() { save keepalived/site.conf "vrrp_instance site {\n interface host0\n virtual_router_id 1\n $1 {\n  $2\n }\n}"; }
+address virtual_ipaddress 10.0.0.101
+share 'echo "include /etc/keepalived/cluster/*.conf" >/etc/keepalived/keepalived.conf &&
+    pmxcfs share keepalived /etc/keepalived/cluster && systemctl start keepalived'
+await 30 "it has the address" n2 'ip address | grep 10.0.0.101'
+address virtual_ipadress 10.0.0.102
+has_failed keepalived "the check failed.*virtual_ipadress"
+on n1 'pmxcfs access set keepalived root 0755'
+address virtual_ipaddress 10.0.0.102
+has_failed keepalived "is executable"
+check "it still has the address" n2 'ip address | grep 10.0.0.101'
+
+log "an instance of OpenVPN"
+tunnel() { save openvpn/tunnel.conf "dev null\nlocal 127.0.0.1\n$1"; }
+tunnel 'port 1194'
+share 'echo "config /etc/openvpn/cluster/tunnel.conf" >/etc/openvpn/site.conf && pmxcfs share openvpn /etc/openvpn/cluster &&
+    systemctl start openvpn openvpn@site'
+tunnel 'prot 1195'
+has_failed openvpn "openvpn@site.service failed"
+check "it runs with the previous files" n2 'ss -Hlun | grep :1194'
+tunnel 'port 1195'
+rolled_out openvpn
+check "it runs with the new ones" n2 'ss -Hlun | grep :1195'
+
+log "Postfix"
+accepts="python3 -c 'import smtplib, sys; it = smtplib.SMTP(\"127.0.0.1\"); it.helo(); it.mail(\"\")
+sys.exit(it.rcpt(sys.argv[1] + \"@localhost\")[0] != 250)'"
+on n1 'pmxcfs access set postfix postfix 0640'
+save postfix/virtual 'one@localhost root'
+save postfix/more 'two@localhost root'
+on n2 'postconf "virtual_alias_maps=hash:/etc/postfix/cluster/virtual,texthash:/etc/postfix/cluster/more"'
+check "a table that was never built is rejected" n2 'pmxcfs share postfix /etc/postfix/cluster 2>&1 | grep "virtual.db"'
+on n1 'postmap /etc/pve/postfix/virtual'
+share 'pmxcfs share postfix /etc/postfix/cluster'
+save postfix/virtual 'one@localhost root\nthree@localhost root'
+has_failed postfix "run postmap on it"
+on n1 'postmap /etc/pve/postfix/virtual'
+rolled_out postfix
+check "mail for the aliases is accepted" n2 "$accepts two && $accepts three && ! $accepts four"
+on n1 'mv /etc/pve/postfix/more /root'
+has_failed postfix "the check failed.*cluster/more"
+on n1 'mv /root/more /etc/pve/postfix'
+rolled_out postfix
+
+log "a certificate for nginx and Postfix"
+# Pebble validates at the address of n3, whichever node has asked.
+on n1 'cat >/root/pebble.json' <<'END'
+{"pebble": {"listenAddress": "10.0.0.11:14000", "managementListenAddress": "127.0.0.1:15000", "httpPort": 80, "tlsPort": 443,
+    "certificate": "/root/pebble.crt", "privateKey": "/root/pebble.key"}}
+END
+check "a local ACME server starts" n1 "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=pebble -keyout /root/pebble.key -out /root/pebble.crt &&
+    systemd-run --quiet --unit acme-names dnsmasq -k -C /dev/null -p 5303 --no-resolv --pid-file= --address=/example.org/${network}3 --local=/example.org/ &&
+    systemd-run --quiet --unit pebble -E PEBBLE_VA_NOSLEEP=1 -E PEBBLE_WFE_NONCEREJECT=0 pebble -config /root/pebble.json -dnsserver 127.0.0.1:5303"
+await 30 "it answers" n1 "curl -sk https://${network}1:14000/dir"
+for each in $all; do
+    on "$each" "printf 'server = https://${network}1:14000/dir\nno-verify-ssl = true\n' >>/etc/letsencrypt/cli.ini"
+    check "nginx is shared" "$each" "set -e; $(recipe file-system.md nginx)"
+done
+# The recipe has three blocks of commands: for one node, for each node, and for one node again.
+block() { sed -n '/^### A certificate/,/^## /p' docs/file-system.md | awk -v wanted="$1" '
+    /^    / { number += !inside; inside = 1; if (number == wanted) print substr($0, 5); next } { inside = 0 }'; }
+check "one node gets the certificate" n1 "set -e; $(block 1)"
+for each in $all; do check "it is shared" "$each" "set -e; $(block 2)"; done
+check "a site uses it" n1 "set -e; $(block 3)"
+rolled_out nginx
+fingerprint='openssl x509 -noout -fingerprint'
+all_use_it() {
+    rolled_out tls
+    wanted=$(on n1 "$fingerprint -in /etc/pve/tls/site.pem")
+    for each in $all; do
+        check "nginx and Postfix on $each use it" "$each" "for server in 127.0.0.1:443 '127.0.0.1:25 -starttls smtp'; do
+            openssl s_client -connect \$server </dev/null | $fingerprint | grep -Fx '$wanted' || exit 1; done"
+    done
+}
+all_use_it
+renew='pmxcfs lock renew -- /etc/pve/scripts/renew'
+check "a certificate that is still good is not renewed" n2 "$renew && test ! -e /etc/letsencrypt/live"
+on n1 'openssl req -x509 -newkey rsa:2048 -nodes -days 1 -subj /CN=www.example.org -keyout /root/old.key -out /root/old.crt 2>/dev/null
+    cat /root/old.key /root/old.crt >/etc/pve/tls/site.pem'
+rolled_out tls
+jobs=""
+for each in n2 n3; do
+    on $each "$renew" >"$dir/renew-$each.log" 2>&1 &
+    jobs="$jobs $!"
+done
+for job in $jobs; do wait "$job" || { cat "$dir"/renew-*.log >&2; fail "a renewal has failed"; }; done
+[ "$(cat "$dir"/renew-*.log | grep -c 'Successfully received')" = 1 ] || fail "not exactly one node has renewed it"
+check "one that expires is renewed, by one of two nodes" n1 'openssl x509 -noout -issuer -in /etc/pve/tls/site.pem | grep Pebble'
+all_use_it
+mismatch='cp /etc/pve/tls/site.pem /root/site.pem && openssl x509 -in /root/site.pem | cat /root/old.key - >/etc/pve/tls/site.pem'
+on n1 "openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out /root/old.key && $mismatch"
+has_failed tls "the check failed.*mismatch"
+on n1 'cp /root/site.pem /etc/pve/tls'
+all_use_it
+for each in $all; do check "only Postfix is told of changes" "$each" 'pmxcfs share tls /etc/ssl/cluster --unit postfix'; done
+on n1 "$mismatch"
+has_failed tls "the probe failed.*STARTTLS"
+on n1 'cp /root/site.pem /etc/pve/tls'
+all_use_it
