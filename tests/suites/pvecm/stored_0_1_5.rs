@@ -67,6 +67,10 @@ fn stopped_rollout_goes_on_only_with_other_files() {
     assert_contains(&report, "the rollout of web has stopped on n2");
     assert_contains(&report, "--before 122");
 
+    // The failure of a node that has left stops nothing. In local mode, the tree keeps n2 in its corosync.conf.
+    nodes.host(1).run(
+        "set -e; systemctl stop pve-cluster; cd /var/lib/pve-cluster; rm -r ./*; cp /root/config.db .; pmxcfs -l",
+    );
     // The check accepts anything here, so only the record keeps the files from the service.
     for (name, unit) in [
         (
@@ -74,6 +78,7 @@ fn stopped_rollout_goes_on_only_with_other_files() {
             "ExecStart=/bin/sleep infinity\nExecReload=/bin/cp /etc/pve/web/conf /run/loaded",
         ),
         ("pmxcfs-check@web", "ExecStart=/bin/true"),
+        ("pmxcfs-probe@web", "ExecStart=/bin/true"),
         (
             "pmxcfs-watch@web",
             "ExecStart=/usr/bin/pmxcfs rollout --stay-up 0 web",
