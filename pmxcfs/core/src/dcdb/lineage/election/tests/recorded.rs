@@ -156,6 +156,7 @@ fn older_rules_elect_as_their_releases_do() {
         (Release::V0_1_2, "0.1.2"),
         (Release::V0_1_3, "0.1.3"),
         (Release::V0_1_4, "0.1.4"),
+        (Release::V0_1_5, "0.1.5"),
     ] {
         let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/vectors/elections");
         let recorded = std::fs::read_to_string(format!("{dir}/{name}.txt")).unwrap();
