@@ -17,7 +17,7 @@ use super::receipts::Receipt;
 use super::record::{self, Version};
 use super::sides::{Answer, Pair};
 use super::{Divergence, Scope, Stretch};
-use crate::memdb::{GuestPath, Tree, TreeEntry, components, split};
+use crate::memdb::{GuestPath, Tree, TreeEntry, components, printable, split};
 use crate::numbers::TreeVersion;
 
 const OVERRULED: &str = "a node that was away overwrote the cluster's version with it";
@@ -50,8 +50,20 @@ pub(super) fn changes(
         true => estimate_fork(trees.own, trees.cluster),
         false => trees.fork,
     };
-    let compare = |pair| trees.compare(&pair, trees.own_answer(&pair, merged, agreed));
-    let mut found = Vec::from_iter(trees.pairs().flat_map(compare));
+    let mut found = Vec::new();
+    for pair in trees.pairs() {
+        let own = trees.own_answer(&pair, merged, agreed);
+        let theirs = trees.cluster_answer(&pair);
+        let changes = trees.compare(&pair, own, theirs);
+        tracing::debug!(
+            "merge: {}: {} on the member, {} in the cluster: {}",
+            printable(&pair.path),
+            own.name(),
+            theirs.name(),
+            outcome(&changes)
+        );
+        found.extend(changes);
+    }
     if trees.is_takeover() {
         found.extend(trees.restore());
     }
@@ -72,6 +84,17 @@ pub(super) fn changes(
         (is_late, rank, Reverse(depth), change.path.clone())
     });
     found
+}
+
+/// What the table has made of one path, for the log.
+fn outcome(changes: &[OfflineChange]) -> &'static str {
+    let conflicts = changes.iter().filter(|change| change.is_conflict()).count();
+    match (changes.len() - conflicts, conflicts) {
+        (0, 0) => "drop",
+        (0, _) => "conflict",
+        (_, 0) => "apply",
+        (_, _) => "apply, and the cluster's version is the conflict",
+    }
 }
 
 /// The files that were changed, and then changed back.
@@ -116,14 +139,14 @@ impl Divergence<'_> {
         self.scope == Scope::All && (self.node.was_online || self.base.is_some_and(lacks_it))
     }
 
-    /// The table for a path at which the trees differ. `own`: whether the node has changed it.
-    fn compare(&self, pair: &Pair<'_>, own: Answer) -> Vec<OfflineChange> {
+    /// The table for a path at which the trees differ. `own` and `theirs`: whether the node and the cluster have changed it.
+    fn compare(&self, pair: &Pair<'_>, own: Answer, theirs: Answer) -> Vec<OfflineChange> {
         use Answer::{Changed, Unchanged, Unknown};
         // A conflict that was resolved may open again; one that was lost would be gone for good.
         if own != Unchanged && pair.lacks_part() {
             return vec![self.change(&pair.path, None, pair.own)];
         }
-        match (own, self.cluster_answer(pair)) {
+        match (own, theirs) {
             (Unchanged, Unchanged | Changed | Unknown(_)) => Vec::new(),
             (Changed, Unchanged) => self.replace(pair),
             (Changed, Changed) => self.contest(pair),

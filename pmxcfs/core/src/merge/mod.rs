@@ -24,7 +24,10 @@ mod receipts;
 pub mod record;
 mod sides;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use bytes::Bytes;
 
@@ -209,6 +212,19 @@ pub(crate) enum Scope {
     /// It was the quorate cluster's, and lost to a higher counter: its changes stand, and those of
     /// the other tree become the conflicts.
     Takeover,
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::All => write!(f, "All"),
+            Self::Repaired { until } => write!(f, "Repaired until {until}"),
+            Self::Unverified { until } => write!(f, "Unverified until {until}"),
+            Self::Whole { idle } => write!(f, "Whole, idle since {idle}"),
+            Self::Status => write!(f, "Status"),
+            Self::Takeover => write!(f, "Takeover"),
+        }
+    }
 }
 
 /// The node that merges.

@@ -31,6 +31,16 @@ pub(super) enum Answer {
     Unknown(&'static str),
 }
 
+impl Answer {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Unchanged => "unchanged",
+            Self::Changed => "changed",
+            Self::Unknown(_) => "unknown",
+        }
+    }
+}
+
 /// What the two trees have for one path.
 pub(super) struct Pair<'a> {
     pub(super) path: Bytes,

@@ -88,6 +88,10 @@ impl Standing {
     /// Queues the changes that have led from the tree `before` to this member's `tree`. Returns the warning for that.
     fn set_aside(&self, tree: &Tree, before: &Tree, queue: &mut MergeQueue, now: u32) -> String {
         let fork = before.version();
+        tracing::debug!(
+            "merge: node {} sets aside its changes after version {fork}",
+            self.node
+        );
         queue.add(&Divergence {
             own: tree,
             cluster: before,
@@ -209,6 +213,7 @@ impl Standing {
             old.version(),
             plan.outcome
         );
+        tracing::debug!("merge: node {} takes the leader's tree: {plan}", self.node);
         drop_outdated(queue, new, leader, plan.kept);
         let waiting = queue.len();
         // A member whose own merge is under way does not wait for earlier mergers: its queued changes may build on the

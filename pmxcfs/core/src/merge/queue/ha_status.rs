@@ -24,6 +24,10 @@ impl MergeQueue {
         side: Option<Side>,
         mut first: Vec<OfflineChange>,
     ) {
+        match side {
+            Some(side) => tracing::debug!("merge: HA gets the status of Side::{side:?}"),
+            None => tracing::debug!("merge: HA's status is deleted"),
+        }
         let now = trees.node.now;
         self.discard(ha::is_managers);
         first.retain(|change| !ha::is_managers(change));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{MergeQueue, chunk::guest_of};
 use crate::{
-    memdb::{GuestPath, Tree},
+    memdb::{GuestPath, Tree, printable},
     merge::{
         Divergence, Stakes,
         change::{OfflineChange, Phase, State},
@@ -71,6 +71,7 @@ impl MergeQueue {
         for row in self.rows_of(|change| guest_of(change).is_some()) {
             let change = &self.changes[&row];
             if let Some(reason) = veto(change, stakes, names, is_outbid) {
+                tracing::debug!("merge: {} is held back: {reason}", printable(&change.path));
                 vetoed.extend(guest_of(change));
                 self.refuse(vec![row], reason);
             }
@@ -98,6 +99,7 @@ impl MergeQueue {
             let Some((keeper, reason)) = guest.keeper(trees, arrival.is_some(), ha) else {
                 continue;
             };
+            tracing::debug!("merge: guest {id}: Side::{keeper:?} keeps it: {reason}");
             has_status &= ha.is_none_or(|side| side == keeper);
             match (keeper, arrival) {
                 // No receipt covers that, so a member that waits for an earlier one does it only for its own guests.

@@ -1,6 +1,7 @@
 //! Decides what becomes of a member's own tree when it takes over the leader's.
 
 mod doubt;
+mod explain;
 
 use super::{
     idle::is_merely_behind,
@@ -80,7 +81,8 @@ pub(super) struct MergePlan {
     pub(super) kept: TreeVersion,
     /// Whether the new tree has left their last common session at the version of the old one.
     pub(super) ends_alike: bool,
-    /// For the log.
+    /// The name of the case, and what becomes of the tree, for the log.
+    case: &'static str,
     pub(super) outcome: &'static str,
     /// Whether a change that a caller knows of may be in neither the new tree nor the merge.
     pub(super) may_lose: bool,
@@ -117,43 +119,6 @@ enum Case {
     Unverified {
         until: TreeVersion,
     },
-}
-
-impl Case {
-    /// What becomes of the member's tree, for the log.
-    fn outcome(self) -> &'static str {
-        match self {
-            Self::Overruled => {
-                "an older pmxcfs has overruled the majority, whose changes are put back"
-            }
-            Self::Behind => "it was behind",
-            Self::Ahead(_) => "the changes that it has made since they parted are merged",
-            Self::LeftOpen(_) => {
-                "its last changes may not have been committed, and are merged only into untouched files"
-            }
-            Self::Whole { .. } => {
-                "the leader has only written status files, so its changes apply in full"
-            }
-            Self::Idle {
-                is_behind: true, ..
-            } => "it was behind, and only its status files and locks are merged",
-            Self::Idle { .. } => {
-                "their common past is unknown, so the files that differ are listed as conflicts"
-            }
-            Self::Recreated => {
-                "one side has a new identity, as after a start over, and the files of both are merged"
-            }
-            Self::OfflineAfter(_) => {
-                "their common past is unknown, and its offline changes are merged"
-            }
-            Self::Repaired { .. } => {
-                "its database was repaired, so files that differ may be listed as conflicts"
-            }
-            Self::Unverified { .. } => {
-                "another program has written its database, so files that differ may be listed as conflicts"
-            }
-        }
-    }
 }
 
 impl<'a> Meeting<'a> {
@@ -207,9 +172,11 @@ impl<'a> Meeting<'a> {
                 _ => is_doubtful,
             },
             merge: merge.or(nothing),
-            outcome: match self.is_blank() {
-                true => "it had no files",
-                false => case.outcome(),
+            case: case.name(),
+            outcome: if self.is_blank() {
+                "it had no files"
+            } else {
+                case.outcome()
             },
             estimate: self.estimate,
             doubt,
@@ -479,6 +446,7 @@ impl MergePlan {
     pub(super) fn nothing(version: TreeVersion) -> Self {
         Self {
             kept: version,
+            case: Case::Behind.name(),
             outcome: Case::Behind.outcome(),
             ..Self::default()
         }
