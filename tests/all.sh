@@ -34,7 +34,7 @@ prepare() {
     echo "Skipping the tests that need this." >&2
     export PMXCFS_TEST_NO_HOSTS=1
     case $1 in
-        sim | explorer | fuzz | serve | command) install_missing "$1" ;;
+        sim | explorer | examples | fuzz | serve | command) install_missing "$1" ;;
         *) install_missing no-hosts ;;
     esac
 }
@@ -55,7 +55,7 @@ one_suite() {
     shift
     prepare "$suite"
     case $suite in
-        sim | explorer | fuzz | mount | debian | database_tools | check_config) ;;
+        sim | explorer | examples | fuzz | mount | debian | database_tools | check_config) ;;
         ring) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs ;;
         *) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs --bin pvecm ;;
     esac
@@ -156,6 +156,7 @@ hosts nodes cluster:: $not_apart
 hosts COROSYNC_BIN=corosync-lite nodes cluster:: $not_apart
 cores sim
 cores explorer
+cores examples
 cores fuzz
 cores units $slow_units knet::tests::
 cores serve

@@ -104,7 +104,7 @@ candidate() {
 # The groups of packages that a purpose needs: the demo, a build, a suite, or all tests.
 groups_for() {
     case $1 in
-        compiler | sim | explorer) ;;
+        compiler | sim | explorer | examples) ;;
         demo) echo hosts ;;
         demo-corosync) echo hosts corosync ;;
         quick) echo pvecm runner ;;

@@ -31,6 +31,20 @@ pub(crate) enum Call {
 }
 
 impl Call {
+    /// Reads a call as it is displayed.
+    pub(crate) fn parse(words: &[&str]) -> Option<Self> {
+        Some(match *words {
+            ["mkdir", path] => Self::Mkdir(path.into()),
+            ["create", path, text] => Self::Create(path.into(), text.into()),
+            ["save", path, text] => Self::Save(path.into(), text.into()),
+            ["append", path, text] => Self::Append(path.into(), text.into()),
+            ["rename", from, to] => Self::Rename(from.into(), to.into()),
+            ["remove", path] => Self::Remove(path.into()),
+            ["fsync", path] => Self::Fsync(path.into()),
+            _ => return None,
+        })
+    }
+
     /// The directories that the call needs, and that a tree which has started over lacks.
     fn missing_parents(&self, tree: &Tree) -> Vec<Op> {
         let (Self::Mkdir(path) | Self::Create(path, _) | Self::Save(path, _)) = self else {
@@ -182,7 +196,7 @@ impl Client {
         Self::making(node, (0..IDLE_SAVES).map(save))
     }
 
-    fn making(node: usize, calls: impl IntoIterator<Item = Call>) -> Self {
+    pub(crate) fn making(node: usize, calls: impl IntoIterator<Item = Call>) -> Self {
         Self {
             node,
             calls: calls.into_iter().collect(),

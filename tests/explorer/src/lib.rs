@@ -6,7 +6,7 @@
 //!
 //! [`Cluster::extended`] adds guests that run, edits, HA, lost databases, old images, C daemons and older releases.
 //!
-//! [`Load`] runs the same daemons in a large cluster.
+//! [`Load`] runs the same daemons in a large cluster, and [`record_example`] in the examples of merges.
 
 mod client;
 mod cluster;
@@ -14,6 +14,7 @@ mod daemon;
 mod disk;
 mod engine;
 mod event;
+mod example;
 mod fold;
 mod legacy;
 mod load;
@@ -27,6 +28,7 @@ mod search;
 pub use self::{
     cluster::Cluster,
     event::{Action, Event, Sequence, Shape},
+    example::record_example,
     load::{Burst, Load, Tally},
     oracle::Violation,
     script::random_script,

@@ -160,12 +160,19 @@ impl fmt::Display for Object {
 
 /// The paths of the conflicts that a tree lists, as an administrator reads them.
 pub(crate) fn conflicts(tree: &Tree) -> Vec<String> {
+    let listed = conflicts_with_reasons(tree).into_iter();
+    listed.map(|(path, _)| path).collect()
+}
+
+/// The path and the reason of each conflict that a tree lists.
+pub(crate) fn conflicts_with_reasons(tree: &Tree) -> Vec<(String, String)> {
     let dir = tree.find(b"priv/conflicts");
     let files = dir.and_then(|dir| tree.children(dir.inode));
-    let path = |(_, inode): (_, &_)| {
+    let read = |(_, inode): (_, &_)| {
         let text = String::from_utf8(tree.get(*inode)?.data().into()).ok()?;
-        let path = text.lines().find_map(|line| line.strip_prefix("path: "))?;
-        Some(path.to_owned())
+        let field = |name| text.lines().find_map(|line| line.strip_prefix(name));
+        let reason = field("reason: ").unwrap_or_default();
+        Some((field("path: ")?.to_owned(), reason.to_owned()))
     };
-    files.into_iter().flatten().filter_map(path).collect()
+    files.into_iter().flatten().filter_map(read).collect()
 }

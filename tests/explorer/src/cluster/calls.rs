@@ -53,6 +53,22 @@ impl Cluster {
             }
             _ => Client::working(node, others, text, has_lock, self.is_extended()),
         };
+        self.begin_client(client);
+    }
+
+    /// Lets a client make its calls, in local mode if its daemon is stopped. Then takes so many steps, or all.
+    pub(super) fn play_calls(&mut self, client: Client, steps: Option<u32>) -> Verdict {
+        (self.began_at, self.moved_at) = (self.elapsed, self.elapsed);
+        let node = client.node;
+        if self.daemon(node).is_none() {
+            self.call_locally(node, |cluster| cluster.begin_client(client))?;
+        } else {
+            self.begin_client(client);
+        }
+        self.take_steps(steps)
+    }
+
+    fn begin_client(&mut self, client: Client) {
         self.unfinished_clients += 1;
         let pending = None;
         self.caller = Some(Caller { client, pending });
@@ -71,7 +87,7 @@ impl Cluster {
         let request = caller.client.request(tree)?;
         let mut change = None;
         if let Request::Change(op, _) = &request
-            && let Some(object) = object_of(op)
+            && let Some(object) = object_of(op).filter(|_| self.is_judged)
         {
             let mut after = tree.clone();
             after.apply(op, LOCAL);
@@ -222,11 +238,16 @@ impl Cluster {
 
     /// Starts the daemon in local mode, works, and stops it.
     pub(super) fn work_locally(&mut self, node: usize) -> Verdict {
+        self.call_locally(node, |cluster| cluster.begin_calls(node, Action::Work))
+    }
+
+    /// Starts the daemon in local mode for the client that `begin` starts.
+    fn call_locally(&mut self, node: usize, begin: impl FnOnce(&mut Self)) -> Verdict {
         let session = rng::Rng::new(self.next_member(node).pid.into()).below(u64::MAX);
         let mut disk = self.hosts[node].disk.clone();
         let (mut tree, mut verdict) = (disk.load(), Ok(()));
         self.hosts[node].runtime.open(&tree);
-        self.begin_calls(node, Action::Work);
+        begin(self);
         disk.write(|ledger| {
             let storage = offline_storage(&tree, Box::new(ledger), session);
             let mut storage = storage.expect("this disk does not fail");

@@ -196,14 +196,19 @@ impl Cluster {
         Ok(())
     }
 
+    /// All hosts are off, and have the first tree as C daemons would have left it.
+    pub(super) fn go_back_to_c_daemons(&mut self) {
+        self.switch_all_off();
+        for host in &mut self.hosts {
+            host.disk = Disk::new(first_tree(self.shape));
+            host.take_image(false);
+        }
+    }
+
     /// Only these `peers` are on, with C daemons and quorum, and one of them works. Then they shut down.
     fn run_legacy(&mut self, node: usize, action: Action, peers: &[usize]) -> Verdict {
         if self.era == Some(Era::Beginning) {
-            self.switch_all_off();
-            for host in &mut self.hosts {
-                host.disk = Disk::new(first_tree(self.shape));
-                host.take_image(false);
-            }
+            self.go_back_to_c_daemons();
         }
         self.work_on_legacy(node, action)?;
         self.oracle

@@ -1,6 +1,7 @@
 //! A whole cluster: what each event does to it, and how it comes to rest.
 
 mod calls;
+mod examples;
 mod hangs;
 mod hosts;
 mod steps;
@@ -68,6 +69,8 @@ pub struct Cluster {
     unfinished_clients: u32,
     /// The calls and their results, if they are recorded.
     pub(crate) calls: Option<Vec<String>>,
+    /// Whether the oracle judges what readers see.
+    is_judged: bool,
     /// Whether it prints what happens.
     pub is_loud: bool,
 }
@@ -104,6 +107,7 @@ impl Cluster {
             texts: 0,
             unfinished_clients: 0,
             calls: None,
+            is_judged: true,
             is_loud: false,
         };
         (0..shape.nodes()).for_each(|node| cluster.boot(node));
@@ -172,7 +176,11 @@ impl Cluster {
     /// The first guarantee that does not hold, or an event that cannot happen.
     pub fn play(&mut self, event: Event) -> Verdict {
         self.begin(event)?;
-        match event.steps {
+        self.take_steps(event.steps)
+    }
+
+    fn take_steps(&mut self, steps: Option<u32>) -> Verdict {
+        match steps {
             Some(steps) => (0..steps).try_for_each(|_| self.step().map(drop)),
             None => self.rest(),
         }

@@ -147,6 +147,9 @@ impl Cluster {
         while self.step()? {}
         for node in 0..self.hosts.len() {
             self.hosts[node].disk.sync();
+            if !self.is_judged {
+                continue;
+            }
             self.oracle.syncs(node);
             if self.is_extended()
                 && let Some(tree) = self.served(node).cloned()
@@ -334,6 +337,9 @@ impl Cluster {
     }
 
     fn judge_shown(&mut self, node: usize, tree: &Tree, members: &[usize]) -> Verdict {
+        if !self.is_judged {
+            return Ok(());
+        }
         if self.is_extended() {
             self.oracle.watches(node, tree, &self.group(node))?;
         }
