@@ -1,5 +1,6 @@
 //! Decides what becomes of a member's own tree when it takes over the leader's.
 
+mod caution;
 mod doubt;
 mod explain;
 
@@ -311,13 +312,7 @@ impl<'a> Meeting<'a> {
                 (is_related(estimate) || is_member).then_some((base.min(new.version()), all_writes))
             }
             Case::Repaired { until } => {
-                // A cluster that has started over has had none of these changes, however far it has come.
-                let is_behind = (leader.is_live || new.version() >= until) && !self.is_recreated();
-                let fork = match self.fork.is_none() && is_behind {
-                    true => before_local_changes(own, likely_fork, until),
-                    false => likely_fork,
-                };
-                is_related(fork).then_some((fork, Scope::Repaired { until }))
+                is_related(likely_fork).then_some((likely_fork, Scope::Repaired { until }))
             }
             // The others have started over, but this tree has no identity that would show it.
             Case::Unverified { .. }
@@ -369,76 +364,12 @@ impl<'a> Meeting<'a> {
         let proven = TreeVersion::ZERO;
         (makers.filter(is_unvouched)).map(move |it| Stretch { proven, ..it })
     }
-
-    /// Which of the changes to merge the cluster may have had, and undone.
-    fn caution(&self, case: Case) -> Option<Caution> {
-        let (
-            Case::Ahead(_) | Case::LeftOpen(_) | Case::Repaired { .. } | Case::OfflineAfter(_),
-            Some(fork),
-        ) = (case, self.fork)
-        else {
-            return self.caution_without_lineage(case);
-        };
-        let last_online = self.lineage.last_online(self.own.version());
-        let proven = self.leader.claim.as_ref().and_then(|it| it.proven);
-        let is_proven =
-            fork.is_at_start || fork.next_term.is_none() && proven >= Some(fork.version);
-        let (mut until, mut new_after) = (None, None);
-        let reason = if matches!(case, Case::LeftOpen(_)) {
-            "the node went down before it knew whether this change was committed"
-        } else if fork.is_forgotten {
-            "the node was away for too long to know whether the cluster has had this change"
-        } else if fork.version > last_online && fork.has_other_gone_on {
-            // n2 and n3 were forced at version 40, and separated at 50. The base does not show which paths existed at 50.
-            new_after = Some(fork.session_end);
-            "it may replace a file that the node had in common with the cluster, which has deleted it"
-        } else if self.estimate < fork.version && !is_proven {
-            // As n3 dropped out of the ring, it may have missed version 41, and got the cluster's 42 as its 41.
-            until = Some(fork.session_end);
-            "the cluster may have had this change as the node lost its connection, and undone it"
-        } else {
-            return None;
-        };
-        Some(Caution {
-            until,
-            new_after,
-            reason,
-        })
-    }
-
-    /// The same if a repair has lost the lineage of one tree, and only the entries show a common past.
-    fn caution_without_lineage(&self, case: Case) -> Option<Caution> {
-        let until = match case {
-            Case::Repaired { .. } if !self.is_recreated() => {
-                before_local_changes(self.own, self.estimate, self.new.version())
-            }
-            // The others have a new identity, but have not started over. They have had none of the offline changes.
-            Case::Recreated | Case::Repaired { .. } => {
-                let theirs = self.leader.lineage().filter(|it| !it.began_blank())?;
-                capped(theirs.repaired?, self.lineage.offline.map(|it| it.base))
-            }
-            _ => return None,
-        };
-        (self.estimate > TreeVersion::ZERO).then_some(Caution {
-            until: Some(until),
-            new_after: None,
-            reason: "a repair has lost the record of whether the cluster has had this change, and undone it",
-        })
-    }
 }
 
 /// Whether `new` has no entry that contradicts `old`. A dropout has other changes under the same versions.
 pub(super) fn builds_on(new: &Tree, old: &Tree) -> bool {
     let mut entries = new.entries().values();
     entries.all(|entry| entry.changed() > old.version() || old.get(entry.inode) == Some(entry))
-}
-
-/// The version between `fork` and `until` after which only local mode has changed the tree. No other tree can have
-/// those later changes, however high its version.
-fn before_local_changes(own: &Tree, fork: TreeVersion, until: TreeVersion) -> TreeVersion {
-    let entries = own.entries().values();
-    let ordered = entries.filter(|it| it.changed() <= until && it.writer != 0);
-    ordered.map(|it| it.changed()).fold(fork, TreeVersion::max)
 }
 
 impl MergePlan {
