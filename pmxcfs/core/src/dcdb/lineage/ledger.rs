@@ -356,6 +356,11 @@ fn base_of(tree: &Tree, root: Root, kind: u8, rows: &[LedgerRow]) -> Option<Tree
 pub fn after_repair(tree: &Tree, version: u64, rows: &[LedgerRow]) -> Vec<LedgerEdit> {
     let (mut ledger, mut standing) = Ledger::load(tree.clone(), rows);
     standing.repair(tree, TreeVersion(version));
+    // Lost entries do not undo the proof of their order. Without it, a dropout's tree would pass for this one's.
+    let seal = rows.iter().find(|row| row.kind == SEAL);
+    if let Some(seal) = seal.and_then(|row| Seal::decode(row.value.clone()).ok()) {
+        standing.mark_proven(seal.proven.min(tree.version()));
+    }
     ledger.lineage = None;
     let mut edits = ledger.next(tree, &standing).1;
     edits.extend(unmerged(rows).map(|(number, value)| put(UNMERGED, number, value)));

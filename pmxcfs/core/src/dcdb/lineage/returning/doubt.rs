@@ -112,7 +112,6 @@ impl Meeting<'_> {
         doubt.unproven = Some((agreed, last_online));
         let claimed = self.leader.claim.as_ref().and_then(|it| it.proven);
         let theirs = fork.other_unproven_after.or(claimed);
-        let is_repaired = matches!(lineage.trust, Trust::Repaired { .. });
         let not_before_estimate = |start: TreeVersion| start.max(self.estimate);
         // After these versions, the leader may lack changes that callers were told of.
         let starts = [
@@ -126,10 +125,10 @@ impl Meeting<'_> {
             fork.unproven_after
                 .filter(|_| fork.version < version)
                 .map(not_before_estimate),
-            // The leader is the dropout. A repair can lose the proof of this member's changes.
+            // The leader is the dropout.
             theirs
                 .and_then(non_zero)
-                .filter(|it| *it < fork.version && (*it < self.marks.proven || is_repaired))
+                .filter(|it| *it < fork.version && *it < self.marks.proven)
                 .map(not_before_estimate),
         ];
         if let Some(common) = starts.into_iter().flatten().min() {
