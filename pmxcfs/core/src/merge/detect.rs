@@ -200,7 +200,7 @@ impl Divergence<'_> {
     }
 
     pub(super) fn is_takeover(&self) -> bool {
-        self.scope == Scope::Takeover
+        matches!(self.scope, Scope::Takeover { .. })
     }
 
     fn change(

@@ -168,8 +168,7 @@ pub(crate) struct Uncertainty {
     /// After the first of these versions and up to the second, the node may have missed changes as it dropped
     /// out of the ring.
     pub unproven: Option<(TreeVersion, TreeVersion)>,
-    /// It may have had what the cluster created after the fork, up to this version, under lower versions. After a takeover,
-    /// either side may have had what the other one created up to this version, because the fork is only an estimate.
+    /// It may have had what the cluster created after the fork, up to this version, under lower versions.
     pub renumbered: Option<TreeVersion>,
     /// Set if it comes from a daemon that keeps no lineage.
     pub unrecorded: Option<Unrecorded>,
@@ -210,8 +209,9 @@ pub(crate) enum Scope {
     /// It has had no work, so only its status files and locks are changes.
     Status,
     /// It was the quorate cluster's, and lost to a higher counter: its changes stand, and those of
-    /// the other tree become the conflicts.
-    Takeover,
+    /// the other tree become the conflicts. The fork is only an estimate, so either side may have had what the other one
+    /// created up to the version `parted`, at which the legacy member has left at the latest.
+    Takeover { parted: Option<TreeVersion> },
 }
 
 impl fmt::Display for Scope {
@@ -222,7 +222,7 @@ impl fmt::Display for Scope {
             Self::Unverified { until } => write!(f, "Unverified until {until}"),
             Self::Whole { idle } => write!(f, "Whole, idle since {idle}"),
             Self::Status => write!(f, "Status"),
-            Self::Takeover => write!(f, "Takeover"),
+            Self::Takeover { .. } => write!(f, "Takeover"),
         }
     }
 }

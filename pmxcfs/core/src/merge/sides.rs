@@ -325,7 +325,7 @@ impl<'a> Divergence<'a> {
     pub(super) fn is_own_change(&self, entry: &TreeEntry) -> bool {
         entry.changed() > self.fork
             && match self.scope {
-                Scope::All | Scope::Whole { .. } | Scope::Takeover => true,
+                Scope::All | Scope::Whole { .. } | Scope::Takeover { .. } => true,
                 Scope::Status => self
                     .own
                     .path_of(entry.inode)
@@ -395,8 +395,9 @@ impl<'a> Divergence<'a> {
         if self.is_as_at_fork(path) {
             return false;
         }
-        let was_early = Some(own.created()) <= self.doubt.renumbered;
-        if self.is_takeover() && (was_early || self.is_in_base(path)) {
+        if let Scope::Takeover { parted } = self.scope
+            && (parted.is_some_and(|parted| own.created() <= parted) || self.is_in_base(path))
+        {
             return true;
         }
         let moved_from = self.base.and_then(|base| guest_elsewhere(base, path));
@@ -434,13 +435,17 @@ impl<'a> Divergence<'a> {
                 && self.own.get(theirs.inode).is_none());
         self.is_in_base(path)
             || self.is_as_at_fork(path)
-            || (is_old && matches!(self.scope, Scope::All | Scope::Takeover))
+            || (is_old && matches!(self.scope, Scope::All | Scope::Takeover { .. }))
     }
 
-    /// Whether a dropout may have had an entry of the cluster under a lower version, and deleted it since.
+    /// Whether the node may have had an entry of the cluster from after the fork, and deleted it since.
     fn may_have_had(&self, theirs: &TreeEntry) -> bool {
+        let last = match self.scope {
+            Scope::Takeover { parted } => parted,
+            _ => self.doubt.renumbered,
+        };
         theirs.created() > self.fork
-            && Some(theirs.created()) <= self.doubt.renumbered
+            && last.is_some_and(|last| theirs.created() <= last)
             && self.own.version() > self.fork
     }
 }

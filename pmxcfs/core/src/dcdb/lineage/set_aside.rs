@@ -207,7 +207,7 @@ impl Standing {
         queue: &mut MergeQueue,
         now: u32,
     ) -> SetAside {
-        let (mut plan, is_continued) = self.plan((old, new), leader, is_doubtful, queue);
+        let (plan, is_continued) = self.plan((old, new), leader, is_doubtful, queue);
         tracing::info!(
             "this node takes the leader's files in place of its version {}: {}",
             old.version(),
@@ -229,11 +229,11 @@ impl Standing {
         let unchanged = Scope::Unverified {
             until: TreeVersion::ZERO,
         };
-        let (fork, scope) = merge.unwrap_or((plan.kept.max(plan.estimate), unchanged));
+        let (fork, mut scope) = merge.unwrap_or((plan.kept.max(plan.estimate), unchanged));
         let left = std::mem::take(&mut self.left_by_legacy);
         let left = leader.takeover_by.and_then(|node| left.get(&node));
-        if leader.takeover_by.is_some() {
-            plan.doubt.renumbered = left.map(Tree::version).or(self.lineage.last_with_legacy());
+        if let (Scope::Takeover { parted }, Some(left)) = (&mut scope, left) {
+            *parted = Some(left.version());
         }
         let divergence = Divergence {
             own: old,

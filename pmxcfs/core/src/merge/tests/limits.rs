@@ -226,7 +226,7 @@ fn later_change_of_attempted_path_is_kept() {
 fn nodes_restore_together_after_takeover() {
     let mut w = world();
     w.offline().put("new", "quorate");
-    w.add(Scope::Takeover, true);
+    w.add(Scope::Takeover { parted: None }, true);
     // Another node has come as far as the empty file.
     w.online().run(&Op::Create { path: bytes("new") });
     w.finish();
@@ -239,8 +239,8 @@ fn file_that_another_node_created_meanwhile_stays() {
     for (scope, steps, text) in [
         (Scope::All, 0, None),
         (Scope::All, 1, None),
-        (Scope::Takeover, 0, Some("theirs")),
-        (Scope::Takeover, 0, Some("")),
+        (Scope::Takeover { parted: None }, 0, Some("theirs")),
+        (Scope::Takeover { parted: None }, 0, Some("")),
     ] {
         let mut w = world();
         w.offline().put("new", "own");

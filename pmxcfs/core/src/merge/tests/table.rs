@@ -391,7 +391,7 @@ fn last_write_before_fork_is_no_change() {
 
 #[test]
 fn takeover_swaps_roles() {
-    for w in merged(Scope::Takeover, |w| {
+    for w in merged(Scope::Takeover { parted: None }, |w| {
         w.offline()
             .put("a", "quorate")
             .put("new", "quorate")

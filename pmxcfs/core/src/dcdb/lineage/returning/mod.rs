@@ -298,7 +298,10 @@ impl<'a> Meeting<'a> {
         let until = own.version();
         let all_writes = Scope::Unverified { until };
         match case {
-            Case::Overruled => Some((estimate, Scope::Takeover)),
+            Case::Overruled => {
+                let parted = self.lineage.last_with_legacy();
+                Some((estimate, Scope::Takeover { parted }))
+            }
             Case::Behind => None,
             Case::Ahead(fork) | Case::LeftOpen(fork) => Some((fork.version, Scope::All)),
             Case::Whole { idle } => Some((likely_fork, Scope::Whole { idle })),
