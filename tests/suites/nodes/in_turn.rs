@@ -116,3 +116,36 @@ fn guest_stays_next_to_last_release() {
     or_skip!(needed_release());
     play(include_str!("scripts/guest-next-to-older-member.txt"));
 }
+
+/// The archive is restored with the command, or unpacked into the mount of an empty database.
+#[test]
+fn file_that_was_deleted_after_a_restore_is_listed() {
+    for is_unpacked in [false, true] {
+        let mut stage = or_skip!(stage(Layout::Plain(3), false));
+        let files = "call 1 create user.cfg old = ok\ncall 1 create gone.cfg old = ok";
+        stage.run(files).unwrap();
+        for id in [1, 2] {
+            let pack = "tar -cf /tmp/pve.tar -C /etc/pve corosync.conf user.cfg gone.cfg";
+            sh(&stage.cluster, id, pack);
+        }
+        stage
+            .run("shutdown 3\nstop 1\nstop 2\nwipe 1\nwipe 2")
+            .unwrap();
+        if is_unpacked {
+            stage.run("start 1\nstart 2").unwrap();
+            let unpack = "tar -xmf /tmp/pve.tar -C /etc/pve --no-same-owner --no-same-permissions user.cfg gone.cfg";
+            sh(&stage.cluster, 1, unpack);
+        } else {
+            for id in [1, 2] {
+                sh(&stage.cluster, id, "pmxcfs restore --from . /tmp/pve.tar");
+            }
+            stage.run("start 1\nstart 2").unwrap();
+        }
+        let script = "call 1 remove gone.cfg = ok
+            call 1 save storage.cfg new = ok
+            boot 3
+            conflicts 1 1
+            see 3 writable user.cfg=old storage.cfg=new gone.cfg=-";
+        stage.run(script).unwrap();
+    }
+}

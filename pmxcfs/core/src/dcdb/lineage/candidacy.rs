@@ -314,6 +314,7 @@ impl Election {
                     .any(|(at, it)| has_tree(&at) && !it.continuous_members.is_empty()),
                 takeover_by: is_takeover.then(|| self.node(leader)),
                 knows_node: self.has_lost_identity(own),
+                lists_node: claim.is_some_and(|it| it.lineage.nodes.contains(&self.node(own))),
                 earlier_mergers: self.earlier_mergers(own),
                 oldest: self.oldest,
                 has_older_status: self.is_served(own) && !self.is_served(leader),

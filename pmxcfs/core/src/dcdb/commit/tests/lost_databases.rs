@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     dcdb::after_repair,
     numbers::{SessionId, Term},
-    test_support::{apply_all, create, delete, put, stamp},
+    test_support::{apply_all, create, delete, new_file, put, stamp},
 };
 
 fn with_files(count: u32) -> Cluster {
@@ -209,5 +209,29 @@ fn node_that_only_votes_is_not_absent() {
         assert_eq!(c.node(2).core.summary().is_offline, ring.len() == 2);
         c.form(&[1, 2], &[1, 2, 3]).wait(2);
         assert!(c.node(2).shows("base") && !c.node(2).core.summary().is_offline);
+    }
+}
+
+/// n1 and n2 start over, and write three of the old files again.
+#[test]
+fn files_are_listed_only_if_the_leader_has_a_copy_of_most_others() {
+    for (texts, is_copy) in [
+        (["old", "old", "new"], true),
+        (["old", "new", "new"], false),
+    ] {
+        let mut c = with_files(3);
+        let paths = ["first", "second", "third"];
+        for path in paths {
+            c.make(1, new_file(path, "old"));
+        }
+        c.form(&[3], &[3]);
+        start_over(&mut c, &[1, 2]);
+        for (path, text) in paths.into_iter().zip(texts) {
+            c.make(2, new_file(path, text));
+        }
+        c.make(1, vec![put("x", "text"); 5]);
+        let (shown, listed) = c.meet(["base"]);
+        assert_eq!(shown, [!is_copy]);
+        assert_eq!(listed.contains(&"base".into()), is_copy);
     }
 }

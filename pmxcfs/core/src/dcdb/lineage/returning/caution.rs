@@ -4,7 +4,10 @@
 use super::{Case, Meeting};
 use crate::{
     memdb::Tree,
-    merge::Caution,
+    merge::{
+        Caution,
+        paths::{CONF, find, is_alike, is_volatile, listed},
+    },
     numbers::{TreeVersion, capped},
 };
 
@@ -45,9 +48,9 @@ impl Meeting<'_> {
         })
     }
 
-    /// The caution if a repair has lost the lineage of one tree, and only the entries show a common past.
+    /// The caution if one tree has lost its lineage, and only the entries show a common past.
     fn caution_without_lineage(&self, case: Case) -> Option<Caution> {
-        let until = match case {
+        match case {
             Case::Repaired { until } if !self.is_recreated() => {
                 // The cluster has had no version above its own. But a running one may have merged any change.
                 let limit = if self.leader.is_live {
@@ -55,21 +58,53 @@ impl Meeting<'_> {
                 } else {
                     self.new.version()
                 };
-                before_local_changes(self.own, self.estimate, limit)
+                self.caution_after_repair(before_local_changes(self.own, self.estimate, limit))
             }
-            // The others have a new identity, but have not started over. They have had none of the offline changes.
-            Case::Recreated | Case::Repaired { .. } => {
-                let theirs = self.leader.lineage().filter(|it| !it.began_blank())?;
-                capped(theirs.repaired?, self.lineage.offline.map(|it| it.base))
-            }
-            _ => return None,
-        };
+            Case::Recreated | Case::Repaired { .. } => self.caution_about_new_identity(),
+            _ => None,
+        }
+    }
+
+    /// A tree with another identity has had none of this member's files if it has started over. But it may have had all of
+    /// them, except the offline changes, if it was repaired or restored.
+    fn caution_about_new_identity(&self) -> Option<Caution> {
+        let theirs = self.leader.lineage()?;
+        let base = self.lineage.offline.map(|offline| offline.base);
+        if let Some(repaired) = theirs.repaired.filter(|_| !theirs.began_blank()) {
+            return self.caution_after_repair(capped(repaired, base));
+        }
+        let is_restored =
+            !self.leader.lists_node && (!theirs.began_blank() || is_copy(self.new, self.own));
+        is_restored.then_some(Caution {
+            until: base,
+            new_after: None,
+            reason: "the cluster was restored from a copy of the files, and may have deleted this one since",
+        })
+    }
+
+    /// The caution for the changes up to a version, if the trees have an entry in common.
+    fn caution_after_repair(&self, until: TreeVersion) -> Option<Caution> {
         (self.estimate > TreeVersion::ZERO).then_some(Caution {
             until: Some(until),
             new_after: None,
             reason: "a repair has lost the record of whether the cluster has had this change, and undone it",
         })
     }
+}
+
+/// Whether the files of the `original` were copied into a `tree`: at least half of those that both have are equal. One is
+/// not enough, because a new cluster writes a few files, such as `vzdump.cron`, just as the old one did.
+fn is_copy(tree: &Tree, original: &Tree) -> bool {
+    let (mut equal, mut different) = (0, 0);
+    for (path, file) in listed(original, |entry| !entry.is_dir() && entry.size() > 0) {
+        match find(tree, &path) {
+            _ if path == CONF || is_volatile(&path) => {}
+            Some(other) if is_alike(file, other) => equal += 1,
+            Some(_) => different += 1,
+            None => {}
+        }
+    }
+    equal > 0 && equal >= different
 }
 
 /// The version between `fork` and `until` after which only local mode has changed the tree. No other tree can have

@@ -41,7 +41,7 @@ impl Case {
                 "their common past is unknown, so the files that differ are listed as conflicts"
             }
             Self::Recreated => {
-                "one side has a new identity, as after a start over, and the files of both are merged"
+                "one side has a new identity, as after a start over, and its files are merged or listed"
             }
             Self::OfflineAfter(_) => {
                 "their common past is unknown, and its offline changes are merged"

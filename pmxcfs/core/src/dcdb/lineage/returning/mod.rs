@@ -33,6 +33,8 @@ pub(in crate::dcdb) struct Leader {
     pub(in crate::dcdb) takeover_by: Option<u32>,
     /// Whether the cluster has had this member's node, with another database.
     pub(in crate::dcdb) knows_node: bool,
+    /// Whether the lineage of that tree lists this member's node. If not, the tree has come about without it.
+    pub(in crate::dcdb) lists_node: bool,
     /// How many members give up the same tree, and merge before this one.
     pub(in crate::dcdb) earlier_mergers: usize,
     /// The oldest release among the members that make claims.
