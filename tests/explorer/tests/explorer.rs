@@ -356,6 +356,18 @@ fn majority_that_has_started_over_gives_way_to_the_old_tree() {
     keeps_the_guarantees(Shape::Unequal, &sequences);
 }
 
+/// With `idle 2`, n2 has the higher version, and the files that both have changed are conflicts.
+#[test]
+fn node_that_has_started_over_alone_leads_only_by_a_higher_version() {
+    let sequences = [
+        "work 1, outage, wipe 2, alone 2, work 2, boot 1",
+        "work 1, outage, wipe 2, alone 2, work 2, idle 2, boot 1",
+    ];
+    for shape in [Shape::Two, Shape::QDevice, Shape::Three] {
+        keeps_the_guarantees(shape, &sequences);
+    }
+}
+
 #[test]
 fn majority_of_old_images_gets_the_work_that_it_has_forgotten() {
     let events = "work 1, kill 1, outage, restore 2, restore 3, boot 1";

@@ -40,6 +40,11 @@ fn lost_database_does_not_help_older_files_to_win() {
 }
 
 #[test]
+fn node_that_has_restored_its_files_alone_leads_by_its_version() {
+    play(include_str!("scripts/blank-then-restored.txt"));
+}
+
+#[test]
 fn running_guest_takes_no_firewall_and_yields_to_no_single_node() {
     play(include_str!("scripts/running-guests.txt"));
 }

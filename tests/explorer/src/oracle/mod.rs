@@ -109,6 +109,8 @@ pub(crate) struct Oracle {
     legacy: Changes,
     /// What was committed, until too many of its copies were lost.
     forgotten: Changes,
+    /// The work on trees that have grown from an empty database.
+    afresh: Changes,
     /// What may give way next to a C daemon even if it has the highest version, as a listed conflict.
     outranked: Changes,
     /// What may be a conflict although it has no rival.
@@ -170,6 +172,7 @@ impl Oracle {
             local: 0,
             legacy: 0,
             forgotten: 0,
+            afresh: 0,
             outranked: 0,
             yielded: 0,
             exposed: Changes::MAX,
@@ -259,6 +262,9 @@ impl Oracle {
         }
         let at = self.push(object, value, Some(node));
         self.unsent |= 1 << at;
+        if has_started_over(seen) && !object.is_volatile() {
+            self.afresh |= 1 << at;
+        }
         self.replaces(at, seen);
         if let Object::Guest(_) = object {
             self.disputes(node, at);

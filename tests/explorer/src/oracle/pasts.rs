@@ -198,9 +198,12 @@ impl Oracle {
     pub(super) fn weighs_pasts(&mut self, tree: &Tree, group: &[usize]) {
         // No daemon of a majority that has lost all its databases can tell that from a first start.
         let is_lost = |node: &usize| self.memories[*node] == Memory::Lost;
-        let has_started_over = self
-            .shape
-            .is_majority(group.iter().copied().filter(is_lost));
+        let lost = Vec::from_iter(group.iter().copied().filter(is_lost));
+        // Nothing shows whether a single node has restored its files, so its work counts if C daemons would keep it.
+        let leads_alone = !lost.is_empty()
+            && self.floor_of(group) & self.afresh != 0
+            && self.serving & set_of(group) == 0;
+        let has_started_over = leads_alone || self.shape.is_majority(lost);
         if self.legacy | self.forgotten == 0 && !has_started_over {
             return;
         }

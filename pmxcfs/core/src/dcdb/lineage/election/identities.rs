@@ -1,7 +1,7 @@
 //! A term says nothing about a tree with another identity, or with none. Such trees meet after a start over, and after the
 //! switch from C daemons. The higher version leads then, as it does among C daemons.
 
-use super::{Candidate, Election, has_term};
+use super::{Candidate, Election, has_grown_from_blank, has_term};
 use crate::wire::lineage::Claim;
 
 impl Election {
@@ -17,6 +17,19 @@ impl Election {
             && !own.lineage.nodes.contains(&self.node(other))
     }
 
+    /// Whether the member `at` has lost its database, and has worked on without a majority. Its version then counts like
+    /// that of any other start over. That needs old trees with a term: only their members merge all their files if they lose.
+    pub(super) fn has_started_over_alone(&self, at: usize, claim: &Claim) -> bool {
+        let can_lose = |(_, other): (usize, &Claim)| {
+            other.is_blank || has_grown_from_blank(other) || has_term(other)
+        };
+        has_grown_from_blank(claim)
+            && claim.lineage.idle_from_start().is_none()
+            && self.is_known_as_another(at, claim)
+            && self.best_legacy().is_none()
+            && self.claims().all(can_lose)
+    }
+
     /// Whether the best tree of an identity gives way to the `other` one in spite of its term.
     fn gives_way(
         &self,
@@ -25,7 +38,9 @@ impl Election {
     ) -> bool {
         let is_rival = own.lineage.cluster != theirs.lineage.cluster
             && own.conf == theirs.conf
-            && self.is_sound(other_at, theirs);
+            && self.is_sound(other_at, theirs)
+            // Such a tree is sound only against one with a term.
+            && !has_grown_from_blank(theirs);
         if !is_rival || self.counted(theirs) <= own.version {
             return false;
         }

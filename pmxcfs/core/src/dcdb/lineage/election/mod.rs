@@ -44,7 +44,7 @@ struct Rules {
     rank: fn(&Election, &Claim) -> Rank,
     /// Whether a tree from before the upgrade has left the history of that member's, which is a majority's.
     has_branched_off: fn(&Election, &Claim, (usize, &Claim)) -> bool,
-    /// Whether a tree that has no term loses to all sound ones.
+    /// Whether a tree that was not repaired loses to all sound ones.
     is_doubtful: fn(&Election, usize, &Claim) -> bool,
     /// Whether the forced changes of a tree count when versions are compared.
     counts_forced: fn(&Election, &Claim) -> bool,
@@ -70,9 +70,7 @@ impl Rules {
                 || lacks_committed(claim, majority, election.is_majority(at))
         },
         is_doubtful: |election, at, claim| {
-            // A node that has lost its database may have been alone since, and no other tree may have a term yet.
-            claim.lineage.term.is_none() && claim.lineage.began_blank()
-                || election.has_missed_identity(at, claim)
+            election.lacks_past(at, claim) && !election.has_started_over_alone(at, claim)
         },
         counts_forced: Election::counts_forced,
         clock: |_| None,
@@ -116,6 +114,11 @@ fn has_term(claim: &Claim) -> bool {
     let lineage = &claim.lineage;
     let is_known = lineage.trust == Trust::Verified && !lineage.is_mixed;
     is_known && lineage.term.is_some() && !claim.is_blank
+}
+
+/// Whether a tree has grown from an empty database, without a majority.
+fn has_grown_from_blank(claim: &Claim) -> bool {
+    claim.lineage.term.is_none() && claim.lineage.began_blank()
 }
 
 /// Whether a member is known to have shown an offline change to its readers.
@@ -255,6 +258,13 @@ impl Election {
         self.claim(at).is_some_and(is_unknown) && self.claims().any(knows)
     }
 
+    /// Whether a member has lost the tree that its node had, or may have: no other tree may have a term yet to show that.
+    fn lacks_past(&self, at: usize, claim: &Claim) -> bool {
+        has_grown_from_blank(claim)
+            || self.has_lost_identity(at)
+            || self.has_missed_identity(at, claim)
+    }
+
     /// Whether a member has an identity that no majority has stored: n3 was upgraded, took part in the first
     /// synchronization of n1 and n2, and left before it had their tree. They count it as upgraded, so their claims list no
     /// entries by which [`has_branched_off`] could judge it.
@@ -267,7 +277,7 @@ impl Election {
         (self.claims()).any(|(_, other)| self.knows_as_another(other, at, claim))
     }
 
-    /// The same for the majority that has had the `other` tree.
+    /// Whether the majority that has had the `other` tree has had this member, with another identity than it claims.
     fn knows_as_another(&self, other: &Claim, at: usize, claim: &Claim) -> bool {
         let theirs = &other.lineage;
         has_term(other)

@@ -1,4 +1,4 @@
-//! The rules of releases 0.1.0 to 0.1.4. They apply while such a member takes part, since all must decide alike.
+//! The rules of releases 0.1.0 to 0.1.5. They apply while such a member takes part, since all must decide alike.
 //!
 //! They build on the current rules, so a change of those needs an entry here. `tests::recorded` fails without one.
 
@@ -20,7 +20,11 @@ use crate::{
 impl Rules {
     pub(super) fn of(release: Release) -> Self {
         match release {
-            Release::V0_1_6 | Release::V0_1_5 => Self::CURRENT,
+            Release::V0_1_6 => Self::CURRENT,
+            Release::V0_1_5 => Self {
+                is_doubtful: Election::lacks_past,
+                ..Self::CURRENT
+            },
             Release::V0_1_4 => Self {
                 credit_terms: |election| {
                     election.credit_terms();
@@ -32,13 +36,15 @@ impl Rules {
                         && !election.has_writable_majority()
                         && !election.insisted(at).guests.is_empty()
                 },
-                ..Self::CURRENT
+                ..Self::of(Release::V0_1_5)
             },
             Release::V0_1_3 => Self {
                 credit_terms: Election::credit_terms,
                 rank: rank_in_0_1_3,
                 has_branched_off: |_, claim, (_, majority)| has_branched_off(claim, majority),
-                is_doubtful: Election::has_missed_identity,
+                is_doubtful: |election, at, claim| {
+                    election.has_lost_identity(at) || election.has_missed_identity(at, claim)
+                },
                 ..Self::of(Release::V0_1_4)
             },
             Release::V0_1_2 => Self {
@@ -58,7 +64,7 @@ impl Rules {
                     majority.lineage.offline.is_none()
                         && claim.newest.is_some_and(|time| time < majority.mtime)
                 },
-                is_doubtful: |_, _, _| false,
+                is_doubtful: |election, at, _| election.has_lost_identity(at),
                 clock: |claim| Some(claim.mtime),
                 hand_over: |_| {},
                 withdraws: false,

@@ -65,7 +65,7 @@ struct Strength {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Condition {
     Blank,
-    /// Repaired, without the identity that its node had, or grown from an empty database without a majority.
+    /// Repaired, or without the past of its node.
     Doubtful,
     Sound,
 }
@@ -278,7 +278,6 @@ impl Election {
 
     fn condition(&self, at: usize, claim: &Claim) -> Condition {
         let is_doubtful = matches!(claim.lineage.trust, Trust::Repaired { .. })
-            || self.has_lost_identity(at)
             || (self.rules.is_doubtful)(self, at, claim);
         condition(claim.is_blank, is_doubtful)
     }

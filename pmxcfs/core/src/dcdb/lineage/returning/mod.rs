@@ -199,9 +199,12 @@ impl<'a> Meeting<'a> {
         is_blank(self.own.version().0, self.own.entries().len())
     }
 
-    /// Whether the other nodes have lost their databases, and started over.
+    /// Whether the other nodes have lost their databases, and started over. Without a majority, they have no identity yet.
     fn is_recreated(&self) -> bool {
-        let is_other = |it: &Lineage| it.cluster.is_some() && it.cluster != self.lineage.cluster;
+        let is_other = |theirs: &Lineage| {
+            theirs.cluster != self.lineage.cluster
+                && (theirs.cluster.is_some() || theirs.began_blank())
+        };
         self.lineage.term.is_some() && self.leader.lineage().is_some_and(is_other)
     }
 
@@ -248,8 +251,10 @@ impl<'a> Meeting<'a> {
         // Local mode does not count for the leader's version.
         let is_behind = since <= theirs.start(claim.maybe_confirmed)
             && is_merely_behind((self.own, self.new), self.estimate, since);
-        let has_lost_term =
-            lineage.trust == Trust::Verified && lineage.term.is_some() && theirs.cluster.is_none();
+        let has_lost_term = lineage.trust == Trust::Verified
+            && lineage.term.is_some()
+            && theirs.cluster.is_none()
+            && !self.is_recreated();
         (is_behind || has_lost_term).then_some(Case::Idle { since, is_behind })
     }
 

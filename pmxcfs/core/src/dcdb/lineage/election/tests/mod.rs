@@ -1,5 +1,5 @@
 //! Each election is held by the rules of several releases. Arrays of five results are those of 0.1.0 to 0.1.3, and the
-//! current one. `recorded` has those of 0.1.4.
+//! current one. `recorded` has those of 0.1.4 and 0.1.5.
 
 mod properties;
 mod recorded;
@@ -627,5 +627,41 @@ fn reason_names_what_has_decided() {
         election([claim(5, 20)], Some(30))
             .reason(1)
             .contains("older pmxcfs")
+    );
+}
+
+/// The tree of a forced node that has had no term, and whose lineage begins at this version.
+fn forced_without_term(start: u64) -> Claim {
+    with(offline(OfflineKind::Forced, 0, start), |it| {
+        (it.lineage.cluster, it.lineage.nodes) = (None, Vec::new());
+        it.lineage.trust = Trust::Unverified { until: V(0) };
+        it.lineage.spans = vec![Span {
+            session: SessionId(9),
+            start: V(start),
+            term: None,
+        }];
+    })
+}
+
+/// The winner by the rules of release 0.1.5, and by the current ones.
+fn last_winners(claims: &[Claim]) -> [usize; 2] {
+    [Release::V0_1_5, Release::CURRENT].map(|release| {
+        let claims = claims.iter().map(|claim| sent_by(release, claim.clone()));
+        election(claims, None).winner().unwrap()
+    })
+}
+
+#[test]
+fn tree_that_began_blank_leads_by_its_version_once_it_has_had_work() {
+    let worked = || forced_without_term(3);
+    assert_eq!(last_winners(&[claim(5, 20), worked()]), [0, 1]);
+    assert_eq!(last_winners(&[claim(5, 901), worked()]), [0, 0]);
+    let idle = with(worked(), |it| it.lineage.idle_since = Some(V(3)));
+    assert_eq!(last_winners(&[claim(5, 20), idle]), [0, 0]);
+    // A member without a term would not merge its files.
+    let from_c_daemon = with(claim(0, 20), |it| it.lineage.cluster = None);
+    assert_eq!(
+        last_winners(&[claim(5, 20), from_c_daemon, worked()]),
+        [0, 0]
     );
 }
