@@ -73,6 +73,12 @@ fn one_command_takes_back_forced_work_on_c_daemons() {
 }
 
 #[test]
+fn forced_changes_do_not_overrule_work_since_the_switch() {
+    or_skip!(needed_peer());
+    play(include_str!("scripts/forced-after-switch.txt"));
+}
+
+#[test]
 fn status_on_c_daemons_deletes_no_guest() {
     or_skip!(needed_peer());
     play(include_str!("scripts/idle-on-c-daemons.txt"));

@@ -8,6 +8,7 @@
 //! - 0.1.5 or older: No session falls back on legacy members. So next to one, changes wait for a
 //!   silent member that the majority needs.
 //!   A tree that has grown from an empty database without a majority is always doubtful.
+//!   The forced changes of a tree from before the switch count against a majority's work.
 //! - 0.1.4 or older: Forced changes do not count when versions are compared. A tree loses its term
 //!   only if it has started over, and its version is at most 1,000. A node that only votes counts
 //!   as absent.

@@ -72,7 +72,10 @@ impl Rules {
         is_doubtful: |election, at, claim| {
             election.lacks_past(at, claim) && !election.has_started_over_alone(at, claim)
         },
-        counts_forced: Election::counts_forced,
+        // They count as they do among C daemons, unless that would overrule better changes.
+        counts_forced: |election, claim| {
+            !election.may_lack_changes(claim) && !election.lacks_work_since_switch(claim)
+        },
         clock: |_| None,
         hand_over: Election::hand_over,
         withdraws: true,

@@ -23,6 +23,7 @@ impl Rules {
             Release::V0_1_6 => Self::CURRENT,
             Release::V0_1_5 => Self {
                 is_doubtful: Election::lacks_past,
+                counts_forced: |election, claim| !election.may_lack_changes(claim),
                 ..Self::CURRENT
             },
             Release::V0_1_4 => Self {

@@ -282,12 +282,27 @@ impl Election {
         condition(claim.is_blank, is_doubtful)
     }
 
-    /// Forced changes count as they do among C daemons, unless the lineages show that the tree lacks changes of another.
-    /// A legacy member cannot merge, so they never count against it.
-    pub(super) fn counts_forced(&self, claim: &Claim) -> bool {
+    /// Whether a tree may lack changes of another: the spans show that, or a legacy member takes part, which could not merge them.
+    pub(super) fn may_lack_changes(&self, claim: &Claim) -> bool {
         let is_ahead =
             |other: &Claim| fork_of(claim, other).is_some_and(|fork| fork < other.version);
-        self.best_legacy().is_none() && !self.claims().any(|(_, other)| is_ahead(other))
+        self.best_legacy().is_some() || self.claims().any(|(_, other)| is_ahead(other))
+    }
+
+    /// Whether a tree from before the switch meets work that a majority has committed since. It lacks that, although the two
+    /// share no session.
+    pub(super) fn lacks_work_since_switch(&self, claim: &Claim) -> bool {
+        let has_committed_work = |other: &Claim| {
+            let lineage = &other.lineage;
+            let start = lineage.start(other.version);
+            has_term(other)
+                && lineage.idle_from_start().is_none()
+                && lineage.offline.is_none_or(|offline| offline.base > start)
+                && fork_of(claim, other).is_none()
+        };
+        claim.lineage.term.is_none()
+            && !claim.lineage.began_blank()
+            && self.claims().any(|(_, other)| has_committed_work(other))
     }
 
     /// The version up to which the changes of a tree count.

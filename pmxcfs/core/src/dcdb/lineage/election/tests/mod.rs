@@ -665,3 +665,20 @@ fn tree_that_began_blank_leads_by_its_version_once_it_has_had_work() {
         [0, 0]
     );
 }
+
+#[test]
+fn forced_changes_from_before_the_switch_do_not_count_against_committed_work() {
+    let majority = |idle_since| {
+        with(claim(1, 23), |it| {
+            (it.lineage.nodes, it.lineage.idle_since) = (vec![1, 3], idle_since);
+            it.lineage.spans = vec![Span {
+                session: SessionId(1),
+                start: V(20),
+                term: Term::new(1),
+            }];
+        })
+    };
+    let forced = || forced_without_term(20);
+    assert_eq!(last_winners(&[majority(None), forced()]), [1, 0]);
+    assert_eq!(last_winners(&[majority(Some(V(20))), forced()]), [1, 1]);
+}
