@@ -30,6 +30,11 @@ fn guest_stays_on_node_that_qdevice_lets_start_it() {
 }
 
 #[test]
+fn ha_keeps_the_status_that_matches_the_guests() {
+    play(include_str!("scripts/ha-recovered-then-started.txt"));
+}
+
+#[test]
 fn guest_and_lock_stay_on_forced_node() {
     play(include_str!("scripts/forced-in-turn.txt"));
 }

@@ -88,8 +88,8 @@ impl MergeQueue {
         let ha_side = ha::side(trees, &managed);
         let arrivals = self.arrivals(trees.cluster);
         let mut first = Vec::new();
-        // Whether each guest that HA manages ends up where the status of that side has it.
-        let mut has_status = true;
+        // The sides that keep those of HA's guests which the trees have on different nodes.
+        let mut ha_keepers = Vec::new();
         for id in stakes.own.guests.union(&managed) {
             let Some(guest) = Parted::new(trees, *id) else {
                 continue;
@@ -100,7 +100,9 @@ impl MergeQueue {
                 continue;
             };
             tracing::debug!("merge: guest {id}: Side::{keeper:?} keeps it: {reason}");
-            has_status &= ha.is_none_or(|side| side == keeper);
+            if ha.is_some() && !ha_keepers.contains(&keeper) {
+                ha_keepers.push(keeper);
+            }
             match (keeper, arrival) {
                 // No receipt covers that, so a member that waits for an earlier one does it only for its own guests.
                 (Side::Node, None) if !self.is_waiting() || stakes.own.guests.contains(id) => {
@@ -114,9 +116,11 @@ impl MergeQueue {
             }
         }
         first.extend(held_locks(trees, &managed));
-        match ha_side {
-            Some(side) => self.settle_ha(trees, has_status.then_some(side), first),
-            None => self.put_first(first),
+        match ha_keepers[..] {
+            [] => self.put_first(first),
+            // The status of that side has each guest where it ends up.
+            [side] => self.settle_ha(trees, Some(side), first),
+            _ => self.settle_ha(trees, None, first),
         }
     }
 

@@ -174,3 +174,19 @@ fn old_image_brings_no_status_without_its_moves() {
     let (places, status, ..) = c.force(&[2]).run_guest(2).meet_ha();
     assert_eq!((places, status), ([true; 2], None));
 }
+
+/// Only n2 has changed HA's state, but n1 has started the guests from its old files.
+#[test]
+fn old_status_stands_if_all_guests_end_up_where_it_has_them() {
+    for leader in [1, 2] {
+        let mut c = with_guest(2);
+        c.make(1, [mkdir("ha")])
+            .make(1, new_file("ha/resources.cfg", "ct: 100\n"))
+            .make(1, new_file(STATUS, "old"));
+        c.form(&[1], &[1]).force(&[2]);
+        c.make(2, [rename(HOME, AWAY), put(STATUS, "n2")]);
+        c.force(&[1]).get_ahead(leader);
+        assert_eq!(c.run_guest(1).meet([HOME]), ([true], vec![AWAY.into()]));
+        assert_eq!(c.text(STATUS), "old");
+    }
+}
