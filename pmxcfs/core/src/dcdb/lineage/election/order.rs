@@ -1,8 +1,8 @@
-//! The order of the trees. Each type is a table: the first field in which two trees differ decides, and greater is better.
+//! The order of the trees. The first field in which two trees differ decides, and greater is better.
 //!
 //! Witnessed changes rank first, since no other partition can have had quorum at the same time.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 
 use super::{Election, fork_of, has_shown_offline, has_term};
 use crate::{
@@ -14,8 +14,8 @@ use crate::{
     },
 };
 
-/// The place of a tree among all that are claimed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The place of a tree among all that are claimed. [`Place::compare`] has the order.
+#[derive(Clone, Copy, Debug)]
 struct Place {
     /// Set for the tree of a running majority.
     running: Option<(Rank, TieBreak)>,
@@ -26,6 +26,8 @@ struct Place {
     clock: Option<u32>,
     has_term: bool,
     member: Reverse<usize>,
+    /// It has decided `running` and `contends`, and only explains them here.
+    rank: Rank,
 }
 
 type TieBreak = (Option<u32>, Reverse<usize>);
@@ -81,12 +83,49 @@ enum Rest {
 }
 
 const HIGHEST: &str = "they have the highest version";
+const LATER_TIME: &str = "the versions are equal, and they have the later time";
+const LOWEST_ID: &str = "the versions are equal, and it has the lowest node ID";
 const LACK_CHANGES: &str = "the other nodes lack changes that a majority may have committed";
 
 /// The text of the first field that differs.
 fn first_difference<const N: usize>(fields: [(bool, &'static str); N]) -> Option<&'static str> {
     let first = fields.into_iter().find(|(differs, _)| *differs);
     first.map(|(_, text)| text)
+}
+
+impl Place {
+    /// Compares two places by the first field that differs. The text says why this one leads, if it does.
+    fn compare(&self, other: &Self) -> (Ordering, &'static str) {
+        let of_rank = match self.rank.advantage(other.rank) {
+            _ if !other.has_term => LACK_CHANGES,
+            Some(advantage) => advantage,
+            None if self.clock != other.clock => LATER_TIME,
+            None => LOWEST_ID,
+        };
+        let of_running = match other.running {
+            Some(_) => of_rank,
+            None => "a majority has stayed together with them",
+        };
+        let of_strength = self.strength.advantage(other.strength).unwrap_or(HIGHEST);
+        let of_term = "the versions are equal, and a majority has had them";
+        let fields = [
+            (self.running.cmp(&other.running), of_running),
+            (self.contends.cmp(&other.contends), of_rank),
+            (self.strength.cmp(&other.strength), of_strength),
+            (self.clock.cmp(&other.clock), LATER_TIME),
+            (self.has_term.cmp(&other.has_term), of_term),
+            (self.member.cmp(&other.member), LOWEST_ID),
+        ];
+        let first = fields.into_iter().find(|(order, _)| order.is_ne());
+        first.unwrap_or((Ordering::Equal, LOWEST_ID))
+    }
+}
+
+/// The best of these places, each with its member and claim.
+fn best<'a>(
+    places: impl Iterator<Item = (Place, usize, &'a Claim)>,
+) -> Option<(Place, usize, &'a Claim)> {
+    places.max_by(|(one, ..), (other, ..)| one.compare(other).0)
 }
 
 impl Rank {
@@ -147,6 +186,7 @@ impl Election {
                 clock: (self.rules.clock)(claim),
                 has_term: has_term(claim),
                 member: Reverse(at),
+                rank: (self.rules.rank)(self, claim),
             };
             (place, at, claim)
         })
@@ -156,34 +196,25 @@ impl Election {
     pub(in crate::dcdb) fn reason(&self, leader: usize) -> &'static str {
         let has_won =
             |(_, at, _): &(Place, usize, &Claim)| Some(*at) == self.winner && self.leads(leader);
-        let Some((own, _, claim)) = self.places().find(has_won) else {
+        let Some((own, ..)) = self.places().find(has_won) else {
             return "it has an older pmxcfs, which goes by the highest version";
         };
         if self.has_handed_over {
             return "they have all changes of the node that would have led, and more";
         }
         let others = self.places().filter(|(_, at, _)| !self.leads(*at));
-        let Some((next, _, other)) = others.max_by_key(|(place, ..)| *place) else {
-            return "no node has other files with a higher version";
-        };
-        let rank = |claim: &Claim| (self.rules.rank)(self, claim);
-        let advantage = if next.strength.condition == Condition::Blank {
-            Some("the other nodes have no files")
-        } else if own.running.is_some() && next.running.is_none() {
-            Some("a majority has stayed together with them")
-        } else if (own.running, own.contends) == (next.running, next.contends) {
-            own.strength.advantage(next.strength)
-        } else if next.has_term {
-            rank(claim).advantage(rank(other))
-        } else {
-            Some(LACK_CHANGES)
-        };
-        advantage.unwrap_or("the versions are equal, and it has the lowest node ID")
+        match best(others) {
+            None => "no node has other files with a higher version",
+            Some((next, ..)) if next.strength.condition == Condition::Blank => {
+                "the other nodes have no files"
+            }
+            Some((next, ..)) => own.compare(&next).1,
+        }
     }
 
     /// The member whose tree comes first; `None` if that of a legacy member is better.
     pub(super) fn first(&self) -> Option<usize> {
-        let (_, at, claim) = self.places().max_by_key(|(place, ..)| *place)?;
+        let (_, at, claim) = best(self.places())?;
         // At equal versions, a legacy member picks the tree with the later time, so this decision must do the same.
         let legacy = self.best_legacy().map(|it| (legacy_strength(it), it.mtime));
         let beats_legacy = legacy <= Some((self.strength(at, claim), claim.mtime));

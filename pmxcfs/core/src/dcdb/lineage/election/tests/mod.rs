@@ -610,7 +610,9 @@ fn reason_names_what_has_decided() {
     let repaired = with(claim(5, 500), |it| {
         it.lineage.trust = Trust::Repaired { until: V(500) }
     });
+    let without_term = with(claim(0, 20), |it| it.sum = 1);
     for (claims, words) in [
+        ([without_term, claim(5, 20)], "a majority has had them"),
         ([live, claim(5, 21)], "stayed together"),
         ([claim(6, 20), claim(5, 21)], "later majority"),
         ([claim(5, 21), claim(5, 20)], "highest version"),
