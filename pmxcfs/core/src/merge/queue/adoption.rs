@@ -63,7 +63,9 @@ impl MergeQueue {
             found.extend(change);
         }
         self.guard_access(trees, &mut found);
+        let first_row = self.next_row;
         self.enqueue(found);
+        debug_assert_eq!(self.check_adoption(trees, first_row), Ok(()));
         if needs_receipt {
             let files = listed(trees.own, |entry| !entry.is_dir());
             batch.files.extend(files.map(|(path, _)| key_of(&path)));

@@ -8,6 +8,7 @@ mod access;
 mod adoption;
 mod chunk;
 mod ha_status;
+mod invariants;
 mod review;
 mod rows;
 mod running;
@@ -490,29 +491,6 @@ impl MergeQueue {
             }
             _ => self.stage = Stage::Submit(chunk.ops),
         }
-    }
-
-    pub(crate) fn validate(&self) -> Result<(), &'static str> {
-        let last = self
-            .changes
-            .keys()
-            .next_back()
-            .max(self.reverted.keys().next_back());
-        ensure!(
-            last < Some(&self.next_row),
-            "no row of a waiting change is given out again"
-        );
-        ensure!(
-            self.confs.iter().all(|row| self.changes.contains_key(row)),
-            "only a waiting corosync.conf holds back the host's"
-        );
-        if let Stage::Record(Recording { receipt, ops, .. }) = &self.stage {
-            ensure!(
-                !receipt.is_closed || ops.is_empty(),
-                "a receipt is closed only when nothing is left to apply"
-            );
-        }
-        Ok(())
     }
 
     /// The first conflict cannot be written. It goes last, so that it does not hold up the others
