@@ -180,7 +180,15 @@ impl Shared {
                 core.leave = Some(Leaving { last });
                 self.wake();
             }
-            Output::Synchronized => METRICS.synchronizations.count(),
+            Output::Synchronized => {
+                METRICS.synchronizations.count();
+                // Only debug builds check every step.
+                if let Err(invariant) = core.committer.validate() {
+                    tracing::error!(
+                        "internal error: this should hold after a synchronization, but does not: {invariant}; please report that"
+                    );
+                }
+            }
             Output::Log(severity, text) => self.log(severity, &text),
         }
     }
