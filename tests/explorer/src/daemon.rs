@@ -15,6 +15,7 @@ use pmxcfs::{
     },
     group::{NodeInfo, NodeList},
     memdb::Tree,
+    merge::{Amendment, record::Version},
     wire::MemberId,
 };
 
@@ -154,6 +155,24 @@ pub(crate) fn node_list(count: usize, votes: impl Fn(usize) -> u32) -> NodeList 
     }
 }
 
+/// Stands in for the daemon's check of retired keys. It refuses one file, and amends another to its first key.
+fn review(_: &Tree, _: &Tree, changes: &[(Bytes, Version)]) -> Vec<Amendment> {
+    let amend = |(path, wanted): &(Bytes, Version)| {
+        let mut keys = wanted.data().split_inclusive(|byte| *byte == b';');
+        let instead = match (&path[..], keys.next(), keys.next()) {
+            (b"retired.key", ..) => None,
+            (b"keys", Some(first), Some(_)) => Some(Version::File(first.to_vec().into())),
+            _ => return None,
+        };
+        Some(Amendment {
+            path: path.clone(),
+            instead,
+            why: Some("it has a retired key".to_owned()),
+        })
+    };
+    changes.iter().filter_map(amend).collect()
+}
+
 impl Daemon {
     pub(crate) fn start(
         now: Now,
@@ -170,6 +189,7 @@ impl Daemon {
         let name = format!("n{}", member.node);
         let mut core = Committer::new(now, &name, tree.clone(), &disk.ledger(), seed);
         shown.iter().for_each(|it| core.begin_with(it));
+        core.set_review(review);
         core.set_abandoned(runtime.open(&tree));
         core.handle_connected(now, member);
         core.handle_nodes(now, nodes);

@@ -1,7 +1,10 @@
 //! The actions of clients. Names come from a small pool, so that clients conflict with each other.
 
 use bytes::Bytes;
-use pmxcfs::memdb::Op;
+use pmxcfs::{
+    memdb::{Op, Tree},
+    merge::{Amendment, record::Version},
+};
 
 use super::{net::Node, node::name_of};
 use rng::Rng;
@@ -193,4 +196,22 @@ fn careless(rng: &mut Rng) -> Op {
         from: directory(rng),
         to: directory(rng),
     }
+}
+
+/// Stands in for the daemon's check of retired keys. It refuses one file, and amends another to its first line.
+pub(super) fn review(_: &Tree, _: &Tree, changes: &[(Bytes, Version)]) -> Vec<Amendment> {
+    let amend = |(path, wanted): &(Bytes, Version)| {
+        let mut lines = wanted.data().split_inclusive(|byte| *byte == b'\n');
+        let instead = match (&path[..], lines.next(), lines.next()) {
+            (b"d2/c.cfg", ..) => None,
+            (b"d2/b.cfg", Some(first), Some(_)) => Some(Version::File(first.to_vec().into())),
+            _ => return None,
+        };
+        Some(Amendment {
+            path: path.clone(),
+            instead,
+            why: Some("it has a retired key".to_owned()),
+        })
+    };
+    changes.iter().filter_map(amend).collect()
 }

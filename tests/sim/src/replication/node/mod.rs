@@ -145,6 +145,14 @@ pub struct Daemon {
     view: (u64, u64),
 }
 
+/// Gives a new committer the settings of this history.
+fn configure(committer: &mut Committer, env: &Env) {
+    committer.set_review(super::workload::review);
+    if env.options.has_pieces() {
+        committer.use_tiny_pieces();
+    }
+}
+
 impl Daemon {
     /// Starts a process with an existing database.
     pub fn start(node: Node, disk: Disk, env: &mut Env, clock_ahead: u64) -> Self {
@@ -205,9 +213,7 @@ impl Daemon {
             let (rows, seed) = (disk.ledger().unwrap_or_default(), env.rng.below(u64::MAX));
             let mut committer = Committer::new(now, &name, tree.clone(), &rows, seed);
             shown.iter().for_each(|it| committer.begin_with(it));
-            if env.options.has_pieces() {
-                committer.use_tiny_pieces();
-            }
+            configure(&mut committer, env);
             Engine::Current(committer.into())
         };
         let published = shown.unwrap_or_else(|| tree.clone());

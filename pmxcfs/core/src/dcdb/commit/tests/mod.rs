@@ -21,6 +21,7 @@ mod released;
 mod repairs;
 mod resent;
 mod returns;
+mod review;
 mod running;
 mod sick;
 mod skipped_rings;
@@ -92,6 +93,7 @@ impl Node {
     fn new(now: Now, id: u32, count: u32, tree: Tree, rows: &[LedgerRow]) -> Self {
         let seed = u64::from(count * id) + (now.steady << 8);
         let mut core = Committer::new(now, &format!("n{id}"), tree, rows, seed);
+        core.set_review(review::review);
         core.handle_connected(now, member(id));
         core.handle_nodes(now, node_list(count));
         Self {
