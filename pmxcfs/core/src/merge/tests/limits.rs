@@ -330,3 +330,36 @@ fn cost() {
         println!("{files:<8} {changed:<8} {compare:<8.0?} {merge:<8.0?} {saves:<6} {syncs}");
     }
 }
+
+/// The VMIDs that a firewall must not name are looked up once for each chunk.
+#[test]
+#[ignore = "a measurement: run with --ignored --nocapture"]
+fn cost_of_firewalls() {
+    println!("guests  directory  merge");
+    for (guests, dir) in [
+        (2000, "other"),
+        (2000, "firewall"),
+        (10_000, "other"),
+        (10_000, "firewall"),
+    ] {
+        let mut base = Tree::new();
+        for id in 100..100 + guests {
+            let text = format!(
+                "net0: virtio=BC:24:11:00:{:02X}:{:02X}\n",
+                id >> 8,
+                id & 255
+            );
+            let text = text + &"key: value\n".repeat(45);
+            Editor(&mut base, 1).put(format!("nodes/n1/qemu-server/{id}.conf"), text);
+        }
+        let mut w = World::new(base);
+        w.session = Some(1);
+        for id in 100..100 + guests {
+            w.offline().put(format!("{dir}/{id}.fw"), "rules");
+        }
+        let start = cpu_time();
+        w.merge(Scope::All, true);
+        assert!(w.conflicts().is_empty());
+        println!("{guests:<7} {dir:<10} {:.0?}", cpu_time() - start);
+    }
+}
