@@ -201,7 +201,7 @@ pub fn merge_seeds() -> Vec<Bytes> {
         scope: Scope::All,
         sessions: &[merge::Stretch::new(SessionId(1), own.version())],
         caution: None,
-        node: &merge::Returner::default(),
+        node: &merge::ReturningNode::default(),
     };
     let mut queue = MergeQueue::default();
     queue.add(&trees);

@@ -396,10 +396,10 @@ impl Participant {
         };
         session.begin(version);
         // The claim leaves out a guest whose move to this node waits to be merged.
-        let stakes = &mut elected.leader.stakes;
-        stakes.used.guests.extend(&self.guests);
+        let in_use = &mut elected.leader.in_use;
+        in_use.used.guests.extend(&self.guests);
         self.merge_queue
-            .leave_running(stakes, self.replica.tree(), &self.names, self.unix);
+            .leave_running(in_use, self.replica.tree(), &self.names, self.unix);
         let peers = match session.legacy() {
             _ if !session.kind.is_offline() || session.is_alone() => OfflinePeers::None,
             [] => OfflinePeers::Current,

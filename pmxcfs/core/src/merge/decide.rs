@@ -14,7 +14,7 @@ use super::paths::{
 use super::reason::Reason;
 use super::receipts::key_of;
 use super::record::{self, Version};
-use super::{Context, Stakes, companions};
+use super::{Context, InUse, companions};
 use crate::confwatch;
 use crate::memdb::{GuestPath, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, printable, split};
 use crate::numbers::TreeVersion;
@@ -101,7 +101,7 @@ pub(super) fn decide(
 /// daemons would drop the change.
 pub(super) fn veto(
     change: &OfflineChange,
-    stakes: &Stakes,
+    in_use: &InUse,
     names: &BTreeMap<u32, String>,
     is_outbid: bool,
 ) -> Option<Reason> {
@@ -109,11 +109,11 @@ pub(super) fn veto(
     let taken = change.from.as_ref().or(deleted);
     let guest = GuestPath::parse(taken.filter(|_| change.phase == Phase::Pending)?)?;
     let is_its = |node: &u32| names.get(node).is_some_and(|it| **it == *guest.node);
-    if stakes.others.get(&guest.id).is_some_and(is_its) {
+    if in_use.others.get(&guest.id).is_some_and(is_its) {
         return Some(Reason::was_running(&guest.node));
     }
     // If its node does not say, a guest stays where C daemons would leave it.
-    let may_run = stakes.silent.iter().any(is_its) && !stakes.used.guests.contains(&guest.id);
+    let may_run = in_use.silent.iter().any(is_its) && !in_use.used.guests.contains(&guest.id);
     let stays = may_run && is_outbid && !change.is_takeover;
     stays.then(|| Reason::may_be_running(&guest.node))
 }

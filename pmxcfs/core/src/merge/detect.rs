@@ -176,7 +176,7 @@ impl Divergence<'_> {
     /// has a past in common.
     fn contest(&self, pair: &Pair<'_>) -> Vec<OfflineChange> {
         let is_related = self.last_common() > TreeVersion::ZERO;
-        let prevails = self.is_takeover() && self.node.stakes.has_serving_majority && is_related;
+        let prevails = self.is_takeover() && self.node.in_use.has_serving_majority && is_related;
         if prevails || self.has_better_status(pair, Answer::Changed) {
             let reason = pair.theirs.map_or(RESTORED, |_| OVERRULED);
             let overruled = self.conflict(pair.place(), pair.theirs, reason);
@@ -255,7 +255,7 @@ impl Divergence<'_> {
         for (path, own) in listed(self.own, |_| true) {
             let is_gone = other.find(&path).is_none() && guest_elsewhere(other, &path).is_none();
             let is_needed = path == CONF
-                || self.node.stakes.has_serving_majority && GuestPath::parse(&path).is_some()
+                || self.node.in_use.has_serving_majority && GuestPath::parse(&path).is_some()
                 || node_dir(&path).is_some_and(|dir| other.find(dir).is_none());
             let is_unchanged =
                 || !self.is_own_change(own) || self.rewrite(&path, own) == Answer::Unchanged;

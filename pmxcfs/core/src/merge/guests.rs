@@ -15,7 +15,7 @@ use super::{
 
 /// A guest of this node's tree that the cluster has elsewhere, or not at all.
 #[derive(Debug)]
-pub(super) struct Parted {
+pub(super) struct MovedGuest {
     pub(super) id: u32,
     /// The name of the node that has it in this node's tree.
     pub(super) node: Arc<str>,
@@ -29,7 +29,7 @@ pub(super) enum Side {
     Cluster,
 }
 
-impl Parted {
+impl MovedGuest {
     pub(super) fn new(trees: &Divergence<'_>, id: u32) -> Option<Self> {
         let (own, theirs) = (guest_path(trees.own, id)?, guest_path(trees.cluster, id));
         let node = trees.own.guests().get(id)?.node.clone();
@@ -61,11 +61,11 @@ impl Parted {
             // The firewall rules and permissions under this VMID are those of the cluster's guest.
             return Some((Side::Cluster, Reason::vmid_taken(place)));
         }
-        if trees.node.stakes.on_own_side.contains(&self.id) {
+        if trees.node.in_use.on_own_side.contains(&self.id) {
             return Some((Side::Node, Reason::was_running(&self.node)));
         }
         let theirs = trees.cluster.guests().get(self.id)?;
-        if trees.node.stakes.on_leader.contains(&self.id) {
+        if trees.node.in_use.on_leader.contains(&self.id) {
             return Some((Side::Cluster, Reason::was_running(&theirs.node)));
         }
         Some((ha?, Reason::Managed))

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{
     Divergence,
     change::{OfflineChange, State},
-    guests::{Parted, Side},
+    guests::{MovedGuest, Side},
     paths::{HA_COMMANDS, HA_LOCK, HA_STATUS, find},
     record::Version,
 };
@@ -35,9 +35,10 @@ pub(super) fn managed(tree: &Tree) -> BTreeSet<u32> {
 
 /// The side from which HA's state comes; `None` if the trees agree on where the `managed` guests are.
 pub(super) fn side(trees: &Divergence<'_>, managed: &BTreeSet<u32>) -> Option<Side> {
-    let parted = managed.iter().filter_map(|id| Parted::new(trees, *id));
-    let (own, theirs): (Vec<_>, Vec<_>) =
-        parted.filter_map(|it| Some((it.own, it.theirs?))).unzip();
+    let moved = managed.iter().filter_map(|id| MovedGuest::new(trees, *id));
+    let (own, theirs): (Vec<_>, Vec<_>) = moved
+        .filter_map(|guest| Some((guest.own, guest.theirs?)))
+        .unzip();
     // After a takeover, all members of the majority put back their own changes.
     if own.is_empty() || trees.is_takeover() {
         return None;
@@ -54,11 +55,11 @@ pub(super) fn side(trees: &Divergence<'_>, managed: &BTreeSet<u32>) -> Option<Si
     if !has_changed(trees.cluster, &theirs, trees.last_common()) {
         return Some(Side::Node);
     }
-    let stakes = &trees.node.stakes;
-    if stakes.has_serving_majority || !stakes.on_leader.is_disjoint(managed) {
+    let in_use = &trees.node.in_use;
+    if in_use.has_serving_majority || !in_use.on_leader.is_disjoint(managed) {
         return Some(Side::Cluster);
     }
-    if !stakes.on_own_side.is_disjoint(managed) || trees.own.version() > trees.cluster.version() {
+    if !in_use.on_own_side.is_disjoint(managed) || trees.own.version() > trees.cluster.version() {
         return Some(Side::Node);
     }
     Some(Side::Cluster)

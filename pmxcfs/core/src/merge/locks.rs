@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{
-    Returner,
+    ReturningNode,
     paths::{is_temporary, listed},
     receipts::key_of,
 };
@@ -53,7 +53,7 @@ pub(crate) fn missing_holders<'a>(old: &'a Tree, new: &'a Tree) -> impl Iterator
     missing.map(|(_, lock)| lock.writer)
 }
 
-impl Returner {
+impl ReturningNode {
     /// Whether a program on this node may hold a lock.
     pub(super) fn holds(&self, lock: &TreeEntry) -> bool {
         lock.writer == self.id && self.brings(lock)

@@ -62,12 +62,12 @@ pub(crate) struct Divergence<'a> {
     /// Which of the changes the cluster may have had already.
     pub caution: Option<Caution>,
     /// The node that gives up `own`.
-    pub node: &'a Returner,
+    pub node: &'a ReturningNode,
 }
 
 /// What a node that returns knows beyond the two trees.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Returner {
+pub(crate) struct ReturningNode {
     /// Its node ID.
     pub id: u32,
     /// The nodes that it meets.
@@ -76,7 +76,7 @@ pub(crate) struct Returner {
     pub has_newer_status: bool,
     /// The digests of the locks and temporary files that it had when its host booted.
     pub abandoned: BTreeSet<Digest>,
-    pub stakes: Stakes,
+    pub in_use: InUse,
     /// All known sessions that made its tree, also before a repair.
     pub past: Vec<Stretch>,
     /// That tree may have lost the receipts up to this version.
@@ -91,7 +91,7 @@ pub(crate) struct Returner {
 
 /// What runs on the members, as far as it bears on the merge of one of them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stakes {
+pub(crate) struct InUse {
     /// What runs on this node alone, and stands against the cluster's tree.
     pub own: Running,
     /// The guests that this node's changes must not move or delete, each with the node on which it runs.

@@ -319,7 +319,7 @@ impl Election {
                 oldest: self.oldest,
                 has_older_status: self.is_served(own) && !self.is_served(leader),
                 members: self.members.iter().map(|(member, _)| member.node).collect(),
-                stakes: self.stakes(own),
+                in_use: self.in_use(own),
             },
             cluster: named.map_or(Some(session | 1), |it| it.lineage.cluster),
             nodes,

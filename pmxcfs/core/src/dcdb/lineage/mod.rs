@@ -125,7 +125,7 @@ impl Standing {
 
     /// The sessions that have made the tree, also before a repair.
     pub(super) fn past(&self, tree: &Tree) -> Vec<Stretch> {
-        self.lineage.makers(tree.version())
+        self.lineage.sessions(tree.version())
     }
 
     /// The changes up to this version have been shown to readers.

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     dcdb::release::Feature,
     memdb::Tree,
-    merge::{Divergence, MergeQueue, Returner, Scope, Uncertainty},
+    merge::{Divergence, MergeQueue, ReturningNode, Scope, Uncertainty},
     numbers::TreeVersion,
     wire::lineage::{OfflineKind, Trust},
 };
@@ -40,13 +40,13 @@ fn drop_outdated(queue: &mut MergeQueue, new: &Tree, leader: &Leader, kept: Tree
 
 impl Standing {
     /// What a merge needs to know of this node, if it gives up its `tree` for that of the leader.
-    fn returner(&self, tree: &Tree, leader: &Leader, now: u32) -> Returner {
-        Returner {
+    fn returning_node(&self, tree: &Tree, leader: &Leader, now: u32) -> ReturningNode {
+        ReturningNode {
             id: self.node,
             members: leader.members.clone(),
             has_newer_status: leader.has_older_status,
             abandoned: self.abandoned.clone(),
-            stakes: leader.stakes.clone(),
+            in_use: leader.in_use.clone(),
             past: self.past(tree),
             lost_receipts: self.lineage.lost_receipts,
             was_online: self.lineage.offline.is_none(),
@@ -101,7 +101,7 @@ impl Standing {
             scope: Scope::All,
             sessions: &self.lineage.stretches(fork, tree.version()),
             caution: None,
-            node: &self.returner(tree, &Leader::default(), now),
+            node: &self.returning_node(tree, &Leader::default(), now),
         });
         merging(queue.len())
     }
@@ -244,7 +244,7 @@ impl Standing {
             scope,
             sessions: &plan.sessions,
             caution: plan.caution,
-            node: &self.returner(old, leader, now),
+            node: &self.returning_node(old, leader, now),
         };
         if merge.is_some() {
             queue.add(&divergence);

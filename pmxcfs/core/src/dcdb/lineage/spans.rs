@@ -177,7 +177,7 @@ impl Lineage {
     }
 
     /// The sessions that have changed a tree of this version.
-    pub(super) fn makers(&self, version: TreeVersion) -> Vec<Stretch> {
+    pub(super) fn sessions(&self, version: TreeVersion) -> Vec<Stretch> {
         let changed = (self.with_ends(version)).filter(|(span, end)| *end > span.start);
         let stretch = |(span, end): (&Span, TreeVersion)| Stretch {
             session: span.session,
@@ -189,7 +189,7 @@ impl Lineage {
 
     /// Those of them that have changed it `after` a version, and after the last repair: the tree may have lost earlier changes.
     pub(super) fn stretches(&self, after: TreeVersion, version: TreeVersion) -> Vec<Stretch> {
-        let mut stretches = self.makers(version);
+        let mut stretches = self.sessions(version);
         stretches.retain(|it| it.end > after && Some(it.end) > self.repaired);
         stretches
     }

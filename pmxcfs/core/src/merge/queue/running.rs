@@ -8,10 +8,10 @@ use super::{MergeQueue, chunk::guest_of};
 use crate::{
     memdb::{GuestPath, Tree, printable},
     merge::{
-        Divergence, Stakes,
+        Divergence, InUse,
         change::{OfflineChange, Phase, State},
         decide::veto,
-        guests::{Parted, Side},
+        guests::{MovedGuest, Side},
         ha,
         locks::locks,
         paths::{find, guest_path},
@@ -24,9 +24,9 @@ use crate::{
 
 /// The changes that take back the locks which this node holds, and the cluster has granted to another.
 fn held_locks(trees: &Divergence<'_>, managed: &BTreeSet<u32>) -> Vec<OfflineChange> {
-    let stakes = &trees.node.stakes;
+    let in_use = &trees.node.in_use;
     // The other side may have taken the agent's lock to fence this node, and HA's guests are still running here.
-    let mut guests = stakes.own.guests.intersection(managed);
+    let mut guests = in_use.own.guests.intersection(managed);
     let guest = guests.find_map(|id| trees.own.guests().get(*id));
     let agents = guest.map(|guest| ha::agent_lock(&guest.node));
     let mut changes = Vec::new();
@@ -37,8 +37,8 @@ fn held_locks(trees: &Divergence<'_>, managed: &BTreeSet<u32>) -> Vec<OfflineCha
         let is_agents = agents.as_ref() == Some(&path) && trees.node.holds(own);
         // A member that held it would have said so.
         let has_no_holder = trees.node.members.contains(&theirs.writer);
-        if (is_agents || stakes.own.locks.contains(&key_of(&path)))
-            && (has_no_holder || !stakes.has_serving_majority)
+        if (is_agents || in_use.own.locks.contains(&key_of(&path)))
+            && (has_no_holder || !in_use.has_serving_majority)
         {
             let (seen, since) = (theirs.changed(), trees.cluster.version());
             changes.push(OfflineChange {
@@ -61,7 +61,7 @@ impl MergeQueue {
     /// session say what runs, so this must be saved when the session begins. `tree`: the cluster's.
     pub(crate) fn leave_running(
         &mut self,
-        stakes: &Stakes,
+        in_use: &InUse,
         tree: &Tree,
         names: &BTreeMap<u32, String>,
         now: u32,
@@ -70,28 +70,28 @@ impl MergeQueue {
         let mut vetoed = BTreeSet::new();
         for row in self.rows_of(|change| guest_of(change).is_some()) {
             let change = &self.changes[&row];
-            if let Some(reason) = veto(change, stakes, names, is_outbid) {
+            if let Some(reason) = veto(change, in_use, names, is_outbid) {
                 tracing::debug!("merge: {} is held back: {reason}", printable(&change.path));
                 vetoed.extend(guest_of(change));
                 self.refuse(vec![row], reason);
             }
         }
-        self.match_ha_status(tree, &vetoed, stakes.has_serving_majority, now);
+        self.match_ha_status(tree, &vetoed, in_use.has_serving_majority, now);
         // A lock from local mode gives way to another member's.
-        self.discard(|it| it.is_local && stakes.used.locks.contains(&key_of(&it.path)));
+        self.discard(|it| it.is_local && in_use.used.locks.contains(&key_of(&it.path)));
     }
 
     /// After [`Self::add`]: settles the guests that the trees have in different places, HA's state, and this node's locks.
     pub(crate) fn keep_running(&mut self, trees: &Divergence<'_>) {
-        let stakes = &trees.node.stakes;
+        let in_use = &trees.node.in_use;
         let managed = &ha::managed(trees.own) | &ha::managed(trees.cluster);
         let ha_side = ha::side(trees, &managed);
         let arrivals = self.arrivals(trees.cluster);
         let mut first = Vec::new();
         // The sides that keep those of HA's guests which the trees have on different nodes.
         let mut ha_keepers = Vec::new();
-        for id in stakes.own.guests.union(&managed) {
-            let Some(guest) = Parted::new(trees, *id) else {
+        for id in in_use.own.guests.union(&managed) {
+            let Some(guest) = MovedGuest::new(trees, *id) else {
                 continue;
             };
             let arrival = arrivals.get(id).filter(|(path, _)| *path == guest.own);
@@ -105,11 +105,11 @@ impl MergeQueue {
             }
             match (keeper, arrival) {
                 // No receipt covers that, so a member that waits for an earlier one does it only for its own guests.
-                (Side::Node, None) if !self.is_waiting() || stakes.own.guests.contains(id) => {
+                (Side::Node, None) if !self.is_waiting() || in_use.own.guests.contains(id) => {
                     first.extend(guest.bring_back(trees, reason));
                 }
                 (Side::Cluster, Some((_, row))) => self.refuse(vec![*row], reason),
-                (Side::Cluster, None) if stakes.own.guests.contains(id) => {
+                (Side::Cluster, None) if in_use.own.guests.contains(id) => {
                     self.list(trees, &guest, reason);
                 }
                 (Side::Node, _) | (Side::Cluster, None) => {}
@@ -138,7 +138,7 @@ impl MergeQueue {
     }
 
     /// Lists this node's version of a guest that runs here, since the cluster's tree has no file for it.
-    fn list(&mut self, trees: &Divergence<'_>, guest: &Parted, reason: Reason) {
+    fn list(&mut self, trees: &Divergence<'_>, guest: &MovedGuest, reason: Reason) {
         if self.conflicts.iter().all(|(_, it)| it.path != guest.own) {
             let own =
                 OfflineChange::leaving(&guest.own, find(trees.own, &guest.own), trees.node.now);

@@ -17,7 +17,7 @@ use super::change::write;
 use super::paths::ancestors;
 use super::record::{self, DATA_SUFFIX, DIR, Record};
 use super::{
-    Context, Divergence, MergeQueue, Outcome, Returner, Rows, Scope, Stakes, Step, Stretch,
+    Context, Divergence, InUse, MergeQueue, Outcome, ReturningNode, Rows, Scope, Step, Stretch,
     Uncertainty,
 };
 use crate::memdb::{Op, Stamp, Tree};
@@ -96,7 +96,7 @@ struct World {
     /// Those before the fork.
     before: Vec<Stretch>,
     node: u32,
-    returner: Returner,
+    returning_node: ReturningNode,
     /// Counts how often the node was restored from an image.
     copy: u64,
     /// The sessions that made the cluster's tree.
@@ -118,15 +118,15 @@ impl World {
             earlier: Vec::new(),
             before: Vec::new(),
             node: OWN,
-            returner: Returner {
+            returning_node: ReturningNode {
                 id: OWN,
                 members: vec![1, 2, OWN],
-                stakes: Stakes {
+                in_use: InUse {
                     has_serving_majority: true,
-                    ..Stakes::default()
+                    ..InUse::default()
                 },
                 now: 1000,
-                ..Returner::default()
+                ..ReturningNode::default()
             },
             copy: 0,
             past: Vec::new(),
@@ -145,7 +145,7 @@ impl World {
         let end = self.own.version();
         let stretch = self.session.map(|id| Stretch::new(SessionId(id), end));
         let sessions = [&self.earlier, stretch.as_slice()].concat();
-        self.returner.past = [&self.before[..], &sessions].concat();
+        self.returning_node.past = [&self.before[..], &sessions].concat();
         let trees = Divergence {
             own: &self.own,
             cluster: &self.cluster,
@@ -155,7 +155,7 @@ impl World {
             scope,
             sessions: &sessions,
             caution: self.caution,
-            node: &self.returner,
+            node: &self.returning_node,
         };
         self.queue.add(&trees);
         let rows = self.queue.take_unsaved();

@@ -204,7 +204,7 @@ fn locks_and_status_files_that_cannot_be_merged_leave_no_trace() {
         .rm("nodes/gone/lrm_status")
         .put("a.tmp.77", "half");
     w.online().put("nodes/n1/lrm_status", "theirs");
-    w.returner.abandoned = crate::merge::held(&w.own);
+    w.returning_node.abandoned = crate::merge::held(&w.own);
     w.add(Scope::All, true);
     assert!(w.rows.is_empty());
     w.offline().put("a.tmp.", "without a process ID");
@@ -437,7 +437,7 @@ fn merged_file_is_listed_once_unless_the_cluster_has_it_in_the_same_directory() 
             scope: Scope::All,
             sessions: &[],
             caution: None,
-            node: &w.returner,
+            node: &w.returning_node,
         };
         let mut merged = Receipt::default();
         merged.add_file(key_of(b"dir/new"), SessionId(1), TreeVersion(1));

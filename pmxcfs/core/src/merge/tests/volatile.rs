@@ -32,7 +32,7 @@ fn status_that_only_the_node_has_changed_is_merged() {
 fn status_that_both_have_changed_is_that_of_the_side_that_was_serving() {
     for (has_newer_status, text) in [(false, "theirs"), (true, "own")] {
         let mut w = world();
-        w.returner.has_newer_status = has_newer_status;
+        w.returning_node.has_newer_status = has_newer_status;
         w.offline().put(STATUS, "own");
         w.online().put(STATUS, "theirs");
         merge(&mut w);
@@ -59,7 +59,7 @@ fn lock_and_temporary_file_are_merged_unless_the_host_has_booted_since() {
         let mut w = world();
         w.offline().mkdir(LOCK).put("a.tmp.77", "half");
         if has_booted {
-            w.returner.abandoned = held(&w.own);
+            w.returning_node.abandoned = held(&w.own);
         }
         merge(&mut w);
         let holders = [LOCK, "a.tmp.77"].map(|path| holder(&w, path));
@@ -85,7 +85,7 @@ fn node_brings_its_lock_and_temporary_file_after_another_has_merged_the_rest() {
         .put("a.tmp.77", "half")
         .put("new", "own");
     let mut first = w.clone();
-    (first.node, first.returner.id) = (2, 2);
+    (first.node, first.returning_node.id) = (2, 2);
     merge(&mut first);
     assert_eq!(
         [LOCK, "a.tmp.77", "new"].map(|it| holder(&first, it)),
@@ -137,7 +137,7 @@ fn guest_that_was_taken_over_and_destroyed_goes_unless_the_cluster_has_changed_i
     for (is_changed, conflicts) in [(false, 0), (true, 1)] {
         let mut w = world();
         w.offline().rm(GUEST);
-        w.returner.departure.get_or_insert_default().deleted = [(100, true)].into();
+        w.returning_node.departure.get_or_insert_default().deleted = [(100, true)].into();
         if is_changed {
             w.online().put(GUEST, "changed");
         }

@@ -5,7 +5,7 @@
 use super::{Candidate, Election, has_shown_offline};
 use crate::{
     dcdb::lineage::ledger::sum_of_index,
-    merge::Stakes,
+    merge::InUse,
     numbers::TreeVersion,
     wire::lineage::{Claim, Lineage, Running, Span},
 };
@@ -114,36 +114,36 @@ impl Election {
     }
 
     /// What the merge of the member `own` has to respect.
-    pub(in crate::dcdb) fn stakes(&self, own: usize) -> Stakes {
+    pub(in crate::dcdb) fn in_use(&self, own: usize) -> InUse {
         let Some(mine) = self.claim(own) else {
-            return Stakes::default();
+            return InUse::default();
         };
-        let mut stakes = Stakes {
+        let mut in_use = InUse {
             own: self.insisted(own),
             has_serving_majority: self.has_serving_majority(),
-            ..Stakes::default()
+            ..InUse::default()
         };
         let own_side = (0..self.members.len()).filter(|at| self.have_same_tree(*at, own));
-        stakes.on_own_side = own_side.flat_map(|at| self.insisted(at).guests).collect();
+        in_use.on_own_side = own_side.flat_map(|at| self.insisted(at).guests).collect();
         let said = (0..self.members.len()).filter_map(|at| self.running(at));
-        stakes.used.guests = said.flat_map(|it| it.guests.clone()).collect();
+        in_use.used.guests = said.flat_map(|it| it.guests.clone()).collect();
         for at in (0..self.members.len()).filter(|at| *at != own) {
             let Some(running) = self.running(at) else {
                 if !self.loses_with(at, (own, mine)) && self.insists(at, own) {
-                    stakes.silent.push(self.node(at));
+                    in_use.silent.push(self.node(at));
                 }
                 continue;
             };
-            stakes.used.locks.extend(&running.locks);
+            in_use.used.locks.extend(&running.locks);
             // A node that has lost its database cannot know whether it has been writable.
             if !running.guests.is_empty() && (self.insists(at, own) || self.is_recovering(at)) {
-                (stakes.others).extend(running.guests.iter().map(|id| (*id, self.node(at))));
+                (in_use.others).extend(running.guests.iter().map(|id| (*id, self.node(at))));
                 // This member's own tree is the winner's if a legacy member has overruled it.
                 if self.leads(at) && !self.leads(own) {
-                    stakes.on_leader.extend(&running.guests);
+                    in_use.on_leader.extend(&running.guests);
                 }
             }
         }
-        stakes
+        in_use
     }
 }

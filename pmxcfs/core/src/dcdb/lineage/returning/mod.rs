@@ -14,7 +14,7 @@ use crate::{
     confwatch::TREE_NAME,
     dcdb::{release::Release, update::is_blank},
     memdb::Tree,
-    merge::{Caution, Scope, Stakes, Stretch, Uncertainty, earliest_fork, estimate_fork},
+    merge::{Caution, InUse, Scope, Stretch, Uncertainty, earliest_fork, estimate_fork},
     numbers::{SessionId, TreeVersion, capped},
     wire::lineage::{Claim, Lineage, OfflineKind, Trust},
 };
@@ -44,7 +44,7 @@ pub(in crate::dcdb) struct Leader {
     /// The nodes in the session.
     pub(in crate::dcdb) members: Vec<u32>,
     /// What runs on them, as far as it bears on this member's merge.
-    pub(in crate::dcdb) stakes: Stakes,
+    pub(in crate::dcdb) in_use: InUse,
 }
 
 impl Leader {
@@ -239,7 +239,7 @@ impl<'a> Meeting<'a> {
     fn passed_over(&self, theirs: &Lineage) -> Option<Case> {
         let idle = theirs.idle_from_start()?;
         let is_passed_over = self.lineage.start(self.marks.maybe_confirmed) > self.new.version()
-            && !self.leader.stakes.has_serving_majority
+            && !self.leader.in_use.has_serving_majority
             && is_merely_behind((self.new, self.own), self.estimate, idle);
         is_passed_over.then_some(Case::Whole { idle })
     }
@@ -370,9 +370,9 @@ impl<'a> Meeting<'a> {
             let is_later = self.fork.is_none_or(|fork| it.end > fork.session_end);
             is_later && Some(it.end) <= self.lineage.repaired
         };
-        let makers = self.lineage.makers(self.own.version()).into_iter();
+        let sessions = self.lineage.sessions(self.own.version()).into_iter();
         let proven = TreeVersion::ZERO;
-        (makers.filter(is_unvouched)).map(move |it| Stretch { proven, ..it })
+        (sessions.filter(is_unvouched)).map(move |it| Stretch { proven, ..it })
     }
 }
 

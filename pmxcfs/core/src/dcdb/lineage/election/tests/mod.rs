@@ -568,7 +568,7 @@ fn guests_of_an_overruled_majority_do_not_count_for_the_other_tree() {
         it.running.as_mut().unwrap().guests = [100].into()
     });
     assert_eq!(
-        election([live, running], Some(30)).stakes(0).on_leader,
+        election([live, running], Some(30)).in_use(0).on_leader,
         [].into()
     );
 }
@@ -582,7 +582,7 @@ fn guests_and_locks_stand_against_a_c_daemon_with_a_lower_version() {
     });
     for (version, count) in [(30, 1), (901, 0)] {
         let election = election([forced.clone()], Some(version));
-        let own = election.stakes(0).own;
+        let own = election.in_use(0).own;
         assert_eq!(election.winner(), None);
         assert_eq!([own.guests.len(), own.locks.len()], [count; 2]);
     }
@@ -597,7 +597,7 @@ fn silent_member_holds_back_no_move_of_its_own_side() {
         third.activity.as_mut().unwrap().is_serving = true;
         let election = election([claim(6, 30), forced.clone(), third], None);
         assert_eq!(election.winner(), Some(0));
-        assert_eq!(election.stakes(1).silent, silent);
+        assert_eq!(election.in_use(1).silent, silent);
     }
 }
 
