@@ -94,8 +94,10 @@ impl Batch {
         let (earlier, had) = (self.receipt.clone(), std::mem::take(&mut self.files));
         let merges = || own.iter().filter(|it| is_later(it)).chain([&earlier]);
         for receipt in &own {
-            let is_known =
-                cluster.all.contains(receipt) || Some(receipt.version) <= cluster.forgotten;
+            let is_known = cluster.all.contains(receipt)
+                || cluster
+                    .forgotten
+                    .is_some_and(|forgotten| receipt.version <= forgotten);
             if is_later(receipt) {
                 self.receipt
                     .inherit(receipt, receipt.is_closed && trees.has_all_writes());
@@ -133,8 +135,9 @@ impl Batch {
             let key = key_of(&change.path);
             // It may have replaced a file of the first session in which its path may have existed.
             let base = trees.base.filter(|_| !trees.is_in_base(&change.path));
-            let absent_at = base.map(|base| base.version());
-            if let Some(first) = trees.sessions.iter().find(|it| Some(it.end) > absent_at) {
+            let follows_base =
+                |session: &&Stretch| base.is_none_or(|base| session.end > base.version());
+            if let Some(first) = trees.sessions.iter().find(follows_base) {
                 self.receipt.add_file(key, first.session, first.end.next());
             }
             let versions = [entry.created(), entry.changed()].into_iter();
@@ -176,6 +179,7 @@ impl Batch {
     ) -> impl Fn(&OfflineChange) -> Past {
         let (own, rivals) = (&self.receipt, self.rivals(tree));
         let lineage = Receipt::of_sessions(sessions);
+        let forgotten = rivals.forgotten.max(lost);
         let is_held =
             |it: &OfflineChange| is_lock(&it.path) || is_temporary(&it.path) && it.is_repeatable();
         move |change| {
@@ -205,7 +209,7 @@ impl Batch {
             } else if all.any(may_have_had)
                 || has_seen(&lineage)
                 || lineage.may_have_renumbered(own, key)
-                || rivals.forgotten.max(lost) >= Some(origin.fork)
+                || forgotten.is_some_and(|forgotten| forgotten >= origin.fork)
             {
                 Past::Unknown
             } else {
@@ -299,7 +303,8 @@ impl Batch {
             receipt.step = receipt.step.wrapping_add(1);
         }
         self.steps.insert(receipt.step, tree.version());
-        (receipt.node, receipt.is_closed) = (node.id, creating.is_none());
+        receipt.node = node.id;
+        receipt.is_closed = creating.is_none();
         receipt.creating = creating.unwrap_or_default();
         receipt
     }

@@ -148,16 +148,14 @@ fn decide_lock(change: &OfflineChange, tree: &Tree, node: &Context) -> Verdict {
     let spare = Bytes::from(format!("priv/lock.tmp.{}", key_of(&path)));
     let has_spare = tree.find(&spare).is_some();
     let (op, is_last) = match found {
-        Some(lock) if lock.writer != node.id && is_replaced(lock) => match has_spare {
-            true => (
-                Op::Rename {
-                    from: spare,
-                    to: path,
-                },
-                true,
-            ),
-            false => (Op::Mkdir { path: spare }, false),
-        },
+        Some(lock) if lock.writer != node.id && is_replaced(lock) => {
+            if has_spare {
+                let from = spare;
+                (Op::Rename { from, to: path }, true)
+            } else {
+                (Op::Mkdir { path: spare }, false)
+            }
+        }
         _ if has_spare => (Op::Delete { path: spare }, false),
         None if is_wanted => (Op::Mkdir { path }, true),
         Some(lock) if lock.writer == node.id && is_wanted => {

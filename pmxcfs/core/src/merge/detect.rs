@@ -28,7 +28,7 @@ pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree) -> TreeVersion {
     newest_identical(own, cluster, |_| true)
 }
 
-/// The same without the entries of local mode. Those do not name their node, so two nodes can make the same one.
+/// [`estimate_fork`] without the entries of local mode. Those do not name their node, so two nodes can make the same one.
 pub(crate) fn earliest_fork(own: &Tree, cluster: &Tree) -> TreeVersion {
     newest_identical(own, cluster, |entry| entry.writer != 0)
 }
@@ -46,9 +46,10 @@ pub(super) fn changes(
     merged: &Receipt,
     has_merged_alone: bool,
 ) -> Vec<OfflineChange> {
-    let agreed = match has_merged_alone && trees.scope == Scope::All {
-        true => estimate_fork(trees.own, trees.cluster),
-        false => trees.fork,
+    let agreed = if has_merged_alone && trees.scope == Scope::All {
+        estimate_fork(trees.own, trees.cluster)
+    } else {
+        trees.fork
     };
     let mut found = Vec::new();
     for pair in trees.pairs() {
@@ -193,9 +194,10 @@ impl Divergence<'_> {
 
     /// The node's version may be the only copy, or one that the cluster has since replaced or deleted.
     fn doubt(&self, pair: &Pair<'_>, why: &'static str) -> OfflineChange {
-        match self.has_better_status(pair, Answer::Unknown(why)) {
-            true => self.change(&pair.path, pair.theirs, pair.own),
-            false => self.conflict(&pair.path, pair.own, why),
+        if self.has_better_status(pair, Answer::Unknown(why)) {
+            self.change(&pair.path, pair.theirs, pair.own)
+        } else {
+            self.conflict(&pair.path, pair.own, why)
         }
     }
 

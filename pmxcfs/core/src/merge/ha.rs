@@ -98,7 +98,7 @@ pub(super) fn replace_state(trees: &Divergence<'_>) -> Vec<OfflineChange> {
     [HA_STATUS, HA_COMMANDS].map(own_version).into()
 }
 
-/// The same if neither status is right. The next manager builds one from the files, even if it is the one on this node.
+/// The changes that follow the guests if neither status is right. The next manager builds one from the files, even if it is the one on this node.
 pub(super) fn delete_state(now: u32) -> Vec<OfflineChange> {
     let status = OfflineChange {
         is_unconditional: true,

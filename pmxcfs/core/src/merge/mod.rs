@@ -79,7 +79,7 @@ pub(crate) struct ReturningNode {
     pub in_use: InUse,
     /// All known sessions that made its tree, also before a repair.
     pub past: Vec<Stretch>,
-    /// That tree may have lost the receipts up to this version.
+    /// Its tree may have lost the receipts up to this version.
     pub lost_receipts: Option<TreeVersion>,
     /// Whether its tree has no offline changes.
     pub was_online: bool,
@@ -102,7 +102,7 @@ pub(crate) struct InUse {
     pub used: Running,
     /// The guests that any member with this node's tree insists on.
     pub on_own_side: BTreeSet<u32>,
-    /// The same for the members with the cluster's tree.
+    /// The guests that any member with the cluster's tree insists on.
     pub on_leader: BTreeSet<u32>,
     /// Whether the tree that has won the election is that of a serving majority. It is the cluster's, unless a legacy member
     /// has overruled it.
@@ -112,9 +112,9 @@ pub(crate) struct InUse {
 /// Changes that are applied only to an entry which the cluster has not touched since the fork.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caution {
-    /// Those up to this version; `None` for all.
+    /// It applies to the changes up to this version; `None` for all.
     pub until: Option<TreeVersion>,
-    /// Not files that are known to be the first at their paths, and to have been made after this version.
+    /// It does not apply to files that are known to be the first at their paths, and to have been made after this version.
     pub new_after: Option<TreeVersion>,
     /// Why the others are conflicts.
     pub reason: &'static str,
@@ -242,7 +242,7 @@ pub(crate) struct Context {
     pub nonce: u64,
     /// The sessions that made its current tree, oldest first.
     pub past: Vec<Stretch>,
-    /// That tree may have lost the receipts up to this version.
+    /// Its tree may have lost the receipts up to this version.
     pub lost_receipts: Option<TreeVersion>,
 }
 

@@ -31,7 +31,7 @@ impl Reason {
         Self::Running(format!("{RUNNING}{node}"))
     }
 
-    /// The same, if the daemon of that node does not say which guests run.
+    /// For a move or deletion of a guest whose node does not say which guests run.
     pub(super) fn may_be_running(node: &str) -> Self {
         format!("the guest may be running on {node}, which has an older pmxcfs").into()
     }
@@ -53,9 +53,12 @@ impl From<String> for Reason {
     fn from(text: String) -> Self {
         let mut named = [Self::Changed, Self::Deleted, Self::Undone, Self::Managed].into_iter();
         let found = named.find(|it| it.text() == text);
-        found.unwrap_or_else(|| match text.starts_with(RUNNING) {
-            true => Self::Running(text),
-            false => Self::Other(text),
+        found.unwrap_or_else(|| {
+            if text.starts_with(RUNNING) {
+                Self::Running(text)
+            } else {
+                Self::Other(text)
+            }
         })
     }
 }

@@ -47,7 +47,7 @@ pub(crate) fn key_of(path: &[u8]) -> u32 {
 struct Session {
     /// The node may have had, and undone, the changes up to this version.
     seen: TreeVersion,
-    /// Those up to this version are applied, listed or superseded when the receipt is closed; 0 if none are. It
+    /// The changes up to this version are applied, listed or superseded when the receipt is closed; 0 if none are. It
     /// leaves out unproven changes: another node may have others under their versions.
     merged: TreeVersion,
     /// The version that names each file, by key.
@@ -77,7 +77,8 @@ impl Receipt {
         let mut receipt = Self::default();
         for stretch in stretches {
             let session = receipt.sessions.entry(stretch.session).or_default();
-            (session.seen, session.merged) = (stretch.end, stretch.proven);
+            session.seen = stretch.end;
+            session.merged = stretch.proven;
         }
         receipt
     }
@@ -123,11 +124,17 @@ impl Receipt {
     }
 
     pub(super) fn has_seen(&self, session: SessionId, version: TreeVersion) -> bool {
-        self.sessions.get(&session).map(|it| it.seen) >= Some(version)
+        self.sessions
+            .get(&session)
+            .is_some_and(|known| known.seen >= version)
     }
 
     pub(super) fn has_merged(&self, session: SessionId, version: TreeVersion) -> bool {
-        self.is_closed && self.sessions.get(&session).map(|it| it.merged) >= Some(version)
+        self.is_closed
+            && self
+                .sessions
+                .get(&session)
+                .is_some_and(|known| known.merged >= version)
     }
 
     /// Whether it brings a file under the name of this change.
@@ -218,7 +225,8 @@ impl Receipt {
                 [id, seen, merged] => {
                     last = hex(id).map(SessionId);
                     let session = receipt.sessions.entry(last?).or_default();
-                    (session.seen, session.merged) = (seen.parse().ok()?, merged.parse().ok()?);
+                    session.seen = seen.parse().ok()?;
+                    session.merged = merged.parse().ok()?;
                 }
                 [key, version] => {
                     receipt.add_file(hex(key)?.try_into().ok()?, last?, version.parse().ok()?);

@@ -126,21 +126,23 @@ impl<'a> Divergence<'a> {
         };
         if self.is_own_change(own) {
             let is_brought = path != RECEIPTS && (!is_temporary(path) || self.node.brings(own));
-            return match is_brought || own.is_dir() {
-                true => self.rewrite(path, own),
-                false => Answer::Unchanged,
+            return if is_brought || own.is_dir() {
+                self.rewrite(path, own)
+            } else {
+                Answer::Unchanged
             };
         }
         if let Some(reason) = self.doubt_about(pair, own) {
             return Answer::Unknown(reason);
         }
-        match self.is_unproven_merge(path, own, merged, agreed) {
-            true => Answer::Unknown(DOUBTFUL),
-            false => Answer::Unchanged,
+        if self.is_unproven_merge(path, own, merged, agreed) {
+            Answer::Unknown(DOUBTFUL)
+        } else {
+            Answer::Unchanged
         }
     }
 
-    /// The same for a local entry that was written after the fork.
+    /// Whether the node has changed a path by an entry that it has written after the fork.
     pub(super) fn rewrite(&self, path: &[u8], own: &TreeEntry) -> Answer {
         let common = self.common(path);
         if common.entry().is_none_or(|old| !is_alike(old, own)) {
@@ -156,7 +158,7 @@ impl<'a> Divergence<'a> {
         }
     }
 
-    /// The same for an entry of the cluster that the local tree lacks.
+    /// Whether the node has deleted an entry of the cluster that its tree lacks.
     fn absence(&self, path: &[u8], theirs: &TreeEntry) -> Answer {
         // A base from before the fork would make a deletion that both trees have had look like that of a later file.
         if matches!(self.common(path), Common::Vacant) {
@@ -167,9 +169,10 @@ impl<'a> Divergence<'a> {
                 return Answer::Unknown(MISSED);
             }
             let is_earlier = |past: Unrecorded| past.has_worked && theirs.created() <= past.start;
-            return match self.doubt.unrecorded.is_some_and(is_earlier) && !theirs.is_dir() {
-                true => Answer::Unknown(UNRECORDED),
-                false => Answer::Unchanged,
+            return if self.doubt.unrecorded.is_some_and(is_earlier) && !theirs.is_dir() {
+                Answer::Unknown(UNRECORDED)
+            } else {
+                Answer::Unchanged
             };
         }
         // The base is from after any repair, so what it has was really deleted.
@@ -187,9 +190,10 @@ impl<'a> Divergence<'a> {
         }
         // A tree that ends at the fork has deleted nothing since.
         let may_have_missed = self.is_unproven(theirs.changed()) || self.own.version() <= self.fork;
-        match may_have_missed && !is_in_base {
-            true => Answer::Unknown(MISSED),
-            false => Answer::Changed,
+        if may_have_missed && !is_in_base {
+            Answer::Unknown(MISSED)
+        } else {
+            Answer::Changed
         }
     }
 
@@ -261,9 +265,10 @@ impl<'a> Divergence<'a> {
         merged: &Receipt,
         agreed: TreeVersion,
     ) -> bool {
-        let is_brought = match record::is_part(path) {
-            true => merged.is_abridged || merged.keys().next().is_some(),
-            false => !is_status(path) && merged.brings(key_of(path)),
+        let is_brought = if record::is_part(path) {
+            merged.is_abridged || merged.keys().next().is_some()
+        } else {
+            !is_status(path) && merged.brings(key_of(path))
         };
         if !is_brought || own.is_dir() || !self.has_all_writes() {
             return false;

@@ -203,7 +203,8 @@ impl Election {
             return Ok(blob);
         }
         let mut index = MemdbIndex::decode(blob).map_err(|error| Violation(error.to_string()))?;
-        (index.version, index.mtime) = (0, 0);
+        index.version = 0;
+        index.mtime = 0;
         Ok(index.encode())
     }
 
@@ -262,9 +263,12 @@ impl Election {
         let key = |it: &Claim| (it.lineage.last_session(), it.version, it.sum);
         let equals = || self.claims().filter(|(_, it)| key(it) == key(leader));
         let has_tree: BTreeSet<u32> = equals().map(|(at, _)| self.node(at)).collect();
-        let reached = |(node, version): &(u32, TreeVersion)| match has_tree.contains(node) {
-            true => leader.version,
-            false => *version,
+        let reached = |(node, version): &(u32, TreeVersion)| {
+            if has_tree.contains(node) {
+                leader.version
+            } else {
+                *version
+            }
         };
         let proven = equals().filter_map(|(_, it)| it.reports.iter().map(reached).min());
         let mut claim = leader.clone();

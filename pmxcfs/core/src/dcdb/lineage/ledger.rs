@@ -123,7 +123,7 @@ pub(in crate::dcdb) fn sum_of(tree: &Tree) -> u128 {
     entries.fold(0, |sum, entry| sum ^ share(&entry.digest()))
 }
 
-/// The same for the tree that a state describes.
+/// [`sum_of`] for the tree that a state describes.
 pub(super) fn sum_of_index(index: &MemdbIndex) -> u128 {
     let entries = index.entries.iter().filter(|it| it.inode != Inode::ROOT.0);
     entries.fold(0, |sum, entry| sum ^ share(&entry.digest))
@@ -242,7 +242,8 @@ impl Ledger {
                 ledger.lineage = Some(lineage);
             }
             (Some(seal), Some(lineage)) => {
-                (standing.lineage, standing.watermarks.committed) = (lineage, seal.committed);
+                standing.lineage = lineage;
+                standing.watermarks.committed = seal.committed;
                 standing.outdate(
                     seal.version,
                     version,

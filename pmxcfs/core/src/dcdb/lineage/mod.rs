@@ -177,7 +177,8 @@ impl Standing {
                 until: TreeVersion::ZERO,
             };
         }
-        (self.watermarks.maybe_confirmed, self.followed_since) = (tree.version(), tree.version());
+        self.watermarks.maybe_confirmed = tree.version();
+        self.followed_since = tree.version();
         if self.lineage.trust != Trust::Verified && tree.root().writer == 0 {
             // Another daemon has changed it in local mode.
             let ordered = tree.entries().values().filter(|entry| entry.writer != 0);
@@ -198,8 +199,10 @@ impl Standing {
     fn repair(&mut self, tree: &Tree, version: TreeVersion) {
         self.lineage.trust = Trust::Repaired { until: version };
         self.lineage.repaired = non_zero(tree.version());
-        (self.lineage.offline, self.lineage.idle_since) = (None, None);
-        (self.base, self.before_local) = (None, None);
+        self.lineage.offline = None;
+        self.lineage.idle_since = None;
+        self.base = None;
+        self.before_local = None;
     }
 
     /// Another program has changed the tree, which had the version `sealed`. `session` names its changes.
@@ -211,7 +214,8 @@ impl Standing {
             (Trust::Verified, None) => committed,
             (Trust::Unverified { until } | Trust::Repaired { until }, None) => until,
         };
-        (lineage.trust, lineage.idle_since) = (Trust::Unverified { until }, None);
+        lineage.trust = Trust::Unverified { until };
+        lineage.idle_since = None;
         if version < sealed {
             lineage.spans.clear();
         } else {
@@ -263,7 +267,8 @@ impl Standing {
             self.base = None;
         }
         lineage.promised = lineage.promised.max(own.promised).max(lineage.term);
-        (lineage.was_writable, lineage.partners) = (own.was_writable, own.partners);
+        lineage.was_writable = own.was_writable;
+        lineage.partners = own.partners;
         lineage.is_recovering = elected.is_recovering;
         lineage.idle_since = Some(capped(version, lineage.idle_since));
         lineage.is_mixed |= peers == OfflinePeers::Legacy;
@@ -275,8 +280,10 @@ impl Standing {
                 lineage.term = None;
             }
             // The other members may commit all of this tree, so its unshown changes can no longer be withdrawn.
-            (lineage.promised, self.shown) = (term, None);
-            (lineage.cluster, lineage.nodes) = (elected.cluster, elected.nodes);
+            lineage.promised = term;
+            self.shown = None;
+            lineage.cluster = elected.cluster;
+            lineage.nodes = elected.nodes;
         }
         if term.is_some() || lineage.spans.is_empty() {
             lineage.enter(Span {
@@ -304,11 +311,16 @@ impl Standing {
     pub(super) fn establish(&mut self, term: Option<Term>) {
         let lineage = &mut self.lineage;
         lineage.term = term.or(lineage.term);
-        (lineage.is_mixed, lineage.is_shared) = (term.is_none(), false);
+        lineage.is_mixed = term.is_none();
+        lineage.is_shared = false;
         lineage.trust = Trust::Verified;
-        (lineage.offline, lineage.was_writable, lineage.is_recovering) = (None, false, false);
+        lineage.offline = None;
+        lineage.was_writable = false;
+        lineage.is_recovering = false;
         lineage.partners.clear();
-        (self.base, self.before_local, self.shown) = (None, None, None);
+        self.base = None;
+        self.before_local = None;
+        self.shown = None;
     }
 
     /// A minority begins to accept offline changes on top of `tree`. `shown`: the committed tree, if callers
@@ -343,7 +355,8 @@ impl Standing {
     /// Notes that offline changes of this kind follow `tree`. If they are the first, `tree` becomes their base.
     fn go_offline(&mut self, kind: OfflineKind, tree: &Tree) {
         let offline = self.lineage.offline.get_or_insert_with(|| {
-            (self.base, self.departure) = (Some(tree.clone()), Some(Departure::new(tree)));
+            self.base = Some(tree.clone());
+            self.departure = Some(Departure::new(tree));
             Offline {
                 kind,
                 base: tree.version(),
@@ -462,7 +475,8 @@ impl Standing {
             Some(_) => drop(self.before_local.get_or_insert_with(|| before.clone())),
         }
         self.change(session, before.version());
-        (self.lineage.was_writable, self.lineage.partners) = (true, Vec::new());
+        self.lineage.was_writable = true;
+        self.lineage.partners = Vec::new();
     }
 
     /// Records what a change in local mode has removed. It has no writer, so a guest counts as taken over if it has
@@ -500,7 +514,8 @@ impl Standing {
         let since = version.min(last.start.next());
         let is_alone = last.term.is_none() && lineage.offline.is_some() && !lineage.is_shared;
         if is_alone && (since..=version).contains(&self.watermarks.committed) {
-            (self.watermarks.maybe_confirmed, self.shown) = (version, Some(shown.clone()));
+            self.watermarks.maybe_confirmed = version;
+            self.shown = Some(shown.clone());
         } else if returning::builds_on(tree, shown) {
             // As an earlier state of the stored tree, it gets that tree's generation.
             let earlier = self.last_shown.insert(shown.clone());

@@ -62,7 +62,8 @@ impl Storage for OfflineStorage {
         standing.note_local_removals((&self.ledger.tree, &tree));
         let (ledger, edits) = self.ledger.next(&tree, &standing);
         self.storage.commit_with(changes, &edits)?;
-        (self.ledger, self.standing) = (ledger, standing);
+        self.ledger = ledger;
+        self.standing = standing;
         Ok(())
     }
 

@@ -62,9 +62,10 @@ pub(super) fn lacks_committed(claim: &Claim, majority: &Claim, is_alone: bool) -
     let (Some(own), Some(theirs)) = (&claim.recent, &majority.recent) else {
         return false;
     };
-    let committed = match is_alone && majority.lineage.offline.is_none() {
-        true => majority.version,
-        false => committed(majority),
+    let committed = if is_alone && majority.lineage.offline.is_none() {
+        majority.version
+    } else {
+        committed(majority)
     };
     let known = listed_from(theirs)..=committed;
     let theirs = BTreeMap::from_iter(theirs.iter().copied());

@@ -141,7 +141,8 @@ impl Standing {
             aside.warning = Some(WITHDRAWN.to_owned());
         }
         if unordered.is_some() {
-            (self.base, self.lineage.offline) = (None, None);
+            self.base = None;
+            self.lineage.offline = None;
         }
         self.before_local = None;
         Some((self.rewind(base, tree), aside))
@@ -154,7 +155,8 @@ impl Standing {
             return;
         };
         let fork = self.lineage.fork(version, &claim.lineage, claim.version);
-        let has_followed = self.lineage.unproven.get(&session) >= Some(&self.followed_since)
+        let unproven = self.lineage.unproven.get(&session);
+        let has_followed = unproven.is_some_and(|after| *after >= self.followed_since)
             && fork.is_some_and(|it| it.version == version);
         if has_followed || claim.has_report(self.node, &self.lineage, version) {
             self.lineage.unproven.remove(&session);
@@ -173,10 +175,11 @@ impl Standing {
         let version = old.version();
         self.take_proof(leader, version);
         let mut marks = self.watermarks;
-        marks.committed = match queue.on_top_of(version.previous()).is_empty() {
-            true => marks.known_committed(version),
+        marks.committed = if queue.on_top_of(version.previous()).is_empty() {
+            marks.known_committed(version)
+        } else {
             // Local mode has shown all of the tree, and its changes build on that.
-            false => version,
+            version
         };
         let mut plan = Meeting::new((old, new), &self.lineage, marks, leader).plan(is_doubtful);
         let is_contained = std::mem::take(&mut self.is_left_behind)
@@ -218,9 +221,10 @@ impl Standing {
         let waiting = queue.len();
         // A member whose own merge is under way does not wait for earlier mergers: its queued changes may build on the
         // old tree, or be part of it.
-        let earlier = match queue.is_empty() || queue.is_waiting() {
-            true => leader.earlier_mergers,
-            false => 0,
+        let earlier = if queue.is_empty() || queue.is_waiting() {
+            leader.earlier_mergers
+        } else {
+            0
         };
         // A member that is not the first to merge needs a receipt to learn that an earlier one has merged the changes.
         let has_receipt = leader.oldest.knows(Feature::Receipts) && !plan.sessions.is_empty();
@@ -252,8 +256,11 @@ impl Standing {
         }
         queue.review(old, new, now);
         queue.keep_running(&divergence);
-        (self.base, self.shown, self.last_shown) = (None, None, None);
-        (self.lineage.was_writable, self.last_release) = (false, TreeVersion::ZERO);
+        self.base = None;
+        self.shown = None;
+        self.last_shown = None;
+        self.lineage.was_writable = false;
+        self.last_release = TreeVersion::ZERO;
         self.followed_since = new.version();
         self.watermarks = Watermarks {
             committed: self.watermarks.committed.min(plan.kept),

@@ -20,7 +20,7 @@ pub(super) struct Fork {
     pub(super) version: TreeVersion,
     /// The last version that this tree has from the last common session.
     pub(super) session_end: TreeVersion,
-    /// The same for the other tree.
+    /// The last version that the other tree has from the last common session.
     pub(super) other_end: TreeVersion,
     /// Whether the other tree has changes after the fork.
     pub(super) has_other_gone_on: bool,
@@ -81,6 +81,11 @@ impl Lineage {
         self.spans
             .first()
             .is_some_and(|span| is_blank(span.start.0, 0))
+    }
+
+    /// Whether a repair may have lost the change of this version.
+    pub(super) fn was_repaired_since(&self, version: TreeVersion) -> bool {
+        self.repaired.is_some_and(|repaired| version <= repaired)
     }
 
     /// Checks the invariants that hold whatever the tree is.
@@ -187,10 +192,11 @@ impl Lineage {
         changed.map(stretch).collect()
     }
 
-    /// Those of them that have changed it `after` a version, and after the last repair: the tree may have lost earlier changes.
+    /// The sessions that have changed a tree of this version `after` an earlier one, and after the last repair: the tree
+    /// may have lost earlier changes.
     pub(super) fn stretches(&self, after: TreeVersion, version: TreeVersion) -> Vec<Stretch> {
         let mut stretches = self.sessions(version);
-        stretches.retain(|it| it.end > after && Some(it.end) > self.repaired);
+        stretches.retain(|it| it.end > after && !self.was_repaired_since(it.end));
         stretches
     }
 

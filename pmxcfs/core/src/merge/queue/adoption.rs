@@ -125,7 +125,8 @@ impl MergeQueue {
                 continue;
             }
             batch.files.insert(key(&conflict));
-            (conflict.phase, conflict.origin) = (Phase::Conflict(Reason::Undone), None);
+            conflict.phase = Phase::Conflict(Reason::Undone);
+            conflict.origin = None;
             found.push((row, conflict));
         }
         self.unsaved

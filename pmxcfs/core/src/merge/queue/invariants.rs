@@ -24,7 +24,7 @@ impl MergeQueue {
             .next_back()
             .max(self.reverted.keys().next_back());
         ensure!(
-            last < Some(&self.next_row),
+            last.is_none_or(|last| *last < self.next_row),
             "no row of a waiting change is given out again"
         );
         ensure!(
@@ -32,11 +32,16 @@ impl MergeQueue {
             "only a waiting corosync.conf holds back the host's"
         );
         ensure!(
-            self.changes.values().next().is_none_or(|change| !change.is_conflict()),
+            self.changes
+                .values()
+                .next()
+                .is_none_or(|change| !change.is_conflict()),
             "a conflict is never applied"
         );
         ensure!(
-            self.conflicts.front().is_none_or(|(_, change)| change.is_conflict()),
+            self.conflicts
+                .front()
+                .is_none_or(|(_, change)| change.is_conflict()),
             "each conflict has a reason"
         );
         if let Stage::Record(Recording { receipt, ops, .. }) = &self.stage {
@@ -49,7 +54,11 @@ impl MergeQueue {
     }
 
     /// Checks the queue after it has got the changes of a tree, in the rows from `first_row` on. The error names a path.
-    pub(super) fn check_adoption(&self, trees: &Divergence<'_>, first_row: u64) -> Result<(), String> {
+    pub(super) fn check_adoption(
+        &self,
+        trees: &Divergence<'_>,
+        first_row: u64,
+    ) -> Result<(), String> {
         self.check_complete(trees)?;
         self.check_guarded(trees, first_row)
     }
@@ -81,12 +90,16 @@ impl MergeQueue {
         for (row, change) in &self.changes {
             if change.is_guard {
                 guards.push(RuleSet::parse(change.wanted.data()));
-            } else if let (Version::File(_), Some(dir)) = (&change.wanted, directory_of(&change.path))
+            } else if let (Version::File(_), Some(dir)) =
+                (&change.wanted, directory_of(&change.path))
                 && *row >= first_row
                 && rules.get(dir).is_some()
                 && guards.iter().all(|guard| guard.get(dir).is_none())
             {
-                return Err(format!("'{}' precedes its access rule", printable(&change.path)));
+                return Err(format!(
+                    "'{}' precedes its access rule",
+                    printable(&change.path)
+                ));
             }
         }
         Ok(())

@@ -300,7 +300,8 @@ impl MergeQueue {
 
     fn count_refusal(&mut self, row: u64, why: String) {
         let (count, reason) = self.refusals.entry(row).or_default();
-        (*count, *reason) = (count.saturating_add(1), why);
+        *count = count.saturating_add(1);
+        *reason = why;
     }
 
     /// A creation is known to have had no effect, which the tree cannot show.
@@ -475,7 +476,9 @@ impl MergeQueue {
                     chunk.bytes += record.kept.data().len() as u64;
                     ops.into_iter().for_each(|op| chunk.push(op));
                     if let Some(last) = chunk.ops.last_mut() {
-                        (last.row, last.is_last, last.line) = (Some(*row), is_last, line);
+                        last.row = Some(*row);
+                        last.is_last = is_last;
+                        last.line = line;
                     }
                     continue;
                 }

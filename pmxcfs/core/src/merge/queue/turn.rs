@@ -65,9 +65,10 @@ impl MergeQueue {
         let version = tree.find(RECEIPTS).map(|entry| entry.changed());
         let has_changed = std::mem::replace(&mut turn.receipts, version) != version;
         turn.stalled = if has_changed { 0 } else { turn.stalled + 1 };
-        let earlier = match turn.is_last {
-            true => Receipts::of(tree),
-            false => batch.rivals(tree),
+        let earlier = if turn.is_last {
+            Receipts::of(tree)
+        } else {
+            batch.rivals(tree)
         };
         let is_finished = earlier.all.iter().any(|rival| {
             let is_new = turn.adopted.is_some_and(|it| rival.version >= it);

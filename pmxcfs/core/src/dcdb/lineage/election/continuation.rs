@@ -59,7 +59,8 @@ impl Election {
                 return;
             };
             claim.lineage.term = claim.lineage.term.max(term);
-            (self.winner, self.has_handed_over) = (next, true);
+            self.winner = next;
+            self.has_handed_over = true;
         }
     }
 }

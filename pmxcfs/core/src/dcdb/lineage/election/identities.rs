@@ -69,7 +69,8 @@ impl Election {
     /// The member loses even if it is running, and merges what it has recorded.
     pub(super) fn revoke_term(&mut self, at: usize) {
         if let Some((_, Candidate::Claim(claim))) = self.members.get_mut(at) {
-            (claim.lineage.term, claim.lineage.was_writable) = (None, true);
+            claim.lineage.term = None;
+            claim.lineage.was_writable = true;
             claim.continuous_members.clear();
         }
     }

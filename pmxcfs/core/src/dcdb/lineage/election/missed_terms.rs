@@ -38,7 +38,8 @@ impl Election {
             if let Some(term) = others.map(|other| other.lineage.term).max()
                 && let Some((_, Candidate::Claim(claim))) = self.members.get_mut(at)
             {
-                (claim.lineage.term, claim.lineage.trust) = (term, Trust::Verified);
+                claim.lineage.term = term;
+                claim.lineage.trust = Trust::Verified;
                 then(&mut claim.lineage);
             }
         }

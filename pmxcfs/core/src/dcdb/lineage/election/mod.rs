@@ -103,7 +103,7 @@ impl Candidate {
 /// The members of a session.
 #[derive(Clone, Debug)]
 pub(in crate::dcdb) struct Members {
-    /// Those that make claims, and confirm changes.
+    /// The members that make claims, and confirm changes.
     pub(in crate::dcdb) confirming: Vec<MemberId>,
     pub(in crate::dcdb) legacy: Vec<MemberId>,
     /// The oldest release among those that make claims.
@@ -127,7 +127,11 @@ fn has_grown_from_blank(claim: &Claim) -> bool {
 /// Whether a member is known to have shown an offline change to its readers.
 fn has_shown_offline(claim: &Claim) -> bool {
     let offline = claim.lineage.offline;
-    offline.is_some_and(|offline| claim.committed > Some(offline.base))
+    offline.is_some_and(|offline| {
+        claim
+            .committed
+            .is_some_and(|committed| committed > offline.base)
+    })
 }
 
 /// The last version that two trees have in common, if their lineages show it.
@@ -136,6 +140,11 @@ fn fork_of(claim: &Claim, other: &Claim) -> Option<TreeVersion> {
         .lineage
         .fork(claim.version, &other.lineage, other.version);
     fork.filter(|it| !it.is_forgotten).map(|it| it.version)
+}
+
+/// Whether the tree of `claim` may lack the change that has this `version` in the `other` one.
+fn lacks(claim: &Claim, other: &Claim, version: TreeVersion) -> bool {
+    fork_of(claim, other).is_none_or(|fork| fork < version)
 }
 
 /// Whether the member with the `other` claim has gone on without the one with `claim`. Corosync may fail to tell n3 that
@@ -316,7 +325,7 @@ impl Election {
         let is_overruled = |(_, other): (usize, &Claim)| {
             let offline = other.lineage.offline;
             offline.is_some_and(|it| other.maybe_confirmed > it.base)
-                && Some(other.maybe_confirmed) > fork_of(own, other)
+                && lacks(own, other, other.maybe_confirmed)
         };
         self.rules.withdraws && self.best_legacy().is_none() && self.claims().any(is_overruled)
     }
@@ -389,7 +398,7 @@ impl Election {
         let may_merge = |&(at, claim): &(usize, &Claim)| {
             let is_ahead = || {
                 let common = winner.and_then(|winner| fork_of(claim, winner));
-                !claim.is_blank && !self.leads(at) && common < Some(claim.version)
+                !claim.is_blank && !self.leads(at) && common.is_none_or(|fork| fork < claim.version)
             };
             let insists = || !self.leads(at) && (self.rules.brings_guests)(self, at);
             claim

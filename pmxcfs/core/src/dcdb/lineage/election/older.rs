@@ -97,13 +97,15 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
     };
     let span = theirs.spans.iter().find(|span| span.term >= theirs.term);
     let start = span.map_or(other.version, |span| span.start);
-    let fork = fork_of(claim, other);
+    let Some(fork) = fork_of(claim, other) else {
+        return false;
+    };
     (has_term(claim) || own.term.is_none())
         && has_term(other)
-        && theirs.offline.is_none_or(|it| fork > Some(it.base))
+        && theirs.offline.is_none_or(|offline| fork > offline.base)
         && own.term < theirs.term
         && theirs.term <= own.promised
-        && fork >= Some(start.max(offline.base))
+        && fork >= start.max(offline.base)
 }
 
 /// Release 0.1.4 takes its term only from a tree that has started over, up to version 1,000.

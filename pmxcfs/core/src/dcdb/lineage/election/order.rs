@@ -4,7 +4,7 @@
 
 use std::cmp::{Ordering, Reverse};
 
-use super::{Election, fork_of, has_shown_offline, has_term};
+use super::{Election, fork_of, has_shown_offline, has_term, lacks};
 use crate::{
     dcdb::update::is_blank,
     numbers::{Term, TreeVersion, capped},
@@ -137,9 +137,10 @@ impl Rank {
             proven,
             version,
         } = self;
-        let of_tier = match tier > Tier::Plain {
-            true => "they have offline changes, and lack nothing that a majority has committed",
-            false => LACK_CHANGES,
+        let of_tier = if tier > Tier::Plain {
+            "they have offline changes, and lack nothing that a majority has committed"
+        } else {
+            LACK_CHANGES
         };
         first_difference([
             (term != other.term, "a later majority has had them"),
@@ -160,9 +161,10 @@ impl Strength {
             version,
         } = self;
         let damaged = "the other nodes have lost their databases, or have had them repaired";
-        let of_changes = match version > other.version {
-            true => HIGHEST,
-            false => "the last changes of the other nodes were made without a majority",
+        let of_changes = if version > other.version {
+            HIGHEST
+        } else {
+            "the last changes of the other nodes were made without a majority"
         };
         first_difference([
             (condition != other.condition, damaged),
@@ -178,9 +180,10 @@ impl Election {
         self.claims().map(move |(at, claim)| {
             let place = Place {
                 running: self.is_live(claim).then(|| self.ranked(at, claim)),
-                contends: match has_term(claim) {
-                    true => latest.is_some_and(|(latest, _)| latest == at),
-                    false => latest.is_none_or(|latest| !self.predates(claim, latest)),
+                contends: if has_term(claim) {
+                    latest.is_some_and(|(latest, _)| latest == at)
+                } else {
+                    latest.is_none_or(|latest| !self.predates(claim, latest))
                 },
                 strength: self.strength(at, claim),
                 clock: (self.rules.clock)(claim),
@@ -217,7 +220,8 @@ impl Election {
         let (_, at, claim) = best(self.places())?;
         // At equal versions, a legacy member picks the tree with the later time, so this decision must do the same.
         let legacy = self.best_legacy().map(|it| (legacy_strength(it), it.mtime));
-        let beats_legacy = legacy <= Some((self.strength(at, claim), claim.mtime));
+        let beats_legacy =
+            legacy.is_none_or(|legacy| legacy <= (self.strength(at, claim), claim.mtime));
         (self.is_live(claim) || beats_legacy).then_some(at)
     }
 
@@ -270,7 +274,7 @@ impl Election {
             let reached = capped(other.maybe_confirmed, committed);
             other.lineage.offline.is_none()
                 && reached > offline.base
-                && Some(reached) > fork_of(claim, other)
+                && lacks(claim, other, reached)
         };
         // n3 has a version 41 too, but as it dropped out of the ring, it may have got another one than n1 has proven.
         let last_online = claim.lineage.last_online(claim.version);
@@ -279,8 +283,8 @@ impl Election {
             && self.rivals(claim).any(|it| self.proven(it) > claim.proven);
         // n2 is merging into a tree whose last change nobody has seen, while n1 has shown others in its place.
         let has_shown_more = |other: &Claim| {
-            let fork = fork_of(other, claim);
-            has_shown_offline(other) && fork.is_some() && other.committed > fork
+            let known = fork_of(other, claim).zip(other.committed);
+            has_shown_offline(other) && known.is_some_and(|(fork, committed)| committed > fork)
         };
         let is_unseen = claim.activity.is_some_and(|it| it.is_withholding)
             && self.rivals(claim).any(has_shown_more);

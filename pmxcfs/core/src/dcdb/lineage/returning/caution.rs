@@ -23,9 +23,10 @@ impl Meeting<'_> {
         };
         let last_online = self.lineage.last_online(self.own.version());
         let proven = self.leader.claim.as_ref().and_then(|it| it.proven);
-        let is_proven =
-            fork.is_at_start || fork.next_term.is_none() && proven >= Some(fork.version);
-        let (mut until, mut new_after) = (None, None);
+        let is_proven = fork.is_at_start
+            || fork.next_term.is_none() && proven.is_some_and(|proven| proven >= fork.version);
+        let mut until = None;
+        let mut new_after = None;
         let reason = if matches!(case, Case::LeftOpen(_)) {
             "the node went down before it knew whether this change was committed"
         } else if fork.is_forgotten {

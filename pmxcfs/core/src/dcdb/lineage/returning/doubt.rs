@@ -28,8 +28,8 @@ impl Meeting<'_> {
             // These trees never had a common base.
             return Uncertainty::default();
         }
-        let is_cluster_damaged = Some(common) <= repaired;
-        let is_own_damaged = Some(common) <= lineage.repaired;
+        let is_cluster_damaged = theirs.is_some_and(|theirs| theirs.was_repaired_since(common));
+        let is_own_damaged = lineage.was_repaired_since(common);
         let is_unrecorded = fork.is_none()
             && match lineage.trust {
                 Trust::Unverified { .. } => true,
@@ -132,7 +132,8 @@ impl Meeting<'_> {
                 .map(not_before_estimate),
         ];
         if let Some(common) = starts.into_iter().flatten().min() {
-            (doubt.above, doubt.shared) = (Some(capped(common, doubt.above)), Some(common));
+            doubt.above = Some(capped(common, doubt.above));
+            doubt.shared = Some(common);
             doubt.unproven = Some((agreed.min(common), version));
             doubt.renumbered = Some(fork.other_end);
         }

@@ -265,7 +265,7 @@ impl<'a> Meeting<'a> {
             .filter(|it| it.kind > OfflineKind::Tentative);
         let is_forced = |theirs: &Lineage| {
             let kind = theirs.offline.map(|offline| offline.kind);
-            theirs.term == lineage.term && kind >= Some(OfflineKind::Forced)
+            theirs.term == lineage.term && kind.is_some_and(|kind| kind >= OfflineKind::Forced)
         };
         match (lineage.trust, offline, self.fork) {
             _ if self.leader.takeover_by.is_some() => Case::Overruled,
@@ -368,7 +368,7 @@ impl<'a> Meeting<'a> {
     fn unvouched(&self) -> impl Iterator<Item = Stretch> {
         let is_unvouched = |it: &Stretch| {
             let is_later = self.fork.is_none_or(|fork| it.end > fork.session_end);
-            is_later && Some(it.end) <= self.lineage.repaired
+            is_later && self.lineage.was_repaired_since(it.end)
         };
         let sessions = self.lineage.sessions(self.own.version()).into_iter();
         let proven = TreeVersion::ZERO;
