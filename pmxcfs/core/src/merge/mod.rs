@@ -4,7 +4,44 @@
 //! database. [`MergeQueue::next`] then submits the rows as ordinary changes. What cannot be applied
 //! becomes a conflict: files in `priv/conflicts`, in the format of [`record`].
 //!
-//! Invariants: a row is removed only after a quorum has its change, or its conflict, on disk. A row
+//! # Two trees
+//!
+//! Each change raises a tree's version by one, and an entry has the version of its last change. So after two trees have
+//! parted, they use the same numbers for different changes:
+//!
+//! ```text
+//!             estimate  proven       fork
+//!                 |       |           |
+//! cluster:  ... - 37 ---- 38 -- 39 -- 40 -- 41 -- 42 -- 43
+//!                          \
+//! node:                     `-- 39'-- 40'-- 41'-- 42'
+//!                                     |     `-------'
+//!                                    base   offline changes
+//! ```
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *fork* | The last version that both trees have had, according to their lineages. An entry with a later version is a change of its side. Without a common session, the estimate or the base stands in for it. |
+//! | *estimate* | The highest version of an entry that is identical in both trees. It needs no lineage, but is too low if the newest common files have been changed or deleted since. |
+//! | *base* | The node's tree before its first offline change. Its ledger keeps that, so it shows what the node has deleted. |
+//! | *proven* | The last version that is known to be the same change on all members of a session. |
+//! | *dropout* | A node that has left the ring with unproven changes. It may have missed one of the others' changes, so that its 39' is their 40, or one that they never got. The lineages still show the fork at 40. |
+//!
+//! Usually no change was missed, and 39' and 40' are 39 and 40. Where the lineages cannot show such things, three inputs
+//! limit the merge:
+//!
+//! - `Scope` says which of the node's differences are changes at all.
+//! - `Uncertainty` makes the node's answer for a path *unknown*. In the drawing, `unproven` is 38 to 40. If the node
+//!   may have answered the caller of 39', then `above` and `shared` are 38, and `renumbered` is the cluster's last
+//!   version in that session. `is_own_damaged` and `is_cluster_damaged` say that a repair has followed the fork, and
+//!   `unrecorded` that the trees may have parted before either had a lineage.
+//! - `Caution` makes the cluster's answer *unknown*: it may have had the node's change, and undone it.
+//!
+//! `tests/explorer/examples` shows these values for each case.
+//!
+//! # Invariants
+//!
+//! A row is removed only after a quorum has its change, or its conflict, on disk. A row
 //! is saved as attempted before it is submitted, and submitted again only if the first attempt
 //! cannot have been applied. [`batch`] has the rules for changes that several nodes, or copies, bring.
 
@@ -163,14 +200,14 @@ pub(crate) struct Uncertainty {
     pub shared: Option<TreeVersion>,
     /// What the cluster lacks may have been lost in a repair.
     pub is_cluster_damaged: bool,
-    /// So may what the local tree lacks.
+    /// What the local tree lacks may have been lost in a repair.
     pub is_own_damaged: bool,
     /// After the first of these versions and up to the second, the node may have missed changes as it dropped
     /// out of the ring.
     pub unproven: Option<(TreeVersion, TreeVersion)>,
-    /// It may have had what the cluster created after the fork, up to this version, under lower versions.
+    /// As a dropout, the node may have had what the cluster created after the fork, up to this version, under lower versions.
     pub renumbered: Option<TreeVersion>,
-    /// Set if it comes from a daemon that keeps no lineage.
+    /// Set if the local tree comes from a daemon that keeps no lineage.
     pub unrecorded: Option<Unrecorded>,
 }
 
