@@ -129,6 +129,34 @@ fn conflicts_are_listed_shown_and_taken() {
 }
 
 #[test]
+fn offline_side_is_taken_where_a_file_and_a_directory_have_changed_places() {
+    let daemon = start(&[
+        ("was-file", "cluster"),
+        ("was-dir/sub/f", "cluster"),
+        ("both", "cluster"),
+        ("in-use/sub/later", "cluster"),
+    ]);
+    conflict(&daemon, "write", "was-file/sub/f", "offline");
+    conflict(&daemon, "write", "was-dir", "offline");
+    conflict(&daemon, "delete", "was-dir/sub/f", "");
+    conflict(&daemon, "delete", "both", "");
+    conflict(&daemon, "mkdir", "both", "");
+    let take = "conflicts take offline --all";
+    fails(&daemon, take, "'was-file' is a file in the cluster");
+    assert_eq!(get(&daemon, "was-file").unwrap(), "cluster");
+    succeeds(&daemon, &format!("{take} --yes"));
+    for path in ["was-file/sub/f", "was-dir"] {
+        assert_eq!(get(&daemon, path).unwrap(), "offline");
+    }
+    assert!(daemon.path("mnt/both").is_dir());
+    assert_eq!(succeeds(&daemon, "conflicts"), "no conflicts\n");
+
+    conflict(&daemon, "write", "in-use", "offline");
+    fails(&daemon, take, "move or delete what is in it first");
+    assert_eq!(get(&daemon, "in-use/sub/later").unwrap(), "cluster");
+}
+
+#[test]
 fn dangerous_and_damaged_conflicts_are_guarded() {
     let active = conf(7, 3000);
     let daemon = start(&[

@@ -1,6 +1,7 @@
 //! `pmxcfs conflicts`: lists, compares and resolves the offline changes that were not merged.
 
 mod api;
+mod obstacles;
 pub(super) mod proposal;
 mod three_way;
 
@@ -278,9 +279,12 @@ fn prepare_offline(
     is_confirmed: bool,
 ) -> Result<()> {
     let (mut subjects, mut deleted) = (BTreeSet::new(), 0);
-    for record in conflicts.iter().filter_map(|it| it.record.as_ref().ok()) {
+    let records = Vec::from_iter(conflicts.iter().filter_map(|it| it.record.as_ref().ok()));
+    let swapped = obstacles::swapped(&records, mount);
+    for record in &records {
         let guest = GuestPath::parse(&record.path).map(|guest| guest.id);
-        if !subjects.insert(guest.ok_or(&record.path)) {
+        let makes_room = record.kept == Version::Absent && swapped.contains(&record.path[..]);
+        if !makes_room && !subjects.insert(guest.ok_or(&record.path)) {
             bail!(
                 "cannot take the offline side: '{}' has several offline versions; name one by its ID",
                 printable(&record.path)
@@ -296,6 +300,19 @@ fn prepare_offline(
             text::write(&mut io::stderr(), &warning)?;
             edited += 1;
         }
+    }
+    let files = obstacles::unlisted_files(&records, mount);
+    for file in &files {
+        let file = printable(file);
+        let warning =
+            format!("'{file}' is a file in the cluster, but a directory on the offline side\n");
+        text::write(&mut io::stderr(), &warning)?;
+    }
+    if !files.is_empty() && !is_confirmed {
+        confirm(&format!(
+            "This replaces files with directories: {}. Continue?",
+            files.len()
+        ))?;
     }
     if edited > 0 && !is_confirmed {
         confirm(&format!(
@@ -535,6 +552,9 @@ impl Conflict {
         let line = match (&self.record, side) {
             (Ok(record), Side::Offline) => {
                 let rule = record.rule.as_deref().unwrap_or_default().as_bytes();
+                for path in obstacles::to_delete(record, mount)? {
+                    asked.put(mount, &path, &Version::Absent, b"")?;
+                }
                 let amendment = asked.put(mount, &record.path, &record.kept, rule)?;
                 if amendment.is_some_and(|it| it.why.is_some()) {
                     return Ok(format!("'{}' stays a conflict", printable(&record.path)));
