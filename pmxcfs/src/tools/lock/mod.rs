@@ -137,7 +137,7 @@ fn run_if_due(
 ) -> Result<u8> {
     let name = printable(options.name.as_bytes());
     let last = LastRun::new(&options.mount.mountpoint, &options.name)?;
-    let found = patiently(|| last.read(), |error| is_passing(*error)).map_err(explain);
+    let found = retry_during_restart(|| last.read(), |error| is_transient(*error)).map_err(explain);
     let found = found.with_context(|| format!("cannot read when '{name}' last ran"))?;
     let now = clock::unix_seconds_u32();
     if let Some(run) = found.filter(|run| run.is_within(period, now)) {
@@ -151,7 +151,7 @@ fn run_if_due(
     let code = run_command(options, signals, lock)?;
     if code == 0
         && !signals.ask_to_end()
-        && let Err(error) = patiently(|| last.write(now), |error| is_passing(*error))
+        && let Err(error) = retry_during_restart(|| last.write(now), |error| is_transient(*error))
     {
         let why = explain(error);
         say(&format!(
@@ -256,27 +256,27 @@ fn release(lock: &ClusterLock) -> Result<(), Failure> {
         (Err(Failure::Lost), true) => Ok(()),
         (result, _) => result,
     };
-    patiently(
+    retry_during_restart(
         remove,
-        |failure| matches!(failure, Failure::Failed(error) if is_passing(*error)),
+        |failure| matches!(failure, Failure::Failed(error) if is_transient(*error)),
     )
 }
 
 /// Whether a restart of the daemon causes this error.
-fn is_passing(error: Errno) -> bool {
+fn is_transient(error: Errno) -> bool {
     use Errno::{EACCES, EBUSY, ECONNABORTED, ENOTCONN};
     matches!(error, EACCES | EBUSY | ECONNABORTED | ENOTCONN)
 }
 
 /// Repeats a call for as long as a restart takes.
-fn patiently<T, E>(
+fn retry_during_restart<T, E>(
     mut call: impl FnMut() -> Result<T, E>,
-    may_pass: impl Fn(&E) -> bool,
+    should_retry: impl Fn(&E) -> bool,
 ) -> Result<T, E> {
     let end = clock::since_boot() + RESTART_WITHIN;
     loop {
         match call() {
-            Err(error) if may_pass(&error) && clock::since_boot() < end => clock::pause(TICK),
+            Err(error) if should_retry(&error) && clock::since_boot() < end => clock::pause(TICK),
             result => return result,
         }
     }
