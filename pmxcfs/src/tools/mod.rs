@@ -17,6 +17,7 @@ mod host_setup;
 mod inspect;
 mod lock;
 mod loss;
+mod members;
 mod mount;
 mod output;
 mod paths;

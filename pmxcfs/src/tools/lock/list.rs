@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{place::LOCKS, queue::parse_ticket};
 use crate::{
     memdb::{printable, split},
-    tools::{Database, mount::Mount, time::utc},
+    tools::{Database, members::Members, mount::Mount, time::utc},
 };
 
 #[derive(Default)]
@@ -62,7 +62,7 @@ pub(in crate::tools) fn list(
 }
 
 fn rows(mount: &Mount<'_>, database: &Database) -> Result<BTreeMap<String, Row>> {
-    let members = serde_json::from_slice(mount.read(b".members")?.data())?;
+    let members = Members::read(mount)?;
     let paths = mount.list(LOCKS.as_bytes())?;
     let tree = database.content()?.tree;
     let mut rows = BTreeMap::<_, Row>::new();
@@ -87,10 +87,13 @@ fn rows(mount: &Mount<'_>, database: &Database) -> Result<BTreeMap<String, Row>>
 }
 
 /// A standalone node has the ID 0.
-fn node_name(members: &Value, id: u32) -> String {
-    let name = match members["nodelist"].as_object() {
-        Some(nodes) => nodes.iter().find(|it| it.1["id"] == id).map(|it| &**it.0),
-        None => members["nodename"].as_str().filter(|_| id == 0),
+fn node_name(members: &Members, id: u32) -> String {
+    let name = match &members.nodelist {
+        Some(nodes) => nodes
+            .iter()
+            .find(|(_, node)| node.id == id)
+            .map(|(name, _)| name),
+        None => (id == 0).then_some(&members.nodename),
     };
     name.map_or_else(|| format!("node {id}"), |name| printable(name.as_bytes()))
 }

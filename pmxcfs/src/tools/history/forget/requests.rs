@@ -2,15 +2,14 @@
 
 use std::{collections::BTreeMap, os::unix::fs::MetadataExt as _, time::Duration};
 
-use anyhow::{Context as _, Result};
-use serde_json::Value;
+use anyhow::Result;
 
 use crate::{
     clock,
     history::forget::{Answer, DETAILED, DIR, Order, Outcome, Subject},
     memdb::{join, printable, split},
     merge::{paths::CONF, record::Version},
-    tools::{history::past::Past, mount::Mount},
+    tools::{history::past::Past, members::Members, mount::Mount},
 };
 
 /// How long the nodes that are online have to answer. Each of them reads all its backups.
@@ -86,20 +85,17 @@ impl Asked {
 
 /// All nodes by name. In local mode, only `corosync.conf` knows the others.
 fn nodes(past: &Past, mount: &Mount<'_>) -> Result<BTreeMap<String, Presence>> {
-    let members: Value = serde_json::from_slice(mount.read(b".members")?.data())?;
-    let own = members["nodename"]
-        .as_str()
-        .context("'.members' names no node")?;
+    let members = Members::read(mount)?;
     let mut nodes = BTreeMap::new();
-    if let Some(list) = members["nodelist"].as_object() {
-        let presence = |node: &Value| match node["online"] == 1 {
-            true => Presence::Online,
-            false => Presence::Offline,
-        };
-        nodes.extend(
-            list.iter()
-                .map(|(name, node)| (name.clone(), presence(node))),
-        );
+    if let Some(list) = &members.nodelist {
+        for name in list.keys() {
+            let presence = if members.is_online(name) {
+                Presence::Online
+            } else {
+                Presence::Offline
+            };
+            nodes.insert(name.clone(), presence);
+        }
     } else if mount.at(CONF).exists() {
         nodes.extend(
             past.names
@@ -107,7 +103,7 @@ fn nodes(past: &Past, mount: &Mount<'_>) -> Result<BTreeMap<String, Presence>> {
                 .map(|name| (name.to_owned(), Presence::Disconnected)),
         );
     }
-    nodes.insert(own.to_owned(), Presence::Online);
+    nodes.insert(members.nodename, Presence::Online);
     Ok(nodes)
 }
 

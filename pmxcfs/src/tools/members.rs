@@ -1,0 +1,34 @@
+//! Reads the virtual file `.members`.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result};
+use serde::Deserialize;
+
+use super::mount::Mount;
+
+/// The nodes that the daemon knows.
+#[derive(Debug, Deserialize)]
+pub(super) struct Members {
+    /// The name of this node.
+    pub(super) nodename: String,
+    /// All nodes by name; `None` on a standalone node, and in local mode.
+    pub(super) nodelist: Option<BTreeMap<String, Member>>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Member {
+    pub(super) id: u32,
+    online: u8,
+}
+
+impl Members {
+    pub(super) fn read(mount: &Mount<'_>) -> Result<Self> {
+        serde_json::from_slice(mount.read(b".members")?.data()).context("cannot read '.members'")
+    }
+
+    pub(super) fn is_online(&self, name: &str) -> bool {
+        let member = self.nodelist.as_ref().and_then(|nodes| nodes.get(name));
+        member.is_some_and(|member| member.online == 1)
+    }
+}
