@@ -135,7 +135,7 @@ impl<'a> Joining<'a> {
     /// Writes a task log of `work`, except for dry runs.
     fn as_task(self, work: impl FnOnce(Self) -> CommandResult) -> CommandResult {
         need_root()?;
-        if self.args.use_ssh && self.host.is_plain() {
+        if self.args.use_ssh && !self.host.may_use_ssh() {
             return Err(CommandError::refused(
                 "a plain host does not join over SSH: run 'pvecm token' on a member, and 'pvecm add' here",
             ));

@@ -81,7 +81,7 @@ pub fn run(host: &Host, args: &Addnode) -> CommandResult {
         change::warn_interrupted(host);
         pve::need_quorum(&host.paths)?;
         let decision = decide(host, &machine, args)?;
-        let keys = host.unless_plain(|| ssh::preview_merge(host))?;
+        let keys = host.with_ssh(|| ssh::preview_merge(host))?;
         for warning in decision.warnings.iter().chain(&keys) {
             notice(warning);
         }
@@ -148,14 +148,13 @@ impl<'a> Change<'a> for Addition<'a> {
         let text = self.decision.new.text();
         let text = String::from_utf8_lossy(&text);
         let mut steps = vec![
-            match self.node.host.is_plain() {
-                true => {
-                    Step::repeatable("note which keys the cluster has revoked", Self::note_keys)
-                }
-                false => Step::repeatable(
+            if self.node.host.may_use_ssh() {
+                Step::repeatable(
                     "merge this node's SSH key into the list of the cluster",
                     Self::merge_keys,
-                ),
+                )
+            } else {
+                Step::repeatable("note which keys the cluster has revoked", Self::note_keys)
             },
             Step::new(
                 format!("make the directories of node '{name}'"),

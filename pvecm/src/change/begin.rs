@@ -75,9 +75,10 @@ pub fn begin_unless(dry_run: bool, host: &Host) -> CommandResult<Option<NodeLock
 pub(crate) fn roll_back(host: &Host, control: Control<'_>) -> CommandResult {
     give_back_votes(host);
     let recover = || rollback::recover_with(&journal::directory(&host.paths), control);
-    let recovered = match host.is_plain() {
-        true => recover()?,
-        false => keeping_keys_revoked(host, recover)?,
+    let recovered = if host.may_use_ssh() {
+        keeping_keys_revoked(host, recover)?
+    } else {
+        recover()?
     };
     recovered.map_or(Ok(()), |recovered| report(host, &recovered))
 }

@@ -144,7 +144,7 @@ fn ask(host: &Host, name: &str, address: IpAddr) -> CommandResult<Offer> {
         Member::reach(host, address, SharedKey::Ring, (&Method::GET, path, &[]))
             .map(|(_, answer)| answer)
             .or_else(|api| {
-                if host.is_plain() {
+                if !host.may_use_ssh() {
                     return Err(CommandError::failed(api));
                 }
                 let mut line = ssh::command_line(host, name, address);

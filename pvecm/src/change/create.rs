@@ -78,7 +78,7 @@ pub(crate) fn run_keeping(host: &Host, args: &Create, keeps_sshd_config: bool) -
         let text = check(host, args)?;
         need_units()?;
         change::warn_interrupted(host);
-        let keys = host.unless_plain(|| ssh::preview_merge(host))?;
+        let keys = host.with_ssh(|| ssh::preview_merge(host))?;
         keys.iter().for_each(|it| notice(it));
         let machine = &ThisMachine::unwatched().keeping_sshd_config(keeps_sshd_config);
         let node = Node { host, machine };

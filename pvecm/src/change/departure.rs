@@ -32,7 +32,7 @@ pub(super) fn depart(node: Node<'_>, others: &[NodeEntry]) -> CommandResult {
     let host = node.host;
     // A helper of an older version would keep them.
     Tokens::new(&host.paths).withdraw(Some(&host.name))?;
-    if host.unless_plain(|| ask_others(node, others))? {
+    if host.with_ssh(|| ask_others(node, others))? {
         return Ok(());
     }
     remove_self(node).map_err(|failure| failure.context("cannot remove this node from its cluster"))

@@ -108,7 +108,7 @@ pub(crate) fn separated(host: &Host, args: &Leave, purpose: Purpose) -> CommandR
     for line in [found, leave_plan.consequences(host.name.as_str())].concat() {
         notice(&line);
     }
-    let keys = host.unless_plain(|| ssh::preview_leave(host))?;
+    let keys = host.with_ssh(|| ssh::preview_leave(host))?;
     keys.iter().for_each(|it| notice(it));
     if args.dry_run {
         change::warn_interrupted(host);
@@ -407,7 +407,7 @@ impl Separation<'_> {
             updatecerts::forget_cluster_lock(&host.paths)?;
             transaction.save(&ssh::memory_path(host))?;
             ssh::leave_cluster(host)?;
-            host.unless_plain(|| ssh::keep_own_key(host))?;
+            host.with_ssh(|| ssh::keep_own_key(host))?;
             self.leave_plan.forget_jobs(host)?;
             forget_cluster(host, machine, transaction)
         })
@@ -420,7 +420,7 @@ impl Separation<'_> {
         // This command or another node has left it. If it stays, the update below says so.
         drop(fs::remove_dir(host.paths.locks().join(AUTHKEY_LOCK)));
         self.node.save_own_files(transaction)?;
-        for file in host.unless_plain(|| Ok(ssh::local_files(host)))? {
+        for file in host.with_ssh(|| Ok(ssh::local_files(host)))? {
             transaction.save(&file)?;
         }
         let options = UpdateOptions {

@@ -61,7 +61,7 @@ pub(crate) fn run(host: &Host, args: SshKeys) -> CommandResult {
 }
 
 fn need_sharing(host: &Host) -> CommandResult {
-    if host.is_plain() {
+    if !host.may_use_ssh() {
         return Err(CommandError::refused(
             "this host is plain, so it does not share root's keys; 'pvecm plain off' changes that",
         ));

@@ -70,7 +70,7 @@ impl<'a> Node<'a> {
         self,
         action: impl FnOnce(&mut C, &mut Transaction) -> CommandResult + 'a,
     ) -> Option<Step<'a, C>> {
-        if self.host.is_plain() {
+        if !self.host.may_use_ssh() {
             return None;
         }
         let description = match self.machine.services().changes_sshd_config(self.host) {
@@ -117,9 +117,11 @@ impl<'a> Node<'a> {
 
     /// Lets a rollback restore what an update of its files changes on this node's own disk.
     pub(super) fn save_own_files(self, transaction: &mut Transaction) -> CommandResult {
+        if !self.host.may_use_cron() {
+            return Ok(());
+        }
         let files = own_files(&self.host.paths);
-        self.host
-            .unless_plain(|| files.iter().try_for_each(|file| transaction.save(file)))
+        files.iter().try_for_each(|file| transaction.save(file))
     }
 
     /// Stops the cluster file system, and Corosync if it runs: one that has exited, as it does when

@@ -41,7 +41,7 @@ pub(super) fn gather(host: &Host) -> Option<Access> {
     Some(Access {
         group: group.map_or_else(|| id.to_string(), |group| group.name),
         readers: programs_in(&host.paths.at("proc"), id),
-        has_other_keys: !host.is_plain()
+        has_other_keys: host.may_use_ssh()
             && wait::until(4 * KeyFiles::INTERVAL, are_equal).is_none(),
     })
 }

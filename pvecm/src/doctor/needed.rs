@@ -135,7 +135,7 @@ fn needed(host: &Host, facts: &Facts) -> Vec<Needed> {
                 node: node.clone(),
             })
         });
-    let is_used = |it: &Needed| it.path != ROOT_KEYS || !host.is_plain();
+    let is_used = |it: &Needed| it.path != ROOT_KEYS || host.may_use_ssh();
     of_cluster
         .into_iter()
         .filter(is_used)

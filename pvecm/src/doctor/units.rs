@@ -19,7 +19,8 @@ pub(super) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
     let mut findings = vec![of_both.unwrap_or_else(|why| unknown(MESSAGING, why))];
     // Proxmox VE has services of its own for both purposes.
     if !host.has_proxmox_ve() {
-        let units = (!host.is_plain())
+        let units = host
+            .may_use_ssh()
             .then_some(SSH_KEYS)
             .into_iter()
             .chain([SERVE]);

@@ -35,15 +35,31 @@ impl Host {
         self.paths.is_plain()
     }
 
-    /// Runs a step, unless this host is plain.
-    pub(crate) fn unless_plain<T: Default>(
+    /// Whether this host may change root's SSH files, and log in to other nodes.
+    pub(crate) fn may_use_ssh(&self) -> bool {
+        !self.is_plain()
+    }
+
+    /// Runs a step only if this host may use SSH.
+    pub(crate) fn with_ssh<T: Default>(
         &self,
         step: impl FnOnce() -> CommandResult<T>,
     ) -> CommandResult<T> {
-        match self.is_plain() {
-            true => Ok(T::default()),
-            false => step(),
+        if self.may_use_ssh() {
+            step()
+        } else {
+            Ok(T::default())
         }
+    }
+
+    /// Whether this host may link the cluster's backup schedule into `/etc/cron.d`.
+    pub(crate) fn may_use_cron(&self) -> bool {
+        !self.is_plain()
+    }
+
+    /// Whether this host's API may take root's password.
+    pub(crate) fn may_take_passwords(&self) -> bool {
+        !self.is_plain()
     }
 
     /// Whether this host may serve the API, and so needs certificates.

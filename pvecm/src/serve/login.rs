@@ -188,7 +188,7 @@ fn check(server: &Server, from: IpAddr, login: &Login) -> Result<Value, Stop> {
             return Err(wrong("the link was used, or has expired"));
         }
     } else if ticket.is_none_or(|ticket| ticket.user != login.user) {
-        if server.host.is_plain() {
+        if !server.host.may_take_passwords() {
             return Err(Stop::NoPasswords);
         }
         if has_second_factor(paths)? {

@@ -234,7 +234,7 @@ fn print_plan(
     peer: &mut dyn Peer,
     machine: &dyn Machine,
 ) -> CommandResult {
-    let keys = host.unless_plain(|| ssh::preview_join(host, peer.key_files()))?;
+    let keys = host.with_ssh(|| ssh::preview_join(host, peer.key_files()))?;
     let own = OwnFiles::read(&host.paths, plan.import.as_deref().unwrap_or_default());
     for line in own.warning(&host.paths) {
         machine.report(&line);
@@ -272,7 +272,7 @@ fn check_cluster(
         guests::check(guests, plan.request.name.as_str(), peer, &mut found);
     }
     // The member checks this too, but takes a request that replaces an entry for a forced one.
-    if let Some(fault) = host.unless_plain(|| Ok(peer.history_fault(&plan.request.name)))? {
+    if let Some(fault) = host.with_ssh(|| Ok(peer.history_fault(&plan.request.name)))? {
         found.overridable(format!(
             "'{name}' {fault}; try again, or use --force and check the keys that this node brings"
         ));

@@ -248,7 +248,7 @@ impl Join<'_> {
         };
         let mut answer = self.peer.admit(&request);
         // A plain host brings no keys.
-        if (self.plan.force || host.is_plain())
+        if (self.plan.force || !host.may_use_ssh())
             && matches!(&answer, Err(NotAdmitted::Refused(text)) if text.contains(ssh::NO_HISTORY))
         {
             request.force = true;

@@ -153,7 +153,7 @@ impl Way {
             name: name.to_owned(),
             shell: machine.services().shell_on(host, name)?,
             address: members.address(name).filter(|_| name != host.name.as_str()),
-            has_ssh: !host.is_plain() && !host.is_plain_node(name),
+            has_ssh: host.may_use_ssh() && !host.is_plain_node(name),
             is_api: OnceCell::new(),
         })
     }

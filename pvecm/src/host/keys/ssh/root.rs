@@ -23,7 +23,7 @@ pub(super) const REPLACED: &str = "id_rsa.replaced";
 
 /// The content of root's public key file; empty if there is none. On a plain host, such a file is the admin's.
 pub(crate) fn public(host: &Host) -> CommandResult<Vec<u8>> {
-    host.unless_plain(|| Ok(files::read(&host.paths.ssh("id_rsa.pub"))?.unwrap_or_default()))
+    host.with_ssh(|| Ok(files::read(&host.paths.ssh("id_rsa.pub"))?.unwrap_or_default()))
 }
 
 /// Gives root a new key.

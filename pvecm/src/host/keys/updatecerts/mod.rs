@@ -353,9 +353,7 @@ fn report(changes: &Changes<'_>) {
 
 fn local_steps(changes: &mut Changes<'_>, silent: bool) -> CommandResult {
     let paths = &changes.host().paths;
-    changes
-        .host()
-        .unless_plain(|| ssh::prepare(changes, silent))?;
+    changes.host().with_ssh(|| ssh::prepare(changes, silent))?;
     changes.protected(&paths.corosync("authkey"), KEY)
 }
 
