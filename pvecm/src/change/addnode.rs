@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
 
-use super::rollout;
+use super::apply_conf;
 use super::step::{self, Change, Node, Step, print_plan};
 use crate::change::join::member;
 use crate::change::{self, need_root};
@@ -208,7 +208,7 @@ impl Addition<'_> {
     /// Adds the node to the configuration, and waits until the ring has applied it.
     fn write_conf(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Decision { old, new, .. } = &self.decision;
-        rollout::write(self.node, transaction, old, new)?;
+        apply_conf::write(self.node, transaction, old, new)?;
         await_version(self.node.machine, new.version(), IN_FORCE)
     }
 }

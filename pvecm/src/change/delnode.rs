@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
 
+use super::apply_conf;
 use super::leftovers::Leftovers;
-use super::rollout;
 use super::step::{self, Change, Node, Step, print_plan};
 use crate::change::qdevice::DepartingNode;
 use crate::change::{self, dependents, need_root};
@@ -197,7 +197,7 @@ impl<'a> Change<'a> for Removal<'a> {
                     move |it: &mut Self, transaction| {
                         // Before the removal, which may end quorum.
                         ssh::note_removal(it.node.host, &it.args.node)?;
-                        rollout::write(it.node, transaction, &before, &conf)
+                        apply_conf::write(it.node, transaction, &before, &conf)
                     },
                 ),
                 Step::new("wait until its votes are not needed", |it: &mut Self, _| {

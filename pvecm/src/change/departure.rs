@@ -10,7 +10,7 @@ use std::time::Duration;
 use corosync_os::text::ShellCommand;
 
 use super::step::Node;
-use super::{delnode, probation, rollout};
+use super::{apply_conf, delnode, probation};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::program_line;
@@ -138,7 +138,7 @@ fn drop_entry(Node { host, machine }: Node<'_>) -> CommandResult<(ClusterConf, V
     // Otherwise this version could end quorum; a QDevice gives no vote while a node has none. The next one then
     // follows at once: the reload comes a second after the last change.
     if NodeEntry::votes_of(&others) > after / 2 && !old.has_device() {
-        rollout::await_version_on(machine, &silent, &online_nodes(machine, &old)?)?;
+        apply_conf::await_version_on(machine, &silent, &online_nodes(machine, &old)?)?;
         if after < before {
             lower_expected(machine, before, after)?;
         }

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
 
+use super::apply_conf::{Rollout, report_offline};
 use super::ceph::Fate;
-use super::rollout::{Rollout, report_offline};
 use super::step::{Node, print_plan};
 use crate::change::{self, dependents, need_root};
 use crate::cluster::conf::ClusterConf;

@@ -6,6 +6,7 @@
 
 pub mod add;
 pub mod addnode;
+mod apply_conf;
 mod begin;
 pub mod catch_up;
 mod ceph;
@@ -31,7 +32,6 @@ pub(crate) mod proxmox_ve;
 pub mod qdevice;
 pub mod readd;
 pub mod renumber;
-mod rollout;
 pub(crate) mod rotate_keys;
 pub mod ssh_keys;
 pub mod step;

@@ -8,10 +8,10 @@ use std::net::IpAddr;
 use corosync_os::text::ShellCommand;
 
 use super::{Ring, named, restart};
+use crate::change::apply_conf::Rollout;
 use crate::change::dependents;
 use crate::change::link::{NewAddress, moved, refuse_taken};
 use crate::change::proxmox_ve::{self, Firewall};
-use crate::change::rollout::Rollout;
 use crate::change::step::{self, Change, Node, Step};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::{NodeName, listed};

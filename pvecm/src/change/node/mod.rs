@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::rollout::report_offline;
+use super::apply_conf::report_offline;
 use super::step::{self, Node, show_plan};
 use crate::change::{self, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};

@@ -18,9 +18,9 @@ use std::path::{Path, PathBuf};
 use corosync_os::text::ShellCommand;
 
 use super::{Ring, named, references, restart};
+use crate::change::apply_conf::{await_applied, pending};
 use crate::change::leftovers::Leftovers;
 use crate::change::proxmox_ve::Firewall;
-use crate::change::rollout::{await_applied, pending};
 use crate::change::step::{self, Change, Node, Step};
 use crate::change::{dependents, ha};
 use crate::cluster::conf::{ClusterConf, NodeEntry};

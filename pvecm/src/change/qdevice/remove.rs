@@ -5,7 +5,7 @@ use super::checks::all_online;
 use super::nodes::Devices;
 use crate::change::diff::version_change;
 use crate::change::step::{self, Change, Node, Step, print_plan};
-use crate::change::{self, need_root, rollout};
+use crate::change::{self, apply_conf, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::two_node;
 use crate::error::{CommandError, CommandResult};
@@ -95,7 +95,7 @@ impl<'a> Removal<'a> {
     }
 
     fn configure(&mut self, transaction: &mut Transaction) -> CommandResult {
-        rollout::write_and_wait(self.node, transaction, &self.old, &self.new, &self.nodes)
+        apply_conf::write_and_wait(self.node, transaction, &self.old, &self.new, &self.nodes)
     }
 }
 

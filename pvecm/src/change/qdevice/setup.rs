@@ -15,7 +15,7 @@ use super::nodes::Devices;
 use super::server::Server;
 use crate::change::diff::version_change;
 use crate::change::step::{self, Change, Node, Step, print_plan};
-use crate::change::{self, need_root, rollout};
+use crate::change::{self, apply_conf, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::network;
 use crate::error::{CommandError, CommandResult};
@@ -194,7 +194,7 @@ impl<'a> Work<'a> {
     }
 
     fn configure(&mut self, transaction: &mut Transaction) -> CommandResult {
-        rollout::write_and_wait(self.node, transaction, &self.old, &self.new, &self.nodes)
+        apply_conf::write_and_wait(self.node, transaction, &self.old, &self.new, &self.nodes)
     }
 
     /// Waits until every node has the vote.

@@ -14,8 +14,8 @@ use openssl::sha::sha256;
 use zeroize::Zeroizing;
 
 use super::nodes::{Facts, Nodes, Task};
+use crate::change::apply_conf;
 use crate::change::keygen::{self, KEY_SIZE};
-use crate::change::rollout;
 use crate::change::step::Node;
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::{hex, listed};
@@ -272,5 +272,5 @@ fn set_misses(Node { host, machine }: Node<'_>, value: Option<&str>) -> CommandR
     let old = new.clone();
     new.set_totem(MISSES, value);
     pve::when_writable(SWITCH, || clusterconf::replace(host, &old, &new))?;
-    rollout::await_version_on(machine, &new, &new.nodes())
+    apply_conf::await_version_on(machine, &new, &new.nodes())
 }

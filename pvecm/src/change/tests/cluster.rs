@@ -5,8 +5,8 @@ use std::os::unix::net::UnixListener;
 use std::time::Duration;
 
 use super::{Fake, WAYS, at_each_point};
+use crate::change::apply_conf::Rollout;
 use crate::change::delnode::{self, Removed};
-use crate::change::rollout::Rollout;
 use crate::change::{addnode, link};
 use crate::cli::Command;
 use crate::cluster::conf::ClusterConf;
