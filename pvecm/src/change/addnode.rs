@@ -80,7 +80,7 @@ pub fn run(host: &Host, args: &Addnode) -> CommandResult {
     if args.dry_run {
         change::warn_interrupted(host);
         pve::need_quorum(&host.paths)?;
-        let decision = decide(host, &machine, args)?;
+        let decision = decide(host, &machine, args, History::Required)?;
         let keys = host.with_ssh(|| ssh::preview_merge(host))?;
         for warning in decision.warnings.iter().chain(&keys) {
             notice(warning);
@@ -103,9 +103,26 @@ pub fn run(host: &Host, args: &Addnode) -> CommandResult {
 /// # Errors
 /// If the node is rejected; the cluster is then restored to its previous state.
 pub fn admit(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<Admitted> {
+    admit_with(host, machine, args, History::Required)
+}
+
+/// Whether a join needs the history, in which revoked SSH keys are looked up. `--force` makes it optional too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum History {
+    Required,
+    Optional,
+}
+
+/// Like [`admit`], but it may go on without the history.
+pub(crate) fn admit_with(
+    host: &Host,
+    machine: &dyn Machine,
+    args: &Addnode,
+    history: History,
+) -> CommandResult<Admitted> {
     pve::need_quorum(&host.paths)?;
     let (_node_lock, conf_lock) = take_turn(host, machine, &args.node)?;
-    let mut decision = decide(host, machine, args)?;
+    let mut decision = decide(host, machine, args, history)?;
     let key = host.paths.corosync("authkey");
     let authkey = files::read(&key)?.ok_or_else(|| {
         CommandError::refused(format!(
@@ -356,9 +373,14 @@ struct Decision {
 }
 
 /// Without the history, the new node could bring back keys that the cluster has revoked.
-fn former_keys(host: &Host, args: &Addnode, warnings: &mut Vec<String>) -> CommandResult<Keys> {
+fn former_keys(
+    host: &Host,
+    args: &Addnode,
+    history: History,
+    warnings: &mut Vec<String>,
+) -> CommandResult<Keys> {
     ssh::keys_in_history(host, args.dry_run).or_else(|failure| {
-        if !args.force {
+        if history == History::Required && !args.force {
             return Err(CommandError::refused(format!(
                 "{failure}; try again, or use --force and check the keys that the new node brings"
             )));
@@ -370,11 +392,16 @@ fn former_keys(host: &Host, args: &Addnode, warnings: &mut Vec<String>) -> Comma
     })
 }
 
-fn decide(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<Decision> {
+fn decide(
+    host: &Host,
+    machine: &dyn Machine,
+    args: &Addnode,
+    history: History,
+) -> CommandResult<Decision> {
     crate::host::keys::rotation::need_none(&host.paths)?;
     let (old, mut warnings) = clusterconf::verified(host)?;
     // Before the request is looked at: a node that joins over SSH asks for this with a dry run.
-    let former_keys = former_keys(host, args, &mut warnings)?;
+    let former_keys = former_keys(host, args, history, &mut warnings)?;
     let mut conf = old.clone();
     let links = clusterconf::resolved(&conf, ClusterConf::addresses(&args.links.given()))?;
     let present = online_nodes(machine, &conf)?;

@@ -65,6 +65,14 @@ pub trait Actions: Send + Sync {
     /// Why the node was rejected, or what failed.
     fn admit(&self, joiner: &Addnode) -> CommandResult<Admitted>;
 
+    /// Adds a node even if revoked SSH keys cannot be looked up in the history.
+    ///
+    /// # Errors
+    /// Why the node was rejected, or what failed.
+    fn admit_without_history(&self, joiner: &Addnode) -> CommandResult<Admitted> {
+        self.admit(joiner)
+    }
+
     /// Removes a node from the configuration.
     ///
     /// # Errors

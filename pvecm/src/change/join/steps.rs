@@ -246,9 +246,15 @@ impl Join<'_> {
         } else {
             Entry::Made
         };
-        let mut answer = self.peer.admit(&request);
-        // A plain host brings no keys.
-        if (self.plan.force || !host.may_use_ssh())
+        // A host without SSH brings no keys.
+        let is_history_optional = self.plan.force || !host.may_use_ssh();
+        let mut answer = if is_history_optional {
+            self.peer.admit_without_history(&request)
+        } else {
+            self.peer.admit(&request)
+        };
+        // For release 0.1.5, and over SSH, only `force` says that. It also permits replacing an entry.
+        if is_history_optional
             && matches!(&answer, Err(NotAdmitted::Refused(text)) if text.contains(ssh::NO_HISTORY))
         {
             request.force = true;

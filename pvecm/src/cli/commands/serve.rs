@@ -169,6 +169,16 @@ impl Actions for Commands {
         crate::change::addnode::admit(&self.host, &ThisMachine::unwatched(), joiner)
     }
 
+    fn admit_without_history(&self, joiner: &Addnode) -> CommandResult<Admitted> {
+        use crate::change::addnode::{History, admit_with};
+        admit_with(
+            &self.host,
+            &ThisMachine::unwatched(),
+            joiner,
+            History::Optional,
+        )
+    }
+
     fn remove(&self, node: &NodeName) -> CommandResult {
         let args = Delnode {
             node: node.clone(),

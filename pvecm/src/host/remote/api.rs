@@ -229,6 +229,61 @@ impl<'a> Session<'a> {
         self.client.call(self.trust, &call)
     }
 
+    /// Posts the request of a join. A member rejects the optional parameters that it does not know, and is asked again without them.
+    fn ask_to_join(
+        &self,
+        mut form: Vec<(String, String)>,
+        name: &NodeName,
+    ) -> Result<Admitted, NotAdmitted> {
+        let path = format!("/cluster/config/nodes/{name}");
+        let ask = |form: &[(String, String)]| {
+            let call = Call {
+                method: Method::POST,
+                path: &path,
+                headers: &self.headers,
+                form,
+            };
+            // The member adds this node even if this command stops waiting for the answer.
+            let reply = self.client.call_uninterrupted(self.trust, &call);
+            reply.map_err(|error| match error {
+                CallError::Unreachable(_) | CallError::Untrusted(_) => {
+                    NotAdmitted::Refused(unreachable(&self.client, &error).to_string())
+                }
+                _ => NotAdmitted::Unknown(error.to_string()),
+            })
+        };
+        let reply = loop {
+            let reply = ask(&form)?;
+            let count = form.len();
+            form.retain(|(name, _)| {
+                let is_rejected = reply.status == 400 && !reply.body["errors"][name].is_null();
+                !(is_rejected && matches!(name.as_str(), "probation" | "without-history"))
+            });
+            if form.len() == count {
+                break reply;
+            }
+        };
+        if reply.status == 501 {
+            return Err(NotAdmitted::Refused(format!(
+                "'{}' has no join API: use --use_ssh",
+                self.name()
+            )));
+        }
+        let Some(data) = data(&reply) else {
+            return Err(refusal(&reply));
+        };
+        let unreadable = || NotAdmitted::Unknown("its answer holds no key or configuration".into());
+        let key = text(&data["corosync_authkey"]).ok_or_else(unreadable)?;
+        let authkey: Option<Vec<u8>> = key.chars().map(|c| u8::try_from(c).ok()).collect();
+        Ok(Admitted {
+            authkey: authkey.ok_or_else(unreadable)?,
+            conf: text(&data["corosync_conf"])
+                .ok_or_else(unreadable)?
+                .into_bytes(),
+            warnings: list(&data["warnings"]).filter_map(text).collect(),
+        })
+    }
+
     /// The version of the member's programs. Old members do not have this call, or not for tokens.
     fn version(&self) -> Option<Version> {
         let reply = self.call(Method::GET, "/version", &[]).ok()?;
@@ -333,46 +388,13 @@ impl Peer for Session<'_> {
     }
 
     fn admit(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {
-        let path = format!("/cluster/config/nodes/{}", request.name);
-        let ask = |probation: bool| {
-            let call = Call {
-                method: Method::POST,
-                path: &path,
-                headers: &self.headers,
-                form: &request.parameters(probation),
-            };
-            // The member adds this node even if this command stops waiting for the answer.
-            let reply = self.client.call_uninterrupted(self.trust, &call);
-            reply.map_err(|error| match error {
-                CallError::Unreachable(_) | CallError::Untrusted(_) => {
-                    NotAdmitted::Refused(unreachable(&self.client, &error).to_string())
-                }
-                _ => NotAdmitted::Unknown(error.to_string()),
-            })
-        };
-        let mut reply = ask(true)?;
-        if reply.status == 400 && !reply.body["errors"]["probation"].is_null() {
-            reply = ask(false)?;
-        }
-        if reply.status == 501 {
-            return Err(NotAdmitted::Refused(format!(
-                "'{}' has no join API: use --use_ssh",
-                self.name()
-            )));
-        }
-        let Some(data) = data(&reply) else {
-            return Err(refusal(&reply));
-        };
-        let unreadable = || NotAdmitted::Unknown("its answer holds no key or configuration".into());
-        let key = text(&data["corosync_authkey"]).ok_or_else(unreadable)?;
-        let authkey: Option<Vec<u8>> = key.chars().map(|c| u8::try_from(c).ok()).collect();
-        Ok(Admitted {
-            authkey: authkey.ok_or_else(unreadable)?,
-            conf: text(&data["corosync_conf"])
-                .ok_or_else(unreadable)?
-                .into_bytes(),
-            warnings: list(&data["warnings"]).filter_map(text).collect(),
-        })
+        self.ask_to_join(request.parameters(true), &request.name)
+    }
+
+    fn admit_without_history(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {
+        let mut form = request.parameters(true);
+        form.push(("without-history".to_owned(), "1".to_owned()));
+        self.ask_to_join(form, &request.name)
     }
 
     fn withdraw(&mut self, name: &NodeName) -> CommandResult {

@@ -50,6 +50,14 @@ pub trait Peer {
     /// changed.
     fn admit(&mut self, request: &Request) -> Result<Admitted, NotAdmitted>;
 
+    /// Requests the addition even if the member cannot look up revoked SSH keys. An older member refuses that anyway.
+    ///
+    /// # Errors
+    /// As for [`Self::admit`].
+    fn admit_without_history(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {
+        self.admit(request)
+    }
+
     /// Requests the removal of a node. Succeeds if the node is not in the cluster.
     ///
     /// # Errors

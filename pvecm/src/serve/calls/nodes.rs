@@ -22,14 +22,19 @@ use crate::host::{Host, clusterconf, pve, wait};
 /// How long a stopped node may still count as online.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub fn add(server: &Server, caller: &Caller, params: Params) -> Result<Value, ApiError> {
+pub fn add(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+    let is_history_optional = params.boolean("without-history");
     let joiner = read(params)?;
     let host = &server.host;
     pve::need_quorum(&host.paths)?;
     // Checked before the token is used.
     clusterconf::verified(host)?;
     let claim = claim(host, caller, &joiner)?;
-    let admitted = server.actions.admit(&joiner);
+    let admitted = if is_history_optional {
+        server.actions.admit_without_history(&joiner)
+    } else {
+        server.actions.admit(&joiner)
+    };
     if let Some(claim) = claim {
         note(claim, &joiner.node, admitted.is_ok());
     }

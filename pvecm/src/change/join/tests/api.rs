@@ -265,6 +265,26 @@ fn silent_member_can_be_interrupted() {
 }
 
 #[test]
+fn only_a_member_that_knows_it_is_told_to_go_without_its_history() {
+    let older = Member::start(|seen| {
+        let body = r#"{"errors":{"without-history":"unknown"},"data":null}"#;
+        let status = "400 Parameter verification failed.";
+        let is_unknown = seen.body.contains("without-history");
+        is_unknown.then(|| (status.to_owned(), body.to_owned()))
+    });
+    for (member, rest) in [(usual(), "&without-history=1"), (older, "")] {
+        session(&member)
+            .admit_without_history(&plan().request)
+            .unwrap();
+        let last = member.seen().pop().unwrap();
+        assert_eq!(
+            last.body,
+            format!("new_node_ip=10.77.0.2&apiversion=1&probation=1{rest}")
+        );
+    }
+}
+
+#[test]
 fn proxmox_member_is_asked_without_probation() {
     let member = Member::start(|seen| {
         let body = r#"{"errors":{"probation":"property is not defined in schema and the schema does not allow additional properties"},"data":null}"#;
