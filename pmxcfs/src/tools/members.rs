@@ -27,6 +27,10 @@ impl Members {
         serde_json::from_slice(mount.read(b".members")?.data()).context("cannot read '.members'")
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.nodelist.iter().flatten().map(|(name, _)| &name[..])
+    }
+
     pub(super) fn is_online(&self, name: &str) -> bool {
         let member = self.nodelist.as_ref().and_then(|nodes| nodes.get(name));
         member.is_some_and(|member| member.online == 1)
