@@ -6,8 +6,8 @@
 //! differs while a member runs one of these:
 //!
 //! - 0.1.5 or older: No session falls back on legacy members. So next to one, changes wait for a
-//!   silent member that the majority needs.
-//!   A tree that has grown from an empty database without a majority is always doubtful.
+//!   silent member that the majority needs. No member holds its readers, so each change takes two
+//!   rounds. A tree that has grown from an empty database without a majority is always doubtful.
 //!   The forced changes of a tree from before the switch count against a majority's work.
 //! - 0.1.4 or older: Forced changes do not count when versions are compared. A tree loses its term
 //!   only if it has started over, and its version is at most 1,000. A node that only votes counts
@@ -69,6 +69,8 @@ pub(super) enum Feature {
     /// Claims list the ring, which shows the nodes that only vote.
     Voters,
     FallbackSessions,
+    /// A writer answers once the others make their readers wait.
+    Holds,
 }
 
 impl Release {
@@ -83,7 +85,7 @@ impl Release {
             Feature::Adjournment | Feature::AtomicRenames => Self::V0_1_3,
             Feature::Recovery => Self::V0_1_4,
             Feature::Voters => Self::V0_1_5,
-            Feature::FallbackSessions => Self::V0_1_6,
+            Feature::FallbackSessions | Feature::Holds => Self::V0_1_6,
         };
         self >= since
     }

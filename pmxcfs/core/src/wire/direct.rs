@@ -9,8 +9,10 @@
 //! its fields; the first 16 bytes of an HMAC-SHA-256 of all that, with the receiver's key.
 //!
 //! - 1 ping, 2 pong: u8 position of the link; u16 port.
-//! - 3 report: u64 version applied, its digest, and the versions stored, shown and synced.
+//! - 3 report: u64 version applied, its digest, and the versions stored, shown, synced and held. Releases up to 0.1.5
+//!   end before the last.
 //! - 4 commit, 5 sync: u64 version.
+//! - 6 release: u64 version that is committed, and u64 version up to which it applies.
 //!
 //! The digest is 0 when a session begins. After each message that changes the tree, it is the first 8 bytes of the
 //! SHA-256 of three u64: the previous digest, the sender's node ID × 2³² + process ID, and the sequence number. A
@@ -153,6 +155,15 @@ pub(crate) struct Report {
     pub(crate) stored: TreeVersion,
     pub(crate) shown: TreeVersion,
     pub(crate) synced: TreeVersion,
+    /// Readers of the changes up to this version wait until those are shown, unless the receiver releases them.
+    pub(crate) held: TreeVersion,
+}
+
+impl Report {
+    /// Up to this version, no reader on the member's node gets an older state.
+    pub(crate) fn covered(&self) -> TreeVersion {
+        self.shown.max(self.held)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,6 +176,15 @@ pub(crate) enum DirectNote {
     Commit(TreeVersion),
     /// Asks for a report when this version is on the receiver's disk.
     Sync(TreeVersion),
+    Release(Release),
+}
+
+/// From here on, the sender relies on no hold that ends at `until` or earlier, and needs a report when those changes are shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Release {
+    /// The callers up to this version may have been answered already, so their readers must keep waiting.
+    pub(crate) committed: TreeVersion,
+    pub(crate) until: TreeVersion,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -214,11 +234,19 @@ impl Envelope {
                 numbers(
                     &mut out,
                     3,
-                    &[version.0, digest, it.stored.0, it.shown.0, it.synced.0],
+                    &[
+                        version.0,
+                        digest,
+                        it.stored.0,
+                        it.shown.0,
+                        it.synced.0,
+                        it.held.0,
+                    ],
                 );
             }
             DirectNote::Commit(version) => numbers(&mut out, 4, &[version.0]),
             DirectNote::Sync(version) => numbers(&mut out, 5, &[version.0]),
+            DirectNote::Release(it) => numbers(&mut out, 6, &[it.committed.0, it.until.0]),
         }
         out
     }
@@ -246,9 +274,14 @@ impl Envelope {
                     stored: reader.version()?,
                     shown: reader.version()?,
                     synced: reader.version()?,
+                    held: reader.version().unwrap_or_default(),
                 }),
                 4 => DirectNote::Commit(reader.version()?),
                 5 => DirectNote::Sync(reader.version()?),
+                6 => DirectNote::Release(Release {
+                    committed: reader.version()?,
+                    until: reader.version()?,
+                }),
                 kind => return Err(DecodeError::UnknownSubtype(kind.into())),
             },
         })
@@ -274,10 +307,16 @@ mod tests {
             stored: TreeVersion(5),
             shown: TreeVersion(6),
             synced: TreeVersion(7),
+            held: TreeVersion(9),
         };
         let paths = [DirectNote::Ping, DirectNote::Pong].map(|it| it(path));
         let versions = [DirectNote::Commit, DirectNote::Sync].map(|it| it(TreeVersion(8)));
-        for note in [&paths[..], &versions, &[DirectNote::Report(report)]].concat() {
+        let [committed, until] = [10, 11].map(TreeVersion);
+        let others = [
+            DirectNote::Report(report),
+            DirectNote::Release(Release { committed, until }),
+        ];
+        for note in [paths, versions, others].concat() {
             let [from, to] = [1, 2].map(|node| MemberId { node, pid: 9 });
             let envelope = Envelope {
                 session: SessionId(1),

@@ -6,7 +6,7 @@
 //! | a version is | when |
 //! |---|---|
 //! | committed, and shown to readers | a majority has it in its database, under the term of the session |
-//! | confirmed, and its caller answered | it is committed, and every member that holds a read lease shows it |
+//! | confirmed, and its caller answered | it is committed, and every member with a read lease shows it, or makes its readers wait until it does |
 //! | durable, and `fsync` answered | a majority has it on disk |
 //!
 //! A member must know that the sender of a report has the same changes as itself. A note in the ring shows that by its
@@ -22,8 +22,11 @@
 //! - no tree with other changes in place of committed ones wins an election. Either *every* member has
 //!   reported directly that it has applied them, or a majority has stored that they are proven.
 
+mod kind;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(super) use self::kind::Kind;
 use super::{
     chain::Chain,
     lineage::election::{Members, Votes},
@@ -37,39 +40,6 @@ use crate::{
         note::{Note, Progress},
     },
 };
-
-/// What the members of a session can vouch for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    /// Members that confirm changes are a majority; with the term of the session.
-    Majority(Term),
-    /// The members are a majority only if legacy members are counted. Legacy members confirm nothing, so they are
-    /// assumed to have a change once a note sent after it has been delivered.
-    Mixed,
-    /// The members are a majority, but too few of them keep up; with the term of their session before this one.
-    Degraded(Term),
-    /// What a session with legacy members becomes instead of being degraded, since those cannot merge offline changes.
-    /// Their copies count as in [`Self::Mixed`], and are enough even if they make no majority. With the term of the session
-    /// before this one, if that had one.
-    Fallback(Option<Term>),
-    /// The members are a majority, but one of release 0.1.3 waits for another daemon. They change nothing and begin no
-    /// term, until that member starts the next synchronization.
-    Adjourned,
-    /// The members are no majority, or only with nodes that have lost their databases.
-    Minority,
-}
-
-impl Kind {
-    /// Whether no majority confirms changes. Those that the members accept anyway are offline changes.
-    pub(super) fn is_offline(self) -> bool {
-        matches!(self, Self::Degraded(_) | Self::Adjourned | Self::Minority)
-    }
-
-    /// Whether the copies of legacy members count. Such a session has no term.
-    pub(super) fn relies_on_legacy(self) -> bool {
-        matches!(self, Self::Mixed | Self::Fallback(_))
-    }
-}
 
 /// What the disk of a member has yet to get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +90,15 @@ impl Peer {
         }
     }
 
+    /// The same for a caller, to whom a hold above the version `released` is as good as showing the change.
+    fn progress_for_callers(&self, released: TreeVersion) -> Progress {
+        let mut progress = self.progress();
+        if self.reported.held > released {
+            progress.shown = progress.shown.max(self.reported.held);
+        }
+        progress
+    }
+
     fn take_report(&mut self, report: Report, chain: &Chain) {
         let (version, known) = (report.applied.version, self.reported);
         if version > chain.last().version {
@@ -131,6 +110,7 @@ impl Peer {
                 stored: known.stored.max(report.stored.min(version)),
                 shown: known.shown.max(report.shown.min(version)),
                 synced: known.synced.max(report.synced.min(version)),
+                held: known.held.max(report.held.min(version)),
             };
         }
     }
@@ -165,6 +145,8 @@ pub(super) struct Session {
     committed: TreeVersion,
     /// The highest version that a writer has called committed.
     told: TreeVersion,
+    /// This member relies on no hold up to this version.
+    released: TreeVersion,
     /// The highest proven version; `None` if notes in the ring count without a proof.
     proven: Option<TreeVersion>,
 }
@@ -214,6 +196,7 @@ impl Session {
             chain: Chain::default(),
             committed: TreeVersion::ZERO,
             told: TreeVersion::ZERO,
+            released: TreeVersion::ZERO,
             proven: needs_proofs.then_some(TreeVersion::ZERO),
         }
     }
@@ -383,6 +366,16 @@ impl Session {
         self.committed = self.committed.max(self.told);
     }
 
+    /// From here on, callers up to this version wait until the members show their changes.
+    pub(super) fn release_holds(&mut self, version: TreeVersion) {
+        self.released = self.released.max(version);
+    }
+
+    /// See [`Self::release_holds`].
+    pub(super) fn released(&self) -> TreeVersion {
+        self.released
+    }
+
     /// The members that do not show a committed version yet, each with the version to announce to it as committed. That
     /// is never above the version that the member has reported directly.
     pub(super) fn unaware(&self) -> impl Iterator<Item = (MemberId, TreeVersion)> {
@@ -514,7 +507,7 @@ impl Session {
         let awaited = self.peers.iter().filter(move |(id, peer)| {
             **id == self.own || (peer.skipped.is_none() && has_lease(**id))
         });
-        awaited.map(|(id, peer)| (*id, peer.progress()))
+        awaited.map(|(id, peer)| (*id, peer.progress_for_callers(self.released)))
     }
 
     /// The highest version whose callers may be answered.
@@ -580,7 +573,7 @@ impl Session {
             Stage::Apply(version) => {
                 peer.progress().stored.max(peer.reported.applied.version) < version
             }
-            Stage::Show(version) => peer.progress().shown < version,
+            Stage::Show(version) => peer.progress_for_callers(self.released).shown < version,
             Stage::Sync(version) => peer.progress().synced < version,
         };
         self.peers

@@ -32,10 +32,10 @@ impl Cluster {
 
 #[test]
 fn cost_grows_with_the_number_of_members() {
-    for count in [2, 3, 16] {
+    for (count, notes) in [(2, 2), (3, 2), (16, 3)] {
         let (mut c, others) = (Cluster::with_direct(count, count), count as usize - 1);
         c.mkdir(1, "a").expect(2, "0: n1 done");
-        assert_eq!(c.sent(), (1, 3 * others));
+        assert_eq!(c.sent(), (1, notes * others));
         assert!(c.nodes.iter().all(|node| node.shows("a")));
         c.ask(1, Request::Sync).expect(2, "0: n1 done");
         assert_eq!(c.sent(), (0, 2 * others));
@@ -60,18 +60,19 @@ fn notes_from_far_away_are_waited_for() {
     // The pings of a new session measure that.
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
-    c.mkdir(1, "a").expect(1, "195: n1 done");
-    assert_eq!((c.sent(), c.node(1).core.fallbacks()), ((1, 6), 0));
+    c.mkdir(1, "a").expect(1, "65: n1 done");
+    assert_eq!((c.sent(), c.node(1).core.fallbacks()), ((1, 4), 0));
 }
 
 #[test]
 fn ring_takes_over_until_datagrams_pass_again() {
-    for blocked in [1, 3] {
+    // If only the commit is lost, n3 waits instead of the caller.
+    for (blocked, first, fallbacks) in [(1, "50: n1 done", 1), (3, "0: n1 done", 0)] {
         let mut c = Cluster::with_direct(3, 3);
         c.blocked = Some(blocked);
-        c.mkdir(1, "a").expect(2, "50: n1 done");
+        c.mkdir(1, "a").expect(2, first);
         c.mkdir(1, "b").expect(2, "0: n1 done");
-        assert!(c.node(3).shows("b") && c.node(1).core.fallbacks() == 1);
+        assert!(c.node(3).shows("b") && c.node(1).core.fallbacks() == fallbacks);
         assert_eq!(c.detour(), None);
         c.wait(10);
         let reason = c.detour().unwrap();
@@ -82,7 +83,7 @@ fn ring_takes_over_until_datagrams_pass_again() {
         c.blocked = None;
         c.wait(10);
         c.mkdir(1, "c").expect(1, "0: n1 done");
-        assert_eq!((c.sent(), c.detour()), ((1, 6), None));
+        assert_eq!((c.sent(), c.detour()), ((1, 4), None));
     }
 }
 
@@ -100,7 +101,7 @@ fn writer_searches_for_a_path_if_another_member_polls_first() {
     c.blocked = None;
     c.wait(10);
     c.mkdir(1, "d").expect(1, "0: n1 done");
-    assert_eq!(c.sent(), (1, 6));
+    assert_eq!(c.sent(), (1, 4));
 }
 
 #[test]
@@ -109,9 +110,12 @@ fn early_poll_of_another_member_starts_no_search() {
     c.latency = Duration::from_millis(65);
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
+    c.node(3).can_hold = false;
     c.mkdir(1, "a").run(Duration::from_millis(140));
     let (now, core) = (c.now.at, &mut c.node(1).core);
-    core.reports.doubt_paths(now, report_facts!(core));
+    let later = core.member.version().next();
+    core.reports
+        .doubt_paths(now, (member(2), later), report_facts!(core));
     c.expect(1, "55: n1 done");
     assert_eq!(c.sent(), (0, 0));
 }
