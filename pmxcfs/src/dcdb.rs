@@ -1,5 +1,6 @@
 //! The configuration database: replicated by the core, or that of a standalone node.
 
+pub(crate) mod held;
 mod local;
 
 pub use local::LocalDb;

@@ -61,6 +61,8 @@ pub struct Metrics {
     pub connections: Number,
     /// Changes whose direct notes were overdue.
     pub(crate) fallbacks: Number,
+    /// Requests that have waited for the commit of another node's change.
+    pub(crate) held_requests: Number,
     /// The three latencies, by kind.
     durations: Family<Label, Histogram>,
 }
@@ -83,6 +85,7 @@ impl Metrics {
             invalidations: zero(),
             connections: zero(),
             fallbacks: zero(),
+            held_requests: zero(),
             durations,
         }
     }
@@ -118,6 +121,8 @@ impl Metrics {
         counter("invalidations", help, self.invalidations.get());
         let help = "Changes that were acknowledged in the ring because direct acknowledgements were overdue";
         counter("fallbacks", help, self.fallbacks.get());
+        let help = "Requests that waited for the commit of another node's change";
+        counter("held_requests", help, self.held_requests.get());
         if let Some(written) = written {
             counter("written_bytes", "Bytes written to disk", written);
         }

@@ -30,6 +30,7 @@ mod properties;
 mod request;
 mod serve;
 mod statistics;
+mod waiting;
 
 pub(crate) use answer::{Answers, Caller};
 pub(crate) use serve::Listening;
