@@ -125,6 +125,8 @@ pub(crate) struct Daemon {
     pub(crate) had_write_bits: bool,
     /// Whether it has a reason to run, other than its inbox and its timers.
     pub(crate) is_woken: bool,
+    /// See [`Self::delay_datagrams`].
+    unsent: Vec<Datagram>,
     job: Option<Box<Job>>,
     is_syncing: bool,
 }
@@ -219,6 +221,7 @@ impl Daemon {
             is_quorate: false,
             had_write_bits: false,
             is_woken: true,
+            unsent: Vec::new(),
             job: None,
             is_syncing: false,
         }
@@ -282,6 +285,16 @@ impl Daemon {
         !self.is_stalled && (has_work || !self.inbox.is_empty())
     }
 
+    /// Whether its readers wait: for a change that it holds, or until it has caught up after a pause.
+    pub(crate) fn delays_readers(&self) -> bool {
+        self.core.is_catching_up() || self.held() > self.shown.root().version
+    }
+
+    /// The highest version for which its readers wait.
+    pub(crate) fn held(&self) -> u64 {
+        self.core.ours().map_or(0, Committer::held)
+    }
+
     pub(crate) fn has_write_bits(&self) -> bool {
         !self.is_stalled && self.core.writable().is_ok()
     }
@@ -337,6 +350,7 @@ impl Daemon {
         let Some(core) = self.core.ours_mut() else {
             return;
         };
+        core.offer_holds(&mut |_| true);
         core.advance(now, &mut |message| {
             turn.messages.push(message.clone());
             Ok(())
@@ -364,6 +378,16 @@ impl Daemon {
             core.handle_join(now, true);
             (self.is_joined, turn.has_acted) = (true, true);
         }
+    }
+
+    /// Keeps the datagrams of a turn back until the daemon has shown its change and answered, so that an event can come
+    /// between the answer and the note of the commit.
+    pub(crate) fn delay_datagrams(&mut self, turn: &mut Turn) {
+        self.unsent.append(&mut turn.datagrams);
+        if turn.answer.is_none() && turn.shown.is_empty() {
+            turn.datagrams = std::mem::take(&mut self.unsent);
+        }
+        self.is_woken |= !self.unsent.is_empty();
     }
 
     /// Ends the process in good order, as far as its database is concerned.

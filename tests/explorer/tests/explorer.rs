@@ -146,6 +146,12 @@ fn interrupted_return_of_a_node_that_has_worked_keeps_the_guarantees() {
     assert!(search(Shape::Three, false, after, 2, true) > 1000);
 }
 
+/// Among the steps are those between an answer and its note of the commit.
+#[test]
+fn interrupted_work_keeps_the_guarantees() {
+    assert!(search(Shape::Three, false, "work 1", 2, true) > 1000);
+}
+
 /// Plays each sequence on a copy of the cluster, and expects no finding.
 fn plays(cluster: &Cluster, sequences: &[&str]) {
     let finding = |events: &&str| {

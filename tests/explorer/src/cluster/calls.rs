@@ -1,7 +1,11 @@
 //! Passes the requests of a client to its daemon, and their results to the oracle.
 
 use pmxcfs::{
-    dcdb::{ProposeError, Storage, commit::Request, guard, offline_storage},
+    dcdb::{
+        ProposeError, Storage,
+        commit::{Committer, Reads, Request},
+        guard, offline_storage,
+    },
     memdb::{Op, OpError, Stamp, Tree},
 };
 
@@ -12,7 +16,7 @@ use crate::{
     disk::Disk,
     event::Action,
     objects::{MANAGED, Object, RESOURCES, guest_path},
-    oracle::{Verdict, Violation},
+    oracle::{Verdict, Violation, violation},
 };
 
 /// The stamp of a change in local mode.
@@ -109,8 +113,7 @@ impl Cluster {
         };
         let (node, now) = (caller.client.node, self.now());
         let daemon = self.daemon(node);
-        // After a pause, a reader waits until the daemon has caught up.
-        let daemon = daemon.filter(|it| !it.is_stalled && !it.core.is_catching_up());
+        let daemon = daemon.filter(|it| !it.is_stalled && !it.delays_readers());
         let daemon = daemon.filter(|it| it.has_write_bits() || caller.client.is_at_lock());
         let Some(tree) = daemon.map(|it| it.shown.clone()) else {
             return;
@@ -139,6 +142,29 @@ impl Cluster {
         }
     }
 
+    /// Checks that no other member with a lease answers a reader without the change that a node has just acknowledged.
+    fn judge_readers(&self, node: usize) -> Verdict {
+        let Some(writer) = self.daemon(node).filter(|it| it.core.ours().is_some()) else {
+            return Ok(());
+        };
+        let is_stale = |other: &usize| {
+            self.daemon(*other).is_some_and(|daemon| {
+                let reads = daemon.core.ours().map(Committer::reads);
+                daemon.has_write_bits()
+                    && reads == Some(Reads::Direct)
+                    && daemon.held().max(daemon.shown.root().version) < writer.shown.root().version
+            })
+        };
+        match self.peers(node).into_iter().find(is_stale) {
+            Some(other) => violation(
+                "seen when acknowledged",
+                other,
+                "answers readers without the change",
+            ),
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn answered(&mut self, answer: Result<u32, ProposeError>) -> Verdict {
         let Some(mut caller) = self.caller.take() else {
             return Ok(());
@@ -149,7 +175,10 @@ impl Cluster {
         };
         let (node, was_at_lock) = (caller.client.node, caller.client.is_at_lock());
         match (&answer, &request) {
-            (Ok(_), Request::Change(op, _)) => self.acknowledged(node, op, change)?,
+            (Ok(_), Request::Change(op, _)) => {
+                self.judge_readers(node)?;
+                self.acknowledged(node, op, change)?;
+            }
             (Ok(_), _) => self.oracle.syncs(node),
             (Err(ProposeError::Busy), _) => {}
             (Err(_), _) => change.into_iter().for_each(|it| self.oracle.refuses(it)),

@@ -160,7 +160,7 @@ impl Cluster {
                 }
             }
             self.oracle.meet(&self.peers(node));
-            match self.is_catching_up(node) {
+            match self.delays_readers(node) {
                 true => self.clone().judge_after_wait(node)?,
                 false => self.judge_at_rest(node)?,
             }
@@ -174,10 +174,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether a node has write bits, but its readers wait until it has caught up after a pause.
-    fn is_catching_up(&self, node: usize) -> bool {
+    /// Whether a node has write bits, but its readers wait.
+    fn delays_readers(&self, node: usize) -> bool {
         self.daemon(node)
-            .is_some_and(|it| it.has_write_bits() && it.core.is_catching_up())
+            .is_some_and(|it| it.has_write_bits() && it.delays_readers())
     }
 
     fn judge_at_rest(&mut self, node: usize) -> Verdict {
@@ -193,7 +193,7 @@ impl Cluster {
     /// Judges what the readers of a node get when their wait ends, if no event comes first.
     fn judge_after_wait(mut self, node: usize) -> Verdict {
         let end = self.elapsed + BARRIER_WAIT;
-        while self.is_catching_up(node) && self.elapsed < end {
+        while self.delays_readers(node) && self.elapsed < end {
             self.moved_at = self.elapsed.min(end - REST);
             self.step()?;
         }
@@ -272,6 +272,7 @@ impl Cluster {
         }
         let was_joined = daemon.is_joined;
         let mut turn = daemon.turn(now, &mut host.disk);
+        daemon.delay_datagrams(&mut turn);
         if let Some(release) = host.release {
             turn.messages
                 .iter_mut()

@@ -25,11 +25,15 @@ pub enum Defect {
     StaleCache,
     /// A node says that its disk is synced, and does not sync it.
     NoSync,
+    /// A node says that the readers of a change wait, and they do not.
+    NoWait,
+    /// A node lets its readers go on when a session ends.
+    ShortWait,
 }
 
 impl Defect {
     /// All defects.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::IgnoreQuorum,
         Self::SwapOrder,
         Self::AnswerEarly,
@@ -37,6 +41,8 @@ impl Defect {
         Self::HighestWins,
         Self::StaleCache,
         Self::NoSync,
+        Self::NoWait,
+        Self::ShortWait,
     ];
 }
 
