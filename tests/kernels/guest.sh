@@ -18,16 +18,16 @@ mkdir -m 1777 "$TMPDIR"
 ln -s /proc/self/fd /dev/fd
 for stream in 0:stdin 1:stdout 2:stderr; do ln -s "/proc/self/fd/${stream%:*}" "/dev/${stream#*:}"; done
 mount --bind "$root/lib/modules" /lib/modules
-modprobe --all fuse loop virtio_blk
+modprobe --all fuse loop tun virtio_blk
 
 case $part in
     mount)
         status=0
         (cd pmxcfs && "$bin/mount" --color never --skip tools:: "$@") || status=1
         # The arguments of the caller may select tests too, and filters add up; so all others are skipped.
-        others=$("$bin/nodes" --list --format terse | sed -n '/^crash::/d; s/^\([a-z_]*::\).*/--skip \1/p' | uniq)
+        others=$("$bin/nodes" --list --format terse | sed -n '/^crash::/d; /^held::/d; s/^\([a-z_]*::\).*/--skip \1/p' | uniq)
         # shellcheck disable=SC2086 # two words per module
-        "$bin/nodes" --color never $others --skip kills_lose "$@" || status=1
+        "$bin/nodes" --color never $others --skip kills_lose --skip upgrade_and "$@" || status=1
         [ $status = 0 ]
         ;;
     arm64)

@@ -24,6 +24,7 @@ mod flock;
 mod forget;
 mod forward;
 mod guarantees;
+mod held;
 mod in_turn;
 mod jobs;
 mod left_out;
