@@ -11,6 +11,8 @@ use anyhow::{Result, ensure};
 use lab::files;
 use lab::wait::now;
 
+/// The file that is updated.
+pub(super) const UPDATED: &str = "bench.cfg";
 /// Size of a typical configuration file.
 const SIZE: usize = 400;
 
@@ -28,7 +30,7 @@ impl Updater {
         fs::create_dir_all(root.join("priv/lock"))?;
         Ok(Self {
             lock: root.join("priv/lock/file-bench_cfg"),
-            file: root.join("bench.cfg"),
+            file: root.join(UPDATED),
             count: 0,
             longest_call: Duration::ZERO,
         })

@@ -1,21 +1,22 @@
 //! How long the first node of a cluster waits while another node is sick. It makes updates as Proxmox VE
-//! does, in a ring with the timers of a new cluster.
+//! does, in a ring with the timers of a new cluster. If the second node is healthy, a reader there follows the file.
 
 use std::fmt;
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
 
 use super::files::TargetSpec;
-use super::update::Updater;
+use super::update::{UPDATED, Updater};
 use super::{millis, percentile};
 use lab::cluster::Cluster;
 use lab::daemon::Pmxcfs;
 use lab::shape::Shape;
 use lab::threads::{End, in_background, in_parallel};
-use lab::wait::{machine_clock, rest};
+use lab::wait::{machine_clock, now, rest};
 use lab::{Disk, Lab};
 
 /// How long a fault lasts.
@@ -26,6 +27,8 @@ const SETTLED: Duration = Duration::from_secs(5);
 const GAP: Duration = Duration::from_millis(100);
 /// Time before a fault, and from one restart to the next.
 const STEP: Duration = Duration::from_secs(1);
+/// Pause between two reads.
+const READ_GAP: Duration = Duration::from_millis(1);
 /// Rows that are measured at the same time. They mostly wait.
 const AT_ONCE: usize = 3;
 
@@ -64,6 +67,8 @@ struct Wait {
     longest_call_s: f64,
     /// Median of the updates that began and ended between [`SETTLED`] and the end of the fault.
     later_update_ms: Option<f64>,
+    /// The longest `stat` of the file on the second node, in seconds.
+    longest_read_s: Option<f64>,
     /// The error that ended the updates.
     error: Option<String>,
 }
@@ -107,11 +112,30 @@ fn wait(target: &TargetSpec, shape: Shape, fault: Fault) -> Result<Wait> {
     let (mut cluster, _qdevice) = shape.start(lab, &settings, &binaries)?;
     let (root, begins) = (cluster.path(1, ""), machine_clock() + STEP);
     let update = |root: &Path, end: &End| update_until(root, end, begins);
-    let (caused, mut waits) = in_background([root.as_path()], update, || {
-        rest(STEP);
-        fault.cause(&mut cluster, &disk, begins + LASTS)
+    let second = (shape.running() > 2).then(|| cluster.path(2, UPDATED));
+    let ((caused, reads), mut waits) = in_background([root.as_path()], update, || {
+        in_background(second, longest_read, || {
+            rest(STEP);
+            fault.cause(&mut cluster, &disk, begins + LASTS)
+        })
     });
-    caused.and(waits.remove(0))
+    let wait = caused.and(waits.remove(0))?;
+    Ok(Wait {
+        longest_read_s: reads.first().map(Duration::as_secs_f64),
+        ..wait
+    })
+}
+
+fn longest_read(path: PathBuf, end: &End) -> Duration {
+    let mut longest = Duration::ZERO;
+    while !end.is_reached() {
+        let start = now();
+        // The file is missing until the first update.
+        drop(fs::metadata(&path));
+        longest = longest.max(start.elapsed());
+        rest(READ_GAP);
+    }
+    longest
 }
 
 fn update_until(root: &Path, end: &End, fault_begins: Duration) -> Result<Wait> {
@@ -130,6 +154,7 @@ fn update_until(root: &Path, end: &End, fault_begins: Duration) -> Result<Wait> 
     Ok(Wait {
         longest_call_s: updater.longest_call.as_secs_f64(),
         later_update_ms: (!later.is_empty()).then(|| millis(percentile(&mut later, 50))),
+        longest_read_s: None,
         error,
     })
 }
@@ -200,6 +225,10 @@ impl fmt::Display for Wait {
             (Some(error), _) => write!(f, "fails: {error}"),
             (None, Some(ms)) => write!(f, "{ms:.0} ms"),
             (None, None) => write!(f, "blocked"),
+        }?;
+        match self.longest_read_s {
+            Some(seconds) => write!(f, " | {seconds:.2} s"),
+            None => write!(f, " |"),
         }
     }
 }
@@ -207,8 +236,12 @@ impl fmt::Display for Wait {
 impl fmt::Display for Waits {
     /// Writes a Markdown table.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "| fault | {} |", self.targets.join(" | "))?;
-        write!(f, "|---|{}", "---|".repeat(self.targets.len()))?;
+        writeln!(
+            f,
+            "| fault | {} |",
+            self.targets.join(" | readers | ") + " | readers"
+        )?;
+        write!(f, "|---|{}", "---|---|".repeat(self.targets.len()))?;
         for (fault, waits) in &self.faults {
             write!(f, "\n| {fault} |")?;
             waits.iter().try_for_each(|wait| write!(f, " {wait} |"))?;
