@@ -374,6 +374,15 @@ fn node_that_has_started_over_alone_leads_only_by_a_higher_version() {
     }
 }
 
+/// n1 has missed that a guest was destroyed, and returns before n3 or together with it.
+#[test]
+fn outdated_node_brings_no_guest_back_to_one_that_has_started_over_alone() {
+    let past = "shutdown 1, work 2, outage, wipe 2, alone 2, work 2, idle 2, work 2";
+    for returns in ["boot 1, boot 3", "cut 2, boot 1, cut 1, boot 3, heal"] {
+        keeps_the_guarantees(Shape::Three, &[&format!("{past}, {returns}")]);
+    }
+}
+
 #[test]
 fn majority_of_old_images_gets_the_work_that_it_has_forgotten() {
     let events = "work 1, kill 1, outage, restore 2, restore 3, boot 1";

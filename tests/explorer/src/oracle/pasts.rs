@@ -200,7 +200,9 @@ impl Oracle {
         let is_lost = |node: &usize| self.memories[*node] == Memory::Lost;
         let lost = Vec::from_iter(group.iter().copied().filter(is_lost));
         // Nothing shows whether a single node has restored its files, so its work counts if C daemons would keep it.
+        // That takes all nodes: one that is absent may have later files than those that would give way.
         let leads_alone = !lost.is_empty()
+            && group.len() == self.known.len()
             && self.floor_of(group) & self.afresh != 0
             && self.serving & set_of(group) == 0;
         let has_started_over = leads_alone || self.shape.is_majority(lost);

@@ -28,6 +28,17 @@ impl Election {
             && self.is_known_as_another(at, claim)
             && self.best_legacy().is_none()
             && self.claims().all(can_lose)
+            && self.has_single_old_tree()
+    }
+
+    /// Whether no node can have another tree with a term than the one that is here. Trees that lose to a start over are
+    /// merged one by one, without their deletions. So an outdated one would bring back what a later one has deleted.
+    fn has_single_old_tree(&self) -> bool {
+        let mut old = self.claims().filter(|(_, claim)| has_term(claim));
+        let are_alike = old
+            .next()
+            .is_some_and(|(first, _)| old.all(|(at, _)| self.have_same_tree(first, at)));
+        are_alike && self.absent().is_empty()
     }
 
     /// Whether the best tree of an identity gives way to the `other` one in spite of its term.

@@ -22,7 +22,7 @@ impl Election {
     }
 
     /// The nodes that are not members, except those that only vote: they are in the ring, and no lineage lists them.
-    fn absent(&self) -> Vec<u32> {
+    pub(super) fn absent(&self) -> Vec<u32> {
         let rings = self.claims().filter_map(|(_, claim)| claim.ring.as_ref());
         let is_absent = |node: &u32| {
             let only_votes = self.is_unlisted(*node) && rings.clone().any(|it| it.contains(node));

@@ -656,10 +656,16 @@ fn last_winners(claims: &[Claim]) -> [usize; 2] {
 #[test]
 fn tree_that_began_blank_leads_by_its_version_once_it_has_had_work() {
     let worked = || forced_without_term(3);
-    assert_eq!(last_winners(&[claim(5, 20), worked()]), [0, 1]);
-    assert_eq!(last_winners(&[claim(5, 901), worked()]), [0, 0]);
+    let against = |new, versions: [u64; 2]| {
+        last_winners(&[claim(5, versions[0]), new, claim(5, versions[1])])
+    };
+    assert_eq!(against(worked(), [20, 20]), [0, 1]);
+    assert_eq!(against(worked(), [901, 901]), [0, 0]);
     let idle = with(worked(), |it| it.lineage.idle_since = Some(V(3)));
-    assert_eq!(last_winners(&[claim(5, 20), idle]), [0, 0]);
+    assert_eq!(against(idle, [20, 20]), [0, 0]);
+    // An old tree is outdated, or may be.
+    assert_eq!(against(worked(), [21, 20]), [0, 0]);
+    assert_eq!(last_winners(&[claim(5, 20), worked()]), [0, 0]);
     // A member without a term would not merge its files.
     let from_c_daemon = with(claim(0, 20), |it| it.lineage.cluster = None);
     assert_eq!(
