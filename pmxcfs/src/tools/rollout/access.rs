@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 
-use super::files::{below, is_ignored, walk};
+use super::walk::{below, is_ignored, walk};
 
 /// Who may read and execute a file. Write bits are left out, since they come and go with the quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,7 +26,8 @@ use nix::unistd::syncfs;
 
 use super::{
     access::Limit,
-    files::{Content, Listing, below},
+    files::{Content, Listing},
+    walk::below,
 };
 use crate::{clock, files, tools::mount::is_absent};
 

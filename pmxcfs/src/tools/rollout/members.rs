@@ -2,11 +2,18 @@
 
 use anyhow::Result;
 
-use super::plan::Presence;
 use crate::{
     merge::paths::CONF,
     tools::{members, mount::Mount},
 };
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    Connected,
+    Away,
+    /// It no longer belongs to the cluster.
+    Removed,
+}
 
 /// What rollouts need of `.members`.
 #[derive(Debug)]

@@ -28,6 +28,7 @@ mod systemctl;
 mod turn;
 mod unit;
 mod view;
+mod walk;
 mod watcher;
 
 use std::io;

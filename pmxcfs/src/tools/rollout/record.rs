@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::PathB
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{members::Members, plan::Presence};
+use super::members::{Members, Presence};
 use crate::{
     memdb::{join, printable, split},
     merge::{paths::is_temporary, record::Version},

@@ -12,7 +12,8 @@ use nix::sys::statfs::fstatfs;
 
 use super::{
     held::Held,
-    plan::{End, Presence, Unfinished},
+    members::Presence,
+    plan::{End, Unfinished},
     record::{self, Record, Records, Report, Reported},
     say,
     service::Evidence,

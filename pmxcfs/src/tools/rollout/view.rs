@@ -10,8 +10,8 @@ use serde_json::Value;
 use super::{
     files::Listing,
     held::watch_of,
-    members::Members,
-    plan::{Presence, Turns},
+    members::{Members, Presence},
+    plan::Turns,
     record::{self, Record, Records, Report, Reported},
 };
 use crate::tools::mount::Mount;

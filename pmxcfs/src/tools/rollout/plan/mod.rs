@@ -12,7 +12,7 @@ mod tests;
 
 use std::time::Duration;
 
-use super::record::Record;
+use super::{members::Presence, record::Record};
 use crate::memdb::LOCK_LIFETIME_SECS;
 
 /// How long the files must stay as they are. It is longer than the gaps between the saves of a playbook, and than the
@@ -21,14 +21,6 @@ pub(super) const PAUSE: Duration = Duration::from_secs(2);
 
 /// How long a connected node may keep the others from new files, without the lock. Its watch may have been stopped.
 const PATIENCE: Duration = Duration::from_secs(LOCK_LIFETIME_SECS);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Presence {
-    Connected,
-    Away,
-    /// It no longer belongs to the cluster.
-    Removed,
-}
 
 /// The last turn, if that has failed or has not ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
