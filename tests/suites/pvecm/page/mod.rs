@@ -74,6 +74,15 @@ fn cause_conflicts(nodes: &PveLab) {
     nodes.host(1).run("rm -r /etc/pve/site");
 }
 
+/// Writes what a watch on this node would report.
+fn report_nginx(nodes: &PveLab, id: usize) {
+    let report =
+        r#"{"state":"blocked","detail":"there is no unit <b>","copy":"/etc/nginx/cluster"}"#;
+    let dir = nodes.path(1, "priv/pmxcfs-rollouts");
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join(format!("nginx+n{id}.tmp.0")), report).unwrap();
+}
+
 #[test]
 fn page_creates_cluster_and_removes_node() {
     let browser = or_skip!(Browser::find());
@@ -94,11 +103,7 @@ fn page_creates_cluster_and_removes_node() {
     assert_eq!(written.trim_start(), options);
     step("conflicts", || {
         cause_conflicts(&nodes);
-        // What the watch on n2 would report.
-        let report =
-            r#"{"state":"blocked","detail":"there is no unit <b>","copy":"/etc/nginx/cluster"}"#;
-        fs::create_dir(nodes.path(1, "priv/pmxcfs-rollouts")).unwrap();
-        fs::write(nodes.path(1, "priv/pmxcfs-rollouts/nginx+n2.tmp.0"), report).unwrap();
+        report_nginx(&nodes, 2);
         browser.run(&nodes, 1, "recover", &[1]);
         let files = "cd /etc/pve && cat settings motd issue site/a site/sub/b site/tls.key";
         let wanted = "a: 2\n\nb: 3\noffline\nlater\na\nb\nsecret\n";
@@ -126,6 +131,7 @@ fn link_opens_the_page_of_a_plain_host_once() {
     let nodes = or_skip!(fresh(&[Messaging::Lite]));
     make_plain(&nodes, 1);
     create(&nodes, 1, "lab", 1);
+    report_nginx(&nodes, 1);
     let library = browser.library.display();
     nodes.host(1).run(&format!(
         "PLAYWRIGHT={library} node {SCRIPTS}/plain.js \"$(pvecm login)\""
