@@ -70,7 +70,7 @@ check "the keys are replaced" n1 'pvecm rotate-keys'
 check "all members are plain" n2 'pvecm doctor --json | grep "all members are plain"'
 link=$(on n2 'pvecm login')
 PLAYWRIGHT=$(realpath "$target/tmp/page/node_modules/playwright-core/index.mjs") \
-    nsenter --target "$(cat "$dir/n1/init")" --net node tests/suites/pvecm/page/plain.js "$link" ||
+    nsenter --target "$(cat "$dir/n1/init")" --net node tests/suites/pvecm/page/plain.js "$link" --remote ||
     fail "the web page"
 refuse "no log has the link's secret" n2 "(journalctl; cat /var/log/pve/tasks/*/* /etc/pve/.clusterlog) | grep -F ${link#*=}"
 are_plain

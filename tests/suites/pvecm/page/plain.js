@@ -1,11 +1,12 @@
-// Opens a link of 'pvecm login' on a plain host, and looks at the page. Argument: the link.
+// Opens a link of 'pvecm login' on a plain host, and looks at the page. Arguments: the link,
+// and '--remote' if this does not run on that host, and so cannot add a node there.
 // Environment: PLAYWRIGHT.
 
 import assert from 'node:assert/strict';
 import { execSync } from 'node:child_process';
 
 const { chromium } = await import(process.env.PLAYWRIGHT ?? '');
-const [link] = process.argv.slice(2);
+const [link, option] = process.argv.slice(2);
 const [, secret] = link.split('#login=');
 
 // A profile of its own, since a private window keeps no history.
@@ -43,18 +44,20 @@ for (const [view, sign] of [
   assert.doesNotMatch(text, /guest|proxmox|vzdump|Options|password of root/i);
 }
 
-// The first version of corosync.conf lacks this node.
-execSync('pvecm addnode n9 --link0 10.77.0.9 --votes 0 --apiversion 1');
-await page.goto(new URL('/#/history/corosync.conf', link).href);
-await page
-  .getByRole('button', { name: /^Restore version/ })
-  .last()
-  .click();
-const dialog = page.getByRole('dialog');
-await dialog.getByRole('button', { name: 'Restore' }).click();
-await dialog.getByText('This drops nodes from the cluster: n9.').waitFor();
-await dialog.getByRole('button', { name: 'Restore' }).click();
-await page.getByText(/^Restored version/).waitFor();
+if (option !== '--remote') {
+  // The first version of corosync.conf lacks this node.
+  execSync('pvecm addnode n9 --link0 10.77.0.9 --votes 0 --apiversion 1');
+  await page.goto(new URL('/#/history/corosync.conf', link).href);
+  await page
+    .getByRole('button', { name: /^Restore version/ })
+    .last()
+    .click();
+  const dialog = page.getByRole('dialog');
+  await dialog.getByRole('button', { name: 'Restore' }).click();
+  await dialog.getByText('This drops nodes from the cluster: n9.').waitFor();
+  await dialog.getByRole('button', { name: 'Restore' }).click();
+  await page.getByText(/^Restored version/).waitFor();
+}
 
 const history = await browser.newPage();
 await history.goto('chrome://history');
