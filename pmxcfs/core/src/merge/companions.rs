@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Divergence, paths::listed, record::Record};
+use super::{Divergence, change::OfflineChange, paths::listed, record::Record};
 use crate::{
-    memdb::{GuestPath, Tree, TreeEntry, VMID_MIN, components, split},
+    memdb::{
+        GuestKind, GuestPath, Tree, TreeEntry, VMID_MIN, components, is_valid_node_name, split,
+    },
     numbers::TreeVersion,
 };
 
@@ -28,7 +30,7 @@ const REASSIGNED: &str = "the cluster may have another guest under the VMID ";
 pub(super) struct Disputed {
     /// The node's guest is a conflict.
     pub(super) listed: BTreeSet<u32>,
-    /// See [`reassigned`].
+    /// See [`is_reassigned`].
     pub(super) reassigned: BTreeSet<u32>,
 }
 
@@ -75,27 +77,37 @@ pub(super) fn are_two_guests(trees: &Divergence<'_>, id: u32, files: [&TreeEntry
             .all(|file| identifiers(&file.data()).next().is_some())
 }
 
-/// The guests of a tree, each with its marks.
-fn guests(tree: &Tree, fork: TreeVersion) -> impl Iterator<Item = (u32, Vec<u32>)> {
-    listed(tree, |entry| entry.name.ends_with(b".conf")).filter_map(move |(path, entry)| {
-        let id = GuestPath::parse(&path)?.id;
-        Some((id, marks(id, entry, fork)))
-    })
-}
-
 /// The marks of all guests of a tree.
 pub(super) fn marks_of(tree: &Tree, fork: TreeVersion) -> impl Iterator<Item = u32> {
-    guests(tree, fork).flat_map(|(_, marks)| marks)
+    listed(tree, |entry| entry.name.ends_with(b".conf"))
+        .filter_map(move |(path, entry)| Some(marks(GuestPath::parse(&path)?.id, entry, fork)))
+        .flatten()
 }
 
-/// The VMIDs under which the cluster has a guest with none of the node's marks. Its age says nothing, since the fork may
+/// The files of a VMID. A damaged database can have several, of which the list of guests has only one.
+fn files_of(tree: &Tree, id: u32) -> impl Iterator<Item = &TreeEntry> {
+    let nodes = tree.find(b"nodes").and_then(|dir| tree.children(dir.inode));
+    let name = format!("{id}.conf");
+    nodes
+        .into_iter()
+        .flatten()
+        .filter(|(node, _)| is_valid_node_name(node))
+        .flat_map(|(_, node)| {
+            GuestKind::ALL.map(|kind| tree.child(*node, kind.folder().as_bytes()))
+        })
+        .filter_map(move |folder| Some(&**tree.child(folder?.inode, name.as_bytes())?))
+}
+
+/// Whether the cluster has a guest under this VMID with none of the node's marks. Its age says nothing, since the fork may
 /// only be assumed.
-pub(super) fn reassigned(cluster: &Tree, fork: TreeVersion, own: &BTreeSet<u32>) -> BTreeSet<u32> {
-    let is_other = |(_, marks): &(u32, Vec<u32>)| !marks.iter().any(|mark| own.contains(mark));
-    guests(cluster, fork)
-        .filter(is_other)
-        .map(|(id, _)| id)
-        .collect()
+pub(super) fn is_reassigned(
+    cluster: &Tree,
+    id: u32,
+    fork: TreeVersion,
+    own: &BTreeSet<u32>,
+) -> bool {
+    let is_other = |file| !marks(id, file, fork).iter().any(|mark| own.contains(mark));
+    id != 0 && files_of(cluster, id).any(is_other)
 }
 
 /// The VMID of `firewall/VMID.fw`.
@@ -136,16 +148,27 @@ pub(super) fn follows_guests(path: &[u8]) -> bool {
     top == b"firewall" || SHARED.iter().any(|it| components(it).next() == Some(top))
 }
 
-/// Why the change of a file from `old` to `new` is a conflict, if it names a disputed VMID.
-pub(super) fn reason(path: &[u8], old: &[u8], new: &[u8], disputed: &Disputed) -> Option<String> {
-    let mut named = BTreeSet::from_iter(owner(path));
-    if SHARED.contains(&path) {
-        let (old, new) = (entries(old), entries(new));
+/// The VMIDs that a change names, in its path or in the entries that differ from the cluster's file.
+pub(super) fn named_by(change: &OfflineChange, cluster: &Tree) -> BTreeSet<u32> {
+    let mut named = BTreeSet::from_iter(owner(&change.path));
+    if SHARED.contains(&&change.path[..]) {
+        let old = cluster.file(&change.path).unwrap_or_default();
+        let (old, new) = (entries(&old), entries(change.wanted.data()));
         named.extend(
             old.symmetric_difference(&new)
                 .flat_map(|entry| numbers(entry)),
         );
     }
+    named
+}
+
+/// Why a change is a conflict, if it names a disputed VMID.
+pub(super) fn reason(
+    change: &OfflineChange,
+    cluster: &Tree,
+    disputed: &Disputed,
+) -> Option<String> {
+    let named = named_by(change, cluster);
     let reason = |start, guests| {
         let named: Vec<String> = named.intersection(guests).map(u32::to_string).collect();
         (!named.is_empty()).then(|| format!("{start}{}", named.join(", ")))

@@ -60,8 +60,7 @@ impl Verdict {
         let (Phase::Pending, Self::Submit(..)) = (&change.phase, &self) else {
             return self;
         };
-        let old = tree.file(&change.path).unwrap_or_default();
-        let reason = companions::reason(&change.path, &old, change.wanted.data(), disputed);
+        let reason = companions::reason(change, tree, disputed);
         reason.map_or(self, |it| Self::Conflict(it.into()))
     }
 }

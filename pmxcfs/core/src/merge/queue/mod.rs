@@ -24,7 +24,7 @@ pub use self::review::{Amendment, Review};
 use self::turn::Turn;
 use super::batch::{Batch, Past};
 use super::change::{OfflineChange, Phase, State};
-use super::companions::{Disputed, is_companion, reassigned};
+use super::companions::{Disputed, is_companion, is_reassigned, named_by};
 use super::conflicts::{self, ConflictPlanner, Need};
 use super::decide::{UNCERTAIN, Verdict, decide};
 use super::paths::{HA_STATUS, RECEIPTS, find, guest_elsewhere, is_volatile, version_at};
@@ -386,22 +386,25 @@ impl MergeQueue {
         changes: impl Iterator<Item = &'a OfflineChange>,
         tree: &Tree,
     ) -> Disputed {
-        let companions = changes.filter(|change| is_companion(&change.path));
-        let origins = Vec::from_iter(companions.map(|change| change.origin));
-        if origins.is_empty() {
+        let companions = Vec::from_iter(changes.filter(|change| is_companion(&change.path)));
+        if companions.is_empty() {
             return Disputed::default();
         }
         let conflicts = self.conflicts.iter().map(|(_, change)| change);
         let open = conflicts.filter(|it| !it.is_takeover && !is_moot(it, tree));
-        let fork = origins.iter().flatten().map(|origin| origin.fork).min();
-        let others = |(fork, batch): (TreeVersion, &Batch)| reassigned(tree, fork, &batch.marks);
-        Disputed {
+        let mut disputed = Disputed {
             listed: open.filter_map(guest_of).collect(),
-            reassigned: fork
-                .zip(self.batch.as_ref())
-                .map(others)
-                .unwrap_or_default(),
+            reassigned: BTreeSet::new(),
+        };
+        let origins = companions.iter().filter_map(|change| change.origin);
+        let fork = origins.map(|origin| origin.fork).min();
+        if let (Some(fork), Some(batch)) = (fork, &self.batch) {
+            // Only the named guests are read. Reading all of them for each chunk would take quadratic time.
+            let named = companions.iter().flat_map(|change| named_by(change, tree));
+            let reassigned = named.filter(|id| is_reassigned(tree, *id, fork, &batch.marks));
+            disputed.reassigned.extend(reassigned);
         }
+        disputed
     }
 
     /// What the cluster knows of each of these changes.
