@@ -8,6 +8,7 @@ mod random;
 mod reassigned;
 mod table;
 mod volatile;
+mod waiting;
 
 use std::collections::BTreeMap;
 
