@@ -21,7 +21,7 @@ use crate::{
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
     memdb::{Digest, GuestPath, Tree},
     merge::{Context, MergeQueue, Step, paths::RECEIPTS},
-    numbers::{SessionId, Term, TreeVersion},
+    numbers::{SessionId, TreeVersion},
     wire::{
         MemberId,
         dfsm::Message,
@@ -287,7 +287,7 @@ impl Participant {
 
     /// See [`Standing::establish`].
     pub(super) fn establish(&mut self, kind: Kind) {
-        self.standing.establish(term_of(kind));
+        self.standing.establish(kind.own_term());
     }
 
     /// This session accepts changes without a majority of the copies. See [`Standing::open_offline`].
@@ -410,7 +410,7 @@ impl Participant {
             _ => OfflinePeers::Legacy,
         };
         self.standing
-            .begin(elected, version, term_of(session.kind), peers);
+            .begin(elected, version, session.kind.own_term(), peers);
         if session.is_degraded() {
             // Record the session even if it makes no change: it may answer the callers of earlier changes, and the
             // record shows a returning member that the others had those changes.
@@ -471,13 +471,6 @@ impl Participant {
     fn refuse(&mut self, is_tie: bool) -> Violation {
         self.events.push_back(Event::Refused { is_tie });
         Violation("the database of this node is not from this cluster".into())
-    }
-}
-
-fn term_of(kind: Kind) -> Option<Term> {
-    match kind {
-        Kind::Majority(term) => Some(term),
-        _ => None,
     }
 }
 

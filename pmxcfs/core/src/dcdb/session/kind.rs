@@ -24,6 +24,18 @@ pub(in crate::dcdb) enum Kind {
 }
 
 impl Kind {
+    /// The term that this session begins.
+    pub(in crate::dcdb) fn own_term(self) -> Option<Term> {
+        match self {
+            Self::Majority(term) => Some(term),
+            Self::Mixed
+            | Self::Degraded(_)
+            | Self::Fallback(_)
+            | Self::Adjourned
+            | Self::Minority => None,
+        }
+    }
+
     /// Whether no majority confirms changes. Those that the members accept anyway are offline changes.
     pub(in crate::dcdb) fn is_offline(self) -> bool {
         matches!(self, Self::Degraded(_) | Self::Adjourned | Self::Minority)
