@@ -1,11 +1,8 @@
-//! Reads the virtual file `.members`.
+//! The content of the virtual file `.members`.
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, Result};
 use serde::Deserialize;
-
-use super::mount::Mount;
 
 /// The nodes that the daemon knows.
 #[derive(Debug, Deserialize)]
@@ -23,10 +20,6 @@ pub(super) struct Member {
 }
 
 impl Members {
-    pub(super) fn read(mount: &Mount<'_>) -> Result<Self> {
-        serde_json::from_slice(mount.read(b".members")?.data()).context("cannot read '.members'")
-    }
-
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.nodelist.iter().flatten().map(|(name, _)| &name[..])
     }

@@ -16,6 +16,7 @@ use nix::{
     unistd::{Gid, Group, close, geteuid},
 };
 
+use super::members::Members;
 use crate::{
     access_rules::{MountGroups, PLAIN_MARK},
     address::node_name,
@@ -237,10 +238,14 @@ impl<'a> Mount<'a> {
         Ok(self.read(path)?.data().to_vec())
     }
 
+    /// The nodes that the daemon knows.
+    pub(super) fn members(&self) -> Result<Members> {
+        serde_json::from_slice(self.read(b".members")?.data()).context("cannot read '.members'")
+    }
+
     /// Whether the daemon is a member of a cluster, and not standalone or in local mode.
     fn is_clustered(&self) -> Result<bool> {
-        let members: serde_json::Value = serde_json::from_slice(self.read(b".members")?.data())?;
-        Ok(members.get("cluster").is_some())
+        Ok(self.members()?.nodelist.is_some())
     }
 
     /// A `corosync.conf` as the cluster can take it: with a version above the active one.

@@ -62,7 +62,7 @@ pub(in crate::tools) fn list(
 }
 
 fn rows(mount: &Mount<'_>, database: &Database) -> Result<BTreeMap<String, Row>> {
-    let members = Members::read(mount)?;
+    let members = mount.members()?;
     let paths = mount.list(LOCKS.as_bytes())?;
     let tree = database.content()?.tree;
     let mut rows = BTreeMap::<_, Row>::new();

@@ -25,7 +25,7 @@ pub(super) struct Members {
 
 impl Members {
     pub(super) fn read(mount: &Mount<'_>) -> Result<Self> {
-        let listed = members::Members::read(mount)?;
+        let listed = mount.members()?;
         let is_complete = listed.names().next().is_some() || !mount.at(CONF).exists();
         Ok(Self {
             listed,

@@ -9,7 +9,7 @@ use crate::{
     history::forget::{Answer, DETAILED, DIR, Order, Outcome, Subject},
     memdb::{join, printable, split},
     merge::{paths::CONF, record::Version},
-    tools::{history::past::Past, members::Members, mount::Mount},
+    tools::{history::past::Past, mount::Mount},
 };
 
 /// How long the nodes that are online have to answer. Each of them reads all its backups.
@@ -85,7 +85,7 @@ impl Asked {
 
 /// All nodes by name. In local mode, only `corosync.conf` knows the others.
 fn nodes(past: &Past, mount: &Mount<'_>) -> Result<BTreeMap<String, Presence>> {
-    let members = Members::read(mount)?;
+    let members = mount.members()?;
     let mut nodes = BTreeMap::new();
     if let Some(list) = &members.nodelist {
         for name in list.keys() {
