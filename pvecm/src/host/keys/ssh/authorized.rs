@@ -22,6 +22,8 @@ use crate::host::{Host, wait};
 pub(crate) const JOIN_FILES: [&str; 3] = [SHARED, ledger::SHARED, ledger::IDENTITY];
 /// By these words, a joining node knows that only the member's history is in its way.
 pub(crate) const NO_HISTORY: &str = "cannot look up revoked SSH keys in the history";
+/// The field of an error of [`join_files`] that has that message.
+pub(crate) const HISTORY_FIELD: &str = "history";
 /// How long a member waits for the history before a join. The joining node waits a minute for that answer.
 const HISTORY_TIMEOUT_BEFORE: Duration = Duration::from_secs(50);
 /// The same during the join, where all of the member's steps share a minute. Little is left to fetch by then.
@@ -160,9 +162,11 @@ pub(crate) fn preview_join(
 pub(crate) fn join_files(host: &Host) -> CommandResult<BTreeMap<String, String>> {
     let found = KeyFiles::read(host)?;
     let list = String::from_utf8_lossy(&found.present()).into_owned();
-    let ledger = found
-        .ledger
-        .noting(&keys_in_history(host, true)?, Keys::new());
+    let earlier = keys_in_history(host, true).map_err(|error| {
+        let field = (HISTORY_FIELD.to_owned(), error.text().to_owned());
+        error.with_fields(vec![field])
+    })?;
+    let ledger = found.ledger.noting(&earlier, Keys::new());
     let texts = [list, ledger.text(), found.identity.unwrap_or_default()];
     Ok(JOIN_FILES
         .map(str::to_owned)

@@ -46,7 +46,7 @@ use std::time::Duration;
 
 pub use authorized::carry_over;
 pub(crate) use authorized::{
-    JOIN_FILES, NO_HISTORY, complete_ledger, join_files, keep_ledger, keep_own_key,
+    HISTORY_FIELD, JOIN_FILES, NO_HISTORY, complete_ledger, join_files, keep_ledger, keep_own_key,
     keys_in_history, keys_of_others, leave_cluster, preview_join, preview_merge,
 };
 pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
