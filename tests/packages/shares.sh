@@ -226,11 +226,20 @@ on "$cut" "rm -r $hold && systemctl daemon-reload && systemctl start pmxcfs-watc
 rolled_out nftables
 everywhere "the corrected rule is loaded" 'nft list ruleset | grep "dport 2 drop"'
 
-log "a freshly installed host, which has only its settings"
-check "the watch rebuilds the copy" n2 'systemctl stop pmxcfs-watch@nginx && rm -r /etc/nginx/cluster /var/lib/pmxcfs-shares/nginx &&
-    systemctl restart nginx && systemctl start pmxcfs-watch@nginx'
-await 60 "n2 serves" n2 "$(serves five)"
+log "a host is installed again, and restored from its backup"
+check "n2 makes a full backup" n2 'pmxcfs backup /root/pve.tar.gz'
+mv "$dir/n2/root/root/pve.tar.gz" "$dir"
+poweroff n2 90
+fresh 2
+mv "$dir/pve.tar.gz" "$dir/n2/root/root"
+check "packages install" n2 "$install curl nftables nginx python3 && $include &&
+    printf 'flush ruleset\ninclude \"/etc/nftables.d/*.nft\"\n' >/etc/nftables.conf && systemctl enable --now nftables"
+check "it is restored" n2 'pmxcfs restore-host /root/pve.tar.gz'
+await 120 "the watch rebuilds the copy, and n2 serves" n2 "$(serves five)"
+await 120 "it has the firewall too" n2 'nft list ruleset | grep "dport 2 drop"'
 rolled_out nginx
+rolled_out nftables
+healthy
 
 log "the node that has failed is removed"
 on n3 'echo nonsense >/etc/nginx/conf.d/broken.conf'
