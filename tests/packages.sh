@@ -177,10 +177,11 @@ fail() {
 }
 
 # on HOST COMMAND...: runs a shell command on a host, connected to stdin and stdout
+# 'timeout' forks instead of nsenter, which would stop for good when a shutdown stops all processes for a moment.
 on() {
     host=$1; shift
-    nsenter --target "$(cat "$dir/$host/init")" --mount --uts --ipc --net --pid --root --wd \
-        env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root DEBIAN_FRONTEND=noninteractive \
+    nsenter --target "$(cat "$dir/$host/init")" --mount --uts --ipc --net --pid --root --wd --no-fork \
+        timeout --foreground 0 env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root DEBIAN_FRONTEND=noninteractive \
         sh -c "$*"
 }
 

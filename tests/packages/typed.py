@@ -61,7 +61,9 @@ def type_in(init, command, answers):
     if child == 0:
         termios.tcsetwinsize(0, (40, 120))
         enter = ["nsenter", f"--target={init}", "--mount", "--uts", "--ipc", "--net", "--pid"]
-        shell = ["--root", "--wd", "env", "-i", "-C", "/root", "HOME=/root", "TERM=dumb"]
+        # As 'on' in packages.sh, which says why nsenter must not fork.
+        enter += ["--root", "--wd", "--no-fork", "timeout", "--foreground", "0"]
+        shell = ["env", "-i", "-C", "/root", "HOME=/root", "TERM=dumb"]
         path = "PATH=/usr/sbin:/usr/bin:/sbin:/bin"
         os.execvp(enter[0], [*enter, *shell, path, "bash", "--norc", "-i", "-c", command])
     output, seen = b"", 0
