@@ -152,6 +152,13 @@ fn interrupted_work_keeps_the_guarantees() {
     assert!(search(Shape::Three, false, "work 1", 2, true) > 1000);
 }
 
+/// n1 gets its write bits between the commit on n4 and the note of it. The caller then waits for n1.
+#[test]
+fn node_becomes_writable_while_a_change_is_under_way() {
+    let cluster = Cluster::new(Shape::Four).expect("it starts");
+    plays(&cluster, &["stop 1, work 4 after 2, start 1"]);
+}
+
 /// Plays each sequence on a copy of the cluster, and expects no finding.
 fn plays(cluster: &Cluster, sequences: &[&str]) {
     let finding = |events: &&str| {

@@ -142,6 +142,15 @@ impl Cluster {
         }
     }
 
+    /// The change whose caller still waits, if this node has applied all that the writer shows. When that caller is
+    /// answered, [`Self::judge_readers`] requires the change on this node too.
+    pub(super) fn unanswered_change(&self, node: usize) -> Option<usize> {
+        let caller = self.caller.as_ref()?;
+        let (_, change) = caller.pending.as_ref()?;
+        let (writer, own) = (self.daemon(caller.client.node)?, self.daemon(node)?);
+        change.filter(|_| own.core.tree().root().version >= writer.shown.root().version)
+    }
+
     /// Checks that no other member with a lease answers a reader without the change that a node has just acknowledged.
     fn judge_readers(&self, node: usize) -> Verdict {
         let Some(writer) = self.daemon(node).filter(|it| it.core.ours().is_some()) else {

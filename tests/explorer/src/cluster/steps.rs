@@ -344,6 +344,7 @@ impl Cluster {
         if self.is_extended() {
             self.oracle.watches(node, tree, &self.group(node))?;
         }
-        self.oracle.shows(node, tree, members)
+        self.oracle
+            .shows(node, tree, members, self.unanswered_change(node))
     }
 }

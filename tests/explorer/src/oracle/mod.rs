@@ -454,10 +454,17 @@ impl Oracle {
     }
 
     /// Checks a tree that a node shows with write bits. `members`: those whose changes it must show besides its own.
-    pub(crate) fn shows(&mut self, node: usize, tree: &Tree, members: &[usize]) -> Verdict {
+    /// `unanswered`: a change that it has applied and whose caller still waits. Its writer may show that a moment earlier.
+    pub(crate) fn shows(
+        &mut self,
+        node: usize,
+        tree: &Tree,
+        members: &[usize],
+        unanswered: Option<usize>,
+    ) -> Verdict {
         if self.goes_forward() {
             self.keeps(node, tree, self.known[node], "never back in time")?;
-            let due = self.known_to(members);
+            let due = self.known_to(members) & !unanswered.map_or(0, |at| 1 << at);
             self.keeps(node, tree, due, "write bits come with all changes")?;
         }
         let is_needless = |path: &&String| {

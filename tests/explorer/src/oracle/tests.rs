@@ -75,7 +75,7 @@ fn verdict(cluster: &Cluster, tree: &Tree) -> Option<&'static str> {
         let mut oracle = cluster.oracle.clone();
         for &node in &nodes {
             oracle.watches(node, tree, &all)?;
-            oracle.shows(node, tree, &all)?;
+            oracle.shows(node, tree, &all, None)?;
         }
         oracle.meet(&all);
         nodes
@@ -229,4 +229,18 @@ fn members_follow_the_rules_of_the_release_to_which_one_is_cut() {
         tree.find(b"priv/.merged").is_some()
     });
     assert_eq!(has_merged, [true, true, false]);
+}
+
+#[test]
+fn write_bits_need_a_change_unless_its_caller_still_waits() {
+    let cluster = after(Shape::Three, "stop 1, edit 2");
+    let rule = |unanswered| {
+        let (mut oracle, old) = (cluster.oracle.clone(), tree_of(&cluster, 0));
+        let verdict = oracle.shows(0, &old, &[0, 1, 2], unanswered);
+        verdict.err().map(|it| it.rule)
+    };
+    let edit = cluster.oracle.changes.len() - 1;
+    assert_eq!(rule(None), Some("write bits come with all changes"));
+    assert_eq!(rule(Some(edit - 1)), rule(None));
+    assert_eq!(rule(Some(edit)), None);
 }
