@@ -10,6 +10,7 @@ use PVE::Cluster;
 use Report;
 
 my ($ready, $restarted) = ('/run/stack-ready', '/run/stack-restarted');
+my ($connected, $flag) = ('/run/stack-connected', '/run/pve-cluster/cfs-restart-flag');
 
 # Waits until one of the files is there.
 sub await {
@@ -40,19 +41,22 @@ sub update_fails {
 # It must not have a connection before the restart.
 my $late = start(sub {
     await($ready);
-    await('/run/pve-cluster/cfs-restart-flag', $restarted);
+    await($flag, $restarted);
     return update_fails();
 });
 PVE::Cluster::cfs_update(1);
 PVE::Tools::file_set_contents('/etc/pve/datacenter.cfg', "keyboard: de\n");
 my $asking = start(sub {
-    my $failed = 0;
+    my $failed = update_fails();
+    open(my $file, '>', $connected) or die "$connected: $!\n";
     while (!-e $restarted) {
         $failed += update_fails();
         Time::HiRes::sleep(0.01);
     }
     return $failed;
 });
+# A first connection that overlaps the shutdown can miss the flag, and then does not wait.
+await($connected);
 report('a lock held over the restart', sub {
     PVE::Cluster::cfs_lock_storage('store', 10, sub {
         open(my $file, '>', $ready) or die "$ready: $!\n";
@@ -64,4 +68,7 @@ report('a lock held over the restart', sub {
 report('failed updates of a connected client', sub { result($asking) });
 report('failed updates of a new client', sub { result($late) });
 report('locks left', sub { [glob('/etc/pve/priv/lock/*')] });
-report('flag left', sub { -e '/run/pve-cluster/cfs-restart-flag' ? 1 : 0 });
+# The daemon removes the flag only after it has begun to answer.
+my $end = time() + 10;
+Time::HiRes::sleep(0.02) while -e $flag && time() < $end;
+report('flag left', sub { -e $flag ? 1 : 0 });
