@@ -55,7 +55,7 @@ impl MergeQueue {
         if since_fork.has_own_merge {
             later.extend(self.unapplied(trees.own));
         }
-        for row in later {
+        for row in self.with_successors(&later) {
             let mut change = self.remove(row);
             if let Some(origin) = change.as_mut().and_then(|it| it.origin.as_mut()) {
                 origin.fork = origin.fork.min(trees.fork);
@@ -164,6 +164,20 @@ impl MergeQueue {
             Phase::Creating { .. } => tree.find(change.place()).is_none(),
             Phase::Pending | Phase::Conflict(_) | Phase::Reverted => true,
         })
+    }
+
+    /// These rows and all later ones of their paths, in order. A deletion that overtook its creation would have no effect.
+    fn with_successors(&self, rows: &BTreeSet<u64>) -> Vec<u64> {
+        let mut paths = BTreeSet::new();
+        let mut all = Vec::new();
+        for (row, change) in &self.changes {
+            let own = [&change.path, change.place()];
+            if rows.contains(row) || own.iter().any(|path| paths.contains(path)) {
+                paths.extend(own);
+                all.push(*row);
+            }
+        }
+        all
     }
 
     /// Drops what is only the effect that an attempt at a waiting change had on the local tree.

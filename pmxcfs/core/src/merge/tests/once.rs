@@ -645,3 +645,30 @@ fn deletion_of_a_file_that_the_first_leader_lacks_reaches_the_next() {
     w.finish();
     assert!(!is_silently_back(&w, GUEST));
 }
+
+/// A file is created offline and deleted in local mode. Two merges of that are cut short, each by another tree.
+#[test]
+fn changes_of_one_path_keep_their_order_through_any_number_of_trees() {
+    for (first, second) in (0..10).flat_map(|first| (0..10).map(move |second| (first, second))) {
+        let mut w = away();
+        let (fork, mut cluster) = (w.base.clone(), w.base.clone());
+        Editor(&mut cluster, 1).put("other", "side");
+        w.offline().put("first", "own").rm("a");
+        (w.base, w.cluster) = (w.own.clone(), w.own.clone());
+        w.session = Some(6);
+        w.offline().rm("priv/token.cfg");
+        w.add(Scope::All, true);
+        w.run_steps(first);
+
+        w.base = fork;
+        give_up_cluster(&mut w, cluster.clone());
+        w.run_steps(second);
+
+        w.base = cluster.clone();
+        w.own = std::mem::replace(&mut w.cluster, cluster);
+        w.session = Some(9);
+        w.add(Scope::All, true);
+        w.finish();
+        assert!(!is_silently_back(&w, "priv/token.cfg"), "{first}, {second}");
+    }
+}
