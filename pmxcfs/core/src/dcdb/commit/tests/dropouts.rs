@@ -132,6 +132,24 @@ fn changes_that_two_nodes_acknowledge_under_one_version_are_both_kept() {
 }
 
 #[test]
+fn change_that_a_dropout_has_acknowledged_outlasts_its_repair() {
+    for goes_on in [false, true] {
+        for (mut c, session) in shared_sessions() {
+            let others = Vec::from_iter(c.nodes.iter().skip(2).map(|node| node.id));
+            c.form(&others, &others);
+            split_while_writing(&mut c, false);
+            if goes_on {
+                c.make(1, [create("a")]).make(2, [create("b")]);
+            }
+            repair_with_ledger(&mut c, 2, None);
+            let (shown, conflicts) = c.force(&[1, 2]).meet(["two"]);
+            let is_kept = shown[0] || conflicts.contains(&"two".into());
+            assert!(is_kept, "{session}, {goes_on}: {conflicts:?}");
+        }
+    }
+}
+
+#[test]
 fn file_that_a_dropout_has_deleted_is_listed_if_the_leader_has_it_under_a_later_version() {
     for (mut c, session) in shared_sessions() {
         let others = Vec::from_iter(c.nodes.iter().skip(2).map(|node| node.id));
