@@ -26,8 +26,12 @@ pub(super) const DATABASE_DIR: &str = "var/lib/pve-cluster";
 const DISK: &str = "size=160m";
 
 /// Errors of pmxcfs that follow from a full disk, and from a write that arrives when the node has just
-/// lost quorum.
-const EXPECTED: [&str; 2] = ["could not be written", "could not be applied"];
+/// lost quorum. Only `write` and `truncate` look for space, so their caller has had that error before the log repeats it.
+const EXPECTED: [&str; 3] = [
+    "could not be written",
+    "could not be applied",
+    "cannot find space for a change",
+];
 /// Parts of lines of lower levels in which pmxcfs reports a defect.
 const INTERNAL: [&str; 3] = [
     "panicked",
@@ -227,6 +231,11 @@ mod tests {
             " WARN pmxcfs::cluster::run: node lost quorum: no connection to n1"
         ));
         assert!(line("ERROR pmxcfs::cluster::run: something new"));
+        let late = "ERROR pmxcfs::daemon::texts: writes to 'a' could not be published after its last close";
+        assert!(!line(&format!(
+            "{late}: cannot find space for a change in 'config.db-wal'"
+        )));
+        assert!(line(&format!("{late}: no quorum")));
         assert!(line(
             " WARN pmxcfs: this node's tree differs from the one that was verified"
         ));
