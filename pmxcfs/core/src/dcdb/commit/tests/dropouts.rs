@@ -133,7 +133,7 @@ fn changes_that_two_nodes_acknowledge_under_one_version_are_both_kept() {
 
 #[test]
 fn change_that_a_dropout_has_acknowledged_outlasts_its_repair() {
-    for goes_on in [false, true] {
+    for (goes_on, works_later) in [(false, false), (true, false), (false, true), (true, true)] {
         for (mut c, session) in shared_sessions() {
             let others = Vec::from_iter(c.nodes.iter().skip(2).map(|node| node.id));
             c.form(&others, &others);
@@ -142,9 +142,15 @@ fn change_that_a_dropout_has_acknowledged_outlasts_its_repair() {
                 c.make(1, [create("a")]).make(2, [create("b")]);
             }
             repair_with_ledger(&mut c, 2, None);
+            if works_later {
+                c.force(&[2]).make(2, [create("later")]);
+            }
             let (shown, conflicts) = c.force(&[1, 2]).meet(["two"]);
             let is_kept = shown[0] || conflicts.contains(&"two".into());
-            assert!(is_kept, "{session}, {goes_on}: {conflicts:?}");
+            assert!(
+                is_kept,
+                "{session}, {goes_on}, {works_later}: {conflicts:?}"
+            );
         }
     }
 }

@@ -105,13 +105,12 @@ impl Meeting<'_> {
     /// then differ although session and version are the same.
     pub(super) fn doubt_dropout(&self, doubt: &mut Uncertainty, fork: Fork) {
         let (lineage, version) = (self.lineage, self.own.version());
-        let base = match (lineage.offline, lineage.trust) {
-            (Some(offline), _) => offline.base,
-            // A repair forgets which changes were offline, so any that is not proven may have been.
-            (None, Trust::Repaired { .. }) => capped(version, non_zero(self.marks.proven)),
-            (None, _) => version,
-        };
+        let mut base = lineage.offline.map_or(version, |offline| offline.base);
         let proven = non_zero(self.marks.proven).filter(|it| *it < base);
+        if lineage.was_repaired_since(fork.version) {
+            // A repair forgets which changes were offline, so any that is not proven may have been.
+            base = proven.unwrap_or(base);
+        }
         let last_online = lineage.last_online(version);
         let agreed = fork.disputed_after.or(proven).unwrap_or(base);
         doubt.unproven = Some((agreed, last_online));
