@@ -23,17 +23,21 @@ use crate::numbers::TreeVersion;
 const OVERRULED: &str = "a node that was away overwrote the cluster's version with it";
 const RESTORED: &str = "a node that was away deleted it, and the cluster restored it";
 
-/// The highest version of an entry that is identical in both trees; 0 if there is none.
-pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree) -> TreeVersion {
-    newest_identical(own, cluster, |_| true)
+/// The highest version, up to `last`, of an entry that is identical in both trees; 0 if there is none.
+pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree, last: TreeVersion) -> TreeVersion {
+    newest_identical(own, cluster, |entry| entry.changed() <= last)
 }
 
 /// [`estimate_fork`] without the entries of local mode. Those do not name their node, so two nodes can make the same one.
-pub(crate) fn earliest_fork(own: &Tree, cluster: &Tree) -> TreeVersion {
-    newest_identical(own, cluster, |entry| entry.writer != 0)
+pub(crate) fn earliest_fork(own: &Tree, cluster: &Tree, last: TreeVersion) -> TreeVersion {
+    newest_identical(own, cluster, |it| it.changed() <= last && it.writer != 0)
 }
 
-fn newest_identical(own: &Tree, cluster: &Tree, counts: fn(&TreeEntry) -> bool) -> TreeVersion {
+fn newest_identical(
+    own: &Tree,
+    cluster: &Tree,
+    counts: impl Fn(&TreeEntry) -> bool,
+) -> TreeVersion {
     let entries = own.entries().values().filter(|it| counts(it));
     let identical = entries.filter(|it| cluster.get(it.inode) == Some(it));
     identical.map(|it| it.changed()).max().unwrap_or_default()
@@ -47,7 +51,7 @@ pub(super) fn changes(
     has_merged_alone: bool,
 ) -> Vec<OfflineChange> {
     let agreed = if has_merged_alone && trees.scope == Scope::All {
-        estimate_fork(trees.own, trees.cluster)
+        estimate_fork(trees.own, trees.cluster, trees.own.version())
     } else {
         trees.fork
     };

@@ -456,6 +456,7 @@ fn fork_is_highest_common_entry() {
     let mut w = world();
     w.offline().put("a", "own");
     w.online().put("c", "theirs");
-    assert_eq!(estimate_fork(&w.own, &w.cluster), w.base.version());
-    assert_eq!(estimate_fork(&w.own, &Tree::new()), TreeVersion::ZERO);
+    let last = w.own.version();
+    assert_eq!(estimate_fork(&w.own, &w.cluster, last), w.base.version());
+    assert_eq!(estimate_fork(&w.own, &Tree::new(), last), TreeVersion::ZERO);
 }

@@ -133,14 +133,23 @@ impl<'a> Meeting<'a> {
         leader: &'a Leader,
     ) -> Self {
         let fork = |theirs| lineage.fork(own.version(), theirs, new.version());
+        let fork = leader.lineage().and_then(fork);
+        // Trees that have parted can get an identical entry, if one change is merged into both. But another program
+        // may have joined them again, which no lineage shows.
+        let last = match (fork, lineage.trust) {
+            (Some(fork), Trust::Verified | Trust::Repaired { .. }) if !fork.is_forgotten => {
+                fork.session_end
+            }
+            _ => own.version(),
+        };
         Self {
             own,
             lineage,
             marks,
             new,
             leader,
-            fork: leader.lineage().and_then(fork),
-            estimate: estimate_fork(own, new),
+            fork,
+            estimate: estimate_fork(own, new, last),
         }
     }
 
@@ -150,7 +159,7 @@ impl<'a> Meeting<'a> {
         let kept = self.fork.map_or(TreeVersion::ZERO, |fork| fork.version);
         let case = self.idle_side().unwrap_or_else(|| self.classify());
         let merge = self.row(case);
-        let earliest = earliest_fork(self.own, self.new).max(kept);
+        let earliest = earliest_fork(self.own, self.new, self.estimate).max(kept);
         let mut doubt = self.doubt(earliest);
         let is_doubted = doubt != Uncertainty::default();
         let nothing = is_doubted.then_some((version, Scope::Unverified { until: version }));
@@ -484,6 +493,26 @@ mod tests {
             lineage(1, TreeVersion::ZERO, 1),
         );
         assert_eq!(plan.doubt.above, Some(base));
+    }
+
+    /// Two merges of one change have made the same entry in both trees, after they had parted.
+    #[test]
+    fn identical_entry_does_not_hide_the_earlier_changes_of_a_repaired_node() {
+        let (old, new) = (
+            tree(&["common", "own", "same"]),
+            tree(&["common", "theirs", "same"]),
+        );
+        let fork = new.version().previous().previous();
+        let [mut own, theirs] = [2, 3].map(|session| {
+            let mut parted = lineage(1, TreeVersion::ZERO, 1);
+            parted.spans.extend(lineage(session, fork, 0).spans);
+            parted
+        });
+        let until = old.version();
+        (own.trust, own.repaired) = (Trust::Repaired { until }, Some(until));
+        let plan = plan((&old, &new), &own, committed(&old), theirs);
+        assert_eq!(plan.merge, Some((fork, Scope::Repaired { until })));
+        assert_eq!(plan.doubt.above, Some(fork));
     }
 
     /// The node has never been in a majority, and its tree shares no entry with the leader's.
