@@ -308,8 +308,9 @@ fn stop_syncs_log_and_database_once() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Node::start(dir.path(), limits(SLOW));
     node.change(310, 1);
-    node.storage.syncer().sync().unwrap();
+    // In this order: a checkpoint that commits have passed asks for another sync when it ends.
     drop(node.storage.logged.wait_until_idle(false));
+    node.storage.syncer().sync().unwrap();
     node.syncs.take();
     drop(node.storage);
     assert_eq!(node.syncs.take(), [DB_FILE, LOG]);
