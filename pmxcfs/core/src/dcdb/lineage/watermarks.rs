@@ -9,7 +9,7 @@ pub(super) struct Watermarks {
     pub(super) committed: TreeVersion,
     /// Committed, according to the last leader.
     pub(super) leader_committed: TreeVersion,
-    /// No caller anywhere was told of the success of a later change.
+    /// No caller anywhere was told of the success of a later change, as long as the writers have waited for this member.
     pub(super) maybe_confirmed: TreeVersion,
     /// Known to be in the order of the ring; 0 if that is not recorded. The ledger keeps it.
     pub(super) proven: TreeVersion,

@@ -175,8 +175,9 @@ impl<'a> Meeting<'a> {
         {
             doubt = Uncertainty::default();
         }
-        let has_kept_all =
-            !doubt.is_cluster_damaged && self.marks.maybe_confirmed.min(version) <= kept;
+        // A majority does not wait for a member without a lease, so it may have answered the callers of any proven change.
+        let answered = self.marks.maybe_confirmed.max(self.marks.proven);
+        let has_kept_all = !doubt.is_cluster_damaged && answered.min(version) <= kept;
         MergePlan {
             may_lose: match (self.lineage.trust, merge, self.fork) {
                 (Trust::Verified, Some(_), _) => true,
@@ -471,6 +472,21 @@ mod tests {
         ] {
             let plan = plan((&old, &new), &own, marks, lineage(2, start, term));
             assert_eq!(plan.doubt.above, above, "{start} {term}");
+        }
+    }
+
+    /// The majority has answered a caller without waiting for this member, and has then lost the change with its power.
+    #[test]
+    fn proven_change_that_the_leader_lacks_is_not_dropped_silently() {
+        let (old, new) = (tree(&["common", "own"]), tree(&["common"]));
+        let fork = new.version();
+        let own = lineage(1, TreeVersion::ZERO, 1);
+        let mut theirs = own.clone();
+        theirs.spans.extend(lineage(2, fork, 2).spans);
+        for (proven, may_lose) in [(old.version(), true), (fork, false)] {
+            let marks = marks(fork, fork, proven);
+            let plan = plan((&old, &new), &own, marks, theirs.clone());
+            assert_eq!((plan.merge, plan.may_lose), (None, may_lose));
         }
     }
 
