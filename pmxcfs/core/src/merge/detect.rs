@@ -51,7 +51,7 @@ pub(super) fn changes(
     has_merged_alone: bool,
 ) -> Vec<OfflineChange> {
     let agreed = if has_merged_alone && trees.scope == Scope::All {
-        estimate_fork(trees.own, trees.cluster, trees.own.version())
+        estimate_fork(trees.own, trees.cluster, trees.fork)
     } else {
         trees.fork
     };

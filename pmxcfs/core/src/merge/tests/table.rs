@@ -419,19 +419,26 @@ fn takeover_swaps_roles() {
 #[test]
 fn merged_file_is_listed_once_unless_the_cluster_has_it_in_the_same_directory() {
     let create = |path: &str| Op::Create { path: bytes(path) };
-    for (theirs, is_doubted, listed) in [
-        ("dir/new", false, 0),
-        ("priv/new", false, 1),
-        ("priv/new", true, 1),
+    for (theirs, is_doubted, has_later_twin, listed) in [
+        ("dir/new", false, false, 0),
+        ("priv/new", false, false, 1),
+        ("priv/new", true, false, 1),
+        ("priv/new", false, true, 1),
     ] {
         let mut w = world();
         w.doubt.above = is_doubted.then(|| w.own.version());
         w.offline().run(&create("dir/new"));
         w.online().run(&create(theirs));
+        let fork = w.own.version();
+        if has_later_twin {
+            // Two merges of one change make the same entry in trees that have parted.
+            Editor(&mut w.own, 1).run(&create("twin"));
+            w.online().run(&create("twin"));
+        }
         let trees = Divergence {
             own: &w.own,
             cluster: &w.cluster,
-            fork: w.own.version(),
+            fork,
             doubt: w.doubt,
             base: None,
             scope: Scope::All,
@@ -446,7 +453,7 @@ fn merged_file_is_listed_once_unless_the_cluster_has_it_in_the_same_directory() 
         assert_eq!(
             own.filter(|it| it.is_conflict()).count(),
             listed,
-            "{theirs} {is_doubted}"
+            "{theirs} {is_doubted} {has_later_twin}"
         );
     }
 }
