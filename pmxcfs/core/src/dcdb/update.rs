@@ -21,13 +21,13 @@ pub(super) fn drops_unexplained(old: &Tree, new: &Tree) -> bool {
     let is_later = |entry: &Arc<TreeEntry>| entry.version > old.root().version && entry.writer != 0;
     let is_dropped = |entry: &TreeEntry| {
         let path = old.path_of(entry.inode).unwrap_or_default();
-        let successors = [new.find(&path), new.get(entry.inode)];
         // Only this node may have what was changed last in local mode.
         let is_local = entry.writer == 0 && old.root().writer == 0;
-        let follows = |other: &&Arc<TreeEntry>| {
-            other.content == entry.content || (is_later(other) && !is_local)
-        };
-        !is_lock_path(&path) && !successors.iter().flatten().any(follows)
+        let is_same = |other: &Arc<TreeEntry>| other.content == entry.content;
+        let follows = |other| is_same(other) || (is_later(other) && !is_local);
+        // Trees that have parted use the same inodes for different files, so only its text shows that a file was moved.
+        let is_moved = entry.size() > 0 && new.get(entry.inode).is_some_and(is_same);
+        !(is_lock_path(&path) || is_moved || new.find(&path).is_some_and(follows))
     };
     old.entries().diff(new.entries()).any(|item| match item {
         DiffItem::Add(..) => false,
@@ -98,4 +98,26 @@ pub(super) fn entry_from(update: UpdateEntry, described: Option<Digest>) -> Tree
 pub(super) fn holds_the_same(old: &TreeEntry, new: &TreeEntry) -> bool {
     let place = |entry: &TreeEntry| (entry.inode, entry.parent, entry.version);
     place(old) == place(new) && old.name == new.name && old.content == new.content
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_support::{built, create, mkdir, put, rename, stamp, touch};
+
+    /// Trees that have parted give the same inode to the first entry that each creates.
+    #[test]
+    fn other_entry_with_the_same_inode_explains_no_loss() {
+        let tree = |ops: &[_]| built(stamp(1, 1), ops);
+        let written = [create("own"), put("own", "text")];
+        let other = [create("other"), put("other", "a"), put("other", "b")];
+        assert!(drops_unexplained(&tree(&written), &tree(&other)));
+        for make in [create, mkdir] {
+            let other = [make("other"), touch("other", 2)];
+            assert!(drops_unexplained(&tree(&[make("own")]), &tree(&other)));
+        }
+
+        let moved = [&written[..], &[rename("own", "moved")]].concat();
+        assert!(!drops_unexplained(&tree(&written), &tree(&moved)));
+    }
 }
