@@ -4,6 +4,7 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, BufRead, Read};
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
@@ -183,10 +184,18 @@ pub fn failed(what: &str, path: &Path, error: &io::Error) -> CommandError {
     )
 }
 
-/// Path of the temporary file that replaces `path`.
+/// Path of the temporary file with which this thread replaces `path`.
+///
+/// It has Proxmox VE's form, `NAME.tmp.DIGITS`, by which the daemon knows such files. The number is random, because
+/// threads share a PID, and so can processes on different nodes.
 pub fn temporary(path: &Path) -> PathBuf {
+    thread_local! {
+        static RANDOM: RandomState = RandomState::new();
+    }
+    // A forked process inherits the state.
+    let number = RANDOM.with(|random| random.hash_one(std::process::id())) >> 32;
     let mut name = path.as_os_str().to_owned();
-    name.push(format!(".tmp.{}", std::process::id()));
+    name.push(format!(".tmp.{number}"));
     name.into()
 }
 
@@ -243,6 +252,21 @@ mod tests {
             Ok(false)
         );
         assert_eq!(read(&path).unwrap().unwrap(), b"1");
+        assert_eq!(names(dir.path()).unwrap(), ["a"]);
+    }
+
+    /// Threads have the same PID, and so may processes on different nodes.
+    #[test]
+    fn writers_with_one_pid_do_not_disturb_each_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a");
+        let overtake = || {
+            let other = || replace(&path, b"quick", SECRET);
+            let done = std::thread::scope(|scope| scope.spawn(other).join().unwrap());
+            done.map_err(io::Error::other)
+        };
+        assert_eq!(put(&path, &b"slow"[..], SECRET, None, overtake), Ok(()));
+        assert_eq!(read(&path).unwrap().unwrap(), b"slow");
         assert_eq!(names(dir.path()).unwrap(), ["a"]);
     }
 
