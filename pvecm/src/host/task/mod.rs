@@ -24,7 +24,7 @@ use self::log::{Page, last_line};
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::PATH;
-use crate::host::files::{failed, make_directory};
+use crate::host::files::{failed, make_directory, temporary};
 use crate::host::{Host, Paths, services, unix_time};
 
 /// Directory of the logs.
@@ -149,7 +149,7 @@ pub fn start(host: &Host, program: &Path, work: Work) -> CommandResult<Upid> {
     let logs = host.paths.at(LOGS).join(format!("{:X}", start & 0xf));
     make_room(host, &logs)?;
     // The log's name contains the PID, which is not known yet.
-    let unnamed = logs.join(format!(".starting.{}.{start}", std::process::id()));
+    let unnamed = temporary(&logs.join(".starting"));
     let log = new_log(&unnamed).map_err(|error| failed("make the log", &unnamed, &error))?;
     let apart = services::scope_prefix(&host.paths, &format!("task {} of pvecm", work.kind));
     let started = spawn(&apart, program, &work, log);
@@ -346,6 +346,17 @@ mod tests {
         ]);
         let shown: Value = serde_json::from_slice(&text).unwrap();
         assert_eq!(shown, json!({"data": lines, "total": 3}));
+    }
+
+    #[test]
+    fn tasks_start_at_the_same_time() {
+        let host = TestNode::new("n1", &[]);
+        let together = std::sync::Barrier::new(8);
+        let results = crate::host::parallel::map(&[(); 8], |()| {
+            together.wait();
+            run(&host, "true", "").1["exitstatus"].clone()
+        });
+        assert_eq!(results, vec![Some(json!("OK")); 8]);
     }
 
     #[test]
