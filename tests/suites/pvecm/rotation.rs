@@ -287,6 +287,21 @@ fn removed_node_finds_each_secret_refused() {
     only_new_key_joins_ring(&nodes);
 }
 
+/// The daemons have Corosync reload its configuration a second after a change.
+#[test]
+fn pending_reload_is_awaited() {
+    let nodes = or_skip!(serving(&[Corosync, Lite]));
+    let raise = "sed -i 's/config_version: /&1/'";
+    let plan = nodes.host(1).run(&format!(
+        "{raise} /etc/pve/corosync.conf && pvecm rotate-keys --dry-run"
+    ));
+    assert_contains(&plan, "would replace Corosync's key");
+
+    nodes.host(2).run(&format!("{raise} {CONF}"));
+    let refusal = "node 'n2': its Corosync does not have the cluster's corosync.conf";
+    fails_with(&nodes, 1, "rotate-keys", 2, refusal);
+}
+
 #[test]
 #[ignore = "takes minutes"]
 fn command_is_killed_in_each_step() {

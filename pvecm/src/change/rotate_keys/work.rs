@@ -10,7 +10,7 @@ use super::nodes::{Facts, Outcome, Task};
 use super::ring_key;
 use crate::change::certs::under_locks;
 use crate::change::step::Node;
-use crate::change::{node_lock, proxmox_ve};
+use crate::change::{apply_conf, node_lock, proxmox_ve};
 use crate::cluster::value::{NodeName, listed};
 use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::ring;
@@ -108,14 +108,21 @@ fn check(Node { host, machine }: Node<'_>) -> CommandResult {
         ));
     }
     // A Corosync that refuses to reload its file would keep the old key.
-    let conf = clusterconf::read(host)?;
-    if clusterconf::read_local(host)? != conf
-        || machine.ring().active_version() != Some(conf.version())
-    {
-        return refused(
-            "its Corosync does not have the cluster's corosync.conf: run 'pvecm doctor' there",
-        );
-    }
+    let need_applied = || {
+        let conf = clusterconf::read(host)?;
+        if clusterconf::read_local(host)? != conf
+            || machine.ring().active_version() != Some(conf.version())
+        {
+            return refused(
+                "its Corosync does not have the cluster's corosync.conf: run 'pvecm doctor' there",
+            );
+        }
+        Ok(())
+    };
+    // A reload may still be pending, such as one that an interrupted run has caused.
+    apply_conf::await_applied(machine, || {
+        Vec::from_iter(need_applied().err().map(|it| it.to_string()))
+    })?;
     let directory = host.paths.corosync("");
     let writable = access(&directory, AccessFlags::W_OK);
     writable.map_err(|error| files::failed("write to", &directory, &error.into()))?;
