@@ -17,7 +17,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::command::program;
 use crate::host::corosync::ring;
 use crate::host::keys::ssh::keys::Keys;
-use crate::host::keys::{ssh, updatecerts};
+use crate::host::keys::{rotation, ssh, updatecerts};
 use crate::host::lock::{ClusterLock, NodeLock};
 use crate::host::remote::info::Admitted;
 use crate::host::system::{Machine, ThisMachine, await_version, online_nodes, poll_for};
@@ -80,7 +80,9 @@ pub fn run(host: &Host, args: &Addnode) -> CommandResult {
     if args.dry_run {
         change::warn_interrupted(host);
         pve::need_quorum(&host.paths)?;
-        let decision = decide(host, &machine, args, History::Required)?;
+        // Before the request is looked at: a node that joins over SSH asks for this with a dry run.
+        let former = FormerKeys::look_up(host, args, History::Required)?;
+        let decision = decide(host, &machine, args, former)?;
         let keys = host.with_ssh(|| ssh::preview_merge(host))?;
         for warning in decision.warnings.iter().chain(&keys) {
             notice(warning);
@@ -121,8 +123,8 @@ pub(crate) fn admit_with(
     history: History,
 ) -> CommandResult<Admitted> {
     pve::need_quorum(&host.paths)?;
-    let (_node_lock, conf_lock) = take_turn(host, machine, &args.node)?;
-    let mut decision = decide(host, machine, args, history)?;
+    let (former, _node_lock, conf_lock) = take_turn(host, machine, args, history)?;
+    let mut decision = decide(host, machine, args, former)?;
     let key = host.paths.corosync("authkey");
     let authkey = files::read(&key)?.ok_or_else(|| {
         CommandError::refused(format!(
@@ -238,24 +240,27 @@ impl Addition<'_> {
 fn take_turn(
     host: &Host,
     machine: &dyn Machine,
-    name: &NodeName,
-) -> CommandResult<(NodeLock, Option<ClusterLock>)> {
+    args: &Addnode,
+    history: History,
+) -> CommandResult<(FormerKeys, NodeLock, Option<ClusterLock>)> {
     let is_turn = || {
         // Waiting does not repair an invalid configuration.
         let conf = clusterconf::read(host);
         conf.map_or(true, |conf| {
-            member::on_probation(&conf, name.as_str()).is_empty()
+            member::on_probation(&conf, args.node.as_str()).is_empty()
         })
     };
     let lock = || {
+        // As late as possible, but not under the locks: it can take longer than other commands wait for them.
+        let former = FormerKeys::look_up(host, args, history)?;
         let node_lock = change::begin(host)?;
-        Ok((node_lock, clusterconf::lock(host)?))
+        Ok((former, node_lock, clusterconf::lock(host)?))
     };
     in_turn(machine, machine.time_limit(TURN), is_turn, lock)
 }
 
 /// Takes the lock once no other node is joining, and checks that again under the lock. Waits no
-/// longer than `timeout`: a node that never comes online does not block the others.
+/// longer than `timeout` for such nodes: one that never comes online does not block the others.
 fn in_turn<L>(
     machine: &dyn Machine,
     timeout: Duration,
@@ -263,12 +268,13 @@ fn in_turn<L>(
     mut lock: impl FnMut() -> CommandResult<L>,
 ) -> CommandResult<L> {
     let _waiting = waiting("other nodes to finish joining");
-    let end = wait::now() + timeout;
+    let mut left = timeout;
     loop {
-        let left = end.saturating_duration_since(wait::now());
+        let begun = wait::now();
         poll_for(machine, left, || is_turn().then_some(()))?;
+        left = left.saturating_sub(wait::now() - begun);
         let locked = lock()?;
-        if is_turn() || wait::now() >= end {
+        if is_turn() || left.is_zero() {
             return Ok(locked);
         }
     }
@@ -372,36 +378,44 @@ struct Decision {
     warnings: Vec<String>,
 }
 
-/// Without the history, the new node could bring back keys that the cluster has revoked.
-fn former_keys(
-    host: &Host,
-    args: &Addnode,
-    history: History,
-    warnings: &mut Vec<String>,
-) -> CommandResult<Keys> {
-    ssh::keys_in_history(host, args.dry_run).or_else(|failure| {
-        if history == History::Required && !args.force {
-            return Err(CommandError::refused(format!(
-                "{failure}; try again, or use --force and check the keys that the new node brings"
-            )));
-        }
-        warnings.push(format!(
-            "{failure}; check the keys that the new node brings"
-        ));
-        Ok(Keys::new())
-    })
+/// The SSH keys that the history of the cluster's file has.
+struct FormerKeys {
+    keys: Keys,
+    /// Why they are unknown.
+    warning: Option<String>,
+}
+
+impl FormerKeys {
+    /// Without the history, the new node could bring back keys that the cluster has revoked.
+    fn look_up(host: &Host, args: &Addnode, history: History) -> CommandResult<Self> {
+        // The wait would be in vain.
+        rotation::need_none(&host.paths)?;
+        let _waiting = waiting("the history of root's SSH keys");
+        let (keys, warning) = match ssh::keys_in_history(host, args.dry_run) {
+            Ok(keys) => (keys, None),
+            Err(failure) if history == History::Required && !args.force => {
+                return Err(CommandError::refused(format!(
+                    "{failure}; try again, or use --force and check the keys that the new node brings"
+                )));
+            }
+            Err(failure) => {
+                let warning = format!("{failure}; check the keys that the new node brings");
+                (Keys::new(), Some(warning))
+            }
+        };
+        Ok(Self { keys, warning })
+    }
 }
 
 fn decide(
     host: &Host,
     machine: &dyn Machine,
     args: &Addnode,
-    history: History,
+    former: FormerKeys,
 ) -> CommandResult<Decision> {
-    crate::host::keys::rotation::need_none(&host.paths)?;
+    rotation::need_none(&host.paths)?;
     let (old, mut warnings) = clusterconf::verified(host)?;
-    // Before the request is looked at: a node that joins over SSH asks for this with a dry run.
-    let former_keys = former_keys(host, args, history, &mut warnings)?;
+    warnings.extend(former.warning);
     let mut conf = old.clone();
     let links = clusterconf::resolved(&conf, ClusterConf::addresses(&args.links.given()))?;
     let present = online_nodes(machine, &conf)?;
@@ -435,7 +449,7 @@ fn decide(
         admission,
         old,
         new: conf,
-        former_keys,
+        former_keys: former.keys,
         warnings,
     })
 }
@@ -521,6 +535,16 @@ mod tests {
         assert_eq!(locked, 2);
         // A node that never comes online is not waited for.
         in_turn(&machine, Duration::ZERO, || false, || Ok(())).unwrap();
+    }
+
+    #[test]
+    fn slow_lock_does_not_shorten_wait_for_added_node() {
+        let timeout = Duration::from_secs(1);
+        let mut is_turn = [true, false, true, true].into_iter();
+        let lock = || Ok(wait::until(timeout, || None::<()>));
+        let machine = ThisMachine::unwatched();
+        in_turn(&machine, timeout, || is_turn.next().unwrap(), lock).unwrap();
+        assert_eq!(is_turn.next(), None);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::error::{CommandResult, code};
 use crate::host::changes::{Changes, Mode};
 use crate::host::keys::ssh;
 use crate::host::keys::token::{TokenRefused, Tokens};
-use crate::host::lock::{ClusterLock, SHARED_FILES};
+use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
 use crate::host::system::online_nodes;
 use crate::host::test_node::{Tree, tree};
 use crate::host::undo::journal;
@@ -143,6 +143,35 @@ fn history_that_does_not_answer_stops_join() {
     // A daemon that does not finish its fetch.
     let _daemon = UnixListener::bind(history.join("fetch.sock")).unwrap();
     assert_refuses_join(&node, "it has not answered");
+}
+
+/// Other commands wait only ten seconds for a lock, and a busy history can take longer.
+#[test]
+fn join_holds_no_lock_while_it_waits_for_history() {
+    let node = member();
+    let paths = &node.host.paths;
+    let history = paths.database("history");
+    fs::create_dir_all(&history).unwrap();
+    let daemon = UnixListener::bind(history.join("fetch.sock")).unwrap();
+    let locks = || {
+        let _reader = daemon.accept().unwrap();
+        let is_held = NodeLock::is_held(&paths.at("var/lock/pvecm.lock"));
+        (is_held, paths.locks().read_dir().unwrap().count())
+    };
+    let held = std::thread::scope(|scope| {
+        let held = scope.spawn(locks);
+        admit(&node, &format!("{JOIN} --force")).unwrap();
+        held.join().unwrap()
+    });
+    assert_eq!(held, (false, 0));
+}
+
+#[test]
+fn rotation_stops_join_before_history_is_read() {
+    let node = member();
+    fs::create_dir_all(node.host.paths.database("history/1.log")).unwrap();
+    node.host.write("etc/pve/priv/rotate-keys.unfinished", "");
+    admit(&node, JOIN).assert_fails("rotate-keys");
 }
 
 #[test]

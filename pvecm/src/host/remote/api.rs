@@ -229,6 +229,17 @@ impl<'a> Session<'a> {
         self.client.call(self.trust, &call)
     }
 
+    /// The member answers once it has fetched the history of the other nodes.
+    fn ask_for_key_files(&self) -> Option<Reply> {
+        let call = Call {
+            method: Method::GET,
+            path: "/pvecm/ssh-keys",
+            headers: &self.headers,
+            form: &[],
+        };
+        self.client.call_patiently(self.trust, &call).ok()
+    }
+
     /// Posts the request of a join. A member rejects the optional parameters that it does not know, and is asked again without them.
     fn ask_to_join(
         &self,
@@ -377,12 +388,12 @@ impl Peer for Session<'_> {
     }
 
     fn key_files(&mut self) -> Option<BTreeMap<String, String>> {
-        let reply = self.call(Method::GET, "/pvecm/ssh-keys", &[]).ok()?;
+        let reply = self.ask_for_key_files()?;
         serde_json::from_value(data(&reply)?.clone()).ok()
     }
 
     fn history_fault(&mut self, _: &NodeName) -> Option<String> {
-        let reply = self.call(Method::GET, "/pvecm/ssh-keys", &[]).ok()?;
+        let reply = self.ask_for_key_files()?;
         if let Some(fault) = text(&reply.body["errors"][HISTORY_FIELD]) {
             return Some(one_line(&fault).into_owned());
         }

@@ -33,6 +33,8 @@ use crate::host::unix_time;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a response: the member waits for two locks, ten seconds each.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for the response to a join or its withdrawal. A member also waits for its history and for other joins.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time limit for the response to a long task; the server ends a connection after five minutes.
 const LONG_TIMEOUT: Duration = Duration::from_secs(280);
 /// Maximum size of a response; the largest contains a configuration and a key.
@@ -186,13 +188,13 @@ impl<'a> Client<'a> {
         Self { is_patient, ..self }
     }
 
-    /// Runs a call that cannot be interrupted, for rollbacks.
+    /// Runs a call that cannot be interrupted, for a join and its rollback.
     ///
     /// # Errors
     /// As for [`Client::call`].
     pub fn call_uninterrupted(&self, trust: Trust, call: &Call<'_>) -> Result<Reply, CallError> {
         self.ignores_interrupts.set(true);
-        let reply = self.call(trust, call);
+        let reply = self.call_within(JOIN_TIMEOUT, trust, call);
         self.ignores_interrupts.set(false);
         reply
     }
@@ -208,17 +210,32 @@ impl<'a> Client<'a> {
     /// # Errors
     /// If there is no response. An HTTP error is a response.
     pub fn call(&self, trust: Trust, call: &Call<'_>) -> Result<Reply, CallError> {
+        match self.is_patient {
+            true => self.call_patiently(trust, call),
+            false => self.call_within(ANSWER_TIMEOUT, trust, call),
+        }
+    }
+
+    /// Runs a call that starts a long task.
+    pub(crate) fn call_patiently(&self, trust: Trust, call: &Call<'_>) -> Result<Reply, CallError> {
+        self.call_within(LONG_TIMEOUT, trust, call)
+    }
+
+    fn call_within(
+        &self,
+        timeout: Duration,
+        trust: Trust,
+        call: &Call<'_>,
+    ) -> Result<Reply, CallError> {
         let _waiting = waiting(&format!("a response from '{}'", self.target.host));
         let stream = self.connect(trust)?;
         let request = request(&self.target, "/api2/json", call)?;
         let exchange = Box::pin(exchange(stream, request));
-        let response = match self.is_patient {
-            true => self.wait(LONG_TIMEOUT, exchange, || {
-                CallError::Broken(format!("none within {} seconds", LONG_TIMEOUT.as_secs()))
-            }),
-            false => self.wait(ANSWER_TIMEOUT, exchange, || CallError::Late),
+        let late = || match timeout {
+            ANSWER_TIMEOUT => CallError::Late,
+            _ => CallError::Broken(format!("none within {} seconds", timeout.as_secs())),
         };
-        reply(&response?)
+        reply(&self.wait(timeout, exchange, late)?)
     }
 
     /// Requests the first page, without credentials and from whoever answers. `timeout` limits the connection,

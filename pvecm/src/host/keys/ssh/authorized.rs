@@ -24,10 +24,11 @@ pub(crate) const JOIN_FILES: [&str; 3] = [SHARED, ledger::SHARED, ledger::IDENTI
 pub(crate) const NO_HISTORY: &str = "cannot look up revoked SSH keys in the history";
 /// The field of an error of [`join_files`] that has that message.
 pub(crate) const HISTORY_FIELD: &str = "history";
-/// How long a member waits for the history before a join. The joining node waits a minute for that answer.
-const HISTORY_TIMEOUT_BEFORE: Duration = Duration::from_secs(50);
-/// The same during the join, where all of the member's steps share a minute. Little is left to fetch by then.
-const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a member waits for the history before a join. It fetches all that it lacks, which can take minutes. That
+/// request changes nothing, so it does no harm if the joining node gives up earlier.
+const HISTORY_TIMEOUT_BEFORE: Duration = Duration::from_secs(240);
+/// The same during the join, when only the changes since then are left to fetch. Older nodes wait a minute for that answer.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Merges the keys, and updates the copy or creates the link.
 pub(super) fn merge(changes: &mut Changes<'_>) -> CommandResult {
