@@ -21,8 +21,6 @@ pub mod logging;
 pub mod net;
 #[cfg_attr(doc, doc(hidden))]
 pub mod proto;
-#[doc(hidden)]
-mod released;
 #[cfg(feature = "daemon")]
 #[cfg_attr(doc, doc(hidden))]
 pub mod runtime;
@@ -34,6 +32,3 @@ pub mod wire;
 pub use corosync_client::status;
 pub use corosync_client::{client, config, host, names, qb, service};
 pub use corosync_os::{clock, text};
-#[cfg(feature = "daemon")]
-#[doc(hidden)]
-pub use released::in_root::*;

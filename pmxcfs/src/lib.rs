@@ -37,8 +37,6 @@ pub mod history;
 pub mod memory;
 #[cfg_attr(doc, doc(hidden))]
 pub mod metrics;
-#[doc(hidden)]
-mod released;
 mod reports;
 #[cfg_attr(doc, doc(hidden))]
 pub mod rrd;

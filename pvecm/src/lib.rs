@@ -13,7 +13,7 @@
 //! [`error`] has the errors and exit codes of all layers.
 //!
 //! Other programs can use [`cli`], [`cluster`] and [`error`]. The other modules are public for the programs and
-//! tests of this workspace. They keep their released items, but are left out of the documentation.
+//! tests of this workspace. They are left out of the documentation.
 
 #[cfg_attr(doc, doc(hidden))]
 pub mod change;
@@ -26,12 +26,7 @@ pub mod error;
 pub mod fuzzing;
 #[cfg_attr(doc, doc(hidden))]
 pub mod host;
-#[doc(hidden)]
-mod released;
 #[cfg_attr(doc, doc(hidden))]
 pub mod serve;
 #[cfg(test)]
 mod test_support;
-
-#[doc(hidden)]
-pub use released::in_crate::*;

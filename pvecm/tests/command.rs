@@ -1,7 +1,5 @@
 //! Tests of the program that do not depend on the node.
 
-mod released;
-
 use std::fs;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Command, Stdio};

@@ -7,8 +7,6 @@ pub mod host;
 pub mod names;
 mod node_id;
 pub mod qb;
-#[doc(hidden)]
-mod released;
 pub mod service;
 #[cfg(feature = "status")]
 pub mod status;

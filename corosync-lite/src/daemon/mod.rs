@@ -17,6 +17,3 @@ mod sys;
 
 pub use corosync_os::background;
 pub use start::run;
-
-#[doc(hidden)]
-pub use crate::released::in_daemon::*;

@@ -61,9 +61,6 @@ use reload::{Outcome, Reloads};
 pub use signals::Signals;
 use waiter::{Ready, Waiter};
 
-#[doc(hidden)]
-pub use crate::released::in_runtime::*;
-
 /// Maximum number of datagram batches read from one socket per iteration.
 const BATCHES_PER_TURN: usize = 8;
 /// The same for multicast datagrams: more than a ring has in flight at a time.

@@ -48,9 +48,6 @@ use bytes::Bytes;
 
 use super::{DecodeError, Put, Reader, cfg, cmap, cpg, votequorum};
 
-#[doc(hidden)]
-pub use crate::released::in_exec::*;
-
 /// Length of the header.
 pub const HEADER_LEN: usize = 16;
 

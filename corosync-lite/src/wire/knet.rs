@@ -19,9 +19,6 @@
 
 use super::{DecodeError, Put, Reader};
 
-#[doc(hidden)]
-pub use crate::released::in_knet::*;
-
 /// Length of a ping or pong.
 pub const PING_LEN: usize = 26;
 /// Length of a path MTU packet without padding.

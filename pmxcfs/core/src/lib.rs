@@ -32,8 +32,6 @@ pub mod memdb;
 #[doc(hidden)]
 pub mod merge;
 mod numbers;
-#[doc(hidden)]
-mod released;
 pub mod samples;
 pub mod status;
 #[cfg(test)]

@@ -30,6 +30,3 @@ pub(crate) use mount_commands::{
 };
 pub use start::run;
 pub use texts::Texts;
-
-#[doc(hidden)]
-pub use crate::released::in_daemon::*;

@@ -277,10 +277,6 @@ impl Backend for LocalDb {
         }
     }
 
-    fn settle(&self) {
-        self.commit_submitted();
-    }
-
     fn commit_submitted(&self) {
         self.store();
     }

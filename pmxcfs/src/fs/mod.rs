@@ -89,9 +89,6 @@ use crate::{
     memory::Peak,
 };
 
-#[doc(hidden)]
-pub use crate::released::in_fs::*;
-
 /// Maximum length of a name in bytes.
 pub const MAX_NAME: usize = 1024;
 

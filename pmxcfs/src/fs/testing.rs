@@ -407,10 +407,6 @@ impl Backend for MemBackend {
         true
     }
 
-    fn settle(&self) {
-        self.commit_submitted();
-    }
-
     fn commit_submitted(&self) {
         let Ok(_disk) = self.disk.try_lock() else {
             return;

@@ -27,17 +27,7 @@ pub trait StatusSource: Send + Sync + 'static {
     /// Turns debug messages on or off.
     fn set_debug(&self, on: bool);
     /// Reports lost writes for which no caller is left to get the error.
-    ///
-    /// Must be implemented: the default only serves those who implement its former name.
-    fn report_lost_write(&self, text: &str) {
-        #[expect(deprecated)]
-        self.report_loss(text);
-    }
-    #[doc(hidden)]
-    #[deprecated = "renamed to `report_lost_write`"]
-    fn report_loss(&self, text: &str) {
-        self.report_lost_write(text);
-    }
+    fn report_lost_write(&self, text: &str);
 }
 
 /// A virtual entry of the root.

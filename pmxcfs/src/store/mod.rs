@@ -85,9 +85,6 @@ use room::LogUsage;
 pub(crate) use rows::{KIND_DIRECTORY, KIND_FILE, VERSION_ROW_NAME};
 use write::{Batch, RowWriter};
 
-#[doc(hidden)]
-pub use crate::released::in_store::*;
-
 /// Name of the database in its directory.
 pub const DB_FILE: &str = "config.db";
 

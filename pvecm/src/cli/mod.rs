@@ -33,9 +33,6 @@ use crate::error::{CommandResult, code};
 use crate::host::keys::token::JoinToken;
 use crate::host::terminal::output::{fatal, notice, prompt, show};
 
-#[doc(hidden)]
-pub use crate::released::in_cli::*;
-
 const TOKEN_AS_ARGUMENT: &str = "\
 a join token does not belong on the command line, which all users of this host can see: run
 'pvecm add --token-file - --keep-sshd-config' and paste it there. To revoke it, give its ID

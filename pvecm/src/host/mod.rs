@@ -66,9 +66,6 @@ use pmxcfs::address::address;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 
-#[doc(hidden)]
-pub use crate::released::in_host::*;
-
 /// The node: its name and where its files are.
 #[derive(Clone, Debug)]
 pub struct Host {

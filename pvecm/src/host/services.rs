@@ -6,9 +6,6 @@ use super::terminal::output::waiting;
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 
-#[doc(hidden)]
-pub use crate::released::in_services::*;
-
 /// Corosync's unit; corosync-lite uses the same name.
 pub const MESSAGING: &str = "corosync.service";
 /// The cluster file system's unit.

@@ -4,9 +4,6 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-#[doc(hidden)]
-pub use crate::released::in_wait::*;
-
 /// Polling interval.
 const INTERVAL: Duration = Duration::from_millis(100);
 

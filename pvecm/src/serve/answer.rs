@@ -15,9 +15,6 @@ use serde_json::{Map, Value};
 use super::pieces::Pieces;
 use crate::error::CommandError;
 
-#[doc(hidden)]
-pub use crate::released::in_answer::*;
-
 /// Maximum length of a reason phrase.
 const REASON_MAX: usize = 512;
 

@@ -54,9 +54,6 @@ use crate::host::wait::now;
 
 pub use listener::serve;
 
-#[doc(hidden)]
-pub use crate::released::in_serve::*;
-
 /// Actions that change the cluster. Each may block while it waits for locks.
 pub trait Actions: Send + Sync {
     /// Adds a node to the configuration.

@@ -20,9 +20,6 @@ use crate::service::{Status as Code, votequorum};
 
 pub use ask::ask;
 
-#[doc(hidden)]
-pub use crate::released::in_status::*;
-
 /// The status report.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Status {

@@ -20,9 +20,6 @@ pub mod statistics;
 
 pub use statistics::{Connection, Pause, Statistics};
 
-#[doc(hidden)]
-pub use crate::released::in_keys::*;
-
 const JOINED: &str = "joined";
 const LEFT: &str = "left";
 

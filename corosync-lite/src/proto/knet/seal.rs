@@ -15,9 +15,6 @@ use super::suite::SuiteId;
 pub use super::suite::{SealError, Suite};
 use crate::wire::knet::{MAX_HEADER_LEN, Packet};
 
-#[doc(hidden)]
-pub use crate::released::in_seal::*;
-
 /// Maximum number of suites that are accepted besides the one used for sending.
 const OTHERS_MAX: usize = 3;
 

@@ -538,12 +538,4 @@ impl Srp {
             self.transmit(to, merge.encode());
         }
     }
-
-    #[doc(hidden)]
-    #[deprecated = "the ring does this by itself"]
-    pub fn look_for_others(&mut self) {
-        if self.is_rep() {
-            self.send_merge_detect(Destination::Others);
-        }
-    }
 }

@@ -200,15 +200,7 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Stores all submitted changes in one transaction, waits for it, and answers them. If another
     /// thread is running a transaction, returns at once and leaves them to that thread.
-    fn commit_submitted(&self) {
-        #[expect(deprecated)]
-        self.settle();
-    }
-
-    // An implementation may omit both this and `commit_submitted`, so this default must not call back.
-    #[doc(hidden)]
-    #[deprecated = "renamed to `commit_submitted`"]
-    fn settle(&self) {}
+    fn commit_submitted(&self) {}
 
     /// Makes everything published so far durable: in a cluster, on the disks of a majority.
     ///

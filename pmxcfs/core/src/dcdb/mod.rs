@@ -26,6 +26,3 @@ pub use replica::{Effect, Replica};
 pub use storage::{BusyTimeout, Closed, LedgerEdit, LedgerRow, Storage, StorageError, Syncer};
 #[doc(hidden)]
 pub use sync_schedule::SyncSchedule;
-
-#[doc(hidden)]
-pub use crate::released::in_dcdb::*;

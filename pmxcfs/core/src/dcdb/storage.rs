@@ -86,19 +86,7 @@ pub trait Syncer: Send + Sync {
 pub trait Storage: Send {
     /// Sets how long to wait while another process has the database locked; default:
     /// [`BusyTimeout::Usual`].
-    ///
-    /// Must be implemented. The default exists only for implementations that still define
-    /// `set_patience`, its former name.
-    fn set_busy_timeout(&mut self, timeout: BusyTimeout) {
-        #[expect(deprecated)]
-        self.set_patience(timeout);
-    }
-
-    #[doc(hidden)]
-    #[deprecated = "renamed to `set_busy_timeout`"]
-    fn set_patience(&mut self, timeout: BusyTimeout) {
-        self.set_busy_timeout(timeout);
-    }
+    fn set_busy_timeout(&mut self, timeout: BusyTimeout);
 
     /// Stores changes, in order.
     ///

@@ -58,8 +58,6 @@ use self::{
     state_timer::{StateTimer, Verdict},
     verification::{Verification, first_verification},
 };
-#[doc(hidden)]
-pub use crate::released::in_dfsm::*;
 use crate::{
     memdb::Digest,
     wire::{

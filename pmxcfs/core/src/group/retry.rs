@@ -3,8 +3,6 @@
 
 use std::time::{Duration, Instant};
 
-#[doc(hidden)]
-pub use crate::released::in_retry::*;
 use crate::timing::BUSY_LIMIT;
 
 /// Pause between two attempts.

@@ -28,9 +28,6 @@ use self::slots::{Slot, Slots};
 use super::{Group, GroupError, GroupEvent, GroupName, MemberId, NodeList, Sender};
 use crate::clock;
 
-#[doc(hidden)]
-pub use crate::released::in_corosync::*;
-
 mod ballot;
 mod fd;
 mod forced;

@@ -31,9 +31,6 @@ pub(crate) use query::{
     back_off, described, force_expected, hangs, query_all, revival, without_departures,
 };
 
-#[doc(hidden)]
-pub use crate::released::in_state::*;
-
 /// The state of the quorum, as seen by this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
