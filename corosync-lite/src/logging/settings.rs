@@ -46,7 +46,6 @@ pub struct Settings {
 
 /// The `timestamp` key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the values of the key")]
 pub enum Timestamp {
     Off,
     Seconds,

@@ -194,14 +194,14 @@ fn flipped_bit_never_gives_other_content() {
             let mut bytes = whole.clone();
             bytes[16 + (whole.len() - 17) * step / 39] ^= 1 << (step % 8);
             fs::write(&backup, bytes).unwrap();
-            match store::Source::open(&backup, &scratch) {
+            match pmxcfs::source::Source::open(&backup, &scratch) {
                 Ok(source) => assert_eq!(files(&source.database), wanted, "{program} {step}"),
                 Err(_) => refused += 1,
             }
         }
         assert!(refused > 30, "{program}: {refused}");
         fs::write(&backup, &whole[..whole.len() - 1]).unwrap();
-        store::Source::open(&backup, &scratch).expect_err(program);
+        pmxcfs::source::Source::open(&backup, &scratch).expect_err(program);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use pmxcfs::store::{self, Source};
+use pmxcfs::{source::Source, store};
 use tests::expect::assert_contains;
 use tests::lab::compare::read_tree;
 use tests::lab::daemon::{Pmxcfs, binary, needed_peer};

@@ -24,7 +24,6 @@ use std::net::IpAddr;
 
 pub use corosync_client::service::votequorum::{Info, flags};
 use corosync_client::status::Node;
-pub(crate) use print::mixed_membership;
 pub use print::{Form, blocks, complaints, date, flag_names, header, membership};
 pub use query::{NoState, Peer, query, query_peers, set_expected};
 pub(crate) use query::{
