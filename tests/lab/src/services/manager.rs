@@ -12,6 +12,7 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::oneshot::Oneshot;
 use super::unit::{Kind, UNITS, Unit};
 use crate::messaging_prefix;
 use crate::wait::{eventually, eventually_ok};
@@ -48,6 +49,11 @@ pub fn systemctl(args: &[String]) -> Result<ExitCode> {
             stop(&ordered(units.clone()))?;
             start(units)?;
         }
+        "try-restart" => {
+            let running = Vec::from_iter(units.into_iter().filter(|unit| unit.running().is_some()));
+            stop(&ordered(running.clone()))?;
+            start(running)?;
+        }
         "reload" | "reload-or-restart" => {
             for unit in units {
                 reload(unit, verb == "reload")?;
@@ -60,10 +66,7 @@ pub fn systemctl(args: &[String]) -> Result<ExitCode> {
             }
         }
         "is-active" => return Ok(is_active(&units)),
-        // Only the property that the programs query.
-        "show" => units
-            .iter()
-            .for_each(|unit| println!("ActiveState={}", state(unit))),
+        "show" => units.iter().try_for_each(show)?,
         "enable" => units.iter().try_for_each(Unit::enable)?,
         "disable" => units
             .iter()
@@ -146,6 +149,15 @@ fn is_active(units: &[Unit]) -> ExitCode {
         println!("{}", state(unit));
     }
     code
+}
+
+/// Prints only the properties that the programs need.
+fn show(unit: &Unit) -> Result<()> {
+    println!("ActiveState={}", state(unit));
+    if unit.kind == Kind::Oneshot {
+        println!("BindReadOnlyPaths={}", Oneshot::load(unit)?.binds.join(" "));
+    }
+    Ok(())
 }
 
 fn state(unit: &Unit) -> &'static str {
@@ -260,6 +272,7 @@ impl Unit {
                     return Err(error);
                 }
             }
+            Kind::Oneshot => Oneshot::load(self)?.run(|words| self.run(words))?,
             Kind::Forking => {
                 let status = command.status()?;
                 ensure!(status.success(), "{status}");

@@ -9,10 +9,12 @@
 //! |---|---|
 //! | `unit` | unit files |
 //! | `manager` | starting and stopping services; the program `lab-systemctl` |
+//! | `oneshot` | the checks and probes of shared services |
 //! | `lab` | hosts with services, in the state of nodes before they join a cluster |
 
 mod lab;
 mod manager;
+mod oneshot;
 mod unit;
 
 pub use lab::PveLab;

@@ -18,6 +18,8 @@ pub(super) enum Kind {
     Notify,
     /// When the started process has exited and left a daemon running.
     Forking,
+    /// When all its commands have succeeded.
+    Oneshot,
 }
 
 /// A parsed unit file.
@@ -110,6 +112,7 @@ fn kind(word: &str) -> Result<Kind> {
         "simple" | "exec" => Ok(Kind::Simple),
         "notify" | "notify-reload" => Ok(Kind::Notify),
         "forking" => Ok(Kind::Forking),
+        "oneshot" => Ok(Kind::Oneshot),
         _ => bail!("Type={word} is not supported"),
     }
 }
