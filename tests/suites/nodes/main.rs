@@ -39,6 +39,7 @@ mod returning;
 mod sick;
 mod slow;
 mod stack;
+mod stored_0_1_6;
 mod support;
 mod undo;
 mod unreported;

@@ -33,6 +33,7 @@ mod serve;
 mod stand_in;
 mod state;
 mod stored_0_1_5;
+mod stored_0_1_6;
 mod support;
 mod watch;
 
