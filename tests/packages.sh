@@ -5,7 +5,7 @@
 #   --no-build      use the existing packages in target/debian
 #   --debug         build them, and the release, in the development profile
 #   --release NAME  Debian release: bookworm (12, the default) or trixie (13)
-#   --from COMMIT   release from which hosts are upgraded; default: 0.1.5
+#   --from COMMIT   release from which hosts are upgraded; default: 0.1.6
 #   --part PART     run only 'jobs' (pmxcfs lock under timers, and at a shutdown),
 #                   'cluster' (two hosts, from installation to removal), 'beside' (Corosync and
 #                   corosync-lite on one host), 'page' (docs/first-cluster.md on plain hosts, to the purge),
@@ -22,7 +22,6 @@
 #                  run; default /var/tmp/pmxcfs-packages; must not be on an overlay file system
 # PACKAGES_MIRROR  Debian mirror, if not debootstrap's default
 # PMXCFS_PEER_BIN  Proxmox VE's daemon, built for that release; default: our released one stands in
-# PMXCFS_RELEASE_BIN  a released pmxcfs, for the older watch in 'shares'; default: that of --from
 # PACKAGES_SEED, PACKAGES_ROUNDS  of the campaign; default 1 and 24
 #
 # The hosts are systemd-nspawn containers on a bridge in a separate network namespace, with overlays on a
@@ -92,8 +91,11 @@ prepare() {
             "$target"/debian/*.deb "$target"/debian/*/*.deb ;;
     esac
     mkdir -p "$dir"
+    case $parts in *shares*)
+        older_watch=$(build_release "$older_watch_commit")
+        cp "$older_watch" "$dir/older-watch" ;;
+    esac
     case $parts in *access* | *proxmox*) upgrades=1 ;; *) upgrades="" ;; esac
-    case $parts in *shares*) [ -n "${PMXCFS_RELEASE_BIN:-}" ] || upgrades=1 ;; esac
     if [ -n "$upgrades" ] && [ ! -e "$dir/$released" ]; then
         rm -rf "$dir/source"
         git clone --quiet --no-checkout . "$dir/source"

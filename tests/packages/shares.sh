@@ -23,12 +23,8 @@ check "a first turn that fails changes nothing" n1 \
 refuse "there is nothing to wait for" n1 'pmxcfs shares wait nginx'
 refuse "or to unshare" n1 'pmxcfs unshare nginx'
 
-log "next to a released watch, and in its place"
-if [ -n "${PMXCFS_RELEASE_BIN:-}" ]; then
-    cp "$PMXCFS_RELEASE_BIN" "$dir/n3/root/usr/local/bin/released"
-else
-    dpkg-deb --fsys-tarfile "$dir/$released"/pmxcfs_*.deb | tar -xO ./usr/bin/pmxcfs >"$dir/n3/root/usr/local/bin/released"
-fi
+log "next to a watch of 0.1.5, and in its place"
+cp "$dir/older-watch" "$dir/n3/root/usr/local/bin/released"
 site 'return 200 one;'
 for each in n1 n2; do check "the guide's recipe" $each "set -e; $(recipe file-system.md nginx)"; done
 check "n3 does not share it" n1 "$(state nginx n3 not-shared)"

@@ -4,16 +4,19 @@
 
 # Without a C daemon, the other implementation is the last release with its protocol.
 peer_commit=fcf0c29
-# Release 0.1.3, whose election and merge differ from today's.
-release_commit=a644e675
-# Release 0.1.5, which only --long and the tests of the packages need.
+# Release 0.1.6, from which a cluster has to upgrade node by node.
+last_commit=155a4a37
+# Release 0.1.3, whose election, merge and history differ from today's. Only --long needs it.
 # shellcheck disable=SC2034
-last_commit=a6c78533
+older_commit=a644e675
+# Release 0.1.5, whose watch writes no reports. Only the tests of the packages need it.
+# shellcheck disable=SC2034
+older_watch_commit=a6c78533
 
 # Whether both daemons are supplied or can be built. A source archive or a shallow clone lacks their commits.
 has_releases() {
     [ -z "${PMXCFS_PEER_BIN:+${PMXCFS_RELEASE_BIN:-}}" ] || return 0
-    git rev-parse --quiet "$peer_commit^{commit}" "$release_commit^{commit}" >/dev/null 2>&1
+    git rev-parse --quiet "$peer_commit^{commit}" "$last_commit^{commit}" >/dev/null 2>&1
 }
 
 # build_release COMMIT [optimized]: builds its pmxcfs unless a run in any clone has, and prints the path.
@@ -50,7 +53,7 @@ copy_whole() {
 build_releases() {
     [ -z "$lacks" ] && has_releases || return 0
     PMXCFS_PEER_BIN=${PMXCFS_PEER_BIN:-$(build_release $peer_commit)}
-    PMXCFS_RELEASE_BIN=${PMXCFS_RELEASE_BIN:-$(build_release $release_commit)}
+    PMXCFS_RELEASE_BIN=${PMXCFS_RELEASE_BIN:-$(build_release $last_commit)}
     export PMXCFS_PEER_BIN PMXCFS_RELEASE_BIN
     echo "mixed clusters run $PMXCFS_PEER_BIN and $PMXCFS_RELEASE_BIN"
 }

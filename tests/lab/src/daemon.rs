@@ -22,7 +22,7 @@ pub const STOP_DEADLINE: Duration = Duration::from_secs(15);
 pub const MOUNT_POINT: &str = "/etc/pve";
 /// Names the other implementation.
 pub const PEER_VARIABLE: &str = "PMXCFS_PEER_BIN";
-/// Names the daemon of release 0.1.3.
+/// Names the daemon of the last release.
 pub const RELEASE_VARIABLE: &str = "PMXCFS_RELEASE_BIN";
 
 /// A running daemon.
@@ -191,7 +191,7 @@ pub fn needed_peer() -> Option<PathBuf> {
     needed(PEER_VARIABLE)
 }
 
-/// The daemon of release 0.1.3, for a test that is [skipped](skip::report) without it.
+/// The daemon of the last release, for a test that is [skipped](skip::report) without it.
 #[must_use]
 pub fn needed_release() -> Option<PathBuf> {
     needed(RELEASE_VARIABLE)

@@ -11,7 +11,7 @@ use tests::expect::{assert_contains, await_log, await_ok};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::conflicts::STATE;
 use tests::lab::corosync::Settings;
-use tests::lab::daemon::{Pmxcfs, binary, built, needed_release};
+use tests::lab::daemon::{Pmxcfs, binary, built, needed_peer};
 use tests::lab::{Host, Lab, available, needs};
 use tests::or_skip;
 
@@ -524,7 +524,7 @@ fn rules_outlast_editors_deletion_and_merge() {
 
 #[test]
 fn older_daemon_is_named_and_opens_nothing_on_other_nodes() {
-    let (old, own) = (or_skip!(needed_release()), binary().unwrap());
+    let (old, own) = (or_skip!(needed_peer()), binary().unwrap());
     or_skip!(available(&needs::CLUSTER));
     let mut cluster = Cluster::start_with(&Settings::new(2), &[own, old]).unwrap();
     // Both commands go by the daemon's report, which follows a change of the members after a moment.

@@ -14,16 +14,13 @@ use nix::sys::stat::{Mode, fstat};
 use tests::expect::{assert_contains, await_ok};
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
-use tests::lab::corosync::Settings;
-use tests::lab::daemon::{binary, needed_release};
 use tests::lab::direct::{Fault, await_reports};
 use tests::lab::pve2::Service;
 use tests::lab::shape::Shape;
 use tests::lab::{available, needs};
 use tests::or_skip;
 
-use crate::faults::start_later;
-use crate::support::{Load, NODES, guest, settle, write};
+use crate::support::{guest, write};
 
 /// The commit reaches n2 half of this after the answer, which is time enough to begin a read.
 const ROUND_TRIP: Duration = Duration::from_millis(30);
@@ -205,26 +202,5 @@ fn reader_gets_the_change_of_a_writer_that_hangs_or_dies_after_its_answer() {
             ensure!(has_waited, "the ring has confirmed the change");
             Ok(())
         });
-    }
-}
-
-/// Holds begin when the last node is upgraded, and end when the first one goes back.
-#[test]
-fn upgrade_and_downgrade_under_load_lose_nothing() {
-    let release = or_skip!(needed_release());
-    or_skip!(available(&needs::CLUSTER));
-    let settings = Settings::new(NODES.len());
-    let mut cluster = Cluster::start_with(&settings, &NODES.map(|_| release.clone())).unwrap();
-    let mut load = Load::new(&cluster, &NODES);
-    for program in [binary().unwrap(), release] {
-        for id in NODES {
-            load.during(|progress| {
-                cluster.pmxcfs[id - 1].take().unwrap().stop().unwrap();
-                cluster.binaries[id - 1].clone_from(&program);
-                start_later(&mut cluster, id, progress);
-            });
-            settle(&cluster);
-            load.check(&cluster);
-        }
     }
 }

@@ -43,6 +43,7 @@ mod stored_0_1_6;
 mod support;
 mod undo;
 mod unreported;
+mod upgrade;
 mod watchdog;
 
 skip::report_as_ignored!();

@@ -304,7 +304,7 @@ fn missing_versions_are_mentioned_where_they_matter() {
     cluster.stop().unwrap();
 }
 
-/// Logs of several segments, with release 0.1.3 on node 3.
+/// Logs of several segments, with a released daemon on node 3.
 #[test]
 fn long_history_survives_other_release_and_names_who_has_more() {
     let peer = or_skip!(needed_release());
