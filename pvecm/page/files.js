@@ -1,6 +1,6 @@
 // Files in /etc/pve: to look at and to edit.
 
-import { ApiError, get, put } from './api.js';
+import { ApiError, get, post, put } from './api.js';
 import { conflictNotice } from './conflicts.js';
 import { element, failurePlace, message, showErrors } from './element.js';
 import { common, withLineEnds } from './lines.js';
@@ -9,40 +9,71 @@ import { fileLink, nameActions } from './names.js';
 /**
  * @typedef {{name: string, type: 'file' | 'directory', size: number, modified: number,
  *   secret: boolean}} Entry
+ * @typedef {{content: string, digest: string, editable: boolean, removable: boolean}} Opened
+ * @typedef {ReturnType<typeof fileEditor>} Editor
  */
+
+/** The statuses for a file that exists, but is too large or not text. */
+const NOT_SHOWN = [413, 415];
+
+/**
+ * The editor with unsaved text of a file that was just renamed, for the view of its new path.
+ * @type {Editor | null}
+ */
+let passed = null;
 
 /**
  * @param {string[]} path
  * @returns {import('./main.js').View}
  */
 export function filesView(path) {
+  const whole = path.join('/');
   const place = element('div', { class: 'stack' }, element('p', { class: 'busy' }, 'Reading…'));
-  /** @type {{isChanged: () => boolean} | null} */
+  /** @type {Editor | null} */
   let editor = null;
+  /** @param {Editor} opened */
+  const edit = (opened) => {
+    editor = opened;
+    const pass = (/** @type {string[]} */ to) => {
+      if (!opened.isChanged()) return;
+      opened.moveTo(to.join('/'));
+      [passed, editor] = [opened, null];
+    };
+    const actions = nameActions(path, opened.isRemovable ? 'file' : 'fixed', pass);
+    place.replaceChildren(actions, conflictNotice(whole), opened.form);
+  };
   const read = async () => {
     try {
-      const found = await get('/pvecm/files', { path: path.join('/') });
-      if (found.type === 'directory') {
-        place.replaceChildren(nameActions(path, true), directory(path, found.entries));
-      } else {
-        const opened = fileEditor(path.join('/'), found);
-        editor = opened;
-        place.replaceChildren(
-          nameActions(path, false),
-          conflictNotice(path.join('/')),
-          opened.form,
-        );
-      }
+      const found = await get('/pvecm/files', { path: whole });
+      if (found.type === 'file') edit(fileEditor(whole, found));
+      else place.replaceChildren(nameActions(path, 'directory'), ...directory(path, found));
     } catch (failure) {
-      place.replaceChildren(element('p', { class: 'failure' }, message(failure)));
+      place.replaceChildren(...unopened(path, failure));
     }
   };
-  read();
+  if (passed?.path() === whole) edit(passed);
+  else read();
+  passed = null;
   return {
     title: path.at(-1) ?? 'Files',
     content: [element('h1', { class: 'path' }, ...crumbs(path)), place],
     isChanged: () => editor?.isChanged() ?? false,
   };
+}
+
+/**
+ * Why a path cannot be opened, with what can be done without its content.
+ * @param {string[]} path
+ * @param {unknown} failure
+ */
+function unopened(path, failure) {
+  const status = failure instanceof ApiError ? failure.status : 0;
+  if (NOT_SHOWN.includes(status)) {
+    const why = element('p', { class: 'notice' }, message(failure));
+    return [nameActions(path, 'file'), conflictNotice(path.join('/')), why];
+  }
+  const why = element('p', { class: 'failure' }, message(failure));
+  return status === 404 ? [nameActions(path, 'fixed'), why] : [why];
 }
 
 /** @param {string[]} path */
@@ -59,14 +90,27 @@ function crumbs(path) {
 
 /**
  * @param {string[]} path
+ * @param {{entries: Entry[], unlisted: number}} listing
+ */
+function directory(path, { entries, unlisted }) {
+  const hint = (/** @type {string} */ text) => element('p', { class: 'hint' }, text);
+  if (entries.length + unlisted === 0) return [hint('This directory is empty.')];
+  const count = unlisted === 1 ? '1 name is' : `${unlisted} names are`;
+  return [
+    ...(entries.length > 0 ? [entryTable(path, entries)] : []),
+    ...(unlisted > 0 ? [hint(`${count} not UTF-8, and not listed: use a shell on the node.`)] : []),
+  ];
+}
+
+/**
+ * @param {string[]} path
  * @param {Entry[]} entries
  */
-function directory(path, entries) {
+function entryTable(path, entries) {
   const rank = (/** @type {Entry} */ entry) => (entry.type === 'directory' ? 0 : 1);
   entries.sort(
     (a, b) => rank(a) - rank(b) || a.name.localeCompare(b.name, 'en', { numeric: true }),
   );
-  if (entries.length === 0) return element('p', { class: 'hint' }, 'This directory is empty.');
   const rows = entries.map((entry) => {
     const name = entry.type === 'directory' ? `${entry.name}/` : entry.name;
     const modified = new Date(entry.modified * 1000);
@@ -108,14 +152,17 @@ function sizeOf(entry) {
 
 /**
  * @param {string} path
- * @param {{content: string, digest: string}} opened
+ * @param {Opened} opened
  */
 function fileEditor(path, opened) {
   let { content, digest } = opened;
+  /** Whether the file has gone, and the next save creates it. */
+  let isGone = false;
   const text = element('textarea', {
     class: 'editor',
     value: content,
     'aria-label': path,
+    readOnly: !opened.editable,
     spellcheck: false,
     wrap: 'off',
     rows: Math.min(Math.max(content.split('\n').length + 1, 8), 32),
@@ -126,7 +173,9 @@ function fileEditor(path, opened) {
   const save = element('button', { class: 'primary', disabled: true }, 'Save');
   const saved = element('span', { role: 'status' });
   const changes = element('div', { class: 'stack', 'aria-live': 'polite' });
-  const actions = element('div', { class: 'actions' }, save, saved);
+  const actions = opened.editable
+    ? element('div', { class: 'actions' }, save, saved)
+    : element('p', { class: 'hint' }, 'The cluster maintains this file. It is read-only here.');
   const form = element('form', { class: 'panel' }, text, changes, failurePlace(), actions);
   let isSaving = false;
   const update = () => {
@@ -137,11 +186,27 @@ function fileEditor(path, opened) {
     saved.replaceChildren();
   });
   const write = async () => {
+    if (isGone) {
+      isGone = false;
+      ({ digest } = await post('/pvecm/files', { path }));
+    }
     const sent = { path, content: written(), digest };
     const typed = text.value;
     const result = await put('/pvecm/files', sent);
     [content, digest, shown] = [sent.content, result.digest, typed];
     if (text.value === shown) saved.replaceChildren('Saved');
+  };
+  /**
+   * Says what others have done to the file, so that the next save can succeed.
+   * @param {unknown} failure
+   */
+  const catchUp = async (failure) => {
+    if (!(failure instanceof ApiError && [404, 409].includes(failure.status))) throw failure;
+    isGone = failure.status === 404;
+    if (isGone) return changes.replaceChildren(gone(path));
+    const current = await get('/pvecm/files', { path });
+    changes.replaceChildren(...conflict(path, content, current.content));
+    [content, digest] = [current.content, current.digest];
   };
   form.addEventListener('submit', async (event) => {
     event.preventDefault();
@@ -150,12 +215,7 @@ function fileEditor(path, opened) {
     isSaving = true;
     update();
     try {
-      await write().catch(async (failure) => {
-        if (!(failure instanceof ApiError && failure.status === 409)) throw failure;
-        const current = await get('/pvecm/files', { path });
-        changes.replaceChildren(...conflict(path, content, current.content));
-        [content, digest] = [current.content, current.digest];
-      });
+      await write().catch(catchUp);
     } catch (failure) {
       showErrors(form, failure);
     } finally {
@@ -163,7 +223,24 @@ function fileEditor(path, opened) {
       update();
     }
   });
-  return { form, isChanged: () => text.value !== shown };
+  return {
+    form,
+    isRemovable: opened.removable,
+    isChanged: () => text.value !== shown,
+    path: () => path,
+    moveTo: (/** @type {string} */ to) => {
+      path = to;
+      text.setAttribute('aria-label', to);
+    },
+  };
+}
+
+/** @param {string} path */
+function gone(path) {
+  const notice =
+    `'${path}' was deleted or renamed since you opened it. Save again to create it with your ` +
+    'text; its directory must exist.';
+  return element('p', { class: 'notice', role: 'alert' }, notice);
 }
 
 /**

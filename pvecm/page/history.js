@@ -1,13 +1,13 @@
 // Recent changes of the files, and the versions of one: to compare and to restore.
 
-import { get, post } from './api.js';
+import { ApiError, get, post } from './api.js';
 import { diffOf } from './diff.js';
 import { ask, element, message, moment, pathOf, table } from './element.js';
 
 /**
  * @typedef {{path: string, version: string | null, time: number, node: string, user: string,
  *   command: string, task_user: string | null, size: number | null, current: boolean,
- *   note: string}} Change
+ *   note: string, seen: number}} Change
  */
 
 /**
@@ -20,8 +20,10 @@ export function historyView(names) {
   const result = element('div', { class: 'stack', 'aria-live': 'polite' });
   /** @param {() => Promise<unknown>} action */
   const run = (action) =>
-    action().catch((failure) => {
-      result.replaceChildren(element('p', { class: 'failure' }, message(failure)));
+    action().catch(async (failure) => {
+      // The list may be outdated. If it cannot be read either, the first failure says more.
+      if (failure instanceof ApiError && failure.status === 409) await read().catch(() => {});
+      result.replaceChildren(element('p', { class: 'failure', role: 'alert' }, message(failure)));
       result.scrollIntoView({ block: 'nearest' });
     });
   const read = async () => {
@@ -35,7 +37,8 @@ export function historyView(names) {
   const compare = async (change) => {
     /** @type {Record<string, string>} */
     const since = change.current ? {} : { version: change.version ?? '' };
-    const { diff } = await get('/pvecm/diff', { path: change.path, ...since });
+    const seen = String(change.seen);
+    const { diff } = await get('/pvecm/diff', { path: change.path, seen, ...since });
     const what = change.current
       ? `Version ${change.version}, the last change`
       : `Changes since version ${change.version}`;
@@ -50,9 +53,9 @@ export function historyView(names) {
     result.scrollIntoView({ block: 'nearest' });
   };
   /** @param {Change} change */
-  const restore = async ({ path, version }) => {
+  const restore = async ({ path, version, seen }) => {
     const text = `${path} gets the content of version ${version} on all nodes. The present content stays in the history.`;
-    const wanted = { path, version: version ?? '' };
+    const wanted = { path, version: version ?? '', seen: String(seen) };
     const effects = effectsOf((await get('/pvecm/restore', wanted)).text);
     if (!(await ask('Restore this version?', 'Restore', element('p', {}, text)))) return;
     if (effects.length > 0) {

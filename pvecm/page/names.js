@@ -12,9 +12,11 @@ export function fileLink(path) {
 /**
  * The buttons for a file or directory.
  * @param {string[]} path
- * @param {boolean} isDirectory
+ * @param {'directory' | 'file' | 'fixed'} kind A fixed file cannot be renamed or deleted.
+ * @param {(to: string[]) => void} [renamed] Runs before the new path is shown.
  */
-export function nameActions(path, isDirectory) {
+export function nameActions(path, kind, renamed) {
+  const isDirectory = kind === 'directory';
   const whole = path.join('/');
   const failure = element('p', { class: 'failure', role: 'alert', hidden: true });
   /**
@@ -46,7 +48,9 @@ export function nameActions(path, isDirectory) {
     const to = await askName(`Rename ${path.at(-1)}`, 'Rename', 'Path in /etc/pve', whole);
     if (!to || to === whole) return null;
     await post('/pvecm/rename', { path: whole, to });
-    return to.split('/');
+    const next = to.split('/').filter(Boolean);
+    renamed?.(next);
+    return next;
   });
   const deletion = button('Delete', async () => {
     const text = `${whole} is deleted on all nodes. Its history keeps it.`;
@@ -56,7 +60,7 @@ export function nameActions(path, isDirectory) {
   });
   const actions = [
     ...(isDirectory ? [create('file'), create('directory')] : []),
-    ...(whole && whole !== 'corosync.conf' ? [rename, deletion] : []),
+    ...(whole && kind !== 'fixed' ? [rename, deletion] : []),
     element('a', { href: historyLink(whole) }, isDirectory ? 'Recent changes' : 'Earlier versions'),
   ];
   return element(

@@ -16,6 +16,7 @@ mod tests;
 use anyhow::Result;
 use bytes::Bytes;
 
+pub use self::state::is_own_state;
 pub(crate) use self::state::{Treatment, Way, treatment};
 pub(crate) use crate::merge::Amendment;
 use crate::{

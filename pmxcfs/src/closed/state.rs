@@ -4,6 +4,8 @@
 //! a file that is named is written, though access rules still open nothing and `corosync.conf` is still checked; and
 //! `--with-retired-keys` writes retired keys and tokens.
 //!
+//! The web page changes none of these files, except `corosync.conf`.
+//!
 //! `pvecm undo` is not in the table: it takes back only the changes of one interrupted command.
 
 use self::Treatment::{
@@ -92,11 +94,21 @@ const TABLE: &[(&[&str], [Treatment; 3])] = &[
     (&[RULES, LAST_RULES],                                   [Stricter,   Stricter,   Stricter]),
 ];
 
-/// What a way of restoring does with a path that the admin has not named.
-pub(crate) fn treatment(path: &[u8], way: Way) -> Treatment {
+/// Whether a path is the cluster's or a node's own state, rather than the admin's data.
+#[must_use]
+pub fn is_own_state(path: &[u8]) -> bool {
+    row(path).is_some()
+}
+
+fn row(path: &[u8]) -> Option<[Treatment; 3]> {
     let mut rows = TABLE.iter();
     let row = rows.find(|(patterns, _)| patterns.iter().any(|pattern| matches(pattern, path)));
-    let [undo, import, merge] = row.map_or([Written; 3], |(_, treatments)| *treatments);
+    row.map(|(_, treatments)| *treatments)
+}
+
+/// What a way of restoring does with a path that the admin has not named.
+pub(crate) fn treatment(path: &[u8], way: Way) -> Treatment {
+    let [undo, import, merge] = row(path).unwrap_or([Written; 3]);
     match way {
         Way::Undo => undo,
         Way::Import => import,

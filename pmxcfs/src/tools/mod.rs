@@ -44,7 +44,7 @@ use corosync_os::{cli::Waiting, text};
 use self::copies::Extent;
 pub use self::{
     conflicts::{Comparison, Conflicts, Resolution, count as count_conflicts},
-    history::PathHistory,
+    history::{HistoryError, PathHistory},
     rollout::{
         ServiceProblem, StoppedRollout, service_problems, shared_services, stopped_rollouts,
     },

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
-use pmxcfs::tools::PathHistory;
+use pmxcfs::tools::{HistoryError, PathHistory};
 
 use super::{Daemon, bad, eventually, good};
 
@@ -171,11 +171,11 @@ fn small_answer_about_directory_reads_little_of_its_history() {
         ask(&history);
         bytes_read() - before < SIZE / 2
     };
-    let refused = |error: anyhow::Error| assert!(error.to_string().contains("is a directory"));
+    let refused = |error: HistoryError| assert!(error.to_string().contains("is a directory"));
     assert!(is_cheap("here", &|it| refused(it.diff(None).unwrap_err())));
     let mount = daemon.path("mnt");
-    let restore = |it: &PathHistory| refused(it.restore("1", &mount).unwrap_err());
+    let restore = |it: &PathHistory| refused(it.restore("1", &mount, false).unwrap_err());
     assert!(is_cheap("here", &restore));
-    let list = |it: &PathHistory| assert_eq!(it.changes(3, |_| true).unwrap().len(), 3);
+    let list = |it: &PathHistory| assert_eq!(it.changes(3).unwrap().len(), 3);
     eventually("the index", || is_cheap("gone", &list));
 }

@@ -7,6 +7,7 @@
 )]
 
 mod calls;
+mod history;
 mod hostile;
 mod members;
 mod own;

@@ -1,7 +1,9 @@
 //! Tests of the web page, and of the calls that Proxmox VE does not have.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io::Write as _;
+use std::os::unix::ffi::OsStrExt as _;
 
 use pvecm::host::wait::until;
 use serde_json::json;
@@ -160,6 +162,67 @@ fn files_are_created_renamed_and_deleted() {
         assert_eq!(reply.status, status, "{method} {call}: {reply:?}");
     }
     assert!(exists("c") && exists("corosync.conf") && !exists("dir") && !exists("open"));
+}
+
+#[test]
+fn own_files_of_the_cluster_are_only_shown() {
+    let (api, login) = Api::logged_in();
+    let call = |method, call: &str| api.send(method, &format!("/pvecm/{call}"), &login, "");
+    for name in ["pve-root-ca.pem", "local/plain", "local/lrm_status", "mine"] {
+        fs::write(api.host.paths.pve(name), "text").unwrap();
+    }
+    for path in [
+        "authkey.pub",
+        "pve-root-ca.pem",
+        "local/pve-ssl.pem",
+        "nodes/n1/plain",
+        "nodes//n1/./lrm_status",
+    ] {
+        let before = call("GET", &format!("files?path={path}")).data();
+        let digest = before["digest"].as_str().unwrap();
+        for (method, change) in [
+            ("DELETE", format!("files?path={path}")),
+            ("POST", format!("rename?path={path}&to=away")),
+            ("PUT", format!("files?path={path}&content=&digest={digest}")),
+        ] {
+            assert_eq!(call(method, &change).status, 400, "{method} {change}");
+        }
+        assert_eq!(call("GET", &format!("files?path={path}")).data(), before);
+        assert!(before["editable"] == false && before["removable"] == false);
+    }
+    for change in [
+        "files?path=local/ssh_root_keys",
+        "rename?path=mine&to=authkey.pub.old",
+    ] {
+        assert_eq!(call("POST", change).status, 400, "{change}");
+    }
+    let conf = call("GET", "files?path=corosync.conf").data();
+    assert!(conf["editable"] == true && conf["removable"] == false);
+}
+
+#[test]
+fn directory_accounts_for_all_of_its_entries() {
+    let (api, login) = Api::logged_in();
+    let call = |method, call: &str| api.send(method, &format!("/pvecm/{call}"), &login, "");
+    let site = api.host.paths.pve("site");
+    fs::create_dir(&site).unwrap();
+    fs::write(site.join(".htpasswd"), "").unwrap();
+    fs::write(site.join(OsStr::from_bytes(b"caf\xe9")), "").unwrap();
+    let listed = call("GET", "files?path=site").data();
+    assert_eq!(listed["entries"][0]["name"], ".htpasswd");
+    assert_eq!(listed["unlisted"], 1);
+    let root = call("GET", "files").data().to_string();
+    assert!(!root.contains(".members"), "{root}");
+    for (method, change, status) in [
+        ("POST", "rename?path=site/.htpasswd&to=site/.users", 200),
+        ("DELETE", "files?path=site/.users", 200),
+        ("POST", "files?path=site/.htaccess", 200),
+        ("DELETE", "files?path=site/.", 400),
+        ("DELETE", "files?path=site/..", 400),
+        ("DELETE", "files?path=.members", 400),
+    ] {
+        assert_eq!(call(method, change).status, status, "{method} {change}");
+    }
 }
 
 #[test]

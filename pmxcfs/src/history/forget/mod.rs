@@ -33,7 +33,7 @@ use std::{
 
 pub(crate) use self::{
     answer::{Answer, Finding, Outcome},
-    names::is_covered,
+    names::{is_covered, original},
     needle::Needle,
     order::{Order, Subject},
 };

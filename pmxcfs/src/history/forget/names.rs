@@ -15,7 +15,7 @@ pub(crate) fn is_covered(path: &[u8], wanted: &[u8]) -> bool {
 }
 
 /// The file of which `path` is a working copy. Only names that nothing but editors and Proxmox VE use are recognized.
-pub(super) fn original(path: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn original(path: &[u8]) -> Option<Vec<u8>> {
     let (dir, name) = split(path);
     let dot = name.iter().rposition(|byte| *byte == b'.');
     let (stem, extension) = name.split_at(dot.unwrap_or(name.len()));

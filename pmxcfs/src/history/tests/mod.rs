@@ -108,7 +108,7 @@ fn assert_lists(database: &Path, released: &Path) {
     let lists: BTreeMap<String, Vec<Value>> = serde_json::from_slice(&lists).unwrap();
     for (path, wanted) in lists {
         let history = PathHistory::read(database, &path).unwrap();
-        let mut found = history.changes(usize::MAX, |_| true).unwrap();
+        let mut found = history.changes(usize::MAX).unwrap();
         found.reverse();
         assert_eq!(found, wanted, "{path}");
     }

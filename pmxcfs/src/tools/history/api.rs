@@ -5,16 +5,40 @@ use std::{cell::Cell, ffi::OsStr, path::Path};
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
-use super::{file::Versions, listing, past::Past, reader::Reader};
+use super::{
+    file::Versions, listing, past::Past, reader::Reader, removal::removals, withheld::Withheld,
+};
 use crate::{
     history::{Listed, Origin},
+    memdb::printable,
     tools::{Database, mount::USUAL, paths::tree_path},
 };
+
+/// Why a [`PathHistory`] gives no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryError {
+    /// The answer would show a secret under an earlier name.
+    #[error("the content of '{0}' was moved to a secret file: use 'pmxcfs history' on a node")]
+    Secret(String),
+    /// The caller has an outdated list of versions.
+    #[error(
+        "'{0}' has changed since its history was listed; look at the newer versions, and try again"
+    )]
+    Changed(String),
+    /// There is no such path or version, or reading or writing has failed.
+    #[error(transparent)]
+    Failed(#[from] anyhow::Error),
+}
+
+type IsSecret = Box<dyn Fn(&[u8]) -> bool>;
 
 /// The history of a file or directory.
 pub struct PathHistory {
     reader: Reader,
     path: Vec<u8>,
+    is_secret: IsSecret,
+    /// The version of the tree that the caller knows.
+    seen: Option<u64>,
     /// The whole history, if the search for a last version had to read it.
     whole: Cell<Option<Past>>,
 }
@@ -35,20 +59,44 @@ impl PathHistory {
         let path = tree_path(OsStr::new(&format!("{USUAL}/{path}")), &reader.node, |_| {
             true
         });
-        let whole = Cell::default();
         Ok(Self {
             reader,
             path,
-            whole,
+            is_secret: Box::new(|_| false),
+            seen: None,
+            whole: Cell::default(),
         })
     }
 
-    /// The `most` newest changes whose path `is_shown`, newest first, as JSON objects.
+    /// Leaves these paths out of lists. What their files had under earlier names is neither listed, compared nor restored.
+    #[must_use]
+    pub fn hiding(mut self, is_secret: impl Fn(&[u8]) -> bool + 'static) -> Self {
+        self.is_secret = Box::new(is_secret);
+        self
+    }
+
+    /// Compares and restores the file only if it has not changed since an earlier [`PathHistory::version`].
+    #[must_use]
+    pub fn seen_at(mut self, version: Option<u64>) -> Self {
+        self.seen = version;
+        self
+    }
+
+    /// The version of the tree.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.reader.tree.root().version
+    }
+
+    /// The `most` newest changes, newest first, as JSON objects.
     ///
     /// # Errors
-    /// If the history cannot be read, or nothing is known of the path.
-    pub fn changes(&self, most: usize, is_shown: impl Fn(&str) -> bool) -> Result<Vec<Value>> {
-        let is_shown = |it: &&Listed| str::from_utf8(&it.entry.record.path).is_ok_and(&is_shown);
+    /// If the history cannot be read, or has nothing to show of the path.
+    pub fn changes(&self, most: usize) -> Result<Vec<Value>, HistoryError> {
+        let is_shown = |it: &&Listed| {
+            let path = &it.entry.record.path;
+            str::from_utf8(path).is_ok() && !(self.is_secret)(path)
+        };
         let suffices = |past: &Past| {
             let changes = listing::changes(past, &self.path);
             listing::final_part(&changes)
@@ -69,13 +117,61 @@ impl PathHistory {
             _ => self.reader.of(&self.path)?,
         };
         if past.is_directory(&self.path) {
-            let changes = listing::changes(&past, &self.path).into_iter();
-            let changes = changes.rev().filter(is_shown).take(most);
-            return Ok(changes.map(|it| listing::object(&past, it)).collect());
+            let withheld = self.withheld(&past)?;
+            let changes = listing::changes(&past, &self.path).into_iter().rev();
+            let changes = changes.filter(|it| is_shown(it) && !withheld.has(it));
+            let object = |it| listing::object(&past, it);
+            return Ok(changes.take(most).map(object).collect());
         }
-        let versions = Versions::new(&past, &self.path)?.numbered().into_iter();
+        let versions = self.versions(&past, None)?.numbered().into_iter();
         let versions = versions.rev().filter(|it| is_shown(&it.1)).take(most);
         Ok(versions.map(|it| past.object(it.0, it.1)).collect())
+    }
+
+    /// The version with which the removal of the path began, if its history ends with one. The command `stepwise` is
+    /// known to remove only one entry at a time.
+    ///
+    /// # Errors
+    /// If the history cannot be read, or one of the files is a secret now.
+    pub fn start_of_removal(&self, stepwise: &str) -> Result<Option<u64>, HistoryError> {
+        let past = self.reader.of(&self.path)?;
+        let changes = match past.is_directory(&self.path) {
+            true => listing::changes(&past, &self.path),
+            false => {
+                let versions = Versions::new(&past, &self.path)?.numbered();
+                versions.into_iter().map(|it| it.1).collect()
+            }
+        };
+        let (removals, withheld) = (
+            removals(&changes, stepwise.as_bytes()),
+            self.withheld(&past)?,
+        );
+        match removals.iter().find(|it| withheld.has(it)) {
+            Some(it) => Err(HistoryError::Secret(printable(&it.entry.record.path))),
+            None => Ok(removals.iter().map(|it| it.entry.record.version).min()),
+        }
+    }
+
+    fn withheld(&self, past: &Past) -> Result<Withheld> {
+        Withheld::find(&self.reader, past, &self.path, &self.is_secret)
+    }
+
+    /// The versions of the file that the caller may have. Fails unless it may have the `wanted` one, or else any.
+    fn versions<'a>(
+        &'a self,
+        past: &'a Past,
+        wanted: Option<&str>,
+    ) -> Result<Versions<'a>, HistoryError> {
+        let mut versions = Versions::new(past, &self.path)?;
+        if (self.seen).is_some_and(|seen| versions.has_changed_since(seen)) {
+            return Err(HistoryError::Changed(printable(&self.path)));
+        }
+        let withheld = self.withheld(past)?;
+        let numbers = versions.withhold(|it| withheld.has(it));
+        if versions.numbered().is_empty() || numbers.iter().any(|it| Some(&**it) == wanted) {
+            return Err(HistoryError::Secret(printable(&self.path)));
+        }
+        Ok(versions)
     }
 
     /// Like [`PathHistory::try_last_version`], with `None` for an error.
@@ -134,20 +230,29 @@ impl PathHistory {
     /// change did.
     ///
     /// # Errors
-    /// If there is no such version.
-    pub fn diff(&self, version: Option<&str>) -> Result<String> {
+    /// If there is no such version, or the caller may not have it.
+    pub fn diff(&self, version: Option<&str>) -> Result<String, HistoryError> {
         let mut text = Vec::new();
         let past = self.reader.of_file(&self.path)?;
-        Versions::new(&past, &self.path)?.diff(version, &mut text)?;
+        self.versions(&past, version)?.diff(version, &mut text)?;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
-    /// Writes a version of the file back, as `pmxcfs history restore` does.
+    /// Writes a version of the file back, as `pmxcfs history restore` does, and returns what that prints. `is_dry`: as
+    /// with `--dry-run`.
     ///
     /// # Errors
-    /// If there is no such version, or the mount does not take it.
-    pub fn restore(&self, version: &str, mountpoint: &Path) -> Result<()> {
+    /// If there is no such version, the caller may not have it, or the mount does not take it.
+    pub fn restore(
+        &self,
+        version: &str,
+        mountpoint: &Path,
+        is_dry: bool,
+    ) -> Result<String, HistoryError> {
+        let mut text = Vec::new();
         let past = self.reader.of_file(&self.path)?;
-        Versions::new(&past, &self.path)?.restore(version, mountpoint, false, &mut Vec::new())
+        let versions = self.versions(&past, Some(version))?;
+        versions.restore(version, mountpoint, is_dry, &mut text)?;
+        Ok(String::from_utf8_lossy(&text).into_owned())
     }
 }

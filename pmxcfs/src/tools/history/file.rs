@@ -116,6 +116,18 @@ impl<'a> Versions<'a> {
         listed.map(|it| (it.number.clone(), it.listed)).collect()
     }
 
+    /// Drops some versions, and returns their numbers. The others keep theirs.
+    pub(super) fn withhold(&mut self, is_withheld: impl Fn(&Listed) -> bool) -> Vec<String> {
+        let dropped = self.versions.extract_if(.., |it| is_withheld(it.listed));
+        dropped.map(|it| it.number).collect()
+    }
+
+    /// Whether the file was changed or removed after a version of the tree.
+    pub(super) fn has_changed_since(&self, version: u64) -> bool {
+        let mut all = self.versions.iter().map(|it| it.listed);
+        all.any(|it| it.origin == Origin::Own && it.entry.record.version > version)
+    }
+
     pub(super) fn list(&self, out: &mut dyn Write) -> Result<()> {
         let row = |(number, it): (String, &Listed)| {
             let place = Some(&it.entry.record.path[..]).filter(|path| *path != self.path);

@@ -8,14 +8,16 @@ mod names;
 mod past;
 mod point;
 mod reader;
+mod removal;
 mod restore;
+mod withheld;
 
 use std::{ffi::OsStr, io::Write};
 
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
-pub use self::api::PathHistory;
+pub use self::api::{HistoryError, PathHistory};
 use self::{file::Versions, past::Past, reader::Reader};
 use super::{Database, mount::Mount};
 use crate::{

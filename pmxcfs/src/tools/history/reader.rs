@@ -1,8 +1,13 @@
 //! Reads as much of the history as a command needs.
 
-use std::{collections::BTreeMap, ffi::OsStr, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
+    path::PathBuf,
+};
 
 use anyhow::{Context as _, Result};
+use bytes::Bytes;
 
 use super::{file::directory_error, names::nodes_in, past::Past};
 use crate::{
@@ -82,6 +87,12 @@ impl Reader {
         self.read(Some(path), Changes::None)
     }
 
+    /// All versions of several files.
+    pub(super) fn of_all(&self, paths: &BTreeSet<Bytes>) -> Result<Past> {
+        let paths = Vec::from_iter(paths.iter().map(|path| &path[..]));
+        self.read_paths(&paths, Changes::None)
+    }
+
     /// All versions of a file. A directory is refused first, since its history can be the whole log.
     pub(super) fn of_file(&self, path: &[u8]) -> Result<Past> {
         if self.is_directory(path) {
@@ -97,9 +108,13 @@ impl Reader {
     }
 
     pub(super) fn read(&self, path: Option<&[u8]>, changes: Changes<'_>) -> Result<Past> {
+        self.read_paths(path.as_slice(), changes)
+    }
+
+    fn read_paths(&self, paths: &[&[u8]], changes: Changes<'_>) -> Result<Past> {
         // A version that is restored brings its access rule.
-        let rules = path.map(|_| RULES.as_bytes());
-        let paths = &Vec::from_iter(path.into_iter().chain([CONF]).chain(rules));
+        let rules = paths.first().map(|_| RULES.as_bytes());
+        let paths = &Vec::from_iter(paths.iter().copied().chain([CONF]).chain(rules));
         let mut own = self.nodes.iter();
         let own = own.find_map(|(id, name)| (*name == self.node).then_some(*id));
         let read = |changes| -> Result<_> {

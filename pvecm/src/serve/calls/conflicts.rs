@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::super::answer::ApiError;
 use super::super::auth::Caller;
 use super::super::params::Params;
-use super::{failed, files};
+use super::{failed, files, history};
 use crate::host::{Host, pve};
 
 /// Maximum length of an ID, and of a digest.
@@ -55,6 +55,9 @@ pub(super) fn resolve(host: &Host, caller: &Caller, mut params: Params) -> Resul
     pve::need_quorum(&host.paths)?;
     let conflict = compare(host, &id)?.conflict;
     let path = conflict["path"].as_str().map(Path::new);
+    if let Some(path) = path.filter(|_| !matches!(resolution, Resolution::Take(Side::Cluster))) {
+        files::check_editable(path)?;
+    }
     let _lock = path.map(|path| files::lock(host, path)).transpose()?;
     if digest(&compare(host, &id)?) != seen {
         let text =
@@ -97,7 +100,8 @@ fn compare(host: &Host, id: &str) -> Result<Comparison, ApiError> {
     let missing = || ApiError::new(404, "there is no such conflict; it may have been resolved");
     let comparison = found.ok_or_else(missing)?;
     let rules = pve::access_rules(&host.paths)?;
-    if comparison.paths.iter().any(|path| is_secret(&rules, path)) {
+    let is_hidden = |path| is_secret(&rules, path) || history::has_become_secret(host, path);
+    if comparison.paths.iter().map(String::as_str).any(is_hidden) {
         let text =
             format!("this conflict has a secret file: run 'pmxcfs conflicts show {id}' on a node");
         return Err(ApiError::new(403, text));

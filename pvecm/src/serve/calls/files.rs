@@ -1,7 +1,8 @@
 //! Reads, changes, creates, renames and removes files in `/etc/pve`.
 //!
 //! Invariants: paths lead nowhere else; keys and other secrets are neither returned nor replaced; a
-//! file that has changed since it was read is not overwritten.
+//! file that has changed since it was read is not overwritten; of the cluster's own files, only
+//! `corosync.conf` is changed, since it alone is checked.
 
 use std::fs::{self, Metadata};
 use std::io::ErrorKind;
@@ -9,7 +10,9 @@ use std::path::{Component, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use openssl::sha::sha256;
+use pmxcfs::closed::is_own_state;
 use pmxcfs::fs::Rules;
+use pmxcfs::memdb::VIRTUAL_NAMES;
 use serde_json::{Value, json};
 
 use super::super::answer::ApiError;
@@ -25,6 +28,7 @@ use crate::host::{Host, clusterconf, pve};
 pub(super) const SIZE_MAX: usize = 256 * 1024;
 /// Maximum length of a path.
 pub(super) const PATH_MAX: usize = 1024;
+const CONF: &str = "corosync.conf";
 
 /// A file or directory in `/etc/pve`.
 struct Found {
@@ -39,14 +43,23 @@ pub fn show(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let found = locate(host, &path)?;
     if found.metadata.is_dir() {
-        let rules = pve::access_rules(&host.paths)?;
-        return Ok(json!({"type": "directory", "entries": entries(host, &found, &rules)?}));
+        return listing(host, &found);
     }
     let content = read(&found)?;
     let digest = digest(&content);
-    let text = String::from_utf8(content)
-        .map_err(|_| ApiError::new(415, format!("cannot show '{path}': it is not a text file")))?;
-    Ok(json!({"type": "file", "content": text, "digest": digest}))
+    let text = String::from_utf8(content).map_err(|_| {
+        ApiError::new(
+            415,
+            format!("cannot show '{path}': it is not a text file in UTF-8"),
+        )
+    })?;
+    Ok(json!({
+        "type": "file",
+        "content": text,
+        "digest": digest,
+        "editable": check_editable(&found.inner).is_ok(),
+        "removable": !is_own(&found.inner),
+    }))
 }
 
 pub fn change(host: &Host, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
@@ -56,6 +69,7 @@ pub fn change(host: &Host, caller: &Caller, mut params: Params) -> Result<Value,
     params.finish()?;
     pve::need_quorum(&host.paths)?;
     let found = locate(host, &path)?;
+    check_editable(&found.inner)?;
     let _lock = lock(host, &found.inner)?;
     if digest(&read(&found)?) != opened {
         let text = format!(
@@ -92,7 +106,10 @@ pub(super) fn create(host: &Host, caller: &Caller, mut params: Params) -> Result
     };
     created.map_err(|error| refused("create", &path, &error))?;
     tracing::info!("{} has created {path:?}", caller.name());
-    Ok(Value::Null)
+    Ok(match kind.as_deref() {
+        Some("directory") => Value::Null,
+        _ => json!({"digest": digest(b"")}),
+    })
 }
 
 pub(super) fn rename(host: &Host, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
@@ -129,17 +146,48 @@ pub(super) fn remove(host: &Host, caller: &Caller, mut params: Params) -> Result
 fn place(host: &Host, path: &str) -> Result<PathBuf, ApiError> {
     check_path(&pve::access_rules(&host.paths)?, path)?;
     let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
-    let place = locate(host, dir)?.path.join(name);
-    let why = if name.is_empty() || name.starts_with('.') {
-        "a name must not be empty or start with a dot"
-    } else if place == host.paths.cluster_conf() {
+    let dir = locate(host, dir)?;
+    let (place, inner) = (dir.path.join(name), dir.inner.join(name));
+    let why = if matches!(name, "" | ".") {
+        "it does not end in a name"
+    } else if inner == Path::new(CONF) {
         "'pvecm create' and 'pvecm leave' create and remove it"
     } else if place.is_symlink() {
         "it is a link"
     } else {
-        return Ok(place);
+        return check_editable(&inner).map(|()| place);
     };
     Err(ApiError::new(400, format!("cannot change '{path}': {why}")))
+}
+
+/// Whether the daemon computes a file, or it is the state of the cluster or of a node.
+fn is_own(inner: &Path) -> bool {
+    is_virtual(inner) || is_own_state(inner.as_os_str().as_encoded_bytes())
+}
+
+fn is_virtual(inner: &Path) -> bool {
+    VIRTUAL_NAMES.contains(&inner.as_os_str().as_encoded_bytes())
+}
+
+/// Rejects another content for one of the cluster's own files: in `authkey.pub`, it would lock everybody out.
+pub(super) fn check_editable(inner: &Path) -> Result<(), ApiError> {
+    if is_own(inner) && inner != Path::new(CONF) {
+        let name = inner.display();
+        let text = format!(
+            "cannot change '{name}': the cluster maintains this file; use a shell on the node"
+        );
+        return Err(ApiError::new(400, text));
+    }
+    Ok(())
+}
+
+/// Like [`check_editable`] for a path from a client. A file that is missing may come back.
+pub(super) fn check_replaceable(host: &Host, path: &str) -> Result<(), ApiError> {
+    match locate(host, path) {
+        Ok(found) if !found.metadata.is_dir() => check_editable(&found.inner),
+        Err(error) if error.status != 404 => Err(error),
+        _ => Ok(()),
+    }
 }
 
 fn refused(verb: &str, path: &str, error: &std::io::Error) -> ApiError {
@@ -178,14 +226,20 @@ fn check_public(rules: &Rules, path: &str, inner: &Path) -> Result<(), ApiError>
     Ok(())
 }
 
-/// The entries of a directory; those that other programs compute, or are writing, are hidden.
-fn entries(host: &Host, directory: &Found, rules: &Rules) -> Result<Vec<Value>, ApiError> {
-    let names = files::names(&directory.path)?;
-    let names = names.iter().filter_map(|name| name.to_str());
+/// The entries of a directory, without the files that the daemon computes. Names that no call can take are counted.
+fn listing(host: &Host, directory: &Found) -> Result<Value, ApiError> {
+    let rules = pve::access_rules(&host.paths)?;
+    let all = files::names(&directory.path)?;
+    let names = Vec::from_iter(all.iter().filter_map(|name| name.to_str()));
     let is_plain = host.is_plain();
-    let is_clutter =
-        |name: &str| is_plain && is_placeholder(&host.paths, &directory.inner.join(name));
-    let visible = names.filter(|name| !name.starts_with('.') && !is_clutter(name));
+    let is_hidden = |name: &&str| {
+        let inner = directory.inner.join(name);
+        name.starts_with('.') && is_virtual(&inner)
+            || is_plain && is_placeholder(&host.paths, &inner)
+    };
+    // A directory that looks empty must be empty.
+    let shows_all = names.iter().all(is_hidden);
+    let visible = names.iter().filter(|name| shows_all || !is_hidden(name));
     let entry = |name: &str| {
         // It may be gone by now.
         let metadata = fs::metadata(directory.path.join(name)).ok()?;
@@ -195,10 +249,14 @@ fn entries(host: &Host, directory: &Found, rules: &Rules) -> Result<Vec<Value>, 
             "type": if metadata.is_dir() { "directory" } else { "file" },
             "size": metadata.len(),
             "modified": modified.as_secs(),
-            "secret": is_secret(rules, &directory.inner.join(name)),
+            "secret": is_secret(&rules, &directory.inner.join(name)),
         }))
     };
-    Ok(visible.filter_map(entry).collect())
+    Ok(json!({
+        "type": "directory",
+        "entries": Vec::from_iter(visible.copied().filter_map(entry)),
+        "unlisted": all.len() - names.len(),
+    }))
 }
 
 fn locate(host: &Host, path: &str) -> Result<Found, ApiError> {
@@ -226,7 +284,7 @@ fn locate(host: &Host, path: &str) -> Result<Found, ApiError> {
 pub(super) fn is_secret(rules: &Rules, inner: &Path) -> bool {
     let is_private = |part: Component<'_>| part.as_os_str() == "priv";
     let name = inner.file_name().unwrap_or_default().to_string_lossy();
-    let mut extensions = name.trim_end_matches('~').split('.').skip(1);
+    let mut extensions = name.trim_end_matches(['~', '#']).split('.').skip(1);
     rules.is_private(inner.as_os_str().as_encoded_bytes())
         || inner.components().any(is_private)
         || extensions.any(|kind| kind == "key")
@@ -265,6 +323,8 @@ mod tests {
             "nodes/n1/pve-ssl.key",
             "a.key.tmp.7",
             "a.key~",
+            ".a.key.swp",
+            "#a.key#",
         ] {
             assert!(is_secret(&Rules::default(), Path::new(path)), "{path}");
         }

@@ -100,7 +100,7 @@ pub fn run(
         Call::Diff => history::diff(host, params)?,
         Call::PreviewRestore => history::preview_restore(host, params)?,
         Call::Restore => history::restore(host, caller, params)?,
-        Call::PreviewUndelete => history::preview_undelete(host, params)?,
+        Call::PreviewUndelete => history::preview_undelete(host, caller, params)?,
         Call::Undelete => history::undelete(host, caller, params)?,
         Call::Conflicts => conflicts::list(host, params)?,
         Call::Conflict => conflicts::show(host, params)?,

@@ -304,18 +304,27 @@ async function recover([address]) {
       [method, path, params],
     );
   await open(page, address);
-  await heading(page, 'lab: 4 open conflicts');
+  await heading(page, 'lab: 6 open conflicts');
   await link('Compare and resolve');
   await page.getByText('Secret: run').waitFor();
   await fitsPhone(page, 'conflicts');
-  const { id } = (await api('get', '/pvecm/conflicts')).find(({ secret }) => secret);
+  const conflicts = await api('get', '/pvecm/conflicts');
+  const { id } = conflicts.find(({ secret }) => secret);
+  const moved = conflicts.find(({ path }) => path === 'vpn');
   for (const refused of [
     await api('get', `/pvecm/conflicts/${id}`),
+    await api('get', `/pvecm/conflicts/${moved.id}`),
     await api('post', `/pvecm/conflicts/${id}`, { side: 'offline', digest: '0' }),
   ]) {
     if (refused !== 403)
       throw new Error(`the conflict of a secret gives ${JSON.stringify(refused)}`);
   }
+
+  await link('Compare nodes/n9/pve-ssl.pem');
+  await confirm('Take the offline version');
+  await page.getByText('the cluster maintains this file').waitFor();
+  await confirm('Keep the cluster’s version');
+  await page.getByText('Resolved').waitFor();
 
   await link('Compare settings');
   const proposal = page.getByRole('region', { name: 'Proposed merge' });

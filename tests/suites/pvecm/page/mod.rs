@@ -46,14 +46,15 @@ impl Browser {
     }
 }
 
-/// Changes four files on both sides of local mode, and removes a directory.
+/// Changes six files on both sides of local mode, and removes a directory.
 fn cause_conflicts(nodes: &PveLab) {
     let write = |id, text: &str| {
-        for name in ["motd", "issue", "priv/token"] {
+        for name in ["motd", "issue", "vpn", "priv/token", "nodes/n9/pve-ssl.pem"] {
             fs::write(nodes.path(id, name), format!("{text}\n")).unwrap();
         }
     };
     let settings = |id, text: &str| fs::write(nodes.path(id, "settings"), text).unwrap();
+    fs::create_dir(nodes.path(1, "nodes/n9")).unwrap();
     write(1, "base");
     settings(1, "a: 1\n\nb: 1\n");
     nodes.host(1).run(
@@ -67,6 +68,7 @@ fn cause_conflicts(nodes: &PveLab) {
     nodes.await_online(&[1, 2]).unwrap();
     write(1, "cluster");
     settings(1, "a: 2\n\nb: 1\n");
+    nodes.host(1).run("mv /etc/pve/vpn /etc/pve/priv/");
     nodes
         .host(3)
         .run("kill $(cat /run/pve-cluster.pid) && systemctl start corosync pve-cluster");
@@ -111,7 +113,7 @@ fn page_creates_cluster_and_removes_node() {
         // The page leaves secrets to the command line.
         nodes
             .host(2)
-            .run("pmxcfs conflicts take cluster priv/token");
+            .run("pmxcfs conflicts take cluster priv/token vpn");
     });
     nodes.lab.isolate(3).unwrap();
     step("isolation", || browser.run(&nodes, 3, "isolated", &[3]));
@@ -137,4 +139,17 @@ fn link_opens_the_page_of_a_plain_host_once() {
         "PLAYWRIGHT={library} node {SCRIPTS}/plain.js \"$(pvecm login)\""
     ));
     nodes.host(1).run("! grep n9 /etc/pve/corosync.conf");
+}
+
+#[test]
+fn page_edits_files_that_others_change_too() {
+    let browser = or_skip!(Browser::find());
+    let nodes = or_skip!(fresh(&[Messaging::Lite]));
+    make_plain(&nodes, 1);
+    create(&nodes, 1, "lab", 1);
+    let library = browser.library.display();
+    let views = std::env::var("VIEWS").unwrap_or_default();
+    nodes.host(1).run(&format!(
+        "PLAYWRIGHT={library} VIEWS='{views}' node {SCRIPTS}/files.js \"$(pvecm login)\" >&2"
+    ));
 }
