@@ -157,6 +157,7 @@ fn older_rules_elect_as_their_releases_do() {
         (Release::V0_1_3, "0.1.3"),
         (Release::V0_1_4, "0.1.4"),
         (Release::V0_1_5, "0.1.5"),
+        (Release::V0_1_6, "0.1.6"),
     ] {
         let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/vectors/elections");
         let recorded = std::fs::read_to_string(format!("{dir}/{name}.txt")).unwrap();
