@@ -329,7 +329,7 @@ impl<G: Group> Runner<G> {
                 status.lock().handle_message(now(), *from, payload);
                 return false;
             }
-            GroupEvent::Deliver { .. } => {}
+            GroupEvent::Deliver { .. } | GroupEvent::BrokenRing => {}
             GroupEvent::Confchg { .. } if is_skipped_ring(event) => {}
             GroupEvent::Confchg {
                 group,
@@ -394,6 +394,7 @@ impl<G: Group> Runner<G> {
                 // A node may have joined because its name has a new address.
                 core.sockets = SocketState::Outdated.min(core.sockets);
             }
+            GroupEvent::BrokenRing => committer.handle_broken_ring(now),
             GroupEvent::NodeList(nodes) => {
                 committer.handle_nodes(now, nodes);
                 core.sockets = SocketState::Outdated;

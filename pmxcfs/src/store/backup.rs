@@ -18,7 +18,7 @@ use rusqlite::{
 use super::{
     Store, StoreError,
     files::{fill_database, remove, rename, sidecar, sync_both, sync_name, write_database},
-    wal_vfs,
+    ledger, wal_vfs,
 };
 use crate::files::directory_of;
 
@@ -193,7 +193,7 @@ fn vacuum_into(conn: &Connection, target: &Path) -> Result<(), StoreError> {
     let name = ToSqlOutput::Borrowed(ValueRef::Text(target.as_os_str().as_bytes()));
     let copied = wal_vfs::on_new_files(|| conn.execute("VACUUM main INTO ?1", [name]));
     copied
-        .map(drop)
+        .and_then(|_| ledger::mark_as_copy(target))
         .map_err(StoreError::sqlite("copy the database to", target))
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use rusqlite::{Connection, params};
 
 use super::{StoreError, check::look, files::resolved, schema};
-use crate::dcdb::{LedgerEdit, LedgerRow};
+use crate::dcdb::{LedgerEdit, LedgerRow, for_copy};
 
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS pmxcfs_ledger (\
     kind INTEGER NOT NULL, \
@@ -55,6 +55,17 @@ pub(super) fn read(conn: &Connection) -> rusqlite::Result<Vec<LedgerRow>> {
         })
     })?;
     rows.collect()
+}
+
+/// See [`for_copy`]. The caller syncs the new copy, and removes it on failure.
+pub(super) fn mark_as_copy(path: &Path) -> rusqlite::Result<()> {
+    let conn = Connection::open(path)?;
+    // A ledger that cannot be read vouches for nothing.
+    let Some(edit) = for_copy(&read(&conn).unwrap_or_default()) else {
+        return Ok(());
+    };
+    conn.execute_batch("PRAGMA synchronous = OFF; PRAGMA journal_mode = OFF")?;
+    write(&conn, &[edit])
 }
 
 /// The ledger of a database that may be damaged; empty if it cannot be read.

@@ -25,7 +25,7 @@ impl From<Mark> for &str {
     fn from(mark: Mark) -> Self {
         match mark {
             Mark::Sleeps => "sleeps",
-            Mark::OnlyVotes => "only-votes",
+            Mark::OnlyVotes => pmxcfs::dcdb::commit::ONLY_VOTES,
         }
     }
 }

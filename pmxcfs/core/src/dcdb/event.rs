@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::storage::LedgerEdit;
+use super::{lineage::election::Evidence, storage::LedgerEdit};
 use crate::{
     dfsm::Delivery,
     memdb::{Change, Digest, Tree},
@@ -50,6 +50,7 @@ pub(super) enum Event {
     Elected {
         mergers: Vec<MemberId>,
         has_writable_majority: bool,
+        evidence: Evidence,
     },
     /// This member has the tree of a new session, at this version.
     Began(TreeVersion),

@@ -20,7 +20,10 @@ pub use author::{Author, Caller};
 #[doc(hidden)]
 pub use backend::wait_for;
 pub use backend::{Applied, Backend, Done, Observer, ProposeError, Step};
-pub use lineage::{ledger::after_repair, offline::offline_storage};
+pub use lineage::{
+    ledger::{after_repair, for_copy},
+    offline::offline_storage,
+};
 pub use published::Published;
 pub use replica::{Effect, Replica};
 pub use storage::{BusyTimeout, Closed, LedgerEdit, LedgerRow, Storage, StorageError, Syncer};

@@ -26,7 +26,7 @@ use crate::{
         MemberId,
         dfsm::Message,
         fuse_msg::subtype,
-        lineage::{Activity, OfflineKind, Running},
+        lineage::{Activity, Knowledge, OfflineKind, Running},
         note::{Mark, Note, Route},
     },
 };
@@ -205,6 +205,14 @@ impl Participant {
 
     pub(super) fn describe(&mut self, is_slow: bool, activity: Activity) {
         (self.candidacy.is_slow, self.candidacy.activity) = (is_slow, activity);
+    }
+
+    pub(super) fn set_knowledge(&mut self, knowledge: Knowledge) {
+        self.candidacy.knowledge = knowledge;
+    }
+
+    pub(super) fn set_companions(&mut self, companions: Option<Vec<u32>>) {
+        self.standing.set_companions(companions);
     }
 
     pub(super) fn set_doubts_order(&mut self, doubts_order: bool) {
@@ -389,6 +397,7 @@ impl Participant {
         self.events.push_back(Event::Elected {
             mergers,
             has_writable_majority: !self.is_alone && election.has_writable_majority(),
+            evidence: election.evidence(own, synced.get(own) == Some(&true)),
         });
     }
 

@@ -5,6 +5,7 @@
 //! All members must decide alike, so the oldest release among them sets the rules. This is what
 //! differs while a member runs one of these:
 //!
+//! - 0.1.6 or older: A minority never waits for changes that it may have missed.
 //! - 0.1.5 or older: No session falls back on legacy members. So next to one, changes wait for a
 //!   silent member that the majority needs. No member holds its readers, so each change takes two
 //!   rounds. A tree that has grown from an empty database without a majority is always doubtful.
@@ -45,6 +46,7 @@ pub(super) enum Release {
     V0_1_4,
     V0_1_5,
     V0_1_6,
+    V0_1_7,
 }
 
 /// A part of the protocol that older members lack.
@@ -71,10 +73,12 @@ pub(super) enum Feature {
     FallbackSessions,
     /// A writer answers once the others make their readers wait.
     Holds,
+    /// Members record who has worked last, and a minority that may have missed changes waits.
+    Records,
 }
 
 impl Release {
-    pub(super) const CURRENT: Self = Self::V0_1_6;
+    pub(super) const CURRENT: Self = Self::V0_1_7;
 
     pub(super) fn knows(self, feature: Feature) -> bool {
         let since = match feature {
@@ -86,6 +90,7 @@ impl Release {
             Feature::Recovery => Self::V0_1_4,
             Feature::Voters => Self::V0_1_5,
             Feature::FallbackSessions | Feature::Holds => Self::V0_1_6,
+            Feature::Records => Self::V0_1_7,
         };
         self >= since
     }
@@ -101,7 +106,10 @@ impl Release {
                 knows_fallback: false,
                 ..
             } => Self::V0_1_5,
-            _ => Self::V0_1_6,
+            Claim {
+                knowledge: None, ..
+            } => Self::V0_1_6,
+            _ => Self::V0_1_7,
         }
     }
 

@@ -89,6 +89,8 @@ pub enum GroupEvent {
         /// IDs of the nodes in this node's partition.
         members: Vec<u32>,
     },
+    /// Nodes have left a quorate ring. Corosync tells groups first, and the next [`Self::Quorum`] may take seconds.
+    BrokenRing,
     /// The configured nodes: reported after connecting, then on each change.
     NodeList(NodeList),
     /// The connection to Corosync is lost. All groups are left; quorum is unknown and must be

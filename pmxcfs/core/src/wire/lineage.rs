@@ -52,6 +52,9 @@
 //! | with flag 8 | the SHA-256 of its index |
 //! | with flag 32 | a list of the u32 VMIDs of its running guests; a list of the u32 keys of the paths of its locks; the u64 version of the last release of a lock that it has seen; the last list of the lineage, which a claim leaves out there |
 //! | list | u32 IDs of the nodes in its ring |
+//! | u8 | 2, the level of the protocol; release 0.1.6 has level 1, and ends before it |
+//! | u8 | flags: 1 the member is up to date, 2 its disk may have an earlier record, 4 announces the next field |
+//! | with flag 4 | a list of the u32 IDs of the other nodes in its record |
 //!
 //! A claim grows by 24 bytes with each session that has made changes, up to 12 KiB.
 
@@ -186,6 +189,19 @@ pub(crate) struct Running {
     pub(crate) partners: Vec<u32>,
 }
 
+/// The level of the protocol. It rises when the members must decide something differently.
+const LEVEL: u8 = 2;
+
+/// What a member knows about changes that it may have missed. See `dcdb::commit::up_to_date`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Knowledge {
+    pub(crate) is_up_to_date: bool,
+    /// Whether a power cut could bring back a record with fewer nodes.
+    pub(crate) has_earlier_record: bool,
+    /// The other nodes in its record, if it has one.
+    pub(crate) companions: Option<Vec<u32>>,
+}
+
 /// What a member says about its tree before a synchronization.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Claim {
@@ -239,6 +255,29 @@ pub(crate) struct Claim {
     pub(crate) ring: Option<Vec<u32>>,
     /// Whether the member knows fallback sessions, which release 0.1.5 does not. It is sent with `activity`.
     pub(crate) knows_fallback: bool,
+    /// It follows `ring`. A member whose claim ends before it never waits for changes that it may have missed.
+    pub(crate) knowledge: Option<Knowledge>,
+}
+
+impl Knowledge {
+    fn encode(&self, out: &mut BytesMut) {
+        out.put_u8(LEVEL);
+        out.put_u8(
+            u8::from(self.is_up_to_date)
+                | u8::from(self.has_earlier_record) << 1
+                | u8::from(self.companions.is_some()) << 2,
+        );
+        self.companions.iter().for_each(|it| encode_nodes(out, it));
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let (_level, flags) = (reader.u8()?, reader.u8()?);
+        Ok(Self {
+            is_up_to_date: flags & 1 != 0,
+            has_earlier_record: flags & 2 != 0,
+            companions: (flags & 4 != 0).then(|| decode_nodes(reader)).transpose()?,
+        })
+    }
 }
 
 impl Departure {
@@ -296,7 +335,7 @@ impl Lineage {
             out.put_u64_le(span.start.0);
             out.put_u64_le(Term::number(span.term));
         });
-        put_list(&mut out, &self.nodes, |out, node| out.put_u32_le(*node));
+        encode_nodes(&mut out, &self.nodes);
         let has_lost = self.lost_receipts.is_some() || !self.partners.is_empty();
         let has_unproven = !self.unproven.is_empty() || has_lost;
         if self.repaired.is_some() || has_unproven {
@@ -312,7 +351,7 @@ impl Lineage {
             out.put_u64_le(self.lost_receipts.unwrap_or_default().0);
         }
         if !self.partners.is_empty() {
-            put_list(&mut out, &self.partners, |out, node| out.put_u32_le(*node));
+            encode_nodes(&mut out, &self.partners);
         }
         out.freeze()
     }
@@ -386,9 +425,7 @@ impl Claim {
             out.put_u32_le(*node);
             out.put_u32_le(*votes);
         });
-        put_list(&mut out, &self.continuous_members, |out, node| {
-            out.put_u32_le(*node)
-        });
+        encode_nodes(&mut out, &self.continuous_members);
         let lineage = self.lineage.encode();
         out.put_u32_le(length_field(lineage.len()));
         out.put_slice(&lineage);
@@ -424,11 +461,10 @@ impl Claim {
                             put_list(&mut out, numbers, |out, number| out.put_u32_le(*number));
                         }
                         out.put_u64_le(running.last_release.0);
-                        put_list(&mut out, &running.partners, |out, node| {
-                            out.put_u32_le(*node)
-                        });
+                        encode_nodes(&mut out, &running.partners);
                         if let Some(ring) = &self.ring {
-                            put_list(&mut out, ring, |out, node| out.put_u32_le(*node));
+                            encode_nodes(&mut out, ring);
+                            self.knowledge.iter().for_each(|it| it.encode(&mut out));
                         }
                     }
                 }
@@ -479,6 +515,7 @@ impl Claim {
             running: None,
             ring: None,
             knows_fallback: false,
+            knowledge: None,
         };
         if let Ok(flags) = reader.u8() {
             claim.activity = Some(Activity {
@@ -501,10 +538,20 @@ impl Claim {
                 });
                 let ring = (reader.remaining() > 0).then(|| list(reader, Reader::u32));
                 claim.ring = ring.transpose()?;
+                let knowledge = (reader.remaining() > 0).then(|| Knowledge::decode(reader));
+                claim.knowledge = knowledge.transpose()?;
             }
         }
         Ok(claim)
     }
+}
+
+pub(crate) fn encode_nodes(out: &mut BytesMut, nodes: &[u32]) {
+    put_list(out, nodes, |out, node| out.put_u32_le(*node));
+}
+
+pub(crate) fn decode_nodes(reader: &mut Reader) -> Result<Vec<u32>, DecodeError> {
+    list(reader, Reader::u32)
 }
 
 fn put_list<T>(
@@ -531,6 +578,37 @@ mod tests {
 
     use super::*;
 
+    fn sample_lineage() -> Lineage {
+        Lineage {
+            cluster: Some(7),
+            promised: Term::new(9),
+            term: Term::new(8),
+            is_mixed: false,
+            is_detached: true,
+            is_shared: false,
+            was_writable: false,
+            partners: Vec::new(),
+            is_recovering: false,
+            idle_since: None,
+            trust: Trust::Repaired {
+                until: TreeVersion(10),
+            },
+            offline: Some(Offline {
+                kind: OfflineKind::Forced,
+                base: TreeVersion(11),
+            }),
+            spans: vec![Span {
+                session: SessionId(12),
+                start: TreeVersion(13),
+                term: Term::new(14),
+            }],
+            nodes: vec![15],
+            repaired: None,
+            unproven: BTreeMap::new(),
+            lost_receipts: None,
+        }
+    }
+
     fn sample() -> Claim {
         Claim {
             nonce: 1,
@@ -543,34 +621,7 @@ mod tests {
             config_version: 6,
             votes: vec![(1, 1), (2, 3)],
             continuous_members: vec![2],
-            lineage: Lineage {
-                cluster: Some(7),
-                promised: Term::new(9),
-                term: Term::new(8),
-                is_mixed: false,
-                is_detached: true,
-                is_shared: false,
-                was_writable: false,
-                partners: Vec::new(),
-                is_recovering: false,
-                idle_since: None,
-                trust: Trust::Repaired {
-                    until: TreeVersion(10),
-                },
-                offline: Some(Offline {
-                    kind: OfflineKind::Forced,
-                    base: TreeVersion(11),
-                }),
-                spans: vec![Span {
-                    session: SessionId(12),
-                    start: TreeVersion(13),
-                    term: Term::new(14),
-                }],
-                nodes: vec![15],
-                repaired: None,
-                unproven: BTreeMap::new(),
-                lost_receipts: None,
-            },
+            lineage: sample_lineage(),
             committed: Some(TreeVersion(17)),
             newest: Some(19),
             recent: Some(vec![(TreeVersion(20), 21)]),
@@ -592,6 +643,11 @@ mod tests {
             }),
             ring: Some(vec![33]),
             knows_fallback: true,
+            knowledge: Some(Knowledge {
+                is_up_to_date: true,
+                has_earlier_record: false,
+                companions: Some(vec![34]),
+            }),
             departure: Some(Departure {
                 base: 25,
                 has_erased: true,
@@ -604,7 +660,7 @@ mod tests {
     /// Databases hold these bytes.
     #[test]
     fn lineage_keeps_its_format() {
-        let text = crate::test_support::hex(&sample().lineage.encode());
+        let text = crate::test_support::hex(&sample_lineage().encode());
         let fields = "0700000000000000 0900000000000000 0800000000000000 02 02 0a00000000000000 \
                       03 0b00000000000000 01000000 0c00000000000000 0d00000000000000 \
                       0e00000000000000 01000000 0f000000";
@@ -628,7 +684,7 @@ mod tests {
                 repaired,
                 unproven: unproven.into_iter().collect(),
                 lost_receipts,
-                ..sample().lineage
+                ..sample_lineage()
             };
             let bytes = lineage.encode();
             assert_eq!(
@@ -643,11 +699,11 @@ mod tests {
     fn partners_follow_the_fields_that_earlier_releases_know() {
         let lineage = Lineage {
             partners: vec![2],
-            ..sample().lineage
+            ..sample_lineage()
         };
         let rest = "0000000000000000 00000000 0000000000000000 01000000 02000000";
         let [with, without] =
-            [&lineage, &sample().lineage].map(|it| crate::test_support::hex(&it.encode()));
+            [&lineage, &sample_lineage()].map(|it| crate::test_support::hex(&it.encode()));
         assert_eq!(with, without + &rest.replace(' ', ""));
         assert_eq!(Lineage::decode(lineage.encode()), Ok(lineage));
     }
@@ -660,9 +716,9 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                8 | 107 | 108 | 124 | 132 | 148 => Some((Some(TreeVersion(17)), Some(19))),
-                152 => Some((Some(TreeVersion(17)), None)),
-                160 => Some((None, None)),
+                10 | 18 | 117 | 118 | 134 | 142 | 158 => Some((Some(TreeVersion(17)), Some(19))),
+                162 => Some((Some(TreeVersion(17)), None)),
+                170 => Some((None, None)),
                 _ => None,
             };
             assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");

@@ -533,10 +533,7 @@ impl Link {
                 cpg::Event::Confchg { .. } => {}
             }
             if self.is_quorate && self.regained.is_none() && precedes_quorum(&event, &self.ring) {
-                events.push(GroupEvent::Quorum {
-                    quorate: true,
-                    members: self.ring.clone(),
-                });
+                events.push(GroupEvent::BrokenRing);
             }
             events.push(group_event(group, event));
             quorum?;
@@ -549,7 +546,7 @@ impl Link {
 }
 
 /// Whether an event shows that nodes have left the `ring` of the last quorum event. Corosync reports that
-/// to groups first. Repeating the event restarts the wait for stopped daemons, which the failover would have used up.
+/// to groups first.
 fn precedes_quorum(event: &cpg::Event, ring: &[u32]) -> bool {
     let is_news = |it: &Address| it.reason == Reason::NodeDown && ring.contains(&it.nodeid);
     matches!(event, cpg::Event::Confchg { left, .. } if left.iter().any(is_news))
@@ -608,7 +605,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_loss_of_a_node_that_quorum_still_counts_repeats_it() {
+    fn only_the_loss_of_a_node_that_quorum_still_counts_precedes_it() {
         let left = |nodeid, reason| cpg::Event::Confchg {
             members: Vec::new(),
             left: vec![Address {

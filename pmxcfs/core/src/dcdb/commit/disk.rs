@@ -218,6 +218,14 @@ impl Disk {
         self.wanted
     }
 
+    /// Returns the state of the database that has what the ledger keeps besides the lineage. As when a session begins,
+    /// nothing before it is rolled back.
+    pub(super) fn standing_changed(&mut self) -> Sequence {
+        self.wanted.advance();
+        self.shared = self.wanted;
+        self.wanted
+    }
+
     pub(super) fn want_synced(&mut self, state: Sequence) {
         self.wanted_synced = self.wanted_synced.max(state);
     }

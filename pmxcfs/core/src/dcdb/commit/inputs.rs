@@ -175,6 +175,18 @@ impl Committer {
 
     /// Quorum or the ring has changed. Callers whose changes are confirmed by now still succeed.
     pub fn handle_quorum(&mut self, now: Now, quorum: QuorumState) {
+        self.up_to_date.handle_quorum(quorum, &self.member);
+        self.apply_quorum(now, self.up_to_date.quorum());
+    }
+
+    /// Nodes have left the ring, and quorum is not reported for the new one yet. That restarts the wait for stopped daemons,
+    /// which the failover would have used up.
+    pub fn handle_broken_ring(&mut self, now: Now) {
+        self.up_to_date.handle_broken_ring();
+        self.apply_quorum(now, self.up_to_date.quorum());
+    }
+
+    pub(super) fn apply_quorum(&mut self, now: Now, quorum: QuorumState) {
         self.settle(now);
         let was_quorate = self.member.quorum.is_quorate;
         self.liveness.handle_quorum(quorum.is_quorate, &quorum.ring);
@@ -451,6 +463,8 @@ impl Committer {
 impl Committer {
     /// Gives the state machine an input, and follows what that leads to.
     pub(super) fn drive(&mut self, now: Now, input: impl FnOnce(&mut Dfsm<Participant>)) {
+        let knowledge = self.up_to_date.knowledge(&self.disk);
+        self.member.dfsm.app_mut().set_knowledge(knowledge);
         self.member.dfsm.app_mut().set_time(now.unix);
         input(&mut self.member.dfsm);
         if self.mode() != Mode::Synced {
@@ -520,7 +534,9 @@ impl Committer {
             Event::Elected {
                 mergers,
                 has_writable_majority,
+                evidence,
             } => {
+                self.up_to_date.handle_election(evidence, &self.member);
                 self.awaited_merges = AwaitedMerges::new(mergers, self.member.own());
                 if has_writable_majority {
                     self.liveness.absent.clear();
@@ -682,6 +698,7 @@ impl Committer {
         self.member.dfsm.app_mut().start_over();
         (self.member.phase, self.member.is_ready) = (Phase::Outside, false);
         self.liveness.start_over();
+        self.up_to_date.start_over();
         self.reports.end_session();
         self.pieces.forget();
         self.group.start_over(join_at);

@@ -130,6 +130,9 @@ pub struct Summary {
     pub refused: Option<String>,
     /// Why this node is read-only, if not for lack of quorum.
     pub read_only: Option<String>,
+    /// Names of the nodes that this one waits for, because they may have changes which it has missed. `read_only` then
+    /// says what to do.
+    pub waits_for: Vec<String>,
     /// Whether this node accepts changes.
     pub is_writable: bool,
     /// Whether the last synchronization has ended.

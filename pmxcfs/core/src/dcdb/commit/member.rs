@@ -177,6 +177,15 @@ impl Member {
         self.session().is_some_and(Session::is_alone)
     }
 
+    /// Whether each node of the ring has a member in the session.
+    pub(super) fn is_whole(&self) -> bool {
+        let has_member = |node: &u32| {
+            let mut members = self.session().into_iter().flat_map(Session::members);
+            members.any(|member| member.node == *node)
+        };
+        self.quorum.ring.iter().all(has_member)
+    }
+
     pub(super) fn is_alone_and_inactive(&self) -> bool {
         matches!(self.phase, Phase::Entering { .. }) && self.is_offline() && self.is_alone()
     }

@@ -19,6 +19,7 @@
 //! | `view` | which tree readers see |
 //! | `merging` | the steps by which offline changes reach the cluster |
 //! | `readiness` | for whose merges this node waits before it gets its write bits |
+//! | `up_to_date` | whether a minority may have missed changes, and so acts as without quorum |
 //! | `pulse` | for how long this process was paused |
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
@@ -75,6 +76,7 @@ mod steps;
 mod tests;
 #[doc(hidden)]
 pub mod unconfirmed;
+mod up_to_date;
 mod view;
 
 use std::{collections::BTreeSet, time::Instant};
@@ -95,6 +97,7 @@ use self::{
     pulse::Pulse,
     readiness::AwaitedMerges,
     reports::Reports,
+    up_to_date::UpToDate,
     view::View,
 };
 pub use self::{
@@ -103,6 +106,7 @@ pub use self::{
     liveness::Reads,
     pace::Pace,
     reports::Datagram,
+    up_to_date::{ONLY_VOTES, PREFER_AVAILABILITY},
 };
 use super::{
     ProposeError,
@@ -129,6 +133,7 @@ pub struct Committer {
     pieces: Pieces,
     merging: Merging,
     awaited_merges: AwaitedMerges,
+    up_to_date: UpToDate,
     pulse: Pulse,
     out: Outputs,
 }
@@ -154,6 +159,7 @@ impl Committer {
             pieces: Pieces::default(),
             merging,
             awaited_merges: AwaitedMerges::default(),
+            up_to_date: UpToDate::default(),
             pulse: Pulse::new(now.at),
             out: Outputs::default(),
         }
@@ -388,7 +394,7 @@ impl Committer {
         let slow: BTreeSet<u32> = skipped.chain(slow).collect();
         let read_only = match self.writable() {
             Err(ProposeError::Storage(text) | ProposeError::NoSpace(text)) => Some(text),
-            _ => None,
+            _ => self.up_to_date.explain(&self.member),
         };
         Summary {
             limited_by: legacy
@@ -399,6 +405,9 @@ impl Committer {
             unmerged: self.member.merge_queue().len(),
             read_only: read_only.filter(|_| self.member.refused.is_none()),
             refused: self.member.refused.clone(),
+            waits_for: (self.up_to_date.awaited().iter())
+                .map(|it| self.member.name_of(*it))
+                .collect(),
             is_writable: self.writable().is_ok(),
             is_synced: self.mode() == Mode::Synced,
             left_behind: slow.into_iter().collect(),

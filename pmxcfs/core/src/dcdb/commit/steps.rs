@@ -43,6 +43,7 @@ impl Committer {
         // First what the input has made possible: each of these steps can enable the next.
         self.watch_disk(now);
         self.trust_order_if_alone();
+        self.check_up_to_date(now);
         self.activate(now);
         self.settle(now);
         self.merge(now);
@@ -51,6 +52,7 @@ impl Committer {
         self.report(now);
         self.watch_members(now, beat);
         self.update_ready(now);
+        self.note_up_to_date();
         self.end_holds(now);
         // Notes go before changes, and changes before the leader's updates, which can take long.
         while let Err(failure) = self.group.flush(now.at, send) {
@@ -223,13 +225,8 @@ impl Committer {
     /// their promises; in a minority's, once the wait for missing members is over.
     pub(super) fn activate(&mut self, now: Now) {
         self.note_progress();
-        let (
-            Some(session),
-            Phase::Entering {
-                mut entry,
-                grace_ends,
-            },
-        ) = (self.member.session(), self.member.phase)
+        let (Some(session), Phase::Entering { mut entry, .. }) =
+            (self.member.session(), self.member.phase)
         else {
             return;
         };
@@ -238,14 +235,10 @@ impl Committer {
             return;
         }
         if kind.is_offline() {
-            let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
-            let is_whole = self.member.quorum.ring.iter().all(has_copy);
-            let has_waited =
-                now.at >= grace_ends && (!self.expects_changes(now) || self.member.is_degraded());
-            if !self.member.quorum.is_quorate || !(is_whole || has_waited) {
+            if !self.member.quorum.is_quorate || !self.is_grace_over(now) {
                 return;
             }
-            self.open_offline(now, is_whole);
+            self.open_offline(now, self.member.is_whole());
         } else if session.is_promised() && self.disk.synced().sequence >= entry.promise {
             self.member.dfsm.app_mut().establish(kind);
             self.liveness.degraded.handle_established();
@@ -263,6 +256,13 @@ impl Committer {
         }
         entry.start = entry.start.min(self.member.version());
         self.member.phase = Phase::Active { entry, from };
+    }
+
+    /// Whether a minority has given the daemons of the other nodes in its ring enough time to arrive.
+    pub(super) fn is_grace_over(&self, now: Now) -> bool {
+        let own = &self.member;
+        let has_waited = own.phase.grace_ends().is_none_or(|end| now.at >= end);
+        own.is_whole() || has_waited && (!self.expects_changes(now) || own.is_degraded())
     }
 
     /// Accepts changes without a majority of the copies.

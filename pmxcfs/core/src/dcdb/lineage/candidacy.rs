@@ -20,7 +20,7 @@ use crate::{
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
-        lineage::{Activity, Claim, Lineage, Running},
+        lineage::{Activity, Claim, Knowledge, Lineage, Running},
     },
 };
 
@@ -43,6 +43,8 @@ pub(in crate::dcdb) struct Candidacy {
     pub(in crate::dcdb) activity: Activity,
     /// See [`Claim::ring`].
     pub(in crate::dcdb) ring: Vec<u32>,
+    /// Without the record, which is part of the [`Standing`].
+    pub(in crate::dcdb) knowledge: Knowledge,
 }
 
 /// The outcome of an election, until this member has the leader's tree.
@@ -135,6 +137,10 @@ impl Candidacy {
             running: Some(Running::default()),
             ring: Some(self.ring.clone()),
             knows_fallback: true,
+            knowledge: Some(Knowledge {
+                companions: standing.companions.clone(),
+                ..self.knowledge
+            }),
         }
     }
 }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use imbl::ordmap::DiffItem;
 
-use super::Standing;
+use super::{Standing, record};
 use crate::{
     dcdb::{
         storage::{LedgerEdit, LedgerRow},
@@ -46,6 +46,8 @@ const UNMERGED: u8 = 4;
 const BEFORE_LOCAL: u8 = 5;
 /// Begins with the name of the tree, since earlier releases leave the row as it is.
 const DEPARTURE: u8 = 6;
+/// Written with each row of the lineage.
+const RECORD: u8 = 7;
 
 /// What a database holds.
 #[derive(Clone, Debug)]
@@ -57,6 +59,7 @@ pub(in crate::dcdb) struct Ledger {
     /// The roots of the trees that the rows of `BASE` and `BEFORE_LOCAL` lead back to.
     bases: [Option<Root>; 2],
     has_departure: bool,
+    companions: Option<Vec<u32>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -205,10 +208,26 @@ fn put(kind: u8, number: u64, value: Bytes) -> LedgerEdit {
     })
 }
 
+fn value_of(rows: &[LedgerRow], kind: u8) -> Option<Bytes> {
+    Some(rows.iter().find(|row| row.kind == kind)?.value.clone())
+}
+
+fn record_in(rows: &[LedgerRow]) -> Option<Vec<u32>> {
+    record::decode(&value_of(rows, LINEAGE)?, value_of(rows, RECORD))
+}
+
+/// The edit for a copy of a database with these rows. When the copy is restored, the other nodes may have gone on, so it
+/// must not say that its node has worked last.
+#[must_use]
+pub fn for_copy(rows: &[LedgerRow]) -> Option<LedgerEdit> {
+    let lineage = record_in(rows).and(value_of(rows, LINEAGE))?;
+    Some(put(RECORD, 0, record::encode(&lineage, None)))
+}
+
 impl Ledger {
     /// Reads the rows next to a tree. Rows that are damaged count as missing.
     pub(in crate::dcdb) fn load(tree: Tree, rows: &[LedgerRow]) -> (Self, Standing) {
-        let value = |kind| Some(rows.iter().find(|row| row.kind == kind)?.value.clone());
+        let value = |kind| value_of(rows, kind);
         let seal = value(SEAL).and_then(|value| Seal::decode(value).ok());
         let lineage = value(LINEAGE).and_then(|value| Lineage::decode(value).ok());
         // A long row still decodes after a sector in its middle has been lost.
@@ -219,6 +238,7 @@ impl Ledger {
             lineage: None,
             bases: [None; 2],
             has_departure: value(DEPARTURE).is_some(),
+            companions: None,
         };
         let mut standing = Standing::default();
         let version = ledger.tree.version();
@@ -238,6 +258,8 @@ impl Ledger {
                 standing.mark_committed(seal.committed);
                 standing.watermarks.proven = seal.proven;
                 standing.lineage = lineage.clone();
+                standing.companions = record_in(rows);
+                ledger.companions.clone_from(&standing.companions);
                 ledger.bases = bases_of(&standing).map(|(_, base)| base.map(Tree::root));
                 ledger.lineage = Some(lineage);
             }
@@ -292,6 +314,7 @@ impl Ledger {
             lineage: Some(standing.lineage.clone()),
             bases: bases_of(standing).map(|(_, base)| base.map(Tree::root)),
             has_departure: standing.departure().is_some(),
+            companions: standing.companions.clone(),
         };
         for (old, new) in differences(&self.tree, tree) {
             for entry in old.iter().chain(&new) {
@@ -310,8 +333,10 @@ impl Ledger {
             let kept = replaced.filter(|old| base.get(old.inode) == Some(old));
             edits.extend(kept.map(|old| put(kind, old.inode.0, update_of(old).encode())));
         }
-        if next.lineage != self.lineage {
-            edits.push(put(LINEAGE, 0, standing.lineage.encode()));
+        if next.lineage != self.lineage || next.companions != self.companions {
+            let row = standing.lineage.encode();
+            edits.push(put(RECORD, 0, record::encode(&row, standing.companions())));
+            edits.push(put(LINEAGE, 0, row));
         }
         if let Some(departure) = standing.departure() {
             let mut row = BytesMut::from(&next.name().to_le_bytes()[..]);

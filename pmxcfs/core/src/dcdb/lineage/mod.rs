@@ -13,6 +13,7 @@ mod idle;
 pub(super) mod ledger;
 pub(super) mod offline;
 mod recent;
+mod record;
 mod returning;
 mod set_aside;
 mod spans;
@@ -39,6 +40,8 @@ pub(super) struct Standing {
     before_local: Option<Tree>,
     /// The record of the offline changes, unless an earlier release has made some of them.
     departure: Option<Departure>,
+    /// The other members of the last session that could accept changes, if that is known. See `commit::up_to_date`.
+    companions: Option<Vec<u32>>,
     /// The ID of this node, and the locks and temporary files that it had when its host booted.
     node: u32,
     abandoned: BTreeSet<Digest>,
@@ -87,6 +90,14 @@ impl Standing {
 
     pub(super) fn set_node(&mut self, node: u32) {
         self.node = node;
+    }
+
+    pub(super) fn companions(&self) -> Option<&[u32]> {
+        self.companions.as_deref()
+    }
+
+    pub(super) fn set_companions(&mut self, companions: Option<Vec<u32>>) {
+        self.companions = companions;
     }
 
     pub(super) fn set_abandoned(&mut self, digests: BTreeSet<Digest>) {
@@ -201,6 +212,7 @@ impl Standing {
         self.lineage.repaired = non_zero(tree.version());
         self.lineage.offline = None;
         self.lineage.idle_since = None;
+        self.companions = None;
         self.base = None;
         self.before_local = None;
     }

@@ -49,6 +49,7 @@ fn worked_without_n3() -> (Cluster, (Tree, Standing)) {
 fn node_that_has_lost_its_database_is_no_witness() {
     let (mut c, _) = worked_without_n3();
     c.wipe(2);
+    c.form(&[1], &[1]).form(&[2, 3], &[2, 3]).overrule(3);
     assert!(idles_offline(&mut c));
     c.restart(2, |_, _| {});
     assert!(idles_offline(&mut c));

@@ -63,7 +63,7 @@ fn witnessed_change_is_not_overruled_by_an_open_one() {
     };
     let now = c.form(&[1], &[1]).now;
     c.node(1).core.handle_quorum(now, witnessed);
-    c.wait(1);
+    c.overrule(1).wait(1);
     c.make(1, [put("f", "answered")]).meet([]);
     assert_eq!(c.node(2).core.tree().file(b"f"), Some("answered".into()));
 }

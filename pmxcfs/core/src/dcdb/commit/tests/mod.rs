@@ -29,6 +29,7 @@ mod skipped_rings;
 mod slow;
 mod unproven;
 mod unshown;
+mod up_to_date;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -295,6 +296,15 @@ impl Cluster {
         for node in &mut self.nodes {
             node.core.handle_nodes(self.now, list.clone());
         }
+        self
+    }
+
+    /// Lets a node find that it may have missed changes, and overrules that.
+    #[track_caller]
+    fn overrule(&mut self, id: u32) -> &mut Self {
+        self.wait(4);
+        let now = self.now;
+        assert!(self.node(id).core.stop_waiting(now), "n{id} does not wait");
         self
     }
 

@@ -79,10 +79,11 @@ fn grace_starts_again_with_each_ring_and_each_return_of_quorum() {
     c.form(&[1, 2], &[1, 2, 3])
         .mkdir(1, "b")
         .expect(1, "0: n1 done");
-    c.form(&[1, 2], &[1, 2]).wait(1);
+    c.form(&[1, 2], &[1, 2]).form(&[3, 4, 5], &[4, 5]).wait(1);
     c.form(&[1, 2], &[1, 2, 3])
+        .overrule(1)
         .mkdir(1, "c")
-        .expect(6, "4000: n1 rw, n1 Warning, n2 rw, n2 Warning, n1 done");
+        .expect(6, "0: n1 Warning, n1 session, n2 session; 4000: n1 rw, n1 Warning, n2 rw, n2 Warning, n1 done");
 }
 
 #[test]
@@ -126,10 +127,10 @@ fn conf_from_local_mode_stays_on_host_until_it_is_merged() {
         }
     });
     c.node(1).syncs_left = 0;
-    c.form(&[2, 3], &[2, 3]).form(&[1], &[1, 2]).expect(
-        6,
-        "0: n1 session, n2 session, n3 session; 4000: n1 Warning, n1 Warning, n1 copy",
-    );
+    c.form(&[2, 3], &[2, 3])
+        .form(&[1], &[1, 2])
+        .overrule(1)
+        .expect(6, "0: n1 Warning; 4000: n1 Warning, n1 Warning, n1 copy");
     assert_eq!(c.node(1).core.conf_at_start(false), None);
     c.node(1).syncs_left = u32::MAX;
     c.expect(1, "0: n1 reload, n1 rw, n1 Notice");
@@ -260,7 +261,7 @@ fn forced_change_does_not_hide_earlier_one_of_another_program() {
         apply_all(tree, stamp(0, 1), &[mkdir("local")]);
         *standing = Ledger::load(tree.clone(), &[]).1;
     });
-    c.form(&[1], &[1, 2]).form(&[2, 3], &[2, 3]).wait(0);
+    c.form(&[1], &[1, 2]).form(&[2, 3], &[2, 3]).overrule(1);
     c.mkdir(1, "forced").mkdir(2, "a").mkdir(2, "b").wait(6);
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
     assert!(c.node(3).shows("forced"));

@@ -12,6 +12,7 @@
 //! release among them sets the rules (`older`).
 
 mod continuation;
+mod evidence;
 mod identities;
 mod missed_terms;
 mod older;
@@ -23,7 +24,7 @@ mod witnesses;
 use std::cmp::{Ordering, Reverse};
 
 use self::order::Rank;
-pub(in crate::dcdb) use self::votes::Votes;
+pub(in crate::dcdb) use self::{evidence::Evidence, votes::Votes};
 use super::recent::{has_branched_off, lacks_committed};
 use crate::{
     dcdb::release::Release,

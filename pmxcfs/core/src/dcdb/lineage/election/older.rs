@@ -20,7 +20,7 @@ use crate::{
 impl Rules {
     pub(super) fn of(release: Release) -> Self {
         match release {
-            Release::V0_1_6 => Self::CURRENT,
+            Release::V0_1_6 | Release::V0_1_7 => Self::CURRENT,
             Release::V0_1_5 => Self {
                 is_doubtful: Election::lacks_past,
                 counts_forced: |election, claim| !election.may_lack_changes(claim),

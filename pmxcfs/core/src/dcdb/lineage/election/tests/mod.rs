@@ -26,6 +26,7 @@ fn claim(term: u64, version: u64) -> Claim {
         running: Some(Running::default()),
         ring: Some(vec![1, 2, 3]),
         knows_fallback: true,
+        knowledge: Some(crate::wire::lineage::Knowledge::default()),
         votes: vec![(1, 1), (2, 1), (3, 1)],
         lineage: Lineage {
             cluster: Some(7),
@@ -59,6 +60,9 @@ fn offline(kind: OfflineKind, term: u64, base: u64) -> Claim {
 
 /// Removes the fields that a release does not send.
 fn sent_by(release: Release, mut claim: Claim) -> Claim {
+    if release < Release::V0_1_7 {
+        claim.knowledge = None;
+    }
     if release < Release::V0_1_6 {
         claim.knows_fallback = false;
     }

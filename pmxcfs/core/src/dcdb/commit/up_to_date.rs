@@ -1,0 +1,281 @@
+//! Whether members without a majority of the copies know that they have all changes.
+//!
+//! A QDevice's vote proves that no other node works now, but not that none has worked since. So a minority can continue
+//! to accept changes, but cannot begin to, unless it has worked last. Until then it waits, and acts as without quorum.
+//!
+//! | a minority goes on if | because |
+//! |---|---|
+//! | one of its members is *up to date*: it has had all changes, and has lost neither quorum nor the group since | no other partition has had quorum |
+//! | it has all nodes of a *record*, they all hold that record, and the other copies are no majority | the others could not begin without one of them, whose record would show that |
+//! | no copy is absent | there is nobody to wait for |
+//! | quorum is forced, [`PREFER_AVAILABILITY`] exists, or the admin [says so](super::Committer::stop_waiting) | the admin has decided |
+//! | a member keeps no records | it would go on anyway, and all must decide alike |
+//!
+//! A record names the members of the last session that could go on. It is stored in the ledger.
+//!
+//! Invariants:
+//! - a minority writes its record only once quorum is reported for its ring. A node that has lost its cable sees itself
+//!   alone before it loses the vote;
+//! - a member becomes up to date only when no record on another member's disk leaves it out. Otherwise it could continue
+//!   alone, and that member could begin afterwards.
+
+use super::{
+    Committer, Now, QuorumState, Severity, disk::Disk, member::Member, sequence::Sequence,
+};
+use crate::{
+    dcdb::{
+        lineage::election::Evidence,
+        session::{Kind, Session},
+    },
+    memdb::Tree,
+    wire::lineage::Knowledge,
+};
+
+/// While this file exists, no node waits for the changes that it may have missed.
+pub const PREFER_AVAILABILITY: &str = "priv/prefer-availability";
+
+/// The word in `nodes/NAME/marks` for a node that has no copy.
+pub const ONLY_VOTES: &str = "only-votes";
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct UpToDate {
+    /// Quorum as the messaging daemon reports it. The other parts get none while this member waits.
+    reported: QuorumState,
+    /// Whether nodes have left the ring since that report.
+    is_report_outdated: bool,
+    is_up_to_date: bool,
+    /// What the last election has shown, and what this session has added.
+    evidence: Evidence,
+    /// The nonce of this member's last claim when it last lost quorum.
+    lost_after: Option<u64>,
+    /// The state of the database that ends the last record which left a member out.
+    record_ends: Sequence,
+    /// The absent nodes without which the members cannot go on, and whether this one acts as without quorum by now.
+    missing: Vec<u32>,
+    is_waiting: bool,
+    /// Whether this session needs nothing more, until quorum changes.
+    is_settled: bool,
+}
+
+impl UpToDate {
+    /// What this member's next claim says, except for its record.
+    pub(super) fn knowledge(&self, disk: &Disk) -> Knowledge {
+        Knowledge {
+            is_up_to_date: self.is_up_to_date,
+            has_earlier_record: disk.synced().sequence < self.record_ends,
+            companions: None,
+        }
+    }
+
+    /// Quorum for the other parts.
+    pub(super) fn quorum(&self) -> QuorumState {
+        QuorumState {
+            is_quorate: self.reported.is_quorate && !self.is_waiting,
+            ..self.reported.clone()
+        }
+    }
+
+    pub(super) fn handle_quorum(&mut self, quorum: QuorumState, own: &Member) {
+        if !quorum.is_quorate {
+            (self.is_up_to_date, self.evidence.is_continued) = (false, false);
+            self.lost_after = Some(own.dfsm.app().nonce());
+        }
+        (self.reported, self.is_report_outdated, self.is_settled) = (quorum, false, false);
+    }
+
+    pub(super) fn handle_broken_ring(&mut self) {
+        self.is_report_outdated = true;
+    }
+
+    pub(super) fn handle_election(&mut self, mut evidence: Evidence, own: &Member) {
+        // The claims say nothing about a loss of quorum that has followed them.
+        evidence.is_continued &= self.lost_after != Some(own.dfsm.app().nonce());
+        // The others may go on before the leader's tree has arrived here.
+        self.is_up_to_date &= evidence.has_leading_tree;
+        // A paused daemon reads all reports before the changes of the group, so none may follow the break.
+        let is_member = |node: &u32| own.members().any(|it| it.node == *node);
+        self.is_report_outdated &= !self.reported.ring.iter().all(is_member);
+        (self.evidence, self.is_settled) = (evidence, false);
+    }
+
+    /// This process is out of the group, and misses what happens there.
+    pub(super) fn start_over(&mut self) {
+        (self.is_up_to_date, self.is_settled) = (false, false);
+    }
+
+    /// The nodes that this member waits for.
+    pub(super) fn awaited(&self) -> &[u32] {
+        if self.is_waiting { &self.missing } else { &[] }
+    }
+
+    /// The absent copies, unless the members may go on without them.
+    fn missing_copies(&self, own: &Member, session: &Session) -> Vec<u32> {
+        let evidence = &self.evidence;
+        if session.kind != Kind::Minority
+            || evidence.is_continued
+            || evidence.has_older_member
+            || self.reported.is_forced
+            || own.tree().find(PREFER_AVAILABILITY.as_bytes()).is_some()
+        {
+            return Vec::new();
+        }
+        let copies = own.nodes.nodes.iter();
+        let copies = copies.filter(|node| !only_votes(own.tree(), &node.name));
+        let copies = copies.map(|node| node.id);
+        let has_worked_last = |record: &Vec<u32>| {
+            let others = copies.clone().filter(|node| !record.contains(node));
+            !session.votes.is_majority(others)
+        };
+        if evidence.whole_records.iter().any(has_worked_last) {
+            return Vec::new();
+        }
+        let is_absent = |node: &u32| session.members().all(|it| it.node != *node);
+        copies.filter(is_absent).collect()
+    }
+
+    /// Why this node is read-only and what to do, if it waits.
+    pub(super) fn explain(&self, own: &Member) -> Option<String> {
+        let nodes = Some(self.awaited()).filter(|it| !it.is_empty())?;
+        let names = Vec::from_iter(nodes.iter().map(|node| own.name_of(*node))).join(", ");
+        let ring = self.reported.ring.iter().copied();
+        let first_step = match own.dfsm.app().votes().is_majority(ring) {
+            true => "start pve-cluster there",
+            // The server gives its vote to one side only, and may have chosen this one.
+            false => {
+                "if that side is running, stop corosync-qdevice here, which may hold its vote, and \
+                 otherwise start it"
+            }
+        };
+        Some(format!(
+            "this node may have missed changes, and is read-only until it meets {names}; \
+             {first_step}; to continue without those changes, run 'pmxcfs stop-waiting' here"
+        ))
+    }
+}
+
+fn only_votes(tree: &Tree, node: &str) -> bool {
+    let short = node.split('.').next().unwrap_or_default();
+    let marks = tree.file(format!("nodes/{short}/marks").as_bytes());
+    marks.is_some_and(|marks| {
+        let mut words = marks.split(u8::is_ascii_whitespace);
+        words.any(|word| word == ONLY_VOTES.as_bytes())
+    })
+}
+
+impl Committer {
+    /// Lets the members go on without the changes that they may have missed. Returns whether they were waiting.
+    pub fn stop_waiting(&mut self, now: Now) -> bool {
+        if !self.up_to_date.is_waiting || !self.member.has_entered() {
+            return false;
+        }
+        let text = "an administrator has ended the wait: this node continues without the changes \
+                    that it may have missed";
+        self.out.log(Severity::Warning, text);
+        self.up_to_date.is_up_to_date = true;
+        self.up_to_date.evidence.is_continued = true;
+        if !self.member.is_alone() {
+            // The others learn of it from this member's claim.
+            self.drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+        }
+        true
+    }
+
+    /// To be called at the start, if a daemon that keeps no record was writable until now, together with these other
+    /// nodes. Switching daemons then counts as a restart.
+    pub fn take_over(&mut self, companions: Vec<u32>) {
+        if self.member.standing().companions().is_none() {
+            self.set_record(Some(companions));
+        }
+    }
+
+    /// Withholds quorum from a member that may have missed changes, and otherwise keeps its record.
+    pub(super) fn check_up_to_date(&mut self, now: Now) {
+        if self.up_to_date.is_settled {
+            return;
+        }
+        self.update_wait(now);
+        let quorum = self.up_to_date.quorum();
+        if quorum.is_quorate != self.member.quorum.is_quorate {
+            self.apply_quorum(now, quorum);
+        }
+        if self.member.has_entered() && self.up_to_date.missing.is_empty() {
+            self.update_record();
+        }
+    }
+
+    /// A minority first gives the other daemons time to arrive, as it would before it goes on. Callers wait meanwhile.
+    fn update_wait(&mut self, now: Now) {
+        let (own, state) = (&self.member, &self.up_to_date);
+        let session = own.entered().filter(|_| state.reported.is_quorate);
+        let missing = session.map_or(Vec::new(), |it| state.missing_copies(own, it));
+        let is_waiting = !missing.is_empty() && (state.is_waiting || self.is_grace_over(now));
+        let state = &mut self.up_to_date;
+        let was_waiting = std::mem::replace(&mut state.is_waiting, is_waiting);
+        state.missing = missing;
+        if !was_waiting && let Some(text) = state.explain(own) {
+            self.out.log(Severity::Error, text);
+        }
+    }
+
+    /// Makes the record name the members of this session, which does not wait.
+    fn update_record(&mut self) {
+        let (own, state) = (&self.member, &mut self.up_to_date);
+        let Some(session) = own.session() else {
+            return;
+        };
+        let is_minority = session.kind == Kind::Minority;
+        if is_minority && !state.reported.is_quorate {
+            return;
+        }
+        let mut nodes = Vec::from_iter(session.members().map(|it| it.node));
+        nodes.sort_unstable();
+        nodes.dedup();
+        let others = nodes.iter().copied().filter(|it| *it != own.own().node);
+        let others = Vec::from_iter(others);
+        let recorded = own.standing().companions();
+        let leaves_out = recorded.is_some_and(|it| others.iter().any(|node| !it.contains(node)));
+        // Forced quorum does not show that the other nodes have none.
+        let is_only_side = !is_minority || !(state.is_report_outdated || state.reported.is_forced);
+        if is_only_side && !state.evidence.whole_records.contains(&nodes) {
+            state.evidence.whole_records.push(nodes);
+        }
+        let record = is_only_side.then_some(others);
+        if (is_only_side || leaves_out) && record.as_deref() != recorded {
+            let stored = self.set_record(record);
+            if leaves_out {
+                self.up_to_date.record_ends = stored;
+            }
+            // Otherwise the sync with which the session begins covers it.
+            if leaves_out || self.member.is_active() && is_minority {
+                self.disk.want_synced(stored);
+            }
+        }
+    }
+
+    fn set_record(&mut self, companions: Option<Vec<u32>>) -> Sequence {
+        self.member.dfsm.app_mut().set_companions(companions);
+        self.disk.standing_changed()
+    }
+
+    /// Notes when this member could continue without the others.
+    pub(super) fn note_up_to_date(&mut self) {
+        let (own, state) = (&self.member, &mut self.up_to_date);
+        let Some(session) = own
+            .entered()
+            .filter(|_| own.quorum.is_quorate && state.missing.is_empty())
+        else {
+            return;
+        };
+        state.evidence.is_continued = true;
+        // A record is of use only if every majority includes one of its holders.
+        let is_promised = session.kind.own_term().is_some() && own.is_active();
+        let holders = &state.evidence.holders;
+        let have_records_ended = is_promised
+            || state.evidence.has_older_member
+            || holders.iter().all(|holder| session.is_counted(*holder));
+        let merges = &self.awaited_merges;
+        state.is_up_to_date |=
+            have_records_ended && merges.is_empty() && own.version() >= merges.version();
+        state.is_settled = state.is_up_to_date;
+    }
+}
