@@ -27,6 +27,7 @@ use crate::{
 /// Kinds of rows in the ledger; see `docs/internals/formats.md`.
 const SEAL: u8 = 1;
 const LINEAGE: u8 = 2;
+const RECORD: u8 = 7;
 
 /// The seal and the lineage of a database.
 #[derive(Default)]
@@ -42,6 +43,8 @@ struct Ledger {
     unproven: Vec<[u64; 2]>,
     /// The IDs of the nodes with which it was last writable.
     partners: Vec<u32>,
+    /// The IDs of the other nodes in its record, if it has one.
+    companions: Option<Vec<u32>>,
     is_legacy: bool,
 }
 
@@ -49,6 +52,10 @@ fn list<const N: usize>(row: &mut Bytes) -> Vec<[u64; N]> {
     let count = row.try_get_u32_le().unwrap_or(0);
     let item = |_| [(); N].map(|()| row.get_u64_le());
     (0..count).map(item).collect()
+}
+
+fn ids(mut row: Bytes) -> Vec<u32> {
+    std::iter::from_fn(|| row.try_get_u32_le().ok()).collect()
 }
 
 impl Ledger {
@@ -66,6 +73,9 @@ impl Ledger {
 
     fn of(disk: &Disk) -> Option<Self> {
         let row = |kind| disk.stored.ledger.get(&(kind, 0)).cloned();
+        // A checksum and the length of the list come first.
+        let record = row(RECORD).filter(|it| it.len() >= 8);
+        let companions = record.map(|it| ids(it.slice(8..)));
         let (seal, mut row) = (row(SEAL)?, row(LINEAGE)?);
         let [version, committed, proven] =
             [0, 24, seal.len() - 8].map(|at| seal.slice(at..).get_u64_le());
@@ -85,7 +95,8 @@ impl Ledger {
             state: [flags, trust, kind],
             spans,
             unproven,
-            partners: std::iter::from_fn(|| row.try_get_u32_le().ok()).collect(),
+            partners: ids(row),
+            companions,
             is_legacy: false,
         })
     }
@@ -145,6 +156,7 @@ fn own_state(node: usize, host: &Host, now: Now) -> u64 {
         host.quorum,
         host.is_cut,
         host.has_lock,
+        host.seniority,
         runtime.unconfirmed.is_some(),
     )
         .hash(&mut hasher);
@@ -212,13 +224,11 @@ impl Cluster {
                 for &[session, version] in &ledger.unproven {
                     (name(session), version.checked_sub(shared)).hash(&mut hasher);
                 }
-                let partners = ledger
-                    .partners
-                    .iter()
-                    .filter_map(|id| place(*id as usize - 1));
-                partners
-                    .fold(0u8, |set, at| set | 1 << at)
-                    .hash(&mut hasher);
+                let set = |ids: &Vec<u32>| {
+                    let places = ids.iter().filter_map(|id| place(*id as usize - 1));
+                    places.fold(0u8, |set, at| set | 1 << at)
+                };
+                (set(&ledger.partners), ledger.companions.as_ref().map(set)).hash(&mut hasher);
                 let members = self
                     .daemon(node)
                     .into_iter()

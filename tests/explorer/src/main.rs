@@ -18,6 +18,9 @@ struct Arguments {
     /// Add guests that run, edits, HA, lost databases, old images, a past under C daemons and an older release
     #[arg(long)]
     extended: bool,
+    /// Let nodes wait for the changes that they may have missed; otherwise each wait is overruled at once
+    #[arg(long)]
+    patient: bool,
     /// Let the last event interrupt the one before it at each step, then bring all nodes back
     #[arg(long)]
     interrupts: bool,
@@ -50,6 +53,9 @@ fn explore(shape: Shape, arguments: &Arguments) -> Result<bool, Violation> {
     if arguments.extended {
         cluster = cluster.extended();
     }
+    if arguments.patient {
+        cluster = cluster.patient();
+    }
     if let Some(events) = &arguments.play {
         cluster.is_loud = true;
         return cluster.play_all(events).map(|()| true);
@@ -65,6 +71,7 @@ fn explore(shape: Shape, arguments: &Arguments) -> Result<bool, Violation> {
     let search = Search {
         shape,
         is_extended: arguments.extended,
+        is_patient: arguments.patient,
         after: arguments.after.clone(),
         events: arguments.events,
         interrupts: arguments.interrupts,
@@ -75,11 +82,11 @@ fn explore(shape: Shape, arguments: &Arguments) -> Result<bool, Violation> {
     for finding in &outcome.findings {
         kinds.entry(finding.kind()).or_default().push(finding);
     }
-    let option = if arguments.extended {
-        " --extended"
-    } else {
-        ""
-    };
+    let options = [
+        (arguments.extended, " --extended"),
+        (arguments.patient, " --patient"),
+    ];
+    let option = String::from_iter(options.iter().filter(|it| it.0).map(|it| it.1));
     for (kind, findings) in &kinds {
         println!("{} x {kind}", findings.len());
         for Finding { events, violation } in findings.iter().take(arguments.show) {

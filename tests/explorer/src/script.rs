@@ -139,8 +139,16 @@ fn lines_of(cluster: &mut Cluster, event: Event) -> Result<Option<Vec<String>>, 
         .concat(),
         _ => steps(&before, cluster, event),
     };
+    let overruled = cluster.overruled.iter();
+    let overruled = Vec::from_iter(overruled.map(|it| format!("stop-waiting {}", it + 1)));
     Ok(Some(
-        [guests(&before, cluster, event), lines, sights(cluster)].concat(),
+        [
+            guests(&before, cluster, event),
+            lines,
+            overruled,
+            sights(cluster),
+        ]
+        .concat(),
     ))
 }
 

@@ -20,6 +20,8 @@ pub struct Search {
     pub shape: Shape,
     /// Whether it is [extended](Cluster::extended).
     pub is_extended: bool,
+    /// Whether it is [patient](Cluster::patient).
+    pub is_patient: bool,
     /// The events with which all begin.
     pub after: Sequence,
     /// How many events follow, at most. In an extended cluster, each rare fault but the first counts as one more.
@@ -232,6 +234,9 @@ impl Search {
         let mut cluster = Cluster::new(self.shape)?;
         if self.is_extended {
             cluster = cluster.extended();
+        }
+        if self.is_patient {
+            cluster = cluster.patient();
         }
         cluster.play_all(&self.after)?;
         let mut progress = Mutex::new(Progress::default());

@@ -118,14 +118,19 @@ fn daemon_that_hangs_before_its_hello_is_named() {
 
 /// Returns how many sequences it has played.
 fn search(shape: Shape, is_extended: bool, after: &str, events: usize, interrupts: bool) -> u64 {
-    let search = Search {
+    run(&Search {
         shape,
         is_extended,
+        is_patient: false,
         after: after.parse().expect("valid events"),
         events,
         interrupts,
         threads: 2,
-    };
+    })
+}
+
+fn run(search: &Search) -> u64 {
+    let shape = search.shape;
     let outcome = search.run().expect("the first events keep the guarantees");
     let first = outcome.findings.first();
     let first = first.map(|it| format!("{shape} --play '{}': {}", it.events, it.violation));
@@ -137,6 +142,39 @@ fn search(shape: Shape, is_extended: bool, after: &str, events: usize, interrupt
 fn short_sequences_keep_the_guarantees() {
     for shape in Shape::value_variants() {
         assert!(search(*shape, false, "", 4, false) > 1000);
+    }
+}
+
+#[test]
+fn nodes_that_may_have_missed_changes_wait_and_no_others() {
+    let search = |shape, after: &str, events, interrupts| {
+        run(&Search {
+            shape,
+            is_extended: false,
+            is_patient: true,
+            after: after.parse().expect("valid events"),
+            events,
+            interrupts,
+            threads: 2,
+        })
+    };
+    assert!(search(Shape::QDevice, "shutdown 2, work 1", 4, false) > 1000);
+    assert!(search(Shape::QDevice, "shutdown 2, work 1", 2, true) > 500);
+    assert!(search(Shape::Three, "stop 1, work 2, stop 2", 3, false) > 1000);
+}
+
+#[test]
+fn outdated_node_cannot_work() {
+    for (shape, past) in [
+        (Shape::QDevice, "shutdown 2, work 1, shutdown 1, boot 2"),
+        (Shape::QDevice, "kill 2, work 1, power-loss 1, start 2"),
+        (Shape::QDevice, "cut 2, work 1, shutdown 1, heal"),
+        (Shape::Three, "stop 2, work 1, stop 1, stop 3, start 2"),
+    ] {
+        let mut cluster = Cluster::new(shape).unwrap().patient();
+        cluster.play_all(&past.parse().unwrap()).unwrap();
+        let work = "work 2".parse().unwrap();
+        assert!(cluster.events().all(|event| event != work), "{past}");
     }
 }
 

@@ -234,6 +234,10 @@ impl Cluster {
                 self.oracle.queues(node, member);
             }
         }
+        let host = &self.hosts[node];
+        if let Some(change) = change.filter(|_| host.daemon.is_none() && host.quorum.is_some()) {
+            self.oracle.was_local(change);
+        }
         if self.is_extended() {
             self.note_holders(node, op, change);
         }
@@ -243,7 +247,6 @@ impl Cluster {
     /// Notes what an acknowledged change means for the guests that run, and for the holders of the lock.
     fn note_holders(&mut self, node: usize, op: &Op, change: Option<usize>) {
         let (mut peers, host) = (self.peers(node), &self.hosts[node]);
-        let is_local = host.daemon.is_none() && host.quorum.is_some();
         if !peers.contains(&node) {
             peers.push(node);
         }
@@ -259,9 +262,6 @@ impl Cluster {
             return;
         };
         self.oracle.opposes(node, change, &self.members(node));
-        if is_local {
-            self.oracle.was_local(change);
-        }
         match (object_of(op), op) {
             (Some(Object::Lock), Op::Mkdir { .. }) => self.oracle.holds(node, change, &peers),
             // A client stops a guest that it moves or destroys, if it can reach the guest's node.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pmxcfs::memdb::Tree;
 
-use super::{Cluster, Host};
+use super::{Cluster, Host, waits::Seniority};
 use crate::{
     daemon::Daemon,
     disk::Disk,
@@ -175,6 +175,7 @@ impl Cluster {
         let blank = blank_tree();
         self.oracle.loses_database(node, &blank);
         self.hosts[node].disk = Disk::new(blank);
+        self.hosts[node].seniority = Seniority::default();
         match self.hosts[node].quorum {
             Some(_) => self.start_daemon(node),
             None => self.boot(node),
@@ -191,6 +192,7 @@ impl Cluster {
         if let Some(image) = &mut host.image {
             (host.disk, image.is_unused) = (image.disk.clone(), false);
         }
+        host.seniority = Seniority::default();
         self.oracle.restores_image(node);
         self.boot(node);
         Ok(())
@@ -201,6 +203,7 @@ impl Cluster {
         self.switch_all_off();
         for host in &mut self.hosts {
             host.disk = Disk::new(first_tree(self.shape));
+            host.seniority = Seniority::default();
             host.take_image(false);
         }
     }

@@ -5,6 +5,7 @@ mod examples;
 mod hangs;
 mod hosts;
 mod steps;
+mod waits;
 
 use std::{
     collections::BTreeSet,
@@ -17,6 +18,7 @@ use pmxcfs::{dcdb::commit::Now, wire::MemberId};
 use self::{
     calls::Caller,
     hosts::{Era, Image},
+    waits::Seniority,
 };
 use crate::{
     daemon::{Daemon, Runtime, node_id, node_list},
@@ -43,6 +45,7 @@ pub(crate) struct Host {
     pub(crate) image: Option<Image>,
     /// `None` for the present one.
     pub(crate) release: Option<Release>,
+    pub(crate) seniority: Seniority,
 }
 
 /// The state of all hosts, and what the oracle knows.
@@ -69,6 +72,10 @@ pub struct Cluster {
     unfinished_clients: u32,
     /// The calls and their results, if they are recorded.
     pub(crate) calls: Option<Vec<String>>,
+    /// The nodes whose wait an administrator has overruled in the last event.
+    pub(crate) overruled: Vec<usize>,
+    /// See [`Self::patient`].
+    is_patient: bool,
     /// Whether the oracle judges what readers see.
     is_judged: bool,
     /// Whether it prints what happens.
@@ -91,6 +98,7 @@ impl Cluster {
             guests: BTreeSet::new(),
             image: None,
             release: None,
+            seniority: Seniority::default(),
         };
         let mut cluster = Self {
             shape,
@@ -107,6 +115,8 @@ impl Cluster {
             texts: 0,
             unfinished_clients: 0,
             calls: None,
+            overruled: Vec::new(),
+            is_patient: false,
             is_judged: true,
             is_loud: false,
         };
@@ -165,7 +175,9 @@ impl Cluster {
             _ if action.is_extended() => self.allows_extended(event),
             // Clients work one at a time: two that race may overwrite each other on any file system.
             _ if self.caller.is_some() => false,
-            Action::Work | Action::Status => is_quorate && is_stalled == Some(false),
+            Action::Work | Action::Status => {
+                is_quorate && is_stalled == Some(false) && !self.is_waiting(node)
+            }
             _ => is_stopped,
         }
     }
@@ -208,6 +220,7 @@ impl Cluster {
         }
         self.say(|| format!("== {event}"));
         (self.began_at, self.moved_at) = (self.elapsed, self.elapsed);
+        self.overruled.clear();
         let node = event.node;
         for daemon in self.hosts.iter().filter_map(|it| it.daemon.as_ref()) {
             self.oracle.exposes(&daemon.shown);
@@ -296,6 +309,7 @@ impl Cluster {
             }
             daemon.leave_record(&host.disk, &mut host.runtime);
         }
+        host.seniority.is_unbroken = false;
         self.oracle.loses_queue(node);
         self.oracle.departs(node, false);
         self.caller.take_if(|caller| caller.client.node == node);

@@ -65,6 +65,7 @@ impl Cluster {
     }
 
     pub(super) fn force(&mut self, node: usize) {
+        self.oracle.divides();
         for node in self.ring(node) {
             self.hosts[node].quorum = Some(Quorum::forced(self.votes_present(node)));
             self.tell_quorum(node);
@@ -82,6 +83,7 @@ impl Cluster {
             .collect();
         let host = &mut self.hosts[node];
         if let (Some(daemon), Some(quorum)) = (&mut host.daemon, host.quorum) {
+            host.seniority.is_unbroken &= quorum.is_quorate;
             daemon.receive(Input::Quorum(QuorumState {
                 is_quorate: quorum.is_quorate,
                 is_forced: quorum.is_forced(self.shape),
@@ -165,6 +167,7 @@ impl Cluster {
                 false => self.judge_at_rest(node)?,
             }
             self.note_company(node);
+            self.note_seniority(node);
             self.judge_saving(node)?;
             self.judge_expiry(node)?;
         }
@@ -232,7 +235,8 @@ impl Cluster {
             let is_held_up = |it: &Daemon| it.core.mode() == Mode::Synced && self.meets_hang(*node);
             let is_working = |it: &Daemon| !it.core.is_idle() && !is_held_up(it);
             let is_busy = |it: &Daemon| !it.has_write_bits() || is_working(it) || is_calling;
-            is_quorate && self.daemon(*node).is_some_and(is_busy) && !self.may_wait_for_hang(*node)
+            let may_wait = || self.may_wait_for_hang(*node) || self.is_waiting(*node);
+            is_quorate && self.daemon(*node).is_some_and(is_busy) && !may_wait()
         };
         if self.elapsed >= self.moved_at + REST {
             let Some(node) = (0..self.hosts.len()).find(is_overdue) else {
@@ -297,6 +301,7 @@ impl Cluster {
         for [before, after] in &turn.applied {
             self.applied(before, after);
         }
+        self.judge_wait(node)?;
         let has_shown = self.watch_readers(node, &turn)?;
         if has_shown || turn.has_acted || turn.answer.is_some() {
             self.moved_at = self.elapsed;
@@ -333,6 +338,7 @@ impl Cluster {
             }
         } else if has {
             self.judge_shown(node, &last, &self.members(node))?;
+            self.judge_beginning(node, &last)?;
         }
         Ok(true)
     }

@@ -7,6 +7,7 @@
 mod c_daemons;
 mod guests;
 mod locks;
+mod minorities;
 mod outline;
 mod pasts;
 #[cfg(test)]
@@ -115,6 +116,10 @@ pub(crate) struct Oracle {
     outranked: Changes,
     /// What may be a conflict although it has no rival.
     yielded: Changes,
+    /// What a majority has begun without, or a side that was allowed to.
+    passed_over: Changes,
+    /// See [`Self::divides`].
+    is_divided: bool,
     /// What readers could see before the present event, also without write bits. Everything, if that is not judged.
     exposed: Changes,
     /// The majority that is serving, if there is one, and whether all of it answers and has its past.
@@ -175,6 +180,8 @@ impl Oracle {
             afresh: 0,
             outranked: 0,
             yielded: 0,
+            passed_over: 0,
+            is_divided: false,
             exposed: Changes::MAX,
             serving: 0,
             is_surely_serving: false,

@@ -46,6 +46,7 @@ impl Oracle {
             [self.legacy, self.forgotten, self.outranked, self.yielded].map(packed),
             self.is_surely_serving,
             self.is_linear,
+            (self.is_divided, packed(self.passed_over)),
         )
             .hash(&mut hasher);
         for change in open.iter().map(|at| &self.changes[*at]) {

@@ -62,6 +62,7 @@ impl Oracle {
     }
 
     pub(crate) fn restores_image(&mut self, node: usize) {
+        self.divides();
         let mut image = self.images[node];
         if image.memory == Memory::Whole {
             image.memory = Memory::Old;
@@ -129,6 +130,7 @@ impl Oracle {
 
     /// All changes so far were made on C daemons. These nodes were in sync with the `writer`, which has this tree.
     pub(crate) fn has_run_legacy(&mut self, writer: usize, peers: &[usize], tree: &Tree) {
+        self.divides();
         (self.legacy, self.unlisted) = (self.all(|it| it.node.is_some()), Nodes::MAX);
         for node in peers {
             self.known[*node] |= self.known[writer];
@@ -142,6 +144,7 @@ impl Oracle {
     }
 
     pub(crate) fn runs_release(&mut self, node: usize, release: Release) {
+        self.divides();
         if release >= Release::V0_1_4 {
             return;
         }

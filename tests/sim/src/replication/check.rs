@@ -20,6 +20,7 @@
 //! - an acknowledged change is in the final tree or among its conflicts. If faults took it from a
 //!   disk, a copy in a backup is enough; if they took it from all, it is gone;
 //! - what was deleted or overwritten [never comes back](super::undone);
+//! - no minority [begins without a change](super::missed) that all its members have missed, unless it is told to;
 //! - no acknowledged change is overruled by one that no reader has seen;
 //! - what `fsync` has acknowledged in the session of a majority is on the disks of a majority, until a disk loses
 //!   something;
@@ -35,6 +36,7 @@ use pmxcfs::{
 
 use super::{
     disk::{Disk, mentions},
+    missed::Missed,
     net::Node,
     options::Options,
     overruled::Overruled,
@@ -139,6 +141,7 @@ pub struct Checker {
     pub nodes: Vec<Observed>,
     /// What must not come back.
     pub undone: Undone,
+    pub(super) missed: Missed,
     /// Only for two nodes without legacy members, and until a disk has lost something.
     overruled: Option<Overruled>,
     /// Whether some members keep to the old protocol.
@@ -188,6 +191,7 @@ impl Checker {
         Self {
             nodes: disks.iter().map(observed).collect(),
             initial: disks.iter().filter_map(|disk| disk.load().ok()).collect(),
+            missed: Missed::new(disks.len(), options.votes, has_legacy),
             has_legacy,
             votes: options.votes,
             is_strict: !has_legacy,
@@ -272,6 +276,7 @@ impl Checker {
 
     /// Puts that copy back. It may hold a change that was acknowledged later, but cannot know of that.
     pub fn restore_copy(&mut self, node: Node) {
+        self.missed.divide();
         self.erode_to(node, self.nodes[node].copied, Disk::restore_copy);
     }
 
@@ -279,6 +284,7 @@ impl Checker {
     fn erode_to(&mut self, node: Node, known: usize, fault: impl FnOnce(&Disk)) {
         self.relax();
         (self.is_eroded, self.overruled) = (true, None);
+        self.missed.forget();
         self.undone.forget(node, self.nodes.len(), self.votes);
         let disk = &self.nodes[node].disk;
         let had: Vec<bool> = self.traced.iter().map(|it| disk.has(&it.token)).collect();

@@ -14,6 +14,8 @@
 //! has quorum. Others are small clusters with old disk images and skewed clocks, whose clients
 //! delete what they see. In every fourth history, most messages are sent in pieces.
 //!
+//! In every other history, an administrator overrules each node that waits for changes which it may have missed.
+//!
 //! Syncs take up to 10 s, and links have as little as 0.5 Mbit/s or round trips of 100 ms. A
 //! quarter of the histories, and all with `--slow`, have a whole ring and nothing but slow, paused
 //! and rejoining members: they must keep one order, make no conflict, and fail no call that has
@@ -25,6 +27,7 @@ pub mod check;
 pub mod disk;
 mod faults;
 pub mod hang;
+mod missed;
 pub mod net;
 pub mod node;
 pub mod options;

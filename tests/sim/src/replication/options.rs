@@ -29,11 +29,13 @@ pub enum Defect {
     NoWait,
     /// A node lets its readers go on when a session ends.
     ShortWait,
+    /// A node goes on although it may have missed changes.
+    Impatient,
 }
 
 impl Defect {
     /// All defects.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::IgnoreQuorum,
         Self::SwapOrder,
         Self::AnswerEarly,
@@ -43,6 +45,7 @@ impl Defect {
         Self::NoSync,
         Self::NoWait,
         Self::ShortWait,
+        Self::Impatient,
     ];
 }
 
@@ -286,6 +289,11 @@ impl Options {
             is_whole: true,
             ..self
         }
+    }
+
+    /// Whether an administrator overrules each node that waits for changes which it may have missed.
+    pub(super) fn overrules_waits(&self) -> bool {
+        self.seed % 2 == 1
     }
 
     /// The same history with these faults.

@@ -198,6 +198,27 @@ fn offline_changes_are_merged_or_listed() {
     }
 }
 
+/// Two or four nodes with a QDevice, which crash and lose each other.
+fn with_qdevice(at: u64) -> Options {
+    let faults = [
+        Fault::Partition,
+        Fault::Crash,
+        Fault::MessagingLoss,
+        Fault::Stopped,
+    ];
+    Options {
+        votes: Votes::QDevice,
+        legacy: 0,
+        ..with_faults(at, if at.is_multiple_of(3) { 4 } else { 2 }, &faults)
+    }
+}
+
+#[test]
+fn minority_that_has_missed_changes_does_not_begin() {
+    let counts = run_all(with_qdevice, 100);
+    assert!(counts.offline > 100, "{counts:?}");
+}
+
 #[test]
 fn returning_nodes_bring_back_only_what_is_new() {
     let counts = run_all(|at| Options::plain(at).returning(), 150);
@@ -270,6 +291,17 @@ fn noticed(defect: Defect) -> Option<&'static str> {
         let history = |seed| fail_after_answer(seed, 3, Fault::Crash, Some(defect));
         return (0..60).find_map(|seed| Some(history(seed).err()?.checker));
     }
+    if defect == Defect::Impatient {
+        let history = |at: u64| {
+            let defect = Some((defect, 0));
+            World::new(Options {
+                defect,
+                ..with_qdevice(2 * at)
+            })
+            .run()
+        };
+        return (0..100).find_map(|at| Some(history(at).failure?.checker));
+    }
     let history = |seed| {
         let mut options = Options::plain(seed);
         options.nodes = 3;
@@ -301,6 +333,7 @@ fn checkers_detect_defects() {
             Defect::NoSync => &["durable when synced"],
             Defect::NoWait => &["seen when acknowledged"],
             Defect::ShortWait => &["held until seen"],
+            Defect::Impatient => &["a minority has missed nothing"],
         };
         let is_expected = checker.is_some_and(|checker| expected.contains(&checker));
         assert!(is_expected, "{defect:?}: {checker:?}");

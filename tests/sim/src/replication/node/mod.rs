@@ -15,7 +15,7 @@ use bytes::Bytes;
 use pmxcfs::{
     dcdb::{
         Storage as _,
-        commit::{Committer, Job, Now, Output, Summary, Ticket},
+        commit::{Committer, Job, Now, Output, QuorumState, Summary, Ticket},
     },
     dfsm::{Dfsm, Mode},
     group::{self, NodeList},
@@ -271,6 +271,7 @@ impl Daemon {
         env.net.kill_process(self.member);
         env.check.nodes[self.node].has_lease = false;
         env.check.holds(self.node, None, false);
+        env.check.missed.quorum(self.node, &QuorumState::default());
         let calls = std::mem::take(&mut self.calls).into_values();
         self.answers
             .extend(calls.map(|call| (call.client, Answer::Unknown)));
@@ -446,6 +447,7 @@ impl Daemon {
             if quorum.is_quorate && !self.quorate {
                 self.returning = Some(env.check.traced());
             }
+            env.check.missed.quorum(self.node, &quorum);
             let was_quorate = std::mem::replace(&mut self.quorate, quorum.is_quorate);
             self.was_cut_off |= !self.quorate;
             quorum.is_quorate |= self.defect == Some(Defect::IgnoreQuorum);
@@ -490,6 +492,7 @@ impl Daemon {
         self.connect_ms = env.now_ms;
         self.was_cut_off = true;
         self.with_committer(env, Committer::handle_disconnected);
+        env.check.missed.quorum(self.node, &QuorumState::default());
         if std::mem::take(&mut self.quorate) {
             self.take_settled();
         }

@@ -21,6 +21,7 @@ impl Daemon {
     /// Takes the steps that are possible.
     pub(super) fn advance(&mut self, env: &mut Env) {
         self.take_holds(env);
+        self.end_wait(env);
         let now = self.now(env);
         let Engine::Current(committer) = &mut self.config else {
             return self.advance_legacy(env);
@@ -89,6 +90,18 @@ impl Daemon {
         }
     }
 
+    fn end_wait(&mut self, env: &mut Env) {
+        let now = self.now(env);
+        let Engine::Current(committer) = &mut self.config else {
+            return;
+        };
+        if self.defect == Some(Defect::Impatient) {
+            committer.stop_waiting(now);
+        } else if env.options.overrules_waits() && committer.stop_waiting(now) {
+            env.check.missed.divide();
+        }
+    }
+
     fn take_holds(&mut self, env: &mut Env) {
         let Engine::Current(committer) = &mut self.config else {
             return;
@@ -141,7 +154,11 @@ impl Daemon {
                 }
                 env.net.leave(Group::Config, self.member);
             }
-            Output::Synchronized => env.check.counts.rounds += 1,
+            Output::Synchronized => {
+                env.check.counts.rounds += 1;
+                let members = Vec::from_iter(self.members().into_iter().map(node_of));
+                (env.check.missed).synchronized(self.node, &members, self.tree());
+            }
             Output::Log(_, text) => {
                 env.trace.log(env.now_ms, self.node, text);
             }
@@ -221,6 +238,13 @@ impl Daemon {
                 if let Some(token) = token {
                     let text = format!("acknowledges {}", token.escape_ascii());
                     env.trace.log(env.now_ms, self.node, text);
+                    let missed = &mut env.check.missed;
+                    if let Some(earlier) = missed.acknowledged(token.clone(), &members, self.tree())
+                    {
+                        let text =
+                            format!("node {} lacks {}", self.node + 1, earlier.escape_ascii());
+                        env.check.fail("a minority has missed nothing", text);
+                    }
                     env.check.acknowledged_token(self.node, token, &members);
                 }
             }
