@@ -20,7 +20,7 @@ for count in 1000 10000; do
     name=files$count
     log "$count files"
     for each in $all; do check "they are shared" "$each" "pmxcfs share $name /srv/$name --no-unit"; done
-    # Nothing rolls out before all files are there. A bare '4913' would be ignored, as vim's probe.
+    # Nothing rolls out before all files are there.
     timed "all new" $name "pmxcfs lock pmxcfs-watch@$name -- python3 -c 'if True:
         import os
         for number in range($count):

@@ -11,6 +11,7 @@ mod age_of_locks;
 mod archives;
 mod cluster;
 mod conf;
+mod copies;
 mod crash;
 mod daemon;
 mod direct;

@@ -1,18 +1,36 @@
-//! The group and mode of copied files, and how an access rule limits them.
+//! The owner, group and mode of copied files, and how an access rule limits them.
 
 use std::{
-    fs::{self, Metadata, Permissions},
+    fs::{self, File, Permissions},
     io,
     os::unix::{
         ffi::OsStrExt as _,
-        fs::{MetadataExt as _, PermissionsExt as _, lchown},
+        fs::{PermissionsExt as _, fchown},
     },
     path::Path,
 };
 
 use anyhow::{Context as _, Result};
+use nix::unistd::geteuid;
+use rustix::{
+    fs::{FileType, Stat, fgetxattr, fremovexattr, fstat, lstat, stat},
+    io::Errno,
+};
 
-use super::walk::{below, is_ignored, walk};
+use super::{
+    directory::{Directory, kind_of},
+    walk::{is_ignored, walk},
+};
+
+/// The write bits of the group and of others. The group's is also set if an ACL lets anybody write.
+pub(super) const SHARED_WRITE: u32 = 0o022;
+/// A new file inherits these from its directory, and they let in users that no mode shows.
+const ACLS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
+
+/// Whether this is root, or the user of this process.
+pub(super) fn is_own(user: u32) -> bool {
+    user == 0 || user == geteuid().as_raw()
+}
 
 /// Who may read and execute a file. Write bits are left out, since they come and go with the quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,10 +40,10 @@ pub(super) struct Access {
 }
 
 impl Access {
-    pub(super) fn of(metadata: &Metadata) -> Self {
+    pub(super) fn of(found: &Stat) -> Self {
         Self {
-            group: metadata.gid(),
-            mode: metadata.mode() & 0o555,
+            group: found.st_gid,
+            mode: found.st_mode & 0o555,
         }
     }
 
@@ -40,17 +58,64 @@ impl Access {
         Self { mode, ..limit }
     }
 
-    /// At no step can anybody read the file who could neither before nor afterwards.
-    pub(super) fn apply(self, path: &Path) -> io::Result<()> {
-        let metadata = path.metadata()?;
-        let writable = if metadata.is_dir() { 0o200 } else { 0 };
-        let set_mode = |mode| fs::set_permissions(path, Permissions::from_mode(mode | writable));
-        if metadata.gid() != self.group {
-            set_mode(Self::of(&metadata).limited_by(self).mode)?;
-            lchown(path, None, Some(self.group))?;
+    /// Afterwards, the file has no ACL, and a directory belongs to root. At no step can anybody read it who could
+    /// neither before nor afterwards.
+    pub(super) fn apply(self, file: &File) -> io::Result<()> {
+        let found = fstat(file)?;
+        let is_directory = kind_of(&found) == FileType::Directory;
+        if is_directory && !is_own(found.st_uid) {
+            fchown(file, Some(geteuid().as_raw()), None)?;
+        }
+        let writable = if is_directory { 0o200 } else { 0 };
+        let set_mode = |mode| file.set_permissions(Permissions::from_mode(mode | writable));
+        set_mode(Self::of(&found).limited_by(self).mode)?;
+        for name in acls_of(file)? {
+            fremovexattr(file, name)?;
+        }
+        if found.st_gid != self.group {
+            fchown(file, None, Some(self.group))?;
         }
         set_mode(self.mode)
     }
+}
+
+/// The names of the ACLs that a file has.
+fn acls_of(file: &File) -> io::Result<Vec<&'static str>> {
+    let mut found = Vec::new();
+    for name in ACLS {
+        match fgetxattr(file, name, &mut [0_u8; 0]) {
+            Ok(_) => found.push(name),
+            Err(Errno::NODATA | Errno::NOTSUP) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(found)
+}
+
+/// Leaves only root able to write a copy, and only its modes to say who reads it.
+pub(super) fn seal(top: &Directory) -> Result<()> {
+    restrict(top, Access::of)
+}
+
+/// Seals a copy, and gives each file the access that `wanted` returns. A file of another user stays that user's until a
+/// turn replaces it, since programs trust what belongs to root.
+fn restrict(top: &Directory, wanted: impl Fn(&Stat) -> Access) -> Result<()> {
+    walk(top, |path, found| {
+        let has_other_owner = match kind_of(found) {
+            FileType::Directory => !is_own(found.st_uid),
+            FileType::RegularFile => false,
+            _ => return Ok(()),
+        };
+        let is_open = has_other_owner || found.st_mode & SHARED_WRITE != 0;
+        let apply = |file: File| {
+            if is_open || wanted(found) != Access::of(found) || !acls_of(&file)?.is_empty() {
+                wanted(found).apply(&file)?;
+            }
+            Ok(())
+        };
+        let applied = top.file(path).and_then(apply);
+        applied.with_context(|| format!("cannot restrict '{}'", top.shown(path).display()))
+    })
 }
 
 /// What the access rule of a shared directory allows. It is the same for everything in that directory.
@@ -64,7 +129,7 @@ pub(super) struct Limit {
 impl Limit {
     /// Reads it from the mount, which has looked up the group.
     pub(super) fn read(shared: &Path) -> io::Result<Self> {
-        let directories = Access::of(&shared.metadata()?);
+        let directories = Access::of(&stat(shared)?);
         let files = any_file(shared)?;
         Ok(Self { directories, files })
     }
@@ -76,20 +141,13 @@ impl Limit {
     }
 
     /// Takes away from a directory on the local disk what this limit does not allow.
-    pub(super) fn enforce(self, top: &Path) -> Result<()> {
-        walk(top, |path, metadata| {
-            let (full, present) = (below(top, path), Access::of(metadata));
-            let limit = if metadata.is_dir() {
-                self.directories
-            } else {
-                self.files.unwrap_or(self.directories)
+    pub(super) fn enforce(self, top: &Directory) -> Result<()> {
+        restrict(top, |found| {
+            let limit = match kind_of(found) {
+                FileType::Directory => self.directories,
+                _ => self.files.unwrap_or(self.directories),
             };
-            let limited = present.limited_by(limit);
-            if limited == present || metadata.is_symlink() {
-                return Ok(());
-            }
-            let applied = limited.apply(&full);
-            applied.with_context(|| format!("cannot restrict '{}'", full.display()))
+            Access::of(found).limited_by(limit)
         })
     }
 }
@@ -100,9 +158,9 @@ fn any_file(directory: &Path) -> io::Result<Option<Access>> {
         if is_ignored(entry.file_name().as_bytes()) {
             continue;
         }
-        let metadata = entry.metadata()?;
-        if !metadata.is_dir() {
-            return Ok(Some(Access::of(&metadata)));
+        let found = lstat(entry.path())?;
+        if kind_of(&found) != FileType::Directory {
+            return Ok(Some(Access::of(&found)));
         }
         if let Some(found) = any_file(&entry.path())? {
             return Ok(Some(found));

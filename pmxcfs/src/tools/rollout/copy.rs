@@ -10,6 +10,9 @@
 //!
 //! Invariant: while `trial` does not exist, this module has put nothing but `good` into the copy. So after a crash at
 //! any step, [`LocalCopy::put_back`] is all that is needed.
+//!
+//! Only root can reach the state directory. The copy may have been open to other users, so it is changed only through
+//! [`LocalCopy::open`].
 
 use std::{
     collections::BTreeSet,
@@ -23,11 +26,14 @@ use std::{
 use anyhow::{Context as _, Result};
 use corosync_os::clock::since_1970;
 use nix::unistd::syncfs;
+use rustix::fs::FileType;
 
 use super::{
-    access::Limit,
+    access::{Limit, seal},
+    directory::{Directory, below, kind_of},
     files::{Content, Listing},
-    walk::below,
+    place,
+    walk::if_present,
 };
 use crate::{clock, files, tools::mount::is_absent};
 
@@ -56,6 +62,18 @@ impl LocalCopy {
         self.state.join(name)
     }
 
+    /// Returns the real path of the copy. Fails if another user can replace it; nothing here touches it then.
+    pub(super) fn check_place(&self) -> Result<PathBuf> {
+        place::resolve(&self.directory)
+    }
+
+    /// Creates the copy if it is missing, and shuts other writers out.
+    fn open(&self) -> Result<Directory> {
+        let copy = place::open(&self.directory)?;
+        seal(&copy)?;
+        Ok(copy)
+    }
+
     pub(super) fn staged(&self) -> PathBuf {
         self.at("staged")
     }
@@ -69,7 +87,7 @@ impl LocalCopy {
     pub(super) fn prepare(&self) -> Result<()> {
         let prepared = || {
             private_dir(&self.state)?;
-            fs::create_dir_all(&self.directory)?;
+            self.open()?;
             self.finish_accepting()?;
             if !self.at("good").exists() {
                 self.forget_proof()?;
@@ -100,7 +118,10 @@ impl LocalCopy {
 
     /// Whether a turn has accepted exactly these files, and nobody has edited the copy since.
     pub(super) fn has(&self, files: &Listing) -> Result<bool> {
-        Ok(self.proven()?.as_ref() == Some(files) && Listing::read(&self.directory)? == *files)
+        Ok(
+            self.proven()?.as_ref() == Some(files)
+                && Listing::read(&self.check_place()?)? == *files,
+        )
     }
 
     /// Copies `source` to `staged`, and returns what it has copied.
@@ -121,7 +142,7 @@ impl LocalCopy {
                     Content::File(_) => private_file(&target)?.write_all(data)?,
                 }
                 written.push(target.clone());
-                entry.access.apply(&target)
+                entry.access.apply(&File::open(&target)?)
             };
             write().with_context(|| format!("cannot write '{}'", target.display()))
         })?;
@@ -138,14 +159,14 @@ impl LocalCopy {
         let expected = self.proven()?.unwrap_or_default();
         let staged = Listing::read(&self.staged())?;
         let aside = self.at("edited").join(clock::unix_seconds().to_string());
-        let mut is_any = false;
-        for (path, entry) in Listing::read(&self.directory)?.0 {
+        let (copy, mut is_any) = (self.open()?, false);
+        for (path, entry) in Listing::of(&copy)?.0 {
             let is_known = [&expected, &staged].map(|known| known.content(&path));
             if entry.content == Content::Directory || is_known.contains(&Some(entry.content)) {
                 continue;
             }
-            let (from, to) = (self.directory.join(&path), aside.join(&path));
-            keep(&from, &to).with_context(|| format!("cannot save '{}'", from.display()))?;
+            keep(&copy, &path, &aside.join(&path))
+                .with_context(|| format!("cannot save '{}'", copy.shown(&path).display()))?;
             is_any = true;
         }
         Ok(is_any.then_some(aside))
@@ -202,11 +223,13 @@ impl LocalCopy {
 
     /// Applies a stricter access rule to the copy, and to everything that may enter it later.
     pub(super) fn restrict(&self, limit: Limit) -> Result<()> {
-        limit.enforce(&self.directory)?;
-        let versions = ["good", "staged", "trial"];
-        versions
-            .iter()
-            .try_for_each(|name| limit.enforce(&self.at(name)))
+        let versions = ["good", "staged", "trial"].map(|name| self.at(name));
+        for path in [self.check_place()?].iter().chain(&versions) {
+            if let Some(top) = if_present(Directory::open(path), path)? {
+                limit.enforce(&top)?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the state, apart from edits that were kept aside. The copy stays.
@@ -226,76 +249,75 @@ impl LocalCopy {
     }
 
     fn install(&self, source: &Path) -> Result<()> {
-        let incoming = self.directory.join(INCOMING);
-        fs::create_dir_all(&self.directory)?;
-        remove(&incoming)?;
-        let installed = mirror(source, &self.directory, &incoming);
-        remove(&incoming)?;
+        let (copy, incoming) = (self.open()?, Path::new(INCOMING));
+        copy.remove(incoming)?;
+        let installed = mirror(source, &copy, incoming);
+        copy.remove(incoming)?;
         installed.with_context(|| format!("cannot update '{}'", self.directory.display()))
     }
 }
 
 /// Makes `target` like `source`. Directories keep their inodes, and unchanged files their times. Nothing changes
 /// until all new files are in `incoming`, so a full disk leaves `target` whole.
-fn mirror(source: &Path, target: &Path, incoming: &Path) -> Result<()> {
-    let present = Listing::read(target)?;
+fn mirror(source: &Path, target: &Directory, incoming: &Path) -> Result<()> {
+    let present = Listing::of(target)?;
     // One time for all, so that no generated file looks older than its source.
     let now = UNIX_EPOCH + since_1970();
     let mut moves = Vec::new();
-    private_dir(incoming)?;
+    target.create_dir(incoming)?;
     let wanted = Listing::read_with(source, |path, entry, data| {
         if present.content(path) != Some(entry.content) {
             let new = incoming.join(moves.len().to_string());
             if entry.content == Content::Directory {
-                private_dir(&new)?;
+                target.create_dir(&new)?;
             } else {
-                let mut file = private_file(&new)?;
+                let mut file = target.create_file(&new)?;
                 file.write_all(data)?;
                 file.set_modified(now)?;
             }
-            entry.access.apply(&new)?;
-            moves.push((new, target.join(path)));
+            entry.access.apply(&target.file(&new)?)?;
+            moves.push((new, path.to_owned()));
         }
         Ok(())
     })?;
-    sync(moves.iter().map(|(new, _)| new))?;
+    sync_with(moves.iter().map(|(new, _)| new), |path| target.file(path))?;
 
     let mut changed = BTreeSet::new();
     for (path, old) in present.0.iter().rev() {
-        let full = below(target, path);
         let is_directory = |content| content == Content::Directory;
         match wanted.0.get(path) {
             Some(new) if new == old => {}
             Some(new) if new.content == old.content => {
-                new.access.apply(&full)?;
-                changed.insert(full);
+                new.access.apply(&target.file(path)?)?;
+                changed.insert(path.as_path());
             }
             // The rename replaces it.
             Some(new) if !is_directory(new.content) && !is_directory(old.content) => {}
             _ => {
-                remove(&full)?;
-                changed.remove(&full);
-                changed.insert(files::directory_of(&full).to_owned());
+                target.remove(path)?;
+                changed.remove(path.as_path());
+                changed.extend(path.parent());
             }
         }
     }
-    for (new, full) in &moves {
-        fs::rename(new, full)?;
-        changed.insert(files::directory_of(full).to_owned());
+    for (new, path) in &moves {
+        target.rename(new, path)?;
+        changed.extend(path.parent());
     }
-    Ok(sync(changed)?)
+    Ok(sync_with(changed, |path| target.file(path))?)
 }
 
-/// Copies a file or a symbolic link. Sockets and the like have no content to keep.
-fn keep(from: &Path, to: &Path) -> io::Result<()> {
+/// Saves a file or a symbolic link of the copy. Sockets and the like have no content to keep.
+fn keep(copy: &Directory, path: &Path, to: &Path) -> io::Result<()> {
     private_dir(files::directory_of(to))?;
     remove(to)?;
-    let kind = from.symlink_metadata()?.file_type();
-    if kind.is_symlink() {
-        std::os::unix::fs::symlink(fs::read_link(from)?, to)?;
-    } else if kind.is_file() {
-        io::copy(&mut File::open(from)?, &mut private_file(to)?)?;
-        sync([to])?;
+    match kind_of(&copy.stat(path)?) {
+        FileType::Symlink => std::os::unix::fs::symlink(copy.read_link(path)?, to)?,
+        FileType::RegularFile => {
+            io::copy(&mut copy.file(path)?, &mut private_file(to)?)?;
+            sync([to])?;
+        }
+        _ => {}
     }
     sync([files::directory_of(to)])
 }
@@ -311,13 +333,20 @@ fn private_file(path: &Path) -> io::Result<File> {
 
 /// Makes files and directories of one file system durable.
 fn sync(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> io::Result<()> {
+    sync_with(paths, |path| File::open(path))
+}
+
+fn sync_with(
+    paths: impl IntoIterator<Item = impl AsRef<Path>>,
+    open: impl Fn(&Path) -> io::Result<File>,
+) -> io::Result<()> {
     let paths = Vec::from_iter(paths);
     if paths.len() > SYNCS_MAX {
-        return Ok(syncfs(File::open(&paths[0])?)?);
+        return Ok(syncfs(open(paths[0].as_ref())?)?);
     }
     paths
         .iter()
-        .try_for_each(|path| File::open(path)?.sync_all())
+        .try_for_each(|path| open(path.as_ref())?.sync_all())
 }
 
 /// Deletes a file or a whole directory, if it exists.
@@ -350,7 +379,7 @@ mod tests {
     impl Host {
         /// With a copy that has accepted `FIRST`.
         fn new() -> Self {
-            let root = tempfile::tempdir().unwrap();
+            let root = place::tests::private_tempdir();
             let copy = LocalCopy::new(&root.path().join("copy"), &root.path().join("state"));
             copy.prepare().unwrap();
             let host = Self { root, copy };

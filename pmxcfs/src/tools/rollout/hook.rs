@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use nix::fcntl::{FallocateFlags, fallocate};
 
 use super::{
@@ -25,6 +25,17 @@ use super::{
 const LIMIT: Duration = Duration::from_secs(600);
 /// So many bytes at the end of the output are kept while the unit runs.
 const TAIL: u64 = 64 * 1024;
+
+/// The end of a hook's output, as the cause of an error. It may contain secrets.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Printed(String);
+
+/// The message of an error for all users: without the output of a hook.
+pub(super) fn public_message(error: &anyhow::Error) -> String {
+    let causes = error.chain().take_while(|cause| !cause.is::<Printed>());
+    Vec::from_iter(causes.map(ToString::to_string)).join(": ")
+}
 
 #[derive(Debug)]
 pub(super) struct Hook {
@@ -77,7 +88,7 @@ impl Hook {
         Ok(commands.any(|line| !line.contains("argv[]=/bin/true ;")))
     }
 
-    /// The error has the end of the output, which may contain secrets.
+    /// The error has the end of the output; see [`public_message`].
     pub(super) fn run(&self) -> Result<()> {
         let Self { kind, instance, .. } = self;
         let unit = format!("pmxcfs-{kind}@{instance}.service");
@@ -97,7 +108,7 @@ impl Hook {
         match result {
             Ok(_) => Ok(()),
             Err(error) if printed.is_empty() => bail!("the {kind} failed: {error:#}"),
-            Err(_) => bail!("the {kind} failed: {printed}"),
+            Err(_) => Err(anyhow!(Printed(printed)).context(format!("the {kind} failed"))),
         }
     }
 

@@ -9,15 +9,18 @@
 //! | `record`, `members`, `held` | what the nodes tell each other, who they are, and the locks |
 //! | `settings` | how this host shares a service |
 //! | `copy`, `guard`, `access`, `files` | the local copy, its group and mode, and the digest |
+//! | `place`, `directory`, `walk` | where a copy may be, and calls that stay inside it |
 //! | `service`, `hook`, `unit`, `systemctl` | checking, reloading and probing |
 
 mod access;
 mod copy;
+mod directory;
 mod files;
 mod guard;
 mod held;
 mod hook;
 mod members;
+mod place;
 mod plan;
 mod record;
 mod service;

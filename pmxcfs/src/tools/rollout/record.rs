@@ -12,8 +12,12 @@ use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::PathB
 
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::Value;
 
-use super::members::{Members, Presence};
+use super::{
+    files::MORE,
+    members::{Members, Presence},
+};
 use crate::{
     memdb::{join, printable, split},
     merge::{paths::is_temporary, record::Version},
@@ -22,6 +26,8 @@ use crate::{
 
 const ROLLOUTS: &[u8] = b"priv/pmxcfs-rollouts";
 const TEMPORARY: &str = ".tmp.0";
+/// The second part of a digest has a key of its own, so that a failure also stops the watches of 0.1.6.
+const MORE_FILES: &str = "more_files";
 
 /// A turn that has begun or failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,17 +179,33 @@ fn rename(mount: &Mount<'_>, from: &[u8], to: &[u8]) -> Result<()> {
 
 /// What is not a record stops nothing, and the next turn replaces it.
 pub(super) fn read<T: DeserializeOwned>(mount: &Mount<'_>, path: &[u8]) -> Result<Option<T>> {
-    Ok(serde_json::from_slice(mount.read(path)?.data()).ok())
+    Ok(decode(mount.read(path)?.data()))
 }
 
 pub(super) fn write(mount: &Mount<'_>, path: &[u8], record: &impl Serialize) -> Result<()> {
-    let line = serde_json::to_string(record)? + "\n";
-    mount.put(path, &Version::File(line.into()))
+    mount.put(path, &Version::File(encode(record)?.into()))
+}
+
+fn decode<T: DeserializeOwned>(line: &[u8]) -> Option<T> {
+    let mut stored: Value = serde_json::from_slice(line).ok()?;
+    if let (Some(files), Some(more)) = (stored["files"].as_str(), stored[MORE_FILES].as_str()) {
+        stored["files"] = format!("{files}{MORE}{more}").into();
+    }
+    serde_json::from_value(stored).ok()
+}
+
+fn encode(record: &impl Serialize) -> Result<String> {
+    let mut stored = serde_json::to_value(record)?;
+    let parts = stored["files"].as_str().and_then(|it| it.split_once(MORE));
+    if let Some([files, more]) = parts.map(|(files, more)| [files, more].map(Value::from)) {
+        (stored["files"], stored[MORE_FILES]) = (files, more);
+    }
+    Ok(format!("{stored}\n"))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
@@ -198,6 +220,17 @@ mod tests {
         for other in [Value::Null, json!([]), json!({}), json!({"node": 1})] {
             serde_json::from_value::<Record>(other).unwrap_err();
         }
+    }
+
+    #[test]
+    fn last_release_finds_its_digest_in_a_record() {
+        let record = Record {
+            files: format!("00ff{MORE}11"),
+            ..Record::default()
+        };
+        let line = encode(&record).unwrap();
+        assert!(line.contains(r#""files":"00ff""#), "{line}");
+        assert_eq!(decode(line.as_bytes()), Some(record));
     }
 
     #[test]

@@ -1,15 +1,19 @@
 //! How this host shares a service: `/etc/pmxcfs-shares/NAME.json`. No other node can write there.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
+use corosync_os::text::ShellCommand;
 use serde::{Deserialize, Serialize};
 
-use super::copy::{LocalCopy, STATE, remove};
+use super::{
+    copy::{LocalCopy, STATE, remove},
+    held::watch_of,
+};
 use crate::{files, tools::mount::is_absent};
 
 pub(super) const SETTINGS: &str = "/etc/pmxcfs-shares";
@@ -27,6 +31,9 @@ pub(super) struct Settings {
     pub(super) restart: bool,
     /// The limit for one reload or restart, in seconds.
     pub(super) timeout: Option<u64>,
+    /// Misspelt keys. They keep the node from its turns, but not from going back.
+    #[serde(flatten)]
+    pub(super) unknown: BTreeMap<String, serde_json::Value>,
 }
 
 impl Settings {
@@ -48,6 +55,18 @@ impl Settings {
             let path = path.display();
             format!("cannot read '{path}'; correct it, or delete it and run 'pmxcfs share' again")
         })
+    }
+
+    /// Fails if a setting would be ignored, such as a check.
+    pub(super) fn check_keys(&self, name: &str) -> Result<()> {
+        let Some(key) = self.unknown.keys().next() else {
+            return Ok(());
+        };
+        bail!(
+            "'{}' has the unknown key {key:?}; use directory, units, check, probe, restart or timeout, and run {}",
+            path_of(name).display(),
+            ShellCommand::new("systemctl restart").arg(watch_of(name))
+        )
     }
 
     pub(super) fn save(&self, name: &str) -> Result<()> {

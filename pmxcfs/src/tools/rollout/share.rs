@@ -17,6 +17,7 @@ use super::{
     copy::{LocalCopy, STATE, remove},
     files::Listing,
     held::watch_of,
+    place,
     record::Records,
     say,
     service::Service,
@@ -99,6 +100,7 @@ fn settings_of(options: &ShareOptions, directory: &Path) -> Settings {
         check: options.check.clone(),
         probe: options.probe.clone(),
         timeout: options.timeout,
+        ..Settings::default()
     }
 }
 
@@ -116,14 +118,9 @@ struct Before {
 
 impl Before {
     fn find(name: &str, typed: &Path, shared: &Path) -> Result<Self> {
-        let directory = match (typed.canonicalize(), typed.file_name()) {
-            (Err(_), Some(last)) => crate::files::directory_of(typed)
-                .canonicalize()
-                .map(|parent| parent.join(last)),
-            (found, _) => found,
-        };
-        let directory =
-            directory.with_context(|| format!("cannot create '{}'", typed.display()))?;
+        let directory = place::resolve(typed)?;
+        let parent = crate::files::directory_of(&directory).metadata();
+        parent.with_context(|| format!("cannot create '{}'", typed.display()))?;
         let watch = Unit::query(&watch_unit(name))?;
         Ok(Self {
             settings: Settings::load(name)?,
@@ -359,15 +356,8 @@ pub(in crate::tools) fn unshare(mountpoint: &Path, name: &str, out: &mut dyn Wri
 fn stop_watch(mountpoint: &Path, name: &str, settings: &Settings) -> Result<()> {
     control_watch("stop", name)?;
     if let Some(copy) = settings.local_copy(name).filter(LocalCopy::is_on_trial) {
-        copy.put_back()?;
-        if let Err(error) =
-            Service::new(name, settings.clone(), &mountpoint.join(name), STAY_UP).recover()
-        {
-            say(&format!(
-                "warning: the previous files are back, but do not work: {error:#}"
-            ));
-        }
-        copy.end_trial()?;
+        let service = Service::new(name, settings.clone(), &mountpoint.join(name), STAY_UP);
+        end_turn(&copy, service)?;
     }
     let Some(mount) = Mount::open(mountpoint)
         .ok()
@@ -383,6 +373,23 @@ fn stop_watch(mountpoint: &Path, name: &str, settings: &Settings) -> Result<()> 
     let _held = take_lock(mountpoint, name)?;
     records.clear_if(&mount, |record, _| record.node == node)?;
     mount.put(&records.report(&node), &Version::Absent)
+}
+
+fn end_turn(copy: &LocalCopy, mut service: Service) -> Result<()> {
+    // `unshare` is the way out of such a place.
+    if let Err(error) = copy.check_place() {
+        say(&format!(
+            "warning: the copy keeps the files of an unfinished turn: {error:#}"
+        ));
+        return Ok(());
+    }
+    copy.put_back()?;
+    if let Err(error) = service.recover() {
+        say(&format!(
+            "warning: the previous files are back, but do not work: {error:#}"
+        ));
+    }
+    Ok(copy.end_trial()?)
 }
 
 fn forget(name: &str, settings: &Settings) -> Result<()> {

@@ -9,6 +9,7 @@ use super::{
     files::Listing,
     guard::Guarded,
     held::{Held, watch_of},
+    hook::public_message,
     members::{Members, Presence},
     plan::{Plan, Step, Turns},
     record::{self, Record, Records, Report, Reported},
@@ -36,6 +37,12 @@ pub(in crate::tools) fn run(options: &RolloutOptions) -> Result<()> {
     if options.after_exit {
         return watcher.after_exit();
     }
+    while let Err(error) = watcher.check_place() {
+        // This tells the other nodes, and fails for the same reason.
+        watcher.observe().ok();
+        watcher.show_error(&error);
+        clock::pause(POLL);
+    }
     if let Some(copy) = &watcher.copy {
         copy.lock().prepare()?;
     }
@@ -56,7 +63,7 @@ pub(in crate::tools) fn run(options: &RolloutOptions) -> Result<()> {
             Ok(Step::Pause(left)) => left,
             Ok(Step::Rest | Step::Halt | Step::Yield) => POLL,
             Err(error) => {
-                watcher.show(format!("{error:#}"));
+                watcher.show_error(&error);
                 clock::pause(POLL);
                 watcher.digest = None;
                 Duration::ZERO
@@ -122,6 +129,11 @@ impl<'a> Watcher<'a> {
             digest: None,
             status: String::new(),
         })
+    }
+
+    fn check_place(&self) -> Result<()> {
+        let copy = self.copy.as_ref();
+        copy.map_or(Ok(()), |copy| copy.lock().check_place().map(drop))
     }
 
     /// Finds out whether a turn is due at the start.
@@ -199,6 +211,8 @@ impl<'a> Watcher<'a> {
     fn observe(&mut self) -> Result<()> {
         let mount = self.mount()?;
         let condition = self.service.condition().and_then(|condition| {
+            self.service.settings.check_keys(&self.options.name)?;
+            self.check_place()?;
             ensure!(
                 self.copy.is_none() || self.shared.is_dir(),
                 "there is no directory '{}', so the copy stays as it is",
@@ -253,7 +267,7 @@ impl<'a> Watcher<'a> {
         let step = self.plan.next(&files, last.as_ref(), clock::since_boot());
         match (&step, &turns.failed) {
             (Step::Halt, Some(failed)) => self.show_stop(failed),
-            (Step::Rest | Step::Yield, _) => self.show(self.note_of_edits()),
+            (Step::Rest | Step::Yield, _) => self.show_note(self.note_of_edits()),
             _ => {}
         }
         Ok((
@@ -312,16 +326,24 @@ impl<'a> Watcher<'a> {
     /// All users can read the status, so it leaves out the output of the check.
     fn show_stop(&mut self, failed: &Record) {
         let stop = view::stop_sentence(&self.options.name, &failed.node);
-        self.show(format!("{stop}; 'pmxcfs shares' says why"));
+        self.show_note(format!("{stop}; 'pmxcfs shares' says why"));
     }
 
-    /// Reports what keeps the files from the service, in the log and for `systemctl status` and `pvecm doctor`.
-    fn show(&mut self, status: String) {
+    fn show_error(&mut self, error: &anyhow::Error) {
+        self.show(public_message(error), &format!("{error:#}"));
+    }
+
+    fn show_note(&mut self, note: String) {
+        self.show(note.clone(), &note);
+    }
+
+    /// Reports what keeps the files from the service. All users get `status`, in `systemctl status` and `pvecm doctor`.
+    fn show(&mut self, status: String, for_log: &str) {
         if status == self.status {
             return;
         }
         if !status.is_empty() {
-            say(&status);
+            say(for_log);
         }
         sd_notify::notify(&[sd_notify::NotifyState::Status(&text::one_line(&status))]).ok();
         self.status = status;
