@@ -25,7 +25,7 @@ log "a nightly job"
 on n1 'cat >/root/backup' <<END
 #!/bin/sh
 echo "\$(hostname) begins" >>/etc/pve/runs
-systemctl restart pve-cluster && pvecm wait-quorum --timeout 60
+grep -q ends /etc/pve/runs || { systemctl restart pve-cluster && pvecm wait-quorum --timeout 60; }
 $(seq --format '# Line %g is more than a shell reads at once.' 999)
 echo "\$0 ends" >>/etc/pve/runs
 END
@@ -42,8 +42,10 @@ done
 for name in n1 n2 n3; do
     await 120 "the job has ended on $name" $name 'journalctl -u backup.service | grep "Deactivated successfully"'
 done
-check "it has run once, and to its end" n2 \
-    'test "$(cut -d" " -f2 /etc/pve/runs | xargs)" = "begins ends" && grep -x "/etc/pve/scripts/backup ends" /etc/pve/runs'
+check "the run with the restart has come to its end, and one more has followed" n2 \
+    'test "$(cut -d" " -f2 /etc/pve/runs | xargs)" = "begins ends begins ends" && grep -x "/etc/pve/scripts/backup ends" /etc/pve/runs'
+check "work in the background keeps the lock" n1 \
+    'pmxcfs lock late -- sh -c "(sleep 1; test -d /etc/pve/priv/lock/late && touch /run/late) &" && test -e /run/late'
 
 for name in n2 n3; do
     log "a shutdown of $name, which holds a lock"

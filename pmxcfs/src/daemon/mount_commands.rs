@@ -34,7 +34,8 @@ pub(crate) enum MountCommand {
     ///
     /// A rule gives a directory at the top of /etc/pve, and everything in it, its own group and mode on all nodes.
     /// Only root can write. The rules are kept in /etc/pve/priv/pmxcfs-access.conf. While that file is missing or
-    /// empty, the last rules apply. Nodes that run release 0.1.3 or older, or Proxmox VE's daemon, ignore them.
+    /// empty, the last rules apply. Nodes that run release 0.1.3 or older, or Proxmox VE's daemon, ignore them,
+    /// so 'set' refuses a rule that www-data would get around there.
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     Access {
         /// Print the list as JSON
@@ -47,10 +48,11 @@ pub(crate) enum MountCommand {
     },
     /// Run a command while holding a lock of the whole cluster
     ///
-    /// Waits for the lock /etc/pve/priv/lock/NAME, runs the command, and releases the lock. Signals and the exit code
-    /// are passed on. The lock is refreshed every 10 seconds. If that has failed for 90 seconds, or the lock was removed,
-    /// the command and all its child processes get SIGTERM, and 15 seconds later SIGKILL. Other nodes can take the lock
-    /// 120 seconds after its last refresh. 'pmxcfs locks' lists the holders.
+    /// Waits for the lock /etc/pve/priv/lock/NAME, runs the command, waits for the work that it has left in the
+    /// background, and releases the lock. Signals and the exit code are passed on. The lock is refreshed every 10
+    /// seconds. If that has failed for 90 seconds, or the lock was removed, the command and all its child processes get
+    /// SIGTERM, and 15 seconds later SIGKILL. Other nodes can take the lock 120 seconds after its last refresh. 'pmxcfs
+    /// locks' lists the holders.
     #[command(after_long_help = LOCK_CODES)]
     Lock(LockOptions),
     /// List the locks of the cluster, with the nodes that hold them and wait for them
@@ -134,7 +136,7 @@ pub(crate) struct ShareOptions {
     /// Name of the directory at the top of /etc/pve; it is created if it is missing
     #[arg(value_parser = service_name)]
     pub(crate) name: String,
-    /// New or empty directory for the copy, such as /etc/nginx/cluster
+    /// New or empty directory for the copy, such as /etc/nginx/cluster; only root may be able to write those above it
     pub(crate) directory: PathBuf,
     /// Service that reads the copy; can be repeated [default: NAME]
     #[arg(long, value_name = "UNIT", value_parser = unit_name)]
@@ -215,6 +217,9 @@ pub(crate) enum AccessAction {
         group: String,
         /// Mode of the files, such as 0600, 0640, 0644, 0750 or 0755; whoever can read them can list the directory
         mode: String,
+        /// Set the rule even if www-data can still read the directory on a node that ignores it
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         mount: Mountpoint,
     },
@@ -242,8 +247,13 @@ pub(crate) struct LockOptions {
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = 75)]
     pub(crate) conflict_exit_code: u8,
     /// Skip the command if a successful run with this option began less than PERIOD ago, on any node; such as 30m or 12h
+    ///
+    /// A run during which pve-cluster has stopped or restarted does not count.
     #[arg(long, value_name = "PERIOD", value_parser = period)]
     pub(crate) once_per: Option<Duration>,
+    /// Release the lock when the command exits; processes that it has left in the background continue without it
+    #[arg(short = 'o', long)]
+    pub(crate) leave_running: bool,
     #[command(flatten)]
     pub(crate) mount: Mountpoint,
     /// The program and its arguments

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use corosync_os::text;
 use serde_json::{Value, json};
 
@@ -22,7 +22,8 @@ use super::{
     secrets::groups_for,
 };
 use crate::{
-    access_rules::{Edits, RULES, Rule, directory, edited, text_of},
+    access_rules::{Edits, PLAIN_MARK, RULES, Rule, USUAL_GROUP, directory, edited, text_of},
+    address::group_id,
     clock, closed,
     cluster::REPORT_FILE,
     daemon::AccessAction,
@@ -41,6 +42,10 @@ const LOCK: &str = "pmxcfs-access";
 
 /// Long enough for the lock of a killed command to expire.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(LOCK_LIFETIME_SECS + 10);
+
+/// A daemon that has just joined looks like Proxmox VE's until it has announced itself.
+const ANNOUNCED_WITHIN: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(100);
 
 pub(super) fn list(mountpoint: &Path, is_json: bool, out: &mut dyn Write) -> Result<()> {
     Mount::open(mountpoint)?;
@@ -72,18 +77,19 @@ pub(super) fn run(action: &AccessAction) -> Result<()> {
             directory,
             group,
             mode,
+            force,
             mount,
         } => Rule::new(group, mode)
             .map_err(|why| anyhow!(why))
-            .and_then(|rule| change(&mount.mountpoint, directory, Some(&rule)))
+            .and_then(|rule| change(&mount.mountpoint, directory, Some(&rule), *force))
             .context("cannot set the rule"),
         AccessAction::Remove { directory, mount } => {
-            change(&mount.mountpoint, directory, None).context("cannot remove the rule")
+            change(&mount.mountpoint, directory, None, false).context("cannot remove the rule")
         }
     }
 }
 
-fn change(mountpoint: &Path, typed: &str, rule: Option<&Rule>) -> Result<()> {
+fn change(mountpoint: &Path, typed: &str, rule: Option<&Rule>, is_forced: bool) -> Result<()> {
     let inner = Path::new(typed).strip_prefix(mountpoint).ok();
     let typed = inner.and_then(Path::to_str).unwrap_or(typed);
     let dir = directory(typed).map_err(|why| anyhow!(why))?;
@@ -95,6 +101,10 @@ fn change(mountpoint: &Path, typed: &str, rule: Option<&Rule>) -> Result<()> {
     }
     if rule.is_some() && !path.exists() && is_file_of_proxmox(dir) {
         bail!("'{dir}' is the name of a file of Proxmox VE; rules are for directories");
+    }
+    // The report is that of the daemon with the default mount point.
+    if rule.is_some_and(shuts_out_usual_group) && !is_forced && mountpoint == Path::new(USUAL) {
+        check_daemons(mountpoint, dir)?;
     }
     let waiting = super::waiting(&format!("the lock '{LOCK}'"));
     let Some(lock) = ClusterLock::take(mountpoint, LOCK.as_ref(), Some(LOCK_TIMEOUT))? else {
@@ -109,6 +119,58 @@ fn change(mountpoint: &Path, typed: &str, rule: Option<&Rule>) -> Result<()> {
     mount.sync()?;
     warn(&read(mountpoint)?, mountpoint);
     Ok(())
+}
+
+/// Whether a rule takes a directory away from the group that reads it on a node which ignores the rules.
+fn shuts_out_usual_group(rule: &Rule) -> bool {
+    let is_usual = rule.group == USUAL_GROUP
+        || group_id(USUAL_GROUP).is_ok_and(|id| rule.group == id.to_string());
+    rule.mode & if is_usual { 0o044 } else { 0o004 } == 0
+}
+
+/// Fails unless the daemons of all nodes are known to keep the rules.
+fn check_daemons(mountpoint: &Path, dir: &str) -> Result<()> {
+    let _waiting = super::waiting("all nodes to say that they keep access rules");
+    let deadline = clock::monotonic() + ANNOUNCED_WITHIN;
+    let report = || fs::read(Path::new(RUNTIME_DIR).join(REPORT_FILE)).unwrap_or_default();
+    let is_plain = |node: &str| {
+        mountpoint
+            .join("nodes")
+            .join(node)
+            .join(PLAIN_MARK)
+            .exists()
+    };
+    while let Some(doubt) = doubt_of_daemons(&report(), is_plain) {
+        ensure!(
+            clock::monotonic() < deadline,
+            "{doubt}, so {USUAL_GROUP} could still read '{dir}' there; keep secrets in 'priv' until all nodes run \
+             this release, or add --force"
+        );
+        clock::pause(POLL);
+    }
+    Ok(())
+}
+
+/// Which nodes may ignore the rules, going by the report of this node's daemon.
+fn doubt_of_daemons(report: &[u8], is_plain: impl Fn(&str) -> bool) -> Option<String> {
+    let report: Value = serde_json::from_slice(report).unwrap_or_default();
+    // Proxmox VE's daemon writes no report, and leaves that of its predecessor.
+    if !Path::new(&format!("/proc/{}", report["pid"])).exists() {
+        return Some("the daemon of this node ignores the rules".to_owned());
+    }
+    let doubt = |node: &Value| {
+        let name = node["name"].as_str()?;
+        let is_known = node["mounted"] == true || node["version"].is_string();
+        match is_known {
+            // That release has rules, but does not announce it.
+            _ if node["keeps_rules"] == true || node["version"] == "0.1.4" => None,
+            true => Some(format!("the daemon of {name} ignores the rules")),
+            false if is_plain(name) => None,
+            false => Some(format!("{name} is offline, and may ignore the rules")),
+        }
+    };
+    let doubts = Vec::from_iter(report["nodes"].as_array()?.iter().filter_map(doubt));
+    (!doubts.is_empty()).then(|| doubts.join("; "))
 }
 
 /// While the file is missing or empty, it starts from the last rules.
@@ -187,4 +249,32 @@ fn keep_rules(database: &Database, old: &Tree, new: &Tree, out: &mut dyn Write) 
     }
     archive::commit(database, store, &before, &changes)?;
     Ok(writeln!(out, "{note}")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_is_trusted_only_if_it_is_known_to_keep_rules() {
+        let nodes = json!([
+            {"name": "new", "mounted": false, "version": "0.1.6", "keeps_rules": true},
+            {"name": "c", "mounted": true},
+            {"name": "old", "mounted": false, "version": "0.1.3"},
+            {"name": "off", "mounted": false},
+            {"name": "plain", "mounted": false},
+        ]);
+        let doubt =
+            |report: Value| doubt_of_daemons(report.to_string().as_bytes(), |it| it == "plain");
+        let pid = std::process::id();
+        assert_eq!(doubt(json!({"pid": pid, "nodes": []})), None);
+        assert_eq!(
+            doubt(json!({"pid": pid, "nodes": nodes})).unwrap(),
+            "the daemon of c ignores the rules; the daemon of old ignores the rules; \
+             off is offline, and may ignore the rules"
+        );
+        for stale in [Value::Null, json!({"pid": u32::MAX, "nodes": []})] {
+            assert!(doubt(stale).unwrap().contains("this node"));
+        }
+    }
 }

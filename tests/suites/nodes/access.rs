@@ -533,7 +533,14 @@ fn older_daemon_is_named_and_opens_nothing_on_other_nodes() {
         ensure!(report["nodes"][1]["mounted"] == true, "{report}");
         Ok(())
     });
-    let said = sh(&cluster, 1, "pmxcfs access set db root 0600 2>&1");
+    let host = cluster.lab.host(1);
+    let said = refusal(host, "pmxcfs access set db root 0600");
+    assert_contains(&said, "the daemon of n2 ignores the rules");
+    host.run(&format!("test ! -e /etc/pve/db -a ! -e {RULES}"));
+    // These keep nothing from www-data.
+    let open = "pmxcfs access set scripts root 0755; pmxcfs access set web www-data 0640";
+    sh(&cluster, 1, open);
+    let said = sh(&cluster, 1, "pmxcfs access set --force db root 0600 2>&1");
     for said in [said, doctor(cluster.lab.host(1))] {
         assert_contains(&said, "on n2, Proxmox VE's daemon");
     }

@@ -217,7 +217,7 @@ fn job_gets_signals_and_does_not_outlast_its_lock() {
     assert_eq!(job.wait(SYNC_DEADLINE).unwrap().code(), Some(137));
     assert!(!is_running(host, "/run/step") && !is_held(host, "guard"));
 
-    let leaves = "job -- sh -c 'sleep 600 > /dev/null 2>&1 & echo $! > /run/step'";
+    let leaves = "--leave-running job -- sh -c 'sleep 600 > /dev/null 2>&1 & echo $! > /run/step'";
     assert_eq!(code(host, leaves), "0");
     assert!(is_running(host, "/run/step") && !delays_shutdown(host));
     host.run("kill $(cat /run/step)");
@@ -227,6 +227,74 @@ fn job_gets_signals_and_does_not_outlast_its_lock() {
     assert_eq!(job.wait(SYNC_DEADLINE).unwrap().code(), Some(255));
     assert_contains(&job.log(), "cannot keep the lock 'stolen'");
     assert!(!is_running(host, "/run/step") && is_held(host, "stolen"));
+}
+
+#[test]
+fn work_in_the_background_keeps_the_lock() {
+    or_skip!(available(&needs::MOUNTS));
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let _daemon = Pmxcfs::start(host, &[]).unwrap();
+    let gate = fs::File::create(host.path("/run/gate")).unwrap();
+    let closing = "python3 -c 'import subprocess, sys; subprocess.Popen(sys.argv[2:], start_new_session=sys.argv[1] == \"new\")'";
+    let work = "flock /run/gate test -d /etc/pve/priv/lock/job -a -e /run/shell";
+    let start = |script: &str| {
+        let job = start_job(host, "job", &format!("echo $$ >/run/shell; {script}"));
+        await_true(SYNC_DEADLINE, "the end of the shell", || {
+            host.path("/run/shell")
+                .metadata()
+                .is_ok_and(|it| it.len() > 0)
+                && !is_running(host, "/run/shell")
+        });
+        assert_eq!(code(host, "--timeout 0.5 job -- true"), "75", "{script}");
+        job
+    };
+    for how in ["", "setsid", &format!("{closing} same")] {
+        gate.lock().unwrap();
+        host.run("rm -f /run/shell /run/done");
+        let job = start(&format!(
+            "begun; {how} sh -c '{work} && touch /run/done' & exit 7"
+        ));
+        gate.unlock().unwrap();
+        assert_eq!(job.wait(SYNC_DEADLINE).unwrap().code(), Some(7), "{how}");
+        assert!(host.path("/run/done").exists() && !is_held(host, "job"));
+    }
+
+    host.run("rm /run/shell");
+    let job = start("sleep 600 & echo $! >/run/step; begun");
+    assert_eq!(job.stop(SYNC_DEADLINE).unwrap().signal(), Some(15));
+    assert!(!is_running(host, "/run/step") && !is_held(host, "job"));
+
+    // A daemon, such as `gpg-agent`, would keep the lock for ever.
+    gate.lock().unwrap();
+    let daemon = format!("job -- {closing} new flock /run/gate true >/dev/null 2>&1");
+    assert_eq!(code(host, &daemon), "0");
+}
+
+#[test]
+fn run_that_a_restart_may_have_cut_short_does_not_count() {
+    or_skip!(available(&needs::MOUNTS));
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let daemon = Pmxcfs::start(host, &[]).unwrap();
+    let gate = fs::File::create(host.path("/run/gate")).unwrap();
+    gate.lock().unwrap();
+    let padding = "# Far more than a shell reads at once.\n".repeat(999);
+    let text = format!("echo begun; flock /run/gate true\n{padding}echo end >>/run/ends\n");
+    fs::write(host.path("/etc/pve/called"), text).unwrap();
+    host.run("echo 'sh /etc/pve/called; true' >/run/job; touch /run/ends");
+    let line = "--once-per 1h job -- sh /run/job";
+    let args = Vec::from_iter(["lock"].into_iter().chain(line.split(' ')));
+    let job = host.start("job", &binary().unwrap(), &args).unwrap();
+    await_log(SYNC_DEADLINE, &job, "begun");
+    daemon.stop_ok().unwrap();
+    let _daemon = Pmxcfs::start(host, &[]).unwrap();
+    gate.unlock().unwrap();
+    job.wait(SYNC_DEADLINE).unwrap();
+    assert_eq!(host.run("cat /run/ends"), "");
+    assert_eq!([line; 2].map(|it| code(host, it)), ["begun\n0", "0"]);
+    assert_eq!(host.run("cat /run/ends"), "end\n");
+    assert_contains(&job.log(), "does not count");
 }
 
 /// The jobs end while the daemon is away.

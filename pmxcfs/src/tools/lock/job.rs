@@ -3,6 +3,9 @@
 //! They stay in this process group, so that a terminal works as without the lock. Between this process and the command
 //! is a guard, since nothing handles `SIGKILL`: if one of the two is killed, the other ends the job. Both adopt
 //! processes whose parent exits, so each one is found below them in `/proc`, also if it has left the session.
+//!
+//! A process that outlives the command is *work* unless it is a daemon: one that has left the session, and has closed
+//! the descriptors that it has inherited. `flock(1)` goes by the descriptors alone, which `sudo` and Python close too.
 
 #![expect(unsafe_code, reason = "forks, and sets up the signals of a child")]
 
@@ -21,18 +24,22 @@ use std::{
 
 use nix::{
     errno::Errno,
+    fcntl::{FcntlArg, fcntl},
     sys::{
         prctl::{set_child_subreaper, set_name, set_pdeathsig},
         signal::{SigHandler, Signal, kill, signal},
         wait::waitpid,
     },
-    unistd::{ForkResult, Pid, fork, getpgid, getpgrp, getpid, getppid, setsid},
+    unistd::{ForkResult, Pid, fork, getpgid, getpgrp, getpid, getppid, getsid, setsid},
 };
 
 use super::signals::{Arrival, Signals};
 
 /// How often the guard repeats `SIGKILL`, for processes that were being created.
 const KILL_AGAIN: Duration = Duration::from_millis(100);
+
+/// Shell scripts use the descriptors below this one for themselves.
+const FIRST_FREE: i32 = 10;
 
 /// How the command has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +71,8 @@ pub(super) struct Job {
     /// any number when no process is left.
     reports: UnixStream,
     is_over: bool,
+    /// The job's processes inherit the other end. `None` if their work does not count.
+    inherited: Option<UnixStream>,
 }
 
 impl Job {
@@ -73,6 +82,7 @@ impl Job {
     /// This process must have only one thread.
     pub(super) fn start(
         mut command: Command,
+        follows_work: bool,
         signals: &Signals,
         refused: impl FnOnce(io::Error) -> u8,
         clean_up: impl FnOnce(),
@@ -81,13 +91,21 @@ impl Job {
         // SAFETY: no handler is installed. If the parent had this signal ignored, exit codes would be lost.
         unsafe { signal(Signal::SIGCHLD, SigHandler::SigDfl) }?;
         let (parent, (reports, link)) = (getpid(), UnixStream::pair()?);
+        let (inherited, other_end) = UnixStream::pair()?;
+        inherited.set_nonblocking(true)?;
         // SAFETY: there is no other thread, so the child may do whatever this process may.
         let forked = unsafe { fork() }?;
         let ForkResult::Parent { child } = forked else {
-            drop(reports);
-            let execute = || match signals.inherited.thread_set_mask() {
-                Ok(()) => refused(command.exec()),
-                Err(error) => refused(error.into()),
+            drop((reports, inherited));
+            // The guard drops this closure, and with it the descriptor.
+            let execute = move || {
+                // Unlike the original, the duplicate stays open across `exec`.
+                let pass_on = || fcntl(&other_end, FcntlArg::F_DUPFD(FIRST_FREE));
+                let passed = follows_work.then(pass_on).transpose();
+                match passed.and_then(|_| signals.inherited.thread_set_mask()) {
+                    Ok(()) => refused(command.exec()),
+                    Err(error) => refused(error.into()),
+                }
             };
             match spawn(&link, execute) {
                 Ok(command) => {
@@ -98,7 +116,7 @@ impl Job {
             }
             process::exit(0);
         };
-        drop(link);
+        drop((link, other_end));
         let started = receive(&reports)?;
         if started < 0 {
             return Err(io::Error::from_raw_os_error(-started));
@@ -110,6 +128,7 @@ impl Job {
             guard: Some(child),
             reports,
             is_over: false,
+            inherited: follows_work.then_some(inherited),
         })
     }
 
@@ -132,6 +151,15 @@ impl Job {
             self.exit.get_or_insert(Exit::from_status(libc::SIGKILL));
         }
         has_children && !self.is_over
+    }
+
+    /// Whether any process is left that is not a daemon.
+    pub(super) fn has_work(&self) -> bool {
+        let Some(mut inherited) = self.inherited.as_ref() else {
+            return false;
+        };
+        let is_in_session = |pid| Some(pid) != self.guard && getsid(Some(pid)) == getsid(None);
+        !matches!(inherited.read(&mut [0]), Ok(0)) || descendants().into_iter().any(is_in_session)
     }
 
     pub(super) fn exit(&self) -> Option<Exit> {
@@ -247,18 +275,23 @@ fn reap(mut ended: impl FnMut(Pid, i32)) -> bool {
 
 /// Signals all processes below this one but the guard; `command` even if `/proc` does not show it.
 fn signal_descendants(signal: Signal, command: Option<Pid>, guard: Option<Pid>) {
-    let mut children = children_by_parent();
-    let mut waiting = children.remove(&getpid()).unwrap_or_default();
-    if let Some(command) = command {
-        kill(command, signal).ok();
+    let mut others = descendants();
+    others.retain(|pid| ![command, guard].contains(&Some(*pid)));
+    for pid in command.into_iter().chain(others) {
+        // It may have ended by now.
+        kill(pid, signal).ok();
     }
+}
+
+/// Each comes before its children.
+fn descendants() -> Vec<Pid> {
+    let (mut children, mut found) = (children_by_parent(), Vec::new());
+    let mut waiting = children.remove(&getpid()).unwrap_or_default();
     while let Some(pid) = waiting.pop() {
-        if ![command, guard].contains(&Some(pid)) {
-            // It may have ended by now.
-            kill(pid, signal).ok();
-        }
+        found.push(pid);
         waiting.extend(children.remove(&pid).unwrap_or_default());
     }
+    found
 }
 
 fn children_by_parent() -> BTreeMap<Pid, Vec<Pid>> {

@@ -1,6 +1,6 @@
 //! `pmxcfs lock`: runs a command under a lock of the whole cluster.
 //!
-//! Invariant: the command has exited before the lock can expire. A refresh can block for longer than that, so another
+//! Invariant: the command and its work in the background have ended before the lock can expire. A refresh can block for longer than that, so another
 //! thread makes it, and the main thread only watches the clock, the signals and the command.
 
 mod held;
@@ -29,7 +29,10 @@ use std::{
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use corosync_os::{locks::Unpoisoned as _, text};
-use nix::{errno::Errno, sys::signal::Signal};
+use nix::{
+    errno::Errno,
+    sys::{signal::Signal, statfs::fstatfs},
+};
 
 pub(super) use self::{held::ClusterLock, list::list};
 use self::{
@@ -39,7 +42,7 @@ use self::{
     script::Plan,
     signals::Signals,
 };
-use super::{mount::Mount, time::utc};
+use super::{mount::Mount, time::utc, waiting};
 use crate::{
     clock,
     daemon::LockOptions,
@@ -60,6 +63,8 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// How long the last changes of a job wait for a daemon that is restarting.
 const RESTART_WITHIN: Duration = Duration::from_secs(10);
+
+const BACKGROUND: &str = "the processes that the command has left running (see --leave-running)";
 
 /// Each job has a shared `flock` on this file. At a shutdown, `pmxcfs-locks.service` waits for an exclusive one.
 const RUNNING: &str = "/run/pmxcfs-locks";
@@ -137,21 +142,29 @@ fn run_if_due(
 ) -> Result<u8> {
     let name = printable(options.name.as_bytes());
     let last = LastRun::new(&options.mount.mountpoint, &options.name)?;
-    let found = retry_during_restart(|| last.read(), |error| is_transient(*error)).map_err(explain);
-    let found = found.with_context(|| format!("cannot read when '{name}' last ran"))?;
+    let read = || last.mount().and_then(|mount| Ok((mount, last.read()?)));
+    let found = retry_during_restart(read, |error| is_transient(*error)).map_err(explain);
+    let (mount, found) = found.with_context(|| format!("cannot read when '{name}' last ran"))?;
     let now = clock::unix_seconds_u32();
     if let Some(run) = found.filter(|run| run.is_within(period, now)) {
         // Cron would mail this from all nodes but one.
-        if io::stderr().is_terminal() || env::var_os("JOURNAL_STREAM").is_some() {
+        if is_watched() {
             let (node, time) = (run.node, utc(run.began));
             say(&format!("skipped '{name}': it ran on {node} at {time}"));
         }
         return Ok(0);
     }
     let code = run_command(options, signals, lock)?;
-    if code == 0
-        && !signals.ask_to_end()
-        && let Err(error) = retry_during_restart(|| last.write(now), |error| is_transient(*error))
+    if code != 0 || signals.ask_to_end() {
+        return Ok(code);
+    }
+    // A shell takes the broken descriptor of its script for the end, and exits with 0. Nothing shows whether the job had one.
+    if fstatfs(&mount).is_err() {
+        say(&format!(
+            "this run of '{name}' does not count: pve-cluster has stopped meanwhile, which can end a script halfway"
+        ));
+    } else if let Err(error) =
+        retry_during_restart(|| last.write(now), |error| is_transient(*error))
     {
         let why = explain(error);
         say(&format!(
@@ -159,6 +172,11 @@ fn run_if_due(
         ));
     }
     Ok(code)
+}
+
+/// Whether messages go to a terminal or to the journal.
+fn is_watched() -> bool {
+    io::stderr().is_terminal() || env::var_os("JOURNAL_STREAM").is_some()
 }
 
 /// Returns the exit code of the command. Refreshes the lock meanwhile.
@@ -196,7 +214,7 @@ fn run_command(options: &LockOptions, signals: &Signals, lock: &mut ClusterLock)
     };
     let mut command = Command::new(program);
     command.args(args);
-    let job = match Job::start(command, signals, refused, clean_up) {
+    let job = match Job::start(command, !options.leave_running, signals, refused, clean_up) {
         Ok(job) => job,
         Err(error) => return Ok(refused(error)),
     };
@@ -206,9 +224,11 @@ fn run_command(options: &LockOptions, signals: &Signals, lock: &mut ClusterLock)
     ended
 }
 
-/// Waits for the command, and returns its exit code. Fails if it had to be ended.
+/// Waits for the command and its work, and returns its exit code. Fails if they had to be ended.
 fn supervise(mut job: Job, signals: &Signals, keeper: &Keeper, name: &str) -> Result<u8> {
     let (mut kill_at, mut danger) = (None, None);
+    // Once work has outlived the command, this has the notice of that, if anybody reads it.
+    let mut background = None;
     loop {
         let is_any_left = job.reap();
         // In this order, a signal to the whole process group is seen no later than the exit that it causes.
@@ -219,11 +239,17 @@ fn supervise(mut job: Job, signals: &Signals, keeper: &Keeper, name: &str) -> Re
         let is_cut_short = job
             .exit()
             .is_some_and(|it| it.is_by_signal || signals.ask_to_end());
-        match job.exit() {
-            Some(exit) if !is_any_left || kill_at.is_none() && !is_cut_short => {
-                return danger.map_or(Ok(exit.code), Err);
+        if let Some(exit) = job.exit() {
+            let is_ending = kill_at.is_some() || is_cut_short;
+            if !is_any_left || !is_ending && !job.has_work() {
+                // The command's success says nothing about work that a signal has ended.
+                let is_ended = background.is_some() && signals.ask_to_end();
+                let ended = is_ended.then(|| signals.interruption()).flatten();
+                return danger.map_or(Ok(ended.unwrap_or(exit.code)), Err);
             }
-            _ => {}
+            if !is_ending {
+                background.get_or_insert_with(|| is_watched().then(|| waiting(BACKGROUND)));
+            }
         }
         if is_lost && danger.is_none() {
             danger = Some(match failure {

@@ -62,6 +62,11 @@ impl LastRun {
         })
     }
 
+    /// The root of the mount. Calls on it fail once this daemon has stopped, also if another has taken its place.
+    pub(super) fn mount(&self) -> Result<File, Errno> {
+        self.place.root()
+    }
+
     /// A file without a time, as a failed first write leaves it, is no run.
     pub(super) fn read(&self) -> Result<Option<Run>, Errno> {
         let root = self.place.root()?;
