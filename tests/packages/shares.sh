@@ -12,7 +12,8 @@ untouched='test ! -e /etc/pmxcfs-shares -a ! -e /var/lib/pmxcfs-shares -a ! -e /
 include="echo 'include /etc/nginx/cluster/*.conf;' >/etc/nginx/conf.d/cluster.conf"
 
 log "what share refuses"
-for arguments in "nginx /etc/nginx" "nginx /etc/pve/copy" "nginx /etc/passwd" "nginx /no/such/parent" "nginx '/etc/a b'" \
+on n1 'install -d -o www-data /var/lib/site'
+for arguments in "nginx /var/lib/site/copy" "nginx /etc/nginx" "nginx /etc/pve/copy" "nginx /etc/passwd" "nginx /no/such/parent" "nginx '/etc/a b'" \
     "ngnix /etc/nginx/cluster" "nodes /etc/nginx/cluster --no-unit"; do
     check "$arguments" n1 "! pmxcfs share $arguments && $untouched"
 done
@@ -223,6 +224,9 @@ rolled_out nftables
 everywhere "the corrected rule is loaded" 'nft list ruleset | grep "dport 2 drop"'
 
 log "a host is installed again, and restored from its backup"
+check "n2 limits its metrics, and masks a unit" n2 'sed "s/listen .*:9106/listen 127.0.0.1:9106/" \
+    /usr/lib/systemd/system/pvecm-metrics.service >/etc/systemd/system/pvecm-metrics.service &&
+    systemctl enable pvecm-metrics && systemctl mask pvecm-ssh-keys'
 check "n2 makes a full backup" n2 'pmxcfs backup /root/pve.tar.gz'
 mv "$dir/n2/root/root/pve.tar.gz" "$dir"
 poweroff n2 90
@@ -231,6 +235,9 @@ mv "$dir/pve.tar.gz" "$dir/n2/root/root"
 check "packages install" n2 "$install curl nftables nginx python3 && $include &&
     printf 'flush ruleset\ninclude \"/etc/nftables.d/*.nft\"\n' >/etc/nftables.conf && systemctl enable --now nftables"
 check "it is restored" n2 'pmxcfs restore-host /root/pve.tar.gz'
+await 30 "its metrics are as limited as they were" n2 'ss -Hltn | grep 127.0.0.1:9106'
+check "the unit is masked" n2 'systemctl is-enabled pvecm-ssh-keys | grep -x masked && ! systemctl is-active pvecm-ssh-keys &&
+    systemctl unmask pvecm-ssh-keys && systemctl start pvecm-ssh-keys'
 await 120 "the watch rebuilds the copy, and n2 serves" n2 "$(serves five)"
 await 120 "it has the firewall too" n2 'nft list ruleset | grep "dport 2 drop"'
 rolled_out nginx

@@ -70,8 +70,9 @@ pub enum Command {
     ///
     /// Stops the services, restores the database, /etc/corosync and /etc/pmxcfs.conf, and starts them
     /// again. The host needs the name and address of a node; the backup of any node will do. Its own
-    /// backup also brings back its shared services and enabled units. A plain host stays or becomes
-    /// plain. Refuses a host that has guests or is a member of a cluster.
+    /// backup also brings back its shared services, its units as they were enabled, edited or masked,
+    /// and the options 'group' and 'metrics'. A plain host stays or becomes plain, and a masked unit
+    /// stays masked. Refuses a host that has guests or is a member of a cluster.
     RestoreHost {
         /// A backup made by 'pmxcfs backup --full' or the daily timer, or - for standard input
         file: PathBuf,

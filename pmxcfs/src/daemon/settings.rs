@@ -7,7 +7,10 @@ use std::{ffi::OsString, fs, io, path::Path};
 use clap::{CommandFactory as _, Parser as _, parser::ValueSource};
 
 use super::cli::Cli;
-use crate::{access_rules::decode, address::group_id};
+use crate::{
+    access_rules::{USUAL_GROUP, decode},
+    address::group_id,
+};
 
 /// The file, with lines such as `metrics = 127.0.0.1:9105`.
 pub const PATH: &str = "/etc/pmxcfs.conf";
@@ -73,6 +76,33 @@ pub(crate) fn group() -> String {
     let mut cli = Cli::parse_from(args());
     add(&mut cli, args(), Path::new(PATH));
     cli.group
+}
+
+/// The file for a host that has the `present` one, and is restored with the `saved` one of another host; and the lines
+/// of that which do not apply.
+///
+/// Who may read the files and the metrics is each host's own choice, and the backup does not know this one's. If the other
+/// host has kept the usual group out, this one may have too, so only root reads unless the present file says otherwise.
+pub(crate) fn from_other_host(saved: &[u8], present: &[u8]) -> (String, Vec<String>) {
+    let value = |line: &str, wanted: &str| {
+        let (name, value) = line.split('#').next()?.split_once('=')?;
+        (name.trim() == wanted).then(|| value.trim().to_owned())
+    };
+    let is_own = |line: &&str| {
+        ["group", "metrics"]
+            .iter()
+            .any(|name| value(line, name).is_some())
+    };
+    let (saved, present) = (decode(saved), decode(present));
+    let (mut left_out, mut lines): (Vec<&str>, Vec<&str>) = saved.lines().partition(is_own);
+    lines.extend(present.lines().filter(is_own));
+    let group = |lines: &[&str]| lines.iter().rev().find_map(|line| value(line, "group"));
+    if group(&lines).is_none() && group(&left_out).is_some_and(|group| group != USUAL_GROUP) {
+        lines.push("group = root");
+    }
+    left_out.retain(|line| !lines.contains(line));
+    let text = lines.iter().map(|line| format!("{line}\n")).collect();
+    (text, left_out.into_iter().map(str::to_owned).collect())
 }
 
 fn set(cli: &mut Cli, name: &str, value: &str) -> Result<(), String> {
@@ -149,6 +179,28 @@ mod tests {
         fs::write(directory.path().join("pmxcfs.plain"), "").unwrap();
         assert_eq!(group(&[]), "root");
         assert_eq!(group(&["--group", "adm"]), "adm");
+    }
+
+    #[test]
+    fn file_of_another_host_opens_nothing() {
+        for (saved, present, wanted) in [
+            (
+                "group=www-data\nthreads = 5\nmetrics = [::1]:1",
+                "",
+                "threads = 5\n",
+            ),
+            ("group = www-data", "group = root", "group = root\n"),
+            (
+                "threads = 5",
+                "group = adm\nthreads = 6",
+                "threads = 5\ngroup = adm\n",
+            ),
+            ("group = adm # ours", "", "group = root\n"),
+            ("group = root", "group = adm", "group = adm\n"),
+        ] {
+            let (text, _) = from_other_host(saved.as_bytes(), present.as_bytes());
+            assert_eq!(text, wanted, "{saved}");
+        }
     }
 
     #[test]

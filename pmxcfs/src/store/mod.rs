@@ -59,7 +59,7 @@ use std::{
 use bytes::Bytes;
 use rusqlite::{Connection, MAIN_DB, OpenFlags, OptionalExtension};
 
-pub use backup::new_backup;
+pub use backup::{LAST_BACKUP, new_backup};
 pub(crate) use backup::{add_full_backup, rotate_safety_copies};
 pub use check::{Note, Report, check, check_on};
 pub use dump::{DumpError, write_dump};

@@ -3,13 +3,17 @@
 use std::{
     fs::File,
     io::{self, Write},
-    path::Path,
+    path::{self, Path},
 };
 
 use anyhow::{Context as _, Result, bail};
 
 use super::{Database, access, host, output, secrets};
-use crate::{clock, confwatch, files::is_standard_stream, store};
+use crate::{
+    clock, confwatch,
+    files::{self, is_standard_stream},
+    store,
+};
 
 /// What a backup has.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,9 +69,24 @@ pub(super) fn backup(
         }
     };
     if !is_stream {
+        if let Err(error) = note_place(database, &target) {
+            eprintln!("warning: 'pvecm doctor' will not know of this backup: {error}");
+        }
         writeln!(out, "{}", target.display())?;
     }
     Ok(())
+}
+
+/// Tells `pvecm` of a backup of this node that it would not find.
+fn note_place(database: &Database, target: &Path) -> io::Result<()> {
+    let target = path::absolute(target)?;
+    let is_usual = || store::backups(&database.path).is_ok_and(|usual| usual.contains(&target));
+    if !database.is_own || is_usual() {
+        return Ok(());
+    }
+    let line = format!("{}\n", target.display());
+    let note = database.dir().join(store::LAST_BACKUP);
+    files::replace(&note, line.as_bytes(), 0o600)
 }
 
 fn write(database: &Database, target: &Path, is_full: bool, out: &mut dyn Write) -> Result<()> {

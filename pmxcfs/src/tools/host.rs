@@ -4,7 +4,10 @@ use std::{
     ffi::OsStr,
     fs::{self, File},
     io::{self, Read, Write},
-    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{PermissionsExt as _, symlink},
+    },
     path::{Path, PathBuf},
     process::Command,
 };
@@ -16,7 +19,7 @@ use tar::{Builder, Header};
 use super::{
     Database, OWN_DATABASE, access,
     content::Content,
-    host_setup::{Setup, UNIT_LIST},
+    host_setup::{NULL, Setup, UNIT_LIST, is_mask},
     mount::HOST_CONF,
     secrets,
 };
@@ -120,16 +123,16 @@ pub(super) fn restore(backup: &Database, reading: &Reading, out: &mut dyn Write)
     };
     let present = Setup::read().with_context(failed)?;
     let setup = setup_for(&content, &database.node, &present, out)?;
+    let options = options_for(&content, &database.node, out).with_context(failed)?;
     let stopped = units.iter().copied().chain(setup.units_to_stop(&present));
     systemctl("stop", &Vec::from_iter(stopped))?;
-    install(&content, &setup, &database, out).with_context(|| {
+    install(&content, &setup, options.as_ref(), &database, out).with_context(|| {
         format!(
             "{}; the services are stopped, run the command again",
             failed()
         )
     })?;
-    systemctl("start", units)?;
-    setup.start_units(&present, &systemctl, out)?;
+    setup.start_units(&present, units, &systemctl, out)?;
     for line in setup.differences(&present) {
         writeln!(out, "as before: {line}")?;
     }
@@ -178,15 +181,50 @@ fn is_node(host_name: &str, node: &str) -> bool {
     host_name.split('.').next() == Some(node)
 }
 
+/// How to name the host that has made a backup, unless it is this node.
+fn other_host(content: &Content, node: &str) -> Option<String> {
+    match host_name(content) {
+        Some(name) if is_node(&name, node) => None,
+        Some(name) => Some(format!("'{name}'")),
+        None => Some("an unnamed host".to_owned()),
+    }
+}
+
+/// The new content and mode of the file with the daemon's options, if the backup has one.
+fn options_for(
+    content: &Content,
+    node: &str,
+    out: &mut dyn Write,
+) -> Result<Option<(Vec<u8>, u32)>> {
+    let path = Path::new(settings::PATH);
+    let Some((_, saved, mode)) = host_files(content).find(|(found, ..)| found == path) else {
+        return Ok(None);
+    };
+    let Some(name) = other_host(content, node) else {
+        return Ok(Some((saved.to_vec(), mode)));
+    };
+    let present = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        read => read.with_context(|| format!("cannot read '{}'", path.display()))?,
+    };
+    let (text, left_out) = settings::from_other_host(saved, &present);
+    for line in left_out {
+        let line = printable(line.as_bytes());
+        writeln!(out, "not applied, since it is the setup of {name}: {line}")?;
+    }
+    Ok(Some((text.into_bytes(), mode)))
+}
+
 /// The setup that a backup has for this node. That of another host is only listed.
 fn setup_for(content: &Content, node: &str, present: &Setup, out: &mut dyn Write) -> Result<Setup> {
     let mut setup = Setup::saved(host_files(content));
-    let name = host_name(content);
-    if !name.as_ref().is_some_and(|name| is_node(name, node)) {
-        let name = name.map_or("an unnamed host".to_owned(), |name| format!("'{name}'"));
+    if let Some(name) = other_host(content, node) {
         for line in std::mem::take(&mut setup).differences(present) {
             writeln!(out, "not applied, since it is the setup of {name}: {line}")?;
         }
+    }
+    for note in setup.keep_closed(present) {
+        writeln!(out, "{note}")?;
     }
     let mut nodes = MountGroups::nodes(&content.tree);
     setup.settle_kind(nodes.any(|(name, is_plain)| is_plain && name == node.as_bytes()));
@@ -236,6 +274,7 @@ fn check(content: &Content, database: &Database) -> Result<bool> {
 fn install(
     content: &Content,
     setup: &Setup,
+    options: Option<&(Vec<u8>, u32)>,
     database: &Database,
     out: &mut dyn Write,
 ) -> Result<()> {
@@ -244,13 +283,13 @@ fn install(
     let own = setup.files.iter();
     let own = own.map(|(path, (data, mode))| (path.clone(), &data[..], *mode));
     // First, so that no interruption leaves the files of a plain host on a drop-in.
-    put_all(own, out)?;
+    let options = options.map(|(data, mode)| (PathBuf::from(settings::PATH), &data[..], *mode));
+    put_all(own.chain(options), out)?;
     if let Some(kept) = access::put_keeping_rules(database, content, out)? {
         writeln!(out, "the database as it was is in '{}'", kept.display())?;
     }
-    let is_shared = |path: &Path| path.starts_with(COROSYNC) || path == Path::new(settings::PATH);
     put_all(
-        host_files(content).filter(|(path, ..)| is_shared(path)),
+        host_files(content).filter(|(path, ..)| path.starts_with(COROSYNC)),
         out,
     )
 }
@@ -281,6 +320,13 @@ fn put(path: &Path, data: &[u8], mode: u32, out: &mut dyn Write) -> Result<()> {
             writeln!(out, "the file as it was is '{}'", kept.display())?;
         }
         Err(_) => fs::create_dir_all(files::directory_of(path))?,
+    }
+    if is_mask(path, data) {
+        // As `systemctl mask` does it, but in one step.
+        let link = files::sidecar(path, ".new");
+        fs::remove_file(&link).ok();
+        symlink(NULL, &link)?;
+        return Ok(fs::rename(link, path)?);
     }
     Ok(files::replace(path, data, mode)?)
 }

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use corosync_os::file::directory_of;
+
 use super::facts::{Backup, Facts};
 use super::{Check, Finding};
 use crate::host::database;
@@ -10,20 +12,25 @@ use crate::host::database;
 /// The timer runs daily, and may miss one day.
 const AGE_MAX: Duration = Duration::from_secs(50 * 3600);
 
-/// Finds the newest backup next to a database.
+/// Finds the newest backup of a database.
 pub(super) fn newest(database: &Path) -> Option<Backup> {
-    let made = database::last_backup(database).map(Backup::Made);
+    let made = database::last_backup(database)
+        .map(|(time, path)| Backup::Made(time, directory_of(&path).display().to_string()));
     made.or_else(|| database::created(database).map(Backup::NoneSince))
 }
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
-    let check = Check::new("backup", "/var/lib/pve-cluster/backup");
-    let Some(backup @ (Backup::Made(time) | Backup::NoneSince(time))) = facts.backup else {
-        return Vec::new();
+    let (time, directory) = match &facts.backup {
+        Some(Backup::Made(time, directory)) => (time, directory.as_str()),
+        Some(Backup::NoneSince(time)) => (time, "/var/lib/pve-cluster/backup"),
+        None => return Vec::new(),
     };
-    let age = facts.now.saturating_sub(time);
-    let what = match (backup, age.as_secs() / 3600) {
-        (Backup::NoneSince(_), _) => "there is no backup yet".to_owned(),
+    let (check, age) = (
+        Check::new("backup", directory),
+        facts.now.saturating_sub(*time),
+    );
+    let what = match (&facts.backup, age.as_secs() / 3600) {
+        (Some(Backup::NoneSince(_)), _) => "there is no backup yet".to_owned(),
         (_, 0) => "the last backup is less than an hour old".to_owned(),
         (_, 1) => "the last backup is an hour old".to_owned(),
         (_, hours @ ..48) => format!("the last backup is {hours} hours old"),

@@ -103,11 +103,11 @@ impl Facts {
     }
 }
 
-/// The backups next to the database; times are since 1970.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The backups of the database; times are since 1970.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Backup {
-    /// When the last one was made.
-    Made(Duration),
+    /// When the last one was made, and in which directory.
+    Made(Duration, String),
     /// There is none; when the database was created.
     NoneSince(Duration),
 }

@@ -221,7 +221,8 @@ fn of_files(samples: &mut Samples, paths: &Paths, look: &Look) {
         samples.add("conflicts", &[], count);
     }
     let database = paths.database("config.db");
-    if let Some(time) = database::last_backup(&database).or_else(|| database::created(&database)) {
+    let made = database::last_backup(&database).map(|(time, _)| time);
+    if let Some(time) = made.or_else(|| database::created(&database)) {
         samples.add(
             "backup_age_seconds",
             &[],

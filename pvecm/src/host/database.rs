@@ -58,15 +58,23 @@ pub fn prune(directory: &Path) -> Vec<PathBuf> {
     copies
 }
 
-/// When the last backup next to a database was made, since 1970.
-pub(crate) fn last_backup(database: &Path) -> Option<Duration> {
-    let backups = pmxcfs::store::backups(database).ok()?;
-    // The directories have what a repair has replaced.
-    let files = backups.iter().filter_map(|path| fs::metadata(path).ok());
-    let files = files.filter(|it| it.is_file() && it.len() > 0);
-    files
-        .filter_map(|it| it.modified().ok()?.duration_since(UNIX_EPOCH).ok())
-        .max()
+/// When the last backup of a database was made, since 1970, and its path. One in another directory is not looked at: it
+/// may have been moved away since, or be on a server that hangs.
+pub(crate) fn last_backup(database: &Path) -> Option<(Duration, PathBuf)> {
+    let made = |path: &Path| {
+        // The directories have what a repair has replaced.
+        let file = fs::metadata(path).ok();
+        let file = file.filter(|it| it.is_file() && it.len() > 0)?;
+        file.modified().ok()?.duration_since(UNIX_EPOCH).ok()
+    };
+    let note = database.with_file_name(pmxcfs::store::LAST_BACKUP);
+    let noted = fs::read_to_string(&note).ok();
+    let elsewhere = made(&note).zip(noted.map(|line| PathBuf::from(line.trim_end())));
+    let usual = pmxcfs::store::backups(database).unwrap_or_default();
+    let usual = usual
+        .into_iter()
+        .filter_map(|path| Some((made(&path)?, path)));
+    usual.chain(elsewhere).max()
 }
 
 /// When a database was created, since 1970.

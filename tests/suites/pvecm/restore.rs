@@ -152,6 +152,98 @@ fn backup_of_a_drop_in_leaves_a_host_plain() {
     assert_eq!(nodes.host(1).run(restore), "root\n");
 }
 
+/// A standalone host that is backed up after `setup`, installed again, and restored after `then`. Returns what the
+/// restore has printed. `/root/calls` has its calls of `systemctl`.
+fn restored_after(setup: &str, then: &str) -> Option<(PveLab, String)> {
+    let nodes = fresh(&[Lite])?;
+    let host = nodes.host(1);
+    install_packages(&nodes, 1);
+    host.run(&format!(
+        "set -e; cd /etc/systemd; cp -a system /root/installed; cd system
+         {setup}
+         pmxcfs backup /root/pve.tar
+         cd ..; rm -rf system/* system.control /etc/pmxcfs.conf; cp -a /root/installed/. system; cd /root
+         {then}
+         mkdir -p /root/bin; printf '#!/bin/sh\\necho \"$*\" >>/root/calls; exec /usr/bin/systemctl \"$@\"' >/root/bin/systemctl
+         chmod +x /root/bin/systemctl"
+    ));
+    let said = host.run("PATH=/root/bin:$PATH pmxcfs restore-host /root/pve.tar");
+    Some((nodes, said))
+}
+
+#[test]
+fn restored_unit_is_as_limited_as_it_was() {
+    let limit = "sed -i 's/listen .*:9106/listen 127.0.0.1:9106/' pvecm-metrics.service; systemctl enable pvecm-metrics
+                 mkdir -p ../system.control/pvecm-metrics.service.d
+                 echo IPAddressDeny=any >../system.control/pvecm-metrics.service.d/50-IPAddressDeny.conf";
+    let (nodes, _) = or_skip!(restored_after(limit, ""));
+    let listening = await_ok(SYNC_DEADLINE, "the metrics", || {
+        nodes.host(1).sh_ok("ss -Hlnt | grep :9106")
+    });
+    assert_contains(&listening, "127.0.0.1:9106");
+    let property = "cat /etc/systemd/system.control/pvecm-metrics.service.d/*";
+    assert_eq!(nodes.host(1).run(property), "IPAddressDeny=any\n");
+}
+
+#[test]
+fn backup_that_may_lack_a_limit_opens_no_port() {
+    let as_of_0_1_6 = "tar -xf pve.tar; echo enabled pvecm-metrics.service >etc/pmxcfs.units; tar -cf pve.tar etc var";
+    let (nodes, said) = or_skip!(restored_after("", as_of_0_1_6));
+    nodes.host(1).run("! grep metrics /root/calls");
+    assert_contains(&said, "pvecm-metrics.service stays disabled");
+}
+
+#[test]
+fn restore_keeps_the_masks_of_the_backup_and_of_the_host() {
+    let setup =
+        "systemctl enable pvecm-metrics pmxcfs-watch@web; ln -sf /dev/null pvecm-metrics.service";
+    let then = "ln -sf /dev/null /etc/systemd/system/pmxcfs-watch@web.service";
+    let (nodes, _) = or_skip!(restored_after(setup, then));
+    let host = nodes.host(1);
+    host.run("! grep -E '^(enable|start) .*(metrics|web)' /root/calls");
+    let links = "cd /etc/systemd/system; readlink pvecm-metrics.service pmxcfs-watch@web.service";
+    assert_eq!(host.run(links), "/dev/null\n/dev/null\n");
+}
+
+#[test]
+fn no_restored_unit_runs_without_its_drop_in() {
+    let setup = "for unit in pve-cluster pvecm-serve; do mkdir $unit.service.d; echo >$unit.service.d/own.conf; done";
+    let (nodes, _) = or_skip!(restored_after(setup, ""));
+    let calls = nodes.host(1).run("cat /root/calls");
+    let (before, after) = calls.split_once("daemon-reload").unwrap();
+    assert!(
+        before.contains("pvecm-serve") && !before.contains("start"),
+        "{calls}"
+    );
+    assert_contains(after, "start pve-cluster");
+    assert_contains(after, "start pvecm-serve");
+}
+
+#[test]
+fn group_of_another_host_is_not_restored() {
+    let options = "printf 'group = www-data\\nthreads = 5\\n' >/etc/pmxcfs.conf";
+    let of_another =
+        "touch /etc/pmxcfs.plain; tar -xf pve.tar; rm etc/hostname; tar -cf pve.tar etc var";
+    let (nodes, said) = or_skip!(restored_after(options, of_another));
+    let found = nodes
+        .host(1)
+        .run("stat -c %G /etc/pve; cat /etc/pmxcfs.conf");
+    assert_eq!(found, "root\nthreads = 5\n");
+    assert_contains(&said, "unnamed host: group = www-data");
+}
+
+#[test]
+fn doctor_knows_of_backups_in_another_directory() {
+    let nodes = or_skip!(fresh(&[Lite]));
+    let daily = "mkdir /root/daily && pmxcfs backup --full --keep 14 /root/daily";
+    nodes.host(1).run(daily);
+    let report = nodes.try_pvecm(1, "doctor").unwrap().stdout;
+    assert_contains(
+        &report,
+        "/root/daily: the last backup is less than an hour old",
+    );
+}
+
 /// Makes a backup on n1. Returns the arguments of `pmxcfs` for the two ways to go back to this moment.
 fn ways_back(nodes: &PveLab) -> [String; 2] {
     let mark = "pmxcfs backup /root/old.db >/dev/null; echo later >/etc/pve/mark; pmxcfs history --json mark";
