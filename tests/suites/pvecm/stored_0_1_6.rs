@@ -168,18 +168,16 @@ fn unfinished_turn_goes_back_and_is_repeated() {
 fn full_backup_brings_back_the_cluster_and_the_setup_of_its_host() {
     let nodes = &or_skip!(hosts());
     sh(nodes, "systemctl start web");
-    for id in [1, 2] {
-        nodes
-            .host(id)
-            .run("pmxcfs restore-host /root/backup.tar.gz");
-    }
+    let restore = "pmxcfs restore-host /root/backup.tar.gz";
+    let [said, _] = [1, 2].map(|id| nodes.host(id).run(restore));
+    // It was enabled, but that release has not recorded whether its address was limited.
+    assert_contains(&said, "pvecm-metrics.service stays disabled");
     nodes.await_online(&[1, 2]).unwrap();
     let setup = "cd /etc; ls pmxcfs.plain; stat -c %G pve; cat pmxcfs.conf; cd systemd/system
                  tail -qn 1 web.service.d/* pmxcfs-check@web.service.d/*
                  ls multi-user.target.wants | grep -E '^(pmxcfs|pve)'";
     let expected = "pmxcfs.plain\nroot\nthreads = 5\nAfter=pve-cluster.service\nTimeoutStartSec=10\n\
-                    pmxcfs-watch@jobs.service\npmxcfs-watch@mail.service\npmxcfs-watch@web.service\n\
-                    pvecm-metrics.service\n";
+                    pmxcfs-watch@jobs.service\npmxcfs-watch@mail.service\npmxcfs-watch@web.service\n";
     assert_eq!(sh(nodes, setup), expected);
     // A backup has no copies, so this one is made anew from the settings.
     await_text(nodes, &[1], "/run/web.reloaded", "second");
