@@ -59,6 +59,8 @@ systemd-tmpfiles --create pvecm.conf
 systemctl daemon-reload
 set -- pve-cluster corosync-lite pve-cluster-backup.timer pvecm-ssh-keys pvecm-serve
 systemctl --quiet enable pve-guests "$@"
+# A C daemon keeps no record that this node is up to date, so this copy tells the next one.
+timeout 5 cp /etc/pve/.members /run/pve-cluster/last-members 2>/dev/null || true
 systemctl restart "$@"
 if [ -e $switch ]; then
     echo "/etc/pve is mounted. Next, run 'pvecm create NAME' or 'pvecm add'."

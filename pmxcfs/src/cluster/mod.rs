@@ -8,6 +8,7 @@
 //! | cluster | waits for group messages and datagrams, and for time to pass |
 //! | disk | runs the transactions |
 //! | sync | syncs the database, writes the host's `corosync.conf`, and opens the sockets for direct notes |
+//! | overrule | answers `pmxcfs stop-waiting` |
 //! | callers | check their changes, and pass them on |
 //!
 //! The lock `core` is held while the rules run, and never while a disk is waited for or a caller is
@@ -38,7 +39,9 @@ mod abandoned;
 mod drive;
 mod events;
 mod freshness;
+mod handover;
 mod misplaced;
+pub(crate) mod overrule;
 mod readers;
 mod report;
 mod run;
@@ -62,6 +65,7 @@ use corosync_os::locks::Unpoisoned as _;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 pub(crate) use self::abandoned::abandoned_at_boot;
+pub(crate) use self::handover::take_handover;
 pub(crate) use self::report::{REPORT_FILE, write_report};
 pub use self::service::StatusService;
 use self::{
@@ -223,6 +227,9 @@ impl ClusterDb {
         if let Some(dir) = runtime_dir {
             committer.set_abandoned(&abandoned_at_boot(dir, &tree));
         }
+        if let Some(companions) = runtime_dir.and_then(take_handover) {
+            committer.take_over(companions);
+        }
         let on_host = std::fs::read(&options.host_conf).unwrap_or_default();
         let conf = committer.conf_at_start(confwatch::config_version(&on_host).is_some());
         let ((to_store, jobs), (to_sync, sync_jobs)) = (mpsc::channel(), mpsc::channel());
@@ -251,6 +258,10 @@ impl ClusterDb {
         // Before connecting to Corosync: a node that was offline has an outdated file.
         if let Some(content) = conf {
             workers::update_host_conf(&shared, &content, true);
+        }
+        if let Some(Err(error)) = runtime_dir.map(|it| overrule::serve(it, Arc::downgrade(&shared)))
+        {
+            tracing::error!("cannot serve 'pmxcfs stop-waiting': {error}");
         }
         let spawn = |name: &str, body: Box<dyn FnOnce(Arc<Shared>) + Send>| {
             let shared = Arc::clone(&shared);

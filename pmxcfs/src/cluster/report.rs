@@ -143,8 +143,10 @@ impl Reporter {
                 "left_behind": is_behind,
                 "awaited": self.awaited.contains(&node.id),
                 "read_only": state["read_only"].as_str().filter(|_| is_online),
+                "waits_for": state["waits_for"].as_array().filter(|_| is_online).unwrap_or(&Vec::new()),
                 "version": state["version"].as_str(),
                 "keeps_rules": state["keeps_rules"] == true || node.id == own,
+                "keeps_record": state["keeps_record"] == true || node.id == own,
                 "programs": programs_of(status, &node.name).to_string(),
                 "last_seen": self.left_at.get(&node.id).filter(|_| !is_online),
                 "guests": Vec::from_iter(guests),
@@ -185,12 +187,16 @@ fn own_state(summary: &Summary, own: u32, programs: Programs, guests: Vec<Value>
         "programs": programs.to_string(),
         "logs_events": true,
         "keeps_rules": true,
+        "keeps_record": true,
         "version": env!("CARGO_PKG_VERSION"),
         "writable": summary.is_writable,
         "in_sync": summary.is_synced && summary.read_only.is_none() && summary.refused.is_none(),
         "read_only": summary.refused.as_ref().or(summary.read_only.as_ref()),
         "left_behind": summary.left_behind.contains(&own),
     });
+    if !summary.waits_for.is_empty() {
+        state["waits_for"] = json!(summary.waits_for);
+    }
     if !guests.is_empty() {
         state["guests"] = guests.into();
     }
@@ -213,6 +219,7 @@ pub(crate) fn write_report(
         "unmerged": summary.unmerged,
         "refused": summary.refused,
         "read_only": summary.read_only,
+        "waits_for": summary.waits_for,
         "ring_only": detour,
         "nodes": nodes,
     });

@@ -254,7 +254,7 @@ impl<G: Group> Runner<G> {
         self.reporter.set_awaited(core.committer.awaited_nodes());
         METRICS.fallbacks.set_total(core.committer.fallbacks());
         drop(core);
-        if self.shared.is_behind() {
+        if self.shared.is_behind() && summary.waits_for.is_empty() {
             (summary.is_writable, summary.read_only) = (false, Some(BEHIND.into()));
         }
         self.report_at = now.at + REPORT;

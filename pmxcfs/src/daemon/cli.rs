@@ -51,12 +51,15 @@ Files:
   /etc/pve                              the mounted tree
   /etc/pve/.debug                       write 1 for debug messages, 0 to stop them
   /etc/pve/priv/pmxcfs-access.conf      groups and modes of directories, for 'pmxcfs access'
+  /etc/pve/priv/prefer-availability     if it exists, no node waits for changes that it may have
+                                        missed; see 'pmxcfs stop-waiting --help'
   /var/lib/pve-cluster/config.db        the database
   /var/lib/pve-cluster/backup           daily backups, and copies of overwritten databases
   /var/lib/pve-cluster/history          earlier versions of files
   /etc/corosync/corosync.conf           kept equal to /etc/pve/corosync.conf
   /run/pve-cluster.pid                  process id of the daemon
   /run/pve-cluster/metrics.sock         metrics for Prometheus
+  /run/pve-cluster/stop-waiting.sock    for 'pmxcfs stop-waiting'
   /run/pve-cluster/watch.sock           changes of files, for 'pmxcfs watch'
 
 Recovery: when the cluster is gone, stop the service and start 'pmxcfs -l': the tree of this node \

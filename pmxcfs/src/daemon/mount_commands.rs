@@ -24,6 +24,11 @@ Exit codes:
   75   the rollout has not ended in time
   255  any other error";
 
+const STOP_WAITING_CODES: &str = "\
+Exit codes:
+  0    the node is writable, also if it was not waiting
+  255  it has no quorum, runs no daemon, or is read-only for another reason";
+
 /// The default of `rollout --stay-up`.
 pub(crate) const STAY_UP: Duration = Duration::from_secs(3);
 
@@ -91,6 +96,21 @@ pub(crate) enum MountCommand {
         mount: Mountpoint,
         #[command(subcommand)]
         action: Option<SharesAction>,
+    },
+    /// Let this node continue without the changes that it may have missed
+    ///
+    /// A node that has quorum without most of the other daemons, as with a QDevice, stays read-only until it meets them,
+    /// unless it knows that it has worked last. 'pvecm status' names the nodes that it waits for. Start those if you can.
+    /// Otherwise, this command makes the node writable with the files that it has: a removed user may be back, a held lock
+    /// is granted again, and HA starts guests from their old files. The changes of both sides are merged when the nodes
+    /// meet. No votes are changed. While /etc/pve/priv/prefer-availability exists, no node of the cluster waits.
+    #[command(after_long_help = STOP_WAITING_CODES)]
+    StopWaiting {
+        #[command(flatten)]
+        mount: Mountpoint,
+        /// Run-time directory of the daemon
+        #[arg(long, value_name = "DIR", default_value = "/run/pve-cluster")]
+        runtime_dir: PathBuf,
     },
     /// Stop sharing a service on this node; its copy and the service stay as they are
     Unshare {

@@ -35,7 +35,8 @@ use super::{
 use crate::{
     address, clock,
     cluster::{
-        ClusterDb, ClusterOptions, REPORT_FILE, StatusService, abandoned_at_boot, write_report,
+        ClusterDb, ClusterOptions, REPORT_FILE, StatusService, abandoned_at_boot, take_handover,
+        write_report,
     },
     confwatch,
     dcdb::{Backend, LocalDb, Observer, commit::Summary, offline_storage},
@@ -310,6 +311,8 @@ fn stop(
     database.refuse();
     session.unmount();
     database.stop();
+    // A copy of this daemon's own `.members` shows less than its record does.
+    take_handover(&cli.runtime_dir);
     remove_if_there(&cli.pid_path())
 }
 

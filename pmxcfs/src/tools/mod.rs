@@ -28,6 +28,7 @@ mod rollout;
 mod root_keys;
 mod secrets;
 mod shown;
+mod stop_waiting;
 mod streams;
 mod time;
 mod watch;
@@ -202,6 +203,9 @@ fn execute_on_mount(command: &MountCommand, out: &mut dyn io::Write) -> Result<u
             action,
         } => {
             return rollout::shares(&mount.mountpoint, *json, action.as_ref(), out);
+        }
+        MountCommand::StopWaiting { mount, runtime_dir } => {
+            stop_waiting::run(&mount.mountpoint, runtime_dir, out)
         }
         MountCommand::Unshare { name, mount } => rollout::unshare(&mount.mountpoint, name, out),
     };

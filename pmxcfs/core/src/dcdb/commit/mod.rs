@@ -392,10 +392,11 @@ impl Committer {
             .slow_nodes(own)
             .chain(self.disk.is_slow().then_some(own));
         let slow: BTreeSet<u32> = skipped.chain(slow).collect();
-        let read_only = match self.writable() {
+        let trouble = match self.writable() {
             Err(ProposeError::Storage(text) | ProposeError::NoSpace(text)) => Some(text),
-            _ => self.up_to_date.explain(&self.member),
+            _ => None,
         };
+        let read_only = self.up_to_date.explain(&self.member).or(trouble);
         Summary {
             limited_by: legacy
                 .iter()

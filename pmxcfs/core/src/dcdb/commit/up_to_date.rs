@@ -163,6 +163,12 @@ fn only_votes(tree: &Tree, node: &str) -> bool {
 }
 
 impl Committer {
+    /// Whether the messaging daemon reports quorum, even if this member waits.
+    #[must_use]
+    pub fn has_reported_quorum(&self) -> bool {
+        self.up_to_date.reported.is_quorate
+    }
+
     /// Lets the members go on without the changes that they may have missed. Returns whether they were waiting.
     pub fn stop_waiting(&mut self, now: Now) -> bool {
         if !self.up_to_date.is_waiting || !self.member.has_entered() {
