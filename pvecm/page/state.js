@@ -19,7 +19,7 @@ import { ApiError, get, Unreachable } from './api.js';
  * @property {string} node Name of this node.
  * @property {string | null} cluster Name of its cluster.
  * @property {string | null} problem Why nothing else is known.
- * @property {boolean} quorate
+ * @property {boolean} quorate False while the node waits for changes that it may have missed.
  * @property {Votes} votes
  * @property {ClusterNode[]} nodes
  * @property {Summary} summary
@@ -59,7 +59,7 @@ export async function readState(last) {
       node,
       cluster,
       problem: found.error ?? null,
-      quorate: found.quorum?.quorate ?? false,
+      quorate: (found.quorum?.quorate ?? false) && !found.replication?.waits_for?.length,
       votes: found.votes ?? NO_VOTES,
       nodes: found.nodes ?? [],
       summary: found.words ?? NO_SUMMARY,

@@ -18,6 +18,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::cluster::renumbering::{Move, Renumbering};
 use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::conf_file;
+use crate::host::daemon_report;
 use crate::host::files::{self, PUBLIC};
 use crate::host::pve::{self, State};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
@@ -142,6 +143,9 @@ impl<'a> Renumbered<'a> {
                 "this node has moved; it has quorum again when the same command has run on most \
                  nodes",
             );
+            if let Some(why) = daemon_report::wait(&host.paths) {
+                machine.report(&why);
+            }
             if host.has_proxmox_ve() {
                 machine.report("then run it here again, for a certificate with the new address");
             }

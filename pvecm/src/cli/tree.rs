@@ -74,7 +74,8 @@ pub(super) enum Request {
     ///
     /// The output is that of Proxmox VE, byte for byte. A summary (offline nodes, links that are down, next
     /// steps) follows on a terminal, and is part of --output-format json. Exit codes: 0 quorate, 2 not
-    /// quorate or not in a cluster, 1 error, also when /etc/pve is not mounted.
+    /// quorate, waiting for nodes whose changes it may have missed, or not in a cluster, 1 error, also when
+    /// /etc/pve is not mounted.
     Status(Status),
     /// Create and repair the certificates, keys and directories of this node.
     ///

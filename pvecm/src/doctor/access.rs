@@ -15,7 +15,7 @@ use super::facts::{Access, Facts};
 use super::{Check, Finding};
 use crate::host::keys::ssh::keys::{fingerprints, named};
 use crate::host::keys::ssh::{KeyFiles, REVOKE, removed, returned_path, root_key_fault};
-use crate::host::{Host, files, replication, wait};
+use crate::host::{Host, daemon_report, files, wait};
 
 const CHECK: &str = "access";
 /// The group of Debian's web servers, and the default of the file system.
@@ -103,7 +103,7 @@ pub(super) fn rules(host: &Host, facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     }
     let mountpoint = host.paths.pve("");
-    let report = host.paths.at(replication::FILE);
+    let report = host.paths.at(daemon_report::FILE);
     let look = move || {
         let rules = Rules::read(&mountpoint)?;
         let problems = [rules.problems(&mountpoint), rules.older_daemons(&report)];

@@ -22,6 +22,17 @@ pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
 
     let finding = match &facts.mount {
         Mount::Writable => check.ok("mounted, writable"),
+        Mount::ReadOnly if !facts.replication.waits_for.is_empty() => check.fail(
+            format!(
+                "mounted, but read-only until this node meets {}",
+                facts.replication.waits_for.join(", ")
+            ),
+            facts
+                .replication
+                .read_only_note()
+                .map(|note| note.remedy)
+                .unwrap_or_default(),
+        ),
         Mount::ReadOnly if facts.state().is_some_and(|state| state.quorate) => check.fail(
             "mounted, but read-only, though there is quorum: the node cannot store or agree on \
              changes",

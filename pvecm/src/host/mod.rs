@@ -8,7 +8,7 @@
 //! | [`keys`] | certificates, SSH keys, join tokens |
 //! | `public_keys`, `storage` | lines with SSH keys; shared storages |
 //! | [`clusterconf`], [`pve`] | the cluster configuration; the cluster file system's state |
-//! | [`replication`] | local mode, conflicts, and what limits the guarantees |
+//! | `daemon_report`, [`replication`] | what the daemon reports; local mode, conflicts, and what limits the guarantees |
 //! | `plain` | whether a host leaves out what only Proxmox VE needs |
 //! | `marks` | nodes that sleep, or only vote |
 //! | [`database`], [`vmid`] | backups of the database; free and reserved VMIDs |
@@ -27,6 +27,7 @@ pub mod changes;
 pub mod clusterconf;
 pub mod command;
 pub mod corosync;
+pub(crate) mod daemon_report;
 pub mod database;
 pub mod files;
 pub(crate) mod health;

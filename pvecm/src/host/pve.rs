@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::services::START_FILE_SYSTEM;
 use super::terminal::output::{notice, waiting};
-use super::{Paths, files, unix_time, wait};
+use super::{Paths, daemon_report, files, unix_time, wait};
 use crate::cluster::datacenter::Datacenter;
 use crate::cluster::formats::settings;
 use crate::error::{CommandError, CommandResult};
@@ -91,10 +91,17 @@ pub fn need_quorum(paths: &Paths) -> CommandResult {
     need_mount(paths)?;
     match state(paths) {
         State::Writable => Ok(()),
-        State::Unmounted | State::ReadOnly => Err(CommandError::no_quorum(
-            "cluster not ready - no quorum? 'pvecm status' shows which nodes are offline",
-        )),
+        State::Unmounted | State::ReadOnly => Err(CommandError::no_quorum(format!(
+            "cluster not ready - no quorum? {}",
+            why_read_only(paths)
+        ))),
     }
+}
+
+/// What to tell an admin who finds the mount read-only.
+pub(crate) fn why_read_only(paths: &Paths) -> String {
+    let wait = daemon_report::wait(paths);
+    wait.unwrap_or_else(|| "'pvecm status' shows which nodes are offline".to_owned())
 }
 
 /// Repeats a change while the mount refuses it for lack of quorum. The modes of its files do

@@ -1,17 +1,14 @@
 //! How the cluster file system replicates: what its daemon reports, and the open conflicts.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::time::Duration;
 
 use corosync_os::text::{counted, one_line};
 use serde::{Deserialize, Serialize};
 
 use super::marks::{self, Mark};
-use super::{Paths, pve, wait};
+use super::{Paths, daemon_report, pve, wait};
 
-/// Written by the daemon; that of Proxmox VE does not write it.
-pub(crate) const FILE: &str = "run/pve-cluster/replication.json";
 /// Time limit for counting the conflicts.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -20,6 +17,9 @@ pub(crate) const LOCAL_MODE: &str =
     "this node is in local mode ('pmxcfs -l'): changes stay here, and are merged when it returns";
 pub(crate) const LEAVE_LOCAL_MODE: &str = "to return, 'kill $(cat /run/pve-cluster.pid)', \
      then 'systemctl start corosync pve-cluster'; with a QDevice, start corosync-qdevice too";
+/// The title for a node that waits for the changes that it may have missed.
+pub(crate) const MAY_BE_OUTDATED: &str = "May be outdated";
+const MIXED: &str = "Mixed versions";
 const SEE_LOG: &str = "see 'journalctl -u pve-cluster'";
 
 /// The state of replication on this node.
@@ -40,6 +40,8 @@ pub struct Replication {
     pub(crate) refused: Option<String>,
     /// Why this node accepts no changes.
     pub(crate) read_only: Option<String>,
+    /// The nodes that may have changes which this one has missed. It is read-only until it meets them.
+    pub(crate) waits_for: Vec<String>,
     /// Why changes are confirmed in the ring instead of directly.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ring_only: Option<String>,
@@ -69,7 +71,12 @@ pub(crate) struct Daemon {
     pub awaited: bool,
     /// Why it accepts no changes, if not for lack of quorum.
     pub read_only: Option<String>,
+    /// See [`Replication::waits_for`].
+    pub waits_for: Vec<String>,
     pub version: Option<String>,
+    /// Whether it records who has worked last, and waits if that was not its node.
+    #[serde(skip_serializing)]
+    pub keeps_record: Option<bool>,
     /// When it was last connected, in seconds since 1970; none while it is.
     pub last_seen: Option<u64>,
     /// Those on its node that read `corosync.conf`.
@@ -119,10 +126,7 @@ impl Note {
 impl Replication {
     /// Reads the daemon's report, and the conflicts and marks if the file system is mounted.
     pub(crate) fn read(paths: &Paths, is_mounted: bool) -> Self {
-        let text = fs::read(paths.at(FILE)).unwrap_or_default();
-        let is_running = |it: &Self| paths.at(format!("proc/{}", it.pid)).exists();
-        let report = serde_json::from_slice(&text).ok().filter(is_running);
-        let mut report = report.unwrap_or_default();
+        let mut report: Self = daemon_report::read(paths).unwrap_or_default();
         let paths = paths.clone();
         let read = move || {
             let conflicts = pmxcfs::tools::count_conflicts(&paths.pve(""));
@@ -178,7 +182,7 @@ impl Replication {
         if !self.limited_by.is_empty() {
             return Some(format!(
                 "the guarantees are limited by {}, with Proxmox VE's or an older pmxcfs: a failure can \
-                 lose the last changes",
+                 lose the last changes, and a node that has missed changes can accept new ones",
                 self.limited_by.join(", ")
             ));
         }
@@ -196,6 +200,31 @@ impl Replication {
         })
     }
 
+    /// Names the nodes that never wait. One that is offline counts too: it is the one that misses changes.
+    fn without_record(&self) -> Option<Note> {
+        let is_older = |it: &&Daemon| it.version.is_some() && it.keeps_record == Some(false);
+        let older = self.nodes.iter().filter(is_older);
+        let names = Vec::from_iter(older.map(|node| node.name.as_str()));
+        let what = format!(
+            "the guarantees are limited by {}, with an older pmxcfs: a node that has missed changes \
+             can accept new ones",
+            names.join(", ")
+        );
+        (!names.is_empty()).then(|| Note::new(false, MIXED, &what, "upgrade pmxcfs there"))
+    }
+
+    /// Why this node accepts no changes, unless it is refused or lacks quorum.
+    pub(crate) fn read_only_note(&self) -> Option<Note> {
+        let why = self.read_only.as_ref()?;
+        if self.waits_for.is_empty() {
+            let what = format!("/etc/pve is read-only: {why}");
+            return Some(Note::new(true, "Read-only", &what, SEE_LOG));
+        }
+        // The daemon's text ends with what to do.
+        let (what, remedy) = why.split_once("; ").unwrap_or((why, SEE_LOG));
+        Some(Note::new(true, MAY_BE_OUTDATED, what, remedy))
+    }
+
     /// The most urgent first.
     pub(crate) fn notes(&self) -> Vec<Note> {
         let mut notes = Vec::new();
@@ -210,9 +239,8 @@ impl Replication {
             let (what, remedy) = why.split_once("; ").unwrap_or((why, SEE_LOG));
             add(true, "Other cluster", what, remedy);
         }
-        if let Some(why) = &self.read_only {
-            let what = format!("/etc/pve is read-only: {why}");
-            add(true, "Read-only", &what, SEE_LOG);
+        if let Some(note) = self.read_only_note() {
+            add(note.is_failure, &note.title, &note.what, &note.remedy);
         }
         if let Some(count) = self.conflicts.filter(|count| *count > 0) {
             let title = counted(count, "open conflict");
@@ -243,7 +271,9 @@ impl Replication {
         }
         if let Some(what) = self.limit() {
             let remedy = concat!("install pmxcfs ", env!("CARGO_PKG_VERSION"), " there");
-            add(false, "Mixed versions", &what, remedy);
+            add(false, MIXED, &what, remedy);
+        } else if let Some(note) = self.without_record() {
+            add(note.is_failure, &note.title, &note.what, &note.remedy);
         }
         if let Some(why) = &self.ring_only {
             let (why, remedy) = why.split_once("; ").unwrap_or((why, SEE_LOG));
@@ -257,7 +287,10 @@ impl Replication {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+    use crate::host::daemon_report::FILE;
     use crate::host::test_node::TestNode;
 
     #[test]

@@ -30,8 +30,7 @@ use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::network::hosts;
 use crate::host::services::{FILE_SYSTEM, Verb};
-use crate::host::system::{Machine, ThisMachine, online_nodes, poll_for};
-use crate::host::terminal::output::waiting;
+use crate::host::system::{Machine, ThisMachine, online_nodes, poll_for_writable};
 use crate::host::{Host, clusterconf, files, pve};
 
 /// `node`.
@@ -192,8 +191,7 @@ fn restart(node: Node<'_>, is_it: &dyn Fn(&pve::Members) -> bool) -> CommandResu
         let members = pve::members(&host.paths).ok().filter(|_| is_writable)?;
         is_it(&members).then_some(())
     };
-    let _waiting = waiting("/etc/pve to become writable");
-    poll_for(machine, TIMEOUT, settled)?.ok_or_else(|| {
+    poll_for_writable(host, machine, TIMEOUT, settled)?.ok_or_else(|| {
         CommandError::failed(format!(
             "the cluster file system was restarted, but is not in the expected state after {} \
              seconds: see 'journalctl -u pve-cluster', and run the command again",

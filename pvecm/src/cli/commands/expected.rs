@@ -10,7 +10,7 @@ use crate::host::corosync::running;
 use crate::host::corosync::state::{self, State, expected};
 use crate::host::pve::{self, State as Mount};
 use crate::host::terminal::output::{show, waiting};
-use crate::host::{Host, wait};
+use crate::host::{Host, daemon_report, wait};
 
 /// How long the daemons may take to agree on a new value.
 const AGREEMENT: Duration = Duration::from_secs(15);
@@ -26,6 +26,15 @@ pub(super) fn risk_to_guests(host: &Host) -> Option<String> {
     let guests = wait::with_timeout(READING, move || pve::guests(&paths).ok()).flatten();
     let may_have_guests = guests.is_none_or(|guests| !guests.is_empty());
     may_have_guests.then(|| RISK.to_owned())
+}
+
+/// Refuses to change the votes of a node that has quorum and waits for others. That would not make it writable.
+pub(super) fn refuse_if_waiting(host: &Host) -> CommandResult {
+    daemon_report::wait(&host.paths).map_or(Ok(()), |why| {
+        Err(CommandError::refused(format!(
+            "no votes are missing, and nothing was changed: {why}"
+        )))
+    })
 }
 
 /// Sets the expected votes and waits until they are active.
@@ -58,6 +67,9 @@ pub fn run(host: &Host, args: &Expected) -> CommandResult {
     let (before, mut nodes) = asked?;
     running::mark_running(&before, &mut nodes);
     let mut change = expected::preview(&before, &nodes, wanted);
+    if change.quorate {
+        refuse_if_waiting(host)?;
+    }
     if !change.risk.is_empty() {
         change.risk.extend(risk_to_guests(host));
     }
@@ -83,9 +95,16 @@ pub fn run(host: &Host, args: &Expected) -> CommandResult {
     if !after.quorate {
         return show(&format!("{}\n", state::summary::quorum(&after)));
     }
-    let writable = || (pve::state(&host.paths) == Mount::Writable).then_some(());
+    await_writable(host)
+}
+
+fn await_writable(host: &Host) -> CommandResult {
+    let outcome = || match pve::state(&host.paths) {
+        Mount::Writable => Some(Ok(())),
+        _ => daemon_report::wait(&host.paths).map(Err),
+    };
     let _waiting = waiting("/etc/pve to become writable");
-    wait::until(LEARNING, writable).ok_or_else(|| {
+    let outcome = wait::until(LEARNING, outcome).ok_or_else(|| {
         CommandError::failed(format!(
             "Corosync is quorate, but '{}' is still read-only after {} s: see 'journalctl -u \
              pve-cluster'",
@@ -93,6 +112,7 @@ pub fn run(host: &Host, args: &Expected) -> CommandResult {
             LEARNING.as_secs()
         ))
     })?;
+    outcome.map_err(|why| CommandError::failed(format!("Corosync is quorate, but {why}")))?;
     show("quorate: /etc/pve is writable\n")
 }
 

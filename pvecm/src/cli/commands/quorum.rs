@@ -24,6 +24,7 @@ pub fn run(host: &Host, args: &Quorum) -> CommandResult {
     need_root()?;
     pve::need_mount(&host.paths)?;
     conf::read(&host.paths)?;
+    expected::refuse_if_waiting(host)?;
     let (state, mut nodes) = state::query()?;
     running::mark_running(&state, &mut nodes);
     let decision = decide(&state, &nodes, expected::risk_to_guests(host))?;

@@ -194,7 +194,7 @@ impl View {
             }
             Err(error) => Err(error.into()),
             Ok(_) if !found.is_mounted() => Err(CommandError::quiet(code::FAILED)),
-            Ok((state, _)) if state.quorate => Ok(()),
+            Ok((state, _)) if state.quorate && replication.waits_for.is_empty() => Ok(()),
             // The same exit code as quorumtool; nothing was changed.
             Ok(_) => Err(CommandError::quiet(code::REFUSED)),
         };
@@ -223,6 +223,11 @@ fn summarize(
         node.links.clear();
     }
     let mut summary = summary::summarize(state, &nodes, Some(&found.conf));
+    let own = health.nodes.iter().find(|it| it.id == state.node);
+    if let Some(own) = own.filter(|it| state.quorate && !it.waits_for.is_empty()) {
+        let names = own.waits_for.join(", ");
+        summary.quorum += &format!(", but /etc/pve is read-only until this node meets {names}");
+    }
     let awake = health.problems.iter().filter(|it| it.note.title == AWAKE);
     summary.possible.splice(..0, awake.map(with_remedy));
     summary
@@ -236,6 +241,8 @@ fn described(daemon: &Daemon) -> String {
     let words = [
         word(Some(daemon.mounted), "mounted", "not connected"),
         word(daemon.writable, "writable", "read-only"),
+        (!daemon.waits_for.is_empty())
+            .then(|| format!("waits for {}", daemon.waits_for.join(" and "))),
         word(daemon.in_sync, "in sync", "not in sync"),
         daemon.version.as_ref().map(|it| format!("version {it}")),
         last_seen.map(|it| format!("last seen {it}")),

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use crate::cli::WaitQuorum;
 use crate::error::{CommandError, CommandResult};
-use crate::host::Host;
 use crate::host::pve::{self, State};
 use crate::host::services::START_FILE_SYSTEM;
 use crate::host::terminal::output::show;
 use crate::host::wait::{self, until};
+use crate::host::{Host, daemon_report};
 
 /// Length of one wait if there is no limit; it is repeated.
 const LONG: Duration = Duration::from_secs(3600);
@@ -20,7 +20,7 @@ const LONG: Duration = Duration::from_secs(3600);
 /// If the time limit is reached.
 pub fn run(host: &Host, args: &WaitQuorum) -> CommandResult {
     let limit = args.timeout.map(wait::limit);
-    let mut told = State::Writable;
+    let (mut told, mut told_wait) = (State::Writable, None);
     loop {
         let quorate = until(limit.unwrap_or(LONG), || {
             let state = pve::state(&host.paths);
@@ -29,6 +29,10 @@ pub fn run(host: &Host, args: &WaitQuorum) -> CommandResult {
                 // The output may be closed.
                 drop(show(summarize(state)));
             }
+            let wait = daemon_report::wait(&host.paths);
+            if wait != told_wait && state == State::ReadOnly {
+                told_wait = wait.inspect(|why| drop(show(&format!("{why}\n"))));
+            }
             (state == State::Writable).then_some(())
         });
         if quorate.is_some() {
@@ -36,8 +40,8 @@ pub fn run(host: &Host, args: &WaitQuorum) -> CommandResult {
         }
         if let Some(limit) = limit {
             let why = match told {
-                State::Unmounted => &format!("/etc/pve is not mounted: {START_FILE_SYSTEM}"),
-                _ => "'pvecm status' shows which nodes are offline",
+                State::Unmounted => format!("/etc/pve is not mounted: {START_FILE_SYSTEM}"),
+                _ => pve::why_read_only(&host.paths),
             };
             let seconds = limit.as_secs();
             return Err(CommandError::no_quorum(format!(

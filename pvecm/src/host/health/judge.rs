@@ -9,7 +9,7 @@ use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::host::corosync::state::{State, flags, hangs, revival, summary};
 use crate::host::marks::Mark;
 use crate::host::pve::Response;
-use crate::host::replication::{Daemon, Note, Replication};
+use crate::host::replication::{Daemon, MAY_BE_OUTDATED, Note, Replication};
 use crate::host::services::RESTART_FILE_SYSTEM;
 
 /// What the verdict rests on.
@@ -330,6 +330,14 @@ fn of_daemon(daemon: &Daemon, is_own: bool) -> Option<Problem> {
             format!("all changes wait for pmxcfs on {name}, which does not answer"),
             "if that lasts, run 'systemctl restart pve-cluster' on that node, or switch it off",
         )
+    } else if !daemon.waits_for.is_empty() && !is_own {
+        // That daemon's own text is for an admin on its node.
+        let names = daemon.waits_for.join(", ");
+        (
+            "Node read-only",
+            format!("{name} may have missed changes, and is read-only until it meets {names}"),
+            "'pvecm status' on that node says what to do",
+        )
     } else if let Some(why) = &daemon.read_only {
         // `Replication::notes` already reports that this node is read-only.
         (!is_own).then(|| {
@@ -425,6 +433,10 @@ fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
         _ => note.title.clone(),
     };
     let sentence = match kind {
+        Kind::Replication if title == MAY_BE_OUTDATED => {
+            let names = seen.replication.waits_for.join(", ");
+            format!("{node} is read-only until it meets {names}")
+        }
         Kind::Replication if note.is_failure => format!("{node}: {}", title.to_lowercase()),
         Kind::Replication => format!("{cluster}: {}", title.to_lowercase()),
         Kind::Messaging if seen.ring.is_err_and(hangs) => format!("Corosync hangs on {node}"),

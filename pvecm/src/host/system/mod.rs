@@ -15,7 +15,7 @@ pub use services::Services;
 use super::pve::{self, State};
 use super::stop::{Signals, interrupted};
 use super::terminal::output::{progress, waiting};
-use super::{Host, wait};
+use super::{Host, daemon_report, wait};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
 
@@ -137,14 +137,39 @@ pub fn poll_for<T>(
     found.transpose()
 }
 
+/// Like [`poll_for`], for a result that needs a writable mount. If this node waits for others, says so at once: the
+/// admin can end that meanwhile.
+///
+/// # Errors
+/// If the node still waits after `timeout`, or the command is interrupted.
+pub(crate) fn poll_for_writable<T>(
+    host: &Host,
+    machine: &dyn Machine,
+    timeout: Duration,
+    mut look: impl FnMut() -> Option<T>,
+) -> CommandResult<Option<T>> {
+    let _waiting = waiting("/etc/pve to become writable");
+    let mut told = None;
+    let found = poll_for(machine, timeout, || {
+        let found = look();
+        if found.is_none() && told.is_none() {
+            told = daemon_report::wait(&host.paths).inspect(|why| machine.report(why));
+        }
+        found
+    })?;
+    match daemon_report::wait(&host.paths).filter(|_| found.is_none()) {
+        Some(why) => Err(CommandError::failed(why)),
+        None => Ok(found),
+    }
+}
+
 /// Waits until the cluster file system is writable.
 ///
 /// # Errors
 /// If that takes too long, or the command is interrupted.
 pub fn wait_for_writable(host: &Host, machine: &dyn Machine) -> CommandResult {
     let writable = || (pve::state(&host.paths) == State::Writable).then_some(());
-    let _waiting = waiting("/etc/pve to become writable");
-    poll_for(machine, WRITABLE, writable)?.ok_or_else(|| {
+    poll_for_writable(host, machine, WRITABLE, writable)?.ok_or_else(|| {
         CommandError::failed(format!(
             "the cluster file system is still read-only after {} seconds: see 'journalctl -u \
              corosync -u pve-cluster'",
