@@ -118,8 +118,8 @@ END
 }
 
 # The modules of the suite 'nodes' that choose their messaging daemon themselves, or need none.
-apart="daemon:: crash:: guarantees:: stack::"
-not_apart="--skip daemon:: --skip crash:: --skip guarantees:: --skip stack::"
+apart="daemon:: crash:: guarantees:: outdated:: stack::"
+not_apart="--skip daemon:: --skip crash:: --skip guarantees:: --skip outdated:: --skip stack::"
 slow_units="history_that_does_not_answer change::tests::qdevice:: srp::tests:: unseen::"
 
 case ${1:-} in

@@ -9,6 +9,7 @@ use corosync_client::qb::wire::RequestHeader;
 use crate::Host;
 
 /// Numbers of the requests.
+const GET_MEMBERS: i32 = 2;
 const GET_GUESTS: i32 = 3;
 const SET_STATUS: i32 = 4;
 const GET_FILE: i32 = 6;
@@ -48,7 +49,19 @@ impl Service {
     /// # Errors
     /// The errno of the daemon.
     pub fn guests(&mut self) -> io::Result<String> {
-        let data = self.ask(GET_GUESTS, "")?;
+        self.text(GET_GUESTS)
+    }
+
+    /// The nodes and their quorum, as JSON.
+    ///
+    /// # Errors
+    /// The errno of the daemon.
+    pub fn members(&mut self) -> io::Result<String> {
+        self.text(GET_MEMBERS)
+    }
+
+    fn text(&mut self, id: i32) -> io::Result<String> {
+        let data = self.ask(id, "")?;
         Ok(String::from_utf8_lossy(&data)
             .trim_end_matches('\0')
             .to_owned())

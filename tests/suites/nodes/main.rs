@@ -33,6 +33,7 @@ mod mixed;
 mod once;
 mod open_files;
 mod operations;
+mod outdated;
 mod recipes;
 mod replacement;
 mod replay;

@@ -21,7 +21,7 @@ use crate::support::{Load, settle, stop};
 const PACE: Duration = Duration::from_millis(2);
 
 /// Proxmox VE's services take the mode of this link for the node's quorum, and HA resets a node without that.
-fn keeps_write_bits(link: &Path, end: &End) -> Result<()> {
+pub(crate) fn keeps_write_bits(link: &Path, end: &End) -> Result<()> {
     while !end.is_reached() {
         let mode = fs::symlink_metadata(link)?.permissions();
         ensure!(!mode.readonly(), "it has lost its write bits");
