@@ -329,7 +329,7 @@ impl<G: Group> Runner<G> {
                 status.lock().handle_message(now(), *from, payload);
                 return false;
             }
-            GroupEvent::Deliver { .. } | GroupEvent::BrokenRing => {}
+            GroupEvent::Deliver { .. } | GroupEvent::BrokenRing | GroupEvent::Absence => {}
             GroupEvent::Confchg { .. } if is_skipped_ring(event) => {}
             GroupEvent::Confchg {
                 group,
@@ -395,6 +395,7 @@ impl<G: Group> Runner<G> {
                 core.sockets = SocketState::Outdated.min(core.sockets);
             }
             GroupEvent::BrokenRing => committer.handle_broken_ring(now),
+            GroupEvent::Absence => committer.handle_absence(),
             GroupEvent::NodeList(nodes) => {
                 committer.handle_nodes(now, nodes);
                 core.sockets = SocketState::Outdated;

@@ -91,6 +91,8 @@ pub enum GroupEvent {
     },
     /// Nodes have left a quorate ring. Corosync tells groups first, and the next [`Self::Quorum`] may take seconds.
     BrokenRing,
+    /// The messaging daemon has stood still for so long that the ring has given it up. The change of members follows.
+    Absence,
     /// The configured nodes: reported after connecting, then on each change.
     NodeList(NodeList),
     /// The connection to Corosync is lost. All groups are left; quorum is unknown and must be

@@ -32,6 +32,7 @@ mod ballot;
 mod fd;
 mod forced;
 mod nodes;
+mod pauses;
 pub(crate) mod side;
 mod slots;
 
@@ -491,6 +492,16 @@ impl Link {
         Ok(())
     }
 
+    /// Whether nodes seem to have failed, while it was this one that the ring had given up.
+    fn was_absent(&self, event: &cpg::Event) -> bool {
+        let cpg::Event::Confchg { left, .. } = event else {
+            return false;
+        };
+        // A lost connection is reported by the next wait.
+        left.iter().any(|it| it.reason == Reason::NodeDown)
+            && pauses::has_stood_still(self.token_timeout).unwrap_or(false)
+    }
+
     /// Dispatches a batch of events of a group. Returns whether it was full.
     ///
     /// Checks quorum again after each event, and returns a loss before the event: the event may have
@@ -534,6 +545,9 @@ impl Link {
             }
             if self.is_quorate && self.regained.is_none() && precedes_quorum(&event, &self.ring) {
                 events.push(GroupEvent::BrokenRing);
+            }
+            if group == GroupName::Config && self.was_absent(&event) {
+                events.push(GroupEvent::Absence);
             }
             events.push(group_event(group, event));
             quorum?;

@@ -125,6 +125,7 @@ on_both!(
     node_that_was_shut_down_waits_until_the_other_returns,
     node_that_has_crashed_waits_until_the_admin_decides,
     node_that_has_lost_its_cable_waits,
+    node_that_was_frozen_waits,
     survivor_begins_again_after_any_break,
     no_single_failure_costs_write_bits
 );
@@ -162,6 +163,20 @@ fn node_that_has_lost_its_cable_waits(mut pair: Pair) {
     outdate_n2(&mut pair, cut, |it| it.cluster.lab.heal().unwrap());
     assert_waits(&pair.cluster, 2, &["n1"]);
     restart_as(&mut pair.cluster, 2, &binary().unwrap());
+    assert_waits(&pair.cluster, 2, &["n1"]);
+    assert_n2_catches_up(&mut pair);
+}
+
+/// Its messaging daemon can get the vote without having reported a loss of quorum.
+fn node_that_was_frozen_waits(mut pair: Pair) {
+    let thaw = |it: &mut Pair| {
+        it.programs(2).iter().for_each(|it| it.thaw().unwrap());
+        // It has its write bits until it has noticed that it is alone, but grants nothing.
+        take_lock(&it.cluster, 2).unwrap_err();
+        it.cluster.await_writable(2, false).unwrap();
+    };
+    let freeze = |it: &mut Pair| it.programs(2).iter().for_each(|it| it.freeze().unwrap());
+    outdate_n2(&mut pair, freeze, thaw);
     assert_waits(&pair.cluster, 2, &["n1"]);
     assert_n2_catches_up(&mut pair);
 }

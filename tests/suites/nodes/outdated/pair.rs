@@ -57,6 +57,12 @@ impl Pair {
         self.devices.insert(id, device(host).unwrap());
     }
 
+    /// All programs of a node.
+    pub(super) fn programs(&self, id: usize) -> [&Program; 3] {
+        let (messaging, pmxcfs) = (self.cluster.corosync(id), self.cluster.pmxcfs(id));
+        [messaging.unwrap(), &self.devices[&id], pmxcfs.unwrap()]
+    }
+
     pub(super) fn boot(&mut self, id: usize) {
         self.cluster.start_node(id).unwrap();
         self.start_device(id);

@@ -5,7 +5,7 @@
 //!
 //! | a minority goes on if | because |
 //! |---|---|
-//! | one of its members is *up to date*: it has had all changes, and has lost neither quorum nor the group since | no other partition has had quorum |
+//! | one of its members is *up to date*: it has had all changes, and has lost neither quorum nor the group since, nor [stood still](super::Committer::handle_absence) | no other partition has had quorum |
 //! | it has all nodes of a *record*, they all hold that record, and the other copies are no majority | the others could not begin without one of them, whose record would show that |
 //! | no copy is absent | there is nobody to wait for |
 //! | quorum is forced, [`PREFER_AVAILABILITY`] exists, or the admin [says so](super::Committer::stop_waiting) | the admin has decided |
@@ -77,10 +77,15 @@ impl UpToDate {
 
     pub(super) fn handle_quorum(&mut self, quorum: QuorumState, own: &Member) {
         if !quorum.is_quorate {
-            (self.is_up_to_date, self.evidence.is_continued) = (false, false);
-            self.lost_after = Some(own.dfsm.app().nonce());
+            self.handle_break(own);
         }
         (self.reported, self.is_report_outdated, self.is_settled) = (quorum, false, false);
+    }
+
+    /// Another partition may have had quorum.
+    fn handle_break(&mut self, own: &Member) {
+        (self.is_up_to_date, self.evidence.is_continued) = (false, false);
+        (self.lost_after, self.is_settled) = (Some(own.dfsm.app().nonce()), false);
     }
 
     pub(super) fn handle_broken_ring(&mut self) {
@@ -167,6 +172,12 @@ impl Committer {
     #[must_use]
     pub fn has_reported_quorum(&self) -> bool {
         self.up_to_date.reported.is_quorate
+    }
+
+    /// The host has stood still, and the others may have worked without it, although no loss of quorum was reported. To be
+    /// called just before the change of members that shows them gone.
+    pub fn handle_absence(&mut self) {
+        self.up_to_date.handle_break(&self.member);
     }
 
     /// Lets the members go on without the changes that they may have missed. Returns whether they were waiting.

@@ -104,6 +104,18 @@ fn node_that_has_lost_its_cable_gets_no_record() {
 }
 
 #[test]
+fn host_that_has_stood_still_waits_unless_it_has_worked_last() {
+    let mut c = Cluster::new(2);
+    c.make(1, [mkdir("base")]).wait(1);
+    c.node(2).core.handle_absence();
+    assert_eq!(c.voted(&[1], false).voted(&[2], true).awaited(2), ["n1"]);
+
+    let mut c = with_survivor(&[]);
+    c.node(1).core.handle_absence();
+    assert_eq!(c.awaited(1), NOBODY);
+}
+
+#[test]
 fn vote_that_comes_late_is_no_break() {
     let mut c = Cluster::new(2);
     let now = c.make(1, [mkdir("base")]).voted(&[2], false).now;
