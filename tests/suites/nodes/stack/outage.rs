@@ -1,7 +1,7 @@
 //! The HA manager after an outage of all nodes, when the first node to boot has old files.
 //!
 //! n1 shuts down, and HA recovers its guest to n2. The others shut down too. n1 boots first, gets quorum, and starts
-//! the guest. Then the others boot. To see what the C daemon does, name it in `PMXCFS_BIN` and `PMXCFS_PEER_BIN`.
+//! the guest once the admin has ended its wait. Then the others boot. To see what the C daemon does, name it in `PMXCFS_BIN` and `PMXCFS_PEER_BIN`.
 
 use std::collections::BTreeMap;
 use std::env::var_os;
@@ -19,6 +19,7 @@ use tests::wait::{patiently, unix_seconds};
 
 use super::high_availability::{RECOVERY, ROUNDS, WATCHDOG};
 use super::support::{install, is_runnable, start};
+use crate::support::sh_on;
 
 /// Far more changes than the services make in a test.
 const MANY: usize = 1000;
@@ -136,10 +137,18 @@ impl Outage {
         self.shut_down(&others);
     }
 
+    /// Plays a script in which n1 boots with old files, and lets it use them.
+    fn boot_outdated(&mut self, script: &str) {
+        self.stage.run(script).unwrap();
+        if !self.is_peer {
+            sh_on(self.host(1), "pmxcfs stop-waiting");
+        }
+    }
+
     /// Plays everything up to the return of the others. The node `busy` makes many changes while it is ahead.
     fn start_on_old_files(&mut self, busy: usize, boot: &str) {
         self.recover_to_n2(busy);
-        self.stage.run(boot).unwrap();
+        self.boot_outdated(boot);
         self.start_services(1);
         self.await_rounds(10, || ());
         await_state(ROUNDS, "the guest on n1 again", || self.check_on(1));
@@ -240,6 +249,51 @@ fn can_run_with_qdevice() -> bool {
     is_runnable(&needs::CLUSTER) && available(&[Requirement::Qdevice])
 }
 
+/// Seconds in which the services of a writable node start its guest: four of their rounds.
+const START: u64 = 40;
+
+#[test]
+#[ignore = "takes minutes"]
+fn survivor_keeps_its_watchdog_and_the_outdated_node_starts_no_guest() {
+    or_skip!(can_run_with_qdevice());
+    let mut outage = Outage::start(Layout::QDevice, 2);
+    let feeds = |it: &Outage| {
+        let log = it.host(2).log("ha");
+        let pauses = log.lines().filter_map(|it| it.strip_prefix("watchdog: "));
+        Vec::from_iter(pauses.map(|pause| pause.parse::<u64>().unwrap()))
+    };
+    // With a guest of its own, n2 has its watchdog armed when n1 fails.
+    outage.write(1, "nodes/n2/qemu-server/200.conf", "memory: 512\n");
+    let resources = "vm: 100\n\tstate started\n\nvm: 200\n\tstate started\n";
+    outage.write(1, "ha/resources.cfg", resources);
+    await_state(ROUNDS, "both guests", || {
+        ensure!(outage.host(2).path("/run/qemu-server/200.pid").exists());
+        outage.check_on(1)
+    });
+    outage.stage.run("power-loss 1").unwrap();
+    outage.services.remove(&1);
+    outage.stage.run("stop 2\nstart 2").unwrap();
+    await_state(RECOVERY, "the guest on n2", || outage.check_on(2));
+    let longest = feeds(&outage).into_iter().max().unwrap();
+    eprintln!("the watchdog of n2 has waited {longest} s at most");
+    assert!(longest < WATCHDOG.as_secs() / 2);
+    let log = outage.host(2).log("ha");
+    assert!(!log.contains("lost lock"), "{log}");
+
+    outage.shut_down(&[2]);
+    outage.stage.run("boot 1").unwrap();
+    outage.start_services(1);
+    let end = unix_seconds() + START;
+    await_state(ROUNDS, "rounds of the services", || {
+        assert!(outage.places().is_empty(), "n1 has started the guest");
+        ensure!(unix_seconds() >= end);
+        Ok(())
+    });
+    outage.stage.run("boot 2").unwrap();
+    outage.start_services(2);
+    outage.settles_on(2);
+}
+
 #[test]
 #[ignore = "takes minutes"]
 fn guest_starts_where_it_ran_longer_if_both_nodes_boot() {
@@ -259,7 +313,7 @@ fn guest_starts_on_the_returning_node_if_the_other_has_only_become_master() {
     or_skip!(can_run_with_qdevice());
     let mut outage = Outage::start(Layout::QDevice, 2);
     outage.recover_to_n2(2);
-    outage.stage.run("boot 1").unwrap();
+    outage.boot_outdated("boot 1");
     outage
         .services
         .insert(1, start(outage.host(1), "ha", &["CRM"]));
@@ -289,7 +343,7 @@ fn manager_builds_a_new_status(is_master: bool) {
         ensure!(runs_second(&outage) && outage.places().is_empty());
         Ok(())
     });
-    outage.stage.run("cut 2\nforce 2\nboot 1").unwrap();
+    outage.boot_outdated("cut 2\nforce 2\nboot 1");
     outage.start_services(1);
     await_state(RECOVERY, "the guest on n1 again", || outage.check_on(1));
 
