@@ -150,6 +150,17 @@ fn most_urgent_problem_is_the_headline() {
 }
 
 #[test]
+fn advice_for_a_node_that_waits_is_given_only_there() {
+    let mut it = cluster(&[1, 2, 3]);
+    let other = &mut it.replication.nodes[1];
+    other.waits_for = vec!["n3".to_owned()];
+    other.read_only = Some("it waits; run 'pmxcfs stop-waiting' here".to_owned());
+    let note = it.health().problems.remove(0).note;
+    assert!(note.what.ends_with("until it meets n3"), "{note:?}");
+    assert_eq!(note.remedy, "'pvecm status' on that node says what to do");
+}
+
+#[test]
 fn node_that_holds_up_all_changes_is_the_headline() {
     let mut it = cluster(&[1, 2, 3]);
     it.replication.nodes[0].in_sync = Some(false);

@@ -220,3 +220,26 @@ pub fn online_nodes(machine: &dyn Machine, conf: &ClusterConf) -> CommandResult<
     }
     Ok(there)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::code;
+    use crate::host::test_node::TestNode;
+    use crate::test_support::assert_error;
+
+    #[test]
+    fn restart_explains_a_wait_for_other_nodes() {
+        let host = TestNode::new("n2", &["run/pve-cluster", "proc/7"]);
+        let machine = ThisMachine::unwatched();
+        let poll = |report: &str, found: Option<()>| {
+            host.write(daemon_report::FILE, report);
+            poll_for_writable(&host, &machine, Duration::ZERO, || found)
+        };
+        let waits = r#"{"pid":7,"waits_for":["n1"],"read_only":"until it meets n1"}"#;
+        assert_error(&poll(waits, None).unwrap_err(), code::FAILED, "meets n1");
+        assert_eq!(poll(waits, Some(())), Ok(Some(())));
+        assert_eq!(poll(&waits.replace('7', "8"), None), Ok(None));
+        assert_eq!(poll(&waits.replace(r#"["n1"]"#, "[]"), None), Ok(None));
+    }
+}

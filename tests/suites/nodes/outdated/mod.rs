@@ -140,6 +140,13 @@ fn node_that_was_shut_down_waits_until_the_other_returns(mut pair: Pair) {
 fn node_that_has_crashed_waits_until_the_admin_decides(mut pair: Pair) {
     outdate_n2(&mut pair, |it| it.crash(2), |it| it.boot(2));
     assert_waits(&pair.cluster, 2, &["n1"]);
+    let unprivileged = "setpriv --reuid nobody --regid www-data --clear-groups";
+    let script = format!(
+        "{unprivileged} '{}' stop-waiting",
+        binary().unwrap().display()
+    );
+    let refusal = pair.cluster.lab.host(2).sh(&script).unwrap().text();
+    assert_contains(&refusal, "only root can end the wait");
     let (cluster, said) = (&mut pair.cluster, "without the changes that n1 may have");
     assert_says(cluster, 2, "pmxcfs stop-waiting", 0, said);
     write(cluster, 2, "own", "n2");
