@@ -1,6 +1,5 @@
 //! The configuration database: replicated by the core, or that of a standalone node.
 
-pub(crate) mod held;
 mod local;
 
 pub use local::LocalDb;

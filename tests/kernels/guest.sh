@@ -25,9 +25,9 @@ case $part in
         status=0
         (cd pmxcfs && "$bin/mount" --color never --skip tools:: "$@") || status=1
         # The arguments of the caller may select tests too, and filters add up; so all others are skipped.
-        others=$("$bin/nodes" --list --format terse | sed -n '/^crash::/d; /^held::/d; s/^\([a-z_]*::\).*/--skip \1/p' | uniq)
+        others=$("$bin/nodes" --list --format terse | sed -n '/^crash::/d; /^answered::/d; s/^\([a-z_]*::\).*/--skip \1/p' | uniq)
         # shellcheck disable=SC2086 # two words per module
-        "$bin/nodes" --color never $others --skip kills_lose --skip upgrade_and "$@" || status=1
+        "$bin/nodes" --color never $others --skip kills_lose --skip readers_do_not "$@" || status=1
         [ $status = 0 ]
         ;;
     arm64)

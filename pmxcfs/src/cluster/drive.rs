@@ -15,7 +15,6 @@ use crate::{
     dcdb::{
         Applied, Author, Done, ProposeError, Step,
         commit::{Committer, Job, Now, Output, Publication, Severity, Ticket},
-        held::Wake,
     },
     group::GroupName,
     metrics::METRICS,
@@ -77,8 +76,6 @@ impl Core {
 #[derive(Default)]
 struct Deferred {
     answers: Vec<(Done, Result<u32, ProposeError>)>,
-    /// The reads that have waited for a held change.
-    reads: Vec<Wake>,
     /// Generation and version of the last tree that was published.
     published: Option<(u64, u64)>,
 }
@@ -118,10 +115,6 @@ impl Shared {
     fn advance(&self, mut core: MutexGuard<'_, Core>, now: Now) {
         let mut deferred = Deferred::default();
         let send = &mut |message: &Bytes| self.sender.mcast(GroupName::Config, message);
-        let readers = self.readers.get();
-        if let Some(readers) = readers {
-            (core.committer).offer_holds(&mut |change| readers.hold(change));
-        }
         core.committer.advance(now, send);
         debug_assert_eq!(core.committer.validate(), Ok(()));
         while let Some(datagram) = core.committer.poll_datagram() {
@@ -134,11 +127,6 @@ impl Shared {
             .database_queue
             .set(usize::try_from(core.committer.unstored()).unwrap_or(0));
         self.show_access(core.committer.writable(), core.committer.is_quorate());
-        // After the write bits: a node that has lost them ends its holds without showing the changes.
-        if let Some(readers) = readers.filter(|readers| !readers.held().is_empty()) {
-            let shown = self.published.snapshot().root().version;
-            deferred.reads = readers.held().retain(shown, core.committer.held());
-        }
         if core.is_stopping {
             self.changed.notify_all();
         }
@@ -153,7 +141,6 @@ impl Shared {
         for (done, answer) in deferred.answers {
             done(answer);
         }
-        deferred.reads.into_iter().for_each(|wake| wake());
         if let (Some((generation, version)), Some(shared)) =
             (deferred.published, self.own.upgrade())
         {

@@ -88,11 +88,6 @@ impl Freshness {
         state.lost_at = lost_at.map(|at| state.lost_at.unwrap_or(at));
     }
 
-    /// Whether the messaging daemon has been silent for so long that the ring has given it up.
-    pub(super) fn is_cut_off(&self, now: Instant) -> bool {
-        self.lock().lost_at.is_some_and(|at| at <= now)
-    }
-
     /// Tells the commit rules of a pause, and of readers that wait.
     pub(super) fn report(&self, now: Instant, committer: &mut Committer) {
         let mut state = self.lock();

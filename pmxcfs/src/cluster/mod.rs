@@ -82,12 +82,11 @@ use crate::{
     dcdb::{
         Author, Backend, Caller, Done, Observer, ProposeError, Published, Storage, Syncer,
         commit::{Committer, Request},
-        guard,
-        held::Readers,
-        wait_for,
+        guard, wait_for,
     },
     group::{Group, Sender, corosync::CorosyncGroup},
     memdb::{Op, Tree},
+    metrics::METRICS,
     wire::note::Mark,
 };
 
@@ -102,7 +101,7 @@ pub struct ClusterOptions {
     pub alive: fn(),
 }
 
-/// Why a node whose readers have given up on a read barrier, or on a held change, is read-only.
+/// Why a node whose readers have given up on a read barrier is read-only.
 const BEHIND: &str = "this node does not keep up with the cluster";
 
 struct Shared {
@@ -115,8 +114,6 @@ struct Shared {
     published: Published,
     writable: RwLock<Result<(), ProposeError>>,
     freshness: Freshness,
-    /// Without them, this node holds no change.
-    readers: OnceLock<Arc<dyn Readers>>,
     sender: Sender,
     sockets: Sockets,
     /// The keys for direct notes are derived from it.
@@ -132,12 +129,6 @@ struct Shared {
 impl Shared {
     fn lock_core(&self) -> MutexGuard<'_, Core> {
         self.core.lock().unpoisoned()
-    }
-
-    /// Whether readers have given up waiting, and get what this node has.
-    fn is_behind(&self) -> bool {
-        let has_given_up = |readers: &Arc<dyn Readers>| readers.held().has_given_up();
-        self.freshness.is_behind() || self.readers.get().is_some_and(has_given_up)
     }
 
     fn programs(&self) -> Programs {
@@ -245,7 +236,6 @@ impl ClusterDb {
             published: Published::new(shown.unwrap_or(tree)),
             writable: RwLock::new(Err(ProposeError::NoQuorum)),
             freshness: Freshness::new(now.at),
-            readers: OnceLock::new(),
             sender,
             sockets,
             secret,
@@ -295,11 +285,6 @@ impl ClusterDb {
         self.shared.published.observe(observer);
     }
 
-    /// Lets this node hold changes. All reads of its trees must go through these `readers`.
-    pub(crate) fn hold_with(&self, readers: Arc<dyn Readers>) {
-        drop(self.shared.readers.set(readers));
-    }
-
     /// Rejects changes from now on, and answers the waiting callers.
     pub fn refuse(&self) {
         self.shared.drive(|core, _| {
@@ -335,7 +320,7 @@ impl Backend for ClusterDb {
     }
 
     fn writable(&self) -> Result<(), ProposeError> {
-        if self.shared.is_behind() {
+        if self.shared.freshness.is_behind() {
             return Err(ProposeError::Storage(BEHIND.into()));
         }
         self.shared.writable.read().unpoisoned().clone()
@@ -368,7 +353,11 @@ impl Backend for ClusterDb {
 
     fn catch_up(&self) {
         let shared = &self.shared;
-        if !shared.freshness.wait(clock::monotonic(), || shared.wake()) {
+        let ask = || {
+            METRICS.held_requests.count();
+            shared.wake();
+        };
+        if !shared.freshness.wait(clock::monotonic(), ask) {
             tracing::error!("{BEHIND}, and is read-only until it does");
         }
     }

@@ -254,7 +254,7 @@ impl<G: Group> Runner<G> {
         self.reporter.set_awaited(core.committer.awaited_nodes());
         METRICS.fallbacks.set_total(core.committer.fallbacks());
         drop(core);
-        if self.shared.is_behind() && summary.waits_for.is_empty() {
+        if self.shared.freshness.is_behind() && summary.waits_for.is_empty() {
             (summary.is_writable, summary.read_only) = (false, Some(BEHIND.into()));
         }
         self.report_at = now.at + REPORT;
@@ -508,13 +508,6 @@ impl<G: Group> Runner<G> {
         if is_stalled {
             // The others may go on without this node, which then hears nothing of it.
             self.shared.drive(|core, _| core.committer.handle_pause());
-        }
-        if let Some(readers) = self.shared.readers.get() {
-            let given_up = readers.held().tick(self.shared.freshness.is_cut_off(now));
-            if !given_up.is_empty() {
-                tracing::error!("{BEHIND}, and is read-only until it does");
-            }
-            given_up.into_iter().for_each(|wake| wake());
         }
         let seconds = clock::steady_seconds();
         self.shared.status.lock().handle_tick(seconds);

@@ -493,7 +493,6 @@ impl Database {
 
     /// Announces published trees; to the file system first, so that a watcher finds what it is told of.
     fn observe(&self, file_system: &Arc<Fs>, history: Option<&History>, notifier: &Arc<Notifier>) {
-        let readers = Arc::clone(file_system);
         let file_system = Arc::clone(file_system) as Arc<dyn Observer>;
         let recorder = history.map(History::observer);
         let observers: Vec<_> = [file_system, Arc::clone(notifier) as _]
@@ -503,10 +502,7 @@ impl Database {
         let observer = Arc::new(observers);
         match self {
             Self::Local(database) => database.observe(observer),
-            Self::Cluster(database) => {
-                database.observe(observer);
-                database.hold_with(readers);
-            }
+            Self::Cluster(database) => database.observe(observer),
         }
     }
 

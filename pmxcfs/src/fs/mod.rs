@@ -5,12 +5,12 @@
 //! tree (read through [`Backend::snapshot`], changed through [`Backend::propose`]), and any I/O.
 //!
 //! Invariants:
-//! * reads use a published snapshot. They wait for a change only before they begin, if that is held (`holds`);
+//! * reads use a published snapshot and never wait for a change;
 //! * a file is published with one operation per close or fsync, never in between;
 //! * a tree is shown, to the kernel and to `pve2`, only when nothing that the kernel has cached can
 //!   contradict it (`known`, `observe`). That takes no lock in the kernel, so it never waits.
 //!
-//! Lock order: `known` before the locks of `open` and `held`; `shown` last.
+//! Lock order: `known` before the locks of `open`; `shown` last.
 //!
 //! These details differ from the C daemon on purpose:
 //!
@@ -40,7 +40,6 @@ mod error;
 mod files;
 mod flush;
 mod gone;
-mod holds;
 mod invalidations;
 mod known;
 mod late;
@@ -70,7 +69,6 @@ pub use error::FsError;
 pub use files::{OpenRequest, Opened};
 pub use flush::{FlushDone, FlushProbe};
 pub(crate) use gone::NAME_LIFETIME;
-pub(crate) use holds::Reading;
 pub use invalidations::{InodeBatch, Invalidation, InvalidationQueue, NameBatch};
 pub(crate) use known::Kernel;
 pub use listing::Listed;
@@ -84,7 +82,7 @@ use corosync_os::locks::Unpoisoned as _;
 
 pub(crate) use crate::access_rules::{Grant, RULES, USUAL_GROUP};
 use crate::{
-    dcdb::{Backend, held::HeldReads},
+    dcdb::Backend,
     memdb::{Inode, Tree},
     memory::Peak,
 };
@@ -128,7 +126,6 @@ pub struct Fs {
     names_dropped: Condvar,
     /// The last tree that the observer has dealt with.
     shown: RwLock<Arc<Tree>>,
-    held: HeldReads,
     is_standalone: bool,
     reserved: draft::ReservedNames,
     memory: Peak,
@@ -173,7 +170,6 @@ impl Fs {
             closed: Condvar::new(),
             gone_names: Arc::default(),
             names_dropped: Condvar::new(),
-            held: HeldReads::default(),
             is_standalone: false,
             reserved: draft::ReservedNames::default(),
             memory: Peak::default(),
@@ -218,9 +214,9 @@ impl Fs {
         self.backend.catch_up();
     }
 
-    /// See [`Backend::may_cache`]. To be asked after the answer has been determined.
+    /// See [`Backend::may_cache`].
     pub(crate) fn may_cache(&self) -> bool {
-        self.held.is_empty() && self.backend.may_cache()
+        self.backend.may_cache()
     }
 
     /// Invalidations for the kernel.

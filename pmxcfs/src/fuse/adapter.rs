@@ -26,8 +26,8 @@ use super::{
 };
 use crate::{
     clock,
-    dcdb::{Caller, held::Readers as _},
-    fs::{Attr, Fs, FsError, Halt, OpenRequest, Opened, Reading, SetAttr, TimeChange},
+    dcdb::Caller,
+    fs::{Attr, Fs, FsError, Halt, OpenRequest, Opened, SetAttr, TimeChange},
     memdb::MAX_FILE_SIZE,
     metrics::METRICS,
 };
@@ -46,12 +46,12 @@ const CAPABILITIES: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC
 const NAME_MAX_SHOWN: u32 = 256;
 
 /// Serves the requests of one mount.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Adapter {
     fs: Arc<Fs>,
     blocking: Blocking,
-    turns: Arc<Turns>,
-    copies: Arc<Copies>,
+    turns: Turns,
+    copies: Copies,
     /// Device number in the mount table, `major:minor`.
     number: String,
 }
@@ -61,8 +61,8 @@ impl Adapter {
         Self {
             fs,
             blocking,
-            turns: Arc::new(Turns::new(device)),
-            copies: Arc::new(Copies::new(number.clone())),
+            turns: Turns::new(device),
+            copies: Copies::new(number.clone()),
             number,
         }
     }
@@ -77,43 +77,13 @@ impl Adapter {
         self.schedule(request, true);
     }
 
-    /// Like [`Self::serve`], but puts the request aside while a change that it is `reading` is held.
-    fn serve_reading(&self, reading: Reading<'_>, request: impl FnOnce(&Self) + Send + 'static) {
-        self.serve(|| {
-            let Some(awaited) = self.fs.awaited_by(reading) else {
-                return request(self);
-            };
-            METRICS.held_requests.count();
-            let (adapter, blocking) = (self.clone(), self.blocking.clone());
-            let resume = move || {
-                adapter.fs.catch_up();
-                request(&adapter);
-            };
-            (self.fs.held()).wait(awaited, Box::new(move || blocking.run(resume)));
-        });
-    }
-
-    /// Like [`Self::serve_reading`], for requests that may change a file: `from` is named as the author.
-    fn serve_author(
-        &self,
-        from: &Request,
-        reading: Reading<'_>,
-        request: impl FnOnce(&Self) + Send + 'static,
-    ) {
+    /// Like [`Self::serve`], for requests that may change a file: `from` is named as the author.
+    fn serve_author(&self, from: &Request, request: impl FnOnce()) {
         let caller = from.uid().map(|uid| Caller {
             uid,
             pid: from.pid(),
         });
-        self.serve_reading(reading, move |this| Caller::serve(caller, || request(this)));
-    }
-
-    /// What a request depends on that publishes the writes of a handle.
-    fn publishing(&self, handle: FileHandle) -> Reading<'static> {
-        if self.fs.has_edits(handle.0) {
-            Reading::Everything
-        } else {
-            Reading::Nothing
-        }
+        self.serve(|| Caller::serve(caller, request));
     }
 
     fn schedule(&self, request: impl FnOnce(), has_reply: bool) {
@@ -269,11 +239,10 @@ impl Filesystem for Adapter {
     }
 
     fn lookup(&self, from: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let reading = Reading::Name(dir.0, name.as_bytes());
         let (name, pid) = (name.as_bytes().to_vec(), from.pid());
         let lookup = move |fs: &Fs| fs.lookup_name(dir.0, &name, pid);
-        self.serve_reading(reading, move |this| {
-            this.ask(lookup, move |fs, found| {
+        self.serve(|| {
+            self.ask(lookup, move |fs, found| {
                 reply::found(reply, found, Lifetimes::of(fs))
             })
         });
@@ -294,10 +263,8 @@ impl Filesystem for Adapter {
                 readers.contains(&pid) || readers.iter().any(is_caller)
             }),
         };
-        // With a handle, it is part of a read.
-        let reading = handle.map_or(Reading::Entry(ino.0), |_| Reading::Nothing);
-        self.serve_reading(reading, move |this| {
-            this.ask(stat, move |fs, attr| {
+        self.serve(|| {
+            self.ask(stat, move |fs, attr| {
                 reply::attr(reply, attr, Lifetimes::of(fs))
             })
         });
@@ -322,8 +289,8 @@ impl Filesystem for Adapter {
         _: bool,
         reply: ReplyAttr,
     ) {
-        let pid = request.pid();
-        self.serve_author(request, Reading::Everything, move |this| {
+        self.serve_author(request, || {
+            let pid = request.pid();
             let set = SetAttr {
                 mode,
                 uid,
@@ -335,7 +302,7 @@ impl Filesystem for Adapter {
                 is_passing: mode.is_some_and(|mode| mode & 0o7777 == 0o700)
                     && descriptors::is_copying(pid),
             };
-            this.set_attr(ino.0, handle.map(|handle| handle.0), set, reply);
+            self.set_attr(ino.0, handle.map(|handle| handle.0), set, reply);
         });
     }
 
@@ -354,12 +321,11 @@ impl Filesystem for Adapter {
         _: Owner,
         reply: ReplyEntry,
     ) {
-        let name = name.as_bytes().to_vec();
-        self.serve_author(from, Reading::Everything, move |this| {
+        self.serve_author(from, || {
             if mode & libc::S_IFMT != libc::S_IFREG {
                 return reply.error(Errno::ENOSYS);
             }
-            this.fs.mknod_then(dir.0, &name, this.made(reply));
+            self.fs.mknod_then(dir.0, name.as_bytes(), self.made(reply));
         });
     }
 
@@ -373,23 +339,20 @@ impl Filesystem for Adapter {
         _: Owner,
         reply: ReplyEntry,
     ) {
-        let name = name.as_bytes().to_vec();
-        self.serve_reading(Reading::Everything, move |this| {
-            this.fs.mkdir_then(dir.0, &name, this.made(reply))
-        });
+        self.serve(|| self.fs.mkdir_then(dir.0, name.as_bytes(), self.made(reply)));
     }
 
     fn unlink(&self, from: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let name = name.as_bytes().to_vec();
-        self.serve_author(from, Reading::Everything, move |this| {
-            this.fs.unlink_then(dir.0, &name, this.changed(reply))
+        let name = name.as_bytes();
+        self.serve_author(from, || {
+            self.fs.unlink_then(dir.0, name, self.changed(reply))
         });
     }
 
     fn rmdir(&self, from: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let name = name.as_bytes().to_vec();
-        self.serve_author(from, Reading::Everything, move |this| {
-            this.fs.rmdir_then(dir.0, &name, this.changed(reply))
+        let name = name.as_bytes();
+        self.serve_author(from, || {
+            self.fs.rmdir_then(dir.0, name, self.changed(reply))
         });
     }
 
@@ -408,21 +371,19 @@ impl Filesystem for Adapter {
         _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let (name, new_name) = (name.as_bytes().to_vec(), new_name.as_bytes().to_vec());
-        self.serve_author(from, Reading::Everything, move |this| {
+        self.serve_author(from, || {
             if !flags.is_empty() {
                 return reply.error(Errno::EINVAL);
             }
-            let (from, to) = ((dir.0, &name[..]), (new_dir.0, &new_name[..]));
-            this.fs.rename_then(from, to, this.changed(reply));
+            let from = (dir.0, name.as_bytes());
+            let to = (new_dir.0, new_name.as_bytes());
+            self.fs.rename_then(from, to, self.changed(reply));
         });
     }
 
     fn link(&self, _: &Request, old: INodeNo, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let name = name.as_bytes().to_vec();
-        self.serve_reading(Reading::Everything, move |this| {
-            this.fs.link_then(old.0, dir.0, &name, this.made(reply))
-        });
+        let name = name.as_bytes();
+        self.serve(|| self.fs.link_then(old.0, dir.0, name, self.made(reply)));
     }
 
     fn open(&self, from: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -438,9 +399,7 @@ impl Filesystem for Adapter {
             }
             Err(error) => reply.error(reply::errno(&error)),
         };
-        self.serve_reading(Reading::Entry(ino.0), move |this| {
-            this.ask(move |fs| fs.open_latest(ino.0, request), answer)
-        });
+        self.serve(|| self.ask(move |fs| fs.open_latest(ino.0, request), answer));
     }
 
     fn create(
@@ -477,9 +436,9 @@ impl Filesystem for Adapter {
             }
             drop(under_way);
         };
-        let name = name.as_bytes().to_vec();
-        self.serve_author(from, Reading::Everything, move |this| {
-            this.fs.create_then(dir.0, &name, request, Box::new(answer))
+        let name = name.as_bytes();
+        self.serve_author(from, || {
+            self.fs.create_then(dir.0, name, request, Box::new(answer))
         });
     }
 
@@ -529,10 +488,7 @@ impl Filesystem for Adapter {
         _: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let pid = request.pid();
-        self.serve_author(request, self.publishing(handle), move |this| {
-            this.close(handle.0, pid, reply)
-        });
+        self.serve_author(request, || self.close(handle.0, request.pid(), reply));
     }
 
     fn release(
@@ -545,41 +501,30 @@ impl Filesystem for Adapter {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.serve_reading(self.publishing(handle), move |this| {
-            this.last_close(handle.0, reply)
-        });
+        self.serve(|| self.last_close(handle.0, reply));
     }
 
     fn fsync(&self, from: &Request, _: INodeNo, handle: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.serve_author(from, self.publishing(handle), move |this| {
-            this.waiting(reply, move |fs| fs.fsync(handle.0))
-        });
+        self.serve_author(from, || self.waiting(reply, move |fs| fs.fsync(handle.0)));
     }
 
     fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.serve_reading(Reading::Entry(ino.0), move |this| {
-            match this.fs.opendir(ino.0) {
-                Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::empty()),
-                Err(error) => reply.error(reply::errno(&error)),
-            }
+        self.serve(|| match self.fs.opendir(ino.0) {
+            Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::empty()),
+            Err(error) => reply.error(reply::errno(&error)),
         });
     }
 
     fn readdir(
         &self,
         _: &Request,
-        ino: INodeNo,
+        _: INodeNo,
         handle: FileHandle,
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        // The rest of a listing has the names from its start.
-        let reading = match offset {
-            0 => Reading::Listing(ino.0),
-            _ => Reading::Nothing,
-        };
-        self.serve_reading(reading, move |this| {
-            let read = this.fs.read_dir(handle.0, offset, |line| {
+        self.serve(|| {
+            let read = self.fs.read_dir(handle.0, offset, |line| {
                 let name = OsStr::from_bytes(line.name);
                 !reply.add(
                     INodeNo(line.ino),
@@ -614,8 +559,8 @@ impl Filesystem for Adapter {
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
-        self.serve_reading(Reading::Everything, move |this| {
-            let stats = this.fs.statfs();
+        self.serve(|| {
+            let stats = self.fs.statfs();
             reply.statfs(
                 stats.blocks,
                 stats.free_blocks,

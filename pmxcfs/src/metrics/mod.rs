@@ -61,7 +61,7 @@ pub struct Metrics {
     pub connections: Number,
     /// Changes whose direct notes were overdue.
     pub(crate) fallbacks: Number,
-    /// Requests that have waited for the commit of another node's change.
+    /// Requests that have waited for a read barrier.
     pub(crate) held_requests: Number,
     /// The three latencies, by kind.
     durations: Family<Label, Histogram>,
@@ -121,7 +121,7 @@ impl Metrics {
         counter("invalidations", help, self.invalidations.get());
         let help = "Changes that were acknowledged in the ring because direct acknowledgements were overdue";
         counter("fallbacks", help, self.fallbacks.get());
-        let help = "Requests that waited for the commit of another node's change";
+        let help = "Requests that waited until this node had the changes of the others";
         counter("held_requests", help, self.held_requests.get());
         if let Some(written) = written {
             counter("written_bytes", "Bytes written to disk", written);

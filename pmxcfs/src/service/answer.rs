@@ -14,10 +14,6 @@ use super::{
 };
 use crate::{
     cluster::StatusService,
-    dcdb::{
-        commit::HeldChange,
-        held::{alters, alters_counters},
-    },
     fs::Access,
     memdb::Tree,
     status::{LogRequest, SetError},
@@ -33,26 +29,6 @@ pub(crate) struct Caller {
     pub(crate) pid: u32,
     /// Whether it is in the group of the mount: it changes nothing, and reads only what that group can.
     pub(crate) is_read_only: bool,
-}
-
-/// Whether a change affects the answer to a request; `message` includes the header.
-pub(super) fn is_affected(id: i32, message: &[u8], change: &HeldChange) -> bool {
-    match Request::decode(id, message) {
-        Ok(Request::Version | Request::Guests | Request::Properties { .. }) => {
-            alters_counters(change)
-        }
-        Ok(Request::GetFile { path }) => alters(change, |tree| tree.find(path)),
-        Ok(Request::VerifyToken { .. }) => alters(change, |tree| tree.find(TOKENS)),
-        Ok(
-            Request::Members
-            | Request::SetStatus { .. }
-            | Request::GetStatus { .. }
-            | Request::Log { .. }
-            | Request::GetLog { .. }
-            | Request::RrdDump,
-        )
-        | Err(_) => false,
-    }
 }
 
 /// Returns the tree to answer from.

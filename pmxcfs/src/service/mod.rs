@@ -30,7 +30,6 @@ mod properties;
 mod request;
 mod serve;
 mod statistics;
-mod waiting;
 
 pub(crate) use answer::{Answers, Caller};
 pub(crate) use serve::Listening;

@@ -12,16 +12,16 @@ use std::{
 
 use corosync_client::qb::{self, ConnectionId, Credentials, Event, SendError, Server};
 use corosync_os::locks::Unpoisoned as _;
-use nix::errno::Errno;
-
-use super::{
-    answer::{Answers, Caller, Source},
-    waiting::{Admission, Alarm, Waiting},
+use nix::{
+    errno::Errno,
+    sys::eventfd::{EfdFlags, EventFd},
 };
+
+use super::answer::{Answers, Caller, Source};
 use crate::{
     clock,
     cluster::StatusService,
-    dcdb::{Backend, held::Readers},
+    dcdb::Backend,
     fs::{Access, Fs},
     metrics::METRICS,
 };
@@ -63,7 +63,7 @@ impl Options {
 
 /// The running service.
 pub struct Service {
-    alarm: Arc<Alarm>,
+    stop: EventFd,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -86,12 +86,12 @@ impl Service {
             follower.follow(&tree);
             tree
         };
-        Listening::new(options, status, Box::new(tree), access, None)?.serve()
+        Listening::new(options, status, Box::new(tree), access)?.serve()
     }
 
     /// Closes all connections; returns when the name is free.
     pub fn stop(&self) {
-        if let Err(error) = self.alarm.stop() {
+        if let Err(error) = self.stop.write(1) {
             tracing::error!("cannot stop the service for local clients: {error}");
             return;
         }
@@ -118,12 +118,12 @@ impl Listening {
         status: Arc<StatusService>,
         fs: Arc<Fs>,
     ) -> io::Result<Self> {
-        let (access, readers) = (Arc::clone(fs.access()), Arc::clone(&fs));
+        let access = Arc::clone(fs.access());
         let tree = move || {
             fs.catch_up();
             fs.snapshot()
         };
-        Self::new(options, status, Box::new(tree), access, Some(readers))
+        Self::new(options, status, Box::new(tree), access)
     }
 
     fn new(
@@ -131,7 +131,6 @@ impl Listening {
         status: Arc<StatusService>,
         tree: Source,
         access: Arc<Access>,
-        readers: Option<Arc<dyn Readers>>,
     ) -> io::Result<Self> {
         let server = Server::new(qb::Options {
             directory: options.directory.clone(),
@@ -142,7 +141,6 @@ impl Listening {
             options,
             server,
             answers: Answers::new(status, tree, access),
-            waiting: Waiting::new(readers)?,
             arrivals: VecDeque::new(),
             readers: 0,
             callers: BTreeMap::new(),
@@ -154,13 +152,13 @@ impl Listening {
     }
 
     pub(crate) fn serve(mut self) -> io::Result<Service> {
-        let alarm = self.0.waiting.alarm();
-        self.0.server.interrupt_on(alarm.as_fd())?;
+        let stop = EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?;
+        self.0.server.interrupt_on(stop.as_fd())?;
         let thread = thread::Builder::new()
             .name("pve2".into())
             .spawn(move || self.0.run())?;
         Ok(Service {
-            alarm,
+            stop,
             thread: Mutex::new(Some(thread)),
         })
     }
@@ -170,7 +168,6 @@ struct Serving {
     options: Options,
     server: Server,
     answers: Answers,
-    waiting: Waiting,
     /// Clients waiting for their connection, which takes longer than an answer.
     arrivals: VecDeque<(ConnectionId, Caller)>,
     callers: BTreeMap<ConnectionId, Caller>,
@@ -186,8 +183,7 @@ impl Serving {
     fn run(mut self) {
         loop {
             match self.wait() {
-                Ok(true) if self.waiting.alarm().take() => return,
-                Ok(true) => self.resume(),
+                Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => {
                     tracing::error!("cannot serve local clients: {error}; restart the daemon");
@@ -199,7 +195,7 @@ impl Serving {
         }
     }
 
-    /// Waits for input; whether the alarm has gone off.
+    /// Waits for input; whether the service is to stop.
     fn wait(&mut self) -> io::Result<bool> {
         let until = [self.server.poll_timeout(), self.listen_at];
         let timeout = if self.server.has_pending() || !self.arrivals.is_empty() {
@@ -270,45 +266,24 @@ impl Serving {
                 connection,
                 request,
                 ..
-            } => self.request(connection, request),
+            } => {
+                if let Some(caller) = self.callers.get(&connection) {
+                    let (id, message) = (request.id, &request.message);
+                    let start = clock::monotonic();
+                    let answer = self.answers.answer(*caller, id, message);
+                    METRICS.clients.record(clock::monotonic() - start);
+                    self.respond(connection, id, answer.as_deref());
+                }
+            }
             Event::Closed {
                 connection, reason, ..
             } => {
-                self.waiting.forget(connection);
                 if let Some(caller) = self.callers.remove(&connection) {
                     self.readers -= usize::from(caller.is_read_only);
                     METRICS.connections.set(self.callers.len());
                     tracing::debug!(pid = caller.pid, "a local client is gone: {reason}");
                 }
             }
-        }
-    }
-
-    /// Answers the requests whose wait is over.
-    fn resume(&mut self) {
-        for (connection, queue) in self.waiting.take_ready() {
-            let mut queue = queue.into_iter();
-            if let Some(first) = queue.next() {
-                self.answer(connection, &first);
-            }
-            queue.for_each(|request| self.request(connection, request));
-        }
-    }
-
-    fn request(&mut self, connection: ConnectionId, request: qb::Request) {
-        match self.waiting.admit(connection, request) {
-            Admission::Now(request) => self.answer(connection, &request),
-            Admission::Later => {}
-            Admission::Never => self.server.close(connection),
-        }
-    }
-
-    fn answer(&mut self, connection: ConnectionId, request: &qb::Request) {
-        if let Some(caller) = self.callers.get(&connection) {
-            let start = clock::monotonic();
-            let answer = self.answers.answer(*caller, request.id, &request.message);
-            METRICS.clients.record(clock::monotonic() - start);
-            self.respond(connection, request.id, answer.as_deref());
         }
     }
 

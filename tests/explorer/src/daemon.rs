@@ -285,14 +285,9 @@ impl Daemon {
         !self.is_stalled && (has_work || !self.inbox.is_empty())
     }
 
-    /// Whether its readers wait: for a change that it holds, or until it has caught up after a pause.
+    /// Whether its readers wait until it has caught up after a pause.
     pub(crate) fn delays_readers(&self) -> bool {
-        self.core.is_catching_up() || self.held() > self.shown.root().version
-    }
-
-    /// The highest version for which its readers wait.
-    pub(crate) fn held(&self) -> u64 {
-        self.core.ours().map_or(0, Committer::held)
+        self.core.is_catching_up()
     }
 
     pub(crate) fn has_write_bits(&self) -> bool {
@@ -350,7 +345,6 @@ impl Daemon {
         let Some(core) = self.core.ours_mut() else {
             return;
         };
-        core.offer_holds(&mut |_| true);
         core.advance(now, &mut |message| {
             turn.messages.push(message.clone());
             Ok(())
@@ -380,8 +374,8 @@ impl Daemon {
         }
     }
 
-    /// Keeps the datagrams of a turn back until the daemon has shown its change and answered, so that an event can come
-    /// between the answer and the note of the commit.
+    /// Keeps the datagrams of a turn back until the daemon has shown its change, so that an event can come between that
+    /// and the note of the commit.
     pub(crate) fn delay_datagrams(&mut self, turn: &mut Turn) {
         self.unsent.append(&mut turn.datagrams);
         if turn.answer.is_none() && turn.shown.is_empty() {

@@ -184,7 +184,7 @@ fn interrupted_return_of_a_node_that_has_worked_keeps_the_guarantees() {
     assert!(search(Shape::Three, false, after, 2, true) > 1000);
 }
 
-/// Among the steps are those between an answer and its note of the commit.
+/// Among the steps are those between a commit and its note.
 #[test]
 fn interrupted_work_keeps_the_guarantees() {
     assert!(search(Shape::Three, false, "work 1", 2, true) > 1000);

@@ -8,6 +8,7 @@
 mod access;
 mod acknowledged;
 mod age_of_locks;
+mod answered;
 mod archives;
 mod cluster;
 mod conf;
@@ -25,7 +26,6 @@ mod flock;
 mod forget;
 mod forward;
 mod guarantees;
-mod held;
 mod in_turn;
 mod jobs;
 mod left_out;

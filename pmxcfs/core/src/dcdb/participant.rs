@@ -319,10 +319,6 @@ impl Participant {
         self.standing.mark_shown(tree);
     }
 
-    pub(super) fn mark_held(&mut self, version: TreeVersion) {
-        self.standing.mark_held(version);
-    }
-
     pub(super) fn restore_shown(&mut self, shown: &Tree) {
         self.standing.restore_shown(shown, self.replica.tree());
     }

@@ -6,9 +6,11 @@
 //! differs while a member runs one of these:
 //!
 //! - 0.1.6 or older: A minority never waits for changes that it may have missed.
+//!   Members of 0.1.6 *hold* each other's changes: they make the readers wait, and the writer answers
+//!   before they show the change. Later writers decline that (`DirectNote::Release`).
 //! - 0.1.5 or older: No session falls back on legacy members. So next to one, changes wait for a
-//!   silent member that the majority needs. No member holds its readers, so each change takes two
-//!   rounds. A tree that has grown from an empty database without a majority is always doubtful.
+//!   silent member that the majority needs.
+//!   A tree that has grown from an empty database without a majority is always doubtful.
 //!   The forced changes of a tree from before the switch count against a majority's work.
 //! - 0.1.4 or older: Forced changes do not count when versions are compared. A tree loses its term
 //!   only if it has started over, and its version is at most 1,000. A node that only votes counts
@@ -71,8 +73,6 @@ pub(super) enum Feature {
     /// Claims list the ring, which shows the nodes that only vote.
     Voters,
     FallbackSessions,
-    /// A writer answers once the others make their readers wait.
-    Holds,
     /// Members record who has worked last, and a minority that may have missed changes waits.
     Records,
 }
@@ -89,7 +89,7 @@ impl Release {
             Feature::Adjournment | Feature::AtomicRenames => Self::V0_1_3,
             Feature::Recovery => Self::V0_1_4,
             Feature::Voters => Self::V0_1_5,
-            Feature::FallbackSessions | Feature::Holds => Self::V0_1_6,
+            Feature::FallbackSessions => Self::V0_1_6,
             Feature::Records => Self::V0_1_7,
         };
         self >= since

@@ -10,9 +10,9 @@
 //!
 //! - 1 ping, 2 pong: u8 position of the link; u16 port.
 //! - 3 report: u64 version applied, its digest, and the versions stored, shown, synced and held. Releases up to 0.1.5
-//!   end before the last.
+//!   end before the last, and only 0.1.6 sets it.
 //! - 4 commit, 5 sync: u64 version.
-//! - 6 release: u64 version that is committed, and u64 version up to which it applies.
+//! - 6 release: u64 first and last version; the receiver holds none of the changes after the first, up to the last.
 //!
 //! The digest is 0 when a session begins. After each message that changes the tree, it is the first 8 bytes of the
 //! SHA-256 of three u64: the previous digest, the sender's node ID × 2³² + process ID, and the sequence number. A
@@ -155,15 +155,8 @@ pub(crate) struct Report {
     pub(crate) stored: TreeVersion,
     pub(crate) shown: TreeVersion,
     pub(crate) synced: TreeVersion,
-    /// Readers of the changes up to this version wait until those are shown, unless the receiver releases them.
+    /// A member of release 0.1.6 makes the readers of these changes wait, and does not report when it shows them.
     pub(crate) held: TreeVersion,
-}
-
-impl Report {
-    /// Up to this version, no reader on the member's node gets an older state.
-    pub(crate) fn covered(&self) -> TreeVersion {
-        self.shown.max(self.held)
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,15 +169,8 @@ pub(crate) enum DirectNote {
     Commit(TreeVersion),
     /// Asks for a report when this version is on the receiver's disk.
     Sync(TreeVersion),
-    Release(Release),
-}
-
-/// From here on, the sender relies on no hold that ends at `until` or earlier, and needs a report when those changes are shown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Release {
-    /// The callers up to this version may have been answered already, so their readers must keep waiting.
-    pub(crate) committed: TreeVersion,
-    pub(crate) until: TreeVersion,
+    /// Asks a member of release 0.1.6 to hold none of the sender's changes in this session.
+    Release,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -246,7 +232,7 @@ impl Envelope {
             }
             DirectNote::Commit(version) => numbers(&mut out, 4, &[version.0]),
             DirectNote::Sync(version) => numbers(&mut out, 5, &[version.0]),
-            DirectNote::Release(it) => numbers(&mut out, 6, &[it.committed.0, it.until.0]),
+            DirectNote::Release => numbers(&mut out, 6, &[0, u64::MAX]),
         }
         out
     }
@@ -278,10 +264,7 @@ impl Envelope {
                 }),
                 4 => DirectNote::Commit(reader.version()?),
                 5 => DirectNote::Sync(reader.version()?),
-                6 => DirectNote::Release(Release {
-                    committed: reader.version()?,
-                    until: reader.version()?,
-                }),
+                6 => DirectNote::Release,
                 kind => return Err(DecodeError::UnknownSubtype(kind.into())),
             },
         })
@@ -311,11 +294,7 @@ mod tests {
         };
         let paths = [DirectNote::Ping, DirectNote::Pong].map(|it| it(path));
         let versions = [DirectNote::Commit, DirectNote::Sync].map(|it| it(TreeVersion(8)));
-        let [committed, until] = [10, 11].map(TreeVersion);
-        let others = [
-            DirectNote::Report(report),
-            DirectNote::Release(Release { committed, until }),
-        ];
+        let others = [DirectNote::Report(report), DirectNote::Release];
         for note in [paths, versions, others].concat() {
             let [from, to] = [1, 2].map(|node| MemberId { node, pid: 9 });
             let envelope = Envelope {

@@ -161,7 +161,7 @@ impl Cluster {
                 let reads = daemon.core.ours().map(Committer::reads);
                 daemon.has_write_bits()
                     && reads == Some(Reads::Direct)
-                    && daemon.held().max(daemon.shown.root().version) < writer.shown.root().version
+                    && daemon.shown.root().version < writer.shown.root().version
             })
         };
         match self.peers(node).into_iter().find(is_stale) {

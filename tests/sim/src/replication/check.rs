@@ -6,8 +6,7 @@
 //!
 //! - there is one committed history: readers anywhere see the same tree at the same version;
 //! - a node that answers a call, or reports quorum, shows every change acknowledged before;
-//! - when a change is acknowledged, a majority has stored it and every member with a read lease shows it, or
-//!   makes its readers wait until it does;
+//! - when a change is acknowledged, a majority has stored it and every member with a read lease shows it;
 //! - a member without a lease shows it after any barrier that begins later;
 //! - an append arrives once if it was acknowledged, and never if it was refused.
 //!
@@ -57,8 +56,6 @@ pub struct Counts {
     pub superseded: u64,
     /// Acknowledged changes.
     pub acknowledged: u64,
-    /// How often a member held one of those instead of showing it.
-    pub held: u64,
     /// Changes rejected for lack of quorum.
     pub refused: u64,
     /// Calls whose outcome is unknown.
@@ -82,7 +79,6 @@ impl Counts {
         self.replaced += other.replaced;
         self.superseded += other.superseded;
         self.acknowledged += other.acknowledged;
-        self.held += other.held;
         self.refused += other.refused;
         self.late += other.late;
         self.leaves += other.leaves;
@@ -111,10 +107,6 @@ pub struct Observed {
     pub disk: Disk,
     /// The tree that all of its readers see.
     pub seen: Tree,
-    /// The tree after the last change for which they wait.
-    held: Option<Tree>,
-    /// The acknowledged changes that it has held instead of showing them.
-    owed: Vec<Bytes>,
     /// Whether it reports quorum, and answers readers without a barrier.
     pub has_lease: bool,
     /// Whether it has not read its messages for longer than it trusts that lease, or is out of the ring.
@@ -123,13 +115,6 @@ pub struct Observed {
     copied: usize,
     /// Whether its database was repaired, and it has not synchronized since.
     pub(super) is_repaired: bool,
-}
-
-impl Observed {
-    /// Whether a reader would get a tree without this token.
-    fn hides(&self, token: &[u8]) -> bool {
-        !shows(&self.seen, token) && self.held.as_ref().is_none_or(|held| !shows(held, token))
-    }
 }
 
 /// Observes all nodes, and keeps the first violated invariant.
@@ -181,8 +166,6 @@ impl Checker {
         let observed = |disk: &Disk| Observed {
             disk: disk.clone(),
             seen: Tree::new(),
-            held: None,
-            owed: Vec::new(),
             has_lease: false,
             is_unaware: false,
             copied: 0,
@@ -412,7 +395,7 @@ impl Checker {
         let holders = self.nodes.iter().filter(|it| has_copy(&it.disk)).count();
         let is_stale = |at: &&Node| {
             let other = &self.nodes[**at];
-            other.has_lease && !other.is_unaware && other.hides(&traced.token)
+            other.has_lease && !other.is_unaware && !shows(&other.seen, &traced.token)
         };
         if !self.has_one_history() {
             // A disk may have lost it between its note and this answer.
@@ -431,30 +414,7 @@ impl Checker {
             let text = format!("node {} does not show {}", stale + 1, traced.describe());
             self.fail("seen when acknowledged", text);
         }
-        for member in members {
-            let other = &mut self.nodes[*member];
-            if !shows(&other.seen, &traced.token) && !other.hides(&traced.token) {
-                other.owed.push(traced.token.clone());
-                self.counts.held += 1;
-            }
-        }
         self.traced.push(traced);
-    }
-
-    /// The readers of a node wait for the changes up to this tree. Checks that it has ended no wait too early.
-    pub(super) fn holds(&mut self, node: Node, held: Option<Tree>, has_write_bits: bool) {
-        let is_checked = has_write_bits && self.has_one_history();
-        let own = &mut self.nodes[node];
-        own.held = held;
-        (own.owed).retain(|token| is_checked && !shows(&own.seen, token));
-        let hidden = own
-            .owed
-            .iter()
-            .find(|token| own.has_lease && own.hides(token));
-        if let Some(token) = hidden {
-            let text = format!("node {} does not show {}", node + 1, token.escape_ascii());
-            self.fail("held until seen", text);
-        }
     }
 
     /// Records a traced change that has failed, and is said to have had no effect.

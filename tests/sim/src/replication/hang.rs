@@ -56,7 +56,7 @@ impl World {
         self.compare()
     }
 
-    pub(super) fn pass(&mut self, ms: u64) -> Result<(), Failure> {
+    fn pass(&mut self, ms: u64) -> Result<(), Failure> {
         let end = self.env.now_ms + ms;
         while self.env.now_ms < end {
             self.step()?;
@@ -75,7 +75,7 @@ impl World {
         Ok(self.clients[client].answer)
     }
 
-    pub(super) fn expect(
+    fn expect(
         &mut self,
         node: Node,
         operation: Operation,

@@ -22,7 +22,6 @@
 //! waited for less than a minute. A daemon that has just started is exempt, and one that is killed
 //! amid offline changes may list conflicts.
 
-pub mod answered;
 pub mod check;
 pub mod disk;
 mod faults;

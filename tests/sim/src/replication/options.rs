@@ -25,17 +25,13 @@ pub enum Defect {
     StaleCache,
     /// A node says that its disk is synced, and does not sync it.
     NoSync,
-    /// A node says that the readers of a change wait, and they do not.
-    NoWait,
-    /// A node lets its readers go on when a session ends.
-    ShortWait,
     /// A node goes on although it may have missed changes.
     Impatient,
 }
 
 impl Defect {
     /// All defects.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 8] = [
         Self::IgnoreQuorum,
         Self::SwapOrder,
         Self::AnswerEarly,
@@ -43,8 +39,6 @@ impl Defect {
         Self::HighestWins,
         Self::StaleCache,
         Self::NoSync,
-        Self::NoWait,
-        Self::ShortWait,
         Self::Impatient,
     ];
 }

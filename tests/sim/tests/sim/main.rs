@@ -5,7 +5,6 @@ mod model;
 mod rings;
 
 use sim::histories::{assert_reproducible, on_all_cores, replay};
-use sim::replication::answered::fail_after_answer;
 use sim::replication::waits::{Sickness, waits};
 use sim::replication::{self, Defect, Fault, Options, Votes, World, check::Counts};
 
@@ -38,7 +37,6 @@ fn histories_keep_rules() {
     assert!(counts.acknowledged > HISTORIES * 5, "{counts:?}");
     assert!(counts.replaced > HISTORIES, "{counts:?}");
     assert!(counts.refused > HISTORIES / 20, "{counts:?}");
-    assert!(counts.held > HISTORIES / 20, "{counts:?}");
     assert!(counts.offline > HISTORIES / 20, "{counts:?}");
     assert!(counts.strict > HISTORIES / 5, "{counts:?}");
 }
@@ -273,24 +271,8 @@ fn daemon_that_hangs_for_good_holds_nothing_up() {
     }
 }
 
-#[test]
-fn readers_wait_for_the_change_of_a_writer_that_fails_after_its_answer() {
-    for fault in [Fault::Crash, Fault::PowerLoss, Fault::Hang, Fault::Freeze] {
-        let history = |(seed, nodes)| {
-            fail_after_answer(seed, nodes, fault, None)
-                .unwrap_or_else(|it| panic!("{fault:?}, seed {seed}: {}: {}", it.checker, it.text))
-        };
-        let histories = (0..48).zip([2, 3, 3, 4, 5, 7].into_iter().cycle());
-        assert!(histories.map(history).sum::<u64>() > 48, "{fault:?}");
-    }
-}
-
 /// Returns the checker that first detects a defect.
 fn noticed(defect: Defect) -> Option<&'static str> {
-    if defect == Defect::ShortWait {
-        let history = |seed| fail_after_answer(seed, 3, Fault::Crash, Some(defect));
-        return (0..60).find_map(|seed| Some(history(seed).err()?.checker));
-    }
     if defect == Defect::Impatient {
         let history = |at: u64| {
             let defect = Some((defect, 0));
@@ -331,8 +313,6 @@ fn checkers_detect_defects() {
             ],
             Defect::StaleCache => &["seen when acknowledged", "acknowledged changes survive"],
             Defect::NoSync => &["durable when synced"],
-            Defect::NoWait => &["seen when acknowledged"],
-            Defect::ShortWait => &["held until seen"],
             Defect::Impatient => &["a minority has missed nothing"],
         };
         let is_expected = checker.is_some_and(|checker| expected.contains(&checker));

@@ -53,10 +53,9 @@ impl Committer {
                 .out
                 .push(Output::Answer(ticket, Err(ProposeError::Busy))),
             Request::Sync => {
-                // The callers of held changes may have been answered, so those count as shown.
                 // If the tree was replaced, wait for all of the new one, which has what the cluster kept of the old.
                 let version = match self.view.follows(self.tree()) {
-                    true => self.view.version().max(self.reports.holds.until()),
+                    true => self.view.version(),
                     false => self.member.version(),
                 };
                 self.callers
@@ -523,8 +522,7 @@ impl Committer {
             }
             Event::Polled(from, version) => {
                 if from != self.member.own() {
-                    self.reports
-                        .doubt_paths(now.at, (from, version), report_facts!(self));
+                    self.reports.doubt_paths(now.at, report_facts!(self));
                 }
                 self.reports.handle_poll(from, version, &self.member);
                 self.disk.prove(self.member.standing().proven());

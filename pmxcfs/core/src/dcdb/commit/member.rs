@@ -8,7 +8,6 @@ use crate::{
         ProposeError, StorageError,
         lineage::{Standing, election::Votes},
         participant::{Admission, Participant},
-        release::Feature,
         session::{Kind, Session},
     },
     dfsm::{Dfsm, Mode},
@@ -146,12 +145,6 @@ impl Member {
     /// The session, once this member has its tree.
     pub(super) fn entered(&self) -> Option<&Session> {
         self.session().filter(|_| self.has_entered())
-    }
-
-    /// Whether the members hold changes. A large group gains nothing by it, since the token takes longer than a second
-    /// round. And when it is busy, its commits take seconds, for which readers would wait.
-    pub(super) fn uses_holds(&self) -> bool {
-        !self.limits().is_large && self.entered().is_some_and(|it| it.all_know(Feature::Holds))
     }
 
     /// Whether what this member stores counts in its session.

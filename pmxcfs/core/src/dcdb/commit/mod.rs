@@ -33,7 +33,6 @@ macro_rules! facts {
             roster: &$committer.liveness.roster,
             lease: &$committer.liveness.lease,
             degraded: &$committer.liveness.degraded,
-            held: $committer.reports.holds.waiting(),
         }
     };
 }
@@ -83,8 +82,6 @@ use std::{collections::BTreeSet, time::Instant};
 
 use bytes::Bytes;
 
-#[doc(hidden)]
-pub use self::reports::HeldChange;
 use self::{
     callers::Callers,
     disk::Disk,
@@ -355,14 +352,6 @@ impl Committer {
         } else {
             Reads::Direct
         }
-    }
-
-    /// The highest version whose readers must wait; 0 if none must. After each [`Self::advance`], the shell lets the others
-    /// go on, once it has carried out the outputs and updated the write bits.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn held(&self) -> u64 {
-        self.reports.holds.until().0
     }
 
     /// Whether the kernel may answer readers from its cache.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{
-    Committer, HeldChange, Mcast, Now, Severity,
+    Committer, Mcast, Now, Severity,
     callers::{ChangeFacts, Sending, SyncFacts},
     group::Failure,
     liveness::Roster,
@@ -53,7 +53,6 @@ impl Committer {
         self.watch_members(now, beat);
         self.update_ready(now);
         self.note_up_to_date();
-        self.end_holds(now);
         // Notes go before changes, and changes before the leader's updates, which can take long.
         while let Err(failure) = self.group.flush(now.at, send) {
             self.send_failed(now, &failure);
@@ -65,33 +64,6 @@ impl Committer {
         // Last, so that one transaction has all that the steps above have changed.
         let demand = self.reports.demand(&self.callers);
         self.disk.store(now.at, &self.member, demand, &mut self.out);
-    }
-
-    /// Offers the shell the changes for which other writers are about to get a report, oldest first. `hold` returns true if
-    /// every read that the change affects will wait from now on, while [`Self::held`] is at least its version.
-    ///
-    /// To be called before each [`Self::advance`]. A shell that never does makes the writers wait for a second round.
-    #[doc(hidden)]
-    pub fn offer_holds(&mut self, hold: &mut dyn FnMut(HeldChange) -> bool) {
-        if self.member.uses_holds()
-            && self.has_write_bits()
-            && self.view.follows(self.tree())
-            && self.view.is_seen()
-            && !self.member.dfsm.app().doubts_order()
-        {
-            self.reports.hold(report_facts!(self), hold);
-            let held = self.reports.holds.until();
-            self.member.dfsm.app_mut().mark_held(held);
-        }
-    }
-
-    fn has_write_bits(&self) -> bool {
-        self.member.is_ready && !self.member.is_stopping
-    }
-
-    fn end_holds(&mut self, now: Now) {
-        let (seen, has_write_bits) = (self.view.seen(), self.has_write_bits());
-        self.reports.holds.update(now.at, seen, has_write_bits);
     }
 
     /// Runs the timers that count in seconds.
@@ -407,11 +379,6 @@ impl Committer {
         if self.member.dfsm.app().doubts_order() {
             // A member of an older release would count them, since it does not notice a skipped ring.
             return;
-        }
-        if let Some(version) = self.reports.release_if_overdue(now.at, report_facts!(self))
-            && let Some(session) = self.member.dfsm.app_mut().session_mut()
-        {
-            session.release_holds(version);
         }
         self.reports
             .exchange_directly(now.at, report_facts!(self), &mut self.group);

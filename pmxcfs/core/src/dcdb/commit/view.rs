@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::{
-    HeldChange, Output, Outputs, Publication, Ticket, disk::Disk, member::Member, merging::Merging,
+    Output, Outputs, Publication, Ticket, disk::Disk, member::Member, merging::Merging,
     unconfirmed::place,
 };
 use crate::{
@@ -70,7 +70,7 @@ impl View {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.pending.is_empty() && self.is_seen()
+        self.pending.is_empty() && self.shown == place(&self.tree)
     }
 
     pub(super) fn is_withheld(&self) -> bool {
@@ -96,28 +96,6 @@ impl View {
         } else {
             TreeVersion::ZERO
         }
-    }
-
-    /// Generation and version of the tree that all readers see.
-    pub(super) fn seen(&self) -> (u64, TreeVersion) {
-        self.shown
-    }
-
-    /// Whether all readers see [`Self::tree`].
-    pub(super) fn is_seen(&self) -> bool {
-        self.shown == place(&self.tree)
-    }
-
-    /// The pending change that follows this version.
-    pub(super) fn change_after(&self, version: TreeVersion) -> Option<HeldChange> {
-        let at = (self.pending).partition_point(|pending| pending.tree.version() <= version);
-        let next = self.pending.get(at)?;
-        let earlier = at.checked_sub(1).and_then(|at| self.pending.get(at));
-        Some(HeldChange {
-            change: next.change.as_ref()?.0.clone(),
-            before: earlier.map_or(&self.tree, |pending| &pending.tree).clone(),
-            after: next.tree.clone(),
-        })
     }
 
     pub(super) fn applied(&mut self, change: Change, ticket: Option<Ticket>, tree: Tree) {

@@ -535,11 +535,6 @@ impl Standing {
         }
     }
 
-    /// This member has told a writer that it holds the changes up to this version, whose callers may thus be answered.
-    pub(super) fn mark_held(&mut self, version: TreeVersion) {
-        self.watermarks.maybe_confirmed = self.watermarks.maybe_confirmed.max(version);
-    }
-
     pub(super) fn mark_proven(&mut self, version: TreeVersion) {
         self.watermarks.proven = self.watermarks.proven.max(version);
     }

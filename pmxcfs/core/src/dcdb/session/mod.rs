@@ -6,7 +6,7 @@
 //! | a version is | when |
 //! |---|---|
 //! | committed, and shown to readers | a majority has it in its database, under the term of the session |
-//! | confirmed, and its caller answered | it is committed, and every member with a read lease shows it, or makes its readers wait until it does |
+//! | confirmed, and its caller answered | it is committed, and every member that holds a read lease shows it |
 //! | durable, and `fsync` answered | a majority has it on disk |
 //!
 //! A member must know that the sender of a report has the same changes as itself. A note in the ring shows that by its
@@ -90,15 +90,6 @@ impl Peer {
         }
     }
 
-    /// The same for a caller, to whom a hold above the version `released` is as good as showing the change.
-    fn progress_for_callers(&self, released: TreeVersion) -> Progress {
-        let mut progress = self.progress();
-        if self.reported.held > released {
-            progress.shown = progress.shown.max(self.reported.held);
-        }
-        progress
-    }
-
     fn take_report(&mut self, report: Report, chain: &Chain) {
         let (version, known) = (report.applied.version, self.reported);
         if version > chain.last().version {
@@ -110,7 +101,7 @@ impl Peer {
                 stored: known.stored.max(report.stored.min(version)),
                 shown: known.shown.max(report.shown.min(version)),
                 synced: known.synced.max(report.synced.min(version)),
-                held: known.held.max(report.held.min(version)),
+                ..Report::default()
             };
         }
     }
@@ -145,8 +136,6 @@ pub(super) struct Session {
     committed: TreeVersion,
     /// The highest version that a writer has called committed.
     told: TreeVersion,
-    /// This member relies on no hold up to this version.
-    released: TreeVersion,
     /// The highest proven version; `None` if notes in the ring count without a proof.
     proven: Option<TreeVersion>,
 }
@@ -196,7 +185,6 @@ impl Session {
             chain: Chain::default(),
             committed: TreeVersion::ZERO,
             told: TreeVersion::ZERO,
-            released: TreeVersion::ZERO,
             proven: needs_proofs.then_some(TreeVersion::ZERO),
         }
     }
@@ -366,16 +354,6 @@ impl Session {
         self.committed = self.committed.max(self.told);
     }
 
-    /// From here on, callers up to this version wait until the members show their changes.
-    pub(super) fn release_holds(&mut self, version: TreeVersion) {
-        self.released = self.released.max(version);
-    }
-
-    /// See [`Self::release_holds`].
-    pub(super) fn released(&self) -> TreeVersion {
-        self.released
-    }
-
     /// The members that do not show a committed version yet, each with the version to announce to it as committed. That
     /// is never above the version that the member has reported directly.
     pub(super) fn unaware(&self) -> impl Iterator<Item = (MemberId, TreeVersion)> {
@@ -507,7 +485,7 @@ impl Session {
         let awaited = self.peers.iter().filter(move |(id, peer)| {
             **id == self.own || (peer.skipped.is_none() && has_lease(**id))
         });
-        awaited.map(|(id, peer)| (*id, peer.progress_for_callers(self.released)))
+        awaited.map(|(id, peer)| (*id, peer.progress()))
     }
 
     /// The highest version whose callers may be answered.
@@ -573,7 +551,7 @@ impl Session {
             Stage::Apply(version) => {
                 peer.progress().stored.max(peer.reported.applied.version) < version
             }
-            Stage::Show(version) => peer.progress_for_callers(self.released).shown < version,
+            Stage::Show(version) => peer.progress().shown < version,
             Stage::Sync(version) => peer.progress().synced < version,
         };
         self.peers

@@ -52,13 +52,6 @@ impl Net {
         })
     }
 
-    /// Drops all datagrams that are on their way.
-    pub(in crate::replication) fn lose_datagrams(&mut self) {
-        for host in &mut self.hosts {
-            host.datagrams.clear();
-        }
-    }
-
     /// Returns whether datagrams are on their way to a host.
     #[must_use]
     pub fn has_datagrams(&self, node: Node) -> bool {

@@ -139,9 +139,7 @@ pub struct Daemon {
     stored: Option<Tree>,
     /// The published tree, while the kernel may have an older one.
     unseen: Option<Tree>,
-    /// The trees after the changes for which its readers wait, oldest first.
-    holding: Vec<Tree>,
-    pub(super) defect: Option<Defect>,
+    defect: Option<Defect>,
     /// The message that [`Defect::SwapOrder`] holds back.
     held: Option<(MemberId, Bytes)>,
     view: (u64, u64),
@@ -257,7 +255,6 @@ impl Daemon {
             published,
             stored: Some(tree),
             unseen: None,
-            holding: Vec::new(),
             defect: (env.options.defect).and_then(|(it, at)| (at == node).then_some(it)),
             held: None,
             view: (0, 0),
@@ -270,7 +267,6 @@ impl Daemon {
         self.paused = false;
         env.net.kill_process(self.member);
         env.check.nodes[self.node].has_lease = false;
-        env.check.holds(self.node, None, false);
         env.check.missed.quorum(self.node, &QuorumState::default());
         let calls = std::mem::take(&mut self.calls).into_values();
         self.answers

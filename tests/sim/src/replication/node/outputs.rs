@@ -20,7 +20,6 @@ use crate::replication::{
 impl Daemon {
     /// Takes the steps that are possible.
     pub(super) fn advance(&mut self, env: &mut Env) {
-        self.take_holds(env);
         self.end_wait(env);
         let now = self.now(env);
         let Engine::Current(committer) = &mut self.config else {
@@ -79,11 +78,6 @@ impl Daemon {
         }
         env.check.nodes[self.node].has_lease =
             committer.is_quorate() && committer.reads() == Reads::Direct;
-        let is_dropped = defect == Some(Defect::ShortWait) && !summary.is_synced;
-        let held = if is_dropped { 0 } else { committer.held() };
-        self.holding.retain(|tree| tree.root().version <= held);
-        let last = self.holding.last().cloned();
-        env.check.holds(self.node, last, committer.is_quorate());
         for output in outputs {
             let is_late = has_left_minority && matches!(output, Output::Publish(_));
             self.carry_out(env, output, summary.is_offline || is_late);
@@ -100,20 +94,6 @@ impl Daemon {
         } else if env.options.overrules_waits() && committer.stop_waiting(now) {
             env.check.missed.divide();
         }
-    }
-
-    fn take_holds(&mut self, env: &mut Env) {
-        let Engine::Current(committer) = &mut self.config else {
-            return;
-        };
-        committer.offer_holds(&mut |change| {
-            // As with a file that is open here.
-            let is_held = env.rng.chance(900);
-            if is_held && self.defect != Some(Defect::NoWait) {
-                self.holding.push(change.after);
-            }
-            is_held
-        });
     }
 
     fn carry_out(&mut self, env: &mut Env, output: Output, is_offline: bool) {

@@ -35,7 +35,7 @@ pub(super) use self::{
     watch::Watch,
 };
 use super::{callers::Callers, group::GroupMembership, member::Member};
-use crate::{dfsm::Mode, numbers::TreeVersion, wire::MemberId};
+use crate::{dfsm::Mode, wire::MemberId};
 
 /// A read-only view of the rest of the member, on which [`Watch`] bases its decisions.
 #[derive(Clone, Copy)]
@@ -45,17 +45,6 @@ pub(super) struct Facts<'a> {
     pub(super) roster: &'a Roster,
     pub(super) lease: &'a OwnLease,
     pub(super) degraded: &'a Degraded,
-    /// Since when this member has held the readers of a change, and its version.
-    pub(super) held: Option<(Instant, TreeVersion)>,
-}
-
-impl Facts<'_> {
-    /// Since when readers wait for a version to be shown, and that version.
-    fn readers_wait(&self) -> Option<(Instant, TreeVersion)> {
-        // A hold may have outlasted its tree.
-        let held = (self.held).map(|(since, version)| (since, version.min(self.version())));
-        self.lease.barrier_waits().or(held)
-    }
 }
 
 impl Deref for Facts<'_> {

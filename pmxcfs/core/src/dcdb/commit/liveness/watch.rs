@@ -147,7 +147,7 @@ impl Watch {
         // cannot tell who is late until a poll has proven it, and has moved the reports to the ring.
         let is_visible =
             |version| !limits.is_large || facts.proven().is_none_or(|it| it >= version);
-        let barrier = facts.readers_wait().filter(|it| is_visible(it.1));
+        let barrier = facts.lease.barrier_waits().filter(|it| is_visible(it.1));
         let waits = [
             self.inactive_since,
             facts.callers.waiting_since(),
@@ -402,8 +402,8 @@ fn awaited(facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
     let version = callers.first_version().unwrap_or_default();
     let is_inactive = !facts.is_active() && !facts.is_offline();
     let mut due = BTreeMap::new();
-    // Readers that have no lease, or are held, wait for the commit of other members' changes.
-    let barrier = facts.readers_wait();
+    // Readers without a lease wait for the commit of other members' changes.
+    let barrier = facts.lease.barrier_waits();
     let to_commit = barrier.map_or(version, |(_, to_show)| version.max(to_show));
     if is_inactive || to_commit > TreeVersion::ZERO || callers.wanted() > TreeVersion::ZERO {
         let must_sync = |member| roster.must_sync(session, member);

@@ -4,18 +4,16 @@
 //! |---|---|
 //! | `ring` | what it tells all others, in the ring |
 //! | `direct` | what a writer and the other members tell each other outside the ring, and when they give that up |
-//! | `holds` | for which changes its readers wait, so that their writers need not |
 //! | `paths` | over which link and port they do so |
 
 mod direct;
-mod holds;
 mod paths;
 mod ring;
 
 use std::ops::Deref;
 
-use self::{direct::Direct, holds::Holds, ring::ProgressSender};
-pub use self::{holds::HeldChange, paths::Datagram};
+pub use self::paths::Datagram;
+use self::{direct::Direct, ring::ProgressSender};
 use super::{
     callers::Callers,
     disk::{Demand, Disk, DiskPosition},
@@ -48,7 +46,6 @@ impl Deref for Facts<'_> {
 pub(super) struct Reports {
     notes: ProgressSender,
     direct: Direct,
-    pub(super) holds: Holds,
 }
 
 impl Reports {

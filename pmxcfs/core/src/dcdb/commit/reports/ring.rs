@@ -87,8 +87,7 @@ impl Reports {
                 self.notes.awaited = if is_own { owed } else { version };
             }
             Some(Route::Direct) if !is_own => self.owe_reports(now, from, version, own),
-            Some(Route::Direct) => self.direct.note_written(version),
-            None => {}
+            Some(Route::Direct) | None => {}
         }
     }
 

@@ -3,7 +3,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::*;
-use crate::numbers::TreeVersion;
+use crate::{
+    numbers::TreeVersion,
+    wire::direct::{DirectNote, Envelope, Key, Secret},
+};
 
 impl Cluster {
     /// Nodes 1 to `count`, of which the first `direct` take direct notes.
@@ -32,16 +35,41 @@ impl Cluster {
 
 #[test]
 fn cost_grows_with_the_number_of_members() {
-    for (count, notes) in [(2, 2), (3, 2), (16, 3)] {
+    for count in [2, 3, 16] {
         let (mut c, others) = (Cluster::with_direct(count, count), count as usize - 1);
         c.mkdir(1, "a").expect(2, "0: n1 done");
-        assert_eq!(c.sent(), (1, notes * others));
+        assert_eq!(c.sent(), (1, 3 * others));
         assert!(c.nodes.iter().all(|node| node.shows("a")));
         c.ask(1, Request::Sync).expect(2, "0: n1 done");
         assert_eq!(c.sent(), (0, 2 * others));
         c.mkdir(2, "a").expect(2, "0: n2 EEXIST");
         assert_eq!(c.sent(), (1, others));
     }
+}
+
+/// A member of release 0.1.6 that holds a change does not report when it shows it.
+#[test]
+fn writer_declines_a_hold() {
+    let mut c = Cluster::with_direct(2, 2);
+    let session = c.node(1).core.member.session().unwrap().id;
+    let [n1, n2] = [1, 2].map(|id| Key::new(&Secret([id; 32]).for_session(session)));
+    (c.latency, c.node(2).has_slow_readers) = (Duration::from_millis(10), true);
+    c.mkdir(1, "a").run(Duration::from_millis(5));
+    for (_, datagram) in &mut c.under_way {
+        let mut envelope = Envelope::open(&datagram.bytes, &n1).unwrap();
+        if let DirectNote::Report(report) = &mut envelope.note {
+            report.held = report.stored;
+        }
+        datagram.bytes = envelope.seal(&n1);
+    }
+    assert_eq!(c.run(c.latency), "");
+    let mut sent = c.under_way.iter();
+    let release = sent.find_map(|(_, datagram)| {
+        Envelope::open(&datagram.bytes, &n2).filter(|it| it.note == DirectNote::Release)
+    });
+    // That release reads it as "from version 0 to the highest".
+    let fields = [&[6][..], &[0; 8], &[0xff; 8]].concat();
+    assert!(release.unwrap().encode().ends_with(&fields));
 }
 
 #[test]
@@ -60,19 +88,18 @@ fn notes_from_far_away_are_waited_for() {
     // The pings of a new session measure that.
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
-    c.mkdir(1, "a").expect(1, "65: n1 done");
-    assert_eq!((c.sent(), c.node(1).core.fallbacks()), ((1, 4), 0));
+    c.mkdir(1, "a").expect(1, "195: n1 done");
+    assert_eq!((c.sent(), c.node(1).core.fallbacks()), ((1, 6), 0));
 }
 
 #[test]
 fn ring_takes_over_until_datagrams_pass_again() {
-    // If only the commit is lost, n3 waits instead of the caller.
-    for (blocked, first, fallbacks) in [(1, "50: n1 done", 1), (3, "0: n1 done", 0)] {
+    for blocked in [1, 3] {
         let mut c = Cluster::with_direct(3, 3);
         c.blocked = Some(blocked);
-        c.mkdir(1, "a").expect(2, first);
+        c.mkdir(1, "a").expect(2, "50: n1 done");
         c.mkdir(1, "b").expect(2, "0: n1 done");
-        assert!(c.node(3).shows("b") && c.node(1).core.fallbacks() == fallbacks);
+        assert!(c.node(3).shows("b") && c.node(1).core.fallbacks() == 1);
         assert_eq!(c.detour(), None);
         c.wait(10);
         let reason = c.detour().unwrap();
@@ -83,7 +110,7 @@ fn ring_takes_over_until_datagrams_pass_again() {
         c.blocked = None;
         c.wait(10);
         c.mkdir(1, "c").expect(1, "0: n1 done");
-        assert_eq!((c.sent(), c.detour()), ((1, 4), None));
+        assert_eq!((c.sent(), c.detour()), ((1, 6), None));
     }
 }
 
@@ -101,7 +128,7 @@ fn writer_searches_for_a_path_if_another_member_polls_first() {
     c.blocked = None;
     c.wait(10);
     c.mkdir(1, "d").expect(1, "0: n1 done");
-    assert_eq!(c.sent(), (1, 4));
+    assert_eq!(c.sent(), (1, 6));
 }
 
 #[test]
@@ -110,12 +137,9 @@ fn early_poll_of_another_member_starts_no_search() {
     c.latency = Duration::from_millis(65);
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
-    c.node(3).can_hold = false;
     c.mkdir(1, "a").run(Duration::from_millis(140));
     let (now, core) = (c.now.at, &mut c.node(1).core);
-    let later = core.member.version().next();
-    core.reports
-        .doubt_paths(now, (member(2), later), report_facts!(core));
+    core.reports.doubt_paths(now, report_facts!(core));
     c.expect(1, "55: n1 done");
     assert_eq!(c.sent(), (0, 0));
 }

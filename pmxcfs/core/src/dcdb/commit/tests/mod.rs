@@ -7,7 +7,6 @@ mod direct;
 mod disks;
 mod dropouts;
 mod ha;
-mod holds;
 mod idle;
 mod large_groups;
 mod left_out;
@@ -64,8 +63,6 @@ struct Node {
     /// After this many more syncs, they hang.
     syncs_left: u32,
     has_slow_readers: bool,
-    /// Whether it can make them wait.
-    can_hold: bool,
     /// The messages and membership changes that wait while the process is paused.
     paused: Option<Vec<Missed>>,
     /// Whether its hellos are lost, so that it passes for version 0.1.0.
@@ -108,7 +105,6 @@ impl Node {
             disk: Some(Ok(())),
             syncs_left: u32::MAX,
             has_slow_readers: false,
-            can_hold: true,
             paused: None,
             is_old: false,
             is_adjourning: false,
@@ -359,7 +355,6 @@ impl Cluster {
             if node.paused.is_some() {
                 continue;
             }
-            node.core.offer_holds(&mut |_| node.can_hold);
             node.core.advance(now, &mut |message| {
                 if self.refuses_updates && Message::is_update(message) {
                     return Err(McastError::Backpressure);

@@ -3,20 +3,18 @@
 //!
 //! | step | from | note |
 //! |---|---|---|
-//! | 1 | each member | `Report`: it has applied and stored the change, and usually that it [holds](super::holds) it |
+//! | 1 | each member | `Report`: it has applied and stored the change |
 //! | 2 | the writer | `Commit`, once all have applied it and a majority has stored it |
-//! | 3 | each member without a hold | `Report`: it shows the change |
+//! | 3 | each member | `Report`: it shows the change |
 //!
 //! A ping makes a member repeat its last report. A member that has waited for too long polls all others in the ring, and
 //! everything about slow and silent members is decided there.
 //!
 //! The writer waits 50 to 250 ms for reports, depending on the number of members, plus three
-//! measured round trips. It then releases the holds, and polls. In case the writer hangs, the other members poll after four times as long.
+//! measured round trips. In case the writer hangs, the other members poll after four times as long.
 //! After a poll, the writer keeps to the ring for 10 ms to 10 s, depending on how often that has
 //! happened. Whoever has polled, a writer whose change was late pings the members on all ports and
 //! links, and keeps to the ring until they have answered.
-
-mod holding;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,7 +61,7 @@ impl Writer {
         let sent = self.reported;
         let is_news = |new, old, first, last| new > old && new >= first && old < last;
         is_news(report.stored, sent.stored, self.unstored, self.version)
-            || is_news(report.covered(), sent.covered(), self.unshown, self.version)
+            || is_news(report.shown, sent.shown, self.unshown, self.version)
             || is_news(report.synced, sent.synced, TreeVersion::ZERO, self.wanted)
             || self.report_at.is_some_and(|at| at <= now)
     }
@@ -90,16 +88,10 @@ struct Exchange {
     wanted_in_ring: TreeVersion,
     /// Since when a change of another member has waited for its commit, and what was committed then.
     uncommitted: Option<(Instant, TreeVersion)>,
-    /// The version of this member's last change for which the others may hold their readers.
-    written: TreeVersion,
-    /// Since when that has been neither committed nor released, and what was committed then.
-    unreleased: Option<(Instant, TreeVersion)>,
     /// Since when a caller of this member has waited for notes in the ring that need a proof.
     unproven_since: Option<Instant>,
     polled_at: Option<Instant>,
     reminded_at: Option<Instant>,
-    /// When this member has last repeated its reports, because a hold lasted.
-    repeated_at: Option<Instant>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -135,11 +127,6 @@ impl Direct {
         self.exchange.wanted_in_ring
     }
 
-    /// A change of this member, for which it has asked for direct reports, has led to this version.
-    pub(super) fn note_written(&mut self, version: TreeVersion) {
-        self.exchange.written = version;
-    }
-
     fn fall_back(&mut self, now: Instant) {
         self.pause = (2 * self.pause).clamp(FALLBACK_PAUSE.0, FALLBACK_PAUSE.1);
         (self.paused_until, self.since_fallback) = (Some(now + self.pause), 0);
@@ -160,7 +147,6 @@ fn lacking(facts: Facts<'_>) -> impl Iterator<Item = MemberId> {
 
 impl Reports {
     pub(crate) fn end_session(&mut self) {
-        self.holds.end_session();
         if let Some(paths) = std::mem::take(&mut self.direct.exchange).paths {
             self.direct.found = paths.into_found();
         }
@@ -198,9 +184,11 @@ impl Reports {
         };
         match note {
             DirectNote::Report(report) => {
-                if report.held > report.shown && exchange.told.get(&from) >= Some(&report.held) {
-                    // It still holds what it was told is committed.
-                    exchange.told.remove(&from);
+                if let Some(paths) = &mut exchange.paths
+                    && report.held > TreeVersion::ZERO
+                {
+                    // Otherwise that member would never report that it shows the change.
+                    paths.send(from, DirectNote::Release);
                 }
                 session.handle_report(from, report);
             }
@@ -211,14 +199,6 @@ impl Reports {
                 exchange.asked = exchange.asked.max(version);
                 exchange.waiting.insert(from);
             }
-            DirectNote::Release(release) => {
-                if self.holds.release(from, release)
-                    && let Some(writer) = exchange.writers.get_mut(&from)
-                {
-                    (writer.reported.held, writer.unshown) = (TreeVersion::ZERO, TreeVersion::ZERO);
-                    exchange.waiting.insert(from);
-                }
-            }
             DirectNote::Ping(_) => {
                 if let Some((writer, paths)) =
                     exchange.writers.get(&from).zip(exchange.paths.as_mut())
@@ -226,7 +206,7 @@ impl Reports {
                     paths.send(from, DirectNote::Report(writer.reported));
                 }
             }
-            DirectNote::Pong(_) => {}
+            DirectNote::Pong(_) | DirectNote::Release => {}
         }
     }
 
@@ -270,7 +250,7 @@ impl Reports {
         if sent.stored >= writer.version {
             writer.unstored = version;
         }
-        if sent.covered() >= writer.version {
+        if sent.shown >= writer.version {
             writer.unshown = version;
         }
         writer.version = version;
@@ -326,7 +306,6 @@ impl Reports {
             paths.time_pongs(now);
         }
         self.remind(now, facts);
-        self.repeat_holds(now, facts);
         self.ask_for_syncs(now, facts);
         self.poll_if_overdue(now, facts, group);
         let (progress, timeout) = (self.progress(facts), self.direct_timeout(facts));
@@ -347,7 +326,7 @@ impl Reports {
             };
             let last = writer.version.max(writer.wanted);
             let sent = writer.reported;
-            if sent.stored.min(sent.covered()) >= writer.version && sent.synced >= writer.wanted {
+            if sent.stored.min(sent.shown) >= writer.version && sent.synced >= writer.wanted {
                 return false;
             }
             let applied = session.position(last);
@@ -363,7 +342,7 @@ impl Reports {
                 stored,
                 shown,
                 synced,
-                held: self.holds.for_writer(*member).min(applied.version),
+                held: TreeVersion::ZERO,
             };
             if writer.is_due(now, &report) {
                 (writer.reported, writer.report_at) = (report, None);
@@ -539,20 +518,15 @@ impl Reports {
 
     /// Another member has polled. If a change of this member has waited so long that it can be the reason, a path may
     /// have failed. The own timer does not show that if it allows for a longer round trip than the timers of the
-    /// others, since their polls then end each wait. Nor does it show a commit that has not reached a member with a hold,
-    /// since no caller waits for that.
-    pub(crate) fn doubt_paths(
-        &mut self,
-        now: Instant,
-        (from, polled): (MemberId, TreeVersion),
-        facts: Facts<'_>,
-    ) {
-        let has_missed_commit = self.direct.exchange.told.get(&from) >= Some(&polled);
+    /// others, since their polls then end each wait.
+    pub(crate) fn doubt_paths(&mut self, now: Instant, facts: Facts<'_>) {
+        let Some(late) = self.change_late(facts) else {
+            return;
+        };
         // The others wait for at least four spacings, and a poll for a proof comes at once.
         let limits = facts.limits();
         let shortest_wait = 3 * limits.spacing + LARGE_GROUP_WAIT * u32::from(limits.is_large);
-        let is_cause = |late| now + self.direct_timeout(facts) >= late + shortest_wait;
-        if (has_missed_commit || self.change_late(facts).is_some_and(is_cause))
+        if now + self.direct_timeout(facts) >= late + shortest_wait
             && let Some(paths) = &mut self.direct.exchange.paths
         {
             paths.search_again(now);
@@ -583,8 +557,6 @@ impl Reports {
         let timers = [
             ping,
             self.change_late(facts),
-            self.release_due(facts),
-            self.repeat_due(facts),
             self.poll_due(facts),
             self.sync_due(facts),
         ];
