@@ -139,7 +139,7 @@ pub struct FlushProbe {
 
 /// What happens to edits that could not be published.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum OnFailure {
+pub(super) enum OnFailure {
     /// Keep them, so that the caller can retry.
     Keep,
     /// Drop them, because there will be no retry.
@@ -257,14 +257,7 @@ impl Fs {
     /// [`StatusSource::report_lost_write`](super::StatusSource).
     pub fn close(&self, handle: u64, published: Result<(), FsError>) {
         if let (Ok(file), Err(error)) = (self.open.file(handle), published) {
-            let path = Self::live_entry(&self.snapshot(), file.file.inode).map(|(path, _)| path);
-            let path =
-                path.unwrap_or_else(|| Bytes::copy_from_slice(&file.file.state().entry.name));
-            self.status.report_lost_write(&format!(
-                "writes to '{}' could not be published after its last close; look at it and write \
-                 it again: {error}",
-                String::from_utf8_lossy(&path)
-            ));
+            self.report_lost(&file, &error);
         }
         let mut known = self.known();
         if let Ok(file) = self.open.file(handle)
@@ -281,7 +274,7 @@ impl Fs {
     }
 
     /// Like [`Self::flush`], but passes the result to `done` instead of blocking. Returns `done` if
-    /// another publication of the file is in progress, which it would have to wait for.
+    /// it would have to wait for another publication of the file.
     ///
     /// # Errors
     /// `done` itself, not called.
@@ -297,6 +290,9 @@ impl Fs {
                 return Ok(());
             }
         };
+        if !handle.file.state().leftovers_before(handle.id).is_empty() {
+            return Err(done);
+        }
         if !handle.file.state().edits.contains_key(&handle.id) {
             let whole = handle.file.state().check_whole(handle.id);
             done(whole);
@@ -324,10 +320,22 @@ impl Fs {
     }
 
     fn publish(&self, handle: &FileHandle, on_failure: OnFailure) -> Result<(), FsError> {
-        if !handle.file.state().edits.contains_key(&handle.id) {
-            return handle.file.state().check_whole(handle.id);
+        let state = handle.file.state();
+        if !state.edits.contains_key(&handle.id) && state.leftovers_before(handle.id).is_empty() {
+            return state.check_whole(handle.id);
         }
+        drop(state);
         let _alone = handle.file.begin_publication();
+        self.publish_leftovers(handle);
+        self.publish_edits(handle, on_failure)
+    }
+
+    /// Publishes the edits of one handle. The caller has begun a publication of the file.
+    pub(super) fn publish_edits(
+        &self,
+        handle: &FileHandle,
+        on_failure: OnFailure,
+    ) -> Result<(), FsError> {
         let result = self.begin(handle).and_then(|begun| match begun {
             Some(steps) => self.wait_through(handle, steps),
             None => Ok(()),

@@ -7,6 +7,7 @@
 //! Invariants:
 //! * reads use a published snapshot and never wait for a change;
 //! * a file is published with one operation per close or fsync, never in between;
+//! * writes that no close waits for are published before later ones (`leftovers`);
 //! * a tree is shown, to the kernel and to `pve2`, only when nothing that the kernel has cached can
 //!   contradict it (`known`, `observe`). That takes no lock in the kernel, so it never waits.
 //!
@@ -43,6 +44,7 @@ mod gone;
 mod invalidations;
 mod known;
 mod late;
+mod leftovers;
 mod link;
 mod listing;
 mod names;

@@ -50,6 +50,8 @@ pub(super) struct Edits {
     pub(super) mtime: Option<u32>,
     /// ID of the last process that wrote.
     pub(super) writer_pid: u32,
+    /// Whether the last write came from a mapping.
+    pub(super) is_mapped: bool,
 }
 
 impl Edits {
@@ -73,6 +75,8 @@ pub(super) struct Use {
     pub(super) was_flushed: bool,
     /// Whether its last descriptor was closed. The kernel may release it much later.
     pub(super) is_closed: bool,
+    /// Whether the kernel has released it.
+    pub(super) is_released: bool,
     /// The thread that opened it; 0 if unknown.
     opener: u32,
     /// Where its last write ended. Its descriptors show that position, unless they seek.
@@ -157,7 +161,7 @@ impl State {
         let view = self.view.get_or_insert_with(|| self.entry.data().to_vec());
         let edits = self.edits.entry(handle).or_default();
         edits.last_write = self.writes;
-        edits.mtime = None;
+        (edits.mtime, edits.is_mapped) = (None, false);
         (edits, view)
     }
 

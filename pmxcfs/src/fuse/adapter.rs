@@ -473,6 +473,10 @@ impl Filesystem for Adapter {
         let append = flags.0 & libc::O_APPEND != 0 && !from_pages;
         let pid = request.pid();
         let request = || match self.fs.write(handle.0, offset, data, append, pid) {
+            Ok(written) if from_pages => {
+                self.fs.note_mapped(handle.0);
+                reply.written(written);
+            }
             Ok(written) => reply.written(written),
             Err(error) => reply.error(reply::errno(&error)),
         };
@@ -501,6 +505,7 @@ impl Filesystem for Adapter {
         _: bool,
         reply: ReplyEmpty,
     ) {
+        self.fs.note_released(handle.0);
         self.serve(|| self.last_close(handle.0, reply));
     }
 

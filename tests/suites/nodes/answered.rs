@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, TryRecvError};
+use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
@@ -191,33 +191,67 @@ fn readers_do_not_wait_for_a_slow_disk_when_a_member_leaves() {
     let (mut cluster, _) = shape.start(lab, &settings, &binaries).unwrap();
     await_reports(cluster.lab.host(1), "").unwrap();
     cluster.lab.set_distance(3, ROUND_TRIP).unwrap();
-    let [written, read] = [1, 2].map(|id| cluster.path(id, "reported"));
-    while_saving(&written, || {
+    let [writer, reader] = [1, 2].map(|id| cluster.path(id, ""));
+    while_saving(&writer, || {
         cluster.lab.host(1).set_sync_time(SYNC).unwrap();
-        let begun = now();
         stop(&mut cluster, 3);
+        let begun = now();
         cluster.await_online(2, 2).unwrap();
-        fs::metadata(&read).unwrap();
-        statvfs(&read).unwrap();
+        fs::metadata(reader.join("saved-0")).unwrap();
+        statvfs(&reader).unwrap();
         let waited = now() - begun;
         cluster.lab.host(1).set_sync_time(Duration::ZERO).unwrap();
         assert!(waited < SYNC / 2, "{waited:?}");
     });
 }
 
-/// Saves a file again and again while `work` runs.
-fn while_saving(path: &Path, work: impl FnOnce()) {
-    let (running, ended) = mpsc::channel::<()>();
+/// Writes through a mapping after the close, unmaps it, and saves the file. In every other round, a second mapping
+/// makes sure that the kernel releases the first handle only after that save.
+const MAPPED_THEN_SAVED: &str = "import ctypes, os
+libc = ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+PROT_READ_WRITE, MAP_SHARED, SIZE, PATH = 3, 1, ctypes.c_size_t(5), '/etc/pve/mapped'
+for round in range(20):
+    file = os.open(PATH, os.O_RDWR)
+    map = lambda: libc.mmap(None, SIZE, PROT_READ_WRITE, MAP_SHARED, file, ctypes.c_long(0))
+    maps = [ctypes.c_void_p(map()) for _ in range(1 + round % 2)]
+    os.close(file)
+    ctypes.memmove(maps[0], b'stale', 5)
+    libc.munmap(maps[0], SIZE)
+    with open(PATH, 'w') as file: file.write(f'{round:5}')
+    for rest in maps[1:]: libc.munmap(rest, SIZE)
+    with open(PATH) as file: found = file.read()
+    assert found == f'{round:5}', (round, found)";
+
+#[test]
+fn save_is_not_replaced_by_an_earlier_write_through_a_mapping() {
+    let cluster = or_skip!(two_nodes());
+    write(&cluster, 2, "mapped", "first");
+    let host = cluster.lab.host(2);
+    fs::write(host.path("/run/mapped.py"), MAPPED_THEN_SAVED).unwrap();
+    while_saving(&cluster.path(1, ""), || {
+        host.run("python3 /run/mapped.py");
+    });
+    assert_eq!(fs::read(cluster.path(1, "mapped")).unwrap(), b"   19");
+}
+
+/// Saves files in a directory while `work` runs; so many at once that a change is always under way.
+fn while_saving(dir: &Path, work: impl FnOnce()) {
     let (save, saved) = mpsc::channel();
     thread::scope(|scope| {
-        scope.spawn(move || {
-            for number in (1..).take_while(|_| ended.try_recv() == Err(TryRecvError::Empty)) {
-                fs::write(path, text(number)).unwrap();
-                save.send(()).unwrap();
-            }
-        });
-        let _running = running;
-        assert_eq!(saved.iter().take(3).count(), 3);
+        // The savers end when their saves are no longer received, also after a panic.
+        let saved = saved;
+        for saver in 0..8 {
+            let (path, save) = (dir.join(format!("saved-{saver}")), save.clone());
+            fs::write(&path, "").unwrap();
+            scope.spawn(move || {
+                for number in (1..).take_while(|_| save.send(()).is_ok()) {
+                    fs::write(&path, text(number)).unwrap();
+                }
+            });
+        }
+        drop(save);
+        assert_eq!(saved.iter().take(24).count(), 24);
         work();
     });
 }

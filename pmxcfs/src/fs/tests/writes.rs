@@ -426,3 +426,33 @@ fn lost_create_race_opens_existing_file() {
     let lost = create_with(&fs, "g", flags | libc::O_EXCL);
     assert_eq!(errno(lost), libc::EEXIST);
 }
+
+#[test]
+fn released_handle_is_published_before_later_writes() {
+    for (flags, wanted) in [(libc::O_TRUNC, "2"), (libc::O_APPEND, "one2")] {
+        let (backend, fs) = with_file("f", b"old text");
+        let first = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
+        write(&fs, first, 0, b"one");
+        fs.note_released(first.handle);
+        let second = open(&fs, "f", libc::O_WRONLY | flags);
+        fs.write(second.handle, 0, b"2", true, 0).unwrap();
+        release(&fs, second);
+        release(&fs, first);
+        assert_eq!(backend.content("f").unwrap(), wanted);
+    }
+}
+
+#[test]
+fn lost_leftovers_are_reported_once_and_fail_no_later_save() {
+    let (backend, status, fs) = setup_with_status();
+    let first = create(&fs, "f");
+    write(&fs, first, 0, b"one");
+    fs.note_released(first.handle);
+    let second = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
+    write(&fs, second, 0, b"two");
+    backend.fail_next(ProposeError::NoQuorum);
+    assert_eq!(fs.flush(second.handle), Ok(()));
+    assert!(!fs.has_edits(first.handle));
+    assert_eq!(status.take_losses().len(), 1);
+    assert_eq!(backend.content("f").unwrap(), "two");
+}
