@@ -85,7 +85,7 @@ use crate::{
         guard, wait_for,
     },
     group::{Group, Sender, corosync::CorosyncGroup},
-    memdb::{Op, Tree},
+    memdb::{Op, OpError, Tree},
     metrics::METRICS,
     wire::note::Mark,
 };
@@ -170,6 +170,19 @@ impl Shared {
             committer.handle_change(now, ticket, op, mark, seen.generation());
         };
         self.request(ask, author, Box::new(Caller::keep(done)));
+    }
+
+    /// Has a change ordered that fails on every member, of whatever release, since no directory can be named `..`.
+    fn order_nothing(&self, done: Done) {
+        let (path, mtime) = (Bytes::from_static(b"../."), 0);
+        let ask = |committer: &mut Committer, now, ticket| {
+            committer.handle_change(now, ticket, Op::Mtime { path, mtime }, Mark::None, 0);
+        };
+        let answer = move |result| match result {
+            Err(ProposeError::Op(OpError::NotFound)) => done(Ok(0)),
+            other => done(other),
+        };
+        self.request(ask, None, Box::new(answer));
     }
 }
 
@@ -349,6 +362,17 @@ impl Backend for ClusterDb {
     fn edit(&self, seen: &Tree, op: Op, done: Done) {
         let mark = Mark::if_version(seen.find(op.path()).map_or(0, |entry| entry.version));
         self.shared.submit(seen, op, mark, done);
+    }
+
+    /// One message is not enough: a node that has the token when it is cut off still delivers that to itself. The
+    /// second has to wait until the token is back.
+    fn make_round(&self, done: Done) {
+        let shared = Arc::clone(&self.shared);
+        self.shared
+            .order_nothing(Box::new(move |first| match first {
+                Ok(_) => shared.order_nothing(done),
+                failed => done(failed),
+            }));
     }
 
     fn catch_up(&self) {

@@ -341,6 +341,7 @@ impl Fs {
         view[offset..end].copy_from_slice(data);
         if let Some(used) = state.handles.get_mut(&file.id) {
             used.position = asked.saturating_add(data.len()) as u64;
+            used.last_user = pid;
         }
         drop(state);
         if offset != asked {

@@ -1,4 +1,4 @@
-//! Publishes the edits of a handle as one operation. Except for [`Fs::flush_then`], this blocks
+//! Publishes the edits of a handle as one operation. Except for `Fs::flush_then`, this blocks
 //! until the change is ordered.
 
 use std::{
@@ -139,11 +139,13 @@ pub struct FlushProbe {
 
 /// What happens to edits that could not be published.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnFailure {
+pub(crate) enum OnFailure {
     /// Keep them, so that the caller can retry.
     Keep,
     /// Drop them, because there will be no retry.
     Discard,
+    /// Drop them, but accept later ones: they are an append whose `write` fails, as in a log.
+    Skip,
 }
 
 impl Fs {
@@ -169,15 +171,6 @@ impl Fs {
             others: state.others_like(handle, file.flags).count(),
             emptied: edits.pending.is_emptied(),
         }))
-    }
-
-    /// Records that a descriptor of a handle is closed.
-    pub(crate) fn note_flush(&self, handle: u64) {
-        if let Ok(file) = self.open.file(handle)
-            && let Some(it) = file.file.state().handles.get_mut(&handle)
-        {
-            it.was_flushed = true;
-        }
     }
 
     /// Records that the last descriptor of a handle is closed.
@@ -223,8 +216,13 @@ impl Fs {
     /// # Errors
     /// Any error of the change; [`FsError::Removed`].
     pub fn flush(&self, handle: u64) -> Result<(), FsError> {
+        self.flush_or(handle, OnFailure::Discard)
+    }
+
+    /// The same, with another fate for edits that fail.
+    pub(crate) fn flush_or(&self, handle: u64, on_failure: OnFailure) -> Result<(), FsError> {
         match self.open.get(handle)? {
-            Handle::File(file) => self.publish(&file, OnFailure::Discard),
+            Handle::File(file) => self.publish(&file, on_failure),
             Handle::Virtual(..) | Handle::Directory(_) => Ok(()),
         }
     }
@@ -273,12 +271,17 @@ impl Fs {
         self.memory.observe(used);
     }
 
-    /// Like [`Self::flush`], but passes the result to `done` instead of blocking. Returns `done` if
+    /// Like [`Self::flush_or`], but passes the result to `done` instead of blocking. Returns `done` if
     /// it would have to wait for another publication of the file.
     ///
     /// # Errors
     /// `done` itself, not called.
-    pub fn flush_then(self: &Arc<Self>, handle: u64, done: FlushDone) -> Result<(), FlushDone> {
+    pub(crate) fn flush_then(
+        self: &Arc<Self>,
+        handle: u64,
+        on_failure: OnFailure,
+        done: FlushDone,
+    ) -> Result<(), FlushDone> {
         let handle = match self.open.get(handle) {
             Ok(Handle::File(handle)) => handle,
             Ok(Handle::Virtual(..) | Handle::Directory(_)) => {
@@ -306,6 +309,7 @@ impl Fs {
             fs: Arc::clone(self),
             handle,
             publication,
+            on_failure,
             done,
         };
         match begun {
@@ -466,7 +470,12 @@ impl Fs {
     }
 
     /// Ends a publication: its edits are applied, dropped, or pending again.
-    fn finish(&self, handle: &FileHandle, error: Option<&FsError>, on_failure: OnFailure) {
+    pub(super) fn finish(
+        &self,
+        handle: &FileHandle,
+        error: Option<&FsError>,
+        on_failure: OnFailure,
+    ) {
         let tree = self.snapshot();
         let mut state = handle.file.state();
         if error.is_none() && state.gone == Some(RemovedBy::ThisNode) {
@@ -484,6 +493,7 @@ impl Fs {
                     pending.extend(tree_len(&tree, handle), later);
                     edits.pending = pending;
                 }
+                (Some(_), None) if on_failure == OnFailure::Skip => {}
                 (Some(error), None) => state.refuse(handle.id, error),
             }
         }
@@ -500,6 +510,7 @@ struct Flush {
     fs: Arc<Fs>,
     handle: FileHandle,
     publication: Publication,
+    on_failure: OnFailure,
     done: FlushDone,
 }
 
@@ -518,7 +529,7 @@ impl Flush {
     }
 
     fn end(self, result: Result<(), FsError>) {
-        let result = self.fs.conclude(&self.handle, result, OnFailure::Discard);
+        let result = self.fs.conclude(&self.handle, result, self.on_failure);
         drop(self.publication);
         (self.done)(result);
     }

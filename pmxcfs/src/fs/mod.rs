@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! * reads use a published snapshot and never wait for a change;
-//! * a file is published with one operation per close or fsync, never in between;
+//! * a file is published with one operation per close or fsync. Only a shell's appends come in between (`redirection`);
 //! * writes that no close waits for are published before later ones (`leftovers`);
 //! * a tree is shown, to the kernel and to `pve2`, only when nothing that the kernel has cached can
 //!   contradict it (`known`, `observe`). That takes no lock in the kernel, so it never waits.
@@ -53,6 +53,7 @@ mod observe;
 mod open;
 mod pending_writes;
 mod perm;
+mod redirection;
 #[doc(hidden)]
 pub mod testing;
 mod virt;
@@ -69,6 +70,7 @@ pub use change::ChangeDone;
 pub(crate) use contest::{Contested, Halt};
 pub use error::FsError;
 pub use files::{OpenRequest, Opened};
+pub(crate) use flush::OnFailure;
 pub use flush::{FlushDone, FlushProbe};
 pub(crate) use gone::NAME_LIFETIME;
 pub use invalidations::{InodeBatch, Invalidation, InvalidationQueue, NameBatch};
@@ -78,6 +80,7 @@ pub use observe::{differences, differing_names};
 pub(crate) use open::Lookalike;
 pub use pending_writes::PendingWrites;
 pub use perm::{dir_mode, file_mode, is_private, is_script, link_mode};
+pub(crate) use redirection::Awaited;
 pub use virt::{StatusSource, Virtual, vmlist};
 
 use corosync_os::locks::Unpoisoned as _;

@@ -22,7 +22,10 @@ use std::{
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
 
-use super::{FsError, Virtual, directory::Directory, draft::Draft, pending_writes::PendingWrites};
+use super::{
+    FsError, Virtual, directory::Directory, draft::Draft, pending_writes::PendingWrites,
+    redirection::Redirection,
+};
 use crate::memdb::{Inode, TreeEntry};
 
 /// Which node removed an open file.
@@ -78,7 +81,10 @@ pub(super) struct Use {
     /// Whether the kernel has released it.
     pub(super) is_released: bool,
     /// The thread that opened it; 0 if unknown.
-    opener: u32,
+    pub(super) opener: u32,
+    /// The thread that has written last, or else that one.
+    pub(super) last_user: u32,
+    pub(super) redirection: Redirection,
     /// Where its last write ended. Its descriptors show that position, unless they seek.
     pub(super) position: u64,
 }
@@ -478,6 +484,7 @@ impl OpenFiles {
             flags,
             direct: is_direct.then_some(ino),
             opener: pid,
+            last_user: pid,
             ..Use::default()
         };
         let mut state = file.state();

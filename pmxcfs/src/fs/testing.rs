@@ -64,6 +64,7 @@ pub struct MemBackend {
     log: Mutex<Vec<Op>>,
     unlocks: Mutex<Vec<Bytes>>,
     syncs: AtomicU32,
+    rounds: AtomicU32,
     clock: AtomicU32,
     hook: Mutex<Option<Hook>>,
     me: Weak<Self>,
@@ -239,6 +240,11 @@ impl MemBackend {
         self.syncs.load(Ordering::Relaxed)
     }
 
+    /// Takes the number of rounds that were made without a change.
+    pub fn take_rounds(&self) -> u32 {
+        self.rounds.swap(0, Ordering::Relaxed)
+    }
+
     fn propose_at(&self, op: Op, place: Place) -> Result<u32, ProposeError> {
         self.writable()?;
         self.pass_gate()?;
@@ -396,6 +402,11 @@ impl Backend for MemBackend {
             return done(Err(OpError::Exists.into()));
         }
         self.submit_for(seen, op, done);
+    }
+
+    fn make_round(&self, done: Done) {
+        self.rounds.fetch_add(1, Ordering::Relaxed);
+        done(Ok(0));
     }
 
     fn catch_up(&self) {

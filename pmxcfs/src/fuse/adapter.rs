@@ -27,7 +27,10 @@ use super::{
 use crate::{
     clock,
     dcdb::Caller,
-    fs::{Attr, Fs, FsError, Halt, OpenRequest, Opened, SetAttr, TimeChange},
+    fs::{
+        Attr, Awaited, FlushDone, Fs, FsError, Halt, OnFailure, OpenRequest, Opened, SetAttr,
+        TimeChange,
+    },
     memdb::MAX_FILE_SIZE,
     metrics::METRICS,
 };
@@ -79,11 +82,7 @@ impl Adapter {
 
     /// Like [`Self::serve`], for requests that may change a file: `from` is named as the author.
     fn serve_author(&self, from: &Request, request: impl FnOnce()) {
-        let caller = from.uid().map(|uid| Caller {
-            uid,
-            pid: from.pid(),
-        });
-        self.serve(|| Caller::serve(caller, request));
+        self.serve(|| Caller::serve(caller(from), request));
     }
 
     fn schedule(&self, request: impl FnOnce(), has_reply: bool) {
@@ -156,10 +155,15 @@ impl Adapter {
     }
 
     /// Returns a callback that replies when a change is done.
-    fn changed(&self, reply: ReplyEmpty) -> Box<dyn FnOnce(Result<(), FsError>) + Send> {
+    fn changed(&self, reply: ReplyEmpty) -> FlushDone {
+        self.counted(move |result| reply::empty(reply, result))
+    }
+
+    /// Counts a change as under way until `answer` is called.
+    fn counted(&self, answer: impl FnOnce(Result<(), FsError>) + Send + 'static) -> FlushDone {
         let (start, under_way) = (clock::monotonic(), self.blocking.call());
         Box::new(move |result| {
-            reply::empty(reply, result);
+            answer(result);
             METRICS.changes.record(clock::monotonic() - start);
             drop(under_way);
         })
@@ -181,12 +185,35 @@ impl Adapter {
     fn close(&self, handle: u64, pid: u32, reply: ReplyEmpty) {
         match self.copies.is_last(&self.fs, handle, pid) {
             Ok(true) => self.fs.note_closed(handle),
+            Ok(false) if self.fs.has_shell_appends(handle) => {}
             result => return reply::empty(reply, result.map(drop)),
         }
-        let answer = self.changed(reply);
-        if let Err(answer) = self.fs.flush_then(handle, answer) {
+        self.publish(handle, OnFailure::Discard, self.changed(reply));
+    }
+
+    /// Publishes the edits of a handle; on a separate thread if they have to wait for others.
+    fn publish(&self, handle: u64, on_failure: OnFailure, done: FlushDone) {
+        if let Err(done) = self.fs.flush_then(handle, on_failure, done) {
             let fs = Arc::clone(&self.fs);
-            self.blocking.run(move || answer(fs.flush(handle)));
+            self.blocking
+                .run(move || done(fs.flush_or(handle, on_failure)));
+        }
+    }
+
+    /// Answers a `write` call whose data a handle has taken.
+    fn written(&self, from: &Request, handle: u64, count: u32, reply: ReplyWrite) {
+        let Some(awaited) = self.fs.awaited_by_write(handle) else {
+            return reply.written(count);
+        };
+        let done = self.counted(move |result| match result {
+            Ok(()) => reply.written(count),
+            Err(error) => reply.error(reply::errno(&error)),
+        });
+        match awaited {
+            Awaited::Round => self.fs.await_round(handle, done),
+            Awaited::Publication => {
+                Caller::serve(caller(from), || self.publish(handle, OnFailure::Skip, done));
+            }
         }
     }
 
@@ -200,10 +227,7 @@ impl Adapter {
             fs.close(handle, published);
             answer(Ok(()));
         };
-        if let Err(close) = self.fs.flush_then(handle, Box::new(close)) {
-            let fs = Arc::clone(&self.fs);
-            self.blocking.run(move || close(fs.flush(handle)));
-        }
+        self.publish(handle, OnFailure::Discard, Box::new(close));
     }
 }
 
@@ -477,10 +501,10 @@ impl Filesystem for Adapter {
                 self.fs.note_mapped(handle.0);
                 reply.written(written);
             }
-            Ok(written) => reply.written(written),
+            Ok(written) => self.written(request, handle.0, written, reply),
             Err(error) => reply.error(reply::errno(&error)),
         };
-        // It only fills the buffer of its handle, so a node without its lease need not ask the others for each block.
+        // It reads nothing from the tree, so a node without its lease need not ask the others for each block.
         self.schedule(request, true);
     }
 
@@ -592,6 +616,11 @@ impl Filesystem for Adapter {
     ) {
         self.serve(|| reply.error(Errno::ENOSYS));
     }
+}
+
+fn caller(from: &Request) -> Option<Caller> {
+    let pid = from.pid();
+    from.uid().map(|uid| Caller { uid, pid })
 }
 
 /// Truncates a time to seconds modulo 2^32.

@@ -80,7 +80,7 @@ impl Copies {
 
     /// Whether the thread `pid` has closed the last descriptor of a handle with edits.
     pub(super) fn is_last(&self, fs: &Fs, handle: u64, pid: u32) -> Result<bool, FsError> {
-        fs.note_flush(handle);
+        fs.note_flush(handle, pid);
         for _ in 0..SEARCHES_MAX {
             let (newest, numbers) = (fs.newest_writer(handle), fs.shown_as(handle));
             let Some(probe) = fs.flush_probe(handle)? else {

@@ -12,7 +12,7 @@
 //! that do block (fsync, setting a time or length by path, a close during another close of the
 //! file, a call that waits for the readers of an old version) run on separate threads.
 //! Notifications are sent by threads that serve no requests: one for
-//! inodes, which never waits for a change, and others for names, which may wait for a directory in
+//! inodes, which waits for a change only at a page that a shell is writing, and others for names, which may wait for a directory in
 //! which a change of this node is in progress.
 
 mod abort;

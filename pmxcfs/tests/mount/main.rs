@@ -8,6 +8,7 @@ mod callers;
 #[path = "../common/mod.rs"]
 mod common;
 mod cost;
+mod shells;
 mod tools;
 
 skip::report_as_ignored!();

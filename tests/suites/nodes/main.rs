@@ -38,6 +38,7 @@ mod recipes;
 mod replacement;
 mod replay;
 mod returning;
+mod shells;
 mod sick;
 mod slow;
 mod stack;

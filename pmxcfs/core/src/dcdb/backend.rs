@@ -183,6 +183,12 @@ pub trait Backend: Send + Sync + 'static {
         self.submit_for(seen, op, done);
     }
 
+    /// Calls `done` once a message has gone round the cluster, or with the error that a change would have got. Changes
+    /// nothing, and never blocks.
+    fn make_round(&self, done: Done) {
+        done(Ok(0));
+    }
+
     /// Returns at once while this node holds a read lease. Otherwise waits until the node has caught up; if that takes
     /// too long, gives up and leaves the node read-only. To be called before a read is answered.
     fn catch_up(&self) {}

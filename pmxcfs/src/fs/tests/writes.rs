@@ -92,7 +92,8 @@ fn edit_keeps_what_another_node_writes_between_its_writes() {
         }
         backend.remote_first(op::write_at("f", 2, "X", false));
         if by_flush {
-            wait(|done| assert!(fs.flush_then(file.handle, done).is_ok())).unwrap();
+            wait(|done| assert!(fs.flush_then(file.handle, OnFailure::Discard, done).is_ok()))
+                .unwrap();
         } else {
             fs.fsync(file.handle).unwrap();
         }
@@ -407,7 +408,8 @@ fn append_follows_text_of_replaced_tree() {
         fs.write(file.handle, 0, b"more\n", true, 0).unwrap();
         backend.replace_first(op::put("log", "a longer text\n"));
         if by_flush {
-            wait(|done| assert!(fs.flush_then(file.handle, done).is_ok())).unwrap();
+            wait(|done| assert!(fs.flush_then(file.handle, OnFailure::Discard, done).is_ok()))
+                .unwrap();
         } else {
             fs.fsync(file.handle).unwrap();
         }
