@@ -14,6 +14,7 @@ use super::{
     draft::changes_nothing,
     ino_of,
     known::{Known, Retired},
+    open::OpenFile,
     perm::{dir_mode, link_mode},
 };
 use crate::memdb::{
@@ -85,6 +86,8 @@ pub struct SetAttr {
     pub pid: u32,
     /// Whether the process will set another mode right after this one.
     pub is_passing: bool,
+    /// Whether the process is a program that copies files with their modes and owners.
+    pub is_copying: bool,
 }
 
 /// Statistics of the whole file system.
@@ -164,7 +167,7 @@ impl Fs {
     pub fn setattr(&self, ino: u64, handle: Option<u64>, set: &SetAttr) -> Result<Attr, FsError> {
         let now = self.getattr(ino)?;
         let node = self.node_to_change(ino, set.size.is_some())?;
-        self.check_owner(set, &now)?;
+        self.check_owner(node, set, &now)?;
         if let Some(mode) = set.mode {
             self.set_mode(node, &now, mode, set)?;
         }
@@ -310,20 +313,37 @@ impl Fs {
         }
     }
 
-    fn check_owner(&self, set: &SetAttr, now: &Attr) -> Result<(), FsError> {
+    /// Whether a mode or owner merely comes along with the content, so that nobody relies on its effect.
+    fn is_incidental(&self, node: Node, set: &SetAttr) -> bool {
+        let Node::Entry(inode) = node else {
+            return false;
+        };
+        let is_writing = |open: Arc<OpenFile>| {
+            let mut state = open.state();
+            let handle = state.draft().map(|draft| draft.handle);
+            let used = handle.and_then(|handle| state.handles.get(&handle));
+            used.is_some_and(|it| it.opener == set.pid && !it.is_closed && !it.is_released)
+        };
+        set.is_copying || self.open.find(inode).is_some_and(is_writing)
+    }
+
+    fn check_owner(&self, node: Node, set: &SetAttr, now: &Attr) -> Result<(), FsError> {
         let uid_ok = set.uid.is_none_or(|uid| uid == 0);
-        // Files that are copied or unpacked belong to root's group. Accepting that exposes nothing.
-        let gid_ok = set
-            .gid
-            .is_none_or(|gid| [now.gid, self.gid, 0].contains(&gid));
+        let would_lose_readers = now.mode & 0o044 == 0o040;
+        let gid_ok = set.gid.is_none_or(|gid| match gid {
+            _ if gid == now.gid => true,
+            0 => !would_lose_readers || self.is_incidental(node, set),
+            // The C daemon accepts its group on every path.
+            _ => gid == self.gid,
+        });
         if uid_ok && gid_ok {
             return Ok(());
         }
         Err(FsError::NotPermitted)
     }
 
-    /// Accepts a mode that has no effect, or a more private one while no other node has the content
-    /// of the file.
+    /// Accepts a mode that promises nothing which the path does not give, or a more private one while no
+    /// other node has the content of the file.
     fn set_mode(&self, node: Node, now: &Attr, mode: u32, set: &SetAttr) -> Result<(), FsError> {
         // The kernel includes the file type.
         let mode = mode & 0o7777;
@@ -332,12 +352,16 @@ impl Fs {
             Node::Virtual(_) => (Inode::ROOT, Vec::new()),
             Node::Entry(inode) => (inode, tree.path_of(inode).unwrap_or_default()),
         };
-        let changes_nothing = changes_nothing(
-            &self.access.rules(),
-            &path,
-            now.kind == Kind::Directory,
-            mode,
-        );
+        let root = tree.root_entry();
+        let entry = tree.get(inode).map_or(&root, |entry| &**entry);
+        let is_noted = self.reserved.has(entry, set.pid);
+        let (rules, is_dir) = (self.access.rules(), now.kind == Kind::Directory);
+        let adds_execution =
+            !is_dir && mode & 0o111 & !u32::from(rules.grant(&path, false).mode) != 0;
+        if adds_execution && !is_noted && !self.is_incidental(node, set) {
+            return Err(FsError::NotPermitted);
+        }
+        let changes_nothing = changes_nothing(&rules, &path, is_dir, mode);
         if let Some(open) = self.open.find(inode)
             && let Some(draft) = open.state().draft()
             && (changes_nothing || !draft.is_finished)
@@ -350,9 +374,6 @@ impl Fs {
         if changes_nothing {
             return Ok(());
         }
-        let root = tree.root_entry();
-        let entry = tree.get(inode).map_or(&root, |entry| &**entry);
-        let is_noted = self.reserved.has(entry, set.pid);
         match now.kind {
             Kind::Directory if set.is_passing && !is_noted => {
                 // Only once: any mode set after this one is meant to last.
@@ -429,7 +450,7 @@ impl Fs {
     /// truncated as well.
     fn truncate_path(&self, inode: Inode, size: usize) -> Result<(), FsError> {
         let open = self.open.find(inode);
-        let _alone = open.as_ref().map(super::open::OpenFile::begin_publication);
+        let _alone = open.as_ref().map(OpenFile::begin_publication);
         let tree = self.snapshot();
         let entry = tree.get(inode).ok_or(FsError::Stale)?;
         if entry.is_dir() {

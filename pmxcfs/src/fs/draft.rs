@@ -5,7 +5,9 @@
 //! it the mode of the old file, and rename it.
 //!
 //! * A mode that would take access from nobody to whom the path grants it is accepted and has no
-//!   effect.
+//!   effect. If it adds execute bits, it has to come along with the content: from a program that
+//!   copies files, or from the thread that is writing the file. So does root's group, if the
+//!   present one would lose its access.
 //! * Until it is published, new content exists on this node only. So until then, the file can really
 //!   be private here, and its mode shows that.
 //! * Any other mode is rejected: the caller would believe that a secret is protected when it is not.

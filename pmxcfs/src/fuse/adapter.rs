@@ -48,6 +48,15 @@ const CAPABILITIES: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC
 /// Maximum name length reported by `statfs`, unchanged for compatibility.
 const NAME_MAX_SHOWN: u32 = 256;
 
+/// Programs that copy files with their modes and owners. They also set those of files that they have closed or
+/// skipped, with the same requests as `chmod` and `chgrp`, so only their names tell them apart.
+const COPYING: [&str; 9] = [
+    "cp", "mv", "rsync", "tar", "cpio", "unzip", "7z", "borg", "restic",
+];
+
+/// Those that remove permissions of a directory before they change its owner, and set the final ones right afterwards.
+const PASSING: [&str; 2] = ["cp", "mv"];
+
 /// Serves the requests of one mount.
 #[derive(Debug)]
 pub(super) struct Adapter {
@@ -315,6 +324,9 @@ impl Filesystem for Adapter {
     ) {
         self.serve_author(request, || {
             let pid = request.pid();
+            let program = mode.or(gid).map(|_| descriptors::program(pid));
+            let is_among =
+                |names: &[&str]| program.as_deref().is_some_and(|it| names.contains(&it));
             let set = SetAttr {
                 mode,
                 uid,
@@ -323,8 +335,8 @@ impl Filesystem for Adapter {
                 atime: atime.map(time_change),
                 mtime: mtime.map(time_change),
                 pid,
-                is_passing: mode.is_some_and(|mode| mode & 0o7777 == 0o700)
-                    && descriptors::is_copying(pid),
+                is_passing: mode.is_some_and(|mode| mode & 0o7777 == 0o700) && is_among(&PASSING),
+                is_copying: is_among(&COPYING),
             };
             self.set_attr(ino.0, handle.map(|handle| handle.0), set, reply);
         });

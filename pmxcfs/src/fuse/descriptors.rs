@@ -333,11 +333,10 @@ fn is_mount_of(mount: &str, pid: u32, device: &str) -> io::Result<bool> {
     Ok(!mounts.iter().any(|it| it.device == device))
 }
 
-/// Whether a process is a common program that copies files. Such programs remove permissions of a
-/// directory before they change its owner, and set the final ones right afterwards.
-pub(super) fn is_copying(pid: u32) -> bool {
-    let name = fs::read(of(pid, "comm"));
-    name.is_ok_and(|name| matches!(&name[..], b"cp\n" | b"mv\n"))
+/// The name of the program of a thread; empty if that is unknown.
+pub(super) fn program(pid: u32) -> String {
+    let name = fs::read_to_string(of(pid, "comm")).unwrap_or_default();
+    name.trim_end().to_owned()
 }
 
 /// Whether a thread is ready to run, or waits for something brief in the kernel; true if that is unknown.

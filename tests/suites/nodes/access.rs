@@ -559,3 +559,41 @@ fn older_daemon_is_named_and_opens_nothing_on_other_nodes() {
     cluster.start_pmxcfs(1, &[]).unwrap();
     assert!(!can(cluster.lab.host(1), WEB, "cat /etc/pve/db/key"));
 }
+
+#[test]
+fn chmod_and_chgrp_fail_if_they_would_have_no_effect_but_copies_work() {
+    let (lab, _daemon) = or_skip!(standalone());
+    let host = lab.host(1);
+    sh_on(
+        host,
+        "echo app:x:4000: >> /etc/group; pmxcfs access set app app 0640
+         mkdir -p /run/from/sub /etc/pve/usual; cd /run/from; echo job > sub/job; echo text > text; touch empty
+         chmod 755 . sub sub/job empty; chmod 644 text; tar cf ../from.tar .",
+    );
+    for dir in ["/etc/pve/usual", "/etc/pve/app"] {
+        let copies = [
+            "cp -a /run/from/. .",
+            "rsync -a /run/from/ .",
+            "rsync -ac /run/from/ .",
+            "tar xf /run/from.tar",
+        ];
+        for copy in copies {
+            let script = format!("cd {dir}; rm -rf *; {copy}; {copy}; diff -r /run/from .");
+            assert_eq!(sh_on(host, &format!("exec 2>&1; {script}")), "");
+        }
+        sh_on(
+            host,
+            &format!("cd {dir}; chmod 640 text sub; chown root:www-data text sub"),
+        );
+        for command in [
+            "chmod +x text",
+            "chmod u+x text",
+            "chgrp root text",
+            "chown root:root text",
+            "install -m 755 /run/from/text new",
+        ] {
+            let said = refusal(host, &format!("cd {dir} && {command}"));
+            assert_contains(&said, "Operation not permitted");
+        }
+    }
+}

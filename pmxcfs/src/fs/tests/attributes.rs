@@ -24,6 +24,8 @@ fn setattr_accepts_only_current_values() {
         ("f", 0o640, true),
         ("f", 0o644, true),
         ("f", 0o600, false),
+        ("f", 0o740, false),
+        ("f", 0o751, false),
         ("f", 0o4640, false),
         ("d", 0o755, true),
         ("d", 0o640, true),
@@ -42,7 +44,13 @@ fn setattr_accepts_only_current_values() {
         ..SetAttr::default()
     };
     assert!(try_set("f", &owner(Some(0), Some(GID))));
-    assert!(try_set("f", &owner(Some(0), Some(0))));
+    assert!(!try_set("f", &owner(Some(0), Some(0))));
+    for without_readers_of_the_group_alone in ["d", "priv"] {
+        assert!(try_set(
+            without_readers_of_the_group_alone,
+            &owner(None, Some(0))
+        ));
+    }
     assert!(!try_set("f", &owner(None, Some(1))));
     assert!(!try_set("f", &owner(Some(1), None)));
     let same = fs.getattr(ino(&fs, "f")).unwrap().mtime;

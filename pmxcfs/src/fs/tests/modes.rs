@@ -30,7 +30,8 @@ fn new_file_is_private_until_published() {
     let (_, fs) = setup();
     let file = create(&fs, "f");
     let f = ino(&fs, "f");
-    assert_eq!(set_mode(&fs, f, 0o700, 1), Ok(0o600));
+    assert_eq!(set_mode(&fs, f, 0o700, 1), Err(FsError::NotPermitted));
+    assert_eq!(set_mode(&fs, f, 0o700, 0), Ok(0o600));
     write(&fs, file, 0, b"secret");
     assert_eq!(set_mode(&fs, f, 0o600, 1), Ok(0o600));
     assert!(!fs.getattr(f).unwrap().lasting);

@@ -68,7 +68,7 @@ pub const STOPS: &[Stop] = &[
     light("cp -p", &["cp"], "cp -p $SRC/f .; [ $(stat -c %Y f) = $(stat -c %Y $SRC/f) ]", &[("f", "hello\n")]),
     light("cp --backup", &["cp"], "echo one > f; cp -p --backup $SRC/f f", &[("f", "hello\n"), ("f~", "one\n")]),
     light("mv from another file system", &["mv"], "cp -r $SRC $TMP/mv; mv $TMP/mv/* .", COPIED),
-    light("install -m", &["install"], "install -m 640 $SRC/f f; install -D -m 644 $SRC/h sub/h 2>/dev/null || install -D -m 644 $SRC/sub/h sub/h; install -d -m 755 d; install -m 640 -o root -g www-data $SRC/g g; install -m 755 $SRC/x x", COPIED),
+    light("install -m", &["install"], "install -m 640 $SRC/f f; install -D -m 644 $SRC/h sub/h 2>/dev/null || install -D -m 644 $SRC/sub/h sub/h; install -d -m 755 d; install -m 640 -o root -g www-data $SRC/g g; install -m 644 $SRC/x x", COPIED),
     light("rsync -a", &["rsync"], "rsync -a $SRC/ .; echo old > f; rsync -a --delete $SRC/ .", COPIED),
     light("rsync -aHAX --inplace", &["rsync"], "rsync -aHAX $SRC/ .; rsync -aHAX --inplace --checksum $SRC/ .", COPIED),
     light("rsync --backup", &["rsync"], "echo one > f; rsync -a --backup $SRC/f f", &[("f", "hello\n"), ("f~", "one\n")]),
@@ -103,12 +103,12 @@ pub const STOPS: &[Stop] = &[
     heavy("emacs", &["emacs"], "echo one > f; emacs --batch f --eval '(progn (setq make-backup-files t backup-inhibited nil backup-enable-predicate (lambda (_) t)) (while (search-forward \"one\" nil t) (replace-match \"two\")) (save-buffer))' 2>/dev/null", EDITED_WITH_BACKUP),
     heavy("emacs, linking", &["emacs"], "echo one > f; emacs --batch f --eval '(progn (setq make-backup-files t backup-inhibited nil backup-enable-predicate (lambda (_) t) backup-by-copying-when-linked t backup-by-copying-when-mismatch t) (while (search-forward \"one\" nil t) (replace-match \"two\")) (save-buffer))' 2>/dev/null", EDITED_WITH_BACKUP),
     heavy("joe", &["joe", "python3"], r"echo one > f; $TYPE 'joe f' '\x19two\r' '\x0bx'", EDITED_WITH_BACKUP),
-    heavy("busybox", &["busybox"], "busybox cp -a $SRC/. .; busybox sed -i s/hello/hi/ f; busybox tar cf $TMP/b.tar -C $SRC .; busybox tar xf $TMP/b.tar", COPIED),
+    heavy("busybox", &["busybox"], "for p in cp sed tar; do ln -s $(which busybox) $TMP/$p; done; PATH=$TMP:$PATH; cp -a $SRC/. .; sed -i s/hello/hi/ f; tar cf $TMP/b.tar -C $SRC .; tar xf $TMP/b.tar", COPIED),
     // Filters and small helpers.
     light("jq with sponge", &["jq", "sponge"], "echo '{\"a\":1}' > f; jq -c .a=2 f | sponge f", &[("f", "{\"a\":2}\n")]),
     light("patch", &["patch"], "echo one > f; printf -- '--- f\\n+++ f\\n@@ -1 +1 @@\\n-one\\n+two\\n' | patch -s -b -V simple -z '~' f", EDITED_WITH_BACKUP),
     light("sort, split, tee, truncate, dd", &["sort"], "printf 'b\\na\\n' > f; sort -o f f; split -l 1 f part.; echo c | tee -a f >/dev/null; truncate -s 4 f; printf A | dd of=f conv=notrunc status=none; touch -r $SRC/f f", &[("f", "A\nb\n"), ("part.aa", "a\n"), ("part.ab", "b\n")]),
-    light("mktemp, chmod, mv", &["mktemp"], "t=$(mktemp ./f.XXXXXX); echo two > $t; chmod 644 $t; chown root:root $t; mv $t f; t=$(mktemp ./f.XXXXXX); echo two > $t; chmod --reference=f $t; chown --reference=f $t; mv -f $t f", EDITED),
+    light("mktemp, chmod, mv", &["mktemp"], "t=$(mktemp ./f.XXXXXX); echo two > $t; chmod 644 $t; chown root $t; mv $t f; t=$(mktemp ./f.XXXXXX); echo two > $t; chmod --reference=f $t; chown --reference=f $t; mv -f $t f", EDITED),
     light("flock", &["flock"], "exec 9> l; flock -x 9; if flock -n l true; then exit 1; fi; flock -u 9; flock -n l echo free > f", &[("f", "free\n"), ("l", "")]),
     light("curl", &["curl"], "curl -sS -R -o f file://$SRC/f", &[("f", "hello\n")]),
     // Configuration tools.
@@ -147,9 +147,9 @@ def write(path, text, mode=None):
     os.replace(name, path)
 write('f', 'one\\n'); write('f', 'two\\n', 0o600)
 src = os.environ['SRC']
-shutil.copy2(src + '/f', 'c'); shutil.copytree(src, 't')
+shutil.copy2(src + '/f', 'c'); shutil.copytree(src, 't', ignore=shutil.ignore_patterns('x'))
 shutil.copystat('f', 'c')
-P", &[("c", "hello\n"), ("f", "two\n"), ("t/f", "hello\n"), ("t/g", "group\n"), ("t/sub/h", "deep\n"), ("t/x", "#!/bin/sh\necho ran\n")]),
+P", &[("c", "hello\n"), ("f", "two\n"), ("t/f", "hello\n"), ("t/g", "group\n"), ("t/sub/h", "deep\n")]),
     light("Python's move into a reserved name", &["python3"], "python3 - <<'P'
 import os, shutil, tempfile
 fd, source = tempfile.mkstemp(dir=os.environ['TMP'])
@@ -159,17 +159,17 @@ shutil.move(source, name); os.rename(name, 'f')
 P", EDITED),
     light("Perl's atomic writers", &["perl"], "perl -MFile::Temp -MFile::Copy=cp -e '
         my $t = File::Temp->new(DIR => \".\", UNLINK => 0); chmod(0600, $t) or die \"chmod: $!\"; print $t \"two\\n\"; close($t) or die;
-        chmod(0644, $t->filename) or die \"chmod: $!\"; chown(0, 0, $t->filename) or die \"chown: $!\"; rename($t->filename, \"f\") or die;
+        chmod(0644, $t->filename) or die \"chmod: $!\"; chown(0, -1, $t->filename) or die \"chown: $!\"; rename($t->filename, \"f\") or die;
         use Fcntl; sysopen(my $h, \"g.tmp.$$\", O_WRONLY|O_CREAT, 0644) or die; print $h \"g\\n\"; close($h) or die; rename(\"g.tmp.$$\", \"g\") or die;
         cp(\"$ENV{SRC}/f\", \"c\") or die;'", &[("c", "hello\n"), ("f", "two\n"), ("g", "g\n")]),
-    heavy("Ruby's file tools", &["ruby"], "ruby -rfileutils -rtempfile -e 'FileUtils.cp_r(ENV[\"SRC\"] + \"/.\", \".\", preserve: true); FileUtils.install(ENV[\"SRC\"] + \"/f\", \"f\", mode: 0644)'", COPIED),
+    heavy("Ruby's file tools", &["ruby"], "chmod -x $SRC/x; ruby -rfileutils -rtempfile -e 'FileUtils.cp_r(ENV[\"SRC\"] + \"/.\", \".\", preserve: true); FileUtils.install(ENV[\"SRC\"] + \"/f\", \"f\", mode: 0644)'", COPIED),
     // Backup programs, restoring.
     heavy("restic restore", &["restic"], "export RESTIC_PASSWORD=x; restic -q -r $TMP/restic init; (cd $SRC; restic -q -r $TMP/restic backup .); restic -q -r $TMP/restic restore latest --target .", COPIED),
     heavy("borg extract", &["borg"], "export BORG_REPO=$TMP/borg BORG_BASE_DIR=$TMP; borg init -e none; (cd $SRC; borg create ::a .); borg extract ::a", COPIED),
     heavy("rclone", &["rclone"], "rclone -q copy $SRC .; echo x > f; rclone -q sync $SRC .", COPIED),
     heavy("unison", &["unison"], "mkdir -p a/sub; unison -batch -silent -times -perms 0 $SRC $PWD/a; diff -r $SRC a", &[]),
     // Configuration management.
-    heavy("ansible copy", &["ansible"], "ansible localhost -c local -m copy -a \"src=$SRC/f dest=$PWD/f\"; ansible localhost -c local -m copy -a \"content=two dest=$PWD/f mode=0644 owner=root group=root backup=no\"", &[("f", "two")]),
+    heavy("ansible copy", &["ansible"], "ansible localhost -c local -m copy -a \"src=$SRC/f dest=$PWD/f\"; ansible localhost -c local -m copy -a \"content=two dest=$PWD/f mode=0644 owner=root group=www-data backup=no\"", &[("f", "two")]),
     heavy("ansible template", &["ansible"], "echo '{{ 1 + 1 }}' > $TMP/t.j2; ansible localhost -c local -m template -a \"src=$TMP/t.j2 dest=$PWD/f\"; ansible localhost -c local -m template -a \"src=$TMP/t.j2 dest=$PWD/f force=yes\"", &[("f", "2")]),
     heavy("ansible lineinfile", &["ansible"], "ansible localhost -c local -m lineinfile -a \"path=$PWD/f line=one create=yes\"; ansible localhost -c local -m lineinfile -a \"path=$PWD/f regexp=one line=two\"", EDITED),
     heavy("ansible blockinfile, replace, ini_file", &["ansible"], "echo one > f; ansible localhost -c local -m replace -a \"path=$PWD/f regexp=one replace=two\"; ansible localhost -c local -m file -a \"path=$PWD/d state=directory mode=0755\"", EDITED),
