@@ -145,8 +145,7 @@ fn returned_keys(host: &Host) -> Option<Finding> {
     let keys = named(&returned, &fingerprints(&own))?;
     Some(Check::new(CHECK, "/root/.ssh/authorized_keys").warn(
         format!(
-            "it was replaced by a file without this node's key, which revokes nothing, so these \
-             keys are back: {keys}"
+            "it was deleted or overwritten, which has revoked nothing, so these keys are back: {keys}"
         ),
         format!(
             "{REVOKE}; to keep them, run {}",

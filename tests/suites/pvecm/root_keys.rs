@@ -197,7 +197,7 @@ impl Keys {
         self.run(id, &format!("{script} 2>&1"))
     }
 
-    /// Provisioning replaces root's file, the admin revokes what it lacks, and restores an earlier version.
+    /// Root's file is deleted, provisioning writes one that lacks a key, and the admin restores an earlier version.
     fn replace_and_restore(&mut self) {
         let name = self.add(1, SHARED);
         self.settle(&ALL);
@@ -209,7 +209,7 @@ impl Keys {
             .split_whitespace()
             .next()
             .unwrap();
-        self.run(2, &format!("sed -i -e '/ root@/d' -e '/ {name}$/d' {OWN}"));
+        self.run(2, &format!("rm {OWN}"));
         let log = format!("{LOGS}/pvecm-ssh-keys.log");
         await_text(
             &self.nodes,
@@ -218,8 +218,13 @@ impl Keys {
             &format!("({name}); to revoke a key"),
         );
         assert_contains(&remedy(&self.nodes, 2, &format!("({name})")), SHARED);
-        self.revoke(3, SHARED, &name);
         self.settle(&ALL);
+        self.run(2, &format!("sed -i -e '/ root@/d' -e '/ {name}$/d' {OWN}"));
+        self.valid.remove(&name);
+        self.settle(&ALL);
+        for id in ALL {
+            await_text(&self.nodes, &ALL, OWN, &format!(" root@n{id}"));
+        }
         let found = format!("{:?}", findings(&self.nodes, 2).unwrap());
         assert!(!found.contains(&name), "{found}");
 

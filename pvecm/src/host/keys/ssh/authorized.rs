@@ -48,7 +48,8 @@ fn offer(host: &Host, found: &KeyFiles) -> CommandResult<Offer> {
         offer.edited = found.update(&offer.edited).own;
     }
     let own = own_key(host)?;
-    offer.of_members = extended(own.as_deref().unwrap_or_default(), &lines_of_members(host)?);
+    offer.of_members =
+        lines_of_members(host, own.as_deref().unwrap_or_default(), &found.present())?;
     if own.is_some() {
         let earlier = fingerprints(&recorded(host, host.name.as_str())?);
         offer.retired = &earlier - &fingerprints(&offer.of_members);

@@ -33,7 +33,7 @@ pub(super) fn record_path(paths: &Paths) -> PathBuf {
     paths.database("authorized_keys.seen")
 }
 
-/// The keys that came back when root's file was last replaced, for `doctor`.
+/// The keys that came back when root's file was last deleted or emptied, for `doctor`.
 pub(crate) fn returned_path(paths: &Paths) -> PathBuf {
     paths.database("authorized_keys.returned")
 }
@@ -97,7 +97,7 @@ pub(super) struct Update {
     withdrawn: Keys,
     /// Keys that were added to root's file here, and revoked by the cluster since.
     outdated: Keys,
-    /// If root's file was replaced: the keys that it lacked.
+    /// If root's file was deleted or emptied: the keys that come back.
     returned: Option<Keys>,
 }
 
@@ -259,15 +259,14 @@ impl KeyFiles {
             .collect()
     }
 
-    /// Whether root's file was deleted or overwritten, as tools for provisioning do. That must not lock everybody else
-    /// out of all nodes. The sign is that it has lost this node's key; if it did not have that, all of several keys.
-    fn is_replaced(&self, had: &Keys, has: &Keys) -> bool {
-        let (had, own) = (had - &self.memory.withdrawn, had & &self.own_key);
-        match &self.own {
-            None => !self.record().is_empty(),
-            Some(_) if own.is_empty() => had.len() > 1 && has.is_disjoint(&had),
-            Some(_) => has.is_disjoint(&own),
+    /// Whether root's file was deleted or emptied, which must not lock everybody out of all nodes. A file with any key is
+    /// meant as it is, and so is one from which an admin has deleted the only key.
+    fn is_wiped(&self, had: &Keys, has: &Keys) -> bool {
+        if self.own.is_none() {
+            return !self.record().is_empty();
         }
+        let has_had_more = (had - &self.memory.withdrawn).len() > 1;
+        has.is_empty() && (has_had_more || !had.is_disjoint(&self.own_key))
     }
 
     /// Applies the edits of this node to a text of the cluster's file.
@@ -283,9 +282,9 @@ impl KeyFiles {
         let seen = without(list, |it| self.tree == Tree::ReadOnly && is_of_old_tree(it));
         let listed = fingerprints(&seen);
 
-        let is_replaced = self.is_replaced(&had, &has);
+        let is_wiped = self.is_wiped(&had, &has);
         let mut withdrawn = &self.memory.withdrawn - &has;
-        let ours = if is_replaced {
+        let ours = if is_wiped {
             extended(record, own)
         } else {
             withdrawn.extend(&had - &has);
@@ -304,7 +303,7 @@ impl KeyFiles {
         let own = combined(record, &seen, &ours);
         let own = without(&own, |it| gone.contains(&it.key.fingerprint()));
         Update {
-            returned: is_replaced.then(|| &(&fingerprints(&own) & &had) - &has),
+            returned: is_wiped.then(|| &(&fingerprints(&own) & &had) - &has),
             own,
             seen,
             withdrawn,
@@ -452,8 +451,8 @@ impl KeyFiles {
         };
         if update.returned.is_some() {
             changes.notice(&format!(
-                "warning: /root/.ssh/authorized_keys was replaced by a file without this node's \
-                 key, which revokes nothing, so these keys are back: {names}; {REVOKE}"
+                "warning: /root/.ssh/authorized_keys was deleted or had no key, \
+                 which revokes nothing, so these keys are back: {names}; {REVOKE}"
             ));
         }
         let kept = without(&text, |it| !keys.contains(&it.key.fingerprint()));

@@ -11,7 +11,7 @@ use super::edits::{extended, without};
 use super::hosts::{self, names_of, pinned, shared};
 use super::keys::{Entry, Key, Keys, entries, exceeding, fingerprints, lines, lost, named};
 use super::list::{Decision, Offer, until_written};
-use super::nodes::{ever_recorded, members, recorded};
+use super::nodes::{ever_recorded, is_by_comment, members, recorded};
 use super::{FORMER_KEYS, PINS, ROOT_KEYS, removed, root};
 use crate::cluster::value::NodeName;
 use crate::error::CommandResult;
@@ -258,16 +258,6 @@ fn pins_of_others(host: &Host, node: &str) -> CommandResult<BTreeSet<Key>> {
         keys.extend(pinned(host, other)?);
     }
     Ok(keys)
-}
-
-/// Whether a comment is `root@NODE`, with or without a domain.
-fn is_by_comment(comment: &[u8], node: &str) -> bool {
-    let comment = String::from_utf8_lossy(comment);
-    let Some((user, host)) = comment.trim().split_once('@') else {
-        return false;
-    };
-    let label = host.split('.').next().unwrap_or_default();
-    user == "root" && label.eq_ignore_ascii_case(node)
 }
 
 /// Last known address of a node, unless another node uses it now.

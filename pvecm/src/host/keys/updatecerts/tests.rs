@@ -265,12 +265,13 @@ fn copies_follow_changes_on_either_side() {
     fs::write(hosts[0].paths.pve("priv/authorized_keys"), &roots).unwrap();
     set_copy(&hosts[1], &format!("{roots}{ann}{bob}"));
     assert_everywhere(format!("{roots}{bob}"));
-    // A copy that was replaced or deleted takes no key away.
-    set_copy(&hosts[0], &ann);
+    // A copy that was emptied or deleted takes no key away.
+    set_copy(&hosts[0], "");
     fs::remove_file(hosts[1].paths.ssh("authorized_keys")).unwrap();
-    assert_everywhere(format!("{roots}{bob}{ann}"));
-    set_copy(&hosts[1], &format!("{roots}{ann}"));
-    assert_everywhere(format!("{roots}{ann}"));
+    assert_everywhere(format!("{roots}{bob}"));
+    // One with any key does.
+    set_copy(&hosts[1], &ann);
+    assert_everywhere(format!("{ann}{roots}"));
 }
 
 #[test]

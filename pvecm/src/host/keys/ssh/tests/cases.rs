@@ -93,8 +93,9 @@ fn line_is_revoked_in_file_without_keys_of_nodes() {
     for (before, edited, after) in [
         (all.concat(), all[1..].concat(), all[1..].concat()),
         (admin(1), String::new(), String::new()),
-        // This one was replaced.
-        (all[1..].concat(), admin(4), all[1..].concat() + &admin(4)),
+        (all[1..].concat(), admin(4), admin(4)),
+        // A file without a key revokes no more than one.
+        (all[1..].concat(), "# none\n".to_owned(), all[1..].concat()),
     ] {
         let mut history = with_keys(0, "");
         history.cluster.write(IN_TREE, before);
@@ -103,6 +104,31 @@ fn line_is_revoked_in_file_without_keys_of_nodes() {
         history.sync(0);
         let expected = BTreeSet::from_iter(after.lines().map(str::to_owned));
         assert_eq!(keys_in(&history.cluster, IN_TREE), expected);
+    }
+}
+
+#[test]
+fn provisioned_file_revokes_all_keys_but_those_of_members() {
+    let mut history = with_keys(0, &(admin(1) + &admin(2)));
+    let public = |at: usize| history.nodes[at].host.read("root/.ssh/id_rsa.pub");
+    // n2 may log in from one address, and n3 is a node of Proxmox VE, which has recorded no key.
+    let of_members = [
+        public(0),
+        format!("from=\"10.0.0.2\" {}", public(1)),
+        line("ssh-ed25519", 3, "root@n3") + "\n",
+    ]
+    .concat();
+    history.cluster.remove("etc/pve/nodes/n3/ssh_root_keys");
+    history
+        .cluster
+        .write(IN_TREE, of_members.clone() + &admin(1) + &admin(2));
+    history.sync(0);
+
+    // The tool runs again and again.
+    for _ in 0..2 {
+        history.nodes[0].host.write(OWN, admin(2));
+        history.sync(0);
+        assert_eq!(history.cluster.read(IN_TREE), admin(2) + &of_members);
     }
 }
 
