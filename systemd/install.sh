@@ -1,16 +1,16 @@
 #!/bin/sh
 # Installs the programs without packages, with their units, and starts the services. Requires root.
-# systemd/install.sh [--plain] DIRECTORY
-#   --plain    leave root's SSH files, sshd and cron alone, and take no password on the network
+# systemd/install.sh [--drop-in | --plain] DIRECTORY
+#   --drop-in  as on Proxmox VE: share root's SSH keys, let www-data read /etc/pve, take root's password on port 8006
+#   --plain    none of that; the default of a new installation, while an upgrade keeps the host's kind
 #   DIRECTORY  has pmxcfs, pvecm and corosync-lite: target/release, or ~/.cargo/bin
 set -eu
-plain=""
-if [ "${1:-}" = --plain ]; then
-    plain=1
-    shift
-fi
+kind=""
+case "${1:-}" in
+    --drop-in | --plain) kind=$1; shift ;;
+esac
 if [ $# != 1 ] || [ ! -d "$1" ]; then
-    sed -n '2,5s/^# //p' "$0" >&2
+    sed -n '2,6s/^# //p' "$0" >&2
     exit 64
 fi
 here=$(dirname "$0")
@@ -31,9 +31,16 @@ done
 if [ -x /usr/sbin/corosync ] && [ ! -L $units/corosync.service ] && systemctl --quiet is-active corosync; then
     fail "Corosync is running: run 'systemctl disable --now corosync' first"
 fi
-if [ -n "$plain" ] && [ ! -e $switch ]; then
-    [ ! -e $units/pvecm-serve.service ] || fail "this host is a drop-in: install without --plain, then run 'pvecm plain on'"
-    echo "# This host is plain while this file exists. Use 'pvecm plain off' to change that." >$switch
+case $kind in
+    --drop-in)
+        [ ! -e $switch ] || fail "this host is plain: install without --drop-in, then run 'pvecm plain off'"
+        export PMXCFS_DROP_IN=1
+        ;;
+    --plain) export PMXCFS_DROP_IN=0 ;;
+esac
+sh "$here/packages/pmxcfs/preinst" install
+if [ "$kind" = --plain ] && [ ! -e $switch ]; then
+    fail "this host is a drop-in: install without --plain, then run 'pvecm plain on'"
 fi
 
 install -m 755 "$1/corosync-lite" "$1/pmxcfs" "$1/pvecm" /usr/bin
@@ -65,5 +72,5 @@ systemctl restart "$@"
 if [ -e $switch ]; then
     echo "/etc/pve is mounted. Next, run 'pvecm create NAME' or 'pvecm add'."
 else
-    echo "/etc/pve is mounted. Next, run 'pvecm create NAME --keep-sshd-config' or 'pvecm add ADDRESS --keep-sshd-config'."
+    echo "/etc/pve is mounted. Next, run 'pvecm create NAME' or 'pvecm add ADDRESS'."
 fi

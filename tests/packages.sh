@@ -316,8 +316,9 @@ mounted='test "$(findmnt --noheadings --output FSTYPE /etc/pve)" = fuse'
 # shellcheck disable=SC2034
 quorate='test "$(stat --format %a /etc/pve/local)" = 755'
 update='apt-get -q -o Dir::Etc::SourceList=/dev/null -o APT::Get::List-Cleanup=no update'
+# It makes a drop-in host, which has all services.
 # shellcheck disable=SC2034
-install="$update && apt-get -q -y --no-install-recommends install corosync-lite pmxcfs pvecm"
+install="$update && PMXCFS_DROP_IN=1 apt-get -q -y --no-install-recommends install corosync-lite pmxcfs pvecm"
 
 # Replaces a host by a new one, and boots it.
 fresh() { # NUMBER

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds the Debian packages of the three programs and puts them into target/debian, the same with the
-# setting for plain hosts into target/debian/plain, and that for Proxmox VE into target/debian/proxmox-ve.
+# Builds the Debian packages of the three programs and puts them into target/debian,
+# and that for Proxmox VE into target/debian/proxmox-ve.
 # systemd/packages/build.sh [--deb-version VERSION] [--arch ARCH] [--no-build] [--debug]
 #   --arch         arm64 on an amd64 machine; the packages go into target/debian-arm64
 #   --deb-version  instead of that of the workspace with the time of the last commit
@@ -105,14 +105,8 @@ for package in corosync-lite pmxcfs pvecm; do
 done
 pack "$packages/proxmox-ve" pmxcfs-pve --package pmxcfs --variant pve
 
-# This one has no program, and so no crate for cargo-deb.
-plain=$work/pmxcfs-plain
-install -D systemd/packages/pmxcfs-plain/preinst "$plain/DEBIAN/preinst"
-sed "s/VERSION/$version/g" systemd/packages/pmxcfs-plain/control >"$plain/DEBIAN/control"
-install -D -m 644 "$work/pvecm/usr/share/doc/pvecm/copyright" "$plain/usr/share/doc/pmxcfs-plain/copyright"
-add_rest pmxcfs-plain "$plain"
+# Scripts for releases up to 0.1.6 install a plain host from here.
 rm -rf "$packages/plain"
 mkdir "$packages/plain"
-dpkg-deb --root-owner-group -Z$compression -z$level --build "$plain" "$packages/plain"
 ln "$packages"/*.deb "$packages/plain"
 (cd "$packages" && sha256sum -- *.deb */*.deb >SHA256SUMS)

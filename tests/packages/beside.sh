@@ -6,7 +6,7 @@ boot n3
 await 60 "n3 is up" n3 'systemctl is-active --quiet multi-user.target'
 check "Corosync installs" n3 'apt-get -q -y --no-install-recommends install corosync'
 check "its example configuration is removed" n3 'systemctl stop corosync && rm /etc/corosync/corosync.conf'
-check "packages install without corosync-lite" n3 "$update"' && apt-get -q -y --no-install-recommends \
+check "packages install without corosync-lite" n3 "$update"' && PMXCFS_DROP_IN=1 apt-get -q -y --no-install-recommends \
     install pmxcfs pvecm && test ! -e /usr/bin/corosync-lite'
 check "the cluster is created" n3 'pvecm create other'
 await 30 "quorum of one" n3 "$quorate && pgrep -x corosync"

@@ -19,6 +19,7 @@ check "the demo runs" n1 'rm /etc/apt/sources.list.d/packages.list && mount -t t
     PATH=/source/bin:$PATH /source/tests/demo.sh'
 check "it has left no Corosync behind" n1 'test ! -e /usr/sbin/corosync && test ! -e /etc/corosync'
 check "packages install" n1 'apt-get -q -y --no-install-recommends install /packages/*.deb'
+check "the host is plain" n1 'test -e /etc/pmxcfs.plain && test "$(stat --format %G /etc/pve)" = root'
 check "the cluster is created" n1 "$mounted && pvecm create lab"
 await 30 "quorum of one" n1 "$quorate && pgrep -x corosync-lite"
 check "nothing has failed" n1 'test -z "$(systemctl --failed --quiet --plain)"'

@@ -14,7 +14,8 @@ check "n1 has the packages" n1 "$install"
 check "n2 has the packages" n2 "$install"
 check "n3 has them with Corosync" n3 \
     "$update && apt-get -q -y --no-install-recommends install corosync
-    systemctl stop corosync && rm /etc/corosync/corosync.conf && apt-get -q -y --no-install-recommends install pvecm"
+    systemctl stop corosync && rm /etc/corosync/corosync.conf &&
+    PMXCFS_DROP_IN=1 apt-get -q -y --no-install-recommends install pvecm"
 check "the unit is valid" n1 'systemd-analyze verify --man=no pmxcfs-locks.service'
 check "the cluster is created" n1 'pvecm create jobs && pvecm wait-quorum --timeout 60'
 join n2 n1

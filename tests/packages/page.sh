@@ -29,7 +29,7 @@ for number in 1 2 3; do
     # As Debian's installer writes it.
     printf '127.0.0.1 localhost\n127.0.1.1 %s\n' $name >"$dir/$name/root/etc/hosts"
     printf 'PermitRootLogin no\nPasswordAuthentication no\n' >"$dir/$name/root/etc/ssh/sshd_config.d/hardening.conf"
-    cp "$target"/debian/plain/*.deb "$dir/$name/root/root"
+    cp "$target"/debian/*.deb "$dir/$name/root/root"
     boot $name
     await 60 "$name is up" $name 'systemctl is-active --quiet multi-user.target'
     check "root has no password" $name 'usermod --password "*" root'

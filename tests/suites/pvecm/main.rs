@@ -14,6 +14,7 @@ mod create;
 mod five;
 mod hardened;
 mod health;
+mod install;
 mod join;
 mod joining;
 mod key_lines;
