@@ -15,6 +15,7 @@ import { sshdField, sshdParams } from './sshd.js';
  */
 
 const TOKEN = 'PVEJOIN1-';
+const REPLACE = 'replace-files';
 const FINGERPRINT = '([0-9A-Fa-f]{2}:){31}[0-9A-Fa-f]{2}';
 
 /**
@@ -76,6 +77,7 @@ export function joinView(page) {
     ]),
     element('div', {}, byHand),
     rest,
+    replaceField(),
     sshdField(),
     failure,
     element(
@@ -160,7 +162,11 @@ export function joinView(page) {
  * @returns {Promise<string>}
  */
 function start(invitation, pasted, form) {
-  const options = { ...linkParams(form), ...sshdParams(form) };
+  const options = {
+    ...linkParams(form),
+    ...sshdParams(form),
+    [REPLACE]: form.has(REPLACE) ? '1' : '0',
+  };
   if (invitation?.kind === 'token') {
     return post('/pvecm/add', { token: pasted.replace(/\s/g, ''), ...options });
   }
@@ -188,6 +194,15 @@ function known(invitation) {
   ]);
   const facing = element('dl', { class: 'facts' }, ...list);
   return kind === 'token' ? [facing] : [facing, passwordField(address)];
+}
+
+function replaceField() {
+  return element(
+    'label',
+    { class: 'check' },
+    element('input', { type: 'checkbox', name: REPLACE }),
+    'Replace files that were saved on this node (--replace-files); otherwise the join names them and stops',
+  );
 }
 
 function unknown() {

@@ -15,5 +15,5 @@ export function sshdField() {
 
 /** @param {FormData} form */
 export function sshdParams(form) {
-  return { 'keep-sshd-config': form.has(NAME) ? '0' : '1' };
+  return { 'permit-root-login': form.has(NAME) ? '1' : '0' };
 }

@@ -17,7 +17,7 @@ echo old >"$dir/archive"
 fresh 1
 fresh 2
 cp "$dir/$released"/*.deb "$dir/n1/root/root"
-cp "$target"/debian/plain/*.deb "$dir/n2/root/root"
+cp "$target"/debian/*.deb "$dir/n2/root/root"
 for name in n1 n2; do
     check "$name has its packages" $name 'apt-get -q -y --no-install-recommends install /root/*.deb'
 done
@@ -124,7 +124,8 @@ check "its schedule is back" n3 'test "$(cat /etc/cron.d/vzdump)" = "# of this h
 
 log "three nodes again"
 check "packages install" n3 "$install"
-join n3 n1
+# It still has the cluster's files from before it left.
+join n3 n1 'pvecm add --replace-files'
 logs_in n1 n2 n3
 check "n3 writes" n3 'echo shared >/etc/pve/motd'
 for name in n1 n2 n3; do

@@ -31,7 +31,12 @@ check "programs have man pages and completions" n1 'test -e /usr/share/man/man1/
     -a -e /usr/share/man/man8/pmxcfs.8.gz -a -e /usr/share/bash-completion/completions/pvecm'
 
 log "a one-node cluster, and a second node over HTTPS"
-check "the cluster is created" n1 'pvecm create trial'
+printf '[Unit]\nRequires=pve-cluster.service\nAfter=pve-cluster.service\n[Service]\nExecStart=sleep infinity\n' \
+    | on n1 'cat >/run/systemd/system/needy.service'
+check "a unit requires the mount" n1 'systemctl daemon-reload && systemctl start needy'
+check "the cluster is created" n1 'pvecm create trial --permit-root-login'
+await 30 "the unit that requires the mount" n1 'systemctl is-active needy'
+on n1 'systemctl stop needy'
 await 30 "quorum of one" n1 "systemctl is-active --quiet corosync-lite && $quorate"
 check "the unit name 'corosync' refers to corosync-lite" n1 \
     'test "$(systemctl show --property=Id --value corosync)" = corosync-lite.service'

@@ -26,14 +26,14 @@ log "PermitRootLogin"
 connect='ssh-keyscan -t ed25519 127.0.0.1 | grep ssh-ed25519'
 check "sshd of n1 has its socket from systemd" n1 \
     "systemctl disable --now ssh && systemctl enable --now ssh.socket && $connect"
-check "create announces it where sshd runs on its default" n1 \
-    "pvecm create guest 2>&1 | grep \"adding 'PermitRootLogin yes'\" && $root_login' yes'"
+check "create sets it on request where sshd runs on its default" n1 \
+    "pvecm create guest --permit-root-login 2>&1 | grep \"adding 'PermitRootLogin yes'\" && $root_login' yes'"
 check "sshd has survived that" n1 "systemctl is-active ssh && $connect"
-join n2 n1 'pvecm add >/tmp/said 2>&1'
+join n2 n1 'pvecm add --permit-root-login >/tmp/said 2>&1'
 check "the admin's setting stays, and add says what will not work" n2 \
     "$root_login' no' && grep 'hardening.conf.*stays as it is' /tmp/said"
-join n3 n1 'pvecm add --keep-sshd-config'
-check "the option declines it" n3 "$root_login' without-password'"
+join n3 n1
+check "sshd stays on its default without the option" n3 "$root_login' without-password'"
 check "doctor says that it is not needed" n1 'pvecm doctor | grep PermitRootLogin'
 on n2 'rm /root/token'
 on n3 'rm /root/token'

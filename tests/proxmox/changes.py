@@ -145,7 +145,8 @@ class Changes:
         first, _, third = self.cluster.nodes
         token = first.run("pvecm-rs token")
         start = third.run("date +%s")
-        third.run(f"pvecm-rs {command} --import-guests --token-file -", token.encode())
+        options = "--import-guests --replace-files --token-file -"
+        third.run(f"pvecm-rs {command} {options}", token.encode())
         log = third.run(f"journalctl -u pve-cluster --since @{start}")
         expect("no database found" not in log, f"the join has missed the database:\n{log}")
 

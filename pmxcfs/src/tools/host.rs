@@ -17,7 +17,7 @@ use nix::unistd::geteuid;
 use tar::{Builder, Header};
 
 use super::{
-    Database, OWN_DATABASE, access,
+    Database, Dependents, OWN_DATABASE, access,
     content::Content,
     host_setup::{NULL, Setup, UNIT_LIST, is_mask},
     mount::HOST_CONF,
@@ -125,6 +125,8 @@ pub(super) fn restore(backup: &Database, reading: &Reading, out: &mut dyn Write)
     let setup = setup_for(&content, &database.node, &present, out)?;
     let options = options_for(&content, &database.node, out).with_context(failed)?;
     let stopped = units.iter().copied().chain(setup.units_to_stop(&present));
+    let dependents = Dependents::new(Path::new("/"));
+    dependents.note(units).with_context(failed)?;
     systemctl("stop", &Vec::from_iter(stopped))?;
     install(&content, &setup, options.as_ref(), &database, out).with_context(|| {
         format!(
@@ -133,6 +135,9 @@ pub(super) fn restore(backup: &Database, reading: &Reading, out: &mut dyn Write)
         )
     })?;
     setup.start_units(&present, units, &systemctl, out)?;
+    for line in dependents.resume(true) {
+        writeln!(out, "{line}")?;
+    }
     for line in setup.differences(&present) {
         writeln!(out, "as before: {line}")?;
     }

@@ -9,6 +9,7 @@ mod archive;
 mod conflicts;
 mod content;
 mod copies;
+mod dependents;
 mod diff;
 mod effects;
 mod history;
@@ -45,6 +46,7 @@ use corosync_os::{cli::Waiting, text};
 use self::copies::Extent;
 pub use self::{
     conflicts::{Comparison, Conflicts, Resolution, count as count_conflicts},
+    dependents::Dependents,
     history::{HistoryError, PathHistory},
     rollout::{
         ServiceProblem, StoppedRollout, service_problems, shared_services, stopped_rollouts,

@@ -5,7 +5,8 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::change::join::{self, Plan, checks, guests, steps};
+use crate::change::join::{self, OwnFiles, Plan, checks, guests, steps};
+use crate::change::sshd_options::SshdOptions;
 use crate::change::{begin, begin_unless, need_root, task};
 use crate::cluster::two_node;
 use crate::cluster::value::{Fingerprint, Links};
@@ -60,6 +61,12 @@ pub struct Add {
     /// Import the guests of this node; their VMIDs must be free in the cluster
     #[arg(long)]
     pub import_guests: bool,
+    /// Do not ask before the cluster's files replace those that you have saved in /etc/pve; a backup is kept
+    #[arg(long)]
+    pub replace_files: bool,
+    /// What may happen to sshd.
+    #[command(flatten)]
+    pub sshd: SshdOptions,
     /// Seconds to wait for quorum before the join is rolled back
     #[arg(long, default_value_t = 90)]
     pub timeout: u64,
@@ -76,7 +83,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// # Errors
 /// If a check or a step fails; this node is then restored to its previous state.
 pub fn run(host: &Host, args: &Add) -> CommandResult {
-    Joining::new(host, args, false).first()
+    Joining { host, args }.as_task(|it| it.join_standalone(false))
 }
 
 /// Joins a cluster that may still have an entry of this node, which is offline.
@@ -84,7 +91,7 @@ pub fn run(host: &Host, args: &Add) -> CommandResult {
 /// # Errors
 /// As for [`run`].
 pub fn again(host: &Host, args: &Add) -> CommandResult {
-    Joining::new(host, args, false).again()
+    Joining { host, args }.as_task(|it| it.join_standalone(true))
 }
 
 /// Like [`again`], for a node that is still in a cluster: it leaves that one through `leave`, but
@@ -94,44 +101,20 @@ pub fn again(host: &Host, args: &Add) -> CommandResult {
 /// If a check fails, nothing was changed. Later changes are rolled back, but the node has left its
 /// old cluster.
 pub fn after_leaving(host: &Host, args: &Add, leave: &dyn Fn() -> CommandResult) -> CommandResult {
-    Joining::new(host, args, false).after_leaving(leave)
+    Joining { host, args }.as_task(|it| it.leave_and_join(leave))
 }
 
 /// A join with all its options.
 #[derive(Clone, Copy)]
-pub(crate) struct Joining<'a> {
+struct Joining<'a> {
     host: &'a Host,
     args: &'a Add,
-    keeps_sshd_config: bool,
 }
 
 /// Work on a member that lets this node log in.
 type Work<'a> = &'a mut dyn FnMut(&mut dyn Peer) -> CommandResult;
 
-impl<'a> Joining<'a> {
-    pub(crate) fn new(host: &'a Host, args: &'a Add, keeps_sshd_config: bool) -> Self {
-        Self {
-            host,
-            args,
-            keeps_sshd_config,
-        }
-    }
-
-    /// See [`run`].
-    pub(crate) fn first(self) -> CommandResult {
-        self.as_task(|it| it.join_standalone(false))
-    }
-
-    /// See [`again`].
-    pub(crate) fn again(self) -> CommandResult {
-        self.as_task(|it| it.join_standalone(true))
-    }
-
-    /// See [`after_leaving`].
-    pub(crate) fn after_leaving(self, leave: &dyn Fn() -> CommandResult) -> CommandResult {
-        self.as_task(|it| it.leave_and_join(leave))
-    }
-
+impl Joining<'_> {
     /// Writes a task log of `work`, except for dry runs.
     fn as_task(self, work: impl FnOnce(Self) -> CommandResult) -> CommandResult {
         need_root()?;
@@ -148,8 +131,8 @@ impl<'a> Joining<'a> {
 
     /// For a node that is not in a cluster.
     fn join_standalone(self, again: bool) -> CommandResult {
-        let Self { host, args, .. } = self;
-        let machine = begin_watch(host)?.keeping_sshd_config(self.keeps_sshd_config);
+        let Self { host, args } = self;
+        let machine = begin_watch(host, args)?;
         let target = JoinTarget::find(host, args, &Prompt::new(machine.signals()))?;
         let lock = begin_unless(args.dry_run, host)?;
         if let Some(cluster) = join::is_member(host, &target.host, &machine, args.dry_run)? {
@@ -162,6 +145,7 @@ impl<'a> Joining<'a> {
         join::refuse_self(host, &target.host, args.use_ssh, &machine)?;
         need_units()?;
         let mut plan = self.plan(&machine, again, false)?;
+        self.ask_about_files(&mut plan, &machine)?;
         self.with_member(target, &machine, &mut |peer| {
             join::join(host, &mut plan, peer, &machine, args.dry_run)
         })?;
@@ -173,18 +157,22 @@ impl<'a> Joining<'a> {
 
     /// For a node that is in a cluster until `leave` has run.
     fn leave_and_join(self, leave: &dyn Fn() -> CommandResult) -> CommandResult {
-        let Self { host, args, .. } = self;
-        let machine = begin_watch(host)?.keeping_sshd_config(self.keeps_sshd_config);
+        let Self { host, args } = self;
+        let machine = begin_watch(host, args)?;
         let target = JoinTarget::find(host, args, &Prompt::new(machine.signals()))?;
         join::refuse_self(host, &target.host, args.use_ssh, &machine)?;
         let mut plan = self.plan(&machine, true, true)?;
+        self.ask_about_files(&mut plan, &machine)?;
+        let replaces_files = plan.replaces_files;
         let leave = || {
             leave()?;
             if args.dry_run {
                 return Ok(None);
             }
             let lock = begin(host)?;
-            Ok(Some((lock, self.plan(&machine, true, false)?)))
+            let mut plan = self.plan(&machine, true, false)?;
+            plan.replaces_files = replaces_files;
+            Ok(Some((lock, plan)))
         };
         self.with_member(target, &machine, &mut |peer| {
             join::leave_and_join(host, &mut plan, &leave, peer, &machine)
@@ -195,7 +183,7 @@ impl<'a> Joining<'a> {
 
     /// Checks this node, either as it is or as it will be after leaving its cluster.
     fn plan(self, machine: &dyn Machine, again: bool, leaves: bool) -> CommandResult<Plan> {
-        let Self { host, args, .. } = self;
+        let Self { host, args } = self;
         let mut links = args.links.given();
         let import = match args.import_guests {
             true => Some(guests::gather(host)?),
@@ -234,7 +222,31 @@ impl<'a> Joining<'a> {
             force: args.force,
             timeout: wait::limit(args.timeout),
             import,
+            replaces_files: args.replace_files,
         })
+    }
+
+    /// Gets the user's consent if the join takes files away that the user has saved.
+    fn ask_about_files(self, plan: &mut Plan, machine: &ThisMachine) -> CommandResult {
+        if plan.replaces_files || self.args.dry_run {
+            return Ok(());
+        }
+        let own = OwnFiles::read(&self.host.paths, plan.import.as_deref().unwrap_or_default());
+        let Some(refusal) = own.refusal(self.host) else {
+            return Ok(());
+        };
+        for line in own.warning(&self.host.paths) {
+            machine.report(&line);
+        }
+        if !Prompt::is_terminal() {
+            return Err(CommandError::refused(refusal));
+        }
+        let answer = Prompt::new(machine.signals()).line("Replace these files (yes/no)? ")?;
+        plan.replaces_files = corosync_os::cli::is_yes(&answer);
+        match plan.replaces_files {
+            true => Ok(()),
+            false => Err(CommandError::refused("nothing was changed")),
+        }
     }
 
     fn with_member(
@@ -262,10 +274,10 @@ impl<'a> Joining<'a> {
 }
 
 /// The first steps of every join; signals are handled from here on.
-fn begin_watch(host: &Host) -> CommandResult<ThisMachine> {
-    need_root()?;
+fn begin_watch(host: &Host, args: &Add) -> CommandResult<ThisMachine> {
+    let permits_root_login = args.sshd.permits_root_login(host)?;
     join::check_working_directory(host, &std::env::current_dir().unwrap_or_default())?;
-    ThisMachine::watched()
+    Ok(ThisMachine::watched()?.permitting_root_login(permits_root_login))
 }
 
 /// The member to connect to, and what is known about it.

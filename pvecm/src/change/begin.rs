@@ -80,6 +80,7 @@ pub(crate) fn roll_back(host: &Host, control: Control<'_>) -> CommandResult {
     } else {
         recover()?
     };
+    services::resume_dependents(&host.paths, false);
     recovered.map_or(Ok(()), |recovered| report(host, &recovered))
 }
 

@@ -9,6 +9,7 @@ use corosync_client::config::IpVersion;
 use corosync_os::text::ShellCommand;
 
 use super::proxmox_ve::{Firewall, following_certificate};
+use super::sshd_options::SshdOptions;
 use super::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::{self, need_root, task};
 use crate::cluster::conf::{self, ClusterConf, FirstNode};
@@ -53,6 +54,9 @@ pub struct Create {
     /// Allow all links on a storage network
     #[arg(long)]
     pub allow_storage_network: bool,
+    /// What may happen to sshd.
+    #[command(flatten)]
+    pub sshd: SshdOptions,
     /// Print the steps without changing anything
     #[arg(long)]
     pub dry_run: bool,
@@ -63,12 +67,8 @@ pub struct Create {
 /// # Errors
 /// If a check or a step fails; this node is then restored to its previous state.
 pub fn run(host: &Host, args: &Create) -> CommandResult {
-    run_keeping(host, args, false)
-}
-
-/// Like [`run`], with the value of `--keep-sshd-config`.
-pub(crate) fn run_keeping(host: &Host, args: &Create, keeps_sshd_config: bool) -> CommandResult {
     need_root()?;
+    let permits_root_login = args.sshd.permits_root_login(host)?;
     if pve::need_mount(&host.paths).is_err() {
         // Advice to start a unit is of no use without one.
         need_units()?;
@@ -80,13 +80,13 @@ pub(crate) fn run_keeping(host: &Host, args: &Create, keeps_sshd_config: bool) -
         change::warn_interrupted(host);
         let keys = host.with_ssh(|| ssh::preview_merge(host))?;
         keys.iter().for_each(|it| notice(it));
-        let machine = &ThisMachine::unwatched().keeping_sshd_config(keeps_sshd_config);
+        let machine = &ThisMachine::unwatched().permitting_root_login(permits_root_login);
         let node = Node { host, machine };
         return print_plan(&Creation { node, text });
     }
     // As in Proxmox VE, everything but this check is logged as a task.
     refuse_second(host)?;
-    let machine = &ThisMachine::watched()?.keeping_sshd_config(keeps_sshd_config);
+    let machine = &ThisMachine::watched()?.permitting_root_login(permits_root_login);
     let node = Node { host, machine };
     task::logged(host, "clustercreate", &name, || {
         check(host, args)?;

@@ -12,11 +12,12 @@ use corosync_os::text::ShellCommand;
 
 use super::proxmox_ve::{self, Firewall};
 use super::step::{Change, Node, Step, print_plan, run_on_node};
+use crate::change::join::guests;
 use crate::change::qdevice::DepartingNode;
 use crate::change::{self, delnode, departure, dependents, ha, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::listed;
-use crate::error::CommandResult;
+use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::{conf_file, ring};
 use crate::host::database::{self, FILES};
 use crate::host::files::{self, SECRET, failed};
@@ -36,6 +37,12 @@ pub struct Leave {
     /// Skip the confirmation prompt
     #[arg(long)]
     pub yes: bool,
+    /// Disable the storages that this node shares with the cluster, on this node only [default, except on the last node]
+    #[arg(long)]
+    pub separate_storage: bool,
+    /// Keep them enabled; a guest that is created or destroyed here can then destroy disks of the cluster's guests
+    #[arg(long, conflicts_with = "separate_storage")]
+    pub keep_shared_storage: bool,
     /// Print the steps without changing anything
     #[arg(long)]
     pub dry_run: bool,
@@ -45,8 +52,6 @@ pub struct Leave {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Leave,
-    /// It leaves, and disables the shared storages.
-    SeparateStorage,
     /// It joins again at once, so nothing that depends on it must change.
     Rejoin,
 }
@@ -64,16 +69,7 @@ const GUESTS: [&str; 3] = ["lxc", "openvz", "qemu-server"];
 /// If it is not in a cluster, the user declines, or a step fails; this node is then restored to its
 /// previous state.
 pub fn run(host: &Host, args: &Leave) -> CommandResult {
-    run_disabling(host, args, false)
-}
-
-/// Like [`run`], with the value of `--separate-storage`.
-pub(crate) fn run_disabling(host: &Host, args: &Leave, disables_storage: bool) -> CommandResult {
-    let purpose = match disables_storage {
-        true => Purpose::SeparateStorage,
-        false => Purpose::Leave,
-    };
-    let is_out = separated(host, args, purpose)?;
+    let is_out = separated(host, args, Purpose::Leave)?;
     if !is_out && !args.dry_run {
         notice(&format!(
             "the other nodes still expect this one: run {} on one of them (if they have no quorum, \
@@ -96,10 +92,7 @@ fn removal(host: &Host) -> ShellCommand {
 pub(crate) fn separated(host: &Host, args: &Leave, purpose: Purpose) -> CommandResult<bool> {
     need_root()?;
     let mut leave_plan = LeavePlan::new(host, &|id| ring::is_joined(id).unwrap_or(false))?;
-    leave_plan.disables_storage = purpose == Purpose::SeparateStorage;
-    if purpose == Purpose::Rejoin {
-        leave_plan.storages.clear();
-    }
+    leave_plan.choose_storage(host, args, purpose)?;
     let own = leave_plan.conf.node(host.name.as_str());
     let found = own
         .filter(|own| purpose != Purpose::Rejoin && !leave_plan.is_last(&own.name))
@@ -159,7 +152,17 @@ pub(crate) struct LeavePlan {
     stranded: BTreeMap<String, Vec<u32>>,
     /// Shared storages that are enabled on this node.
     storages: Vec<String>,
-    disables_storage: bool,
+    storage: SharedStorage,
+}
+
+/// What becomes of the shared storages on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SharedStorage {
+    Enabled,
+    /// No guest of this node may have a disk there.
+    Disabled,
+    /// The join that follows brings the cluster's settings back. If it fails, this node is alone.
+    DisabledUntilJoin,
 }
 
 impl LeavePlan {
@@ -198,9 +201,27 @@ impl LeavePlan {
             guests,
             stranded,
             storages: storage::shared(host)?,
-            disables_storage: false,
+            storage: SharedStorage::Enabled,
             conf,
         })
+    }
+
+    /// Decides what becomes of the shared storages, and checks that the guests of this node allow it.
+    fn choose_storage(&mut self, host: &Host, args: &Leave, purpose: Purpose) -> CommandResult {
+        let by_default = !args.keep_shared_storage && !self.is_last(host.name.as_str());
+        self.storage = match purpose {
+            Purpose::Rejoin => SharedStorage::DisabledUntilJoin,
+            Purpose::Leave if args.separate_storage || by_default => SharedStorage::Disabled,
+            Purpose::Leave => SharedStorage::Enabled,
+        };
+        self.refuse_shared_disks(host)
+    }
+
+    fn refuse_shared_disks(&self, host: &Host) -> CommandResult {
+        match self.storage {
+            SharedStorage::Disabled => refuse_shared_disks(host),
+            SharedStorage::Enabled | SharedStorage::DisabledUntilJoin => Ok(()),
+        }
     }
 
     /// What the user must know before confirming.
@@ -244,21 +265,23 @@ impl LeavePlan {
         }
         if !self.guests.is_empty() {
             lines.push(format!(
-                "guests of this node stay on it: {}; the cluster must not use their VMIDs and \
-                 disks again: separate shared storage first",
+                "guests of this node stay on it: {}",
                 listed(&self.guests)
             ));
         }
         let storages = listed(&self.storages);
-        if self.disables_storage && !storages.is_empty() {
+        if self.storage == SharedStorage::Disabled && !storages.is_empty() {
             lines.push(format!(
                 "shared storages that this node disables: {storages}"
             ));
-        } else if !storages.is_empty() && !self.is_last(own) {
+        } else if self.storage == SharedStorage::Enabled
+            && !storages.is_empty()
+            && !self.is_last(own)
+        {
             lines.push(format!(
                 "warning: shared storages stay enabled on this node: {storages}; a guest that is \
                  created or destroyed here can then destroy the disks of the cluster's guest with \
-                 the same VMID: 'pvecm leave --separate-storage' disables them"
+                 the same VMID"
             ));
         }
         lines
@@ -271,8 +294,11 @@ impl LeavePlan {
 
     /// Removes from the tree what Proxmox VE would do with the other nodes and their disks.
     fn forget_jobs(&self, host: &Host) -> CommandResult {
-        if self.disables_storage || !self.is_last(host.name.as_str()) {
-            storage::separate(host, self.disables_storage)?;
+        // The tree may not have been mounted when the plan was made.
+        self.refuse_shared_disks(host)?;
+        let disables = self.storage != SharedStorage::Enabled;
+        if disables || !self.is_last(host.name.as_str()) {
+            storage::separate(host, disables)?;
         }
         // The nodes that have quorum may have started this node's HA guests.
         let kept = if self.quorate { &self.guests[..] } else { &[] };
@@ -288,6 +314,25 @@ impl LeavePlan {
 
 fn refuse_managed(host: &Host) -> CommandResult {
     ha::refuse_managed(host, &[&host.name], "or migrate it, and run this again")
+}
+
+/// Checks that no guest of this node would lose a disk with the shared storages.
+fn refuse_shared_disks(host: &Host) -> CommandResult {
+    let shared = storage::shared(host)?;
+    let mut found = Vec::new();
+    for guest in guests::gather(host)? {
+        let used = shared.iter().filter(|storage| guest.has_disk_on(storage));
+        found.extend(used.map(|storage| format!("{} on '{storage}'", guest.id)));
+    }
+    if found.is_empty() {
+        return Ok(());
+    }
+    Err(CommandError::refused(format!(
+        "guests of this node have disks on storage that the cluster uses too: {}; migrate those guests, or move their \
+         disks to a storage of this node alone. If you cannot, leave with --keep-shared-storage, and neither create nor \
+         destroy a guest here or there until the disks have moved",
+        listed(found)
+    )))
 }
 
 /// The separation of this node from its cluster.
@@ -329,6 +374,7 @@ impl<'a> Change<'a> for Separation<'a> {
             steps.push(Step::repeatable(description, |it: &mut Self| {
                 // HA may have brought a guest since the plan was made.
                 refuse_managed(it.node.host)?;
+                it.leave_plan.refuse_shared_disks(it.node.host)?;
                 departure::depart(it.node, &it.leave_plan.others)?;
                 it.is_out = true;
                 Ok(())
@@ -544,7 +590,7 @@ mod tests {
             guests: Vec::new(),
             stranded: BTreeMap::new(),
             storages: Vec::new(),
-            disables_storage: false,
+            storage: SharedStorage::Enabled,
         }
     }
 

@@ -34,6 +34,7 @@ pub mod readd;
 pub mod renumber;
 pub(crate) mod rotate_keys;
 pub mod ssh_keys;
+pub mod sshd_options;
 pub mod step;
 pub mod task;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `plain`: makes this host plain, or a drop-in again.
+//! `plain`: makes this host plain, or a drop-in.
 //!
 //! Invariants: root's file of keys is edited only while the switch keeps that from reaching other nodes. After a kill,
 //! the same command does the rest.
@@ -18,7 +18,7 @@ use crate::host::system::{ThisMachine, wait_for_writable};
 use crate::host::terminal::output::{notice, progress};
 use crate::host::{Host, pve};
 
-/// The content of the switch, for whoever finds it. The package `pmxcfs-plain` writes the same.
+/// The content of the switch, for whoever finds it. A new installation writes the same.
 const SWITCH: &str =
     "# This host is plain while this file exists. Use 'pvecm plain off' to change that.\n";
 

@@ -22,7 +22,7 @@ pub struct Readd {
     /// How to join.
     #[command(flatten)]
     pub add: Add,
-    /// Skip the confirmation prompt
+    /// Skip the confirmation prompts, for leaving and for replacing files
     #[arg(long)]
     pub yes: bool,
 }
@@ -32,23 +32,23 @@ pub struct Readd {
 /// # Errors
 /// If this node is an active member of a cluster, a check fails, or a step fails.
 pub fn run(host: &Host, args: &Readd) -> CommandResult {
-    run_keeping(host, args, false)
-}
-
-/// Like [`run`], with the value of `--keep-sshd-config`.
-pub(crate) fn run_keeping(host: &Host, args: &Readd, keeps_sshd_config: bool) -> CommandResult {
-    let joining = add::Joining::new(host, &args.add, keeps_sshd_config);
+    let joining = &Add {
+        replace_files: args.add.replace_files || args.yes,
+        ..args.add.clone()
+    };
     need_root()?;
     // What a killed join has left looks like a membership.
     if !args.add.dry_run {
         drop(super::begin(host)?);
     }
     if !host.paths.has_cluster() {
-        return joining.again();
+        return add::again(host, joining);
     }
     refuse_member(host)?;
     let leaving = Leave {
         yes: args.yes,
+        separate_storage: false,
+        keep_shared_storage: false,
         dry_run: args.add.dry_run,
     };
     let has_left = Cell::new(false);
@@ -58,12 +58,10 @@ pub(crate) fn run_keeping(host: &Host, args: &Readd, keeps_sshd_config: bool) ->
         has_left.set(!leaving.dry_run);
         Ok(())
     };
-    joining
-        .after_leaving(&leave)
-        .map_err(|failure| match has_left.get() {
-            true => left_already(&failure),
-            false => failure,
-        })
+    add::after_leaving(host, joining, &leave).map_err(|failure| match has_left.get() {
+        true => left_already(&failure),
+        false => failure,
+    })
 }
 
 /// The error of a join after the node has left its old cluster, which is not rolled back.

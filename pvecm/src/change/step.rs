@@ -353,10 +353,15 @@ pub fn run_with<'a, C: Change<'a>>(
     };
     let mut steps = change.steps().into_iter();
     let worked = steps.try_for_each(|step| work.make(change, step));
-    match worked.and_then(|()| work.pass()) {
+    let ended = match worked.and_then(|()| work.pass()) {
         Ok(()) => work.commit().map_err(FailedChange::from),
         Err(failure) => Err(work.roll_back(change, failure, on_rollback)),
-    }
+    };
+    // Only now, so that they find the files that stay.
+    node.machine
+        .services()
+        .resume_dependents(node.host, ended.is_ok());
+    ended
 }
 
 /// A change that is being made.

@@ -4,7 +4,6 @@ use super::args::QdeviceAction;
 use super::commands;
 use super::tree::{Changes, LinkRequest, NodeRequest, QdeviceRequest, Request, With};
 use crate::change;
-use crate::change::add::Joining;
 use crate::change::link::LinkChange;
 use crate::change::node::NodeChange;
 use crate::error::CommandResult;
@@ -15,9 +14,7 @@ pub(super) fn run(request: Request) -> CommandResult {
     // Not called here: 'apiver' and 'keygen' also work on a host whose name is not valid for a node.
     let host = Host::this;
     match request {
-        Request::Add(With { args, added }) => {
-            Joining::new(&host()?, &args, added.keep_sshd_config).first()
-        }
+        Request::Add(args) => change::add::run(&host()?, &args),
         Request::Status(args) => commands::status::run(&host()?, args),
         Request::Quorum(args) => commands::quorum::run(&host()?, &args),
         Request::Nodes(args) => commands::nodes::run(&host()?, args),
@@ -31,9 +28,7 @@ pub(super) fn run(request: Request) -> CommandResult {
         Request::Renumber(args) => change::renumber::run(&host()?, &args),
         Request::CatchUp(args) if args.watch => commands::upkeep::keep_up(host()?),
         Request::CatchUp(args) => change::catch_up::run(&host()?, args),
-        Request::Readd(With { args, added }) => {
-            change::readd::run_keeping(&host()?, &args, added.keep_sshd_config)
-        }
+        Request::Readd(args) => change::readd::run(&host()?, &args),
         Request::RotateKeys(args) => change::rotate_keys::run(&host()?, args),
         Request::Login(args) => commands::login::run(&host()?, args),
         Request::Plain(args) => change::plain::run(&host()?, args),
@@ -48,12 +43,8 @@ pub(super) fn run(request: Request) -> CommandResult {
         Request::Mtunnel(args) => commands::mtunnel::run(&host()?, &args),
         Request::Nextid(args) => commands::nextid::run(&host()?, &args),
         Request::WaitQuorum(args) => commands::wait_quorum::run(&host()?, &args),
-        Request::Create(With { args, added }) => {
-            change::create::run_keeping(&host()?, &args, added.keep_sshd_config)
-        }
-        Request::Leave(With { args, added }) => {
-            change::leave::run_disabling(&host()?, &args, added.separate_storage)
-        }
+        Request::Create(args) => change::create::run(&host()?, &args),
+        Request::Leave(args) => change::leave::run(&host()?, &args),
         Request::SshKeys(args) => change::ssh_keys::run(&host()?, args),
         Request::Undo(args) => change::undo::run(&host()?, args),
         Request::Qdevice(QdeviceRequest::On(args)) => args.run(&host()?),

@@ -35,7 +35,7 @@ use crate::host::terminal::output::{fatal, notice, prompt, show};
 
 const TOKEN_AS_ARGUMENT: &str = "\
 a join token does not belong on the command line, which all users of this host can see: run
-'pvecm add --token-file - --keep-sshd-config' and paste it there. To revoke it, give its ID
+'pvecm add --token-file -' and paste it there. To revoke it, give its ID
 from 'pvecm token list'.
 ";
 
@@ -138,7 +138,7 @@ fn request(args: &[String]) -> Result<(Request, Vec<String>), Stop> {
     let request = understand(command, words).map_err(|mut stop| {
         // The word is short for 'join-info'.
         if word == "join" && stop.code == code::USAGE {
-            stop.text += "To join a cluster, run 'pvecm add ADDRESS --keep-sshd-config' on the new \
+            stop.text += "To join a cluster, run 'pvecm add ADDRESS' on the new \
                           node, with the address of a member.\n";
         }
         stop

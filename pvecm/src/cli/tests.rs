@@ -281,10 +281,6 @@ fn public_command_runs_same_request() {
 #[test]
 fn parse_rejects_later_options_and_actions() {
     for (line, is_option) in [
-        ("create c --keep-sshd-config", true),
-        ("add h --keep-sshd-config", true),
-        ("readd h --keep-sshd-config", true),
-        ("leave --separate-storage", true),
         ("metrics --json", true),
         ("link list", false),
         ("rotate-keys", false),
@@ -381,7 +377,7 @@ fn change_commands_support_dry_run() {
 fn join_with_address_leads_to_add() {
     let stop = parsed("join 10.0.0.1").unwrap_err();
     stop.text
-        .assert_contains("'pvecm add ADDRESS --keep-sshd-config' on the new node");
+        .assert_contains("'pvecm add ADDRESS' on the new node");
     assert!(matches!(command("join"), Command::JoinInfo(_)));
 }
 

@@ -36,22 +36,28 @@ use crate::host::terminal::output::Format;
 #[derive(Debug, Subcommand)]
 pub(super) enum Request {
     /// Create a cluster with this node as its first member.
-    Create(With<Create, SshdOptions>),
+    Create(Create),
     /// Join this node to an existing cluster.
-    Add(With<Add, SshdOptions>),
+    ///
+    /// The cluster's files replace those in /etc/pve. If you have saved files there, the command names them and asks;
+    /// without a terminal, it needs --replace-files.
+    Add(Add),
     /// Rejoin this node to the cluster that it was in.
     ///
     /// A node that was reinstalled under the same name takes over its old entry, node ID and votes, and the
     /// guests that the cluster still lists for it; the old node must be offline. A node that was removed
     /// while it was powered off first leaves its old cluster, as with 'pvecm leave', once all checks have
     /// passed.
-    Readd(With<Readd, SshdOptions>),
+    Readd(Readd),
     /// Add a node to the configuration (run on a member by the joining node).
     Addnode(Addnode),
     /// Remove a node from the cluster.
     Delnode(Delnode),
     /// Separate this node from its cluster without reinstalling it.
-    Leave(With<Leave, LeaveOptions>),
+    ///
+    /// Storages that it shares with the cluster are disabled on this node, unless it is the last one. The command
+    /// refuses while guests of this node have disks there.
+    Leave(Leave),
     /// Set the expected votes until the offline nodes are back online.
     ///
     /// Fewer expected votes lower the quorum, so that the remaining nodes can continue without the others.
@@ -156,11 +162,11 @@ pub(super) enum Request {
     ///
     /// The link works once, within five minutes, and also without quorum.
     Login(Login),
-    /// Make this host plain, or a drop-in for Proxmox VE again.
+    /// Make this host plain, or a drop-in for Proxmox VE.
     ///
     /// A plain host leaves root's SSH files, sshd and cron alone, lets only root read /etc/pve, takes no password on
-    /// TCP port 8006, and opens that port only as a member of a cluster. Neither direction revokes a key on another
-    /// node. Needs quorum, and restarts pve-cluster. If it is interrupted, run it again.
+    /// TCP port 8006, and opens that port only as a member of a cluster. A new installation is plain. Neither direction
+    /// revokes a key on another node. Needs quorum, and restarts pve-cluster. If it is interrupted, run it again.
     Plain(Plain),
 }
 
@@ -171,20 +177,6 @@ pub(super) struct With<Released: Args, Added: Args> {
     pub args: Released,
     #[command(flatten)]
     pub added: Added,
-}
-
-#[derive(Args, Debug, Default, PartialEq)]
-pub(super) struct SshdOptions {
-    /// Leave sshd's settings unchanged; otherwise 'PermitRootLogin yes' is added, unless that keyword is set
-    #[arg(long, id = "keep-sshd-config")]
-    pub keep_sshd_config: bool,
-}
-
-#[derive(Args, Debug, Default, PartialEq)]
-pub(super) struct LeaveOptions {
-    /// Disable the storages that this node shares with the cluster, on this node only
-    #[arg(long)]
-    pub separate_storage: bool,
 }
 
 #[derive(Args, Debug, Default, PartialEq)]

@@ -1,9 +1,14 @@
 //! Control of the node's services through systemd.
 
+use std::path::Path;
+
+use pmxcfs::tools::Dependents;
+
 use super::Paths;
 use super::command::{Program, program};
-use super::terminal::output::waiting;
+use super::terminal::output::{notice, waiting};
 use crate::cluster::conf::ClusterConf;
+use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult};
 
 /// Corosync's unit; corosync-lite uses the same name.
@@ -59,6 +64,7 @@ impl Verb {
 /// # Errors
 /// Any error of the service manager.
 pub fn control(word: &str, units: &[&str]) -> CommandResult {
+    note_dependents(word, units);
     run(systemctl(word, units))
 }
 
@@ -67,7 +73,27 @@ pub fn control(word: &str, units: &[&str]) -> CommandResult {
 /// # Errors
 /// Any error of the service manager.
 pub fn control_uninterrupted(word: &str, units: &[&str]) -> CommandResult {
+    note_dependents(word, units);
     run(systemctl(word, units).apart())
+}
+
+/// Before a stop, notes the units that it takes along. A failure must not stop a rollback.
+fn note_dependents(word: &str, units: &[&str]) {
+    if word == Verb::Stop.word()
+        && let Err(error) = Dependents::new(Path::new("/")).note(units)
+    {
+        notice(&format!(
+            "warning: units that require {} may stay stopped: {error:#}",
+            listed(units)
+        ));
+    }
+}
+
+/// Starts those units again, as [`Dependents::resume`] does.
+pub(crate) fn resume_dependents(paths: &Paths, is_complete: bool) {
+    for line in Dependents::new(&paths.at("")).resume(is_complete) {
+        notice(&line);
+    }
 }
 
 fn run(command: Program) -> CommandResult {

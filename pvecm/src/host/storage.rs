@@ -27,16 +27,17 @@ fn read(host: &Host, file: &str) -> CommandResult<Vec<u8>> {
     Ok(files::read(&host.paths.pve(file))?.unwrap_or_default())
 }
 
-/// The shared storages that are enabled on this node.
+/// The storages that are enabled on this node, and that other nodes may use too.
 pub(crate) fn shared(host: &Host) -> CommandResult<Vec<String>> {
     let text = read(host, FILE)?;
     let is_shared = |it: &Section<'_>| {
-        let is_here = it
+        let is_own = |node: &str| node == host.name.as_str();
+        let is_here_and_elsewhere = it
             .value("nodes")
-            .is_none_or(|nodes| list(nodes).any(|node| node == host.name.as_str()));
+            .is_none_or(|nodes| list(nodes).any(is_own) && !list(nodes).all(is_own));
         // The type `zfs` is ZFS over iSCSI.
         let is_shared = REMOTE.contains(&&*it.kind) || it.kind == "zfs" || it.is_set("shared");
-        is_shared && is_here && !it.is_set("disable")
+        is_shared && is_here_and_elsewhere && !it.is_set("disable")
     };
     let shared = sections::parse(&text).into_iter().filter(is_shared);
     Ok(shared.map(|it| it.name.to_owned()).collect())
@@ -99,7 +100,7 @@ mod tests {
         let text = |disable: &str, old: &str| {
             format!(
                 "dir: local\n\tshared 0\n\nrbd: ceph\n{disable}{old}\tpool a\n\nlvm: san\n{disable}\tshared 1\n\n\
-                 nfs: far\n\tnodes n2,n11\n\nnfs: off\n\tdisable\n"
+                 nfs: far\n\tnodes n2,n11\n\nnfs: own\n\tnodes n1\n\nnfs: off\n\tdisable\n"
             )
         };
         host.write("etc/pve/storage.cfg", text("", "\tdisable 0\n"));

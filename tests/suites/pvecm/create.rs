@@ -95,7 +95,7 @@ fn create_rejects_addresses_of_other_hosts() {
 }
 
 #[test]
-fn sshd_is_changed_only_on_its_default_and_until_leave() {
+fn sshd_is_changed_only_on_request_and_until_leave() {
     const DEFAULT: &str = "Include /etc/ssh/sshd_config.d/*.conf\n";
     let nodes = or_skip!(fresh(&[Lite]));
     let host = nodes.host(1);
@@ -107,14 +107,19 @@ fn sshd_is_changed_only_on_its_default_and_until_leave() {
     nodes.install_unit(1, "ssh", unit).unwrap();
     host.run("systemctl start ssh");
     for (own, option, in_force, notice) in [
+        ("", "", "password", ""),
         (
             "PermitRootLogin no\n",
-            "",
+            "--permit-root-login",
             "no",
             "hardening.conf, line 1, stays as it is",
         ),
-        ("", "--keep-sshd-config", "password", ""),
-        ("", "", "yes", "adding 'PermitRootLogin yes'"),
+        (
+            "",
+            "--permit-root-login",
+            "yes",
+            "adding 'PermitRootLogin yes'",
+        ),
     ] {
         fs::write(&drop_in, own).unwrap();
         let said = host.run(&format!("pvecm create lab {option} 2>&1"));
@@ -150,7 +155,7 @@ fn sshd_config_that_cannot_be_replaced_fails_no_change() {
     let file = "/etc/ssh/sshd_config";
     let own = "# Added by pvecm, for joins with --use_ssh and a password.\nPermitRootLogin yes\n";
     host.run(&format!("mount --bind {file} {file}"));
-    for (text, command) in [("", "create lab"), (own, "leave --yes")] {
+    for (text, command) in [("", "create lab --permit-root-login"), (own, "leave --yes")] {
         fs::write(host.path(file), text).unwrap();
         let said = host.run(&format!("pvecm {command} 2>&1"));
         assert_contains(&said, "the settings of sshd stay as they are");

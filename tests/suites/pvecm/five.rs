@@ -151,7 +151,7 @@ fn separate_and_rejoin(nodes: &PveLab) {
     });
     await_votes(nodes, &rest);
     step("joined again", || {
-        add(nodes, 5, &with_token(nodes, 2, 5), 3);
+        add(nodes, 5, &(with_token(nodes, 2, 5) + " --replace-files"), 3);
         await_votes(nodes, &[1, 2, 3, 5]);
     });
 }

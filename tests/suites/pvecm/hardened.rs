@@ -112,12 +112,14 @@ fn every_command_works_or_refuses() {
     nodes.await_online(&[1, 2, 3]).unwrap();
     all_vote(&nodes, 2);
 
-    fs::write(nodes.path(3, "storage.cfg"), "rbd: pool\n\tnodes n3\n").unwrap();
+    fs::write(nodes.path(3, "storage.cfg"), "rbd: pool\n\tnodes n3,n1\n").unwrap();
     nodes.host(3).run("systemctl stop corosync");
     nodes.pvecm(1, "delnode n3 --purge");
     let said = nodes.pvecm(3, &format!("readd --yes {} 2>&1", with_token(&nodes, 1, 3)));
-    // Every join lists the files that it replaces.
-    let advice = said.replacen("\n  storage.cfg\n", "\n", 1);
+    // Every join lists the files that it replaces, and those that differed: leaving has disabled the storage.
+    let advice = said.replacen("\n  storage.cfg\n", "\n", 2);
+    let storages = fs::read_to_string(nodes.path(3, "storage.cfg")).unwrap();
+    assert!(!storages.contains("disable"), "{storages}");
     assert!(
         !advice.contains("storage"),
         "advice for a node that stays away: {said}"

@@ -121,6 +121,7 @@ fn token_join_never_costs_quorum() {
 /// A host as Debian installs it, with files of its own, and with Docker's bridge up before its lease.
 #[test]
 fn plain_host_keeps_its_files_and_its_address() {
+    const ANSWER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/pvecm/answer.py");
     let nodes = or_skip!(fresh(&[Lite, Lite]));
     let (host, address) = (nodes.host(2), nodes.host(2).address(0));
     nodes.pvecm(1, "create lab");
@@ -134,7 +135,14 @@ fn plain_host_keeps_its_files_and_its_address() {
     let add = format!("add {}", with_token(&nodes, 1, 2));
     let named = "':\n  motd\n  my app/a.conf\n  priv/secret\nafter the join";
     assert_contains(&nodes.pvecm(2, &format!("{add} --dry-run")), named);
-    let said = nodes.pvecm(2, &add);
+    for option in ["", "--force"] {
+        let refusal = "(motd, my app/a.conf, priv/secret): to keep them only in a backup";
+        fails_with(&nodes, 2, &format!("{add} {option}"), 2, refusal);
+    }
+    let answering = |answer| host.run(&format!("python3 {ANSWER} {answer} pvecm {add}"));
+    assert_contains(&answering("no"), "nothing was changed");
+    assert_eq!(host.run("cat /etc/pve/motd"), "own\n");
+    let said = answering("yes");
     for command in said.lines().filter(|it| it.starts_with("  pmxcfs replace")) {
         host.run(&format!("{command} --yes"));
     }
@@ -354,7 +362,7 @@ fn while_it_waits(nodes: &PveLab, add: &str, signal: &str) -> String {
 fn failed_join_rolls_back_both_nodes() {
     let nodes = or_skip!(fresh(&[Lite, Lite]));
     cluster_of_one(&nodes, 1);
-    let add = format!("add {}", with_password(&nodes, 1, 2));
+    let add = format!("add {} --replace-files", with_password(&nodes, 1, 2));
     fs::write(nodes.path(2, "storage.cfg"), "dir: mine\n").unwrap();
     let before = state(&nodes, 2);
     // Its packets are dropped, so it cannot reach quorum.
@@ -404,7 +412,10 @@ fn failed_join_rolls_back_both_nodes() {
     // A single line from a member contains its address and certificate fingerprint.
     let info = nodes.pvecm(1, "join-info --base64");
     let file = secret(&nodes, 2, PASSWORD);
-    let add = format!("add --info {} --password-file {file}", info.trim());
+    let add = format!(
+        "add --info {} --password-file {file} --replace-files",
+        info.trim()
+    );
     let shown = nodes.try_pvecm(2, &add).unwrap();
     let text = shown.text();
     assert!(shown.status.success(), "{text}");

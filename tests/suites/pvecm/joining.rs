@@ -89,7 +89,8 @@ pub(crate) fn add_over_ssh(nodes: &PveLab, member: usize, new: usize, args: &str
     let hide = "[ ! -e /usr/bin/rsync ] || mount --bind /dev/null /usr/bin/rsync";
     host.run(hide);
     let port = "/etc/ssh/sshd_config.d/port.conf";
-    let start = format!("{hide}; echo Port 2222 >{port}; systemctl start ssh");
+    let start =
+        format!("{hide}; printf 'Port 2222\\nPermitRootLogin yes\\n' >{port}; systemctl start ssh");
     nodes.host(member).run(&start);
     let config = host.path("/root/.ssh/config");
     fs::write(&config, format!("Host {peer}\n  Port 2222\n")).unwrap();

@@ -11,6 +11,7 @@ mod certificates;
 mod closed;
 mod conflicts;
 mod create;
+mod dependents;
 mod five;
 mod hardened;
 mod health;

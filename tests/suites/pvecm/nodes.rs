@@ -174,11 +174,26 @@ fn node_that_leaves_shares_no_key_with_cluster() {
     let before = read(2);
     let storage = |id| fs::read_to_string(nodes.path(id, "storage.cfg")).unwrap();
     fs::write(nodes.path(2, "storage.cfg"), "rbd: ceph\n").unwrap();
+    let guest = nodes.path(2, "nodes/n2/qemu-server/100.conf");
+    fs::write(
+        &guest,
+        "scsi0: local:100/a.raw\n[before]\nscsi0: ceph:vm-100-disk-0\n",
+    )
+    .unwrap();
+    for option in ["--yes", "--dry-run", "--yes --separate-storage"] {
+        fails_with(&nodes, 2, &format!("leave {option}"), 2, "100 on 'ceph'");
+    }
+    let kept = nodes.pvecm(2, "leave --dry-run --keep-shared-storage 2>&1");
+    assert_contains(&kept, "stay enabled on this node: ceph");
+    fs::write(
+        &guest,
+        "scsi0: local:100/a.raw\nide2: ceph:iso/a.iso,media=cdrom\n",
+    )
+    .unwrap();
     assert_contains(
-        &nodes.host(2).run("pvecm leave --dry-run 2>&1"),
-        "on this node: ceph",
+        &nodes.pvecm(2, "leave --yes 2>&1"),
+        "this node disables: ceph",
     );
-    nodes.pvecm(2, "leave --yes --separate-storage");
     assert_eq!(
         [1, 2].map(storage),
         ["rbd: ceph\n", "rbd: ceph\n\tdisable\n"]
@@ -204,6 +219,9 @@ fn node_that_leaves_shares_no_key_with_cluster() {
         .host(1)
         .run(&format!("cat {CONF} /root/.ssh/authorized_keys"));
     assert!(!left.contains("name: n2") && !left.contains(&key), "{left}");
+    // The last node shares its storage with nobody.
+    nodes.pvecm(1, "leave --yes");
+    assert_eq!(storage(1), "rbd: ceph\n");
 }
 
 #[test]
@@ -293,7 +311,7 @@ fn join_with_a_guest(nodes: &PveLab) {
     fs::remove_dir_all(nodes.path(1, "nodes/n2")).unwrap();
     serve(nodes, 1);
     let add = format!("add {} {}", with_token(nodes, 1, 2), link_args(nodes, 2, 1));
-    nodes.pvecm(2, &format!("{add} --import-guests"));
+    nodes.pvecm(2, &format!("{add} --import-guests --replace-files"));
     nodes.await_online(&[1, 2]).unwrap();
     nodes.await_equal(&[1, 2]).unwrap();
     await_quorum(nodes.host(2), 2);

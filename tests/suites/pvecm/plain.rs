@@ -17,7 +17,7 @@ const KEYS_UNIT: &str = include_str!("../../../systemd/pvecm-ssh-keys.service");
 const OWN: &str = "/root/.ssh/authorized_keys";
 const SHARED: &str = "/etc/pve/priv/authorized_keys";
 
-/// Does what the package `pmxcfs-plain` does.
+/// Does what a new installation does.
 pub(crate) fn make_plain(nodes: &PveLab, id: usize) {
     let host = nodes.host(id);
     host.run("touch /etc/pmxcfs.plain && systemctl restart pve-cluster");
@@ -92,6 +92,13 @@ fn cluster_needs_neither_ssh_nor_passwords() {
     fails_with(&nodes, 1, "login", 2, "until it is in a cluster");
     fails_with(&nodes, 1, "serve", 2, "until it is in a cluster");
     fails_with(&nodes, 2, "add 10.77.0.1 --use_ssh", 2, "pvecm token");
+    fails_with(
+        &nodes,
+        1,
+        "create lab --permit-root-login",
+        2,
+        "never changes sshd",
+    );
     let mut said = nodes.pvecm(1, &format!("create lab {} 2>&1", link_args(&nodes, 1, 1)));
     nodes.await_online(&[1]).unwrap();
 

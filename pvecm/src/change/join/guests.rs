@@ -132,6 +132,13 @@ pub(crate) fn check(guests: &[Guest], own: &str, peer: &mut dyn Peer, found: &mu
 }
 
 impl Guest {
+    /// Whether a disk of the guest or of one of its snapshots is on a storage. An ISO image is no disk.
+    pub(crate) fn has_disk_on(&self, storage: &str) -> bool {
+        let text = String::from_utf8_lossy(&self.conf);
+        let mut volumes = settings::all(&text).filter_map(volume_of);
+        volumes.any(|(place, name)| place == storage && !name.starts_with("iso/"))
+    }
+
     /// Whether the cluster's guest with this VMID is the same one.
     fn is(&self, holder: &ClusterGuest, own: &str) -> bool {
         holder.node == own && holder.folder == self.folder && holder.conf == self.conf
@@ -273,7 +280,7 @@ fn unknown_storages(storages: &str, guests: &[Guest]) -> BTreeMap<String, BTreeS
     let mut unknown: BTreeMap<String, BTreeSet<u32>> = BTreeMap::new();
     for guest in guests {
         let text = String::from_utf8_lossy(&guest.conf);
-        for storage in settings::all(&text).filter_map(storage_of) {
+        for (storage, _) in settings::all(&text).filter_map(volume_of) {
             if !known.contains(storage) {
                 unknown
                     .entry(storage.to_owned())
@@ -285,13 +292,13 @@ fn unknown_storages(storages: &str, guests: &[Guest]) -> BTreeMap<String, BTreeS
     unknown
 }
 
-/// The storage of the volume that a setting of a guest names.
-fn storage_of<'a>((key, value): (&str, &'a str)) -> Option<&'a str> {
+/// The storage and the name of the volume in a setting of a guest.
+fn volume_of<'a>((key, value): (&str, &'a str)) -> Option<(&'a str, &'a str)> {
     let kind = key.trim_end_matches(|ch: char| ch.is_ascii_digit());
     let is_volume = |(key, _): &(Option<&str>, &str)| matches!(key, None | Some("volume" | "file"));
     let (_, volume) = settings::parts(value).find(is_volume)?;
-    let (storage, _) = volume.split_once(':')?;
-    (VOLUMES.contains(&kind) && !storage.starts_with('/')).then_some(storage)
+    let (storage, name) = volume.split_once(':')?;
+    (VOLUMES.contains(&kind) && !storage.starts_with('/')).then_some((storage, name))
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ use crate::host::remote::peer::{Facts, Peer, Request};
 use crate::host::system::Machine;
 use crate::host::{Host, clusterconf, services};
 use guests::Guest;
-use own_files::OwnFiles;
+pub(super) use own_files::OwnFiles;
 
 /// A planned join.
 #[derive(Clone, Debug)]
@@ -68,6 +68,8 @@ pub struct Plan {
     pub timeout: Duration,
     /// Guests to import.
     pub import: Option<Vec<Guest>>,
+    /// The user agrees that the files which they have saved on this node are replaced.
+    pub replaces_files: bool,
 }
 
 impl Plan {
@@ -238,6 +240,9 @@ fn print_plan(
     let own = OwnFiles::read(&host.paths, plan.import.as_deref().unwrap_or_default());
     for line in own.warning(&host.paths) {
         machine.report(&line);
+    }
+    if !plan.replaces_files && own.refusal(host).is_some() {
+        machine.report("would ask before replacing them; without a terminal, use --replace-files");
     }
     let join = steps::Join::new(host, plan, facts, peer, machine);
     let steps = step::plan(&join).into_iter();

@@ -12,21 +12,27 @@ use pmxcfs::memdb::GuestPath;
 
 use super::guests::Guest;
 use crate::change::contents;
+use crate::cluster::formats::sections;
+use crate::cluster::value::listed;
 use crate::host::keys::updatecerts::SCHEDULE;
-use crate::host::{Paths, files};
+use crate::host::{Host, Paths, files};
 
 /// The most entries of a list.
 const SHOWN_MAX: usize = 20;
+/// The most files that an error names.
+const NAMED_MAX: usize = 5;
+/// The storages that Proxmox VE's installer defines, depending on the file system.
+const LOCAL_STORAGES: [&str; 4] = ["local", "local-btrfs", "local-lvm", "local-zfs"];
 /// The HA services write these again.
 const STATUS: [&str; 3] = ["crm_commands", "lrm_status", "manager_status"];
 
 /// The files by their paths within the tree, each with its content if that is readable.
 #[derive(Debug, Default)]
-pub(super) struct OwnFiles(BTreeMap<PathBuf, Option<Vec<u8>>>);
+pub(crate) struct OwnFiles(BTreeMap<PathBuf, Option<Vec<u8>>>);
 
 impl OwnFiles {
     /// `imported`: the guests whose firewall rules come along.
-    pub(super) fn read(paths: &Paths, imported: &[Guest]) -> Self {
+    pub(crate) fn read(paths: &Paths, imported: &[Guest]) -> Self {
         let mut own = BTreeMap::new();
         for path in contents::list(paths) {
             let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
@@ -44,8 +50,26 @@ impl OwnFiles {
         Self(own)
     }
 
+    /// Why the join needs the user's consent; nothing if the installation has created all files.
+    pub(crate) fn refusal(&self, host: &Host) -> Option<String> {
+        let is_installed = |path: &Path, content: Option<&[u8]>| {
+            host.has_proxmox_ve() && content.is_some_and(|it| is_of_installer(path, it))
+        };
+        let files = self.0.iter();
+        let saved = files.filter(|(path, content)| !is_installed(path, content.as_deref()));
+        let saved = Vec::from_iter(saved.map(|(path, _)| shown(path)));
+        let more = (saved.len() > NAMED_MAX).then(|| "...".to_owned());
+        let names = listed(saved.into_iter().take(NAMED_MAX).chain(more));
+        (!names.is_empty()).then(|| {
+            format!(
+                "the cluster's files would replace those that were saved in /etc/pve on this node ({names}): \
+                 to keep them only in a backup, join with --replace-files"
+            )
+        })
+    }
+
     /// What to say before the files are replaced.
-    pub(super) fn warning(&self, paths: &Paths) -> Vec<String> {
+    pub(crate) fn warning(&self, paths: &Paths) -> Vec<String> {
         if self.0.is_empty() {
             return Vec::new();
         }
@@ -101,6 +125,23 @@ impl OwnFiles {
             lines.push(format!("{all} lists all files that this node had"));
         }
         lines
+    }
+}
+
+/// Whether a file has no more than Proxmox VE's installer and services put there.
+fn is_of_installer(path: &Path, content: &[u8]) -> bool {
+    let has_only = |start: &str| {
+        let text = String::from_utf8_lossy(content);
+        text.lines()
+            .all(|line| line.trim().is_empty() || line.starts_with(start))
+    };
+    match path.to_str() {
+        Some("datacenter.cfg") => has_only("keyboard:"),
+        Some("user.cfg") => has_only("user:root@pam:"),
+        Some("storage.cfg") => sections::parse(content)
+            .iter()
+            .all(|it| LOCAL_STORAGES.contains(&it.name)),
+        _ => content.is_empty() && path.extension().is_some_and(|it| it == "cfg"),
     }
 }
 

@@ -324,6 +324,12 @@ impl Join<'_> {
         for line in self.own_files.warning(&host.paths) {
             machine.report(&line);
         }
+        // Somebody may have saved the first one since the checks.
+        if !self.plan.replaces_files
+            && let Some(refusal) = self.own_files.refusal(host)
+        {
+            return Err(CommandError::failed(refusal));
+        }
         machine.report("stopping pve-cluster service");
         self.node.stop_cluster(transaction)
     }

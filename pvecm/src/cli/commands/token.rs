@@ -77,7 +77,7 @@ fn make(host: &Host, tokens: &Tokens, args: &Token) -> CommandResult {
             notice(match host.is_plain() {
                 true => "On the new node, run 'pvecm add', and paste the token.",
                 false => {
-                    "On the new node, with the token on standard input: pvecm add --token-file - --keep-sshd-config"
+                    "On the new node, with the token on standard input: pvecm add --token-file -"
                 }
             });
             Ok(())

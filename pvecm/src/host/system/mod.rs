@@ -60,7 +60,7 @@ pub trait Machine {
 #[derive(Debug)]
 pub struct ThisMachine {
     signals: Option<Signals>,
-    keeps_sshd_config: bool,
+    permits_root_login: bool,
 }
 
 impl ThisMachine {
@@ -71,13 +71,13 @@ impl ThisMachine {
     pub fn watched() -> CommandResult<Self> {
         Signals::block().map(|signals| Self {
             signals: Some(signals),
-            keeps_sshd_config: false,
+            permits_root_login: false,
         })
     }
 
-    /// Sets whether changes leave the settings of the SSH server alone.
-    pub(crate) fn keeping_sshd_config(mut self, is_kept: bool) -> Self {
-        self.keeps_sshd_config = is_kept;
+    /// Sets whether a change has the SSH server take root's password.
+    pub(crate) fn permitting_root_login(mut self, is_permitted: bool) -> Self {
+        self.permits_root_login = is_permitted;
         self
     }
 
@@ -86,7 +86,7 @@ impl ThisMachine {
     pub fn unwatched() -> Self {
         Self {
             signals: None,
-            keeps_sshd_config: false,
+            permits_root_login: false,
         }
     }
 

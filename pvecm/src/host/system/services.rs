@@ -47,6 +47,10 @@ pub trait Services {
     /// Any error of the service manager.
     fn control_uninterrupted(&self, verb: &str, units: &[&str]) -> CommandResult;
 
+    /// Starts the units again that have stopped together with a service, if that runs again. If it does not, they wait
+    /// for a later command, unless this one `is_complete`.
+    fn resume_dependents(&self, _host: &Host, _is_complete: bool) {}
+
     /// Whether Corosync was started and has exited since.
     fn corosync_has_exited(&self) -> bool;
 
@@ -102,6 +106,10 @@ impl Services for ThisMachine {
         services::control_uninterrupted(verb, units)
     }
 
+    fn resume_dependents(&self, host: &Host, is_complete: bool) {
+        services::resume_dependents(&host.paths, is_complete);
+    }
+
     fn corosync_has_exited(&self) -> bool {
         services::has_ended(MESSAGING)
     }
@@ -111,15 +119,15 @@ impl Services for ThisMachine {
         for path in ssh::local_files(host) {
             transaction.save(&path)?;
         }
-        ssh::sshd::or_warn(match self.keeps_sshd_config {
-            true => ssh::sshd::name_limits(host),
-            false => ssh::permit_root_login(host, transaction).map(drop),
+        ssh::sshd::or_warn(match self.permits_root_login {
+            true => ssh::permit_root_login(host, transaction).map(drop),
+            false => ssh::sshd::name_limits(host),
         });
         updatecerts::prepare_local(host)
     }
 
     fn changes_sshd_config(&self, host: &Host) -> bool {
-        !self.keeps_sshd_config && ssh::sshd::root_login(host) == Ok(ssh::sshd::RootLogin::Default)
+        self.permits_root_login && ssh::sshd::root_login(host) == Ok(ssh::sshd::RootLogin::Default)
     }
 
     fn cluster_files(&self, host: &Host, options: UpdateOptions) -> CommandResult {

@@ -94,7 +94,7 @@ fn create_args(mut params: Params) -> Result<(String, Vec<String>), ApiError> {
     let links = params.links();
     // Unknown to Proxmox VE, so its clients do not send it.
     let is_two_node = params.boolean("two-node");
-    let sshd = sshd_option(&mut params);
+    let sshd = sshd_options(&mut params);
     let mut args = vec!["create".to_owned()];
     let numbers = [
         ("nodeid", 1..=u32::MAX),
@@ -126,8 +126,7 @@ pub fn join(server: &Server, caller: &Caller, mut params: Params) -> Result<Valu
         params.wrong("password", "invalid format - more than one line");
     }
     let links = params.links();
-    let force = params.boolean("force");
-    let sshd = sshd_option(&mut params);
+    let options = join_options(&mut params);
     let numbers = [("nodeid", 1..=u32::MAX), ("votes", 0..=u32::MAX)];
     let numbers = numbers.map(|(name, range)| (name, params.integer(name, range)));
     params.finish()?;
@@ -140,10 +139,7 @@ pub fn join(server: &Server, caller: &Caller, mut params: Params) -> Result<Valu
         "--password-file".to_owned(),
         "-".to_owned(),
     ];
-    if force {
-        args.push("--force".to_owned());
-    }
-    args.extend(sshd);
+    args.extend(options);
     add_numbers(&mut args, &numbers);
     add_links(&mut args, &links);
     password.push('\n');
@@ -151,9 +147,23 @@ pub fn join(server: &Server, caller: &Caller, mut params: Params) -> Result<Valu
 }
 
 /// The option for a parameter that Proxmox VE does not have.
-pub(super) fn sshd_option(params: &mut Params) -> Option<String> {
-    const NAME: &str = "keep-sshd-config";
-    params.boolean(NAME).then(|| format!("--{NAME}"))
+fn flag(params: &mut Params, name: &'static str) -> Option<String> {
+    params.boolean(name).then(|| format!("--{name}"))
+}
+
+fn sshd_options(params: &mut Params) -> Vec<String> {
+    let options = ["permit-root-login", "keep-sshd-config"].map(|name| flag(params, name));
+    options.into_iter().flatten().collect()
+}
+
+/// The options that both ways to join have.
+pub(super) fn join_options(params: &mut Params) -> Vec<String> {
+    let options = ["force", "replace-files"].map(|name| flag(params, name));
+    options
+        .into_iter()
+        .flatten()
+        .chain(sshd_options(params))
+        .collect()
 }
 
 fn add_numbers(args: &mut Vec<String>, numbers: &[(&str, Option<u32>)]) {
@@ -208,6 +218,8 @@ mod tests {
         assert_eq!(args("clustername=lab&two-node=0").unwrap(), "create lab");
         let kept = args("clustername=lab&keep-sshd-config=1");
         assert_eq!(kept.unwrap(), "create lab --keep-sshd-config");
+        let permitted = args("clustername=lab&permit-root-login=1");
+        assert_eq!(permitted.unwrap(), "create lab --permit-root-login");
         let wrong = args("clustername=lab&two-node=maybe").unwrap_err();
         assert!(wrong.errors.contains_key("two-node"), "{wrong:?}");
     }

@@ -8,7 +8,7 @@ use super::super::Server;
 use super::super::answer::ApiError;
 use super::super::auth::Caller;
 use super::super::params::Params;
-use super::config::{add_links, sshd_option, start};
+use super::config::{add_links, join_options, start};
 use crate::cluster::value::NodeName;
 use crate::doctor::interfaces;
 use crate::host::Host;
@@ -39,14 +39,10 @@ pub fn token(server: &Server, mut params: Params) -> Result<Value, ApiError> {
 pub fn add(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
     let token: Option<JoinToken> = params.needed_parsed("token");
     let links = params.links();
-    let force = params.boolean("force");
-    let sshd = sshd_option(&mut params);
+    let options = join_options(&mut params);
     params.finish()?;
     let mut args = ["add", "--token-file", "-"].map(str::to_owned).to_vec();
-    if force {
-        args.push("--force".to_owned());
-    }
-    args.extend(sshd);
+    args.extend(options);
     add_links(&mut args, &links);
     let mut input = token.map(|token| token.text()).unwrap_or_default();
     input.push('\n');

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::errno::Errno;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 
 use super::oneshot::Oneshot;
@@ -41,13 +41,19 @@ pub fn systemctl(args: &[String]) -> Result<ExitCode> {
     }
     let units: Vec<Unit> = words.map(|name| Unit::load(name)).collect::<Result<_>>()?;
     ensure!(!units.is_empty(), "no units");
+    // As under systemd, a service must not inherit the signals that the caller blocks.
+    SigSet::empty().thread_set_mask()?;
     let _one_at_a_time = lock()?;
     match verb {
         "start" => start(units)?,
-        "stop" => stop(&ordered(units))?,
+        "stop" => stop(&ordered(with_dependents(units)))?,
         "restart" => {
-            stop(&ordered(units.clone()))?;
+            let mut all = with_dependents(units.clone());
+            stop(&ordered(all.clone()))?;
+            let dependents = all.split_off(units.len());
             start(units)?;
+            // Only the jobs that were asked for decide the result.
+            drop(start(dependents));
         }
         "try-restart" => {
             let running = Vec::from_iter(units.into_iter().filter(|unit| unit.running().is_some()));
@@ -66,7 +72,7 @@ pub fn systemctl(args: &[String]) -> Result<ExitCode> {
             }
         }
         "is-active" => return Ok(is_active(&units)),
-        "show" => units.iter().try_for_each(show)?,
+        "show" => units.iter().try_for_each(|unit| show(unit, args))?,
         "enable" => units.iter().try_for_each(Unit::enable)?,
         "disable" => units
             .iter()
@@ -83,6 +89,18 @@ fn lock() -> Result<File> {
     let file = File::create(Path::new(STATE).join("lock"))?;
     file.lock()?;
     Ok(file)
+}
+
+/// Adds the running units that require one of these.
+fn with_dependents(mut units: Vec<Unit>) -> Vec<Unit> {
+    let mut seen = 0;
+    while let Some(unit) = units.get(seen) {
+        let mut new = unit.dependents();
+        new.retain(|it| it.running().is_some() && !units.contains(it));
+        units.extend(new);
+        seen += 1;
+    }
+    units
 }
 
 /// Sorts units by their `Before=` settings.
@@ -152,8 +170,12 @@ fn is_active(units: &[Unit]) -> ExitCode {
 }
 
 /// Prints only the properties that the programs need.
-fn show(unit: &Unit) -> Result<()> {
+fn show(unit: &Unit, args: &[String]) -> Result<()> {
     println!("ActiveState={}", state(unit));
+    if args.iter().any(|word| word.contains("RequiredBy")) {
+        let names = unit.dependents().into_iter().map(|it| it.name + ".service");
+        println!("RequiredBy={}", Vec::from_iter(names).join(" "));
+    }
     if unit.kind == Kind::Oneshot {
         println!("BindReadOnlyPaths={}", Oneshot::load(unit)?.binds.join(" "));
     }

@@ -1,7 +1,7 @@
 //! Services on test hosts, which do not run systemd.
 //!
 //! A small program replaces `systemctl` on a host. It reads unit files (a subset of the systemd
-//! format) and runs services as systemd does: it honors `Before=` and conditions, waits for
+//! format) and runs services as systemd does: it honors `Before=`, `Requires=` and conditions, waits for
 //! readiness notifications and writes output to a log. It does not supervise services or restart
 //! them.
 //!

@@ -29,6 +29,8 @@ pub(super) struct Unit {
     pub(super) kind: Kind,
     pub(super) before: Vec<String>,
     pub(super) wants: Vec<String>,
+    /// It stops and restarts with these.
+    pub(super) requires: Vec<String>,
     /// Paths that must exist (`true`) or must not exist (`false`) for the unit to start.
     pub(super) conditions: Vec<(PathBuf, bool)>,
     /// The same, but one of them is enough.
@@ -58,6 +60,17 @@ impl Unit {
         Self::parse(name.unwrap_or_default(), &text).with_context(|| path.display().to_string())
     }
 
+    /// The units that require this one.
+    pub(super) fn dependents(&self) -> Vec<Self> {
+        let files = fs::read_dir(UNITS).into_iter().flatten().flatten();
+        // Links are aliases, or lead to units of the machine.
+        let files = files.filter(|file| !file.path().is_symlink());
+        let units = files.filter_map(|file| Self::load(file.file_name().to_str()?).ok());
+        units
+            .filter(|unit| unit.requires.contains(&self.name))
+            .collect()
+    }
+
     fn parse(name: &str, text: &str) -> Result<Self> {
         let mut unit = Self {
             name: name.to_owned(),
@@ -82,6 +95,7 @@ impl Unit {
             "Type" => self.kind = kind(value)?,
             "Before" => self.before.extend(units()),
             "Wants" => self.wants.extend(units()),
+            "Requires" => self.requires.extend(units()),
             "ConditionPathExists" => {
                 let (list, value) = match value.strip_prefix('|') {
                     Some(value) => (&mut self.triggers, value),

@@ -137,7 +137,7 @@ fn monitors_follow_advice() {
     });
     step("left with its monitor", || {
         let advice = nodes.pvecm(3, "leave --yes 2>&1");
-        assert_contains(&advice, "stay enabled on this node: pool");
+        assert_contains(&advice, "this node disables: pool");
         await_monitors(&nodes, &["n1", "n2", "n5"], &[]);
         remove_afterwards(&nodes, &advice, "n5", "10.77.0.3");
         await_monitors(&nodes, &["n1", "n2"], &[]);
@@ -145,7 +145,7 @@ fn monitors_follow_advice() {
     step("left without it", || {
         let advice = said(&nodes, 2, "leave --dry-run");
         nodes.host(2).run(advised(&advice, "pveceph mon destroy"));
-        let last = nodes.pvecm(2, "leave --yes --separate-storage 2>&1");
+        let last = nodes.pvecm(2, "leave --yes 2>&1");
         assert!(!last.contains("ceph"), "{last}");
         nodes.power_off(2);
         await_monitors(&nodes, &["n1"], &[]);

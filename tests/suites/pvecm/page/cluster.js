@@ -119,6 +119,7 @@ async function create([first, second, third]) {
   await join(third, 'n3', token, async (page) => {
     await page.getByLabel('Link 0').selectOption(third);
     await page.getByLabel('Let root log in').check();
+    await page.getByLabel('Replace files').check();
     await button(page, 'Join cluster');
   });
   await member.getByRole('link', { name: 'Overview' }).click();

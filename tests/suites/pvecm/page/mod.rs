@@ -95,6 +95,8 @@ fn page_creates_cluster_and_removes_node() {
     step("servers", || in_parallel(1..=3, |id| serve(&nodes, id)));
     let sshd_config = |id| nodes.host(id).path("/etc/ssh/sshd_config");
     (1..=3).for_each(|id| fs::write(sshd_config(id), "").unwrap());
+    // It needs the box that permits replacing it.
+    fs::write(nodes.path(3, "own"), "text").unwrap();
     step("cluster", || browser.run(&nodes, 1, "create", &[1, 2, 3]));
     // Only the third has asked for root's login with a password.
     let is_changed = [1, 2, 3].map(|id| !fs::read(sshd_config(id)).unwrap().is_empty());

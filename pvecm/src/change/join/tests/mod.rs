@@ -109,6 +109,7 @@ pub fn plan() -> Plan {
         force: false,
         timeout: Duration::from_millis(300),
         import: None,
+        replaces_files: true,
     }
 }
 

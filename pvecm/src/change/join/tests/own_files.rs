@@ -2,9 +2,10 @@
 
 use super::plan;
 use super::steps::FakePeer;
-use crate::change::join::join;
+use crate::change::join::{OwnFiles, Plan, join};
 use crate::change::tests::fake::Fake;
-use crate::test_support::AssertText as _;
+use crate::host::test_node::TestNode;
+use crate::test_support::{AssertResult as _, AssertText as _};
 
 /// All that a join says on a node with these files and `storage.cfg`.
 fn said(files: &[&str], is_dry_run: bool) -> String {
@@ -64,4 +65,60 @@ fn long_lists_of_own_files_are_cut() {
         "  and 10 more",
         "'pmxcfs ls -r --database ",
     ]);
+}
+
+#[test]
+fn file_that_is_saved_after_the_checks_stops_the_join() {
+    let machine = Fake::joining();
+    machine.host.write("etc/pve/late", "own");
+    let mut plan = Plan {
+        replaces_files: false,
+        ..plan()
+    };
+    join(
+        &machine.host,
+        &mut plan,
+        &mut FakePeer::new(),
+        &machine,
+        false,
+    )
+    .assert_fails("(late");
+    assert_eq!(machine.host.read("etc/pve/late"), "own");
+}
+
+#[test]
+fn files_of_proxmox_ve_count_once_they_are_edited() {
+    let host = TestNode::mounted(&[]);
+    let refusal = || OwnFiles::read(&host.paths, &[]).refusal(&host);
+    let files = [
+        (
+            "datacenter.cfg",
+            "keyboard: en-us\n",
+            "migration: insecure\n",
+        ),
+        ("replication.cfg", "", "local: 100-0\n"),
+        (
+            "storage.cfg",
+            "dir: local\n\tpath /var/lib/vz\n\nzfspool: local-zfs\n\tsparse\n",
+            "\nnfs: nas\n",
+        ),
+        (
+            "user.cfg",
+            "user:root@pam:1:0:::root@example.org::\n\n",
+            "user:ann@pve:1:0::::::\n",
+        ),
+    ];
+    for (name, installed, _) in files {
+        host.write(&format!("etc/pve/{name}"), installed);
+    }
+    // No other installation creates them.
+    assert!(refusal().is_some());
+    host.write("usr/bin/pveproxy", "");
+    assert_eq!(refusal(), None);
+    for (name, installed, added) in files {
+        let path = format!("etc/pve/{name}");
+        host.write(&path, [installed, added].concat());
+        refusal().unwrap().assert_contains(&format!("({name})"));
+        host.write(&path, installed);
+    }
 }

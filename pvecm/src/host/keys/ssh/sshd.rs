@@ -126,7 +126,7 @@ pub fn permit_root_login(host: &Host, transaction: &mut Transaction) -> CommandR
     };
     notice(&format!(
         "adding '{KEYWORD} yes' to {}, so that nodes can join with --use_ssh and a password\n  \
-         (--keep-sshd-config declines this; 'pvecm leave' removes it)",
+         ('pvecm leave' removes it)",
         main_file(host).display()
     ));
     rewrite(host, transaction, &changed).map(|()| true)
