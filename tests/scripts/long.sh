@@ -99,6 +99,7 @@ cores -- cargo check --manifest-path tests/fuzz/guided/Cargo.toml --target-dir '
 END
         simulations) cat <<END ;;
 cores -- '$bin/fuzz/explorer' --events 5
+cores -- '$bin/fuzz/explorer' 2+qdevice 2+voter 3 --events 5 --patient
 cores -- '$bin/fuzz/explorer' --events 3 --interrupts
 cores -- '$bin/fuzz/explorer' --events 4 --extended
 cores -- '$bin/fuzz/sim' --from $SEED --histories 10000

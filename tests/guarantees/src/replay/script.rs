@@ -15,6 +15,8 @@
 //! - `cut N` isolates a node, also from qnetd. `heal` reconnects all.
 //! - `force N` runs `pvecm expected` with the votes that are present; if it suspends the vote of a
 //!   quorum device, that ends until the next boot.
+//! - `stop-waiting N` runs that command of `pmxcfs` on a node that may have missed changes, and so
+//!   is read-only. It does nothing to a daemon that never waits.
 //! - `stall N` suspends `pmxcfs`, and `resume N` lets it run again.
 //! - `watchdog N` treats a stall as a deadlock: it kills `pmxcfs` 20 s after the stall began, and
 //!   starts it 1 s later. The C daemon is killed at the same moment.
@@ -39,7 +41,7 @@
 //! After an event, and after a node's last call in a row, the replayer waits for rest, unless the
 //! line begins with `&`. At rest, the rings have the expected members, and the daemons of each are
 //! in sync, unless one of them stalls. With quorum, they also have write bits, nothing to merge,
-//! and equal trees.
+//! and equal trees, unless one of them says why it is read-only.
 
 use std::fmt;
 
@@ -119,6 +121,7 @@ pub(super) enum Event {
     Boot,
     Cut,
     Force,
+    StopWaiting,
     Stall,
     Resume,
     Watchdog,
@@ -265,6 +268,7 @@ impl Event {
             "boot" => Self::Boot,
             "cut" => Self::Cut,
             "force" => Self::Force,
+            "stop-waiting" => Self::StopWaiting,
             "stall" => Self::Stall,
             "resume" => Self::Resume,
             "watchdog" => Self::Watchdog,

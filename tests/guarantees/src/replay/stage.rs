@@ -275,6 +275,7 @@ impl Stage {
                 self.cluster.lab.isolate(id)
             }
             Event::Force => self.force(id),
+            Event::StopWaiting => self.stop_waiting(id),
             Event::Stall => self.stall(id),
             Event::Resume => self.resume(id),
             Event::Watchdog => self.kill_stalled(id),
@@ -459,6 +460,16 @@ impl Stage {
         if own.device_votes == 0 {
             // A QDevice whose vote is suspended exits.
             self.devices.remove(&id);
+        }
+        Ok(())
+    }
+
+    fn stop_waiting(&self, id: usize) -> Result<()> {
+        let report = fs::read_to_string(self.host(id).path(lab::conflicts::STATE));
+        // The C daemon and release 0.1.6 report no such key.
+        if report.is_ok_and(|it| it.contains("\"waits_for\"")) {
+            let command = format!("{} stop-waiting", lab::daemon::binary()?.display());
+            self.host(id).sh_ok(&command)?;
         }
         Ok(())
     }
