@@ -126,7 +126,10 @@ fn perform(wanted: Reload) {
         // When it starts again, it reads the new file.
         (Ok(false), _) | (Err(GroupError::Unavailable { .. }), Reload::IfMissed(_)) => {}
         (Err(error), _) => {
-            tracing::warn!("cannot reload the configuration of corosync: {error}; run {COMMANDS}")
+            tracing::warn!(
+                "cannot reload the configuration of corosync: {error}; see its log and 'pvecm status', and try \
+                 again with {COMMANDS}"
+            );
         }
     }
 }

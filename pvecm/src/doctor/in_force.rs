@@ -1,5 +1,7 @@
 //! Compares the configuration with which Corosync runs to the file, and to that of the other members.
 
+use std::collections::BTreeSet;
+
 use super::facts::{Facts, Messaging};
 use super::files::{CONFIGURATION, EDIT, LOCAL, SHARED};
 use super::{Check, Finding};
@@ -47,6 +49,15 @@ fn settings(facts: &Facts, Messaging { status, .. }: &Messaging) -> Option<Findi
         ))
     };
     let ends = ends(&conf, &facts.resolved, status.node, &status.nodes);
+    let moved = ends.iter().filter(|end| end.instead.is_some());
+    let moved = BTreeSet::from_iter(moved.map(|end| end.node.clone()));
+    let restart = match moved.first() {
+        Some(node) if moved.len() == 1 && found.is_empty() => format!(
+            "give {node} the new address and restart Corosync there, and then on the nodes that do not run \
+             corosync-lite"
+        ),
+        _ => "stop HA and restart Corosync on all nodes at once".to_owned(),
+    };
     found.extend(ends.into_iter().filter_map(described));
     if found.len() > SHOWN_MAX {
         let more = found.split_off(SHOWN_MAX).len();
@@ -57,8 +68,7 @@ fn settings(facts: &Facts, Messaging { status, .. }: &Messaging) -> Option<Findi
         found.join(", ")
     );
     let remedy = format!(
-        "restart no node, and restore what runs: {EDIT}; or, if the file is right, stop HA and restart \
-         Corosync on all nodes at once"
+        "restart no node, and restore what runs: {EDIT}; or, if the file is right, {restart}"
     );
     (!found.is_empty()).then(|| Check::new(CONFIGURATION, SHARED).fail(what, remedy))
 }

@@ -404,7 +404,8 @@ impl Cfg {
         }));
     }
 
-    fn reload(&mut self, client: Option<ClientId>) {
+    /// Reloads on this node alone; `client` gets the result.
+    pub(super) fn reload(&mut self, client: Option<ClientId>) {
         if self.running.is_some() {
             self.next.get_or_insert_default().extend(client);
         } else {

@@ -304,6 +304,7 @@ impl Node {
                 sync::Output::Done(ring) => {
                     self.srp.sync_done(now, ring);
                     self.log(Log::Synchronized(ring));
+                    self.resume_postponed_reload();
                 }
             }
             self.drain_services(now);

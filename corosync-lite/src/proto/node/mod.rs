@@ -14,6 +14,7 @@
 //! | `services` | requests, messages and outputs of the services |
 //! | `reload` | configuration changes at run time |
 //! | `missed_reload` | catches up with a key change whose reload message was lost |
+//! | `postponed_reload` | catches up with a reload that would have isolated a member |
 //! | `rekey` | key changes; messages held back during a reload |
 //! | `liveness` | the failure detector |
 //! | `unreadable` | reports dropped datagrams; keeps away from nodes that it cannot read |
@@ -46,6 +47,7 @@ mod liveness;
 mod log;
 pub(crate) mod log_text;
 mod missed_reload;
+mod postponed_reload;
 mod rekey;
 mod reload;
 mod request;
@@ -65,6 +67,7 @@ use self::facts::{Connection, Facts, facts};
 use self::liveness::Liveness;
 pub use self::log::{Level, Log};
 use self::missed_reload::MissedReload;
+use self::postponed_reload::PostponedReload;
 use self::rekey::Deferred;
 pub use self::request::{ClientEvent, Request, Response, Service};
 use self::send_queues::SendQueues;
@@ -128,6 +131,7 @@ pub struct Node {
     /// Set while a changed configuration is being read.
     deferred: Deferred,
     missed_reload: MissedReload,
+    postponed_reload: Option<PostponedReload>,
     /// Outputs that precede the next datagram.
     urgent: VecDeque<Output>,
     outputs: VecDeque<Output>,
@@ -182,6 +186,7 @@ impl Node {
             leaving: None,
             deferred: Deferred::default(),
             missed_reload: MissedReload::default(),
+            postponed_reload: None,
             urgent: VecDeque::new(),
             outputs: VecDeque::new(),
         })

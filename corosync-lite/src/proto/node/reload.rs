@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use super::log::Level;
+use super::postponed_reload::PostponedReload;
 use super::surface::Output;
 use super::{Node, log_text};
 use crate::config::{Change, Refusal, Reload, ReloadPlan};
@@ -11,11 +12,16 @@ use crate::proto::keys;
 
 impl Node {
     /// Applies a configuration that was read after [`Output::Reload`] and compared with
-    /// [`Node::config`].
+    /// [`Node::config`]. One that would isolate a member is refused, and read again when that member has left.
     pub fn reload(&mut self, now: Instant, reload: &Reload) {
+        if let Err(cut_off) = self.check_members(&reload.plan.config) {
+            let postponed = PostponedReload::new(&reload.plan.config, &self.members);
+            return self.refuse_reload(now, &Refusal::CutOff(cut_off), Some(postponed));
+        }
         if !self.accepts_file(Some(reload)) {
             return;
         }
+        self.postponed_reload = None;
         self.apply(now, &reload.plan, true);
         for note in &reload.notes {
             self.log_line(log_text::of_reload(note));
@@ -38,9 +44,14 @@ impl Node {
 
     /// The configuration could not be read or is invalid; the running one is kept.
     pub fn reload_failed(&mut self, now: Instant, refusal: &Refusal) {
+        self.refuse_reload(now, refusal, None);
+    }
+
+    fn refuse_reload(&mut self, now: Instant, refusal: &Refusal, later: Option<PostponedReload>) {
         if !self.accepts_file(None) {
             return;
         }
+        self.postponed_reload = later;
         self.log_line((Level::Error, format!("reload refused: {refusal}")));
         self.cmap.reloaded(Err(refusal));
         self.finish(now, Reloaded::Refused);

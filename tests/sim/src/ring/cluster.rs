@@ -13,6 +13,8 @@ pub struct Cluster {
     pub version: u64,
     /// The IDs in the node list.
     pub nodes: Vec<u32>,
+    /// A node that is listed with addresses which its host does not have.
+    pub moved: Option<u32>,
     /// Number of links.
     pub links: u8,
     /// Token timeout in milliseconds.
@@ -50,6 +52,7 @@ impl Cluster {
         Self {
             version: 1,
             nodes: (1..=nodes).collect(),
+            moved: None,
             links: 1,
             token_ms: 3000,
             key: 1,
@@ -104,8 +107,9 @@ impl Cluster {
         text.push_str("}\nnodelist {\n");
         for &id in &self.nodes {
             text.push_str(&format!("node {{\nnodeid: {id}\nname: n{id}\n"));
+            let host = if self.moved == Some(id) { id + 100 } else { id };
             for link in 0..self.links {
-                text.push_str(&format!("ring{link}_addr: {}\n", address(id, link)));
+                text.push_str(&format!("ring{link}_addr: {}\n", address(host, link)));
             }
             text.push_str("}\n");
         }

@@ -2,7 +2,7 @@
 //!
 //! There are three kinds of difference: those that apply to the running ring, those that need a
 //! restart (they are reported, and the running value stays), and those that reject the whole reload
-//! because the configuration is invalid or would isolate this node. Nothing is applied here.
+//! because the configuration is invalid or would isolate a connected node. Nothing is applied here.
 //!
 //! Invariant: [`ReloadPlan::config`] is a valid configuration that keeps the running value of every
 //! setting that needs a restart, so applying it leaves nothing half done.
@@ -105,9 +105,9 @@ pub enum CutOff {
         /// This node.
         node: u32,
     },
-    /// This node has a different ID.
+    /// A connected node has a different ID.
     #[error(
-        "nodeid {running} of this node would become {wanted}: that needs a restart of the daemon"
+        "nodeid {running} would become {wanted}: that needs a restart of the daemon on that node"
     )]
     OtherNodeId {
         /// The running ID.
@@ -115,11 +115,14 @@ pub enum CutOff {
         /// The ID in the new file.
         wanted: u32,
     },
-    /// No link would stay unchanged.
+    /// No link between a connected node and another one would stay unchanged.
     #[error(
-        "no link of this node keeps its address: it would be isolated; change one link at a time"
+        "no link of node {node} keeps its addresses: it would be isolated; restart its daemon once it has the new address, or change one link at a time"
     )]
-    NoLinkLeft,
+    NoLinkLeft {
+        /// The node.
+        node: u32,
+    },
 }
 
 fn shown(value: &Option<String>) -> String {
@@ -134,7 +137,8 @@ fn shown(value: &Option<String>) -> String {
 /// If nothing of the new file can be applied. The running configuration stays unchanged.
 pub fn plan(running: &Config, wanted: Keys, host: &dyn Host) -> Result<ReloadPlan, CutOff> {
     let plan = compare(running, wanted, host)?;
-    check_connected(running, &plan.config)?;
+    let own = running.local_node().map(|node| node.id);
+    check_connected(running, &plan.config, |id| Some(id) == own)?;
     Ok(plan)
 }
 
@@ -260,15 +264,40 @@ fn check_listed(running: &Config, config: &Config) -> Result<(), CutOff> {
     Ok(())
 }
 
-fn check_connected(running: &Config, config: &Config) -> Result<(), CutOff> {
-    let (Some(old), Some(new)) = (running.local_node(), config.local_node()) else {
-        return Ok(());
-    };
-    let kept = |(link, address): (&u8, &IpAddr)| new.addresses.get(link) == Some(address);
-    if !old.addresses.is_empty() && !old.addresses.iter().any(kept) {
-        return Err(CutOff::NoLinkLeft);
+/// Checks that the connected nodes which `config` lists still reach each other with it: any two of them need a link on
+/// which both keep their addresses.
+///
+/// # Errors
+/// Names a node that would be isolated.
+pub fn check_connected(
+    running: &Config,
+    config: &Config,
+    is_connected: impl Fn(u32) -> bool,
+) -> Result<(), CutOff> {
+    let mut kept: Vec<(u32, BTreeSet<u8>)> = Vec::new();
+    for old in running.nodes.iter().filter(|node| is_connected(node.id)) {
+        let with_id = config.nodes.iter().find(|new| new.id == old.id);
+        let is_namesake = |new: &&Node| new.name.is_some() && new.name == old.name;
+        match (with_id, config.nodes.iter().find(is_namesake)) {
+            (Some(new), _) if !old.addresses.is_empty() => {
+                let stays = |link: &u8| new.addresses.get(link) == old.addresses.get(link);
+                let links = old.addresses.keys().copied().filter(stays);
+                kept.push((old.id, links.collect()));
+            }
+            (None, Some(new)) => {
+                let (running, wanted) = (old.id, new.id);
+                return Err(CutOff::OtherNodeId { running, wanted });
+            }
+            _ => {}
+        }
     }
-    Ok(())
+    // Of two nodes without a common link, the one with more changes is named.
+    kept.sort_by_key(|(_, links)| links.len());
+    let is_cut_off = |links: &BTreeSet<u8>| kept.iter().any(|(_, other)| links.is_disjoint(other));
+    match kept.iter().find(|(_, links)| is_cut_off(links)) {
+        Some((node, _)) => Err(CutOff::NoLinkLeft { node: *node }),
+        None => Ok(()),
+    }
 }
 
 fn changes(old: &Config, new: &Config) -> Vec<Change> {

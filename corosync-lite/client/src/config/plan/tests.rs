@@ -79,7 +79,34 @@ fn links_and_addresses_change_separately() {
     };
     assert_eq!(changed("10.77.1.1", "10.77.9.1"), [moved]);
     let both = edited(&[("10.77.1.1", "10.77.9.1"), ("10.77.0.1", "10.77.8.1")]);
-    assert_eq!(both, Err(CutOff::NoLinkLeft));
+    assert_eq!(both, Err(CutOff::NoLinkLeft { node: 1 }));
+}
+
+#[test]
+fn connected_nodes_keep_a_common_link() {
+    let check = |edits: &[(&str, &str)], last: u32| {
+        check_connected(&running(), &edited(edits).unwrap().config, |id| id <= last)
+    };
+    let (own, first, second) = (
+        ("10.77.0.1", "10.77.8.1"),
+        ("10.77.0.2", "10.77.8.2"),
+        ("10.77.1.2", "10.77.9.2"),
+    );
+    assert_eq!(check(&[own, first], 2), Ok(()));
+    let (running, wanted) = (2, 7);
+    for (edits, cut_off) in [
+        (&[first, second][..], CutOff::NoLinkLeft { node: 2 }),
+        (&[own, second], CutOff::NoLinkLeft { node: 1 }),
+        (
+            &[("nodeid: 2", "nodeid: 7")],
+            CutOff::OtherNodeId { running, wanted },
+        ),
+    ] {
+        assert_eq!(check(edits, 2), Err(cut_off));
+        assert_eq!(check(edits, 1), Ok(()), "node 2 is not connected");
+    }
+    let replaced = [("nodeid: 2", "nodeid: 7"), ("name: n2", "name: n7")];
+    assert_eq!(check(&replaced, 2), Ok(()), "node 2 is removed");
 }
 
 #[test]
