@@ -158,7 +158,7 @@ impl Shared {
             let on_host = || std::fs::read(host).unwrap_or_default();
             let active = old.map_or_else(on_host, <[u8]>::to_vec);
             self.check_readers(new, &active)?;
-            confwatch::check_split(new, &active)
+            confwatch::check_split(new, &active).map_err(|split| split.to_string())
         };
         if let Err(ProposeError::InvalidContent(text)) = guard::check_conf(seen, &op, check) {
             tracing::error!("{text}");

@@ -3,7 +3,7 @@
 //! - [`check()`] decides whether the cluster may get a new file; it runs on the node where the file is
 //!   written, before it is sent. Pure.
 //! - `advice` adds to a rejection the command that goes back to an older file.
-//! - `split` refuses a file that drops nodes which would keep quorum; it asks the running Corosync.
+//! - `split` refuses a file that drops nodes which could have quorum; it asks the running Corosync.
 //! - `example` recognizes the file that Debian's package installs.
 //! - `in_force` takes the host's file for the active one while the tree has none.
 //! - [`config_version`] finds the version of a delivered file. All nodes must agree on it, including
@@ -22,9 +22,9 @@ mod in_force;
 mod reload;
 mod split;
 
-pub(crate) use pmxcfs_core::confwatch::with_version;
 #[doc(inline)]
 pub use pmxcfs_core::confwatch::{ConfError, Problem, TREE_NAME, check, config_version};
+pub(crate) use pmxcfs_core::confwatch::{dropped_nodes, listed_nodes, with_version};
 
 pub(crate) use self::advice::explain;
 pub use self::example::{advice_on_example, is_example};
@@ -32,4 +32,4 @@ pub use self::here::check_here;
 pub use self::host::{HOST_FILE, Outcome, SyncError, sync_host_file};
 pub(crate) use self::in_force::{check_in_force, deleted_in_cluster};
 pub use self::reload::{DELAY, Reload, Reloader};
-pub(crate) use self::split::{check_split, dropped_nodes, listed_nodes};
+pub(crate) use self::split::check_split;

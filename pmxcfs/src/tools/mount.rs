@@ -266,7 +266,7 @@ impl<'a> Mount<'a> {
         )?;
         // The daemon would refuse it too, but only after all other files were written, and without a reason.
         if self.is_clustered()? {
-            confwatch::check_split(&text, active).map_err(|why| anyhow!(why))?;
+            confwatch::check_split(&text, active)?;
         }
         Ok(text)
     }

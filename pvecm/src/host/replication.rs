@@ -216,12 +216,12 @@ impl Replication {
     /// Why this node accepts no changes, unless it is refused or lacks quorum.
     pub(crate) fn read_only_note(&self) -> Option<Note> {
         let why = self.read_only.as_ref()?;
-        if self.waits_for.is_empty() {
-            let what = format!("/etc/pve is read-only: {why}");
-            return Some(Note::new(true, "Read-only", &what, SEE_LOG));
-        }
         // The daemon's text ends with what to do.
         let (what, remedy) = why.split_once("; ").unwrap_or((why, SEE_LOG));
+        if self.waits_for.is_empty() {
+            let what = format!("/etc/pve is read-only: {what}");
+            return Some(Note::new(true, "Read-only", &what, remedy));
+        }
         Some(Note::new(true, MAY_BE_OUTDATED, what, remedy))
     }
 

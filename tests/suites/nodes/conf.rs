@@ -96,7 +96,7 @@ fn no_save_splits_the_cluster() {
             1,
             &format!("if pmxcfs {restore} 2>&1; then exit 1; fi"),
         );
-        assert_contains(&said, "it drops n2, n3, which are connected");
+        assert_contains(&said, "it drops n2, n3, which could have quorum together");
     }
     assert_eq!(sh(&cluster, 1, "cat /etc/pve/note"), "later\n");
     let refused = install(&cluster, 1, with_nodes(1, 2).as_bytes());
@@ -312,7 +312,7 @@ fn equal_configurations_form_new_cluster() {
 }
 
 /// Replaces the file as administrators do: write a new file, then rename it.
-fn install(cluster: &Cluster, id: usize, text: &[u8]) -> std::io::Result<()> {
+pub(crate) fn install(cluster: &Cluster, id: usize, text: &[u8]) -> std::io::Result<()> {
     let new = cluster.path(id, "corosync.conf.new");
     files::replace(&new, text)?;
     fs::rename(new, cluster.path(id, "corosync.conf"))

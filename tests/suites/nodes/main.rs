@@ -41,6 +41,7 @@ mod returning;
 mod shells;
 mod sick;
 mod slow;
+mod splits;
 mod stack;
 mod stored_0_1_6;
 mod support;

@@ -32,6 +32,13 @@ pub enum ProposeError {
     /// No space is left, on the disk or within the limits of the tree.
     #[error("no space left: {0}")]
     NoSpace(String),
+    /// The cluster's configuration has no entry with the ID or the name of this node.
+    #[error(
+        "corosync.conf does not list this node, so it is no member of the cluster any more; run 'pvecm leave' to \
+         continue alone, or 'pvecm readd' to join again; if the file is wrong, correct it on a node that it lists, or \
+         in local mode"
+    )]
+    Unlisted,
     /// The change would damage the cluster and is rejected before it is sent.
     #[error("{0}")]
     Forbidden(String),
@@ -46,7 +53,7 @@ impl ProposeError {
     pub fn errno(&self) -> i32 {
         match self {
             Self::Op(error) => error.errno(),
-            Self::NoQuorum => libc::EACCES,
+            Self::NoQuorum | Self::Unlisted => libc::EACCES,
             Self::Busy | Self::Outdated => libc::EBUSY,
             Self::Storage(_) => libc::EIO,
             Self::NoSpace(_) => libc::ENOSPC,

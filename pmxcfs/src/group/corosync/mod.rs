@@ -20,18 +20,18 @@ use corosync_client::client::{Error, cpg};
 use corosync_client::service::TRACK_CHANGES;
 use corosync_client::service::cpg::{Address, Reason};
 
-pub(crate) use self::ballot::Ballot;
 pub(crate) use self::fd::{Ready, wait_ready};
 use self::forced::Votes;
 use self::nodes::NodeMap;
+pub(crate) use self::partition::partition;
 use self::slots::{Slot, Slots};
 use super::{Group, GroupError, GroupEvent, GroupName, MemberId, NodeList, Sender};
 use crate::clock;
 
-mod ballot;
 mod fd;
 mod forced;
 mod nodes;
+mod partition;
 mod pauses;
 pub(crate) mod side;
 mod slots;

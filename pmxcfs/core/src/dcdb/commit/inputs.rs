@@ -86,6 +86,7 @@ impl Committer {
             }
             return Ok(());
         };
+        self.listing.check()?;
         self.accepts()?;
         if self.member.has_entered() {
             let path = path.clone();

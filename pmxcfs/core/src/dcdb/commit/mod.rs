@@ -20,6 +20,7 @@
 //! | `merging` | the steps by which offline changes reach the cluster |
 //! | `readiness` | for whose merges this node waits before it gets its write bits |
 //! | `up_to_date` | whether a minority may have missed changes, and so acts as without quorum |
+//! | `listing` | whether `corosync.conf` lists this node, without which it accepts no changes |
 //! | `pulse` | for how long this process was paused |
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
@@ -60,6 +61,7 @@ mod group;
 mod inputs;
 mod interface;
 mod job;
+mod listing;
 mod liveness;
 mod member;
 mod merging;
@@ -87,6 +89,7 @@ use self::{
     disk::Disk,
     group::GroupMembership,
     interface::{Mcast, Outputs},
+    listing::Listing,
     liveness::Liveness,
     member::Member,
     merging::Merging,
@@ -126,6 +129,7 @@ pub struct Committer {
     disk: Disk,
     view: View,
     reports: Reports,
+    listing: Listing,
     liveness: Liveness,
     pieces: Pieces,
     merging: Merging,
@@ -152,6 +156,7 @@ impl Committer {
             disk: Disk::new(stored),
             view: View::new(&tree),
             reports: Reports::default(),
+            listing: Listing::default(),
             liveness: Liveness::default(),
             pieces: Pieces::default(),
             merging,
@@ -243,7 +248,7 @@ impl Committer {
     /// take quorum as the sign that they may act on what they read.
     #[must_use]
     pub fn is_quorate(&self) -> bool {
-        self.member.is_ready
+        self.member.is_ready && self.listing.is_listed()
     }
 
     /// When [`Self::advance`] is due if nothing happens before.
@@ -322,6 +327,7 @@ impl Committer {
     /// # Errors
     /// Why not.
     pub fn writable(&self) -> Result<(), ProposeError> {
+        self.listing.check()?;
         self.accepts()?;
         self.member
             .is_ready
@@ -383,9 +389,12 @@ impl Committer {
         let slow: BTreeSet<u32> = skipped.chain(slow).collect();
         let trouble = match self.writable() {
             Err(ProposeError::Storage(text) | ProposeError::NoSpace(text)) => Some(text),
+            Err(error @ ProposeError::Unlisted) => Some(error.to_string()),
             _ => None,
         };
-        let read_only = self.up_to_date.explain(&self.member).or(trouble);
+        // An unlisted node would gain nothing by the end of a wait.
+        let waiting = Some(&self.up_to_date).filter(|_| self.listing.is_listed());
+        let read_only = waiting.and_then(|it| it.explain(&self.member)).or(trouble);
         Summary {
             limited_by: legacy
                 .iter()
@@ -395,7 +404,7 @@ impl Committer {
             unmerged: self.member.merge_queue().len(),
             read_only: read_only.filter(|_| self.member.refused.is_none()),
             refused: self.member.refused.clone(),
-            waits_for: (self.up_to_date.awaited().iter())
+            waits_for: (waiting.into_iter().flat_map(UpToDate::awaited))
                 .map(|it| self.member.name_of(*it))
                 .collect(),
             is_writable: self.writable().is_ok(),

@@ -53,6 +53,7 @@ impl Committer {
         self.watch_members(now, beat);
         self.update_ready(now);
         self.note_up_to_date();
+        (self.listing).update(self.view.tree(), &self.member, &mut self.out);
         // Notes go before changes, and changes before the leader's updates, which can take long.
         while let Err(failure) = self.group.flush(now.at, send) {
             self.send_failed(now, &failure);
@@ -494,6 +495,7 @@ impl Committer {
             may_split: may_split(&self.member, &self.liveness.roster),
             route: self.reports.route(now.at, report_facts!(self)),
             shown: self.view.tree(),
+            listing: &self.listing,
             callers: &mut self.callers,
             member: &mut self.member,
             group: &mut self.group,

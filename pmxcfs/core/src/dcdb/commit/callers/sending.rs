@@ -8,7 +8,8 @@ use crate::{
     dcdb::{
         ProposeError, Replica,
         commit::{
-            Mcast, Now, Outputs, Severity, group::GroupMembership, member::Member, pieces::Pieces,
+            Mcast, Now, Outputs, Severity, group::GroupMembership, listing::Listing,
+            member::Member, pieces::Pieces,
         },
         guard,
     },
@@ -55,6 +56,7 @@ pub(in crate::dcdb::commit) struct Sending<'a> {
     pub(crate) out: &'a mut Outputs,
     /// The tree that readers see.
     pub(crate) shown: &'a Tree,
+    pub(crate) listing: &'a Listing,
     /// Whether this node accepts changes.
     pub(crate) accepts: Result<(), ProposeError>,
     /// The changes of earlier steps of the merge are dropped.
@@ -219,6 +221,9 @@ impl Sending<'_> {
     }
 
     fn message_for(&mut self, proposal: &Proposal) -> Result<FuseMessage, ProposeError> {
+        if let Who::Caller(_) = proposal.who {
+            self.listing.admits(&proposal.op, self.member)?;
+        }
         let tree = self.member.tree();
         if proposal
             .generation

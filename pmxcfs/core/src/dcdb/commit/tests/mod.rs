@@ -444,7 +444,9 @@ impl Cluster {
 }
 
 const CONF: &str = "quorum {\nprovider: corosync_votequorum\n}\ntotem {\ncluster_name: c\nversion: 2\n\
-                    config_version: 1\n}\nnodelist {\nnode {\nname: n1\nnodeid: 1\nring0_addr: 10.0.0.1\n}\n}\n";
+                    config_version: 1\n}\nnodelist {\nnode {\nname: n1\nnodeid: 1\nring0_addr: 10.0.0.1\n}\n\
+                    node {\nname: n2\nnodeid: 2\nring0_addr: 10.0.0.2\n}\n\
+                    node {\nname: n3\nnodeid: 3\nring0_addr: 10.0.0.3\n}\n}\n";
 
 fn write_conf(text: &str) -> Op {
     Op::Write {
