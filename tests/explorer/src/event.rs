@@ -99,6 +99,12 @@ pub enum Action {
     Status,
     /// An administrator works on it in local mode.
     Local,
+    /// It saves a `corosync.conf` that lists all nodes, after which one `drop` or `shrink` can follow. Only played on request.
+    Conf,
+    /// Another node saves a `corosync.conf` without it.
+    Drop,
+    /// It saves a `corosync.conf` for itself alone.
+    Shrink,
     /// It starts all guests whose files it has.
     Run,
     /// It stops its guests.
@@ -156,7 +162,7 @@ impl Action {
         matches!(
             self,
             Watchdog | Lock | Release0_1_5 | Release0_1_4 | Release0_1_2 | Release0_1_1
-        )
+        ) || self == Self::Conf
     }
 
     pub(crate) fn is_legacy(self) -> bool {

@@ -237,6 +237,7 @@ impl Cluster {
                 members.fold(0u8, |set, at| set | 1 << at).hash(&mut hasher);
             }
             (self.era, self.oracle.is_managed.then(|| place(0))).hash(&mut hasher);
+            self.removal_state(&order).hash(&mut hasher);
             knowledge.hash_in(&order, &mut hasher);
             let caller = self.caller.as_ref().map(|it| &it.client);
             caller

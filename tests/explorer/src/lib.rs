@@ -26,7 +26,7 @@ mod script;
 mod search;
 
 pub use self::{
-    cluster::Cluster,
+    cluster::{Cluster, ConfRule},
     event::{Action, Event, Sequence, Shape},
     example::record_example,
     load::{Burst, Load, Tally},

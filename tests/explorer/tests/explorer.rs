@@ -1,7 +1,7 @@
 //! Sequences that have failed, a shallow search, and large clusters under load.
 
 use clap::ValueEnum as _;
-use explorer::{Burst, Cluster, Load, Search, Sequence, Shape, random_script};
+use explorer::{Burst, Cluster, ConfRule, Load, Search, Sequence, Shape, random_script};
 
 /// Each of these once rolled a working node back.
 const EVENINGS: [(Shape, &str); 11] = [
@@ -145,22 +145,24 @@ fn short_sequences_keep_the_guarantees() {
     }
 }
 
+/// Like [`search`], but no administrator overrules a node that waits.
+fn search_patiently(shape: Shape, after: &str, events: usize, interrupts: bool) -> u64 {
+    run(&Search {
+        shape,
+        is_extended: false,
+        is_patient: true,
+        after: after.parse().expect("valid events"),
+        events,
+        interrupts,
+        threads: 2,
+    })
+}
+
 #[test]
 fn nodes_that_may_have_missed_changes_wait_and_no_others() {
-    let search = |shape, after: &str, events, interrupts| {
-        run(&Search {
-            shape,
-            is_extended: false,
-            is_patient: true,
-            after: after.parse().expect("valid events"),
-            events,
-            interrupts,
-            threads: 2,
-        })
-    };
-    assert!(search(Shape::QDevice, "shutdown 2, work 1", 4, false) > 1000);
-    assert!(search(Shape::QDevice, "shutdown 2, work 1", 2, true) > 500);
-    assert!(search(Shape::Three, "stop 1, work 2, stop 2", 3, false) > 1000);
+    assert!(search_patiently(Shape::QDevice, "shutdown 2, work 1", 4, false) > 1000);
+    assert!(search_patiently(Shape::QDevice, "shutdown 2, work 1", 2, true) > 500);
+    assert!(search_patiently(Shape::Three, "stop 1, work 2, stop 2", 3, false) > 1000);
 }
 
 #[test]
@@ -176,6 +178,36 @@ fn outdated_node_cannot_work() {
         let work = "work 2".parse().unwrap();
         assert!(cluster.events().all(|event| event != work), "{past}");
     }
+}
+
+#[test]
+fn no_save_of_corosync_conf_leaves_two_writable_sides() {
+    use Shape::{QDevice, Three, TwoNode};
+    for shape in [TwoNode, QDevice, Three] {
+        assert!(search_patiently(shape, "conf 1", 3, false) > 100);
+    }
+    assert!(search_patiently(TwoNode, "conf 1", 2, true) > 100);
+    assert!(search_patiently(Three, WITHOUT_TWO, 3, false) > 100);
+}
+
+/// n1 works with the vote of n2, and neither n2 nor n3 would get a new file.
+const WITHOUT_TWO: &str = "conf 1, stop 2, power-loss 3";
+
+#[test]
+fn search_notices_a_missing_rule_for_corosync_conf() {
+    let finding = |shape, rule, events: &str| {
+        let events: Sequence = events.parse().unwrap();
+        let cluster = Cluster::new(shape).unwrap();
+        cluster.clone().play_all(&events).unwrap();
+        cluster.without(rule).play_all(&events).unwrap_err().rule
+    };
+    for shape in [Shape::TwoNode, Shape::QDevice] {
+        let rule = finding(shape, ConfRule::Listed, "conf 1, shrink 1");
+        assert_eq!(rule, "unlisted members accept no changes");
+    }
+    let events = format!("{WITHOUT_TWO}, shrink 1, start 2, boot 3");
+    let rule = finding(Shape::Three, ConfRule::CountsAll, &events);
+    assert_eq!(rule, "no save leaves two writable sides");
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod calls;
 mod examples;
 mod hangs;
 mod hosts;
+mod removal;
 mod steps;
 mod waits;
 
@@ -15,9 +16,11 @@ use std::{
 use clap::ValueEnum as _;
 use pmxcfs::{dcdb::commit::Now, wire::MemberId};
 
+pub use self::removal::ConfRule;
 use self::{
     calls::Caller,
     hosts::{Era, Image},
+    removal::Removal,
     waits::Seniority,
 };
 use crate::{
@@ -57,6 +60,7 @@ pub struct Cluster {
     pub(crate) caller: Option<Caller>,
     /// `None` unless the cluster is extended.
     pub(crate) era: Option<Era>,
+    removal: Removal,
     origin: Instant,
     elapsed: Duration,
     /// When the last event has happened.
@@ -106,6 +110,7 @@ impl Cluster {
             oracle: Oracle::new(shape),
             caller: None,
             era: None,
+            removal: Removal::default(),
             origin: corosync_os::clock::now(),
             elapsed: Duration::ZERO,
             began_at: Duration::ZERO,
@@ -167,7 +172,8 @@ impl Cluster {
             Action::Kill => is_stalled.is_some(),
             Action::Start => is_stopped,
             Action::Shutdown | Action::PowerLoss => is_on,
-            Action::Boot => !is_on,
+            Action::Boot => !is_on && !self.has_left_model(node),
+            Action::Conf | Action::Drop | Action::Shrink => self.allows_removal(event),
             Action::Cut => is_on && !host.is_cut,
             Action::Heal => node == 0 && self.hosts.iter().any(|it| it.is_cut),
             Action::Force => is_on && !is_quorate,
@@ -188,7 +194,8 @@ impl Cluster {
     /// The first guarantee that does not hold, or an event that cannot happen.
     pub fn play(&mut self, event: Event) -> Verdict {
         self.begin(event)?;
-        self.take_steps(event.steps)
+        self.take_steps(event.steps)?;
+        self.follow_removal()
     }
 
     fn take_steps(&mut self, steps: Option<u32>) -> Verdict {
@@ -249,6 +256,7 @@ impl Cluster {
                 self.start_daemon(node);
             }
             Action::Work | Action::Status => self.begin_calls(node, event.action),
+            Action::Conf | Action::Drop | Action::Shrink => self.begin_removal(event)?,
             Action::Local => self.work_locally(node)?,
             _ => self.begin_extended(event)?,
         }

@@ -226,7 +226,8 @@ impl Cluster {
     /// Lets time pass until the next timer. Returns false if the cluster rests.
     fn wait(&mut self) -> Result<bool, Violation> {
         let is_overdue = |node: &usize| {
-            let is_quorate = self.hosts[*node].quorum.is_some_and(|it| it.is_quorate);
+            let is_quorate = self.hosts[*node].quorum.is_some_and(|it| it.is_quorate)
+                && !self.knows_removal(*node);
             let is_calling = self
                 .caller
                 .as_ref()

@@ -31,6 +31,7 @@ pub mod net;
 pub mod node;
 pub mod options;
 mod overruled;
+pub mod removal;
 mod slowness;
 pub mod trace;
 pub mod undone;

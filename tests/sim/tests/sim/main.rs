@@ -2,6 +2,7 @@
 //! the checkers detect defects.
 
 mod model;
+mod removals;
 mod rings;
 
 use sim::histories::{assert_reproducible, on_all_cores, replay};

@@ -93,6 +93,12 @@ impl Daemon {
         true
     }
 
+    /// The tree that readers get, if the mount has write bits.
+    pub(in crate::replication) fn writable_tree(&self) -> Option<&Tree> {
+        let is_writable = matches!(&self.config, Engine::Current(it) if it.writable().is_ok());
+        (self.is_up && is_writable).then_some(&self.published)
+    }
+
     /// Sets a status key for a client; an empty value removes the key.
     fn set_key(&mut self, env: &mut Env, key: &[u8], value: Bytes) {
         let now = self.now(env).unix;
