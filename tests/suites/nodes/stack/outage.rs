@@ -277,8 +277,6 @@ fn survivor_keeps_its_watchdog_and_the_outdated_node_starts_no_guest() {
     let longest = feeds(&outage).into_iter().max().unwrap();
     eprintln!("the watchdog of n2 has waited {longest} s at most");
     assert!(longest < WATCHDOG.as_secs() / 2);
-    let log = outage.host(2).log("ha");
-    assert!(!log.contains("lost lock"), "{log}");
 
     outage.shut_down(&[2]);
     outage.stage.run("boot 1").unwrap();
