@@ -47,14 +47,17 @@ use super::{
     backup,
     error::{Evidence, Problem, Refusal, StoreError, is_full},
     files::{new_scratch, resolved, sidecar},
-    lock,
+    ledger, lock,
     raw::pages::MAGIC,
     record,
     record::{LogState, Record},
     rows,
     schema::{self, Schema},
 };
-use crate::memdb::{Inode, LoadIssue, Root, Tree};
+use crate::{
+    dcdb::LedgerRow,
+    memdb::{Inode, LoadIssue, Root, Tree},
+};
 
 /// A remark about a database that is still usable.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -293,6 +296,11 @@ fn header(path: &Path) -> Result<Vec<u8>, StoreError> {
             Ok(header)
         }
     }
+}
+
+/// The ledger of a database that may be damaged; empty if it cannot be read.
+pub(crate) fn readable_ledger(path: &Path) -> Vec<LedgerRow> {
+    look(&resolved(path), ledger::read).unwrap_or_default()
 }
 
 /// Opens a connection for reading, in one of the ways that change nothing.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rusqlite::{Connection, params};
 
-use super::{StoreError, check::look, files::resolved, schema};
+use super::{StoreError, schema};
 use crate::dcdb::{LedgerEdit, LedgerRow, for_copy};
 
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS pmxcfs_ledger (\
@@ -66,11 +66,6 @@ pub(super) fn mark_as_copy(path: &Path) -> rusqlite::Result<()> {
     };
     conn.execute_batch("PRAGMA synchronous = OFF; PRAGMA journal_mode = OFF")?;
     write(&conn, &[edit])
-}
-
-/// The ledger of a database that may be damaged; empty if it cannot be read.
-pub(crate) fn readable_ledger(path: &Path) -> Vec<LedgerRow> {
-    look(&resolved(path), read).unwrap_or_default()
 }
 
 /// Adds a ledger to a new database that no other process has open; durable on return.

@@ -61,12 +61,13 @@ use rusqlite::{Connection, MAIN_DB, OpenFlags, OptionalExtension};
 
 pub use backup::{LAST_BACKUP, new_backup};
 pub(crate) use backup::{add_full_backup, rotate_safety_copies};
+pub(crate) use check::readable_ledger;
 pub use check::{Note, Report, check, check_on};
 pub use dump::{DumpError, write_dump};
 pub use error::{Evidence, Problem, Refusal, StoreError};
 pub(crate) use files::new_scratch;
 pub use install::{finish_install, install, write_tree};
-pub(crate) use ledger::{readable_ledger, write_ledger};
+pub(crate) use ledger::write_ledger;
 pub(crate) use lock::{CommandLock, is_served};
 pub use lock::{InstanceLock, LockError};
 pub use offline::{StoredRows, backup_folder, backups, copy, scratch, stored_rows};
