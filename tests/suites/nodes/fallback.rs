@@ -1,6 +1,8 @@
 //! In the middle of the switch from C daemons, a node whose daemon or disk hangs holds up no other.
 
 use std::fs::{self, File};
+use std::thread;
+use std::time::Instant;
 
 use nix::errno::Errno;
 use tests::expect::{assert_contains, await_log};
@@ -14,6 +16,7 @@ use tests::or_skip;
 use crate::support::{log, write};
 
 const LOCK: &str = "priv/lock/job";
+const FALLEN_BACK: &str = "too few nodes keep up";
 const RESTORED: &str = "a majority of the nodes stores the changes again";
 
 /// A cluster whose first nodes run this daemon, `own` of them, and the rest the other implementation.
@@ -83,7 +86,7 @@ fn work_outlasts_the_hung_daemon_and_then_its_writer() {
     let mut cluster = or_skip!(start(Lab::new(3).unwrap(), Shape::Whole(3), 2));
     cluster.pmxcfs(1).unwrap().freeze().unwrap();
     others_work(&cluster);
-    assert_contains(&log(&cluster, 2), "too few nodes keep up");
+    assert_contains(&log(&cluster, 2), FALLEN_BACK);
     for id in [1, 2] {
         cluster.pmxcfs[id - 1].take().unwrap().kill();
     }
@@ -107,4 +110,40 @@ fn others_go_on_while_a_disk_hangs_and_need_it_again_afterwards() {
     drop(frozen);
     await_log(SYNC_DEADLINE, cluster.pmxcfs(2).unwrap(), RESTORED);
     has_kept_the_work(&cluster);
+}
+
+/// After its pause, n2 checks with the others before each read. Those reads wait for the newest changes of the C daemon, which
+/// the disk of n2 never has yet. That must not excuse n1.
+#[test]
+fn node_that_has_just_been_paused_notices_a_hang_at_once() {
+    or_skip!(available(&needs::CLUSTER));
+    let cluster = or_skip!(start(Lab::new(3).unwrap(), Shape::Whole(3), 2));
+    let [n1, n2] = [1, 2].map(|id| cluster.pmxcfs(id).unwrap());
+    n2.freeze().unwrap();
+    thread::scope(|scope| {
+        scope.spawn(|| write(&cluster, 1, "priv/f", "from n1"));
+        await_log(SYNC_DEADLINE, n1, "pmxcfs on n2 is slow or hangs");
+        n2.thaw().unwrap();
+    });
+
+    n1.freeze().unwrap();
+    let begun = Instant::now();
+    thread::scope(|scope| {
+        let save = scope.spawn(|| write(&cluster, 2, "saved", "from n2"));
+        let busy = scope.spawn(|| {
+            while !n2.log().contains(FALLEN_BACK) && begun.elapsed() < SYNC_DEADLINE {
+                (0..20).for_each(|it| write(&cluster, 3, "priv/busy", &it.to_string()));
+            }
+        });
+        while !busy.is_finished() {
+            fs::metadata(cluster.path(2, "priv/f")).unwrap();
+        }
+        save.join().unwrap();
+    });
+    println!("n2 has saved after {:?}", begun.elapsed());
+    let log = n2.log();
+    let without_lease = log.split("this node keeps up again").next().unwrap();
+    assert_contains(without_lease, "pmxcfs on n1 is slow or hangs");
+    n1.thaw().unwrap();
+    cluster.await_equal().unwrap();
 }

@@ -403,8 +403,15 @@ fn awaited(facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
     let is_inactive = !facts.is_active() && !facts.is_offline();
     let mut due = BTreeMap::new();
     // Readers without a lease wait for the commit of other members' changes.
-    let barrier = facts.lease.barrier_waits();
-    let to_commit = barrier.map_or(version, |(_, to_show)| version.max(to_show));
+    let to_show = facts.lease.barrier_waits().map_or(version, |(_, it)| it);
+    // The oldest open change counts. While others keep writing, this member's own disk always lacks the newest one, which
+    // would excuse all members.
+    let (oldest, newest) = (version.min(to_show), version.max(to_show));
+    let to_commit = if oldest > session.committed() {
+        oldest
+    } else {
+        newest
+    };
     if is_inactive || to_commit > TreeVersion::ZERO || callers.wanted() > TreeVersion::ZERO {
         let must_sync = |member| roster.must_sync(session, member);
         let storing = session.storing(to_commit, callers.wanted(), must_sync);
