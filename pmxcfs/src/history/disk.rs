@@ -372,7 +372,8 @@ impl EdgeStore for Disk {
 
     fn room(&self) -> Room {
         let oldest = self.limits.oldest(self.now);
-        Room::new(self.limits.size, self.segments.size(), oldest)
+        let (size, compared) = (self.segments.size(), &self.memo.compared);
+        Room::new(self.limits.size, size, oldest, compared)
     }
 
     fn compared(&mut self) -> &Compared {

@@ -33,7 +33,7 @@ impl EdgeStore for Memory {
     }
 
     fn room(&self) -> Room {
-        Room::new(64 << 20, 0, 0)
+        Room::new(64 << 20, 0, 0, &self.compared)
     }
 
     fn store(&mut self, edges: &[Edge]) -> io::Result<()> {

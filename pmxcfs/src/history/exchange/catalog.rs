@@ -37,7 +37,7 @@ pub(in crate::history) struct Catalog {
     pub(super) edges: Vec<Edge>,
     /// The keys of the offered edges, sorted, each with the index of its edge.
     keys: Vec<(Key, usize)>,
-    /// The keys that this node has, whatever tree they are of.
+    /// The keys that this node has, whatever tree they are of, sorted.
     pub(super) known: Vec<Key>,
     /// The paths that were forgotten, each with its version, and when the log has noted the last request.
     forgotten: Vec<(Bytes, u64)>,
@@ -66,14 +66,17 @@ impl Catalog {
         own.sort_unstable();
         let is_other = |(at, _): &(usize, &Edge)| !chain.edges.contains(at);
         let others = log.edges.iter().enumerate().filter(is_other);
-        // Fetched edges count as known, since they may connect to the tree once the missing ones arrive.
-        let fetched = others.filter(|(_, edge)| edge.is_copy);
-        let fetched = fetched.flat_map(|(_, edge)| keys(edge));
+        // Fetched edges count as known, since they may connect to the tree once the missing ones arrive. So do this node's
+        // own changes: after offline changes, none of them is connected.
+        let apart = others.filter(|(_, edge)| edge.is_copy || edge.reach == Reach::Changes);
+        let mut known = Vec::from_iter(own.iter().map(|it| it.0));
+        known.extend(apart.flat_map(|(_, edge)| keys_with_note(edge)));
+        known.sort_unstable();
         let is_request = |edge: &&Edge| edge.reach == Reach::Forget;
         let requests = edges.iter().filter(is_request);
         let noted = log.edges.iter().filter(is_request);
         Self {
-            known: own.iter().map(|it| it.0).chain(fetched).collect(),
+            known,
             forgotten: requests.map(|it| (it.path.clone(), it.since)).collect(),
             last_request: noted.map(|it| it.version).max(),
             keys: own,
@@ -107,9 +110,9 @@ impl Catalog {
         keys.into_iter().fold(0, u64::wrapping_add)
     }
 
-    /// Divides a range of versions into windows with about the same number of keys.
+    /// Divides a range of versions into windows with about the same number of known keys, which a request has to list.
     pub(super) fn windows(&self, (first, last): Window) -> impl Iterator<Item = Window> {
-        let versions = self.keys.iter().map(|it| it.0.0);
+        let versions = self.known.iter().map(|it| it.0);
         let within = versions.filter(|it| (first..=last).contains(it));
         let firsts = within.step_by(WINDOW).skip(1).chain([first]).collect();
         let windows = windows(firsts).into_iter();
@@ -189,6 +192,15 @@ pub(super) fn reading(edge: &Edge, node: u32) -> Option<Edge> {
         path: Bytes::copy_from_slice(&node.to_le_bytes()),
         ..Edge::at(Reach::Note, edge.version, edge.after, edge.time)
     })
+}
+
+/// The keys that a node has if it has this edge.
+pub(super) fn keys_with_note(edge: &Edge) -> Vec<Key> {
+    [
+        keys(edge),
+        note(edge).as_ref().map(keys).unwrap_or_default(),
+    ]
+    .concat()
 }
 
 /// The key of the edge itself, and those of its records.

@@ -41,7 +41,7 @@ pub(super) use self::{
     message::{Body, Horizon, Message, Want},
 };
 use self::{
-    catalog::{is_disputed, keys, note, reading, windows},
+    catalog::{is_disputed, keys, keys_with_note, note, reading, windows},
     message::MESSAGE_MAX,
     survey::{Cached, Survey},
 };
@@ -93,10 +93,11 @@ pub(super) struct Room {
 }
 
 impl Room {
-    /// A nearly full log takes no edges from before its start, since it would fetch again what it has just deleted.
-    pub(super) fn new(bytes: u64, size: u64, oldest: u32) -> Self {
-        let is_full = size >= bytes / 4 * 3;
-        let oldest = if is_full { u32::MAX } else { oldest };
+    /// A nearly full log takes no edges from before its start, since it would fetch again what it has just deleted. The
+    /// first comparison for a tree is exempt: the edges that connect the log to that tree are among them.
+    pub(super) fn new(bytes: u64, size: u64, oldest: u32, compared: &Compared) -> Self {
+        let is_closed = size >= bytes / 4 * 3 && !compared.is_empty();
+        let oldest = if is_closed { u32::MAX } else { oldest };
         Self { bytes, oldest }
     }
 }
@@ -499,8 +500,7 @@ impl Exchange {
         edges.sort_by_key(|edge| edge.reach == Reach::Note);
         for edge in edges {
             if !keys(&edge).iter().all(|key| fetch.known.contains(key)) {
-                fetch.known.extend(keys(&edge));
-                fetch.known.extend(note(&edge).iter().flat_map(keys));
+                fetch.known.extend(keys_with_note(&edge));
                 edge.encode(&mut size);
                 fresh.push(edge);
             }
