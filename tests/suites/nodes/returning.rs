@@ -139,6 +139,44 @@ fn repaired_node_gets_lost_guests_back() {
 }
 
 #[test]
+fn deletion_before_a_repair_is_listed() {
+    let mut cluster = or_skip!(three_nodes());
+    write(&cluster, 1, "gone.cfg", "old");
+    in_local_mode(&mut cluster, 1, |cluster| {
+        fs::remove_file(cluster.path(1, "gone.cfg")).unwrap();
+        write(cluster, 1, "damaged.cfg", &"to be damaged\n".repeat(2000));
+    });
+    destroy(&cluster, 1024, &b"to be damaged\n".repeat(70));
+    sh(&cluster, 1, "pmxcfs repair");
+    let listed = merged(&mut cluster);
+    assert!(listed.iter().any(|it| it.path == "gone.cfg"), "{listed:?}");
+    has_everywhere(&cluster, "gone.cfg", "old");
+}
+
+#[test]
+fn history_is_not_fetched_again_after_an_edit_in_local_mode() {
+    let mut cluster = or_skip!(three_nodes());
+    for number in 0..5 {
+        write(&cluster, 1, "f", &format!("{number:50000}"));
+    }
+    write(&cluster, 1, "f", "small");
+    let size = |cluster: &Cluster| -> usize {
+        let script = "pmxcfs history >/dev/null; cat /var/lib/pve-cluster/history/*.log | wc -c";
+        sh(cluster, 3, script).trim().parse().unwrap()
+    };
+    let before = size(&cluster);
+    in_local_mode(&mut cluster, 3, |cluster| write(cluster, 3, "f", "local"));
+    write(&cluster, 1, "g", "missed");
+    assert_eq!(merged(&mut cluster), []);
+    let after = size(&cluster);
+    assert!(after < before + 50_000, "{before} bytes, then {after}");
+    assert_eq!(
+        sh(&cluster, 3, "pmxcfs history f"),
+        sh(&cluster, 1, "pmxcfs history f")
+    );
+}
+
+#[test]
 fn import_adds_only_its_file() {
     let mut cluster = or_skip!(three_nodes());
     // The counter of the majority is lower than that of the import at first, then higher.

@@ -202,6 +202,9 @@ pub(crate) struct Uncertainty {
     pub is_cluster_damaged: bool,
     /// What the local tree lacks may have been lost in a repair.
     pub is_own_damaged: bool,
+    /// Set if the local tree has gone on without the cluster before its repair. It may have had what the cluster created up to
+    /// this version, and deleted it.
+    pub had_before_repair: Option<TreeVersion>,
     /// After the first of these versions and up to the second, the node may have missed changes as it dropped
     /// out of the ring.
     pub unproven: Option<(TreeVersion, TreeVersion)>,
@@ -235,8 +238,8 @@ impl Uncertainty {
 pub(crate) enum Scope {
     /// It is intact: what it lacks was deleted.
     All,
-    /// It was repaired: only versions up to `until` are changes. A path that only `base` has may
-    /// have been deleted or lost, so it becomes a conflict.
+    /// It was repaired: only versions up to `until` are changes. A path that it may have had was
+    /// deleted or lost, so it becomes a conflict.
     Repaired { until: TreeVersion },
     /// Another program changed it: versions up to `until` are changes, and those of local mode.
     /// Only `base` shows deletions.

@@ -165,6 +165,9 @@ impl<'a> Divergence<'a> {
             return Answer::Unchanged;
         }
         if !self.has_deleted(path, theirs) {
+            if Some(theirs.created()) <= self.doubt.had_before_repair {
+                return Answer::Unknown(DAMAGED);
+            }
             if self.may_have_had(theirs) {
                 return Answer::Unknown(MISSED);
             }

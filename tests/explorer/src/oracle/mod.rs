@@ -476,7 +476,10 @@ impl Oracle {
         }
         let is_needless = |path: &&String| {
             let object = Object::at(path.as_bytes()).or(Object::behind_firewall(path));
-            self.is_linear && self.all(|it| Some(it.object) == object) & self.yielded == 0
+            // A directory is no object. It is listed with the files that have yielded.
+            let is_directory = object.is_none() && !path.contains('.');
+            let changes = self.all(|it| is_directory || Some(it.object) == object);
+            self.is_linear && changes & self.yielded == 0
         };
         if let Some(path) = conflicts(tree).iter().find(is_needless) {
             return violation(

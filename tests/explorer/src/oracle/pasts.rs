@@ -221,11 +221,13 @@ impl Oracle {
         let hidden = old_trees.filter(|old| may_precede(old, tree));
         let hidden = hidden.fold(0, |all, old| all | self.pasts(self.values_in(old)));
         self.void |= dropped & self.legacy & hidden;
+        // Those who have started over may have restored any of the old files, and deleted it.
+        let old = if has_started_over { !self.afresh } else { 0 };
         if has_started_over {
-            self.yielded |= dropped & self.committed;
+            self.yielded |= dropped & (self.committed | old);
         }
         if self.serving & set_of(group) != 0 {
-            self.yielded |= (met & self.legacy | dropped & self.forgotten) & !self.served();
+            self.yielded |= (met & (self.legacy | old) | dropped & self.forgotten) & !self.served();
         }
     }
 

@@ -181,7 +181,8 @@ impl Standing {
             // Local mode has shown all of the tree, and its changes build on that.
             version
         };
-        let mut plan = Meeting::new((old, new), &self.lineage, marks, leader).plan(is_doubtful);
+        let meeting = Meeting::new((old, new), &self.lineage, marks, leader);
+        let mut plan = meeting.with_waiting(queue).plan(is_doubtful);
         let is_contained = std::mem::take(&mut self.is_left_behind)
             && plan.kept == version
             && returning::builds_on(new, old);

@@ -165,7 +165,8 @@ fn node_that_has_written_to_its_empty_database_is_let_in() {
     c.wipe(1);
     c.form(&[2], &[2]).force(&[1]);
     c.make(1, ["x", "y", "z", "alone"].map(create));
-    assert_eq!(c.meet(["base", "alone"]), ([true; 2], vec![]));
+    let listed = vec!["base".into(), "other".into()];
+    assert_eq!(c.meet(["base", "alone"]), ([false, true], listed));
 }
 
 /// The rest would make offline changes, and the calls that wait on the hung node would fail.
@@ -191,7 +192,14 @@ fn majority_that_has_started_over_loses_to_a_higher_version() {
         start_over(&mut c, &[1, 2]);
         c.make(1, [create("clash")])
             .make(1, vec![put("clash", "new"); saves]);
-        assert_eq!(c.meet(["base", "x"]), ([true; 2], vec!["clash".into()]));
+        let expected = match winner {
+            "old" => ([true; 2], vec!["clash".into()]),
+            _ => (
+                [false, true],
+                vec!["base".into(), "clash".into(), "other".into()],
+            ),
+        };
+        assert_eq!(c.meet(["base", "x"]), expected);
         assert_eq!(c.node(2).core.tree().file(b"clash").unwrap(), winner);
     }
 }
@@ -212,26 +220,33 @@ fn node_that_only_votes_is_not_absent() {
     }
 }
 
-/// n1 and n2 start over, and write three of the old files again.
+/// n1 and n2 start over, and write three of the old files again. How many of those are equal says nothing about the others.
 #[test]
-fn files_are_listed_only_if_the_leader_has_a_copy_of_most_others() {
-    for (texts, is_copy) in [
-        (["old", "old", "new"], true),
-        (["old", "new", "new"], false),
-    ] {
+fn files_that_only_the_old_tree_has_are_listed() {
+    for (text, has_ledger) in [("old", true), ("new", true), ("new", false)] {
         let mut c = with_files(3);
         let paths = ["first", "second", "third"];
         for path in paths {
             c.make(1, new_file(path, "old"));
         }
-        c.form(&[3], &[3]);
+        c.make(1, [create("corosync.conf")]).form(&[3], &[3]);
+        if has_ledger {
+            // A copy can have offline changes too.
+            c.force(&[3]).make(3, [create("forced")]).form(&[3], &[3]);
+        } else {
+            c.restart(3, |tree, standing| {
+                *standing = Ledger::load(tree.clone(), &[]).1;
+            });
+        }
         start_over(&mut c, &[1, 2]);
-        for (path, text) in paths.into_iter().zip(texts) {
+        c.make(2, [create("corosync.conf")]);
+        for path in paths {
             c.make(2, new_file(path, text));
         }
         c.make(1, vec![put("x", "text"); 5]);
-        let (shown, listed) = c.meet(["base"]);
-        assert_eq!(shown, [!is_copy]);
-        assert_eq!(listed.contains(&"base".into()), is_copy);
+        let (shown, listed) = c.meet(["base", "forced"]);
+        assert_eq!(shown, [false; 2], "{text} {has_ledger}");
+        assert!(listed.contains(&"base".into()), "{listed:?}");
+        assert_eq!(listed.contains(&"forced".into()), has_ledger);
     }
 }

@@ -224,7 +224,8 @@ fn repaired_node_keeps_doubtful_changes_as_conflicts() {
     repair(&mut c, 1, &[]);
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
     assert!(c.node(3).shows("local") && !c.node(3).shows("a"));
-    assert_eq!(conflicts(c.node(3).core.tree()), ["a"]);
+    // Nor does it know that it never had `b`.
+    assert_eq!(conflicts(c.node(3).core.tree()), ["b", "a"]);
 }
 
 /// A command ran on both sides in the same second, and after the same number of other changes.

@@ -157,3 +157,32 @@ fn deletion_of_a_merged_file_says_nothing_about_a_later_one_at_its_path() {
     c.make(2, vec![put("f", "later"); 12]);
     assert_eq!(c.force(&[2, 3]).meet(["f", "a"]), ([true; 2], vec![]));
 }
+
+/// n3 deletes the newest file while it is alone, and is repaired. It may go on alone after that.
+#[test]
+fn file_that_a_node_has_deleted_before_its_repair_is_listed() {
+    for (has_ledger, goes_on) in [(true, false), (true, true), (false, false), (false, true)] {
+        let mut c = Cluster::new(3);
+        c.make(1, ["base", "other", "f"].map(create));
+        c.form(&[1, 2], &[1, 2]).force(&[3]).make(3, [delete("f")]);
+        c.make(1, ["x", "y", "z"].map(create));
+        match has_ledger {
+            true => repair_with_ledger(&mut c, 3, None),
+            false => repair(&mut c, 3, &[]),
+        }
+        if goes_on {
+            c.force(&[3]).make(3, [create("later")]);
+        }
+        let expected = ([true, goes_on], vec!["f".into()]);
+        assert_eq!(c.meet(["f", "later"]), expected, "{has_ledger} {goes_on}");
+    }
+}
+
+#[test]
+fn node_that_was_merely_behind_gets_a_lost_file_back_without_a_conflict() {
+    let mut c = Cluster::new(3);
+    c.make(1, ["base", "f"].map(create)).form(&[3], &[3]);
+    c.form(&[1, 2], &[1, 2]).make(1, [create("theirs")]);
+    repair_with_ledger(&mut c, 3, Some("f"));
+    assert_eq!(c.meet(["f", "theirs"]), ([true; 2], vec![]));
+}

@@ -4,10 +4,7 @@
 use super::{Case, Meeting};
 use crate::{
     memdb::Tree,
-    merge::{
-        Caution,
-        paths::{CONF, find, is_alike, is_volatile, listed},
-    },
+    merge::Caution,
     numbers::{TreeVersion, capped},
 };
 
@@ -62,24 +59,27 @@ impl Meeting<'_> {
                 self.caution_after_repair(before_local_changes(self.own, self.estimate, limit))
             }
             Case::Recreated | Case::Repaired { .. } => self.caution_about_new_identity(),
+            Case::Unverified { .. } if self.is_unrecognized() => self.caution_about_new_identity(),
             _ => None,
         }
     }
 
-    /// A tree with another identity has had none of this member's files if it has started over. But it may have had all of
-    /// them, except the offline changes, if it was repaired or restored.
+    /// A tree with another identity may have had this member's files: it may have been repaired, or restored from a copy that
+    /// nothing identifies. It has had none of them if it has never had any work, or if it lists this node: the member is then the
+    /// one that has started over.
     fn caution_about_new_identity(&self) -> Option<Caution> {
         let theirs = self.leader.lineage()?;
-        let base = self.lineage.offline.map(|offline| offline.base);
         if let Some(repaired) = theirs.repaired.filter(|_| !theirs.began_blank()) {
+            let base = self.lineage.offline.map(|offline| offline.base);
             return self.caution_after_repair(capped(repaired, base));
         }
-        let is_restored =
-            !self.leader.lists_node && (!theirs.began_blank() || is_copy(self.new, self.own));
-        is_restored.then_some(Caution {
-            until: base,
+        // What C daemons would have kept stays in the tree, unless a majority is serving.
+        let is_kept = self.is_higher && !self.leader.in_use.has_serving_majority;
+        let is_merged = theirs.began_blank() && (is_kept || theirs.idle_from_start().is_some());
+        (!is_merged && !self.leader.lists_node).then_some(Caution {
+            until: None,
             new_after: None,
-            reason: "the cluster was restored from a copy of the files, and may have deleted this one since",
+            reason: "the cluster has started over, and lacks it: deleted since, or never restored",
         })
     }
 
@@ -91,21 +91,6 @@ impl Meeting<'_> {
             reason: "a repair has lost the record of whether the cluster has had this change, and undone it",
         })
     }
-}
-
-/// Whether the files of the `original` were copied into a `tree`: at least half of those that both have are equal. One is
-/// not enough, because a new cluster writes a few files, such as `vzdump.cron`, just as the old one did.
-fn is_copy(tree: &Tree, original: &Tree) -> bool {
-    let (mut equal, mut different) = (0, 0);
-    for (path, file) in listed(original, |entry| !entry.is_dir() && entry.size() > 0) {
-        match find(tree, &path) {
-            _ if path == CONF || is_volatile(&path) => {}
-            Some(other) if is_alike(file, other) => equal += 1,
-            Some(_) => different += 1,
-            None => {}
-        }
-    }
-    equal > 0 && equal >= different
 }
 
 /// The version between `fork` and `until` after which only local mode has changed the tree. No other tree can have

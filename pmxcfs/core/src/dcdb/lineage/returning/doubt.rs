@@ -61,8 +61,22 @@ impl Meeting<'_> {
             above: is_uncertain.then_some(earliest),
             is_cluster_damaged,
             is_own_damaged,
+            had_before_repair: self.had_before_repair(),
             unrecorded: theirs.filter(|_| is_unrecorded).map(unrecorded),
             ..Uncertainty::default()
+        }
+    }
+
+    /// See [`Uncertainty::had_before_repair`]. A tree that was merely behind has deleted nothing, so it gets back what it has
+    /// lost without a conflict.
+    fn had_before_repair(&self) -> Option<TreeVersion> {
+        let Trust::Repaired { until } = self.lineage.trust else {
+            return None;
+        };
+        match self.fork.filter(|fork| !fork.is_forgotten) {
+            Some(fork) => (until > fork.version).then_some(fork.version),
+            // The deletion of the newest common file lowers the estimate, so any version but the last may be a common one.
+            None => (until > self.estimate).then(|| until.previous()),
         }
     }
 

@@ -81,6 +81,9 @@ impl fmt::Display for MergePlan {
         if doubt.is_own_damaged {
             write!(f, "\ndoubt: is_own_damaged")?;
         }
+        if let Some(had) = doubt.had_before_repair {
+            write!(f, "\ndoubt: had_before_repair {had}")?;
+        }
         if let Some((after, end)) = doubt.unproven.filter(|(after, end)| after < end) {
             write!(f, "\ndoubt: unproven after {after}, up to {end}")?;
         }

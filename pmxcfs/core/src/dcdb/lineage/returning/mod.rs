@@ -14,7 +14,9 @@ use crate::{
     confwatch::TREE_NAME,
     dcdb::{release::Release, update::is_blank},
     memdb::Tree,
-    merge::{Caution, InUse, Scope, Stretch, Uncertainty, earliest_fork, estimate_fork},
+    merge::{
+        Caution, InUse, MergeQueue, Scope, Stretch, Uncertainty, earliest_fork, estimate_fork,
+    },
     numbers::{SessionId, TreeVersion, capped},
     wire::lineage::{Claim, Lineage, OfflineKind, Trust},
 };
@@ -65,6 +67,8 @@ pub(super) struct Meeting<'a> {
     fork: Option<Fork>,
     /// See [`estimate_fork`].
     estimate: TreeVersion,
+    /// Whether C daemons would have kept the member's tree, because it has the higher version.
+    is_higher: bool,
 }
 
 /// See [`Meeting::plan`].
@@ -150,7 +154,14 @@ impl<'a> Meeting<'a> {
             leader,
             fork,
             estimate: estimate_fork(own, new, last),
+            is_higher: own.version() > new.version(),
         }
+    }
+
+    /// Also counts the changes that the member has set aside, such as those of local mode, as C daemons would.
+    pub(super) fn with_waiting(mut self, queue: &MergeQueue) -> Self {
+        self.is_higher |= !queue.is_outbid(self.new.version());
+        self
     }
 
     /// What the member brings along. `is_doubtful`: whether the trees themselves suggest a loss.
@@ -216,6 +227,19 @@ impl<'a> Meeting<'a> {
                 && (theirs.cluster.is_some() || theirs.began_blank())
         };
         self.lineage.term.is_some() && self.leader.lineage().is_some_and(is_other)
+    }
+
+    fn has_same_conf(&self) -> bool {
+        let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
+        conf(self.own).is_some() && conf(self.own) == conf(self.new)
+    }
+
+    /// Whether the other nodes have started over, although this tree has no identity that would show it.
+    fn is_unrecognized(&self) -> bool {
+        self.likely_fork() == TreeVersion::ZERO
+            && self.has_same_conf()
+            && !self.is_blank()
+            && self.leader.lineage().is_some_and(Lineage::began_blank)
     }
 
     /// The case in which the lineages show that one side has only written status files.
@@ -307,8 +331,6 @@ impl<'a> Meeting<'a> {
     /// The table of the cases: the fork, and which of the changes after it are merged.
     fn row(&self, case: Case) -> Option<(TreeVersion, Scope)> {
         let (own, new, leader, estimate) = (self.own, self.new, self.leader, self.estimate);
-        let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
-        let has_same_conf = conf(own).is_some() && conf(own) == conf(new);
         let likely_fork = self.likely_fork();
         // Without a common entry, these are two trees that never had a common base.
         let is_related = |fork| fork > TreeVersion::ZERO || self.is_recreated();
@@ -327,22 +349,14 @@ impl<'a> Meeting<'a> {
             Case::OfflineAfter(base) => {
                 // The others may have started over before this member had a term.
                 let is_member =
-                    self.lineage.cluster.is_some() || leader.knows_node || has_same_conf;
+                    self.lineage.cluster.is_some() || leader.knows_node || self.has_same_conf();
                 // Of the changes up to the base, the leader cannot have more than its version.
                 (is_related(estimate) || is_member).then_some((base.min(new.version()), all_writes))
             }
             Case::Repaired { until } => {
                 is_related(likely_fork).then_some((likely_fork, Scope::Repaired { until }))
             }
-            // The others have started over, but this tree has no identity that would show it.
-            Case::Unverified { .. }
-                if likely_fork == TreeVersion::ZERO
-                    && has_same_conf
-                    && !self.is_blank()
-                    && leader.lineage().is_some_and(Lineage::began_blank) =>
-            {
-                Some((likely_fork, all_writes))
-            }
+            Case::Unverified { .. } if self.is_unrecognized() => Some((likely_fork, all_writes)),
             Case::Unverified { until } => {
                 let until = self.fork.map_or(TreeVersion::ZERO, |_| until);
                 is_related(likely_fork).then_some((likely_fork, Scope::Unverified { until }))
