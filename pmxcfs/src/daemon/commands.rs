@@ -362,8 +362,8 @@ pub enum HistoryAction {
     ///
     /// With --stdin, every version that contains the text goes, and the current files and backups that have it are
     /// named. With a path, its versions go, and those of its temporary files, the copies of editors and its resolved
-    /// conflicts; other files are not searched. Fails if nothing is found, if a current file has the text, or if a
-    /// node has not confirmed. A node that is offline forgets when it returns.
+    /// conflicts; other files are not searched. Each node also clears the unused parts of its database. Fails if nothing
+    /// is found, if a current file or a backup has the secret, or if a node has not confirmed. A node that is offline forgets when it returns.
     #[command(args = arguments::<Forgetting>())]
     Forget {
         /// File or directory

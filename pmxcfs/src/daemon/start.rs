@@ -48,7 +48,7 @@ use crate::{
     metrics::{self, METRICS},
     rrd,
     service::{self, Listening, Service},
-    store::{self, InstanceLock, SqliteStorage, Store},
+    store::{self, InstanceLock, Scrubber, SqliteStorage, Store},
     watch::{self, Notifier},
 };
 
@@ -101,6 +101,7 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
     let archive = rrd::Archive::start(rrd::Options::default())
         .context("cannot start the thread for statistics")?;
     status.archive_rrd(archive.samples());
+    let scrubber = storage.scrubber();
     let database = Database::start(cli, tree, storage, &status, &name)?;
     address.follow(Arc::clone(&status), &database.backend())?;
 
@@ -116,7 +117,7 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
         clock: clock::unix_seconds_u32,
     });
     let file_system = database.adapt(file_system);
-    let history = start_history(cli, &name, &database);
+    let history = start_history(cli, &name, &database, scrubber);
     let notifier = Notifier::new().context("cannot prepare for watchers")?;
     database.observe(&file_system, history.as_ref(), &notifier);
     // A program that has waited for the mount expects the service too, and the other way round.
@@ -227,7 +228,12 @@ fn save_keys(status: &StatusService, path: &Path) {
 }
 
 /// Starts to record the history of all files. Files are served without it, too.
-fn start_history(cli: &Cli, node: &str, database: &Database) -> Option<History> {
+fn start_history(
+    cli: &Cli,
+    node: &str,
+    database: &Database,
+    scrubber: Scrubber,
+) -> Option<History> {
     let limits = Limits {
         size: u64::from(cli.history_size) << 20,
         age: u64::from(cli.history_days) * 86_400,
@@ -238,7 +244,7 @@ fn start_history(cli: &Cli, node: &str, database: &Database) -> Option<History> 
         return None;
     }
     History::start(&path, limits)
-        .inspect(|history| history.answer_as(node, &cli.mountpoint, &database.backend()))
+        .inspect(|history| history.answer_as(node, &cli.mountpoint, &database.backend(), scrubber))
         .and_then(|history| match database {
             Database::Cluster(_) => history.share().map(|()| history),
             Database::Local(_) => Ok(history),

@@ -29,6 +29,7 @@
 //!
 //! | package version | difference |
 //! |---|---|
+//! | `0.1.6+TIME-1` | It forgets only in the history, and leaves the files of the database as they are. |
 //! | `0.1.3+TIME-1` | It has no index, and says neither what it has nor that it is busy. So every comparison goes through the whole log of all nodes. Its segments have up to an eighth of the size limit, and pruning holds one in memory. |
 //! | `0.1.2+TIME-1` | It ignores requests to forget that do not end in a zero byte. It answers with `copy` and `similar` for files that look like a forgotten one, which newer commands ignore. |
 //! | `0.1.1+TIME-1` | It ignores how many bytes a request allows, and sends and gets whole answers. |
@@ -99,6 +100,7 @@ pub use self::{
 use crate::{
     dcdb::{Backend, Observer, Step},
     memdb::Tree,
+    store::Scrubber,
 };
 
 /// How long the end of the daemon waits until everything is recorded.
@@ -152,9 +154,16 @@ impl History {
 
     /// Starts recording at the current tree of `backend`. From now on, requests of `pmxcfs history forget` are carried
     /// out, and answered in the name of `node`.
-    pub(crate) fn answer_as(&self, node: &str, mountpoint: &Path, backend: &Arc<dyn Backend>) {
+    pub(crate) fn answer_as(
+        &self,
+        node: &str,
+        mountpoint: &Path,
+        backend: &Arc<dyn Backend>,
+        scrubber: Scrubber,
+    ) {
         self.answerer.get_or_init(|| Answerer {
             backend: Arc::downgrade(backend),
+            scrubber,
             node: node.to_owned(),
             mountpoint: mountpoint.to_path_buf(),
         });

@@ -17,10 +17,9 @@ use super::{
     peers::Peers,
     queue::Queue,
     record::Entry,
-    recorder::Recorder,
     segments::Limits,
 };
-use crate::{clock, memory::Peak, reports::Reports};
+use crate::{clock, memdb::Tree, memory::Peak, reports::Reports};
 
 /// Interval at which unfinished work is retried.
 const RETRY: Duration = Duration::from_secs(1);
@@ -197,8 +196,9 @@ impl Disk {
             super::attempt("note a request to forget", self.bar(request));
             return None;
         }
+        let tree = Arc::clone(&self.recorder.as_ref()?.tree);
         let log = self.whole_log();
-        let present = self.present_files();
+        let present = present_files(&tree);
         let entries: Vec<_> = log.iter().flat_map(Log::entries).collect();
         // Erase all versions: offline changes are numbered separately, and may be above the version of the request.
         let all = entries.iter().copied().chain(&present);
@@ -216,19 +216,18 @@ impl Disk {
         });
         if let Err(error) = erased {
             answer.outcome = Outcome::Failed(error.to_string());
+        } else if !is_dry && let Err(error) = answerer.scrub(request, &eraser, &tree) {
+            answer.outcome = Outcome::Failed(error.to_string());
         }
-        answer.backups = answerer.backups_with(&eraser, database);
+        answer.backups = answerer.backups_with(&eraser, database, &tree);
         Some(answer)
     }
+}
 
-    /// A record for each file of the tree.
-    fn present_files(&self) -> Vec<Entry> {
-        let Some(Recorder { tree, .. }) = &self.recorder else {
-            return Vec::new();
-        };
-        let files = tree.entries().values().filter(|entry| !entry.is_dir());
-        let records =
-            files.filter_map(|file| Some(saved(&path_in(tree, file)?, file, tree.root().version)));
-        records.collect()
-    }
+/// A record for each file of a tree.
+fn present_files(tree: &Tree) -> Vec<Entry> {
+    let files = tree.entries().values().filter(|entry| !entry.is_dir());
+    let records =
+        files.filter_map(|file| Some(saved(&path_in(tree, file)?, file, tree.root().version)));
+    records.collect()
 }

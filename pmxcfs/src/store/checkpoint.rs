@@ -19,7 +19,7 @@
 
 use std::{
     error::Error,
-    sync::{Arc, Condvar, Mutex, MutexGuard},
+    sync::{Arc, Condvar, Mutex, MutexGuard, Weak},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -99,6 +99,20 @@ impl Shared {
     }
 }
 
+/// A store that is not kept open.
+#[derive(Debug)]
+pub(super) struct WeakStore(Weak<Shared>);
+
+impl WeakStore {
+    /// Does `work` while no checkpoint runs; `None` if the store is closed.
+    pub(super) fn between_checkpoints<T>(&self, work: impl FnOnce(&mut Store) -> T) -> Option<T> {
+        let shared = self.0.upgrade()?;
+        let is_busy = |logged: &mut Logged| logged.phase != Phase::Idle;
+        let mut logged = (shared.changed.wait_while(shared.lock(), is_busy)).unpoisoned();
+        (!logged.is_ended).then(|| work(&mut logged.store))
+    }
+}
+
 /// Shares a store with the thread that moves its log.
 #[derive(Debug)]
 pub(super) struct Checkpoints {
@@ -135,6 +149,10 @@ impl Checkpoints {
     /// The store, for anything but a transaction.
     pub(super) fn lock(&self) -> MutexGuard<'_, Logged> {
         self.shared.lock()
+    }
+
+    pub(super) fn downgrade(&self) -> WeakStore {
+        WeakStore(Arc::downgrade(&self.shared))
     }
 
     /// A function that calls [`Store::try_to_recover`], but does not keep the store open.
@@ -354,16 +372,27 @@ impl Checkpointer {
 impl Store {
     /// Adds a transaction that changes nothing to the log. It needs no sync, and does not wait for
     /// other programs: one that has the database locked is about to write itself.
-    fn touch_log(&mut self) -> Result<(), StoreError> {
+    pub(super) fn touch_log(&mut self) -> Result<(), StoreError> {
+        let touched = self.without_waiting(|store| {
+            store.run_transaction("write to", |writer, _| writer.touch().map(Ok))
+        });
+        self.remember_log();
+        touched
+    }
+
+    /// Does `work`, which fails at once if another program has the database locked.
+    pub(super) fn without_waiting<T>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         let timeout = self
             .conn
             .pragma_query_value(None, "busy_timeout", |row| row.get::<_, u32>(0))
             .map_err(StoreError::sqlite("write to", &self.path))?;
         self.set_busy_timeout(Duration::ZERO);
-        let touched = self.run_transaction("write to", |writer, _| writer.touch().map(Ok));
+        let result = work(self);
         self.set_busy_timeout(Duration::from_millis(timeout.into()));
-        self.remember_log();
-        touched
+        result
     }
 }
 

@@ -42,6 +42,7 @@ mod rewrite;
 mod room;
 mod rows;
 mod schema;
+mod scrub;
 mod sqlite_storage;
 mod syncer;
 mod unsynced;
@@ -72,6 +73,7 @@ pub(crate) use lock::{CommandLock, is_served};
 pub use lock::{InstanceLock, LockError};
 pub use offline::{StoredRows, backup_folder, backups, copy, scratch, stored_rows};
 pub use rows::StoredRow;
+pub(crate) use scrub::{ScrubError, Scrubber};
 pub use sqlite_storage::SqliteStorage;
 pub use syncer::Syncer;
 

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc, thread, time::Duration};
 
 use super::{
-    Store, StoreError, Syncer,
+    Scrubber, Store, StoreError, Syncer,
     backup::PartialBackup,
     checkpoint::{Checkpoints, Limits},
     unsynced::{SYNC_AFTER, SyncThread},
@@ -54,6 +54,10 @@ impl SqliteStorage {
             logged,
             backups,
         }
+    }
+
+    pub(crate) fn scrubber(&self) -> Scrubber {
+        Scrubber(self.logged.downgrade())
     }
 
     fn begin_backup(&self) -> Result<PartialBackup, StoreError> {

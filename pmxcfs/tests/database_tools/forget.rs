@@ -19,9 +19,20 @@ fn guests() -> Daemon {
 
 fn has_secret(daemon: &Daemon) -> bool {
     daemon.await_history();
-    !daemon
-        .sh("grep -rl hunter2 db/history log || true")
-        .is_empty()
+    !daemon.sh("grep -rl hunter2 db log || true").is_empty()
+}
+
+/// Checks that the command fails because of backups, and deletes them as it says.
+fn delete_backups(daemon: &Daemon, forget: &str) {
+    let output = daemon.try_in_mount(forget);
+    let said = text(&output);
+    assert!(!output.status.success(), "{said}");
+    assert!(
+        said.contains("is still in the backups named above"),
+        "{said}"
+    );
+    let advice = said.lines().find(|it| it.starts_with("to delete those"));
+    daemon.sh(advice.unwrap().split_once(": ").unwrap().1);
 }
 
 #[test]
@@ -44,12 +55,12 @@ fn text_goes_from_every_file() {
     daemon.fails_in_mount(&by_text, "the text is still in the files named above");
     daemon.in_mount("sed -i /cipassword/d nodes/n1/lxc/100.conf");
     assert!(has_secret(&daemon));
-    daemon.in_mount(&format!("{by_text}; test ! -e priv/forget"));
+    delete_backups(&daemon, &by_text);
+    daemon.in_mount("test ! -e priv/forget");
     assert!(!has_secret(&daemon));
     let list = daemon.in_mount("history nodes/n1/lxc/102.conf");
     assert!(list.contains("forgotten") && list.contains(" 13"), "{list}");
 
-    daemon.sh(&format!("rm {backup}"));
     daemon.fails_in_mount(&by_text, "no version, file or backup contains it");
     for slip in ["true", "echo", "echo ' a '"] {
         daemon.fails_in_mount(
@@ -57,6 +68,57 @@ fn text_goes_from_every_file() {
             "fewer than 4 bytes",
         );
     }
+}
+
+/// The restart moves the secret from the log into `config.db`, where it spans many pages.
+#[test]
+fn secret_leaves_the_files_of_the_database() {
+    for forget in [
+        "history forget leak",
+        "echo hunter2 | history forget --stdin",
+    ] {
+        let mut daemon = Daemon::start();
+        daemon.in_mount("echo kept >other; seq -f 'hunter2 %g' 5000 >leak");
+        daemon.stop();
+        daemon.restart();
+        daemon.in_mount("echo hunter2 >leak; rm leak");
+        daemon.sh("grep -q hunter2 db/config.db; grep -q hunter2 db/config.db-wal");
+        daemon.in_mount(&format!("{forget} --yes --mountpoint ."));
+        assert!(!has_secret(&daemon), "{forget}");
+
+        daemon.in_mount("echo later >>other");
+        daemon.sh("$pmxcfs check --database db");
+        daemon.stop();
+        daemon.restart();
+        assert_eq!(daemon.in_mount("cat other"), "kept\nlater\n");
+    }
+}
+
+/// No file of the replaced database has the secret, but its unused pages do.
+#[test]
+fn traces_in_a_replaced_database_count_as_a_backup() {
+    let mut daemon = Daemon::start();
+    daemon.in_mount("echo kept >other");
+    let clean = daemon.sh("$pmxcfs backup --database db");
+    daemon.in_mount("seq -f 'hunter2 %g' 5000 >leak");
+    daemon.stop();
+    daemon.restart();
+    daemon.in_mount("rm leak");
+    daemon.stop();
+    daemon.sh(&format!("$pmxcfs restore --database db {clean}"));
+    daemon.restart();
+    delete_backups(&daemon, &format!("echo hunter2 | {FORGET} --stdin --yes"));
+    assert!(!has_secret(&daemon));
+    daemon.sh(&format!("test -e {clean}"));
+}
+
+#[test]
+fn backup_with_only_the_present_version_of_a_path_may_stay() {
+    let daemon = Daemon::start();
+    daemon.in_mount("echo hunter2 >key; history >/dev/null; echo changed >key");
+    daemon.sh("$pmxcfs backup --database db");
+    daemon.in_mount(&format!("{FORGET} key --yes"));
+    assert!(!has_secret(&daemon));
 }
 
 #[test]

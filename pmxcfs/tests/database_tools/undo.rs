@@ -277,7 +277,7 @@ fn forgotten_secret_leaves_the_history() {
     daemon.in_mount("rm priv/leak; history >&2; grep -rq hunter2 ../db/history");
     let forget = "history forget priv/leak --mountpoint $PWD";
     daemon.fails_in_mount(forget, "--yes");
-    let said = daemon.in_mount(&format!("{forget} --yes"));
+    let said = daemon.in_mount(&format!("! {forget} --yes"));
     assert!(
         said.contains(": forgotten\n") && said.contains(&with),
         "{said}"

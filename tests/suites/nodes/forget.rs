@@ -1,4 +1,4 @@
-//! `pmxcfs history forget` succeeds only if no node's history has the secret any more.
+//! `pmxcfs history forget` succeeds only if no node has the secret any more.
 
 use rand_core::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
@@ -22,7 +22,7 @@ fn in_tree(cluster: &Cluster, id: usize, script: &str) -> String {
     sh(cluster, id, &format!("cd /etc/pve; {script}"))
 }
 
-/// Whether the command has succeeded, and what it said.
+/// Whether the command has succeeded, and what it said. Backups that it names are deleted as it says, which counts as success.
 fn run_forget(cluster: &Cluster, id: usize, input: &str, arguments: &str) -> (bool, String) {
     let pmxcfs = binary().unwrap();
     let script = format!(
@@ -31,7 +31,16 @@ fn run_forget(cluster: &Cluster, id: usize, input: &str, arguments: &str) -> (bo
     );
     let output = cluster.lab.host(id).sh(&script).unwrap();
     println!("n{id}: forget {arguments}:\n{}", output.text());
-    (output.status.success(), output.text())
+    let said = output.text();
+    for id in NODES {
+        let advice = format!("to delete those backups, run on n{id}: ");
+        for command in said.lines().filter_map(|line| line.strip_prefix(&advice)) {
+            assert!(!output.status.success());
+            sh(cluster, id, command);
+        }
+    }
+    let is_done = output.status.success() || said.contains("is still in the backups named above");
+    (is_done, said)
 }
 
 fn forget(cluster: &Cluster, id: usize, path: &str) -> (bool, String) {
@@ -42,18 +51,24 @@ fn forget_text(cluster: &Cluster, id: usize, text: &str) -> (bool, String) {
     run_forget(cluster, id, text, "--stdin")
 }
 
-fn has_bytes(cluster: &Cluster, id: usize, secret: &str) -> bool {
-    let search = format!("{RECORDED}; grep -rl {secret} /var/lib/pve-cluster/history || true");
-    !sh(cluster, id, &search).is_empty()
+/// The files in this part of the database's directory that have the secret.
+fn files_with(cluster: &Cluster, id: usize, part: &str, secret: &str) -> String {
+    let search = format!("{RECORDED}; grep -rl {secret} /var/lib/pve-cluster/{part} || true");
+    sh(cluster, id, &search)
 }
 
-/// Searches the files of the history, also after each node has fetched what the others have.
+fn has_bytes(cluster: &Cluster, id: usize, secret: &str) -> bool {
+    !files_with(cluster, id, "history", secret).is_empty()
+}
+
+/// Searches the history, the database and the backups, also after each node has fetched what the others have.
 #[track_caller]
 fn assert_gone(cluster: &Cluster, nodes: &[usize], secret: &str) {
     for step in ["true", "pmxcfs history"] {
         for id in nodes {
             sh(cluster, *id, step);
-            assert!(!has_bytes(cluster, *id, secret), "n{id}, after '{step}'");
+            let found = files_with(cluster, *id, "", secret);
+            assert_eq!(found, "", "n{id}, after '{step}'");
         }
     }
 }
@@ -118,15 +133,15 @@ fn request_in_local_mode_reaches_all_nodes_later() {
     in_local_mode(&mut cluster, 3, |cluster| {
         let (is_done, said) = forget(cluster, 3, "leak");
         assert!(!is_done, "{said}");
-        assert_contains(&said, "may still be in the history of n1, n2");
+        assert_contains(&said, "may still be on n1, n2");
         assert!(!has_bytes(cluster, 3, "hunter2"));
     });
     assert_eq!(merged(&mut cluster), []);
     await_true(SYNC_DEADLINE, "all nodes have forgotten", || {
         NODES.iter().all(|id| !has_bytes(&cluster, *id, "hunter2"))
     });
-    assert_gone(&cluster, &NODES, "hunter2");
     assert!(forget(&cluster, 3, "leak").0);
+    assert_gone(&cluster, &NODES, "hunter2");
 
     // Only one node has ever had this one.
     in_local_mode(&mut cluster, 3, |cluster| {
@@ -168,8 +183,8 @@ fn copies_on_released_node_are_admitted_and_do_not_spread() {
     let script = format!("printf 'hunter2\\nn: 0\\n' >token; {saves}; rm token");
     in_tree(&cluster, 3, &script);
     let (is_done, said) = forget(&cluster, 1, "token");
-    assert_eq!(is_done, !has_bytes(&cluster, 3, "hunter2"), "{said}");
-    assert!(is_done || said.contains("n3: forgotten under this name only"));
+    assert!(!is_done, "{said}");
+    assert_contains(&said, "n3: forgotten in the history only");
     assert_gone(&cluster, &[1, 2], "hunter2");
 
     // The released command understands the answers of the other nodes.
@@ -183,21 +198,36 @@ fn copies_on_released_node_are_admitted_and_do_not_spread() {
         "{said}"
     );
 
-    // A node that cannot search for a text is named, and does not hand it back.
+    // The same holds for a text.
     in_tree(&cluster, 3, "echo key=hunter5 >other; rm other");
     let (is_gone, said) = forget_text(&cluster, 1, "hunter5");
-    assert_eq!(is_gone, !has_bytes(&cluster, 3, "hunter5"), "{said}");
-    assert!(is_gone || said.contains("n3: no answer"), "{said}");
+    assert!(!is_gone, "{said}");
     assert_gone(&cluster, &[1, 2], "hunter5");
 
     stop(&mut cluster, 3);
     cluster.binaries[2] = binary().unwrap();
     merged(&mut cluster);
-    assert!(is_done || forget(&cluster, 1, "token").0);
+    assert!(forget(&cluster, 1, "token").0);
     assert_gone(&cluster, &NODES, "hunter2");
-    assert!(is_gone || forget_text(&cluster, 1, "hunter5").0);
+    assert!(forget_text(&cluster, 1, "hunter5").0);
     assert_gone(&cluster, &NODES, "hunter5");
     cluster.stop().unwrap();
+}
+
+/// A node keeps the files from before its offline changes, also after it has become standalone.
+#[test]
+fn version_from_before_offline_changes_is_reported_or_dropped() {
+    let mut cluster = or_skip!(three_nodes());
+    in_tree(&cluster, 3, "mkdir priv; echo hunter2 >leak");
+    in_local_mode(&mut cluster, 3, |cluster| {
+        in_tree(cluster, 3, "rm leak");
+        let (_, said) = forget_text(cluster, 3, "hunter2");
+        assert_contains(&said, "n3: failed: the database keeps a version");
+        in_tree(cluster, 3, "rm corosync.conf /etc/corosync/corosync.conf");
+    });
+    cluster.start_pmxcfs(3, &[]).unwrap();
+    assert!(forget_text(&cluster, 3, "hunter2").0);
+    assert_gone(&cluster, &[3], "hunter2");
 }
 
 struct Campaign {

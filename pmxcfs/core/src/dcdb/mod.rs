@@ -21,7 +21,7 @@ pub use author::{Author, Caller};
 pub use backend::wait_for;
 pub use backend::{Applied, Backend, Done, Observer, ProposeError, Step};
 pub use lineage::{
-    ledger::{after_repair, for_copy},
+    ledger::{after_repair, earlier_content, for_copy},
     offline::offline_storage,
 };
 pub use published::Published;

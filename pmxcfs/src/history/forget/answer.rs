@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! done 2
+//! database cleared
 //! records 12
 //! omitted 0
 //! unlisted 0
@@ -13,7 +14,7 @@
 //! backup /var/lib/pve-cluster/backup/config-1798031491.db
 //! ```
 //!
-//! `records` counts what was erased, and `removed` the versions of one file; `unlisted` files did not fit. `current`
+//! Version 0.1.6 lacks the second line. `records` counts what was erased, and `removed` the versions of one file; `unlisted` files did not fit. `current`
 //! and `conflict` name what is left in the tree, and `omitted` counts those beyond the first 200. Unknown lines are
 //! ignored. For other IDs, and after an error, the answer is a line with `done` or the error, and one with each backup.
 
@@ -23,6 +24,8 @@ use std::collections::BTreeMap;
 const DONE: &str = "done";
 /// First line of a detailed answer.
 const DONE_WITH_COPIES: &str = "done 2";
+/// Its line that says that the node clears the files of its database too.
+const CLEARED: &str = "database cleared";
 /// The maximum number of findings in an answer, which must fit into a file.
 const FINDINGS_MAX: usize = 200;
 /// The most bytes of its names of files that have lost versions.
@@ -33,6 +36,8 @@ const REMOVED_MAX: usize = 128 << 10;
 pub(crate) enum Outcome {
     /// It has removed the path and its copies.
     Done,
+    /// It has removed them from the history, but not from the files of its database.
+    HistoryOnly,
     /// It has removed the path, but may not have looked for copies.
     PathOnly,
     Failed(String),
@@ -102,6 +107,7 @@ impl Answer {
         }));
         let head = [
             DONE_WITH_COPIES.to_owned(),
+            CLEARED.to_owned(),
             format!("records {}", self.records),
             format!("omitted {omitted}"),
             format!("unlisted {}", self.removed.len() - removed.len()),
@@ -135,11 +141,12 @@ impl Answer {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
         let mut answer = Self::new(match lines.next()? {
-            DONE_WITH_COPIES => Outcome::Done,
+            DONE_WITH_COPIES if text.lines().any(|line| line == CLEARED) => Outcome::Done,
+            DONE_WITH_COPIES => Outcome::HistoryOnly,
             DONE => Outcome::PathOnly,
             error => Outcome::Failed(error.to_owned()),
         });
-        if answer.outcome != Outcome::Done {
+        if let Outcome::PathOnly | Outcome::Failed(_) = answer.outcome {
             answer.backups.extend(lines.map(str::to_owned));
             return Some(answer);
         }

@@ -147,6 +147,15 @@ impl Eraser {
         self.text.is_some_and(|needle| needle.is_in(data))
     }
 
+    pub(super) fn is_for_text(&self) -> bool {
+        self.text.is_some()
+    }
+
+    /// Whether content of an unknown path has the text, or is a known version of the path.
+    pub(super) fn is_secret(&self, data: &[u8]) -> bool {
+        self.has_text(data) || self.contents.contains(data)
+    }
+
     /// Whether a file is known to hold nothing but versions of the path.
     pub(super) fn is_copy(&self, path: &[u8]) -> bool {
         self.copies.contains(path)

@@ -1,4 +1,4 @@
-//! Removes a file and its copies, or the versions that contain a text, from the history of all nodes.
+//! Removes a file and its copies, or the versions that contain a text, from the history and the database files of all nodes.
 //!
 //! A request is a file in the tree, so it also reaches a node that returns later, and daemons without a history ignore
 //! it. Each node answers with a file next to the request, and records an edge that keeps it from fetching the versions back
@@ -24,6 +24,7 @@ mod tests;
 
 use std::{
     ffi::OsStr,
+    fs,
     io::{self, Write as _},
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
@@ -43,10 +44,12 @@ pub(super) use self::{
 };
 use super::edge::FORGET_DIR;
 use crate::{
-    dcdb::Backend,
+    dcdb::{Backend, earlier_content},
+    files::sidecar,
     memdb::{Tree, join, printable},
+    merge::paths::CONF,
     source::Source,
-    store,
+    store::{self, ScrubError, Scrubber},
 };
 
 /// The directory of the requests. A request is a file `ID` that contains an [`Order`]; each node
@@ -68,6 +71,7 @@ pub(super) struct Request {
 /// The node that answers requests.
 pub(super) struct Answerer {
     pub(super) backend: Weak<dyn Backend>,
+    pub(super) scrubber: Scrubber,
     pub(super) node: String,
     pub(super) mountpoint: PathBuf,
 }
@@ -107,13 +111,29 @@ impl Answerer {
         })
     }
 
-    /// The backups of a database that have the path or the text.
-    pub(super) fn backups_with(&self, eraser: &Eraser, database: &Path) -> Vec<String> {
+    /// Removes the versions that a request in this `tree` has erased from the files of the database.
+    pub(super) fn scrub(
+        &self,
+        request: &Request,
+        eraser: &Eraser,
+        tree: &Tree,
+    ) -> Result<(), ScrubError> {
+        let entry = tree.find(&request.file).ok_or(ScrubError::Behind)?;
+        let is_standalone = tree.find(CONF).is_none();
+        (self.scrubber).scrub(entry, is_standalone, |data| eraser.is_secret(data))
+    }
+
+    /// The backups of a database that have the text, or a version of the path that the `present` tree lacks.
+    pub(super) fn backups_with(
+        &self,
+        eraser: &Eraser,
+        database: &Path,
+        present: &Tree,
+    ) -> Vec<String> {
         // A backup that cannot be read may hold anything.
         let may_hold = |backup: &PathBuf| {
             let source = Source::read(backup, &self.node);
-            let report = source.and_then(|source| store::check(&source.database));
-            report.map_or(true, |report| eraser.is_in(&report.tree))
+            source.map_or(true, |it| is_in_database(eraser, &it.database, present))
         };
         let backups = super::attempt("list the backups", store::backups(database));
         let backups = backups.into_iter().flatten();
@@ -154,4 +174,15 @@ impl Answerer {
         let backend = self.backend.upgrade();
         backend.is_some_and(|backend| backend.writable().is_ok())
     }
+}
+
+/// Whether a copy of a database may have what is forgotten: in its tree, in its ledger, or in unused parts of its files.
+fn is_in_database(eraser: &Eraser, database: &Path, present: &Tree) -> bool {
+    let has_text =
+        |suffix| fs::read(sidecar(database, suffix)).is_ok_and(|content| eraser.has_text(&content));
+    store::check(database).map_or(true, |report| eraser.is_in(&report.tree, present))
+        || (store::readable_ledger(database).iter())
+            .filter_map(earlier_content)
+            .any(|data| eraser.is_secret(&data))
+        || eraser.is_for_text() && ["", "-wal"].into_iter().any(has_text)
 }

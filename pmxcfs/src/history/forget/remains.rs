@@ -43,11 +43,14 @@ impl Eraser {
         present.iter().filter_map(finding).collect()
     }
 
-    /// Whether the tree of a backup has the path or the text.
-    pub(super) fn is_in(&self, tree: &Tree) -> bool {
+    /// Whether the tree of a backup has the text, or a version of the path that the `present` tree lacks.
+    pub(super) fn is_in(&self, tree: &Tree, present: &Tree) -> bool {
         tree.entries().values().any(|entry| {
             let (path, data) = (tree.path_of(entry.inode).unwrap_or_default(), entry.data());
-            self.is_own(&path) || self.is_own_conflict(&path, &data) || self.has_text(&data)
+            let is_earlier = || !data.is_empty() && present.file(&path).as_ref() != Some(&data);
+            self.is_own(&path) && is_earlier()
+                || self.is_own_conflict(&path, &data)
+                || self.has_text(&data)
         })
     }
 }

@@ -249,5 +249,10 @@ fn answers_suit_both_versions_of_command() {
     assert_eq!((cut.omitted, cut.findings["a b"]), (301, Finding::Conflict));
     let by_likeness = Answer::parse("done 2\ncopy a\nsimilar b\n").unwrap();
     assert!(by_likeness.findings.is_empty());
+    let uncleared = Answer::parse("done 2\nrecords 3\n").unwrap();
+    assert_eq!(
+        (uncleared.outcome, uncleared.records),
+        (Outcome::HistoryOnly, 3)
+    );
     assert_eq!(Answer::parse(""), None);
 }

@@ -170,6 +170,13 @@ pub(in crate::dcdb) fn unmerged(rows: &[LedgerRow]) -> impl Iterator<Item = (u64
     rows.map(|row| (row.number, row.value.clone()))
 }
 
+/// The content that a row keeps of a file from before the offline changes.
+#[must_use]
+pub fn earlier_content(row: &LedgerRow) -> Option<Bytes> {
+    let entry = matches!(row.kind, BASE | BEFORE_LOCAL).then(|| row.value.clone());
+    Some(entry_from(UpdateEntry::decode(entry?).ok()?, None).data())
+}
+
 /// Adds or removes a change that waits to be merged.
 pub(in crate::dcdb) fn unmerged_edit((number, value): (u64, Option<Bytes>)) -> LedgerEdit {
     value.map_or(LedgerEdit::Delete(UNMERGED, number), |value| {

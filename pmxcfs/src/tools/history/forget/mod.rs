@@ -1,7 +1,7 @@
-//! Asks all nodes to remove a path, or the versions with a text, from their history.
+//! Asks all nodes to remove a path, or the versions with a text, from their history and the files of their database.
 //!
-//! Invariants: the command succeeds only if something was found, every node has confirmed, and no file of the tree is
-//! known to have what was to be forgotten. The text never leaves this process.
+//! Invariants: the command succeeds only if something was found, every node has confirmed, and no file of the tree and no
+//! backup is known to have what was to be forgotten. The text never leaves this process.
 
 mod report;
 mod requests;
@@ -79,6 +79,7 @@ pub(super) fn run(
     }
     report::print_results(&asked.replies, &order, out)?;
     let has_remains = report::print_findings(&asked.replies, &order, out)?;
+    let has_backups = report::print_removals(&asked.replies, out)?;
     if text.is_none() {
         if past.tree.lookup(path).is_some() {
             writeln!(
@@ -93,12 +94,17 @@ pub(super) fn run(
     }
     ensure!(
         missing.is_empty(),
-        "{what} may still be in the history of {}",
+        "{what} may still be on {}",
         missing.join(", ")
     );
     ensure!(
         !has_remains,
         "{what} is still in the files named above; change or delete them, then run this again"
+    );
+    ensure!(
+        !has_backups,
+        "{what} is still in the backups named above; make a new one with 'pmxcfs backup', and delete \
+         those as shown"
     );
     Ok(())
 }
@@ -110,7 +116,7 @@ fn is_found(past: &Past, subject: &Subject, replies: &[Reply]) -> bool {
         // Versions that were made offline are known to their own node only.
         Subject::Path(path) => {
             past.timeline.lines.keys().any(|had| is_covered(had, path))
-                || answers.any(|answer| answer.records > 0)
+                || answers.any(|answer| answer.records > 0 || !answer.backups.is_empty())
         }
         Subject::Text(_) => answers.any(|answer| answer.records > 0 || is_elsewhere(answer)),
     }

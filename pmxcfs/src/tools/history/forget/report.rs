@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, io::Write};
 
 use anyhow::Result;
+use corosync_os::text::ShellCommand;
 
 use super::requests::{Presence, Reply};
 use crate::history::forget::{Finding, Order, Outcome, Subject};
@@ -20,6 +21,10 @@ fn result(reply: &Reply, order: &Order) -> String {
         }
         (None, ..) if order.is_dry => "not reached",
         (Some(Outcome::Done), ..) => "forgotten",
+        (Some(Outcome::HistoryOnly), ..) => {
+            "forgotten in the history only: its version leaves traces in the database; upgrade it, \
+             then run this again"
+        }
         (Some(Outcome::PathOnly), ..) => {
             "forgotten under this name only: version 0.1.1 does not look for copies, such as \
              resolved conflicts and temporary files; upgrade it, then run this again"
@@ -77,6 +82,24 @@ pub(super) fn print_results(replies: &[Reply], order: &Order, out: &mut dyn Writ
         writeln!(out, "{verb} {count} {versions} of '{name}' on {nodes}")?;
     }
     Ok(())
+}
+
+/// Prints the command with which each node deletes the backups that it has named. Returns whether there are any.
+pub(super) fn print_removals(replies: &[Reply], out: &mut dyn Write) -> Result<bool> {
+    let mut has_backups = false;
+    for Reply { node, answer, .. } in replies {
+        if let Some(answer) = answer.as_ref().filter(|it| !it.backups.is_empty()) {
+            let command =
+                (answer.backups.iter()).fold(ShellCommand::new("rm -r"), ShellCommand::arg);
+            writeln!(
+                out,
+                "to delete those backups, run on {node}: {}",
+                command.as_str()
+            )?;
+            has_backups = true;
+        }
+    }
+    Ok(has_backups)
 }
 
 /// Names the files of the tree that any node has found. Returns whether there are any.
