@@ -4,7 +4,10 @@
 use super::{Case, Meeting};
 use crate::{
     memdb::Tree,
-    merge::Caution,
+    merge::{
+        Caution,
+        paths::{CONF, is_volatile, listed},
+    },
     numbers::{TreeVersion, capped},
 };
 
@@ -65,7 +68,7 @@ impl Meeting<'_> {
     }
 
     /// A tree with another identity may have had this member's files: it may have been repaired, or restored from a copy that
-    /// nothing identifies. It has had none of them if it has never had any work, or if it lists this node: the member is then the
+    /// nothing identifies. Nothing was restored if it has no files, or if it lists this node: the member is then the
     /// one that has started over.
     fn caution_about_new_identity(&self) -> Option<Caution> {
         let theirs = self.leader.lineage()?;
@@ -75,7 +78,7 @@ impl Meeting<'_> {
         }
         // What C daemons would have kept stays in the tree, unless a majority is serving.
         let is_kept = self.is_higher && !self.leader.in_use.has_serving_majority;
-        let is_merged = theirs.began_blank() && (is_kept || theirs.idle_from_start().is_some());
+        let is_merged = theirs.began_blank() && (is_kept || !has_own_files(self.new));
         (!is_merged && !self.leader.lists_node).then_some(Caution {
             until: None,
             new_after: None,
@@ -91,6 +94,11 @@ impl Meeting<'_> {
             reason: "a repair has lost the record of whether the cluster has had this change, and undone it",
         })
     }
+}
+
+/// Whether a tree has more than the files that a node writes by itself.
+fn has_own_files(tree: &Tree) -> bool {
+    listed(tree, |entry| !entry.is_dir()).any(|(path, _)| path != CONF && !is_volatile(&path))
 }
 
 /// The version between `fork` and `until` after which only local mode has changed the tree. No other tree can have
