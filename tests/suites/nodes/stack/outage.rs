@@ -249,7 +249,7 @@ fn can_run_with_qdevice() -> bool {
     is_runnable(&needs::CLUSTER) && available(&[Requirement::Qdevice])
 }
 
-/// Seconds in which the services of a writable node start its guest: four of their rounds.
+/// Seconds in which the services of a writable node begin to work: four of their rounds.
 const START: u64 = 40;
 
 #[test]
@@ -280,11 +280,15 @@ fn survivor_keeps_its_watchdog_and_the_outdated_node_starts_no_guest() {
 
     outage.shut_down(&[2]);
     outage.stage.run("boot 1").unwrap();
+    let logged = outage.host(1).log("ha").len();
     outage.start_services(1);
     let end = unix_seconds() + START;
     await_state(ROUNDS, "rounds of the services", || {
         assert!(outage.places().is_empty(), "n1 has started the guest");
-        ensure!(unix_seconds() >= end);
+        // Its agent would start the guest once the lock from before the crash has expired.
+        let log = &outage.host(1).log("ha")[logged..];
+        assert!(!log.contains("wait_for_quorum =>"), "{log}");
+        ensure!(log.contains("=> wait_for_quorum") && unix_seconds() >= end);
         Ok(())
     });
     outage.stage.run("boot 2").unwrap();
