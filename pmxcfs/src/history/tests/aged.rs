@@ -444,6 +444,44 @@ fn first_comparison_reads_the_log_in_parts() {
     }
 }
 
+/// The log of node 0 ends in a state that the cluster never had, and the cluster has gone on. The second log is nearly full.
+#[test]
+fn edit_in_local_mode_costs_no_version_and_fetches_only_what_is_missing() {
+    for versions in [60, 85] {
+        let mut cluster = Cluster::new(9, limits(1024, 90), 0);
+        let paths = Vec::from_iter((0..versions).map(|it| format!("f{it}")));
+        for (at, path) in paths.iter().enumerate() {
+            cluster.now += 100;
+            cluster.apply(at % 3, &[create(path), put(path, format!("{at:10000}"))]);
+        }
+        cluster.apply(1, &Vec::from_iter(paths.iter().map(|it| put(it, "later"))));
+        cluster.fetch(0);
+        let size = |cluster: &Cluster| cluster.read(0, &[], Changes::All).0.size();
+        let before = size(&cluster);
+
+        let (mut local, seen) = (Arc::clone(&cluster.tree), cluster.now);
+        let edit = Arc::make_mut(&mut local).apply(&put("f0", "local"), stamp(0, seen));
+        let (change, author) = (edit.change.unwrap(), None);
+        let made = Made {
+            change,
+            author,
+            seen,
+        };
+        cluster.nodes[0].follow(&local, Between::Changes(vec![made]), seen);
+        cluster.nodes[0].daemon = None;
+        cluster.apply(1, &[put("f1", "missed"), put("f0", "local")]);
+        cluster.start(0);
+
+        assert!(size(&cluster) < before + 10_000, "{versions}");
+        let (_, timeline) = cluster.read(0, &[], Changes::All);
+        for path in &paths {
+            let first = timeline.lines[path.as_bytes()].changes().next().unwrap();
+            let len = first.record.event.content().map(|it| it.len());
+            assert_eq!(len, Some(10_000), "{path} of {versions}");
+        }
+    }
+}
+
 /// The other nodes lack the authors of all saves, so each window differs.
 #[test]
 fn first_question_after_many_saves_reads_each_log_a_few_times() {
