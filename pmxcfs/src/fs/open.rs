@@ -22,10 +22,7 @@ use std::{
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
 
-use super::{
-    FsError, Virtual, directory::Directory, draft::Draft, pending_writes::PendingWrites,
-    redirection::Redirection,
-};
+use super::{FsError, Virtual, directory::Directory, draft::Draft, pending_writes::PendingWrites};
 use crate::memdb::{Inode, TreeEntry};
 
 /// Which node removed an open file.
@@ -35,6 +32,16 @@ pub(super) enum RemovedBy {
     ThisNode,
     /// Another node: pending writes fail.
     OtherNode,
+}
+
+/// Whether a handle is the redirection of a shell; the module `redirection` explains them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Redirection {
+    #[default]
+    No,
+    New,
+    /// One of its writes has waited for a round.
+    Checked,
 }
 
 /// Pending edits of one handle.

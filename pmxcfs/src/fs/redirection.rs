@@ -13,18 +13,12 @@
 
 use std::sync::Arc;
 
-use super::{FlushDone, Fs, FsError, flush::OnFailure, open::State};
+use super::{
+    FlushDone, Fs, FsError,
+    flush::OnFailure,
+    open::{Redirection, State},
+};
 use crate::{confwatch::TREE_NAME, dcdb::ProposeError, memdb::Inode};
-
-/// Whether a handle is a redirection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Redirection {
-    #[default]
-    No,
-    New,
-    /// One of its writes has waited for a round.
-    Checked,
-}
 
 /// What a write waits for before it returns.
 #[derive(Clone, Copy, Debug)]

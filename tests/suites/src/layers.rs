@@ -27,8 +27,6 @@ fn modules(directory: &Path, parent: &[String], found: &mut BTreeMap<Module, Str
         let module = [parent, &[name.to_owned()]].concat();
         match name {
             _ if name == "tests" || name.starts_with("test_") => {}
-            // Old names lead everywhere. Without the module, the lines that export them lead nowhere.
-            "released" => {}
             _ if path.is_dir() => modules(&path, &module, found),
             "mod" | "lib" | "main" => drop(found.insert(parent.to_vec(), code(&path))),
             _ => drop(found.insert(module, code(&path))),
