@@ -92,6 +92,11 @@ pub(super) fn run(
     if is_dry {
         return Ok(writeln!(out, "nothing was changed")?);
     }
+    check_gone(&what, &missing, has_remains, has_backups)
+}
+
+/// Fails unless every node has confirmed, and no file or backup still has the secret.
+fn check_gone(what: &str, missing: &[&str], has_remains: bool, has_backups: bool) -> Result<()> {
     ensure!(
         missing.is_empty(),
         "{what} may still be on {}",
