@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::thread;
-use std::time::Instant;
 
 use nix::errno::Errno;
 use tests::expect::{assert_contains, await_log};
@@ -12,6 +11,7 @@ use tests::lab::daemon::{binary, needed_peer};
 use tests::lab::shape::Shape;
 use tests::lab::{Disk, Lab, available, conflicts, needs};
 use tests::or_skip;
+use tests::wait::now;
 
 use crate::support::{log, write};
 
@@ -127,7 +127,7 @@ fn node_that_has_just_been_paused_notices_a_hang_at_once() {
     });
 
     n1.freeze().unwrap();
-    let begun = Instant::now();
+    let begun = now();
     thread::scope(|scope| {
         let save = scope.spawn(|| write(&cluster, 2, "saved", "from n2"));
         let busy = scope.spawn(|| {
