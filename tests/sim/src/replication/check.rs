@@ -19,7 +19,7 @@
 //! - an acknowledged change is in the final tree or among its conflicts. If faults took it from a
 //!   disk, a copy in a backup is enough; if they took it from all, it is gone;
 //! - what was deleted or overwritten [never comes back](super::undone);
-//! - no minority [begins without a change](super::missed) that all its members have missed, unless it is told to;
+//! - no minority begins without a change that all its members have missed, unless it is told to (`missed`);
 //! - no acknowledged change is overruled by one that no reader has seen;
 //! - what `fsync` has acknowledged in the session of a majority is on the disks of a majority, until a disk loses
 //!   something;
