@@ -135,6 +135,8 @@ fn matches(pattern: &str, path: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use corosync_client::testing::answers::check_paths;
+
     use super::*;
     use crate::{history::forget, merge::record};
 
@@ -159,5 +161,18 @@ mod tests {
                 path.escape_ascii()
             );
         }
+    }
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        check_paths("restore", |path| {
+            let ways = [Way::Undo, Way::Import, Way::Merge, Way::Whole];
+            let treatments = ways.map(|way| treatment(path.as_bytes(), way));
+            match is_own_state(path.as_bytes()) {
+                true => format!("{treatments:?}"),
+                false if treatments == [Written; 4] => String::new(),
+                false => panic!("{path} is the admin's data, and gets {treatments:?}"),
+            }
+        });
     }
 }

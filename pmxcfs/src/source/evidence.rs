@@ -199,3 +199,22 @@ fn lacks_structure(members: &Members, root: &[u8]) -> Option<String> {
     };
     Some(lack.to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use corosync_client::testing::answers::{check_paths, words};
+
+    use super::*;
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        check_paths("evidence", |path| {
+            let path = path.as_bytes();
+            words(&[
+                ("shared", is_shared(path)),
+                ("sign", is_sign(path, &Body::Directory)),
+                ("weak-sign", is_weak_sign(path)),
+            ])
+        });
+    }
+}

@@ -136,3 +136,15 @@ fn listed(names: &[String]) -> String {
         _ => names.join(", "),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use corosync_client::testing::answers::{check_paths, words};
+
+    use super::*;
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        check_paths("loss", |path| words(&[("key", is_key(path.as_bytes()))]));
+    }
+}

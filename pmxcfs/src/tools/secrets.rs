@@ -198,3 +198,21 @@ fn is_key_of_web_server(path: &[u8]) -> bool {
     let is_of_node = dir.starts_with(b"nodes/") && components(dir).count() == 2;
     path == b"pve-www.key" || is_of_node && name.starts_with(b"pve")
 }
+
+#[cfg(test)]
+mod tests {
+    use corosync_client::testing::answers::{check_paths, words};
+
+    use super::*;
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        check_paths("secrets", |path| {
+            let path = path.as_bytes();
+            words(&[
+                ("secret-name", has_name_of_secret(path)),
+                ("of-web-server", is_key_of_web_server(path)),
+            ])
+        });
+    }
+}

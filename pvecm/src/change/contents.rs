@@ -65,3 +65,20 @@ fn is_maintained(path: &Path) -> bool {
     VIRTUAL_NAMES.contains(&path.as_bytes())
         || ends.any(|end| end.is_empty() || end.starts_with('.'))
 }
+
+#[cfg(test)]
+mod tests {
+    use corosync_client::testing::answers::{check_paths, words};
+
+    use super::*;
+    use crate::host::test_node::TestNode;
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        check_paths("contents", |path| {
+            let node = TestNode::new("n1", &[]);
+            node.write(&format!("etc/pve/{path}"), "text");
+            words(&[("maintained", list(&node.paths).is_empty())])
+        });
+    }
+}

@@ -158,3 +158,22 @@ fn last_versions(host: &Host, missing: &[Needed]) -> Result<BTreeMap<String, Str
     }
     Ok(versions)
 }
+
+#[cfg(test)]
+mod tests {
+    use corosync_client::testing::answers::check_paths;
+
+    use super::*;
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        check_paths("doctor", |path| {
+            let (name, files) = match path.strip_prefix("nodes/n1/") {
+                Some(name) => (name, &OF_NODE[..]),
+                None => (path, &OF_CLUSTER[..]),
+            };
+            let found = files.iter().find(|(file, _)| *file == name);
+            found.map_or("", |(_, effect)| effect).to_owned()
+        });
+    }
+}

@@ -5,6 +5,7 @@
     reason = "only tests call this"
 )]
 
+pub mod answers;
 mod host;
 pub mod vectors;
 

@@ -147,6 +147,8 @@ fn is_ha_status(path: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use corosync_client::testing::answers::{check_paths, words};
+
     use super::*;
     use crate::{
         dcdb::lineage::{Standing, ledger::Ledger},
@@ -274,5 +276,16 @@ mod tests {
             database.commit();
             assert!(!database.store(&replace(STATUS)), "{ops:?}");
         }
+    }
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        check_paths("sync-schedule", |path| {
+            let path = path.as_bytes();
+            words(&[
+                ("may-wait", may_wait(path)),
+                ("ha-status", is_ha_status(path)),
+            ])
+        });
     }
 }

@@ -86,3 +86,23 @@ pub(crate) fn listed(
         .filter_map(|entry| Some((Bytes::from(tree.path_of(entry.inode)?), &**entry)))
         .filter(|(path, _)| !is_lock(path))
 }
+
+#[cfg(test)]
+mod tests {
+    use corosync_client::testing::answers::{check_paths, words};
+
+    use super::*;
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        check_paths("merge", |path| {
+            let path = path.as_bytes();
+            words(&[
+                ("lock", is_lock(path)),
+                ("status", is_status(path)),
+                ("temporary", is_temporary(path)),
+                ("volatile", is_volatile(path)),
+            ])
+        });
+    }
+}

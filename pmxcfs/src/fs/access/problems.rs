@@ -156,3 +156,17 @@ fn is_lent(group: &str) -> bool {
     User::from_name(group)
         .is_ok_and(|user| user.is_some_and(|it| it.gecos.as_bytes() == b"Dynamic User"))
 }
+
+#[cfg(test)]
+mod tests {
+    use corosync_client::testing::answers::{check_paths, words};
+
+    use super::*;
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        check_paths("access", |path| {
+            words(&[("file-of-proxmox", is_file_of_proxmox(path))])
+        });
+    }
+}

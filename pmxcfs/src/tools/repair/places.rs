@@ -184,3 +184,17 @@ const PRIVATE: [&[u8]; 6] = [
     b"priv/pve-root-ca.key",
     b"priv/pve-root-ca.srl",
 ];
+
+#[cfg(test)]
+mod tests {
+    use corosync_client::testing::answers::{check_paths, words};
+
+    use super::*;
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        check_paths("repair", |path| {
+            words(&[("private", PRIVATE.contains(&path.as_bytes()))])
+        });
+    }
+}

@@ -162,3 +162,22 @@ fn list(heading: String, entries: Vec<String>) -> Vec<String> {
     lines.extend((more > 0).then(|| format!("  and {more} more")));
     lines
 }
+
+#[cfg(test)]
+mod tests {
+    use corosync_client::testing::answers::{check_paths, words};
+
+    use super::*;
+    use crate::host::test_node::TestNode;
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        check_paths("join", |path| {
+            let node = TestNode::new("n1", &[]);
+            node.write(&format!("etc/pve/{path}"), "text");
+            let is_named = !OwnFiles::read(&node.paths, &[]).0.is_empty();
+            let is_listed = !contents::list(&node.paths).is_empty();
+            words(&[("not-named", is_listed && !is_named)])
+        });
+    }
+}

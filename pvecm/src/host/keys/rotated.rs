@@ -66,3 +66,26 @@ fn has_existed(host: &Host, path: &'static str) -> CommandResult<bool> {
         "cannot search the history for keys that were replaced: {cause}"
     )))
 }
+
+#[cfg(test)]
+mod tests {
+    use corosync_client::testing::answers::{check_paths, words};
+
+    use super::*;
+    use crate::host::test_node::TestNode;
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        let node = TestNode::mounted(&["etc/pve/priv/lock"]);
+        cert::tests::install(&node, Duration::from_secs(1_900_000_000));
+        retire(&node).unwrap();
+        let noted = ledger::numbers(&files::read(&node.paths.pve(RETIRED)).unwrap().unwrap());
+        check_paths("rotation", |path| {
+            let name = path.replace("nodes/n1/", "nodes/*/");
+            words(&[
+                ("retired", noted.contains_key(&name)),
+                ("of-ca", retired::AUTHORITY.contains(&path)),
+            ])
+        });
+    }
+}

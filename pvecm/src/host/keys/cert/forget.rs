@@ -39,3 +39,23 @@ pub(crate) fn forget(host: &Host) -> CommandResult {
     old.push(rotation::path(paths));
     old.iter().try_for_each(|path| files::remove(path))
 }
+
+#[cfg(test)]
+mod tests {
+    use corosync_client::testing::answers::{check_paths, words};
+
+    use super::*;
+    use crate::host::test_node::TestNode;
+
+    #[test]
+    fn paths_have_their_recorded_answers() {
+        check_paths("leaving", |path| {
+            let node = TestNode::new("n1", &[]);
+            node.write(&format!("etc/pve/{path}"), "text");
+            words(&[(
+                "removed",
+                forget(&node).is_ok() && !node.paths.pve(path).exists(),
+            )])
+        });
+    }
+}
