@@ -25,7 +25,7 @@ target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 system=$dir/system
 
 parts="packages units mount cluster" kernel=arm64-16k
-crates="corosync-os corosync-client corosync-lite pmxcfs-core pmxcfs pvecm lab"
+crates="corosync-os corosync-client corosync-lite pmxcfs-core pmxcfs-client pmxcfs-store pmxcfs-admin pmxcfs-shares pmxcfs pvecm lab"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--part packages" | "--part units" | "--part mount" | "--part cluster") parts=$2 ;;

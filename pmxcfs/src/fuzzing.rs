@@ -6,14 +6,16 @@
 use std::{fmt::Debug, path::Path, sync::Arc};
 
 use bytes::Bytes;
-pub use pmxcfs_core::fuzzing::*;
+use pmxcfs_client::watch;
+use pmxcfs_core::{
+    fuzzing::{MEMBER, STAMP, tree},
+    memdb::Tree,
+};
+use pmxcfs_store::history;
 
 use crate::{
     cluster::StatusService,
-    history,
-    memdb::Tree,
     service::{Answers, Caller},
-    watch,
 };
 
 /// A segment of the history.
@@ -78,5 +80,5 @@ pub fn service() -> impl FnMut(i32, &[u8], bool) -> nix::Result<Bytes> {
 
 /// A database or backup, as the commands read it: if it is damaged, as a repair would leave it.
 pub fn backup(path: &Path) -> anyhow::Result<Tree> {
-    crate::tools::readable_tree(path)
+    pmxcfs_admin::readable_tree(path)
 }

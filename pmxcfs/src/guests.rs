@@ -16,8 +16,7 @@ use std::{
 };
 
 use corosync_os::locks::Unpoisoned as _;
-
-use crate::memdb::GuestKind;
+use pmxcfs_core::memdb::GuestKind;
 
 /// Every node of Proxmox VE has this directory, even one that runs only containers.
 const PID_FILES: &str = "run/qemu-server";

@@ -2,15 +2,15 @@
 
 use std::process::{ExitCode, exit};
 
-use corosync_os::background::{self, Parent, Side};
-use corosync_os::text;
-use pmxcfs::{
-    daemon::{
-        cli::{self, Cli, EXIT_FAILURE},
-        logging, run, settings,
-    },
-    tools,
+use corosync_os::{
+    background::{self, Parent, Side},
+    text,
 };
+use pmxcfs::daemon::{
+    cli::{self, Cli},
+    logging, run, settings,
+};
+use pmxcfs_client::messages::EXIT_FAILURE;
 
 fn main() -> ExitCode {
     let cli = match cli::parse(std::env::args_os()) {
@@ -27,7 +27,7 @@ fn main() -> ExitCode {
             };
         }
     };
-    if let Some(code) = tools::run_line(&cli) {
+    if let Some(code) = pmxcfs::cli::run_line(&cli) {
         return code.into();
     }
     let parent = if cli.foreground {
@@ -56,7 +56,11 @@ fn serve(mut cli: Cli, parent: Parent) -> u8 {
             return EXIT_FAILURE;
         }
     };
-    for warning in settings::add(&mut cli, std::env::args_os(), settings::PATH.as_ref()) {
+    for warning in settings::add(
+        &mut cli,
+        std::env::args_os(),
+        pmxcfs_client::settings::PATH.as_ref(),
+    ) {
         tracing::warn!("{warning}");
     }
     match run(&cli, log, parent) {

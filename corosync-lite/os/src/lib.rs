@@ -5,10 +5,17 @@ pub mod background;
 pub mod cli;
 pub mod clock;
 pub mod file;
+#[cfg(feature = "output")]
+pub mod journal_lines;
 pub mod limits;
 #[doc(hidden)]
 pub mod locks;
+pub mod log_limit;
+#[cfg(feature = "output")]
+pub mod memory;
 pub mod net;
+pub mod readiness;
+pub mod scrapes;
 mod sys;
 pub mod system_log;
 pub mod text;

@@ -1,4 +1,4 @@
-//! The core's part of `pmxcfs::fuzzing`. Not part of the API.
+//! Entry points to the core's private decoders, for the fuzz targets in `tests/fuzz`.
 
 use std::fmt::Debug;
 

@@ -1,4 +1,4 @@
-//! Operations and trees for tests. The tests of `pmxcfs` include this file too.
+//! Operations and trees for tests. The tests of the crates above this one include this file too.
 
 use bytes::Bytes;
 

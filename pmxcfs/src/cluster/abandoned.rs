@@ -4,7 +4,7 @@
 
 use std::{fs, io, path::Path};
 
-use crate::{dcdb::commit::abandoned, memdb::Tree};
+use pmxcfs_core::{dcdb::commit::abandoned, memdb::Tree};
 
 /// Name of the file in the runtime directory.
 const ABANDONED_FILE: &str = "abandoned";

@@ -8,17 +8,17 @@ use std::{
 
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
-
-use super::{Shared, sockets::SocketState, unconfirmed::ShownFile, workers::SyncJob};
-use crate::{
-    clock,
+use pmxcfs_client::clock;
+use pmxcfs_core::{
     dcdb::{
         Applied, Author, Done, ProposeError, Step,
         commit::{Committer, Job, Now, Output, Publication, Severity, Ticket},
     },
     group::GroupName,
-    metrics::METRICS,
 };
+
+use super::{Shared, sockets::SocketState, unconfirmed::ShownFile, workers::SyncJob};
+use crate::metrics::METRICS;
 
 /// The cluster thread must leave the group.
 pub(super) struct Leaving {

@@ -2,7 +2,7 @@
 //!
 //! Each node reports its own quorum. What several have seen is reported by the one with the lowest ID.
 
-use crate::group::NodeList;
+use pmxcfs_core::group::NodeList;
 
 /// Priorities of syslog.
 const WARNING: u8 = 4;

@@ -9,9 +9,10 @@ use std::{
 };
 
 use corosync_os::locks::Unpoisoned as _;
-use pmxcfs_core::timing::{BARRIER_WAIT, PAUSED};
-
-use crate::dcdb::commit::{Committer, Reads};
+use pmxcfs_core::{
+    dcdb::commit::{Committer, Reads},
+    timing::{BARRIER_WAIT, PAUSED},
+};
 
 /// Readers wait for a read barrier in steps, so that a pause of the process counts as only one of them.
 const STEP: Duration = Duration::from_millis(100);
@@ -167,7 +168,8 @@ mod tests {
     use std::{sync::mpsc, thread};
 
     use super::*;
-    use crate::{cluster::drive, memdb::Tree};
+    use crate::cluster::drive;
+    use pmxcfs_core::memdb::Tree;
 
     #[test]
     fn reader_waits_after_pause_until_commit_rules_let_it_go() {

@@ -5,9 +5,8 @@
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
+use pmxcfs_client::clock;
 use serde::Deserialize;
-
-use crate::clock;
 
 /// Name of the file in the runtime directory.
 const HANDOVER_FILE: &str = "last-members";

@@ -10,14 +10,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde_json::{Value, json};
-
-use super::Shared;
-use crate::{
-    guests::{HostGuests, Running},
+use pmxcfs_core::{
     memdb::{GuestKind, GuestPath, Tree},
     status::{Status, kvstore::STATE_KEY},
 };
+use serde_json::{Value, json};
+
+use super::Shared;
+use crate::guests::{HostGuests, Running};
 
 /// Time between two looks at the host.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -221,10 +221,8 @@ fn misplaced_elsewhere(status: &Status) -> Vec<(String, Sighting)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        status::kvstore::VALUE_LEN_MAX,
-        test_support::{built, mkdir, new_file, stamp},
-    };
+    use crate::test_support::{built, mkdir, new_file, stamp};
+    use pmxcfs_core::status::kvstore::VALUE_LEN_MAX;
 
     /// A tree in which guest 100 is on that node.
     fn tree(node: &str, content: &str) -> Tree {

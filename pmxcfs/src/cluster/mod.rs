@@ -1,6 +1,6 @@
 //! The configuration database of a cluster node: the I/O shell around both groups' state machines.
 //!
-//! What happens when is decided in [`crate::dcdb::commit`]. Any thread that has input for those rules
+//! What happens when is decided in [`pmxcfs_core::dcdb::commit`]. Any thread that has input for those rules
 //! runs them, and sends, publishes and answers what they decide.
 //!
 //! | thread | task |
@@ -63,10 +63,22 @@ use bytes::Bytes;
 use corosync_client::config::hazard::Programs;
 use corosync_os::locks::Unpoisoned as _;
 use nix::sys::eventfd::{EfdFlags, EventFd};
+use pmxcfs_client::{clock, conf_check};
+use pmxcfs_core::{
+    confwatch::config_version,
+    dcdb::{
+        Author, Backend, Caller, Done, Observer, ProposeError, Published, Storage, Syncer,
+        commit::{Committer, Request},
+        guard, wait_for,
+    },
+    group::{Group, Sender},
+    memdb::{Op, OpError, Tree},
+    wire::note::Mark,
+};
 
 pub(crate) use self::abandoned::abandoned_at_boot;
 pub(crate) use self::handover::take_handover;
-pub(crate) use self::report::{REPORT_FILE, write_report};
+pub(crate) use self::report::write_report;
 pub use self::service::StatusService;
 use self::{
     drive::Core,
@@ -75,19 +87,10 @@ use self::{
     starts::{STARTS_FILE, Start},
     unconfirmed::{SHOWN_FILE, ShownFile},
 };
-pub use crate::dcdb::commit::PROPOSE_LIMIT;
 use crate::{
-    clock,
     confwatch::{self, Reload, Reloader},
-    dcdb::{
-        Author, Backend, Caller, Done, Observer, ProposeError, Published, Storage, Syncer,
-        commit::{Committer, Request},
-        guard, wait_for,
-    },
-    group::{Group, Sender, corosync::CorosyncGroup},
-    memdb::{Op, OpError, Tree},
+    group::corosync::CorosyncGroup,
     metrics::METRICS,
-    wire::note::Mark,
 };
 
 /// What the cluster shell must know about this node.
@@ -158,7 +161,7 @@ impl Shared {
             let on_host = || std::fs::read(host).unwrap_or_default();
             let active = old.map_or_else(on_host, <[u8]>::to_vec);
             self.check_readers(new, &active)?;
-            confwatch::check_split(new, &active).map_err(|split| split.to_string())
+            conf_check::check_split(new, &active).map_err(|split| split.to_string())
         };
         if let Err(ProposeError::InvalidContent(text)) = guard::check_conf(seen, &op, check) {
             tracing::error!("{text}");
@@ -226,7 +229,7 @@ impl ClusterDb {
         let rows = storage.ledger().map_err(io::Error::other)?;
         let (now, seed) = (drive::now(), getrandom::u64().map_err(io::Error::other)?);
         let mut committer = Committer::new(now, &options.node_name, tree.clone(), &rows, seed);
-        committer.set_review(crate::closed::review);
+        committer.set_review(pmxcfs_client::restore_rules::review);
         let shown = shown.inspect(|it| committer.begin_with(it));
         if let Some(dir) = runtime_dir {
             committer.set_abandoned(&abandoned_at_boot(dir, &tree));
@@ -235,7 +238,7 @@ impl ClusterDb {
             committer.take_over(companions);
         }
         let on_host = std::fs::read(&options.host_conf).unwrap_or_default();
-        let conf = committer.conf_at_start(confwatch::config_version(&on_host).is_some());
+        let conf = committer.conf_at_start(config_version(&on_host).is_some());
         let ((to_store, jobs), (to_sync, sync_jobs)) = (mpsc::channel(), mpsc::channel());
         let reloader = Mutex::new(Reloader::spawn()?);
         let (sockets, mut secret) = (Sockets::new(&wake)?, [0; 32]);

@@ -17,34 +17,11 @@ use std::{
 };
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
-use serde::{Deserialize, Serialize};
+use pmxcfs_client::clock;
+use pmxcfs_client::stop_waiting::{Answer, REQUEST, SOCKET, TIMEOUT};
+use pmxcfs_core::dcdb::commit::{Committer, Now};
 
 use super::Shared;
-use crate::{
-    clock,
-    dcdb::commit::{Committer, Now},
-};
-
-/// Name of the socket in the runtime directory.
-const SOCKET: &str = "stop-waiting.sock";
-/// A program that merely connects overrules nothing.
-const REQUEST: [u8; 13] = *b"stop-waiting\n";
-/// Time limit for the other end.
-const TIMEOUT: Duration = Duration::from_secs(20);
-
-/// What a request has found.
-#[derive(Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Answer {
-    /// It has ended the wait for these nodes.
-    Ended(Vec<String>),
-    Writable,
-    NoQuorum,
-    /// The node has quorum, and will soon be writable or wait.
-    Undecided,
-    /// The node is read-only for this other reason.
-    ReadOnly(String),
-}
 
 fn overrule(committer: &mut Committer, now: Now) -> Answer {
     let summary = committer.summary();
@@ -97,18 +74,4 @@ fn answer(mut stream: UnixStream, shared: &Weak<Shared>) -> io::Result<()> {
     // It reports the new state.
     shared.wake();
     stream.write_all(&serde_json::to_vec(&answer)?)
-}
-
-/// Asks the daemon to end its wait. `None` if no daemon that could wait is running.
-pub(crate) fn ask(runtime_dir: &Path) -> io::Result<Option<Answer>> {
-    use io::ErrorKind::{ConnectionRefused, NotFound};
-    let mut stream = match UnixStream::connect(runtime_dir.join(SOCKET)) {
-        Err(error) if matches!(error.kind(), NotFound | ConnectionRefused) => return Ok(None),
-        connected => connected?,
-    };
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(&REQUEST)?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    Ok(Some(serde_json::from_slice(&answer)?))
 }

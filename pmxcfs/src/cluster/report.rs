@@ -13,17 +13,14 @@ use std::{
 use bytes::Bytes;
 use corosync_client::config::hazard::Programs;
 use corosync_os::file::{self, Durability};
-use serde_json::{Value, json};
-
-use super::{StatusService, misplaced::Sighting};
-use crate::{
-    clock,
+use pmxcfs_client::clock;
+use pmxcfs_core::{
     dcdb::commit::Summary,
     status::{NodeInfo, Status, kvstore::STATE_KEY},
 };
+use serde_json::{Value, json};
 
-/// Name of the file in the runtime directory.
-pub(crate) const REPORT_FILE: &str = "replication.json";
+use super::{StatusService, misplaced::Sighting};
 
 /// A writable node announces a synchronization only if it lasts longer than this. All members take part in it, and
 /// their announcements would only slow it down.

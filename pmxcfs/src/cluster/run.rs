@@ -9,6 +9,17 @@ use std::{
 };
 
 use bytes::Bytes;
+use pmxcfs_client::clock;
+use pmxcfs_core::{
+    dcdb::commit::{Now, QuorumState},
+    dfsm::{Action, Mode},
+    group::{
+        Group, GroupEvent, GroupName, McastError, NodeList,
+        retry::{self, Busy},
+    },
+    status::{ClusterConfig, NodeInfo, Outgoing},
+    wire::MemberId,
+};
 
 use super::{
     BEHIND, Core, Shared,
@@ -20,16 +31,7 @@ use super::{
     starts::Start,
     workers::SyncJob,
 };
-use crate::{
-    clock,
-    dcdb::commit::{Now, QuorumState},
-    dfsm::{Action, Mode},
-    group::{Group, GroupEvent, GroupName, McastError, NodeList, retry, retry::Busy},
-    guests::HostGuests,
-    metrics::METRICS,
-    status::{ClusterConfig, NodeInfo, Outgoing},
-    wire::MemberId,
-};
+use crate::{guests::HostGuests, metrics::METRICS};
 
 /// Interval between attempts to connect to Corosync. Both services start together, and everything
 /// that needs quorum waits for the first successful attempt.
@@ -591,7 +593,7 @@ fn is_skipped_ring(event: &GroupEvent) -> bool {
 }
 
 fn cluster_config(nodes: &NodeList) -> ClusterConfig {
-    let node = |node: &crate::group::NodeInfo| NodeInfo {
+    let node = |node: &pmxcfs_core::group::NodeInfo| NodeInfo {
         id: node.id,
         name: node.name.clone(),
         votes: Some(node.votes),

@@ -11,16 +11,16 @@ use std::{
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
 use nix::sys::eventfd::EventFd;
-
-use super::unsent::Unsent;
-use crate::{
-    clock,
+use pmxcfs_client::clock;
+use pmxcfs_core::{
     dfsm::{Dfsm, Mode},
     memdb::Tree,
-    rrd::Samples,
     status::{LogRequest, Outgoing, SetError, Status, VersionCounters},
     wire::{DecodeError, MemberId},
 };
+
+use super::unsent::Unsent;
+use crate::rrd::Samples;
 
 /// The status of this node and, in a cluster, of the others.
 #[derive(Debug)]

@@ -21,8 +21,7 @@ use nix::sys::{
     epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout},
     eventfd::EventFd,
 };
-
-use crate::{
+use pmxcfs_core::{
     dcdb::commit::{Datagram, Endpoint},
     wire::direct::DATAGRAM_MAX,
 };

@@ -65,7 +65,10 @@ mod tests {
 
     #[test]
     fn pause_grows_until_a_daemon_lasts() {
-        let (dir, now) = (tempfile::tempdir().unwrap(), crate::clock::monotonic());
+        let (dir, now) = (
+            tempfile::tempdir().unwrap(),
+            pmxcfs_client::clock::monotonic(),
+        );
         let start = || Start::count(dir.path().join(STARTS_FILE), now);
         let pause = || (start().join_at() - now).as_secs();
         assert_eq!([(); 7].map(|()| pause()), [0, 0, 0, 1, 2, 4, 4]);

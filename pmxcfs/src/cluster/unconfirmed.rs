@@ -20,7 +20,7 @@ use std::{
     path::Path,
 };
 
-use crate::{dcdb::commit::unconfirmed, memdb::Tree};
+use pmxcfs_core::{dcdb::commit::unconfirmed, memdb::Tree};
 
 /// Name of the file in the runtime directory.
 pub(super) const SHOWN_FILE: &str = "unconfirmed";

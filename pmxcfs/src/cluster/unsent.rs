@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::{
+use pmxcfs_core::{
     status::Outgoing,
     wire::{clusterlog, kv},
 };

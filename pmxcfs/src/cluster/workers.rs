@@ -7,6 +7,10 @@ use std::{
 
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
+use pmxcfs_core::{
+    dcdb::{Storage, commit::Job},
+    group::GroupError,
+};
 
 use super::{
     Shared,
@@ -14,11 +18,7 @@ use super::{
 };
 use crate::{
     confwatch::{self, Outcome, Reload},
-    dcdb::{Storage, commit::Job},
-    group::{
-        GroupError,
-        corosync::{link_addresses, peer_addresses},
-    },
+    group::corosync::{link_addresses, peer_addresses},
 };
 
 /// Work for the thread that syncs.

@@ -3,9 +3,10 @@
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::Path};
 
 use corosync_os::text::ShellCommand;
-
-use super::{ConfError, Problem, TREE_NAME};
-use crate::memdb::{Inode, Tree};
+use pmxcfs_core::{
+    confwatch::{ConfError, Problem, TREE_NAME},
+    memdb::{Inode, Tree},
+};
 
 /// Why `text` was rejected. If a file next to `corosync.conf` has that text, the advice names it.
 pub(crate) fn explain(error: &ConfError, text: &[u8], tree: &Tree) -> String {

@@ -6,12 +6,8 @@ use std::path::{Path, PathBuf};
 
 use corosync_client::config::{self, ConfigError};
 use corosync_client::host::any_node;
-
-use super::config_version;
-use crate::files;
-
-/// Path from which Corosync reads it.
-pub const HOST_FILE: &str = "/etc/corosync/corosync.conf";
+use pmxcfs_client::files;
+use pmxcfs_core::confwatch::config_version;
 
 /// Result of updating the host's file.
 #[derive(Clone, Debug, PartialEq, Eq)]

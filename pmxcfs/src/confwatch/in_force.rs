@@ -3,9 +3,11 @@
 use std::{fs, path::Path};
 
 use bytes::Bytes;
-
-use super::{ConfError, TREE_NAME, check_here};
-use crate::memdb::Tree;
+use pmxcfs_client::conf_check::check_here;
+use pmxcfs_core::{
+    confwatch::{ConfError, TREE_NAME},
+    memdb::Tree,
+};
 
 /// Like [`check_here`], but without an `old` file, the new one is compared with the host's: editors
 /// move the old one away before they write.
@@ -34,10 +36,8 @@ pub(crate) fn deleted_in_cluster(tree: &Tree, host_file: &Path) -> Option<Bytes>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        confwatch::Problem,
-        test_support::{apply_all, built, create, delete, stamp},
-    };
+    use crate::test_support::{apply_all, built, create, delete, stamp};
+    use pmxcfs_core::confwatch::Problem;
 
     fn conf(version: u32, note: &str) -> Bytes {
         Bytes::from(format!(

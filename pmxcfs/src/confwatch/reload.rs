@@ -16,8 +16,10 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
+use pmxcfs_client::corosync;
+use pmxcfs_core::group::GroupError;
+
 use crate::group::corosync::{missed_reload, reload_config};
-use crate::group::{GroupError, retry};
 
 /// Time for the other nodes to write their files.
 pub const DELAY: Duration = Duration::from_secs(1);
@@ -138,7 +140,7 @@ fn perform(wanted: Reload) {
 fn retried<T>(mut reload: impl FnMut() -> Result<T, GroupError>) -> Result<T, GroupError> {
     for _ in 1..ATTEMPTS {
         match reload() {
-            Err(GroupError::Busy { .. } | GroupError::Unavailable { .. }) => retry::pause(),
+            Err(GroupError::Busy { .. } | GroupError::Unavailable { .. }) => corosync::pause(),
             result => return result,
         }
     }

@@ -10,16 +10,15 @@ use clap::{
     ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand as _, error::ErrorKind,
 };
 use corosync_os::cli::{JSON, json_option, nearest, reject_empty, with_both_spellings};
-
-use super::{
-    commands::{Command, Forgetting, HistoryAction, Listing, MergeConflicts, Reading},
-    mount_commands::MountCommand,
+use pmxcfs_admin::commands::{
+    Command, Forgetting, HistoryAction, Listing, MergeConflicts, Reading,
 };
+use pmxcfs_client::messages::EXIT_FAILURE;
+
+use super::mount_commands::MountCommand;
 
 /// Exit code for invalid options.
 pub const EXIT_USAGE: u8 = 1;
-/// Exit code of every other failure.
-pub const EXIT_FAILURE: u8 = 255;
 
 const ABOUT: &str = "Replicated configuration file system for clusters";
 

@@ -6,13 +6,12 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use corosync_os::{system_log::stderr_is_journal, text::log_fields};
+use corosync_os::{journal_lines::JournalLines, system_log::stderr_is_journal, text::log_fields};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{
     Layer as _, Registry, filter::Targets, fmt, layer::SubscriberExt as _, reload,
 };
 
-pub use super::syslog::JournalLines;
 use super::syslog::Syslog;
 
 /// Turns debug messages on and off while the daemon runs.

@@ -10,7 +10,6 @@
 //! - It does not import a `corosync.conf` over 1 MiB, which the C daemon imports as an empty file.
 
 pub mod cli;
-mod commands;
 pub mod logging;
 mod mount_commands;
 mod own_address;
@@ -20,13 +19,6 @@ mod start;
 mod syslog;
 mod texts;
 
-pub use commands::{
-    Command, ConflictAction, HistoryAction, Mountpoint, Named, Replace, RestoreTo, Side,
-    WatchOptions,
-};
-pub(crate) use commands::{Forgetting, MergeConflicts, Reading};
-pub(crate) use mount_commands::{
-    AccessAction, LockOptions, MountCommand, RolloutOptions, STAY_UP, ShareOptions, SharesAction,
-};
+pub(crate) use mount_commands::{AccessAction, MountCommand, SharesAction};
 pub use start::run;
 pub use texts::Texts;

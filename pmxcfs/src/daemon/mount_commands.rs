@@ -1,12 +1,11 @@
-//! Command-line arguments of `access`, the locks and the shared services. [`Command`](super::Command) is public, and
-//! cannot get new variants.
+//! Command-line arguments of `access`, the locks and the shared services.
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
 use jiff::{Span, SpanRelativeTo};
-
-use super::commands::Mountpoint;
+use pmxcfs_admin::commands::Mountpoint;
+use pmxcfs_shares::options;
 
 const LOCK_CODES: &str = "\
 Exit codes:
@@ -28,9 +27,6 @@ const STOP_WAITING_CODES: &str = "\
 Exit codes:
   0    the node is writable, also if it was not waiting
   255  it has no quorum, runs no daemon, or is read-only for another reason";
-
-/// The default of `rollout --stay-up`.
-pub(crate) const STAY_UP: Duration = Duration::from_secs(3);
 
 /// A command on the mounted tree.
 #[derive(Clone, Debug, Subcommand)]
@@ -209,6 +205,71 @@ pub(crate) enum SharesAction {
     /// Undo the turns that a crash has interrupted; pmxcfs-shares.service runs this at boot
     #[command(hide = true)]
     PutBack,
+}
+
+impl LockOptions {
+    pub(crate) fn request(&self) -> pmxcfs_admin::jobs::LockOptions {
+        pmxcfs_admin::jobs::LockOptions {
+            mountpoint: self.mount.mountpoint.clone(),
+            name: self.name.clone(),
+            timeout: self.timeout.or(self.nonblock.then_some(Duration::ZERO)),
+            conflict_exit_code: self.conflict_exit_code,
+            once_per: self.once_per,
+            leave_running: self.leave_running,
+            command: self.command.clone(),
+        }
+    }
+}
+
+impl RolloutOptions {
+    pub(crate) fn request(&self) -> options::RolloutOptions {
+        options::RolloutOptions {
+            name: self.name.clone(),
+            stay_up: self.stay_up,
+            mountpoint: self.mount.mountpoint.clone(),
+            runtime_dir: self.runtime_dir.clone(),
+            after_exit: self.after_exit,
+        }
+    }
+}
+
+impl ShareOptions {
+    pub(crate) fn request(&self) -> options::ShareOptions {
+        options::ShareOptions {
+            name: self.name.clone(),
+            directory: self.directory.clone(),
+            unit: self.unit.clone(),
+            no_unit: self.no_unit,
+            check: self.check.clone(),
+            probe: self.probe.clone(),
+            restart: self.restart,
+            timeout: self.timeout,
+            mountpoint: self.mount.mountpoint.clone(),
+        }
+    }
+}
+
+impl SharesAction {
+    pub(crate) fn request(&self) -> options::SharesAction {
+        match self.clone() {
+            Self::Wait {
+                name,
+                timeout,
+                json,
+                mount,
+            } => options::SharesAction::Wait {
+                name,
+                timeout,
+                json,
+                mountpoint: mount.mountpoint,
+            },
+            Self::Retry { name, mount } => options::SharesAction::Retry {
+                name,
+                mountpoint: mount.mountpoint,
+            },
+            Self::PutBack => options::SharesAction::PutBack,
+        }
+    }
 }
 
 fn unit_name(text: &str) -> Result<String, &'static str> {

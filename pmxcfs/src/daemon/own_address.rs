@@ -9,14 +9,10 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use corosync_os::net::AddressWatch;
 use nix::poll::{PollFd, PollFlags, poll};
+use pmxcfs_client::address::{self, NoAddress, Source};
+use pmxcfs_core::{confwatch, dcdb::Backend, wire::MemberId};
 
-use crate::{
-    address::{self, NoAddress, Source},
-    cluster::StatusService,
-    confwatch,
-    dcdb::Backend,
-    wire::MemberId,
-};
+use crate::cluster::StatusService;
 
 /// How often `corosync.conf` is read again, in milliseconds. A new address of the host is noticed at once.
 const INTERVAL: u16 = 2000;

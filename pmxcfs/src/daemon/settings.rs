@@ -5,18 +5,13 @@
 use std::{ffi::OsString, fs, io, path::Path};
 
 use clap::{CommandFactory as _, Parser as _, parser::ValueSource};
+use pmxcfs_client::{
+    address::group_id,
+    settings::{group_in, setting},
+};
+use pmxcfs_core::access_rules::decode;
 
 use super::cli::Cli;
-use crate::{
-    access_rules::{USUAL_GROUP, decode},
-    address::group_id,
-};
-
-/// The file, with lines such as `metrics = 127.0.0.1:9105`.
-pub const PATH: &str = "/etc/pmxcfs.conf";
-
-/// A host is plain while this file exists: it leaves out what only a drop-in for Proxmox VE needs.
-pub const PLAIN: &str = "/etc/pmxcfs.plain";
 
 /// Options that the file can set.
 const NAMES: [&str; 5] = [
@@ -29,7 +24,6 @@ const NAMES: [&str; 5] = [
 
 /// Adds the settings of a file to the options that were parsed from `args`, unless they are given
 /// there. Returns a warning for each that is ignored.
-/// If [`PLAIN`] is in the same directory, the default group is root's.
 pub fn add(cli: &mut Cli, args: impl IntoIterator<Item = OsString>, path: &Path) -> Vec<String> {
     let given = Cli::command().try_get_matches_from(args).ok();
     let is_given = |name: &str| {
@@ -38,9 +32,8 @@ pub fn add(cli: &mut Cli, args: impl IntoIterator<Item = OsString>, path: &Path)
             .map(|it| it.value_source(&name.replace('-', "_")));
         source.flatten() == Some(ValueSource::CommandLine)
     };
-    let switch = path.with_file_name(Path::new(PLAIN).file_name().unwrap_or_default());
-    if switch.exists() && !is_given("group") {
-        "root".clone_into(&mut cli.group);
+    if !is_given("group") {
+        cli.group = group_in(path);
     }
     let text = match fs::read(path) {
         Ok(text) => text,
@@ -50,10 +43,7 @@ pub fn add(cli: &mut Cli, args: impl IntoIterator<Item = OsString>, path: &Path)
     let mut warnings = Vec::new();
     for (number, line) in (1..).zip(decode(&text).lines()) {
         let line = line.split('#').next().unwrap_or_default().trim();
-        let done = match line
-            .split_once('=')
-            .map(|(name, value)| (name.trim(), value.trim()))
-        {
+        let done = match setting(line) {
             _ if line.is_empty() => Ok(()),
             Some((name, _)) if NAMES.contains(&name) && is_given(name) => Ok(()),
             Some((name, value)) if NAMES.contains(&name) => set(cli, name, value),
@@ -70,41 +60,6 @@ pub fn add(cli: &mut Cli, args: impl IntoIterator<Item = OsString>, path: &Path)
     warnings
 }
 
-/// The group that a daemon without options gives its mount on this host.
-pub(crate) fn group() -> String {
-    let args = || [OsString::from("pmxcfs")];
-    let mut cli = Cli::parse_from(args());
-    add(&mut cli, args(), Path::new(PATH));
-    cli.group
-}
-
-/// The file for a host that has the `present` one, and is restored with the `saved` one of another host; and the lines
-/// of that which do not apply.
-///
-/// Who may read the files and the metrics is each host's own choice, and the backup does not know this one's. If the other
-/// host has kept the usual group out, this one may have too, so only root reads unless the present file says otherwise.
-pub(crate) fn from_other_host(saved: &[u8], present: &[u8]) -> (String, Vec<String>) {
-    let value = |line: &str, wanted: &str| {
-        let (name, value) = line.split('#').next()?.split_once('=')?;
-        (name.trim() == wanted).then(|| value.trim().to_owned())
-    };
-    let is_own = |line: &&str| {
-        ["group", "metrics"]
-            .iter()
-            .any(|name| value(line, name).is_some())
-    };
-    let (saved, present) = (decode(saved), decode(present));
-    let (mut left_out, mut lines): (Vec<&str>, Vec<&str>) = saved.lines().partition(is_own);
-    lines.extend(present.lines().filter(is_own));
-    let group = |lines: &[&str]| lines.iter().rev().find_map(|line| value(line, "group"));
-    if group(&lines).is_none() && group(&left_out).is_some_and(|group| group != USUAL_GROUP) {
-        lines.push("group = root");
-    }
-    left_out.retain(|line| !lines.contains(line));
-    let text = lines.iter().map(|line| format!("{line}\n")).collect();
-    (text, left_out.into_iter().map(str::to_owned).collect())
-}
-
 fn set(cli: &mut Cli, name: &str, value: &str) -> Result<(), String> {
     let new = Cli::try_parse_from(["pmxcfs", &format!("--{name}={value}")]).map_err(|error| {
         let text = error.to_string();
@@ -112,12 +67,10 @@ fn set(cli: &mut Cli, name: &str, value: &str) -> Result<(), String> {
         first.trim_start_matches("error: ").to_owned()
     })?;
     match name {
+        // `group_in` has taken the group; this only says why it is root's.
         "group" => {
-            // Not the default, which is the group that was to be kept out.
-            "root".clone_into(&mut cli.group);
             let found = group_id(&new.group);
             found.map_err(|error| format!("{error:#}; only root can read the files"))?;
-            cli.group = new.group;
         }
         "history-days" => cli.history_days = new.history_days,
         "history-size" => cli.history_size = new.history_size,
@@ -179,28 +132,6 @@ mod tests {
         fs::write(directory.path().join("pmxcfs.plain"), "").unwrap();
         assert_eq!(group(&[]), "root");
         assert_eq!(group(&["--group", "adm"]), "adm");
-    }
-
-    #[test]
-    fn file_of_another_host_opens_nothing() {
-        for (saved, present, wanted) in [
-            (
-                "group=www-data\nthreads = 5\nmetrics = [::1]:1",
-                "",
-                "threads = 5\n",
-            ),
-            ("group = www-data", "group = root", "group = root\n"),
-            (
-                "threads = 5",
-                "group = adm\nthreads = 6",
-                "threads = 5\ngroup = adm\n",
-            ),
-            ("group = adm # ours", "", "group = root\n"),
-            ("group = root", "group = adm", "group = adm\n"),
-        ] {
-            let (text, _) = from_other_host(saved.as_bytes(), present.as_bytes());
-            assert_eq!(text, wanted, "{saved}");
-        }
     }
 
     #[test]

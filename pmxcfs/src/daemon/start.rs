@@ -24,6 +24,21 @@ use nix::{
     },
     unistd::{Gid, geteuid},
 };
+use pmxcfs_client::{
+    address, clock, conf_check,
+    files::sidecar,
+    runtime::{self, REPORT_FILE},
+    watch,
+};
+use pmxcfs_core::{
+    confwatch::{TREE_NAME, check},
+    dcdb::{Backend, Observer, commit::Summary, offline_storage},
+    memdb::Tree,
+};
+use pmxcfs_store::{
+    database::{self, InstanceLock, Scrubber, SqliteStorage, Store},
+    history::{self, History, Limits},
+};
 
 use super::{
     cli::Cli,
@@ -33,23 +48,17 @@ use super::{
     texts::Texts,
 };
 use crate::{
-    address, clock,
     cluster::{
-        ClusterDb, ClusterOptions, REPORT_FILE, StatusService, abandoned_at_boot, take_handover,
-        write_report,
+        ClusterDb, ClusterOptions, StatusService, abandoned_at_boot, take_handover, write_report,
     },
     confwatch,
-    dcdb::{Backend, LocalDb, Observer, commit::Summary, offline_storage},
-    files::sidecar,
     fs::{Access, Fs, FsConfig},
     fuse::{self, MountConfig},
-    history::{self, History, Limits},
-    memdb::Tree,
     metrics::{self, METRICS},
     rrd,
     service::{self, Listening, Service},
-    store::{self, InstanceLock, Scrubber, SqliteStorage, Store},
-    watch::{self, Notifier},
+    standalone::LocalDb,
+    watch::Notifier,
 };
 
 /// How long to wait for another instance to exit.
@@ -126,7 +135,7 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
     let (session, unmounted) = mount(cli, Arc::clone(&file_system))?;
     let service = serve_clients(clients);
     serve_watchers(cli, Arc::clone(file_system.access()), notifier, &database);
-    metrics::serve(&cli.runtime_dir.join(metrics::SOCKET), cli.metrics);
+    metrics::serve(&cli.runtime_dir.join(runtime::METRICS_SOCKET), cli.metrics);
     drop(flag);
     write_pid(&cli.pid_path())?;
     parent.ready().context("cannot detach from the terminal")?;
@@ -238,7 +247,7 @@ fn start_history(
         size: u64::from(cli.history_size) << 20,
         age: u64::from(cli.history_days) * 86_400,
     };
-    let path = cli.database_dir.join(store::DB_FILE);
+    let path = cli.database_dir.join(database::DB_FILE);
     history::remove_old_socket(&path);
     if limits.size == 0 {
         return None;
@@ -350,9 +359,9 @@ fn lock(cli: &Cli) -> Result<InstanceLock> {
 }
 
 fn open_database(cli: &Cli, name: &str) -> Result<(SqliteStorage, Tree)> {
-    let options = store::Options {
+    let options = database::Options {
         host_conf: Some(cli.corosync_conf.clone()),
-        ..store::Options::default()
+        ..database::Options::default()
     };
     let now = clock::unix_seconds_u32();
     let opened = Store::open_with(&cli.database_dir, now, options).with_context(|| {
@@ -370,10 +379,10 @@ fn open_database(cli: &Cli, name: &str) -> Result<(SqliteStorage, Tree)> {
     }
     match fs::read(&cli.corosync_conf) {
         Ok(content)
-            if !cli.local && conf_of(&tree).is_none() && confwatch::is_example(&content) =>
+            if !cli.local && conf_of(&tree).is_none() && conf_check::is_example(&content) =>
         {
             let path = cli.corosync_conf.display().to_string();
-            let advice = confwatch::advice_on_example(&path);
+            let advice = conf_check::advice_on_example(&path);
             let text = format!("'{path}' is the example of Debian's package corosync: {advice}");
             if is_empty(&tree) {
                 anyhow::bail!("{text}, and start pve-cluster again");
@@ -381,7 +390,7 @@ fn open_database(cli: &Cli, name: &str) -> Result<(SqliteStorage, Tree)> {
             tracing::warn!("{text}");
         }
         Ok(content) if is_empty(&tree) && !cli.local => {
-            confwatch::check(&content, None, name).with_context(|| {
+            check(&content, None, name).with_context(|| {
                 format!(
                     "cannot import '{}': correct or remove it, or start with --local",
                     cli.corosync_conf.display()
@@ -400,7 +409,7 @@ fn open_database(cli: &Cli, name: &str) -> Result<(SqliteStorage, Tree)> {
                 "corosync.conf was deleted in the cluster; this node stays a member with '{}': copy \
                  that file to '{}', or remove it and restart to make this node standalone",
                 cli.corosync_conf.display(),
-                cli.mountpoint.join(confwatch::TREE_NAME).display()
+                cli.mountpoint.join(TREE_NAME).display()
             );
         }
         Ok(_) if !cli.local && conf_of(&tree).is_none() => tracing::warn!(
@@ -426,7 +435,7 @@ fn is_empty(tree: &Tree) -> bool {
 }
 
 fn conf_of(tree: &Tree) -> Option<Bytes> {
-    tree.file(confwatch::TREE_NAME.as_bytes())
+    tree.file(TREE_NAME.as_bytes())
 }
 
 /// The configuration of the cluster of which this node is a member.

@@ -1,17 +1,16 @@
 //! Writes log messages to the journal or syslog.
 
 use std::{
-    fmt,
     io::{self, Write},
     sync::Arc,
 };
 
-use corosync_os::system_log::{Entry, SystemLog};
-use tracing::{Event, Level, Metadata, Subscriber};
-use tracing_subscriber::{
-    fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter, format::Writer},
-    registry::LookupSpan,
+use corosync_os::{
+    journal_lines::severity,
+    system_log::{Entry, SystemLog},
 };
+use tracing::{Level, Metadata};
+use tracing_subscriber::fmt::MakeWriter;
 
 /// Facility "daemon".
 const DAEMON: u8 = 3;
@@ -77,38 +76,5 @@ impl Write for Message {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-/// Lines for a standard error that leads to the journal, which takes `<N>` as the priority and adds the
-/// time. Unlike a datagram, such a line is filed under the unit even if the process has already exited.
-#[derive(Clone, Copy, Debug)]
-pub struct JournalLines;
-
-impl<S, N> FormatEvent<S, N> for JournalLines
-where
-    S: Subscriber + for<'a> LookupSpan<'a>,
-    N: for<'a> FormatFields<'a> + 'static,
-{
-    fn format_event(
-        &self,
-        context: &FmtContext<'_, S, N>,
-        mut writer: Writer<'_>,
-        event: &Event<'_>,
-    ) -> fmt::Result {
-        let mut text = String::new();
-        context.format_fields(Writer::new(&mut text), event)?;
-        let priority = severity(*event.metadata().level());
-        text.lines()
-            .try_for_each(|line| writeln!(writer, "<{priority}>{line}"))
-    }
-}
-
-fn severity(level: Level) -> u8 {
-    match level {
-        Level::ERROR => 3,
-        Level::WARN => 4,
-        Level::INFO => 6,
-        Level::DEBUG | Level::TRACE => 7,
     }
 }

@@ -3,9 +3,10 @@
 use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
+use pmxcfs_core::memdb::Tree;
 
 use super::logging::LogControl;
-use crate::{cluster::StatusService, fs::StatusSource, memdb::Tree};
+use crate::{cluster::StatusService, fs::StatusSource};
 
 /// As in syslog.
 const PRIORITY_ERROR: u8 = 3;

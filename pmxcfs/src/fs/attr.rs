@@ -8,6 +8,10 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use pmxcfs_client::access::modes::{dir_mode, link_mode};
+use pmxcfs_core::memdb::{
+    Inode, MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, is_lock_path, join,
+};
 
 use super::{
     Fs, FsError, Node, ROOT_INO, Virtual,
@@ -15,10 +19,6 @@ use super::{
     ino_of,
     known::{Known, Retired},
     open::OpenFile,
-    perm::{dir_mode, link_mode},
-};
-use crate::memdb::{
-    Inode, MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, is_lock_path, join,
 };
 
 /// Block size for `statfs` in bytes.

@@ -9,15 +9,15 @@ use std::{
 
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
+use pmxcfs_core::{
+    dcdb::ProposeError,
+    memdb::{Inode, Op, Tree},
+};
 
 use super::{
     Attr, Fs, FsError, Invalidation, Kind, ino_of,
     known::Retired,
     names::{Found, check_name, find, path_in},
-};
-use crate::{
-    dcdb::ProposeError,
-    memdb::{Inode, Op, Tree},
 };
 
 /// Callback for the result of a change; may run on any thread.

@@ -15,12 +15,12 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use corosync_os::locks::Unpoisoned as _;
+use pmxcfs_client::clock;
 
 use super::{
     Attr, Fs, FsError, OpenRequest, Opened, Virtual,
     known::{Known, Retired},
 };
-use crate::clock;
 
 /// How long after it was opened a file is expected to be closed again.
 const READ_WITHIN: Duration = Duration::from_millis(100);

@@ -6,8 +6,7 @@
 use std::{ops::Bound, sync::Mutex};
 
 use imbl::OrdMap;
-
-use crate::memdb::{Inode, Name};
+use pmxcfs_core::memdb::{Inode, Name};
 
 /// An open directory.
 #[derive(Debug)]

@@ -15,9 +15,8 @@
 use std::{collections::VecDeque, sync::Mutex};
 
 use corosync_os::locks::Unpoisoned as _;
-
-use super::{access::Rules, perm::masked};
-use crate::memdb::{Inode, Name, TreeEntry};
+use pmxcfs_client::access::{Rules, modes::masked};
+use pmxcfs_core::memdb::{Inode, Name, TreeEntry};
 
 /// How many recently reserved names are remembered.
 const RESERVED_MAX: usize = 64;

@@ -1,8 +1,7 @@
 //! Errors of file system calls, and their mapping to errno.
 
+use pmxcfs_core::dcdb::ProposeError;
 use thiserror::Error;
-
-use crate::dcdb::ProposeError;
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -46,13 +45,13 @@ pub enum FsError {
     /// The file would exceed the size limit.
     #[error(
         "larger than the limit of {} bytes for one file",
-        crate::memdb::MAX_FILE_SIZE
+        pmxcfs_core::memdb::MAX_FILE_SIZE
     )]
     TooLarge,
     /// All files together, including unpublished writes, would exceed the limit.
     #[error(
         "all files together, open ones included, would exceed {} bytes",
-        crate::memdb::MAX_TOTAL_BYTES
+        pmxcfs_core::memdb::MAX_TOTAL_BYTES
     )]
     NoSpace,
     /// The name is too long.

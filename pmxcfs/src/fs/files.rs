@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pmxcfs_core::{
+    dcdb::ProposeError,
+    memdb::{Inode, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, OpError, Tree, TreeEntry},
+};
 
 use super::{
     Attr, ChangeDone, Fs, FsError, Invalidation, Kind, Node, Virtual, ino_of,
     known::Known,
     names::{check_name, find, path_in},
     open::{FileHandle, Handle, State, can_write},
-};
-use crate::{
-    dcdb::ProposeError,
-    memdb::{Inode, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, OpError, Tree, TreeEntry},
 };
 
 /// How a file is opened.

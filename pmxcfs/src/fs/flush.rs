@@ -8,17 +8,17 @@ use std::{
 };
 
 use bytes::Bytes;
+use pmxcfs_client::clock;
+use pmxcfs_core::{
+    confwatch::TREE_NAME,
+    dcdb::{Done, ProposeError, commit::PROPOSE_LIMIT, wait_for},
+    memdb::{Content, Op, OpError, Tree, TreeEntry},
+};
 
 use super::{
     Fs, FsError,
     open::{FileHandle, Handle, Lookalike, Publication, RemovedBy, State},
     pending_writes::{PendingWrites, WriteKind},
-};
-use crate::{
-    clock,
-    confwatch::TREE_NAME,
-    dcdb::{Done, ProposeError, commit::PROPOSE_LIMIT, wait_for},
-    memdb::{Content, Op, OpError, Tree, TreeEntry},
 };
 
 /// How often the path is looked up again if the file was renamed just before its operation.

@@ -8,15 +8,15 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use corosync_os::locks::Unpoisoned as _;
-use pmxcfs_core::timing::KERNEL_CACHE;
+use pmxcfs_client::clock;
+use pmxcfs_core::{
+    memdb::{Inode, Tree, TreeEntry},
+    timing::KERNEL_CACHE,
+};
 
 use super::{
     Fs, InvalidationQueue, Node, ROOT_INO,
     known::{GoneNames, Known},
-};
-use crate::{
-    clock,
-    memdb::{Inode, Tree, TreeEntry},
 };
 
 /// How long the kernel caches a name in a cluster. No call waits longer, since it may hold the parent's lock itself.

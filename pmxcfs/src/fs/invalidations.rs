@@ -13,8 +13,7 @@ use std::{
 };
 
 use corosync_os::locks::Unpoisoned as _;
-
-use crate::memdb::{Name, Tree};
+use pmxcfs_core::memdb::{Name, Tree};
 
 /// Maximum number of separate invalidations of one kind.
 pub const LIMIT: usize = 16_384;

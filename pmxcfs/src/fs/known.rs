@@ -26,16 +26,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use pmxcfs_client::clock;
+use pmxcfs_core::memdb::{Inode, Name, TreeEntry};
+
 use super::{
     FsError, Node,
     answers::Answers,
     ino_of,
     numbers::{Answered, Numbers},
     open::{FileHandle, OpenFile, can_write},
-};
-use crate::{
-    clock,
-    memdb::{Inode, Name, TreeEntry},
 };
 
 /// Numbers for further inodes of an entry count down from here, below those of virtual entries.

@@ -6,13 +6,13 @@
 //! before it.
 
 use bytes::Bytes;
+use pmxcfs_core::dcdb::Caller;
 
 use super::{
     Fs, FsError,
     flush::OnFailure,
     open::{FileHandle, State},
 };
-use crate::dcdb::Caller;
 
 impl State {
     /// The other handles with leftovers that are older than the edits of this one, oldest first.

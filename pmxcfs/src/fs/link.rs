@@ -8,12 +8,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use super::{Attr, ChangeDone, Fs, FsError, Kind, Node, open::OpenFile};
-use crate::{
+use pmxcfs_core::{
     dcdb::ProposeError,
     memdb::{Op, OpError},
 };
+
+use super::{Attr, ChangeDone, Fs, FsError, Kind, Node, open::OpenFile};
 
 impl Fs {
     /// Copies a file to a longer name that starts with its own, in the same directory:
@@ -60,7 +60,7 @@ impl Fs {
     }
 
     /// Writes the content of the new file; removes the file if that fails.
-    fn fill(&self, path: Bytes, data: Bytes, answer: crate::dcdb::Done) {
+    fn fill(&self, path: Bytes, data: Bytes, answer: pmxcfs_core::dcdb::Done) {
         let write = Op::Write {
             path: path.clone(),
             offset: 0,

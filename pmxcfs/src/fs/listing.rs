@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use corosync_os::locks::Unpoisoned as _;
+use pmxcfs_core::memdb::{Inode, Name};
 
 use super::{
     Fs, FsError, Kind, Virtual,
@@ -10,7 +11,6 @@ use super::{
     ino_of,
     open::Handle,
 };
-use crate::memdb::{Inode, Name};
 
 /// An entry of a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

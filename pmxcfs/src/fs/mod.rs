@@ -52,7 +52,6 @@ mod numbers;
 mod observe;
 mod open;
 mod pending_writes;
-mod perm;
 mod redirection;
 #[doc(hidden)]
 pub mod testing;
@@ -63,8 +62,7 @@ use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard, RwLock},
 };
 
-pub use access::Rules;
-pub(crate) use access::{Access, find_group, is_file_of_proxmox};
+pub(crate) use access::Access;
 pub use attr::{Attr, Kind, SetAttr, Stats, TimeChange};
 pub use change::ChangeDone;
 pub(crate) use contest::{Contested, Halt};
@@ -79,17 +77,14 @@ pub use listing::Listed;
 pub use observe::{differences, differing_names};
 pub(crate) use open::Lookalike;
 pub use pending_writes::PendingWrites;
-pub use perm::{dir_mode, file_mode, is_private, is_script, link_mode};
 pub(crate) use redirection::Awaited;
 pub use virt::{StatusSource, Virtual, vmlist};
 
 use corosync_os::locks::Unpoisoned as _;
-
-pub(crate) use crate::access_rules::{Grant, RULES, USUAL_GROUP};
-use crate::{
+use corosync_os::memory::Peak;
+use pmxcfs_core::{
     dcdb::Backend,
     memdb::{Inode, Tree},
-    memory::Peak,
 };
 
 /// Maximum length of a name in bytes.
@@ -112,7 +107,7 @@ pub struct FsConfig {
     pub clock: fn() -> u32,
 }
 
-/// The mounted file system. Also a [`crate::dcdb::Observer`], to be attached to its backend.
+/// The mounted file system. Also a [`pmxcfs_core::dcdb::Observer`], to be attached to its backend.
 pub struct Fs {
     backend: Arc<dyn Backend>,
     status: Arc<dyn StatusSource>,

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pmxcfs_core::memdb::{Content, Inode, Tree, TreeEntry, is_lock_path, join};
 
 use super::{
     Attr, Fs, FsError, Halt, Kind, MAX_NAME, Node, ROOT_INO, Virtual,
     known::{Known, Retired},
 };
-use crate::memdb::{Content, Inode, Tree, TreeEntry, is_lock_path, join};
 
 /// An empty directory of this age in seconds is likely to stay, such as `firewall` on most clusters.
 const SETTLED_AFTER: u32 = 600;

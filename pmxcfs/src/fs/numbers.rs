@@ -9,11 +9,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use pmxcfs_client::clock;
+use pmxcfs_core::memdb::{Inode, Tree};
+
 use super::ino_of;
-use crate::{
-    clock,
-    memdb::{Inode, Tree},
-};
 
 /// New numbers start here: far above the versions of any tree, and low enough to be exact as floating-point numbers.
 const FIRST_NEW: u64 = 1 << 52;

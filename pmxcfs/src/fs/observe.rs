@@ -16,6 +16,10 @@ use std::{
 };
 
 use imbl::ordmap::DiffItem;
+use pmxcfs_core::{
+    dcdb::{Applied, Observer, Step},
+    memdb::{Change, Content, Inode, Name, Tree, TreeEntry},
+};
 
 use super::{
     Fs, Invalidation, ROOT_INO,
@@ -23,10 +27,6 @@ use super::{
     ino_of,
     known::{Known, Retired},
     open::RemovedBy,
-};
-use crate::{
-    dcdb::{Applied, Observer, Step},
-    memdb::{Change, Content, Inode, Name, Tree, TreeEntry},
 };
 
 impl Observer for Fs {

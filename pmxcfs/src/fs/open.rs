@@ -21,9 +21,9 @@ use std::{
 
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
+use pmxcfs_core::memdb::{Inode, TreeEntry};
 
 use super::{FsError, Virtual, directory::Directory, draft::Draft, pending_writes::PendingWrites};
-use crate::memdb::{Inode, TreeEntry};
 
 /// Which node removed an open file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -508,7 +508,7 @@ impl OpenFiles {
             reads_pages: !is_direct && flags & libc::O_ACCMODE != libc::O_WRONLY,
             pid,
             flags,
-            opened_at: crate::clock::since_boot(),
+            opened_at: pmxcfs_client::clock::since_boot(),
         };
         self.insert(id, Handle::File(handle.clone()));
         handle
@@ -620,7 +620,7 @@ mod tests {
     use std::{sync::mpsc, thread};
 
     use super::*;
-    use crate::memdb::Content;
+    use pmxcfs_core::memdb::Content;
 
     #[test]
     fn end_of_publication_wakes_each_waiter_in_turn() {

@@ -10,8 +10,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::memdb::Op;
+use pmxcfs_core::memdb::Op;
 
 /// Pending edits of one open file.
 #[derive(Clone, Debug)]

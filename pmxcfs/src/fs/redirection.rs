@@ -13,12 +13,13 @@
 
 use std::sync::Arc;
 
+use pmxcfs_core::{confwatch::TREE_NAME, dcdb::ProposeError, memdb::Inode};
+
 use super::{
     FlushDone, Fs, FsError,
     flush::OnFailure,
     open::{Redirection, State},
 };
-use crate::{confwatch::TREE_NAME, dcdb::ProposeError, memdb::Inode};
 
 /// What a write waits for before it returns.
 #[derive(Clone, Copy, Debug)]

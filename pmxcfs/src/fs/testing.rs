@@ -13,12 +13,12 @@ use std::{
 
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
-
-use super::{ChangeDone, FsError, StatusSource};
-use crate::{
+use pmxcfs_core::{
     dcdb::{Applied, Backend, Done, Observer, ProposeError, Step, guard},
     memdb::{Op, OpError, Stamp, Tree},
 };
+
+use super::{ChangeDone, FsError, StatusSource};
 
 /// Configured behaviour of the backend.
 #[derive(Debug, Default)]

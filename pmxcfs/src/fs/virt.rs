@@ -7,8 +7,7 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-
-use crate::memdb::{Guests, Tree};
+use pmxcfs_core::memdb::{Guests, Tree};
 
 /// Content of the virtual files that the file system itself does not know.
 ///
@@ -137,7 +136,7 @@ impl Virtual {
         }
     }
 
-    /// Mode bits of a file; links have [`super::perm::link_mode`].
+    /// Mode bits of a file; links have [`pmxcfs_client::access::modes::link_mode`].
     #[must_use]
     pub fn file_mode(self) -> u16 {
         if self == Self::Debug { 0o640 } else { 0o440 }
@@ -185,7 +184,7 @@ pub fn vmlist(guests: &Guests) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memdb::GuestPath;
+    use pmxcfs_core::memdb::GuestPath;
 
     #[test]
     fn virtual_inodes_and_names_are_unique() {

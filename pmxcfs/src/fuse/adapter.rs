@@ -16,6 +16,8 @@ use fuser::{
     ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyOpen, ReplyStatfs,
     ReplyWrite, Request, TimeOrNow, Version, WriteFlags,
 };
+use pmxcfs_client::clock;
+use pmxcfs_core::{dcdb::Caller, memdb::MAX_FILE_SIZE};
 
 use super::{
     blocking::Blocking,
@@ -25,13 +27,10 @@ use super::{
     serve::Turns,
 };
 use crate::{
-    clock,
-    dcdb::Caller,
     fs::{
         Attr, Awaited, FlushDone, Fs, FsError, Halt, OnFailure, OpenRequest, Opened, SetAttr,
         TimeChange,
     },
-    memdb::MAX_FILE_SIZE,
     metrics::METRICS,
 };
 

@@ -9,8 +9,7 @@ use std::{
 };
 
 use corosync_os::locks::Unpoisoned as _;
-
-use crate::dcdb::Caller;
+use pmxcfs_core::dcdb::Caller;
 
 /// Maximum number of threads. Further calls are queued: they wait for the same total order anyway.
 const THREADS_MAX: usize = 64;

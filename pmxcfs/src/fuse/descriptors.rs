@@ -364,7 +364,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::clock;
+    use pmxcfs_client::clock;
 
     fn remains(wanted: &Wanted<'_>, pid: u32) -> bool {
         super::remains(wanted, pid).unwrap()

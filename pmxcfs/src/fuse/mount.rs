@@ -12,6 +12,7 @@ use std::{
 };
 
 use corosync_os::locks::Unpoisoned as _;
+use corosync_os::memory;
 use fuser::SessionACL;
 use nix::{
     mount::{MntFlags, MsFlags, umount2},
@@ -28,7 +29,7 @@ use super::{
     notify::{AtOnce, Invalidator},
     table,
 };
-use crate::{fs::Fs, memory};
+use crate::fs::Fs;
 
 /// The character device of FUSE.
 const DEVICE: &str = "/dev/fuse";

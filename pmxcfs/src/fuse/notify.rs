@@ -23,10 +23,10 @@ use std::{
 };
 
 use fuser::{INodeNo, Notifier};
+use pmxcfs_client::clock;
 
 use super::descriptors;
 use crate::{
-    clock,
     fs::{
         Fs, Invalidation, InvalidationQueue, Kernel, NameBatch, differences, differing_names,
         ino_of,

@@ -25,8 +25,7 @@ use std::{
 
 use corosync_os::locks::Unpoisoned as _;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
-use crate::clock;
+use pmxcfs_client::clock;
 
 /// How long one step may take before another thread becomes the leader.
 const STEP_TIMEOUT: Duration = Duration::from_millis(2);

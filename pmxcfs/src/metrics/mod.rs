@@ -2,7 +2,6 @@
 //!
 //! There is one set for the process, so that each part can count without knowing who reads.
 
-mod http;
 mod serve;
 
 use std::{
@@ -24,8 +23,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-pub use http::answer_scrapes;
-pub use serve::{SOCKET, serve};
+pub use serve::serve;
 
 /// The counters of this process.
 pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::new);

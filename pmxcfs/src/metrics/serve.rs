@@ -8,10 +8,9 @@ use std::{
     thread,
 };
 
-use super::{METRICS, answer_scrapes};
+use corosync_os::scrapes::answer_scrapes;
 
-/// Name of the socket in the run-time directory.
-pub const SOCKET: &str = "metrics.sock";
+use super::METRICS;
 
 /// Starts to answer, in a thread. What cannot be opened is logged: the daemon has more important
 /// tasks.
@@ -65,7 +64,7 @@ mod tests {
     fn socket_and_port_answer_alike() {
         skip::own_process!();
         let directory = tempfile::tempdir().unwrap();
-        let socket = directory.path().join(SOCKET);
+        let socket = directory.path().join("metrics.sock");
         let free = TcpListener::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()

@@ -10,8 +10,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use corosync_os::log_limit::LogLimit;
 use jiff::{Timestamp, tz::TimeZone};
 use nix::sys::statvfs::statvfs;
+use pmxcfs_client::{clock, files::free_bytes};
 use pmxcfs_core::samples::{Lines, Samples, pairs};
 
 use super::{
@@ -20,7 +22,6 @@ use super::{
     librrd::Librrd,
     rrdcached::{Client, Update},
 };
-use crate::{clock, files::free_bytes, reports::Reports};
 
 /// Updates per request to `rrdcached`, which reads the header of each file that is new to it.
 const BATCH: usize = 128;
@@ -74,11 +75,11 @@ pub(super) struct Writer {
     /// Whether the response to the last request was lost, so that files may have its samples.
     may_repeat: bool,
     has_reported_missing: bool,
-    dropped: Reports,
-    unknown: Reports,
-    rejected: Reports,
-    uncreated: Reports,
-    unresponsive: Reports,
+    dropped: LogLimit,
+    unknown: LogLimit,
+    rejected: LogLimit,
+    uncreated: LogLimit,
+    unresponsive: LogLimit,
 }
 
 impl Writer {
@@ -91,11 +92,11 @@ impl Writer {
             responded: None,
             may_repeat: false,
             has_reported_missing: false,
-            dropped: Reports::default(),
-            unknown: Reports::default(),
-            rejected: Reports::default(),
-            uncreated: Reports::default(),
-            unresponsive: Reports::default(),
+            dropped: LogLimit::default(),
+            unknown: LogLimit::default(),
+            rejected: LogLimit::default(),
+            uncreated: LogLimit::default(),
+            unresponsive: LogLimit::default(),
         }
     }
 

@@ -4,6 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use nix::errno::Errno;
+use pmxcfs_core::{
+    memdb::Tree,
+    status::{LogRequest, SetError},
+};
 
 use super::{
     ANSWER_MAX,
@@ -12,12 +16,7 @@ use super::{
     request::{self, Request},
     statistics,
 };
-use crate::{
-    cluster::StatusService,
-    fs::Access,
-    memdb::Tree,
-    status::{LogRequest, SetError},
-};
+use crate::{cluster::StatusService, fs::Access};
 
 /// API tokens, one per line.
 const TOKENS: &[u8] = b"priv/token.cfg";

@@ -2,7 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::{fs::vmlist, memdb::Guests, status::json};
+use pmxcfs_core::{memdb::Guests, status::json};
+
+use crate::fs::vmlist;
 
 /// The guest list as JSON of at most `limit` bytes.
 ///
@@ -44,7 +46,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::memdb::GuestPath;
+    use pmxcfs_core::memdb::GuestPath;
 
     #[test]
     fn long_lists_keep_all_guests() {

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::{
+use pmxcfs_core::{
     memdb::{Guest, Tree},
     status::json,
 };
@@ -157,10 +157,10 @@ fn trim(mut value: &[u8]) -> &[u8] {
 mod tests {
     use super::*;
     use crate::{
-        dcdb::Backend as _,
         fs::testing::MemBackend,
         test_support::{delete, mkdir, rename},
     };
+    use pmxcfs_core::dcdb::Backend as _;
 
     fn value(config: &str) -> Option<String> {
         let values = values(config.as_bytes(), &[b"lock"]);

@@ -20,8 +20,7 @@
 //! Texts end in NUL. An error is a negative errno, without data.
 
 use nix::errno::Errno;
-
-use crate::{
+use pmxcfs_core::{
     memdb::VMID_MIN,
     status::kvstore::VALUE_LEN_MAX,
     wire::{kv::KEY_FIELD_LEN, slice_until_nul},

@@ -16,12 +16,12 @@ use nix::{
     errno::Errno,
     sys::eventfd::{EfdFlags, EventFd},
 };
+use pmxcfs_client::clock;
+use pmxcfs_core::dcdb::Backend;
 
 use super::answer::{Answers, Caller, Source};
 use crate::{
-    clock,
     cluster::StatusService,
-    dcdb::Backend,
     fs::{Access, Fs},
     metrics::METRICS,
 };

@@ -31,18 +31,20 @@ use nix::{
         socket::{getsockopt, sockopt::PeerCredentials},
     },
 };
-
-use super::{
-    REQUEST_MAX,
-    peer::supplementary_groups,
-    record::{self, State},
-};
-use crate::{
+use pmxcfs_client::{
     clock,
+    watch::{
+        REQUEST_MAX,
+        record::{self, State},
+    },
+};
+use pmxcfs_core::{
     dcdb::{Observer, Step},
-    fs::Access,
     memdb::{Inode, Name, Tree, inside, join},
 };
+
+use super::peer::supplementary_groups;
+use crate::fs::Access;
 
 /// Most watchers of root, and most of all other users.
 const WATCHERS_MAX: usize = 256;

@@ -8,12 +8,17 @@ use std::{
 };
 
 use nix::unistd::getegid;
+use pmxcfs_client::watch::{
+    Event,
+    Kind::{self, *},
+    SOCKET, Watch, record,
+};
+use pmxcfs_core::dcdb::Backend as _;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::{Kind::*, *};
+use super::*;
 use crate::{
-    dcdb::Backend as _,
     fs::{Access, testing::MemBackend},
     test_support::{create, delete, mkdir, rename, stamp},
 };

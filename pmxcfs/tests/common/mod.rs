@@ -23,14 +23,14 @@ use std::{
 
 use bytes::Bytes;
 use pmxcfs::{
-    clock,
     fs::{
         Fs, FsConfig,
         testing::{FixedStatus, MemBackend},
     },
     fuse::{MountConfig, Session, mount},
-    memdb::{self, Op},
 };
+use pmxcfs_client::clock;
+use pmxcfs_core::memdb::{self, Op};
 
 /// Group of all entries in these tests.
 pub const GID: u32 = 33;

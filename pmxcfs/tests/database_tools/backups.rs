@@ -8,16 +8,16 @@ use std::{
     process::{Command, Stdio},
 };
 
-use pmxcfs::store;
+use pmxcfs_store::database::{self, Store};
 
-use super::{BINARY, Daemon, bad, failed, good, sh, shell, text, tool};
+use super::{BINARY, Daemon, bad, built, failed, good, new_file, sh, shell, stamp, text, tool};
 
 /// Contents by path.
 pub type Files = BTreeMap<String, Vec<u8>>;
 
 /// The files of a database.
 pub fn files(database: &Path) -> Files {
-    let tree = store::check(database).unwrap().tree;
+    let tree = database::check(database).unwrap().tree;
     let files = tree.entries().values().filter(|entry| !entry.is_dir());
     let path = |inode| String::from_utf8(tree.path_of(inode).unwrap()).unwrap();
     files.map(|it| (path(it.inode), it.data().into())).collect()
@@ -194,21 +194,21 @@ fn flipped_bit_never_gives_other_content() {
             let mut bytes = whole.clone();
             bytes[16 + (whole.len() - 17) * step / 39] ^= 1 << (step % 8);
             fs::write(&backup, bytes).unwrap();
-            match pmxcfs::source::Source::open(&backup, &scratch) {
+            match pmxcfs_store::backups::Source::open(&backup, &scratch) {
                 Ok(source) => assert_eq!(files(&source.database), wanted, "{program} {step}"),
                 Err(_) => refused += 1,
             }
         }
         assert!(refused > 30, "{program}: {refused}");
         fs::write(&backup, &whole[..whole.len() - 1]).unwrap();
-        pmxcfs::source::Source::open(&backup, &scratch).expect_err(program);
+        pmxcfs_store::backups::Source::open(&backup, &scratch).expect_err(program);
     }
 }
 
 #[test]
 fn wrong_names_are_errors() {
     let dir = tempfile::tempdir().unwrap();
-    store::write_tree(&dir.path().join("config.db"), &super::tree_of(1, 3)).unwrap();
+    database::write_tree(&dir.path().join("config.db"), &super::tree_of(1, 3)).unwrap();
     sh(
         dir.path(),
         "$pmxcfs backup --database .; tar -cf db.tar config.db; cp db.tar before",
@@ -309,4 +309,23 @@ fn timer_keeps_a_bounded_number_of_full_backups() {
     assert!(daemon.path("db/backup/config-17-auto.tar.gz").exists());
     let restored = files_after("restore", &daemon.path("full"));
     assert_eq!(restored, files(&daemon.database()));
+}
+
+#[test]
+fn printed_commands_restore_database() {
+    const NOW: u32 = 1_700_000_000;
+    for verb in ["repair", "restore"] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(database::DB_FILE);
+        let tree = built(stamp(1, NOW), &new_file("user.cfg", "user:ann\n"));
+        database::write_tree(&path, &tree).unwrap();
+        good(&path, &["backup"]);
+        fs::write(&path, "").unwrap();
+        let refusal = Store::open(dir.path(), NOW).err().unwrap().to_string();
+        let start = format!("pmxcfs {verb} ");
+        let mut lines = refusal.lines().map(str::trim);
+        let command = lines.find(|line| line.starts_with(&start)).unwrap();
+        sh(dir.path(), &format!("${command}"));
+        assert_eq!(Store::open(dir.path(), NOW).unwrap().tree, tree);
+    }
 }

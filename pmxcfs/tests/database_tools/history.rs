@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
-use pmxcfs::tools::{HistoryError, PathHistory};
+use pmxcfs_admin::{HistoryError, PathHistory};
 
 use super::{Daemon, bad, eventually, good};
 

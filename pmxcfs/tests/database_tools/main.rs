@@ -31,11 +31,9 @@ use common::{
     ops::{built, hex, new_file, stamp},
     require_mounts, succeeded, text,
 };
-use pmxcfs::{
-    fs::{dir_mode, file_mode},
-    memdb::{Tree, TreeEntry},
-    store::{self, Store},
-};
+use pmxcfs_client::access::modes::{dir_mode, file_mode};
+use pmxcfs_core::memdb::{Tree, TreeEntry};
+use pmxcfs_store::database::{self, Store};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
@@ -122,7 +120,7 @@ impl Daemon {
     /// wait for a slow disk only briefly.
     fn await_history(&self) {
         // Like any reader, it waits for the daemon. Some tests have damaged the log.
-        pmxcfs::history::versions(&self.database(), b"").unwrap_or_default();
+        pmxcfs_store::history::versions(&self.database(), b"").unwrap_or_default();
     }
 
     fn stop(&mut self) {
@@ -344,7 +342,7 @@ fn tools_work_beside_running_daemon() {
 fn import_takes_all_or_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (database, root) = (dir.path().join("config.db"), dir.path().join("files"));
-    store::write_tree(&database, &Tree::new()).unwrap();
+    database::write_tree(&database, &Tree::new()).unwrap();
     let sh = |script| sh(dir.path(), script);
     sh(
         "mkdir -p files/etc/pve/priv; cd files/etc/pve; printf a >a; printf s >secret; chmod 600 secret",
@@ -462,8 +460,8 @@ fn killed_restore_leaves_one_of_both() {
     let (old, new) = (tree_of(1, 300), tree_of(2, 300));
     let source = tempfile::tempdir().unwrap();
     let backup = source.path().join("backup.db");
-    store::write_tree(&backup, &new).unwrap();
-    let fill = |database: &Path| store::write_tree(database, &old).unwrap();
+    database::write_tree(&backup, &new).unwrap();
+    let fill = |database: &Path| database::write_tree(database, &old).unwrap();
     killed_at_each_step(&["restore", backup.to_str().unwrap()], fill, |dir| {
         let tree = Store::open(dir, 1).unwrap().tree;
         assert!(tree == old || tree == new);
@@ -475,7 +473,7 @@ fn killed_restore_leaves_one_of_both() {
 fn killed_repair_can_be_run_again() {
     let tree = tree_of(1, 300);
     let fill = |database: &Path| {
-        store::write_tree(database, &tree).unwrap();
+        database::write_tree(database, &tree).unwrap();
         let conn = rusqlite::Connection::open(database).unwrap();
         let sql = "UPDATE tree SET name = '' WHERE inode = 2";
         conn.execute(sql, []).unwrap();
@@ -499,7 +497,7 @@ fn full_disk_leaves_database_untouched() {
     let result = std::panic::catch_unwind(|| {
         let database = dir.path().join("config.db");
         let tree = tree_of(1, 600);
-        store::write_tree(&database, &tree).unwrap();
+        database::write_tree(&database, &tree).unwrap();
         let conn = rusqlite::Connection::open(&database).unwrap();
         conn.execute("UPDATE tree SET type = 5 WHERE inode = 2", [])
             .unwrap();
@@ -507,7 +505,7 @@ fn full_disk_leaves_database_untouched() {
         let before = fs::read(&database).unwrap();
         let source = tempfile::tempdir().unwrap();
         let backup = source.path().join("backup.db");
-        store::write_tree(&backup, &tree).unwrap();
+        database::write_tree(&backup, &tree).unwrap();
         for args in [&["repair"][..], &["restore", backup.to_str().unwrap()]] {
             bad(&database, args, "full");
             assert!(fs::read(&database).unwrap() == before, "{args:?}");

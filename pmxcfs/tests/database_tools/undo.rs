@@ -385,7 +385,7 @@ fn record(path: &str, version: u64, time: u32, data: Option<&str>) -> Vec<u8> {
 #[test]
 fn removal_of_100_000_guests_is_listed_and_planned() {
     const COUNT: u64 = 100_000;
-    let (daemon, now) = (Daemon::start(), pmxcfs::clock::unix_seconds_u32());
+    let (daemon, now) = (Daemon::start(), pmxcfs_client::clock::unix_seconds_u32());
     let records = (100..100 + COUNT).flat_map(|id| {
         let path = format!("nodes/n2/qemu-server/{id}.conf");
         let removal = record(&path, COUNT + id, now, None);

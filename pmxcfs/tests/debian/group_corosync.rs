@@ -15,7 +15,7 @@ use nix::mount::{MsFlags, mount};
 use nix::poll::{PollTimeout, poll};
 use nix::sys::eventfd::EventFd;
 use pmxcfs::group::corosync::{CorosyncGroup, missed_reload, reload_config};
-use pmxcfs::group::{Group, GroupEvent, GroupName, McastError, MemberId, retry};
+use pmxcfs_core::group::{Group, GroupEvent, GroupName, McastError, MemberId, retry};
 
 const INSIDE: &str = "PMXCFS_TEST_GROUP_INSIDE";
 const CONF: &str = "/etc/corosync/corosync.conf";
@@ -254,7 +254,7 @@ impl Host {
         }
     }
 
-    fn send(&mut self, sender: &pmxcfs::group::Sender, payload: &[u8]) {
+    fn send(&mut self, sender: &pmxcfs_core::group::Sender, payload: &[u8]) {
         insist(sender, payload, |pause| {
             self.group
                 .wait(Some(pause), self.wake.as_fd(), &mut self.events);
@@ -406,7 +406,7 @@ fn pause(time: Duration) {
 }
 
 /// Sends a message, and retries while Corosync is busy.
-fn insist(sender: &pmxcfs::group::Sender, payload: &[u8], mut pause: impl FnMut(Duration)) {
+fn insist(sender: &pmxcfs_core::group::Sender, payload: &[u8], mut pause: impl FnMut(Duration)) {
     for _ in 0..100 {
         match sender.mcast(GroupName::Config, payload) {
             Err(McastError::Backpressure) => pause(retry::PAUSE),

@@ -2,6 +2,12 @@
 //!
 //! Needs `rrdtool`, `rrdcached` and librrd; if one is missing, reports that and passes.
 
+use pmxcfs::rrd::{Archive, Generation, Options};
+use pmxcfs_client::clock::unix_seconds;
+use pmxcfs_core::{
+    status::{ClusterConfig, NodeInfo, Status},
+    wire::MemberId,
+};
 use skip::or_skip;
 use std::{
     fs,
@@ -18,12 +24,6 @@ use crate::common::{eventually, is_installed, run, skip};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
-};
-use pmxcfs::{
-    clock::unix_seconds,
-    rrd::{Archive, Generation, Options},
-    status::{ClusterConfig, NodeInfo, Status},
-    wire::MemberId,
 };
 
 const NODE: &str = "rrd/pve-node-9.0/n1";

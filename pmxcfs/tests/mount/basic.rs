@@ -7,11 +7,12 @@ use std::{
     process::{Child, Command},
 };
 
+use pmxcfs_core::dcdb::ProposeError;
+
 use crate::common::{
     GID, Mounted,
     ops::{bytes, rename},
 };
-use pmxcfs::dcdb::ProposeError;
 
 fn errno<T>(result: io::Result<T>) -> i32 {
     match result {

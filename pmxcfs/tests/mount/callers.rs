@@ -16,7 +16,7 @@ use nix::{
         statvfs,
     },
 };
-use pmxcfs::memdb::{MAX_ENTRIES, MAX_TOTAL_BYTES};
+use pmxcfs_core::memdb::{MAX_ENTRIES, MAX_TOTAL_BYTES};
 
 /// Debian's Python: others may be in directories that only root can access.
 const PYTHON: &str = "/usr/bin/python3";
@@ -104,7 +104,7 @@ fn modes_and_owners_depend_on_path() {
         (".debug", 0o640, 0o640),
     ] {
         assert_eq!(kind_and_mode(path), quorate, "{path}");
-        let refused = pmxcfs::dcdb::ProposeError::NoQuorum;
+        let refused = pmxcfs_core::dcdb::ProposeError::NoQuorum;
         mounted.backend.refuse(Some(refused));
         eventually(path, || kind_and_mode(path) == not_quorate);
         mounted.backend.refuse(None);

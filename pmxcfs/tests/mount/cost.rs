@@ -3,8 +3,9 @@
 
 use std::{fs, time::Duration};
 
+use pmxcfs_client::clock;
+
 use crate::common::Mounted;
-use pmxcfs::clock;
 
 const ROUNDS: u32 = 300;
 

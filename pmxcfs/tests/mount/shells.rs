@@ -1,6 +1,6 @@
 //! Redirections of shells, which get no error from `close`.
 
-use pmxcfs::dcdb::ProposeError;
+use pmxcfs_core::dcdb::ProposeError;
 
 use crate::common::Mounted;
 

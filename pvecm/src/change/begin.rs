@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use nix::unistd::geteuid;
-use pmxcfs::closed::keys::revoked;
-use pmxcfs::closed::paths::AUTHORIZED;
+use pmxcfs_client::restore_rules::keys::revoked;
+use pmxcfs_client::restore_rules::paths::AUTHORIZED;
 
 use super::unfinished::give_back_votes;
 use crate::error::{CommandError, CommandResult};

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use pmxcfs::memdb::VIRTUAL_NAMES;
+use pmxcfs_core::memdb::VIRTUAL_NAMES;
 
 use crate::host::storage::OF_FORMER_CLUSTER;
 use crate::host::{Paths, files, plain};

@@ -11,8 +11,8 @@ use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use pmxcfs::fs::Rules;
-use pmxcfs::memdb::{GuestPath, OBSERVED_PATHS};
+use pmxcfs_client::access::Rules;
+use pmxcfs_core::memdb::{GuestPath, OBSERVED_PATHS};
 
 use super::contents;
 use crate::cluster::formats::{ceph, sections};

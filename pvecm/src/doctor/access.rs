@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
 use nix::unistd::{Gid, Group};
-use pmxcfs::fs::Rules;
+use pmxcfs_client::access::Rules;
 
 use super::facts::{Access, Facts};
 use super::{Check, Finding};

@@ -84,7 +84,7 @@ impl Facts {
 
     /// Whether the only `corosync.conf` is the one that Debian's package installs.
     pub(super) fn has_only_example(&self) -> bool {
-        matches!(&self.local_conf, Text::Found(text) if pmxcfs::confwatch::is_example(text))
+        matches!(&self.local_conf, Text::Found(text) if pmxcfs_client::conf_check::is_example(text))
             && self.lacks_shared_conf()
     }
 

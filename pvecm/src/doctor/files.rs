@@ -8,7 +8,7 @@ use std::time::Duration;
 use corosync_client::config;
 use corosync_client::host::any_node;
 use corosync_os::text::ShellCommand;
-use pmxcfs::confwatch::advice_on_example;
+use pmxcfs_client::conf_check::advice_on_example;
 
 use super::facts::{Facts, Interface, Mode, Text};
 use super::{Check, Finding};

@@ -14,7 +14,7 @@ use corosync_client::status::Status;
 use ipnet::IpNet;
 use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
-use pmxcfs::address::is_connected;
+use pmxcfs_client::address::is_connected;
 
 use super::facts::{
     AuthorityKey, ClusterFiles, Database, Facts, Interface, Journal, Lock, Messaging, Mode, Mount,
@@ -436,7 +436,7 @@ fn check(path: &Path) -> Database {
     let mut last = Database::Absent;
     // Concurrent writes can make a valid database look damaged.
     for _ in 0..LOOKS {
-        last = match pmxcfs::store::check(path) {
+        last = match pmxcfs_store::database::check(path) {
             Ok(report) => {
                 let issues = report.issues.iter().map(ToString::to_string);
                 let notes = report.notes.iter().map(ToString::to_string);
@@ -446,7 +446,9 @@ fn check(path: &Path) -> Database {
                     mode: mode(path),
                 };
             }
-            Err(error @ pmxcfs::store::StoreError::Refused(_)) => Database::Bad(error.to_string()),
+            Err(error @ pmxcfs_store::database::StoreError::Refused(_)) => {
+                Database::Bad(error.to_string())
+            }
             Err(error) => Database::Unknown(error.chain()),
         };
     }

@@ -245,7 +245,9 @@ fn of_files(samples: &mut Samples, paths: &Paths, look: &Look) {
 }
 
 fn of_daemon(paths: &Paths) -> Option<String> {
-    let socket = paths.at("run/pve-cluster").join(pmxcfs::metrics::SOCKET);
+    let socket = paths
+        .at("run/pve-cluster")
+        .join(pmxcfs_client::runtime::METRICS_SOCKET);
     let mut socket = UnixStream::connect(socket).ok()?;
     socket.set_read_timeout(Some(TIMEOUT)).ok()?;
     socket.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").ok()?;

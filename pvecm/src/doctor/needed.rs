@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
-use pmxcfs::tools::PathHistory;
+use pmxcfs_admin::PathHistory;
 
 use super::facts::{AuthorityKey, Facts};
 use super::{Check, Finding, Level};
@@ -15,7 +15,7 @@ const CHECK: &str = "files";
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CA: &str = "pve-root-ca.pem";
 const CA_KEY: &str = "priv/pve-root-ca.key";
-const ROOT_KEYS: &str = pmxcfs::closed::paths::AUTHORIZED;
+const ROOT_KEYS: &str = pmxcfs_client::restore_rules::paths::AUTHORIZED;
 
 /// Each file, and what fails without it.
 const OF_CLUSTER: [(&str, &str); 6] = [

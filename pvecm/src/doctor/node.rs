@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use corosync_os::text::ShellCommand;
-use pmxcfs::address::{Source, choose};
-use pmxcfs::cluster::PROPOSE_LIMIT;
+use pmxcfs_client::address::{Source, choose};
+use pmxcfs_core::dcdb::commit::PROPOSE_LIMIT;
 
 use super::facts::{Database, Facts, Mount, Program, Text};
 use super::{Check, Finding};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use pmxcfs::closed::ledger::first_bad_line;
-use pmxcfs::closed::paths::RETIRED;
+use pmxcfs_client::restore_rules::ledger::first_bad_line;
+use pmxcfs_client::restore_rules::paths::RETIRED;
 
 use super::{Check, Finding};
 use crate::host::keys::rotation::{self, UNFINISHED};

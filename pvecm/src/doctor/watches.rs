@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
-use pmxcfs::tools::{ServiceProblem, service_problems};
+use pmxcfs_shares::{ServiceProblem, service_problems};
 
 use super::{Check, Facts, Finding};
 use crate::host::command::program;

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-pub use pmxcfs::store::{DumpError as BackupError, write_dump as dump};
+pub use pmxcfs_store::database::{DumpError as BackupError, write_dump as dump};
 
 use crate::error::CommandResult;
 use crate::host::files::failed;
@@ -67,10 +67,10 @@ pub(crate) fn last_backup(database: &Path) -> Option<(Duration, PathBuf)> {
         let file = file.filter(|it| it.is_file() && it.len() > 0)?;
         file.modified().ok()?.duration_since(UNIX_EPOCH).ok()
     };
-    let note = database.with_file_name(pmxcfs::store::LAST_BACKUP);
+    let note = database.with_file_name(pmxcfs_store::database::LAST_BACKUP);
     let noted = fs::read_to_string(&note).ok();
     let elsewhere = made(&note).zip(noted.map(|line| PathBuf::from(line.trim_end())));
-    let usual = pmxcfs::store::backups(database).unwrap_or_default();
+    let usual = pmxcfs_store::database::backups(database).unwrap_or_default();
     let usual = usual
         .into_iter()
         .filter_map(|path| Some((made(&path)?, path)));

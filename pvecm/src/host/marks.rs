@@ -25,7 +25,7 @@ impl From<Mark> for &str {
     fn from(mark: Mark) -> Self {
         match mark {
             Mark::Sleeps => "sleeps",
-            Mark::OnlyVotes => pmxcfs::dcdb::commit::ONLY_VOTES,
+            Mark::OnlyVotes => pmxcfs_core::dcdb::commit::ONLY_VOTES,
         }
     }
 }

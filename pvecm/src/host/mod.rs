@@ -61,8 +61,9 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use pmxcfs_client::address::address;
+
 pub use paths::Paths;
-use pmxcfs::address::address;
 
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};

@@ -22,7 +22,7 @@ pub(crate) const MARK: &str = "plain";
 impl Paths {
     /// The file that makes this host plain.
     pub(crate) fn plain_switch(&self) -> PathBuf {
-        self.at(pmxcfs::daemon::settings::PLAIN)
+        self.at(pmxcfs_client::settings::PLAIN)
     }
 
     pub(crate) fn is_plain(&self) -> bool {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-pub(crate) use pmxcfs::ssh_keys::{Entry, Key, entries, exceeding, gained, lost, split_word};
+pub(crate) use pmxcfs_client::ssh_keys::{
+    Entry, Key, entries, exceeding, gained, lost, split_word,
+};
 
 /// Fingerprints of keys.
 pub(crate) type Keys = BTreeSet<String>;

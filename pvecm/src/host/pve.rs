@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, UNIX_EPOCH};
 
-use pmxcfs::fs::Rules;
+use pmxcfs_client::access::Rules;
 use serde::Deserialize;
 
 use super::services::START_FILE_SYSTEM;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pmxcfs::tools::Dependents;
+use pmxcfs_admin::Dependents;
 
 use super::Paths;
 use super::command::{Program, program};

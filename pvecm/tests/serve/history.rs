@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use pmxcfs::dcdb::{Applied, Author, Step};
-use pmxcfs::history::{History, Limits};
-use pmxcfs::memdb::{Op, Stamp, Tree};
-use pmxcfs::store::Store;
+use pmxcfs_core::dcdb::{Applied, Author, Step};
+use pmxcfs_core::memdb::{Op, Stamp, Tree};
+use pmxcfs_store::database::Store;
+use pmxcfs_store::history::{History, Limits};
 use serde_json::Value;
 
 use crate::support::{Api, Reply};
@@ -24,7 +24,7 @@ impl Node {
     fn start() -> Self {
         let (api, login) = Api::logged_in();
         let database = api.host.paths.database("config.db");
-        let now = pmxcfs::clock::unix_seconds_u32() - 3600;
+        let now = pmxcfs_client::clock::unix_seconds_u32() - 3600;
         let dir = database.parent().unwrap();
         std::fs::create_dir_all(dir).unwrap();
         let opened = Store::open(dir, now).unwrap();

@@ -105,8 +105,13 @@ pub const TARGETS: [Target; 29] = [
     target(
         "notes",
         Form::Message,
-        |input| shape(&fuzzing::notes(input.to_vec().into())),
-        || fuzzing::note_seeds().into_iter().map(Vec::from).collect(),
+        |input| shape(&pmxcfs_core::fuzzing::notes(input.to_vec().into())),
+        || {
+            pmxcfs_core::fuzzing::note_seeds()
+                .into_iter()
+                .map(Vec::from)
+                .collect()
+        },
     ),
     target("pve2", Form::Steps, replication::pve2, pve2_seeds),
     target(
@@ -118,8 +123,8 @@ pub const TARGETS: [Target; 29] = [
     target(
         "conflict",
         Form::Text,
-        |input| shape(&fuzzing::conflict(input)),
-        || vec![fuzzing::conflict_seed().into()],
+        |input| shape(&pmxcfs_core::fuzzing::conflict(input)),
+        || vec![pmxcfs_core::fuzzing::conflict_seed().into()],
     ),
     target(
         "backup",

@@ -1,15 +1,20 @@
 //! Decoders of pmxcfs, and its status with arbitrary messages.
 
 use bytes::Bytes;
-use pmxcfs::status::{ClusterConfig, NodeInfo, Status};
-use pmxcfs::wire::MemberId;
-use pmxcfs::wire::clusterlog::LogEntry;
-use pmxcfs::wire::dfsm::Message;
-use pmxcfs::wire::fuse_msg::FuseMessage;
-use pmxcfs::wire::index::{MemdbIndex, UpdateEntry};
-use pmxcfs::wire::kv::KvUpdate;
-use pmxcfs::wire::ring::walk_blob;
-use pmxcfs::{confwatch, fuzzing};
+use pmxcfs::fuzzing;
+use pmxcfs_core::{
+    confwatch,
+    status::{ClusterConfig, NodeInfo, Status},
+    wire::{
+        MemberId,
+        clusterlog::LogEntry,
+        dfsm::Message,
+        fuse_msg::FuseMessage,
+        index::{MemdbIndex, UpdateEntry},
+        kv::KvUpdate,
+        ring::walk_blob,
+    },
+};
 
 use super::input::{Fields, Shape, shape, steps};
 

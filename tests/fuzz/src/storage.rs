@@ -7,9 +7,9 @@ use std::fs;
 use std::io::Read as _;
 
 use bytes::Bytes;
-use pmxcfs::dcdb::{LedgerEdit, LedgerRow, after_repair};
 use pmxcfs::fuzzing;
-use pmxcfs::store::{DB_FILE, write_dump};
+use pmxcfs_core::dcdb::{LedgerEdit, LedgerRow, after_repair};
+use pmxcfs_store::database::{DB_FILE, write_dump};
 
 use super::input::{Fields, Step, join, join_all, shape, steps};
 use super::seeds::vectors;
@@ -115,11 +115,11 @@ pub(super) fn ledger(input: &[u8]) -> u64 {
         value: step.bytes.into(),
     };
     let rows: Vec<_> = (0..).zip(steps(input)).map(row).collect();
-    shape(&after_repair(&fuzzing::tree(), 1, &rows))
+    shape(&after_repair(&pmxcfs_core::fuzzing::tree(), 1, &rows))
 }
 
 pub(super) fn ledger_seeds() -> Vec<Vec<u8>> {
-    let edits = after_repair(&fuzzing::tree(), 1, &[]).into_iter();
+    let edits = after_repair(&pmxcfs_core::fuzzing::tree(), 1, &[]).into_iter();
     let rows = edits.filter_map(|edit| match edit {
         LedgerEdit::Put(row) => Some(Step::new(row.kind, row.value)),
         _ => None,
@@ -174,9 +174,11 @@ pub(super) fn merge(input: &[u8]) -> u64 {
         }
         Bytes::from(bytes)
     };
-    shape(&fuzzing::merge(steps(input).into_iter().map(row).collect()))
+    shape(&pmxcfs_core::fuzzing::merge(
+        steps(input).into_iter().map(row).collect(),
+    ))
 }
 
 pub(super) fn merge_seeds() -> Vec<Vec<u8>> {
-    vec![join_all(fuzzing::merge_seeds())]
+    vec![join_all(pmxcfs_core::fuzzing::merge_seeds())]
 }

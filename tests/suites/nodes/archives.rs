@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use pmxcfs::{source::Source, store};
+use pmxcfs_store::backups::Source;
+use pmxcfs_store::database;
 use tests::expect::assert_contains;
 use tests::lab::compare::read_tree;
 use tests::lab::daemon::{Pmxcfs, binary, needed_peer};
@@ -101,7 +102,7 @@ fn extracted(root: &Path) -> Files {
 }
 
 fn stored(database: &Path) -> Files {
-    let tree = store::check(database).unwrap().tree;
+    let tree = database::check(database).unwrap().tree;
     let files = tree.entries().values().filter(|entry| !entry.is_dir());
     let path = |inode| String::from_utf8(tree.path_of(inode).unwrap()).unwrap();
     files.map(|it| (path(it.inode), it.data().into())).collect()

@@ -36,7 +36,7 @@ fn by_version(cluster: &Cluster, id: usize) -> Point {
     // The node that has made a change has stored it too.
     let probe = || sh(cluster, id, "cd /etc/pve; mkdir probe; rmdir probe");
     probe();
-    let stored = pmxcfs::store::check(&cluster.lab.host(id).database()).unwrap();
+    let stored = pmxcfs_store::database::check(&cluster.lab.host(id).database()).unwrap();
     // A version that no change has yet is refused.
     probe();
     Point {
@@ -47,9 +47,9 @@ fn by_version(cluster: &Cluster, id: usize) -> Point {
 
 /// The present tree, named by a second in which nothing changes any more.
 fn by_time(cluster: &Cluster, id: usize) -> Point {
-    let now = pmxcfs::clock::unix_seconds();
+    let now = pmxcfs_client::clock::unix_seconds();
     await_true(SYNC_DEADLINE, "the next second", || {
-        pmxcfs::clock::unix_seconds() > now
+        pmxcfs_client::clock::unix_seconds() > now
     });
     Point {
         files: files(cluster, id),

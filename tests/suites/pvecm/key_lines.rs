@@ -4,7 +4,7 @@ use std::fs;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use pmxcfs::ssh_keys::entries;
+use pmxcfs_client::ssh_keys::entries;
 use tests::lab::corosync::Messaging::Lite;
 use tests::or_skip;
 

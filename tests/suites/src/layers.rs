@@ -140,7 +140,10 @@ fn pvecm_modules_use_only_layers_below() {
 
 #[test]
 fn pmxcfs_modules_form_no_circle() {
-    assert!(check("pmxcfs", &[]) > 200);
+    assert!(check("pmxcfs", &[]) > 100);
+    for name in ["admin", "client", "shares", "store"] {
+        assert!(check(&format!("pmxcfs/{name}"), &[]) > 20, "{name}");
+    }
     assert!(check("pmxcfs/core", &[]) > 100);
 }
 

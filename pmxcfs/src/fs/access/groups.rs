@@ -12,9 +12,7 @@ use std::{
 };
 
 use corosync_os::locks::Unpoisoned as _;
-use nix::unistd::Group;
-
-use crate::clock;
+use pmxcfs_client::{access::fixed_group, clock};
 
 /// How long after its start a lookup is waited for.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -31,19 +29,6 @@ const RUNNING_MAX: usize = 64;
 
 /// Looks up a group; may block.
 pub(super) type Find = Box<dyn Fn(&str) -> io::Result<Option<u32>> + Send + Sync>;
-
-/// Asks the host for the number of a group. May block for any time.
-pub(crate) fn find_group(name: &str) -> io::Result<Option<u32>> {
-    match fixed(name) {
-        Some(id) => Ok(Some(id)),
-        None => Ok(Group::from_name(name)?.map(|group| group.gid.as_raw())),
-    }
-}
-
-/// The number of a group that needs no lookup.
-fn fixed(name: &str) -> Option<u32> {
-    name.parse().ok().or((name == "root").then_some(0))
-}
 
 #[derive(Debug, Default)]
 struct Entry {
@@ -87,7 +72,7 @@ impl Groups {
 
     /// The number of a group, as far as it is known.
     pub(super) fn id(&self, name: &str) -> Option<u32> {
-        fixed(name).or_else(|| self.state().by_name.get(name)?.id)
+        fixed_group(name).or_else(|| self.state().by_name.get(name)?.id)
     }
 
     /// How often a number has changed.
@@ -101,14 +86,14 @@ impl Groups {
         let is_kept =
             |name: &String, it: &mut Entry| it.running.is_some() || names.contains(&**name);
         state.by_name.retain(is_kept);
-        for name in names.iter().filter(|name| fixed(name).is_none()) {
+        for name in names.iter().filter(|name| fixed_group(name).is_none()) {
             self.start(&mut state, name);
         }
     }
 
     /// Looks up a group again if that is due. Returns whether [`Self::wait`] would wait.
     pub(super) fn refresh(self: &Arc<Self>, name: &str) -> bool {
-        if fixed(name).is_some() {
+        if fixed_group(name).is_some() {
             return false;
         }
         let mut state = self.state();

@@ -5,13 +5,13 @@ use std::{sync::Arc, thread};
 
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
-
-use super::super::Fs;
-use crate::{
+use pmxcfs_core::{
     access_rules::{LAST_RULES, RULES, is_blank, text_of},
     dcdb::{Applied, Caller},
     memdb::{Op, Stamp, Tree, split},
 };
+
+use super::super::Fs;
 
 /// The operations that give the copy this content.
 fn copying(tree: &Tree, data: Bytes) -> impl Iterator<Item = Op> + use<> {

@@ -2,18 +2,14 @@
 //!
 //! | module | task |
 //! |---|---|
-//! | `rules` | gives a path its group and mode |
 //! | `last` | keeps the last rules in the tree while their file is missing or empty |
 //! | `groups` | looks up groups without stalling the daemon |
-//! | `problems` | finds rules that do not work |
 //!
 //! Invariant: new rules apply, and the kernel has dropped the modes that they change, before their tree is shown.
 //! So whoever takes a tree first and asks here afterwards never judges it by older rules.
 
 mod groups;
 mod last;
-mod problems;
-mod rules;
 #[cfg(test)]
 mod tests;
 
@@ -21,16 +17,16 @@ use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
-
-use self::groups::{Find, Groups};
-pub(super) use self::last::is_copy;
-pub use self::rules::Rules;
-pub(crate) use self::{groups::find_group, problems::is_file_of_proxmox};
-use super::{Fs, InvalidationQueue, Node, perm::masked};
-use crate::{
+use pmxcfs_client::access::modes::masked;
+use pmxcfs_client::access::{Rules, find_group};
+use pmxcfs_core::{
     access_rules::{Grant, LAST_RULES, RULES, is_blank, text_of},
     memdb::{Tree, TreeEntry},
 };
+
+use self::groups::{Find, Groups};
+pub(super) use self::last::is_copy;
+use super::{Fs, InvalidationQueue, Node};
 
 /// The group and mode that this host shows for a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,13 +1,13 @@
 use std::sync::{Mutex, mpsc};
 
+use pmxcfs_core::{
+    access_rules::{Edits, Rule, edited},
+    memdb::OBSERVED_PATHS,
+};
 use proptest::prelude::*;
 
 use super::*;
-use crate::{
-    access_rules::{Edits, Rule, edited},
-    memdb::OBSERVED_PATHS,
-    test_support::{apply_all, mkdir, new_file, stamp},
-};
+use crate::test_support::{apply_all, mkdir, new_file, stamp};
 
 /// Group and mode of a path; that of a directory ends in a slash.
 fn shown(rules: &str, path: &str) -> String {
@@ -49,7 +49,7 @@ fn released_rules_give_the_same_groups_and_modes() {
     let (released, dir) = (std::path::Path::new(released), tempfile::tempdir().unwrap());
     let database = dir.path().join("config.db");
     std::fs::copy(released.join("config.db"), &database).unwrap();
-    let rules = Rules::of(&crate::store::check(&database).unwrap().tree);
+    let rules = Rules::of(&pmxcfs_store::database::check(&database).unwrap().tree);
     assert_eq!(rules.0.bad_lines(), []);
     for line in include_str!("../../../../tests/vectors/0.1.4/modes.txt").lines() {
         let [path, kind, group, mode] = Vec::from_iter(line.split(' ')).try_into().unwrap();
@@ -145,7 +145,7 @@ fn widened_names_directories_with_new_readers() {
         ("root", "b e y"),
         ("adm", "b c e f y"),
     ] {
-        let groups = crate::access_rules::MountGroups::new(group, []);
+        let groups = pmxcfs_core::access_rules::MountGroups::new(group, []);
         let widened = new.0.widened(&old.0, &groups).into_iter();
         assert_eq!(
             Vec::from_iter(widened.map(|(dir, _)| dir)).join(" "),

@@ -3,15 +3,18 @@
 use std::{fmt::Debug, sync::Arc};
 
 use bytes::Bytes;
+use pmxcfs_core::{
+    dcdb::ProposeError,
+    memdb::{MAX_FILE_SIZE, MAX_TOTAL_BYTES, Name, OpError},
+};
 
 use super::{
     testing::{FixedStatus, MemBackend, wait},
     *,
 };
 use crate::{
-    dcdb::ProposeError,
-    memdb::{MAX_FILE_SIZE, MAX_TOTAL_BYTES, Name, OpError},
-    test_support::{self as op, apply_all, bytes, stamp},
+    test_support as op,
+    test_support::{apply_all, bytes, stamp},
 };
 
 mod attributes;

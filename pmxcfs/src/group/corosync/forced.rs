@@ -18,11 +18,10 @@ use corosync_client::client::quorum::Partition;
 use corosync_client::client::votequorum::{Votequorum, resume_device};
 use corosync_client::service::Status;
 use corosync_client::service::votequorum::flags;
-
-use super::RESPONSE_TIMEOUT;
-use super::fd::{Ready, wait_ready};
-use crate::clock;
-use crate::group::{NodeInfo, retry};
+use corosync_os::readiness::{Ready, wait_ready};
+use pmxcfs_client::corosync::RESPONSE_TIMEOUT;
+use pmxcfs_client::{clock, corosync};
+use pmxcfs_core::group::NodeInfo;
 
 /// The daemons agree on expected votes within this time.
 const AGREEMENT: Duration = Duration::from_secs(2);
@@ -161,7 +160,7 @@ fn set(service: &mut Votequorum, expected: u32) -> Result<(), Error> {
     loop {
         match service.force_expected(expected, RESPONSE_TIMEOUT) {
             Err(error) if error.is_busy() && clock::monotonic() < deadline => {
-                retry::pause();
+                corosync::pause();
             }
             result => return result.map(drop),
         }

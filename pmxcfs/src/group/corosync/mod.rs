@@ -19,26 +19,18 @@ use corosync_client::client::quorum::{Partition, Quorum};
 use corosync_client::client::{Error, cpg};
 use corosync_client::service::TRACK_CHANGES;
 use corosync_client::service::cpg::{Address, Reason};
+use corosync_os::readiness::{Ready, wait_ready};
+use pmxcfs_client::clock;
+use pmxcfs_client::corosync::NodeMap;
+use pmxcfs_client::corosync::RESPONSE_TIMEOUT;
+use pmxcfs_core::group::{Group, GroupError, GroupEvent, GroupName, MemberId, NodeList, Sender};
 
-pub(crate) use self::fd::{Ready, wait_ready};
 use self::forced::Votes;
-use self::nodes::NodeMap;
-pub(crate) use self::partition::partition;
 use self::slots::{Slot, Slots};
-use super::{Group, GroupError, GroupEvent, GroupName, MemberId, NodeList, Sender};
-use crate::clock;
 
-mod fd;
 mod forced;
-mod nodes;
-mod partition;
 mod pauses;
-pub(crate) mod side;
 mod slots;
-
-/// How long the daemon may take for one answer. It answers within microseconds unless the whole host
-/// stands still, and then there is nothing better to do than to wait.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Most events of one group that one [`Group::wait`] hands out.
 const BATCH_EVENTS: usize = 256;

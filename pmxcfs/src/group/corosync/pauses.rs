@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use corosync_client::client::Error;
 use corosync_client::client::cmap::Map;
-
-use super::RESPONSE_TIMEOUT;
-use crate::clock;
+use pmxcfs_client::{clock, corosync::RESPONSE_TIMEOUT};
 
 /// After a pause, the daemon has formed its next ring within so many token timeouts. It needs 2.2 by default.
 const TOKENS_TO_NEXT_RING: u32 = 5;

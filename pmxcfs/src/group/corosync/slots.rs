@@ -14,8 +14,7 @@ use corosync_client::client::{Error, cpg};
 use corosync_client::service::Status;
 use corosync_os::locks::Unpoisoned as _;
 use corosync_os::watchdog;
-
-use crate::group::{GroupName, McastError, Multicast};
+use pmxcfs_core::group::{GroupName, McastError, Multicast};
 
 /// State of a group's slot.
 pub(super) enum Slot {

@@ -7,16 +7,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use corosync_client::qb::wire::{REQUEST_HEADER_LEN, RESPONSE_HEADER_LEN, ResponseHeader};
 use nix::errno::Errno;
+use pmxcfs_core::{
+    access_rules::RULES,
+    dcdb::Backend,
+    memdb::Tree,
+    status::{ClusterConfig, NodeInfo},
+    wire::{
+        MemberId,
+        kv::{KvUpdate, SUBTYPE},
+    },
+};
 
 use super::answer::{Answers, Caller};
 use crate::{
     cluster::StatusService,
-    dcdb::Backend,
-    fs::{Access, RULES, testing::MemBackend},
-    memdb::Tree,
-    status::{ClusterConfig, NodeInfo},
+    fs::{Access, testing::MemBackend},
     test_support::{create, mkdir},
-    wire::{MemberId, kv::KvUpdate, kv::SUBTYPE},
 };
 use corosync_client::testing::vectors::{Direction, frames};
 

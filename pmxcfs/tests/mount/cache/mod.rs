@@ -19,8 +19,10 @@ use std::{
     time::Duration,
 };
 
+use pmxcfs_client::clock;
+use pmxcfs_core::dcdb::ProposeError;
+
 use crate::common::{self, Mounted, TIMEOUT, eventually, ops::*};
-use pmxcfs::{clock, dcdb::ProposeError};
 
 #[test]
 fn remote_changes_invalidate_all_caches() {

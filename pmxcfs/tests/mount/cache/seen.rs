@@ -8,7 +8,7 @@ use std::{
     thread,
 };
 
-use pmxcfs::dcdb::ProposeError;
+use pmxcfs_core::dcdb::ProposeError;
 
 use super::{
     common::{

@@ -67,7 +67,7 @@ fn run_in(dir: &Path, stop: &Stop) -> Result<(), String> {
 fn on_mount(mounted: &Mounted, stop: &Stop) -> Result<Files, String> {
     let dir = stop.name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     run_in(&mounted.path(&dir), stop)?;
-    let tree = pmxcfs::dcdb::Backend::snapshot(&*mounted.backend);
+    let tree = pmxcfs_core::dcdb::Backend::snapshot(&*mounted.backend);
     let files = tree.entries().iter().filter(|(_, entry)| !entry.is_dir());
     let files = files.filter_map(|(inode, entry)| {
         let path = String::from_utf8(tree.path_of(*inode)?).ok()?;

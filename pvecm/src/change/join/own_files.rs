@@ -8,7 +8,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use corosync_os::text::{ShellCommand, printable};
-use pmxcfs::memdb::GuestPath;
+use pmxcfs_core::memdb::GuestPath;
 
 use super::guests::Guest;
 use crate::change::contents;

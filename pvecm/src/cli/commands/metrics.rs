@@ -38,7 +38,7 @@ pub(crate) fn run(host: &Host, args: Metrics) -> CommandResult {
         }
         last.clone()
     };
-    let Err(error) = pmxcfs::metrics::answer_scrapes(None, Some(&listener), &mut cached);
+    let Err(error) = corosync_os::scrapes::answer_scrapes(None, Some(&listener), &mut cached);
     Err(CommandError::failed(format!(
         "cannot serve metrics on {at}: {error}"
     )))

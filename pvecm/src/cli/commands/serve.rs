@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use corosync_os::journal_lines::JournalLines;
 use corosync_os::system_log::stderr_is_journal;
-use pmxcfs::daemon::logging::JournalLines;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};

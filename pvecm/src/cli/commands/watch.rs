@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use corosync_os::text::{ShellCommand, printable};
-use pmxcfs::tools::run_with_input;
+use pmxcfs_client::watch::run_with_input;
 use serde_json::json;
 
 use crate::change::need_root;

@@ -65,7 +65,7 @@ impl Node {
         node.set_mode(KEY, 0o400);
 
         let database = node.host.paths.database("");
-        let opened = pmxcfs::store::Store::open(&database, 0).unwrap();
+        let opened = pmxcfs_store::database::Store::open(&database, 0).unwrap();
         opened.store.close().unwrap();
         node.pvecm("pvecm updatecerts");
         assert_eq!(node.bad(), []);
@@ -179,7 +179,7 @@ impl Node {
         let words = ["pmxcfs", "repair", "--database"].map(OsString::from);
         let words = words.into_iter().chain([path.into_os_string()]);
         let cli = pmxcfs::daemon::cli::parse(words).unwrap();
-        assert_eq!(pmxcfs::tools::run(&cli.command.unwrap()), 0);
+        assert_eq!(pmxcfs::cli::run_line(&cli), Some(0));
     }
 
     fn pvecm(&self, command: &str) {

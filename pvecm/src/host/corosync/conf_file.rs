@@ -68,7 +68,7 @@ pub(crate) fn write(conf: &Path, text: &[u8]) -> CommandResult {
 fn refusal(conf: &Path, text: &[u8]) -> String {
     let own = fs::read_link(conf.with_file_name("local")).unwrap_or_default();
     let own = own.file_name().unwrap_or_default().to_string_lossy();
-    match pmxcfs::confwatch::check_here(text, fs::read(conf).ok().as_deref(), &own) {
+    match pmxcfs_client::conf_check::check_here(text, fs::read(conf).ok().as_deref(), &own) {
         Err(reason) => reason.to_string(),
         Ok(()) => "the cluster file system refuses the new configuration; 'journalctl -u \
                    pve-cluster' says why"

@@ -1,7 +1,7 @@
 //! Describes the guests that run on a node which does not have their configuration file.
 
 use corosync_os::text::ShellCommand;
-use pmxcfs::memdb::{GuestKind, GuestPath};
+use pmxcfs_core::memdb::{GuestKind, GuestPath};
 
 use crate::host::replication::{Daemon, Note, RunningGuest};
 

@@ -1,7 +1,8 @@
 //! Notes which files have held keys that are retired, so that no restore or merge brings those back.
 
-use pmxcfs::closed::keys;
-pub(crate) use pmxcfs::closed::paths::{NODE_CERTIFICATES, TOKENS};
+use pmxcfs_client::restore_rules::keys;
+
+pub(crate) use pmxcfs_client::restore_rules::paths::{NODE_CERTIFICATES, TOKENS};
 
 use crate::error::CommandResult;
 use crate::host::Paths;

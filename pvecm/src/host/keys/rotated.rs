@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use pmxcfs::closed::ledger;
-use pmxcfs::closed::paths::{NODE_CERTIFICATES, NODE_KEYS, RETIRED, ROTATION, TOKENS};
-use pmxcfs::tools::PathHistory;
+use pmxcfs_admin::PathHistory;
+use pmxcfs_client::restore_rules::ledger;
+use pmxcfs_client::restore_rules::paths::{
+    NODE_CERTIFICATES, NODE_KEYS, RETIRED, ROTATION, TOKENS,
+};
 
 use super::cert;
 use super::cert::rollover::{self, Phase};

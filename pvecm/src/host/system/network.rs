@@ -52,7 +52,7 @@ pub trait Network {
 impl Network for ThisMachine {
     fn own_address(&self, host: &Host) -> CommandResult<IpAddr> {
         // A node that joins again may have lost the link address in its old configuration.
-        let alone = pmxcfs::address::address(host.name.as_str(), None);
+        let alone = pmxcfs_client::address::address(host.name.as_str(), None);
         alone.map_or_else(|_| host.address(), |(address, _)| Ok(address))
     }
 

@@ -5,9 +5,9 @@
 
 use std::path::Path;
 
-use pmxcfs::daemon::Side;
-use pmxcfs::fs::Rules;
-use pmxcfs::tools::{Comparison, Conflicts, Resolution};
+use pmxcfs_admin::commands::Side;
+use pmxcfs_admin::{Comparison, Conflicts, Resolution};
+use pmxcfs_client::access::Rules;
 use serde_json::{Value, json};
 
 use super::super::answer::ApiError;

@@ -10,9 +10,9 @@ use std::path::{Component, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use openssl::sha::sha256;
-use pmxcfs::closed::is_own_state;
-use pmxcfs::fs::Rules;
-use pmxcfs::memdb::VIRTUAL_NAMES;
+use pmxcfs_client::access::Rules;
+use pmxcfs_client::restore_rules::is_own_state;
+use pmxcfs_core::memdb::VIRTUAL_NAMES;
 use serde_json::{Value, json};
 
 use super::super::answer::ApiError;

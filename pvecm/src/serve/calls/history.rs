@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use pmxcfs::tools::{HistoryError, PathHistory};
+use pmxcfs_admin::{HistoryError, PathHistory};
 use serde_json::{Value, json};
 
 use super::super::answer::ApiError;

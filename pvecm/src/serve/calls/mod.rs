@@ -126,7 +126,7 @@ fn pmxcfs(host: &Host, words: &[&str], status: u16) -> Result<String, ApiError> 
     let mount = host.paths.pve("");
     let mut words: Vec<&OsStr> = words.iter().map(OsStr::new).collect();
     words.extend([OsStr::new("--mountpoint"), mount.as_os_str()]);
-    pmxcfs::tools::output_of(&words).map_err(failed(status))
+    pmxcfs::cli::output_of(&words).map_err(failed(status))
 }
 
 fn failed<E: Display>(status: u16) -> impl Fn(E) -> ApiError {

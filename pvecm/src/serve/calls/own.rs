@@ -24,7 +24,7 @@ pub fn report(server: &Server, params: Params, args: &[&str]) -> Result<Value, A
 /// The shared services on all nodes, as `pmxcfs shares --json` prints them.
 pub(super) fn shares(host: &Host, params: Params) -> Result<Value, ApiError> {
     params.finish()?;
-    pmxcfs::tools::shared_services(&host.paths.pve("")).map_err(super::failed(500))
+    pmxcfs_shares::shared_services(&host.paths.pve("")).map_err(super::failed(500))
 }
 
 /// Creates a join token.

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-pub(super) use pmxcfs::closed::paths::{EVER_AUTHORIZED as SHARED, IDENTITY};
+pub(super) use pmxcfs_client::restore_rules::paths::{EVER_AUTHORIZED as SHARED, IDENTITY};
 use serde::{Deserialize, Serialize};
 
 use super::keys::Keys;
@@ -52,7 +52,7 @@ impl Ledger {
     }
 
     pub(super) fn parse(text: &[u8]) -> Self {
-        Self(pmxcfs::closed::ledger::numbers(text))
+        Self(pmxcfs_client::restore_rules::ledger::numbers(text))
     }
 
     pub(super) fn text(&self) -> String {

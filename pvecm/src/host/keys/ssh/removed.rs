@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pmxcfs::closed::paths::{EXPOSED, UNPURGED};
+use pmxcfs_client::restore_rules::paths::{EXPOSED, UNPURGED};
 
 use super::edits::without;
 use super::keys::{Key, Keys, entries, fingerprints, lines};

@@ -1,0 +1,217 @@
+//! Sets a directory back to an earlier version of the tree.
+//!
+//! Invariant: a file whose state in that version is unknown is neither written nor deleted.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Write,
+    path::Path,
+};
+
+use anyhow::{Context as _, Result, bail};
+use corosync_os::text::ShellCommand;
+use pmxcfs_client::{
+    mount::{Mount, confirm},
+    restore_rules::paths::RETIRED,
+};
+use pmxcfs_core::{
+    memdb::{GuestPath, inside, printable, split},
+    merge::record::Version,
+};
+use pmxcfs_store::history::State;
+
+use super::{
+    listing::{is_of_editor, is_temporary},
+    past::Past,
+    point,
+    reader::Reader,
+};
+use crate::{
+    commands::{Reading, RestoreTo},
+    rollback::{Files, Plan, Scope, is_needed, is_restored},
+};
+
+/// Call this before reading the history: until a node is writable, its tree may not be the cluster's.
+pub(super) fn check_member(to: &RestoreTo, mountpoint: &Path) -> Result<()> {
+    let is_change = !to.dry_run && (to.at.is_some() || to.before.is_some());
+    match Mount::open(mountpoint) {
+        Ok(mount) if is_change => mount.check_writable().context("cannot restore"),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn run(
+    reader: &Reader,
+    path: &[u8],
+    (to, reading): (&RestoreTo, &Reading),
+    mountpoint: &Path,
+    database: Option<&Path>,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let failed = || match path.is_empty() {
+        true => format!("cannot restore '{}'", mountpoint.display()),
+        false => format!("cannot restore '{}'", printable(path)),
+    };
+    let (past, version) = point::find(reader, path, to)
+        .with_context(|| format!("{}, so nothing was changed", failed()))?;
+    let mount = Mount::open(mountpoint).with_context(failed)?;
+    // A guest is restored on whichever node it is now, as when a single version is restored.
+    let path = &mount.guest_elsewhere(path)?.unwrap_or(path.to_vec());
+    if !past.is_directory(path) && !past.timeline.lines.contains_key(&path[..]) {
+        bail!("{}: no such file, and no version of it is kept", failed());
+    }
+    let scope = Scope {
+        path,
+        deletes: to.delete,
+        with_conf: to.with_corosync_conf,
+        with_retired_keys: reading.with_retired_keys,
+        knows_rules: true,
+    };
+    let then = Then::new(&past, version, path);
+    let mut plan = Plan::new(&mount, &then.files, &scope).with_context(failed)?;
+    if to.at.is_some() && past.timeline.is_last(version) && plan.len() > 0 {
+        bail!(
+            "{}: the files have changes that the history does not have yet, so nothing was changed; \
+             run the command again, or on another node",
+            failed()
+        );
+    }
+    let stays = |(path, why): &(&[u8], &str)| format!("{} stays: {why}", printable(path));
+    plan.notes.extend(then.unknown.iter().map(stays));
+    plan.notes.extend(then.temporary.iter().map(|it| {
+        format!(
+            "{} is left out: an editor made and removed it; to get it, restore it by its name",
+            printable(it)
+        )
+    }));
+    eprintln!("going back to version {version}");
+    let doubt = past.timeline.doubt(version);
+    let doubt = doubt.filter(|_| past.is_directory(path));
+    plan.is_partial = doubt.is_some() || !then.unknown.is_empty();
+    if plan.show(to.dry_run, out)? {
+        mount.check_writable().with_context(failed)?;
+        if to.delete && !to.yes {
+            confirm("This also deletes newer files, and moves guests back. Continue?")?;
+        }
+        let undo = ShellCommand::new("pmxcfs history restore").arg(mount.at(path));
+        let next = past.tree.root().version + 1;
+        let undo = undo.words("--delete --before").arg(next.to_string());
+        let undo = plan.undo_with(undo, mountpoint, database);
+        plan.apply(&mount, &format!("go back with {undo}"), out)?;
+    }
+    match doubt.map(|(since, until)| (since, until, reader.elsewhere(since, until))) {
+        Some((0, start, advice)) => {
+            bail!("files may be missing: the history begins with version {start}; {advice}")
+        }
+        Some((since, until, advice)) => bail!(
+            "files may be missing: the history lacks changes between versions {since} and {until}; \
+             {advice}"
+        ),
+        None if !then.unknown.is_empty() => bail!(
+            "{} files were not restored: their state in version {version} is unknown or was not kept; \
+             take their nearest version from 'pmxcfs history FILE'",
+            then.unknown.len()
+        ),
+        None => Ok(()),
+    }
+}
+
+/// The tree as it was in an earlier version. A path whose state then is unknown keeps its present state.
+#[derive(Default)]
+struct Then<'a> {
+    files: Files,
+    /// Paths in the chosen directory that stay as they are, and why.
+    unknown: Vec<(&'a [u8], &'static str)>,
+    /// Editors' temporary files in the chosen directory, which are not restored.
+    temporary: Vec<&'a [u8]>,
+}
+
+impl<'a> Then<'a> {
+    fn new(past: &'a Past, version: u64, dir: &[u8]) -> Self {
+        let timeline = &past.timeline;
+        let lines = timeline.lines.iter().filter(|(_, line)| line.is_own());
+        let states: Vec<_> = lines
+            .map(|it| (it, timeline.state(it.1, version)))
+            .collect();
+        // Where each guest was, and those of which that is unknown.
+        let (mut places, mut unplaced) = (BTreeMap::new(), BTreeSet::new());
+        for ((path, _), state) in &states {
+            match (GuestPath::parse(path), state) {
+                (None, _) | (_, State::Absent) => {}
+                // If the log lacks a removal, a guest is in two places: the later one counts.
+                (Some(guest), State::Present(it)) => {
+                    let place = places.entry(guest.id).or_insert((it.version, *path));
+                    *place = (it.version, *path).max(*place);
+                }
+                (Some(guest), _) => drop(unplaced.insert(guest.id)),
+            }
+        }
+        let mut then = Self::default();
+        for ((path, line), state) in states {
+            let name = path.strip_suffix(b"/").unwrap_or(path);
+            let is_dir = name.len() < path.len();
+            let today = past.tree.find(name).filter(|it| it.is_dir() == is_dir);
+            let today = today.map(|entry| Version::new(Some(entry)));
+            let guest = GuestPath::parse(path).map(|guest| guest.id);
+            let is_inside = inside(name, dir).is_some();
+            let state = match (state, guest.and_then(|id| places.get(&id))) {
+                (_, Some((_, place))) if *place != path => State::Absent,
+                (State::Absent, _)
+                    if today.is_some() && guest.is_some_and(|id| unplaced.contains(&id)) =>
+                {
+                    State::Unknown
+                }
+                (state, _) => state,
+            };
+            let wanted = match (state, today) {
+                (State::Absent, _) => continue,
+                (State::Present(it), None)
+                    if timeline.in_cluster && guest.is_none() && is_temporary(line, it) =>
+                {
+                    continue;
+                }
+                (state, None) if is_of_editor(path, line) && name != dir => {
+                    let was_there = state != State::Unknown && is_inside;
+                    then.temporary.extend(was_there.then_some(name));
+                    continue;
+                }
+                (State::Present(_), _) if is_dir => Version::Directory,
+                (State::Present(record), _) => {
+                    Version::File(record.event.content().cloned().unwrap_or_default())
+                }
+                // A required status file changes all the time, so any version of it will do.
+                (_, None) if is_needed(path) && timeline.doubt(version).is_none() => {
+                    Version::File(line.last_content().cloned().unwrap_or_default())
+                }
+                // Today's would vouch for the keys of that time.
+                _ if name == RETIRED.as_bytes() => continue,
+                (state, today) => {
+                    let why = match state {
+                        State::Lost => "its version of that time was not kept",
+                        _ => "its state at that time is unknown",
+                    };
+                    then.unknown
+                        .extend((is_inside && is_restored(name)).then_some((name, why)));
+                    let Some(today) = today else { continue };
+                    // An entry that is known to have had this name in that version takes precedence.
+                    then.files.entry(name.to_vec()).or_insert(today);
+                    continue;
+                }
+            };
+            then.files.insert(name.to_vec(), wanted);
+        }
+        then.add_directories();
+        then
+    }
+
+    /// Adds the directories that lead to a file.
+    fn add_directories(&mut self) {
+        let mut waiting: Vec<_> = self.files.keys().map(|it| split(it).0.to_vec()).collect();
+        while let Some(dir) = waiting.pop() {
+            if !dir.is_empty() && !self.files.contains_key(&dir) {
+                waiting.push(split(&dir).0.to_vec());
+                self.files.insert(dir, Version::Directory);
+            }
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! What any program needs to use a node of `pmxcfs`: its mount, its sockets and its locks. Needs neither SQLite nor FUSE.
+//!
+//! | module | task |
+//! |---|---|
+//! | [`mount`], [`members`], [`typed_paths`] | reading and changing the mounted tree |
+//! | [`lock`] | locks of the whole cluster |
+//! | [`runtime`], [`watch`], [`stop_waiting`] | the daemon's run-time directory, and the protocols of its sockets |
+//! | [`access`] | who may read which file |
+//! | [`restore_rules`] | what happens to old content that is written into a tree |
+//! | [`ssh_keys`], [`root_keys`] | `authorized_keys`, and what a change of it does |
+//! | [`conf_check`], [`corosync`] | checks of `corosync.conf` that ask this host and its Corosync |
+//! | [`address`], [`settings`] | the name, address and options of this host |
+//! | [`clock`], [`files`], [`messages`] | helpers for time, for the host's files and for standard error |
+
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    clippy::missing_errors_doc,
+    clippy::missing_panics_doc,
+    reason = "the items that the move has made public are not documented yet"
+)]
+
+pub mod access;
+pub mod address;
+pub mod clock;
+pub mod conf_check;
+pub mod corosync;
+pub mod files;
+pub mod lock;
+pub mod members;
+pub mod messages;
+pub mod mount;
+pub mod restore_rules;
+pub mod root_keys;
+pub mod runtime;
+pub mod settings;
+pub mod ssh_keys;
+pub mod stop_waiting;
+#[cfg(test)]
+#[path = "../../core/src/test_support.rs"]
+#[allow(dead_code, reason = "the tests of the core use the rest")]
+mod test_support;
+pub mod typed_paths;
+pub mod watch;
+
+// For `test_support`.
+#[cfg(test)]
+use pmxcfs_core::memdb;

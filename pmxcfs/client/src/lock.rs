@@ -1,0 +1,241 @@
+//! Takes, refreshes and releases a directory in `priv/lock`.
+//!
+//! Invariants:
+//! * the age of a lock counts from before the call that took or refreshed it. Every node starts its timer later than that;
+//! * a lock that is no longer this one is neither refreshed nor removed.
+
+pub mod place;
+pub mod queue;
+
+use std::{ffi::OsStr, fs::File, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use nix::{
+    errno::Errno,
+    sys::stat::{Mode, mkdirat},
+    unistd::{UnlinkatFlags, unlinkat},
+};
+use pmxcfs_core::memdb::{LOCK_LIFETIME_SECS, printable};
+
+use crate::{
+    clock,
+    lock::{
+        place::{LOCKS, Place, make_dirs, set_time},
+        queue::{Queue, Turn},
+    },
+};
+
+/// How long a lock is relied on without a refresh. The rest of its lifetime is for ending the work.
+pub const TRUSTED_FOR: Duration = Duration::from_secs(LOCK_LIFETIME_SECS - 30);
+
+/// Pauses between attempts: after the queue has moved, and at most.
+const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(250)];
+
+/// How often a waiter asks for the release of an expired lock. Each request is a message to all nodes.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+/// How long the release of an expired lock is waited for, even after the timeout. Another node carries it out.
+const RELEASE_WITHIN: Duration = Duration::from_secs(2);
+
+/// Why a lock was not refreshed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// It was removed, and may belong to another process.
+    Lost,
+    /// The next attempt may work.
+    Failed(Errno),
+}
+
+/// What an attempt to take a lock has found.
+enum Attempt {
+    Taken(ClusterLock),
+    Held {
+        looks_expired: bool,
+    },
+    /// It is free, but an earlier waiter still has time to take it.
+    Offered,
+    /// The node has no quorum or no daemon, or the cluster does not answer.
+    Unavailable(Errno),
+}
+
+/// Tries to take a lock, again and again.
+struct Waiter {
+    place: Place,
+    queue: Queue,
+    /// When it last asked for a release, since the boot.
+    asked: Option<Duration>,
+}
+
+impl Waiter {
+    fn attempt(&mut self) -> Result<Attempt> {
+        match self.make() {
+            Ok(attempt) => Ok(attempt),
+            Err(Errno::ENOTDIR) => bail!("a file has its name; delete that file"),
+            Err(error @ (Errno::ENAMETOOLONG | Errno::EPERM)) => bail!(error.desc()),
+            Err(error) => Ok(Attempt::Unavailable(error)),
+        }
+    }
+
+    fn make(&mut self) -> Result<Attempt, Errno> {
+        let place = &self.place;
+        let root = place.root()?;
+        make_dirs(&root, &["priv", LOCKS])?;
+        let is_free = matches!(place.open(&root), Err(Errno::ENOENT));
+        let since = clock::since_boot();
+        let is_made = match self.queue.turn(&root, is_free)? {
+            Turn::Own => match mkdirat(&root, &place.path, Mode::S_IRWXU) {
+                Err(Errno::EEXIST) => false,
+                made => made.map(|()| true)?,
+            },
+            Turn::Offered => return Ok(Attempt::Offered),
+            Turn::Taken => false,
+        };
+        let (dir, number, mtime) = match place.open(&root) {
+            Err(Errno::ENOENT | Errno::ESTALE) => {
+                return Ok(Attempt::Held {
+                    looks_expired: true,
+                });
+            }
+            opened => opened?,
+        };
+        let lock = ClusterLock {
+            place: place.clone(),
+            number,
+            since,
+        };
+        if is_made && lock.age() < TRUSTED_FOR {
+            return Ok(Attempt::Taken(lock));
+        }
+        if self.asked.is_none_or(|asked| since >= asked + ASK_EVERY) {
+            // The time 0 asks for the release of an expired lock. The call fails in any case.
+            set_time(&dir, 0).ok();
+            self.asked = Some(since);
+        }
+        let looks_expired = clock::unix_seconds().saturating_sub(mtime) >= LOCK_LIFETIME_SECS;
+        Ok(Attempt::Held { looks_expired })
+    }
+}
+
+/// A lock that this process has taken. It expires unless it is refreshed or released.
+#[derive(Clone, Debug)]
+pub struct ClusterLock {
+    place: Place,
+    /// Distinguishes this lock from earlier and later locks of that name.
+    number: u64,
+    /// When the call began that took or last refreshed it, since the boot.
+    since: Duration,
+}
+
+impl ClusterLock {
+    /// Takes a lock; `None` if another process still holds it after the timeout.
+    pub fn take(
+        mountpoint: &Path,
+        name: &OsStr,
+        timeout: Option<Duration>,
+    ) -> Result<Option<Self>> {
+        Self::take_with(mountpoint, name, timeout, |time| {
+            clock::pause(time);
+            true
+        })
+    }
+
+    /// Like [`Self::take`]; `pause` lets the time between two attempts pass, and returns whether to continue.
+    pub fn take_with(
+        mountpoint: &Path,
+        name: &OsStr,
+        timeout: Option<Duration>,
+        pause: impl Fn(Duration) -> bool,
+    ) -> Result<Option<Self>> {
+        let is_name = !matches!(name.as_bytes(), b"" | b"." | b"..");
+        ensure!(
+            is_name && !name.as_bytes().contains(&b'/'),
+            "use a name without a slash, such as 'my-job'"
+        );
+        let mut waiter = Waiter {
+            place: Place::new(mountpoint, LOCKS, name),
+            queue: Queue::new(mountpoint, name)?,
+            asked: None,
+        };
+        let (start, mut next_pause) = (clock::monotonic(), PAUSES[0]);
+        loop {
+            let (grace, result) = match waiter.attempt()? {
+                Attempt::Taken(lock) => return Ok(Some(lock)),
+                Attempt::Held { looks_expired } => {
+                    (RELEASE_WITHIN * looks_expired.into(), Ok(None))
+                }
+                Attempt::Offered => (Duration::MAX, Ok(None)),
+                Attempt::Unavailable(error) => (Duration::ZERO, Err(explain(error))),
+            };
+            let limit = timeout.unwrap_or(Duration::MAX).max(grace);
+            let left = limit.saturating_sub(clock::monotonic() - start);
+            if left.is_zero() {
+                return result;
+            }
+            if timeout != Some(Duration::ZERO) {
+                waiter.queue.stay();
+            }
+            if waiter.queue.has_moved() {
+                next_pause = PAUSES[0];
+            }
+            if !pause(next_pause.min(left)) {
+                return Ok(None);
+            }
+            next_pause = PAUSES[1].min(next_pause * 2);
+        }
+    }
+
+    /// How long ago it was taken or refreshed, at most. Time in suspend counts.
+    pub fn age(&self) -> Duration {
+        clock::since_boot().saturating_sub(self.since)
+    }
+
+    /// Restarts the time after which it expires. May block for as long as any change.
+    pub fn refresh(&mut self) -> Result<(), Failure> {
+        let since = clock::since_boot();
+        let (_, dir, mtime) = self.find()?;
+        // The time of a lock cannot go back, even if the clock does.
+        set_time(&dir, clock::unix_seconds().max(mtime)).map_err(Failure::Failed)?;
+        self.since = since;
+        Ok(())
+    }
+
+    /// Removes it. One that cannot be removed expires.
+    pub fn remove(mut self) -> Result<(), Failure> {
+        // An old lock could expire, and be taken by another node, just before the removal.
+        if self.age() > TRUSTED_FOR / 3 {
+            self.refresh()?;
+        }
+        let (root, ..) = self.find()?;
+        unlinkat(root, &self.place.path, UnlinkatFlags::RemoveDir).map_err(Failure::Failed)
+    }
+
+    /// Like [`Self::remove`], with a message.
+    pub fn release(self) -> Result<()> {
+        let path = printable(self.place.path.as_os_str().as_bytes());
+        self.remove().map_err(|failure| match failure {
+            Failure::Lost => anyhow!("the lock '{path}' was removed by another process"),
+            Failure::Failed(error) => explain(error).context(format!("cannot release '{path}'")),
+        })
+    }
+
+    /// The root of the mount, the directory of this lock, and its time.
+    fn find(&self) -> Result<(File, File, u64), Failure> {
+        let root = self.place.root().map_err(Failure::Failed)?;
+        match self.place.open(&root) {
+            Ok((dir, number, mtime)) if number == self.number => Ok((root, dir, mtime)),
+            Ok(_) | Err(Errno::ENOENT | Errno::ENOTDIR) => Err(Failure::Lost),
+            Err(error) => Err(Failure::Failed(error)),
+        }
+    }
+}
+
+/// Why a change of a lock has failed.
+pub fn explain(error: Errno) -> anyhow::Error {
+    let why = match error {
+        Errno::EACCES => "this node is read-only",
+        Errno::ENOTCONN | Errno::ECONNABORTED => "the daemon is not running",
+        Errno::EBUSY => "the cluster does not respond",
+        error => error.desc(),
+    };
+    anyhow!("{why}; see 'pvecm status'")
+}

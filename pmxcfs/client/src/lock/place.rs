@@ -1,0 +1,76 @@
+//! Paths in a mount whose daemon can stop at any time.
+//!
+//! Invariant: every call starts from a descriptor of the mount, so nothing happens in the bare directory while the
+//! daemon is away.
+
+use std::{
+    ffi::OsStr,
+    fs::File,
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use nix::{
+    errno::Errno,
+    fcntl::{OFlag, open, openat},
+    sys::{
+        stat::{Mode, futimens, mkdirat},
+        statfs::{FUSE_SUPER_MAGIC, fstatfs},
+        time::TimeSpec,
+    },
+};
+
+pub const LOCKS: &str = "priv/lock";
+
+pub(super) const DIRECTORY: OFlag = OFlag::O_DIRECTORY.union(OFlag::O_CLOEXEC);
+
+#[derive(Clone, Debug)]
+pub struct Place {
+    mountpoint: PathBuf,
+    /// From the root of the tree.
+    pub path: PathBuf,
+}
+
+impl Place {
+    pub fn new(mountpoint: &Path, dir: &str, name: &OsStr) -> Self {
+        Self {
+            mountpoint: mountpoint.to_owned(),
+            path: Path::new(dir).join(name),
+        }
+    }
+
+    pub fn root(&self) -> Result<File, Errno> {
+        let root = open(&self.mountpoint, DIRECTORY, Mode::empty())?;
+        match fstatfs(&root)?.filesystem_type() {
+            FUSE_SUPER_MAGIC => Ok(root.into()),
+            _ => Err(Errno::ENOTCONN),
+        }
+    }
+
+    /// The directory, its inode number and its time.
+    pub(super) fn open(&self, root: &File) -> Result<(File, u64, u64), Errno> {
+        let dir = File::from(openat(root, &self.path, DIRECTORY, Mode::empty())?);
+        let found = dir.metadata().map_err(errno)?;
+        Ok((dir, found.ino(), found.mtime().unsigned_abs()))
+    }
+}
+
+/// Creates those of these directories that are missing.
+pub fn make_dirs(root: &File, dirs: &[&str]) -> Result<(), Errno> {
+    dirs.iter()
+        .try_for_each(|dir| match mkdirat(root, *dir, Mode::S_IRWXU) {
+            Err(Errno::EEXIST) => Ok(()),
+            made => made,
+        })
+}
+
+pub(super) fn set_time(dir: &File, seconds: u64) -> Result<(), Errno> {
+    let time = TimeSpec::from_duration(Duration::from_secs(seconds));
+    futimens(dir, &time, &time)
+}
+
+pub fn errno(error: io::Error) -> Errno {
+    Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO))
+}

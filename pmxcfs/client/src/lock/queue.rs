@@ -1,0 +1,199 @@
+//! Lets the waiters for a lock take it in the order of their arrival.
+//!
+//! A waiter has a ticket: the directory `LOCK.waiting.NODE.PID` next to the lock. Inode numbers grow, and are the same
+//! on all nodes, so they give the order. Tickets are only a courtesy: the lock alone excludes, other programs ignore
+//! them, and a waiter that does not take a free lock is overtaken.
+
+use std::{
+    collections::BTreeSet,
+    ffi::{OsStr, OsString},
+    fs::File,
+    mem,
+    os::unix::ffi::OsStrExt as _,
+    path::Path,
+    process,
+    time::Duration,
+};
+
+use anyhow::Result;
+use nix::{
+    dir::Dir,
+    errno::Errno,
+    sys::stat::{Mode, mkdirat},
+    unistd::{UnlinkatFlags, unlinkat},
+};
+use pmxcfs_core::memdb::LOCK_LIFETIME_SECS;
+
+use super::place::{DIRECTORY, LOCKS, Place, set_time};
+use crate::{address::node_name, clock};
+
+/// How long a free lock is left to the first waiter, which may have died. A slow node can delay a call by 4 s.
+const OFFERED_FOR: Duration = Duration::from_secs(5);
+
+/// The lock and the node of a ticket.
+pub fn parse_ticket(name: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut parts = name.rsplitn(4, |byte| *byte == b'.');
+    let (pid, node) = (parts.next()?, parts.next()?);
+    let is_pid = !pid.is_empty() && pid.iter().all(u8::is_ascii_digit);
+    (is_pid && parts.next()? == b"waiting").then_some((parts.next()?, node))
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Turn {
+    /// This process may take the lock.
+    Own,
+    /// The lock is free, but an earlier waiter still has time to take it.
+    Offered,
+    /// Another process has the lock, or has just had it.
+    Taken,
+}
+
+/// What a waiter has seen of the earlier ones, by the inode numbers of their tickets.
+#[derive(Debug, Default)]
+struct Line {
+    first: Option<u64>,
+    /// Since when the lock has been free for the first.
+    free_since: Option<Duration>,
+    /// Those who have let their turn pass.
+    overtaken: BTreeSet<u64>,
+    has_moved: bool,
+}
+
+impl Line {
+    fn turn(&mut self, first: Option<u64>, is_free: bool, now: Duration) -> Turn {
+        let has_moved = mem::replace(&mut self.first, first) != first;
+        self.has_moved |= has_moved;
+        let offered = self.free_since.take();
+        if is_free && first.is_none() {
+            return Turn::Own;
+        }
+        if !is_free || has_moved && offered.is_some() {
+            return Turn::Taken;
+        }
+        match offered.unwrap_or(now) {
+            since if now < since + OFFERED_FOR => self.free_since = Some(since),
+            _ => self.overtaken.extend(first),
+        }
+        Turn::Offered
+    }
+}
+
+/// This process's place among the waiters. Dropping it removes the ticket.
+#[derive(Debug)]
+pub(super) struct Queue {
+    lock: OsString,
+    ticket: Place,
+    may_have_ticket: bool,
+    line: Line,
+}
+
+impl Queue {
+    pub(super) fn new(mountpoint: &Path, lock: &OsStr) -> Result<Self> {
+        let mut ticket = lock.to_owned();
+        ticket.push(format!(".waiting.{}.{}", node_name()?, process::id()));
+        Ok(Self {
+            lock: lock.to_owned(),
+            ticket: Place::new(mountpoint, LOCKS, &ticket),
+            may_have_ticket: false,
+            line: Line::default(),
+        })
+    }
+
+    pub(super) fn turn(&mut self, root: &File, is_free: bool) -> Result<Turn, Errno> {
+        let mut tickets = Vec::new();
+        for entry in Dir::openat(root, LOCKS, DIRECTORY, Mode::empty())? {
+            let entry = entry?;
+            let name = entry.file_name().to_bytes();
+            if parse_ticket(name).is_some_and(|(lock, _)| lock == self.lock.as_bytes()) {
+                tickets.push((entry.ino(), OsStr::from_bytes(name).to_owned()));
+            }
+        }
+        tickets.retain(|(number, _)| !self.line.overtaken.contains(number));
+        let own = self.ticket.path.file_name();
+        let first = tickets.into_iter().min().filter(|it| Some(&*it.1) != own);
+        let number = first.as_ref().map(|it| it.0);
+        let turn = self.line.turn(number, is_free, clock::since_boot());
+        if let Some((_, ticket)) = first.filter(|it| self.line.overtaken.contains(&it.0)) {
+            // If its waiter is alive, that takes a new one.
+            let path = Path::new(LOCKS).join(ticket);
+            unlinkat(root, &path, UnlinkatFlags::RemoveDir).ok();
+        }
+        Ok(turn)
+    }
+
+    /// Whether another waiter has become the first since the last call.
+    pub(super) fn has_moved(&mut self) -> bool {
+        mem::take(&mut self.line.has_moved)
+    }
+
+    /// Creates the ticket, or keeps it from looking like a stale lock. If that fails, this process waits without one.
+    pub(super) fn stay(&mut self) {
+        let Ok(root) = self.ticket.root() else {
+            return;
+        };
+        self.may_have_ticket = true;
+        let now = clock::unix_seconds();
+        match self.ticket.open(&root) {
+            Ok((_, _, mtime)) if now < mtime + LOCK_LIFETIME_SECS / 2 => None,
+            Ok((dir, ..)) => set_time(&dir, now).ok(),
+            Err(_) => mkdirat(&root, &self.ticket.path, Mode::S_IRWXU).ok(),
+        };
+    }
+}
+
+impl Drop for Queue {
+    fn drop(&mut self) {
+        // A ticket that stays is overtaken.
+        if self.may_have_ticket
+            && let Ok(root) = self.ticket.root()
+        {
+            unlinkat(root, &self.ticket.path, UnlinkatFlags::RemoveDir).ok();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ticket_names_lock_and_node() {
+        let parsed = parse_ticket(b"a.b.waiting.n2.17");
+        assert_eq!(parsed, Some((&b"a.b"[..], &b"n2"[..])));
+        for lock in [
+            "job",
+            "waiting.n2.17",
+            "a.waiting.n2.",
+            "a.waiting.n2.x",
+            "a.b.c.1",
+        ] {
+            assert_eq!(parse_ticket(lock.as_bytes()), None, "{lock}");
+        }
+    }
+
+    #[test]
+    fn only_idle_waiter_is_overtaken() {
+        let mut line = Line::default();
+        for (second, first, is_free, wanted) in [
+            (0, Some(1), false, Turn::Taken),
+            (9, Some(1), true, Turn::Offered),
+            // The first has had the lock between two looks.
+            (15, Some(2), true, Turn::Taken),
+            (16, Some(2), true, Turn::Offered),
+            (20, Some(2), false, Turn::Taken),
+            (21, Some(2), true, Turn::Offered),
+            (25, Some(2), true, Turn::Offered),
+            (26, Some(3), true, Turn::Taken),
+            (27, Some(3), true, Turn::Offered),
+            (32, Some(3), true, Turn::Offered),
+            // The next keeps its place.
+            (32, Some(4), true, Turn::Offered),
+            (33, None, false, Turn::Taken),
+            (34, None, true, Turn::Own),
+        ] {
+            let turn = line.turn(first, is_free, Duration::from_secs(second));
+            assert_eq!(turn, wanted, "at {second} s");
+        }
+        assert_eq!(line.overtaken, [3].into());
+    }
+}

@@ -1,0 +1,123 @@
+//! What an admin has closed stays closed, and the cluster's records stay true: the one check for all that writes old
+//! content into a tree. Does no I/O.
+//!
+//! `replace`, `import`, `history restore`, `conflicts` and the merge pass their changes to `check`, and follow its
+//! amendments. The table in `state` says what happens to which file. `pvecm` keeps the records that it reads.
+
+pub mod access;
+pub mod keys;
+pub mod ledger;
+pub mod paths;
+mod records;
+mod state;
+#[cfg(test)]
+mod tests;
+
+use anyhow::Result;
+use bytes::Bytes;
+use pmxcfs_core::{
+    access_rules::MountGroups,
+    memdb::{Tree, inside},
+    merge::record::Version,
+};
+
+pub use self::state::is_own_state;
+pub use self::state::{Treatment, Way, treatment};
+pub use pmxcfs_core::merge::Amendment;
+
+/// What a tree has at a path.
+pub type Lookup<'a> = &'a dyn Fn(&[u8]) -> Result<Version>;
+
+/// Where old content comes from and goes to.
+pub struct Restore<'a> {
+    pub way: Way,
+    /// The tree in service.
+    pub current: Lookup<'a>,
+    /// The tree from which the content comes. It lacks what is unknown: for a conflict, all but the access rules.
+    pub source: Lookup<'a>,
+    /// Whether a directory without a rule in `source` had none. An archive of some files does not show that.
+    pub knows_rules: bool,
+    pub groups: &'a MountGroups,
+    /// The name of this node.
+    pub own_node: &'a str,
+    /// The paths that the admin has named.
+    pub named: &'a [&'a [u8]],
+    /// Whether the admin has passed `--with-retired-keys`.
+    pub with_retired_keys: bool,
+}
+
+impl Restore<'_> {
+    fn is_named(&self, path: &[u8]) -> bool {
+        self.named.contains(&path)
+    }
+}
+
+/// How these changes must be amended: at most once for each path.
+pub fn check(restore: &Restore<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<Amendment>> {
+    if restore.way == Way::Whole {
+        return Ok(Vec::new());
+    }
+    let mut amendments = records::check(restore, changes)?;
+    for amendment in keys::check(restore, changes)? {
+        if amendments.iter().all(|other| other.path != amendment.path) {
+            amendments.push(amendment);
+        }
+    }
+    // A merge keeps the stricter rules in its own steps, and deletes no directory that has files.
+    if restore.way != Way::Merge {
+        amendments.extend(access::check(restore, changes)?);
+        amendments.extend(staying_directories(changes, &amendments));
+    }
+    Ok(amendments)
+}
+
+/// A directory is not deleted if something in it stays.
+fn staying_directories(changes: &[(Bytes, Version)], amendments: &[Amendment]) -> Vec<Amendment> {
+    let has_file = |dir: &Bytes| {
+        amendments
+            .iter()
+            .any(|file| inside(&file.path, dir).is_some())
+    };
+    let is_amended = |dir: &Bytes| amendments.iter().any(|other| other.path == dir);
+    let deleted = changes
+        .iter()
+        .filter(|(_, wanted)| *wanted == Version::Absent);
+    deleted
+        .filter(|(dir, _)| has_file(dir) && !is_amended(dir))
+        .map(|(dir, _)| Amendment {
+            path: dir.clone(),
+            instead: None,
+            why: None,
+        })
+        .collect()
+}
+
+/// Whether no undo deletes this file.
+pub fn is_lasting(path: &[u8]) -> bool {
+    use Treatment::{Joined, Kept, Needed, Skipped, Stricter};
+    matches!(
+        treatment(path, Way::Undo),
+        Skipped | Needed | Kept | Joined | Stricter
+    ) || keys::is_use(path)
+}
+
+/// The [`Lookup`] of a tree in memory.
+pub fn in_tree(tree: &Tree) -> impl Fn(&[u8]) -> Result<Version> {
+    |path| Ok(Version::new(tree.find(path).map(|entry| &**entry)))
+}
+
+/// The check of a merge.
+pub fn review(own: &Tree, cluster: &Tree, changes: &[(Bytes, Version)]) -> Vec<Amendment> {
+    let restore = Restore {
+        way: Way::Merge,
+        current: &in_tree(cluster),
+        source: &in_tree(own),
+        knows_rules: true,
+        groups: &MountGroups::of(cluster),
+        own_node: "",
+        named: &[],
+        with_retired_keys: false,
+    };
+    // Only a lookup can fail, and these do not.
+    check(&restore, changes).unwrap_or_default()
+}

@@ -1,0 +1,82 @@
+//! Applies a stricter access rule to the copy at once, also while the watch waits for a lock or for its service.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result};
+use corosync_os::locks::Unpoisoned as _;
+use pmxcfs_client::{clock, watch};
+
+use super::{access::Limit, copy::LocalCopy, say};
+
+/// A group can appear on the host without any event in the mount.
+const POLL: Duration = Duration::from_secs(2);
+
+/// A copy that a second thread keeps within the access rule.
+#[derive(Clone, Debug)]
+pub(super) struct Guarded {
+    copy: Arc<Mutex<LocalCopy>>,
+    is_loosened: Arc<AtomicBool>,
+}
+
+impl Guarded {
+    pub(super) fn new(copy: LocalCopy) -> Self {
+        Self {
+            copy: Arc::new(Mutex::new(copy)),
+            is_loosened: Arc::default(),
+        }
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, LocalCopy> {
+        self.copy.lock().unpoisoned()
+    }
+
+    /// Whether the rule has begun to allow more since the last call. The copy gets that only in a turn.
+    pub(super) fn take_loosened(&self) -> bool {
+        self.is_loosened.swap(false, Ordering::Relaxed)
+    }
+
+    /// Applies the present rule of the directory `shared`, and starts the thread.
+    pub(super) fn start(&self, shared: PathBuf, runtime_dir: &Path) -> Result<()> {
+        let rules = [pmxcfs_core::access_rules::RULES.as_bytes().to_vec()];
+        let (mut changes, _) = watch::connect(runtime_dir, &rules)?;
+        let (guarded, mut applied) = (self.clone(), None);
+        guarded.follow(&shared, &mut applied)?;
+        let run = move || {
+            loop {
+                watch::burst(&mut changes, Some(POLL));
+                if let Err(error) = guarded.follow(&shared, &mut applied) {
+                    say(&format!("{error:#}"));
+                    clock::pause(POLL);
+                }
+            }
+        };
+        let thread = thread::Builder::new().name("access".to_owned());
+        thread.spawn(run).map(drop).context("cannot start a thread")
+    }
+
+    fn follow(&self, shared: &Path, applied: &mut Option<Limit>) -> Result<()> {
+        // Without the mount or the directory, the last rule stays.
+        let Some(limit) = Limit::read(shared)
+            .ok()
+            .filter(|limit| Some(*limit) != *applied)
+        else {
+            return Ok(());
+        };
+        self.lock().restrict(limit)?;
+        if applied
+            .replace(limit)
+            .is_some_and(|before| limit.allows_more_than(before))
+        {
+            self.is_loosened.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}

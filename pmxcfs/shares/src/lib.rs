@@ -1,0 +1,63 @@
+//! Shared services: brings the changes of a directory to its service, on one node at a time.
+//!
+//! | module | task |
+//! |---|---|
+//! | `share` | `pmxcfs share` and `unshare` |
+//! | `view`, `shares` | the state of all services on all nodes; `pmxcfs shares` |
+//! | `watcher`, `turn` | `pmxcfs rollout`, the program of `pmxcfs-watch@`: its loop, and the steps of a turn |
+//! | `plan` | when this node takes its turn |
+//! | `record`, `members`, `held` | what the nodes tell each other, who they are, and the locks |
+//! | `options` | what the commands are asked to do |
+//! | `settings` | how this host shares a service |
+//! | `copy`, `guard`, `access`, `files` | the local copy, its group and mode, and the digest |
+//! | `place`, `directory`, `walk` | where a copy may be, and calls that stay inside it |
+//! | `service`, `hook`, `unit`, `systemctl` | checking, reloading and probing |
+
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    clippy::missing_errors_doc,
+    clippy::missing_panics_doc,
+    reason = "the items that the move has made public are not documented yet"
+)]
+
+mod access;
+mod copy;
+mod directory;
+mod files;
+mod guard;
+mod held;
+mod hook;
+mod members;
+pub mod options;
+mod place;
+mod plan;
+mod record;
+mod service;
+mod settings;
+mod share;
+mod shares;
+mod systemctl;
+mod turn;
+mod unit;
+mod view;
+mod walk;
+mod watcher;
+
+use std::io;
+
+use corosync_os::text;
+
+pub use self::view::{
+    ServiceProblem, StoppedRollout, service_problems, shared_services, stopped_rollouts,
+};
+pub use self::{
+    share::{share, unshare},
+    shares::shares,
+    watcher::run,
+};
+
+fn say(what: &str) {
+    // The rollout matters more than its log.
+    text::write(&mut io::stderr(), &format!("pmxcfs: {what}\n")).ok();
+}

@@ -1,0 +1,69 @@
+//! What the commands for shared services are asked to do.
+
+use std::{path::PathBuf, time::Duration};
+
+/// The default of `rollout --stay-up`.
+pub const STAY_UP: Duration = Duration::from_secs(3);
+
+/// The watch of a shared service.
+#[derive(Clone, Debug)]
+pub struct RolloutOptions {
+    /// The name of the service, and of its directory at the top of the tree.
+    pub name: String,
+    /// How long the service must stay up before the next node follows.
+    pub stay_up: Duration,
+    /// Where the tree is mounted.
+    pub mountpoint: PathBuf,
+    /// The run-time directory of the daemon.
+    pub runtime_dir: PathBuf,
+    /// Whether it only cleans up after a watch that has exited.
+    pub after_exit: bool,
+}
+
+/// How this host is to share a service.
+#[derive(Clone, Debug)]
+pub struct ShareOptions {
+    /// The name of the directory at the top of the tree.
+    pub name: String,
+    /// The directory of the copy.
+    pub directory: PathBuf,
+    /// The services that read the copy; by default, the one of that name.
+    pub unit: Vec<String>,
+    /// Whether nothing is reloaded.
+    pub no_unit: bool,
+    /// A shell command that must accept the new files.
+    pub check: Option<String>,
+    /// A shell command that must succeed after the reload.
+    pub probe: Option<String>,
+    /// Whether the units are restarted instead of reloaded.
+    pub restart: bool,
+    /// The time limit for each reload or restart, in seconds.
+    pub timeout: Option<u64>,
+    /// Where the tree is mounted.
+    pub mountpoint: PathBuf,
+}
+
+/// What to do with a rollout.
+#[derive(Clone, Debug)]
+pub enum SharesAction {
+    /// Wait until the present files have reached the service on all nodes that are online.
+    Wait {
+        /// The name of the shared directory.
+        name: String,
+        /// When to give up.
+        timeout: Duration,
+        /// Whether the result is printed as JSON.
+        json: bool,
+        /// Where the tree is mounted.
+        mountpoint: PathBuf,
+    },
+    /// Begin a stopped rollout again.
+    Retry {
+        /// The name of the shared directory.
+        name: String,
+        /// Where the tree is mounted.
+        mountpoint: PathBuf,
+    },
+    /// Undo the turns that a crash has interrupted.
+    PutBack,
+}

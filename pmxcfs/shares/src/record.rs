@@ -1,0 +1,252 @@
+//! What the nodes tell each other about a rollout, in `priv/pmxcfs-rollouts`.
+//!
+//! | file | says | written by |
+//! |---|---|---|
+//! | `NAME` | why the rollout has stopped | the holder of the lock |
+//! | `NAME.tmp.0` | that a turn has begun. It is renamed to `NAME` or removed, so an unfinished turn leaves it behind | the holder of the lock |
+//! | `NAME+NODE.tmp.0` | which files that node has | that node |
+//!
+//! The history ignores temporary files, so a rollout that works leaves nothing there.
+
+use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::PathBuf};
+
+use anyhow::{Context as _, Result};
+use pmxcfs_client::mount::Mount;
+use pmxcfs_core::{
+    memdb::{join, printable, split},
+    merge::{paths::is_temporary, record::Version},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::Value;
+
+use super::{
+    files::MORE,
+    members::{Members, Presence},
+};
+
+const ROLLOUTS: &[u8] = b"priv/pmxcfs-rollouts";
+const TEMPORARY: &str = ".tmp.0";
+/// The second part of a digest has a key of its own, so that a failure also stops the watches of 0.1.6.
+const MORE_FILES: &str = "more_files";
+
+/// A turn that has begun or failed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) node: String,
+    /// The digest of the files.
+    pub(super) files: String,
+    /// In the record of a turn that has begun, this is empty unless the turn is the second attempt.
+    pub(super) why: String,
+    /// Just before this version of the tree, the files last worked.
+    pub(super) good_before: Option<u64>,
+    /// The stamps of the units that the turn has left down.
+    #[serde(default, rename = "felled")]
+    pub(super) left_down: Vec<String>,
+}
+
+impl Record {
+    /// A retry is stored as a failure on other files than the present ones. Watches of all releases then begin anew,
+    /// on the node of the record.
+    pub(super) fn into_retry(self) -> Self {
+        Self {
+            files: String::new(),
+            why: "a retry was requested".to_owned(),
+            ..self
+        }
+    }
+
+    pub(super) fn is_retry(&self) -> bool {
+        self.files.is_empty()
+    }
+}
+
+/// What a node's watch says about its service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Report {
+    pub(super) state: Reported,
+    /// The digest of the files that the service has.
+    pub(super) files: Option<String>,
+    /// The unit that is down, or what keeps the watch from its turn.
+    pub(super) detail: String,
+    pub(super) copy: Option<PathBuf>,
+    pub(super) has_check: bool,
+    /// Whether the node has passed its turn because no unit was to run, and none has been started since.
+    pub(super) has_passed: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Reported {
+    /// The admin has stopped the service.
+    Stopped,
+    Down,
+    /// The watch cannot take turns until the admin has done something.
+    Blocked,
+    /// The watch has exited.
+    Unwatched,
+    /// Another node has seen a turn of this one, whose release writes no reports.
+    Older,
+    #[default]
+    #[serde(other)]
+    Up,
+}
+
+/// The files of one service.
+#[derive(Debug)]
+pub(super) struct Records {
+    pub(super) failed: Vec<u8>,
+    pub(super) begun: Vec<u8>,
+}
+
+impl Records {
+    pub(super) fn new(service: &str) -> Self {
+        let failed = join(ROLLOUTS, service.as_bytes());
+        let begun = [&failed, TEMPORARY.as_bytes()].concat();
+        Self { failed, begun }
+    }
+
+    /// The services of which there is any record or report.
+    pub(super) fn services(mount: &Mount<'_>) -> Result<BTreeSet<String>> {
+        let service = |path: &Vec<u8>| {
+            let name = printable(split(path).1);
+            let name = name.strip_suffix(TEMPORARY).unwrap_or(&name);
+            let service = name.split('+').next().unwrap_or(name);
+            (!is_temporary(service.as_bytes())).then(|| service.to_owned())
+        };
+        Ok(mount.list(ROLLOUTS)?.iter().filter_map(service).collect())
+    }
+
+    pub(super) fn report(&self, node: &str) -> Vec<u8> {
+        [&self.failed, format!("+{node}{TEMPORARY}").as_bytes()].concat()
+    }
+
+    /// Removes the reports of nodes that have left, since another host may get their name.
+    pub(super) fn forget_removed(&self, mount: &Mount<'_>, members: &Members) -> Result<()> {
+        let start = [&self.failed[..], b"+"].concat();
+        for path in mount.list(ROLLOUTS)? {
+            let node = path
+                .strip_prefix(&start[..])
+                .and_then(|rest| rest.strip_suffix(TEMPORARY.as_bytes()));
+            if node.is_some_and(|node| members.presence(&printable(node)) == Presence::Removed) {
+                mount.put(&path, &Version::Absent)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes that a turn begins. Returns a number that `--before` takes for the tree as it is.
+    pub(super) fn begin(&self, mount: &Mount<'_>, record: &Record) -> Result<u64> {
+        // The record of an unfinished turn must not be missing even for a moment.
+        let new = [&self.failed[..], b".tmp.1"].concat();
+        mount.put(&new, &Version::Absent)?;
+        write(mount, &new, record)?;
+        // The inode number of a file in the mount is one more than the version that has created it.
+        let version = fs::metadata(mount.at(&new))?.ino();
+        rename(mount, &new, &self.begun)?;
+        Ok(version)
+    }
+
+    pub(super) fn fail(&self, mount: &Mount<'_>, record: &Record) -> Result<()> {
+        write(mount, &self.begun, record)?;
+        rename(mount, &self.begun, &self.failed)
+    }
+
+    pub(super) fn clear(&self, mount: &Mount<'_>) -> Result<()> {
+        mount.put(&self.failed, &Version::Absent)?;
+        mount.put(&self.begun, &Version::Absent)
+    }
+
+    /// Removes those of the two records that `is_obsolete` selects.
+    pub(super) fn clear_if(
+        &self,
+        mount: &Mount<'_>,
+        is_obsolete: impl Fn(&Record, bool) -> bool,
+    ) -> Result<()> {
+        for (path, has_failed) in [(&self.begun, false), (&self.failed, true)] {
+            if read(mount, path)?.is_some_and(|record| is_obsolete(&record, has_failed)) {
+                mount.put(path, &Version::Absent)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn rename(mount: &Mount<'_>, from: &[u8], to: &[u8]) -> Result<()> {
+    let renamed = fs::rename(mount.at(from), mount.at(to));
+    renamed.with_context(|| format!("cannot write '{}'", printable(to)))
+}
+
+/// What is not a record stops nothing, and the next turn replaces it.
+pub(super) fn read<T: DeserializeOwned>(mount: &Mount<'_>, path: &[u8]) -> Result<Option<T>> {
+    Ok(decode(mount.read(path)?.data()))
+}
+
+pub(super) fn write(mount: &Mount<'_>, path: &[u8], record: &impl Serialize) -> Result<()> {
+    mount.put(path, &Version::File(encode(record)?.into()))
+}
+
+fn decode<T: DeserializeOwned>(line: &[u8]) -> Option<T> {
+    let mut stored: Value = serde_json::from_slice(line).ok()?;
+    if let (Some(files), Some(more)) = (stored["files"].as_str(), stored[MORE_FILES].as_str()) {
+        stored["files"] = format!("{files}{MORE}{more}").into();
+    }
+    serde_json::from_value(stored).ok()
+}
+
+fn encode(record: &impl Serialize) -> Result<String> {
+    let mut stored = serde_json::to_value(record)?;
+    let parts = stored["files"].as_str().and_then(|it| it.split_once(MORE));
+    if let Some([files, more]) = parts.map(|(files, more)| [files, more].map(Value::from)) {
+        (stored["files"], stored[MORE_FILES]) = (files, more);
+    }
+    Ok(format!("{stored}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn record_keeps_the_released_keys() {
+        let stored = json!({
+            "felled": ["a.service 12"], "files": "00ff", "good_before": 7, "node": "n1", "why": "line \"1\"\n",
+        });
+        let record: Record = serde_json::from_value(stored.clone()).unwrap();
+        assert_eq!(record.left_down, ["a.service 12"]);
+        assert_eq!(serde_json::to_value(record).unwrap(), stored);
+        for other in [Value::Null, json!([]), json!({}), json!({"node": 1})] {
+            serde_json::from_value::<Record>(other).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn last_release_finds_its_digest_in_a_record() {
+        let record = Record {
+            files: format!("00ff{MORE}11"),
+            ..Record::default()
+        };
+        let line = encode(&record).unwrap();
+        assert!(line.contains(r#""files":"00ff""#), "{line}");
+        assert_eq!(decode(line.as_bytes()), Some(record));
+    }
+
+    #[test]
+    fn report_of_a_later_release_opens() {
+        let report: Report =
+            serde_json::from_str(r#"{"state":"new","files":"ff","more":1}"#).unwrap();
+        assert_eq!(
+            (report.state, report.files.as_deref()),
+            (Reported::Up, Some("ff"))
+        );
+    }
+
+    #[test]
+    fn history_has_only_failures() {
+        let records = Records::new("nginx");
+        assert!(is_temporary(&records.begun) && is_temporary(&records.report("n1")));
+        assert!(!is_temporary(&records.failed));
+    }
+}

@@ -1,0 +1,410 @@
+//! `pmxcfs share` and `unshare`.
+//!
+//! The watch takes the first turn like any other, and `share` waits for it. So an interrupted `share` leaves a watch
+//! that finishes the work.
+
+use std::{
+    fs,
+    io::Write,
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use corosync_os::text::ShellCommand;
+use pmxcfs_client::{address::node_name, clock, messages::waiting, mount::Mount};
+use pmxcfs_core::{memdb::VIRTUAL_NAMES, merge::record::Version};
+
+use super::{
+    copy::{LocalCopy, STATE, remove},
+    files::Listing,
+    held::watch_of,
+    place,
+    record::Records,
+    say,
+    service::Service,
+    settings::{SETTINGS, Settings},
+    shares::{POLL, take_lock},
+    systemctl::{PROMPT, systemctl},
+    unit::{self, Unit},
+    view::{Facts, State, stop_sentence},
+};
+use crate::options::{STAY_UP, ShareOptions};
+
+/// A reload makes these read only some of their files.
+const NEEDS_RESTART: [&str; 1] = ["dnsmasq"];
+
+pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
+    let (name, mountpoint) = (&options.name, &options.mountpoint);
+    let mount = Mount::open(mountpoint)?;
+    mount.check_writable()?;
+    let shared = mountpoint.join(name);
+    ensure!(
+        name != "nodes" && !VIRTUAL_NAMES.contains(&name.as_bytes()) && !shared.is_file(),
+        "'{}' cannot be shared; use a directory of your own",
+        shared.display()
+    );
+    let before = Before::find(name, &options.directory, &shared)?;
+    check_directory(name, &before, &shared)?;
+    let settings = settings_of(options, &before.directory);
+    let service = Service::new(name, settings.clone(), &shared, STAY_UP);
+    for unit in &settings.units {
+        ensure!(
+            Unit::query(&format!("{unit}.service"))?.get("LoadState") != "not-found",
+            "there is no unit '{unit}.service'; install it, or use --unit or --no-unit"
+        );
+    }
+
+    let held = take_lock(mountpoint, name)?;
+    check_rollout(&mount, name)?;
+    let started = start(&mount, name, &settings, &before);
+    drop(held);
+    let state = match started.and_then(|()| await_first_turn(mountpoint, name)) {
+        Ok(state) => state,
+        Err(error) => {
+            say(&format!("{error:#}"));
+            before.restore(mountpoint, name, &settings)?;
+            bail!("{}", before.summary(name));
+        }
+    };
+    warn_of_mount_paths(&shared, &before.directory)?;
+    if !service.has_check()? {
+        say(&format!(
+            "warning: {name} has no check, so only a reload can find a mistake; --check adds one"
+        ));
+    }
+    if state == State::Stopped {
+        say(&format!("{name} is stopped, and stays so"));
+    }
+    let (directory, shared) = (before.directory.display(), shared.display());
+    Ok(writeln!(
+        out,
+        "'{directory}' is a copy of '{shared}'; make all changes in '{shared}'"
+    )?)
+}
+
+fn settings_of(options: &ShareOptions, directory: &Path) -> Settings {
+    let mut units = options.unit.clone();
+    if units.is_empty() && !options.no_unit {
+        units.push(options.name.clone());
+    }
+    Settings {
+        directory: Some(directory.to_owned()),
+        restart: options.restart || units.iter().any(|unit| NEEDS_RESTART.contains(&&**unit)),
+        units,
+        check: options.check.clone(),
+        probe: options.probe.clone(),
+        timeout: options.timeout,
+        ..Settings::default()
+    }
+}
+
+/// What `share` has found, and returns to if the first turn fails.
+struct Before {
+    /// The path of the copy, without symbolic links.
+    directory: PathBuf,
+    settings: Option<Settings>,
+    is_enabled: bool,
+    is_running: bool,
+    had_directory: bool,
+    had_files: bool,
+    had_shared: bool,
+}
+
+impl Before {
+    fn find(name: &str, typed: &Path, shared: &Path) -> Result<Self> {
+        let directory = place::resolve(typed)?;
+        let parent = pmxcfs_client::files::directory_of(&directory).metadata();
+        parent.with_context(|| format!("cannot create '{}'", typed.display()))?;
+        let watch = Unit::query(&watch_unit(name))?;
+        Ok(Self {
+            settings: Settings::load(name)?,
+            is_enabled: watch.get("UnitFileState") == "enabled",
+            is_running: watch.state() != unit::State::Off,
+            had_directory: directory.exists(),
+            had_files: fs::read_dir(&directory).is_ok_and(|mut entries| entries.next().is_some()),
+            had_shared: shared.exists(),
+            directory,
+        })
+    }
+
+    /// Whether the service has been running with the files in the mount.
+    fn is_takeover(&self) -> bool {
+        self.is_running && self.settings.is_none()
+    }
+
+    fn restore(&self, mountpoint: &Path, name: &str, tried: &Settings) -> Result<()> {
+        stop_watch(mountpoint, name, tried)?;
+        match &self.settings {
+            Some(settings) => settings.save(name)?,
+            None => forget(name, tried)?,
+        }
+        if self.settings.is_none() && !self.had_directory && !self.is_takeover() {
+            remove(&self.directory)?;
+        }
+        if !self.had_shared {
+            // This fails if somebody has saved a file there meanwhile.
+            fs::remove_dir(mountpoint.join(name)).ok();
+        }
+        if !self.is_enabled {
+            control_watch("disable", name)?;
+        }
+        if self.is_running {
+            control_watch("start", name)?;
+        }
+        Ok(())
+    }
+
+    fn summary(&self, name: &str) -> String {
+        if self.is_takeover() {
+            let directory = self.directory.display();
+            format!(
+                "{name} is watched without a copy, as before; '{directory}' keeps its files, in case {name} reads them"
+            )
+        } else {
+            "nothing was changed".to_owned()
+        }
+    }
+}
+
+/// The directory will belong to the watch, which deletes whatever is not shared.
+fn check_directory(name: &str, before: &Before, shared: &Path) -> Result<()> {
+    let (directory, shown) = (&before.directory, before.directory.display());
+    let is_plain = |ch: char| ch.is_ascii_alphanumeric() || "/-_.@+".contains(ch);
+    ensure!(
+        directory
+            .to_str()
+            .is_some_and(|path| path.chars().all(is_plain)),
+        "the path of a copy can have only letters, digits and / - _ . @ +"
+    );
+    ensure!(
+        !before.had_directory || directory.is_dir(),
+        "'{shown}' is not a directory"
+    );
+    let mut taken = vec![
+        pmxcfs_client::files::directory_of(shared).canonicalize()?,
+        STATE.into(),
+        SETTINGS.into(),
+    ];
+    for other in Settings::names()?.iter().filter(|other| *other != name) {
+        taken.extend(Settings::load(other)?.and_then(|settings| settings.directory));
+    }
+    if let Some(taken) = taken
+        .iter()
+        .find(|taken| taken.starts_with(directory) || directory.starts_with(taken))
+    {
+        bail!(
+            "'{shown}' overlaps '{}'; use a new directory, such as /etc/{name}/cluster",
+            taken.display()
+        );
+    }
+    if let Some(old) = before
+        .settings
+        .as_ref()
+        .and_then(|settings| settings.directory.as_ref())
+    {
+        let unshare = ShellCommand::new("pmxcfs unshare").arg(name);
+        ensure!(
+            old == directory,
+            "{name} has its copy in '{}'; to move it, run {unshare} first",
+            old.display()
+        );
+        return Ok(());
+    }
+    // A copy that `unshare` has left can be used again.
+    let digest = |path| Listing::read(path).map(|listing| listing.digest(name));
+    ensure!(
+        !before.had_files || digest(directory)? == digest(shared)?,
+        "'{shown}' is not empty; move its files to '{}', or use a new directory",
+        shared.display()
+    );
+    Ok(())
+}
+
+/// Fails if the present files have failed on a node, or may have.
+fn check_rollout(mount: &Mount<'_>, name: &str) -> Result<()> {
+    let retry = ShellCommand::new("pmxcfs shares retry").arg(name);
+    for node in Facts::read(mount, name)?.view(mount)?.nodes {
+        let why = match node.state {
+            State::Failed => &node.detail,
+            // This command has the lock, so no turn is under way.
+            State::InTurn | State::Unfinished => "its turn is unfinished",
+            _ => continue,
+        };
+        bail!(
+            "{}: {why}; correct the files, or run {retry}",
+            stop_sentence(name, &node.node)
+        );
+    }
+    Ok(())
+}
+
+/// The caller has the lock, so the watch that this replaces is not in a turn.
+fn start(mount: &Mount<'_>, name: &str, settings: &Settings, before: &Before) -> Result<()> {
+    let shared = mount.at(name.as_bytes());
+    control_watch("stop", name)?;
+    mount.put(&Records::new(name).report(&node_name()?), &Version::Absent)?;
+    fs::create_dir_all(&shared).with_context(|| format!("cannot create '{}'", shared.display()))?;
+    let copy = LocalCopy::new(&before.directory, &Path::new(STATE).join(name));
+    if before.settings.is_none() {
+        copy.forget()?;
+    }
+    copy.prepare()?;
+    if before.is_takeover() {
+        // If the first turn goes back, the service must find the files that it has been running with.
+        copy.stage(&shared)?;
+        copy.begin_trial()?;
+        copy.accept(0)?;
+    }
+    copy.forget_proof()?;
+    settings.save(name)?;
+    control_watch("enable", name)?;
+    control_watch("start", name)
+}
+
+/// Returns the state of this node once it has the present files.
+fn await_first_turn(mountpoint: &Path, name: &str) -> Result<State> {
+    let (own, _waiting) = (node_name()?, waiting(&format!("the first turn of {name}")));
+    loop {
+        clock::pause(POLL);
+        let log = ShellCommand::new("journalctl -u").arg(watch_of(name));
+        let watch = Unit::query(&watch_unit(name))?;
+        ensure!(
+            watch.state() == unit::State::Up,
+            "the watch has exited; {log} says why"
+        );
+        let view =
+            Mount::open(mountpoint).and_then(|mount| Facts::read(&mount, name)?.view(&mount));
+        // The watch outlasts a restart of the daemon, and so does this.
+        for node in view.map(|view| view.nodes).unwrap_or_default() {
+            match node.state {
+                State::Failed => bail!("the files have failed on {}: {}", node.node, node.detail),
+                _ if node.node != own => {}
+                State::Blocked => bail!("{}", node.detail),
+                State::Current | State::Stopped | State::Down if node.has_present_files => {
+                    return Ok(node.state);
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+fn warn_of_mount_paths(shared: &Path, copy: &Path) -> Result<()> {
+    let (needle, mut found) = (shared.as_os_str().as_bytes(), Vec::new());
+    Listing::read_with(copy, |path, _, data| {
+        if data.windows(needle.len()).any(|window| window == needle) {
+            found.push(path.to_owned());
+        }
+        Ok(())
+    })?;
+    if let Some(first) = found.iter().min() {
+        let more = match found.len() - 1 {
+            0 => String::new(),
+            more => format!(" (and {more} more)"),
+        };
+        say(&format!(
+            "warning: '{}'{more} mentions '{}', which is unchecked and can be missing; write '{}' instead",
+            first.display(),
+            shared.display(),
+            copy.display()
+        ));
+    }
+    Ok(())
+}
+
+pub fn unshare(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()> {
+    ensure!(
+        nix::unistd::geteuid().is_root(),
+        "only root can do that: use sudo"
+    );
+    let watch = Unit::query(&watch_unit(name))?;
+    let is_watched = watch.get("UnitFileState") == "enabled" || watch.state() != unit::State::Off;
+    let is_listed = Mount::open(mountpoint).is_ok_and(|mount| {
+        node_name().is_ok_and(|node| mount.at(&Records::new(name).report(&node)).exists())
+    });
+    let settings = Settings::load(name)?;
+    ensure!(
+        settings.is_some() || is_watched || is_listed,
+        "this node does not share '{name}'; 'pmxcfs shares' lists the services"
+    );
+    let settings = settings.unwrap_or_else(|| Settings::without_copy(name));
+    control_watch("disable", name)?;
+    stop_watch(mountpoint, name, &settings)?;
+    forget(name, &settings)?;
+    writeln!(
+        out,
+        "this node no longer follows '{}'",
+        mountpoint.join(name).display()
+    )?;
+    if let Some(directory) = &settings.directory {
+        writeln!(
+            out,
+            "'{}' keeps its files, and is yours to change or delete",
+            directory.display()
+        )?;
+    }
+    Ok(())
+}
+
+/// Stops the watch, ends a turn that this has interrupted, and removes what this node has told the others.
+fn stop_watch(mountpoint: &Path, name: &str, settings: &Settings) -> Result<()> {
+    control_watch("stop", name)?;
+    if let Some(copy) = settings.local_copy(name).filter(LocalCopy::is_on_trial) {
+        let service = Service::new(name, settings.clone(), &mountpoint.join(name), STAY_UP);
+        end_turn(&copy, service)?;
+    }
+    let Some(mount) = Mount::open(mountpoint)
+        .ok()
+        .filter(|mount| mount.check_writable().is_ok())
+    else {
+        let again = ShellCommand::new("pmxcfs unshare").arg(name);
+        say(&format!(
+            "warning: the other nodes still list this one; run {again} when it has quorum"
+        ));
+        return Ok(());
+    };
+    let (records, node) = (Records::new(name), node_name()?);
+    let _held = take_lock(mountpoint, name)?;
+    records.clear_if(&mount, |record, _| record.node == node)?;
+    mount.put(&records.report(&node), &Version::Absent)
+}
+
+fn end_turn(copy: &LocalCopy, mut service: Service) -> Result<()> {
+    // `unshare` is the way out of such a place.
+    if let Err(error) = copy.check_place() {
+        say(&format!(
+            "warning: the copy keeps the files of an unfinished turn: {error:#}"
+        ));
+        return Ok(());
+    }
+    copy.put_back()?;
+    if let Err(error) = service.recover() {
+        say(&format!(
+            "warning: the previous files are back, but do not work: {error:#}"
+        ));
+    }
+    Ok(copy.end_trial()?)
+}
+
+fn forget(name: &str, settings: &Settings) -> Result<()> {
+    Settings::delete(name)?;
+    if let Some(copy) = settings.local_copy(name) {
+        copy.forget()?;
+    }
+    // This fails while other services are shared.
+    fs::remove_dir(STATE).ok();
+    Ok(())
+}
+
+fn watch_unit(name: &str) -> String {
+    format!("{}.service", watch_of(name))
+}
+
+fn control_watch(verb: &str, name: &str) -> Result<()> {
+    let unit = watch_unit(name);
+    // A start waits for the service, and a stop for the files to be put back.
+    let done = systemctl(&[verb, "--", &unit], PROMPT * 10);
+    done.map(drop)
+        .with_context(|| format!("cannot {verb} {unit}"))
+}

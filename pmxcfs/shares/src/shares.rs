@@ -1,0 +1,204 @@
+//! `pmxcfs shares`: shows the shared services, waits for a rollout, and retries one.
+
+use std::{io::Write, path::Path, time::Duration};
+
+use anyhow::{Result, ensure};
+use corosync_os::text;
+use pmxcfs_client::{clock, messages::waiting, mount::Mount};
+
+use super::{
+    held::{Held, watch_of},
+    record::{Record, Records},
+    say,
+    settings::Settings,
+    view::{Facts, NodeView, ServiceView, State, all_views},
+};
+use crate::options::SharesAction;
+
+/// How often a command that waits looks at the rollout.
+pub(super) const POLL: Duration = Duration::from_millis(500);
+const POLL_MAX: Duration = Duration::from_secs(3);
+const EXIT_STOPPED: u8 = 1;
+/// As for `pmxcfs lock`.
+const EXIT_TIMEOUT: u8 = 75;
+
+/// Returns the exit code.
+pub fn shares(
+    mountpoint: &Path,
+    is_json: bool,
+    action: Option<&SharesAction>,
+    out: &mut dyn Write,
+) -> Result<u8> {
+    match action {
+        None => print(&all_views(&Mount::open(mountpoint)?)?, is_json, out)?,
+        Some(SharesAction::Wait {
+            name,
+            timeout,
+            json,
+            mountpoint,
+        }) => {
+            let (code, view) = wait(mountpoint, name, *timeout)?;
+            print(&[view], *json, out)?;
+            return Ok(code);
+        }
+        Some(SharesAction::Retry { name, mountpoint }) => retry(mountpoint, name, out)?,
+        Some(SharesAction::PutBack) => put_back()?,
+    }
+    Ok(0)
+}
+
+fn print(views: &[ServiceView], is_json: bool, out: &mut dyn Write) -> Result<()> {
+    if is_json {
+        return Ok(writeln!(out, "{}", serde_json::to_string(views)?)?);
+    }
+    if views.is_empty() {
+        return Ok(writeln!(
+            out,
+            "no service is shared; 'pmxcfs share' shares one"
+        )?);
+    }
+    let mut rows = vec![["service", "node", "state", "files", "note"].map(String::from)];
+    for view in views {
+        rows.extend(view.nodes.iter().map(|node| row(&view.service, node)));
+    }
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
+    let [first, second, third, fourth] = [0, 1, 2, 3].map(|column| width(column).unwrap_or(0));
+    for [service, node, state, files, note] in &rows {
+        let line =
+            format!("{service:first$}  {node:second$}  {state:third$}  {files:fourth$}  {note}");
+        writeln!(out, "{}", text::one_line(line.trim_end()))?;
+    }
+    Ok(())
+}
+
+fn row(service: &str, node: &NodeView) -> [String; 5] {
+    let is_known = !matches!(node.state, State::NotShared | State::Older);
+    let files = match (is_known, node.has_present_files) {
+        (false, _) => "-",
+        (true, true) => "present",
+        (true, false) => "earlier",
+    };
+    let note = match (node.copy.is_some(), node.has_check) {
+        _ if !is_known || !node.detail.is_empty() => &node.detail,
+        (true, true) => "",
+        (true, false) => "no check",
+        (false, true) => "no copy",
+        (false, false) => "no copy, no check",
+    };
+    [service, &node.node, node.state.into(), files, note].map(String::from)
+}
+
+fn shared_view(mount: &Mount<'_>, facts: &Facts, name: &str) -> Result<ServiceView> {
+    let view = facts.view(mount)?;
+    ensure!(
+        view.is_shared(),
+        "no node shares '{name}'; 'pmxcfs shares' lists the services"
+    );
+    Ok(view)
+}
+
+fn wait(mountpoint: &Path, name: &str, timeout: Duration) -> Result<(u8, ServiceView)> {
+    let look = || {
+        let mount = Mount::open(mountpoint)?;
+        let view = shared_view(&mount, &Facts::read(&mount, name)?, name)?;
+        // Without quorum, this node may know neither the present files nor the other nodes.
+        let code = outcome(&view.nodes).filter(|_| mount.check_writable().is_ok());
+        anyhow::Ok((code, view))
+    };
+    let start = clock::monotonic();
+    let _waiting = waiting(&format!("the rollout of {name}"));
+    let (mut code, mut view) = look()?;
+    // With many files, the digests must not keep the daemon busy.
+    let pause = ((clock::monotonic() - start) * 2).clamp(POLL, POLL_MAX);
+    loop {
+        if let Some(code) = code {
+            return Ok((code, view));
+        }
+        if clock::monotonic() - start >= timeout {
+            say(&format!("the rollout of {name} has not ended in time"));
+            return Ok((EXIT_TIMEOUT, view));
+        }
+        clock::pause(pause);
+        // The rollout outlasts a restart of the daemon, and so does this.
+        if let Ok(found) = look() {
+            (code, view) = found;
+        }
+    }
+}
+
+/// The exit code, once the rollout has ended.
+fn outcome(nodes: &[NodeView]) -> Option<u8> {
+    let is_pending = |node: &NodeView| match node.state {
+        State::Waiting | State::InTurn | State::Unfinished => true,
+        State::Down => !node.has_present_files && !node.has_passed,
+        State::Blocked | State::Unwatched => !node.has_present_files,
+        _ => false,
+    };
+    let has = |state| nodes.iter().any(|node| node.state == state);
+    if has(State::Failed) {
+        Some(EXIT_STOPPED)
+    } else if nodes.iter().any(is_pending) {
+        None
+    } else if has(State::Down) {
+        Some(EXIT_STOPPED)
+    } else {
+        Some(0)
+    }
+}
+
+fn retry(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()> {
+    let mount = Mount::open(mountpoint)?;
+    mount.check_writable()?;
+    shared_view(&mount, &Facts::read(&mount, name)?, name)?;
+    let _held = take_lock(mountpoint, name)?;
+    let facts = Facts::read(&mount, name)?;
+    let mut nodes = facts.view(&mount)?.nodes.into_iter();
+    let down = nodes
+        .find(|node| node.state == State::Down)
+        .map(|down| Record {
+            node: down.node,
+            ..Record::default()
+        });
+    let Some(record) = facts.turns.begun.or(facts.turns.failed).or(down) else {
+        return Ok(writeln!(
+            out,
+            "the rollout of {name} has not stopped, so there is nothing to retry"
+        )?);
+    };
+    let retry = record.into_retry();
+    Records::new(name).fail(&mount, &retry)?;
+    let node = text::one_line(&retry.node);
+    Ok(writeln!(
+        out,
+        "the rollout of {name} begins again, on {node} if that node is online"
+    )?)
+}
+
+/// Waits until no node is in a turn of this service.
+pub(super) fn take_lock(mountpoint: &Path, name: &str) -> Result<Held> {
+    let _waiting = waiting(&format!("the lock '{}'", watch_of(name)));
+    Held::take(mountpoint, &[name].into())
+}
+
+/// At boot, before any service starts, undoes the turns that a crash has interrupted.
+fn put_back() -> Result<()> {
+    let mut is_done = true;
+    for name in Settings::names()? {
+        let put_back =
+            || match Settings::load(&name)?.and_then(|settings| settings.local_copy(&name)) {
+                Some(copy) if copy.is_on_trial() => {
+                    say(&format!(
+                        "a turn of {name} was interrupted; putting the previous files back"
+                    ));
+                    copy.put_back()
+                }
+                _ => Ok(()),
+            };
+        if let Err(error) = put_back() {
+            say(&format!("{name}: {error:#}"));
+            is_done = false;
+        }
+    }
+    ensure!(is_done, "some copies may have files that were not accepted");
+    Ok(())
+}

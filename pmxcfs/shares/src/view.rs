@@ -1,0 +1,420 @@
+//! The state of all shared services on all nodes, from the records and reports in the tree.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use corosync_os::text::ShellCommand;
+use pmxcfs_client::mount::Mount;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{
+    files::Listing,
+    held::watch_of,
+    members::{Members, Presence},
+    plan::Turns,
+    record::{self, Record, Records, Report, Reported},
+};
+
+/// How a node stands with the present files of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(into = "&str")]
+pub(super) enum State {
+    Current,
+    Waiting,
+    InTurn,
+    Unfinished,
+    Failed,
+    Down,
+    Blocked,
+    Stopped,
+    Unwatched,
+    Older,
+    Offline,
+    NotShared,
+}
+
+impl From<State> for &str {
+    fn from(state: State) -> Self {
+        match state {
+            State::Current => "current",
+            State::Waiting => "waiting",
+            State::InTurn => "in-turn",
+            State::Unfinished => "unfinished",
+            State::Failed => "failed",
+            State::Down => "down",
+            State::Blocked => "blocked",
+            State::Stopped => "stopped",
+            State::Unwatched => "unwatched",
+            State::Older => "older",
+            State::Offline => "offline",
+            State::NotShared => "not-shared",
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct ServiceView {
+    pub(super) service: String,
+    pub(super) nodes: Vec<NodeView>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct NodeView {
+    pub(super) node: String,
+    pub(super) state: State,
+    pub(super) has_present_files: bool,
+    /// For people; empty if the state says it all.
+    pub(super) detail: String,
+    pub(super) copy: Option<PathBuf>,
+    pub(super) has_check: bool,
+    #[serde(skip)]
+    pub(super) has_passed: bool,
+}
+
+/// What the tree says about one service.
+pub(super) struct Facts {
+    service: String,
+    pub(super) turns: Turns,
+    is_locked: bool,
+    /// Each member, with its report.
+    nodes: Vec<(String, Presence, Option<Report>)>,
+}
+
+impl Facts {
+    pub(super) fn read(mount: &Mount<'_>, service: &str) -> Result<Self> {
+        let (records, members) = (Records::new(service), Members::read(mount)?);
+        let lock = mount.at(format!("priv/lock/{}", watch_of(service)).as_bytes());
+        // A turn may begin or end while the records are read.
+        let was_locked = lock.exists();
+        // In this order, a turn that is just failing is seen in at least one record.
+        let begun = record::read(mount, &records.begun)?;
+        let failed = record::read(mount, &records.failed)?;
+        let mut nodes = Vec::new();
+        for node in members.names() {
+            let report = record::read(mount, &records.report(node))?;
+            nodes.push((node.to_owned(), members.presence(node), report));
+        }
+        Ok(Self {
+            service: service.to_owned(),
+            turns: Turns { failed, begun },
+            is_locked: was_locked || lock.exists(),
+            nodes,
+        })
+    }
+
+    /// Reads all files of the service, for their digest.
+    pub(super) fn view(&self, mount: &Mount<'_>) -> Result<ServiceView> {
+        let files = Listing::read(&mount.at(self.service.as_bytes()))?.digest(&self.service);
+        Ok(self.view_of(&files))
+    }
+
+    pub(super) fn view_of(&self, files: &str) -> ServiceView {
+        let view = |(node, presence, report): &(String, Presence, Option<Report>)| {
+            let (state, detail) = self.judge(node, *presence, report.as_ref(), files);
+            let report = report.clone().unwrap_or_default();
+            NodeView {
+                node: node.clone(),
+                state,
+                has_present_files: report.files.as_deref() == Some(files),
+                detail,
+                copy: report.copy,
+                has_check: report.has_check,
+                has_passed: report.has_passed,
+            }
+        };
+        ServiceView {
+            service: self.service.clone(),
+            nodes: self.nodes.iter().map(view).collect(),
+        }
+    }
+
+    fn judge(
+        &self,
+        node: &str,
+        presence: Presence,
+        report: Option<&Report>,
+        files: &str,
+    ) -> (State, String) {
+        let [failed, begun] = [&self.turns.failed, &self.turns.begun]
+            .map(|record| record.as_ref().filter(|record| record.node == node));
+        let is_connected = presence == Presence::Connected;
+        if begun.is_some() && is_connected && self.is_locked {
+            return (State::InTurn, String::new());
+        }
+        if let Some(failed) = failed.filter(|failed| failed.files == files) {
+            return (State::Failed, failed.why.clone());
+        }
+        if begun.is_some_and(|begun| begun.files == files) {
+            return (
+                State::Unfinished,
+                "no other node follows until it has tried again".to_owned(),
+            );
+        }
+        let Some(report) = report else {
+            return (State::NotShared, String::new());
+        };
+        let (state, detail) = match report.state {
+            _ if !is_connected => (State::Offline, String::new()),
+            Reported::Older => (State::Older, OLDER.to_owned()),
+            Reported::Unwatched => (
+                State::Unwatched,
+                format!("{} is not running", watch_of(&self.service)),
+            ),
+            Reported::Blocked => (State::Blocked, report.detail.clone()),
+            // It is about to clear its record.
+            _ if failed.is_some() || begun.is_some() => (State::Waiting, String::new()),
+            Reported::Down => (State::Down, format!("{} is down", report.detail)),
+            Reported::Stopped => (State::Stopped, String::new()),
+            Reported::Up if report.files.as_deref() == Some(files) => {
+                (State::Current, String::new())
+            }
+            Reported::Up => (State::Waiting, String::new()),
+        };
+        (state, detail)
+    }
+
+    fn problems(&self, mount: &Mount<'_>) -> Vec<ServiceProblem> {
+        let service = &self.service;
+        let retry = ShellCommand::new("pmxcfs shares retry").arg(service);
+        let problem = |node: &str, title: String, what: String, remedy: String| ServiceProblem {
+            service: service.clone(),
+            node: node.to_owned(),
+            title,
+            what,
+            remedy,
+        };
+        let mut problems = Vec::new();
+        if let Some(stopped) = self.stopped(mount) {
+            let title = format!("The rollout of {service} has stopped");
+            problems.push(problem(&stopped.node, title, stopped.what, stopped.remedy));
+        }
+        for (node, presence, report) in &self.nodes {
+            let is_connected = *presence == Presence::Connected;
+            let has_begun = self
+                .turns
+                .begun
+                .as_ref()
+                .is_some_and(|begun| begun.node == *node);
+            let report = report.as_ref().filter(|_| is_connected);
+            if has_begun && !(is_connected && self.is_locked) {
+                problems.push(problem(
+                    node,
+                    format!("The rollout of {service} is unfinished"),
+                    format!("{node} has not finished its turn for {service}, so no other node takes those files"),
+                    format!("bring {node} and its watch back; if the files are right, {retry} continues without it"),
+                ));
+            } else if let Some(report) = report.filter(|report| report.state == Reported::Down) {
+                let log = ShellCommand::new("journalctl -u").arg(&report.detail);
+                problems.push(problem(
+                    node,
+                    format!("The service {service} is down on {node}"),
+                    format!(
+                        "{} is down on {node}, although nobody has stopped it",
+                        report.detail
+                    ),
+                    format!("{log} there says why; correct that, and start it"),
+                ));
+            }
+        }
+        problems
+    }
+
+    fn stopped(&self, mount: &Mount<'_>) -> Option<StoppedRollout> {
+        let failed = self
+            .turns
+            .failed
+            .as_ref()
+            .filter(|failed| !failed.is_retry())?;
+        let Record { node, why, .. } = failed;
+        let directory = mount.at(self.service.as_bytes());
+        let undo = match failed.good_before {
+            Some(version) => {
+                let restore = ShellCommand::new("pmxcfs history restore").arg(directory);
+                let restore = restore.words("--delete --before").arg(version.to_string());
+                format!("undo the change with {restore}")
+            }
+            None => {
+                let list = ShellCommand::new("pmxcfs history").arg(directory);
+                format!("restore a version that {list} lists")
+            }
+        };
+        let retry = ShellCommand::new("pmxcfs shares retry").arg(&self.service);
+        Some(StoppedRollout {
+            service: self.service.clone(),
+            node: node.clone(),
+            what: format!("{}: {why}", stop_sentence(&self.service, node)),
+            remedy: format!(
+                "correct the files, or {undo}; if they are right, repair {node} and run {retry}"
+            ),
+        })
+    }
+}
+
+const OLDER: &str = "its release reports nothing, and follows an unfinished turn after 120 s";
+
+pub(super) fn stop_sentence(service: &str, node: &str) -> String {
+    format!("the rollout of {service} has stopped on {node}")
+}
+
+pub(super) fn all_facts(mount: &Mount<'_>) -> Result<Vec<Facts>> {
+    let services = Records::services(mount)?;
+    services
+        .iter()
+        .map(|service| Facts::read(mount, service))
+        .collect()
+}
+
+/// The services that at least one member shares.
+pub(super) fn all_views(mount: &Mount<'_>) -> Result<Vec<ServiceView>> {
+    let views = all_facts(mount)?.into_iter().map(|facts| facts.view(mount));
+    let mut views = views.collect::<Result<Vec<_>>>()?;
+    views.retain(ServiceView::is_shared);
+    Ok(views)
+}
+
+impl ServiceView {
+    pub(super) fn is_shared(&self) -> bool {
+        self.nodes.iter().any(|node| node.state != State::NotShared)
+    }
+}
+
+/// What `pmxcfs shares --json` prints.
+///
+/// # Errors
+/// If the caller is not root, or the tree is not mounted or cannot be read.
+pub fn shared_services(mountpoint: &Path) -> Result<Value> {
+    Ok(serde_json::to_value(all_views(&Mount::open(mountpoint)?)?)?)
+}
+
+/// A change of a service's files that `pmxcfs-watch@` has not brought to all nodes, because it has failed on one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoppedRollout {
+    /// The name of the service.
+    pub service: String,
+    /// The node on which it has failed.
+    pub node: String,
+    /// What has happened, with the output of the check.
+    pub what: String,
+    /// What to do about it.
+    pub remedy: String,
+}
+
+/// Lists the rollouts that have stopped, on any node.
+///
+/// # Errors
+/// If the caller is not root, or the tree is not mounted or cannot be read.
+pub fn stopped_rollouts(mountpoint: &Path) -> Result<Vec<StoppedRollout>> {
+    let mount = Mount::open(mountpoint)?;
+    let all = all_facts(&mount)?;
+    Ok(all
+        .iter()
+        .filter_map(|facts| facts.stopped(&mount))
+        .collect())
+}
+
+/// A rollout that has stopped or is unfinished, or a watched service that is down.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ServiceProblem {
+    /// The name of the service.
+    pub service: String,
+    /// The node that has the problem.
+    pub node: String,
+    /// A few words, which stay the same for as long as it lasts.
+    pub title: String,
+    /// What has happened. It can contain the output of a check.
+    pub what: String,
+    /// What to do about it.
+    pub remedy: String,
+}
+
+/// Lists the problems of the shared services, on any node.
+///
+/// # Errors
+/// If the caller is not root, or the tree is not mounted or cannot be read.
+pub fn service_problems(mountpoint: &Path) -> Result<Vec<ServiceProblem>> {
+    let mount = Mount::open(mountpoint)?;
+    let all = all_facts(&mount)?;
+    Ok(all
+        .iter()
+        .flat_map(|facts| facts.problems(&mount))
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Presence::{Away, Connected},
+        Reported::{Down, Up},
+        *,
+    };
+
+    /// Node n1 while the present files have the digest `new`.
+    fn facts(presence: Presence, report: Option<(Reported, &str)>) -> Facts {
+        let report = report.map(|(state, files)| Report {
+            state,
+            files: Some(files.to_owned()),
+            ..Report::default()
+        });
+        Facts {
+            service: "web".to_owned(),
+            turns: Turns::default(),
+            is_locked: false,
+            nodes: vec![("n1".to_owned(), presence, report)],
+        }
+    }
+
+    fn turn(files: &str) -> Option<Record> {
+        Some(Record {
+            node: "n1".to_owned(),
+            files: files.to_owned(),
+            ..Record::default()
+        })
+    }
+
+    fn state(facts: &Facts) -> State {
+        facts.view_of("new").nodes[0].state
+    }
+
+    #[test]
+    fn state_follows_the_report() {
+        for (presence, report, expected) in [
+            (Connected, Some((Up, "new")), State::Current),
+            (Connected, Some((Up, "old")), State::Waiting),
+            (Connected, Some((Down, "new")), State::Down),
+            (Away, Some((Down, "new")), State::Offline),
+            (Away, None, State::NotShared),
+        ] {
+            assert_eq!(state(&facts(presence, report)), expected);
+        }
+    }
+
+    #[test]
+    fn turn_is_unfinished_without_its_lock_or_its_node() {
+        for (is_locked, presence, expected) in [
+            (true, Connected, State::InTurn),
+            (true, Away, State::Unfinished),
+            (false, Connected, State::Unfinished),
+        ] {
+            let mut facts = facts(presence, Some((Up, "new")));
+            facts.turns.begun = turn("new");
+            facts.is_locked = is_locked;
+            assert_eq!(state(&facts), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_failure_on_the_present_files_counts() {
+        for (failed_on, presence, expected) in [
+            ("new", Away, State::Failed),
+            ("old", Connected, State::Waiting),
+            ("", Connected, State::Waiting),
+        ] {
+            let mut facts = facts(presence, Some((Down, "new")));
+            facts.turns.failed = turn(failed_on);
+            assert_eq!(state(&facts), expected);
+        }
+    }
+}

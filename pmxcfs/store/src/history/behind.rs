@@ -1,0 +1,184 @@
+//! Lets readers wait while the log is behind the tree.
+//!
+//! The daemon records changes in numbered rounds. Until a round is in the log, it holds a record lock on the byte of the
+//! history's directory that has this number. A reader waits only for the rounds that are locked when it begins, since a busy
+//! daemon always has another. Readers only test for the locks: if they took one, the daemon could fail to get it, and the next
+//! reader would miss a change.
+//!
+//! During long work, the daemon sets the time of the directory, and readers wait for as long as that changes.
+
+use std::{
+    fs::File,
+    io,
+    path::Path,
+    time::{Duration, Instant, SystemTime},
+};
+
+use nix::{
+    fcntl::{AT_FDCWD, FcntlArg, fcntl},
+    sys::{
+        stat::{UtimensatFlags, utimensat},
+        time::TimeSpec,
+    },
+};
+use pmxcfs_client::clock;
+
+use super::attempt;
+
+/// How long a reader waits for the log or its index while the daemon makes no progress.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(10);
+
+/// Counts the rounds since the daemon has started.
+pub(super) type RoundNumber = libc::off_t;
+
+/// A lock on so many rounds; 0 stands for all from `first` on.
+fn lock(kind: libc::c_int, first: RoundNumber, count: RoundNumber) -> libc::flock {
+    libc::flock {
+        l_type: kind.try_into().unwrap_or_default(),
+        l_whence: 0,
+        l_start: first,
+        l_len: count,
+        l_pid: 0,
+    }
+}
+
+/// Tells readers whether the log in this directory lacks a round. The lock is released if the daemon ends.
+pub(super) fn announce(dir: &File, round: RoundNumber, is_behind: bool) {
+    let kind = match is_behind {
+        true => libc::F_RDLCK,
+        false => libc::F_UNLCK,
+    };
+    // On a file system without locks, readers do not wait.
+    let locked = fcntl(dir, FcntlArg::F_OFD_SETLK(&lock(kind, round, 1)));
+    attempt("have readers wait", locked);
+}
+
+/// The first and the number of the rounds that the log lacks, if any of these is among them. They follow each other, so
+/// the kernel has joined their locks into one.
+fn missing(
+    dir: &File,
+    (first, count): (RoundNumber, RoundNumber),
+) -> io::Result<Option<(RoundNumber, RoundNumber)>> {
+    let mut found = lock(libc::F_WRLCK, first, count);
+    fcntl(dir, FcntlArg::F_OFD_GETLK(&mut found))?;
+    let is_locked = libc::c_int::from(found.l_type) != libc::F_UNLCK;
+    Ok(is_locked.then_some((found.l_start, found.l_len)))
+}
+
+/// Tells the readers that wait for the log in this directory that the daemon makes progress.
+pub(super) fn report_progress(dir: &Path) {
+    let (now, flags) = (TimeSpec::UTIME_NOW, UtimensatFlags::FollowSymlink);
+    attempt("show progress", utimensat(AT_FDCWD, dir, &now, &now, flags));
+}
+
+/// A time limit that begins again whenever the daemon reports progress.
+pub(super) struct Timeout<'a> {
+    dir: &'a Path,
+    limit: Duration,
+    progress: (Option<SystemTime>, Instant),
+}
+
+impl<'a> Timeout<'a> {
+    pub(super) fn new(dir: &'a Path, limit: Duration) -> Self {
+        let progress = (None, clock::monotonic());
+        Self {
+            dir,
+            limit,
+            progress,
+        }
+    }
+
+    pub(super) fn has_expired(&mut self, now: Instant) -> bool {
+        let modified = self.dir.metadata().and_then(|dir| dir.modified()).ok();
+        if modified != self.progress.0 {
+            self.progress = (modified, now);
+        }
+        now >= self.progress.1 + self.limit
+    }
+}
+
+/// Waits until the log has all changes that were made before this call, or until the timeout.
+pub(super) fn wait(dir: &File, mut timeout: Timeout<'_>) -> io::Result<()> {
+    let Some(rounds) = missing(dir, (0, 0))? else {
+        return Ok(());
+    };
+    while missing(dir, rounds)?.is_some() && !timeout.has_expired(clock::monotonic()) {
+        // The kernel cannot wait for a lock without taking it.
+        clock::pause(POLL);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Arc, thread};
+
+    use super::*;
+    use crate::history::queue::Queue;
+    use pmxcfs_core::dcdb::{Observer as _, Step};
+
+    fn publish(queue: &Queue) {
+        queue.published(&Arc::default(), &Arc::default(), Step::Replaced);
+    }
+
+    fn take(queue: &Queue) {
+        queue.take(Some(Duration::ZERO)).unwrap();
+    }
+
+    #[test]
+    fn reader_waits_for_each_earlier_change() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || File::open(&dir).unwrap();
+        let (queue, reader) = (Queue::new(open()), open());
+        assert_eq!(missing(&reader, (0, 0)).unwrap(), None);
+        // One change is being recorded, and the other is still in the queue.
+        publish(&queue);
+        take(&queue);
+        publish(&queue);
+        let rounds = missing(&reader, (0, 0)).unwrap().unwrap();
+        queue.recorded();
+        take(&queue);
+        assert!(missing(&reader, rounds).unwrap().is_some());
+        queue.recorded();
+        assert_eq!(missing(&reader, (0, 0)).unwrap(), None);
+    }
+
+    #[test]
+    fn reader_does_not_wait_for_later_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || File::open(&dir).unwrap();
+        let queue = Queue::new(open());
+        publish(&queue);
+        let (reader, path) = (open(), dir.path().to_owned());
+        let forever = Duration::from_secs(86_400);
+        let reader = thread::spawn(move || wait(&reader, Timeout::new(&path, forever)));
+        let end = clock::monotonic() + Duration::from_secs(60);
+        // The next change always comes before the last one is recorded.
+        while !reader.is_finished() {
+            assert!(clock::monotonic() < end, "the reader still waits");
+            take(&queue);
+            publish(&queue);
+            queue.recorded();
+            thread::yield_now();
+        }
+        reader.join().unwrap().unwrap();
+    }
+
+    #[test]
+    fn progress_restarts_timeout() {
+        let (dir, start) = (tempfile::tempdir().unwrap(), clock::monotonic());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        File::open(&dir)
+            .unwrap()
+            .set_modified(SystemTime::UNIX_EPOCH)
+            .unwrap();
+        let mut timeout = Timeout::new(dir.path(), Duration::from_secs(10));
+        assert!(!timeout.has_expired(at(0)));
+        report_progress(dir.path());
+        assert_eq!(
+            [9, 18, 19].map(|it| timeout.has_expired(at(it))),
+            [false, false, true]
+        );
+    }
+}

@@ -1,0 +1,327 @@
+//! Reads the part of the log that a question needs.
+//!
+//! The index has the chain of its own segments: which edges are part of it, and the stretches that they make up. An
+//! excerpt has the wanted edges, the segments that the index does not cover, and the heads of all starts and bridges. Edges
+//! meet only in states. So wherever the index does not know the way of an edge, the excerpt also has all indexed edges that
+//! this one meets, and the walk takes the same steps there as in the whole log.
+//!
+//! Invariant: an excerpt is used only if its chain still has every stretch of the index. Otherwise the whole log is read.
+//!
+//! The daemon then builds the index again when it closes the segment. It does that at once after it has started with
+//! another tree, or has fetched what it missed or more than a few edges.
+//!
+//! `restore --at` and the lists of recent changes go back until they have enough. These read the whole log: `forget`,
+//! the list of all changes, a restore to before an edge of unknown changes, and all commands while the log has records
+//! of version 0.1.0. So does a daemon that starts with a tree which the end of its log does not explain, or that is
+//! asked by a node which has forgotten a path that it has not.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map},
+    fs::File,
+    io,
+    ops::{Range, RangeInclusive},
+    os::unix::fs::FileExt as _,
+    path::Path,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
+use pmxcfs_core::memdb::{Tree, inside};
+
+use super::{
+    chain::Chain,
+    edge::{Edge, Log, Mark, Point, Reach, Stretch, path_in},
+    index::Index,
+    record::{Entry, Event},
+    retention::Id,
+    segments::{self, Stat},
+};
+
+/// Which changes of other files a reader wants. [`Log::since`] says where they begin.
+#[derive(Clone, Copy, Debug)]
+pub enum Changes<'a> {
+    None,
+    All,
+    /// At least so many of the last ones in a directory, and what they have replaced in this tree.
+    Last(&'a [u8], u64, &'a Tree),
+    /// Those from a version on, and what they have replaced in this tree.
+    Undone(u64, &'a Tree),
+    /// For the exchange: all edges that say anything about the versions up to `last`, as far back as `first` or as these
+    /// versions have about `most` bytes.
+    Offered {
+        first: u64,
+        last: u64,
+        most: u64,
+    },
+}
+
+/// Reads all versions of the files at these `paths`, and of all that was in these directories.
+pub(super) fn read(dir: &Path, paths: &[&[u8]], changes: Changes<'_>) -> io::Result<Log> {
+    loop {
+        // In this order, the index cannot cover more than the files that were listed.
+        let index = Index::read(dir).ok();
+        let files = segments::list(dir)?;
+        let part = index.and_then(|it| Excerpt::new(dir, &it).read(&files, paths, changes).ok());
+        let log = part.map_or_else(|| segments::read(dir, &files), Ok)?;
+        // Otherwise the daemon has pruned the log in the meantime.
+        if segments::are_intact(dir, &files)? {
+            return Ok(log);
+        }
+    }
+}
+
+/// Where an edge of an excerpt is from.
+#[derive(Clone, Debug)]
+pub(super) enum Source {
+    Index(Id),
+    /// The number of a segment that the index lacks, and the bytes in it.
+    Segment(u64, Range<usize>),
+}
+
+pub(super) struct Excerpt<'a> {
+    dir: &'a Path,
+    index: &'a Index,
+    /// Whether the content of files is needed. If not, only the chain of the excerpt is of use.
+    pub(super) needs_content: bool,
+    /// Its edges are in the order in which they were added.
+    log: Log,
+    /// The source and the index of each, by segment and offset, which is the order of the whole log.
+    slots: BTreeMap<(u64, usize), (Source, usize)>,
+    /// The states whose surroundings are still to be added, and those that have them.
+    waiting: Vec<Point>,
+    surrounded: BTreeSet<Point>,
+    /// The states to which all ways have been added.
+    followed: BTreeSet<Mark>,
+    /// Whether the index has a state.
+    is_indexed: BTreeMap<Mark, bool>,
+}
+
+impl<'a> Excerpt<'a> {
+    pub(super) fn new(dir: &'a Path, index: &'a Index) -> Self {
+        Self {
+            dir,
+            index,
+            needs_content: true,
+            log: Log::default(),
+            slots: BTreeMap::new(),
+            waiting: Vec::new(),
+            surrounded: BTreeSet::new(),
+            followed: BTreeSet::new(),
+            is_indexed: BTreeMap::new(),
+        }
+    }
+
+    /// Fails if the whole log is needed.
+    fn read(mut self, files: &[Stat], paths: &[&[u8]], changes: Changes<'_>) -> Result<Log> {
+        let index = self.index;
+        let uncovered = index.uncovered(files).context("another log")?;
+        let since = match changes {
+            Changes::None => u64::MAX,
+            Changes::All => 0,
+            Changes::Last(dir, count, _) => index.version_back(dir, count)?,
+            Changes::Undone(version, _) => version,
+            Changes::Offered { first, last, most } => {
+                // Each part has all that the index lacks, which must not be most of the work.
+                let most = most.max(uncovered.iter().map(|it| it.len).sum());
+                index.first_within(first, last, most)?
+            }
+        };
+        let dir = match changes {
+            Changes::Last(dir, ..) => dir,
+            _ => b"",
+        };
+        let is_part = matches!(changes, Changes::Offered { .. }) || !dir.is_empty();
+        ensure!((since > 0 || is_part) && !paths.contains(&&b""[..]));
+        ensure!(!index.has_old()?);
+        for file in uncovered {
+            let loose = self.add_piece(file.number, 0, segments::content(self.dir, file.number)?);
+            self.log.loose.extend(loose);
+        }
+        let mut wanted = match (changes, dir) {
+            (Changes::Offered { last, .. }, _) => index.edges_about(since, last)?,
+            (_, []) => index.edges_since(since)?,
+            (_, dir) => index.edges_of(dir, since)?,
+        };
+        for path in paths {
+            wanted.extend(index.edges_of(path, 0)?);
+        }
+        self.add(wanted)?;
+        if let Changes::Undone(_, tree) | Changes::Last(.., tree) = changes {
+            self.add_replaced(dir, since, tree)?;
+        }
+        let (mut log, _) = self.finish(match changes {
+            Changes::Offered { last, .. } => since..=last,
+            _ => 0..=u64::MAX,
+        })?;
+        log.since = since;
+        ensure!(log.tip().is_some_and(|tip| Chain::to(&log, tip).is_exact));
+        // Any file may have changed unnoticed in a gap.
+        let is_gap = |edge: &Edge| edge.reach == Reach::Gap && edge.version >= since;
+        ensure!(!matches!(changes, Changes::Undone(..)) || !log.edges.iter().any(is_gap));
+        Ok(log)
+    }
+
+    /// Adds the edges of a segment from an offset on, and returns the loose records among them.
+    pub(super) fn add_piece(&mut self, number: u64, offset: usize, content: Bytes) -> Vec<Entry> {
+        let mut log = Log::default();
+        let places = log.read_placed(content);
+        for (bytes, edge) in places.into_iter().zip(log.edges) {
+            if !matches!(edge.reach, Reach::Old | Reach::Note) {
+                self.waiting.push(edge.end());
+            }
+            let bytes = offset + bytes.start..offset + bytes.end;
+            self.insert((number, bytes.start), Source::Segment(number, bytes), edge);
+        }
+        log.loose
+    }
+
+    fn insert(&mut self, place: (u64, usize), source: Source, edge: Edge) {
+        self.slots.insert(place, (source, self.log.edges.len()));
+        self.log.edges.push(edge);
+    }
+
+    /// Adds edges of the index with their records. Returns their indices in the log of the excerpt.
+    pub(super) fn add(&mut self, ids: Vec<Id>) -> Result<Vec<usize>> {
+        let (mut open, mut added): (Option<(u64, File)>, _) = (None, Vec::new());
+        for id in BTreeSet::from_iter(ids) {
+            let place @ (number, offset) = self.index.place(id)?;
+            if let Some(slot) = self.slots.get(&place) {
+                added.push(slot.1);
+                continue;
+            }
+            let file = match open.take().filter(|open| open.0 == number) {
+                Some((_, file)) => file,
+                None => File::open(segments::path(self.dir, number))?,
+            };
+            let (len, is_past) = self.index.edge(id)?;
+            let mut edge = read_edge(&file, offset, len)?;
+            edge.is_settled = is_past && edge.reach == Reach::Changes;
+            if edge.reach == Reach::Changes && !is_past {
+                self.waiting.push(edge.end());
+            }
+            if !self.needs_content {
+                edge.entries.iter_mut().for_each(drop_content);
+            }
+            added.push(self.log.edges.len());
+            self.insert(place, Source::Index(id), edge);
+            open = Some((number, file));
+        }
+        Ok(added)
+    }
+
+    /// Adds what each path in a directory had before a version, if it was changed from then on.
+    fn add_replaced(&mut self, dir: &[u8], since: u64, tree: &Tree) -> Result<()> {
+        let edges = self.log.edges.iter().filter(|it| it.version >= since);
+        let recorded = edges
+            .flat_map(|it| &it.entries)
+            .map(|it| it.record.path.clone());
+        // Setting the time of a file gives it a new version, but leaves no record.
+        let newer = tree.entries().values().filter(|it| it.version >= since);
+        let paths: BTreeSet<Bytes> = recorded
+            .chain(newer.filter_map(|it| path_in(tree, it)))
+            .collect();
+        let mut wanted = Vec::new();
+        for path in paths.iter().filter(|path| inside(path, dir).is_some()) {
+            wanted.extend(self.index.edges_before(path, since)?);
+        }
+        self.add(wanted).map(drop)
+    }
+
+    /// Adds what the chain needs, and what attaches the notes of these versions to it. Returns the edges in the order of
+    /// the whole log.
+    pub(super) fn finish(mut self, noted: RangeInclusive<u64>) -> Result<(Log, Vec<Source>)> {
+        let of_kind = |reach| self.log.edges.iter().filter(move |it| it.reach == reach);
+        let ends = BTreeSet::from_iter(of_kind(Reach::Changes).map(Edge::end));
+        // Most notes come with their change, and a search for each would cost more than all the rest.
+        let notes = of_kind(Reach::Note).map(Edge::end);
+        self.waiting
+            .extend(notes.filter(|end| noted.contains(&end.0) && !ends.contains(end)));
+        let (heads, stretches) = (self.index.heads()?, self.index.stretches()?);
+        let is_no_head = |tip: &Id| heads.iter().all(|head| head.0 != *tip);
+        self.add(Vec::from_iter(self.index.tip()?.filter(is_no_head)))?;
+        for (id, head, is_past) in heads {
+            // Pruning can raise a floor, and so bring a bridge back into the past.
+            let spans = |it: &Stretch| head.since < it.floor.0 && it.floor.0 <= head.version;
+            let is_needed = is_past || stretches.iter().any(spans);
+            self.waiting.extend(is_needed.then_some(head.end()));
+            self.waiting
+                .extend((is_past && !self.needs_content).then_some(head.start()));
+            let place = self.index.place(id)?;
+            if !self.slots.contains_key(&place) {
+                self.insert(place, Source::Index(id), head);
+            }
+        }
+        self.waiting
+            .extend(stretches.iter().flat_map(|it| [it.top, it.floor]));
+        self.log.skipped = Some(stretches);
+        let mut edges = self.slots.values().map(|slot| &self.log.edges[slot.1]);
+        if let Some(tip) = edges.rfind(|edge| edge.is_own_step()).map(Edge::end) {
+            while self.follow(tip)? {}
+        }
+        let mut edges = std::mem::take(&mut self.log.edges);
+        let slots = self.slots.into_values();
+        let sorted = slots.map(|(source, at)| (source, std::mem::take(&mut edges[at])));
+        let sources;
+        (sources, self.log.edges) = sorted.unzip();
+        Ok((self.log, sources))
+    }
+
+    /// Walks back from a state, and adds the edges that the unsettled ones meet. Returns whether the walk may then be
+    /// another.
+    fn follow(&mut self, tip: Point) -> Result<bool> {
+        self.surround()?;
+        let count = self.log.edges.len();
+        let chain = Chain::walk(&self.log, tip.0, tip.1);
+        let unsettled = chain.edges().filter(|edge| !edge.is_settled);
+        let steps = unsettled.filter(|edge| edge.is_bridge() || edge.reach == Reach::Changes);
+        let mut starts = Vec::from_iter(steps.map(Edge::start).chain([tip]));
+        while let Some(start @ (_, mark)) = starts.pop() {
+            self.waiting.push(start);
+            if self.followed.insert(mark) && self.is_indexed(mark)? {
+                let added = self.add(self.index.others_into(mark)?)?;
+                starts.extend(added.into_iter().map(|at| self.log.edges[at].start()));
+            }
+        }
+        self.surround()?;
+        Ok(self.log.edges.len() > count)
+    }
+
+    /// Adds the settled edges around the states that wait for them.
+    fn surround(&mut self) -> Result<()> {
+        while let Some(point) = self.waiting.pop() {
+            if self.is_indexed(point.1)? && self.surrounded.insert(point) {
+                self.add(self.index.around(point)?)?;
+                // No settled change keeps these in the past, so the index has to learn if they leave it.
+                if !self.needs_content {
+                    self.add(self.index.last_notes(point)?)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_indexed(&mut self, mark: Mark) -> Result<bool> {
+        Ok(match self.is_indexed.entry(mark) {
+            btree_map::Entry::Occupied(known) => *known.get(),
+            btree_map::Entry::Vacant(new) => *new.insert(self.index.has_state(mark)?),
+        })
+    }
+}
+
+fn read_edge(file: &File, offset: usize, len: u64) -> Result<Edge> {
+    let (mut bytes, mut log) = (vec![0; len.try_into()?], Log::default());
+    file.read_exact_at(&mut bytes, offset as u64)?;
+    let whole = 0..bytes.len();
+    ensure!(log.read_placed(bytes.into()) == [whole], "damaged");
+    log.edges.pop().context("damaged")
+}
+
+/// Leaves of a record what the walk needs, and nothing that would keep the bytes of its edge in memory.
+fn drop_content(Entry { record, .. }: &mut Entry) {
+    let (data, from) = (Bytes::new(), None);
+    record.path = Bytes::copy_from_slice(&record.path);
+    record.event = match record.event {
+        Event::Written { .. } => Event::Written { data, from },
+        Event::Removed { .. } => Event::Removed { to: None },
+    };
+}

@@ -1,0 +1,173 @@
+//! What a node answers to a request to forget.
+//!
+//! If the ID ends in `-2`, the answer is:
+//!
+//! ```text
+//! done 2
+//! database cleared
+//! records 12
+//! omitted 0
+//! unlisted 0
+//! removed 3 token
+//! current token~
+//! conflict 7404df6876003fd8
+//! backup /var/lib/pve-cluster/backup/config-1798031491.db
+//! ```
+//!
+//! Version 0.1.6 lacks the second line. `records` counts what was erased, and `removed` the versions of one file; `unlisted` files did not fit. `current`
+//! and `conflict` name what is left in the tree, and `omitted` counts those beyond the first 200. Unknown lines are
+//! ignored. For other IDs, and after an error, the answer is a line with `done` or the error, and one with each backup.
+
+use std::collections::BTreeMap;
+
+/// First line of a brief answer, the only kind that version 0.1.1 knows.
+const DONE: &str = "done";
+/// First line of a detailed answer.
+const DONE_WITH_COPIES: &str = "done 2";
+/// Its line that says that the node clears the files of its database too.
+const CLEARED: &str = "database cleared";
+/// The maximum number of findings in an answer, which must fit into a file.
+const FINDINGS_MAX: usize = 200;
+/// The most bytes of its names of files that have lost versions.
+const REMOVED_MAX: usize = 128 << 10;
+
+/// How far a node got.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It has removed the path and its copies.
+    Done,
+    /// It has removed them from the history, but not from the files of its database.
+    HistoryOnly,
+    /// It has removed the path, but may not have looked for copies.
+    PathOnly,
+    Failed(String),
+}
+
+/// Why a file of the tree is reported. The files that version 0.1.2 reports for their likeness are not read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Finding {
+    /// It has the text, or is a working copy of the path.
+    Current,
+    /// It is an open conflict with the text, or with an offline version of the path.
+    Conflict,
+}
+
+impl Finding {
+    const ALL: [Self; 2] = [Self::Current, Self::Conflict];
+
+    fn word(self) -> &'static str {
+        match self {
+            Self::Current => "current",
+            Self::Conflict => "conflict",
+        }
+    }
+}
+
+/// The answer of one node. All names are printable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Answer {
+    pub outcome: Outcome,
+    /// How many records it has erased.
+    pub records: usize,
+    /// How many versions of each file those were, and how many more files there were.
+    pub removed: BTreeMap<String, usize>,
+    pub unlisted: usize,
+    /// What still has the content: paths, or the IDs of conflicts.
+    pub findings: BTreeMap<String, Finding>,
+    /// How many more findings there were.
+    pub omitted: usize,
+    pub backups: Vec<String>,
+}
+
+impl Answer {
+    pub(crate) fn new(outcome: Outcome) -> Self {
+        Self {
+            outcome,
+            records: 0,
+            removed: BTreeMap::new(),
+            unlisted: 0,
+            findings: BTreeMap::new(),
+            omitted: 0,
+            backups: Vec::new(),
+        }
+    }
+
+    pub(super) fn detailed(&self) -> String {
+        if self.outcome != Outcome::Done {
+            return self.brief();
+        }
+        let mut findings = Vec::from_iter(&self.findings);
+        findings.sort_by_key(|(_, finding)| std::cmp::Reverse(**finding));
+        let omitted = findings.len().saturating_sub(FINDINGS_MAX);
+        let findings = findings.into_iter().take(FINDINGS_MAX);
+        let mut size = 0;
+        let removed = Vec::from_iter(self.removed.iter().take_while(|(name, _)| {
+            size += name.len();
+            size <= REMOVED_MAX
+        }));
+        let head = [
+            DONE_WITH_COPIES.to_owned(),
+            CLEARED.to_owned(),
+            format!("records {}", self.records),
+            format!("omitted {omitted}"),
+            format!("unlisted {}", self.removed.len() - removed.len()),
+        ];
+        let lines = head
+            .into_iter()
+            .chain(
+                removed
+                    .iter()
+                    .map(|(name, count)| format!("removed {count} {name}")),
+            )
+            .chain(findings.map(|(name, finding)| format!("{} {name}", finding.word())))
+            .chain(self.backups.iter().map(|name| format!("backup {name}")));
+        lines.map(|line| line + "\n").collect()
+    }
+
+    /// The answer in the form that the command of version 0.1.1 reads. That command takes any first line but [`DONE`]
+    /// for an error, and all further lines for backups. It must not report success while another file has the
+    /// content.
+    pub(super) fn brief(&self) -> String {
+        let first = match (&self.outcome, self.findings.keys().next()) {
+            (Outcome::Failed(error), _) => error.clone(),
+            (_, Some(name)) => format!("the path is forgotten, but '{name}' may have its content"),
+            (_, None) => DONE.to_owned(),
+        };
+        let lines = [&first].into_iter().chain(&self.backups);
+        lines.map(|line| format!("{line}\n")).collect()
+    }
+
+    /// Reads either kind; `None` if there is no answer yet. Unknown lines are ignored.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.lines();
+        let mut answer = Self::new(match lines.next()? {
+            DONE_WITH_COPIES if text.lines().any(|line| line == CLEARED) => Outcome::Done,
+            DONE_WITH_COPIES => Outcome::HistoryOnly,
+            DONE => Outcome::PathOnly,
+            error => Outcome::Failed(error.to_owned()),
+        });
+        if let Outcome::PathOnly | Outcome::Failed(_) = answer.outcome {
+            answer.backups.extend(lines.map(str::to_owned));
+            return Some(answer);
+        }
+        for (word, rest) in lines.filter_map(|line| line.split_once(' ')) {
+            match word {
+                "records" => answer.records = rest.parse().unwrap_or(0),
+                "omitted" => answer.omitted = rest.parse().unwrap_or(0),
+                "unlisted" => answer.unlisted = rest.parse().unwrap_or(0),
+                "removed" => {
+                    let file =
+                        |(count, name): (&str, &str)| Some((name.to_owned(), count.parse().ok()?));
+                    answer.removed.extend(rest.split_once(' ').and_then(file));
+                }
+                "backup" => answer.backups.push(rest.to_owned()),
+                _ => {
+                    let finding = Finding::ALL.into_iter().find(|known| known.word() == word);
+                    let named = finding.map(|finding| (rest.to_owned(), finding));
+                    answer.findings.extend(named);
+                }
+            }
+        }
+        Some(answer)
+    }
+}

@@ -1,0 +1,238 @@
+//! The history of all files: earlier versions, with time, node and author.
+//!
+//! | module | task |
+//! |---|---|
+//! | `queue` | published trees that are not recorded yet |
+//! | `behind` | lets readers wait for them |
+//! | `writer` | the thread that records them |
+//! | `disk` | the log of this node, as that thread and the exchange use it |
+//! | `changes` | what happened to files, by one change or between two trees |
+//! | `keeper` | which versions are kept |
+//! | `recorder` | the edges that these make |
+//! | `record`, `edge` | encoding of one version, and of one step from a state of the tree to the next |
+//! | `segments` | the files of the log, in the directory `history` next to the database |
+//! | `index`, `excerpt` | where its edges are, and the part of it that a question needs |
+//! | `retention`, `upkeep` | what leaves the log, and the work of indexing and pruning it |
+//! | `chain`, `loose` | the edges that led to a tree, and those made of the records of the earliest logs |
+//! | `timeline`, `moments` | what each path had in each version, and which version there was at a time |
+//! | `exchange`, `extent` | fetches the edges that other nodes have, and compares only what is new |
+//! | `peers`, `input`, `side_group`, `socket` | the connection to them, and requests of readers |
+//! | `forget` | removes a file, or the versions with a text, from the history of all nodes |
+//!
+//! Invariant: only the thread of [`History`] waits for the disk. If that is full or too slow, the
+//! history has gaps, and no change of a file fails or waits. The last segment is not synced: what a power
+//! failure takes from it is in the database, unless it was replaced in the last seconds.
+//!
+//! # Older releases
+//!
+//! A daemon reads their logs and talks to them, so it has to know these differences:
+//!
+//! | package version | difference |
+//! |---|---|
+//! | `0.1.6+TIME-1` | It forgets only in the history, and leaves the files of the database as they are. |
+//! | `0.1.3+TIME-1` | It has no index, and says neither what it has nor that it is busy. So every comparison goes through the whole log of all nodes. Its segments have up to an eighth of the size limit, and pruning holds one in memory. |
+//! | `0.1.2+TIME-1` | It ignores requests to forget that do not end in a zero byte. It answers with `copy` and `similar` for files that look like a forgotten one, which newer commands ignore. |
+//! | `0.1.1+TIME-1` | It ignores how many bytes a request allows, and sends and gets whole answers. |
+//! | | It listens on `history/fetch.sock`. Commands try that too, and a starting daemon removes it. Its own commands show what a newer daemon has already fetched. |
+//! | | It gives the short answer to every request to forget. |
+//! | `0.1.0+TIME-1` | It skips edges. Its records are placed by their order. |
+
+mod behind;
+mod chain;
+mod changes;
+mod disk;
+mod edge;
+mod excerpt;
+mod exchange;
+mod extent;
+pub mod forget;
+pub mod fuzzing;
+mod index;
+mod input;
+mod keeper;
+mod loose;
+mod moments;
+mod peers;
+mod queue;
+mod record;
+mod recorder;
+mod retention;
+mod segments;
+mod side_group;
+mod socket;
+#[cfg(test)]
+mod tests;
+mod timeline;
+mod upkeep;
+mod writer;
+
+use std::{
+    fmt::Display,
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, OnceLock,
+        mpsc::{Receiver, RecvTimeoutError, channel},
+    },
+    thread,
+    time::Duration,
+};
+
+use pmxcfs_core::{
+    dcdb::{Backend, Observer, Step},
+    memdb::Tree,
+};
+
+use self::{
+    behind::{READ_TIMEOUT, Timeout},
+    forget::Answerer,
+    queue::Queue,
+    upkeep::Memo,
+    writer::Writer,
+};
+pub use self::{
+    edge::Log,
+    excerpt::Changes,
+    extent::Compared,
+    moments::Unplaced,
+    record::Kind,
+    timeline::{Line, Listed, Origin, State, Timeline},
+};
+pub use self::{
+    record::{Event, Record},
+    segments::Limits,
+};
+use crate::database::Scrubber;
+
+/// How long the end of the daemon waits until everything is recorded.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Directory of the history that belongs to a database.
+fn directory(database: &Path) -> PathBuf {
+    database.with_file_name("history")
+}
+
+/// For a step without which the history goes on: logs why it has failed.
+fn attempt<T>(what: &str, result: Result<T, impl Display>) -> Option<T> {
+    let log = |error| tracing::debug!("history of files: cannot {what}: {error:#}");
+    result.map_err(log).ok()
+}
+
+/// Records changes on a separate thread, which stops when this is dropped.
+#[derive(Debug)]
+pub struct History {
+    dir: PathBuf,
+    queue: Arc<Queue>,
+    answerer: Arc<OnceLock<Answerer>>,
+    end: Receiver<()>,
+}
+
+impl History {
+    /// Starts the thread that continues the history next to a database.
+    ///
+    /// # Errors
+    /// If its directory or the thread cannot be created.
+    pub fn start(database: &Path, limits: Limits) -> io::Result<Self> {
+        let dir = directory(database);
+        segments::create_directory(&dir)?;
+        let queue = Arc::new(Queue::new(File::open(&dir)?));
+        let (alive, end) = channel();
+        let answerer = Arc::default();
+        let writer = Writer::new(database, dir.clone(), limits, &queue, &answerer);
+        thread::Builder::new()
+            .name("pmxcfs-history".to_owned())
+            .spawn(move || {
+                writer.run();
+                drop(alive);
+            })?;
+        Ok(Self {
+            dir,
+            queue,
+            answerer,
+            end,
+        })
+    }
+
+    /// Starts recording at the current tree of `backend`. From now on, requests of `pmxcfs history forget` are carried
+    /// out, and answered in the name of `node`.
+    pub fn answer_as(
+        &self,
+        node: &str,
+        mountpoint: &Path,
+        backend: &Arc<dyn Backend>,
+        scrubber: Scrubber,
+    ) {
+        self.answerer.get_or_init(|| Answerer {
+            backend: Arc::downgrade(backend),
+            scrubber,
+            node: node.to_owned(),
+            mountpoint: mountpoint.to_path_buf(),
+        });
+        let tree = backend.snapshot();
+        self.queue.published(&tree, &tree, Step::Changes(&[]));
+    }
+
+    /// Shares the history with the other nodes of the cluster from now on.
+    pub fn share(&self) -> io::Result<()> {
+        peers::start(&self.dir, Arc::clone(&self.queue))
+    }
+
+    /// What must be notified of published trees.
+    #[must_use]
+    pub fn observer(&self) -> Arc<dyn Observer> {
+        Arc::clone(&self.queue) as Arc<dyn Observer>
+    }
+}
+
+impl Drop for History {
+    fn drop(&mut self) {
+        self.queue.close();
+        if self.end.recv_timeout(STOP_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+            tracing::warn!(
+                "exiting before the history of files is written: the disk does not respond"
+            );
+        }
+    }
+}
+
+/// All recorded versions of the file at a path, oldest first. Waits a moment for changes that a daemon
+/// is recording.
+///
+/// # Errors
+/// If the log cannot be read. A database without a history has no versions.
+pub fn versions(database: &Path, path: &[u8]) -> io::Result<Vec<Record>> {
+    let mut timeline = Timeline::new(&read(database, &[path], Changes::None)?, &Tree::new());
+    let listed = timeline.lines.remove(path).unwrap_or_default().listed;
+    let versions = listed.into_iter().filter(|it| it.entry.kind != Kind::Gap);
+    Ok(versions.map(|it| it.entry.record).collect())
+}
+
+/// Has the daemon fetch what other nodes have, if it runs in a cluster. Returns the IDs of the nodes that
+/// did not answer.
+pub fn fetch(database: &Path) -> io::Result<Vec<u32>> {
+    peers::request(&directory(database))
+}
+
+/// Removes the socket that version 0.1.1 kept in the history. The caller holds the lock of the database.
+pub fn remove_old_socket(database: &Path) {
+    socket::remove_old(&directory(database));
+}
+
+/// What the other nodes had when the daemon last fetched from them.
+pub fn others(database: &Path) -> Compared {
+    Memo::read(&directory(database))
+        .unwrap_or_default()
+        .compared
+}
+
+/// Like [`versions`], for a part of the log.
+pub fn read(database: &Path, paths: &[&[u8]], changes: Changes<'_>) -> io::Result<Log> {
+    let dir = directory(database);
+    let Some(opened) = segments::if_found(File::open(&dir))? else {
+        return Ok(Log::default());
+    };
+    // If the wait times out, the reader gets what is recorded so far.
+    behind::wait(&opened, Timeout::new(&dir, READ_TIMEOUT))?;
+    excerpt::read(&dir, paths, changes)
+}

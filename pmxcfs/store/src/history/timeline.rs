@@ -1,0 +1,531 @@
+//! What each path had in each version of the tree, from the log and the present tree. Free of I/O.
+//!
+//! Invariant: a state is reported only if records prove it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use pmxcfs_core::{
+    memdb::Tree,
+    merge::paths::{CONF, is_status},
+};
+
+use super::{
+    chain::{Chain, Hole},
+    edge::{Edge, Log, Reach, path_in},
+    keeper::{FILL_TIME, saved},
+    loose::PAUSE_MIN,
+    moments::{Moments, Unplaced},
+    record::{Entry, Event, Kind, Record},
+};
+
+/// What a path had in a version of the tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State<'a> {
+    Present(&'a Record),
+    Absent,
+    /// A version that was left out.
+    Lost,
+    Unknown,
+}
+
+/// How a record is related to the present tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Origin {
+    /// The record is part of the tree's past.
+    Own,
+    /// No known changes lead from the record to this tree.
+    Other,
+    /// The record is not part of the cluster's history, and only this node has it.
+    Local,
+}
+
+/// A line in the list of versions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    pub entry: Entry,
+    pub origin: Origin,
+    pub is_current: bool,
+    /// How many trees this node had before the one of the record.
+    era: usize,
+}
+
+impl Listed {
+    /// Sort key: oldest first.
+    pub fn order(&self) -> (usize, u64, bool) {
+        let entry = &self.entry;
+        (self.era, entry.record.version, entry.kind != Kind::Gap)
+    }
+}
+
+/// What is known about one file or directory.
+#[derive(Debug, Default)]
+pub struct Line {
+    /// Oldest first.
+    pub listed: Vec<Listed>,
+    /// Its records in the past of the tree, by version.
+    facts: Vec<Entry>,
+    /// Facts that follow from a jump, and are not listed.
+    implied: Vec<Entry>,
+    /// The entry in the present tree, if there is one.
+    today: Option<Entry>,
+}
+
+impl Line {
+    /// Sorts the records, and merges those that describe the same version.
+    fn settle(&mut self, path: &[u8], in_cluster: bool) {
+        let mut all = std::mem::take(&mut self.listed);
+        // The record of a change itself comes first: it has the time of the change.
+        all.sort_by_key(|it| {
+            let (entry, is_gap) = (&it.entry, it.entry.kind == Kind::Gap);
+            (entry.record.version, it.origin, is_gap, entry.until, it.era)
+        });
+        let mut merged: Vec<Listed> = Vec::new();
+        for it in all {
+            let version = it.entry.record.version;
+            let twins = merged.iter_mut().rev();
+            let mut twins = twins.take_while(|twin| twin.entry.record.version == version);
+            match twins.find(|twin| is_same(&twin.entry, &it.entry)) {
+                Some(twin) => absorb(twin, it, in_cluster),
+                None => merged.push(it),
+            }
+        }
+        // Records of other trees are sorted apart, so that none comes between two versions of this one.
+        merged.sort_by_key(|it| it.origin);
+        let mut kept: Vec<Listed> = Vec::new();
+        for it in merged {
+            let is_filled = |blank: &Listed| {
+                let (first, next) = (&blank.entry, &it.entry);
+                (first.kind, next.kind) == (Kind::Creation, Kind::Creation)
+                    && blank.origin == it.origin
+                    && !first.is_directory()
+                    && first.record.event.content().is_some_and(Bytes::is_empty)
+                    && first.record.time.abs_diff(next.record.time) <= FILL_TIME
+            };
+            kept.pop_if(|last| is_filled(last));
+            kept.push(it);
+        }
+        let own = kept.iter().filter(|it| it.origin == Origin::Own);
+        self.facts = own.map(|it| it.entry.clone()).collect();
+        self.facts.append(&mut self.implied);
+        self.facts.sort_by_key(|it| it.record.version);
+        kept.sort_by_key(Listed::order);
+        for it in kept {
+            // Drop a gap whose only version was saved after all.
+            let version = it.entry.record.version;
+            self.listed.pop_if(|last| {
+                last.entry.kind == Kind::Gap && last.entry.record.version == version
+            });
+            match self.listed.last_mut() {
+                Some(last) if repeats(last, &it) => last.is_current |= it.is_current,
+                _ => self.listed.push(it),
+            }
+        }
+        if path.ends_with(b"/") {
+            self.listed.iter_mut().for_each(|it| it.is_current = false);
+        }
+    }
+
+    /// Whether versions were left out after `from`, up to `to`.
+    fn omits(&self, from: u64, to: u64) -> bool {
+        let mut gaps = self.facts.iter().filter(|it| it.kind == Kind::Gap);
+        gaps.any(|gap| gap.record.version <= to && gap.until > from)
+    }
+
+    fn versions(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.facts.iter().filter(|it| it.kind != Kind::Gap)
+    }
+
+    /// The records that changed its content, oldest first. A file whose time was set is recorded again.
+    pub fn changes(&self) -> impl Iterator<Item = &Entry> {
+        let same = |one: &Entry, next: &Entry| next.kind != Kind::Gap && is_same(one, next);
+        self.facts.chunk_by(same).filter_map(<[_]>::first)
+    }
+
+    /// Whether the path is in the tree, or was in its past.
+    pub fn is_own(&self) -> bool {
+        self.today.is_some() || !self.facts.is_empty()
+    }
+
+    /// The last content that it is known to have had.
+    pub fn last_content(&self) -> Option<&Bytes> {
+        let mut newest = self.versions().rev();
+        newest.find_map(|it| it.record.event.content())
+    }
+}
+
+/// A record without content for the path of another one.
+fn fact(of: &Entry, version: u64, until: u64, kind: Kind) -> Entry {
+    let mut fact = of.clone().omitted();
+    (fact.record.version, fact.until, fact.kind) = (version, until, kind);
+    fact
+}
+
+fn is_same(one: &Entry, other: &Entry) -> bool {
+    (one.kind == Kind::Gap) == (other.kind == Kind::Gap)
+        && one.record.event.content() == other.record.event.content()
+}
+
+fn absorb(kept: &mut Listed, twin: Listed, in_cluster: bool) {
+    let (entry, other) = (&mut kept.entry, twin.entry);
+    // In a cluster, take no author from a record of another origin. Other nodes do not get such records, and
+    // must show the same list.
+    if twin.origin == kept.origin || !in_cluster {
+        entry.record.author = entry.record.author.or(other.record.author);
+    }
+    kept.is_current |= twin.is_current;
+    if twin.origin != kept.origin {
+        return;
+    }
+    kept.era = kept.era.min(twin.era);
+    entry.until = entry.until.max(other.until);
+    if other.kind == Kind::Creation {
+        entry.kind = Kind::Creation;
+    }
+    if let (Event::Written { from, .. }, Event::Written { from: other, .. })
+    | (Event::Removed { to: from }, Event::Removed { to: other }) =
+        (&mut entry.record.event, other.record.event)
+    {
+        *from = from.take().or(other);
+    }
+}
+
+/// Whether a line of the list would add nothing to the one before it. The author is ignored: when the time
+/// of a file is set, only some nodes record it again.
+fn repeats(last: &Listed, next: &Listed) -> bool {
+    let record = &next.entry.record;
+    let is_saved = matches!(record.event, Event::Written { from: None, .. });
+    last.origin == next.origin
+        && is_same(&last.entry, &next.entry)
+        && (record.event.content().is_none() || is_saved)
+}
+
+/// The history of the whole tree.
+#[derive(Debug)]
+pub struct Timeline {
+    /// By path; that of a directory ends in a slash.
+    pub lines: BTreeMap<Bytes, Line>,
+    /// The first version that is known as a whole.
+    pub start: u64,
+    /// Whether the log has all changes up to the tree.
+    pub is_current: bool,
+    pub in_cluster: bool,
+    /// The version from which on changes were recorded one by one.
+    first_change: u64,
+    holes: Vec<Hole>,
+    moments: Moments,
+}
+
+impl Timeline {
+    pub fn new(log: &Log, tree: &Tree) -> Self {
+        Self::of_node(log, tree, None)
+    }
+
+    /// `node`: the ID of the node whose log this is, so that its clock has exactly one vote.
+    pub fn of_node(log: &Log, tree: &Tree, node: Option<u32>) -> Self {
+        let chain = Chain::new(log, tree);
+        let in_cluster = tree.find(CONF).is_some() && tree.root().writer != 0;
+        let old = chain.edges().filter(|edge| edge.reach == Reach::Old);
+        let old = old.filter(|it| it.since < it.version);
+        let old = BTreeSet::from_iter(old.map(|it| it.version));
+        let start = old.first().map_or(u64::MAX, |first| first - 1);
+        let changes = chain.edges().filter(|edge| edge.reach == Reach::Changes);
+        let mut timeline = Self {
+            lines: BTreeMap::new(),
+            start: match old.last() {
+                Some(last) if *last > tree.root().version => start,
+                _ => start.min(chain.floor.0),
+            },
+            is_current: chain.is_current,
+            in_cluster,
+            first_change: changes.map(|edge| edge.since).fold(start, u64::min),
+            holes: chain.holes.clone(),
+            moments: Moments::new(log, &chain, in_cluster, node),
+        };
+        timeline.add_records(log, &chain, tree);
+        let notes = chain.edges().filter(|edge| edge.reach == Reach::Note);
+        let noted = notes.map(|it| (it.version, it.author));
+        // Nodes make different records of one change, and only one of them knows its author.
+        let recorded = chain.entries().map(|it| &it.record);
+        let authors = noted.chain(recorded.map(|it| (it.version, it.author)));
+        let authors: BTreeMap<_, _> = authors.filter_map(|it| Some((it.0, it.1?))).collect();
+        for (path, line) in &mut timeline.lines {
+            for it in line.listed.iter_mut().filter(|it| it.origin == Origin::Own) {
+                let record = &mut it.entry.record;
+                record.author = record.author.or(authors.get(&record.version).copied());
+            }
+            line.settle(path, in_cluster);
+        }
+        timeline.find_old_holes(&old, chain.floor.0);
+        timeline
+    }
+
+    fn add_records(&mut self, log: &Log, chain: &Chain<'_>, tree: &Tree) {
+        let now = tree.root().version;
+        // Earlier releases continued the log with whatever database they found.
+        let (mut era, mut last) = (0, (0, 0));
+        let mut eras = BTreeMap::new();
+        for entry in log.loose.iter().filter(|it| !it.record.path.is_empty()) {
+            let record = &entry.record;
+            if record.author.is_some() {
+                // A lower version means another database only after a pause: those releases recorded files that were
+                // new at the same moment in the order of their names.
+                let is_later = record.time.saturating_sub(last.1) > PAUSE_MIN;
+                era += usize::from(record.version < last.0 && is_later);
+                last = (record.version, record.time);
+            }
+            eras.entry((&record.path, record.version, record.time))
+                .or_insert(era);
+            self.add(entry, self.origin_of_other(entry, now), era);
+        }
+        for entry in chain.old.iter().flat_map(|edge| &edge.entries) {
+            let record = &entry.record;
+            let era = eras[&(&record.path, record.version, record.time)];
+            self.add(entry, Origin::Own, era);
+        }
+        let mut overlapped = Vec::new();
+        for (at, edge) in log.edges.iter().enumerate() {
+            era += usize::from(edge.reach == Reach::Start && !edge.is_copy);
+            let is_own = chain.edges.contains(&at);
+            let era = if edge.is_copy { 0 } else { era };
+            if let Some(known) = chain.overlapped_from(edge).filter(|_| is_own) {
+                overlapped.push((edge, known, era));
+                continue;
+            }
+            for entry in &edge.entries {
+                let origin = match is_own {
+                    true => Origin::Own,
+                    false => self.origin_of_other(entry, now),
+                };
+                self.add(entry, origin, era);
+            }
+        }
+        for (edge, known, era) in overlapped {
+            self.add_overlapped(edge, known, era);
+        }
+        for entry in tree.entries().values() {
+            let Some(path) = path_in(tree, entry) else {
+                continue;
+            };
+            let today = saved(&path, entry, now);
+            if !entry.is_dir() {
+                self.add(&today, Origin::Own, era).is_current = true;
+            }
+            self.lines.entry(path).or_default().today = Some(today);
+        }
+    }
+
+    /// Adds the records of a jump whose changes are known from version `known` on, as if it had ended there.
+    fn add_overlapped(&mut self, jump: &Edge, known: u64, era: usize) {
+        let first = jump.since.saturating_add(1);
+        let differing = BTreeSet::from_iter(jump.entries.iter().map(|it| &it.record.path));
+        let others = self.lines.iter_mut().filter(|it| !differing.contains(it.0));
+        // A path that is gone at the end of the jump, and does not differ, was not there at its start.
+        for (_, line) in others.filter(|_| jump.reach == Reach::Jump) {
+            let own = line.listed.iter().filter(|it| it.origin == Origin::Own);
+            let within = own
+                .map(|it| &it.entry)
+                .filter(|it| it.record.version <= jump.version);
+            let last = within.max_by_key(|it| (it.record.version, it.is_removal()));
+            if let Some(last) = last.filter(|it| it.is_removal() && it.record.version > known) {
+                let absent = fact(last, jump.since, jump.since, Kind::Creation);
+                line.implied
+                    .extend([absent, fact(last, first, known, Kind::Gap)]);
+            }
+        }
+        for entry in &jump.entries {
+            let at = |version, until, kind| fact(entry, version, until, kind);
+            if entry.record.version <= known {
+                self.add(entry, Origin::Own, era);
+                continue;
+            }
+            let line = self.lines.entry(entry.record.path.clone()).or_default();
+            let mut own = line.listed.iter().filter(|it| it.origin == Origin::Own);
+            let is_seen_later =
+                own.any(|it| it.entry.until >= known && it.entry.record.version <= jump.version);
+            if entry.is_removal() && !is_seen_later {
+                self.add(&at(known, known, Kind::Version), Origin::Own, era);
+                continue;
+            }
+            // What the path had at the end of the hole is unknown, unless a later edge has saved it.
+            line.implied.push(at(first, known, Kind::Gap));
+            if entry.is_directory() && entry.is_removal() {
+                let mut present = at(jump.since, jump.since, Kind::Version);
+                let (data, from) = (Bytes::new(), None);
+                present.record.event = Event::Written { data, from };
+                line.implied.push(present);
+            } else if entry.kind == Kind::Creation {
+                line.implied
+                    .push(at(jump.since, jump.since, Kind::Creation));
+            }
+        }
+    }
+
+    fn origin_of_other(&self, entry: &Entry, now: u64) -> Origin {
+        let version = entry.record.version;
+        let is_taken = version > self.start && version <= now && self.hole_at(version).is_none();
+        match self.in_cluster && (entry.record.node == 0 || is_taken) {
+            true => Origin::Local,
+            false => Origin::Other,
+        }
+    }
+
+    fn add(&mut self, entry: &Entry, origin: Origin, era: usize) -> &mut Listed {
+        let line = self.lines.entry(entry.record.path.clone()).or_default();
+        let at = line.listed.len();
+        line.listed.push(Listed {
+            entry: entry.clone(),
+            origin,
+            is_current: false,
+            // The order of the cluster's changes does not depend on what this node has seen.
+            era: match self.in_cluster && origin == Origin::Own {
+                true => usize::MAX,
+                false => era,
+            },
+        });
+        &mut line.listed[at]
+    }
+
+    /// Version 0.1.0 did not note that it had missed changes. A file whose version has no record of its
+    /// change reveals such a hole. `changes`: the versions that have one.
+    fn find_old_holes(&mut self, changes: &BTreeSet<u64>, floor: u64) {
+        let mut holes = BTreeSet::new();
+        for (_, line) in self.lines.iter().filter(|(path, _)| !is_status(path)) {
+            for (at, entry) in line.facts.iter().enumerate() {
+                let (version, content) = (entry.record.version, entry.record.event.content());
+                let last = at.checked_sub(1).map(|at| &line.facts[at]);
+                let is_explained = changes.contains(&version)
+                    || content.is_none_or(Bytes::is_empty)
+                    || last.is_some_and(|it| it.kind == Kind::Gap || is_same(it, entry));
+                let since = changes.range(..version).next_back();
+                if let Some(since) = since.filter(|_| version <= floor && !is_explained) {
+                    let next = changes.range(version..).next();
+                    holes.insert((*since, next.map_or(floor, |next| next - 1).max(version)));
+                }
+            }
+        }
+        self.holes
+            .extend(holes.into_iter().map(|(since, until)| Hole {
+                since,
+                until,
+                is_blind: false,
+            }));
+        // Version 0.1.0 did not record where a gap ends either, so extend each gap to the file's next version.
+        for line in self.lines.values_mut() {
+            let mut next = floor.saturating_add(1);
+            for entry in line.facts.iter_mut().rev() {
+                if entry.kind != Kind::Gap {
+                    next = next.min(entry.record.version);
+                } else if entry.record.version <= floor {
+                    entry.until = entry.until.max(next.saturating_sub(1));
+                }
+            }
+        }
+    }
+
+    fn hole_at(&self, version: u64) -> Option<&Hole> {
+        let mut holes = self.holes.iter();
+        holes.find(|hole| hole.since < version && version < hole.until)
+    }
+
+    /// The first stretch after version `from`, up to `to`, in which any file may have changed unnoticed.
+    fn blind_between(&self, from: u64, to: u64) -> Option<&Hole> {
+        let holes = self.holes.iter().filter(|hole| hole.is_blind);
+        let holes = holes.filter(|hole| hole.since < to && from < hole.until);
+        holes.min_by_key(|hole| hole.since)
+    }
+
+    /// The missing range of versions, if the tree at `version` may have had files of which the history knows nothing.
+    pub fn doubt(&self, version: u64) -> Option<(u64, u64)> {
+        let hole = self.hole_at(version);
+        let hole = hole.or(self.blind_between(version, u64::MAX));
+        let before_start = (version < self.start).then_some((0, self.start));
+        before_start.or(hole.map(|hole| (hole.since, hole.until)))
+    }
+
+    /// Whether a file may have had versions within a hole.
+    fn hides_versions(&self, hole: &Hole, line: &Line) -> bool {
+        if !hole.is_blind {
+            // The files that differ between its ends are known. Others were not changed.
+            let is_inside =
+                |version| version > hole.since.saturating_add(1) && version <= hole.until;
+            let mut files = line.facts.iter().filter(|entry| !entry.is_directory());
+            return files.any(|entry| is_inside(entry.record.version));
+        }
+        let outlasts =
+            |entry: &Entry| entry.record.version <= hole.since && hole.until <= entry.until;
+        let was_absent = self.state(line, hole.until) == State::Absent
+            && matches!(self.state(line, hole.since), State::Absent | State::Unknown);
+        !was_absent && !line.versions().any(outlasts)
+    }
+
+    /// The last stretch of versions in which changes of a file may be missing.
+    pub fn lacks_versions(&self, line: &Line) -> Option<(u64, u64)> {
+        let holes = self.holes.iter();
+        let hiding = holes.filter(|hole| self.hides_versions(hole, line));
+        hiding.map(|hole| (hole.since, hole.until)).max()
+    }
+
+    /// Like `lacks_versions`, for the files of a directory, in a list that begins with version `first`. A hole before
+    /// the first recorded change only means that the history begins later.
+    pub fn lacks_changes(&self, files: &[&Line], first: u64) -> Option<(u64, u64)> {
+        let holes = self.holes.iter();
+        let within = holes.filter(|hole| hole.since >= self.first_change && hole.until >= first);
+        let hiding = within.filter(|hole| {
+            hole.is_blind || files.iter().any(|line| self.hides_versions(hole, line))
+        });
+        hiding.map(|hole| (hole.since, hole.until)).max()
+    }
+
+    pub fn version_at(&self, time: u32) -> Result<u64, Unplaced> {
+        self.moments.at(time, &self.holes)
+    }
+
+    /// Like [`Timeline::version_at`], by the times of these changes only.
+    pub fn version_by(&self, time: u32, changes: &[u64]) -> Result<u64, Unplaced> {
+        let moments = self.moments.of(changes.iter().copied());
+        moments.at(time, &self.holes)
+    }
+
+    /// Whether no change after this version is known.
+    pub fn is_last(&self, version: u64) -> bool {
+        self.moments.last() == Some(version)
+    }
+
+    pub fn state<'a>(&self, line: &'a Line, version: u64) -> State<'a> {
+        let state_of = |entry: Option<&'a Entry>| match entry {
+            Some(entry) if !entry.is_removal() => State::Present(&entry.record),
+            _ => State::Absent,
+        };
+        let spans = |it: &&Entry| (it.record.version..=it.until).contains(&version);
+        if let Some(entry) = line.versions().chain(&line.today).find(spans) {
+            return state_of(Some(entry));
+        }
+        if version < self.start || self.hole_at(version).is_some() {
+            return State::Unknown;
+        }
+        let is_seen = |from, to| self.blind_between(from, to).is_none() && !line.omits(from, to);
+        let last = line.versions().rfind(|it| it.record.version <= version);
+        let next = line.versions().find(|it| it.record.version > version);
+        let upcoming = line.facts.iter().find(|it| it.record.version > version);
+        let is_created_later = upcoming.is_some_and(|next| {
+            next.is_erased_creation()
+                && self.blind_between(version, next.record.version).is_none()
+                && !line.omits(version, version)
+        });
+        match (last, next) {
+            _ if is_created_later => State::Absent,
+            (_, None) if is_seen(version, u64::MAX) => state_of(line.today.as_ref()),
+            (Some(last), _) if is_seen(last.until, version) => state_of(Some(last)),
+            (_, Some(next)) if is_seen(version, next.record.version) => match next.kind {
+                Kind::Creation => State::Absent,
+                // A directory is recorded only when it is created or removed.
+                _ if next.is_directory() => State::Present(&next.record),
+                _ if line.omits(0, version) => State::Lost,
+                _ => State::Unknown,
+            },
+            _ if line.omits(0, version) => State::Lost,
+            _ => State::Unknown,
+        }
+    }
+}
