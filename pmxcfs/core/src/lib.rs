@@ -28,6 +28,7 @@ pub mod dfsm;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod group;
+pub mod layout;
 pub mod memdb;
 #[doc(hidden)]
 pub mod merge;

@@ -25,6 +25,7 @@ use super::{
     lineage::ledger::{Bookkeeping, bookkeeping},
 };
 use crate::{
+    layout::{Role, role},
     memdb::{Change, Inode, TreeEntry, lock_name, split},
     merge::paths::is_temporary,
     numbers::TreeVersion,
@@ -135,14 +136,41 @@ fn is_renewed(entries: &Entries, entry: &TreeEntry) -> bool {
 
 /// Whether a path is that of a status file of HA, or of its temporary file.
 fn is_ha_status(path: &[u8]) -> bool {
-    let (dir, name) = split(path);
-    let status: &[u8] = match dir {
-        b"ha" => b"manager_status",
-        _ if split(dir).0 == b"nodes" => b"lrm_status",
-        _ => return false,
-    };
-    let rest = name.strip_prefix(status);
-    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(b".tmp.") && is_temporary(rest))
+    match role(replaced_file(path)) {
+        Role::HaStatus | Role::LrmStatus => true,
+        Role::Data
+        | Role::Setting
+        | Role::Members
+        | Role::AccessRules
+        | Role::LastAccessRules
+        | Role::FormerStorages
+        | Role::LockDirectory
+        | Role::Lock
+        | Role::HaCommands
+        | Role::Receipts
+        | Role::Progress
+        | Role::NodeRecord
+        | Role::NodeRootKeys
+        | Role::NodeKey
+        | Role::ClusterKey(_)
+        | Role::ClusterRecord
+        | Role::RetiredKeys
+        | Role::TokenDirectory
+        | Role::Token
+        | Role::RootKeys
+        | Role::RootKeyRecord => false,
+    }
+}
+
+/// The file that a temporary file is to replace. Any other path is returned as it is.
+fn replaced_file(path: &[u8]) -> &[u8] {
+    const MARK: &[u8] = b".tmp.";
+    if !is_temporary(path) {
+        return path;
+    }
+    let name = split(path).1;
+    let mark = name.windows(MARK.len()).position(|it| it == MARK);
+    mark.map_or(path, |at| &path[..path.len() - name.len() + at])
 }
 
 #[cfg(test)]

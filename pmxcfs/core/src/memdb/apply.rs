@@ -17,9 +17,7 @@ use super::{
     path::split,
     tree::{Root, Tree},
 };
-
-/// Path of the cluster configuration.
-const CONF_PATH: &[u8] = b"corosync.conf";
+use crate::layout::{CONF, LOCKS};
 
 impl Tree {
     /// Applies one operation.
@@ -68,7 +66,7 @@ impl Tree {
         let entry = self.insert_new(parent, name, Content::File(Bytes::new()), stamp);
         self.file_changed(path, guest.as_ref());
         let mut outcome = self.changed(0, Some(entry), None);
-        outcome.touched_conf = path == CONF_PATH;
+        outcome.touched_conf = path == CONF.as_bytes();
         Ok(outcome)
     }
 
@@ -102,7 +100,7 @@ impl Tree {
         ));
         self.file_changed(path, guest.as_ref());
         let mut outcome = self.changed(len, Some(entry), None);
-        outcome.touched_conf = path == CONF_PATH;
+        outcome.touched_conf = path == CONF.as_bytes();
         Ok(outcome)
     }
 
@@ -127,7 +125,7 @@ impl Tree {
         let (parent, name) = self.parent_for(path)?;
         let old = Arc::clone(self.child(parent, name).ok_or(OpError::NotFound)?);
         let (dir, _) = split(path);
-        let is_lock = dir == b"priv/lock" && old.is_dir();
+        let is_lock = dir == LOCKS.as_bytes() && old.is_dir();
         if is_lock && (mtime < old.mtime || old.writer != stamp.writer) {
             return Err(OpError::Access);
         }
@@ -200,7 +198,7 @@ impl Tree {
             }
         }
         let mut outcome = self.changed(0, Some(entry), plan.replaced);
-        outcome.touched_conf = to == CONF_PATH;
+        outcome.touched_conf = to == CONF.as_bytes();
         outcome
     }
 

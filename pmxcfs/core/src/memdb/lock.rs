@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{entry::Digest, op::LockEffect, tree::Tree};
+use crate::layout::LOCKS;
 
 /// A lock that was not refreshed for more than this many whole seconds may be released.
 pub const LOCK_LIFETIME_SECS: u64 = 120;
@@ -13,7 +14,7 @@ pub const LOCK_LIFETIME_SECS: u64 = 120;
 #[must_use]
 pub fn lock_name(path: &[u8]) -> Option<&[u8]> {
     let (dir, name) = super::path::split(path);
-    (dir == b"priv/lock" && !name.is_empty()).then_some(name)
+    (dir == LOCKS.as_bytes() && !name.is_empty()).then_some(name)
 }
 
 /// Whether the path is anywhere below `priv/lock/`.
@@ -24,8 +25,8 @@ pub fn is_lock_path(path: &[u8]) -> bool {
         .position(|&byte| byte != b'/')
         .unwrap_or(path.len());
     path[start..]
-        .strip_prefix(b"priv/lock/")
-        .is_some_and(|rest| !rest.is_empty())
+        .strip_prefix(LOCKS.as_bytes())
+        .is_some_and(|rest| matches!(rest, [b'/', _, ..]))
 }
 
 #[derive(Clone, Debug)]
@@ -45,13 +46,13 @@ impl LockTable {
     /// Timers of `self` continue for unchanged locks.
     #[must_use]
     pub fn rebuilt(&self, tree: &Tree, now: u64) -> Self {
-        let Some(dir) = tree.find(b"priv/lock") else {
+        let Some(dir) = tree.find(LOCKS.as_bytes()) else {
             return Self::default();
         };
         let locks = tree.children(dir.inode).into_iter().flatten();
         let timers = locks.filter_map(|(name, inode)| {
             let entry = tree.get(*inode).filter(|entry| entry.is_dir())?;
-            let path = Bytes::from([b"priv/lock/", &name[..]].concat());
+            let path = Bytes::from(super::path::join(LOCKS.as_bytes(), name));
             let checksum = entry.lock_checksum();
             let known = self.0.get(&path).filter(|timer| timer.checksum == checksum);
             let timer = known.cloned().unwrap_or(Timer {

@@ -13,23 +13,26 @@ use super::{
     paths::{is_temporary, listed},
     receipts::key_of,
 };
-use crate::memdb::{Digest, Tree, TreeEntry};
+use crate::{
+    layout::LOCKS,
+    memdb::{Digest, Tree, TreeEntry, join},
+};
 
 /// The locks of a tree, with their paths.
 pub(super) fn locks(tree: &Tree) -> impl Iterator<Item = (Bytes, &TreeEntry)> {
     let names = tree
-        .find(b"priv/lock")
+        .find(LOCKS.as_bytes())
         .and_then(|dir| tree.children(dir.inode));
     names.into_iter().flatten().filter_map(|(name, inode)| {
         let entry = tree.get(*inode).filter(|entry| entry.is_dir())?;
-        Some(([b"priv/lock/", &name[..]].concat().into(), &**entry))
+        Some((join(LOCKS.as_bytes(), name).into(), &**entry))
     })
 }
 
 /// How many entries the directory of locks has.
 pub(crate) fn lock_count(tree: &Tree) -> usize {
     let names = tree
-        .find(b"priv/lock")
+        .find(LOCKS.as_bytes())
         .and_then(|dir| tree.children(dir.inode));
     names.map_or(0, |names| names.len())
 }

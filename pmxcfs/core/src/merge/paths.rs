@@ -1,37 +1,70 @@
 //! Paths that the merge treats specially.
+//!
+//! These answers are part of the protocol: all members of a cluster must give the same.
 
 use bytes::Bytes;
 
-use crate::memdb::{GuestPath, Tree, TreeEntry, components, is_lock_path, split};
+use crate::layout::{self, Role, role};
+use crate::memdb::{GuestPath, Tree, TreeEntry, components};
 use crate::numbers::TreeVersion;
 
 /// The cluster configuration.
-pub const CONF: &[u8] = b"corosync.conf";
+pub const CONF: &[u8] = layout::CONF.as_bytes();
 
 /// The receipts of merges.
-pub(crate) const RECEIPTS: &[u8] = b"priv/.merged";
+pub(crate) const RECEIPTS: &[u8] = layout::RECEIPTS.as_bytes();
 
 /// The files and the lock of the HA manager.
-pub(super) const HA_STATUS: &[u8] = b"ha/manager_status";
-pub(super) const HA_COMMANDS: &[u8] = b"ha/crm_commands";
-pub(super) const HA_LOCK: &[u8] = b"priv/lock/ha_manager_lock";
+pub(super) const HA_STATUS: &[u8] = layout::HA_STATUS.as_bytes();
+pub(super) const HA_COMMANDS: &[u8] = layout::HA_COMMANDS.as_bytes();
+pub(super) const HA_LOCK: &[u8] = layout::HA_LOCK.as_bytes();
+
+/// How the merge treats a path.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Lock,
+    Status,
+    /// A change that cannot be applied is listed as a conflict.
+    Lasting,
+}
+
+fn class(path: &[u8]) -> Class {
+    match role(path) {
+        Role::LockDirectory | Role::Lock => Class::Lock,
+        Role::HaStatus | Role::HaCommands | Role::LrmStatus | Role::Receipts => Class::Status,
+        Role::Data
+        | Role::Setting
+        | Role::Members
+        | Role::AccessRules
+        | Role::LastAccessRules
+        | Role::FormerStorages
+        | Role::Progress
+        | Role::NodeRecord
+        | Role::NodeRootKeys
+        | Role::NodeKey
+        | Role::ClusterKey(_)
+        | Role::ClusterRecord
+        | Role::RetiredKeys
+        | Role::TokenDirectory
+        | Role::Token
+        | Role::RootKeys
+        | Role::RootKeyRecord => Class::Lasting,
+    }
+}
 
 /// Whether a path is a lock, or the directory of locks.
 pub fn is_lock(path: &[u8]) -> bool {
-    path == b"priv/lock" || is_lock_path(path)
+    class(path) == Class::Lock
 }
 
 /// Whether services keep their state in a file, or it is the temporary file of a write.
 pub fn is_status(path: &[u8]) -> bool {
-    let (dir, name) = split(path);
-    is_temporary(path)
-        || matches!(path, HA_STATUS | HA_COMMANDS | RECEIPTS)
-        || (name == b"lrm_status" && split(dir).0 == b"nodes")
+    is_temporary(path) || class(path) == Class::Status
 }
 
 /// Whether a change of a path is dropped, rather than listed, if it cannot be applied. Programs renew these soon.
 pub(crate) fn is_volatile(path: &[u8]) -> bool {
-    is_status(path) || is_lock(path)
+    is_temporary(path) || class(path) != Class::Lasting
 }
 
 /// Whether a file is named as those that Proxmox VE writes and then renames.
