@@ -4,9 +4,8 @@
 //! removed first, so a conflict is open exactly while that file is not empty. The ID is a digest of
 //! the path and the version that was not applied: writing a conflict twice gives the same files.
 
-use std::fmt::Write as _;
-
 use bytes::Bytes;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use sha2::{Digest as _, Sha256};
 
 use crate::memdb::{TreeEntry, split};
@@ -202,24 +201,34 @@ pub fn is_part(path: &[u8]) -> bool {
 
 /// Printable ASCII stays, except `%`; other bytes become `%XX`.
 pub(super) fn escape(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for &byte in bytes {
-        if matches!(byte, b' '..=b'~') && byte != b'%' {
-            text.push(byte.into());
-        } else {
-            write!(text, "%{byte:02X}").unwrap_or_default();
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    percent_encode(bytes, ESCAPED).to_string()
 }
 
+/// Reverses [`escape`]. A `%` without two digits shows that the text is damaged, and gives `None`.
 pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
+    let bytes = Vec::from_iter(percent_decode_str(text));
+    // The library leaves such a `%` as it is. Each of the others has made the text two bytes shorter.
+    (bytes.len() + 2 * text.matches('%').count() == text.len()).then_some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escapes_are_those_that_releases_have_stored() {
+        let (bytes, text) = (
+            b"\0\t\x1f ~a/:%41\x7f\xc3\xff",
+            "%00%09%1F ~a/:%2541%7F%C3%FF",
+        );
+        assert_eq!(escape(bytes), text);
+        assert_eq!(unescape(text).unwrap(), bytes);
+        for byte in (b' '..=b'~').filter(|byte| *byte != b'%') {
+            assert_eq!(escape(&[byte]).as_bytes(), [byte]);
+        }
+        for damaged in ["%", "a%4", "%zz", "%%41", "%4ä"] {
+            assert_eq!(unescape(damaged), None, "{damaged}");
+        }
     }
-    Some(bytes)
 }
