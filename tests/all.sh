@@ -4,6 +4,8 @@
 #   tests/all.sh --long [PART]...           all the rest, with new random seeds; requires root. Its parts are
 #                                           timed, soak, simulations, ignored, stack, corosync, lite and fuzz
 #   tests/all.sh --quick                    nearly all unit tests, which need neither root nor a cluster
+#   tests/all.sh --changed [COMMIT]         the unit tests and one suite of each crate that you have edited since
+#                                           that commit, or else since the last one
 #   tests/all.sh --unit PACKAGE [FILTER]    the unit tests of one package
 #   tests/all.sh --test SUITE [FILTER]      one suite; installs and builds only what that needs
 #   tests/all.sh ARGUMENTS                  one run of 'cargo test' with these arguments
@@ -13,6 +15,7 @@ cd "$(dirname "$0")/.."
 . tests/scripts/hosts.sh
 . tests/scripts/releases.sh
 . tests/scripts/long.sh
+. tests/scripts/changed.sh
 export RUSTC_WRAPPER="${RUSTC_WRAPPER-$PWD/tests/scripts/unoptimized.sh}"
 
 # prepare PURPOSE. Where all clusters can run, or PMXCFS_TEST_ALL is set, a test fails instead of being skipped.
@@ -72,6 +75,10 @@ case "$*" in
     --help | -h) exec sed -n '2,/^set/s/^# //p' tests/all.sh ;;
     --long | "--long "*) prepare_long "$@" ;;
     --quick) install_missing quick ;;
+    --changed | "--changed "*)
+        shift
+        prepare_changed "$@"
+        ;;
     "--unit "*)
         case $2 in
             pvecm | fuzz | tests) install_missing units ;;
@@ -96,16 +103,17 @@ begun=$(date +%s)
 programs=""
 export PMXCFS_LAB_SHARED=1
 
-# build TARGETS: builds tests with the programs of their packages, and lists them for the runner. It selects the
-# whole workspace: another selection has other features, for which Cargo compiles everything again.
+# build PACKAGES TARGETS: builds tests with the programs of their packages, and lists them for the runner. Select
+# the whole workspace, or add the package 'features': otherwise Cargo compiles everything again with other features.
 build() {
-    programs=$(cargo test --no-run --locked --workspace --message-format json-render-diagnostics "$@")
+    programs="$programs
+$(cargo test --no-run --locked --message-format json-render-diagnostics "$@")"
 }
 
 # Everything is built first: next to the compiler, the tests of real daemons would run into their time limits.
 # It is one build, so that no core is idle while the last crates of a part are compiled.
 build_all() {
-    build --lib --bin pages --test '*'
+    build --workspace --lib --bin pages --test '*'
     build_releases
 }
 
@@ -124,7 +132,7 @@ slow_units="history_that_does_not_answer change::tests::qdevice:: srp::tests:: u
 
 case ${1:-} in
     --quick)
-        build --lib --bin pages
+        build --workspace --lib --bin pages
         run_plan <<END
 cores units $slow_units
 # The two longest simulations would take a quarter of the time.
@@ -133,6 +141,7 @@ END
         ;;
     --long) run_long ;;
 esac
+[ -z "${edited:-}" ] || run_changed
 
 # These two suites have fixed seeds and read no file, so the same program gives the same result.
 once="--once sim --once explorer"
