@@ -110,7 +110,7 @@ pub(super) fn database_seeds() -> Vec<Vec<u8>> {
 /// Rows of the ledger; the operation of a step is their kind.
 pub(super) fn ledger(input: &[u8]) -> u64 {
     let row = |(number, step): (u64, Step)| LedgerRow {
-        kind: step.op % 5,
+        kind: step.op % 8,
         number,
         value: step.bytes.into(),
     };
