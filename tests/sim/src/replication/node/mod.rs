@@ -118,7 +118,8 @@ pub struct Daemon {
     connected: bool,
     pub(super) connect_ms: u64,
     quorate: bool,
-    /// Whether it has lacked quorum at some point of this run, and so when an answer was decided.
+    /// Whether it has lacked quorum at some point of this run, and so when an answer was decided. A minority that waits
+    /// for the other nodes has none either.
     was_cut_off: bool,
     /// Whether it has acknowledged a change since it started.
     has_joined: bool,

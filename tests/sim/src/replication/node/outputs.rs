@@ -51,6 +51,7 @@ impl Daemon {
         let mut outputs = std::mem::take(&mut self.settled);
         outputs.extend(std::iter::from_fn(|| committer.poll()));
         self.is_refused = summary.refused.is_some();
+        self.was_cut_off |= !summary.waits_for.is_empty();
         let was_offline = std::mem::replace(&mut self.is_offline, summary.is_offline);
         if self.is_offline && !was_offline {
             env.check.begins_offline(committer.tree());
