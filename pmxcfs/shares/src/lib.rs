@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `share` | `pmxcfs share` and `unshare` |
 //! | `view`, `shares` | the state of all services on all nodes; `pmxcfs shares` |
-//! | `watcher`, `turn` | `pmxcfs rollout`, the program of `pmxcfs-watch@`: its loop, and the steps of a turn |
+//! | `agent`, `turn` | `pmxcfs rollout`, the program of `pmxcfs-watch@`: its loop, and the steps of a turn |
 //! | `plan` | when this node takes its turn |
-//! | `record`, `members`, `held` | what the nodes tell each other, who they are, and the locks |
+//! | `record`, `members`, `turn_locks` | what the nodes tell each other, who they are, and the locks |
 //! | `options` | what the commands are asked to do |
 //! | `settings` | how this host shares a service |
-//! | `copy`, `guard`, `access`, `files` | the local copy, its group and mode, and the digest |
+//! | `copy`, `restricted_copy`, `access`, `files` | the local copy, its group and mode, and the digest |
 //! | `place`, `directory`, `walk` | where a copy may be, and calls that stay inside it |
 //! | `service`, `hook`, `unit`, `systemctl` | checking, reloading and probing |
 
@@ -22,27 +22,27 @@
 )]
 
 mod access;
+mod agent;
 mod copy;
 mod directory;
 mod files;
-mod guard;
-mod held;
 mod hook;
 mod members;
 pub mod options;
 mod place;
 mod plan;
 mod record;
+mod restricted_copy;
 mod service;
 mod settings;
 mod share;
 mod shares;
 mod systemctl;
 mod turn;
+mod turn_locks;
 mod unit;
 mod view;
 mod walk;
-mod watcher;
 
 use std::io;
 
@@ -52,9 +52,9 @@ pub use self::view::{
     ServiceProblem, StoppedRollout, service_problems, shared_services, stopped_rollouts,
 };
 pub use self::{
+    agent::run,
     share::{share, unshare},
     shares::shares,
-    watcher::run,
 };
 
 fn say(what: &str) {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     copy::{LocalCopy, STATE, remove},
-    held::watch_of,
+    turn_locks::watch_of,
 };
 
 pub(super) const SETTINGS: &str = "/etc/pmxcfs-shares";

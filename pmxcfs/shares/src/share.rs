@@ -18,7 +18,6 @@ use pmxcfs_core::{memdb::VIRTUAL_NAMES, merge::record::Version};
 use super::{
     copy::{LocalCopy, STATE, remove},
     files::Listing,
-    held::watch_of,
     place,
     record::Records,
     say,
@@ -26,8 +25,9 @@ use super::{
     settings::{SETTINGS, Settings},
     shares::{POLL, take_lock},
     systemctl::{PROMPT, systemctl},
+    turn_locks::watch_of,
     unit::{self, Unit},
-    view::{Facts, State, stop_sentence},
+    view::{Snapshot, State, stop_sentence},
 };
 use crate::options::{STAY_UP, ShareOptions};
 
@@ -55,10 +55,10 @@ pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
         );
     }
 
-    let held = take_lock(mountpoint, name)?;
+    let locks = take_lock(mountpoint, name)?;
     check_rollout(&mount, name)?;
     let started = start(&mount, name, &settings, &before);
-    drop(held);
+    drop(locks);
     let state = match started.and_then(|()| await_first_turn(mountpoint, name)) {
         Ok(state) => state,
         Err(error) => {
@@ -224,7 +224,7 @@ fn check_directory(name: &str, before: &Before, shared: &Path) -> Result<()> {
 /// Fails if the present files have failed on a node, or may have.
 fn check_rollout(mount: &Mount<'_>, name: &str) -> Result<()> {
     let retry = ShellCommand::new("pmxcfs shares retry").arg(name);
-    for node in Facts::read(mount, name)?.view(mount)?.nodes {
+    for node in Snapshot::read(mount, name)?.view(mount)?.nodes {
         let why = match node.state {
             State::Failed => &node.detail,
             // This command has the lock, so no turn is under way.
@@ -274,7 +274,7 @@ fn await_first_turn(mountpoint: &Path, name: &str) -> Result<State> {
             "the watch has exited; {log} says why"
         );
         let view =
-            Mount::open(mountpoint).and_then(|mount| Facts::read(&mount, name)?.view(&mount));
+            Mount::open(mountpoint).and_then(|mount| Snapshot::read(&mount, name)?.view(&mount));
         // The watch outlasts a restart of the daemon, and so does this.
         for node in view.map(|view| view.nodes).unwrap_or_default() {
             match node.state {
@@ -365,7 +365,7 @@ fn stop_watch(mountpoint: &Path, name: &str, settings: &Settings) -> Result<()> 
         return Ok(());
     };
     let (records, node) = (Records::new(name), node_name()?);
-    let _held = take_lock(mountpoint, name)?;
+    let _locks = take_lock(mountpoint, name)?;
     records.clear_if(&mount, |record, _| record.node == node)?;
     mount.put(&records.report(&node), &Version::Absent)
 }

@@ -7,11 +7,11 @@ use corosync_os::text;
 use pmxcfs_client::{clock, messages::waiting, mount::Mount};
 
 use super::{
-    held::{Held, watch_of},
     record::{Record, Records},
     say,
     settings::Settings,
-    view::{Facts, NodeView, ServiceView, State, all_views},
+    turn_locks::{TurnLocks, watch_of},
+    view::{NodeView, ServiceView, Snapshot, State, all_views},
 };
 use crate::options::SharesAction;
 
@@ -88,8 +88,8 @@ fn row(service: &str, node: &NodeView) -> [String; 5] {
     [service, &node.node, node.state.into(), files, note].map(String::from)
 }
 
-fn shared_view(mount: &Mount<'_>, facts: &Facts, name: &str) -> Result<ServiceView> {
-    let view = facts.view(mount)?;
+fn shared_view(mount: &Mount<'_>, snapshot: &Snapshot, name: &str) -> Result<ServiceView> {
+    let view = snapshot.view(mount)?;
     ensure!(
         view.is_shared(),
         "no node shares '{name}'; 'pmxcfs shares' lists the services"
@@ -100,7 +100,7 @@ fn shared_view(mount: &Mount<'_>, facts: &Facts, name: &str) -> Result<ServiceVi
 fn wait(mountpoint: &Path, name: &str, timeout: Duration) -> Result<(u8, ServiceView)> {
     let look = || {
         let mount = Mount::open(mountpoint)?;
-        let view = shared_view(&mount, &Facts::read(&mount, name)?, name)?;
+        let view = shared_view(&mount, &Snapshot::read(&mount, name)?, name)?;
         // Without quorum, this node may know neither the present files nor the other nodes.
         let code = outcome(&view.nodes).filter(|_| mount.check_writable().is_ok());
         anyhow::Ok((code, view))
@@ -149,17 +149,17 @@ fn outcome(nodes: &[NodeView]) -> Option<u8> {
 fn retry(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()> {
     let mount = Mount::open(mountpoint)?;
     mount.check_writable()?;
-    shared_view(&mount, &Facts::read(&mount, name)?, name)?;
-    let _held = take_lock(mountpoint, name)?;
-    let facts = Facts::read(&mount, name)?;
-    let mut nodes = facts.view(&mount)?.nodes.into_iter();
+    shared_view(&mount, &Snapshot::read(&mount, name)?, name)?;
+    let _locks = take_lock(mountpoint, name)?;
+    let snapshot = Snapshot::read(&mount, name)?;
+    let mut nodes = snapshot.view(&mount)?.nodes.into_iter();
     let down = nodes
         .find(|node| node.state == State::Down)
         .map(|down| Record {
             node: down.node,
             ..Record::default()
         });
-    let Some(record) = facts.turns.begun.or(facts.turns.failed).or(down) else {
+    let Some(record) = snapshot.turns.begun.or(snapshot.turns.failed).or(down) else {
         return Ok(writeln!(
             out,
             "the rollout of {name} has not stopped, so there is nothing to retry"
@@ -175,9 +175,9 @@ fn retry(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()> {
 }
 
 /// Waits until no node is in a turn of this service.
-pub(super) fn take_lock(mountpoint: &Path, name: &str) -> Result<Held> {
+pub(super) fn take_lock(mountpoint: &Path, name: &str) -> Result<TurnLocks> {
     let _waiting = waiting(&format!("the lock '{}'", watch_of(name)));
-    Held::take(mountpoint, &[name].into())
+    TurnLocks::take(mountpoint, &[name].into())
 }
 
 /// At boot, before any service starts, undoes the turns that a crash has interrupted.

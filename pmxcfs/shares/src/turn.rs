@@ -13,15 +13,15 @@ use pmxcfs_client::{clock, mount::Mount};
 use pmxcfs_core::merge::record::Version;
 
 use super::{
-    held::Held,
+    agent::{Agent, Seen},
     members::Presence,
     plan::{End, Unfinished},
     record::{self, Record, Records, Report, Reported},
     say,
     service::Evidence,
+    turn_locks::TurnLocks,
     unit::Unit,
     view,
-    watcher::{Seen, Watcher},
 };
 
 /// How long the cluster has to take the record of a success. It covers a failover or a restart of the daemon, and
@@ -30,8 +30,8 @@ const RECORD_WITHIN: Duration = Duration::from_secs(20);
 /// The pause between two attempts to write a record.
 const RETRY: Duration = Duration::from_secs(1);
 
-impl Watcher<'_> {
-    pub(super) fn turn(&mut self, seen: &Seen, held: &mut Held) -> Result<()> {
+impl Agent<'_> {
+    pub(super) fn turn(&mut self, seen: &Seen, locks: &mut TurnLocks) -> Result<()> {
         self.records.forget_removed(&self.mount()?, &seen.members)?;
         let is_own = |record: &&Record| record.node == self.node;
         let failed = seen.turns.failed.as_ref();
@@ -63,10 +63,10 @@ impl Watcher<'_> {
             Unfinished::Twice => {
                 let why =
                     "two turns were left unfinished; the files may cut the node off or crash it";
-                return self.fail(record, &anyhow!(why), held);
+                return self.fail(record, &anyhow!(why), locks);
             }
         }
-        let tried = self.try_files(record, held);
+        let tried = self.try_files(record, locks);
         if let Some(copy) = &self.copy {
             copy.lock().discard_staged()?;
         }
@@ -90,14 +90,14 @@ impl Watcher<'_> {
         Ok(shared.digest(&self.options.name) == files && copy.lock().has(&shared)?)
     }
 
-    fn try_files(&mut self, record: Record, held: &mut Held) -> Result<()> {
+    fn try_files(&mut self, record: Record, locks: &mut TurnLocks) -> Result<()> {
         let root = File::open(&self.options.mountpoint)?;
         let is_mounted = || fstatfs(&root).context("pve-cluster has stopped during the turn");
         let version = self.records.begin(&self.mount()?, &record)?;
         self.report.has_check = self.service.has_check()?;
         let checked = self.stage_and_check(&record.files);
         let units = self.service.units()?;
-        held.check()?;
+        locks.check()?;
         self.mount()?.check_writable()?;
         let has_changed = match checked {
             // What was staged and checked cannot change.
@@ -109,7 +109,7 @@ impl Watcher<'_> {
         }
         is_mounted()?;
         if let Err(error) = checked {
-            return self.fail(record, &error, held);
+            return self.fail(record, &error, locks);
         }
         if self.service.is_stopped(&units) && !self.is_new_copy() {
             // The admin has stopped it during the check.
@@ -129,10 +129,10 @@ impl Watcher<'_> {
                     Ok(()) => error,
                     Err(worse) => anyhow!("{error:#}; {worse:#}"),
                 };
-                return self.fail(record, &error, held);
+                return self.fail(record, &error, locks);
             }
         };
-        self.confirm(&record, &read, held)?;
+        self.confirm(&record, &read, locks)?;
         if let Some(copy) = &self.copy {
             copy.lock().accept(version)?;
         }
@@ -186,7 +186,7 @@ impl Watcher<'_> {
 
     /// Records a success in the cluster, which also shows that the files have not cut this node off. If that takes
     /// too long, the node goes back, and the turn is unfinished. `read` is the digest of what the service has read.
-    fn confirm(&mut self, begun: &Record, read: &str, held: &mut Held) -> Result<()> {
+    fn confirm(&mut self, begun: &Record, read: &str, locks: &mut TurnLocks) -> Result<()> {
         let report = Report {
             state: Reported::Up,
             files: (read == begun.files).then(|| begun.files.clone()),
@@ -205,9 +205,9 @@ impl Watcher<'_> {
         // The scope waits for a write that hangs, so that it cannot arrive after the record below.
         let went_back = thread::scope(|scope| {
             let (written, wait) = mpsc::channel();
-            let held = &mut *held;
+            let locks = &mut *locks;
             scope.spawn(move || {
-                while clock::monotonic() < deadline && held.check().is_ok() {
+                while clock::monotonic() < deadline && locks.check().is_ok() {
                     if write().is_ok() {
                         return written.send(()).ok();
                     }
@@ -222,7 +222,7 @@ impl Watcher<'_> {
         let Some(went_back) = went_back else {
             return Ok(());
         };
-        self.retry_while_locked(held, |mount| {
+        self.retry_while_locked(locks, |mount| {
             record::write(mount, &self.records.begun, begun)?;
             record::write(mount, &self.records.report(&self.node), &self.report)
         })?;
@@ -248,12 +248,17 @@ impl Watcher<'_> {
         Ok(())
     }
 
-    fn fail(&mut self, mut record: Record, why: &anyhow::Error, held: &mut Held) -> Result<()> {
+    fn fail(
+        &mut self,
+        mut record: Record,
+        why: &anyhow::Error,
+        locks: &mut TurnLocks,
+    ) -> Result<()> {
         record.why = format!("{why:#}");
         record.left_down.clone_from(&self.service.left_down);
         let stop = view::stop_sentence(&self.options.name, &self.node);
         say(&format!("{stop}: {}", record.why));
-        self.retry_while_locked(held, |mount| self.records.fail(mount, &record))?;
+        self.retry_while_locked(locks, |mount| self.records.fail(mount, &record))?;
         self.plan.end(End::Failed, &record.files);
         Ok(())
     }
@@ -281,12 +286,12 @@ impl Watcher<'_> {
     /// Repeats a change until it works, for as long as the lock lasts.
     pub(super) fn retry_while_locked(
         &self,
-        held: &mut Held,
+        locks: &mut TurnLocks,
         change: impl Fn(&Mount<'_>) -> Result<()>,
     ) -> Result<()> {
         let mut is_said = false;
         loop {
-            held.check()?;
+            locks.check()?;
             let attempt = |mount: Mount<'_>| mount.check_writable().and_then(|()| change(&mount));
             match self.mount().and_then(attempt) {
                 Ok(()) => return Ok(()),

@@ -10,10 +10,10 @@ use serde_json::Value;
 
 use super::{
     files::Listing,
-    held::watch_of,
     members::{Members, Presence},
     plan::Turns,
     record::{self, Record, Records, Report, Reported},
+    turn_locks::watch_of,
 };
 
 /// How a node stands with the present files of a service.
@@ -73,7 +73,7 @@ pub(super) struct NodeView {
 }
 
 /// What the tree says about one service.
-pub(super) struct Facts {
+pub(super) struct Snapshot {
     service: String,
     pub(super) turns: Turns,
     is_locked: bool,
@@ -81,7 +81,7 @@ pub(super) struct Facts {
     nodes: Vec<(String, Presence, Option<Report>)>,
 }
 
-impl Facts {
+impl Snapshot {
     pub(super) fn read(mount: &Mount<'_>, service: &str) -> Result<Self> {
         let (records, members) = (Records::new(service), Members::read(mount)?);
         let lock = mount.at(format!("priv/lock/{}", watch_of(service)).as_bytes());
@@ -257,17 +257,19 @@ pub(super) fn stop_sentence(service: &str, node: &str) -> String {
     format!("the rollout of {service} has stopped on {node}")
 }
 
-pub(super) fn all_facts(mount: &Mount<'_>) -> Result<Vec<Facts>> {
+pub(super) fn all_snapshots(mount: &Mount<'_>) -> Result<Vec<Snapshot>> {
     let services = Records::services(mount)?;
     services
         .iter()
-        .map(|service| Facts::read(mount, service))
+        .map(|service| Snapshot::read(mount, service))
         .collect()
 }
 
 /// The services that at least one member shares.
 pub(super) fn all_views(mount: &Mount<'_>) -> Result<Vec<ServiceView>> {
-    let views = all_facts(mount)?.into_iter().map(|facts| facts.view(mount));
+    let views = all_snapshots(mount)?
+        .into_iter()
+        .map(|snapshot| snapshot.view(mount));
     let mut views = views.collect::<Result<Vec<_>>>()?;
     views.retain(ServiceView::is_shared);
     Ok(views)
@@ -307,10 +309,10 @@ pub struct StoppedRollout {
 /// If the caller is not root, or the tree is not mounted or cannot be read.
 pub fn stopped_rollouts(mountpoint: &Path) -> Result<Vec<StoppedRollout>> {
     let mount = Mount::open(mountpoint)?;
-    let all = all_facts(&mount)?;
+    let all = all_snapshots(&mount)?;
     Ok(all
         .iter()
-        .filter_map(|facts| facts.stopped(&mount))
+        .filter_map(|snapshot| snapshot.stopped(&mount))
         .collect())
 }
 
@@ -336,10 +338,10 @@ pub struct ServiceProblem {
 /// If the caller is not root, or the tree is not mounted or cannot be read.
 pub fn service_problems(mountpoint: &Path) -> Result<Vec<ServiceProblem>> {
     let mount = Mount::open(mountpoint)?;
-    let all = all_facts(&mount)?;
+    let all = all_snapshots(&mount)?;
     Ok(all
         .iter()
-        .flat_map(|facts| facts.problems(&mount))
+        .flat_map(|snapshot| snapshot.problems(&mount))
         .collect())
 }
 
@@ -352,13 +354,13 @@ mod tests {
     };
 
     /// Node n1 while the present files have the digest `new`.
-    fn facts(presence: Presence, report: Option<(Reported, &str)>) -> Facts {
+    fn snapshot(presence: Presence, report: Option<(Reported, &str)>) -> Snapshot {
         let report = report.map(|(state, files)| Report {
             state,
             files: Some(files.to_owned()),
             ..Report::default()
         });
-        Facts {
+        Snapshot {
             service: "web".to_owned(),
             turns: Turns::default(),
             is_locked: false,
@@ -374,8 +376,8 @@ mod tests {
         })
     }
 
-    fn state(facts: &Facts) -> State {
-        facts.view_of("new").nodes[0].state
+    fn state(snapshot: &Snapshot) -> State {
+        snapshot.view_of("new").nodes[0].state
     }
 
     #[test]
@@ -387,7 +389,7 @@ mod tests {
             (Away, Some((Down, "new")), State::Offline),
             (Away, None, State::NotShared),
         ] {
-            assert_eq!(state(&facts(presence, report)), expected);
+            assert_eq!(state(&snapshot(presence, report)), expected);
         }
     }
 
@@ -398,10 +400,10 @@ mod tests {
             (true, Away, State::Unfinished),
             (false, Connected, State::Unfinished),
         ] {
-            let mut facts = facts(presence, Some((Up, "new")));
-            facts.turns.begun = turn("new");
-            facts.is_locked = is_locked;
-            assert_eq!(state(&facts), expected);
+            let mut snapshot = snapshot(presence, Some((Up, "new")));
+            snapshot.turns.begun = turn("new");
+            snapshot.is_locked = is_locked;
+            assert_eq!(state(&snapshot), expected);
         }
     }
 
@@ -412,9 +414,9 @@ mod tests {
             ("old", Connected, State::Waiting),
             ("", Connected, State::Waiting),
         ] {
-            let mut facts = facts(presence, Some((Down, "new")));
-            facts.turns.failed = turn(failed_on);
-            assert_eq!(state(&facts), expected);
+            let mut snapshot = snapshot(presence, Some((Down, "new")));
+            snapshot.turns.failed = turn(failed_on);
+            assert_eq!(state(&snapshot), expected);
         }
     }
 }

@@ -21,12 +21,12 @@ const POLL: Duration = Duration::from_secs(2);
 
 /// A copy that a second thread keeps within the access rule.
 #[derive(Clone, Debug)]
-pub(super) struct Guarded {
+pub(super) struct RestrictedCopy {
     copy: Arc<Mutex<LocalCopy>>,
     is_loosened: Arc<AtomicBool>,
 }
 
-impl Guarded {
+impl RestrictedCopy {
     pub(super) fn new(copy: LocalCopy) -> Self {
         Self {
             copy: Arc::new(Mutex::new(copy)),
@@ -47,12 +47,12 @@ impl Guarded {
     pub(super) fn start(&self, shared: PathBuf, runtime_dir: &Path) -> Result<()> {
         let rules = [pmxcfs_core::access_rules::RULES.as_bytes().to_vec()];
         let (mut changes, _) = watch::connect(runtime_dir, &rules)?;
-        let (guarded, mut applied) = (self.clone(), None);
-        guarded.follow(&shared, &mut applied)?;
+        let (restricted, mut applied) = (self.clone(), None);
+        restricted.follow(&shared, &mut applied)?;
         let run = move || {
             loop {
                 watch::burst(&mut changes, Some(POLL));
-                if let Err(error) = guarded.follow(&shared, &mut applied) {
+                if let Err(error) = restricted.follow(&shared, &mut applied) {
                     say(&format!("{error:#}"));
                     clock::pause(POLL);
                 }

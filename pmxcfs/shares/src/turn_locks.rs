@@ -18,12 +18,12 @@ pub(super) fn watch_of(instance: &str) -> String {
 }
 
 #[derive(Debug)]
-pub(super) struct Held(Vec<Child>);
+pub(super) struct TurnLocks(Vec<Child>);
 
-impl Held {
+impl TurnLocks {
     /// Waits for the locks, and for quorum. All nodes take them in sorted order, so none waits in a circle.
     pub(super) fn take(mountpoint: &Path, instances: &BTreeSet<&str>) -> Result<Self> {
-        let mut held = Self(Vec::new());
+        let mut locks = Self(Vec::new());
         for instance in instances {
             let name = watch_of(instance);
             // This program, even if an upgrade has replaced its file.
@@ -32,11 +32,12 @@ impl Held {
             command.args(["lock", "--mountpoint"]).arg(mountpoint);
             command.args([&name, "--", "cat"]);
             let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-            held.0.push(child.context("cannot run 'pmxcfs lock'")?);
-            held.echo()
+            locks.0.push(child.context("cannot run 'pmxcfs lock'")?);
+            locks
+                .echo()
                 .with_context(|| format!("cannot take the lock '{name}'"))?;
         }
-        Ok(held)
+        Ok(locks)
     }
 
     /// Fails if `pmxcfs lock` has ended its command.
@@ -52,7 +53,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for TurnLocks {
     fn drop(&mut self) {
         for child in self.0.iter_mut().rev() {
             // This closes the input first. `pmxcfs lock` reports its own errors.

@@ -9,15 +9,15 @@ use pmxcfs_core::{memdb::components, merge::record::Version};
 
 use super::{
     files::Listing,
-    guard::Guarded,
-    held::{Held, watch_of},
     hook::public_message,
     members::{Members, Presence},
     plan::{Plan, Step, Turns},
     record::{self, Record, Records, Report, Reported},
+    restricted_copy::RestrictedCopy,
     say,
     service::{Condition, Service},
     settings::Settings,
+    turn_locks::{TurnLocks, watch_of},
     unit::Unit,
     view,
 };
@@ -28,39 +28,39 @@ const POLL: Duration = Duration::from_secs(3);
 
 /// Runs until the process is ended.
 pub fn run(options: &RolloutOptions) -> Result<()> {
-    let mut watcher = Watcher::new(options)?;
+    let mut agent = Agent::new(options)?;
     if options.after_exit {
-        return watcher.after_exit();
+        return agent.after_exit();
     }
-    while let Err(error) = watcher.check_place() {
+    while let Err(error) = agent.check_place() {
         // This tells the other nodes, and fails for the same reason.
-        watcher.observe().ok();
-        watcher.show_error(&error);
+        agent.observe().ok();
+        agent.show_error(&error);
         clock::pause(POLL);
     }
-    if let Some(copy) = &watcher.copy {
+    if let Some(copy) = &agent.copy {
         copy.lock().prepare()?;
     }
     // This needs no mount, which a firewall rule of the last turn may have cut off.
-    watcher.go_back()?;
-    watcher.mount()?;
-    let Records { failed, begun } = &watcher.records;
+    agent.go_back()?;
+    agent.mount()?;
+    let Records { failed, begun } = &agent.records;
     let paths = [
         options.name.as_bytes().to_vec(),
         failed.clone(),
         begun.clone(),
     ];
     let (mut watch, _) = watch::connect(&options.runtime_dir, &paths)?;
-    watcher.start()?;
+    agent.start()?;
     loop {
-        let wait = match watcher.step() {
+        let wait = match agent.step() {
             Ok(Step::Turn) => Duration::ZERO,
             Ok(Step::Pause(left)) => left,
             Ok(Step::Rest | Step::Halt | Step::Yield) => POLL,
             Err(error) => {
-                watcher.show_error(&error);
+                agent.show_error(&error);
                 clock::pause(POLL);
-                watcher.digest = None;
+                agent.digest = None;
                 Duration::ZERO
             }
         };
@@ -68,23 +68,23 @@ pub fn run(options: &RolloutOptions) -> Result<()> {
         let (events, _) = watch::burst(&mut watch, Some(wait));
         let is_shared = |path: &[u8]| components(path).next() == Some(options.name.as_bytes());
         if events.iter().any(|event| is_shared(&event.path)) {
-            watcher.digest = None;
+            agent.digest = None;
         }
-        if watch.connections() != connections && watcher.copy.is_none() {
+        if watch.connections() != connections && agent.copy.is_none() {
             // The service may have started while the mount was away.
-            watcher.plan.make_due();
+            agent.plan.make_due();
         }
     }
 }
 
-pub(super) struct Watcher<'a> {
+pub(super) struct Agent<'a> {
     pub(super) options: &'a RolloutOptions,
     pub(super) node: String,
     /// The directory in the mount.
     pub(super) shared: PathBuf,
     pub(super) records: Records,
     pub(super) service: Service,
-    pub(super) copy: Option<Guarded>,
+    pub(super) copy: Option<RestrictedCopy>,
     pub(super) plan: Plan,
     /// Just before this version of the tree, the files last worked on this node.
     pub(super) good_before: Option<u64>,
@@ -103,7 +103,7 @@ pub(super) struct Seen {
     pub(super) members: Members,
 }
 
-impl<'a> Watcher<'a> {
+impl<'a> Agent<'a> {
     pub(super) fn new(options: &'a RolloutOptions) -> Result<Self> {
         let (name, node) = (&options.name, node_name()?);
         let settings = Settings::load(name)?.unwrap_or_else(|| Settings::without_copy(name));
@@ -111,7 +111,7 @@ impl<'a> Watcher<'a> {
         Ok(Self {
             options,
             records: Records::new(name),
-            copy: settings.local_copy(name).map(Guarded::new),
+            copy: settings.local_copy(name).map(RestrictedCopy::new),
             report: Report {
                 copy: settings.directory.clone(),
                 ..Report::default()
@@ -134,13 +134,13 @@ impl<'a> Watcher<'a> {
     /// Finds out whether a turn is due at the start.
     fn start(&mut self) -> Result<()> {
         self.report.has_check = self.service.has_check()?;
-        let Some(guarded) = &self.copy else {
+        let Some(restricted) = &self.copy else {
             // A restart of such a watch is how an admin has always retried.
             self.plan.begin_anew();
             return Ok(());
         };
-        guarded.start(self.shared.clone(), &self.options.runtime_dir)?;
-        let (shared, copy) = (Listing::read(&self.shared)?, guarded.lock());
+        restricted.start(self.shared.clone(), &self.options.runtime_dir)?;
+        let (shared, copy) = (Listing::read(&self.shared)?, restricted.lock());
         self.good_before = copy.good_before();
         self.report.files = copy.proven()?.map(|good| good.digest(&self.options.name));
         let is_down = matches!(self.service.condition(), Ok(Condition::Down(_)));
@@ -190,13 +190,13 @@ impl<'a> Watcher<'a> {
             "this node is read-only, so the turn waits; see 'pvecm status'"
         );
         let instances = self.service.settings.instances(&self.options.name);
-        let mut held = Held::take(&self.options.mountpoint, &instances)?;
+        let mut locks = TurnLocks::take(&self.options.mountpoint, &instances)?;
         self.digest = None;
         let (step, seen) = self.decide()?;
         if step == Step::Turn {
-            let taken = self.turn(&seen, &mut held);
+            let taken = self.turn(&seen, &mut locks);
             // A lock that cannot be released would keep all nodes waiting until it expires.
-            self.retry_while_locked(&mut held, |_| Ok(()))?;
+            self.retry_while_locked(&mut locks, |_| Ok(()))?;
             taken?;
         }
         Ok(step)
@@ -221,7 +221,11 @@ impl<'a> Watcher<'a> {
             Ok(Condition::Down(unit)) => (Reported::Down, unit.clone()),
             Err(error) => (Reported::Blocked, format!("{error:#}")),
         };
-        if self.copy.as_ref().is_some_and(Guarded::take_loosened) {
+        if self
+            .copy
+            .as_ref()
+            .is_some_and(RestrictedCopy::take_loosened)
+        {
             self.plan.begin_anew();
         }
         if self.report.has_passed && condition.is_ok() && !self.service.is_stopped_now()? {
