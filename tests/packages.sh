@@ -92,8 +92,8 @@ prepare() {
     esac
     mkdir -p "$dir"
     case $parts in *shares*)
-        older_watch=$(build_release "$older_watch_commit")
-        cp "$older_watch" "$dir/older-watch" ;;
+        released_watch=$(build_release "$last_commit")
+        cp "$released_watch" "$dir/released-watch" ;;
     esac
     case $parts in *access* | *proxmox*) upgrades=1 ;; *) upgrades="" ;; esac
     if [ -n "$upgrades" ] && [ ! -e "$dir/$released" ]; then

@@ -26,7 +26,6 @@ const BADGES = {
   blocked: { level: 'warn', text: 'Blocked' },
   stopped: { level: 'unknown', text: 'Stopped' },
   unwatched: { level: 'warn', text: 'Not watched' },
-  older: { level: 'unknown', text: 'Older release' },
   offline: { level: 'warn', text: 'Offline' },
   'not-shared': { level: 'unknown', text: 'Not shared' },
 };

@@ -24,20 +24,19 @@ check "a first turn that fails changes nothing" n1 \
 refuse "there is nothing to wait for" n1 'pmxcfs shares wait nginx'
 refuse "or to unshare" n1 'pmxcfs unshare nginx'
 
-log "next to a watch of 0.1.5, and in its place"
-cp "$dir/older-watch" "$dir/n3/root/usr/local/bin/released"
+log "next to a watch of 0.1.6, and in its place"
+cp "$dir/released-watch" "$dir/n3/root/usr/local/bin/released"
 site 'return 200 one;'
 for each in n1 n2; do check "the guide's recipe" $each "set -e; $(recipe file-system.md nginx)"; done
 check "n3 does not share it" n1 "$(state nginx n3 not-shared)"
 on n3 'chmod +x /usr/local/bin/released && mkdir /run/systemd/system/pmxcfs-watch@nginx.service.d &&
-    printf "[Service]\nExecStopPost=\nExecStart=\nExecStart=/usr/local/bin/released rollout nginx\n" \
+    sed -n "/^.Service/p; s|^\(Exec[A-Za-z]*=\)\(-*\)/usr/bin/pmxcfs|\1\n\1\2/usr/local/bin/released|p" /usr/lib/systemd/system/pmxcfs-watch@.service \
         >/run/systemd/system/pmxcfs-watch@nginx.service.d/released.conf && systemctl daemon-reload'
 check "n3 runs the released watch" n3 "set -e; $(recipe reference/services.md 'Without a copy')"
-await 60 "the view names it" n1 "$(state nginx n3 older)"
+await 60 "the view has its report" n1 "$(state nginx n3 current)"
 site 'return 200 two;'
 everywhere "all follow a change" "$(serves two)"
 rested nginx
-# The released watch has no probe, so only the check can stop it.
 for failing in n3 n1; do
     on $failing 'echo nonsense >/etc/nginx/conf.d/broken.conf'
     for each in $all; do [ "$each" = $failing ] || on "$each" 'systemctl kill --signal STOP --kill-whom main pmxcfs-watch@nginx'; done

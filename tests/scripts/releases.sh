@@ -9,9 +9,6 @@ last_commit=155a4a37
 # Release 0.1.3, whose election, merge and history differ from today's. Only --long needs it.
 # shellcheck disable=SC2034
 older_commit=a644e675
-# Release 0.1.5, whose watch writes no reports. Only the tests of the packages need it.
-# shellcheck disable=SC2034
-older_watch_commit=a6c78533
 
 # Whether both daemons are supplied or can be built. A source archive or a shallow clone lacks their commits.
 has_releases() {

@@ -10,7 +10,7 @@ use pmxcfs_core::{memdb::components, merge::record::Version};
 use super::{
     files::Listing,
     hook::public_message,
-    members::{Members, Presence},
+    members::Members,
     plan::{Plan, Step, Turns},
     record::{self, Record, Records, Report, Reported},
     restricted_copy::RestrictedCopy,
@@ -253,9 +253,6 @@ impl<'a> Agent<'a> {
             begun: record::read(&mount, &self.records.begun)?,
         };
         let members = Members::read(&mount)?;
-        if let Some(begun) = &turns.begun {
-            self.note_older_watch(&mount, begun, &members)?;
-        }
         if self.report.state == Reported::Down
             && !self.report.has_passed
             && turns.failed.as_ref().is_some_and(Record::is_retry)
@@ -277,22 +274,6 @@ impl<'a> Agent<'a> {
                 members,
             },
         ))
-    }
-
-    /// A watch of this release writes its report before it takes a turn. So a turn without one is that of an older
-    /// watch, which nobody would know of otherwise.
-    fn note_older_watch(&self, mount: &Mount<'_>, turn: &Record, members: &Members) -> Result<()> {
-        let path = self.records.report(&turn.node);
-        let is_other =
-            turn.node != self.node && members.presence(&turn.node) == Presence::Connected;
-        if is_other && !mount.at(&path).exists() && mount.check_writable().is_ok() {
-            let report = Report {
-                state: Reported::Older,
-                ..Report::default()
-            };
-            record::write(mount, &path, &report)?;
-        }
-        Ok(())
     }
 
     fn note_of_edits(&self) -> String {

@@ -85,8 +85,9 @@ pub(super) enum Reported {
     Blocked,
     /// The watch has exited.
     Unwatched,
-    /// Another node has seen a turn of this one, whose release writes no reports.
-    Older,
+    /// Release 0.1.6 has stored this for a node whose watch wrote no reports. It says nothing about that node.
+    #[serde(rename = "older")]
+    Nothing,
     #[default]
     #[serde(other)]
     Up,

@@ -72,7 +72,7 @@ fn print(views: &[ServiceView], is_json: bool, out: &mut dyn Write) -> Result<()
 }
 
 fn row(service: &str, node: &NodeView) -> [String; 5] {
-    let is_known = !matches!(node.state, State::NotShared | State::Older);
+    let is_known = node.state != State::NotShared;
     let files = match (is_known, node.has_present_files) {
         (false, _) => "-",
         (true, true) => "present",

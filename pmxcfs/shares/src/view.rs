@@ -29,7 +29,6 @@ pub(super) enum State {
     Blocked,
     Stopped,
     Unwatched,
-    Older,
     Offline,
     NotShared,
 }
@@ -46,7 +45,6 @@ impl From<State> for &str {
             State::Blocked => "blocked",
             State::Stopped => "stopped",
             State::Unwatched => "unwatched",
-            State::Older => "older",
             State::Offline => "offline",
             State::NotShared => "not-shared",
         }
@@ -155,8 +153,8 @@ impl Snapshot {
             return (State::NotShared, String::new());
         };
         let (state, detail) = match report.state {
+            Reported::Nothing => (State::NotShared, String::new()),
             _ if !is_connected => (State::Offline, String::new()),
-            Reported::Older => (State::Older, OLDER.to_owned()),
             Reported::Unwatched => (
                 State::Unwatched,
                 format!("{} is not running", watch_of(&self.service)),
@@ -250,8 +248,6 @@ impl Snapshot {
         })
     }
 }
-
-const OLDER: &str = "its release reports nothing, and follows an unfinished turn after 120 s";
 
 pub(super) fn stop_sentence(service: &str, node: &str) -> String {
     format!("the rollout of {service} has stopped on {node}")
@@ -391,6 +387,13 @@ mod tests {
         ] {
             assert_eq!(state(&snapshot(presence, report)), expected);
         }
+    }
+
+    #[test]
+    fn stored_state_older_reads_as_not_shared() {
+        let mut snapshot = snapshot(Connected, None);
+        snapshot.nodes[0].2 = serde_json::from_str(r#"{"state":"older","files":null}"#).unwrap();
+        assert_eq!(state(&snapshot), State::NotShared);
     }
 
     #[test]
