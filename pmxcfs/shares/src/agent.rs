@@ -1,15 +1,15 @@
-//! The loop of `pmxcfs rollout`: follows the files, the records and the service, and reports what it sees.
+//! Acts for one share on this node: follows the files, the records and the service, and reports what it sees.
 
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Result, ensure};
 use corosync_os::text;
-use pmxcfs_client::{address::node_name, clock, mount::Mount, watch};
-use pmxcfs_core::{memdb::components, merge::record::Version};
 
 use super::{
+    cluster::Cluster,
     files::Listing,
     hook::public_message,
+    host::Host,
     members::Members,
     plan::{Plan, Step, Turns},
     record::{self, Record, Records, Report, Reported},
@@ -17,69 +17,13 @@ use super::{
     say,
     service::{Condition, Service},
     settings::Settings,
-    turn_locks::{TurnLocks, watch_of},
-    unit::Unit,
+    turn_locks::watch_of,
     view,
 };
-use crate::options::RolloutOptions;
 
-/// How often to look at what sends no events: the members, the quorum and the units.
-const POLL: Duration = Duration::from_secs(3);
-
-/// Runs until the process is ended.
-pub fn run(options: &RolloutOptions) -> Result<()> {
-    let mut agent = Agent::new(options)?;
-    if options.after_exit {
-        return agent.after_exit();
-    }
-    while let Err(error) = agent.check_place() {
-        // This tells the other nodes, and fails for the same reason.
-        agent.observe().ok();
-        agent.show_error(&error);
-        clock::pause(POLL);
-    }
-    if let Some(copy) = &agent.copy {
-        copy.lock().prepare()?;
-    }
-    // This needs no mount, which a firewall rule of the last turn may have cut off.
-    agent.go_back()?;
-    agent.mount()?;
-    let Records { failed, begun } = &agent.records;
-    let paths = [
-        options.name.as_bytes().to_vec(),
-        failed.clone(),
-        begun.clone(),
-    ];
-    let (mut watch, _) = watch::connect(&options.runtime_dir, &paths)?;
-    agent.start()?;
-    loop {
-        let wait = match agent.step() {
-            Ok(Step::Turn) => Duration::ZERO,
-            Ok(Step::Pause(left)) => left,
-            Ok(Step::Rest | Step::Halt | Step::Yield) => POLL,
-            Err(error) => {
-                agent.show_error(&error);
-                clock::pause(POLL);
-                agent.digest = None;
-                Duration::ZERO
-            }
-        };
-        let connections = watch.connections();
-        let (events, _) = watch::burst(&mut watch, Some(wait));
-        let is_shared = |path: &[u8]| components(path).next() == Some(options.name.as_bytes());
-        if events.iter().any(|event| is_shared(&event.path)) {
-            agent.digest = None;
-        }
-        if watch.connections() != connections && agent.copy.is_none() {
-            // The service may have started while the mount was away.
-            agent.plan.make_due();
-        }
-    }
-}
-
-pub(super) struct Agent<'a> {
-    pub(super) options: &'a RolloutOptions,
-    pub(super) node: String,
+pub(super) struct Agent {
+    pub(super) host: Host,
+    pub(super) name: String,
     /// The directory in the mount.
     pub(super) shared: PathBuf,
     pub(super) records: Records,
@@ -103,23 +47,24 @@ pub(super) struct Seen {
     pub(super) members: Members,
 }
 
-impl<'a> Agent<'a> {
-    pub(super) fn new(options: &'a RolloutOptions) -> Result<Self> {
-        let (name, node) = (&options.name, node_name()?);
-        let settings = Settings::load(name)?.unwrap_or_else(|| Settings::without_copy(name));
-        let shared = options.mountpoint.join(name);
+impl Agent {
+    pub(super) fn new(host: &Host, name: &str, stay_up: Duration) -> Result<Self> {
+        let settings = host
+            .disk
+            .load(name)?
+            .unwrap_or_else(|| Settings::without_copy(name));
         Ok(Self {
-            options,
+            host: host.clone(),
+            name: name.to_owned(),
             records: Records::new(name),
-            copy: settings.local_copy(name).map(RestrictedCopy::new),
+            copy: host.disk.copy(name, &settings).map(RestrictedCopy::new),
             report: Report {
                 copy: settings.directory.clone(),
                 ..Report::default()
             },
-            service: Service::new(name, settings, &shared, options.stay_up),
-            plan: Plan::new(&node, None),
-            node,
-            shared,
+            service: Service::new(host, name, settings, stay_up),
+            plan: Plan::new(&host.node, None),
+            shared: host.cluster.shared(name),
             good_before: None,
             digest: None,
             status: String::new(),
@@ -131,53 +76,87 @@ impl<'a> Agent<'a> {
         copy.map_or(Ok(()), |copy| copy.lock().check_place().map(drop))
     }
 
+    /// Whether only root can replace the copy. If not, this tells the other nodes.
+    pub(super) fn has_safe_place(&mut self) -> bool {
+        let Err(error) = self.check_place() else {
+            return true;
+        };
+        // This writes the report, and fails for the same reason.
+        self.observe().ok();
+        self.show_error(&error);
+        false
+    }
+
+    /// Creates the copy, and undoes an interrupted turn. Fails afterwards if the daemon is stopped.
+    pub(super) fn prepare(&mut self) -> Result<()> {
+        if let Some(copy) = &self.copy {
+            copy.lock().prepare()?;
+        }
+        // This needs no mount, which a firewall rule of the last turn may have cut off.
+        self.go_back()?;
+        self.cluster().check_mounted()
+    }
+
     /// Finds out whether a turn is due at the start.
-    fn start(&mut self) -> Result<()> {
+    pub(super) fn start(&mut self) -> Result<()> {
         self.report.has_check = self.service.has_check()?;
         let Some(restricted) = &self.copy else {
             // A restart of such a watch is how an admin has always retried.
             self.plan.begin_anew();
             return Ok(());
         };
-        restricted.start(self.shared.clone(), &self.options.runtime_dir)?;
         let (shared, copy) = (Listing::read(&self.shared)?, restricted.lock());
         self.good_before = copy.good_before();
-        self.report.files = copy.proven()?.map(|good| good.digest(&self.options.name));
+        self.report.files = copy.proven()?.map(|good| good.digest(&self.name));
         let is_down = matches!(self.service.condition(), Ok(Condition::Down(_)));
         if copy.has(&shared)? && !is_down {
-            self.plan = Plan::new(&self.node, self.report.files.clone());
+            self.plan = Plan::new(&self.host.node, self.report.files.clone());
         }
         Ok(())
     }
 
     /// Runs when the watch has exited, for whatever reason. systemd would delay a reload until this has ended, so
     /// that is left to the next start.
-    fn after_exit(&self) -> Result<()> {
+    pub(super) fn after_exit(&self) -> Result<()> {
         if let Some(copy) = &self.copy {
             copy.lock().put_back()?;
         }
-        let Some(mount) = self
-            .mount()
-            .ok()
-            .filter(|mount| mount.check_writable().is_ok())
-        else {
+        let cluster = self.cluster();
+        if cluster.check_writable().is_err() {
             return Ok(());
-        };
-        let path = self.records.report(&self.node);
-        let watch = Unit::query(&format!("{}.service", watch_of(&self.options.name)))?;
-        if self.copy.is_none() && watch.get("UnitFileState") == "disabled" {
-            return mount.put(&path, &Version::Absent);
         }
-        let Some(mut report) = record::read::<Report>(&mount, &path)? else {
+        let path = self.records.report(&self.host.node);
+        let watch = self
+            .host
+            .systemd
+            .unit(&format!("{}.service", watch_of(&self.name)))?;
+        if self.copy.is_none() && watch.get("UnitFileState") == "disabled" {
+            return cluster.remove(&path);
+        }
+        let Some(mut report) = record::read::<Report>(cluster, &path)? else {
             return Ok(());
         };
         report.state = Reported::Unwatched;
         report.detail.clear();
-        record::write(&mount, &path, &report)
+        record::write(cluster, &path, &report)
     }
 
-    /// Decides, and takes the turn if that is the decision.
-    fn step(&mut self) -> Result<Step> {
+    /// The shared files may have changed.
+    pub(super) fn note_change(&mut self) {
+        self.digest = None;
+    }
+
+    /// Decides, and takes the turn if that is the decision. After an error, it reports that, and returns nothing.
+    pub(super) fn step(&mut self) -> Option<Step> {
+        let step = self.try_step();
+        if let Err(error) = &step {
+            self.show_error(error);
+            self.note_change();
+        }
+        step.ok()
+    }
+
+    fn try_step(&mut self) -> Result<Step> {
         self.go_back()?;
         // What keeps this node from its turn shall not cost the others the lock.
         self.observe()?;
@@ -186,17 +165,17 @@ impl<'a> Agent<'a> {
             return Ok(step);
         }
         ensure!(
-            self.mount()?.check_writable().is_ok(),
+            self.cluster().check_writable().is_ok(),
             "this node is read-only, so the turn waits; see 'pvecm status'"
         );
-        let instances = self.service.settings.instances(&self.options.name);
-        let mut locks = TurnLocks::take(&self.options.mountpoint, &instances)?;
+        let instances = self.service.settings.instances(&self.name);
+        let mut locks = self.cluster().lock(&instances)?;
         self.digest = None;
         let (step, seen) = self.decide()?;
         if step == Step::Turn {
-            let taken = self.turn(&seen, &mut locks);
+            let taken = self.turn(&seen, &mut *locks);
             // A lock that cannot be released would keep all nodes waiting until it expires.
-            self.retry_while_locked(&mut locks, |_| Ok(()))?;
+            self.retry_while_locked(&mut *locks, |_| Ok(()))?;
             taken?;
         }
         Ok(step)
@@ -204,9 +183,11 @@ impl<'a> Agent<'a> {
 
     /// Looks at the service and at the access rule, and updates this node's report. Fails if no turn is possible.
     fn observe(&mut self) -> Result<()> {
-        let mount = self.mount()?;
+        self.cluster().check_mounted()?;
         let condition = self.service.condition().and_then(|condition| {
-            self.service.settings.check_keys(&self.options.name)?;
+            self.service
+                .settings
+                .check_keys(&self.host.disk, &self.name)?;
             self.check_place()?;
             ensure!(
                 self.copy.is_none() || self.shared.is_dir(),
@@ -235,24 +216,25 @@ impl<'a> Agent<'a> {
                 self.plan.make_due();
             }
         }
-        if mount.check_writable().is_ok() {
-            record::write(&mount, &self.records.report(&self.node), &self.report)?;
+        let cluster = self.cluster();
+        if cluster.check_writable().is_ok() {
+            record::write(cluster, &self.records.report(&self.host.node), &self.report)?;
         }
         condition.map(drop)
     }
 
     fn decide(&mut self) -> Result<(Step, Seen)> {
-        let mount = self.mount()?;
         let files = match self.digest.take() {
             Some(digest) => digest,
             None => self.files()?,
         };
         self.digest = Some(files.clone());
+        let cluster = self.cluster();
         let turns = Turns {
-            failed: record::read(&mount, &self.records.failed)?,
-            begun: record::read(&mount, &self.records.begun)?,
+            failed: record::read(cluster, &self.records.failed)?,
+            begun: record::read(cluster, &self.records.begun)?,
         };
-        let members = Members::read(&mount)?;
+        let members = cluster.members()?;
         if self.report.state == Reported::Down
             && !self.report.has_passed
             && turns.failed.as_ref().is_some_and(Record::is_retry)
@@ -260,7 +242,7 @@ impl<'a> Agent<'a> {
             self.plan.make_due();
         }
         let last = turns.last(&files, |node| members.presence(node));
-        let step = self.plan.next(&files, last.as_ref(), clock::since_boot());
+        let step = self.plan.next(&files, last.as_ref(), self.host.clock.now());
         match (&step, &turns.failed) {
             (Step::Halt, Some(failed)) => self.show_stop(failed),
             (Step::Rest | Step::Yield, _) => self.show_note(self.note_of_edits()),
@@ -287,25 +269,28 @@ impl<'a> Agent<'a> {
         })
     }
 
-    pub(super) fn mount(&self) -> Result<Mount<'a>> {
-        Mount::open(&self.options.mountpoint)
+    pub(super) fn cluster(&self) -> &dyn Cluster {
+        &*self.host.cluster
     }
 
     /// The digest of the shared files as they are.
     pub(super) fn files(&self) -> Result<String> {
-        Ok(self.listing()?.digest(&self.options.name))
+        Ok(self.listing()?.digest(&self.name))
     }
 
     pub(super) fn listing(&self) -> Result<Listing> {
         let listing = Listing::read(&self.shared)?;
         // Without the mount, all files would seem to be gone.
-        ensure!(self.mount().is_ok(), "pve-cluster has stopped");
+        ensure!(
+            self.cluster().check_mounted().is_ok(),
+            "pve-cluster has stopped"
+        );
         Ok(listing)
     }
 
     /// All users can read the status, so it leaves out the output of the check.
     fn show_stop(&mut self, failed: &Record) {
-        let stop = view::stop_sentence(&self.options.name, &failed.node);
+        let stop = view::stop_sentence(&self.name, &failed.node);
         self.show_note(format!("{stop}; 'pmxcfs shares' says why"));
     }
 

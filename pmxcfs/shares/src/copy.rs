@@ -37,8 +37,6 @@ use super::{
     walk::if_present,
 };
 
-/// Has a directory for each shared service.
-pub(super) const STATE: &str = "/var/lib/pmxcfs-shares";
 /// In the copy, this has new files until all of them are written. Listings ignore the name.
 const INCOMING: &str = ".#pmxcfs";
 /// For more files than this, one sync of the whole file system is quicker, although it also waits for other programs' data.

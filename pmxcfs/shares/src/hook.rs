@@ -4,11 +4,12 @@
 //! usually reads the drop-in without a `daemon-reload`.
 
 use std::{
+    collections::BTreeMap,
     fmt::Write as _,
     fs::{self, File},
     io::{self, Read as _, Seek as _, SeekFrom},
     os::unix::fs::OpenOptionsExt as _,
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -40,44 +41,34 @@ pub(super) fn public_message(error: &anyhow::Error) -> String {
 #[derive(Debug)]
 pub(super) struct Hook {
     /// `check` or `probe`.
-    kind: &'static str,
-    instance: String,
-    /// The lines of the drop-in.
-    settings: String,
-    is_binding: bool,
+    pub(super) kind: &'static str,
+    pub(super) instance: String,
+    /// Where the service reads the shared files.
+    pub(super) files: PathBuf,
+    /// A shell command that runs after those of the unit.
+    pub(super) command: Option<String>,
+    /// For each of these copies, a check sees the staged files instead. No other process does.
+    pub(super) staged: BTreeMap<PathBuf, PathBuf>,
+    /// For a probe, the time since the boot at which the reload began.
+    pub(super) reloaded_at: Option<Duration>,
 }
 
 impl Hook {
-    /// `files` is where the service reads the shared files.
-    pub(super) fn new(kind: &'static str, instance: &str, files: &Path) -> Self {
-        let hook = Self {
-            kind,
-            instance: instance.to_owned(),
-            settings: "[Service]\n".to_owned(),
-            is_binding: false,
-        };
-        hook.variable("PMXCFS_FILES", &files.to_string_lossy())
-    }
-
-    pub(super) fn variable(mut self, name: &str, value: &str) -> Self {
-        let assignment = quoted(&format!("{name}={value}"));
-        writeln!(self.settings, "Environment={assignment}").ok();
-        self
-    }
-
-    /// Shows `staged` in place of `copy`, to this unit alone.
-    pub(super) fn bind(mut self, staged: &Path, copy: &Path) -> Self {
-        let [staged, copy] = [staged, copy].map(|path| quoted(&path.to_string_lossy()));
-        writeln!(self.settings, "BindReadOnlyPaths={staged}:{copy}").ok();
-        self.is_binding = true;
-        self
-    }
-
-    /// Adds a shell command to those of the unit.
-    pub(super) fn command(mut self, command: &str) -> Self {
-        // The colon leaves variables to the shell.
-        writeln!(self.settings, "ExecStart=:/bin/sh -c {}", quoted(command)).ok();
-        self
+    fn drop_in(&self) -> String {
+        let files = quoted(&format!("PMXCFS_FILES={}", self.files.to_string_lossy()));
+        let mut lines = format!("[Service]\nEnvironment={files}\n");
+        if let Some(time) = self.reloaded_at {
+            writeln!(lines, "Environment=PMXCFS_RELOAD_MS={}", time.as_millis()).ok();
+        }
+        for (copy, staged) in &self.staged {
+            let [staged, copy] = [staged, copy].map(|path| quoted(&path.to_string_lossy()));
+            writeln!(lines, "BindReadOnlyPaths={staged}:{copy}").ok();
+        }
+        if let Some(command) = &self.command {
+            // The colon leaves variables to the shell.
+            writeln!(lines, "ExecStart=:/bin/sh -c {}", quoted(command)).ok();
+        }
+        lines
     }
 
     /// Whether the unit does anything without an added command.
@@ -114,7 +105,7 @@ impl Hook {
 
     fn load(&self, unit: &str, drop_in: &Path) -> Result<()> {
         fs::create_dir_all(pmxcfs_client::files::directory_of(drop_in))
-            .and_then(|()| fs::write(drop_in, &self.settings))
+            .and_then(|()| fs::write(drop_in, self.drop_in()))
             .with_context(|| format!("cannot write '{}'", drop_in.display()))?;
         let is_loaded = || {
             let unit = Unit::query(unit)?;
@@ -122,13 +113,13 @@ impl Hook {
             anyhow::Ok((unit.get("NeedDaemonReload") != "yes", is_bound))
         };
         let (is_current, mut is_bound) = is_loaded()?;
-        if !is_current || self.is_binding && !is_bound {
+        if !is_current || !self.staged.is_empty() && !is_bound {
             systemctl(&["daemon-reload"], PROMPT)?;
             (_, is_bound) = is_loaded()?;
         }
         // A check of the old files would pass.
         ensure!(
-            is_bound || !self.is_binding,
+            is_bound || self.staged.is_empty(),
             "systemd ignores '{}'",
             drop_in.display()
         );

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `share` | `pmxcfs share` and `unshare` |
 //! | `view`, `shares` | the state of all services on all nodes; `pmxcfs shares` |
-//! | `agent`, `turn` | `pmxcfs rollout`, the program of `pmxcfs-watch@`: its loop, and the steps of a turn |
+//! | `rollout`, `agent`, `turn` | `pmxcfs rollout`, the program of `pmxcfs-watch@`: its loop, its decisions, and the steps of a turn |
+//! | `host`, `systemd`, `cluster`, `time` | what a turn needs outside its process, behind traits that the tests fake |
 //! | `plan` | when this node takes its turn |
 //! | `record`, `members`, `turn_locks` | what the nodes tell each other, who they are, and the locks |
 //! | `options` | what the commands are asked to do |
@@ -23,21 +24,28 @@
 
 mod access;
 mod agent;
+mod cluster;
 mod copy;
 mod directory;
 mod files;
 mod hook;
+mod host;
 mod members;
 pub mod options;
 mod place;
 mod plan;
 mod record;
 mod restricted_copy;
+mod rollout;
 mod service;
 mod settings;
 mod share;
 mod shares;
 mod systemctl;
+mod systemd;
+#[cfg(test)]
+mod tests;
+mod time;
 mod turn;
 mod turn_locks;
 mod unit;
@@ -52,12 +60,16 @@ pub use self::view::{
     ServiceProblem, StoppedRollout, service_problems, shared_services, stopped_rollouts,
 };
 pub use self::{
-    agent::run,
+    rollout::run,
     share::{share, unshare},
     shares::shares,
 };
 
 fn say(what: &str) {
+    if cfg!(test) {
+        // Only this is captured, and shown if the test fails.
+        return eprintln!("pmxcfs: {what}");
+    }
     // The rollout matters more than its log.
     text::write(&mut io::stderr(), &format!("pmxcfs: {what}\n")).ok();
 }

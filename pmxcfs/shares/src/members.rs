@@ -1,7 +1,9 @@
 //! Which nodes belong to the cluster, and which of them are connected.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
-use pmxcfs_client::{members, mount::Mount};
+use pmxcfs_client::mount::Mount;
 use pmxcfs_core::merge::paths::CONF;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,36 +17,33 @@ pub(super) enum Presence {
 /// What rollouts need of `.members`.
 #[derive(Debug)]
 pub(super) struct Members {
-    listed: members::Members,
-    /// Whether a node that is not listed has been removed. A daemon in local mode lists none.
-    is_complete: bool,
+    /// Whether each node is connected. This one always is.
+    pub(super) nodes: BTreeMap<String, bool>,
+    /// Whether a node that is not listed has been removed. A daemon in local mode lists only itself.
+    pub(super) is_complete: bool,
 }
 
 impl Members {
     pub(super) fn read(mount: &Mount<'_>) -> Result<Self> {
         let listed = mount.members()?;
-        let is_complete = listed.names().next().is_some() || !mount.at(CONF).exists();
-        Ok(Self {
-            listed,
-            is_complete,
-        })
+        let nodes = listed
+            .names()
+            .map(|name| (name.to_owned(), listed.is_online(name)));
+        let mut nodes = BTreeMap::from_iter(nodes);
+        let is_complete = !nodes.is_empty() || !mount.at(CONF).exists();
+        nodes.insert(listed.nodename.clone(), true);
+        Ok(Self { nodes, is_complete })
     }
 
-    pub(super) fn names(&self) -> Vec<&str> {
-        let mut names = Vec::from_iter(self.listed.names());
-        if names.is_empty() {
-            names.push(&self.listed.nodename);
-        }
-        names
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.nodes.keys().map(String::as_str)
     }
 
     pub(super) fn presence(&self, node: &str) -> Presence {
-        if node == self.listed.nodename || self.listed.is_online(node) {
-            Presence::Connected
-        } else if self.is_complete && self.listed.names().all(|name| name != node) {
-            Presence::Removed
-        } else {
-            Presence::Away
+        match self.nodes.get(node) {
+            Some(true) => Presence::Connected,
+            None if self.is_complete => Presence::Removed,
+            _ => Presence::Away,
         }
     }
 }

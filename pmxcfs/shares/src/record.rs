@@ -8,18 +8,18 @@
 //!
 //! The history ignores temporary files, so a rollout that works leaves nothing there.
 
-use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::PathBuf};
+use std::{collections::BTreeSet, path::PathBuf};
 
-use anyhow::{Context as _, Result};
-use pmxcfs_client::mount::Mount;
+use anyhow::Result;
 use pmxcfs_core::{
     memdb::{join, printable, split},
-    merge::{paths::is_temporary, record::Version},
+    merge::paths::is_temporary,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::{
+    cluster::Cluster,
     files::MORE,
     members::{Members, Presence},
 };
@@ -108,14 +108,14 @@ impl Records {
     }
 
     /// The services of which there is any record or report.
-    pub(super) fn services(mount: &Mount<'_>) -> Result<BTreeSet<String>> {
+    pub(super) fn services(cluster: &dyn Cluster) -> Result<BTreeSet<String>> {
         let service = |path: &Vec<u8>| {
             let name = printable(split(path).1);
             let name = name.strip_suffix(TEMPORARY).unwrap_or(&name);
             let service = name.split('+').next().unwrap_or(name);
             (!is_temporary(service.as_bytes())).then(|| service.to_owned())
         };
-        Ok(mount.list(ROLLOUTS)?.iter().filter_map(service).collect())
+        Ok(cluster.list(ROLLOUTS)?.iter().filter_map(service).collect())
     }
 
     pub(super) fn report(&self, node: &str) -> Vec<u8> {
@@ -123,68 +123,62 @@ impl Records {
     }
 
     /// Removes the reports of nodes that have left, since another host may get their name.
-    pub(super) fn forget_removed(&self, mount: &Mount<'_>, members: &Members) -> Result<()> {
+    pub(super) fn forget_removed(&self, cluster: &dyn Cluster, members: &Members) -> Result<()> {
         let start = [&self.failed[..], b"+"].concat();
-        for path in mount.list(ROLLOUTS)? {
+        for path in cluster.list(ROLLOUTS)? {
             let node = path
                 .strip_prefix(&start[..])
                 .and_then(|rest| rest.strip_suffix(TEMPORARY.as_bytes()));
             if node.is_some_and(|node| members.presence(&printable(node)) == Presence::Removed) {
-                mount.put(&path, &Version::Absent)?;
+                cluster.remove(&path)?;
             }
         }
         Ok(())
     }
 
     /// Notes that a turn begins. Returns a number that `--before` takes for the tree as it is.
-    pub(super) fn begin(&self, mount: &Mount<'_>, record: &Record) -> Result<u64> {
+    pub(super) fn begin(&self, cluster: &dyn Cluster, record: &Record) -> Result<u64> {
         // The record of an unfinished turn must not be missing even for a moment.
         let new = [&self.failed[..], b".tmp.1"].concat();
-        mount.put(&new, &Version::Absent)?;
-        write(mount, &new, record)?;
-        // The inode number of a file in the mount is one more than the version that has created it.
-        let version = fs::metadata(mount.at(&new))?.ino();
-        rename(mount, &new, &self.begun)?;
+        cluster.remove(&new)?;
+        write(cluster, &new, record)?;
+        let version = cluster.version_after_creation(&new)?;
+        cluster.rename(&new, &self.begun)?;
         Ok(version)
     }
 
-    pub(super) fn fail(&self, mount: &Mount<'_>, record: &Record) -> Result<()> {
-        write(mount, &self.begun, record)?;
-        rename(mount, &self.begun, &self.failed)
+    pub(super) fn fail(&self, cluster: &dyn Cluster, record: &Record) -> Result<()> {
+        write(cluster, &self.begun, record)?;
+        cluster.rename(&self.begun, &self.failed)
     }
 
-    pub(super) fn clear(&self, mount: &Mount<'_>) -> Result<()> {
-        mount.put(&self.failed, &Version::Absent)?;
-        mount.put(&self.begun, &Version::Absent)
+    pub(super) fn clear(&self, cluster: &dyn Cluster) -> Result<()> {
+        cluster.remove(&self.failed)?;
+        cluster.remove(&self.begun)
     }
 
     /// Removes those of the two records that `is_obsolete` selects.
     pub(super) fn clear_if(
         &self,
-        mount: &Mount<'_>,
+        cluster: &dyn Cluster,
         is_obsolete: impl Fn(&Record, bool) -> bool,
     ) -> Result<()> {
         for (path, has_failed) in [(&self.begun, false), (&self.failed, true)] {
-            if read(mount, path)?.is_some_and(|record| is_obsolete(&record, has_failed)) {
-                mount.put(path, &Version::Absent)?;
+            if read(cluster, path)?.is_some_and(|record| is_obsolete(&record, has_failed)) {
+                cluster.remove(path)?;
             }
         }
         Ok(())
     }
 }
 
-fn rename(mount: &Mount<'_>, from: &[u8], to: &[u8]) -> Result<()> {
-    let renamed = fs::rename(mount.at(from), mount.at(to));
-    renamed.with_context(|| format!("cannot write '{}'", printable(to)))
-}
-
 /// What is not a record stops nothing, and the next turn replaces it.
-pub(super) fn read<T: DeserializeOwned>(mount: &Mount<'_>, path: &[u8]) -> Result<Option<T>> {
-    Ok(decode(mount.read(path)?.data()))
+pub(super) fn read<T: DeserializeOwned>(cluster: &dyn Cluster, path: &[u8]) -> Result<Option<T>> {
+    Ok(decode(&cluster.read(path)?))
 }
 
-pub(super) fn write(mount: &Mount<'_>, path: &[u8], record: &impl Serialize) -> Result<()> {
-    mount.put(path, &Version::File(encode(record)?.into()))
+pub(super) fn write(cluster: &dyn Cluster, path: &[u8], record: &impl Serialize) -> Result<()> {
+    cluster.write(path, encode(record)?.into())
 }
 
 fn decode<T: DeserializeOwned>(line: &[u8]) -> Option<T> {

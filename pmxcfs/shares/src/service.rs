@@ -1,18 +1,19 @@
 //! Checks, reloads, starts and probes the units of a service.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use anyhow::{Context as _, Result, ensure};
 use corosync_os::text::ShellCommand;
-use pmxcfs_client::clock;
 
 use super::{
     hook::Hook,
+    host::Host,
     settings::Settings,
-    systemctl::{PROMPT, systemctl},
+    systemd::Job,
     unit::{State, Unit},
 };
 
@@ -30,8 +31,8 @@ pub(super) enum Evidence {
     Probed,
 }
 
-#[derive(Debug)]
 pub(super) struct Service {
+    host: Host,
     name: String,
     pub(super) settings: Settings,
     /// Where the units read the files.
@@ -42,10 +43,14 @@ pub(super) struct Service {
 }
 
 impl Service {
-    pub(super) fn new(name: &str, settings: Settings, shared: &Path, stay_up: Duration) -> Self {
+    pub(super) fn new(host: &Host, name: &str, settings: Settings, stay_up: Duration) -> Self {
         Self {
+            host: host.clone(),
             name: name.to_owned(),
-            files: settings.directory.as_deref().unwrap_or(shared).to_owned(),
+            files: settings
+                .directory
+                .clone()
+                .unwrap_or_else(|| host.cluster.shared(name)),
             settings,
             stay_up,
             left_down: Vec::new(),
@@ -97,12 +102,12 @@ impl Service {
 
     /// Like [`Self::is_stopped`], without waiting for a unit.
     pub(super) fn is_stopped_now(&self) -> Result<bool> {
-        Ok(self.is_stopped(&self.units_by(Unit::query)?))
+        Ok(self.is_stopped(&self.units_by(|name| self.host.systemd.unit(name))?))
     }
 
     /// The state at this moment.
     pub(super) fn condition(&self) -> Result<Condition> {
-        let mut units = self.all_units(Unit::query)?;
+        let mut units = self.all_units(|name| self.host.systemd.unit(name))?;
         let mut down = units.iter().filter(|unit| is_down(unit));
         if let Some(unit) = down.find(|unit| self.should_run(unit) || unit.has_quit()) {
             return Ok(Condition::Down(unit.name.clone()));
@@ -116,22 +121,21 @@ impl Service {
     }
 
     /// Counts the units that have exited by themselves as failed. That is right after a turn which has gone wrong.
-    pub(super) fn note_left_down(&mut self) {
+    pub(super) fn note_left_down(&mut self) -> Result<()> {
         // The first round may find a unit whose parts count only in the second.
         for _ in 0..2 {
-            let units = self
-                .all_units(|name| self.query_ended(name))
-                .unwrap_or_default();
+            let units = self.all_units(|name| self.query_ended(name))?;
             let down = units
                 .iter()
                 .filter(|unit| unit.has_quit() || is_down(unit) && self.should_run(unit));
             self.left_down = down.map(Unit::stamp).collect();
         }
+        Ok(())
     }
 
     pub(super) fn has_check(&self) -> Result<bool> {
         for instance in self.settings.instances(&self.name) {
-            if Hook::exists("check", instance)? {
+            if self.host.systemd.has_hook("check", instance)? {
                 return Ok(true);
             }
         }
@@ -141,19 +145,19 @@ impl Service {
     /// Runs all checks. With `staged`, they see that directory in place of the copy.
     pub(super) fn check(&self, staged: Option<&Path>) -> Result<()> {
         for instance in self.settings.instances(&self.name) {
-            let mut hook = Hook::new("check", instance, &self.files);
-            if let Some(staged) = staged {
-                hook = hook.bind(staged, &self.files);
-            }
-            if let Some(command) = self
-                .settings
-                .check
-                .as_ref()
-                .filter(|_| instance == self.name)
-            {
-                hook = hook.command(command);
-            }
-            hook.run()?;
+            let staged = staged.map(|staged| (self.files.clone(), staged.to_owned()));
+            self.host.systemd.run_hook(&Hook {
+                kind: "check",
+                instance: instance.to_owned(),
+                files: self.files.clone(),
+                command: self
+                    .settings
+                    .check
+                    .clone()
+                    .filter(|_| instance == self.name),
+                staged: BTreeMap::from_iter(staged),
+                reloaded_at: None,
+            })?;
         }
         Ok(())
     }
@@ -165,25 +169,26 @@ impl Service {
 
     /// Makes the units read the previous files again: by a reload if that works, or else by a restart.
     pub(super) fn recover(&mut self) -> Result<()> {
-        self.note_left_down();
-        // A unit that hangs has had its time already.
-        let units = self.units_by(|name| self.query_ended(name))?;
-        if self.apply(&units).is_err() {
+        let mut attempt = |is_restart| {
+            self.note_left_down()?;
+            // A unit that hangs has had its time already.
             let units = self.units_by(|name| self.query_ended(name))?;
-            self.apply_by(&units, true)?;
-        }
-        Ok(())
+            self.apply_by(&units, is_restart || self.settings.restart)
+                .map(drop)
+        };
+        attempt(false).or_else(|_| attempt(true))
     }
 
     fn apply_by(&mut self, units: &[Unit], is_restart: bool) -> Result<Evidence> {
-        let began = clock::since_boot();
+        let began = self.host.clock.now();
         let applied = (units.iter())
             .try_for_each(|unit| self.reload(unit, is_restart))
             .and_then(|()| self.await_staying(units))
             .and_then(|()| self.probe(units, began));
         self.left_down.clear();
         if applied.is_err() {
-            self.note_left_down();
+            // Going back looks again, and reports what fails.
+            self.note_left_down().ok();
         }
         applied
     }
@@ -192,35 +197,31 @@ impl Service {
     fn reload(&self, before: &Unit, is_restart: bool) -> Result<()> {
         let name = &before.name;
         let unit = if before.is_changing() {
-            Unit::query(name)?
+            self.host.systemd.unit(name)?
         } else {
             self.query_unit(name)?
         };
         let mut mains = self.settings.units.iter();
         let is_part = !mains.any(|main| format!("{main}.service") == *name);
-        let verb = match unit.state() {
+        let job = match unit.state() {
             // The restart of its main unit has left it down, or the admin has just stopped it. The next step reports that.
             _ if is_down(&unit) && !is_down(before) => return Ok(()),
             // It has been restarted with its main unit.
             State::Up if unit.get("InvocationID") != before.get("InvocationID") && is_part => {
                 return Ok(());
             }
-            State::Up if is_restart => "try-restart",
-            State::Up => "try-reload-or-restart",
-            _ => "restart",
+            State::Up if is_restart => Job::Restart,
+            State::Up => Job::Reload,
+            _ => Job::Start,
         };
-        // This also resets the start limit, which is not meant for restarts on request.
-        systemctl(&["reset-failed", "--", name], PROMPT)?;
-        // With this mode, it does not cancel a stop that somebody has asked for.
-        let done = systemctl(&[verb, "--job-mode=fail", "--", name], self.timeout());
-        done.map(drop)
-            .with_context(|| format!("{verb} of {name} failed"))
+        let done = self.host.systemd.run_job(job, name, self.timeout());
+        done.with_context(|| format!("{} of {name} failed", job.verb()))
     }
 
     fn await_staying(&self, units: &[Unit]) -> Result<()> {
-        let (start, mut runs) = (clock::monotonic(), vec![None; units.len()]);
+        let (start, mut runs) = (self.host.clock.now(), vec![None; units.len()]);
         loop {
-            let is_last = units.is_empty() || clock::monotonic() - start >= self.stay_up;
+            let is_last = units.is_empty() || self.host.clock.now() - start >= self.stay_up;
             for (unit, first_run) in units.iter().zip(&mut runs) {
                 let unit = self.query_unit(&unit.name)?;
                 let run = unit.get("InvocationID");
@@ -234,7 +235,7 @@ impl Service {
             if is_last {
                 return Ok(());
             }
-            clock::pause(POLL);
+            self.host.clock.pause(POLL);
         }
     }
 
@@ -251,15 +252,19 @@ impl Service {
                 .probe
                 .as_ref()
                 .filter(|_| instance == self.name);
-            if command.is_none() && (is_unit && !runs || !Hook::exists("probe", instance)?) {
+            if command.is_none()
+                && (is_unit && !runs || !self.host.systemd.has_hook("probe", instance)?)
+            {
                 continue;
             }
-            let mut hook = Hook::new("probe", instance, &self.files)
-                .variable("PMXCFS_RELOAD_MS", &began.as_millis().to_string());
-            if let Some(command) = command {
-                hook = hook.command(command);
-            }
-            hook.run()?;
+            self.host.systemd.run_hook(&Hook {
+                kind: "probe",
+                instance: instance.to_owned(),
+                files: self.files.clone(),
+                command: command.cloned(),
+                staged: BTreeMap::new(),
+                reloaded_at: Some(began),
+            })?;
             evidence = Evidence::Probed;
         }
         Ok(evidence)
@@ -267,19 +272,19 @@ impl Service {
 
     /// The properties of a unit, once it is not changing its state, or after the time limit.
     fn query_unit(&self, name: &str) -> Result<Unit> {
-        let start = clock::monotonic();
+        let start = self.host.clock.now();
         loop {
-            let unit = Unit::query(name)?;
-            if !unit.is_changing() || clock::monotonic() - start >= self.timeout() {
+            let unit = self.host.systemd.unit(name)?;
+            if !unit.is_changing() || self.host.clock.now() - start >= self.timeout() {
                 return Ok(unit);
             }
-            clock::pause(POLL);
+            self.host.clock.pause(POLL);
         }
     }
 
     /// Like [`Self::query_unit`], but waits only for a unit that is stopping.
     fn query_ended(&self, name: &str) -> Result<Unit> {
-        let unit = Unit::query(name)?;
+        let unit = self.host.systemd.unit(name)?;
         if unit.state() == State::Stopping {
             return self.query_unit(name);
         }

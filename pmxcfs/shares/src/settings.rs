@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use anyhow::{Context as _, Result, bail};
@@ -12,11 +12,9 @@ use pmxcfs_client::{files, mount::is_absent};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    copy::{LocalCopy, STATE, remove},
+    copy::{LocalCopy, remove},
     turn_locks::watch_of,
 };
-
-pub(super) const SETTINGS: &str = "/etc/pmxcfs-shares";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Settings {
@@ -45,65 +43,16 @@ impl Settings {
         }
     }
 
-    pub(super) fn load(name: &str) -> Result<Option<Self>> {
-        let path = path_of(name);
-        let read = match fs::read(&path) {
-            Err(error) if is_absent(&error) => return Ok(None),
-            read => read.and_then(|text| Ok(serde_json::from_slice(&text)?)),
-        };
-        read.map(Some).with_context(|| {
-            let path = path.display();
-            format!("cannot read '{path}'; correct it, or delete it and run 'pmxcfs share' again")
-        })
-    }
-
     /// Fails if a setting would be ignored, such as a check.
-    pub(super) fn check_keys(&self, name: &str) -> Result<()> {
+    pub(super) fn check_keys(&self, disk: &Disk, name: &str) -> Result<()> {
         let Some(key) = self.unknown.keys().next() else {
             return Ok(());
         };
         bail!(
             "'{}' has the unknown key {key:?}; use directory, units, check, probe, restart or timeout, and run {}",
-            path_of(name).display(),
+            disk.path_of(name).display(),
             ShellCommand::new("systemctl restart").arg(watch_of(name))
         )
-    }
-
-    pub(super) fn save(&self, name: &str) -> Result<()> {
-        let (path, text) = (path_of(name), serde_json::to_string_pretty(self)? + "\n");
-        fs::create_dir_all(SETTINGS)
-            .and_then(|()| files::replace(&path, text.as_bytes(), 0o600))
-            .with_context(|| format!("cannot write '{}'", path.display()))
-    }
-
-    pub(super) fn delete(name: &str) -> Result<()> {
-        remove(&path_of(name))?;
-        // This fails while other services are shared.
-        fs::remove_dir(SETTINGS).ok();
-        Ok(())
-    }
-
-    /// The names of the services that have a copy on this host.
-    pub(super) fn names() -> Result<Vec<String>> {
-        let entries = match fs::read_dir(SETTINGS) {
-            Err(error) if is_absent(&error) => return Ok(Vec::new()),
-            entries => entries.with_context(|| format!("cannot list '{SETTINGS}'"))?,
-        };
-        let names = entries.flatten().filter_map(|entry| {
-            Some(
-                entry
-                    .file_name()
-                    .to_str()?
-                    .strip_suffix(".json")?
-                    .to_owned(),
-            )
-        });
-        Ok(names.collect())
-    }
-
-    pub(super) fn local_copy(&self, name: &str) -> Option<LocalCopy> {
-        let directory = self.directory.as_deref()?;
-        Some(LocalCopy::new(directory, &Path::new(STATE).join(name)))
     }
 
     /// The shared directory and its units. Each has a lock, a check and a probe of that name.
@@ -116,8 +65,85 @@ impl Settings {
     }
 }
 
-fn path_of(name: &str) -> PathBuf {
-    Path::new(SETTINGS).join(format!("{name}.json"))
+/// Where a host keeps what it knows about its shares.
+#[derive(Clone, Debug)]
+pub(super) struct Disk {
+    /// Has a file for each share with a copy.
+    pub(super) settings: PathBuf,
+    /// Has a directory for each copy.
+    pub(super) state: PathBuf,
+}
+
+impl Disk {
+    pub(super) fn usual() -> Self {
+        Self {
+            settings: "/etc/pmxcfs-shares".into(),
+            state: "/var/lib/pmxcfs-shares".into(),
+        }
+    }
+
+    pub(super) fn path_of(&self, name: &str) -> PathBuf {
+        self.settings.join(format!("{name}.json"))
+    }
+
+    pub(super) fn load(&self, name: &str) -> Result<Option<Settings>> {
+        let path = self.path_of(name);
+        let read = match fs::read(&path) {
+            Err(error) if is_absent(&error) => return Ok(None),
+            read => read.and_then(|text| Ok(serde_json::from_slice(&text)?)),
+        };
+        read.map(Some).with_context(|| {
+            let path = path.display();
+            format!("cannot read '{path}'; correct it, or delete it and run 'pmxcfs share' again")
+        })
+    }
+
+    pub(super) fn save(&self, name: &str, settings: &Settings) -> Result<()> {
+        let (path, text) = (
+            self.path_of(name),
+            serde_json::to_string_pretty(settings)? + "\n",
+        );
+        fs::create_dir_all(&self.settings)
+            .and_then(|()| files::replace(&path, text.as_bytes(), 0o600))
+            .with_context(|| format!("cannot write '{}'", path.display()))
+    }
+
+    /// Deletes the settings and the state of a share. Its copy stays.
+    pub(super) fn forget(&self, name: &str, settings: &Settings) -> Result<()> {
+        remove(&self.path_of(name))?;
+        if let Some(copy) = self.copy(name, settings) {
+            copy.forget()?;
+        }
+        // These fail while other services are shared.
+        fs::remove_dir(&self.settings).ok();
+        fs::remove_dir(&self.state).ok();
+        Ok(())
+    }
+
+    /// The names of the services that have a copy on this host.
+    pub(super) fn names(&self) -> Result<BTreeSet<String>> {
+        let entries = match fs::read_dir(&self.settings) {
+            Err(error) if is_absent(&error) => return Ok(BTreeSet::new()),
+            entries => {
+                entries.with_context(|| format!("cannot list '{}'", self.settings.display()))?
+            }
+        };
+        let name = |entry: fs::DirEntry| {
+            Some(
+                entry
+                    .file_name()
+                    .to_str()?
+                    .strip_suffix(".json")?
+                    .to_owned(),
+            )
+        };
+        Ok(entries.flatten().filter_map(name).collect())
+    }
+
+    pub(super) fn copy(&self, name: &str, settings: &Settings) -> Option<LocalCopy> {
+        let directory = settings.directory.as_deref()?;
+        Some(LocalCopy::new(directory, &self.state.join(name)))
+    }
 }
 
 #[cfg(test)]

@@ -12,17 +12,19 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use corosync_os::text::ShellCommand;
-use pmxcfs_client::{address::node_name, clock, messages::waiting, mount::Mount};
-use pmxcfs_core::{memdb::VIRTUAL_NAMES, merge::record::Version};
+use pmxcfs_client::{clock, messages::waiting};
+use pmxcfs_core::memdb::VIRTUAL_NAMES;
 
 use super::{
-    copy::{LocalCopy, STATE, remove},
+    cluster::Cluster,
+    copy::{LocalCopy, remove},
     files::Listing,
+    host::Host,
     place,
     record::Records,
     say,
     service::Service,
-    settings::{SETTINGS, Settings},
+    settings::{Disk, Settings},
     shares::{POLL, take_lock},
     systemctl::{PROMPT, systemctl},
     turn_locks::watch_of,
@@ -36,18 +38,18 @@ const NEEDS_RESTART: [&str; 1] = ["dnsmasq"];
 
 pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
     let (name, mountpoint) = (&options.name, &options.mountpoint);
-    let mount = Mount::open(mountpoint)?;
-    mount.check_writable()?;
+    let host = &Host::real(mountpoint)?;
+    host.cluster.check_writable()?;
     let shared = mountpoint.join(name);
     ensure!(
         name != "nodes" && !VIRTUAL_NAMES.contains(&name.as_bytes()) && !shared.is_file(),
         "'{}' cannot be shared; use a directory of your own",
         shared.display()
     );
-    let before = Before::find(name, &options.directory, &shared)?;
-    check_directory(name, &before, &shared)?;
+    let before = Before::find(&host.disk, name, &options.directory, &shared)?;
+    check_directory(&host.disk, name, &before, &shared)?;
     let settings = settings_of(options, &before.directory);
-    let service = Service::new(name, settings.clone(), &shared, STAY_UP);
+    let service = Service::new(host, name, settings.clone(), STAY_UP);
     for unit in &settings.units {
         ensure!(
             Unit::query(&format!("{unit}.service"))?.get("LoadState") != "not-found",
@@ -55,15 +57,15 @@ pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
         );
     }
 
-    let locks = take_lock(mountpoint, name)?;
-    check_rollout(&mount, name)?;
-    let started = start(&mount, name, &settings, &before);
+    let locks = take_lock(&*host.cluster, name)?;
+    check_rollout(&*host.cluster, name)?;
+    let started = start(host, name, &settings, &before);
     drop(locks);
-    let state = match started.and_then(|()| await_first_turn(mountpoint, name)) {
+    let state = match started.and_then(|()| await_first_turn(host, name)) {
         Ok(state) => state,
         Err(error) => {
             say(&format!("{error:#}"));
-            before.restore(mountpoint, name, &settings)?;
+            before.restore(host, name, &settings)?;
             bail!("{}", before.summary(name));
         }
     };
@@ -112,13 +114,13 @@ struct Before {
 }
 
 impl Before {
-    fn find(name: &str, typed: &Path, shared: &Path) -> Result<Self> {
+    fn find(disk: &Disk, name: &str, typed: &Path, shared: &Path) -> Result<Self> {
         let directory = place::resolve(typed)?;
         let parent = pmxcfs_client::files::directory_of(&directory).metadata();
         parent.with_context(|| format!("cannot create '{}'", typed.display()))?;
         let watch = Unit::query(&watch_unit(name))?;
         Ok(Self {
-            settings: Settings::load(name)?,
+            settings: disk.load(name)?,
             is_enabled: watch.get("UnitFileState") == "enabled",
             is_running: watch.state() != unit::State::Off,
             had_directory: directory.exists(),
@@ -133,18 +135,18 @@ impl Before {
         self.is_running && self.settings.is_none()
     }
 
-    fn restore(&self, mountpoint: &Path, name: &str, tried: &Settings) -> Result<()> {
-        stop_watch(mountpoint, name, tried)?;
+    fn restore(&self, host: &Host, name: &str, tried: &Settings) -> Result<()> {
+        stop_watch(host, name, tried)?;
         match &self.settings {
-            Some(settings) => settings.save(name)?,
-            None => forget(name, tried)?,
+            Some(settings) => host.disk.save(name, settings)?,
+            None => host.disk.forget(name, tried)?,
         }
         if self.settings.is_none() && !self.had_directory && !self.is_takeover() {
             remove(&self.directory)?;
         }
         if !self.had_shared {
             // This fails if somebody has saved a file there meanwhile.
-            fs::remove_dir(mountpoint.join(name)).ok();
+            fs::remove_dir(host.cluster.shared(name)).ok();
         }
         if !self.is_enabled {
             control_watch("disable", name)?;
@@ -168,7 +170,7 @@ impl Before {
 }
 
 /// The directory will belong to the watch, which deletes whatever is not shared.
-fn check_directory(name: &str, before: &Before, shared: &Path) -> Result<()> {
+fn check_directory(disk: &Disk, name: &str, before: &Before, shared: &Path) -> Result<()> {
     let (directory, shown) = (&before.directory, before.directory.display());
     let is_plain = |ch: char| ch.is_ascii_alphanumeric() || "/-_.@+".contains(ch);
     ensure!(
@@ -183,11 +185,11 @@ fn check_directory(name: &str, before: &Before, shared: &Path) -> Result<()> {
     );
     let mut taken = vec![
         pmxcfs_client::files::directory_of(shared).canonicalize()?,
-        STATE.into(),
-        SETTINGS.into(),
+        disk.state.clone(),
+        disk.settings.clone(),
     ];
-    for other in Settings::names()?.iter().filter(|other| *other != name) {
-        taken.extend(Settings::load(other)?.and_then(|settings| settings.directory));
+    for other in disk.names()?.iter().filter(|other| *other != name) {
+        taken.extend(disk.load(other)?.and_then(|settings| settings.directory));
     }
     if let Some(taken) = taken
         .iter()
@@ -222,9 +224,9 @@ fn check_directory(name: &str, before: &Before, shared: &Path) -> Result<()> {
 }
 
 /// Fails if the present files have failed on a node, or may have.
-fn check_rollout(mount: &Mount<'_>, name: &str) -> Result<()> {
+fn check_rollout(cluster: &dyn Cluster, name: &str) -> Result<()> {
     let retry = ShellCommand::new("pmxcfs shares retry").arg(name);
-    for node in Snapshot::read(mount, name)?.view(mount)?.nodes {
+    for node in Snapshot::read(cluster, name)?.view(cluster)?.nodes {
         let why = match node.state {
             State::Failed => &node.detail,
             // This command has the lock, so no turn is under way.
@@ -240,12 +242,13 @@ fn check_rollout(mount: &Mount<'_>, name: &str) -> Result<()> {
 }
 
 /// The caller has the lock, so the watch that this replaces is not in a turn.
-fn start(mount: &Mount<'_>, name: &str, settings: &Settings, before: &Before) -> Result<()> {
-    let shared = mount.at(name.as_bytes());
+fn start(host: &Host, name: &str, settings: &Settings, before: &Before) -> Result<()> {
+    let shared = host.cluster.shared(name);
     control_watch("stop", name)?;
-    mount.put(&Records::new(name).report(&node_name()?), &Version::Absent)?;
+    host.cluster
+        .remove(&Records::new(name).report(&host.node))?;
     fs::create_dir_all(&shared).with_context(|| format!("cannot create '{}'", shared.display()))?;
-    let copy = LocalCopy::new(&before.directory, &Path::new(STATE).join(name));
+    let copy = LocalCopy::new(&before.directory, &host.disk.state.join(name));
     if before.settings.is_none() {
         copy.forget()?;
     }
@@ -257,14 +260,15 @@ fn start(mount: &Mount<'_>, name: &str, settings: &Settings, before: &Before) ->
         copy.accept(0)?;
     }
     copy.forget_proof()?;
-    settings.save(name)?;
+    host.disk.save(name, settings)?;
     control_watch("enable", name)?;
     control_watch("start", name)
 }
 
 /// Returns the state of this node once it has the present files.
-fn await_first_turn(mountpoint: &Path, name: &str) -> Result<State> {
-    let (own, _waiting) = (node_name()?, waiting(&format!("the first turn of {name}")));
+fn await_first_turn(host: &Host, name: &str) -> Result<State> {
+    let cluster = &*host.cluster;
+    let _waiting = waiting(&format!("the first turn of {name}"));
     loop {
         clock::pause(POLL);
         let log = ShellCommand::new("journalctl -u").arg(watch_of(name));
@@ -273,13 +277,12 @@ fn await_first_turn(mountpoint: &Path, name: &str) -> Result<State> {
             watch.state() == unit::State::Up,
             "the watch has exited; {log} says why"
         );
-        let view =
-            Mount::open(mountpoint).and_then(|mount| Snapshot::read(&mount, name)?.view(&mount));
+        let view = Snapshot::read(cluster, name).and_then(|snapshot| snapshot.view(cluster));
         // The watch outlasts a restart of the daemon, and so does this.
         for node in view.map(|view| view.nodes).unwrap_or_default() {
             match node.state {
                 State::Failed => bail!("the files have failed on {}: {}", node.node, node.detail),
-                _ if node.node != own => {}
+                _ if node.node != host.node => {}
                 State::Blocked => bail!("{}", node.detail),
                 State::Current | State::Stopped | State::Down if node.has_present_files => {
                     return Ok(node.state);
@@ -320,18 +323,18 @@ pub fn unshare(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()>
     );
     let watch = Unit::query(&watch_unit(name))?;
     let is_watched = watch.get("UnitFileState") == "enabled" || watch.state() != unit::State::Off;
-    let is_listed = Mount::open(mountpoint).is_ok_and(|mount| {
-        node_name().is_ok_and(|node| mount.at(&Records::new(name).report(&node)).exists())
-    });
-    let settings = Settings::load(name)?;
+    let host = &Host::real(mountpoint)?;
+    let report = host.cluster.read(&Records::new(name).report(&host.node));
+    let is_listed = report.is_ok_and(|report| !report.is_empty());
+    let settings = host.disk.load(name)?;
     ensure!(
         settings.is_some() || is_watched || is_listed,
         "this node does not share '{name}'; 'pmxcfs shares' lists the services"
     );
     let settings = settings.unwrap_or_else(|| Settings::without_copy(name));
     control_watch("disable", name)?;
-    stop_watch(mountpoint, name, &settings)?;
-    forget(name, &settings)?;
+    stop_watch(host, name, &settings)?;
+    host.disk.forget(name, &settings)?;
     writeln!(
         out,
         "this node no longer follows '{}'",
@@ -348,26 +351,28 @@ pub fn unshare(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()>
 }
 
 /// Stops the watch, ends a turn that this has interrupted, and removes what this node has told the others.
-fn stop_watch(mountpoint: &Path, name: &str, settings: &Settings) -> Result<()> {
+fn stop_watch(host: &Host, name: &str, settings: &Settings) -> Result<()> {
     control_watch("stop", name)?;
-    if let Some(copy) = settings.local_copy(name).filter(LocalCopy::is_on_trial) {
-        let service = Service::new(name, settings.clone(), &mountpoint.join(name), STAY_UP);
+    if let Some(copy) = host
+        .disk
+        .copy(name, settings)
+        .filter(LocalCopy::is_on_trial)
+    {
+        let service = Service::new(host, name, settings.clone(), STAY_UP);
         end_turn(&copy, service)?;
     }
-    let Some(mount) = Mount::open(mountpoint)
-        .ok()
-        .filter(|mount| mount.check_writable().is_ok())
-    else {
+    let cluster = &*host.cluster;
+    if cluster.check_writable().is_err() {
         let again = ShellCommand::new("pmxcfs unshare").arg(name);
         say(&format!(
             "warning: the other nodes still list this one; run {again} when it has quorum"
         ));
         return Ok(());
-    };
-    let (records, node) = (Records::new(name), node_name()?);
-    let _locks = take_lock(mountpoint, name)?;
-    records.clear_if(&mount, |record, _| record.node == node)?;
-    mount.put(&records.report(&node), &Version::Absent)
+    }
+    let records = Records::new(name);
+    let _locks = take_lock(&*host.cluster, name)?;
+    records.clear_if(cluster, |record, _| record.node == host.node)?;
+    cluster.remove(&records.report(&host.node))
 }
 
 fn end_turn(copy: &LocalCopy, mut service: Service) -> Result<()> {
@@ -385,16 +390,6 @@ fn end_turn(copy: &LocalCopy, mut service: Service) -> Result<()> {
         ));
     }
     Ok(copy.end_trial()?)
-}
-
-fn forget(name: &str, settings: &Settings) -> Result<()> {
-    Settings::delete(name)?;
-    if let Some(copy) = settings.local_copy(name) {
-        copy.forget()?;
-    }
-    // This fails while other services are shared.
-    fs::remove_dir(STATE).ok();
-    Ok(())
 }
 
 fn watch_unit(name: &str) -> String {

@@ -4,12 +4,13 @@ use std::{io::Write, path::Path, time::Duration};
 
 use anyhow::{Result, ensure};
 use corosync_os::text;
-use pmxcfs_client::{clock, messages::waiting, mount::Mount};
+use pmxcfs_client::{clock, messages::waiting};
 
 use super::{
+    cluster::{Cluster, Mounted},
     record::{Record, Records},
     say,
-    settings::Settings,
+    settings::Disk,
     turn_locks::{TurnLocks, watch_of},
     view::{NodeView, ServiceView, Snapshot, State, all_views},
 };
@@ -30,19 +31,21 @@ pub fn shares(
     out: &mut dyn Write,
 ) -> Result<u8> {
     match action {
-        None => print(&all_views(&Mount::open(mountpoint)?)?, is_json, out)?,
+        None => print(&all_views(&Mounted::new(mountpoint))?, is_json, out)?,
         Some(SharesAction::Wait {
             name,
             timeout,
             json,
             mountpoint,
         }) => {
-            let (code, view) = wait(mountpoint, name, *timeout)?;
+            let (code, view) = wait(&Mounted::new(mountpoint), name, *timeout)?;
             print(&[view], *json, out)?;
             return Ok(code);
         }
-        Some(SharesAction::Retry { name, mountpoint }) => retry(mountpoint, name, out)?,
-        Some(SharesAction::PutBack) => put_back()?,
+        Some(SharesAction::Retry { name, mountpoint }) => {
+            retry(&Mounted::new(mountpoint), name, out)?
+        }
+        Some(SharesAction::PutBack) => put_back(&Disk::usual())?,
     }
     Ok(0)
 }
@@ -88,8 +91,8 @@ fn row(service: &str, node: &NodeView) -> [String; 5] {
     [service, &node.node, node.state.into(), files, note].map(String::from)
 }
 
-fn shared_view(mount: &Mount<'_>, snapshot: &Snapshot, name: &str) -> Result<ServiceView> {
-    let view = snapshot.view(mount)?;
+fn shared_view(cluster: &dyn Cluster, snapshot: &Snapshot, name: &str) -> Result<ServiceView> {
+    let view = snapshot.view(cluster)?;
     ensure!(
         view.is_shared(),
         "no node shares '{name}'; 'pmxcfs shares' lists the services"
@@ -97,12 +100,11 @@ fn shared_view(mount: &Mount<'_>, snapshot: &Snapshot, name: &str) -> Result<Ser
     Ok(view)
 }
 
-fn wait(mountpoint: &Path, name: &str, timeout: Duration) -> Result<(u8, ServiceView)> {
+fn wait(cluster: &dyn Cluster, name: &str, timeout: Duration) -> Result<(u8, ServiceView)> {
     let look = || {
-        let mount = Mount::open(mountpoint)?;
-        let view = shared_view(&mount, &Snapshot::read(&mount, name)?, name)?;
+        let view = shared_view(cluster, &Snapshot::read(cluster, name)?, name)?;
         // Without quorum, this node may know neither the present files nor the other nodes.
-        let code = outcome(&view.nodes).filter(|_| mount.check_writable().is_ok());
+        let code = outcome(&view.nodes).filter(|_| cluster.check_writable().is_ok());
         anyhow::Ok((code, view))
     };
     let start = clock::monotonic();
@@ -127,7 +129,7 @@ fn wait(mountpoint: &Path, name: &str, timeout: Duration) -> Result<(u8, Service
 }
 
 /// The exit code, once the rollout has ended.
-fn outcome(nodes: &[NodeView]) -> Option<u8> {
+pub(super) fn outcome(nodes: &[NodeView]) -> Option<u8> {
     let is_pending = |node: &NodeView| match node.state {
         State::Waiting | State::InTurn | State::Unfinished => true,
         State::Down => !node.has_present_files && !node.has_passed,
@@ -146,13 +148,12 @@ fn outcome(nodes: &[NodeView]) -> Option<u8> {
     }
 }
 
-fn retry(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()> {
-    let mount = Mount::open(mountpoint)?;
-    mount.check_writable()?;
-    shared_view(&mount, &Snapshot::read(&mount, name)?, name)?;
-    let _locks = take_lock(mountpoint, name)?;
-    let snapshot = Snapshot::read(&mount, name)?;
-    let mut nodes = snapshot.view(&mount)?.nodes.into_iter();
+pub(super) fn retry(cluster: &dyn Cluster, name: &str, out: &mut dyn Write) -> Result<()> {
+    cluster.check_writable()?;
+    shared_view(cluster, &Snapshot::read(cluster, name)?, name)?;
+    let _locks = take_lock(cluster, name)?;
+    let snapshot = Snapshot::read(cluster, name)?;
+    let mut nodes = snapshot.view(cluster)?.nodes.into_iter();
     let down = nodes
         .find(|node| node.state == State::Down)
         .map(|down| Record {
@@ -166,7 +167,7 @@ fn retry(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()> {
         )?);
     };
     let retry = record.into_retry();
-    Records::new(name).fail(&mount, &retry)?;
+    Records::new(name).fail(cluster, &retry)?;
     let node = text::one_line(&retry.node);
     Ok(writeln!(
         out,
@@ -175,25 +176,27 @@ fn retry(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()> {
 }
 
 /// Waits until no node is in a turn of this service.
-pub(super) fn take_lock(mountpoint: &Path, name: &str) -> Result<TurnLocks> {
+pub(super) fn take_lock(cluster: &dyn Cluster, name: &str) -> Result<Box<dyn TurnLocks>> {
     let _waiting = waiting(&format!("the lock '{}'", watch_of(name)));
-    TurnLocks::take(mountpoint, &[name].into())
+    cluster.lock(&[name].into())
 }
 
 /// At boot, before any service starts, undoes the turns that a crash has interrupted.
-fn put_back() -> Result<()> {
+pub(super) fn put_back(disk: &Disk) -> Result<()> {
     let mut is_done = true;
-    for name in Settings::names()? {
-        let put_back =
-            || match Settings::load(&name)?.and_then(|settings| settings.local_copy(&name)) {
-                Some(copy) if copy.is_on_trial() => {
-                    say(&format!(
-                        "a turn of {name} was interrupted; putting the previous files back"
-                    ));
-                    copy.put_back()
-                }
-                _ => Ok(()),
-            };
+    for name in disk.names()? {
+        let put_back = || match disk
+            .load(&name)?
+            .and_then(|settings| disk.copy(&name, &settings))
+        {
+            Some(copy) if copy.is_on_trial() => {
+                say(&format!(
+                    "a turn of {name} was interrupted; putting the previous files back"
+                ));
+                copy.put_back()
+            }
+            _ => Ok(()),
+        };
         if let Err(error) = put_back() {
             say(&format!("{name}: {error:#}"));
             is_done = false;

@@ -5,15 +5,13 @@
 //! * without a copy, a turn has a result only if the daemon has run throughout, since the service finds no files otherwise;
 //! * a turn that returns without telling the plan how it has ended stays due.
 
-use std::{fs::File, sync::mpsc, thread, time::Duration};
+use std::{sync::mpsc, thread, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use nix::sys::statfs::fstatfs;
-use pmxcfs_client::{clock, mount::Mount};
-use pmxcfs_core::merge::record::Version;
 
 use super::{
     agent::{Agent, Seen},
+    cluster::Cluster,
     members::Presence,
     plan::{End, Unfinished},
     record::{self, Record, Records, Report, Reported},
@@ -30,34 +28,34 @@ const RECORD_WITHIN: Duration = Duration::from_secs(20);
 /// The pause between two attempts to write a record.
 const RETRY: Duration = Duration::from_secs(1);
 
-impl Agent<'_> {
-    pub(super) fn turn(&mut self, seen: &Seen, locks: &mut TurnLocks) -> Result<()> {
-        self.records.forget_removed(&self.mount()?, &seen.members)?;
-        let is_own = |record: &&Record| record.node == self.node;
+impl Agent {
+    pub(super) fn turn(&mut self, seen: &Seen, locks: &mut dyn TurnLocks) -> Result<()> {
+        self.records.forget_removed(self.cluster(), &seen.members)?;
+        let is_own = |record: &&Record| record.node == self.host.node;
         let failed = seen.turns.failed.as_ref();
         if let Some(own) = failed.filter(is_own) {
             self.service.left_down.extend_from_slice(&own.left_down);
         }
         if seen.turns.begun.as_ref().filter(is_own).is_some() {
-            self.service.note_left_down();
+            self.service.note_left_down()?;
         }
         if self.service.is_stopped_now()? && !self.is_new_copy() {
             return self.pass(seen);
         }
         if self.is_served(&seen.files)? {
-            self.records.clear(&self.mount()?)?;
+            self.records.clear(self.cluster())?;
             self.plan.end(End::Done, &seen.files);
             return Ok(());
         }
         let mut record = Record {
-            node: self.node.clone(),
+            node: self.host.node.clone(),
             files: seen.files.clone(),
             good_before: self
                 .good_before
                 .or(failed.and_then(|failed| failed.good_before)),
             ..Record::default()
         };
-        match seen.turns.unfinished(&self.node, &seen.files) {
+        match seen.turns.unfinished(&self.host.node, &seen.files) {
             Unfinished::None => {}
             Unfinished::Once => record.why = "second attempt".to_owned(),
             Unfinished::Twice => {
@@ -87,25 +85,24 @@ impl Agent<'_> {
             return Ok(false);
         }
         let shared = self.listing()?;
-        Ok(shared.digest(&self.options.name) == files && copy.lock().has(&shared)?)
+        Ok(shared.digest(&self.name) == files && copy.lock().has(&shared)?)
     }
 
-    fn try_files(&mut self, record: Record, locks: &mut TurnLocks) -> Result<()> {
-        let root = File::open(&self.options.mountpoint)?;
-        let is_mounted = || fstatfs(&root).context("pve-cluster has stopped during the turn");
-        let version = self.records.begin(&self.mount()?, &record)?;
+    fn try_files(&mut self, record: Record, locks: &mut dyn TurnLocks) -> Result<()> {
+        let is_mounted = self.cluster().same_daemon()?;
+        let version = self.records.begin(self.cluster(), &record)?;
         self.report.has_check = self.service.has_check()?;
         let checked = self.stage_and_check(&record.files);
         let units = self.service.units()?;
         locks.check()?;
-        self.mount()?.check_writable()?;
+        self.cluster().check_writable()?;
         let has_changed = match checked {
             // What was staged and checked cannot change.
             Ok(is_staged) if self.copy.is_some() => !is_staged,
             _ => self.files()? != record.files,
         };
         if has_changed {
-            return self.mount()?.put(&self.records.begun, &Version::Absent);
+            return self.cluster().remove(&self.records.begun);
         }
         is_mounted()?;
         if let Err(error) = checked {
@@ -113,7 +110,7 @@ impl Agent<'_> {
         }
         if self.service.is_stopped(&units) && !self.is_new_copy() {
             // The admin has stopped it during the check.
-            return self.mount()?.put(&self.records.begun, &Version::Absent);
+            return self.cluster().remove(&self.records.begun);
         }
 
         let applied = self.install_and_apply(&units);
@@ -136,7 +133,7 @@ impl Agent<'_> {
         if let Some(copy) = &self.copy {
             copy.lock().accept(version)?;
         }
-        let name = &self.options.name;
+        let name = &self.name;
         say(&match evidence {
             Evidence::Probed => format!("{name} runs with the present files"),
             Evidence::Reloaded if units.is_empty() => format!("the copy of {name} was updated"),
@@ -157,7 +154,7 @@ impl Agent<'_> {
         };
         copy.lock().prepare()?;
         let listing = copy.lock().stage(&self.shared)?;
-        if listing.digest(&self.options.name) != files {
+        if listing.digest(&self.name) != files {
             return Ok(false);
         }
         let staged = copy.lock().staged();
@@ -186,32 +183,32 @@ impl Agent<'_> {
 
     /// Records a success in the cluster, which also shows that the files have not cut this node off. If that takes
     /// too long, the node goes back, and the turn is unfinished. `read` is the digest of what the service has read.
-    fn confirm(&mut self, begun: &Record, read: &str, locks: &mut TurnLocks) -> Result<()> {
+    fn confirm(&mut self, begun: &Record, read: &str, locks: &mut dyn TurnLocks) -> Result<()> {
         let report = Report {
             state: Reported::Up,
             files: (read == begun.files).then(|| begun.files.clone()),
             detail: String::new(),
             ..self.report.clone()
         };
-        let (options, node) = (self.options, self.node.clone());
+        let (host, name) = (self.host.clone(), self.name.clone());
+        let (cluster, clock) = (&*host.cluster, &*host.clock);
         let write = || {
-            let mount = Mount::open(&options.mountpoint)?;
-            let records = Records::new(&options.name);
-            mount.check_writable()?;
-            record::write(&mount, &records.report(&node), &report)?;
-            records.clear(&mount)
+            let records = Records::new(&name);
+            cluster.check_writable()?;
+            record::write(cluster, &records.report(&host.node), &report)?;
+            records.clear(cluster)
         };
-        let deadline = clock::monotonic() + RECORD_WITHIN;
+        let deadline = clock.now() + RECORD_WITHIN;
         // The scope waits for a write that hangs, so that it cannot arrive after the record below.
         let went_back = thread::scope(|scope| {
             let (written, wait) = mpsc::channel();
             let locks = &mut *locks;
             scope.spawn(move || {
-                while clock::monotonic() < deadline && locks.check().is_ok() {
+                while clock.now() < deadline && locks.check().is_ok() {
                     if write().is_ok() {
                         return written.send(()).ok();
                     }
-                    clock::pause(RETRY);
+                    clock.pause(RETRY);
                 }
                 None
             });
@@ -222,9 +219,9 @@ impl Agent<'_> {
         let Some(went_back) = went_back else {
             return Ok(());
         };
-        self.retry_while_locked(locks, |mount| {
-            record::write(mount, &self.records.begun, begun)?;
-            record::write(mount, &self.records.report(&self.node), &self.report)
+        self.retry_while_locked(locks, |cluster| {
+            record::write(cluster, &self.records.begun, begun)?;
+            record::write(cluster, &self.records.report(&self.host.node), &self.report)
         })?;
         went_back?;
         bail!(
@@ -243,7 +240,7 @@ impl Agent<'_> {
         recovered.context("the previous files are back, but do not work either")?;
         say(&format!(
             "{} has gone back to the previous files",
-            self.options.name
+            self.name
         ));
         Ok(())
     }
@@ -252,13 +249,13 @@ impl Agent<'_> {
         &mut self,
         mut record: Record,
         why: &anyhow::Error,
-        locks: &mut TurnLocks,
+        locks: &mut dyn TurnLocks,
     ) -> Result<()> {
         record.why = format!("{why:#}");
         record.left_down.clone_from(&self.service.left_down);
-        let stop = view::stop_sentence(&self.options.name, &self.node);
+        let stop = view::stop_sentence(&self.name, &self.host.node);
         say(&format!("{stop}: {}", record.why));
-        self.retry_while_locked(locks, |mount| self.records.fail(mount, &record))?;
+        self.retry_while_locked(locks, |cluster| self.records.fail(cluster, &record))?;
         self.plan.end(End::Failed, &record.files);
         Ok(())
     }
@@ -267,12 +264,12 @@ impl Agent<'_> {
     /// failed here still go no further. A copy keeps its files, since nothing here can show that the new ones work.
     fn pass(&mut self, seen: &Seen) -> Result<()> {
         self.records
-            .clear_if(&self.mount()?, |record, has_failed| {
+            .clear_if(self.cluster(), |record, has_failed| {
                 let still_holds = has_failed && record.files == seen.files;
-                record.node == self.node && !still_holds
+                record.node == self.host.node && !still_holds
                     || seen.members.presence(&record.node) == Presence::Removed
             })?;
-        say(&format!("{} is stopped, and stays so", self.options.name));
+        say(&format!("{} is stopped, and stays so", self.name));
         self.plan.end(End::Done, &seen.files);
         self.report.has_passed = true;
         if self.copy.is_none() {
@@ -286,20 +283,20 @@ impl Agent<'_> {
     /// Repeats a change until it works, for as long as the lock lasts.
     pub(super) fn retry_while_locked(
         &self,
-        locks: &mut TurnLocks,
-        change: impl Fn(&Mount<'_>) -> Result<()>,
+        locks: &mut dyn TurnLocks,
+        change: impl Fn(&dyn Cluster) -> Result<()>,
     ) -> Result<()> {
         let mut is_said = false;
         loop {
             locks.check()?;
-            let attempt = |mount: Mount<'_>| mount.check_writable().and_then(|()| change(&mount));
-            match self.mount().and_then(attempt) {
+            let cluster = self.cluster();
+            match cluster.check_writable().and_then(|()| change(cluster)) {
                 Ok(()) => return Ok(()),
                 Err(_) if is_said => {}
                 Err(error) => say(&format!("cannot end the turn yet: {error:#}")),
             }
             is_said = true;
-            clock::pause(RETRY);
+            self.host.clock.pause(RETRY);
         }
     }
 }

@@ -17,10 +17,17 @@ pub(super) fn watch_of(instance: &str) -> String {
     format!("pmxcfs-watch@{instance}")
 }
 
-#[derive(Debug)]
-pub(super) struct TurnLocks(Vec<Child>);
+/// The locks of a turn. They are released when this is dropped, and when the process is killed.
+pub(super) trait TurnLocks: Send {
+    /// Fails if one of them was lost.
+    fn check(&mut self) -> Result<()>;
+}
 
-impl TurnLocks {
+/// One `pmxcfs lock` for each lock.
+#[derive(Debug)]
+pub(super) struct LockCommands(Vec<Child>);
+
+impl LockCommands {
     /// Waits for the locks, and for quorum. All nodes take them in sorted order, so none waits in a circle.
     pub(super) fn take(mountpoint: &Path, instances: &BTreeSet<&str>) -> Result<Self> {
         let mut locks = Self(Vec::new());
@@ -40,11 +47,6 @@ impl TurnLocks {
         Ok(locks)
     }
 
-    /// Fails if `pmxcfs lock` has ended its command.
-    pub(super) fn check(&mut self) -> Result<()> {
-        self.echo().context("the lock was lost during the turn")
-    }
-
     fn echo(&mut self) -> Option<()> {
         self.0.iter_mut().try_for_each(|child| {
             child.stdin.as_mut()?.write_all(b"\n").ok()?;
@@ -53,7 +55,13 @@ impl TurnLocks {
     }
 }
 
-impl Drop for TurnLocks {
+impl TurnLocks for LockCommands {
+    fn check(&mut self) -> Result<()> {
+        self.echo().context("the lock was lost during the turn")
+    }
+}
+
+impl Drop for LockCommands {
     fn drop(&mut self) {
         for child in self.0.iter_mut().rev() {
             // This closes the input first. `pmxcfs lock` reports its own errors.

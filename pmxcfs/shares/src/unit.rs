@@ -38,7 +38,7 @@ impl Unit {
     }
 
     /// From the output of `systemctl show`.
-    fn parse(name: &str, shown: &str) -> Self {
+    pub(super) fn parse(name: &str, shown: &str) -> Self {
         let pairs = shown.lines().filter_map(|line| line.split_once('='));
         Self {
             name: name.to_owned(),

@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use corosync_os::text::ShellCommand;
-use pmxcfs_client::mount::Mount;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::{
+    cluster::{Cluster, Mounted},
     files::Listing,
-    members::{Members, Presence},
+    members::Presence,
     plan::Turns,
     record::{self, Record, Records, Report, Reported},
     turn_locks::watch_of,
@@ -80,30 +80,29 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    pub(super) fn read(mount: &Mount<'_>, service: &str) -> Result<Self> {
-        let (records, members) = (Records::new(service), Members::read(mount)?);
-        let lock = mount.at(format!("priv/lock/{}", watch_of(service)).as_bytes());
+    pub(super) fn read(cluster: &dyn Cluster, service: &str) -> Result<Self> {
+        let (records, members) = (Records::new(service), cluster.members()?);
         // A turn may begin or end while the records are read.
-        let was_locked = lock.exists();
+        let was_locked = cluster.is_locked(service);
         // In this order, a turn that is just failing is seen in at least one record.
-        let begun = record::read(mount, &records.begun)?;
-        let failed = record::read(mount, &records.failed)?;
+        let begun = record::read(cluster, &records.begun)?;
+        let failed = record::read(cluster, &records.failed)?;
         let mut nodes = Vec::new();
         for node in members.names() {
-            let report = record::read(mount, &records.report(node))?;
+            let report = record::read(cluster, &records.report(node))?;
             nodes.push((node.to_owned(), members.presence(node), report));
         }
         Ok(Self {
             service: service.to_owned(),
             turns: Turns { failed, begun },
-            is_locked: was_locked || lock.exists(),
+            is_locked: was_locked || cluster.is_locked(service),
             nodes,
         })
     }
 
     /// Reads all files of the service, for their digest.
-    pub(super) fn view(&self, mount: &Mount<'_>) -> Result<ServiceView> {
-        let files = Listing::read(&mount.at(self.service.as_bytes()))?.digest(&self.service);
+    pub(super) fn view(&self, cluster: &dyn Cluster) -> Result<ServiceView> {
+        let files = Listing::read(&cluster.shared(&self.service))?.digest(&self.service);
         Ok(self.view_of(&files))
     }
 
@@ -172,7 +171,7 @@ impl Snapshot {
         (state, detail)
     }
 
-    fn problems(&self, mount: &Mount<'_>) -> Vec<ServiceProblem> {
+    fn problems(&self, cluster: &dyn Cluster) -> Vec<ServiceProblem> {
         let service = &self.service;
         let retry = ShellCommand::new("pmxcfs shares retry").arg(service);
         let problem = |node: &str, title: String, what: String, remedy: String| ServiceProblem {
@@ -183,7 +182,7 @@ impl Snapshot {
             remedy,
         };
         let mut problems = Vec::new();
-        if let Some(stopped) = self.stopped(mount) {
+        if let Some(stopped) = self.stopped(cluster) {
             let title = format!("The rollout of {service} has stopped");
             problems.push(problem(&stopped.node, title, stopped.what, stopped.remedy));
         }
@@ -218,14 +217,14 @@ impl Snapshot {
         problems
     }
 
-    fn stopped(&self, mount: &Mount<'_>) -> Option<StoppedRollout> {
+    fn stopped(&self, cluster: &dyn Cluster) -> Option<StoppedRollout> {
         let failed = self
             .turns
             .failed
             .as_ref()
             .filter(|failed| !failed.is_retry())?;
         let Record { node, why, .. } = failed;
-        let directory = mount.at(self.service.as_bytes());
+        let directory = cluster.shared(&self.service);
         let undo = match failed.good_before {
             Some(version) => {
                 let restore = ShellCommand::new("pmxcfs history restore").arg(directory);
@@ -253,19 +252,19 @@ pub(super) fn stop_sentence(service: &str, node: &str) -> String {
     format!("the rollout of {service} has stopped on {node}")
 }
 
-pub(super) fn all_snapshots(mount: &Mount<'_>) -> Result<Vec<Snapshot>> {
-    let services = Records::services(mount)?;
+pub(super) fn all_snapshots(cluster: &dyn Cluster) -> Result<Vec<Snapshot>> {
+    let services = Records::services(cluster)?;
     services
         .iter()
-        .map(|service| Snapshot::read(mount, service))
+        .map(|service| Snapshot::read(cluster, service))
         .collect()
 }
 
 /// The services that at least one member shares.
-pub(super) fn all_views(mount: &Mount<'_>) -> Result<Vec<ServiceView>> {
-    let views = all_snapshots(mount)?
+pub(super) fn all_views(cluster: &dyn Cluster) -> Result<Vec<ServiceView>> {
+    let views = all_snapshots(cluster)?
         .into_iter()
-        .map(|snapshot| snapshot.view(mount));
+        .map(|snapshot| snapshot.view(cluster));
     let mut views = views.collect::<Result<Vec<_>>>()?;
     views.retain(ServiceView::is_shared);
     Ok(views)
@@ -282,7 +281,7 @@ impl ServiceView {
 /// # Errors
 /// If the caller is not root, or the tree is not mounted or cannot be read.
 pub fn shared_services(mountpoint: &Path) -> Result<Value> {
-    Ok(serde_json::to_value(all_views(&Mount::open(mountpoint)?)?)?)
+    Ok(serde_json::to_value(all_views(&Mounted::new(mountpoint))?)?)
 }
 
 /// A change of a service's files that `pmxcfs-watch@` has not brought to all nodes, because it has failed on one.
@@ -304,11 +303,11 @@ pub struct StoppedRollout {
 /// # Errors
 /// If the caller is not root, or the tree is not mounted or cannot be read.
 pub fn stopped_rollouts(mountpoint: &Path) -> Result<Vec<StoppedRollout>> {
-    let mount = Mount::open(mountpoint)?;
-    let all = all_snapshots(&mount)?;
+    let cluster = Mounted::new(mountpoint);
+    let all = all_snapshots(&cluster)?;
     Ok(all
         .iter()
-        .filter_map(|snapshot| snapshot.stopped(&mount))
+        .filter_map(|snapshot| snapshot.stopped(&cluster))
         .collect())
 }
 
@@ -333,11 +332,11 @@ pub struct ServiceProblem {
 /// # Errors
 /// If the caller is not root, or the tree is not mounted or cannot be read.
 pub fn service_problems(mountpoint: &Path) -> Result<Vec<ServiceProblem>> {
-    let mount = Mount::open(mountpoint)?;
-    let all = all_snapshots(&mount)?;
+    let cluster = Mounted::new(mountpoint);
+    let all = all_snapshots(&cluster)?;
     Ok(all
         .iter()
-        .flat_map(|snapshot| snapshot.problems(&mount))
+        .flat_map(|snapshot| snapshot.problems(&cluster))
         .collect())
 }
 

@@ -1,0 +1,36 @@
+//! All that a turn needs outside its own process. The tests replace each part.
+
+use std::{path::Path, sync::Arc};
+
+use anyhow::Result;
+use pmxcfs_client::address::node_name;
+
+use super::{
+    cluster::{Cluster, Mounted},
+    settings::Disk,
+    systemd::{Systemctl, Systemd},
+    time::{BootClock, Clock},
+};
+
+#[derive(Clone)]
+pub(super) struct Host {
+    /// The name of this node.
+    pub(super) node: String,
+    pub(super) disk: Disk,
+    pub(super) systemd: Arc<dyn Systemd>,
+    pub(super) cluster: Arc<dyn Cluster>,
+    pub(super) clock: Arc<dyn Clock>,
+}
+
+impl Host {
+    /// The host on which this program runs.
+    pub(super) fn real(mountpoint: &Path) -> Result<Self> {
+        Ok(Self {
+            node: node_name()?,
+            disk: Disk::usual(),
+            systemd: Arc::new(Systemctl),
+            cluster: Arc::new(Mounted::new(mountpoint)),
+            clock: Arc::new(BootClock),
+        })
+    }
+}

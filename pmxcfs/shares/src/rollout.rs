@@ -1,0 +1,56 @@
+//! The loop of `pmxcfs rollout`: lets the agent take a step whenever something may have changed.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use pmxcfs_client::watch;
+use pmxcfs_core::memdb::components;
+
+use super::{agent::Agent, host::Host, options::RolloutOptions, plan::Step, record::Records};
+
+/// How often to look at what sends no events: the members, the quorum and the units.
+const POLL: Duration = Duration::from_secs(3);
+
+/// Runs the watch of a shared service, until the process is ended.
+///
+/// # Errors
+/// If the watch cannot start, as while the daemon is stopped.
+pub fn run(options: &RolloutOptions) -> Result<()> {
+    let (host, name) = (Host::real(&options.mountpoint)?, &options.name);
+    let mut agent = Agent::new(&host, name, options.stay_up)?;
+    if options.after_exit {
+        return agent.after_exit();
+    }
+    while !agent.has_safe_place() {
+        host.clock.pause(POLL);
+    }
+    agent.prepare()?;
+    let Records { failed, begun } = Records::new(name);
+    let paths = [name.as_bytes().to_vec(), failed, begun];
+    let (mut watch, _) = watch::connect(&options.runtime_dir, &paths)?;
+    if let Some(copy) = &agent.copy {
+        copy.start(host.cluster.shared(name), &options.runtime_dir)?;
+    }
+    agent.start()?;
+    loop {
+        let wait = match agent.step() {
+            Some(Step::Turn) => Duration::ZERO,
+            Some(Step::Pause(left)) => left,
+            Some(Step::Rest | Step::Halt | Step::Yield) => POLL,
+            None => {
+                host.clock.pause(POLL);
+                Duration::ZERO
+            }
+        };
+        let connections = watch.connections();
+        let (events, _) = watch::burst(&mut watch, Some(wait));
+        let is_shared = |path: &[u8]| components(path).next() == Some(name.as_bytes());
+        if events.iter().any(|event| is_shared(&event.path)) {
+            agent.note_change();
+        }
+        if watch.connections() != connections && agent.copy.is_none() {
+            // The service may have started while the mount was away.
+            agent.plan.make_due();
+        }
+    }
+}

@@ -1,0 +1,351 @@
+//! Stands in for systemd, the cluster and the clock of three hosts.
+//!
+//! A word in the shared files says what they do:
+//!
+//! | word | effect |
+//! |---|---|
+//! | `typo` | the check fails |
+//! | `crash` | the unit fails when it reads them |
+//! | `quit` | the unit exits without an error |
+//! | `wrong` | the probe fails |
+//! | `cutting` | the node is cut off while a unit runs with them |
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    panic::resume_unwind,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use corosync_os::locks::Unpoisoned as _;
+use pmxcfs_core::memdb::LOCK_LIFETIME_SECS;
+
+use crate::{
+    cluster::{Cluster, SameDaemon},
+    files::Listing,
+    hook::Hook,
+    members::Members,
+    systemd::{Job, Systemd},
+    time::Clock,
+    turn_locks::TurnLocks,
+    unit::Unit,
+};
+
+pub(super) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+
+/// What happens at one call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// It fails, without an effect.
+    Refusal,
+    /// It has its effect, and fails all the same.
+    LostAnswer,
+    /// The watch is killed just before it.
+    Kill,
+}
+
+/// The payload of the panic that ends a killed watch.
+pub(super) struct Killed;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Run {
+    #[default]
+    Stopped,
+    Up,
+    Failed,
+    Quit,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Program {
+    pub(super) run: Run,
+    /// The copies that it reads.
+    pub(super) reads: BTreeSet<PathBuf>,
+    /// The words of the files that it has read last.
+    pub(super) loaded: String,
+    /// All that it has ever read.
+    pub(super) history: Vec<String>,
+    starts: u32,
+}
+
+impl Program {
+    pub(super) fn start(&mut self) {
+        self.starts += 1;
+        self.load();
+    }
+
+    fn load(&mut self) {
+        self.loaded = words(self.reads.iter().map(PathBuf::as_path));
+        self.history.push(self.loaded.clone());
+        self.run = match &self.loaded {
+            text if text.contains("typo") || text.contains("crash") => Run::Failed,
+            text if text.contains("quit") => Run::Quit,
+            _ => Run::Up,
+        };
+    }
+
+    /// As `systemctl show` prints them.
+    fn properties(&self) -> String {
+        // A program that ends by itself does so before its unit, and one that is stopped afterwards.
+        let (state, left, exited) = match self.run {
+            Run::Up => ("active", 0, 0),
+            Run::Failed => ("failed", 4, 3),
+            Run::Quit => ("inactive", 4, 3),
+            Run::Stopped => ("inactive", 3, 4),
+        };
+        let starts = self.starts;
+        format!(
+            "LoadState=loaded\nActiveState={state}\nInvocationID={starts}\nInactiveEnterTimestampMonotonic={starts}\n\
+             InactiveExitTimestampMonotonic=1\nActiveEnterTimestampMonotonic=2\n\
+             ActiveExitTimestampMonotonic={left}\nExecMainExitTimestampMonotonic={exited}\n"
+        )
+    }
+}
+
+/// The contents of all files in some directories, in one line.
+pub(super) fn words<'a>(directories: impl IntoIterator<Item = &'a Path>) -> String {
+    let mut found = Vec::new();
+    for directory in directories {
+        let mut files = BTreeMap::new();
+        let note = |path: &Path, _: &_, data: &[u8]| {
+            files.insert(path.to_owned(), String::from_utf8_lossy(data).into_owned());
+            Ok(())
+        };
+        Listing::read_with(directory, note).unwrap();
+        found.extend(files.into_values().filter(|text| !text.is_empty()));
+    }
+    found.join(" ")
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Machine {
+    pub(super) is_off: bool,
+    /// By the name of its unit.
+    pub(super) programs: BTreeMap<String, Program>,
+}
+
+impl Machine {
+    fn runs_with(&self, word: &str) -> bool {
+        let mut programs = self.programs.values();
+        programs.any(|program| program.run == Run::Up && program.loaded.contains(word))
+    }
+
+    fn is_connected(&self) -> bool {
+        !self.is_off && !self.runs_with("cutting")
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct World {
+    pub(super) now: Duration,
+    pub(super) machines: [Machine; 3],
+    /// Each record, with the version that has created it.
+    records: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
+    version: u64,
+    locks: BTreeSet<String>,
+    /// The next fault, and how many calls come before it.
+    pub(super) fault: Option<(usize, Fault)>,
+    /// Set from a kill until all threads of that watch have ended.
+    pub(super) is_killed: bool,
+}
+
+/// One host's view of the world.
+#[derive(Clone)]
+pub(super) struct Fake {
+    pub(super) world: Arc<Mutex<World>>,
+    pub(super) id: usize,
+    /// Stands in for the mount point.
+    pub(super) tree: PathBuf,
+}
+
+impl Fake {
+    fn world(&self) -> MutexGuard<'_, World> {
+        self.world.lock().unpoisoned()
+    }
+
+    /// Makes a call that a fault can hit.
+    fn call<T>(&self, effect: impl FnOnce(&mut World) -> Result<T>) -> Result<T> {
+        let mut world = self.world();
+        let fault = world.fault.take_if(|(before, _)| *before == 0);
+        if let Some((before, _)) = &mut world.fault {
+            *before -= 1;
+        }
+        world.is_killed |= fault == Some((0, Fault::Kill));
+        if world.is_killed {
+            drop(world);
+            resume_unwind(Box::new(Killed));
+        }
+        ensure!(fault != Some((0, Fault::Refusal)), "the call was refused");
+        let answer = effect(&mut world);
+        ensure!(fault.is_none(), "the answer was lost");
+        answer
+    }
+
+    /// Makes a call that needs quorum.
+    fn change<T>(&self, effect: impl FnOnce(&mut World) -> Result<T>) -> Result<T> {
+        self.call(|world| {
+            ensure!(world.machines[self.id].is_connected(), "no quorum");
+            world.version += 1;
+            effect(world)
+        })
+    }
+}
+
+impl Clock for Fake {
+    fn now(&self) -> Duration {
+        self.world().now
+    }
+
+    fn pause(&self, time: Duration) {
+        self.world().now += time;
+    }
+}
+
+impl Systemd for Fake {
+    fn unit(&self, name: &str) -> Result<Unit> {
+        self.call(|world| {
+            let program = world.machines[self.id].programs.get(name);
+            let shown = program.map_or("LoadState=not-found".to_owned(), Program::properties);
+            Ok(Unit::parse(name, &shown))
+        })
+    }
+
+    fn run_job(&self, job: Job, unit: &str, _: Duration) -> Result<()> {
+        self.call(|world| {
+            let program = world.machines[self.id].programs.get_mut(unit).unwrap();
+            match job {
+                Job::Reload | Job::Restart if program.run != Run::Up => {}
+                Job::Reload => program.load(),
+                Job::Restart | Job::Start => program.start(),
+            }
+            Ok(())
+        })
+    }
+
+    fn has_hook(&self, _: &str, instance: &str) -> Result<bool> {
+        let unit = format!("{instance}.service");
+        self.call(|world| Ok(world.machines[self.id].programs.contains_key(&unit)))
+    }
+
+    fn run_hook(&self, hook: &Hook) -> Result<()> {
+        self.call(|world| {
+            let programs = &world.machines[self.id].programs;
+            let Some(program) = programs.get(&format!("{}.service", hook.instance)) else {
+                return Ok(());
+            };
+            let seen = program.reads.iter();
+            let seen = words(seen.map(|copy| &**hook.staged.get(copy).unwrap_or(copy)));
+            match hook.kind {
+                "check" if seen.contains("typo") => bail!("the check failed"),
+                "probe" if program.loaded.contains("wrong") => bail!("the probe failed"),
+                _ => Ok(()),
+            }
+        })
+    }
+}
+
+impl Cluster for Fake {
+    fn shared(&self, name: &str) -> PathBuf {
+        self.tree.join(name)
+    }
+
+    fn check_mounted(&self) -> Result<()> {
+        self.call(|_| Ok(()))
+    }
+
+    fn check_writable(&self) -> Result<()> {
+        self.change(|_| Ok(()))
+    }
+
+    fn same_daemon(&self) -> Result<SameDaemon> {
+        self.check_mounted()?;
+        let fake = self.clone();
+        Ok(Box::new(move || fake.check_mounted()))
+    }
+
+    fn members(&self) -> Result<Members> {
+        self.call(|world| {
+            let is_connected = |id: usize| world.machines[id].is_connected();
+            let sees = |id| id == self.id || is_connected(id) && is_connected(self.id);
+            Ok(Members {
+                nodes: (0..3).map(|id| (NAMES[id].to_owned(), sees(id))).collect(),
+                is_complete: true,
+            })
+        })
+    }
+
+    fn list(&self, _: &[u8]) -> Result<Vec<Vec<u8>>> {
+        self.call(|world| Ok(world.records.keys().cloned().collect()))
+    }
+
+    fn read(&self, path: &[u8]) -> Result<Vec<u8>> {
+        self.call(|world| Ok(world.records.get(path).cloned().unwrap_or_default().1))
+    }
+
+    fn write(&self, path: &[u8], data: Vec<u8>) -> Result<()> {
+        self.change(|world| {
+            let new = (world.version, Vec::new());
+            world.records.entry(path.to_vec()).or_insert(new).1 = data;
+            Ok(())
+        })
+    }
+
+    fn remove(&self, path: &[u8]) -> Result<()> {
+        self.change(|world| {
+            world.records.remove(path);
+            Ok(())
+        })
+    }
+
+    fn rename(&self, from: &[u8], to: &[u8]) -> Result<()> {
+        self.change(|world| {
+            let record = world.records.remove(from).context("no such file")?;
+            world.records.insert(to.to_vec(), record);
+            Ok(())
+        })
+    }
+
+    fn version_after_creation(&self, path: &[u8]) -> Result<u64> {
+        self.call(|world| Ok(world.records[path].0 + 1))
+    }
+
+    fn lock(&self, instances: &BTreeSet<&str>) -> Result<Box<dyn TurnLocks>> {
+        self.check_writable()?;
+        // The watches take their steps one after another, so none has to wait.
+        self.world().locks = instances.iter().map(ToString::to_string).collect();
+        let (fake, refreshed) = (self.clone(), self.now());
+        Ok(Box::new(Locks { fake, refreshed }))
+    }
+
+    fn is_locked(&self, instance: &str) -> bool {
+        self.world().locks.contains(instance)
+    }
+}
+
+struct Locks {
+    fake: Fake,
+    refreshed: Duration,
+}
+
+impl TurnLocks for Locks {
+    fn check(&mut self) -> Result<()> {
+        self.fake.call(|world| {
+            if world.machines[self.fake.id].is_connected() {
+                self.refreshed = world.now;
+            }
+            ensure!(
+                (world.now - self.refreshed).as_secs() < LOCK_LIFETIME_SECS,
+                "the lock has expired"
+            );
+            Ok(())
+        })
+    }
+}
+
+impl Drop for Locks {
+    fn drop(&mut self) {
+        self.fake.world().locks.clear();
+    }
+}

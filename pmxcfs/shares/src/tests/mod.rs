@@ -1,0 +1,6 @@
+//! Takes real turns, with copies in temporary directories, on three nodes whose systemd and cluster are fakes.
+//! `tests/packages/shares.sh` checks what the fakes assume.
+
+mod fake;
+mod faults;
+mod nodes;
