@@ -14,6 +14,7 @@ mod evidence;
 mod forget;
 mod history;
 mod loss;
+mod recorded;
 mod shown;
 mod streams;
 mod undo;
