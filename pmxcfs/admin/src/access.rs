@@ -19,7 +19,8 @@ use pmxcfs_client::{
     runtime::REPORT_FILE,
 };
 use pmxcfs_core::{
-    access_rules::{Edits, PLAIN_MARK, RULES, Rule, USUAL_GROUP, directory, edited, text_of},
+    access_rules::{Edits, Rule, USUAL_GROUP, directory, edited, text_of},
+    layout::{self, RULES},
     memdb::{LOCK_LIFETIME_SECS, Stamp, Tree},
     merge::{paths::CONF, record::Version},
 };
@@ -133,7 +134,7 @@ fn check_daemons(mountpoint: &Path, dir: &str) -> Result<()> {
         mountpoint
             .join("nodes")
             .join(node)
-            .join(PLAIN_MARK)
+            .join(layout::node::PLAIN)
             .exists()
     };
     while let Some(doubt) = doubt_of_daemons(&report(), is_plain) {

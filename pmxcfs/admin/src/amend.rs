@@ -9,7 +9,8 @@ use pmxcfs_client::{
     restore_rules::{self, Amendment, Lookup, Restore, Way},
 };
 use pmxcfs_core::{
-    access_rules::{Grant, MountGroups, RULES},
+    access_rules::{Grant, MountGroups},
+    layout::RULES,
     memdb::printable,
     merge::record::Version,
 };

@@ -18,8 +18,9 @@ use pmxcfs_client::{
     root_keys, settings,
 };
 use pmxcfs_core::{
-    access_rules::{Grant, RULES, USUAL_GROUP},
+    access_rules::{Grant, USUAL_GROUP},
     dcdb::guard,
+    layout::RULES,
     memdb::{Change, Inode, Op, Stamp, Tree, TreeEntry, is_lock_path, join, printable},
     merge::record::Version,
 };

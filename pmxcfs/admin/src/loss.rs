@@ -7,20 +7,19 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail};
 use pmxcfs_client::restore_rules;
 use pmxcfs_core::{
+    layout::{ClusterKey, Role, role},
     memdb::{GuestKind, GuestPath, Tree, printable, split},
     merge::paths::is_status,
 };
 use pmxcfs_store::backups::Source;
 
-/// Keys outside of `priv`, without which nodes do not trust each other and nobody can log in.
-const PUBLIC_KEYS: [&[u8]; 3] = [b"authkey.pub", b"pve-root-ca.pem", b"pve-www.key"];
 /// Most names in one warning.
 const SHOWN_MAX: usize = 20;
 
 /// What a tree has that a cluster cannot do without.
 #[derive(Debug, Default)]
 pub(super) struct Holdings {
-    /// The keys and passwords in `priv`, and [`PUBLIC_KEYS`].
+    /// The keys and passwords in `priv`, and the cluster's keys outside of it.
     keys: BTreeSet<Vec<u8>>,
     nodes: BTreeSet<Vec<u8>>,
     guests: BTreeSet<(u32, GuestKind)>,
@@ -68,10 +67,22 @@ pub(super) fn absent_kinds(source: &Source, tree: &Tree) -> Option<String> {
         .then(|| format!("it has no {}", absent.join(", no ")))
 }
 
-/// A file that stays in any case does not show that an archive has the keys.
+/// Whether a file has a password, or a key without which nodes do not trust each other or nobody can log in.
 fn is_key(path: &[u8]) -> bool {
+    if let Role::ClusterKey(key) = role(path) {
+        return match key {
+            ClusterKey::Ticket
+            | ClusterKey::TicketPublic
+            | ClusterKey::Csrf
+            | ClusterKey::CaCertificate
+            | ClusterKey::Ca
+            | ClusterKey::NextCa => true,
+            ClusterKey::OldTicketPublic => false,
+        };
+    }
+    // A file that stays in any case does not show that an archive has the keys.
     let stays = is_status(path) || restore_rules::is_lasting(path);
-    PUBLIC_KEYS.contains(&path) || path.starts_with(b"priv/") && !stays
+    path.starts_with(b"priv/") && !stays
 }
 
 /// What a replacement takes away.

@@ -13,7 +13,7 @@ use pmxcfs_client::{
     typed_paths::tree_path,
 };
 use pmxcfs_core::{
-    access_rules::RULES,
+    layout::{BACKUP_REQUEST, RULES},
     memdb::{Tree, inside, printable, split},
     merge::record::Version,
 };
@@ -27,9 +27,6 @@ use crate::{
     commands::{Reading, Replace},
     database::Database,
 };
-
-/// When this lock is taken, the daemon of each node keeps a copy of its database.
-const BACKUP_LOCK: &[u8] = b"priv/lock/pmxcfs-backup";
 
 pub(super) fn run(args: &Replace, reading: &Reading, out: &mut dyn Write) -> Result<()> {
     let failed = || format!("cannot replace the tree with '{}'", args.file.display());
@@ -129,7 +126,7 @@ fn stored(tree: &Tree) -> Files {
 fn back_up(args: &Replace, mount: &Mount<'_>) -> Result<Option<PathBuf>> {
     // An interrupted run may have left the lock.
     for version in [Version::Absent, Version::Directory, Version::Absent] {
-        mount.put(BACKUP_LOCK, &version)?;
+        mount.put(BACKUP_REQUEST.as_bytes(), &version)?;
     }
     mount.sync()?;
     // Other daemons ignore the lock, and returning nodes push automatic copies out, so this node gets another.

@@ -15,8 +15,8 @@ use pmxcfs_client::{
     restore_rules::{Treatment, Way, treatment},
 };
 use pmxcfs_core::{
-    access_rules::RULES,
     confwatch::with_version,
+    layout::RULES,
     memdb::{GuestPath, inside, printable},
     merge::{
         paths::{CONF, is_status},

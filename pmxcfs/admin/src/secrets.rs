@@ -5,18 +5,17 @@ use bytes::Bytes;
 use pmxcfs_client::{access::Rules, address::node_name, settings};
 use pmxcfs_core::{
     access_rules::{Grant, MountGroups},
+    layout::{self, ClusterKey},
     memdb::{Tree, TreeEntry, components, printable, split},
 };
 use pmxcfs_store::backups::{Access, Source};
 
-/// Files of `priv`, and of the host, that have passwords or keys.
-const NAMES: [&str; 10] = [
+/// Files of `priv`, and of the host, that have passwords or keys, besides the keys of the cluster.
+const NAMES: [&str; 8] = [
     "authkey",
-    "authkey.key",
     "ceph.client.admin.keyring",
     "ceph.mon.keyring",
     "gshadow",
-    "pve-root-ca.key",
     "shadow",
     "shadow.cfg",
     "tfa.cfg",
@@ -146,12 +145,26 @@ fn has_name_of_secret(path: &[u8]) -> bool {
         .unwrap_or_default()
         .to_ascii_lowercase();
     // Copies have a suffix: 'shadow.cfg.bak', 'shadow-', 'authkey~'.
-    let is_copy = |secret: &&str| match name.strip_prefix(secret.as_bytes()) {
+    let is_copy = |secret: &str| match name.strip_prefix(secret.as_bytes()) {
         Some([] | [b'-' | b'~']) => true,
         Some([b'.' | b'-' | b'_', ..]) => secret.contains('.'),
         _ => false,
     };
-    NAMES.iter().any(is_copy)
+    let keys = layout::cluster_keys().filter(|(_, key)| is_known_by_name(*key));
+    let keys = keys.filter_map(|(path, _)| path.rsplit('/').next());
+    NAMES.into_iter().chain(keys).any(is_copy)
+}
+
+/// Whether the name of a key's file shows that it belongs into `priv`.
+fn is_known_by_name(key: ClusterKey) -> bool {
+    match key {
+        ClusterKey::Ticket | ClusterKey::Ca => true,
+        ClusterKey::TicketPublic
+        | ClusterKey::OldTicketPublic
+        | ClusterKey::Csrf
+        | ClusterKey::CaCertificate
+        | ClusterKey::NextCa => false,
+    }
 }
 
 /// Why a file outside of `priv` may be a secret.
@@ -193,7 +206,7 @@ fn has_private_key(content: &Bytes) -> bool {
 fn is_key_of_web_server(path: &[u8]) -> bool {
     let (dir, name) = split(path);
     let is_of_node = dir.starts_with(b"nodes/") && components(dir).count() == 2;
-    path == b"pve-www.key" || is_of_node && name.starts_with(b"pve")
+    path == layout::CSRF_KEY.as_bytes() || is_of_node && name.starts_with(b"pve")
 }
 
 #[cfg(test)]

@@ -15,12 +15,15 @@ use nix::{
     sys::stat::{Mode, mkdirat},
     unistd::{UnlinkatFlags, unlinkat},
 };
-use pmxcfs_core::memdb::{LOCK_LIFETIME_SECS, printable};
+use pmxcfs_core::{
+    layout::LOCKS,
+    memdb::{LOCK_LIFETIME_SECS, printable},
+};
 
 use crate::{
     clock,
     lock::{
-        place::{LOCKS, Place, make_dirs, set_time},
+        place::{Place, make_dirs, set_time},
         queue::{Queue, Turn},
     },
 };

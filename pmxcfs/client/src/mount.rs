@@ -16,8 +16,9 @@ use nix::{
     unistd::{Gid, Group, close, geteuid},
 };
 use pmxcfs_core::{
-    access_rules::{MountGroups, PLAIN_MARK, RULES},
+    access_rules::MountGroups,
     confwatch,
+    layout::{self, RULES},
     memdb::{GuestKind, GuestPath, VIRTUAL_NAMES, components, join, printable},
     merge::{
         paths::{CONF, is_status},
@@ -137,7 +138,7 @@ impl<'a> Mount<'a> {
         let group = group.map_or(id.to_string(), |group| group.name);
         let own = join(b"nodes", node_name()?.as_bytes());
         let others = self.list(b"nodes")?.into_iter().filter(|dir| *dir != own);
-        let are_plain = others.map(|dir| self.at(&dir).join(PLAIN_MARK).exists());
+        let are_plain = others.map(|dir| self.at(&dir).join(layout::node::PLAIN).exists());
         Ok(MountGroups::new(&group, are_plain))
     }
 

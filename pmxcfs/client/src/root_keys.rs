@@ -1,11 +1,8 @@
 //! Names the SSH keys that a restore lets in or locks out: those in one file of the tree log in as root on all nodes.
 
-use pmxcfs_core::memdb::Tree;
+use pmxcfs_core::{layout::AUTHORIZED, memdb::Tree};
 
-use crate::{
-    restore_rules::paths::AUTHORIZED,
-    ssh_keys::{gained, lost},
-};
+use crate::ssh_keys::{gained, lost};
 
 pub const PATH: &[u8] = AUTHORIZED.as_bytes();
 

@@ -14,13 +14,10 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::memdb::{Tree, VIRTUAL_NAMES, components, printable};
-
-/// Path of the file in the tree.
-pub const RULES: &str = "priv/pmxcfs-access.conf";
-
-/// What that file had before it was last deleted or emptied.
-pub const LAST_RULES: &str = "priv/.pmxcfs-access.last";
+use crate::{
+    layout::{LAST_RULES, RULES, node},
+    memdb::{Tree, VIRTUAL_NAMES, components, printable},
+};
 
 /// The start of a file that would otherwise be empty.
 const HEADING: &str = "# DIRECTORY GROUP MODE; see 'pmxcfs access --help'\n";
@@ -30,9 +27,6 @@ pub const BAD_LINES_MAX: usize = 20;
 
 /// The group of files without a rule, where the option `group` is not known.
 pub const USUAL_GROUP: &str = "www-data";
-
-/// The file in a node's directory that says that the node is plain, so that only root reads its files without a rule.
-pub const PLAIN_MARK: &str = "plain";
 
 /// The directories whose modes the cluster and Proxmox VE rely on.
 const RESERVED: [&str; 9] = [
@@ -187,7 +181,7 @@ impl MountGroups {
     pub fn nodes(tree: &Tree) -> impl Iterator<Item = (&[u8], bool)> {
         let nodes = tree.find(b"nodes").and_then(|dir| tree.children(dir.inode));
         nodes.into_iter().flatten().map(|(name, _)| {
-            let mark = [b"nodes", &name[..], PLAIN_MARK.as_bytes()].join(&b'/');
+            let mark = [b"nodes", &name[..], node::PLAIN.as_bytes()].join(&b'/');
             (&name[..], tree.find(&mark).is_some())
         })
     }

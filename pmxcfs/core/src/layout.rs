@@ -15,7 +15,7 @@ pub const PREFER_AVAILABILITY: &str = "priv/prefer-availability";
 pub const RULES: &str = "priv/pmxcfs-access.conf";
 /// What [`RULES`] had before it was last deleted or emptied.
 pub const LAST_RULES: &str = "priv/.pmxcfs-access.last";
-/// The shared storages that a node has had in common with the cluster that it has left.
+/// The shared storages that a node has had in common with the cluster that it has left, one in each line.
 pub const FORMER_STORAGES: &str = "storage.former-cluster";
 
 /// The directory of the cluster-wide locks.

@@ -24,7 +24,7 @@ use super::{
     members::{Members, Presence},
 };
 
-const ROLLOUTS: &[u8] = b"priv/pmxcfs-rollouts";
+const ROLLOUTS: &[u8] = pmxcfs_core::layout::ROLLOUTS.as_bytes();
 const TEMPORARY: &str = ".tmp.0";
 /// The second part of a digest has a key of its own, so that a failure also stops the watches of 0.1.6.
 const MORE_FILES: &str = "more_files";

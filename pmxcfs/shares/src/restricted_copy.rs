@@ -45,7 +45,7 @@ impl RestrictedCopy {
 
     /// Applies the present rule of the directory `shared`, and starts the thread.
     pub(super) fn start(&self, shared: PathBuf, runtime_dir: &Path) -> Result<()> {
-        let rules = [pmxcfs_core::access_rules::RULES.as_bytes().to_vec()];
+        let rules = [pmxcfs_core::layout::RULES.as_bytes().to_vec()];
         let (mut changes, _) = watch::connect(runtime_dir, &rules)?;
         let (restricted, mut applied) = (self.clone(), None);
         restricted.follow(&shared, &mut applied)?;

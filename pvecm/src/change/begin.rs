@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use nix::unistd::geteuid;
 use pmxcfs_client::restore_rules::keys::revoked;
-use pmxcfs_client::restore_rules::paths::AUTHORIZED;
+use pmxcfs_core::layout::AUTHORIZED;
 
 use super::unfinished::give_back_votes;
 use crate::error::{CommandError, CommandResult};

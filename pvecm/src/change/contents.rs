@@ -2,36 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
+use pmxcfs_core::layout::{self, Role, role};
 use pmxcfs_core::memdb::VIRTUAL_NAMES;
 
-use crate::host::storage::OF_FORMER_CLUSTER;
-use crate::host::{Paths, files, plain};
+use crate::host::{Paths, files};
 
-/// What `pvecm` and the file system maintain, each also with any extension.
-const MAINTAINED: [&str; 20] = [
-    "authkey.pub",
-    "corosync.conf",
-    "priv/.merged",
-    "priv/.pmxcfs-access",
-    "priv/authkey",
-    "priv/authorized_keys",
-    "priv/conflicts",
-    "priv/forget",
-    "priv/join-tokens",
-    "priv/known_hosts",
-    "priv/lock",
-    "priv/pmxcfs-rollouts",
-    "priv/pmxcfs-runs",
-    "priv/pve-root-ca",
-    "priv/pve-root-ca-next",
-    "priv/retired-keys",
-    "priv/rotate-keys",
-    "pve-root-ca.pem",
-    "pve-www.key",
-    OF_FORMER_CLUSTER,
+/// These are also maintained under any other extension than their own.
+const WITH_ANY_EXTENSION: [&str; 5] = [
+    layout::TICKET_KEY,
+    layout::CA_KEY,
+    layout::NEXT_CA_KEY,
+    layout::ROTATION,
+    layout::LAST_RULES,
 ];
-/// The same in the directory of each node.
-const OF_NODE: [&str; 4] = [plain::MARK, "pve-ssl", "ssh_known_hosts", "ssh_root_keys"];
 
 /// The paths of those files within the tree, sorted.
 pub(super) fn list(paths: &Paths) -> Vec<PathBuf> {
@@ -52,18 +35,53 @@ pub(super) fn list(paths: &Paths) -> Vec<PathBuf> {
     found
 }
 
+/// Whether `pvecm` or the file system maintains a file. That includes its copies, which have further extensions.
 fn is_maintained(path: &Path) -> bool {
-    let path = path.to_string_lossy();
-    let in_node = path
-        .strip_prefix("nodes/")
-        .and_then(|it| it.split_once('/'));
-    let (name, known) = match in_node {
-        Some((_, name)) => (name, &OF_NODE[..]),
-        None => (&*path, &MAINTAINED[..]),
+    let path = path.as_os_str().as_encoded_bytes();
+    let dots = (0..path.len()).filter(|at| path[*at] == b'.');
+    let mut stems = dots.map(|at| &path[..at]).chain([path]);
+    VIRTUAL_NAMES.contains(&path)
+        || stems.any(|stem| is_maintained_role(role(stem)) || lacks_its_extension(stem))
+}
+
+fn is_maintained_role(role: Role) -> bool {
+    match role {
+        Role::Data
+        | Role::Setting
+        | Role::AccessRules
+        | Role::HaStatus
+        | Role::HaCommands
+        | Role::LrmStatus => false,
+        Role::Members
+        | Role::LastAccessRules
+        | Role::FormerStorages
+        | Role::LockDirectory
+        | Role::Lock
+        | Role::Receipts
+        | Role::Progress
+        | Role::NodeRecord
+        | Role::NodeRootKeys
+        | Role::NodeKey
+        | Role::ClusterKey(_)
+        | Role::ClusterRecord
+        | Role::RetiredKeys
+        | Role::TokenDirectory
+        | Role::Token
+        | Role::RootKeys
+        | Role::RootKeyRecord => true,
+    }
+}
+
+/// Whether a path is that of a node's key, or one of [`WITH_ANY_EXTENSION`], without the extension.
+fn lacks_its_extension(path: &[u8]) -> bool {
+    let is_stem = |name: &[u8], file: &str| {
+        file.rsplit_once('.')
+            .is_some_and(|(stem, _)| stem.as_bytes() == name)
     };
-    let mut ends = known.iter().filter_map(|it| name.strip_prefix(it));
-    VIRTUAL_NAMES.contains(&path.as_bytes())
-        || ends.any(|end| end.is_empty() || end.starts_with('.'))
+    match layout::in_node(path) {
+        Some(name) => is_stem(name, layout::node::KEY),
+        None => WITH_ANY_EXTENSION.iter().any(|file| is_stem(path, file)),
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Keeps a change from making Proxmox VE's HA start a guest twice, or reset the node.
 
+use pmxcfs_core::layout;
+
 use super::step::{Node, Step};
 use crate::cluster::formats::sections::{self, Section};
 use crate::cluster::value::{NodeName, listed};
@@ -53,7 +55,7 @@ pub(super) fn forget(host: &Host, kept: &[u32]) -> CommandResult {
     resources.retain(|it| vmid(it).is_some_and(|id| kept.contains(&id)));
     let lines = resources.iter().flat_map(|it| &it.lines);
     let text = Vec::from_iter(lines.flat_map(|line| line.bytes).copied());
-    let mut gone = vec!["ha/manager_status", "ha/crm_commands"];
+    let mut gone = vec![layout::HA_STATUS, layout::HA_COMMANDS];
     match text.is_empty() {
         true => gone.extend([RESOURCES, "ha/groups.cfg", "ha/rules.cfg"]),
         false => files::replace(&host.paths.pve(RESOURCES), &text, PUBLIC)?,

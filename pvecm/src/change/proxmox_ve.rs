@@ -14,6 +14,8 @@ use std::iter::once;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use pmxcfs_core::layout::node::CERTIFICATE;
+
 use super::step::Node;
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::cert;
@@ -135,7 +137,7 @@ pub(crate) fn following_certificate<T>(node: Node<'_>, work: impl FnOnce() -> T)
     if !host.has_proxmox_ve() {
         return work();
     }
-    let path = host.paths.node(host.name.as_str(), "pve-ssl.pem");
+    let path = host.paths.node(host.name.as_str(), CERTIFICATE);
     let before = fs::read(&path).ok();
     let done = work();
     if fs::read(&path).ok() != before {

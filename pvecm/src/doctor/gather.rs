@@ -15,6 +15,7 @@ use ipnet::IpNet;
 use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use pmxcfs_client::address::is_connected;
+use pmxcfs_core::layout;
 
 use super::facts::{
     AuthorityKey, ClusterFiles, Database, Facts, Interface, Journal, Lock, Messaging, Mode, Mount,
@@ -262,20 +263,20 @@ fn mode(path: &Path) -> Option<Mode> {
 fn cluster_files(paths: &Paths) -> ClusterFiles {
     let directories = directories(paths);
     let now = unix_time();
-    let authority_path = paths.pve("pve-root-ca.pem");
+    let authority_path = paths.pve(layout::CA_CERTIFICATE);
     let authorities = certificates::authorities(&authority_path);
     let mut found = Vec::new();
     found.extend(certificates::read(&authority_path, None, &[], now));
     // Nothing uses or renews the certificates of those.
     let removed = crate::host::clusterconf::removed_nodes(paths);
     for node in directories.keys().filter(|node| !removed.contains(node)) {
-        let own = paths.node(node, "pve-ssl.pem");
+        let own = paths.node(node, layout::node::CERTIFICATE);
         found.extend(certificates::read(&own, Some(node), &authorities, now));
         // The administrator's own certificate may have any issuer.
         let custom = paths.node(node, certificates::CUSTOM);
         found.extend(certificates::read(&custom, Some(node), &[], now));
     }
-    let key = paths.pve("priv/pve-root-ca.key");
+    let key = paths.pve(layout::CA_KEY);
     ClusterFiles {
         authority_key: certificates::authority_key(
             &key,

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use pmxcfs_core::layout;
 use serde_json::Value;
 
 use super::facts::Facts;
@@ -69,7 +70,7 @@ fn findings(paths: &Paths) -> Vec<Finding> {
         ));
     }
 
-    let manager = json("ha/manager_status");
+    let manager = json(layout::HA_STATUS);
     let is_new = |name: &&&str| manager["node_status"][**name] != "maintenance";
     let new: Vec<_> = hosts.iter().filter(is_new).collect();
     if !new.is_empty() && rebalances(&read("datacenter.cfg")) {

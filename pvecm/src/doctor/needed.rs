@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
 use pmxcfs_admin::PathHistory;
+use pmxcfs_core::layout::{
+    AUTHORIZED, CA_CERTIFICATE, CA_KEY, CSRF_KEY, TICKET_KEY, TICKET_PUBLIC_KEY,
+    node::{self, LRM_STATUS},
+};
 
 use super::facts::{AuthorityKey, Facts};
 use super::{Check, Finding, Level};
@@ -13,23 +17,23 @@ use crate::host::{Host, wait};
 const CHECK: &str = "files";
 /// Time limit for looking at the mount.
 const TIMEOUT: Duration = Duration::from_secs(10);
-const CA: &str = "pve-root-ca.pem";
-const CA_KEY: &str = "priv/pve-root-ca.key";
-const ROOT_KEYS: &str = pmxcfs_client::restore_rules::paths::AUTHORIZED;
 
 /// Each file, and what fails without it.
 const OF_CLUSTER: [(&str, &str); 6] = [
-    (CA, "nodes cannot verify each other's certificates"),
+    (
+        CA_CERTIFICATE,
+        "nodes cannot verify each other's certificates",
+    ),
     (CA_KEY, "no node gets a new certificate"),
-    ("authkey.pub", "logins fail"),
-    ("priv/authkey.key", "logins fail"),
-    ("pve-www.key", "changes on the web page fail"),
-    (ROOT_KEYS, "root cannot log in on other nodes"),
+    (TICKET_PUBLIC_KEY, "logins fail"),
+    (TICKET_KEY, "logins fail"),
+    (CSRF_KEY, "changes on the web page fail"),
+    (AUTHORIZED, "root cannot log in on other nodes"),
 ];
 const OF_NODE: [(&str, &str); 3] = [
-    ("pve-ssl.key", "its API service cannot start"),
-    ("pve-ssl.pem", "its API service cannot start"),
-    ("lrm_status", "the HA manager may move guests to this node"),
+    (node::KEY, "its API service cannot start"),
+    (node::CERTIFICATE, "its API service cannot start"),
+    (LRM_STATUS, "the HA manager may move guests to this node"),
 ];
 
 struct Needed {
@@ -79,7 +83,7 @@ fn missing_files(host: &Host, facts: &Facts) -> Vec<Finding> {
     }
     // The key of an external CA may be kept elsewhere on purpose.
     let needs_key = matches!(files.authority_key, AuthorityKey::Absent)
-        || missing.iter().any(|it| it.path == CA);
+        || missing.iter().any(|it| it.path == CA_CERTIFICATE);
     // The same goes for a node that has joined by hand.
     let own = format!("nodes/{}/", facts.node);
     let is_new = missing
@@ -131,11 +135,11 @@ fn needed(host: &Host, facts: &Facts) -> Vec<Needed> {
             OF_NODE.map(|(name, effect)| Needed {
                 path: format!("nodes/{node}/{name}"),
                 effect,
-                is_certain: node == facts.node && (name != "lrm_status" || declines_guests),
+                is_certain: node == facts.node && (name != LRM_STATUS || declines_guests),
                 node: node.clone(),
             })
         });
-    let is_used = |it: &Needed| it.path != ROOT_KEYS || host.may_use_ssh();
+    let is_used = |it: &Needed| it.path != AUTHORIZED || host.may_use_ssh();
     of_cluster
         .into_iter()
         .filter(is_used)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pmxcfs_client::restore_rules::ledger::first_bad_line;
-use pmxcfs_client::restore_rules::paths::RETIRED;
+use pmxcfs_core::layout::RETIRED;
 
 use super::{Check, Finding};
 use crate::host::keys::rotation::{self, UNFINISHED};

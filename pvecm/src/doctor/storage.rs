@@ -1,11 +1,12 @@
 //! Reports storages that this node still uses after it has left the cluster that shares them.
 
 use corosync_os::text::ShellCommand;
+use pmxcfs_core::layout::FORMER_STORAGES;
 
 use super::facts::Facts;
 use super::{Check, Finding};
 use crate::host::Host;
-use crate::host::storage::{OF_FORMER_CLUSTER, of_former_cluster};
+use crate::host::storage::of_former_cluster;
 
 pub(super) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
     // Only a mount that responds has given these facts.
@@ -19,7 +20,7 @@ pub(super) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
              here can destroy the disks of one there with the same VMID",
             format!(
                 "{}; or, if only this node uses it, delete its line from \
-                 /etc/pve/{OF_FORMER_CLUSTER}",
+                 /etc/pve/{FORMER_STORAGES}",
                 ShellCommand::new("pvesm set")
                     .arg(name)
                     .words("--disable 1")

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::ValueEnum;
+use pmxcfs_core::layout;
 use serde::Serialize;
 
 use super::{Paths, files};
@@ -31,7 +32,7 @@ impl From<Mark> for &str {
 }
 
 pub(crate) fn path(paths: &Paths, node: &str) -> PathBuf {
-    paths.node(node, "marks")
+    paths.node(node, layout::node::MARKS)
 }
 
 /// The marks of a node. Words of later releases are skipped, and an unreadable file excuses nothing.

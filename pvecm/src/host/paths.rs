@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-const CONF: &str = "corosync.conf";
+use pmxcfs_core::layout;
 
 /// Paths of a node, relative to a root directory: `/`, or that of a test.
 #[derive(Clone, Debug)]
@@ -35,18 +35,18 @@ impl Paths {
 
     /// The directory of the cluster's locks.
     pub(crate) fn locks(&self) -> PathBuf {
-        self.pve("priv/lock")
+        self.pve(layout::LOCKS)
     }
 
     /// The shared cluster configuration.
     #[must_use]
     pub fn cluster_conf(&self) -> PathBuf {
-        self.pve(CONF)
+        self.pve(layout::CONF)
     }
 
     /// The copy of it that Corosync reads.
     pub(crate) fn local_conf(&self) -> PathBuf {
-        self.corosync(CONF)
+        self.corosync("corosync.conf")
     }
 
     /// Whether either of the two exists; otherwise the node is standalone.

@@ -13,11 +13,10 @@
 
 use std::path::PathBuf;
 
+use pmxcfs_core::layout;
+
 use super::{Host, Paths};
 use crate::error::CommandResult;
-
-/// The file in a node's directory that tells the other members that the node is plain.
-pub(crate) const MARK: &str = "plain";
 
 impl Paths {
     /// The file that makes this host plain.
@@ -73,6 +72,6 @@ impl Host {
             return self.is_plain();
         }
         let has = |file| self.paths.node(name, file).exists();
-        has(MARK) && !has("ssh_known_hosts") && !has("ssh_root_keys")
+        has(layout::node::PLAIN) && !has(layout::node::HOST_KEYS) && !has(layout::node::ROOT_KEYS)
     }
 }

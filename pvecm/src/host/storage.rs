@@ -1,5 +1,7 @@
 //! The storages that several nodes use. No lock or VMID protects them from a node that has left the cluster.
 
+use pmxcfs_core::layout::FORMER_STORAGES;
+
 use super::{Host, files};
 use crate::cluster::formats::list;
 use crate::cluster::formats::sections::{self, Section};
@@ -7,8 +9,6 @@ use crate::error::CommandResult;
 use crate::host::files::PUBLIC;
 
 const FILE: &str = "storage.cfg";
-/// In the tree of a node that has left, which a join replaces: the storages that it shared, one in each line.
-pub(crate) const OF_FORMER_CLUSTER: &str = "storage.former-cluster";
 /// The types that are always on a server.
 const REMOTE: [&str; 10] = [
     "cephfs",
@@ -50,7 +50,7 @@ pub(crate) fn separate(host: &Host, disables: bool) -> CommandResult {
         return Ok(());
     }
     let lines = names.join("\n") + "\n";
-    files::replace(&host.paths.pve(OF_FORMER_CLUSTER), lines.as_bytes(), PUBLIC)?;
+    files::replace(&host.paths.pve(FORMER_STORAGES), lines.as_bytes(), PUBLIC)?;
     if !disables {
         return Ok(());
     }
@@ -70,7 +70,7 @@ pub(crate) fn separate(host: &Host, disables: bool) -> CommandResult {
 
 /// Those of the former cluster that are enabled on this node.
 pub(crate) fn of_former_cluster(host: &Host) -> CommandResult<Vec<String>> {
-    let former = read(host, OF_FORMER_CLUSTER)?;
+    let former = read(host, FORMER_STORAGES)?;
     let mut names = shared(host)?;
     names.retain(|name| {
         String::from_utf8_lossy(&former)

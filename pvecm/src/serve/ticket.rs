@@ -15,6 +15,7 @@ use openssl::hash::MessageDigest;
 use openssl::pkey::{PKey, Private, Public};
 use openssl::sign::{Signer, Verifier};
 use percent_encoding::percent_decode_str;
+use pmxcfs_core::layout;
 
 use crate::error::{CommandError, CommandResult};
 use crate::host::{Paths, files};
@@ -81,7 +82,7 @@ impl Keys {
     /// # Errors
     /// If the keys cannot be read.
     pub fn issue(&self, user: &str, now: Duration) -> CommandResult<(String, String)> {
-        let pem = self.file("priv/authkey.key")?;
+        let pem = self.file(layout::TICKET_KEY)?;
         let key = PKey::private_key_from_pem(&pem);
         let ticket = key.and_then(|key| sign(&key, user, now));
         let token = self.csrf_secret()?;
@@ -90,7 +91,7 @@ impl Keys {
             (Ok(ticket), Ok(token)) => Ok((ticket, token)),
             (Err(error), _) | (_, Err(error)) => Err(CommandError::failed(format!(
                 "no ticket can be made: {error}; check '{}'",
-                self.paths.pve("priv/authkey.key").display()
+                self.paths.pve(layout::TICKET_KEY).display()
             ))),
         }
     }
@@ -101,15 +102,15 @@ impl Keys {
     /// If the keys cannot be read.
     pub fn user(&self, ticket: &str, now: Duration) -> CommandResult<Option<Ticket>> {
         let mut keys = vec![PublicKey {
-            key: self.public_key("authkey.pub")?,
+            key: self.public_key(layout::TICKET_PUBLIC_KEY)?,
             replaced: None,
         }];
-        let old = self.paths.pve("authkey.pub.old");
+        let old = self.paths.pve(layout::OLD_TICKET_PUBLIC_KEY);
         if old.exists() {
             let changed = old.metadata().and_then(|found| found.modified()).ok();
             let changed = changed.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
             keys.push(PublicKey {
-                key: self.public_key("authkey.pub.old")?,
+                key: self.public_key(layout::OLD_TICKET_PUBLIC_KEY)?,
                 replaced: changed,
             });
         }
@@ -142,7 +143,7 @@ impl Keys {
     }
 
     fn csrf_secret(&self) -> CommandResult<String> {
-        let key = self.file("pve-www.key")?;
+        let key = self.file(layout::CSRF_KEY)?;
         secret_of(&key).map_err(|error| CommandError::failed(format!("no secret: {error}")))
     }
 

@@ -13,7 +13,8 @@ use pmxcfs_client::{
     root_keys,
 };
 use pmxcfs_core::{
-    access_rules::{RULES, is_blank},
+    access_rules::is_blank,
+    layout::RULES,
     memdb::{GuestPath, printable},
     merge::{paths::CONF, record::Version as Wanted},
 };

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use pmxcfs_client::typed_paths::tree_path;
 use pmxcfs_core::{
-    access_rules::RULES,
+    layout::RULES,
     memdb::{Tree, inside},
     merge::paths::CONF,
 };

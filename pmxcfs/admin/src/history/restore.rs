@@ -10,11 +10,9 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use corosync_os::text::ShellCommand;
-use pmxcfs_client::{
-    mount::{Mount, confirm},
-    restore_rules::paths::RETIRED,
-};
+use pmxcfs_client::mount::{Mount, confirm};
 use pmxcfs_core::{
+    layout::RETIRED,
     memdb::{GuestPath, inside, printable, split},
     merge::record::Version,
 };

@@ -7,12 +7,11 @@ use std::{
 };
 
 use anyhow::Result;
-use pmxcfs_client::{
-    lock::{place::LOCKS, queue::parse_ticket},
-    members::Members,
-    mount::Mount,
+use pmxcfs_client::{lock::queue::parse_ticket, members::Members, mount::Mount};
+use pmxcfs_core::{
+    layout::LOCKS,
+    memdb::{printable, split},
 };
-use pmxcfs_core::memdb::{printable, split};
 use serde_json::{Value, json};
 
 use crate::{database::Database, time::utc};

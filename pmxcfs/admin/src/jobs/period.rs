@@ -20,10 +20,7 @@ use pmxcfs_client::{
     address::node_name,
     lock::place::{Place, errno, make_dirs},
 };
-use pmxcfs_core::memdb::printable;
-
-/// Has a file for each lock, with the line `TIME NODE`.
-const RUNS: &str = "priv/pmxcfs-runs";
+use pmxcfs_core::{layout::JOB_RUNS, memdb::printable};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Run {
@@ -59,7 +56,7 @@ pub(super) struct LastRun {
 impl LastRun {
     pub(super) fn new(mountpoint: &Path, lock: &OsStr) -> Result<Self> {
         Ok(Self {
-            place: Place::new(mountpoint, RUNS, lock),
+            place: Place::new(mountpoint, JOB_RUNS, lock),
             own_node: node_name()?,
         })
     }
@@ -83,7 +80,7 @@ impl LastRun {
 
     pub(super) fn write(&self, began: u32) -> Result<(), Errno> {
         let root = self.place.root()?;
-        make_dirs(&root, &[RUNS])?;
+        make_dirs(&root, &[JOB_RUNS])?;
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_TRUNC | OFlag::O_CLOEXEC;
         let mode = Mode::S_IRUSR | Mode::S_IWUSR;
         let mut file = File::from(openat(root, &self.place.path, flags, mode)?);

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use pmxcfs_core::memdb::{GuestKind, GuestPath, Inode, Name, OBSERVED_PATHS, TreeEntry, split};
+use pmxcfs_core::{
+    layout,
+    memdb::{GuestKind, GuestPath, Inode, Name, OBSERVED_PATHS, TreeEntry, split},
+};
 use pmxcfs_store::database::StoredRow;
 
 use super::work::{QUARANTINE, Work, data};
@@ -158,10 +161,7 @@ fn node_without(work: &mut Work, node: &str, dir: Inode, kind: GuestKind) -> Ino
 fn usual_directory(work: &Work, dir: Inode) -> Option<&'static [u8]> {
     let mut votes: BTreeMap<&'static [u8], usize> = BTreeMap::new();
     for entry in work.child_entries(dir) {
-        let paths = OBSERVED_PATHS
-            .iter()
-            .map(|path| path.as_bytes())
-            .chain(PRIVATE);
+        let paths = OBSERVED_PATHS.into_iter().chain(PRIVATE).map(str::as_bytes);
         for (parent, name) in paths.map(split) {
             if !parent.is_empty() && *name == *entry.name {
                 *votes.entry(parent).or_default() += 1;
@@ -175,13 +175,13 @@ fn usual_directory(work: &Work, dir: Inode) -> Option<&'static [u8]> {
 }
 
 /// Other files that every node has.
-const PRIVATE: [&[u8]; 6] = [
-    b"priv/authorized_keys",
-    b"priv/authkey.key",
-    b"priv/known_hosts",
-    b"priv/lock",
-    b"priv/pve-root-ca.key",
-    b"priv/pve-root-ca.srl",
+const PRIVATE: [&str; 6] = [
+    layout::AUTHORIZED,
+    layout::TICKET_KEY,
+    layout::KNOWN_HOSTS,
+    layout::LOCKS,
+    layout::CA_KEY,
+    layout::CA_SERIAL,
 ];
 
 #[cfg(test)]
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn paths_have_their_recorded_answers() {
         check_paths("repair", |path| {
-            words(&[("private", PRIVATE.contains(&path.as_bytes()))])
+            words(&[("private", PRIVATE.contains(&path))])
         });
     }
 }

@@ -5,7 +5,8 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 use corosync_os::text::ShellCommand;
 use nix::unistd::User;
 use pmxcfs_core::{
-    access_rules::{BAD_LINES_MAX, LAST_RULES, RULES, Rule, is_blank},
+    access_rules::{BAD_LINES_MAX, Rule, is_blank},
+    layout::{self, LAST_RULES, RULES},
     memdb::OBSERVED_PATHS,
 };
 use serde_json::Value;
@@ -20,13 +21,8 @@ const PROBLEMS_MAX: usize = BAD_LINES_MAX / 2;
 
 /// Whether Proxmox VE keeps a file of this name in the root, or will once a feature is used.
 pub fn is_file_of_proxmox(name: &str) -> bool {
-    const OTHERS: [&str; 4] = [
-        "authkey.pub",
-        "authkey.pub.old",
-        "pve-root-ca.pem",
-        "pve-www.key",
-    ];
-    OBSERVED_PATHS.contains(&name) || OTHERS.contains(&name)
+    let is_key = layout::cluster_keys().any(|(path, _)| path == name && !path.contains('/'));
+    is_key || OBSERVED_PATHS.contains(&name)
 }
 
 /// The command that creates a group. systemd does not start a service with `DynamicUser=` if there is a group of its name

@@ -22,8 +22,6 @@ use nix::{
     },
 };
 
-pub const LOCKS: &str = "priv/lock";
-
 pub(super) const DIRECTORY: OFlag = OFlag::O_DIRECTORY.union(OFlag::O_CLOEXEC);
 
 #[derive(Clone, Debug)]

@@ -22,9 +22,9 @@ use nix::{
     sys::stat::{Mode, mkdirat},
     unistd::{UnlinkatFlags, unlinkat},
 };
-use pmxcfs_core::memdb::LOCK_LIFETIME_SECS;
+use pmxcfs_core::{layout::LOCKS, memdb::LOCK_LIFETIME_SECS};
 
-use super::place::{DIRECTORY, LOCKS, Place, set_time};
+use super::place::{DIRECTORY, Place, set_time};
 use crate::{address::node_name, clock};
 
 /// How long a free lock is left to the first waiter, which may have died. A slow node can delay a call by 4 s.

@@ -7,9 +7,8 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use bytes::Bytes;
 use pmxcfs_core::{
-    access_rules::{
-        Edits, LAST_RULES, MountGroups, RULES, RuleSet, directory_of, edited, in_force, is_blank,
-    },
+    access_rules::{Edits, MountGroups, RuleSet, directory_of, edited, in_force, is_blank},
+    layout::{LAST_RULES, RULES},
     merge::record::Version,
 };
 

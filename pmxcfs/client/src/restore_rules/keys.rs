@@ -10,12 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use bytes::Bytes;
-use pmxcfs_core::{access_rules::decode, memdb::split, merge::record::Version};
+use pmxcfs_core::{
+    access_rules::decode,
+    layout::{AUTHORIZED, EVER_AUTHORIZED, RETIRED, Role, TOKENS, role},
+    memdb::split,
+    merge::record::Version,
+};
 
-pub use super::paths::{NODE_CERTIFICATES, NODE_KEYS, RETIRED, TOKENS};
 use super::{
     Amendment, Lookup, Restore, ledger,
-    paths::{AUTHORIZED, EVER_AUTHORIZED},
     state::{Treatment, Way, treatment},
 };
 use crate::ssh_keys::{Entry, entries};
@@ -224,7 +227,7 @@ impl Records<'_> {
         let why = match treatment {
             Treatment::RootKeys => return self.judge_root_keys(name, text),
             // The key of a member's root is authorized for as long as it is in this file.
-            Treatment::NodeRecord if name.ends_with("/ssh_root_keys") => {
+            Treatment::NodeRecord if role(path) == Role::NodeRootKeys => {
                 return self.judge_root_keys(name, text);
             }
             Treatment::Token => {
@@ -271,6 +274,8 @@ impl Records<'_> {
 
 #[cfg(test)]
 mod tests {
+    use pmxcfs_core::layout::NODE_KEYS;
+
     use super::*;
     use crate::restore_rules::tests::{Files, after_with};
 

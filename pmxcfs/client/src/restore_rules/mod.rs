@@ -2,12 +2,11 @@
 //! content into a tree. Does no I/O.
 //!
 //! `replace`, `import`, `history restore`, `conflicts` and the merge pass their changes to `check`, and follow its
-//! amendments. The table in `state` says what happens to which file. `pvecm` keeps the records that it reads.
+//! amendments. `state` says what happens to which file. `pvecm` keeps the records that it reads.
 
 pub mod access;
 pub mod keys;
 pub mod ledger;
-pub mod paths;
 mod records;
 mod state;
 #[cfg(test)]

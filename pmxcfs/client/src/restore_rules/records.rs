@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use bytes::Bytes;
 use pmxcfs_core::{
-    access_rules::PLAIN_MARK,
     confwatch::listed_nodes,
+    layout,
     memdb::{join, split},
     merge::{paths::CONF, record::Version},
 };
@@ -17,7 +17,10 @@ use super::{
 };
 
 /// The files that a node has only while it is a drop-in.
-const OF_DROP_IN: [&[u8]; 2] = [b"ssh_known_hosts", b"ssh_root_keys"];
+const OF_DROP_IN: [&[u8]; 2] = [
+    layout::node::HOST_KEYS.as_bytes(),
+    layout::node::ROOT_KEYS.as_bytes(),
+];
 
 const RUNNING: &str = "it describes the running cluster";
 const OWN: &str = "it is the cluster's own record";
@@ -66,8 +69,8 @@ fn member_directories(restore: &Restore<'_>) -> Result<BTreeSet<Vec<u8>>> {
 fn is_other_kind(restore: &Restore<'_>, path: &[u8]) -> Result<bool> {
     let (dir, name) = split(path);
     let signs: &[&[u8]] = match name {
-        _ if name == PLAIN_MARK.as_bytes() => &OF_DROP_IN,
-        _ if OF_DROP_IN.contains(&name) => &[PLAIN_MARK.as_bytes()],
+        _ if name == layout::node::PLAIN.as_bytes() => &OF_DROP_IN,
+        _ if OF_DROP_IN.contains(&name) => &[layout::node::PLAIN.as_bytes()],
         _ => &[],
     };
     for sign in signs {

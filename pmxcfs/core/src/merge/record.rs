@@ -8,10 +8,13 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use sha2::{Digest as _, Sha256};
 
-use crate::memdb::{TreeEntry, split};
+use crate::{
+    layout,
+    memdb::{TreeEntry, split},
+};
 
 /// The directory of conflicts.
-pub const DIR: &str = "priv/conflicts";
+pub const DIR: &str = layout::CONFLICTS;
 /// End of the name of the file with the content.
 pub const DATA_SUFFIX: &str = ".data";
 

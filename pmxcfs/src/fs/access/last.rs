@@ -6,8 +6,9 @@ use std::{sync::Arc, thread};
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
 use pmxcfs_core::{
-    access_rules::{LAST_RULES, RULES, is_blank, text_of},
+    access_rules::{is_blank, text_of},
     dcdb::{Applied, Caller},
+    layout::{LAST_RULES, RULES},
     memdb::{Op, Stamp, Tree, split},
 };
 

@@ -20,7 +20,8 @@ use corosync_os::locks::Unpoisoned as _;
 use pmxcfs_client::access::modes::masked;
 use pmxcfs_client::access::{Rules, find_group};
 use pmxcfs_core::{
-    access_rules::{Grant, LAST_RULES, RULES, is_blank, text_of},
+    access_rules::{Grant, is_blank, text_of},
+    layout::{LAST_RULES, RULES},
     memdb::{Tree, TreeEntry},
 };
 

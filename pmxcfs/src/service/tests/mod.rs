@@ -8,8 +8,8 @@ use bytes::Bytes;
 use corosync_client::qb::wire::{REQUEST_HEADER_LEN, RESPONSE_HEADER_LEN, ResponseHeader};
 use nix::errno::Errno;
 use pmxcfs_core::{
-    access_rules::RULES,
     dcdb::Backend,
+    layout::RULES,
     memdb::Tree,
     status::{ClusterConfig, NodeInfo},
     wire::{

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use corosync_os::text::counted;
-use pmxcfs_core::memdb::{
-    GuestKind, GuestPath, OBSERVED_PATHS, components, inside, join, printable, split,
+use pmxcfs_core::{
+    layout::{ClusterKey, Role, node, role},
+    memdb::{GuestKind, GuestPath, OBSERVED_PATHS, components, inside, join, printable, split},
 };
 
 use super::{
@@ -12,15 +13,6 @@ use super::{
     members::{Body, Members, below},
 };
 
-/// Files of Proxmox VE besides those in [`OBSERVED_PATHS`].
-const KEYS: [&str; 6] = [
-    "authkey.pub",
-    "priv/authkey.key",
-    "priv/authorized_keys",
-    "priv/pve-root-ca.key",
-    "pve-root-ca.pem",
-    "pve-www.key",
-];
 /// A host has files of these names in other directories too.
 const OF_HOST: [&str; 5] = [
     "ceph.conf",
@@ -30,7 +22,7 @@ const OF_HOST: [&str; 5] = [
     "vzdump.cron",
 ];
 /// Files in the directory of a node.
-const OF_NODE: [&str; 3] = ["lrm_status", "pve-ssl.key", "pve-ssl.pem"];
+const OF_NODE: [&str; 3] = [node::LRM_STATUS, node::KEY, node::CERTIFICATE];
 /// Virtual files that only the root of a mount has.
 const OF_MOUNT: [&str; 2] = [".members", ".vmlist"];
 /// Most components in the path of a file that is evidence: those of a guest.
@@ -105,7 +97,43 @@ fn is_among(names: &[&str], path: &[u8]) -> bool {
 
 /// Whether Proxmox VE has a file of that path, outside of `nodes`.
 fn is_shared(path: &[u8]) -> bool {
-    is_among(&OBSERVED_PATHS, path) || is_among(&KEYS, path)
+    is_among(&OBSERVED_PATHS, path) || is_usual_key(role(path))
+}
+
+/// Whether a file has one of the keys that each host with Proxmox VE has.
+fn is_usual_key(role: Role) -> bool {
+    match role {
+        Role::ClusterKey(key) => match key {
+            ClusterKey::Ticket
+            | ClusterKey::TicketPublic
+            | ClusterKey::Csrf
+            | ClusterKey::CaCertificate
+            | ClusterKey::Ca => true,
+            ClusterKey::OldTicketPublic | ClusterKey::NextCa => false,
+        },
+        Role::RootKeys => true,
+        Role::Data
+        | Role::Setting
+        | Role::Members
+        | Role::AccessRules
+        | Role::LastAccessRules
+        | Role::FormerStorages
+        | Role::LockDirectory
+        | Role::Lock
+        | Role::HaStatus
+        | Role::HaCommands
+        | Role::LrmStatus
+        | Role::Receipts
+        | Role::Progress
+        | Role::NodeRecord
+        | Role::NodeRootKeys
+        | Role::NodeKey
+        | Role::ClusterRecord
+        | Role::RetiredKeys
+        | Role::TokenDirectory
+        | Role::Token
+        | Role::RootKeyRecord => false,
+    }
 }
 
 /// Whether only `/etc/pve` has a member of that path.

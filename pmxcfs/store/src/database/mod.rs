@@ -60,6 +60,7 @@ use std::{
 use bytes::Bytes;
 use pmxcfs_core::{
     dcdb::{LedgerEdit, LedgerRow},
+    layout,
     memdb::{Change, Content, Inode, LoadIssue, Op, Root, Stamp, Tree, TreeEntry},
 };
 use rusqlite::{Connection, MAIN_DB, OpenFlags, OptionalExtension};
@@ -344,7 +345,7 @@ impl Store {
         content: &Bytes,
         now: u32,
     ) -> Result<(), StoreError> {
-        let path = Bytes::from_static(CONF_PATH.as_bytes());
+        let path = Bytes::from_static(layout::CONF.as_bytes());
         let stamp = Stamp {
             writer: 0,
             mtime: now,
@@ -363,7 +364,7 @@ impl Store {
         for op in &ops {
             let outcome = working.apply(op, stamp);
             outcome.result.map_err(|reason| StoreError::Import {
-                conf: CONF_PATH,
+                conf: layout::CONF,
                 reason,
             })?;
             changes.extend(outcome.change);
@@ -577,7 +578,6 @@ fn sparse_inodes(tree: &Tree) -> BTreeSet<Inode> {
     sparse.map(|entry| entry.inode).collect()
 }
 
-const CONF_PATH: &str = "corosync.conf";
 /// A small change dirties two pages, and each goes to the log as a whole: small pages mean less to
 /// write. Existing databases keep their page size.
 const NEW_PAGE_SIZE: u32 = 1024;

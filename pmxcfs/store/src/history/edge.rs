@@ -25,6 +25,7 @@ use std::ops::Range;
 use bytes::{BufMut as _, Bytes};
 use pmxcfs_core::{
     dcdb::Author,
+    layout::FORGET_REQUESTS,
     memdb::{Tree, TreeEntry, inside, is_lock_path},
     merge::paths::is_status,
     wire::{DecodeError, Reader, length_field},
@@ -33,8 +34,6 @@ use sha2::{Digest as _, Sha256};
 
 use super::record::{EDGE, Entry, Frame, Frames, Kind, field, put_field, put_frame};
 
-/// Holds the requests to forget a path or a text.
-pub(crate) const FORGET_DIR: &[u8] = b"priv/forget";
 /// The maximum number of records in an edge. Its frame has eight bytes for each.
 pub(super) const ENTRIES_MAX: usize = 1 << 17;
 /// Clocks that differ by no more than this many seconds agree.
@@ -77,7 +76,8 @@ pub(super) fn agreement<'a>(entries: impl Iterator<Item = &'a Entry>, tree: &Tre
 /// history.
 pub(super) fn path_in(tree: &Tree, entry: &TreeEntry) -> Option<Bytes> {
     let mut path = tree.path_of(entry.inode)?;
-    if entry.is_dir() && is_lock_path(&path) || inside(&path, FORGET_DIR).is_some() {
+    if entry.is_dir() && is_lock_path(&path) || inside(&path, FORGET_REQUESTS.as_bytes()).is_some()
+    {
         return None;
     }
     path.extend(entry.is_dir().then_some(b'/'));

@@ -4,10 +4,10 @@
 //! with the same VMID.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use corosync_os::text::{ShellCommand, printable};
+use pmxcfs_core::layout;
 use pmxcfs_core::memdb::GuestPath;
 
 use super::guests::Guest;
@@ -23,8 +23,12 @@ const SHOWN_MAX: usize = 20;
 const NAMED_MAX: usize = 5;
 /// The storages that Proxmox VE's installer defines, depending on the file system.
 const LOCAL_STORAGES: [&str; 4] = ["local", "local-btrfs", "local-lvm", "local-zfs"];
-/// The HA services write these again.
-const STATUS: [&str; 3] = ["crm_commands", "lrm_status", "manager_status"];
+/// The HA services write these again. Only their names are compared.
+const STATUS: [&str; 3] = [
+    layout::HA_COMMANDS,
+    layout::HA_STATUS,
+    layout::node::LRM_STATUS,
+];
 
 /// The files by their paths within the tree, each with its content if that is readable.
 #[derive(Debug, Default)]
@@ -35,10 +39,10 @@ impl OwnFiles {
     pub(crate) fn read(paths: &Paths, imported: &[Guest]) -> Self {
         let mut own = BTreeMap::new();
         for path in contents::list(paths) {
-            let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
+            let has_name_of = |file: &&str| Path::new(file).file_name() == path.file_name();
             let content = files::read(&paths.pve(&path)).ok().flatten();
             if GuestPath::parse(path.as_os_str().as_encoded_bytes()).is_none()
-                && !STATUS.contains(&name)
+                && !STATUS.iter().any(has_name_of)
                 && content.as_deref() != Some(SCHEDULE.as_bytes())
             {
                 own.insert(path, content);

@@ -16,6 +16,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use corosync_os::text::ShellCommand;
+use pmxcfs_core::layout;
 
 use super::{Ring, named, references, restart};
 use crate::change::apply_conf::{await_applied, pending};
@@ -36,14 +37,11 @@ use crate::host::{Host, clusterconf, pve};
 
 /// Files that are created again under the new name instead of moved.
 const MADE_ANEW: [&str; 4] = [
-    "pve-ssl.key",
-    "pve-ssl.pem",
-    "ssh_known_hosts",
-    "ssh_root_keys",
+    layout::node::KEY,
+    layout::node::CERTIFICATE,
+    layout::node::HOST_KEYS,
+    layout::node::ROOT_KEYS,
 ];
-
-/// It is moved, but HA and `updatecerts` may write it under both names.
-const HA_STATUS: &str = "lrm_status";
 
 /// The renaming of this node.
 pub(super) struct Rename<'a> {
@@ -479,7 +477,8 @@ fn remaining(directory: &Path) -> CommandResult<Vec<PathBuf>> {
         let path = directory.join(&entry);
         if path.is_dir() {
             found.extend(remaining(&path)?);
-        } else if !is_made_anew(&entry) && entry != HA_STATUS {
+        } else if !is_made_anew(&entry) && entry != layout::node::LRM_STATUS {
+            // HA's status is moved too, but HA and `updatecerts` may write it under both names.
             found.push(path);
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 
 use corosync_os::locks::Unpoisoned as _;
 use nix::unistd::{AccessFlags, access};
+use pmxcfs_core::layout;
 
 use super::nodes::{Facts, Outcome, Task};
 use super::ring_key;
@@ -181,8 +182,8 @@ fn finish(node: Node<'_>) -> CommandResult {
     // The next node of that name would get a certificate for the old key.
     for name in clusterconf::removed_nodes(&host.paths) {
         if cert::can_issue(host, &name)? {
-            files::remove(&host.paths.node(&name, "pve-ssl.key"))?;
-            files::remove(&host.paths.node(&name, "pve-ssl.pem"))?;
+            files::remove(&host.paths.node(&name, layout::node::KEY))?;
+            files::remove(&host.paths.node(&name, layout::node::CERTIFICATE))?;
         }
     }
     rotated::retire(host)?;

@@ -10,6 +10,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pmxcfs_core::layout;
 use zeroize::Zeroizing;
 
 use crate::cluster::value::hex;
@@ -49,7 +50,7 @@ pub(crate) fn redeem(paths: &Paths, secret: &str, now: Duration) -> CommandResul
 }
 
 fn path(paths: &Paths, secret: &str) -> CommandResult<PathBuf> {
-    let key = Zeroizing::new(files::read(&paths.pve("pve-www.key"))?.unwrap_or_default());
+    let key = Zeroizing::new(files::read(&paths.pve(layout::CSRF_KEY))?.unwrap_or_default());
     let mut hash = openssl::sha::Sha256::new();
     hash.update(&key);
     hash.update(secret.as_bytes());

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pmxcfs_admin::PathHistory;
 use pmxcfs_client::restore_rules::ledger;
-use pmxcfs_client::restore_rules::paths::{
-    NODE_CERTIFICATES, NODE_KEYS, RETIRED, ROTATION, TOKENS,
+use pmxcfs_core::layout::{
+    self, CA_KEY, CSRF_KEY, NEXT_CA_KEY, NODE_CERTIFICATES, NODE_KEYS, RETIRED, ROTATION, TOKENS,
 };
 
 use super::cert;
@@ -14,25 +14,16 @@ use super::retired;
 use crate::error::{CommandError, CommandResult};
 use crate::host::{Host, files, wait};
 
-/// Only a rotation retires this key.
-const CSRF_KEY: &str = "pve-www.key";
 /// Time limit for reading the history, which may ask other nodes.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A rotation calls this at its start, and again at its end, for the backups in between.
 pub(crate) fn retire(host: &Host) -> CommandResult {
-    let mut names = vec![
-        "authkey.pub",
-        "authkey.pub.old",
-        "priv/authkey.key",
-        CSRF_KEY,
-        TOKENS,
-        NODE_KEYS,
-        NODE_CERTIFICATES,
-    ];
-    if rollover::is_possible(host)? {
-        names.extend(retired::AUTHORITY);
-    }
+    let replaces_ca = rollover::is_possible(host)?;
+    let keys =
+        layout::cluster_keys().filter(|(_, key)| replaces_ca || !retired::is_of_authority(*key));
+    let mut names = Vec::from_iter(keys.map(|(path, _)| path));
+    names.extend([TOKENS, NODE_KEYS, NODE_CERTIFICATES]);
     retired::note(&host.paths, &names, &cert::certified_elsewhere(host)?)
 }
 
@@ -40,15 +31,16 @@ pub(crate) fn retire(host: &Host) -> CommandResult {
 /// whether there was one.
 pub(crate) fn retire_unrecorded(host: &Host) -> CommandResult<bool> {
     let text = files::read(&host.paths.pve(RETIRED))?.unwrap_or_default();
-    let (noted, [_, next_key, ca_key]) = (ledger::numbers(&text), retired::AUTHORITY);
+    let noted = ledger::numbers(&text);
+    // Only a rotation retires this key.
     if !noted.contains_key(CSRF_KEY) && has_existed(host, ROTATION)? {
         return retire(host).map(|()| true);
     }
     let is_idle = || rollover::phase(host) == Phase::None;
-    if noted.contains_key(ca_key) || !has_existed(host, next_key)? || !is_idle() {
+    if noted.contains_key(CA_KEY) || !has_existed(host, NEXT_CA_KEY)? || !is_idle() {
         return Ok(false);
     }
-    let names = [&retired::AUTHORITY[..], &[NODE_CERTIFICATES]].concat();
+    let names = [retired::authority(), vec![NODE_CERTIFICATES]].concat();
     retired::note(&host.paths, &names, &cert::certified_elsewhere(host)?).map(|()| true)
 }
 
@@ -86,7 +78,7 @@ mod tests {
             let name = path.replace("nodes/n1/", "nodes/*/");
             words(&[
                 ("retired", noted.contains_key(&name)),
-                ("of-ca", retired::AUTHORITY.contains(&path)),
+                ("of-ca", retired::authority().contains(&path)),
             ])
         });
     }

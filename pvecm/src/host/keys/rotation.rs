@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use pmxcfs_client::restore_rules::paths::ROTATION;
+use pmxcfs_core::layout::ROTATION;
 
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, SECRET};

@@ -18,6 +18,7 @@ use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
 use openssl::sha::sha256;
 use openssl::sign::Signer;
+use pmxcfs_core::layout;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
@@ -160,7 +161,7 @@ impl Exchange {
     fn proof(&self, host: &Host, part: &str, text: &str) -> CommandResult<String> {
         let path = match self.key {
             SharedKey::Ring => host.paths.corosync("authkey"),
-            SharedKey::Login => host.paths.pve("priv/authkey.key"),
+            SharedKey::Login => host.paths.pve(layout::TICKET_KEY),
         };
         let key = files::read(&path)?
             .map(Zeroizing::new)

@@ -12,6 +12,7 @@ use std::time::UNIX_EPOCH;
 use openssl::sha::sha256;
 use pmxcfs_client::access::Rules;
 use pmxcfs_client::restore_rules::is_own_state;
+use pmxcfs_core::layout::CONF;
 use pmxcfs_core::memdb::VIRTUAL_NAMES;
 use serde_json::{Value, json};
 
@@ -28,7 +29,6 @@ use crate::host::{Host, clusterconf, pve};
 pub(super) const SIZE_MAX: usize = 256 * 1024;
 /// Maximum length of a path.
 pub(super) const PATH_MAX: usize = 1024;
-const CONF: &str = "corosync.conf";
 
 /// A file or directory in `/etc/pve`.
 struct Found {

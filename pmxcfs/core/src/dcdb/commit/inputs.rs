@@ -24,6 +24,7 @@ use crate::{
     },
     dfsm::{Action, App as _, Dfsm, Mode},
     group::NodeList,
+    layout::BACKUP_REQUEST,
     memdb::{Change, Op, Tree, is_lock_path},
     merge::missing_holders,
     numbers::TreeVersion,
@@ -38,9 +39,6 @@ use crate::{
         piece::{Lane, Piece},
     },
 };
-
-/// Creating this directory makes every member keep a copy of its database.
-pub(super) const BACKUP_REQUEST: &[u8] = b"priv/lock/pmxcfs-backup";
 
 /// Callers, readers and the disk.
 impl Committer {
@@ -582,7 +580,7 @@ impl Committer {
 
     /// See [`Event::Applied`].
     fn applied(&mut self, change: Change, own: Option<u64>, tree: Tree) {
-        let is_request = |entry: &Arc<_>| tree.find(BACKUP_REQUEST) == Some(entry);
+        let is_request = |entry: &Arc<_>| tree.find(BACKUP_REQUEST.as_bytes()) == Some(entry);
         let is_alone = self.member.is_alone();
         self.disk.changed(!is_alone);
         if change.upsert.as_ref().is_some_and(is_request) {

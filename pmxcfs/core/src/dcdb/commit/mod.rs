@@ -106,7 +106,7 @@ pub use self::{
     liveness::Reads,
     pace::Pace,
     reports::Datagram,
-    up_to_date::{ONLY_VOTES, PREFER_AVAILABILITY},
+    up_to_date::ONLY_VOTES,
 };
 use super::{
     ProposeError,

@@ -27,12 +27,10 @@ use crate::{
         lineage::election::Evidence,
         session::{Kind, Session},
     },
+    layout::{PREFER_AVAILABILITY, node::MARKS},
     memdb::Tree,
     wire::lineage::Knowledge,
 };
-
-/// While this file exists, no node waits for the changes that it may have missed.
-pub const PREFER_AVAILABILITY: &str = "priv/prefer-availability";
 
 /// The word in `nodes/NAME/marks` for a node that has no copy.
 pub const ONLY_VOTES: &str = "only-votes";
@@ -160,7 +158,7 @@ impl UpToDate {
 
 fn only_votes(tree: &Tree, node: &str) -> bool {
     let short = node.split('.').next().unwrap_or_default();
-    let marks = tree.file(format!("nodes/{short}/marks").as_bytes());
+    let marks = tree.file(format!("nodes/{short}/{MARKS}").as_bytes());
     marks.is_some_and(|marks| {
         let mut words = marks.split(u8::is_ascii_whitespace);
         words.any(|word| word == ONLY_VOTES.as_bytes())

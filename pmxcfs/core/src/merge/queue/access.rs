@@ -11,9 +11,9 @@ use sha2::{Digest as _, Sha256};
 use super::{MergeQueue, chunk::Chunk};
 use crate::{
     access_rules::{
-        Edits, LAST_RULES, MountGroups, RULES, Rule, RuleSet, directory, directory_of, edited,
-        is_blank, text_of,
+        Edits, MountGroups, Rule, RuleSet, directory, directory_of, edited, is_blank, text_of,
     },
+    layout::{LAST_RULES, RULES},
     memdb::{Op, Tree},
     merge::{
         Context, Divergence,

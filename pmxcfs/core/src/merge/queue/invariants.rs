@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{MergeQueue, Recording, Stage};
 use crate::{
-    access_rules::{LAST_RULES, RuleSet, directory_of},
+    access_rules::{RuleSet, directory_of},
+    layout::LAST_RULES,
     memdb::printable,
     merge::{
         Divergence,

@@ -32,7 +32,7 @@ use super::reason::Reason;
 use super::receipts::{Receipt, Receipts};
 use super::record::{DIR, Record, Version, is_part};
 use super::{Context, Ops, Outcome, Rows, Step};
-use crate::access_rules::RULES;
+use crate::layout::RULES;
 use crate::memdb::{Op, Tree, components, printable};
 use crate::numbers::TreeVersion;
 

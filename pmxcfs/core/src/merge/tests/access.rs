@@ -1,7 +1,10 @@
 //! No step of a merge gives a restricted file new readers.
 
 use super::*;
-use crate::access_rules::{LAST_RULES, RULES, RuleSet};
+use crate::{
+    access_rules::RuleSet,
+    layout::{LAST_RULES, RULES},
+};
 
 const CLOSED: &str = "db root 0600\n";
 

@@ -35,6 +35,7 @@ use std::{
 use pmxcfs_client::files::sidecar;
 use pmxcfs_core::{
     dcdb::{Backend, earlier_content},
+    layout::FORGET_REQUESTS,
     memdb::{Tree, join, printable},
     merge::paths::CONF,
 };
@@ -49,7 +50,6 @@ pub(super) use self::{
     eraser::{Eraser, Forgotten},
     remains::versions_by_file,
 };
-use super::edge::FORGET_DIR;
 use crate::{
     backups::Source,
     database::{self, ScrubError, Scrubber},
@@ -57,7 +57,7 @@ use crate::{
 
 /// The directory of the requests. A request is a file `ID` that contains an [`Order`]; each node
 /// answers in `ID.NODE`.
-pub const DIR: &[u8] = FORGET_DIR;
+pub const DIR: &[u8] = FORGET_REQUESTS.as_bytes();
 /// Suffix of a request's ID if its sender can read a detailed answer, which version 0.1.1 cannot.
 pub const DETAILED: &[u8] = b"-2";
 

@@ -9,6 +9,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use openssl::pkey::{PKey, PKeyRef, Private};
+use pmxcfs_core::layout::{CSRF_KEY, OLD_TICKET_PUBLIC_KEY, TICKET_KEY, TICKET_PUBLIC_KEY};
 
 use super::x509;
 use crate::error::CommandResult;
@@ -27,7 +28,7 @@ const LOCK: &str = "authkey";
 /// Creates missing keys.
 pub(super) fn ensure(changes: &mut Changes<'_>) -> CommandResult {
     let paths = &changes.host().paths;
-    let secret = paths.pve("pve-www.key");
+    let secret = paths.pve(CSRF_KEY);
     let due = |changes: &mut Changes<'_>, what: &str| {
         changes.need_key(KEY_BITS);
         changes.due(what)
@@ -41,16 +42,16 @@ pub(super) fn ensure(changes: &mut Changes<'_>) -> CommandResult {
     if !is_whole(changes.host())? && due(changes, "generate the key that signs tickets")? {
         let _lock = ClusterLock::take(&paths.locks(), LOCK)?;
         if !is_whole(changes.host())? {
-            let key = match x509::key(&paths.pve("priv/authkey.key"))?.usable() {
+            let key = match x509::key(&paths.pve(TICKET_KEY))?.usable() {
                 Some(key) => key,
                 None => {
                     let key = x509::take_key(changes, KEY_BITS)?;
                     let text = x509::key_text(&key)?;
-                    changes.put(&paths.pve("priv/authkey.key"), &text, SECRET)?;
+                    changes.put(&paths.pve(TICKET_KEY), &text, SECRET)?;
                     key
                 }
             };
-            changes.put(&paths.pve("authkey.pub"), &public_text(&key)?, PUBLIC)?;
+            changes.put(&paths.pve(TICKET_PUBLIC_KEY), &public_text(&key)?, PUBLIC)?;
         }
     }
     Ok(())
@@ -73,13 +74,13 @@ pub fn rotate(host: &Host, now: Duration) -> CommandResult<bool> {
         return Ok(false);
     }
     let changes = Changes::new(host, Mode::Apply, true);
-    let public = host.paths.pve("authkey.pub");
+    let public = host.paths.pve(TICKET_PUBLIC_KEY);
     if let Some(old) = files::read(&public)? {
-        changes.put(&host.paths.pve("authkey.pub.old"), &old, PUBLIC)?;
+        changes.put(&host.paths.pve(OLD_TICKET_PUBLIC_KEY), &old, PUBLIC)?;
     }
     changes.put(&public, &public_text(&key)?, PUBLIC)?;
     let text = x509::key_text(&key)?;
-    changes.put(&host.paths.pve("priv/authkey.key"), &text, SECRET)?;
+    changes.put(&host.paths.pve(TICKET_KEY), &text, SECRET)?;
     Ok(true)
 }
 
@@ -88,18 +89,14 @@ pub(crate) fn replace(host: &Host) -> CommandResult {
     let (key, secret) = (x509::new_key(KEY_BITS)?, x509::new_key(KEY_BITS)?);
     let _lock = ClusterLock::take(&host.paths.locks(), LOCK)?;
     let (paths, mut changes) = (&host.paths, Changes::new(host, Mode::Apply, true));
-    changes.absent(&paths.pve("authkey.pub.old"))?;
-    changes.put(
-        &paths.pve("priv/authkey.key"),
-        &x509::key_text(&key)?,
-        SECRET,
-    )?;
-    changes.put(&paths.pve("authkey.pub"), &public_text(&key)?, PUBLIC)?;
-    changes.put(&paths.pve("pve-www.key"), &x509::key_text(&secret)?, SECRET)
+    changes.absent(&paths.pve(OLD_TICKET_PUBLIC_KEY))?;
+    changes.put(&paths.pve(TICKET_KEY), &x509::key_text(&key)?, SECRET)?;
+    changes.put(&paths.pve(TICKET_PUBLIC_KEY), &public_text(&key)?, PUBLIC)?;
+    changes.put(&paths.pve(CSRF_KEY), &x509::key_text(&secret)?, SECRET)
 }
 
 fn is_old(host: &Host, now: Duration) -> bool {
-    let changed = host.paths.pve("authkey.pub").metadata();
+    let changed = host.paths.pve(TICKET_PUBLIC_KEY).metadata();
     let changed = changed.and_then(|it| it.modified()).ok();
     let changed = changed.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     changed.is_some_and(|changed| now.saturating_sub(changed) > AGE_MAX)
@@ -107,8 +104,8 @@ fn is_old(host: &Host, now: Duration) -> bool {
 
 /// Whether both halves of the key exist and match.
 fn is_whole(host: &Host) -> CommandResult<bool> {
-    let key = x509::key(&host.paths.pve("priv/authkey.key"))?.usable();
-    let public = files::read(&host.paths.pve("authkey.pub"))?.unwrap_or_default();
+    let key = x509::key(&host.paths.pve(TICKET_KEY))?.usable();
+    let public = files::read(&host.paths.pve(TICKET_PUBLIC_KEY))?.unwrap_or_default();
     let public = PKey::public_key_from_pem(&public).ok();
     Ok(key
         .zip(public)

@@ -17,6 +17,7 @@ use openssl::nid::Nid;
 use openssl::pkey::{PKey, PKeyRef, Private};
 use openssl::x509::extension::{BasicConstraints, KeyUsage};
 use openssl::x509::{X509, X509Name, X509NameBuilder, X509NameRef, X509Ref};
+use pmxcfs_core::layout;
 
 use super::x509::{self, Wanted};
 use crate::cluster::value::hex;
@@ -60,7 +61,7 @@ enum Need {
 
 /// Path of the CA certificate.
 pub(super) fn path(paths: &Paths) -> PathBuf {
-    paths.pve("pve-root-ca.pem")
+    paths.pve(layout::CA_CERTIFICATE)
 }
 
 /// Generates a key for a CA.
@@ -95,7 +96,7 @@ pub fn ensure(changes: &mut Changes<'_>, now: Duration, force: bool) -> CommandR
         None => {
             let key = take_key(changes)?;
             let text = x509::key_text(&key)?;
-            changes.put(&paths.pve("priv/pve-root-ca.key"), &text, SECRET)?;
+            changes.put(&paths.pve(layout::CA_KEY), &text, SECRET)?;
             key
         }
     };
@@ -114,7 +115,7 @@ pub fn ensure(changes: &mut Changes<'_>, now: Duration, force: bool) -> CommandR
 }
 
 fn necessary_change(host: &Host, now: Duration, force: bool) -> CommandResult<Need> {
-    let key = x509::key(&host.paths.pve("priv/pve-root-ca.key"))?.or_nothing()?;
+    let key = x509::key(&host.paths.pve(layout::CA_KEY))?.or_nothing()?;
     let bundle = x509::bundle(&path(&host.paths))?;
     let signs = |it: &&X509| key.as_ref().is_some_and(|key| x509::is_of(it, key));
     let certificate = bundle.iter().find(signs).or(bundle.first()).cloned();
@@ -208,8 +209,10 @@ pub fn elsewhere(host: &Host) -> CommandError {
         "'{}' is not the cluster's own CA, and its key is not in '{}': install a certificate for \
          this node as '{}' with its key next to it, or move the CA certificate away to have a new \
          CA created",
-        host.paths.pve("pve-root-ca.pem").display(),
-        host.paths.pve("priv/pve-root-ca.key").display(),
-        host.paths.node(host.name.as_str(), "pve-ssl.pem").display(),
+        host.paths.pve(layout::CA_CERTIFICATE).display(),
+        host.paths.pve(layout::CA_KEY).display(),
+        host.paths
+            .node(host.name.as_str(), layout::node::CERTIFICATE)
+            .display(),
     ))
 }

@@ -1,23 +1,27 @@
 //! Removes the keys that a node has shared with its former cluster.
 
+use pmxcfs_core::layout::{self, ClusterKey};
+
 use super::{ca, x509};
 use crate::error::CommandResult;
 use crate::host::keys::rotation;
 use crate::host::keys::token::Tokens;
 use crate::host::{Host, files};
 
-/// Keys in the tree with which one can log in, or issue certificates.
-const KEYS: [&str; 7] = [
-    "priv/authkey.key",
-    "authkey.pub",
-    "authkey.pub.old",
-    "pve-www.key",
-    "priv/pve-root-ca.key",
-    "priv/pve-root-ca-next.key",
-    "priv/pve-root-ca.srl",
-];
+/// Whether a key goes in any case: one can log in with it, or issue certificates.
+fn is_always_removed(key: ClusterKey) -> bool {
+    match key {
+        ClusterKey::Ticket
+        | ClusterKey::TicketPublic
+        | ClusterKey::OldTicketPublic
+        | ClusterKey::Csrf
+        | ClusterKey::Ca
+        | ClusterKey::NextCa => true,
+        ClusterKey::CaCertificate => false,
+    }
+}
 
-/// Removes them, so that the next update creates others. An administrator's CA whose key is kept
+/// Removes the shared keys, so that the next update creates others. An administrator's CA whose key is kept
 /// elsewhere stays, and so does the node's certificate: nothing here could replace it.
 ///
 /// # Errors
@@ -26,14 +30,17 @@ pub(crate) fn forget(host: &Host) -> CommandResult {
     let paths = &host.paths;
     let authority = x509::bundle(&ca::path(paths)).unwrap_or_default();
     // The key of the cluster's earlier CA may still be there.
-    let key = x509::key(&paths.pve("priv/pve-root-ca.key"))?.or_nothing();
+    let key = x509::key(&paths.pve(layout::CA_KEY))?.or_nothing();
     let key = key.ok().flatten();
     let has_key = key.is_some_and(|key| authority.iter().any(|it| x509::is_of(it, &key)));
     let is_elsewhere = !has_key && authority.first().is_some_and(|it| !ca::is_ours(it));
-    let mut old = KEYS.map(|key| paths.pve(key)).to_vec();
+    let keys = layout::cluster_keys().filter(|(_, key)| is_always_removed(*key));
+    let mut old = Vec::from_iter(keys.map(|(path, _)| paths.pve(path)));
+    old.push(paths.pve(layout::CA_SERIAL));
     if !is_elsewhere {
         old.push(ca::path(paths));
-        old.extend(["pve-ssl.key", "pve-ssl.pem"].map(|file| paths.node(host.name.as_str(), file)));
+        let own = [layout::node::KEY, layout::node::CERTIFICATE];
+        old.extend(own.map(|file| paths.node(host.name.as_str(), file)));
     }
     old.extend(Tokens::new(paths).files(None)?);
     old.push(rotation::path(paths));

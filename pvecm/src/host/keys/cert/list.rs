@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use openssl::x509::{X509NameRef, X509Ref};
+use pmxcfs_core::layout;
 use serde::Serialize;
 
 use super::{address_of, ca, fingerprint_of, x509};
@@ -11,7 +12,7 @@ use crate::error::CommandResult;
 use crate::host::{Host, pve};
 
 /// Files of a node that may contain a certificate.
-const OF_NODE: [&str; 2] = ["pve-ssl.pem", "pveproxy-ssl.pem"];
+const OF_NODE: [&str; 2] = [layout::node::CERTIFICATE, "pveproxy-ssl.pem"];
 
 /// A certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -72,7 +73,7 @@ impl Listed {
 pub fn list(host: &Host, now: Duration) -> Listed {
     let mut all = Listed::default();
     let authority = ca::path(&host.paths);
-    let file = "pve-root-ca.pem".to_owned();
+    let file = layout::CA_CERTIFICATE.to_owned();
     let found = x509::bundle(&authority).and_then(|bundle| {
         let each = bundle
             .iter()

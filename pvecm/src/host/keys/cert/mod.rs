@@ -34,6 +34,7 @@ pub(crate) use node::{
 use openssl::error::ErrorStack;
 use openssl::sha::sha256;
 use openssl::x509::{GeneralNameRef, X509, X509Ref};
+use pmxcfs_core::layout;
 pub(crate) use x509::{days_left, keys_for};
 
 use crate::cluster::value::Fingerprint;
@@ -82,7 +83,7 @@ pub fn fingerprint(host: &Host, node: &str) -> CommandResult<Fingerprint> {
     let path = if own.exists() {
         own
     } else {
-        host.paths.node(node, "pve-ssl.pem")
+        host.paths.node(node, layout::node::CERTIFICATE)
     };
     let pem = files::read(&path)?.ok_or_else(|| {
         CommandError::failed(format!(
@@ -105,7 +106,7 @@ pub(crate) fn fingerprints(host: &Host, node: &str) -> Vec<Fingerprint> {
         let pem = files::read(&host.paths.node(node, name)).ok()??;
         X509::from_pem(&pem).and_then(|it| fingerprint_of(&it)).ok()
     };
-    ["pveproxy-ssl.pem", "pve-ssl.pem"]
+    ["pveproxy-ssl.pem", layout::node::CERTIFICATE]
         .into_iter()
         .filter_map(read)
         .collect()

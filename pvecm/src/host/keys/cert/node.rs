@@ -15,6 +15,7 @@ use openssl::nid::Nid;
 use openssl::pkey::{PKey, PKeyRef, Private};
 use openssl::x509::extension::{BasicConstraints, ExtendedKeyUsage, SubjectAlternativeName};
 use openssl::x509::{X509, X509Name, X509NameBuilder, X509Ref, X509VerifyResult};
+use pmxcfs_core::layout;
 
 use super::ca::{self, Authority, ORGANIZATION, elsewhere};
 use super::x509::{self, Wanted};
@@ -38,7 +39,7 @@ const AUTHORITY_DAYS_MIN: i64 = 14;
 /// Maximum length of a common name in X.509.
 const COMMON_NAME_MAX: usize = 64;
 /// Names of the key and certificate in the node's directory.
-const FILES: (&str, &str) = ("pve-ssl.key", "pve-ssl.pem");
+const FILES: (&str, &str) = (layout::node::KEY, layout::node::CERTIFICATE);
 
 /// Creates or renews the certificate of this node; returns whether it did.
 pub fn ensure(
@@ -98,7 +99,7 @@ pub(crate) fn new_key() -> CommandResult<PKey<Private>> {
 /// that of another issuer.
 pub(crate) fn can_issue(host: &Host, node: &str) -> CommandResult<bool> {
     let bundle = x509::bundle(&ca::path(&host.paths))?;
-    let key = x509::key(&host.paths.pve("priv/pve-root-ca.key"))?.usable();
+    let key = x509::key(&host.paths.pve(layout::CA_KEY))?.usable();
     let key = key.filter(|key| bundle.iter().any(|it| x509::is_of(it, key)));
     let found = x509::certificate(&host.paths.node(node, FILES.1))?.usable();
     Ok(key.is_some_and(|key| {
@@ -120,7 +121,7 @@ pub(crate) fn certified_elsewhere(host: &Host) -> CommandResult<Vec<String>> {
 /// Refuses an administrator's CA that has expired, or that would have to sign and is too close to that.
 pub(crate) fn need_valid_authority(host: &Host, now: Duration) -> CommandResult {
     let bundle = x509::bundle(&ca::path(&host.paths))?;
-    let key = x509::key(&host.paths.pve("priv/pve-root-ca.key"))?.usable();
+    let key = x509::key(&host.paths.pve(layout::CA_KEY))?.usable();
     let signer = key.and_then(|key| bundle.iter().find(|it| x509::is_of(it, &key)));
     let least = signer.map_or(0, |_| AUTHORITY_DAYS_MIN);
     match signer.or(bundle.first()) {
@@ -361,7 +362,7 @@ fn search_domain(paths: &Paths) -> Option<String> {
 }
 
 fn serial_path(paths: &Paths) -> std::path::PathBuf {
-    paths.pve("priv/pve-root-ca.srl")
+    paths.pve(layout::CA_SERIAL)
 }
 
 /// The serial number of a new certificate.

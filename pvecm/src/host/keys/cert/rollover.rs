@@ -14,13 +14,14 @@
 
 use openssl::pkey::{PKey, Private};
 use openssl::x509::{X509, X509Ref};
+use pmxcfs_core::layout::{self, NODE_CERTIFICATES};
 
 use super::x509;
 use super::{Facts, ca};
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Changes;
 use crate::host::files::{PUBLIC, SECRET};
-use crate::host::keys::retired::{self, AUTHORITY, NODE_CERTIFICATES};
+use crate::host::keys::retired;
 use crate::host::{Host, Paths, clusterconf, pve};
 
 /// Progress of a rollover.
@@ -45,7 +46,7 @@ struct State {
 impl State {
     fn read(host: &Host) -> CommandResult<Self> {
         let paths = &host.paths;
-        let key = x509::key(&paths.pve("priv/pve-root-ca.key"))?.or_nothing()?;
+        let key = x509::key(&paths.pve(layout::CA_KEY))?.or_nothing()?;
         let bundle = x509::bundle(&ca::path(paths))?;
         let has_own = |key: &PKey<Private>| {
             let mut own = bundle.iter().filter(|it| x509::is_of(it, key));
@@ -98,7 +99,7 @@ impl State {
 }
 
 fn next(paths: &Paths) -> std::path::PathBuf {
-    paths.pve("priv/pve-root-ca-next.key")
+    paths.pve(layout::NEXT_CA_KEY)
 }
 
 /// Progress of the rollover; [`Phase::None`] if the CA was not created by the cluster.
@@ -222,8 +223,8 @@ fn switch(changes: &mut Changes<'_>, state: &State) -> CommandResult {
     let text = x509::key_text(key)?;
     let (new, old): (Vec<&X509>, Vec<&X509>) =
         state.bundle.iter().partition(|it| x509::is_of(it, key));
-    retired::by(paths, &AUTHORITY, &[], || {
-        changes.put(&paths.pve("priv/pve-root-ca.key"), &text, SECRET)?;
+    retired::by(paths, &retired::authority(), &[], || {
+        changes.put(&paths.pve(layout::CA_KEY), &text, SECRET)?;
         write(changes, new.into_iter().chain(old))?;
         changes.absent(&next(paths))
     })
@@ -254,8 +255,12 @@ fn finish(changes: &mut Changes<'_>, state: &State) -> CommandResult {
         )));
     }
     if changes.due("stop trusting the old cluster CA")? {
-        let (host, [bundle, next_key, _]) = (changes.host(), AUTHORITY);
-        let names = [bundle, next_key, NODE_CERTIFICATES];
+        let host = changes.host();
+        let names = [
+            layout::CA_CERTIFICATE,
+            layout::NEXT_CA_KEY,
+            NODE_CERTIFICATES,
+        ];
         retired::by(
             &host.paths,
             &names,
@@ -275,7 +280,7 @@ fn behind(host: &Host, key: &PKey<Private>) -> CommandResult<Vec<String>> {
     let removed = clusterconf::removed_nodes(&host.paths);
     let nodes = pve::node_directories(&host.paths).into_iter();
     for node in nodes.filter(|node| !removed.contains(node)) {
-        let found = x509::certificate(&host.paths.node(&node, "pve-ssl.pem"))?.usable();
+        let found = x509::certificate(&host.paths.node(&node, layout::node::CERTIFICATE))?.usable();
         let is_behind =
             |it: &X509Ref| super::node::is_of_a_cluster(it) && !it.verify(key).unwrap_or(false);
         if found.is_some_and(|it| is_behind(&it)) {

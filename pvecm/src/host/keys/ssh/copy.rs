@@ -24,7 +24,7 @@ use crate::host::pve::{self, State};
 use crate::host::{Host, Paths};
 
 /// The cluster's file, in the tree.
-pub(super) const SHARED: &str = pmxcfs_client::restore_rules::paths::AUTHORIZED;
+pub(super) const SHARED: &str = pmxcfs_core::layout::AUTHORIZED;
 /// Advice on a key that is authorized against the admin's will.
 pub(crate) const REVOKE: &str =
     "to revoke a key, delete its line from /etc/pve/priv/authorized_keys";

@@ -14,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
 use openssl::sign::Signer;
+use pmxcfs_core::layout;
 
 use super::PINS;
 use super::keys::{Key, entries, lines, split_word};
@@ -27,7 +28,7 @@ const HASHED: &[u8] = b"|1|";
 
 /// The shared file of clusters of older releases.
 pub(super) fn shared(host: &Host) -> PathBuf {
-    host.paths.pve("priv/known_hosts")
+    host.paths.pve(layout::KNOWN_HOSTS)
 }
 
 /// Stores the host keys of this node.

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-pub(super) use pmxcfs_client::restore_rules::paths::{EVER_AUTHORIZED as SHARED, IDENTITY};
+pub(super) use pmxcfs_core::layout::{EVER_AUTHORIZED as SHARED, IDENTITY};
 use serde::{Deserialize, Serialize};
 
 use super::keys::Keys;

@@ -57,6 +57,8 @@ pub(crate) use purge::{note_removal, preview_leave, purge_own, revoke_again};
 pub(crate) use root::{fault as root_key_fault, public as root_key};
 pub use sshd::permit_root_login;
 
+use pmxcfs_core::layout;
+
 use crate::error::CommandResult;
 use crate::host::changes::Changes;
 use crate::host::lock::NodeLock;
@@ -66,11 +68,11 @@ use crate::host::{Host, Paths};
 /// Root's keys from before a join, until they are merged; only where root's file is a link.
 const BACKUP: &str = "authorized_keys.org";
 /// File with the host keys of a node, in its directory.
-const PINS: &str = "ssh_known_hosts";
+const PINS: &str = layout::node::HOST_KEYS;
 /// File with the keys of a node's root, in its directory.
-const ROOT_KEYS: &str = "ssh_root_keys";
+const ROOT_KEYS: &str = layout::node::ROOT_KEYS;
 /// The same for the keys that it had before it became plain.
-const FORMER_KEYS: &str = "ssh_root_keys.former";
+const FORMER_KEYS: &str = layout::node::FORMER_ROOT_KEYS;
 
 /// Creates root's key and client settings on this node.
 ///

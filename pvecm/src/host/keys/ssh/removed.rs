@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pmxcfs_client::restore_rules::paths::{EXPOSED, UNPURGED};
+use pmxcfs_core::layout::{EXPOSED, UNPURGED};
 
 use super::edits::without;
 use super::keys::{Key, Keys, entries, fingerprints, lines};

@@ -4,6 +4,7 @@
 //! status file of that says otherwise. A node without Proxmox VE has no guests, so it is the first
 //! choice, and nothing ever starts them there.
 
+use pmxcfs_core::layout::node::LRM_STATUS;
 use serde_json::{Value, json};
 
 use crate::error::CommandResult;
@@ -20,7 +21,7 @@ pub(super) fn decline_guests(changes: &mut Changes<'_>) -> CommandResult {
     if host.has_proxmox_ve() || host.paths.at("usr/sbin/pve-ha-lrm").exists() {
         return Ok(());
     }
-    let path = host.paths.node(host.name.as_str(), "lrm_status");
+    let path = host.paths.node(host.name.as_str(), LRM_STATUS);
     let found = files::read(&path)?.unwrap_or_default();
     if serde_json::from_slice::<Value>(&found).is_ok_and(|status| status["mode"] == MODE) {
         return Ok(());

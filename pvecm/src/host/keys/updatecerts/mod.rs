@@ -14,6 +14,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use pmxcfs_core::layout;
+
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::changes::{Changes, Mode};
@@ -24,7 +26,7 @@ use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
 use crate::host::pve::{self, State};
 use crate::host::terminal::output::{notice, progress, show};
 use crate::host::wait::{self, now, until};
-use crate::host::{Host, Paths, plain};
+use crate::host::{Host, Paths};
 
 /// Limit for writes under the cluster lock, before it expires.
 pub const LOCK_USE: Duration = Duration::from_secs(100);
@@ -180,7 +182,7 @@ pub(crate) fn is_placeholder(paths: &Paths, inner: &Path) -> bool {
         .strip_prefix("nodes/")
         .and_then(|it| it.split_once('/'));
     match in_node.map_or(&*text, |(_, name)| name) {
-        "lrm_status" => in_node.is_some(),
+        layout::node::LRM_STATUS => in_node.is_some(),
         "vzdump.cron" => fs::read(path).is_ok_and(|it| it == SCHEDULE.as_bytes()),
         "priv" => false,
         name if OF_GUESTS.contains(&name) || OBSERVED.contains(&&*text) => {
@@ -385,7 +387,7 @@ fn shared_steps(
 fn plain_steps(changes: &mut Changes<'_>) -> CommandResult {
     let host = changes.host();
     ssh::sharing::withdraw(changes)?;
-    let mark = host.paths.node(host.name.as_str(), plain::MARK);
+    let mark = host.paths.node(host.name.as_str(), layout::node::PLAIN);
     changes.file(&mark, b"# Written by pvecm: this node is plain.\n", PUBLIC)
 }
 
@@ -396,7 +398,7 @@ fn drop_in_steps(
     facts: &Facts,
 ) -> CommandResult {
     let host = changes.host();
-    changes.absent(&host.paths.node(host.name.as_str(), plain::MARK))?;
+    changes.absent(&host.paths.node(host.name.as_str(), layout::node::PLAIN))?;
     changes.progress("merge authorized SSH keys");
     let merged = ssh::merge(changes);
     let unmerged = if options.unmerge_known_hosts {

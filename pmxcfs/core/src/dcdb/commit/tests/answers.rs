@@ -97,7 +97,7 @@ fn special_paths_have_their_effects() {
     c.mkdir(1, "priv").mkdir(1, "priv/lock").wait(1);
     c.mkdir(1, "priv/lock/pmxcfs-backup")
         .expect(121, "0: n1 copy, n2 copy, n1 done");
-    let (now, lock) = (c.now, Bytes::from_static(inputs::BACKUP_REQUEST));
+    let (now, lock) = (c.now, Bytes::from(crate::layout::BACKUP_REQUEST));
     c.node(2).core.request_unlock(now, &"priv".into()).unwrap();
     c.node(2).core.request_unlock(now, &lock).unwrap();
     assert_eq!(c.node(2).core.unsent(), 1);

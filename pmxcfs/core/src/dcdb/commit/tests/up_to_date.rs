@@ -189,7 +189,7 @@ fn one_command_overrules_for_all_members_and_outlasts_a_restart() {
 
 #[test]
 fn cluster_that_prefers_availability_never_waits() {
-    let file = new_file(PREFER_AVAILABILITY, "");
+    let file = new_file(crate::layout::PREFER_AVAILABILITY, "");
     let mut c = with_survivor(&[&[mkdir("priv")], &file[..]].concat());
     assert_eq!(c.voted(&[1], false).voted(&[2], true).awaited(2), NOBODY);
 }
