@@ -5,6 +5,7 @@ pub mod background;
 pub mod cli;
 pub mod clock;
 pub mod file;
+pub mod file_locks;
 #[cfg(feature = "output")]
 pub mod journal_lines;
 pub mod limits;

@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::Result;
+use corosync_os::text::hex;
 use pmxcfs_core::memdb::MAX_FILE_SIZE;
 use rustix::fs::FileType;
 use sha2::{Digest as _, Sha256};
@@ -123,8 +124,7 @@ fn hash(name: &str, entries: &[(&PathBuf, &Entry)]) -> String {
             Content::Foreign => hash.update(b"\0"),
         }
     }
-    let bytes = hash.finalize();
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&hash.finalize())
 }
 
 #[cfg(test)]

@@ -3,6 +3,9 @@
 
 use std::{collections::BTreeSet, fs, os::unix::ffi::OsStrExt as _, path::Path};
 
+use corosync_os::file_locks;
+use nix::sys::stat::makedev;
+
 use super::table::{self, Mount};
 use crate::fs::Contested;
 
@@ -29,11 +32,9 @@ pub(super) fn open_paths(mountpoint: &Path) -> impl Iterator<Item = Vec<u8>> {
 }
 
 fn is_locked((major, minor): (u32, u32), file: &Contested) -> bool {
-    let name = |ino| format!("{major:02x}:{minor:02x}:{ino}");
-    let names = Vec::from_iter(file.numbers.iter().map(name));
-    let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
-    let mut words = locks.split_whitespace();
-    words.any(|word| names.iter().any(|name| name == word))
+    let device = makedev(major.into(), minor.into());
+    let mut locks = file_locks::all().unwrap_or_default().into_iter();
+    locks.any(|lock| lock.device == device && file.numbers.contains(&lock.inode))
 }
 
 /// Whether a reader has an inotify watch on it, as `tail -f` has.

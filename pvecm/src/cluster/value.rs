@@ -309,11 +309,6 @@ pub(crate) fn boolean(word: &str) -> Option<bool> {
     }
 }
 
-/// Formats bytes as lower-case hexadecimal digits.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Formats items as a list with commas.
 pub(crate) fn listed(items: impl IntoIterator<Item: ToString>) -> String {
     let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();

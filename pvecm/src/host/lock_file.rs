@@ -10,9 +10,9 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use corosync_os::file_locks::flock_holders;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
-use nix::sys::stat::{major, minor};
 use nix::unistd::geteuid;
 
 use super::files::{self, SECRET};
@@ -161,25 +161,13 @@ fn is_trusted(meta: &Metadata) -> bool {
 
 /// Whether a running, privileged process has locked the file. Also true if `/proc/locks` cannot be read.
 fn has_privileged_holder(meta: &Metadata) -> bool {
-    let id = format!(
-        "{:02x}:{:02x}:{}",
-        major(meta.dev()),
-        minor(meta.dev()),
-        meta.ino()
-    );
-    let user = |line: &str| {
-        // 1: FLOCK  ADVISORY  WRITE 1234 fe:00:5678 0 EOF
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let [_, "FLOCK", _, _, pid, file, ..] = words[..] else {
-            return None;
-        };
-        let status = (file == id).then(|| fs::read_to_string(format!("/proc/{pid}/status")))?;
-        let status = status.ok()?;
+    let user = |pid: u32| {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         let users = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
         users.split_whitespace().next()?.parse().ok()
     };
-    let locks = fs::read_to_string("/proc/locks").ok();
-    locks.is_none_or(|locks| locks.lines().filter_map(user).any(is_privileged))
+    let holders = flock_holders(meta).ok();
+    holders.is_none_or(|pids| pids.into_iter().filter_map(user).any(is_privileged))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use corosync_os::text::hex;
 use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
 use openssl::sha::sha256;
@@ -11,10 +12,6 @@ use openssl::sign::Signer;
 use crate::support::Api;
 
 const QDEVICE: &str = "/pvecm/member/qdevice";
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
 
 /// The header with the proof for this number.
 fn proof(api: &Api, number: &str) -> String {

@@ -51,6 +51,18 @@ pub fn counted<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> Strin
     format!("{count} {noun}{ending}")
 }
 
+/// Bytes as lower-case hexadecimal digits, two for each.
+#[must_use]
+pub fn hex(bytes: &[u8]) -> String {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let mut text = String::with_capacity(2 * bytes.len());
+    for byte in bytes {
+        text.push(DIGITS[usize::from(byte >> 4)].into());
+        text.push(DIGITS[usize::from(byte & 0xf)].into());
+    }
+    text
+}
+
 fn escaped(text: &str, must_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
     if !text.contains(&must_escape) {
         return Cow::Borrowed(text);
@@ -95,6 +107,14 @@ mod tests {
             "n1\\u{1b}[2J\\r\\u{9b}1m\\u{7f}\\u{202e}x\n"
         );
         assert_eq!(one_line("a\nok  all is well"), "a\\nok  all is well");
+    }
+
+    #[test]
+    fn each_byte_has_two_hexadecimal_digits() {
+        assert_eq!(hex(b"\x00\x09\xa0\xff"), "0009a0ff");
+        for byte in 0..=u8::MAX {
+            assert_eq!(hex(&[byte]), format!("{byte:02x}"));
+        }
     }
 
     proptest! {

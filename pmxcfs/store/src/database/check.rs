@@ -35,12 +35,13 @@
 use std::{
     fs::{self, File},
     io::{self, Read},
-    os::unix::fs::DirBuilderExt,
+    os::unix::{ffi::OsStrExt as _, fs::DirBuilderExt},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use pmxcfs_core::{
     dcdb::LedgerRow,
     memdb::{Inode, LoadIssue, Root, Tree},
@@ -564,23 +565,12 @@ fn size_of(path: &Path) -> Result<Option<u64>, StoreError> {
     }
 }
 
-fn immutable_uri(path: &Path) -> PathBuf {
-    use std::{
-        ffi::OsString,
-        os::unix::ffi::{OsStrExt, OsStringExt},
-    };
-    let mut uri = b"file://".to_vec();
+fn immutable_uri(path: &Path) -> String {
+    const RESERVED: &AsciiSet = &CONTROLS.add(b'%').add(b'?').add(b'#');
     // In a relative path, the first component would be taken for a host name.
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf());
-    for &byte in path.as_os_str().as_bytes() {
-        if matches!(byte, b'%' | b'?' | b'#') {
-            uri.extend(format!("%{byte:02x}").into_bytes());
-        } else {
-            uri.push(byte);
-        }
-    }
-    uri.extend(b"?immutable=1");
-    OsString::from_vec(uri).into()
+    let path = percent_encode(path.as_os_str().as_bytes(), RESERVED);
+    format!("file://{path}?immutable=1")
 }
 
 /// Covers the magic and the format versions.
@@ -595,3 +585,21 @@ const NO_MUTEX: OpenFlags = OpenFlags::SQLITE_OPEN_NO_MUTEX;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const INSPECT_SETUP: &str = "PRAGMA query_only = ON; PRAGMA trusted_schema = OFF; \
     PRAGMA cell_size_check = ON; PRAGMA temp_store = MEMORY; PRAGMA cache_size = -1024; BEGIN";
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsStr;
+
+    use super::*;
+
+    #[test]
+    fn database_opens_alone_under_any_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(OsStr::from_bytes(b"a ?#%41\t\xc3\xa4\xff"));
+        let made = Connection::open(&path).unwrap();
+        made.execute_batch("CREATE TABLE marker (x)").unwrap();
+        let alone = open_alone(&path).unwrap();
+        alone.execute_batch("DROP TABLE marker").unwrap_err();
+        alone.prepare("SELECT x FROM marker").unwrap();
+    }
+}

@@ -8,6 +8,7 @@ use std::{
     path::Path,
 };
 
+use corosync_os::text::hex;
 use flate2::{Compression, write::GzEncoder};
 use rusqlite::{
     Connection,
@@ -141,13 +142,7 @@ fn write_value(value: ValueRef<'_>, output: &mut impl Write) -> io::Result<()> {
             }
             output.write_all(b"'")
         }
-        ValueRef::Blob(blob) => {
-            output.write_all(b"X'")?;
-            for byte in blob {
-                write!(output, "{byte:02x}")?;
-            }
-            output.write_all(b"'")
-        }
+        ValueRef::Blob(blob) => write!(output, "X'{}'", hex(blob)),
     }
 }
 
@@ -206,10 +201,7 @@ fn as_text(statement: &[u8]) -> Cow<'_, [u8]> {
         }
         let literal = match str::from_utf8(&string) {
             Ok(string) => format!("'{}'", string.replace('\'', "''")),
-            Err(_) => {
-                let digits: String = string.iter().map(|byte| format!("{byte:02x}")).collect();
-                format!("CAST(x'{digits}' AS TEXT)")
-            }
+            Err(_) => format!("CAST(x'{}' AS TEXT)", hex(&string)),
         };
         text.extend(literal.into_bytes());
     }

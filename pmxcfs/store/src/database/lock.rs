@@ -13,10 +13,8 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use nix::{
-    sys::stat::{major, minor},
-    unistd::geteuid,
-};
+use corosync_os::file_locks::flock_holders;
+use nix::unistd::geteuid;
 use pmxcfs_client::clock;
 use thiserror::Error;
 
@@ -250,19 +248,7 @@ fn holder(path: &Path) -> Option<u32> {
 
 fn holder_in_kernel(path: &Path) -> Option<u32> {
     let meta = fs::metadata(path).ok()?;
-    let (dev, inode) = (meta.dev(), meta.ino());
-    let id = format!("{:02x}:{:02x}:{inode}", major(dev), minor(dev));
-    // 1: FLOCK  ADVISORY  WRITE 1234 fe:00:5678 0 EOF
-    fs::read_to_string("/proc/locks")
-        .ok()?
-        .lines()
-        .find_map(|line| {
-            let mut words = line.split_whitespace().skip(1);
-            let is_flock = words.next() == Some("FLOCK");
-            let mut words = words.skip(2);
-            let pid = words.next()?.parse().ok()?;
-            (is_flock && words.next() == Some(&id)).then_some(pid)
-        })
+    flock_holders(&meta).ok()?.first().copied()
 }
 
 /// The first process that has a file open, with a descriptor that `is_wanted`.

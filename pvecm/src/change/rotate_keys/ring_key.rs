@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use corosync_os::text::hex;
 use openssl::sha::sha256;
 use zeroize::Zeroizing;
 
@@ -18,7 +19,7 @@ use crate::change::apply_conf;
 use crate::change::keygen::{self, KEY_SIZE};
 use crate::change::step::Node;
 use crate::cluster::conf::ClusterConf;
-use crate::cluster::value::{hex, listed};
+use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::ring;
 use crate::host::files::{self, KEY};

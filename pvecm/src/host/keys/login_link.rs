@@ -10,10 +10,10 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use corosync_os::text::hex;
 use pmxcfs_core::layout;
 use zeroize::Zeroizing;
 
-use crate::cluster::value::hex;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Paths;
 use crate::host::files::{self, SECRET, failed};

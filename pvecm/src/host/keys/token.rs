@@ -17,12 +17,13 @@ use std::{fmt, fs, io};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use corosync_os::text::hex;
 use pmxcfs_core::layout::TOKENS;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize as _, Zeroizing};
 
 use super::retired;
-use crate::cluster::value::{Fingerprint, NodeName, hex};
+use crate::cluster::value::{Fingerprint, NodeName};
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, SECRET, failed};
 use crate::host::{Paths, unix_time};

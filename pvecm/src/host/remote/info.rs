@@ -9,9 +9,10 @@ use std::net::IpAddr;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use corosync_client::config::{Document, Section};
+use corosync_os::text::hex;
 use serde_json::{Map, Value, json};
 
-use crate::cluster::value::{Fingerprint, LINK_MAX, hex, is_address};
+use crate::cluster::value::{Fingerprint, LINK_MAX, is_address};
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::cert::fingerprint;
 use crate::host::network::resolve_all;

@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use std::sync::Mutex;
 
 use corosync_os::locks::Unpoisoned as _;
+use corosync_os::text::hex;
 use hyper::Method;
 use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
@@ -23,7 +24,7 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::client::{Call, CallError, Client, Header, Reply, Target, Trust, form};
-use crate::cluster::value::{Fingerprint, hex};
+use crate::cluster::value::Fingerprint;
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::cert;
 use crate::host::network::{API_PORT, PAGE_PORT};

@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Component, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use corosync_os::text::hex;
 use openssl::sha::sha256;
 use pmxcfs_client::access::Rules;
 use pmxcfs_client::restore_rules::is_own_state;
@@ -19,7 +20,6 @@ use serde_json::{Value, json};
 use super::super::answer::ApiError;
 use super::super::auth::Caller;
 use super::super::params::Params;
-use crate::cluster::value::hex;
 use crate::host::files::{self, PUBLIC};
 use crate::host::keys::updatecerts::is_placeholder;
 use crate::host::lock::ClusterLock;

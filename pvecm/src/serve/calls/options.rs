@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde_json::{Map, Value};
 
 use super::super::answer::ApiError;
@@ -336,11 +336,8 @@ fn words(value: &str) -> Value {
 
 /// Encodes a line of the description as a comment.
 fn encode(line: &str) -> String {
-    let byte = |byte: u8| match byte {
-        b':' | b'%' | 0..b' ' | 0x7f.. => format!("%{byte:02X}"),
-        byte => char::from(byte).to_string(),
-    };
-    line.bytes().map(byte).collect()
+    const RESERVED: &AsciiSet = &CONTROLS.add(b':').add(b'%');
+    utf8_percent_encode(line, RESERVED).to_string()
 }
 
 #[cfg(test)]
@@ -423,5 +420,10 @@ mod tests {
             let config = Config { description, ..Config::default() };
             prop_assert_eq!(Config::parse(&config.text()), config);
         }
+    }
+
+    #[test]
+    fn description_keeps_its_stored_escapes() {
+        assert_eq!(encode("a: 5% #~\t\x7fä"), "a%3A 5%25 #~%09%7F%C3%A4");
     }
 }

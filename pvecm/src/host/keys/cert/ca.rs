@@ -12,6 +12,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use corosync_os::text::hex;
 use openssl::error::ErrorStack;
 use openssl::nid::Nid;
 use openssl::pkey::{PKey, PKeyRef, Private};
@@ -20,7 +21,6 @@ use openssl::x509::{X509, X509Name, X509NameBuilder, X509NameRef, X509Ref};
 use pmxcfs_core::layout;
 
 use super::x509::{self, Wanted};
-use crate::cluster::value::hex;
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Changes;
 use crate::host::files::{PUBLIC, SECRET};

@@ -9,12 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use corosync_os::text::hex;
 pub(super) use pmxcfs_core::layout::{EVER_AUTHORIZED as SHARED, IDENTITY};
 use serde::{Deserialize, Serialize};
 
 use super::keys::Keys;
 use super::root::DIRECTORY;
-use crate::cluster::value::hex;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Paths;
 use crate::host::changes::Changes;
