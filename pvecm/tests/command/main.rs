@@ -1,5 +1,12 @@
 //! Tests of the program that do not depend on the node.
 
+#![expect(
+    clippy::unwrap_used,
+    reason = "functions that tests share fail the test as tests do"
+)]
+
+mod recorded;
+
 use std::fs;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Command, Stdio};
