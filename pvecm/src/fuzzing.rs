@@ -1,4 +1,4 @@
-//! Entry points to the parsers, for the fuzz targets in `tests/fuzz`. Not part of the API.
+//! Entry points to the parsers, for the fuzz targets in `tests/fuzz`.
 //!
 //! Each takes any bytes, panics if something is wrong, and returns a summary of the outcome.
 

@@ -11,22 +11,14 @@
 //! | data | [`cluster`] | what all members of a cluster agree on |
 //!
 //! [`error`] has the errors and exit codes of all layers.
-//!
-//! Other programs can use [`cli`], [`cluster`] and [`error`]. The other modules are public for the programs and
-//! tests of this workspace. They are left out of the documentation.
 
-#[cfg_attr(doc, doc(hidden))]
 pub mod change;
 pub mod cli;
 pub mod cluster;
-#[cfg_attr(doc, doc(hidden))]
 pub mod doctor;
 pub mod error;
-#[doc(hidden)]
 pub mod fuzzing;
-#[cfg_attr(doc, doc(hidden))]
 pub mod host;
-#[cfg_attr(doc, doc(hidden))]
 pub mod serve;
 #[cfg(test)]
 mod test_support;

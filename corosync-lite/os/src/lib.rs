@@ -9,7 +9,6 @@ pub mod file_locks;
 #[cfg(feature = "output")]
 pub mod journal_lines;
 pub mod limits;
-#[doc(hidden)]
 pub mod locks;
 pub mod log_limit;
 #[cfg(feature = "output")]
@@ -20,5 +19,4 @@ pub mod scrapes;
 mod sys;
 pub mod system_log;
 pub mod text;
-#[doc(hidden)]
 pub mod watchdog;

@@ -15,6 +15,5 @@ mod sys;
 pub mod udp;
 
 pub use bind::{AddressWatch, Change, Sockets};
-pub use corosync_os::net::set_mtu_probe;
 pub use sys::Outgoing;
 pub use udp::{Failure, Inbox, Socket};

@@ -56,9 +56,7 @@ use std::io;
 
 use corosync_os::text;
 
-pub use self::view::{
-    ServiceProblem, StoppedRollout, service_problems, shared_services, stopped_rollouts,
-};
+pub use self::view::{ServiceProblem, service_problems, shared_services};
 pub use self::{
     rollout::run,
     share::{share, unshare},

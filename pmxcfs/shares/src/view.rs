@@ -238,7 +238,6 @@ impl Snapshot {
         };
         let retry = ShellCommand::new("pmxcfs shares retry").arg(&self.service);
         Some(StoppedRollout {
-            service: self.service.clone(),
             node: node.clone(),
             what: format!("{}: {why}", stop_sentence(&self.service, node)),
             remedy: format!(
@@ -285,30 +284,13 @@ pub fn shared_services(mountpoint: &Path) -> Result<Value> {
 }
 
 /// A change of a service's files that `pmxcfs-watch@` has not brought to all nodes, because it has failed on one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct StoppedRollout {
-    /// The name of the service.
-    pub service: String,
+struct StoppedRollout {
     /// The node on which it has failed.
-    pub node: String,
+    node: String,
     /// What has happened, with the output of the check.
-    pub what: String,
+    what: String,
     /// What to do about it.
-    pub remedy: String,
-}
-
-/// Lists the rollouts that have stopped, on any node.
-///
-/// # Errors
-/// If the caller is not root, or the tree is not mounted or cannot be read.
-pub fn stopped_rollouts(mountpoint: &Path) -> Result<Vec<StoppedRollout>> {
-    let cluster = Mounted::new(mountpoint);
-    let all = all_snapshots(&cluster)?;
-    Ok(all
-        .iter()
-        .filter_map(|snapshot| snapshot.stopped(&cluster))
-        .collect())
+    remedy: String,
 }
 
 /// A rollout that has stopped or is unfinished, or a watched service that is down.

@@ -203,7 +203,6 @@ impl Receiver {
     ///
     /// Some node has then been in another ring meanwhile. If that one broke before its services had synchronized,
     /// Corosync reports no [`Event::Confchg`], although the members may have received different messages.
-    #[doc(hidden)]
     pub fn take_skipped_ring(&mut self) -> bool {
         std::mem::take(&mut self.rings.has_skipped)
     }

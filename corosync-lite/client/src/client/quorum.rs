@@ -102,7 +102,6 @@ impl Quorum {
     }
 
     /// False if no change is pending. Unlike [`Self::take`], it makes no system call.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_have_change(&self) -> bool {
         self.connection.listener.may_have_event()

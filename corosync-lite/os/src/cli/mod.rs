@@ -16,6 +16,5 @@ mod waiting;
 
 pub use hidden::Hidden;
 pub use options::{JSON, json_option, nearest, reject_empty, with_both_spellings};
-#[doc(hidden)]
 pub use question::{ask, is_yes};
 pub use waiting::{PATIENCE, Waiting};

@@ -44,7 +44,6 @@ pub fn one_line(text: &str) -> Cow<'_, str> {
 }
 
 /// A number with its noun, which gets an "s" unless the number is one.
-#[doc(hidden)]
 #[must_use]
 pub fn counted<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
     let ending = if count == N::from(1) { "" } else { "s" };

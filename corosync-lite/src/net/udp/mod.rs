@@ -24,10 +24,7 @@ use nix::sys::socket::{
     SockaddrStorage, bind, recvmsg, setsockopt, socket, sockopt,
 };
 
-// Earlier releases had it here.
-#[doc(hidden)]
-pub use super::sys::Outgoing;
-use super::sys::{self, BATCH, RUN_MAX, Received};
+use super::sys::{self, BATCH, Outgoing, RUN_MAX, Received};
 use crate::proto::node::{Multicast, SendFailure, SocketId, SocketSpec};
 
 /// Maximum length of a datagram.

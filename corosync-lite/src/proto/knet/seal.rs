@@ -9,10 +9,7 @@
 use rand_chacha::ChaCha12Rng;
 use rand_core::SeedableRng as _;
 
-use super::suite::SuiteId;
-// Earlier releases had them here.
-#[doc(hidden)]
-pub use super::suite::{SealError, Suite};
+use super::suite::{SealError, Suite, SuiteId};
 use crate::wire::knet::{MAX_HEADER_LEN, Packet};
 
 /// Maximum number of suites that are accepted besides the one used for sending.

@@ -125,7 +125,6 @@ impl Node {
     }
 
     /// Makes a node that is not started yet follow the membership rules of another daemon, in a simulation.
-    #[doc(hidden)]
     pub fn follow(&mut self, rules: Rules) {
         self.srp.follow(rules);
     }

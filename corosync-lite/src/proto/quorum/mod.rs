@@ -35,6 +35,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use crate::config;
+use crate::config::Conflict;
 use crate::config::votes::{PROVIDER, Settings, When};
 use crate::proto::srp::Lane;
 use crate::service::cmap::Raw;
@@ -47,10 +48,6 @@ use trackers::Trackers;
 use votes::{Decrease, Votes};
 
 pub use report::{Log, Status};
-
-// Earlier releases had it here.
-#[doc(hidden)]
-pub use crate::config::Conflict;
 
 /// The two services that take part in a synchronization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -578,7 +578,6 @@ impl HoldCancel {
 }
 
 /// The reader fails only at the end of the datagram.
-#[doc(hidden)]
 impl From<super::DecodeError> for DecodeError {
     fn from(_: super::DecodeError) -> Self {
         Self::Short

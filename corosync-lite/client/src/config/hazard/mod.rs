@@ -20,7 +20,7 @@ use super::syntax::{Document, Item, Section};
 
 /// The resolution of knet's timers in milliseconds; it rejects a shorter timeout.
 const PING_TIMEOUT_MIN: u32 = 200;
-/// Earlier releases only log it if knet rejects the settings of a link.
+/// Earlier releases of Corosync only log it if knet rejects the settings of a link.
 const STRICT_LINKS: Version = [3, 1, 8];
 /// It knows `ip_dscp`, and treats nested sections differently.
 const NEW_PARSER: Version = [3, 1, 10];
@@ -48,7 +48,6 @@ pub struct Hazard {
 
 /// What a hazard means for one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Verdict {
     /// Whether a node is known to be affected; otherwise one may be.
     pub is_certain: bool,

@@ -343,12 +343,6 @@ impl Config {
         let point = self.keys.number("totem.ip_dscp");
         point.and_then(|it| u8::try_from(it).ok()).unwrap_or(0)
     }
-
-    /// For callers of earlier releases: no key keeps this daemon from starting where Corosync starts.
-    #[doc(hidden)]
-    pub fn unsupported(&self) -> Option<&'static str> {
-        None
-    }
 }
 
 #[cfg(test)]

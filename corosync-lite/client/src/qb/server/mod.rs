@@ -194,7 +194,6 @@ impl Server {
     ///
     /// # Errors
     /// If the system call fails.
-    #[doc(hidden)]
     pub fn interrupt_on(&mut self, descriptor: BorrowedFd<'_>) -> io::Result<()> {
         let event = EpollEvent::new(EpollFlags::EPOLLIN, INTERRUPT);
         Ok(self.epoll.add(descriptor, event)?)
@@ -205,7 +204,6 @@ impl Server {
     ///
     /// # Errors
     /// If the system call fails; never because of a client.
-    #[doc(hidden)]
     pub fn process_within(
         &mut self,
         timeout: Option<Duration>,
