@@ -40,7 +40,7 @@ pub fn ip(text: &str) -> IpAddr {
 pub fn command(line: &str) -> Command {
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     let parsed = cli::parse(&words).unwrap_or_else(|stop| panic!("{line}: {}", stop.text));
-    parsed.cli.command
+    parsed.command
 }
 
 /// Assertions on a text or an error that show the whole text if they fail.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
 use super::apply_conf::{Rollout, report_offline};
 use super::ceph::Fate;
@@ -19,20 +19,9 @@ use crate::host::system::{ThisMachine, online_nodes};
 use crate::host::terminal::output::{progress, show};
 use crate::host::{Host, clusterconf, pve};
 
-/// `link`.
-#[derive(Args, Clone, Debug)]
-pub struct LinkChange {
-    /// The change.
-    #[command(subcommand)]
-    pub action: LinkAction,
-    /// Print the steps without changing anything
-    #[arg(long, global = true)]
-    pub dry_run: bool,
-}
-
 /// Changes of links.
 #[derive(Clone, Debug, Subcommand)]
-pub enum LinkAction {
+pub enum LinkChange {
     /// Add a link with the address of each node on it.
     Add {
         /// Link number
@@ -74,7 +63,7 @@ pub enum LinkAction {
     },
 }
 
-impl LinkAction {
+impl LinkChange {
     /// The last line of a change that has succeeded.
     fn done(&self) -> String {
         let what = match self {
@@ -103,12 +92,12 @@ const NOTHING: &str = "already configured: nothing to do\n";
 /// # Errors
 /// If a check fails, or the nodes do not apply the change; the old configuration is then active
 /// again.
-pub fn run(host: &Host, args: &LinkChange) -> CommandResult {
+pub fn run(host: &Host, action: &LinkChange, dry_run: bool) -> CommandResult {
     need_root()?;
     pve::need_quorum(&host.paths)?;
     let rollout = |machine: &ThisMachine, lock: Option<ClusterLock>| {
         let conf = clusterconf::read(host)?;
-        let confs = steps(host, &conf, &args.action)?;
+        let confs = steps(host, &conf, action)?;
         if confs.is_empty() {
             return show(NOTHING);
         }
@@ -123,15 +112,15 @@ pub fn run(host: &Host, args: &LinkChange) -> CommandResult {
             confs: &confs,
             online: &online,
         };
-        if args.dry_run {
+        if dry_run {
             return print_plan(&rollout);
         }
         rollout.run(lock)?;
-        progress(&args.action.done());
+        progress(&action.done());
         report_offline(&conf, &online);
         Ok(())
     };
-    if args.dry_run {
+    if dry_run {
         change::warn_interrupted(host);
         return rollout(&ThisMachine::unwatched(), None);
     }
@@ -144,12 +133,12 @@ pub fn run(host: &Host, args: &LinkChange) -> CommandResult {
 pub(crate) fn steps(
     host: &Host,
     conf: &ClusterConf,
-    action: &LinkAction,
+    action: &LinkChange,
 ) -> CommandResult<Vec<ClusterConf>> {
     validate_active(conf)?;
     let mut new = conf.clone();
     match action {
-        LinkAction::Add {
+        LinkChange::Add {
             number,
             addresses,
             priority,
@@ -158,7 +147,7 @@ pub(crate) fn steps(
             let added = new.add_link(*number, &addresses, *priority);
             added.map_err(CommandError::refused)?;
         }
-        LinkAction::Remove {
+        LinkChange::Remove {
             number,
             allow_storage_network,
         } => {
@@ -170,14 +159,14 @@ pub(crate) fn steps(
                 doctor::refuse_storage_network(host, &at)?;
             }
         }
-        LinkAction::SetPriority { number, priority } => {
+        LinkChange::SetPriority { number, priority } => {
             if conf.priority(*number) == Some(*priority) {
                 return Ok(Vec::new());
             }
             let set = new.set_priority(*number, *priority);
             set.map_err(CommandError::refused)?;
         }
-        LinkAction::SetAddress {
+        LinkChange::SetAddress {
             number,
             node,
             address,

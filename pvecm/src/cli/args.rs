@@ -1,16 +1,19 @@
-//! The released options of the commands that show something or serve others. The options of a change are
-//! with the change. These comments are the help text and the manual pages.
+//! The options of the commands that show something or serve others, and the actions of the commands that have
+//! several. The options of a change are with the change. These comments are the help text and the manual pages.
 
 use clap::{Args, Subcommand};
 use ipnet::IpNet;
 
+use crate::change::link::LinkChange;
+use crate::change::mark::{Marked, Marking};
+use crate::change::node::NodeChange;
 use crate::change::qdevice;
 use crate::cluster::value::network;
 use crate::host::terminal::output::Format;
 
 /// `watch`.
 #[derive(Args, Clone, Debug)]
-pub struct Watch {
+pub(crate) struct Watch {
     /// Command to run after each change (after '--'); its input has the lines, and its environment
     /// PVECM_HEALTH and PVECM_SUMMARY
     #[arg(last = true)]
@@ -22,15 +25,18 @@ pub struct Watch {
 
 /// `metrics`.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     /// Serve them over HTTP, without a login, for example on 0.0.0.0:9106
     #[arg(long, value_name = "ADDRESS")]
     pub listen: Option<std::net::SocketAddr>,
+    /// Output format
+    #[arg(long, value_enum, default_value_t, conflicts_with = "listen")]
+    pub output_format: Format,
 }
 
 /// A command that shows something.
 #[derive(Args, Clone, Copy, Debug, Default)]
-pub struct Show {
+pub(crate) struct Show {
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub output_format: Format,
@@ -38,7 +44,7 @@ pub struct Show {
 
 /// `status`.
 #[derive(Args, Clone, Copy, Debug, Default)]
-pub struct Status {
+pub(crate) struct Status {
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub output_format: Format,
@@ -49,7 +55,7 @@ pub struct Status {
 
 /// `quorum`.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct Quorum {
+pub(crate) struct Quorum {
     /// Make this partition quorate
     #[arg(long, required = true)]
     pub force_local: bool,
@@ -63,7 +69,7 @@ pub struct Quorum {
 
 /// `expected`.
 #[derive(Args, Clone, Debug)]
-pub struct Expected {
+pub(crate) struct Expected {
     /// Votes to expect
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub expected: u32,
@@ -74,7 +80,7 @@ pub struct Expected {
 
 /// `mtunnel`.
 #[derive(Args, Clone, Debug)]
-pub struct Mtunnel {
+pub(crate) struct Mtunnel {
     /// Command that reads from the migration port (with --run-command, after '--')
     pub extra_args: Vec<String>,
     /// Print the migration address, if configured
@@ -90,7 +96,7 @@ pub struct Mtunnel {
 
 /// `token`.
 #[derive(Args, Clone, Debug)]
-pub struct Token {
+pub(crate) struct Token {
     /// Action; creates a token if omitted.
     #[command(subcommand)]
     pub action: Option<TokenAction>,
@@ -107,7 +113,7 @@ pub struct Token {
 
 /// What is done with tokens.
 #[derive(Clone, Debug, Subcommand)]
-pub enum TokenAction {
+pub(crate) enum TokenAction {
     /// List the valid tokens, without their secrets.
     List,
     /// Revoke a token.
@@ -122,7 +128,7 @@ pub enum TokenAction {
 
 /// `join-info`.
 #[derive(Args, Clone, Debug)]
-pub struct JoinInfo {
+pub(crate) struct JoinInfo {
     /// Print one line for the web interface or 'pvecm add --info'
     #[arg(long)]
     pub base64: bool,
@@ -133,23 +139,59 @@ pub struct JoinInfo {
 
 /// `serve`.
 #[derive(Args, Clone, Debug)]
-pub struct Serve {
+pub(crate) struct Serve {
     /// Address to listen on
     #[arg(long, default_value = "[::]:8006")]
     pub listen: std::net::SocketAddr,
 }
 
-/// `qdevice`.
-#[derive(Args, Clone, Debug)]
-pub struct Qdevice {
-    /// What to do.
+/// `link`.
+#[derive(Args, Debug)]
+pub(crate) struct Link {
     #[command(subcommand)]
-    pub action: QdeviceAction,
+    pub action: LinkAction,
+    /// Print the steps without changing anything
+    #[arg(long, global = true)]
+    pub dry_run: bool,
+}
+
+/// What is done with links.
+#[derive(Debug, Subcommand)]
+pub(crate) enum LinkAction {
+    #[command(flatten)]
+    Change(LinkChange),
+    /// List the links, with the address and state of each node.
+    #[command(display_order = 0)]
+    List(Show),
+}
+
+/// `node`.
+#[derive(Args, Debug)]
+pub(crate) struct Node {
+    #[command(subcommand)]
+    pub action: NodeAction,
+    /// Print the steps without changing anything
+    #[arg(long, global = true)]
+    pub dry_run: bool,
+}
+
+/// What is done with a node.
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeAction {
+    #[command(flatten)]
+    Change(NodeChange),
+    /// Mark a node as one that sleeps, or only votes.
+    ///
+    /// While the cluster has quorum, 'status', 'doctor', 'watch', the metrics and the web page then do not report
+    /// that the node is off, or that it does not run pve-cluster. Its votes count as before. Run it on any member.
+    Mark(Marking),
+    /// Remove the marks of a node.
+    Unmark(Marked),
 }
 
 /// What is done with the external vote.
-#[derive(Clone, Debug, Subcommand)]
-pub enum QdeviceAction {
+#[derive(Debug, Subcommand)]
+pub(crate) enum QdeviceAction {
     /// Set up the server's vote on all nodes.
     ///
     /// Logs in to the server over SSH as root, and asks for the password if necessary. All nodes must be
@@ -161,11 +203,13 @@ pub enum QdeviceAction {
     Status(Show),
     /// Give this node the certificate and service that it lacks.
     Repair(qdevice::DryRun),
+    #[command(hide = true)]
+    On(qdevice::On),
 }
 
 /// `doctor`.
 #[derive(Args, Clone, Copy, Debug, Default)]
-pub struct Doctor {
+pub(crate) struct Doctor {
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub output_format: Format,
@@ -173,7 +217,7 @@ pub struct Doctor {
 
 /// `nextid`.
 #[derive(Args, Clone, Copy, Debug, Default)]
-pub struct Nextid {
+pub(crate) struct Nextid {
     /// Check whether this VMID is free
     #[arg(long, value_parser = clap::value_parser!(u32).range(100..=999_999_999))]
     pub vmid: Option<u32>,
@@ -190,7 +234,7 @@ pub struct Nextid {
 
 /// `wait-quorum`.
 #[derive(Args, Clone, Copy, Debug, Default)]
-pub struct WaitQuorum {
+pub(crate) struct WaitQuorum {
     /// Seconds to wait [default: no limit]
     #[arg(long)]
     pub timeout: Option<u64>,

@@ -2,34 +2,32 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | `tree` | all commands, and the options that their public structs lack |
-//! | `args` | the public options of `commands` |
+//! | `tree` | all commands |
+//! | `args` | the options of `commands`, and the actions of `link`, `node` and `qdevice` |
 //! | `dispatch` | which code runs each command |
 //! | `commands` | the commands that change nothing of the node |
 //! | `legacy_args` | spellings accepted for compatibility with Proxmox VE and its older versions |
 //! | `usage` | help and error messages |
-//! | `public` | [`Cli`] and [`Command`], the part of the tree that other programs see |
 
 mod args;
 pub(crate) mod commands;
 mod dispatch;
 mod legacy_args;
-mod public;
 #[cfg(test)]
 mod tests;
 mod tree;
 mod usage;
 
+use clap::Parser as _;
 use clap::error::ErrorKind;
-use clap::{CommandFactory as _, FromArgMatches as _};
 
-pub use args::*;
-pub use public::{Cli, Command};
+pub(crate) use args::*;
+pub use tree::Cli;
+pub(crate) use tree::Command;
 
 use self::legacy_args::LegacyArgs;
-use self::tree::Request;
 use self::usage::Fault;
-use crate::error::{CommandResult, code};
+use crate::error::code;
 use crate::host::keys::token::JoinToken;
 use crate::host::terminal::output::{fatal, notice, prompt, show};
 
@@ -41,16 +39,16 @@ from 'pvecm token list'.
 
 /// A parsed command line.
 #[derive(Debug)]
-pub struct Parsed {
+pub(crate) struct Parsed {
     /// The command and its options.
-    pub cli: Cli,
+    pub command: Command,
     /// Notes about outdated spellings.
     pub warnings: Vec<String>,
 }
 
 /// Ends the program with a message, such as the help or an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stop {
+pub(crate) struct Stop {
     /// Exit code.
     pub code: u8,
     /// Printed to standard output if the code is 0, or else to standard error.
@@ -72,7 +70,7 @@ impl Stop {
 /// Runs a command line without the program name, and prints its messages. Returns the exit code.
 #[must_use]
 pub fn main(args: &[String]) -> u8 {
-    let (request, warnings) = match request(args) {
+    let Parsed { command, warnings } = match parse(args) {
         Ok(parsed) => parsed,
         Err(stop) => {
             // If this fails, there is no way to report it.
@@ -86,7 +84,7 @@ pub fn main(args: &[String]) -> u8 {
     for warning in &warnings {
         notice(warning);
     }
-    let Err(failure) = dispatch::run(request) else {
+    let Err(failure) = dispatch::run(command) else {
         return code::OK;
     };
     let text = failure.to_string();
@@ -99,18 +97,8 @@ pub fn main(args: &[String]) -> u8 {
 /// Parses a command line without the program name.
 ///
 /// # Errors
-/// If it requests help, is invalid, or can only be run by [`main`].
-pub fn parse(args: &[String]) -> Result<Parsed, Stop> {
-    let (request, warnings) = request(args)?;
-    let is_complete = !request.has_later_options();
-    let command = request.into_command().filter(|_| is_complete);
-    let command = command.ok_or_else(|| Stop::usage(public::PROGRAM_ONLY))?;
-    let cli = Cli { command };
-    Ok(Parsed { cli, warnings })
-}
-
-/// What a command line asks for, with notes about outdated spellings.
-fn request(args: &[String]) -> Result<(Request, Vec<String>), Stop> {
+/// If it requests help, or is invalid.
+pub(crate) fn parse(args: &[String]) -> Result<Parsed, Stop> {
     // Wherever it stands, it would be quoted in a message or sent to a name server.
     if args.iter().any(|word| JoinToken::is_in(word)) {
         let (code, text) = (code::REFUSED, TOKEN_AS_ARGUMENT.to_owned());
@@ -135,7 +123,7 @@ fn request(args: &[String]) -> Result<(Request, Vec<String>), Stop> {
         Stop::usage(format!("{reason}\n{text}"))
     })?;
     let warnings = words.warnings.clone();
-    let request = understand(command, words).map_err(|mut stop| {
+    let command = understand(command, words).map_err(|mut stop| {
         // The word is short for 'join-info'.
         if word == "join" && stop.code == code::USAGE {
             stop.text += "To join a cluster, run 'pvecm add ADDRESS' on the new \
@@ -143,12 +131,12 @@ fn request(args: &[String]) -> Result<(Request, Vec<String>), Stop> {
         }
         stop
     })?;
-    Ok((request, warnings))
+    Ok(Parsed { command, warnings })
 }
 
 /// Runs the parser again without each option that it rejects, so that all errors are reported at
 /// once.
-fn understand(command: &clap::Command, mut words: LegacyArgs) -> Result<Request, Stop> {
+fn understand(command: &clap::Command, mut words: LegacyArgs) -> Result<Command, Stop> {
     let mut faults = Vec::new();
     let name = command.get_name();
     loop {
@@ -156,9 +144,8 @@ fn understand(command: &clap::Command, mut words: LegacyArgs) -> Result<Request,
         let line = ["pvecm", name]
             .into_iter()
             .chain(spelt.iter().map(String::as_str));
-        let matches = Cli::command().try_get_matches_from(line);
-        let error = match matches.and_then(|matches| Request::from_arg_matches(&matches)) {
-            Ok(request) if faults.is_empty() => return Ok(request),
+        let error = match Cli::try_parse_from(line) {
+            Ok(cli) if faults.is_empty() => return Ok(cli.command),
             Ok(_) => break,
             Err(error) => error,
         };
@@ -217,12 +204,4 @@ fn help(all: &clap::Command, given: &[String]) -> Stop {
             command.render_help()
         ),
     })
-}
-
-/// Runs the command.
-///
-/// # Errors
-/// The error for the user, with the exit code.
-pub fn run(cli: &Cli) -> CommandResult {
-    dispatch::run(cli.command.to_request())
 }

@@ -1,4 +1,4 @@
-use clap::Parser as _;
+use clap::CommandFactory as _;
 
 use super::*;
 use crate::change::add::Add;
@@ -12,8 +12,7 @@ fn parsed(line: &str) -> Result<Parsed, Stop> {
 
 /// What the program would run.
 fn asked(line: &str) -> String {
-    let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-    format!("{:?}", request(&words).unwrap().0)
+    format!("{:?}", command(line))
 }
 
 fn refused(line: &str) -> String {
@@ -111,7 +110,7 @@ fn old_options_work_with_warning() {
                 --bindnet1_addr=10.1.0.0 --ring1_addr 10.1.0.1";
     let parsed = parsed(line).unwrap();
     assert_eq!(parsed.warnings.len(), 5, "{:?}", parsed.warnings);
-    let Command::Create(create) = parsed.cli.command else {
+    let Command::Create(create) = parsed.command else {
         panic!("another command");
     };
     assert_eq!(create.links.given().len(), 2);
@@ -133,7 +132,7 @@ fn commands_may_be_shortened() {
         ("addn h", "Addnode"),
         ("lea", "Leave"),
         ("next", "Nextid"),
-        ("node rename n1 m1", "Node(NodeChange { action: Rename"),
+        ("node rename n1 m1", "Node(Node { action: Change(Rename"),
         ("node set-address n1 10.0.0.9 --dry-run", "Node("),
         ("readd h --yes --import-guests", "Readd("),
         ("certs", "Certs(Certs { action: None"),
@@ -153,7 +152,6 @@ fn commands_may_be_shortened() {
 
 #[test]
 fn each_program_names_the_commands_of_the_other() {
-    use clap::CommandFactory as _;
     use pmxcfs::daemon::cli;
     let (ours, theirs) = (Cli::command(), cli::Cli::command());
     let names = |of: &clap::Command, not_of: &clap::Command| -> Vec<String> {
@@ -246,61 +244,12 @@ fn words_after_two_dashes_are_kept() {
 #[test]
 fn released_command_lines_are_still_accepted() {
     let lines = include_str!("../../../tests/vectors/released/commands.txt");
-    // The public `parse` knows only the early commands.
-    let (first_release, _) = lines.split_once("# pvecm, up to 0.1.5").unwrap();
     let own = lines.lines().filter_map(|line| line.strip_prefix("pvecm "));
     let refused = own.filter_map(|line| {
-        let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        let stop = match first_release.contains(&format!("\npvecm {line}\n")) {
-            true => request(&words).err().or(parsed(line).err()),
-            false => request(&words).err(),
-        };
-        let stop = stop.filter(|stop| stop.code != code::OK)?;
+        let stop = parsed(line).err().filter(|stop| stop.code != code::OK)?;
         Some(format!("pvecm {line}: {}", stop.text))
     });
     assert_eq!(refused.collect::<Vec<_>>(), [""; 0]);
-}
-
-#[test]
-fn public_command_runs_same_request() {
-    for line in [
-        "create c --votes 2",
-        "add h --force",
-        "readd h --yes",
-        "leave --dry-run",
-        "metrics --listen 127.0.0.1:9106",
-        "link --dry-run remove 1",
-        "node rename a b --dry-run",
-        "qdevice remove --dry-run",
-        "token list --json",
-    ] {
-        assert_eq!(format!("{:?}", command(line).to_request()), asked(line));
-    }
-}
-
-#[test]
-fn parse_rejects_later_options_and_actions() {
-    for (line, is_option) in [
-        ("metrics --json", true),
-        ("link list", false),
-        ("rotate-keys", false),
-        ("node mark n1 sleeps", false),
-        ("node unmark n1", false),
-        ("qdevice on 10.0.0.1 look", false),
-    ] {
-        refused(line).assert_is(public::PROGRAM_ONLY);
-        let by_clap = Cli::try_parse_from(format!("pvecm {line}").split(' '));
-        assert_eq!(by_clap.is_ok(), is_option, "{line}");
-    }
-}
-
-#[test]
-fn public_command_can_be_updated() {
-    let mut cli = parsed("create c --link0 10.0.0.1").unwrap().cli;
-    cli.try_update_from(["pvecm", "create", "c", "--nodeid=3"])
-        .unwrap();
-    let updated = format!("{:?}", cli.command.to_request());
-    assert_eq!(updated, asked("create c --link0 10.0.0.1 --nodeid 3"));
 }
 
 /// Commands without a result, or with a protocol of their own.

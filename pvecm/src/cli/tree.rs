@@ -1,14 +1,12 @@
 //! The command tree, from which the parser, the help and the manual pages are made. The comments of variants
 //! and options are their text.
-//!
-//! It is private, so it can grow: a new command or action is a variant, and a new option of a released command
-//! is a field in the second part of [`With`].
 
-use clap::{Args, Subcommand};
+use clap::{Parser, Subcommand};
+use corosync_os::cli::with_both_spellings;
 
 use super::args::{
-    Doctor, Expected, JoinInfo, Metrics, Mtunnel, Nextid, QdeviceAction, Quorum, Serve, Show,
-    Status, Token, WaitQuorum, Watch,
+    Doctor, Expected, JoinInfo, Link, Metrics, Mtunnel, Nextid, Node, QdeviceAction, Quorum, Serve,
+    Show, Status, Token, WaitQuorum, Watch,
 };
 use super::commands::login::Login;
 use crate::change::add::Add;
@@ -19,22 +17,43 @@ use crate::change::create::Create;
 use crate::change::delnode::Delnode;
 use crate::change::keygen::Keygen;
 use crate::change::leave::Leave;
-use crate::change::link::LinkAction;
-use crate::change::mark::{Marked, Marking};
-use crate::change::node::NodeAction;
 use crate::change::plain::Plain;
-use crate::change::qdevice;
 use crate::change::readd::Readd;
 use crate::change::renumber::Renumber;
 use crate::change::rotate_keys::RotateKeys;
 use crate::change::ssh_keys::SshKeys;
 use crate::change::undo::Undo;
 use crate::change::updatecerts::Updatecerts;
-use crate::host::terminal::output::Format;
+
+/// End of the manual page; commands with other exit codes list them in their help.
+const AFTER_HELP: &str = "\
+Exit codes:
+  0   done
+  1   failed; changes were rolled back, or the message names what is left
+  2   rejected, nothing was changed
+  3   no quorum, nothing was changed
+  64  invalid command line";
+
+/// Create, join, change and repair clusters.
+#[derive(Debug, Parser)]
+#[command(
+    name = "pvecm",
+    version,
+    after_long_help = AFTER_HELP,
+    infer_subcommands = true,
+    infer_long_args = true,
+    disable_help_subcommand = true,
+    max_term_width = 100,
+    mut_subcommands = with_both_spellings
+)]
+pub struct Cli {
+    #[command(subcommand)]
+    pub(super) command: Command,
+}
 
 /// What a command line asks for.
 #[derive(Debug, Subcommand)]
-pub(super) enum Request {
+pub(crate) enum Command {
     /// Create a cluster with this node as its first member.
     Create(Create),
     /// Join this node to an existing cluster.
@@ -105,15 +124,15 @@ pub(super) enum Request {
     /// Serve the cluster's API over HTTPS.
     Serve(Serve),
     /// List or change the links of the running cluster.
-    Link(Changes<LinkRequest>),
+    Link(Link),
     /// Change the address or name of this node, or mark a node as one that sleeps.
-    Node(Changes<NodeRequest>),
+    Node(Node),
     /// Give the cluster an external vote, from a server with corosync-qnetd.
     ///
     /// With it, a cluster of two nodes continues when one of them fails. If the network between two halves
     /// of a cluster fails, the server decides which one continues.
     #[command(subcommand)]
-    Qdevice(QdeviceRequest),
+    Qdevice(QdeviceAction),
     /// Check this node and the cluster, and suggest a fix for each problem.
     ///
     /// Works without /etc/pve, without Corosync and without a cluster, and changes nothing. Exit codes:
@@ -140,7 +159,7 @@ pub(super) enum Request {
     /// has lasted for a second.
     Watch(Watch),
     /// Print the health of the cluster as metrics for Prometheus, with those of pmxcfs.
-    Metrics(With<Metrics, MetricsOptions>),
+    Metrics(Metrics),
     /// Bring a cluster back whose hosts all have other addresses already.
     ///
     /// Run the same command on each node, in any order; it needs no quorum. It changes corosync.conf and
@@ -168,60 +187,4 @@ pub(super) enum Request {
     /// TCP port 8006, and opens that port only as a member of a cluster. A new installation is plain. Neither direction
     /// revokes a key on another node. Needs quorum, and restarts pve-cluster. If it is interrupted, run it again.
     Plain(Plain),
-}
-
-/// The options of a public struct, which cannot get new fields, with those that came later.
-#[derive(Args, Debug)]
-pub(super) struct With<Released: Args, Added: Args> {
-    #[command(flatten)]
-    pub args: Released,
-    #[command(flatten)]
-    pub added: Added,
-}
-
-#[derive(Args, Debug, Default, PartialEq)]
-pub(super) struct MetricsOptions {
-    /// Output format
-    #[arg(long, value_enum, default_value_t, conflicts_with = "listen")]
-    pub output_format: Format,
-}
-
-/// A command whose actions share `--dry-run`.
-#[derive(Args, Debug)]
-pub(super) struct Changes<Action: Subcommand> {
-    #[command(subcommand)]
-    pub action: Action,
-    /// Print the steps without changing anything
-    #[arg(long, global = true)]
-    pub dry_run: bool,
-}
-
-#[derive(Debug, Subcommand)]
-pub(super) enum LinkRequest {
-    #[command(flatten)]
-    Released(LinkAction),
-    /// List the links, with the address and state of each node.
-    #[command(display_order = 0)]
-    List(Show),
-}
-
-#[derive(Debug, Subcommand)]
-pub(super) enum NodeRequest {
-    #[command(flatten)]
-    Released(NodeAction),
-    /// Mark a node as one that sleeps, or only votes.
-    ///
-    /// While the cluster has quorum, 'status', 'doctor', 'watch', the metrics and the web page then do not report
-    /// that the node is off, or that it does not run pve-cluster. Its votes count as before. Run it on any member.
-    Mark(Marking),
-    /// Remove the marks of a node.
-    Unmark(Marked),
-}
-
-#[derive(Debug, Subcommand)]
-pub(super) enum QdeviceRequest {
-    #[command(flatten)]
-    Released(QdeviceAction),
-    #[command(hide = true)]
-    On(qdevice::On),
 }

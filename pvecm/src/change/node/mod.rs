@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
 use super::apply_conf::report_offline;
 use super::step::{self, Node, show_plan};
@@ -33,20 +33,9 @@ use crate::host::services::{FILE_SYSTEM, Verb};
 use crate::host::system::{Machine, ThisMachine, online_nodes, poll_for_writable};
 use crate::host::{Host, clusterconf, files, pve};
 
-/// `node`.
-#[derive(Args, Clone, Debug)]
-pub struct NodeChange {
-    /// The change.
-    #[command(subcommand)]
-    pub action: NodeAction,
-    /// Print the steps without changing anything
-    #[arg(long, global = true)]
-    pub dry_run: bool,
-}
-
 /// Changes of a node.
 #[derive(Clone, Debug, Subcommand)]
-pub enum NodeAction {
+pub enum NodeChange {
     /// Change the address of this node.
     ///
     /// First add the new address to an interface, next to the old one, and to this node's line in /etc/hosts
@@ -84,21 +73,21 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// If a check or a step fails; the error says what to do.
-pub fn run(host: &Host, args: &NodeChange) -> CommandResult {
+pub fn run(host: &Host, action: &NodeChange, dry_run: bool) -> CommandResult {
     need_root()?;
-    pve::need_quorum(&host.paths).map_err(|failure| match &args.action {
-        NodeAction::SetAddress { node, address, .. } => {
+    pve::need_quorum(&host.paths).map_err(|failure| match action {
+        NodeChange::SetAddress { node, address, .. } => {
             failure.context(address::out_of_reach(node, *address))
         }
-        NodeAction::Rename { .. } => failure,
+        NodeChange::Rename { .. } => failure,
     })?;
-    if args.dry_run {
+    if dry_run {
         change::warn_interrupted(host);
-        return show_plan(&plan(host, &args.action, &ThisMachine::unwatched())?);
+        return show_plan(&plan(host, action, &ThisMachine::unwatched())?);
     }
     let machine = ThisMachine::watched()?;
     let _node_lock = change::begin(host)?;
-    perform(host, &args.action, &machine)
+    perform(host, action, &machine)
 }
 
 /// The cluster that is to know the change: its configuration, and the nodes that are online. A
@@ -142,32 +131,32 @@ impl Ring {
     }
 }
 
-fn plan(host: &Host, action: &NodeAction, machine: &dyn Machine) -> CommandResult<Vec<String>> {
+fn plan(host: &Host, action: &NodeChange, machine: &dyn Machine) -> CommandResult<Vec<String>> {
     let ring = Ring::read(host, machine)?;
     let node = Node { host, machine };
     Ok(match action {
-        NodeAction::SetAddress {
+        NodeChange::SetAddress {
             node: name,
             address,
             from,
         } => step::plan(&address::Move::prepare(node, &ring, name, *address, *from)?),
-        NodeAction::Rename { old, new } => {
+        NodeChange::Rename { old, new } => {
             step::plan(&rename::Rename::prepare(node, &ring, old, new)?)
         }
     })
 }
 
-fn perform(host: &Host, action: &NodeAction, machine: &dyn Machine) -> CommandResult {
+fn perform(host: &Host, action: &NodeChange, machine: &dyn Machine) -> CommandResult {
     let ring = Ring::read(host, machine)?;
     let node = Node { host, machine };
     let lock = clusterconf::lock(host)?;
     match action {
-        NodeAction::SetAddress {
+        NodeChange::SetAddress {
             node: name,
             address,
             from,
         } => address::Move::prepare(node, &ring, name, *address, *from)?.run(lock)?,
-        NodeAction::Rename { old, new } => {
+        NodeChange::Rename { old, new } => {
             rename::Rename::prepare(node, &ring, old, new)?.run(lock)?;
         }
     }

@@ -3,9 +3,9 @@
 use std::fs;
 
 use super::{perform, plan};
-use crate::change::node::NodeAction;
+use crate::change::node::NodeChange;
 use crate::change::tests::fake::{Break, Fake, Point};
-use crate::cli::Command;
+use crate::cli::{Command, Node, NodeAction};
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandResult, code};
 use crate::host::clusterconf;
@@ -71,9 +71,12 @@ fn files(fake: &Fake) -> Tree {
 }
 
 /// Parses the words after `pvecm node`.
-fn parse(action: &str) -> NodeAction {
+fn parse(action: &str) -> NodeChange {
     match command(&format!("node {action}")) {
-        Command::Node(change) => change.action,
+        Command::Node(Node {
+            action: NodeAction::Change(change),
+            ..
+        }) => change,
         other => panic!("{other:?}"),
     }
 }

@@ -8,7 +8,7 @@ use super::{Fake, WAYS, at_each_point};
 use crate::change::apply_conf::Rollout;
 use crate::change::delnode::{self, Removed};
 use crate::change::{addnode, link};
-use crate::cli::Command;
+use crate::cli::{Command, Link, LinkAction};
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandResult, code};
 use crate::host::changes::{Changes, Mode};
@@ -489,10 +489,14 @@ fn unchanged_priority_writes_no_version() {
     let node = member();
     let conf = clusterconf::read(&node.host).unwrap();
     let steps = |conf: &ClusterConf, line: &str| {
-        let Command::Link(change) = command(line) else {
+        let Command::Link(Link {
+            action: LinkAction::Change(change),
+            ..
+        }) = command(line)
+        else {
             panic!("{line}")
         };
-        link::steps(&node.host, conf, &change.action).unwrap()
+        link::steps(&node.host, conf, &change).unwrap()
     };
     assert_eq!(steps(&conf, "link set-priority 0 0"), []);
     let changed = steps(&conf, "link set-priority 0 9");

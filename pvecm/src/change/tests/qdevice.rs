@@ -86,11 +86,10 @@ fn set_up(node: &Fake, line: &str) -> CommandResult {
         })
     };
     match command(line) {
-        Command::Qdevice(args) => match args.action {
-            QdeviceAction::Setup(args) => qdevice::make(&node.host, node, &args, &server),
-            QdeviceAction::Remove(_) => qdevice::take_away(&node.host, node),
-            other => panic!("{other:?}"),
-        },
+        Command::Qdevice(QdeviceAction::Setup(args)) => {
+            qdevice::make(&node.host, node, &args, &server)
+        }
+        Command::Qdevice(QdeviceAction::Remove(_)) => qdevice::take_away(&node.host, node),
         other => panic!("{other:?}"),
     }
 }

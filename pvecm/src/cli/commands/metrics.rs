@@ -11,7 +11,7 @@ use crate::doctor::monitor::Monitor;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::network::listen;
-use crate::host::terminal::output::show_as_is;
+use crate::host::terminal::output::{Format, show_as_is};
 use crate::host::wait::now;
 
 /// Scrapes within this time get the same answer, so that many cost no more than one.
@@ -23,7 +23,10 @@ pub(crate) fn run(host: &Host, args: Metrics) -> CommandResult {
     let mut monitor = Monitor::new(host, true);
     let mut look = || text(&host.paths, &monitor.look());
     let Some(at) = args.listen else {
-        return show_as_is(&look());
+        return show_as_is(&match args.output_format {
+            Format::Text => look(),
+            Format::Json => as_json(&look()),
+        });
     };
     let listener = listen(at).map_err(|error| {
         CommandError::failed(format!(
@@ -44,12 +47,10 @@ pub(crate) fn run(host: &Host, args: Metrics) -> CommandResult {
     )))
 }
 
-/// Prints the metrics as a list of samples.
-pub(crate) fn as_json(host: &Host) -> CommandResult {
-    need_root()?;
-    let text = text(&host.paths, &Monitor::new(host, true).look());
+/// The metrics in `text` as a list of samples.
+fn as_json(text: &str) -> String {
     let samples: Value = text.lines().filter_map(sample).collect();
-    show_as_is(&format!("{samples:#}\n"))
+    format!("{samples:#}\n")
 }
 
 /// A line `NAME{LABEL="TEXT",...} VALUE`; none for a comment. The library writes this format, but cannot read it.
