@@ -215,6 +215,7 @@ impl Joining<'_> {
                 id: args.nodeid,
                 votes: args.votes,
                 force: false,
+                is_history_optional: false,
             },
             replaces_leftover: false,
             again,

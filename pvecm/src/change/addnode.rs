@@ -93,30 +93,27 @@ pub fn run(host: &Host, args: &Addnode) -> CommandResult {
             decision,
         });
     }
-    let admitted = admit(host, &machine, args)?;
+    let admitted = admit(host, &machine, args, History::Required)?;
     for warning in &admitted.warnings {
         notice(warning);
     }
     Ok(())
 }
 
+/// Whether a join needs the history, in which revoked SSH keys are looked up. `--force` makes it optional too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum History {
+    /// The node is refused if the history cannot be read.
+    Required,
+    /// The node is then added with a warning.
+    Optional,
+}
+
 /// Adds a node, and returns what it needs to join.
 ///
 /// # Errors
 /// If the node is rejected; the cluster is then restored to its previous state.
-pub fn admit(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<Admitted> {
-    admit_with(host, machine, args, History::Required)
-}
-
-/// Whether a join needs the history, in which revoked SSH keys are looked up. `--force` makes it optional too.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum History {
-    Required,
-    Optional,
-}
-
-/// Like [`admit`], but it may go on without the history.
-pub(crate) fn admit_with(
+pub fn admit(
     host: &Host,
     machine: &dyn Machine,
     args: &Addnode,

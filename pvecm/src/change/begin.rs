@@ -74,7 +74,7 @@ pub fn begin_unless(dry_run: bool, host: &Host) -> CommandResult<Option<NodeLock
 /// If the rollback was incomplete.
 pub(crate) fn roll_back(host: &Host, control: Control<'_>) -> CommandResult {
     give_back_votes(host);
-    let recover = || rollback::recover_with(&journal::directory(&host.paths), control);
+    let recover = || rollback::recover(&journal::directory(&host.paths), control);
     let recovered = if host.may_use_ssh() {
         keeping_keys_revoked(host, recover)?
     } else {

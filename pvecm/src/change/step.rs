@@ -62,7 +62,7 @@ impl<'a> Node<'a> {
         undo: Verb,
     ) -> CommandResult {
         let control = |verb: &str, units: &[&str]| self.machine.services().control(verb, units);
-        transaction.services_with(&control, verb, units, undo)
+        transaction.services(&control, verb, units, undo)
     }
 
     /// The step that prepares SSH with `action`; a plain host has none.

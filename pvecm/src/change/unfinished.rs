@@ -67,16 +67,11 @@ pub(crate) fn give_back_votes(host: &Host) {
     }
 }
 
-/// Records that the cluster is about to be asked.
+/// Records that the cluster is about to be asked, and the votes that this node asks for. Its entry has none at first.
 ///
 /// # Errors
 /// If the record cannot be written.
-pub fn remember(host: &Host, facts: &Facts) -> CommandResult {
-    remember_votes(host, facts, None)
-}
-
-/// Like [`remember`], with the votes that this node asks for. Its entry has none at first.
-pub(super) fn remember_votes(host: &Host, facts: &Facts, votes: Option<u32>) -> CommandResult {
+pub(super) fn remember(host: &Host, facts: &Facts, votes: Option<u32>) -> CommandResult {
     let note = Record {
         votes,
         cluster: facts.cluster.clone().unwrap_or_default(),

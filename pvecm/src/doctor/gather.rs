@@ -54,14 +54,8 @@ const PROGRAMS: [(&str, &str); 3] = [
     ("pmxcfs", "--version"),
 ];
 
-/// Gathers all facts.
-#[must_use]
-pub fn gather(host: &Host) -> Facts {
-    gather_with_gaps(host).0
-}
-
-/// Also says which storages are missing from the facts, and why.
-pub(super) fn gather_with_gaps(host: &Host) -> (Facts, Vec<String>) {
+/// Gathers all facts. Also says which storages are missing from them, and why.
+pub(super) fn gather(host: &Host) -> (Facts, Vec<String>) {
     let paths = &host.paths;
     let mount = {
         let paths = paths.clone();

@@ -71,7 +71,7 @@ use serde_json::{Value, json};
 
 pub use facts::Facts;
 use files::excuse_key_of_proxmox_ve;
-pub use gather::{gather, interfaces};
+pub use gather::interfaces;
 use needed::add_missing_files;
 
 use crate::error::{CommandError, CommandResult};
@@ -252,7 +252,7 @@ impl Report {
 
     /// Runs all checks on a node.
     pub(crate) fn of_host(host: &Host) -> Self {
-        let (facts, gaps) = gather::gather_with_gaps(host);
+        let (facts, gaps) = gather::gather(host);
         if let Err(failure) = damage::remember(&host.paths, &facts) {
             notice(&format!(
                 "warning: 'pvecm status' will not know the state of the database: {failure}"

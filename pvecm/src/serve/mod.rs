@@ -43,7 +43,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::change::addnode::Addnode;
+use crate::change::addnode::{Addnode, History};
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
@@ -60,15 +60,7 @@ pub trait Actions: Send + Sync {
     ///
     /// # Errors
     /// Why the node was rejected, or what failed.
-    fn admit(&self, joiner: &Addnode) -> CommandResult<Admitted>;
-
-    /// Adds a node even if revoked SSH keys cannot be looked up in the history.
-    ///
-    /// # Errors
-    /// Why the node was rejected, or what failed.
-    fn admit_without_history(&self, joiner: &Addnode) -> CommandResult<Admitted> {
-        self.admit(joiner)
-    }
+    fn admit(&self, joiner: &Addnode, history: History) -> CommandResult<Admitted>;
 
     /// Removes a node from the configuration.
     ///
@@ -86,12 +78,7 @@ pub trait Actions: Send + Sync {
     ///
     /// # Errors
     /// Its messages, if it prints nothing else.
-    fn report(&self, args: &[&str]) -> CommandResult<Value> {
-        let command = args.join(" ");
-        Err(CommandError::failed(format!(
-            "this server cannot run 'pvecm {command}'"
-        )))
-    }
+    fn report(&self, args: &[&str]) -> CommandResult<Value>;
 }
 
 /// Password checks.

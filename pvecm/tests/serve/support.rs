@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use pvecm::change::addnode::Addnode;
+use pvecm::change::addnode::{Addnode, History};
 use pvecm::cluster::value::{Fingerprint, NodeName};
 use pvecm::error::{CommandError, CommandResult};
 use pvecm::host::keys::cert::fingerprint_of;
@@ -82,7 +82,7 @@ struct Recorded {
 }
 
 impl Actions for Recorded {
-    fn admit(&self, joiner: &Addnode) -> CommandResult<Admitted> {
+    fn admit(&self, joiner: &Addnode, _: History) -> CommandResult<Admitted> {
         match joiner.node.as_str() {
             "refused" => return Err(CommandError::refused("can't add existing node 'refused'")),
             "panics" => panic!("on purpose"),

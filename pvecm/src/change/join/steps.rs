@@ -239,7 +239,7 @@ impl Join<'_> {
         let Node { host, machine } = self.node;
         let mut request = self.plan.request.clone();
         request.force |= self.has_leftover;
-        unfinished::remember_votes(host, self.facts, request.votes)?;
+        unfinished::remember(host, self.facts, request.votes)?;
         machine.report("Request addition of this node");
         self.entry = if self.plan.request.force {
             Entry::Replaced
@@ -247,14 +247,10 @@ impl Join<'_> {
             Entry::Made
         };
         // A host without SSH brings no keys.
-        let is_history_optional = self.plan.force || !host.may_use_ssh();
-        let mut answer = if is_history_optional {
-            self.peer.admit_without_history(&request)
-        } else {
-            self.peer.admit(&request)
-        };
-        // For release 0.1.5, and over SSH, only `force` says that. It also permits replacing an entry.
-        if is_history_optional
+        request.is_history_optional = self.plan.force || !host.may_use_ssh();
+        let mut answer = self.peer.admit(&request);
+        // Over SSH, only `force` says that. It also permits replacing an entry.
+        if request.is_history_optional
             && matches!(&answer, Err(NotAdmitted::Refused(text)) if text.contains(ssh::NO_HISTORY))
         {
             request.force = true;

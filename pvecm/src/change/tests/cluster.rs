@@ -5,6 +5,7 @@ use std::os::unix::net::UnixListener;
 use std::time::Duration;
 
 use super::{Fake, WAYS, at_each_point};
+use crate::change::addnode::History;
 use crate::change::apply_conf::Rollout;
 use crate::change::delnode::{self, Removed};
 use crate::change::{addnode, link};
@@ -15,6 +16,7 @@ use crate::host::changes::{Changes, Mode};
 use crate::host::keys::ssh;
 use crate::host::keys::token::{TokenRefused, Tokens};
 use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
+use crate::host::services::control_uninterrupted;
 use crate::host::system::online_nodes;
 use crate::host::test_node::{Tree, tree};
 use crate::host::undo::journal;
@@ -61,7 +63,7 @@ fn admit(node: &Fake, line: &str) -> CommandResult {
     let Command::Addnode(args) = command(line) else {
         panic!("{line}")
     };
-    addnode::admit(&node.host, node, &args).map(drop)
+    addnode::admit(&node.host, node, &args, History::Required).map(drop)
 }
 
 fn delete(node: &Fake) -> CommandResult {
@@ -130,7 +132,7 @@ fn assert_refuses_join(node: &Fake, cause: &str) {
     };
     let files = || tree(&node.host.paths.at("etc"));
     let before = files();
-    let failure = addnode::admit(&node.host, node, &args).unwrap_err();
+    let failure = addnode::admit(&node.host, node, &args, History::Required).unwrap_err();
     failure.assert_contains_all(&["cannot look up revoked SSH keys", cause, "--force"]);
     assert_eq!(files(), before);
 }
@@ -182,7 +184,7 @@ fn history_that_cannot_be_read_stops_join_unless_it_is_forced() {
     let Command::Addnode(args) = command(&format!("{JOIN} --force")) else {
         panic!()
     };
-    let admitted = addnode::admit(&node.host, &node, &args).unwrap();
+    let admitted = addnode::admit(&node.host, &node, &args, History::Required).unwrap();
     let warnings = admitted.warnings.join("\n");
     warnings.assert_contains("cannot look up revoked SSH keys in the history");
 }
@@ -411,7 +413,10 @@ fn killed(node: &Fake) {
 
 /// Rolls back a killed change; returns what could not be undone.
 fn roll_back(node: &Fake) -> Vec<String> {
-    let recovered = recover(&journal::directory(&node.host.paths));
+    let recovered = recover(
+        &journal::directory(&node.host.paths),
+        &control_uninterrupted,
+    );
     recovered.unwrap().unwrap().failures
 }
 

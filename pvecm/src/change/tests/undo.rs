@@ -12,7 +12,7 @@ use crate::change::{begin, begin_unless};
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::services::Verb;
 use crate::host::undo::journal;
-use crate::host::undo::rollback::{Control, recover_with};
+use crate::host::undo::rollback::{Control, recover};
 use crate::host::undo::transaction::Transaction;
 use crate::host::unix_time;
 use crate::test_support::AssertText as _;
@@ -43,7 +43,7 @@ fn journal(node: &Fake) -> PathBuf {
 /// What cannot be rolled back with this service manager.
 fn retry(node: &Fake, control: Control<'_>) -> Vec<String> {
     let directory = journal::directory(&node.host.paths);
-    recover_with(&directory, control).unwrap().unwrap().failures
+    recover(&directory, control).unwrap().unwrap().failures
 }
 
 fn change_journal(node: &Fake, key: &str, value: Value) {
@@ -62,7 +62,7 @@ fn database(node: &Fake) -> String {
 
 /// Stops or starts the file system as a part of a change.
 fn service(transaction: &mut Transaction, control: Control<'_>, verb: Verb, undo: Verb) {
-    let done = transaction.services_with(control, verb, &["pve-cluster.service"], undo);
+    let done = transaction.services(control, verb, &["pve-cluster.service"], undo);
     done.unwrap();
 }
 

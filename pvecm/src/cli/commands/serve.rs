@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::upkeep::{TURN, Upkeep};
-use crate::change::addnode::Addnode;
+use crate::change::addnode::{self, Addnode, History};
 use crate::change::delnode::Delnode;
 use crate::cli::Serve;
 use crate::cluster::value::NodeName;
@@ -165,18 +165,8 @@ struct Commands {
 }
 
 impl Actions for Commands {
-    fn admit(&self, joiner: &Addnode) -> CommandResult<Admitted> {
-        crate::change::addnode::admit(&self.host, &ThisMachine::unwatched(), joiner)
-    }
-
-    fn admit_without_history(&self, joiner: &Addnode) -> CommandResult<Admitted> {
-        use crate::change::addnode::{History, admit_with};
-        admit_with(
-            &self.host,
-            &ThisMachine::unwatched(),
-            joiner,
-            History::Optional,
-        )
+    fn admit(&self, joiner: &Addnode, history: History) -> CommandResult<Admitted> {
+        addnode::admit(&self.host, &ThisMachine::unwatched(), joiner, history)
     }
 
     fn remove(&self, node: &NodeName) -> CommandResult {

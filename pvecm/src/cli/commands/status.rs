@@ -166,7 +166,7 @@ impl View {
                 let back_off = Vec::from_iter(state::back_off(state));
                 if has_words {
                     let spare = summary::spare(state, nodes, Some(&found.conf));
-                    view.words = summarize(state, nodes, &found, &health).block_with_spare(spare);
+                    view.words = summarize(state, nodes, &found, &health).block(spare);
                     view.words += &summary::labelled("Ring:", &back_off);
                     view.words += &summary::labelled("Files:", &Vec::from_iter(notes));
                     view.words += &summary::labelled("Guests:", &Vec::from_iter(guests));

@@ -202,7 +202,7 @@ impl Node {
                 if args.forget {
                     journal::forget(&directory).unwrap();
                 } else {
-                    let undone = rollback::recover_with(&directory, &|_, _| Ok(())).unwrap();
+                    let undone = rollback::recover(&directory, &|_, _| Ok(())).unwrap();
                     assert_eq!(undone.unwrap().failures, [""; 0]);
                 }
             }

@@ -7,7 +7,7 @@ use corosync_os::text::one_line;
 use hyper::Method;
 use serde_json::Value;
 
-use super::client::{Call, CallError, Client, Header, Reply, Trust, escape};
+use super::client::{Call, CallError, Client, Header, LONG_TIMEOUT, Reply, Trust, escape};
 use super::peer::{ClusterNode, Facts, NotAdmitted, Peer, Request, VmidOwner};
 use crate::cluster::value::{LINK_MAX, NodeName};
 use crate::cluster::version::{PROGRAM, Version};
@@ -237,7 +237,9 @@ impl<'a> Session<'a> {
             headers: &self.headers,
             form: &[],
         };
-        self.client.call_patiently(self.trust, &call).ok()
+        self.client
+            .call_within(LONG_TIMEOUT, self.trust, &call)
+            .ok()
     }
 
     /// Posts the request of a join. A member rejects the optional parameters that it does not know, and is asked again without them.
@@ -403,12 +405,10 @@ impl Peer for Session<'_> {
     }
 
     fn admit(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {
-        self.ask_to_join(request.parameters(true), &request.name)
-    }
-
-    fn admit_without_history(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {
         let mut form = request.parameters(true);
-        form.push(("without-history".to_owned(), "1".to_owned()));
+        if request.is_history_optional {
+            form.push(("without-history".to_owned(), "1".to_owned()));
+        }
         self.ask_to_join(form, &request.name)
     }
 

@@ -32,11 +32,11 @@ use crate::host::unix_time;
 /// Time limit for the connection, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a response: the member waits for two locks, ten seconds each.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for the response to a join or its withdrawal. A member also waits for its history and for other joins.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time limit for the response to a long task; the server ends a connection after five minutes.
-const LONG_TIMEOUT: Duration = Duration::from_secs(280);
+pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(280);
 /// Maximum size of a response; the largest contains a configuration and a key.
 const ANSWER_MAX: usize = 4 << 20;
 /// How often a call checks whether it was interrupted.
@@ -121,9 +121,9 @@ pub enum CallError {
     /// A certificate that is not trusted.
     #[error("its certificate has the fingerprint {0}")]
     Untrusted(Fingerprint),
-    /// No response in time.
-    #[error("no response within {} seconds", ANSWER_TIMEOUT.as_secs())]
-    Late,
+    /// No response within this time.
+    #[error("no response within {} seconds", .0.as_secs())]
+    Late(Duration),
     /// Not a valid response of the API.
     #[error("invalid response: {0}")]
     Broken(String),
@@ -138,7 +138,6 @@ pub struct Client<'a> {
     target: Target,
     interrupted: &'a dyn Fn() -> bool,
     ignores_interrupts: Cell<bool>,
-    is_patient: bool,
 }
 
 impl fmt::Debug for Client<'_> {
@@ -179,13 +178,7 @@ impl<'a> Client<'a> {
             target,
             interrupted,
             ignores_interrupts: Cell::new(false),
-            is_patient: false,
         })
-    }
-
-    /// Sets whether its calls start long tasks.
-    pub(crate) fn patient(self, is_patient: bool) -> Self {
-        Self { is_patient, ..self }
     }
 
     /// Runs a call that cannot be interrupted, for a join and its rollback.
@@ -210,18 +203,11 @@ impl<'a> Client<'a> {
     /// # Errors
     /// If there is no response. An HTTP error is a response.
     pub fn call(&self, trust: Trust, call: &Call<'_>) -> Result<Reply, CallError> {
-        match self.is_patient {
-            true => self.call_patiently(trust, call),
-            false => self.call_within(ANSWER_TIMEOUT, trust, call),
-        }
+        self.call_within(ANSWER_TIMEOUT, trust, call)
     }
 
-    /// Runs a call that starts a long task.
-    pub(crate) fn call_patiently(&self, trust: Trust, call: &Call<'_>) -> Result<Reply, CallError> {
-        self.call_within(LONG_TIMEOUT, trust, call)
-    }
-
-    fn call_within(
+    /// Runs a call whose response may take as long as `timeout`.
+    pub(crate) fn call_within(
         &self,
         timeout: Duration,
         trust: Trust,
@@ -231,11 +217,7 @@ impl<'a> Client<'a> {
         let stream = self.connect(trust)?;
         let request = request(&self.target, "/api2/json", call)?;
         let exchange = Box::pin(exchange(stream, request));
-        let late = || match timeout {
-            ANSWER_TIMEOUT => CallError::Late,
-            _ => CallError::Broken(format!("none within {} seconds", timeout.as_secs())),
-        };
-        reply(&self.wait(timeout, exchange, late)?)
+        reply(&self.wait(timeout, exchange, || CallError::Late(timeout))?)
     }
 
     /// Requests the first page, without credentials and from whoever answers. `timeout` limits the connection,
@@ -251,7 +233,9 @@ impl<'a> Client<'a> {
         };
         let exchange = Box::pin(exchange(stream, request(&self.target, "", &call)?));
         let sent = unix_time();
-        let response = self.wait(timeout, exchange, || CallError::Late).ok();
+        let response = self
+            .wait(timeout, exchange, || CallError::Late(timeout))
+            .ok();
         Ok(Greeting {
             fingerprint,
             date: response.as_ref().and_then(date),

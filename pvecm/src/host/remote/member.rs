@@ -11,6 +11,7 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use corosync_os::locks::Unpoisoned as _;
 use corosync_os::text::hex;
@@ -23,7 +24,9 @@ use pmxcfs_core::layout;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::client::{Call, CallError, Client, Header, Reply, Target, Trust, form};
+use super::client::{
+    ANSWER_TIMEOUT, Call, CallError, Client, Header, LONG_TIMEOUT, Reply, Target, Trust, form,
+};
 use crate::cluster::value::Fingerprint;
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::cert;
@@ -184,7 +187,8 @@ pub(crate) struct Member {
     port: u16,
     server: Fingerprint,
     key: SharedKey,
-    is_patient: bool,
+    /// Time limit for a response.
+    timeout: Duration,
 }
 
 /// The method, path and parameters of a call.
@@ -216,7 +220,7 @@ impl Member {
                 port,
                 server,
                 key,
-                is_patient: false,
+                timeout: ANSWER_TIMEOUT,
             };
             Ok((member, member.send(host, request)?))
         };
@@ -231,7 +235,7 @@ impl Member {
     /// The same server, for calls that may take minutes.
     pub(crate) fn patient(self) -> Self {
         Self {
-            is_patient: true,
+            timeout: LONG_TIMEOUT,
             ..self
         }
     }
@@ -264,8 +268,7 @@ impl Member {
             form,
         };
         let client = Client::new(Target::new(&self.address.to_string(), self.port), &|| false)?;
-        let client = client.patient(self.is_patient);
-        let reply = client.call(Trust::Pinned(self.server), &call);
+        let reply = client.call_within(self.timeout, Trust::Pinned(self.server), &call);
         Ok((
             exchange,
             reply.map_err(|error| failed_at(self.port, &error))?,

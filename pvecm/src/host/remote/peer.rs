@@ -34,14 +34,10 @@ pub trait Peer {
     fn taken(&mut self, ids: &[u32]) -> CommandResult<BTreeMap<u32, VmidOwner>>;
 
     /// The cluster's files that decide what a join does to root's SSH keys, by path; nothing if the member does not say.
-    fn key_files(&mut self) -> Option<BTreeMap<String, String>> {
-        None
-    }
+    fn key_files(&mut self) -> Option<BTreeMap<String, String>>;
 
     /// The member's words, if it cannot look up revoked SSH keys in its history. `name` is that of this node.
-    fn history_fault(&mut self, _name: &NodeName) -> Option<String> {
-        None
-    }
+    fn history_fault(&mut self, name: &NodeName) -> Option<String>;
 
     /// Requests the addition of this node.
     ///
@@ -49,14 +45,6 @@ pub trait Peer {
     /// If the member refuses, or does not respond; in the latter case, the cluster may have
     /// changed.
     fn admit(&mut self, request: &Request) -> Result<Admitted, NotAdmitted>;
-
-    /// Requests the addition even if the member cannot look up revoked SSH keys. An older member refuses that anyway.
-    ///
-    /// # Errors
-    /// As for [`Self::admit`].
-    fn admit_without_history(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {
-        self.admit(request)
-    }
 
     /// Requests the removal of a node. Succeeds if the node is not in the cluster.
     ///
@@ -137,6 +125,8 @@ pub struct Request {
     pub votes: Option<u32>,
     /// Whether an existing entry of this name may be replaced.
     pub force: bool,
+    /// Whether the member is to add this node even if it cannot look up revoked SSH keys. Only the API can say that.
+    pub is_history_optional: bool,
 }
 
 impl Request {

@@ -135,8 +135,8 @@ impl Ring for ThisMachine {
             return Ok(());
         }
         let new = u32::try_from(new).map_err(CommandError::failed)?;
-        let set = state::set_expected(new).map_err(CommandError::failed)?;
-        set.map_err(|code| {
+        let set = state::force_expected(new).map_err(CommandError::failed)?;
+        set.map(drop).map_err(|code| {
             CommandError::failed(format!(
                 "corosync still expects {old} votes ({code}): run 'pvecm expected {new}'"
             ))

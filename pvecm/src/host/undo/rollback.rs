@@ -47,19 +47,11 @@ pub struct Recovered {
     pub failures: Vec<String>,
 }
 
-/// Rolls back the changes of a command that was killed.
+/// Rolls back the changes of a command that was killed. `control` is the service manager.
 ///
 /// # Errors
 /// If the journal cannot be read.
-pub fn recover(directory: &Path) -> CommandResult<Option<Recovered>> {
-    recover_with(directory, &services::control_uninterrupted)
-}
-
-/// [`recover`] with another service manager.
-///
-/// # Errors
-/// As for [`recover`].
-pub fn recover_with(directory: &Path, control: Control<'_>) -> CommandResult<Option<Recovered>> {
+pub fn recover(directory: &Path, control: Control<'_>) -> CommandResult<Option<Recovered>> {
     let Some(mut journal) = Journal::read(directory)? else {
         return Ok(None);
     };

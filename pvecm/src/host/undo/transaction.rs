@@ -127,19 +127,11 @@ impl Transaction {
         files::remove(path)
     }
 
-    /// Runs `verb` on services; the rollback runs `undo` on them.
+    /// Runs `verb` on services with the service manager `control`; the rollback runs `undo` on them.
     ///
     /// # Errors
     /// Any error of the service manager.
-    pub fn services(&mut self, verb: Verb, units: &[&str], undo: Verb) -> CommandResult {
-        self.services_with(&services::control, verb, units, undo)
-    }
-
-    /// [`Transaction::services`] with another service manager.
-    ///
-    /// # Errors
-    /// Any error of that service manager.
-    pub fn services_with(
+    pub fn services(
         &mut self,
         control: Control<'_>,
         verb: Verb,

@@ -12,7 +12,7 @@ use super::super::Server;
 use super::super::answer::ApiError;
 use super::super::auth::{self, Caller};
 use super::super::params::Params;
-use crate::change::addnode::Addnode;
+use crate::change::addnode::{Addnode, History};
 use crate::cluster::value::NodeName;
 use crate::cluster::version::API_VERSION;
 use crate::host::keys::token::{Claim, TokenRefused, Tokens};
@@ -23,18 +23,17 @@ use crate::host::{Host, clusterconf, pve, wait};
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub fn add(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
-    let is_history_optional = params.boolean("without-history");
+    let history = match params.boolean("without-history") {
+        true => History::Optional,
+        false => History::Required,
+    };
     let joiner = read(params)?;
     let host = &server.host;
     pve::need_quorum(&host.paths)?;
     // Checked before the token is used.
     clusterconf::verified(host)?;
     let claim = claim(host, caller, &joiner)?;
-    let admitted = if is_history_optional {
-        server.actions.admit_without_history(&joiner)
-    } else {
-        server.actions.admit(&joiner)
-    };
+    let admitted = server.actions.admit(&joiner, history);
     if let Some(claim) = claim {
         note(claim, &joiner.node, admitted.is_ok());
     }

@@ -266,16 +266,16 @@ fn silent_member_can_be_interrupted() {
 
 #[test]
 fn only_a_member_that_knows_it_is_told_to_go_without_its_history() {
-    let older = Member::start(|seen| {
+    let of_proxmox_ve = Member::start(|seen| {
         let body = r#"{"errors":{"without-history":"unknown"},"data":null}"#;
         let status = "400 Parameter verification failed.";
         let is_unknown = seen.body.contains("without-history");
         is_unknown.then(|| (status.to_owned(), body.to_owned()))
     });
-    for (member, rest) in [(usual(), "&without-history=1"), (older, "")] {
-        session(&member)
-            .admit_without_history(&plan().request)
-            .unwrap();
+    for (member, rest) in [(usual(), "&without-history=1"), (of_proxmox_ve, "")] {
+        let mut request = plan().request;
+        request.is_history_optional = true;
+        session(&member).admit(&request).unwrap();
         let last = member.seen().pop().unwrap();
         assert_eq!(
             last.body,

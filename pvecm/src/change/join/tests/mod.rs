@@ -102,6 +102,7 @@ pub fn plan() -> Plan {
             id: None,
             votes: None,
             force: false,
+            is_history_optional: false,
         },
         replaces_leftover: false,
         again: false,

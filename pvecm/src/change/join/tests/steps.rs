@@ -81,6 +81,10 @@ impl Peer for FakePeer {
         Ok(asked.collect())
     }
 
+    fn key_files(&mut self) -> Option<BTreeMap<String, String>> {
+        None
+    }
+
     fn history_fault(&mut self, _: &NodeName) -> Option<String> {
         self.history_fault.clone()
     }
@@ -313,7 +317,7 @@ fn killed_join_is_rolled_back_and_repeatable() {
 #[test]
 fn leftover_entry_is_replaced_if_not_removable() {
     let machine = Fake::joining();
-    unfinished::remember(&machine.host, &facts()).unwrap();
+    unfinished::remember(&machine.host, &facts(), None).unwrap();
     let mut peer = FakePeer::new();
     peer.facts.nodes.push(own_entry(false));
     peer.withdraw = Box::new(|| Err(CommandError::failed("403 not with this token")));

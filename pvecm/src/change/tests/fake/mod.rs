@@ -18,7 +18,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::stop::interrupted;
 use crate::host::system::{Machine, Network, Ring, Services};
 use crate::host::test_node::{TestNode, Tree, tree};
-use crate::host::undo::{journal, rollback::recover_with};
+use crate::host::undo::{journal, rollback::recover};
 use crate::test_support::AssertText as _;
 
 /// What happens at the point with this number.
@@ -204,7 +204,7 @@ impl Fake {
             self.unmount();
         }
         let control = |verb: &str, units: &[&str]| self.control_uninterrupted(verb, units);
-        let recovered = recover_with(&journal::directory(&self.host.paths), &control).unwrap();
+        let recovered = recover(&journal::directory(&self.host.paths), &control).unwrap();
         let recovered = recovered.inspect(|it| assert_eq!(it.failures, [""; 0]));
         recovered.is_some()
     }

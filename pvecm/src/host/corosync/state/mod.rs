@@ -25,7 +25,7 @@ use std::net::IpAddr;
 pub use corosync_client::service::votequorum::{Info, flags};
 use corosync_client::status::Node;
 pub use print::{Form, blocks, complaints, date, flag_names, header, membership};
-pub use query::{NoState, Peer, query, query_peers, set_expected};
+pub use query::{NoState, Peer, query, query_peers};
 pub(crate) use query::{
     back_off, described, force_expected, hangs, query_all, revival, without_departures,
 };

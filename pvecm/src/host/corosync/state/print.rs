@@ -101,18 +101,13 @@ fn write_quorum(out: &mut String, state: &State, date: &str) -> std::fmt::Result
 /// The block on membership, after an empty line.
 #[must_use]
 pub fn membership(state: &State, form: Form) -> String {
-    mixed_membership(state, form, form)
-}
-
-/// The same, with IDs in one form and names in another.
-pub(crate) fn mixed_membership(state: &State, ids: Form, names: Form) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    write_members(&mut text, state, ids, names).ok();
+    write_members(&mut text, state, form).ok();
     text
 }
 
-fn write_members(out: &mut String, state: &State, ids: Form, names: Form) -> std::fmt::Result {
+fn write_members(out: &mut String, state: &State, form: Form) -> std::fmt::Result {
     let infos = || state.members.iter().filter_map(|it| it.info.as_ref());
     let has_device = infos().any(|info| info.flags & flags::DEVICE_REGISTERED != 0);
     for member in state.members.iter().filter(|it| it.info.is_none()) {
@@ -123,11 +118,11 @@ fn write_members(out: &mut String, state: &State, ids: Form, names: Form) -> std
     writeln!(out, "    Nodeid      Votes {device}Name")?;
     for member in &state.members {
         let info = member.info.clone().unwrap_or_default();
-        write!(out, "{} {:>10} ", shown_id(member.id, ids), info.votes)?;
+        write!(out, "{} {:>10} ", shown_id(member.id, form), info.votes)?;
         if has_device {
             write!(out, "{:>10} ", device_state(&info))?;
         }
-        write!(out, "{}", member_name(member, names))?;
+        write!(out, "{}", member_name(member, form))?;
         let local = if member.id == state.node {
             " (local)"
         } else {
@@ -136,7 +131,7 @@ fn write_members(out: &mut String, state: &State, ids: Form, names: Form) -> std
         writeln!(out, "{local}")?;
     }
     if has_device {
-        write_device(out, state, ids)?;
+        write_device(out, state, form)?;
     }
     Ok(())
 }

@@ -184,15 +184,11 @@ impl Member {
     }
 }
 
-/// Changes the expected votes of all nodes. `Ok(Err(_))` means that Corosync refused.
+/// Changes the expected votes of all nodes, and returns the number that will be in force, which a QDevice can raise.
+/// `Ok(Err(_))` means that Corosync refused.
 ///
 /// # Errors
 /// If Corosync is not running, or does not respond in time.
-pub fn set_expected(votes: u32) -> Result<Result<(), String>, NoState> {
-    Ok(force_expected(votes)?.map(drop))
-}
-
-/// Like [`set_expected`]; returns the number that will be in force, which a QDevice can raise.
 pub(crate) fn force_expected(votes: u32) -> Result<Result<u32, String>, NoState> {
     match Votequorum::connect(TIMEOUT)?.force_expected(votes, TIMEOUT) {
         Ok(votes) => Ok(Ok(votes)),

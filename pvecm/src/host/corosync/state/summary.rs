@@ -64,9 +64,12 @@ pub(crate) fn offline<'a>(
 }
 
 impl Summary {
-    /// Formats it like the other blocks, after an empty line.
+    /// Formats it like the other blocks, after an empty line. The line on the votes to `spare` is no step, so it gets
+    /// its own label here, although it is among the steps in JSON.
     #[must_use]
-    pub fn block(&self) -> String {
+    pub fn block(mut self, spare: Option<String>) -> String {
+        let spare = spare.filter(|line| self.possible.contains(line));
+        self.possible.retain(|line| Some(line) != spare.as_ref());
         let mut text = "\nSummary\n-------\n".to_owned();
         text += &labelled("Quorum:", std::slice::from_ref(&self.quorum));
         let missing = match self.missing.is_empty() {
@@ -75,15 +78,8 @@ impl Summary {
         };
         text += &labelled("Missing nodes:", &[missing]);
         text += &labelled("Links:", &self.links);
-        text + &labelled("Next steps:", &self.possible)
-    }
-
-    /// The same, but the line on the votes to spare, which is no step, gets its own label. In JSON it
-    /// stays among the steps.
-    pub(crate) fn block_with_spare(mut self, spare: Option<String>) -> String {
-        let spare = spare.filter(|line| self.possible.contains(line));
-        self.possible.retain(|line| Some(line) != spare.as_ref());
-        self.block() + &labelled("Redundancy:", spare.as_slice())
+        text += &labelled("Next steps:", &self.possible);
+        text + &labelled("Redundancy:", spare.as_slice())
     }
 }
 

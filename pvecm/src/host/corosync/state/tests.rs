@@ -229,7 +229,7 @@ fn running_nodes_prevent_advice_to_force_quorum() {
 #[test]
 fn summary_shows_spare_votes() {
     let block = |state: State, nodes: Vec<Node>| {
-        summarize(&state, &nodes).block_with_spare(summary::spare(&state, &nodes, None))
+        summarize(&state, &nodes).block(summary::spare(&state, &nodes, None))
     };
     let alone = block(state(3, &[1], false), nodes(3, &[2, 3]));
     assert!(!alone.contains("Redundancy:"), "{alone}");
