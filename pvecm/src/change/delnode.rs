@@ -34,9 +34,6 @@ pub struct Delnode {
     /// Also remove the node's SSH keys and its directory; on Proxmox VE, a directory with guests is kept
     #[arg(long)]
     pub purge: bool,
-    /// Accepted for older scripts, without effect
-    #[arg(long, hide = true)]
-    pub force: bool,
     /// Print the steps without changing anything
     #[arg(long)]
     pub dry_run: bool,
@@ -62,9 +59,6 @@ pub struct Removed {
 /// If the node is unknown or is this one, if there is no quorum, or if a step fails.
 pub fn run(host: &Host, args: &Delnode) -> CommandResult {
     need_root()?;
-    if args.force {
-        notice("'--force' has no effect: a QDevice does not prevent a removal");
-    }
     if args.dry_run {
         change::warn_interrupted(host);
         let machine = ThisMachine::unwatched();

@@ -173,7 +173,6 @@ impl Actions for Commands {
         let args = Delnode {
             node: node.clone(),
             purge: false,
-            force: false,
             dry_run: false,
         };
         let removed = crate::change::delnode::remove(&self.host, &ThisMachine::unwatched(), &args)?;
