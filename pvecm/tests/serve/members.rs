@@ -38,17 +38,12 @@ fn proof_permits_its_own_request_once() {
 }
 
 #[test]
-fn proof_without_digest_permits_one_request() {
+fn proof_without_digest_permits_nothing() {
     let api = Api::start();
-    let header = proof(&api, "01");
-    let status = |form| api.send("POST", QDEVICE, &header, form).status;
-    assert_eq!([status("task=one"), status("task=two")], [400, 401]);
-    // No version that sends such proofs has this call.
-    let keys = api.send(
-        "POST",
-        "/pvecm/member/rotate-keys",
-        &proof(&api, "02"),
-        "task=one",
-    );
-    keys.assert_is(401, "the proof must cover the request");
+    for path in [QDEVICE, "/pvecm/member/rotate-keys"] {
+        for number in ["01", "02."] {
+            let answer = api.send("POST", path, &proof(&api, number), "task=one");
+            assert_eq!(answer.status, 401, "{path} {number}");
+        }
+    }
 }

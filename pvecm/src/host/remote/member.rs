@@ -5,8 +5,7 @@
 //! and a proof is useless on a connection to anybody else. The server's proof also covers its answer,
 //! which says whether it has quorum.
 //!
-//! The number ends with a digest of the request, so both proofs cover the task and its input. Version 0.1.3 takes
-//! any text as the number, so it accepts these proofs too. Its own have no digest, and can only be limited to one use.
+//! The number ends with a digest of the request, so both proofs cover the task and its input.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -82,7 +81,8 @@ pub(crate) struct Spent(Mutex<VecDeque<[u8; 32]>>);
 impl Spent {
     /// Whether the proof of `exchange` permits this request. It never does so twice.
     pub(crate) fn permits(&self, exchange: &Exchange, request: Request<'_>) -> bool {
-        if exchange.digest().is_some_and(|it| it != digest_of(request)) {
+        let digest = exchange.number.split_once('.').map(|(_, digest)| digest);
+        if digest != Some(&digest_of(request)) {
             return false;
         }
         let number = sha256(exchange.number.as_bytes());
@@ -127,11 +127,6 @@ impl Exchange {
             .into_iter()
             .map(at);
         exchanges.find(|exchange| exchange.proves(host, "request", "", proof))
-    }
-
-    /// The digest of the request, which a caller of version 0.1.3 does not send.
-    pub(crate) fn digest(&self) -> Option<&str> {
-        self.number.split_once('.').map(|(_, digest)| digest)
     }
 
     /// On the server: the answer with its proof.

@@ -38,9 +38,6 @@ pub(super) fn rotate_keys(
     caller: &Caller,
     mut params: Params,
 ) -> Result<Value, ApiError> {
-    if !matches!(caller, Caller::Member(exchange) if exchange.digest().is_some()) {
-        return Err(ApiError::new(401, "the proof must cover the request"));
-    }
     let task = params.needed_parsed("task");
     let input = Zeroizing::new(params.text("input", 1024).unwrap_or_default());
     params.finish()?;
