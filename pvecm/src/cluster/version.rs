@@ -7,6 +7,8 @@
 pub const API_VERSION: u32 = 1;
 /// Version of this node's programs; they all have the same.
 pub const OWN: &str = env!("CARGO_PKG_VERSION");
+/// The oldest release that can share a cluster with this one.
+const OLDEST: [u64; 3] = [0, 1, 6];
 /// Name of the program in its version output.
 pub const PROGRAM: &str = "pvecm";
 
@@ -45,6 +47,8 @@ pub enum Fit {
     Works(String),
     /// They may not work together.
     Doubtful(String),
+    /// The member is too old for a cluster with this node.
+    TooOld(String),
 }
 
 /// Compares the version of the member `peer` with `own`, that of this node.
@@ -66,6 +70,13 @@ pub fn compare(peer: &str, theirs: &Version, own: &str) -> Fit {
         "'{peer}' runs version {} of {PROGRAM}, this node {own}",
         shown(theirs)
     );
+    if numbers(theirs).is_some_and(|theirs| theirs < OLDEST) {
+        let oldest = OLDEST.map(|number| number.to_string()).join(".");
+        return Fit::TooOld(format!(
+            "{text}, which cannot share a cluster with a release before {oldest}: upgrade all \
+             nodes of the cluster of '{peer}' to {oldest} first"
+        ));
+    }
     match (breaking(theirs), breaking(own)) {
         (Some(theirs), Some(own)) if theirs == own => Fit::Works(format!(
             "{text}: they work together; bring all nodes to the same version when it suits"
@@ -83,12 +94,17 @@ pub fn compare(peer: &str, theirs: &Version, own: &str) -> Fit {
     }
 }
 
+/// The three numbers of a version, without a suffix such as `-1`.
+fn numbers(version: &str) -> Option<[u64; 3]> {
+    let mut parts = version.split(['.', '-', '+']);
+    let mut next = || parts.next()?.parse().ok();
+    Some([next()?, next()?, next()?])
+}
+
 /// The part of a version that changes with incompatible releases: the first number that is not 0,
 /// with those before it.
 fn breaking(version: &str) -> Option<(u64, u64)> {
-    let mut numbers = version.split(['.', '-', '+']).map(str::parse);
-    let major = numbers.next()?.ok()?;
-    let minor = numbers.next()?.ok()?;
+    let [major, minor, _] = numbers(version)?;
     Some((major, if major == 0 { minor } else { 0 }))
 }
 
@@ -120,10 +136,20 @@ mod tests {
     }
 
     #[test]
+    fn compare_rejects_releases_before_the_oldest() {
+        for theirs in ["0.1.5", "0.1.0-1", "0.1.3+20260101-1", "0.0.9"] {
+            let Fit::TooOld(text) = compare("n1", &Version::Own(theirs.to_owned()), "0.1.7") else {
+                panic!("{theirs}");
+            };
+            text.assert_contains_all(&[theirs, "all nodes of the cluster of 'n1' to 0.1.6 first"]);
+        }
+    }
+
+    #[test]
     fn compare_accepts_small_differences_and_proxmox() {
         let same = Version::Own("1.2.3".to_owned());
         assert_eq!(compare("n1", &same, "1.2.3"), Fit::Same);
-        for (theirs, own) in [("1.2.3", "1.9.0"), ("0.1.2", "0.1.9")] {
+        for (theirs, own) in [("1.2.3", "1.9.0"), ("0.1.6", "0.1.9"), ("0.1.10", "0.1.7")] {
             let fit = compare("n1", &Version::Own(theirs.to_owned()), own);
             assert!(matches!(&fit, Fit::Works(text) if text.contains("they work together")));
         }

@@ -213,6 +213,7 @@ pub fn cluster(peer: &str, facts: &Facts, plan: &Plan, machine: &dyn Machine) ->
             Fit::Same => {}
             Fit::Works(text) => found.warnings.push(text),
             Fit::Doubtful(text) => found.overridable(text),
+            Fit::TooOld(text) => found.fatal(text),
         }
     }
     if facts.quorate == Some(false) {

@@ -62,6 +62,12 @@ fn checks_pass_on_clean_node() {
 fn checks_compare_version_of_member() {
     let of = |version| ask_if(|facts| facts.version = Some(version));
     only(&of(Version::Own("77.0.0".to_owned())), "upgrade this node");
+    let too_old = of(Version::Own("0.1.5".to_owned()));
+    only(&too_old, "to 0.1.6 first");
+    assert!(
+        too_old.into_result(true, &|_| ()).is_err(),
+        "--force overrides it"
+    );
     let original = of(Version::Original("77.0.0".to_owned()));
     assert!(original.faults.is_empty(), "{original:?}");
 }
