@@ -77,10 +77,6 @@ add_rest() { # NAME TREE
         "Built from the repository, whose commits list the changes." "$maintainer" \
         "$(date --utc --rfc-email --date "@$SOURCE_DATE_EPOCH")" \
         | gzip --best --no-name >"$2/usr/share/doc/$1/changelog.Debian.gz"
-    # Version 0.1.0 installed the reference pages in 'internals'.
-    for page in "$2/usr/share/doc/$1"/reference/*.md "$2/usr/share/doc/$1"/docs/reference/*.md; do
-        [ ! -e "$page" ] || ln -sr "$page" "${page%/reference/*}/internals/"
-    done
     mkdir -p "$2/usr/share/lintian/overrides"
     for file in systemd/packages/lintian-overrides "systemd/packages/$1/lintian-overrides"; do
         [ ! -e "$file" ] || cat "$file"

@@ -137,7 +137,7 @@ pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
     }
 }
 
-/// Reads the configuration of another node. Older versions, and Proxmox VE's API, only give it over SSH.
+/// Reads the configuration of another node. A node of Proxmox VE only gives it over SSH.
 fn ask(host: &Host, name: &str, address: IpAddr) -> CommandResult<Offer> {
     let path = "/pvecm/member/corosync.conf";
     let Answer { text, is_quorate } =

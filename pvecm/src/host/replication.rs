@@ -179,23 +179,11 @@ impl Replication {
 
     /// How the members with the oldest daemons limit the guarantees.
     fn limit(&self) -> Option<String> {
-        if !self.limited_by.is_empty() {
-            return Some(format!(
+        (!self.limited_by.is_empty()).then(|| {
+            format!(
                 "the guarantees are limited by {}, with Proxmox VE's or an older pmxcfs: a failure can \
                  lose the last changes, and a node that has missed changes can accept new ones",
                 self.limited_by.join(", ")
-            ));
-        }
-        let is_older = |node: &&Daemon| {
-            node.mounted && matches!(node.version.as_deref(), Some("0.1.0" | "0.1.1"))
-        };
-        let older = self.nodes.iter().filter(is_older);
-        let names = Vec::from_iter(older.map(|node| node.name.as_str()));
-        (!names.is_empty()).then(|| {
-            format!(
-                "the guarantees are limited by {}, with pmxcfs 0.1.1 or older: a slow node can \
-                 hold up the others, or be taken for stopped",
-                names.join(", ")
             )
         })
     }
@@ -324,23 +312,5 @@ mod tests {
             "Other cluster, Read-only, 1 open conflict, No majority, 2 unmerged changes, Mixed versions, \
              Slow confirmations"
         );
-    }
-
-    #[test]
-    fn members_with_an_older_release_are_named() {
-        let node = |name: &str, version: &str, mounted| Daemon {
-            name: name.to_owned(),
-            version: Some(version.to_owned()),
-            mounted,
-            ..Daemon::default()
-        };
-        let mut report = Replication {
-            nodes: vec![node("n1", "0.1.2", true), node("n2", "0.1.1", false)],
-            ..Replication::default()
-        };
-        assert_eq!(report.notes(), []);
-        report.nodes.push(node("n3", "0.1.1", true));
-        let what = report.notes().remove(0).what;
-        assert!(what.contains("by n3, with pmxcfs 0.1.1"), "{what}");
     }
 }

@@ -168,7 +168,7 @@ impl<'a> Change<'a> for Join<'a> {
                 "create this node's certificate, directories and keys in the cluster",
                 |it: &mut Self, transaction| {
                     it.certify(transaction)?;
-                    // Proxmox VE and older releases announce a QDevice only while its service runs there.
+                    // Proxmox VE announces a QDevice only while its service runs there.
                     match it.facts.has_device {
                         true => Ok(()),
                         false => it.take_device(transaction),

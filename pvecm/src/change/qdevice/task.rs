@@ -234,13 +234,9 @@ fn one_at_a_time(script: &str) -> String {
         .to_owned()
 }
 
-/// Runs the script `$1` under a lock that only root can open. Releases up to 0.1.3 lock `/etc/corosync`, which every
-/// user can do: that lock is taken too, but waited for only while root runs their command.
-const IN_TURN: &str = "lock=/run/pvecm-qdevice.lock; (umask 077; : >>$lock) && exec 8<$lock 9</etc/corosync && \
-    flock --timeout 60 8 || exit; \
-    until flock --nonblock 9 || ! pgrep -U 0 -f '^flock --close --timeout 60 /etc/corosync ' >/dev/null; do \
-    [ $SECONDS -lt 60 ] || exit; sleep 0.1; done; \
-    bash -c \"$1\" 8<&- 9<&-; exit";
+/// Runs the script `$1` under a lock that only root can open. A daemon that the script starts does not inherit it.
+const IN_TURN: &str = "lock=/run/pvecm-qdevice.lock; (umask 077; : >>$lock) && exec 8<$lock && \
+    flock --timeout 60 8 || exit; bash -c \"$1\" 8<&-; exit";
 
 /// `qdevice on`, which is not for users: it makes a call a command line, as pipes and the journal need.
 #[derive(Args, Debug)]

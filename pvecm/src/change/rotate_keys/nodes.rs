@@ -90,8 +90,7 @@ pub(super) struct Facts {
     pub(super) is_lite: bool,
     /// Whether it has quorum, and sees all nodes online.
     pub(super) sees_all: bool,
-    /// The fingerprints of its root's SSH key. 0.1.4 does not send them.
-    #[serde(default)]
+    /// The fingerprints of its root's SSH key.
     pub(super) root_keys: Vec<String>,
 }
 
@@ -232,7 +231,7 @@ pub(super) fn reason(
         Err(_) if is_online => format!("TCP port {port} is closed: open it for the other nodes"),
         Err(_) => "the node is off or disconnected: start it, or remove it with 'pvecm delnode'"
             .to_owned(),
-        Ok(()) => format!("restart {service} there, which must be of a version after 0.1.3"),
+        Ok(()) => format!("restart {service} there"),
     }
 }
 

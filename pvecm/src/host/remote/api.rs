@@ -12,7 +12,7 @@ use super::peer::{ClusterNode, Facts, NotAdmitted, Peer, Request, VmidOwner};
 use crate::cluster::value::{LINK_MAX, NodeName};
 use crate::cluster::version::{PROGRAM, Version};
 use crate::error::{CommandError, CommandResult};
-use crate::host::keys::ssh::{HISTORY_FIELD, NO_HISTORY};
+use crate::host::keys::ssh::HISTORY_FIELD;
 use crate::host::network::PAGE_PORT;
 use crate::host::remote::info::Admitted;
 use crate::host::terminal::secret::{Prompt, Secret};
@@ -396,12 +396,8 @@ impl Peer for Session<'_> {
 
     fn history_fault(&mut self, _: &NodeName) -> Option<String> {
         let reply = self.ask_for_key_files()?;
-        if let Some(fault) = text(&reply.body["errors"][HISTORY_FIELD]) {
-            return Some(one_line(&fault).into_owned());
-        }
-        // Release 0.1.5 says it only in its message.
-        let message = error_message(&reply);
-        Some(message[message.find(NO_HISTORY)?..].to_owned())
+        let fault = text(&reply.body["errors"][HISTORY_FIELD])?;
+        Some(one_line(&fault).into_owned())
     }
 
     fn admit(&mut self, request: &Request) -> Result<Admitted, NotAdmitted> {

@@ -367,17 +367,12 @@ fn token_goes_to_the_page_of_a_member_that_ignores_it() {
 }
 
 #[test]
-fn fault_of_the_history_is_read_from_its_field_or_from_an_older_message() {
-    let older = "cannot look up revoked SSH keys in the history: it is busy";
+fn fault_of_the_history_is_read_from_its_field() {
     for (body, fault) in [
-        (
-            r#"{"errors":{"history":"in other words"}}"#.to_owned(),
-            Some("in other words"),
-        ),
-        (format!(r#"{{"message":"{older}"}}"#), Some(older)),
-        (r#"{"message":"another fault"}"#.to_owned(), None),
+        (r#"{"errors":{"history":"it is busy"}}"#, Some("it is busy")),
+        (r#"{"message":"another fault"}"#, None),
     ] {
-        let answer = ("500 failed".to_owned(), body);
+        let answer = ("500 failed".to_owned(), body.to_owned());
         let member = answering("GET /api2/json/pvecm/ssh-keys", answer);
         let found = session(&member).history_fault(&plan().request.name);
         assert_eq!(found.as_deref(), fault);
