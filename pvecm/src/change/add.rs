@@ -132,7 +132,7 @@ impl Joining<'_> {
     /// For a node that is not in a cluster.
     fn join_standalone(self, again: bool) -> CommandResult {
         let Self { host, args } = self;
-        let machine = begin_watch(host, args)?;
+        let machine = begin_join(host, args)?;
         let target = JoinTarget::find(host, args, &Prompt::new(machine.signals()))?;
         let lock = begin_unless(args.dry_run, host)?;
         if let Some(cluster) = join::is_member(host, &target.host, &machine, args.dry_run)? {
@@ -158,7 +158,7 @@ impl Joining<'_> {
     /// For a node that is in a cluster until `leave` has run.
     fn leave_and_join(self, leave: &dyn Fn() -> CommandResult) -> CommandResult {
         let Self { host, args } = self;
-        let machine = begin_watch(host, args)?;
+        let machine = begin_join(host, args)?;
         let target = JoinTarget::find(host, args, &Prompt::new(machine.signals()))?;
         join::refuse_self(host, &target.host, args.use_ssh, &machine)?;
         let mut plan = self.plan(&machine, true, true)?;
@@ -275,10 +275,10 @@ impl Joining<'_> {
 }
 
 /// The first steps of every join; signals are handled from here on.
-fn begin_watch(host: &Host, args: &Add) -> CommandResult<ThisMachine> {
+fn begin_join(host: &Host, args: &Add) -> CommandResult<ThisMachine> {
     let permits_root_login = args.sshd.permits_root_login(host)?;
     join::check_working_directory(host, &std::env::current_dir().unwrap_or_default())?;
-    Ok(ThisMachine::watched()?.permitting_root_login(permits_root_login))
+    Ok(ThisMachine::catching_signals()?.permitting_root_login(permits_root_login))
 }
 
 /// The member to connect to, and what is known about it.

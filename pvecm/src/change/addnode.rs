@@ -76,7 +76,7 @@ pub fn run(host: &Host, args: &Addnode) -> CommandResult {
     if let Some(votes) = args.settle {
         return grant_votes(host, &args.node, votes);
     }
-    let machine = ThisMachine::watched()?;
+    let machine = ThisMachine::catching_signals()?;
     if args.dry_run {
         change::warn_interrupted(host);
         pve::need_quorum(&host.paths)?;
@@ -181,7 +181,7 @@ impl<'a> Change<'a> for Addition<'a> {
                 Self::write_conf,
             ),
         ];
-        if self.decision.is_watched {
+        if self.decision.gets_votes_later {
             let description = format!("give '{name}' its votes once it is online");
             steps.push(Step::new(description, |it: &mut Self, _| {
                 let votes = member::counted(it.decision.admission.votes);
@@ -367,7 +367,7 @@ impl VoteGrant<'_> {
 struct Decision {
     admission: Admission,
     /// It gets its vote once it is online, and does not confirm that itself.
-    is_watched: bool,
+    gets_votes_later: bool,
     old: ClusterConf,
     new: ClusterConf,
     /// The SSH keys that the history of the cluster's file has.
@@ -437,12 +437,12 @@ fn decide(
         .filter(|node| node.name != args.node.as_str());
     let there = NodeEntry::votes_of(there);
     let may_wait = !needs_votes_at_once(&conf, args, there)?;
-    let held = may_wait && there <= expected / 2;
-    if held || may_wait && args.probation {
+    let would_cost_quorum = may_wait && there <= expected / 2;
+    if would_cost_quorum || may_wait && args.probation {
         conf.set_probation(args.node.as_str());
     }
     Ok(Decision {
-        is_watched: held && !args.probation,
+        gets_votes_later: would_cost_quorum && !args.probation,
         admission,
         old,
         new: conf,
@@ -527,7 +527,7 @@ mod tests {
             Ok(())
         };
         let timeout = Duration::from_secs(20);
-        let machine = ThisMachine::unwatched();
+        let machine = ThisMachine::leaving_signals_alone();
         in_turn(&machine, timeout, || is_turn.next().unwrap(), lock).unwrap();
         assert_eq!(locked, 2);
         // A node that never comes online is not waited for.
@@ -539,7 +539,7 @@ mod tests {
         let timeout = Duration::from_secs(1);
         let mut is_turn = [true, false, true, true].into_iter();
         let lock = || Ok(wait::until(timeout, || None::<()>));
-        let machine = ThisMachine::unwatched();
+        let machine = ThisMachine::leaving_signals_alone();
         in_turn(&machine, timeout, || is_turn.next().unwrap(), lock).unwrap();
         assert_eq!(is_turn.next(), None);
     }

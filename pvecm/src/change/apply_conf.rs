@@ -41,7 +41,7 @@ impl Rollout<'_> {
         let ended = step::run(self.node, "pvecm link", &mut self, lock);
         ended.map_err(|undone| match undone.is_incomplete() {
             true => undone.context(self.node.host, "the change was not made"),
-            false => self.watch_rollback(undone),
+            false => self.await_rollback(undone),
         })
     }
 
@@ -97,8 +97,8 @@ impl Rollout<'_> {
         Ok(down)
     }
 
-    /// Watches the nodes apply the old configuration again.
-    fn watch_rollback(&self, undone: FailedChange) -> CommandError {
+    /// Waits until the nodes have applied the old configuration again.
+    fn await_rollback(&self, undone: FailedChange) -> CommandError {
         // Its lock is held until the end.
         let FailedChange {
             failure,

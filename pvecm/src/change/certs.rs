@@ -13,7 +13,7 @@ use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
 use crate::host::keys::cert::list::{Listed, list};
 use crate::host::keys::cert::rollover::{self, Phase};
-use crate::host::keys::cert::{self, Facts};
+use crate::host::keys::cert::{self, Circumstances};
 use crate::host::keys::{ssh, updatecerts};
 use crate::host::lock::{ClusterLock, SHARED_FILES};
 use crate::host::system::ThisMachine;
@@ -111,7 +111,7 @@ fn roll_over(host: &Host, step: rollover::Step, dry_run: bool) -> CommandResult 
     if !dry_run {
         pve::need_quorum(&host.paths)?;
     }
-    let machine = ThisMachine::unwatched();
+    let machine = ThisMachine::leaving_signals_alone();
     let node = Node::new(host, &machine);
     let mut rollover = Rollover::prepare(node, step)?;
     if dry_run {
@@ -141,7 +141,7 @@ pub(super) fn under_locks<T>(
 /// A step of the key rollover. It can be repeated, so nothing is rolled back.
 struct Rollover<'a> {
     node: Node<'a>,
-    facts: Facts,
+    circumstances: Circumstances,
     step: rollover::Step,
     /// What must change; nothing if the step is done already.
     due: Vec<String>,
@@ -154,16 +154,16 @@ struct Rollover<'a> {
 impl<'a> Rollover<'a> {
     /// Checks whether the step is possible.
     fn prepare(node: Node<'a>, step: rollover::Step) -> CommandResult<Self> {
-        let facts = Facts::new(node.host);
+        let circumstances = Circumstances::new(node.host);
         let mut changes = Changes::new(node.host, Mode::Check, false);
-        let (_, next) = rollover::step(&mut changes, &facts, step)?;
+        let (_, next) = rollover::step(&mut changes, &circumstances, step)?;
         Ok(Self {
             node,
             step,
             due: changes.found().to_vec(),
             is_done: false,
             next,
-            facts,
+            circumstances,
         })
     }
 
@@ -171,7 +171,7 @@ impl<'a> Rollover<'a> {
         let needs_key = self.step == rollover::Step::Announce;
         let ca_key = needs_key.then(cert::new_ca_key).transpose()?;
         (_, self.next) = under_locks(self.node.host, Vec::from_iter(ca_key), |changes| {
-            rollover::step(changes, &self.facts, self.step)
+            rollover::step(changes, &self.circumstances, self.step)
         })?;
         self.is_done = true;
         Ok(())

@@ -80,13 +80,14 @@ pub fn run(host: &Host, args: &Create) -> CommandResult {
         change::warn_interrupted(host);
         let keys = host.with_ssh(|| ssh::preview_merge(host))?;
         keys.iter().for_each(|it| notice(it));
-        let machine = &ThisMachine::unwatched().permitting_root_login(permits_root_login);
+        let machine =
+            &ThisMachine::leaving_signals_alone().permitting_root_login(permits_root_login);
         let node = Node { host, machine };
         return print_plan(&Creation { node, text });
     }
     // As in Proxmox VE, everything but this check is logged as a task.
     refuse_second(host)?;
-    let machine = &ThisMachine::watched()?.permitting_root_login(permits_root_login);
+    let machine = &ThisMachine::catching_signals()?.permitting_root_login(permits_root_login);
     let node = Node { host, machine };
     task::logged(host, "clustercreate", &name, || {
         check(host, args)?;

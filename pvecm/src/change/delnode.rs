@@ -61,12 +61,12 @@ pub fn run(host: &Host, args: &Delnode) -> CommandResult {
     need_root()?;
     if args.dry_run {
         change::warn_interrupted(host);
-        let machine = ThisMachine::unwatched();
+        let machine = ThisMachine::leaving_signals_alone();
         let removal = Removal::prepare(host, &machine, args)?;
         Leftovers::find(host, &args.node)?;
         return print_plan(&removal);
     }
-    let removed = remove(host, &ThisMachine::watched()?, args)?;
+    let removed = remove(host, &ThisMachine::catching_signals()?, args)?;
     for line in &removed.done {
         progress(line);
     }

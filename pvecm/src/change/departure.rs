@@ -246,7 +246,7 @@ mod tests {
                 asked.borrow_mut().push(name.to_owned());
                 answers[asked.borrow().len() - 1].clone()
             };
-            let machine = ThisMachine::unwatched();
+            let machine = ThisMachine::leaving_signals_alone();
             request_removal(&["n2", "n3"], "n1", &machine, &run_on)
         };
         let fails = |text| Err(CommandError::failed(text));
@@ -268,7 +268,7 @@ mod tests {
             true => Ok("Killing node 1\n".to_owned()),
             false => Err(CommandError::failed("ssh: 255: Unknown option: purge")),
         };
-        let machine = ThisMachine::unwatched();
+        let machine = ThisMachine::leaving_signals_alone();
         let is_removed = request_removal(&["n2", "n3"], "n1", &machine, &run_on);
         assert_eq!(is_removed, Ok(true));
     }

@@ -105,14 +105,14 @@ pub(crate) fn separated(host: &Host, args: &Leave, purpose: Purpose) -> CommandR
     keys.iter().for_each(|it| notice(it));
     if args.dry_run {
         change::warn_interrupted(host);
-        let machine = ThisMachine::unwatched();
+        let machine = ThisMachine::leaving_signals_alone();
         return print_plan(&Separation::new(host, &machine, leave_plan)).map(|()| false);
     }
     if !args.yes {
         let unasked = "use --yes if this node is to leave its cluster";
         confirm("Separate this node from its cluster", unasked)?;
     }
-    let machine = ThisMachine::watched()?;
+    let machine = ThisMachine::catching_signals()?;
     let lock = change::begin(host)?;
     let firewall = Firewall::hold(host)?;
     let mut separation = Separation::new(host, &machine, leave_plan);
@@ -605,7 +605,7 @@ mod tests {
         let lines = leave_plan.consequences("n1");
         lines[0].assert_contains("the last one of its cluster");
         let host = TestNode::new("n1", &[]);
-        let machine = ThisMachine::unwatched();
+        let machine = ThisMachine::leaving_signals_alone();
         assert!(Separation::new(&host, &machine, leave_plan).is_out);
     }
 

@@ -122,9 +122,9 @@ pub fn run(host: &Host, action: &LinkChange, dry_run: bool) -> CommandResult {
     };
     if dry_run {
         change::warn_interrupted(host);
-        return rollout(&ThisMachine::unwatched(), None);
+        return rollout(&ThisMachine::leaving_signals_alone(), None);
     }
-    let machine = ThisMachine::watched()?;
+    let machine = ThisMachine::catching_signals()?;
     let _node_lock = change::begin(host)?;
     rollout(&machine, clusterconf::lock(host)?)
 }

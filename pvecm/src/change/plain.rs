@@ -55,8 +55,8 @@ pub(crate) fn run(host: &Host, Plain { state, dry_run }: Plain) -> CommandResult
         ));
     }
     let machine = match dry_run {
-        true => ThisMachine::unwatched(),
-        false => ThisMachine::watched()?,
+        true => ThisMachine::leaving_signals_alone(),
+        false => ThisMachine::catching_signals()?,
     };
     let _lock = begin_unless(dry_run, host)?;
     let node = Node::new(host, &machine);

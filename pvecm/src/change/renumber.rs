@@ -44,7 +44,7 @@ pub struct Renumber {
 pub(crate) fn run(host: &Host, args: &Renumber) -> CommandResult {
     need_root()?;
     let moves = Renumbering::new(&args.moves).map_err(CommandError::refused)?;
-    let machine = &ThisMachine::watched()?;
+    let machine = &ThisMachine::catching_signals()?;
     let _lock = change::begin_unless(args.dry_run, host)?;
     let mut it = Renumbered::prepare(Node { host, machine }, moves)?;
     if args.dry_run {

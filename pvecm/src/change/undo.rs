@@ -44,7 +44,7 @@ pub fn run(host: &Host, args: Undo) -> CommandResult {
     undo(
         host,
         args,
-        ThisMachine::watched,
+        ThisMachine::catching_signals,
         &services::control_uninterrupted,
     )
 }
@@ -60,12 +60,12 @@ pub(crate) fn plan(host: &Host, forget: bool) -> CommandResult<Vec<String>> {
     Ok(broken?.map(|broken| broken.steps).unwrap_or_default())
 }
 
-/// Like [`run`], with another service manager. Signals are blocked from `watch` on; they can only
+/// Like [`run`], with another service manager. Signals are blocked from `catch_signals` on; they can only
 /// interrupt a question before that.
-pub(crate) fn undo<W>(
+pub(crate) fn undo<Signals>(
     host: &Host,
     args: Undo,
-    watch: impl FnOnce() -> CommandResult<W>,
+    catch_signals: impl FnOnce() -> CommandResult<Signals>,
     control: Control<'_>,
 ) -> CommandResult {
     // A running command has a journal as well.
@@ -100,7 +100,7 @@ pub(crate) fn undo<W>(
         };
         confirm(&question, "use --yes to skip this question")?;
     }
-    let _watched = watch()?;
+    let _signals = catch_signals()?;
     if args.forget {
         journal::forget(&directory)?;
         progress(&format!(

@@ -13,7 +13,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, SECRET};
 use crate::host::pve::{self, State};
-use crate::host::remote::peer::Facts;
+use crate::host::remote::peer::ClusterState;
 use crate::host::terminal::output::{notice, waiting};
 use crate::host::wait::until;
 use crate::host::{Host, clusterconf};
@@ -71,10 +71,14 @@ pub(crate) fn give_back_votes(host: &Host) {
 ///
 /// # Errors
 /// If the record cannot be written.
-pub(super) fn remember(host: &Host, facts: &Facts, votes: Option<u32>) -> CommandResult {
+pub(super) fn remember(
+    host: &Host,
+    cluster_state: &ClusterState,
+    votes: Option<u32>,
+) -> CommandResult {
     let note = Record {
         votes,
-        cluster: facts.cluster.clone().unwrap_or_default(),
+        cluster: cluster_state.cluster.clone().unwrap_or_default(),
         node: host.name.as_str().to_owned(),
     };
     let text = serde_json::to_vec(&note).map_err(CommandError::failed)?;
@@ -91,11 +95,11 @@ pub fn forget(host: &Host) -> CommandResult {
 
 /// Whether an entry with this node's name in that cluster comes from an interrupted join.
 #[must_use]
-pub fn applies(host: &Host, facts: &Facts) -> bool {
+pub fn applies(host: &Host, cluster_state: &ClusterState) -> bool {
     let own = host.name.as_str();
     read(host).is_some_and(|note| {
-        let entry = facts.nodes.iter().find(|node| node.name == own);
-        facts.cluster.as_ref() == Some(&note.cluster)
+        let entry = cluster_state.nodes.iter().find(|node| node.name == own);
+        cluster_state.cluster.as_ref() == Some(&note.cluster)
             && note.node == own
             && entry.is_some_and(|entry| entry.online != Some(true))
     })

@@ -45,7 +45,7 @@ pub fn run(host: &Host, args: &Updatecerts) -> CommandResult {
         dry_run: args.dry_run,
         timeout: wait::limit(args.timeout),
     };
-    let machine = ThisMachine::unwatched();
+    let machine = ThisMachine::leaving_signals_alone();
     match following_certificate(Node::new(host, &machine), || update_node(host, options)) {
         Err(Stop::Late(failure)) if args.silent => {
             notice(&failure.to_string());

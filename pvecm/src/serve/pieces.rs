@@ -10,9 +10,9 @@ use hyper::body::{Body, Bytes, Frame};
 use tokio::sync::Semaphore;
 
 /// Generates the next chunk, or nothing at the end; may read files.
-pub type Source = Box<dyn FnMut() -> io::Result<Option<Vec<u8>>> + Send>;
+pub type NextPiece = Box<dyn FnMut() -> io::Result<Option<Vec<u8>>> + Send>;
 
-type Making = Pin<Box<dyn Future<Output = io::Result<Option<(Bytes, Source)>>> + Send>>;
+type Making = Pin<Box<dyn Future<Output = io::Result<Option<(Bytes, NextPiece)>>> + Send>>;
 
 /// A body that is generated in chunks. Slow clients do not block a thread.
 pub struct Pieces {
@@ -27,21 +27,21 @@ impl std::fmt::Debug for Pieces {
 }
 
 impl Pieces {
-    /// A body from `source`; each chunk takes one of the `turns`.
+    /// A body from `next_piece`; each chunk takes one of the `turns`.
     #[must_use]
-    pub fn new(turns: Arc<Semaphore>, source: Source) -> Self {
-        let making = Some(make(Arc::clone(&turns), source));
+    pub fn new(turns: Arc<Semaphore>, next_piece: NextPiece) -> Self {
+        let making = Some(make(Arc::clone(&turns), next_piece));
         Self { turns, making }
     }
 }
 
-fn make(turns: Arc<Semaphore>, mut source: Source) -> Making {
+fn make(turns: Arc<Semaphore>, mut next_piece: NextPiece) -> Making {
     Box::pin(async move {
         let turn = turns.acquire_owned().await.map_err(io::Error::other)?;
         let made = tokio::task::spawn_blocking(move || {
-            let piece = source();
+            let piece = next_piece();
             drop(turn);
-            piece.map(|piece| piece.map(|piece| (Bytes::from(piece), source)))
+            piece.map(|piece| piece.map(|piece| (Bytes::from(piece), next_piece)))
         });
         made.await.map_err(io::Error::other)?
     })
@@ -61,8 +61,8 @@ impl Body for Pieces {
         let made = ready!(making.as_mut().poll(context));
         self.making = None;
         Poll::Ready(match made {
-            Ok(Some((piece, source))) => {
-                self.making = Some(make(Arc::clone(&self.turns), source));
+            Ok(Some((piece, next_piece))) => {
+                self.making = Some(make(Arc::clone(&self.turns), next_piece));
                 Some(Ok(Frame::data(piece)))
             }
             Ok(None) => None,

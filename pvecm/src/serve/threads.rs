@@ -23,9 +23,9 @@ pub async fn on_thread<T: Send + 'static>(
     let turn = Arc::clone(turns).acquire_owned();
     let turn = timeout(server.limits.turn, turn).await;
     let turn = turn.map_err(|_| busy())?.map_err(|_| busy())?;
-    let held = Arc::clone(server);
+    let shared = Arc::clone(server);
     let done = tokio::task::spawn_blocking(move || {
-        let done = work(&held);
+        let done = work(&shared);
         drop(turn);
         done
     });

@@ -16,7 +16,7 @@ use crate::cluster::value::{LINK_MAX, Link, listed};
 use crate::cluster::version::{self, API_VERSION, Fit};
 use crate::host::network::reach::Reach;
 use crate::host::network::{resolve, resolve_all};
-use crate::host::remote::peer::{ClusterNode, Facts};
+use crate::host::remote::peer::{ClusterNode, ClusterState};
 use crate::host::services::START_FILE_SYSTEM;
 use crate::host::system::Machine;
 use crate::host::{Host, pve};
@@ -195,20 +195,25 @@ fn free_space(path: &Path) -> Option<u64> {
 
 /// Checks the cluster.
 #[must_use]
-pub fn cluster(peer: &str, facts: &Facts, plan: &Plan, machine: &dyn Machine) -> Faults {
+pub fn cluster(
+    peer: &str,
+    cluster_state: &ClusterState,
+    plan: &Plan,
+    machine: &dyn Machine,
+) -> Faults {
     let mut found = Faults::default();
-    if facts.cluster.is_none() {
+    if cluster_state.cluster.is_none() {
         found.fatal(format!(
             "'{peer}' is not in a cluster: create one there with 'pvecm create NAME'"
         ));
         return found;
     }
-    if facts.api_version == 0 {
+    if cluster_state.api_version == 0 {
         found.warnings.push(format!(
             "'{peer}' uses version 0 of the join API, this node {API_VERSION}"
         ));
     }
-    if let Some(theirs) = &facts.version {
+    if let Some(theirs) = &cluster_state.version {
         match version::compare(peer, theirs, version::OWN) {
             Fit::Same => {}
             Fit::Works(text) => found.warnings.push(text),
@@ -216,31 +221,35 @@ pub fn cluster(peer: &str, facts: &Facts, plan: &Plan, machine: &dyn Machine) ->
             Fit::TooOld(text) => found.fatal(text),
         }
     }
-    if facts.quorate == Some(false) {
+    if cluster_state.quorate == Some(false) {
         found.no_quorum = true;
-        found.fatal(no_quorum(peer, facts, plan));
+        found.fatal(no_quorum(peer, cluster_state, plan));
     }
     // This node's own entry is online as long as it has not left the ring.
     let is_here = plan.leaves && machine.ring().corosync_runs();
-    names(facts, plan, is_here, &mut found);
-    links(facts, plan, &mut found);
-    let addresses = facts.nodes.iter().flat_map(|node| node.addresses.values());
+    names(cluster_state, plan, is_here, &mut found);
+    links(cluster_state, plan, &mut found);
+    let addresses = cluster_state
+        .nodes
+        .iter()
+        .flat_map(|node| node.addresses.values());
     let known = resolve_all(addresses.map(String::as_str));
     let networks = machine.network().networks();
-    swapped::check(facts, plan, &networks, &known, &mut found);
-    clock(peer, facts, &mut found);
-    if facts.has_device && !machine.services().has_program("corosync-qdevice") {
+    swapped::check(cluster_state, plan, &networks, &known, &mut found);
+    clock(peer, cluster_state, &mut found);
+    if cluster_state.has_device && !machine.services().has_program("corosync-qdevice") {
         found.overridable(
             "the cluster has a QDevice: run 'apt install corosync-qdevice' on this node first",
         );
     }
-    check_reachability(facts, plan, machine, &known, &mut found);
+    check_reachability(cluster_state, plan, machine, &known, &mut found);
     found
 }
 
-fn no_quorum(peer: &str, facts: &Facts, plan: &Plan) -> String {
+fn no_quorum(peer: &str, cluster_state: &ClusterState, plan: &Plan) -> String {
     let own = plan.request.name.as_str();
-    let is_left_over = plan.replaces_leftover && facts.nodes.iter().any(|node| node.name == own);
+    let is_left_over =
+        plan.replaces_leftover && cluster_state.nodes.iter().any(|node| node.name == own);
     let mut text = format!(
         "the cluster of '{peer}' has no quorum and cannot add a node: 'pvecm status' there shows \
          which nodes are offline"
@@ -255,9 +264,9 @@ fn no_quorum(peer: &str, facts: &Facts, plan: &Plan) -> String {
     text
 }
 
-fn names(facts: &Facts, plan: &Plan, is_here: bool, found: &mut Faults) {
+fn names(cluster_state: &ClusterState, plan: &Plan, is_here: bool, found: &mut Faults) {
     let own = plan.request.name.as_str();
-    let known = facts.nodes.iter().find(|node| node.name == own);
+    let known = cluster_state.nodes.iter().find(|node| node.name == own);
     let is_off = |known: &ClusterNode| known.online != Some(true) || is_here;
     let is_own = |known: &&ClusterNode| plan.replaces_leftover || (plan.again && is_off(known));
     if let Some(known) = known.filter(|known| !is_own(known)) {
@@ -277,11 +286,11 @@ fn names(facts: &Facts, plan: &Plan, is_here: bool, found: &mut Faults) {
             found.overridable(text);
         }
     }
-    let others = || facts.nodes.iter().filter(|node| node.name != own);
+    let others = || cluster_state.nodes.iter().filter(|node| node.name != own);
     if let Some(id) = plan.request.id
         && let Some(other) = others().find(|n| n.id == Some(id))
     {
-        let free = (1..).find(|id| facts.nodes.iter().all(|node| node.id != Some(*id)));
+        let free = (1..).find(|id| cluster_state.nodes.iter().all(|node| node.id != Some(*id)));
         found.fatal(format!(
             "node id {id} belongs to node '{}': use {}, which is free, or leave out --nodeid",
             other.name,
@@ -302,11 +311,15 @@ fn names(facts: &Facts, plan: &Plan, is_here: bool, found: &mut Faults) {
     }
 }
 
-fn links(facts: &Facts, plan: &Plan, found: &mut Faults) {
+fn links(cluster_state: &ClusterState, plan: &Plan, found: &mut Faults) {
     let given = &plan.request.links;
     if given.is_empty() {
-        if facts.links.len() > 1 {
-            let list: Vec<String> = facts.links.iter().map(|l| format!("--link{l}")).collect();
+        if cluster_state.links.len() > 1 {
+            let list: Vec<String> = cluster_state
+                .links
+                .iter()
+                .map(|l| format!("--link{l}"))
+                .collect();
             found.fatal(format!(
                 "no links given but multiple links found on other nodes, fallback only supported \
                  on single-link clusters: give {}",
@@ -315,11 +328,14 @@ fn links(facts: &Facts, plan: &Plan, found: &mut Faults) {
         }
         return;
     }
-    if facts.links.is_empty() {
+    if cluster_state.links.is_empty() {
         return;
     }
     for link in 0..=LINK_MAX {
-        match (facts.links.contains(&link), given.contains_key(&link)) {
+        match (
+            cluster_state.links.contains(&link),
+            given.contains_key(&link),
+        ) {
             (true, false) => found.fatal(format!(
                 "corosync: link {link} exists in cluster config but wasn't specified for new node: \
                  give --link{link}"
@@ -333,8 +349,8 @@ fn links(facts: &Facts, plan: &Plan, found: &mut Faults) {
     }
 }
 
-fn clock(peer: &str, facts: &Facts, found: &mut Faults) {
-    let Some(ahead) = facts.ahead else {
+fn clock(peer: &str, cluster_state: &ClusterState, found: &mut Faults) {
+    let Some(ahead) = cluster_state.ahead else {
         return;
     };
     let off = ahead.abs();
@@ -352,7 +368,7 @@ fn clock(peer: &str, facts: &Facts, found: &mut Faults) {
 
 /// Checks the connection to each node on each link, and to its API.
 fn check_reachability(
-    facts: &Facts,
+    cluster_state: &ClusterState,
     plan: &Plan,
     machine: &dyn Machine,
     known: &BTreeMap<String, Vec<IpAddr>>,
@@ -361,7 +377,7 @@ fn check_reachability(
     let own = plan.request.name.as_str();
     let mut pairs = Vec::new();
     let mut names = Vec::new();
-    for node in facts.nodes.iter().filter(|node| node.name != own) {
+    for node in cluster_state.nodes.iter().filter(|node| node.name != own) {
         for (link, at) in &node.addresses {
             let from = plan.address_on(*link);
             let to = known.get(at).and_then(|known| known.first().copied());
@@ -399,7 +415,7 @@ fn check_reachability(
     }
     let results = machine.network().reach(&pairs);
     for (((from, to), (node, link)), reach) in pairs.iter().zip(names).zip(results) {
-        let is_down = facts
+        let is_down = cluster_state
             .nodes
             .iter()
             .any(|known| known.name == node && known.online == Some(false));

@@ -45,7 +45,7 @@ use crate::host::keys::ssh;
 use crate::host::lock::NodeLock;
 use crate::host::network::{resolve, resolve_all};
 use crate::host::remote::client;
-use crate::host::remote::peer::{Facts, Peer, Request};
+use crate::host::remote::peer::{ClusterState, Peer, Request};
 use crate::host::system::Machine;
 use crate::host::{Host, clusterconf, services};
 use guests::Guest;
@@ -198,11 +198,11 @@ pub fn join(
     machine: &dyn Machine,
     dry_run: bool,
 ) -> CommandResult {
-    let facts = check_cluster(host, plan, peer, machine)?;
+    let cluster_state = check_cluster(host, plan, peer, machine)?;
     if dry_run {
-        return print_plan(host, plan, &facts, peer, machine);
+        return print_plan(host, plan, &cluster_state, peer, machine);
     }
-    steps::run(host, plan, &facts, peer, machine)
+    steps::run(host, plan, &cluster_state, peer, machine)
 }
 
 /// Runs all possible checks, leaves the current cluster, and joins the new one. `plan` describes
@@ -219,9 +219,9 @@ pub(crate) fn leave_and_join(
     peer: &mut dyn Peer,
     machine: &dyn Machine,
 ) -> CommandResult {
-    let facts = check_cluster(host, plan, peer, machine)?;
+    let cluster_state = check_cluster(host, plan, peer, machine)?;
     let Some((_lock, mut plan)) = leave()? else {
-        return print_plan(host, plan, &facts, peer, machine);
+        return print_plan(host, plan, &cluster_state, peer, machine);
     };
     // Leaving took time and removed keys, and some checks are only possible now.
     peer.reopen()?;
@@ -232,7 +232,7 @@ pub(crate) fn leave_and_join(
 fn print_plan(
     host: &Host,
     plan: &Plan,
-    facts: &Facts,
+    cluster_state: &ClusterState,
     peer: &mut dyn Peer,
     machine: &dyn Machine,
 ) -> CommandResult {
@@ -244,7 +244,7 @@ fn print_plan(
     if !plan.replaces_files && own.refusal(host).is_some() {
         machine.report("would ask before replacing them; without a terminal, use --replace-files");
     }
-    let join = steps::Join::new(host, plan, facts, peer, machine);
+    let join = steps::Join::new(host, plan, cluster_state, peer, machine);
     let steps = step::plan(&join).into_iter();
     for step in steps.chain([format!(
         "restart {}",
@@ -265,14 +265,14 @@ fn check_cluster(
     plan: &mut Plan,
     peer: &mut dyn Peer,
     machine: &dyn Machine,
-) -> CommandResult<Facts> {
+) -> CommandResult<ClusterState> {
     machine.report("check cluster join API version");
-    let facts = peer.facts()?;
-    plan.replaces_leftover = unfinished::applies(host, &facts);
+    let cluster_state = peer.cluster_state()?;
+    plan.replaces_leftover = unfinished::applies(host, &cluster_state);
     let name = peer.name();
-    let mut found = checks::cluster(&name, &facts, plan, machine);
+    let mut found = checks::cluster(&name, &cluster_state, plan, machine);
     if let Some(guests) = &plan.import
-        && facts.cluster.is_some()
+        && cluster_state.cluster.is_some()
     {
         guests::check(guests, plan.request.name.as_str(), peer, &mut found);
     }
@@ -287,11 +287,11 @@ fn check_cluster(
     }
     found.into_result(plan.force, &|line| machine.report(line))?;
     let own = plan.request.name.as_str();
-    let known = facts.nodes.iter().find(|node| node.name == own);
+    let known = cluster_state.nodes.iter().find(|node| node.name == own);
     let replaced = known.filter(|_| (plan.force || plan.again) && !plan.replaces_leftover);
     plan.request.force = replaced.is_some();
     let asked = unfinished::votes(host).filter(|_| plan.replaces_leftover);
     let votes = plan.request.votes.or(asked);
     plan.request.votes = votes.or_else(|| replaced.and_then(|node| node.votes));
-    Ok(facts)
+    Ok(cluster_state)
 }

@@ -22,7 +22,7 @@ use crate::host::files::{KEY, PUBLIC, failed};
 use crate::host::keys::ssh;
 use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::remote::info::Admitted;
-use crate::host::remote::peer::{Facts, NotAdmitted, Peer};
+use crate::host::remote::peer::{ClusterState, NotAdmitted, Peer};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::stop::interrupted;
 use crate::host::system::Machine;
@@ -69,7 +69,7 @@ enum Entry {
 pub(super) struct Join<'a> {
     node: Node<'a>,
     plan: &'a Plan,
-    facts: &'a Facts,
+    cluster_state: &'a ClusterState,
     peer: &'a mut dyn Peer,
     entry: Entry,
     /// Whether the services were started, so that other nodes may see this one.
@@ -101,11 +101,11 @@ pub(super) struct Join<'a> {
 pub fn run(
     host: &Host,
     plan: &Plan,
-    facts: &Facts,
+    cluster_state: &ClusterState,
     peer: &mut dyn Peer,
     machine: &dyn Machine,
 ) -> CommandResult {
-    let mut join = Join::new(host, plan, facts, peer, machine);
+    let mut join = Join::new(host, plan, cluster_state, peer, machine);
     let told = |_: &CommandError| machine.report("the join failed; rolling back the changes");
     let command = ShellCommand::new("pvecm add").arg(join.peer.name());
     let ended = run_with(join.node, command.as_str(), &mut join, None, told);
@@ -169,7 +169,7 @@ impl<'a> Change<'a> for Join<'a> {
                 |it: &mut Self, transaction| {
                     it.certify(transaction)?;
                     // Proxmox VE announces a QDevice only while its service runs there.
-                    match it.facts.has_device {
+                    match it.cluster_state.has_device {
                         true => Ok(()),
                         false => it.take_device(transaction),
                     }
@@ -177,7 +177,7 @@ impl<'a> Change<'a> for Join<'a> {
             ),
         ]);
         steps.extend(self.node.switch_api(Verb::Start, Verb::Stop));
-        if self.facts.has_device {
+        if self.cluster_state.has_device {
             steps.push(Step::new(TAKE_DEVICE, Self::take_device));
         }
         if let Some(guests) = plan.import.as_ref().filter(|all| !all.is_empty()) {
@@ -198,14 +198,14 @@ impl<'a> Join<'a> {
     pub(super) fn new(
         host: &'a Host,
         plan: &'a Plan,
-        facts: &'a Facts,
+        cluster_state: &'a ClusterState,
         peer: &'a mut dyn Peer,
         machine: &'a dyn Machine,
     ) -> Self {
         Self {
             node: Node { host, machine },
             plan,
-            facts,
+            cluster_state,
             peer,
             entry: Entry::None,
             is_seen: false,
@@ -239,7 +239,7 @@ impl Join<'_> {
         let Node { host, machine } = self.node;
         let mut request = self.plan.request.clone();
         request.force |= self.has_leftover;
-        unfinished::remember(host, self.facts, request.votes)?;
+        unfinished::remember(host, self.cluster_state, request.votes)?;
         machine.report("Request addition of this node");
         self.entry = if self.plan.request.force {
             Entry::Replaced

@@ -11,12 +11,12 @@ use ipnet::IpNet;
 
 use super::Plan;
 use super::faults::Faults;
-use crate::host::remote::peer::Facts;
+use crate::host::remote::peer::ClusterState;
 
 /// Checks the given links. `networks` are the networks of this node, `known` the resolved addresses
 /// of the other nodes.
 pub(crate) fn check(
-    facts: &Facts,
+    cluster_state: &ClusterState,
     plan: &Plan,
     networks: &[IpNet],
     known: &BTreeMap<String, Vec<IpAddr>>,
@@ -29,7 +29,7 @@ pub(crate) fn check(
     if own.len() < 2 {
         return;
     }
-    let others = others(facts, plan, known);
+    let others = others(cluster_state, plan, known);
     let wrong = own.iter().filter_map(|(link, at)| {
         let network = networks.iter().filter(|network| network.contains(at));
         let network = network.max_by_key(|network| network.prefix_len())?;
@@ -64,13 +64,13 @@ pub(crate) fn check(
 
 /// Addresses of the other nodes on each link.
 fn others(
-    facts: &Facts,
+    cluster_state: &ClusterState,
     plan: &Plan,
     known: &BTreeMap<String, Vec<IpAddr>>,
 ) -> BTreeMap<u8, Vec<IpAddr>> {
     let own = plan.request.name.as_str();
     let mut others: BTreeMap<u8, Vec<IpAddr>> = BTreeMap::new();
-    let nodes = facts.nodes.iter().filter(|node| node.name != own);
+    let nodes = cluster_state.nodes.iter().filter(|node| node.name != own);
     for (link, text) in nodes.flat_map(|node| &node.addresses) {
         // Names that do not resolve are reported elsewhere.
         if let Some(at) = known.get(text).and_then(|known| known.first()) {

@@ -83,9 +83,9 @@ pub fn run(host: &Host, action: &NodeChange, dry_run: bool) -> CommandResult {
     })?;
     if dry_run {
         change::warn_interrupted(host);
-        return show_plan(&plan(host, action, &ThisMachine::unwatched())?);
+        return show_plan(&plan(host, action, &ThisMachine::leaving_signals_alone())?);
     }
-    let machine = ThisMachine::watched()?;
+    let machine = ThisMachine::catching_signals()?;
     let _node_lock = change::begin(host)?;
     perform(host, action, &machine)
 }

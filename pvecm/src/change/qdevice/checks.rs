@@ -24,7 +24,7 @@ pub(super) struct Found {
     /// The server does not accept connections from here.
     pub(super) is_cut_off: bool,
     /// Address from which the node reaches the server.
-    pub(super) source: Option<IpAddr>,
+    pub(super) source_address: Option<IpAddr>,
 }
 
 /// All nodes, if they are online.
@@ -58,7 +58,7 @@ pub(super) fn inspect(devices: &Devices<'_>, name: &str, server: IpAddr) -> Comm
         has_store: has("store"),
         runs: has("runs"),
         is_cut_off: has("cut off"),
-        source: source.and_then(|source| source.parse().ok()),
+        source_address: source.and_then(|source| source.parse().ok()),
     })
 }
 
@@ -78,7 +78,7 @@ impl Found {
                  firewalls, and 'systemctl status corosync-qnetd' on the server"
             ));
         }
-        if let (Some(network), Some(source)) = (network, self.source)
+        if let (Some(network), Some(source)) = (network, self.source_address)
             && !network.contains(&source)
         {
             faults.push(format!(

@@ -21,9 +21,12 @@ pub fn remove(host: &Host, args: DryRun) -> CommandResult {
     need_root()?;
     if args.dry_run {
         change::warn_interrupted(host);
-        return print_plan(&Removal::prepare(host, &ThisMachine::unwatched())?);
+        return print_plan(&Removal::prepare(
+            host,
+            &ThisMachine::leaving_signals_alone(),
+        )?);
     }
-    make(host, &ThisMachine::watched()?)
+    make(host, &ThisMachine::catching_signals()?)
 }
 
 /// [`remove`] on any machine.

@@ -25,14 +25,14 @@ pub fn repair(host: &Host, args: DryRun) -> CommandResult {
     }
     if args.dry_run {
         change::warn_interrupted(host);
-        let machine = ThisMachine::unwatched();
+        let machine = ThisMachine::leaving_signals_alone();
         let node = Node::new(host, &machine);
         return print_plan(&Repair { node, conf });
     }
-    let machine = ThisMachine::watched()?;
+    let machine = ThisMachine::catching_signals()?;
     let _lock = change::begin(host)?;
     let node = Node::new(host, &machine);
-    source(node, &Devices::new(node), &conf)?;
+    node_with_certificate(node, &Devices::new(node), &conf)?;
     run_on_node(node, "pvecm qdevice repair", &mut Repair { node, conf })?;
     machine.report("this node has the certificate and service of the QDevice");
     Ok(())
@@ -68,15 +68,19 @@ pub(crate) fn install(
             "this node has no QDevice: run 'apt install corosync-qdevice'",
         ));
     }
-    let source = source(node, &devices, conf)?;
+    let other = node_with_certificate(node, &devices, conf)?;
     devices.make_room(transaction, own)?;
-    devices.copy(&source, own)?;
+    devices.copy(&other, own)?;
     devices.start(transaction, own)?;
     devices.forget_old(own)
 }
 
 /// Another node that is in reach, and has the certificate.
-fn source(node: Node<'_>, devices: &Devices<'_>, conf: &ClusterConf) -> CommandResult<String> {
+fn node_with_certificate(
+    node: Node<'_>,
+    devices: &Devices<'_>,
+    conf: &ClusterConf,
+) -> CommandResult<String> {
     let mut last = CommandError::refused("no other node is online: its certificate is needed");
     let others = online_nodes(node.machine, conf)?.into_iter();
     for other in others.filter(|other| other.name != node.host.name.as_str()) {

@@ -56,10 +56,10 @@ pub fn setup(host: &Host, args: &Setup) -> CommandResult {
         |name: &str, words: &[String]| ssh_program(name, words).shown_as(shown(name)).output();
     if args.dry_run {
         change::warn_interrupted(host);
-        let machine = ThisMachine::unwatched();
+        let machine = ThisMachine::leaving_signals_alone();
         return print_plan(&Work::prepare(host, &machine, args, &run)?);
     }
-    make(host, &ThisMachine::watched()?, args, &run)
+    make(host, &ThisMachine::catching_signals()?, args, &run)
 }
 
 /// [`setup`] on any machine.

@@ -24,7 +24,7 @@ mod work;
 
 use clap::Args;
 
-use self::nodes::{Facts, Nodes, Task};
+use self::nodes::{KeyState, Nodes, Task};
 pub(crate) use self::work::answer;
 use super::step::{self, Change, Node, Step, print_plan};
 use super::{begin_unless, need_root, show_plan, task};
@@ -57,7 +57,7 @@ pub(crate) fn run(host: &Host, args: RotateKeys) -> CommandResult {
             "this node is not in a cluster, so it shares no keys",
         ));
     }
-    let machine = ThisMachine::watched()?;
+    let machine = ThisMachine::catching_signals()?;
     if args.as_task {
         return task::without_terminal(host, "rotatekeys", || rotate(host, &machine));
     }
@@ -143,7 +143,7 @@ fn cannot_take_part(failure: CommandError) -> CommandError {
 struct Rotation<'a> {
     node: Node<'a>,
     nodes: &'a Nodes<'a>,
-    members: Vec<Facts>,
+    members: Vec<KeyState>,
     /// What removed nodes have left in the files of SSH, one line each.
     leftovers: Vec<String>,
     /// The nodes whose root key a removed node has too.

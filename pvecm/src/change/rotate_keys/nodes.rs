@@ -26,7 +26,7 @@ const PROBE: Duration = Duration::from_secs(3);
 /// Work on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Task {
-    /// Returns the node's [`Facts`].
+    /// Returns the node's [`KeyState`].
     Inspect,
     /// Waits for earlier tasks, and fails if a command runs on the node, unless the input is its name.
     Idle,
@@ -78,7 +78,7 @@ pub(super) type Outcome = Result<String, String>;
 
 /// What a node says about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Facts {
+pub(super) struct KeyState {
     pub(super) name: String,
     /// Digest of the key file that Corosync reads.
     pub(super) key: Option<String>,
@@ -153,7 +153,7 @@ impl<'a> Nodes<'a> {
         }
     }
 
-    pub(super) fn inspect(&self) -> CommandResult<Vec<Facts>> {
+    pub(super) fn inspect(&self) -> CommandResult<Vec<KeyState>> {
         let outputs = self.on_all(Task::Inspect, "")?;
         outputs.iter().map(|text| parsed(text)).collect()
     }
@@ -182,7 +182,7 @@ impl Peer {
         let at = |address| {
             let request = (&Method::POST, PATH, &form[..]);
             let (member, answer) = Member::reach(host, address, SharedKey::Login, request)?;
-            let Facts { name, .. } = parsed(&output_of(&answer)?)?;
+            let KeyState { name, .. } = parsed(&output_of(&answer)?)?;
             match name == self.name {
                 true => Ok(member),
                 false => Err(CommandError::failed(format!("that is node '{name}'"))),

@@ -1,6 +1,6 @@
 //! What a removed node may still use, and only the administrator can take from it.
 
-use super::nodes::Facts;
+use super::nodes::KeyState;
 use super::ring_key;
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::listed;
@@ -12,7 +12,7 @@ use crate::host::keys::ssh::{self, REVOKE};
 pub(super) fn text(
     host: &Host,
     conf: &ClusterConf,
-    members: &[Facts],
+    members: &[KeyState],
     purged: &[String],
 ) -> CommandResult<String> {
     let are_plain = conf.nodes().iter().all(|it| host.is_plain_node(&it.name));

@@ -14,7 +14,7 @@ use corosync_os::text::hex;
 use openssl::sha::sha256;
 use zeroize::Zeroizing;
 
-use super::nodes::{Facts, Nodes, Task};
+use super::nodes::{KeyState, Nodes, Task};
 use crate::change::apply_conf;
 use crate::change::keygen::{self, KEY_SIZE};
 use crate::change::step::Node;
@@ -60,7 +60,7 @@ pub(super) fn uses(conf: &ClusterConf, part: &str) -> bool {
         .map_or(by_default, |it| it != "none")
 }
 
-pub(super) fn need_one_key(all: &[Facts]) -> CommandResult {
+pub(super) fn need_one_key(all: &[KeyState]) -> CommandResult {
     let Some(first) = all.first() else {
         return Ok(());
     };
@@ -77,7 +77,7 @@ pub(super) fn need_one_key(all: &[Facts]) -> CommandResult {
 }
 
 /// The digest of the new key, if a node has installed it and the change was not completed.
-pub(super) fn half_installed(all: &[Facts]) -> Option<String> {
+pub(super) fn half_installed(all: &[KeyState]) -> Option<String> {
     let mut installed = all.iter().filter(|it| it.next_key == it.key);
     installed.find_map(|it| it.next_key.clone())
 }
@@ -107,13 +107,13 @@ fn read(host: &Host, name: &str) -> CommandResult<Option<Zeroizing<Vec<u8>>>> {
     Ok(files::read(&path(host, name))?.map(Zeroizing::new))
 }
 
-/// The facts about this node's key files.
-pub(super) fn stored(host: &Host) -> CommandResult<Facts> {
-    Ok(Facts {
+/// The state of this node's key files.
+pub(super) fn stored(host: &Host) -> CommandResult<KeyState> {
+    Ok(KeyState {
         name: host.name.to_string(),
         key: read(host, IN_USE)?.map(|it| digest(&it)),
         next_key: read(host, NEXT)?.map(|it| digest(&it)),
-        ..Facts::default()
+        ..KeyState::default()
     })
 }
 
@@ -183,14 +183,14 @@ pub(super) fn switch(node: Node<'_>, key: &str) -> CommandResult {
     }
 }
 
-fn has_switched(before: &[Facts], now: &Facts) -> bool {
+fn has_switched(before: &[KeyState], now: &KeyState) -> bool {
     let before = before.iter().find(|it| it.name == now.name);
     let steps = before.and_then(|it| it.key_steps).zip(now.key_steps);
     steps.is_some_and(|(before, now)| now >= before + 2)
 }
 
 /// If a node fails, the others return to the previous key, which the ring still uses.
-fn install_everywhere(nodes: &Nodes<'_>, before: &[Facts], key: &str) -> CommandResult {
+fn install_everywhere(nodes: &Nodes<'_>, before: &[KeyState], key: &str) -> CommandResult {
     let Err(failure) = nodes.on_all(Task::Install, key) else {
         return Ok(());
     };
@@ -205,7 +205,7 @@ fn install_everywhere(nodes: &Nodes<'_>, before: &[Facts], key: &str) -> Command
 }
 
 /// Reloads, and waits until all nodes are in one ring and `is_done`. That also learns whether the first wait is over.
-fn load(nodes: &Nodes<'_>, is_done: impl Fn(&Facts, bool) -> bool) -> CommandResult {
+fn load(nodes: &Nodes<'_>, is_done: impl Fn(&KeyState, bool) -> bool) -> CommandResult {
     let wait = |timeout, is_late| {
         let pending = || -> CommandResult<Vec<String>> {
             let all = nodes.inspect()?.into_iter();

@@ -11,7 +11,11 @@ use crate::test_support::{AssertResult as _, AssertText as _, conf, text};
 const KEY: &str = "etc/corosync/authkey";
 
 fn run(host: &Host, task: Task, input: &str) -> CommandResult<String> {
-    work::run(Node::new(host, &ThisMachine::unwatched()), task, input)
+    work::run(
+        Node::new(host, &ThisMachine::leaving_signals_alone()),
+        task,
+        input,
+    )
 }
 
 fn with_totem(settings: &[(&str, &str)]) -> ClusterConf {
@@ -26,12 +30,12 @@ fn with_totem(settings: &[(&str, &str)]) -> ClusterConf {
 fn staged_key_is_installed_and_taken_back() {
     let (host, new) = (TestNode::mounted(&[]), "n".repeat(256));
     host.write(KEY, "old");
-    let facts = || ring_key::stored(&host).unwrap();
+    let key_state = || ring_key::stored(&host).unwrap();
     run(&host, Task::Stage, &BASE64.encode("short")).assert_fails("not a key");
     run(&host, Task::Stage, &BASE64.encode(&new)).unwrap();
     assert_eq!(host.read(KEY), "old");
-    let staged = facts();
-    assert_eq!(ring_key::half_installed(&[facts()]), None);
+    let staged = key_state();
+    assert_eq!(ring_key::half_installed(&[key_state()]), None);
     run(&host, Task::Install, "../other").assert_fails("lacks the key");
 
     let (previous, next) = (
@@ -47,12 +51,12 @@ fn staged_key_is_installed_and_taken_back() {
         run(&host, Task::Install, digest).unwrap();
         assert_eq!((&host.read(KEY)[..], host.mode(KEY)), (key, 0o400));
     }
-    let both = [staged, facts()];
+    let both = [staged, key_state()];
     assert_eq!(ring_key::half_installed(&both), Some(next));
     ring_key::need_one_key(&both).assert_fails("differs");
 
     run(&host, Task::Discard, "").unwrap();
-    assert_eq!(ring_key::half_installed(&[facts()]), None);
+    assert_eq!(ring_key::half_installed(&[key_state()]), None);
     assert_eq!(host.paths.corosync("").read_dir().unwrap().count(), 1);
 }
 
@@ -119,9 +123,9 @@ fn removed_node_is_known_without_its_directory() {
     host.write("etc/pve/corosync.conf", text(&rest));
     std::fs::remove_dir_all(host.paths.node("n3", "")).unwrap();
 
-    let members = [Facts {
+    let members = [KeyState {
         root_keys: Vec::from_iter(ssh::keys::fingerprints(n2.as_bytes())),
-        ..Facts::default()
+        ..KeyState::default()
     }];
     let said = || remains::text(&host, &rest, &members, &[]).unwrap();
     said().assert_contains_all(&["belong to no member", "(ann)", "(root@template)"]);

@@ -7,7 +7,7 @@ use corosync_os::locks::Unpoisoned as _;
 use nix::unistd::{AccessFlags, access};
 use pmxcfs_core::layout;
 
-use super::nodes::{Facts, Outcome, Task};
+use super::nodes::{KeyState, Outcome, Task};
 use super::ring_key;
 use crate::change::certs::under_locks;
 use crate::change::step::Node;
@@ -29,7 +29,7 @@ static TURN: Mutex<()> = Mutex::new(());
 /// Runs a task for a member; returns the text of the answer.
 pub(crate) fn answer(host: &Host, task: Task, input: &str) -> CommandResult<String> {
     let _turn = (!task.is_quick()).then(|| TURN.lock().unpoisoned());
-    let machine = ThisMachine::unwatched();
+    let machine = ThisMachine::leaving_signals_alone();
     let done = run(Node::new(host, &machine), task, input);
     let outcome: Outcome = done.map_err(|failure| failure.to_string());
     serde_json::to_string(&outcome).map_err(CommandError::failed)
@@ -68,7 +68,7 @@ pub(super) fn run(node: Node<'_>, task: Task, input: &str) -> CommandResult<Stri
         Task::Reload => ring::reload()?,
         Task::Discard => ring_key::discard(host)?,
         Task::Authority => under_locks(host, vec![cert::new_ca_key()?], |changes| {
-            rollover::start_anew(changes, &cert::Facts::new(host))
+            rollover::start_anew(changes, &cert::Circumstances::new(host))
         })?,
         Task::Certify => certify(node)?,
         Task::Finish => finish(node)?,
@@ -76,11 +76,11 @@ pub(super) fn run(node: Node<'_>, task: Task, input: &str) -> CommandResult<Stri
     Ok(String::new())
 }
 
-fn inspect(host: &Host) -> CommandResult<Facts> {
+fn inspect(host: &Host) -> CommandResult<KeyState> {
     let members = pve::members(&host.paths)?;
     let are_online = members.nodelist.keys().all(|it| members.is_online(it));
     let programs = corosync_client::host::programs().to_string();
-    Ok(Facts {
+    Ok(KeyState {
         key_steps: ring_key::key_steps(),
         is_lite: programs.contains("corosync-lite"),
         sees_all: are_online && pve::is_quorate(&host.paths),
@@ -151,7 +151,7 @@ fn certify(node: Node<'_>) -> CommandResult {
     let host = node.host;
     if cert::can_issue(host, host.name.as_str())? {
         under_locks(host, vec![cert::new_node_key()?], |changes| {
-            cert::replace_key(changes, &cert::Facts::new(host))
+            cert::replace_key(changes, &cert::Circumstances::new(host))
         })?;
     }
     // Our own service follows the files.
@@ -176,7 +176,11 @@ fn finish(node: Node<'_>) -> CommandResult {
     }
     if rollover::is_possible(host)? {
         under_locks(host, Vec::new(), |changes| {
-            rollover::step(changes, &cert::Facts::new(host), rollover::Step::Finish)
+            rollover::step(
+                changes,
+                &cert::Circumstances::new(host),
+                rollover::Step::Finish,
+            )
         })?;
     }
     // The next node of that name would get a certificate for the old key.

@@ -83,9 +83,10 @@ fn undo_prompt_can_be_interrupted() {
         yes: false,
         dry_run: false,
     };
-    let watch = || -> CommandResult { panic!("signals are held back before there is an answer") };
+    let catch_signals =
+        || -> CommandResult { panic!("signals are held back before there is an answer") };
     // Tests have no terminal for the question.
-    let failure = undo(&node.host, args, watch, &|_, _| Ok(())).unwrap_err();
+    let failure = undo(&node.host, args, catch_signals, &|_, _| Ok(())).unwrap_err();
     assert_eq!(failure.code(), code::REFUSED);
     assert!(journal(&node).exists());
 }

@@ -166,7 +166,12 @@ struct Commands {
 
 impl Actions for Commands {
     fn admit(&self, joiner: &Addnode, history: History) -> CommandResult<Admitted> {
-        addnode::admit(&self.host, &ThisMachine::unwatched(), joiner, history)
+        addnode::admit(
+            &self.host,
+            &ThisMachine::leaving_signals_alone(),
+            joiner,
+            history,
+        )
     }
 
     fn remove(&self, node: &NodeName) -> CommandResult {
@@ -175,7 +180,11 @@ impl Actions for Commands {
             purge: false,
             dry_run: false,
         };
-        let removed = crate::change::delnode::remove(&self.host, &ThisMachine::unwatched(), &args)?;
+        let removed = crate::change::delnode::remove(
+            &self.host,
+            &ThisMachine::leaving_signals_alone(),
+            &args,
+        )?;
         for line in removed.done.iter().chain(&removed.remains) {
             tracing::info!("{line}");
         }

@@ -144,7 +144,7 @@ impl Upkeep {
 
     /// Proxmox VE renews its keys and certificates itself, but only those of the CA that signs.
     fn follow_rollover(&self, options: UpdateOptions) -> CommandResult {
-        let (host, machine) = (&self.host, &ThisMachine::unwatched());
+        let (host, machine) = (&self.host, &ThisMachine::leaving_signals_alone());
         if rollover::phase(host) != Phase::Switched {
             return Ok(());
         }

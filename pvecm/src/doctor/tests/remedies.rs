@@ -185,7 +185,7 @@ impl Node {
     fn pvecm(&self, command: &str) {
         match crate::test_support::command(command.trim_start_matches("pvecm ")) {
             Command::Updatecerts(args) => {
-                let facts = cert::Facts {
+                let facts = cert::Circumstances {
                     now: unix_time(),
                     address: Ok("10.77.0.1".parse().unwrap()),
                 };
@@ -194,7 +194,8 @@ impl Node {
             }
             Command::Delnode(args) => {
                 let removed =
-                    delnode::remove(&self.host, &ThisMachine::unwatched(), &args).unwrap();
+                    delnode::remove(&self.host, &ThisMachine::leaving_signals_alone(), &args)
+                        .unwrap();
                 assert!(!removed.is_incomplete, "{removed:?}");
             }
             Command::Undo(args) => {

@@ -8,7 +8,7 @@ use hyper::Method;
 use serde_json::Value;
 
 use super::client::{Call, CallError, Client, Header, LONG_TIMEOUT, Reply, Trust, escape};
-use super::peer::{ClusterNode, Facts, NotAdmitted, Peer, Request, VmidOwner};
+use super::peer::{ClusterNode, ClusterState, NotAdmitted, Peer, Request, VmidOwner};
 use crate::cluster::value::{LINK_MAX, NodeName};
 use crate::cluster::version::{PROGRAM, Version};
 use crate::error::{CommandError, CommandResult};
@@ -328,7 +328,7 @@ impl Peer for Session<'_> {
         self.client.target().host().to_owned()
     }
 
-    fn facts(&mut self) -> CommandResult<Facts> {
+    fn cluster_state(&mut self) -> CommandResult<ClusterState> {
         let version = self.get("/cluster/config/apiversion")?;
         let ahead = version
             .date
@@ -336,15 +336,15 @@ impl Peer for Session<'_> {
             .and_then(|date| httpdate::parse_http_date(date).ok())
             .and_then(|date| date.duration_since(SystemTime::UNIX_EPOCH).ok())
             .map(|there| seconds(there) - seconds(unix_time()));
-        let mut facts = Facts {
+        let mut cluster_state = ClusterState {
             api_version: data(&version).and_then(number).unwrap_or(0),
             ahead,
             version: self.version(),
-            ..Facts::default()
+            ..ClusterState::default()
         };
         let join = self.get("/cluster/config/join")?;
         if join.status == 424 {
-            return Ok(facts);
+            return Ok(cluster_state);
         }
         let Some(found) = data(&join) else {
             return Err(CommandError::failed(format!(
@@ -353,17 +353,24 @@ impl Peer for Session<'_> {
                 error_message(&join)
             )));
         };
-        facts.cluster = Some(text(&found["totem"]["cluster_name"]).unwrap_or_default());
-        facts.nodes = list(&found["nodelist"]).map(known).collect();
-        let links = facts.nodes.iter().flat_map(|node| node.addresses.keys());
-        facts.links = BTreeSet::from_iter(links).into_iter().copied().collect();
+        cluster_state.cluster = Some(text(&found["totem"]["cluster_name"]).unwrap_or_default());
+        cluster_state.nodes = list(&found["nodelist"]).map(known).collect();
+        let links = cluster_state
+            .nodes
+            .iter()
+            .flat_map(|node| node.addresses.keys());
+        cluster_state.links = BTreeSet::from_iter(links).into_iter().copied().collect();
         if let Some(found) = data(&self.get("/cluster/status")?) {
             for entry in list(found) {
                 if text(&entry["type"]).as_deref() == Some("cluster") {
-                    facts.quorate = Some(boolean(&entry["quorate"]));
+                    cluster_state.quorate = Some(boolean(&entry["quorate"]));
                 }
                 let name = text(&entry["name"]).unwrap_or_default();
-                for node in facts.nodes.iter_mut().filter(|node| node.name == name) {
+                for node in cluster_state
+                    .nodes
+                    .iter_mut()
+                    .filter(|node| node.name == name)
+                {
                     node.online = Some(boolean(&entry["online"]));
                 }
             }
@@ -372,8 +379,8 @@ impl Peer for Session<'_> {
         let is_running = data(&device)
             .and_then(Value::as_object)
             .is_some_and(|device| !device.is_empty());
-        facts.has_device = is_running || boolean(&found["qdevice"]);
-        Ok(facts)
+        cluster_state.has_device = is_running || boolean(&found["qdevice"]);
+        Ok(cluster_state)
     }
 
     fn taken(&mut self, ids: &[u32]) -> CommandResult<BTreeMap<u32, VmidOwner>> {

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::connection::{Connection, Run};
-use super::peer::{ClusterGuest, ClusterNode, Facts, NotAdmitted, Peer, Request, VmidOwner};
+use super::peer::{ClusterGuest, ClusterNode, ClusterState, NotAdmitted, Peer, Request, VmidOwner};
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::NodeName;
 use crate::cluster::version::Version;
@@ -108,23 +108,23 @@ impl Peer for SshPeer<'_> {
         self.open(&|| Ok(()))
     }
 
-    fn facts(&mut self) -> CommandResult<Facts> {
+    fn cluster_state(&mut self) -> CommandResult<ClusterState> {
         let version = self.remote(&["pvecm", "apiver"]).ok();
         let version = version.and_then(|text| text.trim().parse().ok());
         let before = unix_time().as_secs();
         let there = self.remote(&["date", "+%s"]).ok();
         let there = there.and_then(|text| text.trim().parse::<i64>().ok());
         let here = i64::try_from(before.midpoint(unix_time().as_secs())).unwrap_or(i64::MAX);
-        let mut facts = Facts {
+        let mut cluster_state = ClusterState {
             api_version: version.unwrap_or(0),
             ahead: there.map(|there| there - here),
             version: self.version(),
-            ..Facts::default()
+            ..ClusterState::default()
         };
         let Ok(text) = self.remote(&["cat", "/etc/pve/corosync.conf"]) else {
             // Distinguishes an unreachable member from a missing file.
             self.remote(&["true"])?;
-            return Ok(facts);
+            return Ok(cluster_state);
         };
         let conf = ClusterConf::parse(text.as_bytes()).map_err(|error| {
             CommandError::failed(format!(
@@ -136,10 +136,10 @@ impl Peer for SshPeer<'_> {
         let members: Members = serde_json::from_str(&members).map_err(|error| {
             CommandError::failed(format!("/etc/pve/.members on '{}': {error}", self.name))
         })?;
-        facts.cluster = Some(conf.cluster_name().unwrap_or_default().to_owned());
-        facts.quorate = members.cluster.map(|cluster| cluster.quorate == 1);
-        facts.links = conf.links();
-        facts.has_device = conf.has_device();
+        cluster_state.cluster = Some(conf.cluster_name().unwrap_or_default().to_owned());
+        cluster_state.quorate = members.cluster.map(|cluster| cluster.quorate == 1);
+        cluster_state.links = conf.links();
+        cluster_state.has_device = conf.has_device();
         let known = |node: crate::cluster::conf::NodeEntry| {
             let member = members.nodelist.get(&node.name);
             ClusterNode {
@@ -150,8 +150,8 @@ impl Peer for SshPeer<'_> {
                 name: node.name,
             }
         };
-        facts.nodes = conf.nodes().into_iter().map(known).collect();
-        Ok(facts)
+        cluster_state.nodes = conf.nodes().into_iter().map(known).collect();
+        Ok(cluster_state)
     }
 
     fn taken(&mut self, ids: &[u32]) -> CommandResult<BTreeMap<u32, VmidOwner>> {

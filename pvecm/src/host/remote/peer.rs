@@ -25,7 +25,7 @@ pub trait Peer {
     ///
     /// # Errors
     /// If the member does not respond.
-    fn facts(&mut self) -> CommandResult<Facts>;
+    fn cluster_state(&mut self) -> CommandResult<ClusterState>;
 
     /// Which of these VMIDs are taken in the cluster, and by which guests, if known.
     ///
@@ -76,7 +76,7 @@ pub struct ClusterGuest {
 /// The state of the cluster. What the member did not report is `None` or empty; it runs its own
 /// checks anyway.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Facts {
+pub struct ClusterState {
     /// Version of the join API.
     pub api_version: u32,
     /// Version of its programs.

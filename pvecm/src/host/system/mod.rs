@@ -68,7 +68,7 @@ impl ThisMachine {
     ///
     /// # Errors
     /// Any error of the kernel.
-    pub fn watched() -> CommandResult<Self> {
+    pub fn catching_signals() -> CommandResult<Self> {
         Signals::block().map(|signals| Self {
             signals: Some(signals),
             permits_root_login: false,
@@ -83,7 +83,7 @@ impl ThisMachine {
 
     /// For a server, which handles signals itself, and for dry runs.
     #[must_use]
-    pub fn unwatched() -> Self {
+    pub fn leaving_signals_alone() -> Self {
         Self {
             signals: None,
             permits_root_login: false,
@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn restart_explains_a_wait_for_other_nodes() {
         let host = TestNode::new("n2", &["run/pve-cluster", "proc/7"]);
-        let machine = ThisMachine::unwatched();
+        let machine = ThisMachine::leaving_signals_alone();
         let poll = |report: &str, found: Option<()>| {
             host.write(daemon_report::FILE, report);
             poll_for_writable(&host, &machine, Duration::ZERO, || found)

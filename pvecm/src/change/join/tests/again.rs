@@ -2,7 +2,7 @@
 
 use super::checks::only;
 use super::steps::FakePeer;
-use super::{again, facts, in_cluster, named_entry};
+use super::{again, cluster_state, in_cluster, named_entry};
 use crate::change::join::checks::{cluster, leaving, local};
 use crate::change::join::{Plan, leave_and_join};
 use crate::change::tests::fake::Fake;
@@ -57,7 +57,7 @@ fn readd_checks_then_leaves_then_joins() {
 fn readd_gives_back_votes_of_old_entry() {
     let machine = Fake::joining();
     let mut peer = FakePeer::new();
-    peer.facts.nodes.push(ClusterNode {
+    peer.cluster_state.nodes.push(ClusterNode {
         votes: Some(3),
         ..named_entry(false)
     });
@@ -71,9 +71,21 @@ fn readd_gives_back_votes_of_old_entry() {
 fn readd_fails_check_before_leaving() {
     type Spoil = fn(&mut FakePeer);
     let cases: [(Spoil, &str, u8); 4] = [
-        (|peer| peer.facts.quorate = Some(false), "has no quorum", 3),
-        (|peer| peer.facts.cluster = None, "is not in a cluster", 2),
-        (|it| it.facts.links = vec![0, 1], "give --link0 --link1", 2),
+        (
+            |peer| peer.cluster_state.quorate = Some(false),
+            "has no quorum",
+            3,
+        ),
+        (
+            |peer| peer.cluster_state.cluster = None,
+            "is not in a cluster",
+            2,
+        ),
+        (
+            |it| it.cluster_state.links = vec![0, 1],
+            "give --link0 --link1",
+            2,
+        ),
         (|peer| peer.broken = Some("no answer"), "no answer", 1),
     ];
     for (spoil, why, exit) in cases {
@@ -120,13 +132,13 @@ fn leaving_check_ignores_what_leave_removes() {
 
 #[test]
 fn readd_accepts_own_online_entry() {
-    let mut facts = facts();
-    facts.nodes.push(named_entry(true));
+    let mut cluster_state = cluster_state();
+    cluster_state.nodes.push(named_entry(true));
     let machine = Fake::joining();
     // The online entry is not this node.
-    let found = cluster("n1", &facts, &leaves(), &machine);
+    let found = cluster("n1", &cluster_state, &leaves(), &machine);
     only(&found, "give this host another name");
     machine.ring.runs.set(true);
-    let found = cluster("n1", &facts, &leaves(), &machine);
+    let found = cluster("n1", &cluster_state, &leaves(), &machine);
     assert!(found.faults.is_empty(), "{found:?}");
 }

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use super::member::{Answer, Member, PASSWORD, TOKEN, listen, no, ok};
-use super::{facts, plan};
+use super::{cluster_state, plan};
 use crate::cluster::value::Fingerprint;
 use crate::cluster::version::Version;
 use crate::error::{CommandError, CommandResult};
@@ -96,11 +96,11 @@ fn answering(line: &'static str, answer: Answer) -> Member {
 fn password_session_reads_cluster_and_adds_node() {
     let member = usual();
     let mut session = session(&member);
-    let mut found = session.facts().unwrap();
+    let mut found = session.cluster_state().unwrap();
     let ahead = found.ahead.unwrap();
     assert!((-2..=2).contains(&ahead), "{ahead}");
-    found.ahead = facts().ahead;
-    assert_eq!(found, facts());
+    found.ahead = cluster_state().ahead;
+    assert_eq!(found, cluster_state());
     let admitted = session.admit(&plan().request).unwrap();
     let key: Vec<u8> = (0..=255).collect();
     assert_eq!(admitted.authkey, key);
@@ -122,7 +122,7 @@ fn session_reads_program_and_version() {
         (no("403 Permission check failed"), None),
     ] {
         let member = answering("GET /api2/json/version", answer);
-        let found = token_session(&member, TOKEN).facts().unwrap();
+        let found = token_session(&member, TOKEN).cluster_state().unwrap();
         assert_eq!(found.version, version);
     }
 }
@@ -137,7 +137,7 @@ fn session_finds_configured_or_running_qdevice() {
         ),
     ] {
         let member = answering(line, ok(answer));
-        let found = token_session(&member, TOKEN).facts().unwrap();
+        let found = token_session(&member, TOKEN).cluster_state().unwrap();
         assert!(found.has_device, "{line}");
     }
 }
@@ -146,7 +146,10 @@ fn session_finds_configured_or_running_qdevice() {
 fn token_session_adds_node() {
     let member = usual();
     let mut session = token_session(&member, TOKEN);
-    assert_eq!(session.facts().unwrap().cluster.as_deref(), Some("lab"));
+    assert_eq!(
+        session.cluster_state().unwrap().cluster.as_deref(),
+        Some("lab")
+    );
     session.admit(&plan().request).unwrap();
 }
 
@@ -157,7 +160,7 @@ fn token_session_works_with_few_permissions() {
         let is_hidden = hidden.iter().any(|path| seen.line.ends_with(path));
         is_hidden.then(|| no("403 Permission check failed"))
     });
-    let found = token_session(&member, TOKEN).facts().unwrap();
+    let found = token_session(&member, TOKEN).cluster_state().unwrap();
     assert_eq!((found.quorate, found.has_device), (None, false));
     assert_eq!(found.nodes[0].online, None);
 }
@@ -170,7 +173,7 @@ fn login_rejects_invalid_credentials() {
     assert_error(&failure, 2, "401 authentication failure");
     failure.assert_lacks("guess");
 
-    let refusal = |member, token| token_session(member, token).facts().unwrap_err();
+    let refusal = |member, token| token_session(member, token).cluster_state().unwrap_err();
     let failure = refusal(&member, "PVEJoinToken=0011:bad");
     assert_error(&failure, 2, "'pvecm token'");
     let old = Member::start(|_| Some(no("401 the token has expired")));
@@ -233,7 +236,7 @@ fn login_prompts_for_second_factor() {
     });
     let person = FakePrompt::saying(&["123456"]);
     let mut session = login(&member, &password(), &person).unwrap();
-    session.facts().unwrap();
+    session.cluster_state().unwrap();
     person.asked.borrow()[0].assert_contains("totp");
     let person = FakePrompt::saying(&["000000"]);
     assert_eq!(login(&member, &password(), &person).unwrap_err().code(), 2);
@@ -337,7 +340,7 @@ fn withdraw_succeeds_if_already_removed() {
 fn session_detects_member_without_cluster() {
     let alone = no("424 node is not in a cluster, no join info available!");
     let member = answering("GET /api2/json/cluster/config/join", alone);
-    assert_eq!(session(&member).facts().unwrap().cluster, None);
+    assert_eq!(session(&member).cluster_state().unwrap().cluster, None);
 }
 
 #[test]
@@ -361,7 +364,7 @@ fn token_goes_to_the_page_of_a_member_that_ignores_it() {
     assert!(!token_session(&page, TOKEN).ignores_token());
     assert!(token_session(&proxy, TOKEN).ignores_token());
     let moved = |port| token_session(&page, TOKEN).moved_to(client(port));
-    moved(page.port).unwrap().facts().unwrap();
+    moved(page.port).unwrap().cluster_state().unwrap();
     // It has another certificate.
     moved(proxy.port).assert_fails("'systemctl start pvecm-rs-page' there");
 }

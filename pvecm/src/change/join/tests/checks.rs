@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ADDRESS, facts, in_cluster, named_entry, plan};
+use super::{ADDRESS, cluster_state, in_cluster, named_entry, plan};
 use crate::change::join::checks::{cluster, local};
 use crate::change::join::faults::Faults;
 use crate::change::join::{Plan, check_working_directory};
@@ -10,7 +10,7 @@ use crate::change::tests::fake::Fake;
 use crate::cluster::value::Link;
 use crate::cluster::version::Version;
 use crate::host::network::reach::Reach;
-use crate::host::remote::peer::Facts;
+use crate::host::remote::peer::ClusterState;
 use crate::host::system::Machine as _;
 use crate::test_support::AssertText as _;
 
@@ -29,22 +29,22 @@ fn links(list: &[(u8, &str)]) -> BTreeMap<u8, Link> {
     list.iter().map(link).collect()
 }
 
-fn ask(facts: &Facts, plan: &Plan) -> Faults {
-    cluster("n1", facts, plan, &Fake::joining())
+fn ask(cluster_state: &ClusterState, plan: &Plan) -> Faults {
+    cluster("n1", cluster_state, plan, &Fake::joining())
 }
 
 /// The findings for a node with these links.
-fn ask_with(facts: &Facts, given: &[(u8, &str)]) -> Faults {
+fn ask_with(cluster_state: &ClusterState, given: &[(u8, &str)]) -> Faults {
     let mut plan = plan();
     plan.request.links = links(given);
-    ask(facts, &plan)
+    ask(cluster_state, &plan)
 }
 
 /// The findings for a cluster that differs from the usual one.
-fn ask_if(change: impl FnOnce(&mut Facts)) -> Faults {
-    let mut facts = facts();
-    change(&mut facts);
-    ask(&facts, &plan())
+fn ask_if(change: impl FnOnce(&mut ClusterState)) -> Faults {
+    let mut cluster_state = cluster_state();
+    change(&mut cluster_state);
+    ask(&cluster_state, &plan())
 }
 
 #[test]
@@ -55,12 +55,12 @@ fn checks_pass_on_clean_node() {
     let space_is_short = texts(&found).join("\n").contains("MiB are free");
     assert!(found.faults.is_empty() || space_is_short, "{found:?}");
     assert_eq!(given[&0].address, "127.0.0.1");
-    assert_eq!(ask(&facts(), &plan()), Faults::default());
+    assert_eq!(ask(&cluster_state(), &plan()), Faults::default());
 }
 
 #[test]
 fn checks_compare_version_of_member() {
-    let of = |version| ask_if(|facts| facts.version = Some(version));
+    let of = |version| ask_if(|cluster_state| cluster_state.version = Some(version));
     only(&of(Version::Own("77.0.0".to_owned())), "upgrade this node");
     let too_old = of(Version::Own("0.1.5".to_owned()));
     only(&too_old, "to 0.1.6 first");
@@ -110,16 +110,16 @@ fn checks_find_used_port_and_missing_mount() {
 
 #[test]
 fn checks_reject_cluster_without_quorum() {
-    let found = ask_if(|facts| facts.quorate = Some(false));
+    let found = ask_if(|cluster_state| cluster_state.quorate = Some(false));
     only(&found, "has no quorum");
     assert_eq!(found.into_result(true, &|_| ()).unwrap_err().code(), 3);
-    let alone = ask_if(|facts| facts.cluster = None);
+    let alone = ask_if(|cluster_state| cluster_state.cluster = None);
     only(&alone, "'pvecm create NAME'");
 }
 
 #[test]
 fn checks_reject_taken_name_id_and_address() {
-    let mut taken = facts();
+    let mut taken = cluster_state();
     taken.nodes.push(named_entry(false));
     let found = ask(&taken, &plan());
     only(&found, "can't add existing node 'n2'");
@@ -130,27 +130,31 @@ fn checks_reject_taken_name_id_and_address() {
     let mut wanted = plan();
     wanted.request.id = Some(1);
     let words = "node id 1 belongs to node 'n1': use 2, which is free";
-    only(&ask(&facts(), &wanted), words);
+    only(&ask(&cluster_state(), &wanted), words);
 
-    let same = ask_if(|facts| facts.nodes[0].addresses = [(0, ADDRESS.to_owned())].into());
+    let same =
+        ask_if(|cluster_state| cluster_state.nodes[0].addresses = [(0, ADDRESS.to_owned())].into());
     only(&same, "already used on link ring0_addr by node 'n1'");
 }
 
 #[test]
 fn checks_compare_links_with_cluster() {
-    let mut two = facts();
+    let mut two = cluster_state();
     two.links = vec![0, 1];
     two.nodes[0].addresses.insert(1, "10.77.1.1".to_owned());
     only(&ask(&two, &plan()), "give --link0 --link1");
     only(&ask_with(&two, &[(0, ADDRESS)]), "give --link1");
-    let more = ask_with(&facts(), &[(0, ADDRESS), (3, "10.77.3.2")]);
+    let more = ask_with(&cluster_state(), &[(0, ADDRESS), (3, "10.77.3.2")]);
     only(&more, "leave out --link3");
-    only(&ask_with(&facts(), &[(0, "fd00::2")]), "both must be IPv4");
+    only(
+        &ask_with(&cluster_state(), &[(0, "fd00::2")]),
+        "both must be IPv4",
+    );
 }
 
 #[test]
 fn checks_warn_about_swapped_links() {
-    let mut two = facts();
+    let mut two = cluster_state();
     two.links = vec![0, 1, 2];
     two.nodes[0].addresses = (0..)
         .zip(["10.77.0.1", "10.78.0.1", "10.79.0.1"].map(str::to_owned))
@@ -183,25 +187,25 @@ fn checks_warn_about_swapped_links() {
 
 #[test]
 fn checks_cover_clock_qdevice_and_reachability() {
-    let found = ask_if(|facts| facts.ahead = Some(-5));
+    let found = ask_if(|cluster_state| cluster_state.ahead = Some(-5));
     assert!(found.faults.is_empty());
     found.warnings[0].assert_contains("5 s behind");
-    let early = ask_if(|facts| facts.ahead = Some(3600));
+    let early = ask_if(|cluster_state| cluster_state.ahead = Some(3600));
     only(&early, "3600 s ahead of");
-    let device = ask_if(|facts| facts.has_device = true);
+    let device = ask_if(|cluster_state| cluster_state.has_device = true);
     only(&device, "'apt install corosync-qdevice'");
 
     let mut machine = Fake::joining();
     machine.network.reach = Reach::Unreachable("no route to host".to_owned());
-    let found = cluster("n1", &facts(), &plan(), &machine);
+    let found = cluster("n1", &cluster_state(), &plan(), &machine);
     let words = "no route from 10.77.0.2 to node 'n1' at 10.77.0.1: no route to host";
     only(&found, words);
     machine.network.reach = Reach::Silent;
-    let found = cluster("n1", &facts(), &plan(), &machine);
+    let found = cluster("n1", &cluster_state(), &plan(), &machine);
     assert!(found.faults.is_empty(), "{found:?}");
     found.warnings[0].assert_contains("UDP port 5405");
     // An offline node need not respond.
-    let mut off = facts();
+    let mut off = cluster_state();
     off.nodes[0].online = Some(false);
     assert_eq!(cluster("n1", &off, &plan(), &machine), Faults::default());
 }
@@ -221,7 +225,7 @@ fn join_rejects_cwd_in_etc_pve() {
 fn checks_warn_about_lost_large_packets() {
     let mut machine = Fake::joining();
     machine.network.too_large = Some(9000);
-    let found = cluster("n1", &facts(), &plan(), &machine);
+    let found = cluster("n1", &cluster_state(), &plan(), &machine);
     assert!(found.faults.is_empty());
     let text = found.warnings.join("\n");
     text.assert_contains("link 0: 9000-byte packets");

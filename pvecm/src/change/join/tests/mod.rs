@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::Plan;
 use crate::change::tests::fake::{ADDRESS, Break, Fake};
 use crate::cluster::version::{OWN, Version};
-use crate::host::remote::peer::{ClusterNode, Facts, Request};
+use crate::host::remote::peer::{ClusterNode, ClusterState, Request};
 
 /// Configuration of the one-node cluster to join.
 pub const CONF: &str = "totem {
@@ -122,8 +122,8 @@ pub fn again() -> Plan {
     }
 }
 
-pub fn facts() -> Facts {
-    Facts {
+pub fn cluster_state() -> ClusterState {
+    ClusterState {
         api_version: 1,
         version: Some(Version::Own(OWN.to_owned())),
         cluster: Some("lab".to_owned()),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-use super::{CONF, facts, plan};
+use super::{CONF, cluster_state, plan};
 use crate::change::tests::fake::Fake;
 use crate::cluster::version::{OWN, Version};
 use crate::error::{CommandError, CommandResult};
@@ -88,17 +88,17 @@ fn ssh_member_names_owner_of_vmid() {
 }
 
 #[test]
-fn ssh_member_reports_facts_and_adds_node() {
+fn ssh_member_reports_its_cluster_and_adds_node() {
     let machine = Fake::joining();
     let before = machine.tree();
     let programs = Programs::default();
     let run = |name: &str, args: &[String]| programs.run(name, args);
     let mut peer = SshPeer::new(&machine.host, "n1", IDLE, &run);
     peer.open(&|| panic!("nobody is asked")).unwrap();
-    let mut found = peer.facts().unwrap();
+    let mut found = peer.cluster_state().unwrap();
     assert!(found.ahead.is_some_and(|ahead| ahead.abs() <= 2));
     found.ahead = Some(0);
-    assert_eq!(found, facts());
+    assert_eq!(found, cluster_state());
     let directory = format!("run/pvecm-ssh.{}", std::process::id());
     assert_eq!(machine.host.mode(&directory), 0o700);
     let directory = machine.host.paths.at(directory);
@@ -176,7 +176,7 @@ fn proxmox_member_adds_without_probation() {
     let run = |name: &str, args: &[String]| programs.run(name, args);
     let mut peer = SshPeer::new(&machine.host, "n1", IDLE, &run);
     let version = Version::Original("9.1.1".to_owned());
-    assert_eq!(peer.facts().unwrap().version, Some(version));
+    assert_eq!(peer.cluster_state().unwrap().version, Some(version));
     peer.admit(&plan().request).unwrap();
     let ran = programs.ran.borrow();
     let asked: Vec<_> = ran.iter().filter(|line| line.contains("addnode")).collect();

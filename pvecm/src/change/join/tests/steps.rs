@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-use super::{ADDRESS, CONF, Step, again, facts, own_entry, plan};
+use super::{ADDRESS, CONF, Step, again, cluster_state, own_entry, plan};
 use crate::change::join::{Plan, is_member, join, refuse_self, steps, unfinished};
 use crate::change::tests::fake::{Break, Fake, KEYS, Point};
 use crate::cluster::conf::ClusterConf;
@@ -14,7 +14,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::clusterconf;
 use crate::host::keys::ssh::NO_HISTORY;
 use crate::host::remote::info::Admitted;
-use crate::host::remote::peer::{Facts, NotAdmitted, Peer, Request, VmidOwner};
+use crate::host::remote::peer::{ClusterState, NotAdmitted, Peer, Request, VmidOwner};
 use crate::test_support::{AssertResult as _, AssertText as _, assert_error};
 
 /// The steps of a join without guests.
@@ -35,7 +35,7 @@ type Admit = dyn Fn(&Request) -> Result<Admitted, NotAdmitted>;
 
 /// A member with configurable behavior.
 pub struct FakePeer {
-    pub facts: Facts,
+    pub cluster_state: ClusterState,
     admit: Box<Admit>,
     withdraw: Box<dyn Fn() -> CommandResult>,
     pub withdrawn: usize,
@@ -51,7 +51,7 @@ impl FakePeer {
     pub fn new() -> Self {
         Self {
             taken: Some(BTreeMap::new()),
-            facts: facts(),
+            cluster_state: cluster_state(),
             broken: None,
             history_fault: None,
             admit: Box::new(|_| Ok(admitted(true))),
@@ -67,10 +67,10 @@ impl Peer for FakePeer {
         "n1".to_owned()
     }
 
-    fn facts(&mut self) -> CommandResult<Facts> {
+    fn cluster_state(&mut self) -> CommandResult<ClusterState> {
         match self.broken {
             Some(why) => Err(CommandError::failed(why)),
-            None => Ok(self.facts.clone()),
+            None => Ok(self.cluster_state.clone()),
         }
     }
 
@@ -146,7 +146,7 @@ fn join_backs_up_old_database_as_text() {
     // The authorized keys were saved to the file that is merged later.
     assert_eq!(host.read("root/.ssh/authorized_keys.org"), KEYS);
     assert!(!crate::host::undo::journal::directory(&host.paths).exists());
-    assert!(!unfinished::applies(host, &facts()));
+    assert!(!unfinished::applies(host, &cluster_state()));
     assert!(!host.paths.database("pvecm-joining.json").exists());
     let stop = "stop pve-cluster.service";
     let start = "start corosync.service pve-cluster.service";
@@ -186,9 +186,9 @@ fn received_configuration_decides_about_qdevice() {
                 .extend(b"quorum {\n  device {\n    model: net\n  }\n}\n");
         }
         peer.admit = Box::new(move |_| Ok(sent.clone()));
-        let mut facts = facts();
-        facts.has_device = is_announced;
-        steps::run(&machine.host, &plan(), &facts, &mut peer, &machine).unwrap();
+        let mut cluster_state = cluster_state();
+        cluster_state.has_device = is_announced;
+        steps::run(&machine.host, &plan(), &cluster_state, &mut peer, &machine).unwrap();
         // The fake lacks the package, so each attempt ends with this advice.
         let said = machine.said();
         let attempts = said.matches("'pvecm qdevice repair'").count();
@@ -306,7 +306,7 @@ fn killed_join_is_rolled_back_and_repeatable() {
         // The cluster still has the entry: it is removed first.
         let mut peer = FakePeer::new();
         if is_asked {
-            peer.facts.nodes.push(own_entry(false));
+            peer.cluster_state.nodes.push(own_entry(false));
         }
         run(&machine, &mut peer, &mut plan()).unwrap();
         assert_eq!(peer.withdrawn, usize::from(is_asked));
@@ -317,9 +317,9 @@ fn killed_join_is_rolled_back_and_repeatable() {
 #[test]
 fn leftover_entry_is_replaced_if_not_removable() {
     let machine = Fake::joining();
-    unfinished::remember(&machine.host, &facts(), None).unwrap();
+    unfinished::remember(&machine.host, &cluster_state(), None).unwrap();
     let mut peer = FakePeer::new();
-    peer.facts.nodes.push(own_entry(false));
+    peer.cluster_state.nodes.push(own_entry(false));
     peer.withdraw = Box::new(|| Err(CommandError::failed("403 not with this token")));
     run(&machine, &mut peer, &mut plan()).unwrap();
     assert!(peer.requests[0].force);
@@ -355,8 +355,8 @@ fn lost_member_is_named_and_remembered() {
 fn rollback_keeps_previous_entry() {
     let machine = Step::Started.then(Break::Fails);
     let mut peer = FakePeer::new();
-    peer.facts.nodes.push(own_entry(false));
-    peer.facts.nodes[1].addresses.clear();
+    peer.cluster_state.nodes.push(own_entry(false));
+    peer.cluster_state.nodes[1].addresses.clear();
     let refused = run(&machine, &mut peer, &mut plan()).unwrap_err();
     assert_eq!(refused.code(), 2, "{refused}");
     let mut plan = plan();
@@ -371,9 +371,9 @@ fn rollback_keeps_previous_entry() {
 fn join_replaces_old_entry_of_node() {
     let machine = Fake::joining();
     let mut peer = FakePeer::new();
-    peer.facts.nodes.push(own_entry(true));
+    peer.cluster_state.nodes.push(own_entry(true));
     run(&machine, &mut peer, &mut again()).assert_fails("it is running");
-    peer.facts.nodes[1].online = Some(false);
+    peer.cluster_state.nodes[1].online = Some(false);
     run(&machine, &mut peer, &mut plan()).assert_fails("pvecm readd");
     assert!(peer.requests.is_empty());
     run(&machine, &mut peer, &mut again()).unwrap();

@@ -42,17 +42,17 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Changes;
 use crate::host::{Host, files};
 
-/// External facts that certificates depend on.
+/// What certificates depend on besides files: the time and the address of this node.
 #[derive(Clone, Debug)]
-pub struct Facts {
+pub struct Circumstances {
     /// Time since 1970.
     pub now: Duration,
     /// The address by which other nodes know this one, or why there is none.
     pub address: CommandResult<IpAddr>,
 }
 
-impl Facts {
-    /// The facts at this moment.
+impl Circumstances {
+    /// Those of this moment.
     #[must_use]
     pub fn new(host: &Host) -> Self {
         Self {
@@ -67,10 +67,14 @@ impl Facts {
 ///
 /// # Errors
 /// If something essential cannot be created; everything else becomes a warning of `changes`.
-pub fn update(changes: &mut Changes<'_>, facts: &Facts, force: bool) -> CommandResult<bool> {
+pub fn update(
+    changes: &mut Changes<'_>,
+    circumstances: &Circumstances,
+    force: bool,
+) -> CommandResult<bool> {
     authkey::ensure(changes)?;
-    let authority = ca::ensure(changes, facts.now, force)?;
-    node::ensure(changes, facts, &authority, force)
+    let authority = ca::ensure(changes, circumstances.now, force)?;
+    node::ensure(changes, circumstances, &authority, force)
 }
 
 /// Fingerprint of the certificate that a node's API uses: that of `pveproxy-ssl.pem`, or else the

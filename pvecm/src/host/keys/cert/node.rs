@@ -19,7 +19,7 @@ use pmxcfs_core::layout;
 
 use super::ca::{self, Authority, ORGANIZATION, elsewhere};
 use super::x509::{self, Wanted};
-use super::{Facts, address_of};
+use super::{Circumstances, address_of};
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Changes;
 use crate::host::files::{self, PUBLIC, SECRET};
@@ -44,7 +44,7 @@ const FILES: (&str, &str) = (layout::node::KEY, layout::node::CERTIFICATE);
 /// Creates or renews the certificate of this node; returns whether it did.
 pub fn ensure(
     changes: &mut Changes<'_>,
-    facts: &Facts,
+    circumstances: &Circumstances,
     authority: &Authority,
     force: bool,
 ) -> CommandResult<bool> {
@@ -53,22 +53,22 @@ pub fn ensure(
     let paths = [FILES.0, FILES.1].map(|file| host.paths.node(name, file));
     let key = x509::key(&paths[0])?.usable();
     let found = x509::certificate(&paths[1])?.usable();
-    let names = facts
+    let names = circumstances
         .address
         .clone()
         .map(|address| Names::new(host, address));
     let why = if force {
         "as asked".to_owned()
     } else {
-        let now = facts.now;
+        let now = circumstances.now;
         match reason(key.as_deref(), found.as_deref(), authority, &names, now) {
             Some(why) => why,
             None => return Ok(false),
         }
     };
     let serves = found.is_some_and(|it| {
-        x509::has_begun(&it, facts.now)
-            && x509::days_left(&it, facts.now) > 0
+        x509::has_begun(&it, circumstances.now)
+            && x509::days_left(&it, circumstances.now) > 0
             && key.as_ref().is_some_and(|key| x509::is_of(&it, key))
     });
     // A removed node knows the present key, so the new CA must not sign it.
@@ -78,7 +78,7 @@ pub fn ensure(
         return Ok(false);
     }
     let key = key.filter(|_| !is_rotating);
-    let made = renew(changes, facts, authority, names, key, &why);
+    let made = renew(changes, circumstances, authority, names, key, &why);
     match made {
         // The existing certificate still works, so this is only an error if a new one was
         // requested.
@@ -137,12 +137,15 @@ pub(crate) fn need_valid_authority(host: &Host, now: Duration) -> CommandResult 
 }
 
 /// Gives this node a new key, and a certificate for it.
-pub(crate) fn replace_key(changes: &mut Changes<'_>, facts: &Facts) -> CommandResult {
-    let authority = ca::ensure(changes, facts.now, false)?;
-    let names = Names::new(changes.host(), facts.address.clone()?);
+pub(crate) fn replace_key(
+    changes: &mut Changes<'_>,
+    circumstances: &Circumstances,
+) -> CommandResult {
+    let authority = ca::ensure(changes, circumstances.now, false)?;
+    let names = Names::new(changes.host(), circumstances.address.clone()?);
     renew(
         changes,
-        facts,
+        circumstances,
         &authority,
         Ok(names),
         None,
@@ -196,7 +199,7 @@ pub(super) fn is_of_a_cluster(found: &X509Ref) -> bool {
 
 fn renew(
     changes: &mut Changes<'_>,
-    facts: &Facts,
+    circumstances: &Circumstances,
     authority: &Authority,
     names: CommandResult<Names>,
     key: Option<PKey<Private>>,
@@ -219,7 +222,7 @@ fn renew(
     else {
         return Ok(false);
     };
-    let days = lifetime(certificate, facts.now)?;
+    let days = lifetime(certificate, circumstances.now)?;
     if !due {
         return Ok(false);
     }
@@ -239,7 +242,14 @@ fn renew(
     // Written before the certificate, so that no serial number is used twice.
     changes.put(&serial_path(&host.paths), serial.text.as_bytes(), SECRET)?;
     let issuer = (&**certificate, &**signer);
-    let made = issue(&names, &key, &serial.number, days, issuer, facts.now);
+    let made = issue(
+        &names,
+        &key,
+        &serial.number,
+        days,
+        issuer,
+        circumstances.now,
+    );
     let text = made.and_then(|made| made.to_pem());
     let text = text.map_err(|error| x509::failed("the certificate of this node", &error))?;
     changes.put(&host.paths.node(node, FILES.1), &text, PUBLIC)?;

@@ -17,7 +17,7 @@ use openssl::x509::{X509, X509Ref};
 use pmxcfs_core::layout::{self, NODE_CERTIFICATES};
 
 use super::x509;
-use super::{Facts, ca};
+use super::{Circumstances, ca};
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Changes;
 use crate::host::files::{PUBLIC, SECRET};
@@ -122,10 +122,13 @@ pub(crate) fn is_possible(host: &Host) -> CommandResult<bool> {
 
 /// Takes the first two steps at once, in any phase. A key that was announced before is not used, since whoever knows
 /// the old one may know that too; the last step drops its certificate.
-pub(crate) fn start_anew(changes: &mut Changes<'_>, facts: &Facts) -> CommandResult {
+pub(crate) fn start_anew(
+    changes: &mut Changes<'_>,
+    circumstances: &Circumstances,
+) -> CommandResult {
     let host = changes.host();
     changes.absent(&next(&host.paths))?;
-    announce(changes, &State::read(host)?, facts)?;
+    announce(changes, &State::read(host)?, circumstances)?;
     switch(changes, &State::read(host)?)
 }
 
@@ -146,12 +149,12 @@ pub enum Step {
 /// If the step is not possible yet, or a file cannot be written.
 pub fn step(
     changes: &mut Changes<'_>,
-    facts: &Facts,
+    circumstances: &Circumstances,
     wanted: Step,
 ) -> CommandResult<(Phase, &'static str)> {
     let state = State::read(changes.host())?;
     match (wanted, state.phase()) {
-        (Step::Announce, Phase::None) => announce(changes, &state, facts)?,
+        (Step::Announce, Phase::None) => announce(changes, &state, circumstances)?,
         (Step::Switch, Phase::Announced) => switch(changes, &state)?,
         (Step::Finish, Phase::Switched) => finish(changes, &state)?,
         (Step::Switch, Phase::Switched) => complete(changes, &state)?,
@@ -193,7 +196,11 @@ pub fn step(
     })
 }
 
-fn announce(changes: &mut Changes<'_>, state: &State, facts: &Facts) -> CommandResult {
+fn announce(
+    changes: &mut Changes<'_>,
+    state: &State,
+    circumstances: &Circumstances,
+) -> CommandResult {
     if !changes.due("create the next key of the cluster CA, and trust its certificate")? {
         return Ok(());
     }
@@ -207,7 +214,7 @@ fn announce(changes: &mut Changes<'_>, state: &State, facts: &Facts) -> CommandR
             key
         }
     };
-    let made = ca::issue(&key, None, facts.now);
+    let made = ca::issue(&key, None, circumstances.now);
     let made = made.map_err(|error| x509::failed("the certificate of the cluster CA", &error))?;
     write(changes, state.own().chain(state.others()).chain([&made]))
 }

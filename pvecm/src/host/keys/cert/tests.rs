@@ -44,17 +44,20 @@ pub fn install(host: &Host, now: Duration) {
 
 struct Node {
     host: TestNode,
-    facts: Facts,
+    circumstances: Circumstances,
 }
 
 fn node() -> Node {
     let host = TestNode::mounted(&["etc/pve/priv", "etc/pve/nodes/n1", "etc/pve/nodes/n2"]);
     host.write("etc/resolv.conf", "domain x\nsearch lab.test more\n");
-    let facts = Facts {
+    let circumstances = Circumstances {
         now: NOW,
         address: Ok("10.0.0.1".parse().unwrap()),
     };
-    Node { host, facts }
+    Node {
+        host,
+        circumstances,
+    }
 }
 
 /// A node of a cluster that has a CA.
@@ -74,7 +77,7 @@ fn certified() -> Node {
 impl Node {
     fn update(&self, force: bool) -> (Vec<String>, CommandResult<bool>) {
         let mut changes = Changes::new(&self.host, Mode::Apply, true);
-        let result = update(&mut changes, &self.facts, force);
+        let result = update(&mut changes, &self.circumstances, force);
         ([changes.found(), changes.warnings()].concat(), result)
     }
 
@@ -103,7 +106,7 @@ impl Node {
     /// Runs a step of the key rollover.
     fn roll_over(&self, mode: Mode, step: Step) -> CommandResult<Phase> {
         let mut changes = Changes::new(&self.host, mode, true);
-        rollover::step(&mut changes, &self.facts, step).map(|(phase, _)| phase)
+        rollover::step(&mut changes, &self.circumstances, step).map(|(phase, _)| phase)
     }
 
     /// Runs the `openssl` command.
@@ -185,13 +188,13 @@ fn certificate_is_reissued_if_necessary() {
     let made = |found: &[String], why: &str| {
         assert_eq!(found, [format!("issue a certificate for node 'n1': {why}")]);
     };
-    node.facts.address = Ok("10.0.0.9".parse().unwrap());
+    node.circumstances.address = Ok("10.0.0.9".parse().unwrap());
     made(&node.updated(), "it lacks 10.0.0.9");
     fs::write(node.host.paths.at("etc/resolv.conf"), "search other.test\n").unwrap();
     made(&node.updated(), "it lacks n1.other.test");
-    node.facts.now = NOW + DAY * 699;
+    node.circumstances.now = NOW + DAY * 699;
     assert_eq!(node.updated(), [""; 0]);
-    node.facts.now = NOW + DAY * 700;
+    node.circumstances.now = NOW + DAY * 700;
     made(&node.updated(), "expires in 29 days");
     assert_eq!(node.updated(), [""; 0]);
     node.write("nodes/n1/pve-ssl.pem", "");
@@ -210,10 +213,10 @@ fn certificate_is_reissued_if_necessary() {
 #[test]
 fn ca_renewal_keeps_key_and_name() {
     let mut node = member();
-    node.facts.now = NOW + DAY * 3200;
+    node.circumstances.now = NOW + DAY * 3200;
     node.updated();
     let old = node.text("pve-root-ca.pem");
-    node.facts.now = NOW + DAY * 3285;
+    node.circumstances.now = NOW + DAY * 3285;
     let found = node.updated();
     assert_eq!(found, ["issue a new certificate for the cluster CA"]);
     assert_ne!(node.text("pve-root-ca.pem"), old);
@@ -287,23 +290,23 @@ fn certificates_from_future_are_renewed() {
     let mut node = certified();
     let key = node.text("priv/pve-root-ca.key");
     // The clock was three years ahead when they were created.
-    node.facts.now = NOW - DAY * 1000;
+    node.circumstances.now = NOW - DAY * 1000;
     let found = node.updated();
     let authority = "issue a new certificate for the cluster CA";
     assert_eq!(found[0], authority);
     found[1].assert_contains("not valid before Mar 16");
     assert_eq!(node.text("priv/pve-root-ca.key"), key);
-    node.verify_at(node.facts.now, "pve-root-ca.pem", "-x509_strict");
+    node.verify_at(node.circumstances.now, "pve-root-ca.pem", "-x509_strict");
     assert_eq!(node.updated(), [""; 0]);
     // A reset clock proves nothing about certificates.
-    node.facts.now = DAY;
+    node.circumstances.now = DAY;
     assert_eq!(node.updated(), [""; 0]);
 }
 
 #[test]
 fn node_without_address_keeps_certificate() {
     let mut node = certified();
-    node.facts.address = Err(CommandError::refused("does not resolve"));
+    node.circumstances.address = Err(CommandError::refused("does not resolve"));
     assert_eq!(node.updated(), [""; 0]);
     fs::remove_file(node.pve("nodes/n1/pve-ssl.pem")).unwrap();
     let (_, result) = node.update(false);
@@ -405,10 +408,10 @@ fn new_start_of_rollover_keeps_no_earlier_key() {
             known.extend(fs::read_to_string(node.pve("priv/pve-root-ca-next.key")));
         }
         let changes = &mut Changes::new(&node.host, Mode::Apply, true);
-        rollover::start_anew(changes, &node.facts).unwrap();
+        rollover::start_anew(changes, &node.circumstances).unwrap();
         node.verify_at(NOW, "pve-root-ca.pem", "-x509_strict");
         assert_eq!(can_issue(&node.host, "n1"), Ok(true));
-        replace_key(changes, &node.facts).unwrap();
+        replace_key(changes, &node.circumstances).unwrap();
         node.roll_over(Mode::Apply, Step::Finish).unwrap();
         node.verify_at(NOW, "pve-root-ca.pem", "-x509_strict");
         assert_eq!(node.text("pve-root-ca.pem").matches("BEGIN").count(), 1);
@@ -447,7 +450,7 @@ fn rollover_refuses_steps_out_of_order() {
 fn ca_renewal_keeps_other_trusted_certificates() {
     let mut node = member();
     node.roll_over(Mode::Apply, Step::Announce).unwrap();
-    node.facts.now = NOW + DAY * 3400;
+    node.circumstances.now = NOW + DAY * 3400;
     let found = node.updated();
     let found = found.join("\n");
     found.assert_contains("new certificate for the cluster CA");
@@ -462,10 +465,10 @@ fn new_ca_signs_no_old_key_during_rotation() {
     let before = files();
     node.write("priv/rotate-keys.unfinished", "");
     let changes = || Changes::new(&node.host, Mode::Apply, true);
-    rollover::start_anew(&mut changes(), &node.facts).unwrap();
+    rollover::start_anew(&mut changes(), &node.circumstances).unwrap();
     node.updated();
     assert_eq!(files(), before);
-    update(&mut changes(), &node.facts, true).unwrap();
+    update(&mut changes(), &node.circumstances, true).unwrap();
     assert_ne!(files()[0], before[0]);
 }
 
@@ -512,7 +515,7 @@ fn keys_are_generated_before_the_changes() {
     let node = certified();
     let keys_in_advance = || {
         let mut looked = Changes::new(&node.host, Mode::Check, true);
-        update(&mut looked, &node.facts, false).unwrap();
+        update(&mut looked, &node.circumstances, false).unwrap();
         keys_for(&looked).unwrap()
     };
     assert!(keys_in_advance().is_empty());
@@ -522,7 +525,7 @@ fn keys_are_generated_before_the_changes() {
     let keys = keys_in_advance();
     let mut texts = Vec::from_iter(keys.iter().map(|key| x509::key_text(key).unwrap()));
     let mut changes = Changes::new(&node.host, Mode::Apply, true).with_keys(keys);
-    update(&mut changes, &node.facts, false).unwrap();
+    update(&mut changes, &node.circumstances, false).unwrap();
     let mut stored = KEYS.map(|file| node.text(file).into_bytes());
     texts.sort();
     stored.sort();

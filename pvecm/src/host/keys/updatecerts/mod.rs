@@ -20,7 +20,7 @@ use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, KEY, PUBLIC, SECRET, failed};
-use crate::host::keys::cert::{self, Facts};
+use crate::host::keys::cert::{self, Circumstances};
 use crate::host::keys::ssh;
 use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
 use crate::host::pve::{self, State};
@@ -127,7 +127,7 @@ pub fn prepare_local(host: &Host) -> CommandResult {
 /// If there is no quorum, the lock is not free in time, or something cannot be created; the other
 /// files are created anyway.
 pub fn cluster_files(host: &Host, options: UpdateOptions) -> CommandResult<Updated> {
-    match update(host, options, &Facts::new(host)) {
+    match update(host, options, &Circumstances::new(host)) {
         Ok(updated) => Ok(updated),
         Err(Stop::Late(failure) | Stop::Failed(failure)) => Err(failure),
     }
@@ -238,14 +238,14 @@ fn shared(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
     if options.dry_run {
         return dry_run(host, options);
     }
-    update(host, options, &Facts::new(host)).map(drop)
+    update(host, options, &Circumstances::new(host)).map(drop)
 }
 
 fn dry_run(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
     let mut local = Changes::new(host, Mode::DryRun, options.silent);
     local_steps(&mut local, options.silent)?;
     report(&local);
-    let updated = update(host, options, &Facts::new(host))?;
+    let updated = update(host, options, &Circumstances::new(host))?;
     if local.found().is_empty() && updated.changes == 0 {
         show("nothing to do\n")?;
     }
@@ -269,10 +269,14 @@ fn await_quorum(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
 }
 
 /// Checks first, and takes the locks only if something must change.
-fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated, Stop> {
+fn update(
+    host: &Host,
+    options: UpdateOptions,
+    circumstances: &Circumstances,
+) -> Result<Updated, Stop> {
     if options.dry_run {
         let mut changes = Changes::new(host, Mode::DryRun, options.silent);
-        let new_certificate = shared_steps(&mut changes, options, facts);
+        let new_certificate = shared_steps(&mut changes, options, circumstances);
         report(&changes);
         return Ok(Updated {
             changes: changes.found().len(),
@@ -283,7 +287,7 @@ fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated,
     let mut timeout = options.timeout;
     let _own = take_node_lock(&host.paths, &mut timeout)?;
     let mut looked = Changes::new(host, Mode::Check, options.silent);
-    let found = shared_steps(&mut looked, options, facts);
+    let found = shared_steps(&mut looked, options, circumstances);
     if looked.found().is_empty() {
         report(&looked);
         found?;
@@ -296,7 +300,7 @@ fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated,
     let _lock = take(&host.paths, timeout).map_err(Stop::Late)?;
     let changes = Changes::new(host, Mode::Apply, options.silent).with_keys(keys);
     let mut changes = changes.before(now() + LOCK_USE);
-    let new_certificate = shared_steps(&mut changes, options, facts);
+    let new_certificate = shared_steps(&mut changes, options, circumstances);
     report(&changes);
     Ok(Updated {
         changes: changes.found().len(),
@@ -364,7 +368,7 @@ fn local_steps(changes: &mut Changes<'_>, silent: bool) -> CommandResult {
 fn shared_steps(
     changes: &mut Changes<'_>,
     options: UpdateOptions,
-    facts: &Facts,
+    circumstances: &Circumstances,
 ) -> CommandResult<bool> {
     changes.progress("(re)generate node files");
     let name = changes.host().name.clone();
@@ -374,10 +378,10 @@ fn shared_steps(
     if options.force {
         changes.progress("generate new node certificate");
     }
-    let certificate = cert::update(changes, facts, options.force);
+    let certificate = cert::update(changes, circumstances, options.force);
     let rest = match changes.host().is_plain() {
         true => plain_steps(changes),
-        false => drop_in_steps(changes, options, facts),
+        false => drop_in_steps(changes, options, circumstances),
     };
     rest.and(declined)?;
     certificate
@@ -395,7 +399,7 @@ fn plain_steps(changes: &mut Changes<'_>) -> CommandResult {
 fn drop_in_steps(
     changes: &mut Changes<'_>,
     options: UpdateOptions,
-    facts: &Facts,
+    circumstances: &Circumstances,
 ) -> CommandResult {
     let host = changes.host();
     changes.absent(&host.paths.node(host.name.as_str(), layout::node::PLAIN))?;
@@ -407,7 +411,7 @@ fn drop_in_steps(
     } else {
         Ok(())
     };
-    let pinned = ssh::pin(changes, facts.address.clone().ok());
+    let pinned = ssh::pin(changes, circumstances.address.clone().ok());
     let schedule = schedule(changes);
     for directory in OBSERVED {
         let path = changes.host().paths.pve(directory);

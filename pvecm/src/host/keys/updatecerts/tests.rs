@@ -88,8 +88,8 @@ fn keygen(path: &Path, kind: &str, comment: &str) {
     program("ssh-keygen", args).output().unwrap();
 }
 
-fn facts() -> Facts {
-    Facts {
+fn circumstances() -> Circumstances {
+    Circumstances {
         now: crate::host::unix_time(),
         address: Ok("10.0.0.1".parse().unwrap()),
     }
@@ -103,7 +103,7 @@ fn quiet() -> UpdateOptions {
 }
 
 fn do_update(host: &Host) -> Updated {
-    match update(host, quiet(), &facts()) {
+    match update(host, quiet(), &circumstances()) {
         Ok(updated) => updated,
         Err(Stop::Late(failure) | Stop::Failed(failure)) => panic!("{failure}"),
     }
@@ -170,7 +170,7 @@ fn dry_run_changes_nothing() {
         force: true,
         ..quiet()
     };
-    let updated = update(&host, options, &facts());
+    let updated = update(&host, options, &circumstances());
     assert!(updated.is_ok_and(|updated| updated.changes > 5));
     let mut local = Changes::new(&host, Mode::DryRun, false);
     local_steps(&mut local, false).unwrap();
@@ -186,7 +186,7 @@ fn update_without_mount_changes_nothing() {
         panic!("it must refuse");
     };
     assert_eq!(failure.code(), code::REFUSED);
-    assert!(update(&host, quiet(), &facts()).is_err());
+    assert!(update(&host, quiet(), &circumstances()).is_err());
     assert_eq!(nodes.state(), before);
 }
 
@@ -455,7 +455,7 @@ fn shared_known_hosts_is_corrected_and_unmerged() {
         unmerge_known_hosts: true,
         ..quiet()
     };
-    assert!(update(&host, options, &facts()).is_ok());
+    assert!(update(&host, options, &circumstances()).is_ok());
     assert!(!global.is_symlink());
     assert_eq!(fs::read_to_string(&global).unwrap(), expected);
 }
