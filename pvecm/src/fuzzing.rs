@@ -2,6 +2,8 @@
 //!
 //! Each takes any bytes, panics if something is wrong, and returns a summary of the outcome.
 
+#![expect(clippy::missing_panics_doc, reason = "the module says it for all")]
+
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 use std::str::FromStr;

@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | entry points | [`cli`], [`serve`] | the command line; the API over HTTPS |
 //! | changes | [`change`] | what changes a node or its cluster, and rolls it back |
-//! | diagnosis | [`doctor`] | checks of the node and its cluster, with a fix for each problem |
+//! | diagnosis | `doctor` | checks of the node and its cluster, with a fix for each problem |
 //! | the node | [`host`] | files, services, keys, databases, Corosync, other nodes |
 //! | data | [`cluster`] | what all members of a cluster agree on |
 //!
@@ -15,7 +15,7 @@
 pub mod change;
 pub mod cli;
 pub mod cluster;
-pub mod doctor;
+mod doctor;
 pub mod error;
 pub mod fuzzing;
 pub mod host;

@@ -8,8 +8,7 @@ use corosync_os::text::ShellCommand;
 
 use super::apply_conf;
 use super::step::{self, Change, Node, Step, print_plan};
-use crate::change::join::member;
-use crate::change::{self, need_root};
+use crate::change::{self, need_root, probation};
 use crate::cluster::conf::{Admission, ClusterConf, Joiner, NodeEntry};
 use crate::cluster::two_node;
 use crate::cluster::value::{Links, NodeName};
@@ -184,7 +183,7 @@ impl<'a> Change<'a> for Addition<'a> {
         if self.decision.gets_votes_later {
             let description = format!("give '{name}' its votes once it is online");
             steps.push(Step::new(description, |it: &mut Self, _| {
-                let votes = member::counted(it.decision.admission.votes);
+                let votes = probation::counted(it.decision.admission.votes);
                 let Node { host, machine } = it.node;
                 machine
                     .services()
@@ -233,7 +232,7 @@ impl Addition<'_> {
 ///
 /// Corosync exits when it joins a ring whose configuration is newer than its own, so the
 /// configuration must not change while a node is joining (see
-/// [`await_others`](member::await_others) for the change that follows).
+/// [`await_others`](probation::await_others) for the change that follows).
 fn take_turn(
     host: &Host,
     machine: &dyn Machine,
@@ -244,7 +243,7 @@ fn take_turn(
         // Waiting does not repair an invalid configuration.
         let conf = clusterconf::read(host);
         conf.map_or(true, |conf| {
-            member::on_probation(&conf, args.node.as_str()).is_empty()
+            probation::on_probation(&conf, args.node.as_str()).is_empty()
         })
     };
     let lock = || {
@@ -316,7 +315,7 @@ impl VoteGrant<'_> {
             (online && (self.is_joined)(id)).then_some(())
         };
         wait::until(self.timeout, there);
-        member::await_others(host, name.as_str(), || false);
+        probation::await_others(host, name.as_str(), || false);
         let mut last = String::new();
         let settled = wait::until(self.timeout, || {
             let Err(failure) = self.once(host, &entry, votes, there().is_some()) else {
@@ -350,7 +349,7 @@ impl VoteGrant<'_> {
             return Ok(());
         }
         if came {
-            return member::confirm(host, name, votes, self.give).map(drop);
+            return probation::confirm(host, name, votes, self.give).map(drop);
         }
         let _conf_lock = clusterconf::lock(host)?;
         let old = clusterconf::read(host)?;

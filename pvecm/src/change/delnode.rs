@@ -197,7 +197,7 @@ impl<'a> Change<'a> for Removal<'a> {
                 Step::new("wait until its votes are not needed", |it: &mut Self, _| {
                     it.wait_until_unneeded()
                 }),
-                Step::repeatable("stop its Corosync, if that runs", Self::kill_node).is_final(),
+                Step::repeatable("stop its Corosync, if that runs", Self::kill_node).irreversible(),
             ]);
         }
         steps.push(
@@ -205,7 +205,7 @@ impl<'a> Change<'a> for Removal<'a> {
                 clean_up(it.node.host, it.args, &mut it.removed);
                 Ok(())
             })
-            .is_final(),
+            .irreversible(),
         );
         steps
     }

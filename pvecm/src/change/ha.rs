@@ -125,7 +125,7 @@ impl Services {
             }
             Ok(())
         });
-        (!self.is_empty()).then(|| step.is_final())
+        (!self.is_empty()).then(|| step.irreversible())
     }
 }
 

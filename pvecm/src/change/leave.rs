@@ -419,7 +419,7 @@ impl<'a> Change<'a> for Separation<'a> {
         steps.extend(self.node.restore_sshd());
         if self.leave_plan.conf.has_device() {
             let description = "remove the service and key of the QDevice";
-            steps.push(Step::repeatable(description, Self::remove_device).is_final());
+            steps.push(Step::repeatable(description, Self::remove_device).irreversible());
         }
         steps.extend(ha.start(self.node));
         steps

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::dependents;
-use super::mentions::{Wanted, matching};
+use super::mentions::Wanted;
 use crate::cluster::value::{NodeName, listed};
 use crate::error::CommandResult;
 use crate::host::files::{self, SECRET, failed};
@@ -121,15 +121,6 @@ impl Leftovers {
         }
         Ok(done)
     }
-}
-
-/// Lines in files of other programs that match, with their location.
-///
-/// # Errors
-/// If a file cannot be read.
-pub fn mentions(host: &Host, is_named: impl Fn(&str) -> bool) -> CommandResult<Vec<String>> {
-    let found = matching(host, &is_named)?;
-    Ok(found.iter().map(ToString::to_string).collect())
 }
 
 /// Copies a directory of the cluster to one that is readable only by root.

@@ -140,17 +140,6 @@ impl Mention {
     }
 }
 
-/// All lines that match.
-pub(super) fn matching(host: &Host, matches: &dyn Fn(&str) -> bool) -> CommandResult<Vec<Mention>> {
-    let (rules, mut found) = (pve::access_rules(&host.paths)?, Vec::new());
-    for file in contents::list(&host.paths) {
-        let text = read(host, &file)?;
-        let lines = text.lines().zip(1..).filter(|(line, _)| matches(line));
-        found.extend(lines.map(|(line, number)| Mention::new(&rules, &file, number, line)));
-    }
-    Ok(found)
-}
-
 /// The text of a file; none if it is binary, a key or a certificate, or if it is gone.
 fn read(host: &Host, file: &Path) -> CommandResult<String> {
     let content = files::read_listed(&host.paths.pve(file))?;

@@ -149,7 +149,8 @@ impl<'a> Switch<'a> {
             );
             let pass_on = |it: &mut Self| updatecerts::sync_keys(it.node.host);
             steps.extend([
-                Step::repeatable("pass edits of root's keys on to the cluster", pass_on).is_final(),
+                Step::repeatable("pass edits of root's keys on to the cluster", pass_on)
+                    .irreversible(),
                 Step::repeatable(description, move |_: &mut Self| {
                     files::replace(&switch, SWITCH.as_bytes(), PUBLIC)
                 }),
@@ -159,7 +160,7 @@ impl<'a> Switch<'a> {
             let description = "remove the nodes' keys from /root/.ssh/authorized_keys, and undo pvecm's changes of \
                                /root/.ssh/config, /etc/ssh/ssh_known_hosts and /etc/cron.d";
             steps.extend([
-                Self::control(Verb::Stop, SSH_KEYS).is_final(),
+                Self::control(Verb::Stop, SSH_KEYS).irreversible(),
                 Step::repeatable(description, |it: &mut Self| {
                     let changes = &mut it.changes();
                     updatecerts::unlink_schedule(changes)?;

@@ -187,7 +187,7 @@ impl<'a> Change<'a> for Renumbered<'a> {
             Ok(())
         };
         vec![
-            hosts.is_final(),
+            hosts.irreversible(),
             Step::repeatable("stop pve-cluster and corosync", |it: &mut Self| {
                 it.firewall = Some(Firewall::hold(it.node.host)?);
                 it.control(Verb::Stop)

@@ -221,7 +221,7 @@ impl<'a, C> Step<'a, C> {
 
     /// From this step on, nothing is undone, and no signal stops the change.
     #[must_use]
-    pub fn is_final(mut self) -> Self {
+    pub fn irreversible(mut self) -> Self {
         self.is_final = true;
         self
     }

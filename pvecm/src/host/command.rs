@@ -141,15 +141,6 @@ impl Program {
         })
     }
 
-    /// Starts it; its output goes to this program's standard error.
-    ///
-    /// # Errors
-    /// If it cannot be started.
-    pub fn spawn(mut self) -> CommandResult<Child> {
-        let spawned = self.command.stdout(io::stderr()).spawn();
-        spawned.map_err(|error| CommandError::failed(format!("{self}: {error}")))
-    }
-
     /// Starts it; returns it with a file in memory that gets its messages.
     pub(crate) fn spawn_quietly(mut self) -> CommandResult<(Child, File)> {
         let mut spawn = || {

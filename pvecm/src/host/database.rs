@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-pub use pmxcfs_store::database::{DumpError as BackupError, write_dump as dump};
+pub use pmxcfs_store::database::write_dump as dump;
 
 use crate::error::CommandResult;
 use crate::host::files::failed;

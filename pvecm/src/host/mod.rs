@@ -2,58 +2,58 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`system`] | what a change needs besides files; tests replace it |
+//! | `system` | what a change needs besides files; tests replace it |
 //! | `health` | the verdict on the cluster |
 //! | [`remote`] | other nodes, over HTTPS and SSH; join information |
 //! | [`keys`] | certificates, SSH keys, join tokens |
 //! | `public_keys`, `storage` | lines with SSH keys; shared storages |
-//! | [`clusterconf`], [`pve`] | the cluster configuration; the cluster file system's state |
-//! | `daemon_report`, [`replication`] | what the daemon reports; local mode, conflicts, and what limits the guarantees |
+//! | `clusterconf`, `pve` | the cluster configuration; the cluster file system's state |
+//! | `daemon_report`, `replication` | what the daemon reports; local mode, conflicts, and what limits the guarantees |
 //! | `plain` | whether a host leaves out what only Proxmox VE needs |
 //! | `marks` | nodes that sleep, or only vote |
-//! | [`database`], [`vmid`] | backups of the database; free and reserved VMIDs |
-//! | [`undo`] | reversible changes, and their rollback |
-//! | [`corosync`] | the running Corosync: ring, quorum, QDevice |
-//! | [`network`] | interfaces, names, ports, and whether others are reachable |
-//! | [`command`], [`services`], [`task`] | programs, services and background tasks |
-//! | `paths`, [`files`], [`changes`] | paths; atomic writes; writes only if something must change |
-//! | [`lock`], `lock_file` | one change at a time; lock files that other users cannot hold |
-//! | [`terminal`], [`name`] | messages to the user, and answers; this program's name in them |
+//! | `database`, `vmid` | backups of the database; free and reserved VMIDs |
+//! | `undo` | reversible changes, and their rollback |
+//! | `corosync` | the running Corosync: ring, quorum, QDevice |
+//! | `network` | interfaces, names, ports, and whether others are reachable |
+//! | `command`, `services`, [`task`] | programs, services and background tasks |
+//! | `paths`, `files`, `changes` | paths; atomic writes; writes only if something must change |
+//! | `lock`, `lock_file` | one change at a time; lock files that other users cannot hold |
+//! | `terminal`, [`name`] | messages to the user, and answers; this program's name in them |
 //! | `advice` | the commands in advice, as data |
-//! | [`stop`], [`wait`], `parallel` | signals; polling for conditions; many blocking calls at once |
+//! | `stop`, [`wait`], `parallel` | signals; polling for conditions; many blocking calls at once |
 
 pub(crate) mod advice;
-pub mod changes;
-pub mod clusterconf;
-pub mod command;
-pub mod corosync;
+pub(crate) mod changes;
+pub(crate) mod clusterconf;
+pub(crate) mod command;
+pub(crate) mod corosync;
 pub(crate) mod daemon_report;
-pub mod database;
-pub mod files;
+pub(crate) mod database;
+pub(crate) mod files;
 pub(crate) mod health;
 pub mod keys;
-pub mod lock;
+pub(crate) mod lock;
 mod lock_file;
 pub(crate) mod marks;
 pub mod name;
-pub mod network;
+pub(crate) mod network;
 pub(crate) mod parallel;
 mod paths;
 pub(crate) mod plain;
 pub(crate) mod public_keys;
-pub mod pve;
+pub(crate) mod pve;
 pub mod remote;
-pub mod replication;
-pub mod services;
-pub mod stop;
+pub(crate) mod replication;
+pub(crate) mod services;
+pub(crate) mod stop;
 pub(crate) mod storage;
-pub mod system;
+pub(crate) mod system;
 pub mod task;
-pub mod terminal;
+pub(crate) mod terminal;
 #[cfg(test)]
 pub(crate) mod test_node;
-pub mod undo;
-pub mod vmid;
+pub(crate) mod undo;
+pub(crate) mod vmid;
 pub mod wait;
 
 use std::io;

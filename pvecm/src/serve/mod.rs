@@ -3,14 +3,14 @@
 //! | module | owns |
 //! |---|---|
 //! | `listener` | connections and their limits |
-//! | [`tls`] | the server certificate |
+//! | `tls` | the server certificate |
 //! | `request` | request handling: authentication, permissions, limits |
 //! | `routes` | the calls, and who may use them |
 //! | `own` | calls that Proxmox VE does not have |
 //! | `page` | the web page |
 //! | `calls`, `threads` | implementation of the calls, and where they run |
-//! | `form`, `params`, [`answer`], [`pieces`] | parameters, and responses in the format of Proxmox VE |
-//! | `auth`, [`ticket`], `login`, [`pam`], `throttle` | authentication |
+//! | `form`, `params`, `answer`, `pieces` | parameters, and responses in the format of Proxmox VE |
+//! | `auth`, [`ticket`], `login`, `pam`, `throttle` | authentication |
 //! | `followers` | who can read the logs of tasks |
 //!
 //! Connections are async tasks on a single thread. Calls access files, so they run on a bounded
@@ -18,7 +18,7 @@
 //!
 //! Invariants: without a login, nothing can be read; anything without a size limit is rejected.
 
-pub mod answer;
+pub(crate) mod answer;
 pub(crate) mod auth;
 mod calls;
 mod followers;
@@ -26,15 +26,15 @@ pub(crate) mod form;
 mod listener;
 mod login;
 mod page;
-pub mod pam;
+pub(crate) mod pam;
 pub(crate) mod params;
-pub mod pieces;
+pub(crate) mod pieces;
 mod request;
 pub(crate) mod routes;
 mod threads;
 mod throttle;
 pub mod ticket;
-pub mod tls;
+pub(crate) mod tls;
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -45,7 +45,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::change::addnode::{Addnode, History};
 use crate::cluster::value::NodeName;
-use crate::error::{CommandError, CommandResult};
+use crate::error::CommandResult;
 use crate::host::Host;
 use crate::host::remote::info::Admitted;
 use crate::host::remote::member::Spent;

@@ -7,8 +7,6 @@
 //! | [`steps`] | the changes in order, and their rollback |
 //! | [`guests`] | import of this node's guests |
 //! | `own_files` | the list of its other files, which the cluster's replace |
-//! | [`unfinished`] | interrupted joins that the cluster still knows of |
-//! | [`member`] | the member's part: nodes on probation |
 //!
 //! The order of a join:
 //!
@@ -33,13 +31,11 @@ mod swapped;
 #[cfg(test)]
 mod tests;
 
-pub use super::{probation as member, unfinished};
-
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::change::step;
+use crate::change::{probation, step, unfinished};
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::ssh;
 use crate::host::lock::NodeLock;
@@ -178,9 +174,9 @@ pub fn is_member(
              status'; if the cluster has removed it, 'pvecm readd' lets it join again"
         )));
     }
-    if !dry_run && member::is_on_probation(&conf, own) {
+    if !dry_run && probation::is_on_probation(&conf, own) {
         let votes = unfinished::votes(host).unwrap_or(1);
-        member::confirm(host, own, votes, &|id, votes| {
+        probation::confirm(host, own, votes, &|id, votes| {
             machine.ring().give_votes(id, votes)
         })?;
     }

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
 
+use super::Plan;
 use super::guests::{self, Guest};
 use super::own_files::OwnFiles;
-use super::{Plan, member, unfinished};
 use crate::change::step::{Change, FailedChange, Node, Step, run_with};
 use crate::change::{ha, proxmox_ve, qdevice};
+use crate::change::{probation, unfinished};
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult, code};
@@ -188,7 +189,7 @@ impl<'a> Change<'a> for Join<'a> {
             steps.push(import.undone_by(Self::remove_guests));
         }
         let prune = Step::repeatable("delete old backups of the database", Self::prune);
-        steps.push(prune.is_final());
+        steps.push(prune.irreversible());
         steps.extend(ha.start(self.node));
         steps
     }
@@ -274,7 +275,7 @@ impl Join<'_> {
             machine.report(&format!("cluster: {warning}"));
         }
         let conf = self.examine(&admitted)?;
-        self.has_votes = !member::is_on_probation(&conf, host.name.as_str());
+        self.has_votes = !probation::is_on_probation(&conf, host.name.as_str());
         self.admitted = Some((admitted, conf));
         machine.report("Join request OK, finishing setup locally");
         Ok(())
@@ -485,9 +486,9 @@ impl Join<'_> {
         let machine = self.node.machine;
         let give = move |id: u32, votes: u32| machine.ring().give_votes(id, votes);
         let own = self.node.host.name.as_str();
-        member::await_others(self.node.host, own, || self.node.machine.is_interrupted());
+        probation::await_others(self.node.host, own, || self.node.machine.is_interrupted());
         self.has_votes = true;
-        if let Some(version) = member::confirm(self.node.host, own, votes, &give)? {
+        if let Some(version) = probation::confirm(self.node.host, own, votes, &give)? {
             self.node.machine.report(&format!(
                 "this node is online and has its votes (configuration version {version})"
             ));
@@ -589,8 +590,8 @@ impl Join<'_> {
         let conf = self.admitted.as_ref().map(|(_, conf)| conf);
         // If this fails, the user is told what to do without quorum.
         if asked.is_err()
-            && conf.is_some_and(|conf| member::is_on_probation(conf, own))
-            && let Ok(version) = member::revoke(self.node.host, own)
+            && conf.is_some_and(|conf| probation::is_on_probation(conf, own))
+            && let Ok(version) = probation::revoke(self.node.host, own)
         {
             let _waiting = waiting(&format!("the cluster to apply version {version}"));
             until(GONE_TIMEOUT, || self.has_taken(version).then_some(()));

@@ -164,7 +164,8 @@ impl<'a> Change<'a> for Move<'a> {
                 "issue a certificate with the new address, unless the current one has it",
                 |it: &mut Self| it.node.update_files(),
             ),
-            Step::repeatable("have the API services take the certificate", Self::finish).is_final(),
+            Step::repeatable("have the API services take the certificate", Self::finish)
+                .irreversible(),
         ]);
         steps
     }

@@ -226,14 +226,14 @@ impl<'a> Change<'a> for Rename<'a> {
             let description = format!(
                 "restart {FILE_SYSTEM}, which announces the address of '{new}' to the other nodes"
             );
-            steps.push(Step::repeatable(description, |it: &mut Self| it.announce()).is_final());
+            steps.push(Step::repeatable(description, |it: &mut Self| it.announce()).irreversible());
         }
         let description =
             format!("have the services, and the lists of nodes in /etc/pve, use '{new}'");
-        steps.push(Step::repeatable(description, Self::follow).is_final());
+        steps.push(Step::repeatable(description, Self::follow).irreversible());
         let description =
             format!("remove what is left of '{old}', and keep a copy of its directory");
-        steps.push(Step::repeatable(description, Self::finish).is_final());
+        steps.push(Step::repeatable(description, Self::finish).irreversible());
         steps.extend(self.ha.start(self.node));
         steps
     }

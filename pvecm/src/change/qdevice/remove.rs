@@ -116,7 +116,8 @@ impl<'a> Change<'a> for Removal<'a> {
         let remove = |node: &NodeEntry| {
             let name = node.name.clone();
             let description = format!("delete the key and certificates on node '{name}'");
-            Step::repeatable(description, move |it: &mut Self| it.devices.remove(&name)).is_final()
+            Step::repeatable(description, move |it: &mut Self| it.devices.remove(&name))
+                .irreversible()
         };
         let mut steps: Vec<Step<'a, Self>> = self.nodes.iter().map(stop).collect();
         if self.old.has_device() {

@@ -286,7 +286,7 @@ impl<'a> Change<'a> for Work<'a> {
         ));
         if self.found.iter().any(|found| found.has_store) {
             let forget = Step::repeatable("delete the replaced certificates", Self::forget_old);
-            steps.push(forget.is_final());
+            steps.push(forget.irreversible());
         }
         steps
     }

@@ -42,7 +42,7 @@ impl<'a> Change<'a> for Example<'a> {
                 it.log.push("take it back");
             }),
             write("write the second file", 2),
-            Step::repeatable("finish", |it: &mut Self| it.end(3)).is_final(),
+            Step::repeatable("finish", |it: &mut Self| it.end(3)).irreversible(),
         ]
     }
 }

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 
 use corosync_client::config::{ConfigError, Document, IpVersion, Section};
 
-pub use check::{Admission, Fault, JoinRefused, Joiner, verify};
+pub use check::{Admission, Fault, Joiner, verify};
 pub use create::{FirstNode, create};
 pub use device::Device;
 pub use edit::EditError;

@@ -6,7 +6,7 @@
 //! | `login_link` | the secrets of links to the web page |
 //! | `retired` | the record of keys that must not come back |
 //! | `rotation` | the note that the keys are being replaced |
-//! | [`updatecerts`] | creating and repairing the files that a node needs in a cluster |
+//! | `updatecerts` | creating and repairing the files that a node needs in a cluster |
 
 pub mod cert;
 pub(crate) mod login_link;
@@ -15,4 +15,4 @@ pub(crate) mod rotated;
 pub(crate) mod rotation;
 pub mod ssh;
 pub mod token;
-pub mod updatecerts;
+pub(crate) mod updatecerts;

@@ -2,16 +2,16 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`peer`] | a member of a cluster, independent of the transport |
-//! | [`client`], [`api`] | a member over HTTPS |
-//! | [`over_ssh`], [`connection`] | a member over SSH |
+//! | `peer` | a member of a cluster, independent of the transport |
+//! | `client`, `api` | a member over HTTPS |
+//! | `over_ssh`, `connection` | a member over SSH |
 //! | `member` | calls within the cluster, over HTTPS |
 //! | [`info`] | join information |
 
-pub mod api;
-pub mod client;
-pub mod connection;
+pub(crate) mod api;
+pub(crate) mod client;
+pub(crate) mod connection;
 pub mod info;
 pub(crate) mod member;
-pub mod over_ssh;
-pub mod peer;
+pub(crate) mod over_ssh;
+pub(crate) mod peer;

@@ -19,7 +19,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::command::program_line;
 use crate::host::corosync::{conf_file, ring};
 use crate::host::files::{self, failed};
-use crate::host::services::{self, Verb};
+use crate::host::services::Verb;
 use crate::host::terminal::output::waiting;
 use crate::host::{Host, wait};
 

@@ -15,7 +15,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::conf_file;
 use crate::host::files::{self, SECRET, failed};
 use crate::host::lock::ClusterLock;
-use crate::host::services::{self, Verb};
+use crate::host::services::Verb;
 use crate::host::undo::journal::{self, Journal, Undo};
 use crate::host::undo::rollback::{self, By, Control};
 use crate::host::{Host, unix_time};

@@ -6,8 +6,9 @@ use std::fs;
 use std::time::Duration;
 
 use super::{ADDRESS, CONF, Step, again, cluster_state, own_entry, plan};
-use crate::change::join::{Plan, is_member, join, refuse_self, steps, unfinished};
+use crate::change::join::{Plan, is_member, join, refuse_self, steps};
 use crate::change::tests::fake::{Break, Fake, KEYS, Point};
+use crate::change::unfinished;
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
