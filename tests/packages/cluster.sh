@@ -133,6 +133,7 @@ check "the next reload fails" n1 'rm /etc/pve/shared/x'
 await 30 "doctor names the watch" n2 'pvecm doctor | grep "^warn *watch *pmxcfs-watch@shared.service: .*failed"'
 check "the one after it works" n1 'echo newer >/etc/pve/shared/x'
 await 30 "doctor finds it well" n2 'pvecm doctor | grep "^ok *watch"'
+check "doctor recommends a copy" n2 'pvecm doctor | grep -A 1 "^warn *copy" | grep "pmxcfs share shared"'
 
 log "boot without and with quorum"
 poweroff n1 60

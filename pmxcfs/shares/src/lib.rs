@@ -59,6 +59,7 @@ use corosync_os::text;
 pub use self::view::{ServiceProblem, service_problems, shared_services};
 pub use self::{
     rollout::run,
+    settings::has_copy,
     share::{share, unshare},
     shares::shares,
 };

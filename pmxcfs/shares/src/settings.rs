@@ -65,6 +65,15 @@ impl Settings {
     }
 }
 
+/// Whether the watch of `name` keeps a copy on this host. Otherwise its service reads the mount.
+///
+/// # Errors
+/// If the settings of the share cannot be read.
+pub fn has_copy(name: &str) -> Result<bool> {
+    let settings = Disk::usual().load(name)?;
+    Ok(settings.is_some_and(|settings| settings.directory.is_some()))
+}
+
 /// Where a host keeps what it knows about its shares.
 #[derive(Clone, Debug)]
 pub(super) struct Disk {

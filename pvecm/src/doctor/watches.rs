@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
-use pmxcfs_shares::{ServiceProblem, service_problems};
+use pmxcfs_shares::{ServiceProblem, has_copy, service_problems};
 
 use super::{Check, Facts, Finding};
 use crate::host::command::program;
@@ -56,18 +56,43 @@ fn of_units(host: &Host) -> Vec<Finding> {
     let shown = wait::with_timeout(TIMEOUT, move || program("systemctl", args).output());
     let unknown = |why: String| vec![Check::new("watch", UNITS).unknown(why)];
     match shown {
-        Some(Ok(text)) => text.split("\n\n").filter_map(finding).collect(),
+        Some(Ok(text)) => {
+            // The watch itself reports settings that cannot be read.
+            let lacks_copy = |name: &str| has_copy(name).is_ok_and(|has| !has);
+            let of_unit = |properties| [finding(properties), without_copy(properties, lacks_copy)];
+            text.split("\n\n").flat_map(of_unit).flatten().collect()
+        }
         Some(Err(failure)) => unknown(failure.to_string()),
         None => unknown("systemd does not answer".to_owned()),
     }
 }
 
+/// The value of `name` among the lines that `systemctl show` prints for a unit.
+fn property<'a>(properties: &'a str, name: &str) -> Option<&'a str> {
+    let mut all = properties.lines().filter_map(|line| line.split_once('='));
+    all.find(|(key, _)| *key == name).map(|(_, value)| value)
+}
+
+/// Recommends a copy to a running watch whose service reads the mount.
+fn without_copy(properties: &str, lacks_copy: impl Fn(&str) -> bool) -> Option<Finding> {
+    let unit = property(properties, "Id")?;
+    let name = unit.split_once('@')?.1.strip_suffix(".service")?;
+    if property(properties, "ActiveState")? != "active" || !lacks_copy(name) {
+        return None;
+    }
+    let share = ShellCommand::new("pmxcfs share")
+        .arg(name)
+        .words("DIRECTORY");
+    Some(Check::new("copy", unit).warn(
+        "the service has no copy of its files, so it cannot go back from bad ones, and lacks them while \
+         /etc/pve is not mounted",
+        format!("point the service to a directory on the local disk, and run {share}"),
+    ))
+}
+
 /// Judges the properties of one unit.
 fn finding(properties: &str) -> Option<Finding> {
-    let get = |name: &str| {
-        let mut all = properties.lines().filter_map(|line| line.split_once('='));
-        all.find(|(key, _)| *key == name).map(|(_, value)| value)
-    };
+    let get = |name| property(properties, name);
     let unit = get("Id")?;
     let check = Check::new("watch", unit);
     let what = match (get("ActiveState")?, get("SubState")?, get("StatusText")?) {
@@ -89,6 +114,26 @@ fn finding(properties: &str) -> Option<Finding> {
 mod tests {
     use super::*;
     use crate::doctor::Level;
+
+    #[test]
+    fn running_watch_without_copy_is_told_to_share() {
+        let of = |name: &str, state: &str| {
+            let properties = format!("Id=pmxcfs-watch@{name}.service\nActiveState={state}\n");
+            without_copy(&properties, |name| name == "nginx")
+        };
+        let found = of("nginx", "active").unwrap();
+        assert_eq!(found.level, Level::Warn);
+        assert!(
+            found
+                .remedy
+                .unwrap()
+                .ends_with("'pmxcfs share nginx DIRECTORY'")
+        );
+        assert_eq!(
+            (of("dnsmasq", "active"), of("nginx", "inactive")),
+            (None, None)
+        );
+    }
 
     #[test]
     fn failed_command_is_named() {
