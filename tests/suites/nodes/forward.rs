@@ -97,7 +97,7 @@ fn keeps_lock(stage: &mut Stage) {
     stage.run(&format!("call 2 mkdir {LOCK} = EEXIST")).unwrap();
 }
 
-const FIRST_TO_STOP_STARTS: &str = "stop 1\nstop 2\nstop 3\nstart 1";
+const FIRST_TO_STOP_STARTS: &str = "stop 1\nstop 2\nstop 3\nstart 1\nstop-waiting 1";
 
 #[test]
 fn daemon_that_stopped_first_keeps_its_work() {
@@ -181,7 +181,12 @@ fn clients_that_read_and_save_lose_no_line() {
 #[test]
 fn status_file_does_not_outrank_work() {
     let mut stage = or_skip!(worked(Layout::QDevice, false, "stop 2"));
-    let events = "shutdown 1\nshutdown 2\nboot 2\ncall 2 save nodes/n2/lrm_status up = ok\nboot 1";
+    let events = "shutdown 1
+        shutdown 2
+        boot 2
+        stop-waiting 2
+        call 2 save nodes/n2/lrm_status up = ok
+        boot 1";
     keeps_work(&mut stage, &[1], events);
     stage.run("see 1 writable nodes/n2/lrm_status=up").unwrap();
 }

@@ -193,6 +193,10 @@ fn first_cluster_keeps_standalone_tree() {
         for id in early {
             cluster.start_pmxcfs(*id, &[]).unwrap();
         }
+        if is_first {
+            // It cannot know whether the other two have worked without it.
+            sh(&cluster, 1, "pmxcfs stop-waiting");
+        }
         cluster.await_writable(early[0], true).unwrap();
         assert_eq!(merged(&mut cluster), []);
         has_sample_tree(&cluster);

@@ -46,11 +46,12 @@ fn guests_end_with_their_host_and_databases_go_back() {
         stop 2
         restore 2
         start 2
+        stop-waiting 2
         see 2 writable f=old";
     stage.run(script).unwrap();
     assert_eq!([100, 101].map(|it| runs(&stage, it)), [true, false]);
 
-    let script = "power-loss 2\nwipe 2\nboot 2\nsee 2 writable f=-";
+    let script = "power-loss 2\nwipe 2\nboot 2\nstop-waiting 2\nsee 2 writable f=-";
     stage.run(script).unwrap();
     assert!(!runs(&stage, 100));
     assert_contains(
