@@ -6,9 +6,9 @@ use corosync_os::{
     background::{self, Parent, Side},
     text,
 };
-use pmxcfs::daemon::{
+use pmxcfs::{
     cli::{self, Cli},
-    logging, run, settings,
+    daemon::{logging, run, settings},
 };
 use pmxcfs_client::messages::EXIT_FAILURE;
 
@@ -27,7 +27,7 @@ fn main() -> ExitCode {
             };
         }
     };
-    if let Some(code) = pmxcfs::cli::run_line(&cli) {
+    if let Some(code) = cli.run_command() {
         return code.into();
     }
     let parent = if cli.foreground {

@@ -25,7 +25,7 @@ use pmxcfs_core::{
     merge::{paths::CONF, record::Version},
 };
 use pmxcfs_store::database::{Opened, Store};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{amend::access_warnings, archive, content::Content, repair, secrets::groups_for};
 use crate::database::Database;
@@ -43,31 +43,19 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(LOCK_LIFETIME_SECS + 10);
 const ANNOUNCED_WITHIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 
-pub fn list(mountpoint: &Path, is_json: bool, out: &mut dyn Write) -> Result<()> {
+/// The rules of a mount.
+///
+/// # Errors
+/// If the tree is not mounted, or their file cannot be read.
+pub fn list(mountpoint: &Path) -> Result<Rules> {
     Mount::open(mountpoint)?;
-    let rules = read(mountpoint)?;
-    let rows = rules.0.iter();
-    let rows = rows.map(|(dir, rule)| (dir, &*rule.group, format!("{:04o}", rule.mode)));
-    let rows = Vec::from_iter(rows);
-    if is_json {
-        let row = |(dir, group, mode)| json!({"directory": dir, "group": group, "mode": mode});
-        writeln!(out, "{}", Value::from_iter(rows.into_iter().map(row)))?;
-    } else if rows.is_empty() {
-        writeln!(out, "no rules; 'pmxcfs access set' adds one")?;
-    } else {
-        let rows = [vec![("directory", "group", "mode".to_owned())], rows].concat();
-        let first = rows.iter().map(|row| row.0.chars().count()).max();
-        let second = rows.iter().map(|row| row.1.chars().count()).max();
-        let (first, second) = (first.unwrap_or(0), second.unwrap_or(0));
-        for (dir, group, mode) in rows {
-            writeln!(out, "{dir:first$}  {group:second$}  {mode}")?;
-        }
-    }
-    warn(&rules, mountpoint);
-    Ok(())
+    read(mountpoint)
 }
 
 /// Gives a directory its own group and mode. `is_forced`: even if a node would ignore the rule.
+///
+/// # Errors
+/// If the rule is invalid or would not protect the directory, or the tree is not writable.
 pub fn set(
     mountpoint: &Path,
     directory: &str,
@@ -82,6 +70,9 @@ pub fn set(
 }
 
 /// Removes the rule of a directory.
+///
+/// # Errors
+/// If it has none, or the tree is not writable.
 pub fn remove(mountpoint: &Path, directory: &str) -> Result<()> {
     change(mountpoint, directory, None, false).context("cannot remove the rule")
 }
@@ -189,7 +180,8 @@ pub(super) fn read(mountpoint: &Path) -> Result<Rules> {
     Rules::read(mountpoint).with_context(|| format!("cannot read '{RULES}'"))
 }
 
-fn warn(rules: &Rules, mountpoint: &Path) {
+/// Says on standard error what keeps the rules from working.
+pub fn warn(rules: &Rules, mountpoint: &Path) {
     let mut problems = rules.problems(mountpoint);
     if mountpoint == Path::new(USUAL) {
         problems.extend(rules.older_daemons(&Path::new(RUNTIME_DIR).join(REPORT_FILE)));

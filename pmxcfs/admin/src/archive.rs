@@ -28,12 +28,16 @@ use pmxcfs_store::database::{self, Store};
 use tar::{Builder, EntryType, Header};
 
 use super::{amend, content::Content, effects::Effects, output, secrets};
-use crate::{commands::Reading, database::Database};
+use crate::{Consent, database::Database};
 
 /// ID of the usual group in Debian, for hosts where it does not exist.
 const USUAL_GROUP_ID: u32 = 33;
 
-pub(super) fn export(database: &Database, file: &Path, out: &mut dyn Write) -> Result<()> {
+/// Writes all files of a database into a tar archive; the file `-` is `out`.
+///
+/// # Errors
+/// If the database cannot be read, or the archive cannot be created.
+pub fn export(database: &Database, file: &Path, out: &mut dyn Write) -> Result<()> {
     let failed = || format!("cannot export '{}'", database.path.display());
     let content = database.content().with_context(failed)?;
     content
@@ -113,11 +117,14 @@ fn append(
     archive.append_data(&mut header, OsStr::from_bytes(path), &*data)
 }
 
-pub(super) fn import(
+/// Adds the files of a backup to a database: all of them, or none.
+///
+/// # Errors
+/// If the daemon is running, the backup is not whole or would expose secrets, or the tree does not take a file.
+pub fn import(
     database: &Database,
     backup: &Database,
-    any_mode: bool,
-    reading: &Reading,
+    consent: Consent,
     out: &mut dyn Write,
 ) -> Result<()> {
     let _lock = database.lock_anywhere("import into")?;
@@ -130,7 +137,12 @@ pub(super) fn import(
     let (rules, groups) = (Rules::of(&present), secrets::groups_for(&present));
     let has_rules = content.tree.find(RULES.as_bytes()).is_some();
     content
-        .check_secrets(any_mode, (!has_rules).then_some(&rules), &groups, |_| true)
+        .check_secrets(
+            consent.any_mode,
+            (!has_rules).then_some(&rules),
+            &groups,
+            |_| true,
+        )
         .with_context(failed)?;
     content.print_findings(backup, out)?;
     if database.path.file_name() != Some(OsStr::new(database::DB_FILE)) {
@@ -143,7 +155,7 @@ pub(super) fn import(
     let (store, mut tree) = (opened.store, opened.tree);
     let before = tree.clone();
     let mut changes = Vec::new();
-    for (path, (version, mtime)) in amended(database, &before, &content, reading, out)? {
+    for (path, (version, mtime)) in amended(database, &before, &content, consent, out)? {
         for op in operations(&tree, &path, &version, mtime) {
             let path = || format!("cannot import '{from}': '{}'", printable(&path));
             let op = guard::checked(&tree, op).with_context(path)?;
@@ -199,7 +211,7 @@ fn amended(
     database: &Database,
     current: &Tree,
     source: &Content,
-    reading: &Reading,
+    consent: Consent,
     out: &mut dyn Write,
 ) -> Result<BTreeMap<Bytes, (Version, u32)>> {
     let (at_present, mut all, mut changes) = (in_tree(current), BTreeMap::new(), Vec::new());
@@ -222,7 +234,7 @@ fn amended(
         groups: &secrets::groups_for(current),
         own_node: &database.node,
         named: &[],
-        with_retired_keys: reading.with_retired_keys,
+        with_retired_keys: consent.with_retired_keys,
     };
     for amendment in restore_rules::check(&restore, &changes)? {
         amend::note(&amendment).map_or(Ok(()), |line| writeln!(out, "{line}"))?;
@@ -320,8 +332,7 @@ mod tests {
                 import(
                     &database(),
                     &Database::new(Some(&slow)),
-                    false,
-                    &Reading::default(),
+                    Consent::default(),
                     &mut Vec::new(),
                 )
             });
@@ -330,8 +341,7 @@ mod tests {
             let second = import(
                 &database(),
                 &Database::new(Some(&quick)),
-                false,
-                &Reading::default(),
+                Consent::default(),
                 &mut Vec::new(),
             );
             pipe.write_all(&tar(&[("etc/pve/slow", "1")])).unwrap();
@@ -343,8 +353,7 @@ mod tests {
         import(
             &database(),
             &Database::new(Some(&quick)),
-            false,
-            &Reading::default(),
+            Consent::default(),
             &mut Vec::new(),
         )
         .unwrap();
@@ -371,8 +380,7 @@ mod tests {
             import(
                 &database,
                 &Database::new(Some(&archive)),
-                false,
-                &Reading::default(),
+                Consent::default(),
                 &mut Vec::new(),
             )
             .unwrap();

@@ -15,26 +15,22 @@ use pmxcfs_core::confwatch;
 use pmxcfs_store::database;
 
 use super::{access, host, output, secrets};
-use crate::database::Database;
+use crate::{Consent, database::Database};
 
 /// What a backup has.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Extent {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// Only the database.
     Database,
     /// The files of the host too, with the number of such backups to keep, if that is limited.
     Full(Option<usize>),
 }
 
-impl Extent {
-    pub(super) fn new(is_full: bool, keep: Option<u16>) -> Self {
-        match is_full {
-            true => Self::Full(keep.map(usize::from)),
-            false => Self::Database,
-        }
-    }
-}
-
-pub(super) fn backup(
+/// Copies a database into a file or a directory, by default its own directory of backups; the file `-` is `out`.
+///
+/// # Errors
+/// If the database cannot be read, or the file exists or cannot be written.
+pub fn backup(
     database: &Database,
     file: Option<&Path>,
     extent: Extent,
@@ -131,13 +127,21 @@ fn write(database: &Database, target: &Path, is_full: bool, out: &mut dyn Write)
     Ok(())
 }
 
-pub(super) fn restore(
+/// Replaces a database with a backup, and keeps the replaced files.
+///
+/// # Errors
+/// If the daemon is running, or the backup is not whole or needs a consent that the user has not given.
+pub fn restore(
     database: &Database,
     backup: &Database,
-    any_mode: bool,
-    allows_loss: bool,
+    consent: Consent,
     out: &mut dyn Write,
 ) -> Result<()> {
+    let Consent {
+        any_mode,
+        allows_loss,
+        ..
+    } = consent;
     let (path, from) = (database.path.display(), backup.path.display());
     let _lock = database.lock("restore")?;
     let failed = || format!("cannot restore '{from}'");

@@ -1,7 +1,7 @@
 //! The database or backup that a command works on.
 
 use std::{
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     fs,
     path::{Path, PathBuf},
 };
@@ -13,14 +13,12 @@ use pmxcfs_store::{
     database::{self, CommandLock, DB_FILE, InstanceLock, LockError, Report, StoreError},
 };
 
-use crate::commands::Reading;
-
 /// Default database of a node.
 pub(crate) const OWN_DATABASE: &str = "/var/lib/pve-cluster/config.db";
 
 /// The database that a command works on.
 #[derive(Debug)]
-pub(crate) struct Database {
+pub struct Database {
     pub(crate) path: PathBuf,
     /// Whether it is the default database of this node.
     pub(crate) is_own: bool,
@@ -32,7 +30,9 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    pub(crate) fn new(named: Option<&Path>) -> Self {
+    /// The database in a file or directory; without one, that of this node.
+    #[must_use]
+    pub fn new(named: Option<&Path>) -> Self {
         let path = match named {
             Some(path) if path.is_dir() && !files::is_standard_stream(path) => path.join(DB_FILE),
             Some(path) => path.to_path_buf(),
@@ -47,10 +47,11 @@ impl Database {
         }
     }
 
-    /// A database or backup to read from.
-    pub(crate) fn backup(named: Option<&Path>, reading: &Reading, need: Need) -> Self {
+    /// A database or backup to read from. `place` chooses among several in an archive.
+    #[must_use]
+    pub fn backup(named: Option<&Path>, place: Option<&OsStr>, need: Need) -> Self {
         Self {
-            place: reading.from.clone(),
+            place: place.map(OsStr::to_owned),
             need,
             ..Self::new(named)
         }

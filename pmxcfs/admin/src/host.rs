@@ -25,7 +25,7 @@ use super::{
     secrets,
 };
 use crate::{
-    commands::Reading,
+    Consent,
     database::{Database, OWN_DATABASE},
 };
 
@@ -97,13 +97,17 @@ fn append(
     archive.append_data(&mut header, path.strip_prefix("/").unwrap_or(path), data)
 }
 
-pub(super) fn restore(backup: &Database, reading: &Reading, out: &mut dyn Write) -> Result<()> {
+/// Brings a newly installed host back from a full backup, and restarts its services.
+///
+/// # Errors
+/// If the host is in use or is no node of the backup, the backup is not whole, or a step fails.
+pub fn restore(backup: &Database, consent: Consent, out: &mut dyn Write) -> Result<()> {
     let failed = || format!("cannot restore this host from '{}'", backup.path.display());
     let database = Database::new(None);
     let content = backup.whole_content().with_context(failed)?;
     content
         .check_secrets(
-            reading.any_mode,
+            consent.any_mode,
             None,
             &secrets::groups_for(&content.tree),
             |_| true,
@@ -112,7 +116,7 @@ pub(super) fn restore(backup: &Database, reading: &Reading, out: &mut dyn Write)
     content.print_findings(backup, out)?;
     let is_member = check(&content, &database).with_context(failed)?;
     content
-        .compare(&database, reading.allows_loss, out)
+        .compare(&database, consent.allows_loss, out)
         .with_context(failed)?;
     let units: &[&str] = match is_member {
         true => &["pve-cluster", "corosync"],

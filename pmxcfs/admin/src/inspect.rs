@@ -1,8 +1,9 @@
 //! `pmxcfs check`, `ls` and `cat`: read a database without changing it.
 
-use std::{collections::BTreeMap, ffi::OsStr, fmt, io::Write, path::Path};
+use std::{collections::BTreeMap, ffi::OsStr, fmt, path::Path};
 
 use anyhow::{Context as _, Result, bail};
+use bytes::Bytes;
 use pmxcfs_client::{access::Rules, typed_paths::tree_path};
 use pmxcfs_core::memdb::{Inode, RowRef, Tree, TreeEntry, join, printable};
 use pmxcfs_store::{
@@ -12,61 +13,49 @@ use pmxcfs_store::{
 use serde_json::{Value, json};
 
 use super::{
-    EXIT_ODD, EXIT_REFUSED,
     loss::{self, Loss},
     secrets,
     time::utc,
 };
 use crate::database::Database;
 
-/// The result of `check`.
+/// Exit code of `check` for a database that works, but should be repaired.
+const EXIT_ODD: u8 = 2;
+/// Exit code of `check` for a database that the daemon rejects.
+const EXIT_REFUSED: u8 = 3;
+
+/// The result of [`check`].
 #[derive(Debug, Default)]
-pub(super) struct Verdict {
-    pub(super) code: u8,
+pub struct Verdict {
+    /// The exit code of the command.
+    pub code: u8,
     /// What was checked, if that is only a part of a backup.
-    part: Option<String>,
+    pub part: Option<String>,
     /// What a backup has and where, and what else is in it.
-    findings: Vec<String>,
-    errors: Vec<String>,
-    warnings: Vec<String>,
+    pub findings: Vec<String>,
+    /// Why it cannot be used.
+    pub errors: Vec<String>,
+    /// What should be repaired, or needs an option.
+    pub warnings: Vec<String>,
     /// The last lines of the text.
-    summary: String,
+    pub summary: String,
     /// Version, entries and guests of a tree that the daemon accepts.
-    counts: Option<(u64, u64, usize)>,
+    pub counts: Option<(u64, u64, usize)>,
 }
 
 impl Verdict {
-    pub(super) fn document(&self) -> Value {
-        json!({
-            "usable": self.code != EXIT_REFUSED,
-            "part": self.part,
-            "findings": self.findings,
-            "errors": self.errors,
-            "warnings": self.warnings,
-            "summary": self.summary,
-            "version": self.counts.map(|it| it.0),
-            "entries": self.counts.map(|it| it.1),
-            "guests": self.counts.map(|it| it.2),
-        })
+    /// Whether the daemon starts with it.
+    #[must_use]
+    pub fn is_usable(&self) -> bool {
+        self.code != EXIT_REFUSED
     }
 }
 
-pub(super) fn check(database: &Database, out: &mut dyn Write) -> Result<u8> {
-    let verdict = verdict(database)?;
-    for finding in &verdict.findings {
-        writeln!(out, "{finding}")?;
-    }
-    for error in &verdict.errors {
-        writeln!(out, "error: {error}")?;
-    }
-    for warning in &verdict.warnings {
-        writeln!(out, "warning: {warning}")?;
-    }
-    writeln!(out, "{}", verdict.summary)?;
-    Ok(verdict.code)
-}
-
-pub(super) fn verdict(database: &Database) -> Result<Verdict> {
+/// Judges a database or backup by the rules of the daemon.
+///
+/// # Errors
+/// If it is missing or cannot be read; damage is a verdict.
+pub fn check(database: &Database) -> Result<Verdict> {
     let path = database.path.display();
     if let Some(absence) = database.absence() {
         bail!("cannot check '{path}': {absence}");
@@ -259,6 +248,10 @@ pub(super) fn tree(database: &Database) -> Result<Tree> {
     Ok(content.tree)
 }
 
+/// Passes the entries of a directory to `out`, or a file itself.
+///
+/// # Errors
+/// If there is no such path or `out` fails; after the entries, also if some of them may be lost.
 pub fn list(
     database: &Database,
     path: &OsStr,
@@ -311,7 +304,8 @@ fn list_tree(
 }
 
 /// An entry of a listing; as text, a line in the style of `ls -l`.
-pub(super) struct Listed<'a> {
+#[derive(Debug)]
+pub struct Listed<'a> {
     entry: &'a TreeEntry,
     path: Vec<u8>,
     mode: u16,
@@ -329,7 +323,9 @@ impl<'a> Listed<'a> {
         }
     }
 
-    pub(super) fn document(&self) -> Value {
+    /// The entry as a JSON object.
+    #[must_use]
+    pub fn document(&self) -> Value {
         let path = str::from_utf8(&self.path).map_or_else(|_| printable(&self.path), str::to_owned);
         json!({
             "path": path,
@@ -361,18 +357,33 @@ impl fmt::Display for Listed<'_> {
     }
 }
 
-pub(super) fn print(database: &Database, path: &OsStr, out: &mut dyn Write) -> Result<()> {
+/// A file of a database.
+#[derive(Debug)]
+pub struct StoredFile {
+    /// Its path in the tree.
+    pub path: Vec<u8>,
+    /// As much of its content as is left.
+    pub data: Bytes,
+    /// Whether damage has taken its end.
+    pub is_cut: bool,
+}
+
+/// Reads the file at a path as the user has typed it.
+///
+/// # Errors
+/// If the database cannot be read, or has no such file.
+pub fn read(database: &Database, path: &OsStr) -> Result<StoredFile> {
     let content = database.content()?;
     content.warn(database);
-    let path = &tree_path(path, &database.node, |it| content.tree.lookup(it).is_some())[..];
-    match content.tree.lookup(path) {
-        None => bail!("cannot print '{}': no such file", printable(path)),
-        Some(Some(file)) if content.cut.contains(&file.inode) => {
-            out.write_all(&file.data())?;
-            bail!("the end of '{}' is lost", printable(path))
-        }
-        Some(Some(file)) if !file.is_dir() => Ok(out.write_all(&file.data())?),
-        Some(_) => bail!("cannot print '{}': it is a directory", printable(path)),
+    let path = tree_path(path, &database.node, |it| content.tree.lookup(it).is_some());
+    match content.tree.lookup(&path) {
+        None => bail!("cannot print '{}': no such file", printable(&path)),
+        Some(Some(file)) if !file.is_dir() => Ok(StoredFile {
+            data: file.data(),
+            is_cut: content.cut.contains(&file.inode),
+            path,
+        }),
+        Some(_) => bail!("cannot print '{}': it is a directory", printable(&path)),
     }
 }
 

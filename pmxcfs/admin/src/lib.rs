@@ -2,146 +2,61 @@
 //!
 //! Read-only commands work while the daemon runs. The others take the lock of the daemon first, and
 //! keep the files that they replace; or they make ordinary changes in the mounted tree.
-
-#![allow(
-    missing_docs,
-    missing_debug_implementations,
-    clippy::missing_errors_doc,
-    clippy::missing_panics_doc,
-    reason = "the items that the move has made public are not documented yet"
-)]
+//!
+//! Each operation takes plain values or a request, and `pmxcfs::cli` makes those from a command line. A list is returned
+//! as data. A restore in the mount is planned first, and the plan is then shown or applied.
 
 pub mod access;
 mod amend;
-mod archive;
-pub mod commands;
+pub mod archive;
 pub mod conflicts;
 mod content;
-mod copies;
+pub mod copies;
 mod database;
 mod dependents;
 mod diff;
 mod effects;
-mod history;
-mod host;
+pub mod history;
+pub mod host;
 mod host_setup;
-mod inspect;
+pub mod inspect;
 pub mod jobs;
 mod loss;
 mod output;
-mod repair;
-mod replace;
+pub mod repair;
+pub mod replace;
 mod rollback;
 mod secrets;
-pub mod shown;
 pub mod stop_waiting;
-pub mod streams;
 #[cfg(test)]
 #[path = "../../core/src/test_support.rs"]
 #[allow(dead_code, reason = "the tests of the core use the rest")]
 mod test_support;
 mod time;
-mod watch;
+pub mod watch;
 
-use std::{io, path::Path};
+use std::path::Path;
 
 use anyhow::Result;
-use pmxcfs_core::memdb::Tree;
-use pmxcfs_store::backups::Need;
-
-use self::{
-    commands::{Command, Reading},
-    copies::Extent,
-    database::Database,
-};
-pub use self::{
-    conflicts::{Comparison, Conflicts, Resolution, count as count_conflicts},
-    dependents::Dependents,
-    history::{HistoryError, PathHistory},
-};
-
-// For `test_support`.
-#[cfg(test)]
 use pmxcfs_core::memdb;
 
-/// Exit code of `check` for a database that works, but should be repaired.
-pub const EXIT_ODD: u8 = 2;
-/// Exit code of `check` for a database that the daemon rejects.
-pub const EXIT_REFUSED: u8 = 3;
+pub use self::{database::Database, dependents::Dependents, time::utc};
 
-/// The tree in a database or backup; if it is damaged, the tree that a repair would produce.
-pub fn readable_tree(path: &Path) -> Result<Tree> {
-    Ok(Database::new(Some(path)).content()?.tree)
+/// The risks of writing old content that the user has accepted.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Consent {
+    /// Files of an archive may become readable by more users.
+    pub any_mode: bool,
+    /// An archive may have none of the present keys, VMs or containers.
+    pub allows_loss: bool,
+    /// Keys and join tokens that were retired or revoked may come back.
+    pub with_retired_keys: bool,
 }
 
-pub fn execute(command: &Command, reading: &Reading, out: &mut dyn io::Write) -> Result<u8> {
-    let backup = |named, need| Database::backup(named, reading, need);
-    let part = |named| backup(named, Need::Part);
-    let done = match command {
-        Command::Check { target } => {
-            return inspect::check(&backup(target.path(), Need::Whole), out);
-        }
-        Command::Repair { target } => repair::run(&Database::new(target.path()), out),
-        Command::Backup {
-            file,
-            full,
-            keep,
-            database,
-        } => {
-            let extent = Extent::new(*full, *keep);
-            let database = backup(database.path(), Need::Whole);
-            copies::backup(&database, file.as_deref(), extent, out)
-        }
-        Command::RestoreHost { file } => {
-            host::restore(&backup(Some(file), Need::Whole), reading, out)
-        }
-        Command::Restore {
-            file,
-            any_mode,
-            database,
-        } => {
-            let database = Database::new(database.path());
-            let backup = backup(Some(file), Need::Whole);
-            copies::restore(&database, &backup, *any_mode, reading.allows_loss, out)
-        }
-        Command::Ls {
-            path,
-            recursive,
-            database,
-        } => {
-            let database = backup(database.path(), Need::Anything);
-            inspect::list(&database, path, *recursive, &mut |entry| {
-                Ok(writeln!(out, "{entry}")?)
-            })
-        }
-        Command::Cat { path, database } => {
-            inspect::print(&backup(database.path(), Need::Anything), path, out)
-        }
-        Command::History {
-            path,
-            database,
-            action,
-        } => history::run(path.as_deref(), database, action.as_ref(), reading, out),
-        Command::Export { file, database } => archive::export(&part(database.path()), file, out),
-        Command::Import {
-            file,
-            any_mode,
-            database,
-        } => {
-            let to = Database::new(database.path());
-            archive::import(&to, &part(Some(file)), *any_mode, reading, out)
-        }
-        Command::Conflicts {
-            json,
-            database,
-            mount,
-            action,
-        } => match action {
-            None => conflicts::list(&mount.mountpoint, database.as_deref(), *json, out),
-            Some(action) => conflicts::run(action, reading, out),
-        },
-        Command::Replace(args) => replace::run(args, reading, out),
-        Command::Watch(options) => watch::run(options, out),
-    };
-    done.map(|()| 0)
+/// The tree in a database or backup; if it is damaged, the tree that a repair would produce.
+///
+/// # Errors
+/// If nothing can be read of it.
+pub fn readable_tree(path: &Path) -> Result<memdb::Tree> {
+    Ok(Database::new(Some(path)).content()?.tree)
 }

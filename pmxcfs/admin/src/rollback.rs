@@ -45,6 +45,7 @@ pub(super) struct Scope<'a> {
     pub(super) knows_rules: bool,
 }
 
+#[derive(Debug)]
 struct Change {
     path: Vec<u8>,
     wanted: Version,
@@ -52,7 +53,7 @@ struct Change {
     line: String,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct Plan {
     changes: Vec<Change>,
     /// What stays different, one line each.
@@ -353,8 +354,8 @@ impl Plan {
         Ok(!self.changes.is_empty() && !is_dry)
     }
 
-    /// Makes the changes; durable on return. `undo`: advice on how to go back.
-    pub(super) fn apply(&self, mount: &Mount<'_>, undo: &str, out: &mut dyn Write) -> Result<()> {
+    /// Makes the changes; durable on return. Returns the line that counts them, with `undo`, the advice on how to go back.
+    pub(super) fn apply(&self, mount: &Mount<'_>, undo: &str) -> Result<String> {
         let all = self.len();
         for (done, change) in self.changes.iter().enumerate() {
             mount.put(&change.path, &change.wanted).map_err(|error| {
@@ -366,6 +367,6 @@ impl Plan {
         mount
             .sync()
             .context("the changes were made, but could not be synced; run the command again")?;
-        Ok(writeln!(out, "changes made: {all}; {undo}")?)
+        Ok(format!("changes made: {all}; {undo}"))
     }
 }

@@ -21,6 +21,9 @@ const NO_QUORUM: &str = "this node has no quorum, and this command gives it none
     shows which votes are missing";
 
 /// Asks until the node is writable: its wait begins only some seconds after it has got quorum.
+///
+/// # Errors
+/// If the node has no quorum or no daemon, or is read-only for another reason.
 pub fn run(mountpoint: &Path, runtime_dir: &Path, out: &mut dyn Write) -> Result<()> {
     if !geteuid().is_root() {
         bail!("only root can end the wait: use sudo");

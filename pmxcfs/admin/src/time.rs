@@ -9,7 +9,8 @@ use jiff::{
 use pmxcfs_core::memdb::printable;
 
 /// Formats a time in UTC.
-pub(super) fn utc(seconds: u32) -> String {
+#[must_use]
+pub fn utc(seconds: u32) -> String {
     let time = Timestamp::from_second(seconds.into()).unwrap_or_default();
     time.strftime("%F %TZ").to_string()
 }

@@ -1,5 +1,6 @@
 //! `pmxcfs watch`: prints changes, or runs a command after them.
 
+use std::path::PathBuf;
 use std::{
     collections::BTreeMap,
     ffi::{OsStr, OsString},
@@ -29,10 +30,28 @@ use pmxcfs_client::{
 use pmxcfs_core::memdb::{VIRTUAL_NAMES, components, printable};
 use serde_json::json;
 
-use crate::commands::WatchOptions;
+/// What to watch, and what to do with the changes.
+#[derive(Clone, Debug)]
+pub struct WatchOptions {
+    /// Files or directories, as the user has typed them.
+    pub paths: Vec<OsString>,
+    /// Whether each change is a JSON object.
+    pub json: bool,
+    /// Whether the files that are present are reported first.
+    pub initial: bool,
+    /// Where the tree is mounted.
+    pub mountpoint: PathBuf,
+    /// The run-time directory of the daemon.
+    pub runtime_dir: PathBuf,
+    /// The program that gets the changes, and its arguments; without one, they are printed.
+    pub command: Vec<OsString>,
+}
 
 /// Watches until the process is ended.
-pub(super) fn run(options: &WatchOptions, out: &mut dyn Write) -> Result<()> {
+///
+/// # Errors
+/// If a path cannot be watched, the output is closed, or the command cannot be started.
+pub fn run(options: &WatchOptions, out: &mut dyn Write) -> Result<()> {
     let (mut watch, present) = begin(options)?;
     let mut report = |events: &[Event]| match options.command.split_first() {
         Some((program, args)) => run_command(options, program, args, events),
@@ -87,13 +106,7 @@ impl Repeat {
 
 fn begin(options: &WatchOptions) -> Result<(Watch, Vec<Event>)> {
     let node = node_name()?;
-    let exists = |path: &[u8]| {
-        options
-            .mount
-            .mountpoint
-            .join(OsStr::from_bytes(path))
-            .exists()
-    };
+    let exists = |path: &[u8]| options.mountpoint.join(OsStr::from_bytes(path)).exists();
     let mut paths = Vec::new();
     for typed in &options.paths {
         let path = tree_path(typed, &node, exists);
@@ -107,7 +120,7 @@ fn begin(options: &WatchOptions) -> Result<(Watch, Vec<Event>)> {
             "cannot watch '{shown}': only root can read it"
         );
         let top = components(&path).next().unwrap_or_default();
-        let top = options.mount.mountpoint.join(OsStr::from_bytes(top));
+        let top = options.mountpoint.join(OsStr::from_bytes(top));
         ensure!(
             geteuid().is_root()
                 || !top.is_dir()
@@ -154,7 +167,7 @@ fn run_command(
 fn write(options: &WatchOptions, events: &[Event], out: &mut dyn Write) -> io::Result<()> {
     let mut out = BufWriter::new(out);
     for Event { kind, path, is_dir } in events {
-        let path = options.mount.mountpoint.join(OsStr::from_bytes(path));
+        let path = options.mountpoint.join(OsStr::from_bytes(path));
         let bytes = path.as_os_str().as_bytes();
         let event = match kind {
             Kind::Present => "present",

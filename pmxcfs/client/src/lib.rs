@@ -10,6 +10,7 @@
 //! | [`ssh_keys`], [`root_keys`] | `authorized_keys`, and what a change of it does |
 //! | [`conf_check`], [`corosync`] | checks of `corosync.conf` that ask this host and its Corosync |
 //! | [`address`], [`settings`] | the name, address and options of this host |
+//! | [`commands`] | the names of the commands of both programs |
 //! | [`clock`], [`files`], [`messages`] | helpers for time, for the host's files and for standard error |
 
 #![allow(
@@ -23,6 +24,7 @@
 pub mod access;
 pub mod address;
 pub mod clock;
+pub mod commands;
 pub mod conf_check;
 pub mod corosync;
 pub mod files;

@@ -72,6 +72,7 @@ pub fn order(path: &[u8], version: &Version) -> impl Ord + use<> {
 }
 
 /// The mounted tree. Paths are those of the tree.
+#[derive(Debug)]
 pub struct Mount<'a>(&'a Path);
 
 impl<'a> Mount<'a> {

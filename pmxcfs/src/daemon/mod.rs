@@ -9,9 +9,7 @@
 //! - It has `--version`, and options for paths, group and threads, with upstream's defaults.
 //! - It does not import a `corosync.conf` over 1 MiB, which the C daemon imports as an empty file.
 
-pub mod cli;
 pub mod logging;
-mod mount_commands;
 mod own_address;
 pub mod settings;
 mod signals;
@@ -19,6 +17,5 @@ mod start;
 mod syslog;
 mod texts;
 
-pub(crate) use mount_commands::{AccessAction, MountCommand, SharesAction};
 pub use start::run;
 pub use texts::Texts;

@@ -11,7 +11,7 @@ use pmxcfs_client::{
 };
 use pmxcfs_core::access_rules::decode;
 
-use super::cli::Cli;
+use crate::cli::Cli;
 
 /// Options that the file can set.
 const NAMES: [&str; 5] = [

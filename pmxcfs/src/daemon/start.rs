@@ -41,13 +41,13 @@ use pmxcfs_store::{
 };
 
 use super::{
-    cli::Cli,
     logging::LogControl,
     own_address::OwnAddress,
     signals::{ShutdownReason, Signals},
     texts::Texts,
 };
 use crate::{
+    cli::Cli,
     cluster::{
         ClusterDb, ClusterOptions, StatusService, abandoned_at_boot, take_handover, write_report,
     },

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
-use pmxcfs_admin::{HistoryError, PathHistory};
+use pmxcfs_admin::history::{HistoryError, PathHistory};
 
 use super::{Daemon, bad, eventually, good};
 
@@ -174,7 +174,7 @@ fn small_answer_about_directory_reads_little_of_its_history() {
     let refused = |error: HistoryError| assert!(error.to_string().contains("is a directory"));
     assert!(is_cheap("here", &|it| refused(it.diff(None).unwrap_err())));
     let mount = daemon.path("mnt");
-    let restore = |it: &PathHistory| refused(it.restore("1", &mount, false).unwrap_err());
+    let restore = |it: &PathHistory| refused(it.plan("1", &mount).unwrap_err());
     assert!(is_cheap("here", &restore));
     let list = |it: &PathHistory| assert_eq!(it.changes(3).unwrap().len(), 3);
     eventually("the index", || is_cheap("gone", &list));

@@ -151,26 +151,18 @@ fn commands_may_be_shortened() {
 }
 
 #[test]
-fn each_program_names_the_commands_of_the_other() {
-    use pmxcfs::daemon::cli;
-    let (ours, theirs) = (Cli::command(), cli::Cli::command());
-    let names = |of: &clap::Command, not_of: &clap::Command| -> Vec<String> {
-        let names = of.get_subcommands().map(|it| it.get_name().to_owned());
-        names
-            .filter(|name| not_of.find_subcommand(name).is_none())
-            .collect()
-    };
+fn each_program_can_name_the_commands_of_the_other() {
+    use pmxcfs_client::commands::{OF_PMXCFS, ONLY_OF_PVECM};
+    let ours = Cli::command();
     // 'pvecm cat' has always been short for 'pvecm catch-up'.
-    for name in names(&theirs, &ours)
-        .into_iter()
-        .filter(|name| name != "cat")
-    {
-        refused(&name).assert_contains(&format!("'pmxcfs {name}'"));
+    let is_ours = |name: &str| name == "cat" || ours.find_subcommand(name).is_some();
+    for name in OF_PMXCFS.into_iter().filter(|name| !is_ours(name)) {
+        refused(name).assert_contains(&format!("'pmxcfs {name}'"));
     }
-    for name in names(&ours, &theirs) {
-        let stop = cli::parse(["pmxcfs", &name, "--json"].map(Into::into)).unwrap_err();
-        stop.text.assert_contains(&format!("'pvecm {name}'"));
-    }
+    let names = ours.get_subcommands().map(clap::Command::get_name);
+    let mut only_ours = Vec::from_iter(names.filter(|name| !OF_PMXCFS.contains(name)));
+    only_ours.sort_unstable();
+    assert_eq!(only_ours, ONLY_OF_PVECM);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Command, CommandFactory as _, Error};
 use corosync_os::cli::nearest;
+use pmxcfs_client::commands::OF_PMXCFS;
 
 use super::Cli;
 
@@ -115,9 +116,8 @@ pub(super) fn list(all: &Command) -> String {
 /// The error for a word that is not a command.
 pub(super) fn unknown(all: &Command, word: &str) -> String {
     let names = TASKS.iter().flat_map(|(_, names)| names.split(' '));
-    let of_pmxcfs = pmxcfs::daemon::cli::Cli::command();
     let rest = match nearest(word, names.chain(["help"])) {
-        _ if of_pmxcfs.find_subcommand(word).is_some() => {
+        _ if OF_PMXCFS.contains(&word) => {
             format!(
                 "Did you mean 'pmxcfs {word}'? That program has the commands for files and backups.\n"
             )

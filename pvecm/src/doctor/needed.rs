@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
-use pmxcfs_admin::PathHistory;
+use pmxcfs_admin::history::PathHistory;
 use pmxcfs_core::layout::{
     AUTHORIZED, CA_CERTIFICATE, CA_KEY, CSRF_KEY, TICKET_KEY, TICKET_PUBLIC_KEY,
     node::{self, LRM_STATUS},

@@ -129,7 +129,7 @@ impl Replication {
         let mut report: Self = daemon_report::read(paths).unwrap_or_default();
         let paths = paths.clone();
         let read = move || {
-            let conflicts = pmxcfs_admin::count_conflicts(&paths.pve(""));
+            let conflicts = pmxcfs_admin::conflicts::count(&paths.pve(""));
             let members = pve::members(&paths).unwrap_or_default();
             let of_node = |name: &String| (name.clone(), marks::read(&paths, name));
             let marks: Vec<_> = members.nodelist.keys().map(of_node).collect();

@@ -1,9 +1,11 @@
 //! Checks that the modules of a crate only use those below them: none of a lower layer uses a higher
 //! one, and those of a directory do not depend on each other in a circle. Tests may use everything.
+//! Also checks the borders between the crates of `pmxcfs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 /// The modules of `pvecm`, layer by layer from the top.
 const PVECM: [&[&str]; 7] = [
@@ -152,4 +154,46 @@ fn corosync_lite_modules_form_no_circle() {
     assert!(check("corosync-lite", &[]) > 200);
     assert!(check("corosync-lite/client", &[]) > 100);
     assert!(check("corosync-lite/os", &[]) > 2);
+}
+
+/// The packages that are compiled into one of the workspace, including itself.
+fn linked(package: &str) -> BTreeSet<String> {
+    let mut tree = Command::new(env!("CARGO"));
+    tree.current_dir(env!("CARGO_MANIFEST_DIR"));
+    tree.args(["tree", "--frozen", "--edges", "normal", "--prefix", "none"]);
+    let output = tree.args(["--package", package]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let names = text.lines().filter_map(|line| line.split(' ').next());
+    names.map(str::to_owned).collect()
+}
+
+#[test]
+fn crates_link_only_what_is_below_them() {
+    let daemon = ["pmxcfs", "fuser"];
+    let storage = ["pmxcfs-admin", "pmxcfs-store", "rusqlite"];
+    for (package, others) in [
+        ("pvecm", &[][..]),
+        ("pmxcfs-admin", &["pmxcfs-shares"]),
+        ("pmxcfs-store", &["pmxcfs-admin", "pmxcfs-shares"]),
+        ("pmxcfs-shares", &storage),
+        ("pmxcfs-client", &storage),
+        ("pmxcfs-core", &storage),
+    ] {
+        let linked = linked(package);
+        assert!(linked.contains("pmxcfs-core"), "{package}: {linked:?}");
+        for name in daemon.iter().chain(others) {
+            assert!(!linked.contains(*name), "{package} links {name}");
+        }
+    }
+}
+
+/// These crates reach `clap` through the helpers of `corosync-os`, so only their manifests can tell.
+#[test]
+fn libraries_of_pmxcfs_parse_no_command_line() {
+    let pmxcfs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../pmxcfs");
+    for name in ["admin", "client", "core", "shares", "store"] {
+        let manifest = fs::read_to_string(pmxcfs.join(name).join("Cargo.toml")).unwrap();
+        assert!(!manifest.contains("clap"), "{name}");
+    }
 }

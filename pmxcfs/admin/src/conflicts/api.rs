@@ -8,11 +8,10 @@ use pmxcfs_core::memdb::printable;
 use serde_json::Value;
 
 use super::{
-    Conflict,
+    Conflict, Side, Take,
     proposal::{Bases, Proposal},
     read_mount, resolve_sides, select,
 };
-use crate::commands::Side;
 
 /// The open conflicts of a mounted tree.
 #[derive(Debug)]
@@ -107,7 +106,13 @@ impl Conflicts {
             return proposal.context("cannot merge")?.apply(&mount, true);
         };
         let mut done = Vec::new();
-        resolve_sides(&[id.into()], side, (true, false), &mount, &mut done)?;
+        let request = Take {
+            names: &[id.into()],
+            side,
+            is_confirmed: true,
+            with_retired_keys: false,
+        };
+        resolve_sides(request, &mount, &mut done)?;
         Ok(String::from_utf8_lossy(&done).into_owned())
     }
 }

@@ -2,7 +2,7 @@
 
 mod api;
 mod obstacles;
-pub mod proposal;
+mod proposal;
 mod three_way;
 
 use std::{
@@ -31,20 +31,42 @@ use pmxcfs_core::{
     status::json::escape,
 };
 
-pub use self::api::{Comparison, Conflicts, Resolution};
 use self::proposal::{Bases, Proposal};
-use super::{amend::Asked, diff, inspect::tree, time::utc};
-use crate::{
-    commands::{ConflictAction, Reading, Side},
-    database::Database,
+pub use self::{
+    api::{Comparison, Conflicts, Resolution},
+    proposal::{Merge, merge},
 };
+use super::{amend::Asked, diff, inspect::tree, time::utc};
+use crate::database::Database;
 
 /// After this many seconds, no node is still writing the description for a file with content.
 const ORPHAN_AGE: u64 = 3600;
 
+/// A side of a conflict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Side {
+    /// What the cluster has.
+    Cluster,
+    /// The change that was made offline.
+    Offline,
+}
+
+/// A request to resolve conflicts by taking one side.
+#[derive(Clone, Copy, Debug)]
+pub struct Take<'a> {
+    /// IDs, or paths as the user has typed them; none means all conflicts.
+    pub names: &'a [OsString],
+    /// The version that stands.
+    pub side: Side,
+    /// Whether guests are deleted and later changes undone without a question.
+    pub is_confirmed: bool,
+    /// Whether retired keys may come back.
+    pub with_retired_keys: bool,
+}
+
 /// An open conflict.
-#[derive(Clone)]
-struct Conflict {
+#[derive(Clone, Debug)]
+pub struct Conflict {
     id: String,
     /// What it says, or why it cannot be read.
     record: Result<Record, String>,
@@ -106,12 +128,11 @@ fn read_mount(mount: &Mount<'_>) -> Result<Vec<Conflict>> {
     })
 }
 
-pub fn list(
-    mountpoint: &Path,
-    database: Option<&Path>,
-    is_json: bool,
-    out: &mut dyn Write,
-) -> Result<()> {
+/// The open conflicts of a database if one is named, otherwise those of the mount.
+///
+/// # Errors
+/// If the database cannot be read, or the tree is not mounted.
+pub fn list(mountpoint: &Path, database: Option<&Path>) -> Result<Vec<Conflict>> {
     let conflicts = if database.is_some() {
         let tree = tree(&Database::new(database))?;
         let names = tree
@@ -124,80 +145,46 @@ pub fn list(
             .map_err(|error| anyhow!("cannot list conflicts: {error}, or use --database"))?;
         read_mount(&mount)?
     };
-    if is_json {
-        let objects: Vec<_> = conflicts.iter().map(Conflict::json).collect();
-        return Ok(writeln!(out, "[{}]", objects.join(",\n "))?);
-    }
-    if conflicts.is_empty() {
-        return Ok(writeln!(out, "no conflicts")?);
-    }
-    let head = ["id", "time", "node", "change", "path", "reason"].map(str::to_owned);
-    let rows: Vec<_> = [head]
-        .into_iter()
-        .chain(conflicts.iter().map(Conflict::row))
-        .collect();
-    // One very long name must not widen all lines.
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].chars().count().min(60))
-            .max()
-    };
-    let [a, b, c, d, e] = std::array::from_fn(|column| width(column).unwrap_or(0));
-    for [id, time, node, change, path, reason] in &rows {
-        writeln!(
-            out,
-            "{id:a$}  {time:b$}  {node:c$}  {change:d$}  {path:e$}  {reason}"
-        )?;
-    }
-    let advice = "'pmxcfs conflicts show ID' compares; 'pmxcfs conflicts take cluster ID', 'take offline \
-                  ID' or 'merge ID' resolves\n";
-    Ok(text::write(&mut io::stderr(), advice)?)
+    Ok(conflicts)
 }
 
-pub(super) fn run(action: &ConflictAction, reading: &Reading, out: &mut dyn Write) -> Result<()> {
-    match action {
-        ConflictAction::Show { conflicts, mount } => {
-            let mount = Mount::open(&mount.mountpoint).context("cannot show conflicts")?;
-            let (open, database) = (read_mount(&mount)?, Database::new(None));
-            let bases = Bases::new(&database.path);
-            for conflict in select(open.clone(), conflicts, |_| Ok(true))? {
-                let id = &conflict.id;
-                let offer = Proposal::new(&conflict, &open, &bases, &mount).map(|_| {
-                    format!("the edits do not clash: 'pmxcfs conflicts merge {id}' combines them")
-                });
-                conflict.show(&mount, offer.ok().as_deref(), out)?;
-            }
-            Ok(())
-        }
-        ConflictAction::Take {
-            side,
-            conflicts,
-            yes,
-            mount,
-            ..
-        } => {
-            let mount = Mount::open(&mount.mountpoint)
-                .and_then(|mount| mount.check_writable().map(|()| mount))
-                .context("cannot resolve conflicts")?;
-            resolve_sides(
-                conflicts,
-                *side,
-                (*yes, reading.with_retired_keys),
-                &mount,
-                out,
-            )
-        }
+/// Writes what the offline side of the named conflicts would change; of all, if there is no name.
+///
+/// # Errors
+/// If the tree is not mounted, or a name is that of no conflict.
+pub fn show(mountpoint: &Path, names: &[OsString], out: &mut dyn Write) -> Result<()> {
+    let mount = Mount::open(mountpoint).context("cannot show conflicts")?;
+    let (open, database) = (read_mount(&mount)?, Database::new(None));
+    let bases = Bases::new(&database.path);
+    for conflict in select(open.clone(), names, |_| Ok(true))? {
+        let id = &conflict.id;
+        let offer = Proposal::new(&conflict, &open, &bases, &mount).map(|_| {
+            format!("the edits do not clash: 'pmxcfs conflicts merge {id}' combines them")
+        });
+        conflict.show(&mount, offer.ok().as_deref(), out)?;
     }
+    Ok(())
+}
+
+/// Resolves conflicts, and writes a line for each.
+///
+/// # Errors
+/// If the tree is not writable, or a conflict stays open.
+pub fn take(mountpoint: &Path, request: Take<'_>, out: &mut dyn Write) -> Result<()> {
+    let mount = Mount::open(mountpoint)
+        .and_then(|mount| mount.check_writable().map(|()| mount))
+        .context("cannot resolve conflicts")?;
+    resolve_sides(request, &mount, out)
 }
 
 /// Takes one side of the named conflicts, and of those that wait for them.
-fn resolve_sides(
-    names: &[OsString],
-    side: Side,
-    (is_confirmed, with_retired_keys): (bool, bool),
-    mount: &Mount<'_>,
-    out: &mut dyn Write,
-) -> Result<()> {
+fn resolve_sides(request: Take<'_>, mount: &Mount<'_>, out: &mut dyn Write) -> Result<()> {
+    let Take {
+        names,
+        side,
+        is_confirmed,
+        with_retired_keys,
+    } = request;
     let follows = |record: &Record| Ok(side == Side::Offline || may_discard(record, mount)?);
     let mut selected = select(read_mount(mount)?, names, follows)?;
     if side == Side::Offline {
@@ -213,7 +200,7 @@ fn resolve_sides(
         named: &named,
         with_retired_keys,
     };
-    take(&selected, side, asked, mount, out)
+    take_each(&selected, side, asked, mount, out)
 }
 
 /// The conflicts with these IDs, or at or below these paths; all if there are none. A guest brings
@@ -349,7 +336,7 @@ fn check_deletions(conflicts: &[Conflict], mount: &Mount<'_>) -> Result<()> {
 }
 
 /// A conflict that cannot be resolved stays open, and does not hold up the others.
-fn take(
+fn take_each(
     conflicts: &[Conflict],
     side: Side,
     asked: Asked<'_>,
@@ -443,7 +430,9 @@ impl Conflict {
             .then(|| format!("'{place}' was {done} after its conflict arose\n")))
     }
 
-    fn row(&self) -> [String; 6] {
+    /// Its ID, time, node, change, path and reason, as a list shows them.
+    #[must_use]
+    pub fn row(&self) -> [String; 6] {
         let id = self.id.clone();
         match &self.record {
             Ok(record) => [
@@ -473,7 +462,9 @@ impl Conflict {
         }
     }
 
-    fn json(&self) -> String {
+    /// The JSON object that describes it.
+    #[must_use]
+    pub fn json(&self) -> String {
         let id = &self.id;
         match &self.record {
             Ok(record) => format!(

@@ -2,7 +2,7 @@
 //!
 //! A conflict names the version that both sides have edited by its digest. The history has its content.
 
-use std::{cell::OnceCell, io::Write, path::Path};
+use std::{cell::OnceCell, ffi::OsString, io::Write, path::Path};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use pmxcfs_core::{
 use pmxcfs_store::history::{self, Changes};
 
 use super::{Conflict, read_mount, select, three_way};
-use crate::{amend::Asked, commands::MergeConflicts, database::Database, diff};
+use crate::{amend::Asked, database::Database, diff};
 
 /// Finds the versions that both sides of a conflict have started from.
 pub(super) struct Bases<'a> {
@@ -153,11 +153,29 @@ fn merge_conf(texts: [&[u8]; 3], mount: &Mount<'_>) -> Result<Vec<u8>> {
     mount.next_conf(&Version::File(merged.into()))
 }
 
+/// A request to combine both sides of conflicts.
+#[derive(Clone, Copy, Debug)]
+pub struct Merge<'a> {
+    /// IDs, or paths as the user has typed them.
+    pub names: &'a [OsString],
+    /// Where the tree is mounted.
+    pub mountpoint: &'a Path,
+    /// The database whose history has the common versions, if it is not this node's.
+    pub database: Option<&'a Path>,
+    /// Whether the changes are only shown.
+    pub is_dry: bool,
+    /// Whether they are made without a question.
+    pub is_confirmed: bool,
+}
+
 /// Merges all of the named conflicts, or none.
-pub fn run(args: &MergeConflicts, out: &mut dyn Write) -> Result<()> {
-    let mount = Mount::open(&args.mount.mountpoint).context("cannot merge conflicts")?;
-    let (database, open) = (Database::new(args.database.as_deref()), read_mount(&mount)?);
-    let selected = select(open.clone(), &args.conflicts, |_| Ok(false))?;
+///
+/// # Errors
+/// If one of them cannot be merged, the tree is not writable, or the user declines.
+pub fn merge(request: Merge<'_>, out: &mut dyn Write) -> Result<()> {
+    let mount = Mount::open(request.mountpoint).context("cannot merge conflicts")?;
+    let (database, open) = (Database::new(request.database), read_mount(&mount)?);
+    let selected = select(open.clone(), request.names, |_| Ok(false))?;
     let (bases, mut proposals) = (Bases::new(&database.path), Vec::<Proposal<'_>>::new());
     for conflict in &selected {
         let [.., path, _] = conflict.row();
@@ -179,7 +197,7 @@ pub fn run(args: &MergeConflicts, out: &mut dyn Write) -> Result<()> {
         proposal.show(out)?;
     }
     out.flush()?;
-    if args.dry_run {
+    if request.is_dry {
         // Otherwise the keys are named when the file is written.
         let warning =
             |it: &Proposal<'_>| pmxcfs_client::root_keys::warning(it.path, &it.cluster, &it.merged);
@@ -189,11 +207,11 @@ pub fn run(args: &MergeConflicts, out: &mut dyn Write) -> Result<()> {
         return Ok(());
     }
     mount.check_writable().context("cannot merge conflicts")?;
-    if !args.yes {
+    if !request.is_confirmed {
         confirm("This makes the changes above on all nodes. Continue?")?;
     }
     for proposal in &proposals {
-        let is_named = proposal.conflict.is_named(&args.conflicts)?;
+        let is_named = proposal.conflict.is_named(request.names)?;
         out.write_all(proposal.apply(&mount, is_named)?.as_bytes())?;
     }
     Ok(())

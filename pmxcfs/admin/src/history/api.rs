@@ -6,10 +6,15 @@ use anyhow::{Result, ensure};
 use pmxcfs_client::{mount::USUAL, typed_paths::tree_path};
 use pmxcfs_core::memdb::printable;
 use pmxcfs_store::history::{Listed, Origin};
-use serde_json::Value;
 
 use super::{
-    file::Versions, listing, past::Past, reader::Reader, removal::removals, withheld::Withheld,
+    file::Versions,
+    file_plan::FilePlan,
+    listing,
+    past::{Change, Past},
+    reader::Reader,
+    removal::removals,
+    withheld::Withheld,
 };
 use crate::database::Database;
 
@@ -87,11 +92,11 @@ impl PathHistory {
         self.reader.tree.root().version
     }
 
-    /// The `most` newest changes, newest first, as JSON objects.
+    /// The `most` newest changes, newest first.
     ///
     /// # Errors
     /// If the history cannot be read, or has nothing to show of the path.
-    pub fn changes(&self, most: usize) -> Result<Vec<Value>, HistoryError> {
+    pub fn changes(&self, most: usize) -> Result<Vec<Change>, HistoryError> {
         let is_shown = |it: &&Listed| {
             let path = &it.entry.record.path;
             str::from_utf8(path).is_ok() && !(self.is_secret)(path)
@@ -119,12 +124,12 @@ impl PathHistory {
             let withheld = self.withheld(&past)?;
             let changes = listing::changes(&past, &self.path).into_iter().rev();
             let changes = changes.filter(|it| is_shown(it) && !withheld.has(it));
-            let object = |it| listing::object(&past, it);
-            return Ok(changes.take(most).map(object).collect());
+            let change = |it| listing::change(&past, it);
+            return Ok(changes.take(most).map(change).collect());
         }
         let versions = self.versions(&past, None)?.numbered().into_iter();
         let versions = versions.rev().filter(|it| is_shown(&it.1)).take(most);
-        Ok(versions.map(|it| past.object(it.0, it.1)).collect())
+        Ok(versions.map(|it| past.change(it.0, it.1)).collect())
     }
 
     /// The version with which the removal of the path began, if its history ends with one. The command `stepwise` is
@@ -237,21 +242,18 @@ impl PathHistory {
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
-    /// Writes a version of the file back, as `pmxcfs history restore` does, and returns what that prints. `is_dry`: as
-    /// with `--dry-run`.
+    /// Prepares to write a version of the file back, as `pmxcfs history restore` does.
     ///
     /// # Errors
-    /// If there is no such version, the caller may not have it, or the mount does not take it.
-    pub fn restore(
+    /// If there is no such version, the caller may not have it, or the tree is not mounted.
+    pub fn plan<'m>(
         &self,
         version: &str,
-        mountpoint: &Path,
-        is_dry: bool,
-    ) -> Result<String, HistoryError> {
-        let mut text = Vec::new();
+        mountpoint: &'m Path,
+    ) -> Result<FilePlan<'m>, HistoryError> {
         let past = self.reader.of_file(&self.path)?;
-        let versions = self.versions(&past, Some(version))?;
-        versions.restore(version, mountpoint, is_dry, &mut text)?;
-        Ok(String::from_utf8_lossy(&text).into_owned())
+        Ok(self
+            .versions(&past, Some(version))?
+            .plan(version, mountpoint)?)
     }
 }

@@ -8,24 +8,20 @@ use std::{
 
 use anyhow::{Context as _, Error, Result, anyhow, bail};
 use bytes::Bytes;
-use pmxcfs_client::{
-    mount::{Mount, is_mounted},
-    root_keys,
-};
+use pmxcfs_client::mount::{Mount, is_mounted};
 use pmxcfs_core::{
     access_rules::is_blank,
     layout::RULES,
     memdb::{GuestPath, printable},
-    merge::{paths::CONF, record::Version as Wanted},
+    merge::record::Version as Wanted,
 };
 use pmxcfs_store::history::{Event, Kind, Listed, Origin, forget::is_covered};
 
-use super::past::{Past, Row};
-use crate::{
-    amend::{self, Asked},
-    diff,
-    effects::Effects,
+use super::{
+    file_plan::FilePlan,
+    past::{Past, Row, Table},
 };
+use crate::diff;
 
 /// A version and its number in the list. After a database was replaced by an older one, the tree reuses version
 /// numbers, so repeated numbers get a suffix.
@@ -131,7 +127,7 @@ impl<'a> Versions<'a> {
         all.any(|it| it.origin == Origin::Own && it.entry.record.version > version)
     }
 
-    pub(super) fn list(&self, out: &mut dyn Write) -> Result<()> {
+    pub(super) fn list(&self) -> Table {
         let row = |(number, it): (String, &Listed)| {
             let place = Some(&it.entry.record.path[..]).filter(|path| *path != self.path);
             self.past.row(number, it, place, it.is_current)
@@ -146,7 +142,7 @@ impl<'a> Versions<'a> {
             .into_iter()
             .filter_map(|path| timeline.lines.get(path));
         let hole = lines.filter_map(|line| timeline.lacks_versions(line)).max();
-        Past::print(&rows, hole, out)
+        Table { rows, hole }
     }
 
     fn find(&self, number: &str) -> Result<&Version<'a>> {
@@ -205,13 +201,8 @@ impl<'a> Versions<'a> {
         diff::print((&old_name, old), (&new_name, new), out)
     }
 
-    pub(super) fn restore(
-        &self,
-        number: &str,
-        mountpoint: &Path,
-        is_dry: bool,
-        out: &mut dyn Write,
-    ) -> Result<()> {
+    /// Prepares to write a version back.
+    pub(super) fn plan<'m>(&self, number: &str, mountpoint: &'m Path) -> Result<FilePlan<'m>> {
         let (name, data) = (&self.name, self.content(number)?);
         if !is_mounted(mountpoint) {
             bail!(
@@ -231,46 +222,15 @@ impl<'a> Versions<'a> {
                 "cannot restore '{name}': its VMID is in use by '{target}'; 'pmxcfs history show' prints the content"
             );
         }
-        let asked = Asked {
-            named: &[&path],
-            ..Asked::default()
-        };
-        let (wanted, rules) = (
-            Wanted::File(data.clone()),
-            self.last_rules_of(self.find(number)?.listed),
-        );
-        if is_dry {
-            if path == CONF {
-                let checked = mount.next_conf(&wanted);
-                checked.with_context(|| format!("cannot restore '{name}'"))?;
-            }
-            let (old, amendments) = (
-                mount.in_force(&path)?,
-                asked.check_file(&mount, &path, &wanted, rules)?,
-            );
-            let lines = amendments.iter().filter_map(amend::note);
-            let lines = lines.chain(root_keys::warning(&path, &old, data));
-            for line in lines.chain(Effects::of_file(&path, &old, data).warnings()) {
-                writeln!(out, "{line}")?;
-            }
-            return Ok(writeln!(
-                out,
-                "write   {target}\nchanges: 1; none was made"
-            )?);
-        }
-        if mount.check_writable().is_err() {
-            bail!(
-                "cannot restore '{name}': this node has no quorum, so '{}' is read-only; restore \
-                 it on a node with quorum, or when a majority of the nodes is connected again",
-                mountpoint.display()
-            );
-        }
-        match asked.put(&mount, &path, &wanted, rules)? {
-            Some(amendment) if amendment.instead.is_none() => {
-                Ok(writeln!(out, "nothing was changed")?)
-            }
-            _ => Ok(writeln!(out, "restored '{target}' to version {number}")?),
-        }
+        Ok(FilePlan {
+            mount,
+            mountpoint,
+            name: name.clone(),
+            path,
+            number: number.to_owned(),
+            wanted: Wanted::File(data.clone()),
+            rules: self.last_rules_of(self.find(number)?.listed).to_vec(),
+        })
     }
 
     /// The access rules at the moment when a version was replaced or deleted.

@@ -1,15 +1,14 @@
 //! The changes in a directory, or in the whole tree.
 
-use std::{io::Write, ptr};
+use std::ptr;
 
 use anyhow::Result;
 use pmxcfs_core::{memdb::split, merge::paths::is_status};
 use pmxcfs_store::history::{Event, Kind, Line, Listed, Origin, Record};
-use serde_json::Value;
 
 use super::{
     file::Versions,
-    past::{Past, Row},
+    past::{Change, Past, Row, Table},
     reader::Reader,
 };
 use crate::rollback::is_needed;
@@ -101,8 +100,8 @@ fn row(past: &Past, it: &Listed) -> Row {
     past.row(record.version.to_string(), it, Some(&record.path), false)
 }
 
-/// A change as a JSON object, with the version number that it has in the list of its file.
-pub(super) fn object(past: &Past, it: &Listed) -> Value {
+/// A change for programs, with the version number that it has in the list of its file.
+pub(super) fn change(past: &Past, it: &Listed) -> Change {
     let record = &it.entry.record;
     let line = past.timeline.lines.get(&record.path);
     let mut twins = line.into_iter().flat_map(|line| &line.listed);
@@ -113,15 +112,18 @@ pub(super) fn object(past: &Past, it: &Listed) -> Value {
         versions.into_iter().find(|version| ptr::eq(version.1, it))
     };
     let number = is_shared.then(of_file).flatten().map(|version| version.0);
-    past.object(number.unwrap_or(record.version.to_string()), it)
+    past.change(number.unwrap_or(record.version.to_string()), it)
 }
 
-pub(super) fn below(past: &Past, dir: &[u8], out: &mut dyn Write) -> Result<()> {
+pub(super) fn below(past: &Past, dir: &[u8]) -> Table {
     let rows: Vec<_> = changes(past, dir)
         .into_iter()
         .map(|it| row(past, it))
         .collect();
-    Past::print(&rows, hole(past, dir, 0), out)
+    Table {
+        rows,
+        hole: hole(past, dir, 0),
+    }
 }
 
 /// Where a list of the changes in a directory, from version `first` on, may be incomplete.
@@ -165,7 +167,7 @@ pub(super) fn runs(past: &Past) -> Vec<Vec<&Listed>> {
 }
 
 /// The last changes. A long run is folded, so that its start stays on the screen.
-pub(super) fn recent(past: &Past, out: &mut dyn Write) -> Result<()> {
+pub(super) fn recent(past: &Past) -> Table {
     let (mut rows, runs) = (Vec::new(), runs(past));
     let first = runs.iter().flatten().next().filter(|_| runs.len() == RUNS);
     let first = first.map_or(0, |listed| listed.entry.record.version);
@@ -181,5 +183,8 @@ pub(super) fn recent(past: &Past, out: &mut dyn Write) -> Result<()> {
         rows.push(folded);
         rows.extend(run[ENDS + hidden..].iter().map(|it| row(past, it)));
     }
-    Past::print(&rows, hole(past, b"", first), out)
+    Table {
+        rows,
+        hole: hole(past, b"", first),
+    }
 }

@@ -2,6 +2,7 @@
 
 mod api;
 mod file;
+mod file_plan;
 mod forget;
 mod listing;
 mod names;
@@ -12,108 +13,129 @@ mod removal;
 mod restore;
 mod withheld;
 
-use std::{ffi::OsStr, io::Write};
+use std::{ffi::OsStr, path::Path};
 
-use anyhow::{Result, bail, ensure};
-use pmxcfs_client::mount::Mount;
-use pmxcfs_store::history::Changes;
-use serde_json::Value;
+use anyhow::Result;
+use bytes::Bytes;
 
-pub use self::api::{HistoryError, PathHistory};
-use self::{file::Versions, past::Past, reader::Reader};
-use crate::{
-    commands::{HistoryAction, Named, Reading},
-    database::Database,
+pub use self::{
+    api::{HistoryError, PathHistory},
+    file_plan::FilePlan,
+    forget::{Forget, forget},
+    past::{Change, Table},
+    point::Moment,
+    restore::{Rewind, RewindPlan, plan_rewind},
 };
+use self::{file::Versions, past::Past, reader::Reader};
+use crate::database::Database;
 
-pub(super) fn run(
-    path: Option<&OsStr>,
-    database: &Named,
-    action: Option<&HistoryAction>,
-    reading: &Reading,
-    out: &mut dyn Write,
-) -> Result<()> {
-    let listing = database.listing;
-    let (typed, database) = match action {
-        None => (path.unwrap_or_default(), database),
-        Some(
-            HistoryAction::Show { path, database, .. }
-            | HistoryAction::Diff { path, database, .. }
-            | HistoryAction::Restore { path, database, .. }
-            | HistoryAction::Forget { path, database, .. },
-        ) => (path.as_os_str(), database),
-    };
-    if let Some(HistoryAction::Restore { to, mountpoint, .. }) = action {
-        restore::check_member(to, mountpoint)?;
+/// The part of the history that a list shows.
+#[derive(Clone, Copy, Debug)]
+pub struct Selection<'a> {
+    /// The database, if it is not this node's.
+    pub database: Option<&'a Path>,
+    /// A file or directory, as the user has typed it. Without one, the recent changes are listed.
+    pub path: Option<&'a OsStr>,
+    /// Whether this node's versions that are not the cluster's are listed too.
+    pub lists_all: bool,
+}
+
+impl Selection<'_> {
+    /// The list for people, in which long runs of changes are folded.
+    ///
+    /// # Errors
+    /// If the history cannot be read, or has nothing of the path.
+    pub fn table(self) -> Result<Table> {
+        let (past, path) = self.read()?;
+        Ok(match path {
+            None => listing::recent(&past),
+            Some(dir) if past.is_directory(&dir) => listing::below(&past, &dir),
+            Some(file) => Versions::new(&past, &file)?.list(),
+        })
     }
-    let mut reader = Reader::open(&Database::new(database.path()))?;
-    reader.lists_all = listing.all;
-    let found = reader.path(typed);
-    let past = match action {
-        None if path.is_none() => listing::read_runs(&reader)?,
-        Some(HistoryAction::Restore {
-            version,
-            mountpoint,
-            to,
-            ..
-        }) => match (version.is_empty(), to.at.is_some() || to.before.is_some()) {
-            (false, false) => reader.of_file(&found)?,
-            (true, true) => {
-                let (to, database) = ((to, reading), database.path());
-                return restore::run(&reader, &found, to, mountpoint, database, out);
+
+    /// The list for programs, oldest first. Nothing is folded.
+    ///
+    /// # Errors
+    /// If the history cannot be read, or has nothing of the path.
+    pub fn changes(self) -> Result<Vec<Change>> {
+        let (past, path) = self.read()?;
+        let changes = match path {
+            None => listing::runs(&past).concat(),
+            Some(dir) if past.is_directory(&dir) => listing::changes(&past, &dir),
+            Some(file) => {
+                let versions = Versions::new(&past, &file)?.numbered().into_iter();
+                return Ok(versions.map(|it| past.change(it.0, it.1)).collect());
             }
-            _ => bail!(
-                "name one of a version, --at TIME and --before VERSION; 'pmxcfs history' lists them"
-            ),
-        },
-        // It suggests similar paths.
-        Some(HistoryAction::Forget { .. }) => reader.read(None, Changes::All)?,
-        Some(_) => reader.of_file(&found)?,
-        None => reader.of(&found)?,
-    };
-    let file = || Versions::new(&past, &found);
-    match action {
-        None if listing.json => {
-            let objects = objects(&past, path.map(|_| &found[..]))?;
-            Ok(writeln!(out, "{objects:#}")?)
-        }
-        None if path.is_none() => listing::recent(&past, out),
-        None if past.is_directory(&found) => listing::below(&past, &found, out),
-        None => file()?.list(out),
-        Some(HistoryAction::Show { version, .. }) => Ok(out.write_all(file()?.content(version)?)?),
-        Some(HistoryAction::Diff { version, .. }) => file()?.diff(version.as_deref(), out),
-        Some(HistoryAction::Restore {
-            version,
-            mountpoint,
-            to,
-            ..
-        }) => file()?.restore(version, mountpoint, to.dry_run, out),
-        Some(HistoryAction::Forget { yes, mount, .. }) => {
-            let options = database.forgetting;
-            ensure!(
-                options.stdin || !typed.is_empty(),
-                "cannot forget: the path is empty"
-            );
-            forget::run(
-                &past,
-                &found,
-                &Mount::open(&mount.mountpoint)?,
-                (options, *yes),
-                out,
-            )
+        };
+        Ok(changes
+            .iter()
+            .map(|it| listing::change(&past, it))
+            .collect())
+    }
+
+    /// As much of the history as is listed, and the path in the tree.
+    fn read(self) -> Result<(Past, Option<Vec<u8>>)> {
+        let mut reader = Reader::open(&Database::new(self.database))?;
+        reader.lists_all = self.lists_all;
+        match self.path.map(|typed| reader.path(typed)) {
+            None => Ok((listing::read_runs(&reader)?, None)),
+            Some(path) => Ok((reader.of(&path)?, Some(path))),
         }
     }
 }
 
-/// A list for scripts, oldest first. Nothing is folded.
-fn objects(past: &Past, path: Option<&[u8]>) -> Result<Value> {
-    let changes = match path {
-        None => listing::runs(past).concat(),
-        Some(dir) if past.is_directory(dir) => listing::changes(past, dir),
-        Some(file) => {
-            let versions = Versions::new(past, file)?.numbered().into_iter();
-            return Ok(versions.map(|it| past.object(it.0, it.1)).collect());
-        }
-    };
-    Ok(changes.iter().map(|it| listing::object(past, it)).collect())
+/// The history of one file.
+pub struct FileHistory {
+    past: Past,
+    path: Vec<u8>,
+}
+
+impl std::fmt::Debug for FileHistory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("FileHistory").finish_non_exhaustive()
+    }
+}
+
+impl FileHistory {
+    /// Reads it for a path as the user has typed it. Without a database, that of this node is taken.
+    ///
+    /// # Errors
+    /// If the history cannot be read, or the path is that of a directory.
+    pub fn read(database: Option<&Path>, typed: &OsStr) -> Result<Self> {
+        let reader = Reader::open(&Database::new(database))?;
+        let path = reader.path(typed);
+        let past = reader.of_file(&path)?;
+        Ok(Self { past, path })
+    }
+
+    /// The content of a version.
+    ///
+    /// # Errors
+    /// If there is no such version, or it is a removal.
+    pub fn content(&self, version: &str) -> Result<Bytes> {
+        self.versions()?.content(version).cloned()
+    }
+
+    /// What has changed since a version, as a unified diff; without one, what the last change did.
+    ///
+    /// # Errors
+    /// If there is no such version.
+    pub fn diff(&self, version: Option<&str>) -> Result<Vec<u8>> {
+        let mut diff = Vec::new();
+        self.versions()?.diff(version, &mut diff)?;
+        Ok(diff)
+    }
+
+    /// Prepares to write a version back.
+    ///
+    /// # Errors
+    /// If there is no such version, or the tree is not mounted.
+    pub fn plan<'m>(&self, version: &str, mountpoint: &'m Path) -> Result<FilePlan<'m>> {
+        self.versions()?.plan(version, mountpoint)
+    }
+
+    fn versions(&self) -> Result<Versions<'_>> {
+        Versions::new(&self.past, &self.path)
+    }
 }

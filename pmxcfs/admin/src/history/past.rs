@@ -1,13 +1,12 @@
 //! The history with the present tree, and how its entries are shown.
 
-use std::{cell::RefCell, collections::BTreeMap, io::Write, ops::Bound};
+use std::{cell::RefCell, collections::BTreeMap, ops::Bound};
 
-use anyhow::Result;
 use bytes::Bytes;
 use nix::unistd::{Uid, User};
 use pmxcfs_core::memdb::{Tree, printable};
 use pmxcfs_store::history::{Event, Kind, Line, Listed, Origin, Timeline};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::names::Names;
 use crate::time::utc;
@@ -28,6 +27,42 @@ pub(super) struct Past {
 
 /// Version, time, node, user, command, size and a note.
 pub(super) type Row = [String; 7];
+
+/// A list of changes for people, oldest first.
+#[derive(Debug)]
+pub struct Table {
+    /// The version, time, node, user, command and size of each change, and a note.
+    pub rows: Vec<Row>,
+    /// The versions between which rows may be missing.
+    pub hole: Option<(u64, u64)>,
+}
+
+/// A change of a file or directory, for programs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Change {
+    /// Its path in the tree.
+    pub path: String,
+    /// Its number in the list of its file; none for versions that were not kept.
+    pub version: Option<String>,
+    /// The number with which a restore goes back to just before it; none if it is not in the past of this tree.
+    pub before: Option<u64>,
+    /// In seconds since 1970.
+    pub time: u32,
+    /// The node on which it was made.
+    pub node: String,
+    /// The user of the process that made it, or `-`.
+    pub user: String,
+    /// The command of that process, or `-`.
+    pub command: String,
+    /// The user for whom a task of Proxmox VE made it.
+    pub task_user: Option<String>,
+    /// The size of the new content, if there is any.
+    pub size: Option<usize>,
+    /// Whether the file still has this version.
+    pub current: bool,
+    /// What else a list says about it.
+    pub note: String,
+}
 
 impl Past {
     /// `node`: the name of this node.
@@ -66,25 +101,27 @@ impl Past {
         self.lists_all || it.origin != Origin::Local
     }
 
-    /// A line of a list as a JSON object.
-    pub(super) fn object(&self, number: String, it: &Listed) -> Value {
+    /// A line of a list, for programs.
+    pub(super) fn change(&self, number: String, it: &Listed) -> Change {
         let (entry, record) = (&it.entry, &it.entry.record);
         let size = record.event.content().filter(|_| !entry.is_directory());
         let [version, _, node, shown, command, _, note] = self.row(number, it, None, it.is_current);
         let user = record.author.map_or(shown, |author| self.user(author.uid));
-        json!({
-            "path": String::from_utf8_lossy(&record.path),
-            "version": (entry.kind != Kind::Gap).then_some(version),
-            "before": (it.origin == Origin::Own).then_some(record.version),
-            "time": record.time,
-            "node": node,
-            "user": user,
-            "command": command,
-            "task_user": record.author.and_then(|author| author.task_user().map(printable)),
-            "size": size.map(|data| data.len()),
-            "current": it.is_current,
-            "note": note,
-        })
+        Change {
+            path: String::from_utf8_lossy(&record.path).into_owned(),
+            version: (entry.kind != Kind::Gap).then_some(version),
+            before: (it.origin == Origin::Own).then_some(record.version),
+            time: record.time,
+            node,
+            user,
+            command,
+            task_user: record
+                .author
+                .and_then(|author| author.task_user().map(printable)),
+            size: size.map(|data| data.len()),
+            current: it.is_current,
+            note,
+        }
     }
 
     /// Formats a line of a list. `path`, if given, is put at the start of the note column.
@@ -153,25 +190,5 @@ impl Past {
             .entry(uid)
             .or_insert_with(name)
             .clone()
-    }
-
-    /// Prints rows below their heading. `hole`: the versions between which rows may be missing.
-    pub(super) fn print(rows: &[Row], hole: Option<(u64, u64)>, out: &mut dyn Write) -> Result<()> {
-        let head = ["version", "time", "node", "user", "command", "size", ""].map(str::to_owned);
-        let rows = || std::iter::once(&head).chain(rows);
-        let width = |column: usize| rows().map(|row| row[column].chars().count()).max();
-        let [a, b, c, d, e, f] = std::array::from_fn(|column| width(column).unwrap_or(0));
-        let mut out = std::io::BufWriter::new(out);
-        for [version, time, node, user, command, size, note] in rows() {
-            let line = format!(
-                "{version:>a$}  {time:b$}  {node:c$}  {user:d$}  {command:e$}  {size:>f$}  {note}"
-            );
-            writeln!(out, "{}", line.trim_end())?;
-        }
-        out.flush()?;
-        if let Some((since, until)) = hole {
-            eprintln!("this list may lack changes between versions {since} and {until}");
-        }
-        Ok(())
     }
 }

@@ -14,10 +14,18 @@ use super::{
     reader::Reader,
 };
 use crate::{
-    commands::RestoreTo,
     rollback::is_restored,
     time::{self, utc},
 };
+
+/// The moment to which a restore goes back.
+#[derive(Clone, Copy, Debug)]
+pub enum Moment<'a> {
+    /// A time, as the user has typed it.
+    At(&'a str),
+    /// Just before the change with this version.
+    Before(u64),
+}
 
 /// The search for a time begins with about so many changes.
 const FIRST_SEARCH: u64 = 16;
@@ -25,18 +33,20 @@ const REPLACED: &str = "a tree that was replaced since; 'pmxcfs history restore 
     single files from it, and 'pmxcfs replace' a backup";
 
 /// The version of the tree to which `path` goes back, and the history since.
-pub(super) fn find(reader: &Reader, path: &[u8], to: &RestoreTo) -> Result<(Past, u64)> {
+pub(super) fn find(reader: &Reader, path: &[u8], to: Moment<'_>) -> Result<(Past, u64)> {
     let since = |version| {
         // Only the history knows a path that the tree lacks.
         let gone = reader.tree.lookup(path).is_none().then_some(path);
         reader.read(gone, Changes::Undone(version, &reader.tree))
     };
-    if let Some(version) = to.before {
-        let past = since(version.saturating_sub(1))?;
-        return before(&past, version).map(|version| (past, version));
-    }
+    let text = match to {
+        Moment::At(text) => text,
+        Moment::Before(version) => {
+            let past = since(version.saturating_sub(1))?;
+            return before(&past, version).map(|version| (past, version));
+        }
+    };
     let now = Timestamp::from_second(clock::unix_seconds_u32().into())?;
-    let text = to.at.as_deref().unwrap_or_default();
     let time = time::parse(text, &now.to_zoned_datetime(TimeZone::system()))?;
     let shown = utc(time);
     let past = reader.last(b"", FIRST_SEARCH, |past| {

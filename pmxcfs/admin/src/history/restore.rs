@@ -4,13 +4,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
     io::Write,
     path::Path,
 };
 
 use anyhow::{Context as _, Result, bail};
 use corosync_os::text::ShellCommand;
-use pmxcfs_client::mount::{Mount, confirm};
+use pmxcfs_client::mount::Mount;
 use pmxcfs_core::{
     layout::RETIRED,
     memdb::{GuestPath, inside, printable, split},
@@ -21,31 +22,102 @@ use pmxcfs_store::history::State;
 use super::{
     listing::{is_of_editor, is_temporary},
     past::Past,
-    point,
+    point::{self, Moment},
     reader::Reader,
 };
 use crate::{
-    commands::{Reading, RestoreTo},
+    database::Database,
     rollback::{Files, Plan, Scope, is_needed, is_restored},
 };
 
-/// Call this before reading the history: until a node is writable, its tree may not be the cluster's.
-pub(super) fn check_member(to: &RestoreTo, mountpoint: &Path) -> Result<()> {
-    let is_change = !to.dry_run && (to.at.is_some() || to.before.is_some());
-    match Mount::open(mountpoint) {
-        Ok(mount) if is_change => mount.check_writable().context("cannot restore"),
-        _ => Ok(()),
+/// A request to set a directory or file back to a moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Rewind<'a> {
+    /// As the user has typed it.
+    pub path: &'a OsStr,
+    /// How far back it goes.
+    pub to: Moment<'a>,
+    /// Where the tree is mounted.
+    pub mountpoint: &'a Path,
+    /// The database of that mount, if it is not this node's.
+    pub database: Option<&'a Path>,
+    /// Whether the changes are only shown, which needs no quorum.
+    pub is_dry: bool,
+    /// Whether newer files are deleted, and guests are moved back.
+    pub deletes: bool,
+    /// Whether `corosync.conf` goes back with the whole tree.
+    pub with_conf: bool,
+    /// Whether retired keys may come back.
+    pub with_retired_keys: bool,
+}
+
+/// The changes that carry out a [`Rewind`]. None has been made yet.
+#[derive(Debug)]
+pub struct RewindPlan<'a> {
+    /// The version of the tree to which it goes back.
+    pub version: u64,
+    mount: Mount<'a>,
+    plan: Plan,
+    is_dry: bool,
+    /// The start of its errors.
+    failed: String,
+    undo: String,
+    /// Why the result will differ from that version.
+    shortfall: Option<String>,
+}
+
+impl RewindPlan<'_> {
+    /// Writes the changes and their warnings. Returns whether there are any to make.
+    ///
+    /// # Errors
+    /// If they cannot be written, or are to be made while the tree is read-only.
+    pub fn show(&self, out: &mut dyn Write) -> Result<bool> {
+        let has_work = self.plan.show(self.is_dry, out)?;
+        if has_work {
+            self.mount.check_writable().context(self.failed.clone())?;
+        }
+        Ok(has_work)
+    }
+
+    /// Makes the changes. Returns the line that counts them and says how to go back.
+    ///
+    /// # Errors
+    /// If the mount does not take one; the earlier ones stay.
+    pub fn apply(&self) -> Result<String> {
+        self.plan.apply(&self.mount, &self.undo)
+    }
+
+    /// Call this last: what is known is restored even if the rest is not.
+    ///
+    /// # Errors
+    /// If the history does not know the state of all files in that version.
+    pub fn check_complete(&self) -> Result<()> {
+        match &self.shortfall {
+            Some(why) => bail!("{why}"),
+            None => Ok(()),
+        }
     }
 }
 
-pub(super) fn run(
-    reader: &Reader,
-    path: &[u8],
-    (to, reading): (&RestoreTo, &Reading),
-    mountpoint: &Path,
-    database: Option<&Path>,
-    out: &mut dyn Write,
-) -> Result<()> {
+/// Compares the mounted tree with the history.
+///
+/// # Errors
+/// If the history does not have the path or the moment, or the tree is not mounted. Unless the request is dry, also if
+/// the tree is read-only.
+pub fn plan_rewind(request: Rewind<'_>) -> Result<RewindPlan<'_>> {
+    let Rewind {
+        to,
+        mountpoint,
+        database,
+        is_dry,
+        ..
+    } = request;
+    // Before the history is read: until a node is writable, its tree may not be the cluster's.
+    if !is_dry && let Ok(mount) = Mount::open(mountpoint) {
+        mount.check_writable().context("cannot restore")?;
+    }
+    let reader = &Reader::open(&Database::new(database))?;
+    let path = &reader.path(request.path)[..];
     let failed = || match path.is_empty() {
         true => format!("cannot restore '{}'", mountpoint.display()),
         false => format!("cannot restore '{}'", printable(path)),
@@ -60,14 +132,14 @@ pub(super) fn run(
     }
     let scope = Scope {
         path,
-        deletes: to.delete,
-        with_conf: to.with_corosync_conf,
-        with_retired_keys: reading.with_retired_keys,
+        deletes: request.deletes,
+        with_conf: request.with_conf,
+        with_retired_keys: request.with_retired_keys,
         knows_rules: true,
     };
     let then = Then::new(&past, version, path);
     let mut plan = Plan::new(&mount, &then.files, &scope).with_context(failed)?;
-    if to.at.is_some() && past.timeline.is_last(version) && plan.len() > 0 {
+    if matches!(to, Moment::At(_)) && past.timeline.is_last(version) && plan.len() > 0 {
         bail!(
             "{}: the files have changes that the history does not have yet, so nothing was changed; \
              run the command again, or on another node",
@@ -82,35 +154,46 @@ pub(super) fn run(
             printable(it)
         )
     }));
-    eprintln!("going back to version {version}");
     let doubt = past.timeline.doubt(version);
     let doubt = doubt.filter(|_| past.is_directory(path));
-    plan.is_partial = doubt.is_some() || !then.unknown.is_empty();
-    if plan.show(to.dry_run, out)? {
-        mount.check_writable().with_context(failed)?;
-        if to.delete && !to.yes {
-            confirm("This also deletes newer files, and moves guests back. Continue?")?;
-        }
-        let undo = ShellCommand::new("pmxcfs history restore").arg(mount.at(path));
-        let next = past.tree.root().version + 1;
-        let undo = undo.words("--delete --before").arg(next.to_string());
-        let undo = plan.undo_with(undo, mountpoint, database);
-        plan.apply(&mount, &format!("go back with {undo}"), out)?;
-    }
+    let shortfall = shortfall(reader, doubt, then.unknown.len(), version);
+    plan.is_partial = shortfall.is_some();
+    let undo = ShellCommand::new("pmxcfs history restore").arg(mount.at(path));
+    let next = past.tree.root().version + 1;
+    let undo = undo.words("--delete --before").arg(next.to_string());
+    let undo = plan.undo_with(undo, mountpoint, database);
+    Ok(RewindPlan {
+        version,
+        mount,
+        plan,
+        is_dry,
+        failed: failed(),
+        undo: format!("go back with {undo}"),
+        shortfall,
+    })
+}
+
+/// Why `version` cannot be restored in full. `doubt`: the versions between which the history lacks changes. `unknown`:
+/// the number of files whose state in that version is unknown.
+fn shortfall(
+    reader: &Reader,
+    doubt: Option<(u64, u64)>,
+    unknown: usize,
+    version: u64,
+) -> Option<String> {
     match doubt.map(|(since, until)| (since, until, reader.elsewhere(since, until))) {
-        Some((0, start, advice)) => {
-            bail!("files may be missing: the history begins with version {start}; {advice}")
-        }
-        Some((since, until, advice)) => bail!(
+        Some((0, start, advice)) => Some(format!(
+            "files may be missing: the history begins with version {start}; {advice}"
+        )),
+        Some((since, until, advice)) => Some(format!(
             "files may be missing: the history lacks changes between versions {since} and {until}; \
              {advice}"
-        ),
-        None if !then.unknown.is_empty() => bail!(
-            "{} files were not restored: their state in version {version} is unknown or was not kept; \
-             take their nearest version from 'pmxcfs history FILE'",
-            then.unknown.len()
-        ),
-        None => Ok(()),
+        )),
+        None if unknown > 0 => Some(format!(
+            "{unknown} files were not restored: their state in version {version} is unknown or was not kept; \
+             take their nearest version from 'pmxcfs history FILE'"
+        )),
+        None => None,
     }
 }
 

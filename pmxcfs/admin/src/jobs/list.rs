@@ -2,9 +2,7 @@
 //!
 //! Only the database knows which node has a lock, also for the locks of other programs.
 
-use std::{
-    collections::BTreeMap, fs::Metadata, io::Write, os::unix::fs::MetadataExt as _, path::Path,
-};
+use std::{collections::BTreeMap, fs::Metadata, os::unix::fs::MetadataExt as _, path::Path};
 
 use anyhow::Result;
 use pmxcfs_client::{lock::queue::parse_ticket, members::Members, mount::Mount};
@@ -12,9 +10,9 @@ use pmxcfs_core::{
     layout::LOCKS,
     memdb::{printable, split},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use crate::{database::Database, time::utc};
+use crate::database::Database;
 
 #[derive(Default)]
 struct Row {
@@ -26,40 +24,32 @@ struct Row {
     waiting: BTreeMap<u64, String>,
 }
 
-pub fn list(
-    mountpoint: &Path,
-    database: Option<&Path>,
-    is_json: bool,
-    out: &mut dyn Write,
-) -> Result<()> {
+/// A lock that is held or waited for.
+#[derive(Debug, Serialize)]
+pub struct ListedLock {
+    /// Its name in `priv/lock`.
+    pub name: String,
+    /// The node that holds it; unknown if the database lags behind the mount.
+    pub node: Option<String>,
+    /// When it was taken or refreshed, in seconds since 1970; `None` if it is free.
+    pub refreshed: Option<u32>,
+    /// The nodes of the waiters, in their order.
+    pub waiting: Vec<String>,
+}
+
+/// The locks of a mount, by name. Without a database, that of this node is taken.
+///
+/// # Errors
+/// If the tree is not mounted, or the database cannot be read.
+pub fn list(mountpoint: &Path, database: Option<&Path>) -> Result<Vec<ListedLock>> {
     let rows = rows(&Mount::open(mountpoint)?, &Database::new(database))?;
-    if is_json {
-        let row = |(name, row): (String, Row)| {
-            let waiting = Vec::from_iter(row.waiting.into_values());
-            json!({"name": name, "node": row.node, "refreshed": row.refreshed, "waiting": waiting})
-        };
-        writeln!(out, "{}", Value::from_iter(rows.into_iter().map(row)))?;
-        return Ok(());
-    }
-    if rows.is_empty() {
-        return Ok(writeln!(out, "no lock is held")?);
-    }
-    let mut lines = vec![["lock", "node", "refreshed", "waiting"].map(String::from)];
-    lines.extend(rows.into_iter().map(|(name, row)| {
-        let holder = row
-            .refreshed
-            .map(|time| (row.node.unwrap_or_else(|| "unknown".into()), utc(time)));
-        let (node, time) = holder.unwrap_or_else(|| ("-".into(), "-".into()));
-        let waiting = Vec::from_iter(row.waiting.into_values()).join(", ");
-        [name, node, time, waiting]
-    }));
-    let width = |at: usize| lines.iter().map(|it| it[at].chars().count()).max();
-    let [first, second, third] = [0, 1, 2].map(|at| width(at).unwrap_or(0));
-    for [name, node, time, waiting] in &lines {
-        let line = format!("{name:first$}  {node:second$}  {time:third$}  {waiting}");
-        writeln!(out, "{}", line.trim_end())?;
-    }
-    Ok(())
+    let listed = |(name, row): (String, Row)| ListedLock {
+        name,
+        node: row.node,
+        refreshed: row.refreshed,
+        waiting: row.waiting.into_values().collect(),
+    };
+    Ok(rows.into_iter().map(listed).collect())
 }
 
 fn rows(mount: &Mount<'_>, database: &Database) -> Result<BTreeMap<String, Row>> {

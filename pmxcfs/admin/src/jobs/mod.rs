@@ -40,7 +40,7 @@ use pmxcfs_client::{
 };
 use pmxcfs_core::memdb::{LOCK_LIFETIME_SECS, printable};
 
-pub use self::list::list;
+pub use self::list::{ListedLock, list};
 use self::{job::Job, period::LastRun, script::Plan, signals::Signals};
 use super::time::utc;
 
@@ -84,6 +84,9 @@ pub struct LockOptions {
 }
 
 /// Returns the exit code of the program, unless it dies of a signal.
+///
+/// # Errors
+/// If the signals cannot be taken over. Later errors are printed, and become the exit code.
 pub fn run(options: &LockOptions) -> Result<u8> {
     let signals = Signals::take()?;
     let code = take_and_run(options, &signals)

@@ -29,7 +29,11 @@ use crate::database::Database;
 /// earlier repairs leave them.
 const COPIES_ASKED: usize = 3;
 
-pub(super) fn run(database: &Database, out: &mut dyn Write) -> Result<()> {
+/// Repairs a database, keeps the replaced files, and writes what was done.
+///
+/// # Errors
+/// If the daemon is running, or nothing can be saved.
+pub fn run(database: &Database, out: &mut dyn Write) -> Result<()> {
     let path = &database.path;
     let _lock = database.lock("repair")?;
     // Until this is done, part of the old files may be gone already.

@@ -176,10 +176,8 @@ impl Node {
 
     fn repair(&self) {
         let path = self.host.paths.database("config.db");
-        let words = ["pmxcfs", "repair", "--database"].map(OsString::from);
-        let words = words.into_iter().chain([path.into_os_string()]);
-        let cli = pmxcfs::daemon::cli::parse(words).unwrap();
-        assert_eq!(pmxcfs::cli::run_line(&cli), Some(0));
+        let database = pmxcfs_admin::Database::new(Some(&path));
+        pmxcfs_admin::repair::run(&database, &mut Vec::new()).unwrap();
     }
 
     fn pvecm(&self, command: &str) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pmxcfs_admin::PathHistory;
+use pmxcfs_admin::history::PathHistory;
 use pmxcfs_client::restore_rules::ledger;
 use pmxcfs_core::layout::{
     self, CA_KEY, CSRF_KEY, NEXT_CA_KEY, NODE_CERTIFICATES, NODE_KEYS, RETIRED, ROTATION, TOKENS,

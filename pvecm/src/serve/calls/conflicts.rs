@@ -5,8 +5,7 @@
 
 use std::path::Path;
 
-use pmxcfs_admin::commands::Side;
-use pmxcfs_admin::{Comparison, Conflicts, Resolution};
+use pmxcfs_admin::conflicts::{Comparison, Conflicts, Resolution, Side};
 use pmxcfs_client::access::Rules;
 use serde_json::{Value, json};
 

@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use pmxcfs_admin::{HistoryError, PathHistory};
+use pmxcfs_admin::history::{FilePlan, HistoryError, Moment, PathHistory, Rewind, plan_rewind};
 use serde_json::{Value, json};
 
 use super::super::answer::ApiError;
@@ -26,11 +26,12 @@ pub(super) fn list(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     let path = params.text("path", PATH_MAX).unwrap_or_default();
     params.finish()?;
     let history = read(host, &path)?;
-    let mut changes = history.changes(CHANGES_MAX).map_err(refused(404))?;
-    for change in &mut changes {
-        change["seen"] = history.version().into();
+    let changes = history.changes(CHANGES_MAX).map_err(refused(404))?;
+    let mut objects = Vec::from_iter(changes.iter().map(|change| json!(change)));
+    for object in &mut objects {
+        object["seen"] = history.version().into();
     }
-    Ok(changes.into())
+    Ok(objects.into())
 }
 
 pub(super) fn diff(host: &Host, mut params: Params) -> Result<Value, ApiError> {
@@ -61,16 +62,19 @@ impl Restore {
         Ok(restore)
     }
 
-    fn run(&self, host: &Host, is_dry: bool) -> Result<String, ApiError> {
+    fn plan<'a>(&self, host: &Host, mountpoint: &'a Path) -> Result<FilePlan<'a>, ApiError> {
         let history = read(host, &self.path)?.seen_at(self.seen);
-        let text = history.restore(&self.version, &host.paths.pve(""), is_dry);
-        text.map_err(refused(409))
+        history
+            .plan(&self.version, mountpoint)
+            .map_err(refused(409))
     }
 }
 
 /// What a restore of one version would change besides the file.
 pub(super) fn preview_restore(host: &Host, params: Params) -> Result<Value, ApiError> {
-    Ok(json!({"text": Restore::new(host, params)?.run(host, true)?}))
+    let mountpoint = host.paths.pve("");
+    let plan = Restore::new(host, params)?.plan(host, &mountpoint)?;
+    Ok(json!({"text": plan.preview().map_err(failed(409))?}))
 }
 
 pub(super) fn restore(host: &Host, caller: &Caller, params: Params) -> Result<Value, ApiError> {
@@ -79,7 +83,9 @@ pub(super) fn restore(host: &Host, caller: &Caller, params: Params) -> Result<Va
     pve::need_quorum(&host.paths)?;
     // Before the history is read, so that it has the save of whoever held the lock.
     let _lock = files::lock(host, Path::new(path))?;
-    restore.run(host, false)?;
+    let mountpoint = host.paths.pve("");
+    let plan = restore.plan(host, &mountpoint)?;
+    plan.apply().map_err(failed(409))?;
     tracing::info!(
         "{} has restored {path:?} to version {version}",
         caller.name()
@@ -96,7 +102,7 @@ pub(super) fn preview_undelete(
     let path = params.needed("path", PATH_MAX);
     params.finish()?;
     let before = removal(host, caller, &path)?;
-    Ok(json!({"before": before, "text": go_back(host, &path, before, &["--dry-run"])?}))
+    Ok(json!({"before": before, "text": go_back(host, &path, before, true)?}))
 }
 
 pub(super) fn undelete(
@@ -113,7 +119,7 @@ pub(super) fn undelete(
         let text = format!("nothing was changed: '{path}' has changed since the preview");
         return Err(ApiError::new(409, text));
     }
-    let done = go_back(host, &path, before, &[])?;
+    let done = go_back(host, &path, before, false)?;
     tracing::info!(
         "{} has restored {path:?} as it was before version {before}",
         caller.name()
@@ -138,14 +144,31 @@ fn removal(host: &Host, caller: &Caller, path: &str) -> Result<u64, ApiError> {
     start.map_err(refused(404))?.ok_or_else(missing)
 }
 
-fn go_back(host: &Host, path: &str, before: u64, options: &[&str]) -> Result<String, ApiError> {
-    // An absolute path is never taken for an option.
-    let (path, before) = (format!("/etc/pve/{path}"), before.to_string());
-    let database = host.paths.database("config.db");
-    let database = database.to_string_lossy();
-    let words = ["history", "restore", &path, "--database", &database];
-    let words = [&words[..], &["--before", &before], options].concat();
-    super::pmxcfs(host, &words, 409)
+/// Sets a path back to just before a version, and returns what `pmxcfs history restore` would print.
+fn go_back(host: &Host, path: &str, before: u64, is_dry: bool) -> Result<String, ApiError> {
+    // An absolute path does not depend on the current directory.
+    let path = format!("/etc/pve/{path}");
+    let (mountpoint, database) = (host.paths.pve(""), host.paths.database("config.db"));
+    let request = Rewind {
+        path: OsStr::new(&path),
+        to: Moment::Before(before),
+        mountpoint: &mountpoint,
+        database: Some(&database),
+        is_dry,
+        deletes: false,
+        with_conf: false,
+        with_retired_keys: false,
+    };
+    let plan = plan_rewind(request).map_err(failed(409))?;
+    let mut shown = Vec::new();
+    let has_work = plan.show(&mut shown).map_err(failed(409))?;
+    let mut text = String::from_utf8_lossy(&shown).into_owned();
+    if has_work {
+        text += &plan.apply().map_err(failed(409))?;
+        text.push('\n');
+    }
+    plan.check_complete().map_err(failed(409))?;
+    Ok(text)
 }
 
 /// Whether the file that had a path is a secret now.

@@ -12,7 +12,6 @@ mod options;
 mod own;
 mod tasks;
 
-use std::ffi::OsStr;
 use std::fmt::Display;
 
 use serde_json::{Value, json};
@@ -118,15 +117,6 @@ fn version(params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let release = OWN.rsplit_once('.').map_or(OWN, |(release, _)| release);
     Ok(json!({"version": OWN, "release": release, "repoid": "", "program": PROGRAM}))
-}
-
-/// Runs a command of `pmxcfs` on the mount, and returns what it prints; `status` is that of a failure.
-/// No word may come from a client unchecked.
-fn pmxcfs(host: &Host, words: &[&str], status: u16) -> Result<String, ApiError> {
-    let mount = host.paths.pve("");
-    let mut words: Vec<&OsStr> = words.iter().map(OsStr::new).collect();
-    words.extend([OsStr::new("--mountpoint"), mount.as_os_str()]);
-    pmxcfs::cli::output_of(&words).map_err(failed(status))
 }
 
 fn failed<E: Display>(status: u16) -> impl Fn(E) -> ApiError {

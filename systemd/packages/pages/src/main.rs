@@ -45,7 +45,7 @@ fn programs() -> Vec<Program> {
     };
     vec![
         daemon(corosync_lite::daemon::cli::Cli::command()),
-        daemon(pmxcfs::daemon::cli::Cli::command()),
+        daemon(pmxcfs::cli::Cli::command()),
         Program {
             command: pvecm::cli::Cli::command(),
             section: "1",

@@ -6,7 +6,11 @@
 mod report;
 mod requests;
 
-use std::io::{self, BufRead as _, Read as _, Write};
+use std::{
+    ffi::OsStr,
+    io::{self, BufRead as _, Read as _, Write},
+    path::Path,
+};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use corosync_os::cli::Hidden;
@@ -15,12 +19,30 @@ use pmxcfs_client::mount::{Mount, confirm};
 use pmxcfs_core::memdb::{MAX_FILE_SIZE, printable, split};
 use pmxcfs_store::{
     database::dump::BYTE_ORDER_MARK,
-    history::forget::{Answer, Needle, Order, Subject, is_covered},
+    history::{
+        Changes,
+        forget::{Answer, Needle, Order, Subject, is_covered},
+    },
 };
 
 use self::requests::{Asked, Reply};
-use super::past::Past;
-use crate::commands::Forgetting;
+use super::{past::Past, reader::Reader};
+use crate::database::Database;
+
+/// A request to forget earlier versions on all nodes.
+#[derive(Clone, Copy, Debug)]
+pub struct Forget<'a> {
+    /// The file or directory, as the user has typed it. Without one, a text is read from standard input, and searched for.
+    pub path: Option<&'a OsStr>,
+    /// Where the tree is mounted.
+    pub mountpoint: &'a Path,
+    /// The database of that mount, if it is not this node's.
+    pub database: Option<&'a Path>,
+    /// Whether the nodes only say what they would delete.
+    pub is_dry: bool,
+    /// Whether they delete it without a question.
+    pub is_confirmed: bool,
+}
 
 /// A shorter text is a slip, and would take most versions of all files with it.
 const TEXT_MIN: usize = 4;
@@ -28,16 +50,38 @@ const TEXT_MIN: usize = 4;
 const BY_TEXT: &str = "other files were not searched; 'pmxcfs history forget --stdin' removes a secret \
     wherever it is";
 
-pub(super) fn run(
+/// Asks all nodes to forget, and writes their answers.
+///
+/// # Errors
+/// If nothing is found, a node has not confirmed, or a file or backup still has the secret.
+pub fn forget(request: Forget<'_>, out: &mut dyn Write) -> Result<()> {
+    let reader = Reader::open(&Database::new(request.database))?;
+    let path = reader.path(request.path.unwrap_or_default());
+    // All of the history is read, to suggest similar paths.
+    let past = reader.read(None, Changes::All)?;
+    ensure!(
+        !request.path.is_some_and(OsStr::is_empty),
+        "cannot forget: the path is empty"
+    );
+    ask_nodes(
+        &past,
+        &path,
+        &Mount::open(request.mountpoint)?,
+        request,
+        out,
+    )
+}
+
+fn ask_nodes(
     past: &Past,
     path: &[u8],
     mount: &Mount<'_>,
-    (options, yes): (Forgetting, bool),
+    request: Forget<'_>,
     out: &mut dyn Write,
 ) -> Result<()> {
     mount.check_writable()?;
     let name = printable(path);
-    let text = options.stdin.then(read_text).transpose()?;
+    let text = request.path.is_none().then(read_text).transpose()?;
     let (subject, what, versions) = match &text {
         Some(text) => (
             Subject::Text(Needle::new(text, getrandom::u64()?)),
@@ -50,8 +94,8 @@ pub(super) fn run(
             format!("of '/etc/pve/{name}'"),
         ),
     };
-    let is_dry = options.dry_run;
-    if !yes && !is_dry {
+    let is_dry = request.is_dry;
+    if !request.is_confirmed && !is_dry {
         confirm(&format!(
             "This deletes all earlier versions {versions} on all nodes, permanently. Continue?"
         ))?;

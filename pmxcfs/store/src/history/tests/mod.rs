@@ -7,7 +7,7 @@ mod simulated;
 use std::{collections::BTreeMap, fs, time::UNIX_EPOCH};
 
 use nix::{sys::stat::Mode, unistd::mkfifo};
-use pmxcfs_admin::PathHistory;
+use pmxcfs_admin::history::PathHistory;
 use pmxcfs_core::dcdb::Applied;
 use serde_json::Value;
 
@@ -108,7 +108,7 @@ fn assert_lists(database: &Path, released: &Path) {
         let history = PathHistory::read(database, &path).unwrap();
         let mut found = history.changes(usize::MAX).unwrap();
         found.reverse();
-        assert_eq!(found, wanted, "{path}");
+        assert_eq!(serde_json::json!(found), Value::from(wanted), "{path}");
     }
 }
 

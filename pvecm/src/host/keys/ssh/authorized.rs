@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pmxcfs_admin::PathHistory;
+use pmxcfs_admin::history::PathHistory;
 
 use super::copy::{KeyFiles, SHARED, Tree, Update};
 use super::edits::extended;

@@ -8,10 +8,10 @@ use std::{
 use anyhow::{Result, bail};
 use pmxcfs_client::files::is_standard_stream;
 
-use crate::commands::{Command, HistoryAction};
+use super::command::Command;
 
 /// Whether a command writes a backup to standard output.
-pub fn is_output(command: &Command) -> bool {
+pub(super) fn is_output(command: &Command) -> bool {
     match command {
         Command::Backup { file, .. } => file.as_deref().is_some_and(is_standard_stream),
         Command::Export { file, .. } => is_standard_stream(file),
@@ -20,7 +20,7 @@ pub fn is_output(command: &Command) -> bool {
 }
 
 /// Fails if a command has `-` where it needs a real file, or would print keys on the terminal.
-pub fn check(command: &Command) -> Result<()> {
+pub(super) fn check(command: &Command) -> Result<()> {
     if is_output(command) && io::stdout().is_terminal() {
         bail!("cannot write a backup to the terminal; name a file, or pipe it into a program");
     }
@@ -49,17 +49,11 @@ fn real_database(command: &Command) -> Option<&Path> {
             action: None,
             database,
             ..
-        }
-        | Command::History {
-            action:
-                Some(
-                    HistoryAction::Show { database, .. }
-                    | HistoryAction::Diff { database, .. }
-                    | HistoryAction::Restore { database, .. }
-                    | HistoryAction::Forget { database, .. },
-                ),
-            ..
         } => database.path(),
+        Command::History {
+            action: Some(action),
+            ..
+        } => action.database().path(),
         _ => None,
     }
 }

@@ -1,4 +1,23 @@
-//! The command line.
+//! The command line: it is parsed here, and the results of subcommands are printed here.
+//!
+//! | module | task |
+//! |---|---|
+//! | `command` | all subcommands, with their help |
+//! | `options`, `mount_args` | the options that several share; the arguments of access rules, locks and shared services |
+//! | `run` | calls the operation of a subcommand |
+//! | `history`, `conflicts` | the arguments and output of these two |
+//! | `print` | the output of the others |
+//! | `output`, `streams` | standard output, and `-` in place of a file |
+
+mod command;
+mod conflicts;
+mod history;
+mod mount_args;
+mod options;
+mod output;
+mod print;
+mod run;
+mod streams;
 
 use std::{
     io,
@@ -6,16 +25,11 @@ use std::{
     path::{self, PathBuf},
 };
 
-use clap::{
-    ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand as _, error::ErrorKind,
-};
-use corosync_os::cli::{JSON, json_option, nearest, reject_empty, with_both_spellings};
-use pmxcfs_admin::commands::{
-    Command, Forgetting, HistoryAction, Listing, MergeConflicts, Reading,
-};
-use pmxcfs_client::messages::EXIT_FAILURE;
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
+use corosync_os::cli::{nearest, reject_empty, with_both_spellings};
+use pmxcfs_client::{commands::ONLY_OF_PVECM, messages::EXIT_FAILURE};
 
-use super::mount_commands::MountCommand;
+use self::command::Command;
 
 /// Exit code for invalid options.
 pub const EXIT_USAGE: u8 = 1;
@@ -76,8 +90,7 @@ check' and 'pmxcfs repair'.";
     after_long_help = AFTER_HELP,
     disable_help_subcommand = true,
     args_conflicts_with_subcommands = true,
-    subcommands = MountCommand::all(),
-    mut_subcommands = |command| MergeConflicts::add_to(with_both_spellings(with_json(Reading::add_to(command))))
+    mut_subcommands = with_both_spellings
 )]
 pub struct Cli {
     /// Log debug messages; the file .debug in the mounted tree switches them at run time
@@ -155,39 +168,8 @@ pub struct Cli {
     #[arg(hide = true)]
     extra: Vec<String>,
 
-    #[arg(skip)]
-    is_json: bool,
-
-    #[arg(skip)]
-    pub(crate) reading: Reading,
-
-    #[arg(skip)]
-    merge: Option<MergeConflicts>,
-
-    #[arg(skip)]
-    pub(crate) on_mount: Option<MountCommand>,
-
-    /// A database command to run instead of the daemon.
     #[command(subcommand)]
-    pub command: Option<Command>,
-}
-
-/// Adds `--json` to the commands that show something and have no field for it.
-fn with_json(command: clap::Command) -> clap::Command {
-    let command = command.mut_subcommands(with_json);
-    let has_it = command.get_arguments().any(|arg| arg.get_id() == JSON);
-    match command.get_name() {
-        "check" | "ls" | "cat" | "show" | "diff" if !has_it => command.arg(json_option()),
-        _ => command,
-    }
-}
-
-/// Whether the last command of a line has `--json`.
-fn is_json(matches: &ArgMatches) -> bool {
-    match matches.subcommand() {
-        Some((_, below)) => is_json(below),
-        None => matches!(matches.try_get_one(JSON), Ok(Some(true))),
-    }
+    command: Option<Command>,
 }
 
 /// Anyone who reaches the port can read the metrics, so it is not offered to other hosts.
@@ -222,7 +204,7 @@ pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, 
             args.push("--help".into());
         }
         // Before its options are rejected.
-        Some(word) if OF_PVECM.split(' ').any(|name| name == word) => return Err(of_pvecm(word)),
+        Some(word) if ONLY_OF_PVECM.contains(&word) => return Err(of_pvecm(word)),
         _ => {}
     }
     let is_lock = args.get(1).is_some_and(|word| word == "lock");
@@ -261,11 +243,6 @@ pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, 
     Ok(cli)
 }
 
-/// The commands that only `pvecm` has.
-const OF_PVECM: &str = "add addnode apiver catch-up certs create delnode doctor expected join-info keygen \
-    leave link login metrics mtunnel nextid node nodes plain qdevice quorum readd renumber serve ssh-keys status token undo \
-    rotate-keys updatecerts wait-quorum";
-
 fn of_pvecm(word: &str) -> Stop {
     let other = match word {
         "undo" => "'pmxcfs history restore' undoes changes of files.\n",
@@ -283,48 +260,18 @@ fn read(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap:
     let mut command = Cli::command();
     let matches = command.try_get_matches_from_mut(args)?;
     reject_empty(&command, &matches)?;
-    let mut cli = Cli::from_arg_matches(&matches)?;
-    cli.is_json = is_json(&matches);
-    if let Some((_, matches)) = matches.subcommand() {
-        cli.reading = Reading::from_matches(matches);
-    }
-    if matches
-        .subcommand_name()
-        .is_some_and(MountCommand::has_subcommand)
-    {
-        cli.on_mount = Some(MountCommand::from_arg_matches(&matches)?);
-    }
-    let conflicts = matches.subcommand_matches("conflicts");
-    let merge = conflicts.and_then(|matches| matches.subcommand_matches("merge"));
-    cli.merge = merge.map(MergeConflicts::from_arg_matches).transpose()?;
-    if let Some(Command::History {
-        database, action, ..
-    }) = &mut cli.command
-        && let Some(matches) = matches.subcommand_matches("history")
-    {
-        database.listing = Listing::from_arg_matches(matches)?;
-        if let (Some(HistoryAction::Forget { database, .. }), Some((_, matches))) =
-            (action, matches.subcommand())
-        {
-            database.forgetting = Forgetting::from_arg_matches(matches)?;
-        }
-    }
-    Ok(cli)
+    Cli::from_arg_matches(&matches)
 }
 
 impl Cli {
-    /// Whether the command is to print JSON.
-    pub(crate) fn is_json(&self) -> bool {
-        self.is_json
-    }
-
-    /// The arguments of `conflicts merge`, if that is the command.
-    pub(crate) fn merge(&self) -> Option<&MergeConflicts> {
-        self.merge.as_ref()
+    /// Runs the subcommand, and returns the exit code of the program; `None` if the daemon is to be started.
+    #[must_use]
+    pub fn run_command(&self) -> Option<u8> {
+        self.command.as_ref().map(run::run)
     }
 
     /// The same options for a process that leaves the current directory.
-    pub(super) fn with_absolute_paths(&self) -> io::Result<Self> {
+    pub(crate) fn with_absolute_paths(&self) -> io::Result<Self> {
         Ok(Self {
             mountpoint: path::absolute(&self.mountpoint)?,
             database_dir: path::absolute(&self.database_dir)?,
@@ -403,8 +350,9 @@ mod tests {
                 args(&line.split_whitespace().collect::<Vec<_>>()).unwrap()
             };
             let (one, other) = (with("--json"), with("--output-format json"));
+            let is_json = |cli: &Cli| format!("{cli:?}").contains("json: true");
             assert!(
-                one.is_json && !with("--output-format text").is_json,
+                is_json(&one) && !is_json(&with("--output-format text")),
                 "{line}"
             );
             assert_eq!(format!("{one:?}"), format!("{other:?}"));
@@ -430,6 +378,18 @@ mod tests {
             assert!(stop.code == 1 && stop.text.contains("is empty"), "{stop:?}");
         }
         assert!(args(&["watch", "a", "--", "echo", ""]).is_ok());
+    }
+
+    #[test]
+    fn each_program_can_name_the_commands_of_the_other() {
+        let all = Cli::command();
+        let mut names = Vec::from_iter(all.get_subcommands().map(clap::Command::get_name));
+        names.sort_unstable();
+        assert_eq!(names, pmxcfs_client::commands::OF_PMXCFS);
+        for name in ONLY_OF_PVECM {
+            let text = args(&[name, "--json"]).unwrap_err().text;
+            assert!(text.contains(&format!("'pvecm {name}'")), "{text}");
+        }
     }
 
     #[test]
