@@ -29,7 +29,9 @@ pub fn free_bytes(disk: Statvfs) -> u64 {
 }
 
 /// Replaces a file as a whole; durable on return. After a crash, it has the old or the new content.
-/// An error names the step that failed.
+///
+/// # Errors
+/// Names the step that has failed.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let random = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?;
     let new = sidecar(path, &format!(".{random:08x}"));

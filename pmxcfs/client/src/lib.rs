@@ -13,14 +13,6 @@
 //! | [`commands`] | the names of the commands of both programs |
 //! | [`clock`], [`files`], [`messages`] | helpers for time, for the host's files and for standard error |
 
-#![allow(
-    missing_docs,
-    missing_debug_implementations,
-    clippy::missing_errors_doc,
-    clippy::missing_panics_doc,
-    reason = "the items that the move has made public are not documented yet"
-)]
-
 pub mod access;
 pub mod address;
 pub mod clock;

@@ -131,6 +131,9 @@ pub struct ClusterLock {
 
 impl ClusterLock {
     /// Takes a lock; `None` if another process still holds it after the timeout.
+    ///
+    /// # Errors
+    /// If the name is invalid, or the mount is still unavailable after the timeout.
     pub fn take(
         mountpoint: &Path,
         name: &OsStr,
@@ -143,6 +146,9 @@ impl ClusterLock {
     }
 
     /// Like [`Self::take`]; `pause` lets the time between two attempts pass, and returns whether to continue.
+    ///
+    /// # Errors
+    /// If the name is invalid, or the mount is still unavailable after the timeout.
     pub fn take_with(
         mountpoint: &Path,
         name: &OsStr,
@@ -193,6 +199,9 @@ impl ClusterLock {
     }
 
     /// Restarts the time after which it expires. May block for as long as any change.
+    ///
+    /// # Errors
+    /// If the lock is no longer this one, or the mount does not take the change.
     pub fn refresh(&mut self) -> Result<(), Failure> {
         let since = clock::since_boot();
         let (_, dir, mtime) = self.find()?;
@@ -203,6 +212,9 @@ impl ClusterLock {
     }
 
     /// Removes it. One that cannot be removed expires.
+    ///
+    /// # Errors
+    /// If the lock is no longer this one, or the mount does not take the change.
     pub fn remove(mut self) -> Result<(), Failure> {
         // An old lock could expire, and be taken by another node, just before the removal.
         if self.age() > TRUSTED_FOR / 3 {
@@ -213,6 +225,9 @@ impl ClusterLock {
     }
 
     /// Like [`Self::remove`], with a message.
+    ///
+    /// # Errors
+    /// If the lock is no longer this one, or the mount does not take the change.
     pub fn release(self) -> Result<()> {
         let path = printable(self.place.path.as_os_str().as_bytes());
         self.remove().map_err(|failure| match failure {

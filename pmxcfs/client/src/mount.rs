@@ -34,6 +34,7 @@ pub const USUAL: &str = "/etc/pve";
 /// The configuration that Corosync on this host runs with.
 pub const HOST_CONF: &str = "/etc/corosync/corosync.conf";
 
+/// Whether a directory is in a FUSE file system.
 pub fn is_mounted(mountpoint: &Path) -> bool {
     statfs(mountpoint).is_ok_and(|mounted| mounted.filesystem_type() == FUSE_SUPER_MAGIC)
 }
@@ -47,6 +48,9 @@ fn write(path: &Path, data: &[u8]) -> io::Result<()> {
 }
 
 /// Asks on the terminal; only `yes` continues.
+///
+/// # Errors
+/// For any other answer, and without a terminal.
 pub fn confirm(question: &str) -> Result<()> {
     match corosync_os::cli::ask(&format!("{question} (yes/no) "))? {
         Some(true) => Ok(()),
@@ -76,6 +80,10 @@ pub fn order(path: &[u8], version: &Version) -> impl Ord + use<> {
 pub struct Mount<'a>(&'a Path);
 
 impl<'a> Mount<'a> {
+    /// Checks that the tree can be used.
+    ///
+    /// # Errors
+    /// If the caller is not root, or no daemon has mounted the tree.
     pub fn open(mountpoint: &'a Path) -> Result<Self> {
         let mount = mountpoint.display();
         if !geteuid().is_root() {
@@ -87,6 +95,10 @@ impl<'a> Mount<'a> {
         Ok(Self(mountpoint))
     }
 
+    /// Checks that this node accepts changes.
+    ///
+    /// # Errors
+    /// If it is read-only, or its daemon has stopped.
     pub fn check_writable(&self) -> Result<()> {
         let link = self.0.join("local").symlink_metadata()?;
         if link.mode() & 0o200 == 0 {
@@ -99,14 +111,22 @@ impl<'a> Mount<'a> {
     }
 
     /// Waits until all changes so far are on disk.
+    ///
+    /// # Errors
+    /// If the daemon cannot confirm that.
     pub fn sync(&self) -> io::Result<()> {
         File::open(self.0)?.sync_all()
     }
 
+    /// The path on this host for one of the tree.
     pub fn at(&self, path: &[u8]) -> PathBuf {
         self.0.join(OsStr::from_bytes(path))
     }
 
+    /// What is at a path.
+    ///
+    /// # Errors
+    /// If the mount does not answer.
     pub fn read(&self, path: &[u8]) -> Result<Version> {
         match fs::read(self.at(path)) {
             Ok(data) => Ok(Version::File(data.into())),
@@ -117,6 +137,9 @@ impl<'a> Mount<'a> {
     }
 
     /// The paths in a directory, without virtual files; none if there is no such directory.
+    ///
+    /// # Errors
+    /// If the mount does not answer.
     pub fn list(&self, dir: &[u8]) -> Result<Vec<Vec<u8>>> {
         let listed = fs::read_dir(self.at(dir)).and_then(|entries| {
             let paths = entries.map(|entry| Ok(join(dir, entry?.file_name().as_bytes())));
@@ -133,6 +156,9 @@ impl<'a> Mount<'a> {
     }
 
     /// Who reads the files without a rule, on this host and on the other nodes.
+    ///
+    /// # Errors
+    /// If the mount does not answer, or the host has no name.
     pub fn groups(&self) -> Result<MountGroups> {
         let id = self.0.metadata()?.gid();
         let group = Group::from_gid(Gid::from_raw(id)).ok().flatten();
@@ -144,6 +170,9 @@ impl<'a> Mount<'a> {
     }
 
     /// The paths of all guests, by VMID.
+    ///
+    /// # Errors
+    /// If `.vmlist` cannot be read.
     pub fn guests(&self) -> Result<BTreeMap<u32, Vec<u8>>> {
         let list: serde_json::Value = serde_json::from_slice(self.read(b".vmlist")?.data())?;
         let place = |(id, guest): (&String, &serde_json::Value)| {
@@ -157,6 +186,9 @@ impl<'a> Mount<'a> {
     }
 
     /// Where the guest that `path` configures is, if that is another path.
+    ///
+    /// # Errors
+    /// If the mount does not answer.
     pub fn guest_elsewhere(&self, path: &[u8]) -> Result<Option<Vec<u8>>> {
         let Some(guest) = GuestPath::parse(path).filter(|_| !self.at(path).exists()) else {
             return Ok(None);
@@ -170,6 +202,9 @@ impl<'a> Mount<'a> {
     }
 
     /// Makes `path` that version. A guest is moved there, so that its VMID is never free.
+    ///
+    /// # Errors
+    /// If the mount does not take the change; the message says what to do.
     pub fn put(&self, path: &[u8], version: &Version) -> Result<()> {
         let done = match version {
             _ if is_virtual(path) => Err(anyhow!("the name is that of a virtual file")),
@@ -222,6 +257,9 @@ impl<'a> Mount<'a> {
     }
 
     /// The `corosync.conf` of the tree; if that was deleted, the one of the host.
+    ///
+    /// # Errors
+    /// If the mount does not answer.
     pub fn active_conf(&self) -> Result<Vec<u8>> {
         Ok(match self.read(CONF)? {
             Version::Absent if self.0 == Path::new(USUAL) => {
@@ -232,6 +270,9 @@ impl<'a> Mount<'a> {
     }
 
     /// The content of a file that a restore would replace.
+    ///
+    /// # Errors
+    /// If the mount does not answer.
     pub fn in_force(&self, path: &[u8]) -> Result<Vec<u8>> {
         if path == CONF {
             return self.active_conf();
@@ -240,6 +281,9 @@ impl<'a> Mount<'a> {
     }
 
     /// The nodes that the daemon knows.
+    ///
+    /// # Errors
+    /// If `.members` cannot be read.
     pub fn members(&self) -> Result<Members> {
         serde_json::from_slice(self.read(b".members")?.data()).context("cannot read '.members'")
     }
@@ -250,6 +294,9 @@ impl<'a> Mount<'a> {
     }
 
     /// A `corosync.conf` as the cluster can take it: with a version above the active one.
+    ///
+    /// # Errors
+    /// If the version is no file, or the daemon would refuse it.
     pub fn next_conf(&self, version: &Version) -> Result<Vec<u8>> {
         let Version::File(text) = version else {
             bail!("the cluster needs it; 'pvecm leave' separates a node");
@@ -280,6 +327,7 @@ pub fn is_virtual(path: &[u8]) -> bool {
         .is_some_and(|name| VIRTUAL_NAMES.contains(&name))
 }
 
+/// Whether an error means that nothing is at the path.
 pub fn is_absent(error: &io::Error) -> bool {
     matches!(
         error.kind(),

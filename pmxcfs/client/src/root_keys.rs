@@ -4,6 +4,7 @@ use pmxcfs_core::{layout::AUTHORIZED, memdb::Tree};
 
 use crate::ssh_keys::{gained, lost};
 
+/// The path in the tree of the keys that log in as root.
 pub const PATH: &[u8] = AUTHORIZED.as_bytes();
 
 /// A warning, if the `new` content of the file at `path` changes who can log in.

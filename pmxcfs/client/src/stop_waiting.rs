@@ -25,7 +25,9 @@ pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub enum Answer {
     /// It has ended the wait for these nodes.
     Ended(Vec<String>),
+    /// The node accepts changes.
     Writable,
+    /// The node lacks votes, which no request changes.
     NoQuorum,
     /// The node has quorum, and will soon be writable or wait.
     Undecided,
@@ -34,6 +36,9 @@ pub enum Answer {
 }
 
 /// Asks the daemon to end its wait. `None` if no daemon that could wait is running.
+///
+/// # Errors
+/// If the daemon does not answer in time.
 pub fn ask(runtime_dir: &Path) -> io::Result<Option<Answer>> {
     use io::ErrorKind::{ConnectionRefused, NotFound};
     let mut stream = match UnixStream::connect(runtime_dir.join(SOCKET)) {

@@ -14,14 +14,6 @@
 //! | `place`, `directory`, `walk` | where a copy may be, and calls that stay inside it |
 //! | `service`, `hook`, `unit`, `systemctl` | checking, reloading and probing |
 
-#![allow(
-    missing_docs,
-    missing_debug_implementations,
-    clippy::missing_errors_doc,
-    clippy::missing_panics_doc,
-    reason = "the items that the move has made public are not documented yet"
-)]
-
 mod access;
 mod agent;
 mod cluster;

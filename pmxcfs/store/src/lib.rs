@@ -7,14 +7,6 @@
 //! | [`backups`] | reads backups in all their formats |
 //! | [`sweeper`] | removes the temporary files of a command that is killed |
 
-#![allow(
-    missing_docs,
-    missing_debug_implementations,
-    clippy::missing_errors_doc,
-    clippy::missing_panics_doc,
-    reason = "the items that the move has made public are not documented yet"
-)]
-
 pub mod backups;
 pub mod database;
 pub mod history;

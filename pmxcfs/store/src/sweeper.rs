@@ -21,9 +21,11 @@ pub enum State {
 static STATE: Mutex<State> = Mutex::new(State::Off);
 
 /// While this exists, [`add`] has an effect.
+#[derive(Debug)]
 pub struct Sweeper(());
 
 impl Sweeper {
+    /// Begins to note temporary files. The process that removes them starts with the first one.
     pub fn start() -> Self {
         *STATE.lock().unpoisoned() = State::On(None);
         Self(())

@@ -5,6 +5,9 @@ use std::io;
 use nix::unistd::Group;
 
 /// Asks the host for the number of a group. May block for any time.
+///
+/// # Errors
+/// If the name service fails; a group that it does not know is `None`.
 pub fn find_group(name: &str) -> io::Result<Option<u32>> {
     match fixed_group(name) {
         Some(id) => Ok(Some(id)),

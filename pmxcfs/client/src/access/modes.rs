@@ -57,6 +57,7 @@ pub fn link_mode(writable: bool) -> u16 {
     masked(0o755, writable)
 }
 
+/// A mode as the mount shows it: nobody may write while the tree is read-only.
 pub fn masked(mode: u16, writable: bool) -> u16 {
     if writable { mode } else { mode & !0o222 }
 }

@@ -24,14 +24,19 @@ impl Rules {
     }
 
     /// The text that applies to a mount.
+    ///
+    /// # Errors
+    /// If the file of the rules, or of the last ones, exists but cannot be read.
     pub fn text(mountpoint: &Path) -> io::Result<Bytes> {
         in_force(|path| read_or_empty(&mountpoint.join(path)))
     }
 
+    /// The rules that apply in a tree.
     pub fn of(tree: &Tree) -> Self {
         Self(RuleSet::of(tree))
     }
 
+    /// The rules in a text. A bad line closes the directories that it names.
     pub fn parse(text: &[u8]) -> Self {
         Self(RuleSet::parse(text))
     }

@@ -12,6 +12,9 @@ const SETTLE_LIMIT: Duration = Duration::from_secs(20);
 const SETTLE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Asks the local Corosync whether the `new` file may replace the `old` one.
+///
+/// # Errors
+/// If the nodes that it drops could have a quorum of their own.
 pub fn check_split(new: &[u8], old: &[u8]) -> Result<(), Split> {
     let until = clock::monotonic() + SETTLE_LIMIT;
     loop {

@@ -1,5 +1,6 @@
 //! The node list and the token timeout, read from the daemon's configuration map (cmap) and watched for changes.
 
+use std::fmt;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
@@ -18,8 +19,17 @@ const TOKEN: &str = "runtime.config.totem.token";
 /// A connection to the map, with trackers on all that is read from it.
 pub struct NodeMap(Map);
 
+impl fmt::Debug for NodeMap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeMap").finish_non_exhaustive()
+    }
+}
+
 impl NodeMap {
     /// Opens the map and starts tracking.
+    ///
+    /// # Errors
+    /// If Corosync does not answer.
     pub fn open() -> Result<Self, Error> {
         let mut map = Map::configuration(RESPONSE_TIMEOUT)?;
         map.track("nodelist.node.", true)?;
@@ -30,11 +40,17 @@ impl NodeMap {
     }
 
     /// Takes all notifications that wait: what changed is found by reading again.
+    ///
+    /// # Errors
+    /// If the connection is lost.
     pub fn take_changes(&mut self) -> Result<bool, Error> {
         self.0.take_changes()
     }
 
     /// Reads the whole list. The daemon changes the map in one step, so it is never half new.
+    ///
+    /// # Errors
+    /// If Corosync is busy, or the connection is lost.
     pub fn read(&mut self) -> Result<NodeList, Error> {
         let mut nodes = Vec::new();
         for position in 0..NODES_MAX {
@@ -68,6 +84,10 @@ impl NodeMap {
         })
     }
 
+    /// The token timeout in effect; zero if the map has none.
+    ///
+    /// # Errors
+    /// If Corosync is busy, or the connection is lost.
     pub fn token_timeout(&mut self) -> Result<Duration, Error> {
         Ok(Duration::from_millis(self.number(TOKEN)?.unwrap_or(0)))
     }

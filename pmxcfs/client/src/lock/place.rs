@@ -24,6 +24,7 @@ use nix::{
 
 pub(super) const DIRECTORY: OFlag = OFlag::O_DIRECTORY.union(OFlag::O_CLOEXEC);
 
+/// A path in a mount, which is opened anew for each use.
 #[derive(Clone, Debug)]
 pub struct Place {
     mountpoint: PathBuf,
@@ -32,6 +33,7 @@ pub struct Place {
 }
 
 impl Place {
+    /// The entry `name` in the directory `dir` of the tree.
     pub fn new(mountpoint: &Path, dir: &str, name: &OsStr) -> Self {
         Self {
             mountpoint: mountpoint.to_owned(),
@@ -39,6 +41,10 @@ impl Place {
         }
     }
 
+    /// Opens the directory from which the path starts.
+    ///
+    /// # Errors
+    /// `ENOTCONN` if the tree is not mounted there.
     pub fn root(&self) -> Result<File, Errno> {
         let root = open(&self.mountpoint, DIRECTORY, Mode::empty())?;
         match fstatfs(&root)?.filesystem_type() {
@@ -56,6 +62,9 @@ impl Place {
 }
 
 /// Creates those of these directories that are missing.
+///
+/// # Errors
+/// If the mount does not take one.
 pub fn make_dirs(root: &File, dirs: &[&str]) -> Result<(), Errno> {
     dirs.iter()
         .try_for_each(|dir| match mkdirat(root, *dir, Mode::S_IRWXU) {
@@ -69,6 +78,7 @@ pub(super) fn set_time(dir: &File, seconds: u64) -> Result<(), Errno> {
     futimens(dir, &time, &time)
 }
 
+/// The number of an error; `EIO` if it has none.
 pub fn errno(error: io::Error) -> Errno {
     Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO))
 }

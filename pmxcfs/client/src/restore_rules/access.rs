@@ -66,6 +66,9 @@ pub(super) fn check(restore: &Restore<'_>, changes: &[(Bytes, Version)]) -> Resu
 }
 
 /// The edits that the `wanted` text needs, so that it opens nothing in a tree.
+///
+/// # Errors
+/// If the tree cannot be read.
 pub fn keeping(tree: Lookup<'_>, wanted: &[u8], groups: &MountGroups) -> Result<Edits> {
     let text = text_in(tree)?;
     let (current, wanted) = (RuleSet::parse(&text), RuleSet::parse(wanted));

@@ -20,15 +20,22 @@ const RETRY: Duration = Duration::from_millis(100);
 pub enum Kind {
     /// It was there when the watch began.
     Present,
+    /// Nothing was there before.
     Created,
+    /// Something else was there before.
     Changed,
+    /// Nothing is there any longer.
     Removed,
 }
 
+/// A change of one path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
+    /// What has happened.
     pub kind: Kind,
+    /// The path in the tree.
     pub path: Vec<u8>,
+    /// Whether it is a directory, or was one until its removal.
     pub is_dir: bool,
 }
 
@@ -46,6 +53,9 @@ pub struct Watch {
 
 impl Watch {
     /// Begins to watch; also returns what is present.
+    ///
+    /// # Errors
+    /// If the daemon cannot be reached, or closes the connection.
     pub fn begin(socket: PathBuf, paths: &[Vec<u8>]) -> io::Result<(Self, Vec<Event>)> {
         let mut watch = Self {
             socket,

@@ -40,6 +40,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 const BURST_MAX: Duration = Duration::from_secs(1);
 
 /// Begins to watch paths of the tree; also returns what is present.
+///
+/// # Errors
+/// If the daemon cannot be reached; the message says what to do.
 pub fn connect(runtime_dir: &Path, paths: &[Vec<u8>]) -> Result<(Watch, Vec<Event>)> {
     let socket = runtime_dir.join(SOCKET);
     Watch::begin(socket.clone(), paths).map_err(|error| {

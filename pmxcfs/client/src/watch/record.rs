@@ -15,6 +15,7 @@ pub struct State {
 }
 
 impl State {
+    /// The state of an entry of the tree.
     pub fn new(entry: &TreeEntry) -> Self {
         let stamp = entry.digest().first_chunk().copied().unwrap_or_default();
         Self {
@@ -24,6 +25,7 @@ impl State {
     }
 }
 
+/// Encodes a record with its NUL. Without a state, nothing is at the path.
 pub fn encode(path: &[u8], state: Option<State>) -> Vec<u8> {
     let head = state.map_or_else(
         || "-".to_owned(),

@@ -44,6 +44,7 @@ pub(super) struct Choice {
 /// Why nothing was taken.
 #[derive(Clone, Debug)]
 pub struct Undecided {
+    /// What is wrong with the archive, in one line.
     pub reason: String,
     /// The candidates, and how to choose one; several lines.
     pub advice: String,

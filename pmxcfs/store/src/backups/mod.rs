@@ -67,6 +67,7 @@ pub struct Request<'a> {
     pub node: Option<&'a str>,
     /// The place in an archive that the user has named.
     pub place: Option<&'a [u8]>,
+    /// How much of a tree the command needs.
     pub need: Need,
 }
 
@@ -115,11 +116,17 @@ impl Source {
     }
 
     /// Like [`Source::open`], but also for `-`, the standard input, and for a backup that is not whole.
+    ///
+    /// # Errors
+    /// If the backup cannot be read, or has nothing that suits the request.
     pub fn select(path: &Path, request: Request<'_>) -> Result<Self, StoreError> {
         Self::load(path, request, Scratch::default())
     }
 
     /// Like [`Source::select`], for a backup in the backup directory of `node`.
+    ///
+    /// # Errors
+    /// If the backup cannot be read, or has no whole tree.
     pub fn read(path: &Path, node: &str) -> Result<Self, StoreError> {
         let request = Request {
             node: Some(node),

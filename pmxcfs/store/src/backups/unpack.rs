@@ -19,6 +19,7 @@ use crate::database::{dump, files::write_new};
 
 /// Most bytes of a database that is unpacked, or that has to be searched for rows.
 pub(super) const DATABASE_MAX: u64 = 512 << 20;
+/// The reason that is given for a file that is no backup at all.
 pub const UNKNOWN_FORMAT: &str = "it is neither a database, an SQL dump nor a tar or zip archive";
 /// How often a backup may have been compressed.
 const LAYERS_MAX: usize = 3;

@@ -115,6 +115,9 @@ fn prune(folder: &Path, suffix: &str, new: u64, keep: usize) -> Result<(), Store
 
 /// Notes that a command has made this `config-SECONDS.db` before a change, and removes the oldest of that kind. A backup
 /// that a user has requested has the same kind of name, so an empty file next to the copy tells them apart.
+///
+/// # Errors
+/// If the directory of the backups cannot be read or changed.
 pub fn rotate_safety_copies(new: &Path) -> Result<(), StoreError> {
     let (folder, mark) = (directory_of(new), sidecar(new, UNREQUESTED));
     let mut options = File::options();
@@ -153,6 +156,9 @@ pub(super) fn rotate_replaced(new: &Path, names: &[&str]) -> Result<(), StoreErr
 /// Has `write` create a full backup in a directory. With a number in `keep`, it is
 /// `config-NOW-auto.tar.gz`, and only the newest of that kind are kept once it is complete; without one,
 /// it is `config-NOW.tar.gz`, which stays.
+///
+/// # Errors
+/// If `write` fails, or the directory cannot be read or changed.
 pub fn add_full_backup<E: From<StoreError>>(
     folder: &Path,
     now: u64,

@@ -22,6 +22,7 @@ use super::{
     files::{FILE_MODE, sidecar},
 };
 
+/// What some editors put at the start of a text in UTF-8.
 pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// Most bytes of a statement: a file far above the limit of the tree, in hexadecimal.
 const STATEMENT_MAX: u64 = 32 << 20;

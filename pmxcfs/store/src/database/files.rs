@@ -128,6 +128,9 @@ pub(crate) fn write_new(path: &Path, content: &mut impl Read) -> io::Result<u64>
 
 /// A private directory for temporary files. A full disk is a common reason to need a backup, so this
 /// is in memory if the usual places have less room.
+///
+/// # Errors
+/// If it cannot be created anywhere.
 pub fn new_scratch() -> io::Result<TempDir> {
     let room = |dir: &PathBuf| statvfs(dir).map_or(0, free_bytes).min(SCRATCH_ROOM);
     let mut places = [env::temp_dir(), "/var/tmp".into(), "/dev/shm".into()];

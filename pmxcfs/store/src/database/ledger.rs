@@ -69,6 +69,9 @@ pub(super) fn mark_as_copy(path: &Path) -> rusqlite::Result<()> {
 }
 
 /// Adds a ledger to a new database that no other process has open; durable on return.
+///
+/// # Errors
+/// If the database cannot be opened or written.
 pub fn write_ledger(path: &Path, edits: &[LedgerEdit]) -> Result<(), StoreError> {
     let written = Connection::open(path).and_then(|mut conn| {
         let transaction = conn.transaction()?;

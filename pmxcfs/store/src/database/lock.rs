@@ -74,6 +74,9 @@ impl InstanceLock {
     ///
     /// # Errors
     /// [`LockError::Held`] after `timeout` has passed.
+    ///
+    /// # Errors
+    /// If another process holds it, or its file cannot be opened.
     pub fn acquire(
         dir: &Path,
         timeout: Duration,

@@ -57,6 +57,7 @@ impl SqliteStorage {
         }
     }
 
+    /// A handle with which another thread can clear the files of this database.
     pub fn scrubber(&self) -> Scrubber {
         Scrubber(self.logged.downgrade())
     }

@@ -299,6 +299,7 @@ pub struct Log {
 }
 
 impl Log {
+    /// Whether parts of the log were skipped when it was read.
     pub fn is_excerpt(&self) -> bool {
         self.skipped.is_some()
     }
@@ -358,11 +359,13 @@ impl Log {
         out
     }
 
+    /// All records, whether or not an edge has them.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         let of_edges = self.edges.iter().flat_map(|edge| &edge.entries);
         self.loose.iter().chain(of_edges)
     }
 
+    /// Whether it has no record.
     pub fn is_empty(&self) -> bool {
         self.entries().next().is_none()
     }

@@ -40,7 +40,9 @@ use super::{
 /// Which changes of other files a reader wants. [`Log::since`] says where they begin.
 #[derive(Clone, Copy, Debug)]
 pub enum Changes<'a> {
+    /// Only the versions of the files that it has named.
     None,
+    /// The whole log.
     All,
     /// At least so many of the last ones in a directory, and what they have replaced in this tree.
     Last(&'a [u8], u64, &'a Tree),
@@ -49,8 +51,11 @@ pub enum Changes<'a> {
     /// For the exchange: all edges that say anything about the versions up to `last`, as far back as `first` or as these
     /// versions have about `most` bytes.
     Offered {
+        /// The lowest version of interest.
         first: u64,
+        /// The highest one.
         last: u64,
+        /// The limit in bytes.
         most: u64,
     },
 }

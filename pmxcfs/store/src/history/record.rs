@@ -112,6 +112,7 @@ pub struct Record {
 /// What a record stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
+    /// A version that has replaced another, or a removal.
     Version,
     /// A version before which the path had no file.
     Creation,
@@ -123,7 +124,9 @@ pub enum Kind {
 /// A record in the log. The path of a directory ends in a slash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
+    /// The version itself.
     pub record: Record,
+    /// How it is related to the versions before it.
     pub kind: Kind,
     /// The last version of the tree that is known to have this content. For a gap: the last one left out.
     pub until: u64,
@@ -166,10 +169,12 @@ impl Entry {
         matches!(&self.record.event, Event::Removed { to: Some(to) } if to == ERASED_CREATION)
     }
 
+    /// Whether the path had nothing afterwards.
     pub fn is_removal(&self) -> bool {
         self.kind != Kind::Gap && self.record.event.content().is_none()
     }
 
+    /// Whether it is the record of a directory.
     pub fn is_directory(&self) -> bool {
         self.record.path.ends_with(b"/")
     }

@@ -22,10 +22,13 @@ use super::{
 /// What a path had in a version of the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State<'a> {
+    /// It had the content of this record.
     Present(&'a Record),
+    /// It had nothing.
     Absent,
     /// A version that was left out.
     Lost,
+    /// The log does not tell.
     Unknown,
 }
 
@@ -43,8 +46,11 @@ pub enum Origin {
 /// A line in the list of versions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
+    /// The record as the log has it.
     pub entry: Entry,
+    /// How it is related to the present tree.
     pub origin: Origin,
+    /// Whether the path still has this version.
     pub is_current: bool,
     /// How many trees this node had before the one of the record.
     era: usize,
@@ -209,6 +215,7 @@ pub struct Timeline {
     pub start: u64,
     /// Whether the log has all changes up to the tree.
     pub is_current: bool,
+    /// Whether the tree is that of a cluster.
     pub in_cluster: bool,
     /// The version from which on changes were recorded one by one.
     first_change: u64,
@@ -217,6 +224,7 @@ pub struct Timeline {
 }
 
 impl Timeline {
+    /// Relates a log to the present tree.
     pub fn new(log: &Log, tree: &Tree) -> Self {
         Self::of_node(log, tree, None)
     }
@@ -477,11 +485,18 @@ impl Timeline {
         hiding.map(|hole| (hole.since, hole.until)).max()
     }
 
+    /// The version that the tree had at a time, in seconds since 1970.
+    ///
+    /// # Errors
+    /// If the log does not reach that time, or the clocks disagree about it.
     pub fn version_at(&self, time: u32) -> Result<u64, Unplaced> {
         self.moments.at(time, &self.holes)
     }
 
     /// Like [`Timeline::version_at`], by the times of these changes only.
+    ///
+    /// # Errors
+    /// If the log does not reach that time, or the clocks disagree about it.
     pub fn version_by(&self, time: u32, changes: &[u64]) -> Result<u64, Unplaced> {
         let moments = self.moments.of(changes.iter().copied());
         moments.at(time, &self.holes)
@@ -492,6 +507,7 @@ impl Timeline {
         self.moments.last() == Some(version)
     }
 
+    /// What the path of a line had in a version of the tree.
     pub fn state<'a>(&self, line: &'a Line, version: u64) -> State<'a> {
         let state_of = |entry: Option<&'a Entry>| match entry {
             Some(entry) if !entry.is_removal() => State::Present(&entry.record),

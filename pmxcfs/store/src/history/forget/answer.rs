@@ -40,6 +40,7 @@ pub enum Outcome {
     HistoryOnly,
     /// It has removed the path, but may not have looked for copies.
     PathOnly,
+    /// It could not carry out the request, for this reason.
     Failed(String),
 }
 
@@ -66,16 +67,19 @@ impl Finding {
 /// The answer of one node. All names are printable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
+    /// How far the node has come.
     pub outcome: Outcome,
     /// How many records it has erased.
     pub records: usize,
     /// How many versions of each file those were, and how many more files there were.
     pub removed: BTreeMap<String, usize>,
+    /// How many files with erased versions are not in `removed`.
     pub unlisted: usize,
     /// What still has the content: paths, or the IDs of conflicts.
     pub findings: BTreeMap<String, Finding>,
     /// How many more findings there were.
     pub omitted: usize,
+    /// What the node has to say about its backups that have the content.
     pub backups: Vec<String>,
 }
 

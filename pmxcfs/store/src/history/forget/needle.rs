@@ -7,6 +7,7 @@ use std::fmt;
 
 use sha2::{Digest as _, Sha256};
 
+/// Recognizes a text, but does not give it away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Needle {
     len: usize,
@@ -17,6 +18,7 @@ pub struct Needle {
 }
 
 impl Needle {
+    /// The needle for a text. The salt must be random.
     pub fn new(text: &[u8], salt: u64) -> Self {
         Self {
             len: text.len(),
@@ -37,6 +39,7 @@ impl Needle {
         })
     }
 
+    /// Whether it was made from this text.
     pub fn is(&self, text: &[u8]) -> bool {
         digest(text, self.salt) == self.digest
     }

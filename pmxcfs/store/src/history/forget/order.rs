@@ -46,6 +46,7 @@ impl Subject {
 /// The content of a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Order {
+    /// What is to be forgotten.
     pub subject: Subject,
     /// Whether nodes only say what they would remove.
     pub is_dry: bool,
@@ -62,6 +63,7 @@ impl Order {
         }
     }
 
+    /// Reads the file of a request; `None` if it is not one.
     pub fn parse(content: &[u8]) -> Option<Self> {
         let path = |path| Subject::Path(Bytes::copy_from_slice(path));
         if let Some(subject) = content.strip_suffix(b"\0").map(path) {
