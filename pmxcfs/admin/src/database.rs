@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Result, anyhow};
-use pmxcfs_client::{address::node_name, files, mount, root_keys};
+use pmxcfs_client::{address::node_name, conf_check::HOST_FILE, files, root_keys};
 use pmxcfs_store::{
     backups::Need,
     database::{self, CommandLock, DB_FILE, InstanceLock, LockError, Report, StoreError},
@@ -58,7 +58,7 @@ impl Database {
     }
 
     pub(crate) fn check(&self) -> Result<Report, StoreError> {
-        let host_conf = self.is_own.then_some(Path::new(mount::HOST_CONF));
+        let host_conf = self.is_own.then_some(Path::new(HOST_FILE));
         database::check_on(&self.path, host_conf)
     }
 

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use nix::unistd::geteuid;
-use pmxcfs_client::{clock, files, mount::HOST_CONF, settings};
+use pmxcfs_client::{clock, conf_check::HOST_FILE, files, settings};
 use pmxcfs_core::{access_rules::MountGroups, confwatch, memdb::printable, merge::paths::CONF};
 use tar::{Builder, Header};
 
@@ -248,7 +248,7 @@ fn check(content: &Content, database: &Database) -> Result<bool> {
         file.map(|(data, _)| data.clone())
     };
     // A host that is not a member can have the example file of Corosync, but no key.
-    let conf = content.tree.file(CONF).or(saved(KEY).and(saved(HOST_CONF)));
+    let conf = content.tree.file(CONF).or(saved(KEY).and(saved(HOST_FILE)));
     match (&conf, host_name(content)) {
         (Some(_), _) if saved(KEY).is_none() => bail!(
             "it lacks the key of the cluster; use one made by 'pmxcfs backup --full', or see 'All \

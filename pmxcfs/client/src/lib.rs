@@ -2,7 +2,7 @@
 //!
 //! | module | task |
 //! |---|---|
-//! | [`mount`], [`members`], [`typed_paths`] | reading and changing the mounted tree |
+//! | [`mount`], [`members`], [`guests`], [`typed_paths`] | reading and changing the mounted tree |
 //! | [`lock`] | locks of the whole cluster |
 //! | [`runtime`], [`watch`], [`stop_waiting`] | the daemon's run-time directory, and the protocols of its sockets |
 //! | [`access`] | who may read which file |
@@ -20,6 +20,7 @@ pub mod commands;
 pub mod conf_check;
 pub mod corosync;
 pub mod files;
+pub mod guests;
 pub mod lock;
 pub mod members;
 pub mod messages;

@@ -26,17 +26,24 @@ use pmxcfs_core::{
     },
 };
 
-use super::members::Members;
-use crate::{address::node_name, conf_check};
+use crate::{
+    address::node_name,
+    conf_check::{self, HOST_FILE},
+    guests,
+    members::Members,
+};
 
 /// The default mount point.
 pub const USUAL: &str = "/etc/pve";
-/// The configuration that Corosync on this host runs with.
-pub const HOST_CONF: &str = "/etc/corosync/corosync.conf";
 
 /// Whether a directory is in a FUSE file system.
 pub fn is_mounted(mountpoint: &Path) -> bool {
     statfs(mountpoint).is_ok_and(|mounted| mounted.filesystem_type() == FUSE_SUPER_MAGIC)
+}
+
+fn unmounted(mountpoint: &Path) -> anyhow::Error {
+    let mount = mountpoint.display();
+    anyhow!("the daemon has not mounted '{mount}'; run 'systemctl start pve-cluster'")
 }
 
 /// Writes a file as one change. The file system reports some errors only when it is closed.
@@ -75,6 +82,30 @@ pub fn order(path: &[u8], version: &Version) -> impl Ord + use<> {
     (rank, Reverse(depth), path.to_vec())
 }
 
+/// Whether files can be read and written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// The cluster file system is not mounted.
+    Unmounted,
+    /// Mounted, read-only.
+    ReadOnly,
+    /// Mounted, writable.
+    Writable,
+}
+
+impl State {
+    /// The state of a mount, as the mode of its link `local` shows it.
+    #[must_use]
+    pub fn of(mountpoint: &Path) -> Self {
+        match mountpoint.join("local").symlink_metadata() {
+            Ok(link) if !link.is_symlink() => Self::Unmounted,
+            Ok(link) if link.mode() & 0o200 != 0 => Self::Writable,
+            Ok(_) => Self::ReadOnly,
+            Err(_) => Self::Unmounted,
+        }
+    }
+}
+
 /// The mounted tree. Paths are those of the tree.
 #[derive(Debug)]
 pub struct Mount<'a>(&'a Path);
@@ -90,7 +121,7 @@ impl<'a> Mount<'a> {
             bail!("only root can read all of '{mount}': use sudo");
         }
         if !is_mounted(mountpoint) || !mountpoint.join(".members").exists() {
-            bail!("the daemon has not mounted '{mount}'; run 'systemctl start pve-cluster'");
+            return Err(unmounted(mountpoint));
         }
         Ok(Self(mountpoint))
     }
@@ -100,14 +131,14 @@ impl<'a> Mount<'a> {
     /// # Errors
     /// If it is read-only, or its daemon has stopped.
     pub fn check_writable(&self) -> Result<()> {
-        let link = self.0.join("local").symlink_metadata()?;
-        if link.mode() & 0o200 == 0 {
-            bail!(
+        match State::of(self.0) {
+            State::Writable => Ok(()),
+            State::ReadOnly => bail!(
                 "'{}' is read-only; 'pvecm status' says why, and any node with quorum will do",
                 self.0.display()
-            );
+            ),
+            State::Unmounted => Err(unmounted(self.0)),
         }
-        Ok(())
     }
 
     /// Waits until all changes so far are on disk.
@@ -174,15 +205,10 @@ impl<'a> Mount<'a> {
     /// # Errors
     /// If `.vmlist` cannot be read.
     pub fn guests(&self) -> Result<BTreeMap<u32, Vec<u8>>> {
-        let list: serde_json::Value = serde_json::from_slice(self.read(b".vmlist")?.data())?;
-        let place = |(id, guest): (&String, &serde_json::Value)| {
-            let mut kinds = GuestKind::ALL.into_iter();
-            let folder = kinds.find(|kind| guest["type"] == kind.label())?.folder();
-            let path = format!("nodes/{}/{folder}/{id}.conf", guest["node"].as_str()?);
-            Some((id.parse().ok()?, path.into_bytes()))
-        };
-        let guests = list["ids"].as_object().into_iter().flatten();
-        Ok(guests.filter_map(place).collect())
+        let guests = guests::parse(self.read(b".vmlist")?.data())?.into_iter();
+        Ok(guests
+            .map(|(id, guest)| (id, guest.path(id).into_bytes()))
+            .collect())
     }
 
     /// Where the guest that `path` configures is, if that is another path.
@@ -263,7 +289,7 @@ impl<'a> Mount<'a> {
     pub fn active_conf(&self) -> Result<Vec<u8>> {
         Ok(match self.read(CONF)? {
             Version::Absent if self.0 == Path::new(USUAL) => {
-                fs::read(HOST_CONF).unwrap_or_default()
+                fs::read(HOST_FILE).unwrap_or_default()
             }
             conf => conf.data().to_vec(),
         })
@@ -288,11 +314,6 @@ impl<'a> Mount<'a> {
         serde_json::from_slice(self.read(b".members")?.data()).context("cannot read '.members'")
     }
 
-    /// Whether the daemon is a member of a cluster, and not standalone or in local mode.
-    fn is_clustered(&self) -> Result<bool> {
-        Ok(self.members()?.nodelist.is_some())
-    }
-
     /// A `corosync.conf` as the cluster can take it: with a version above the active one.
     ///
     /// # Errors
@@ -313,7 +334,7 @@ impl<'a> Mount<'a> {
             &node_name()?,
         )?;
         // The daemon would refuse it too, but only after all other files were written, and without a reason.
-        if self.is_clustered()? {
+        if self.members()?.is_clustered() {
             conf_check::check_split(&text, active)?;
         }
         Ok(text)

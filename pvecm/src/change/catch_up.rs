@@ -11,6 +11,7 @@ use clap::Args;
 use corosync_client::config;
 use corosync_client::host::any_node;
 use hyper::Method;
+use pmxcfs_client::members::Members;
 
 use super::diff::version_change;
 use crate::change::{self, need_root, show_plan};
@@ -167,7 +168,7 @@ fn answer_in(output: &str) -> Answer {
     let (members, text) = output.split_once('\0').unwrap_or(("", output));
     Answer {
         text: text.to_owned(),
-        is_quorate: serde_json::from_str(members).is_ok_and(|it: pve::Members| it.is_quorate()),
+        is_quorate: serde_json::from_str(members).is_ok_and(|it: Members| it.is_quorate()),
     }
 }
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use corosync_os::text::ShellCommand;
+use pmxcfs_client::mount::State;
 
 use super::proxmox_ve::{self, Firewall};
 use super::step::{Change, Node, Step, print_plan, run_on_node};
@@ -23,7 +24,7 @@ use crate::host::database::{self, FILES};
 use crate::host::files::{self, SECRET, failed};
 use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::keys::{cert, ssh};
-use crate::host::pve::{self, State};
+use crate::host::pve;
 use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::system::{Machine, ThisMachine};
 use crate::host::terminal::output::{notice, progress};

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use clap::Args;
+use pmxcfs_client::mount::State;
 
 use super::ceph::Fate;
 use super::diff::version_change;
@@ -20,7 +21,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::conf_file;
 use crate::host::daemon_report;
 use crate::host::files::{self, PUBLIC};
-use crate::host::pve::{self, State};
+use crate::host::pve;
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::system::{ThisMachine, online_nodes, poll_for};
 use crate::host::terminal::output::waiting;

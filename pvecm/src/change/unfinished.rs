@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
+use pmxcfs_client::mount::State;
 use serde::{Deserialize, Serialize};
 
 use super::probation;
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, SECRET};
-use crate::host::pve::{self, State};
+use crate::host::pve;
 use crate::host::remote::peer::ClusterState;
 use crate::host::terminal::output::{notice, waiting};
 use crate::host::wait::until;

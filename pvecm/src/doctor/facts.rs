@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use corosync_client::status::Status;
+use pmxcfs_client::members::Members;
 
 use ipnet::IpNet;
 
 use crate::host::corosync::qdevice::Report;
 use crate::host::corosync::state::{Peer, State};
 pub use crate::host::health::disk::Disk;
-use crate::host::pve::Members;
 use crate::host::replication::Replication;
 
 /// All facts.

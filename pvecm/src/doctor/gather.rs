@@ -16,6 +16,7 @@ use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use pmxcfs_client::address::is_connected;
 use pmxcfs_core::layout;
+use pmxcfs_client::mount::State as Mounted;
 
 use super::facts::{
     AuthorityKey, ClusterFiles, Database, Facts, Interface, Journal, Lock, Messaging, Mode, Mount,
@@ -32,7 +33,7 @@ use crate::host::keys::cert::days_left;
 use crate::host::lock::NodeLock;
 use crate::host::marks::Mark;
 use crate::host::network::{interface_mtu, ip, packets, resolve};
-use crate::host::pve::{self, State as Mounted};
+use crate::host::pve;
 use crate::host::replication::Replication;
 use crate::host::undo::journal;
 use crate::host::{Host, Paths, files, unix_time, wait};

@@ -113,7 +113,7 @@ pub(super) fn certificates_in_use(host: &Host) -> Vec<Shown> {
 
 fn read(host: &Host, reads_certificates: bool) -> Option<Mounted> {
     let paths = &host.paths;
-    (pve::state(paths) != pve::State::Unmounted).then(|| Mounted {
+    (pve::state(paths) != pmxcfs_client::mount::State::Unmounted).then(|| Mounted {
         conf: conf_file::read(&paths.cluster_conf()).ok().flatten(),
         replication: Replication::read(paths, true),
         certificates: match reads_certificates {

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, UNIX_EPOCH};
 
 use pmxcfs_client::access::Rules;
-use serde::Deserialize;
+use pmxcfs_client::guests::{self, Guest};
+use pmxcfs_client::members::Members;
+use pmxcfs_client::mount::State;
 
 use super::services::START_FILE_SYSTEM;
 use super::terminal::output::{notice, waiting};
@@ -17,26 +17,10 @@ use crate::cluster::formats::settings;
 use crate::error::{CommandError, CommandResult};
 use crate::host::undo::journal;
 
-/// Whether files can be read and written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
-    /// The cluster file system is not mounted.
-    Unmounted,
-    /// Mounted, read-only.
-    ReadOnly,
-    /// Mounted, writable.
-    Writable,
-}
-
 /// State of the mount at `/etc/pve`.
 #[must_use]
 pub fn state(paths: &Paths) -> State {
-    match paths.pve("local").symlink_metadata() {
-        Ok(link) if !link.is_symlink() => State::Unmounted,
-        Ok(link) if link.mode() & 0o200 != 0 => State::Writable,
-        Ok(_) => State::ReadOnly,
-        Err(_) => State::Unmounted,
-    }
+    State::of(&paths.pve(""))
 }
 
 /// Like [`state`], but waits for the daemon: the kernel answers that from its cache, also while the
@@ -132,64 +116,6 @@ pub(crate) fn await_accepted_change(paths: &Paths, timeout: Duration) -> Command
     })
 }
 
-/// Content of `.members`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct Members {
-    /// Name of this node.
-    #[serde(default)]
-    pub nodename: String,
-    /// Incremented by each change.
-    #[serde(default)]
-    pub version: u64,
-    /// The cluster, if this node is in one.
-    pub cluster: Option<Cluster>,
-    /// Configured nodes by name.
-    #[serde(default)]
-    pub nodelist: BTreeMap<String, Member>,
-}
-
-impl Members {
-    /// Whether this node is in a cluster that has quorum.
-    pub(crate) fn is_quorate(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|it| it.quorate == 1)
-    }
-
-    /// The address that a node has announced.
-    pub(crate) fn address(&self, node: &str) -> Option<IpAddr> {
-        self.nodelist.get(node)?.ip
-    }
-
-    /// Whether a node is online.
-    #[must_use]
-    pub fn is_online(&self, node: &str) -> bool {
-        self.nodelist.get(node).is_some_and(|it| it.online == 1)
-    }
-}
-
-/// The cluster in `.members`.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Cluster {
-    /// Name of the cluster.
-    pub name: String,
-    /// Active `config_version`.
-    pub version: u64,
-    /// Number of configured nodes.
-    pub nodes: u32,
-    /// 1 if the cluster is quorate.
-    pub quorate: u8,
-}
-
-/// A node in `.members`.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Member {
-    /// Node ID.
-    pub id: u32,
-    /// 1 if the node is online.
-    pub online: u8,
-    /// IP address, if the node has announced one.
-    pub ip: Option<IpAddr>,
-}
-
 /// Reads `.members`.
 ///
 /// # Errors
@@ -201,42 +127,13 @@ pub fn members(paths: &Paths) -> CommandResult<Members> {
         .map_err(|error| CommandError::failed(format!("cannot read '{}': {error}", path.display())))
 }
 
-/// A guest in `.vmlist`.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Guest {
-    /// The node that has its configuration.
-    pub node: String,
-    /// `qemu`, `lxc` or `openvz`.
-    #[serde(rename = "type")]
-    pub kind: String,
-}
-
-impl Guest {
-    /// Directory for guests of this kind in the node's directory.
-    #[must_use]
-    pub fn folder(&self) -> &'static str {
-        match self.kind.as_str() {
-            "qemu" => "qemu-server",
-            "openvz" => "openvz",
-            _ => "lxc",
-        }
-    }
-
-    /// Describes the guest: kind, name if readable, and node.
-    #[must_use]
-    pub fn described(&self, paths: &Paths, id: u32) -> String {
-        let conf = paths.node(&self.node, format!("{}/{id}.conf", self.folder()));
-        let name = files::read(&conf).ok().flatten();
-        let name = name.and_then(|conf| name_of_guest(&conf));
-        described(&self.kind, name.as_deref(), &self.node)
-    }
-
-    /// The error for its VMID, which is taken, in the words of Proxmox VE.
-    #[must_use]
-    pub fn taken(&self, paths: &Paths, id: u32) -> String {
-        let whose = self.described(paths, id);
-        format!("VM {id} already exists ({whose})")
-    }
+/// The error for a VMID that this guest has, in the words of Proxmox VE.
+#[must_use]
+pub fn taken_by(guest: &Guest, paths: &Paths, id: u32) -> String {
+    let conf = files::read(&paths.pve(guest.path(id))).ok().flatten();
+    let name = conf.and_then(|conf| name_of_guest(&conf));
+    let whose = described(&guest.kind, name.as_deref(), &guest.node);
+    format!("VM {id} already exists ({whose})")
 }
 
 /// Describes a guest for messages.
@@ -280,21 +177,8 @@ pub(crate) fn access_rules(paths: &Paths) -> CommandResult<Rules> {
 pub fn guests(paths: &Paths) -> CommandResult<BTreeMap<u32, Guest>> {
     let path = paths.pve(".vmlist");
     let text = files::read(&path)?.unwrap_or_default();
-    guests_of(&text)
+    guests::parse(&text)
         .map_err(|error| CommandError::failed(format!("cannot read '{}': {error}", path.display())))
-}
-
-/// Parses the text of a `.vmlist`; returns all guests by VMID.
-///
-/// # Errors
-/// If the text is malformed.
-pub fn guests_of(text: &[u8]) -> Result<BTreeMap<u32, Guest>, serde_json::Error> {
-    #[derive(Deserialize)]
-    struct List {
-        #[serde(default)]
-        ids: BTreeMap<u32, Guest>,
-    }
-    serde_json::from_slice(text).map(|list: List| list.ids)
 }
 
 /// Reads `datacenter.cfg`, and warns of what is invalid in it; without the file, all options have

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use corosync_os::text::{counted, one_line};
+use pmxcfs_client::members::Member;
 use serde::{Deserialize, Serialize};
 
 use super::marks::{self, Mark};
@@ -139,7 +140,7 @@ impl Replication {
         let (conflicts, members, marks) = found.flatten().unwrap_or_default();
         report.conflicts = conflicts;
         if report.nodes.is_empty() {
-            let daemon = |(name, member): (String, pve::Member)| Daemon {
+            let daemon = |(name, member): (String, Member)| Daemon {
                 name,
                 id: member.id,
                 mounted: member.online == 1,

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::pve::Guest;
+use pmxcfs_client::guests::Guest;
+
 use super::{Host, ask_for_release};
 use crate::cluster::datacenter::NextId;
 

@@ -79,12 +79,10 @@ fn rows(mount: &Mount<'_>, database: &Database) -> Result<BTreeMap<String, Row>>
 
 /// A standalone node has the ID 0.
 fn node_name(members: &Members, id: u32) -> String {
-    let name = match &members.nodelist {
-        Some(nodes) => nodes
-            .iter()
-            .find(|(_, node)| node.id == id)
-            .map(|(name, _)| name),
-        None => (id == 0).then_some(&members.nodename),
+    let mut nodes = members.nodelist.iter();
+    let name = match members.is_clustered() {
+        true => nodes.find(|(_, node)| node.id == id).map(|(name, _)| name),
+        false => (id == 0).then_some(&members.nodename),
     };
     name.map_or_else(|| format!("node {id}"), |name| printable(name.as_bytes()))
 }

@@ -196,9 +196,7 @@ fn lacks_listed_guests(members: &Members, root: &[u8], inventory: &Inventory) ->
     let Body::File(text) = &members.get(&join(root, b".vmlist"))?.body else {
         return None;
     };
-    let list: serde_json::Value = serde_json::from_slice(text).ok()?;
-    let ids = list["ids"].as_object()?.keys();
-    let ids = ids.filter_map(|id| id.parse().ok());
+    let ids = pmxcfs_client::guests::parse(text).ok()?.into_keys();
     let missing = ids.filter(|id| !inventory.guests.contains(id)).count();
     (missing > 0).then(|| format!("it lacks {} of its '.vmlist'", counted(missing, "guest")))
 }

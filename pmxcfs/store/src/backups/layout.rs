@@ -78,8 +78,8 @@ fn origin(linked: &Members, files: &Members) -> Option<Vec<u8>> {
         let Body::File(text) = &linked.get(&b".members"[..])?.body else {
             return None;
         };
-        let members: serde_json::Value = serde_json::from_slice(text).ok()?;
-        let name = members["nodename"].as_str()?;
+        let members: pmxcfs_client::members::Members = serde_json::from_slice(text).ok()?;
+        let name = members.nodename;
         pmxcfs_core::memdb::is_valid_node_name(name.as_bytes()).then(|| name.into())
     };
     let by_content = || {

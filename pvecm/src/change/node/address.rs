@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 
 use corosync_os::text::ShellCommand;
+use pmxcfs_client::members::Members;
 
 use super::{Ring, named, restart};
 use crate::change::apply_conf::Rollout;
@@ -196,7 +197,7 @@ impl Move<'_> {
 
     fn restart(&mut self) -> CommandResult {
         let name = self.node.host.name.as_str();
-        let tells = |members: &pve::Members| members.address(name) == Some(self.new);
+        let tells = |members: &Members| members.address(name) == Some(self.new);
         let _firewall = Firewall::hold(self.node.host)?;
         restart(self.node, &tells)
     }

@@ -21,6 +21,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use clap::Subcommand;
+use pmxcfs_client::members::Members;
+use pmxcfs_client::mount::State;
 
 use super::apply_conf::report_offline;
 use super::step::{self, Node, show_plan};
@@ -168,7 +170,7 @@ fn perform(host: &Host, action: &NodeChange, machine: &dyn Machine) -> CommandRe
 
 /// Restarts the cluster file system; waits until it is writable and `is_it` accepts what it
 /// reports.
-fn restart(node: Node<'_>, is_it: &dyn Fn(&pve::Members) -> bool) -> CommandResult {
+fn restart(node: Node<'_>, is_it: &dyn Fn(&Members) -> bool) -> CommandResult {
     let Node { host, machine } = node;
     machine.checkpoint()?;
     machine.report(&format!("restart {FILE_SYSTEM}"));
@@ -176,7 +178,7 @@ fn restart(node: Node<'_>, is_it: &dyn Fn(&pve::Members) -> bool) -> CommandResu
         .services()
         .control(Verb::Restart.word(), &[FILE_SYSTEM])?;
     let settled = || {
-        let is_writable = pve::state(&host.paths) == pve::State::Writable;
+        let is_writable = pve::state(&host.paths) == State::Writable;
         let members = pve::members(&host.paths).ok().filter(|_| is_writable)?;
         is_it(&members).then_some(())
     };

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use corosync_os::text::ShellCommand;
 use pmxcfs_core::layout;
+use pmxcfs_client::members::Members;
 
 use super::{Ring, named, references, restart};
 use crate::change::apply_conf::{await_applied, pending};
@@ -194,7 +195,7 @@ impl<'a> Change<'a> for Rename<'a> {
         if self.restarts {
             let description = format!("restart {FILE_SYSTEM}, which serves as '{new}' then");
             steps.push(Step::repeatable(description, |it: &mut Self| {
-                let serves = |members: &pve::Members| members.nodename == it.new.as_str();
+                let serves = |members: &Members| members.nodename == it.new.as_str();
                 restart(it.node, &serves)
             }));
         }
@@ -313,7 +314,7 @@ impl Rename<'_> {
     /// and sent at startup. This node knows its own address immediately, so its state proves
     /// nothing.
     fn announce(&self) -> CommandResult {
-        let is_told = |members: &pve::Members| members.address(self.new.as_str()).is_some();
+        let is_told = |members: &Members| members.address(self.new.as_str()).is_some();
         restart(self.node, &is_told)
     }
 

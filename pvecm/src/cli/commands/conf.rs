@@ -4,11 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
+use pmxcfs_client::mount::State;
 
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
-use crate::host::pve::{self, Response, State};
+use crate::host::pve::{self, Response};
 use crate::host::{Paths, files, wait};
 
 /// A mount that does not respond for this long counts as hung.

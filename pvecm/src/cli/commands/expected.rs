@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use pmxcfs_client::mount::State as Mount;
+
 use super::conf;
 use crate::change::need_root;
 use crate::cli::Expected;
 use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::running;
 use crate::host::corosync::state::{self, State, expected};
-use crate::host::pve::{self, State as Mount};
+use crate::host::pve;
 use crate::host::terminal::output::{show, waiting};
 use crate::host::{Host, daemon_report, wait};
 

@@ -7,11 +7,13 @@
 use std::collections::BTreeMap;
 use std::{fs, io};
 
+use pmxcfs_client::guests::Guest;
+
 use crate::change::{need_root, show_plan};
 use crate::cli::Nextid;
 use crate::cluster::datacenter::NextId;
 use crate::error::{CommandError, CommandResult};
-use crate::host::pve::{self, Guest};
+use crate::host::pve;
 use crate::host::terminal::output::{Format, show};
 use crate::host::{Host, ask_for_release, files, vmid};
 
@@ -83,7 +85,7 @@ fn check(host: &Host, guests: &BTreeMap<u32, Guest>, number: u32) -> CommandResu
     match guests.get(&number) {
         Some(guest) => Err(CommandError::refused(format!(
             "vmid: {}",
-            guest.taken(&host.paths, number)
+            pve::taken_by(guest, &host.paths, number)
         ))),
         None => Ok(()),
     }

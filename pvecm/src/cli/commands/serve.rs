@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use corosync_os::journal_lines::JournalLines;
 use corosync_os::system_log::stderr_is_journal;
+use pmxcfs_client::mount::State;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -22,7 +23,7 @@ use crate::host::Host;
 use crate::host::command::program;
 use crate::host::keys::cert;
 use crate::host::keys::updatecerts::{self, Stop, UpdateOptions};
-use crate::host::pve::{self, State};
+use crate::host::pve;
 use crate::host::remote::info::Admitted;
 use crate::host::system::ThisMachine;
 use crate::host::task::{self, Upid, Work};

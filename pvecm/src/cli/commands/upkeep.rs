@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use pmxcfs_client::mount::State;
+
 use crate::change::proxmox_ve::following_certificate;
 use crate::change::step::Node;
 use crate::change::{catch_up, need_root, node_lock};
@@ -12,7 +14,7 @@ use crate::host::keys::cert::authkey;
 use crate::host::keys::cert::rollover::{self, Phase};
 use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::keys::{rotated, ssh};
-use crate::host::pve::{self, State};
+use crate::host::pve;
 use crate::host::replication::Replication;
 use crate::host::system::ThisMachine;
 use crate::host::terminal::output::notice;

@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
+use pmxcfs_client::mount::State;
+
 use crate::cli::WaitQuorum;
 use crate::error::{CommandError, CommandResult};
-use crate::host::pve::{self, State};
+use crate::host::pve;
 use crate::host::services::START_FILE_SYSTEM;
 use crate::host::terminal::output::show;
 use crate::host::wait::{self, until};

@@ -1,7 +1,8 @@
 //! Tests of the checks of files.
 
+use pmxcfs_client::members::Cluster;
+
 use super::*;
-use crate::host::pve::Cluster;
 
 /// Edits both copies of the configuration.
 fn both(from: &'static str, to: &'static str) -> impl FnOnce(&mut Facts) {

@@ -14,12 +14,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use corosync_client::status::{Link, Ring, Status};
+use pmxcfs_client::members::{Member as Known, Members};
 
 use super::facts::*;
 use super::gather::version_of;
 use super::*;
 use crate::host::corosync::state::{self, Info, Peer};
-use crate::host::pve::{Member as Known, Members};
 use crate::host::replication::Replication;
 use crate::test_support::AssertText as _;
 

@@ -10,13 +10,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use corosync_client::config::{Document, Section};
 use corosync_os::text::hex;
+use pmxcfs_client::members::Members;
 use serde_json::{Map, Value, json};
 
 use crate::cluster::value::{Fingerprint, LINK_MAX, is_address};
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::cert::fingerprint;
 use crate::host::network::resolve_all;
-use crate::host::pve::{self, Members};
+use crate::host::pve;
 use crate::host::{Host, Paths, files};
 
 /// `corosync.conf` in the format of the API: sections as objects, all values as strings.

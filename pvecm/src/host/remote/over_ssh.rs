@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use pmxcfs_client::members::Members;
 
 use super::connection::{Connection, Run};
 use super::peer::{ClusterGuest, ClusterNode, ClusterState, NotAdmitted, Peer, Request, VmidOwner};
@@ -14,7 +15,7 @@ use crate::cluster::value::NodeName;
 use crate::cluster::version::Version;
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::ssh::NO_HISTORY;
-use crate::host::pve::{self, Members};
+use crate::host::pve;
 use crate::host::remote::info::Admitted;
 use crate::host::{Host, unix_time};
 
@@ -156,7 +157,7 @@ impl Peer for SshPeer<'_> {
 
     fn taken(&mut self, ids: &[u32]) -> CommandResult<BTreeMap<u32, VmidOwner>> {
         let text = self.remote(&["cat", "/etc/pve/.vmlist"])?;
-        let taken = pve::guests_of(text.as_bytes());
+        let taken = pmxcfs_client::guests::parse(text.as_bytes());
         let taken = taken.map_err(|error| {
             CommandError::failed(format!("/etc/pve/.vmlist on '{}': {error}", self.name))
         })?;

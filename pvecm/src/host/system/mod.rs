@@ -12,7 +12,9 @@ pub use network::Network;
 pub use ring::Ring;
 pub use services::Services;
 
-use super::pve::{self, State};
+use pmxcfs_client::mount::State;
+
+use super::pve;
 use super::stop::{Signals, interrupted};
 use super::terminal::output::{progress, waiting};
 use super::{Host, daemon_report, wait};

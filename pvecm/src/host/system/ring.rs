@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use pmxcfs_client::mount::State;
+
 use super::ThisMachine;
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::quorum;
@@ -10,7 +12,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::corosync::ring;
 use crate::host::corosync::state::{self, Member};
-use crate::host::pve::{self, State};
+use crate::host::pve;
 
 /// Queries and changes the running ring.
 pub trait Ring {

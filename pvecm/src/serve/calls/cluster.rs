@@ -61,7 +61,7 @@ pub fn nextid(host: &Host, caller: &Caller, mut params: Params) -> Result<Value,
             // Other users may not learn about guests.
             let text = match caller {
                 Caller::User(user) if user != ROOT => format!("VM {id} already exists"),
-                _ => guest.taken(&host.paths, id),
+                _ => pve::taken_by(guest, &host.paths, id),
             };
             return Err(ApiError::parameter("vmid", text));
         }

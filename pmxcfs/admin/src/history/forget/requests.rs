@@ -87,8 +87,8 @@ impl Asked {
 fn nodes(past: &Past, mount: &Mount<'_>) -> Result<BTreeMap<String, Presence>> {
     let members = mount.members()?;
     let mut nodes = BTreeMap::new();
-    if let Some(list) = &members.nodelist {
-        for name in list.keys() {
+    if members.is_clustered() {
+        for name in members.nodelist.keys() {
             let presence = if members.is_online(name) {
                 Presence::Online
             } else {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use nix::net::if_::InterfaceFlags;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use pmxcfs_client::mount::State;
 
 use crate::cli::Mtunnel;
 use crate::error::{CommandError, CommandResult};
@@ -38,7 +39,7 @@ fn tunnel(
     input: &mut dyn BufRead,
     output: &mut dyn Write,
 ) -> CommandResult {
-    if pve::state(&host.paths) != pve::State::Writable {
+    if pve::state(&host.paths) != State::Writable {
         // Not an error: the other side parses this line.
         return send(output, "no quorum\n");
     }

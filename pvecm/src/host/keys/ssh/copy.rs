@@ -11,6 +11,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pmxcfs_client::mount::State;
+
 use super::edits::{combined, extended, without};
 use super::keys::{Entry, Keys, fingerprints, gained, lost, named};
 use super::late::RootFile;
@@ -20,7 +22,7 @@ use crate::error::CommandResult;
 use crate::host::changes::Changes;
 use crate::host::command::program;
 use crate::host::files::{self, SECRET};
-use crate::host::pve::{self, State};
+use crate::host::pve;
 use crate::host::{Host, Paths};
 
 /// The cluster's file, in the tree.

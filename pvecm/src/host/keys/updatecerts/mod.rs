@@ -15,6 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use pmxcfs_core::layout;
+use pmxcfs_client::mount::State;
 
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult, code};
@@ -23,7 +24,7 @@ use crate::host::files::{self, KEY, PUBLIC, SECRET, failed};
 use crate::host::keys::cert::{self, Circumstances};
 use crate::host::keys::ssh;
 use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
-use crate::host::pve::{self, State};
+use crate::host::pve;
 use crate::host::terminal::output::{notice, progress, show};
 use crate::host::wait::{self, now, until};
 use crate::host::{Host, Paths};
