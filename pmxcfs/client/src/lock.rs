@@ -85,15 +85,15 @@ impl Waiter {
         make_dirs(&root, &["priv", LOCKS])?;
         let is_free = matches!(place.open(&root), Err(Errno::ENOENT));
         let since = clock::since_boot();
-        let is_made = match self.queue.turn(&root, is_free)? {
-            Turn::Own => match mkdirat(&root, &place.path, Mode::S_IRWXU) {
-                Err(Errno::EEXIST) => false,
-                made => made.map(|()| true)?,
-            },
+        let made = match self.queue.turn(&root, is_free)? {
+            Turn::Own => ClusterLock::make(place, &root)?,
             Turn::Offered => return Ok(Attempt::Offered),
-            Turn::Taken => false,
+            Turn::Taken => None,
         };
-        let (dir, number, mtime) = match place.open(&root) {
+        if let Some(lock) = made {
+            return Ok(Attempt::Taken(lock));
+        }
+        let (dir, _, mtime) = match place.open(&root) {
             Err(Errno::ENOENT | Errno::ESTALE) => {
                 return Ok(Attempt::Held {
                     looks_expired: true,
@@ -101,22 +101,19 @@ impl Waiter {
             }
             opened => opened?,
         };
-        let lock = ClusterLock {
-            place: place.clone(),
-            number,
-            since,
-        };
-        if is_made && lock.age() < TRUSTED_FOR {
-            return Ok(Attempt::Taken(lock));
-        }
         if self.asked.is_none_or(|asked| since >= asked + ASK_EVERY) {
-            // The time 0 asks for the release of an expired lock. The call fails in any case.
-            set_time(&dir, 0).ok();
+            ask_for_release(&dir);
             self.asked = Some(since);
         }
         let looks_expired = clock::unix_seconds().saturating_sub(mtime) >= LOCK_LIFETIME_SECS;
         Ok(Attempt::Held { looks_expired })
     }
+}
+
+/// Asks the cluster to release a lock if it has expired, which another node carries out a moment later.
+fn ask_for_release(lock: &File) {
+    // The time 0 is that request. The call fails in any case.
+    set_time(lock, 0).ok();
 }
 
 /// A lock that this process has taken. It expires unless it is refreshed or released.
@@ -191,6 +188,60 @@ impl ClusterLock {
             }
             next_pause = PAUSES[1].min(next_pause * 2);
         }
+    }
+
+    /// Makes one attempt to take the lock `name` in the directory of the locks, without joining its queue. If another
+    /// process holds it, this asks for its release once it has expired, and returns `None`.
+    ///
+    /// # Errors
+    /// If the directory is missing, or does not take the change.
+    pub fn try_take(locks: &Path, name: &OsStr) -> Result<Option<Self>, Errno> {
+        let place = Place::in_directory(locks, name);
+        let root = place.root()?;
+        let made = Self::make(&place, &root)?;
+        if made.is_none()
+            && let Ok((dir, ..)) = place.open(&root)
+        {
+            ask_for_release(&dir);
+        }
+        Ok(made)
+    }
+
+    /// Takes over a lock that an earlier process has left; `None` if the one with this [number](Self::number) is gone.
+    #[must_use]
+    pub fn adopt(locks: &Path, name: &OsStr, number: u64) -> Option<Self> {
+        let lock = Self {
+            place: Place::in_directory(locks, name),
+            number,
+            // Its last refresh is unknown.
+            since: Duration::ZERO,
+        };
+        lock.find().is_ok().then_some(lock)
+    }
+
+    /// Creates the directory of a lock. `None` if it exists, or if that took so long that it cannot be relied on.
+    fn make(place: &Place, root: &File) -> Result<Option<Self>, Errno> {
+        let since = clock::since_boot();
+        match mkdirat(root, &place.path, Mode::S_IRWXU) {
+            Err(Errno::EEXIST) => return Ok(None),
+            made => made?,
+        }
+        let (_, number, _) = match place.open(root) {
+            Err(Errno::ENOENT | Errno::ESTALE) => return Ok(None),
+            opened => opened?,
+        };
+        let lock = Self {
+            place: place.clone(),
+            number,
+            since,
+        };
+        Ok((lock.age() < TRUSTED_FOR).then_some(lock))
+    }
+
+    /// Distinguishes this lock from earlier and later ones of its name: the tree never reuses an inode number.
+    #[must_use]
+    pub fn number(&self) -> u64 {
+        self.number
     }
 
     /// How long ago it was taken or refreshed, at most. Time in suspend counts.

@@ -17,7 +17,7 @@ use crate::host::command::program;
 use crate::host::corosync::ring;
 use crate::host::keys::ssh::keys::Keys;
 use crate::host::keys::{rotation, ssh, updatecerts};
-use crate::host::lock::{ClusterLock, NodeLock};
+use crate::host::lock::{LockGuard, NodeLock};
 use crate::host::remote::info::Admitted;
 use crate::host::system::{Machine, ThisMachine, await_version, online_nodes, poll_for};
 use crate::host::terminal::output::{notice, waiting};
@@ -238,7 +238,7 @@ fn take_turn(
     machine: &dyn Machine,
     args: &Addnode,
     history: History,
-) -> CommandResult<(FormerKeys, NodeLock, Option<ClusterLock>)> {
+) -> CommandResult<(FormerKeys, NodeLock, Option<LockGuard>)> {
     let is_turn = || {
         // Waiting does not repair an invalid configuration.
         let conf = clusterconf::read(host);

@@ -13,7 +13,7 @@ use super::diff::version_change;
 use super::step::{self, Change, FailedChange, Node, Step};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
-use crate::host::lock::ClusterLock;
+use crate::host::lock::LockGuard;
 use crate::host::system::{Machine, poll_for};
 use crate::host::terminal::output::{notice, waiting};
 use crate::host::undo::transaction::Transaction;
@@ -36,7 +36,7 @@ pub(super) struct Rollout<'a> {
 
 impl Rollout<'_> {
     /// Activates the configurations one at a time.
-    pub(super) fn run(mut self, lock: Option<ClusterLock>) -> CommandResult {
+    pub(super) fn run(mut self, lock: Option<LockGuard>) -> CommandResult {
         self.need_links()?;
         let ended = step::run(self.node, "pvecm link", &mut self, lock);
         ended.map_err(|undone| match undone.is_incomplete() {

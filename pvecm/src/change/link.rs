@@ -13,7 +13,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::{NodeName, ip, is_address};
 use crate::doctor;
 use crate::error::{CommandError, CommandResult};
-use crate::host::lock::ClusterLock;
+use crate::host::lock::LockGuard;
 use crate::host::network::local_addresses;
 use crate::host::system::{ThisMachine, online_nodes};
 use crate::host::terminal::output::{progress, show};
@@ -95,7 +95,7 @@ const NOTHING: &str = "already configured: nothing to do\n";
 pub fn run(host: &Host, action: &LinkChange, dry_run: bool) -> CommandResult {
     need_root()?;
     pve::need_quorum(&host.paths)?;
-    let rollout = |machine: &ThisMachine, lock: Option<ClusterLock>| {
+    let rollout = |machine: &ThisMachine, lock: Option<LockGuard>| {
         let conf = clusterconf::read(host)?;
         let confs = steps(host, &conf, action)?;
         if confs.is_empty() {

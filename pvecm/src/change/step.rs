@@ -22,7 +22,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::keys::ssh::sshd;
 use crate::host::keys::updatecerts::{UpdateOptions, own_files};
-use crate::host::lock::ClusterLock;
+use crate::host::lock::LockGuard;
 use crate::host::services::{FILE_SYSTEM, MESSAGING, SERVE, Verb};
 use crate::host::system::{Machine, wait_for_writable};
 use crate::host::terminal::output::{notice, show_coloured};
@@ -235,7 +235,7 @@ pub struct FailedChange {
     /// What could not be rolled back; nothing if no rollback was necessary.
     pub left: Option<Vec<String>>,
     /// Still held, so that the nodes apply the old configuration before there is another one.
-    pub lock: Option<ClusterLock>,
+    pub lock: Option<LockGuard>,
 }
 
 impl From<CommandError> for FailedChange {
@@ -301,7 +301,7 @@ pub fn run<'a, C: Change<'a>>(
     node: Node<'a>,
     command: &str,
     change: &mut C,
-    lock: Option<ClusterLock>,
+    lock: Option<LockGuard>,
 ) -> Result<(), FailedChange> {
     run_with(node, command, change, lock, |_| {})
 }
@@ -340,7 +340,7 @@ pub fn run_with<'a, C: Change<'a>>(
     node: Node<'a>,
     command: &str,
     change: &mut C,
-    lock: Option<ClusterLock>,
+    lock: Option<LockGuard>,
     on_rollback: impl FnOnce(&CommandError),
 ) -> Result<(), FailedChange> {
     let mut work = Work {
@@ -369,7 +369,7 @@ struct Work<'a, 'b, C> {
     node: Node<'a>,
     command: &'b str,
     /// Held by the transaction once there is one.
-    lock: Option<ClusterLock>,
+    lock: Option<LockGuard>,
     transaction: Option<Transaction>,
     /// How to undo the steps, each with the number of changes in the journal after it.
     undo: Vec<(usize, Undo<C>)>,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use super::corosync::conf_file;
-use super::lock::ClusterLock;
+use super::lock::LockGuard;
 use super::network::{resolve, resolve_all};
 use super::{Host, Paths, files, pve};
 use crate::cluster::conf::{self, ClusterConf, Fault};
@@ -17,7 +17,7 @@ use crate::error::{CommandError, CommandResult};
 ///
 /// # Errors
 /// If another node is changing the configuration.
-pub fn lock(host: &Host) -> CommandResult<Option<ClusterLock>> {
+pub fn lock(host: &Host) -> CommandResult<Option<LockGuard>> {
     let others = pve::members(&host.paths)?.nodelist.len() > 1;
     let conf = host.paths.cluster_conf();
     others.then(|| conf_file::take(&conf)).transpose()

@@ -4,16 +4,17 @@
 //! process is killed; the cluster lock then expires 120 seconds after it was last renewed. A guard
 //! that has lost its lock neither renews nor removes the lock of another process.
 
-use std::fs::{self, File, FileTimes};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
 use nix::fcntl::Flock;
+use pmxcfs_client::lock::{ClusterLock, Failure};
 
 use super::files;
 use super::lock_file::LockFile;
@@ -91,42 +92,13 @@ fn taken_by(path: &Path) -> CommandError {
     ))
 }
 
-/// A lock that all nodes see. It is renewed as long as this exists.
+/// Holds a lock that all nodes see: it is renewed as long as this exists, and released then.
 #[derive(Debug)]
-pub struct ClusterLock {
-    held: Box<LockDir>,
-    _keeper: Box<LockRenewer>,
-}
-
-/// The directory that was created to take the lock; by now it may belong to another holder.
-#[derive(Clone, Debug)]
-struct LockDir {
+pub struct LockGuard {
+    lock: Box<ClusterLock>,
+    /// For messages.
     directory: PathBuf,
-    number: Option<u64>,
-}
-
-impl LockDir {
-    fn new(directory: PathBuf) -> Self {
-        Self {
-            number: number_of(&directory),
-            directory,
-        }
-    }
-
-    fn is_held(&self) -> bool {
-        self.number.is_some() && number_of(&self.directory) == self.number
-    }
-
-    /// Restarts its expiry time, unless the lock belongs to another holder.
-    fn renew(&self) -> io::Result<()> {
-        let now_is = UNIX_EPOCH + super::unix_time();
-        let times = FileTimes::new().set_accessed(now_is).set_modified(now_is);
-        let lock = File::open(&self.directory)?;
-        if self.number != Some(lock.metadata()?.ino()) {
-            return Err(io::Error::other("it has expired"));
-        }
-        lock.set_times(times)
-    }
+    renewer: Option<Box<LockRenewer>>,
 }
 
 /// Renews a lock periodically until dropped.
@@ -138,12 +110,12 @@ struct LockRenewer {
 }
 
 impl LockRenewer {
-    fn start(held: LockDir, interval: Duration) -> io::Result<Self> {
+    fn start(mut lock: ClusterLock, interval: Duration) -> io::Result<Self> {
         let (alive, end) = mpsc::channel();
         let keep = move || {
             while end.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
                 // Without quorum this fails; the next attempt may succeed.
-                drop(held.renew());
+                lock.refresh().ok();
             }
         };
         let thread = thread::Builder::new().name("lock".to_owned()).spawn(keep)?;
@@ -162,7 +134,7 @@ impl Drop for LockRenewer {
     }
 }
 
-impl ClusterLock {
+impl LockGuard {
     /// Takes the lock `name` in `locks` (`/etc/pve/priv/lock`).
     ///
     /// # Errors
@@ -171,17 +143,11 @@ impl ClusterLock {
         files::make_directory(locks)?;
         let directory = locks.join(name);
         let _waiting = waiting(&format!("the lock '{}'", directory.display()));
-        let taken = until(TIMEOUT, || match fs::create_dir(&directory) {
-            Ok(()) => Some(Ok(())),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                drop(super::ask_for_release(&directory));
-                None
-            }
-            Err(error) => Some(Err(error)),
-        });
-        match taken {
-            Some(Ok(())) => Self::kept(LockDir::new(directory), FRESH),
-            Some(Err(error)) => Err(files::failed("take the lock", &directory, &error)),
+        match until(TIMEOUT, || {
+            ClusterLock::try_take(locks, name.as_ref()).transpose()
+        }) {
+            Some(Ok(lock)) => Self::keep(lock, directory, FRESH),
+            Some(Err(error)) => Err(files::failed("take the lock", &directory, &error.into())),
             None => Err(CommandError::refused(format!(
                 "another change of the cluster is in progress: '{}' is locked; the lock expires \
                  two minutes after its owner has stopped",
@@ -196,28 +162,28 @@ impl ClusterLock {
     /// # Errors
     /// If the lock exists but cannot be renewed.
     pub fn inherit(locks: &Path, name: &str, number: u64) -> CommandResult<Option<Self>> {
-        let held = LockDir::new(locks.join(name));
-        let is_it = held.number == Some(number);
-        is_it.then(|| Self::kept(held, FRESH)).transpose()
+        let lock = ClusterLock::adopt(locks, name.as_ref(), number);
+        lock.map(|lock| Self::keep(lock, locks.join(name), FRESH))
+            .transpose()
     }
 
-    fn kept(held: LockDir, interval: Duration) -> CommandResult<Self> {
-        match LockRenewer::start(held.clone(), interval) {
-            Ok(keeper) => Ok(Self {
-                held: Box::new(held),
-                _keeper: Box::new(keeper),
-            }),
-            Err(error) => {
-                drop(fs::remove_dir(&held.directory));
-                Err(files::failed("keep the lock", &held.directory, &error))
-            }
-        }
+    fn keep(lock: ClusterLock, directory: PathBuf, interval: Duration) -> CommandResult<Self> {
+        // The guard comes first, so that it releases the lock if the thread does not start.
+        let mut guard = Self {
+            lock: Box::new(lock.clone()),
+            directory,
+            renewer: None,
+        };
+        let renewer = LockRenewer::start(lock, interval)
+            .map_err(|error| files::failed("keep the lock", &guard.directory, &error))?;
+        guard.renewer = Some(Box::new(renewer));
+        Ok(guard)
     }
 
     /// Identifies this lock among earlier and later ones of the same name.
     #[must_use]
-    pub fn number(&self) -> Option<u64> {
-        self.held.number
+    pub fn number(&self) -> u64 {
+        self.lock.number()
     }
 
     /// Checks before a change that the lock is still held, and restarts its expiry time.
@@ -225,32 +191,33 @@ impl ClusterLock {
     /// # Errors
     /// If the lock was lost: another process may be making changes.
     pub fn renew(&self) -> CommandResult {
-        self.held.renew().map_err(|error| {
+        self.lock.clone().refresh().map_err(|failure| {
+            let why = match failure {
+                Failure::Lost => "it has expired".to_owned(),
+                Failure::Failed(error) => io::Error::from(error).to_string(),
+            };
             CommandError::failed(format!(
-                "the lock '{}' was lost ({error}): the cluster may have been modified \
+                "the lock '{}' was lost ({why}): the cluster may have been modified \
                  concurrently, run the command again",
-                self.held.directory.display()
+                self.directory.display()
             ))
         })
     }
 }
 
-/// The inode number; the cluster file system never reuses one.
-fn number_of(directory: &Path) -> Option<u64> {
-    directory.symlink_metadata().ok().map(|found| found.ino())
-}
-
-impl Drop for ClusterLock {
+impl Drop for LockGuard {
     fn drop(&mut self) {
         // If that fails, the lock expires.
-        if self.held.is_held() {
-            drop(fs::remove_dir(&self.held.directory));
-        }
+        self.lock.clone().remove().ok();
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::{self, FileTimes};
+    use std::os::unix::fs::MetadataExt as _;
+    use std::time::UNIX_EPOCH;
+
     use super::*;
     use crate::test_support::AssertResult as _;
 
@@ -282,9 +249,9 @@ mod tests {
     fn held_lock_is_renewed() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("x");
-        fs::create_dir(&path).unwrap();
+        let taken = ClusterLock::try_take(directory.path(), "x".as_ref()).unwrap();
         let often = Duration::from_millis(10);
-        let lock = ClusterLock::kept(LockDir::new(path.clone()), often).unwrap();
+        let lock = LockGuard::keep(taken.unwrap(), path.clone(), often).unwrap();
         for _ in 0..3 {
             age(&path);
             until(TIMEOUT, || (!is_old(&path)).then_some(())).expect("it is renewed");
@@ -298,23 +265,40 @@ mod tests {
         assert_eq!(renewed, None);
     }
 
+    /// The daemon refuses to set the time of a lock back, so such a renewal would let the lock expire.
+    #[test]
+    fn lock_is_kept_when_the_clock_is_set_back() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock = LockGuard::take(directory.path(), "x").unwrap();
+        let taken = File::open(directory.path().join("x")).unwrap();
+        // The clock was an hour ahead when the lock was taken.
+        let ahead = crate::host::unix_time().as_secs() + 3600;
+        let ahead = UNIX_EPOCH + Duration::from_secs(ahead);
+        let times = FileTimes::new().set_accessed(UNIX_EPOCH);
+        taken.set_times(times.set_modified(ahead)).unwrap();
+        lock.renew().unwrap();
+        let renewed = taken.metadata().unwrap();
+        assert_ne!(renewed.atime(), 0, "its times were set");
+        assert_eq!(renewed.modified().unwrap(), ahead);
+    }
+
     #[test]
     fn lost_lock_is_not_removed() {
         let directory = tempfile::tempdir().unwrap();
-        let lock = ClusterLock::take(directory.path(), "x").unwrap();
+        let lock = LockGuard::take(directory.path(), "x").unwrap();
         lock.renew().unwrap();
         let path = directory.path().join("x");
         // The lock has expired, and another process has taken it.
         fs::rename(&path, directory.path().join("freed")).unwrap();
         lock.renew().assert_fails("was lost");
-        let other = ClusterLock::take(directory.path(), "x").unwrap();
+        let other = LockGuard::take(directory.path(), "x").unwrap();
         age(&path);
         lock.renew().assert_fails("has expired");
         assert!(is_old(&path));
         drop(lock);
         assert!(path.exists());
-        let number = other.number().unwrap();
-        let inherit = |number| ClusterLock::inherit(directory.path(), "x", number);
+        let number = other.number();
+        let inherit = |number| LockGuard::inherit(directory.path(), "x", number);
         assert!(inherit(number + 1).unwrap().is_none());
         assert!(path.exists());
         drop(other);

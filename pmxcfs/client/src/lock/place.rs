@@ -27,8 +27,10 @@ pub(super) const DIRECTORY: OFlag = OFlag::O_DIRECTORY.union(OFlag::O_CLOEXEC);
 /// A path in a mount, which is opened anew for each use.
 #[derive(Clone, Debug)]
 pub struct Place {
-    mountpoint: PathBuf,
-    /// From the root of the tree.
+    root: PathBuf,
+    /// Whether `root` is checked to be in a mount.
+    needs_mount: bool,
+    /// From the root of the tree, or the directory that was named instead.
     pub path: PathBuf,
 }
 
@@ -36,7 +38,8 @@ impl Place {
     /// The entry `name` in the directory `dir` of the tree.
     pub fn new(mountpoint: &Path, dir: &str, name: &OsStr) -> Self {
         Self {
-            mountpoint: mountpoint.to_owned(),
+            root: mountpoint.to_owned(),
+            needs_mount: true,
             path: Path::new(dir).join(name),
         }
     }
@@ -46,10 +49,19 @@ impl Place {
     /// # Errors
     /// `ENOTCONN` if the tree is not mounted there.
     pub fn root(&self) -> Result<File, Errno> {
-        let root = open(&self.mountpoint, DIRECTORY, Mode::empty())?;
-        match fstatfs(&root)?.filesystem_type() {
-            FUSE_SUPER_MAGIC => Ok(root.into()),
-            _ => Err(Errno::ENOTCONN),
+        let root = open(&self.root, DIRECTORY, Mode::empty())?;
+        if self.needs_mount && fstatfs(&root)?.filesystem_type() != FUSE_SUPER_MAGIC {
+            return Err(Errno::ENOTCONN);
+        }
+        Ok(root.into())
+    }
+
+    /// The entry `name` of any directory. One below the mount point goes away with the daemon, so it needs no check.
+    pub(super) fn in_directory(directory: &Path, name: &OsStr) -> Self {
+        Self {
+            root: directory.to_owned(),
+            needs_mount: false,
+            path: name.into(),
         }
     }
 

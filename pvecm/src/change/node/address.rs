@@ -17,7 +17,7 @@ use crate::change::step::{self, Change, Node, Step};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::{NodeName, listed};
 use crate::error::{CommandError, CommandResult};
-use crate::host::lock::ClusterLock;
+use crate::host::lock::LockGuard;
 use crate::host::services::FILE_SYSTEM;
 use crate::host::system::Machine;
 use crate::host::{clusterconf, pve};
@@ -35,7 +35,7 @@ pub(super) struct Move<'a> {
     /// Links on which the address must change.
     links: Vec<u8>,
     confs: Vec<ClusterConf>,
-    lock: Option<ClusterLock>,
+    lock: Option<LockGuard>,
     /// Whether the links are at the new address, so that errors no longer mean that nothing was
     /// changed.
     has_moved: bool,
@@ -128,7 +128,7 @@ impl<'a> Move<'a> {
     }
 
     /// Runs the steps.
-    pub(super) fn run(mut self, lock: Option<ClusterLock>) -> CommandResult {
+    pub(super) fn run(mut self, lock: Option<LockGuard>) -> CommandResult {
         self.lock = lock;
         let ended = step::run(self.node, "pvecm node set-address", &mut self, None);
         ended.map_err(|undone| match self.has_moved {

@@ -7,7 +7,7 @@ use crate::cluster::formats::{SEPARATORS, settings};
 use crate::cluster::value::{NodeName, listed};
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, PUBLIC};
-use crate::host::lock::ClusterLock;
+use crate::host::lock::LockGuard;
 use crate::host::{Host, pve};
 
 /// Files whose lists of nodes follow the name, each with the lock under which Proxmox VE edits it.
@@ -33,7 +33,7 @@ pub(super) fn follow(host: &Host, old: &str, new: &str) -> CommandResult<Vec<&'s
         if edited()?.is_none() {
             continue;
         }
-        let _lock = ClusterLock::take(&host.paths.locks(), lock)?;
+        let _lock = LockGuard::take(&host.paths.locks(), lock)?;
         if let Some(text) = edited()? {
             files::replace(&host.paths.pve(file), &text, PUBLIC)?;
             changed.push(file);

@@ -30,7 +30,7 @@ use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, failed};
 use crate::host::keys::updatecerts::own_files;
-use crate::host::lock::ClusterLock;
+use crate::host::lock::LockGuard;
 use crate::host::network::hosts;
 use crate::host::services::{FILE_SYSTEM, Verb};
 use crate::host::system::Machine;
@@ -53,7 +53,7 @@ pub(super) struct Rename<'a> {
     entry: Entry,
     /// Whether the cluster file system uses another name and must restart.
     restarts: bool,
-    lock: Option<ClusterLock>,
+    lock: Option<LockGuard>,
     ha: ha::Services,
     /// Whether `ha` may be stopped.
     is_ha_stopped: bool,
@@ -155,7 +155,7 @@ impl<'a> Rename<'a> {
     }
 
     /// Runs the steps.
-    pub(super) fn run(mut self, lock: Option<ClusterLock>) -> CommandResult {
+    pub(super) fn run(mut self, lock: Option<LockGuard>) -> CommandResult {
         self.lock = lock;
         self.firewall = Some(Firewall::hold(self.node.host)?);
         let Err(undone) = step::run(self.node, "pvecm node rename", &mut self, None) else {

@@ -15,7 +15,7 @@ use crate::error::{CommandResult, code};
 use crate::host::changes::{Changes, Mode};
 use crate::host::keys::ssh;
 use crate::host::keys::token::{TokenRefused, Tokens};
-use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
+use crate::host::lock::{LockGuard, NodeLock, SHARED_FILES};
 use crate::host::services::control_uninterrupted;
 use crate::host::system::online_nodes;
 use crate::host::test_node::{Tree, tree};
@@ -80,7 +80,7 @@ fn remove(node: &Fake, line: &str) -> CommandResult<Removed> {
 /// Activates configurations one at a time.
 fn roll_out(
     node: &Fake,
-    lock: Option<ClusterLock>,
+    lock: Option<LockGuard>,
     old: &ClusterConf,
     confs: &[ClusterConf],
 ) -> CommandResult {
@@ -465,7 +465,7 @@ fn addnode_keeps_concurrently_added_keys() {
     let node = member();
     node.host.write("root/.ssh/id_rsa.pub", own);
     let keys = node.host.paths.pve("priv/authorized_keys");
-    let lock = ClusterLock::take(&node.host.paths.locks(), SHARED_FILES).unwrap();
+    let lock = LockGuard::take(&node.host.paths.locks(), SHARED_FILES).unwrap();
     let before = fs::read_to_string(&keys).unwrap_or_default();
     let other = std::thread::spawn({
         let keys = keys.clone();

@@ -11,7 +11,7 @@ use corosync_os::file::{self, Durability};
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files;
-use crate::host::lock::ClusterLock;
+use crate::host::lock::LockGuard;
 
 /// Name of its cluster-wide lock.
 const LOCK: &str = "file-corosync_conf";
@@ -25,13 +25,13 @@ pub(crate) fn read(path: &Path) -> CommandResult<Option<ClusterConf>> {
 }
 
 /// The lock `number` of a killed command of this node, if it still exists.
-pub(crate) fn inherited(conf: &Path, number: u64) -> CommandResult<Option<ClusterLock>> {
-    ClusterLock::inherit(&locks(conf), LOCK, number)
+pub(crate) fn inherited(conf: &Path, number: u64) -> CommandResult<Option<LockGuard>> {
+    LockGuard::inherit(&locks(conf), LOCK, number)
 }
 
 /// Takes the lock for the configuration at `conf`.
-pub(crate) fn take(conf: &Path) -> CommandResult<ClusterLock> {
-    ClusterLock::take(&locks(conf), LOCK)
+pub(crate) fn take(conf: &Path) -> CommandResult<LockGuard> {
+    LockGuard::take(&locks(conf), LOCK)
 }
 
 fn locks(conf: &Path) -> PathBuf {

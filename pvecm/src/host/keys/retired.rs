@@ -6,7 +6,7 @@ use pmxcfs_core::layout::{self, ClusterKey};
 use crate::error::CommandResult;
 use crate::host::Paths;
 use crate::host::files::{self, SECRET};
-use crate::host::lock::ClusterLock;
+use crate::host::lock::LockGuard;
 
 /// Whether a key belongs to the cluster CA.
 pub(crate) fn is_of_authority(key: ClusterKey) -> bool {
@@ -27,7 +27,7 @@ pub(crate) fn authority() -> Vec<&'static str> {
 
 /// Retires all that these files of the tree have held, except for the files of the nodes that are `spared`.
 pub(crate) fn note(paths: &Paths, names: &[&str], spared: &[String]) -> CommandResult {
-    let _lock = ClusterLock::take(&paths.locks(), "retired-keys")?;
+    let _lock = LockGuard::take(&paths.locks(), "retired-keys")?;
     let path = paths.pve(layout::RETIRED);
     let text = files::read(&path)?.unwrap_or_default();
     files::replace(&path, &keys::retire(&text, names, spared), SECRET)

@@ -14,7 +14,7 @@ use std::{fs, io};
 use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::conf_file;
 use crate::host::files::{self, SECRET, failed};
-use crate::host::lock::ClusterLock;
+use crate::host::lock::LockGuard;
 use crate::host::services::Verb;
 use crate::host::undo::journal::{self, Journal, Undo};
 use crate::host::undo::rollback::{self, By, Control};
@@ -27,7 +27,7 @@ pub struct Transaction {
     directory: PathBuf,
     journal: Journal,
     /// Held until the changes are committed or rolled back.
-    lock: Option<ClusterLock>,
+    lock: Option<LockGuard>,
 }
 
 impl Transaction {
@@ -196,12 +196,12 @@ impl Transaction {
     }
 
     /// Holds a lock of the cluster configuration until the changes are committed or rolled back.
-    pub fn hold(&mut self, lock: Option<ClusterLock>) {
+    pub fn hold(&mut self, lock: Option<LockGuard>) {
         self.lock = lock;
     }
 
     /// Hands the lock over to the code that rolls back.
-    pub fn release(&mut self) -> Option<ClusterLock> {
+    pub fn release(&mut self) -> Option<LockGuard> {
         self.lock.take()
     }
 
@@ -211,8 +211,8 @@ impl Transaction {
     /// If it cannot be written or saved, or if the lock was lost.
     pub fn write_conf(&mut self, host: &Host, text: &[u8]) -> CommandResult {
         let path = host.paths.cluster_conf();
-        self.lock.as_ref().map_or(Ok(()), ClusterLock::renew)?;
-        let lock = self.lock.as_ref().and_then(ClusterLock::number);
+        self.lock.as_ref().map_or(Ok(()), LockGuard::renew)?;
+        let lock = self.lock.as_ref().map(LockGuard::number);
         let place =
             self.journal.undo.iter().position(
                 |undo| matches!(undo, Undo::Conf { path: changed, .. } if *changed == path),

@@ -22,7 +22,7 @@ use super::super::auth::Caller;
 use super::super::params::Params;
 use crate::host::files::{self, PUBLIC};
 use crate::host::keys::updatecerts::is_placeholder;
-use crate::host::lock::ClusterLock;
+use crate::host::lock::LockGuard;
 use crate::host::{Host, clusterconf, pve};
 
 /// Maximum size of a file to return.
@@ -201,8 +201,8 @@ fn refused(verb: &str, path: &str, error: &std::io::Error) -> ApiError {
 }
 
 /// Takes the lock that Proxmox VE's services take for a file.
-pub(super) fn lock(host: &Host, inner: &Path) -> Result<ClusterLock, ApiError> {
-    Ok(ClusterLock::take(&host.paths.locks(), &lock_name(inner))?)
+pub(super) fn lock(host: &Host, inner: &Path) -> Result<LockGuard, ApiError> {
+    Ok(LockGuard::take(&host.paths.locks(), &lock_name(inner))?)
 }
 
 /// Rejects a path that leads out of `/etc/pve` or names a secret, whether it exists or not.

@@ -12,7 +12,7 @@ use super::super::params::Params;
 use crate::cluster::datacenter::{Datacenter, NextId};
 use crate::cluster::formats::settings::{self, Line};
 use crate::host::files::{self, PUBLIC};
-use crate::host::lock::ClusterLock;
+use crate::host::lock::LockGuard;
 use crate::host::{Host, Paths, pve};
 
 /// Default prefix for MAC addresses of guests, which is not written to the file.
@@ -140,7 +140,7 @@ pub fn change(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     }
     params.finish()?;
     pve::need_quorum(&host.paths)?;
-    let _lock = ClusterLock::take(&host.paths.locks(), "file-datacenter_cfg")?;
+    let _lock = LockGuard::take(&host.paths.locks(), "file-datacenter_cfg")?;
     let mut config = Config::read(&host.paths)?;
     config.values.extend(changed);
     if let Some(description) = description {

@@ -15,7 +15,7 @@ use super::x509;
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, PUBLIC, SECRET};
-use crate::host::lock::ClusterLock;
+use crate::host::lock::LockGuard;
 use crate::host::{Host, pve};
 
 /// Size of both keys.
@@ -40,7 +40,7 @@ pub(super) fn ensure(changes: &mut Changes<'_>) -> CommandResult {
         changes.put(&secret, &key, SECRET)?;
     }
     if !is_whole(changes.host())? && due(changes, "generate the key that signs tickets")? {
-        let _lock = ClusterLock::take(&paths.locks(), LOCK)?;
+        let _lock = LockGuard::take(&paths.locks(), LOCK)?;
         if !is_whole(changes.host())? {
             let key = match x509::key(&paths.pve(TICKET_KEY))?.usable() {
                 Some(key) => key,
@@ -68,7 +68,7 @@ pub fn rotate(host: &Host, now: Duration) -> CommandResult<bool> {
         return Ok(false);
     }
     let key = x509::new_key(KEY_BITS)?;
-    let _lock = ClusterLock::take(&host.paths.locks(), LOCK)?;
+    let _lock = LockGuard::take(&host.paths.locks(), LOCK)?;
     // Another node may have done it in the meantime.
     if !is_old(host, now) {
         return Ok(false);
@@ -87,7 +87,7 @@ pub fn rotate(host: &Host, now: Duration) -> CommandResult<bool> {
 /// Replaces both keys, and keeps no previous one: all tickets and CSRF tokens become invalid.
 pub(crate) fn replace(host: &Host) -> CommandResult {
     let (key, secret) = (x509::new_key(KEY_BITS)?, x509::new_key(KEY_BITS)?);
-    let _lock = ClusterLock::take(&host.paths.locks(), LOCK)?;
+    let _lock = LockGuard::take(&host.paths.locks(), LOCK)?;
     let (paths, mut changes) = (&host.paths, Changes::new(host, Mode::Apply, true));
     changes.absent(&paths.pve(OLD_TICKET_PUBLIC_KEY))?;
     changes.put(&paths.pve(TICKET_KEY), &x509::key_text(&key)?, SECRET)?;

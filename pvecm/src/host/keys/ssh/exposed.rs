@@ -9,7 +9,7 @@ use super::removed::root_keys as keys;
 use super::{authorized, lock_keys, root};
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
-use crate::host::lock::{ClusterLock, SHARED_FILES};
+use crate::host::lock::{LockGuard, SHARED_FILES};
 use crate::host::{Host, pve};
 
 /// The members whose root key a removed node has too.
@@ -52,7 +52,7 @@ pub(crate) fn renew_root_key(host: &Host) -> CommandResult<Vec<String>> {
     if !fingerprints(&root::public(host)?).is_disjoint(&keys(host)?) {
         root::replace(host)?;
     }
-    let _lock = ClusterLock::take(&host.paths.locks(), SHARED_FILES)?;
+    let _lock = LockGuard::take(&host.paths.locks(), SHARED_FILES)?;
     authorized::merge(changes)?;
     let public = root::public(host)?;
     let new = named(&public, &fingerprints(&public)).unwrap_or_default();

@@ -17,7 +17,7 @@ use crate::cluster::value::NodeName;
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, SECRET};
-use crate::host::lock::{ClusterLock, SHARED_FILES};
+use crate::host::lock::{LockGuard, SHARED_FILES};
 use crate::host::{Host, pve};
 
 /// Searches for keys of a former node without changing anything. Returns a line for each.
@@ -66,7 +66,7 @@ pub(crate) fn purge_own(host: &Host) -> CommandResult<Vec<String>> {
 
 fn remove(host: &Host, node: &NodeName) -> CommandResult<Vec<String>> {
     pve::need_quorum(&host.paths)?;
-    let _lock = ClusterLock::take(&host.paths.locks(), SHARED_FILES)?;
+    let _lock = LockGuard::take(&host.paths.locks(), SHARED_FILES)?;
     step(&mut Changes::new(host, Mode::Apply, true), node)
 }
 

@@ -23,7 +23,7 @@ use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, KEY, PUBLIC, SECRET, failed};
 use crate::host::keys::cert::{self, Circumstances};
 use crate::host::keys::ssh;
-use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
+use crate::host::lock::{LockGuard, NodeLock, SHARED_FILES};
 use crate::host::pve;
 use crate::host::terminal::output::{notice, progress, show};
 use crate::host::wait::{self, now, until};
@@ -145,7 +145,7 @@ pub fn merge_keys(host: &Host) -> CommandResult {
         return Ok(());
     }
     let _own = NodeLock::take(&node_lock(&host.paths))?;
-    let _lock = ClusterLock::take(&host.paths.locks(), SHARED_FILES)?;
+    let _lock = LockGuard::take(&host.paths.locks(), SHARED_FILES)?;
     ssh::merge(&mut Changes::new(host, Mode::Apply, true).before(now() + LOCK_USE))
 }
 
@@ -319,10 +319,10 @@ fn take_node_lock(paths: &Paths, timeout: &mut Duration) -> Result<NodeLock, Sto
 }
 
 /// Takes the lock, waiting as long as possible: all nodes of a large cluster may start at once.
-fn take(paths: &Paths, timeout: Duration) -> CommandResult<ClusterLock> {
+fn take(paths: &Paths, timeout: Duration) -> CommandResult<LockGuard> {
     let end = now() + timeout;
     loop {
-        match ClusterLock::take(&paths.locks(), SHARED_FILES) {
+        match LockGuard::take(&paths.locks(), SHARED_FILES) {
             Err(failure) if failure.code() == code::REFUSED && now() < end => {}
             taken => return taken,
         }
