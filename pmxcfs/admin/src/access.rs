@@ -15,8 +15,8 @@ use pmxcfs_client::{
     clock, files,
     lock::ClusterLock,
     mount::{Mount, USUAL},
+    report::{self, Node, Report},
     restore_rules,
-    runtime::REPORT_FILE,
 };
 use pmxcfs_core::{
     access_rules::{Edits, Rule, USUAL_GROUP, directory, edited, text_of},
@@ -25,7 +25,6 @@ use pmxcfs_core::{
     merge::{paths::CONF, record::Version},
 };
 use pmxcfs_store::database::{Opened, Store};
-use serde_json::Value;
 
 use super::{amend::access_warnings, archive, content::Content, repair, secrets::groups_for};
 use crate::database::Database;
@@ -120,7 +119,7 @@ fn shuts_out_usual_group(rule: &Rule) -> bool {
 fn check_daemons(mountpoint: &Path, dir: &str) -> Result<()> {
     let _waiting = pmxcfs_client::messages::waiting("all nodes to say that they keep access rules");
     let deadline = clock::monotonic() + ANNOUNCED_WITHIN;
-    let report = || fs::read(Path::new(RUNTIME_DIR).join(REPORT_FILE)).unwrap_or_default();
+    let report = || Report::read(&Path::new(RUNTIME_DIR).join(report::FILE));
     let is_plain = |node: &str| {
         mountpoint
             .join("nodes")
@@ -128,7 +127,7 @@ fn check_daemons(mountpoint: &Path, dir: &str) -> Result<()> {
             .join(layout::node::PLAIN)
             .exists()
     };
-    while let Some(doubt) = doubt_of_daemons(&report(), is_plain) {
+    while let Some(doubt) = doubt_of_daemons(report(), is_plain) {
         ensure!(
             clock::monotonic() < deadline,
             "{doubt}, so {USUAL_GROUP} could still read '{dir}' there; keep secrets in 'priv' until all nodes run \
@@ -140,24 +139,23 @@ fn check_daemons(mountpoint: &Path, dir: &str) -> Result<()> {
 }
 
 /// Which nodes may ignore the rules, going by the report of this node's daemon.
-fn doubt_of_daemons(report: &[u8], is_plain: impl Fn(&str) -> bool) -> Option<String> {
-    let report: Value = serde_json::from_slice(report).unwrap_or_default();
+fn doubt_of_daemons(report: Option<Report>, is_plain: impl Fn(&str) -> bool) -> Option<String> {
     // Proxmox VE's daemon writes no report, and leaves that of its predecessor.
-    if !Path::new(&format!("/proc/{}", report["pid"])).exists() {
+    let is_running = |report: &Report| Path::new(&format!("/proc/{}", report.pid)).exists();
+    let Some(report) = report.filter(is_running) else {
         return Some("the daemon of this node ignores the rules".to_owned());
-    }
-    let doubt = |node: &Value| {
-        let name = node["name"].as_str()?;
-        let is_known = node["mounted"] == true || node["version"].is_string();
+    };
+    let doubt = |node: &Node| {
+        let name = &node.name;
+        let is_known = node.mounted || node.version.is_some();
         match is_known {
-            // That release has rules, but does not announce it.
-            _ if node["keeps_rules"] == true || node["version"] == "0.1.4" => None,
+            _ if node.keeps_rules == Some(true) => None,
             true => Some(format!("the daemon of {name} ignores the rules")),
             false if is_plain(name) => None,
             false => Some(format!("{name} is offline, and may ignore the rules")),
         }
     };
-    let doubts = Vec::from_iter(report["nodes"].as_array()?.iter().filter_map(doubt));
+    let doubts = Vec::from_iter(report.nodes.iter().filter_map(doubt));
     (!doubts.is_empty()).then(|| doubts.join("; "))
 }
 
@@ -184,7 +182,7 @@ pub(super) fn read(mountpoint: &Path) -> Result<Rules> {
 pub fn warn(rules: &Rules, mountpoint: &Path) {
     let mut problems = rules.problems(mountpoint);
     if mountpoint == Path::new(USUAL) {
-        problems.extend(rules.older_daemons(&Path::new(RUNTIME_DIR).join(REPORT_FILE)));
+        problems.extend(rules.older_daemons(&Path::new(RUNTIME_DIR).join(report::FILE)));
     }
     for (what, fix) in problems {
         // The rules are in place, whether or not this can be shown.
@@ -242,6 +240,8 @@ fn keep_rules(database: &Database, old: &Tree, new: &Tree, out: &mut dyn Write) 
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     #[test]
@@ -253,8 +253,9 @@ mod tests {
             {"name": "off", "mounted": false},
             {"name": "plain", "mounted": false},
         ]);
-        let doubt =
-            |report: Value| doubt_of_daemons(report.to_string().as_bytes(), |it| it == "plain");
+        let doubt = |report: Value| {
+            doubt_of_daemons(serde_json::from_value(report).ok(), |it| it == "plain")
+        };
         let pid = std::process::id();
         assert_eq!(doubt(json!({"pid": pid, "nodes": []})), None);
         assert_eq!(

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`mount`], [`members`], [`guests`], [`typed_paths`] | reading and changing the mounted tree |
 //! | [`lock`] | locks of the whole cluster |
-//! | [`runtime`], [`watch`], [`stop_waiting`] | the daemon's run-time directory, and the protocols of its sockets |
+//! | [`runtime`], [`report`], [`watch`], [`stop_waiting`] | the daemon's run-time directory, its report, and the protocols of its sockets |
 //! | [`access`] | who may read which file |
 //! | [`restore_rules`] | what happens to old content that is written into a tree |
 //! | [`ssh_keys`], [`root_keys`] | `authorized_keys`, and what a change of it does |
@@ -25,6 +25,7 @@ pub mod lock;
 pub mod members;
 pub mod messages;
 pub mod mount;
+pub mod report;
 pub mod restore_rules;
 pub mod root_keys;
 pub mod runtime;

@@ -10,11 +10,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use pmxcfs_client::report::RunningGuest;
 use pmxcfs_core::{
     memdb::{GuestKind, GuestPath, Tree},
     status::{Status, kvstore::STATE_KEY},
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::Shared;
 use crate::guests::{HostGuests, Running};
@@ -41,9 +42,12 @@ impl Sighting {
         self.file.as_ref().is_none_or(|file| *file.node != *node)
     }
 
-    pub(super) fn to_json(&self) -> Value {
-        let file = self.file.as_ref().map(path_of);
-        json!({"id": self.id, "type": self.kind.label(), "file": file})
+    pub(super) fn reported(&self) -> RunningGuest {
+        RunningGuest {
+            id: self.id,
+            kind: self.kind.label().to_owned(),
+            file: self.file.as_ref().map(path_of),
+        }
     }
 
     fn from_json(value: &Value) -> Option<Self> {
@@ -147,8 +151,8 @@ impl Watch {
     }
 
     /// The guests for the state of this node.
-    pub(super) fn announced(&self) -> Vec<Value> {
-        self.suspects.announced().map(Sighting::to_json).collect()
+    pub(super) fn announced(&self) -> Vec<RunningGuest> {
+        self.suspects.announced().map(Sighting::reported).collect()
     }
 
     /// To be called by the cluster thread, about once a second.
@@ -223,6 +227,7 @@ mod tests {
     use super::*;
     use crate::test_support::{built, mkdir, new_file, stamp};
     use pmxcfs_core::status::kvstore::VALUE_LEN_MAX;
+    use serde_json::json;
 
     /// A tree in which guest 100 is on that node.
     fn tree(node: &str, content: &str) -> Tree {
@@ -280,7 +285,7 @@ mod tests {
             suspects.update("n1", &running, &tree, &BTreeSet::new());
         }
         let announced = Vec::from_iter(suspects.announced().cloned());
-        let mut guests = Vec::from_iter(announced.iter().map(Sighting::to_json));
+        let mut guests = Vec::from_iter(announced.iter().map(|it| json!(it.reported())));
         assert!(guests.len() * guests[0].to_string().len() < VALUE_LEN_MAX / 2);
         guests.extend([json!(1), json!({"id": 1, "type": "qemu", "file": "../x"})]);
         assert_eq!(Sighting::all_in(&json!({"guests": guests})), announced);

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use corosync_client::config::hazard::Programs;
 use corosync_os::file::{self, Durability};
 use pmxcfs_client::clock;
+use pmxcfs_client::report::{Node, Report, RunningGuest};
 use pmxcfs_core::{
     dcdb::commit::Summary,
     status::{NodeInfo, Status, kvstore::STATE_KEY},
@@ -29,7 +30,7 @@ const BRIEF: Duration = Duration::from_secs(5);
 /// Keeps the file and the status key of a cluster member up to date.
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
-    written: Option<(Summary, Option<String>, Vec<Value>)>,
+    written: Option<(Summary, Option<String>, Vec<Node>)>,
     /// Since when this node has been synchronizing.
     unsynced_since: Option<Instant>,
     /// What the last list of nodes was made from.
@@ -62,7 +63,7 @@ impl Reporter {
         summary: Summary,
         detour: Option<String>,
         programs: Programs,
-        guests: Vec<Value>,
+        guests: Vec<RunningGuest>,
         status: &StatusService,
     ) {
         let own = status.lock().own().node;
@@ -112,7 +113,7 @@ impl Reporter {
         }
     }
 
-    fn nodes(&mut self, summary: &Summary, own: u32, status: &Status) -> Vec<Value> {
+    fn nodes(&mut self, summary: &Summary, own: u32, status: &Status) -> Vec<Node> {
         let all = status.cluster().map_or(&[][..], |cluster| &cluster.nodes);
         let ids = all.iter().map(|node| node.id);
         let online: BTreeSet<u32> = ids.filter(|id| status.is_online(*id)).collect();
@@ -129,25 +130,27 @@ impl Reporter {
             let is_behind = is_online && summary.left_behind.contains(&node.id)
                 || flag("left_behind") == Some(true);
             let is_unsynced = is_behind || is_online && node.id == own && !summary.is_synced;
+            let text = |name| state[name].as_str().map(str::to_owned);
+            let waits_for = serde_json::from_value(state["waits_for"].clone()).ok();
             let guests = Sighting::all_in(&state);
-            let guests = guests.iter().filter(|_| is_online).map(Sighting::to_json);
-            json!({
-                "name": node.name,
-                "id": node.id,
-                "mounted": is_online,
-                "writable": flag("writable"),
-                "in_sync": is_unsynced.then_some(false).or(flag("in_sync")),
-                "left_behind": is_behind,
-                "awaited": self.awaited.contains(&node.id),
-                "read_only": state["read_only"].as_str().filter(|_| is_online),
-                "waits_for": state["waits_for"].as_array().filter(|_| is_online).unwrap_or(&Vec::new()),
-                "version": state["version"].as_str(),
-                "keeps_rules": state["keeps_rules"] == true || node.id == own,
-                "keeps_record": state["keeps_record"] == true || node.id == own,
-                "programs": programs_of(status, &node.name).to_string(),
-                "last_seen": self.left_at.get(&node.id).filter(|_| !is_online),
-                "guests": Vec::from_iter(guests),
-            })
+            let guests = guests.iter().filter(|_| is_online).map(Sighting::reported);
+            Node {
+                name: node.name.clone(),
+                id: node.id,
+                mounted: is_online,
+                writable: flag("writable"),
+                in_sync: is_unsynced.then_some(false).or(flag("in_sync")),
+                left_behind: is_behind,
+                awaited: self.awaited.contains(&node.id),
+                read_only: text("read_only").filter(|_| is_online),
+                waits_for: waits_for.filter(|_| is_online).unwrap_or_default(),
+                version: text("version"),
+                keeps_rules: Some(state["keeps_rules"] == true || node.id == own),
+                keeps_record: Some(state["keeps_record"] == true || node.id == own),
+                programs: programs_of(status, &node.name).to_string(),
+                last_seen: self.left_at.get(&node.id).copied().filter(|_| !is_online),
+                guests: guests.collect(),
+            }
         };
         all.iter().map(describe).collect()
     }
@@ -179,7 +182,7 @@ pub(super) fn logs_events(status: &Status, id: u32) -> bool {
         .is_ok_and(|state: Value| state["logs_events"] == true)
 }
 
-fn own_state(summary: &Summary, own: u32, programs: Programs, guests: Vec<Value>) -> Value {
+fn own_state(summary: &Summary, own: u32, programs: Programs, guests: Vec<RunningGuest>) -> Value {
     let mut state = json!({
         "programs": programs.to_string(),
         "logs_events": true,
@@ -195,7 +198,7 @@ fn own_state(summary: &Summary, own: u32, programs: Programs, guests: Vec<Value>
         state["waits_for"] = json!(summary.waits_for);
     }
     if !guests.is_empty() {
-        state["guests"] = guests.into();
+        state["guests"] = json!(guests);
     }
     state
 }
@@ -206,21 +209,21 @@ pub(crate) fn write_report(
     mode: &str,
     summary: &Summary,
     detour: Option<&str>,
-    nodes: &[Value],
+    nodes: &[Node],
 ) {
-    let report = json!({
-        "pid": std::process::id(),
-        "mode": mode,
-        "limited_by": summary.limited_by,
-        "offline": summary.is_offline,
-        "unmerged": summary.unmerged,
-        "refused": summary.refused,
-        "read_only": summary.read_only,
-        "waits_for": summary.waits_for,
-        "ring_only": detour,
-        "nodes": nodes,
-    });
-    let (new, text) = (path.with_extension("new"), format!("{report}\n"));
+    let report = Report {
+        pid: std::process::id(),
+        mode: Some(mode.to_owned()),
+        limited_by: summary.limited_by.clone(),
+        offline: summary.is_offline,
+        unmerged: summary.unmerged,
+        refused: summary.refused.clone(),
+        read_only: summary.read_only.clone(),
+        waits_for: summary.waits_for.clone(),
+        ring_only: detour.map(str::to_owned),
+        nodes: nodes.to_vec(),
+    };
+    let (new, text) = (path.with_extension("new"), format!("{}\n", json!(report)));
     let fill = |file: &mut File| file.write_all(text.as_bytes());
     if let Err(error) = file::replace(path, &new, 0o666, Durability::Cached, fill) {
         tracing::warn!("cannot write '{}': {error}", path.display());

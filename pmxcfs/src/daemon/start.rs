@@ -24,12 +24,7 @@ use nix::{
     },
     unistd::{Gid, geteuid},
 };
-use pmxcfs_client::{
-    address, clock, conf_check,
-    files::sidecar,
-    runtime::{self, REPORT_FILE},
-    watch,
-};
+use pmxcfs_client::{address, clock, conf_check, files::sidecar, report, runtime, watch};
 use pmxcfs_core::{
     confwatch::{TREE_NAME, check},
     dcdb::{Backend, Observer, commit::Summary, offline_storage},
@@ -462,7 +457,7 @@ impl Database {
             tracing::info!("forcing local mode (although corosync.conf exists)");
             tracing::warn!("{LOCAL_MODE}");
         }
-        let report = cli.runtime_dir.join(REPORT_FILE);
+        let report = cli.runtime_dir.join(report::FILE);
         if conf.is_none() || cli.local {
             // A later daemon must not take the locks that are granted here for abandoned.
             abandoned_at_boot(&cli.runtime_dir, &tree);

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use corosync_os::text::{counted, one_line};
 use pmxcfs_client::members::Member;
-use serde::{Deserialize, Serialize};
+use pmxcfs_client::report::{Node, Report, RunningGuest};
+use serde::Serialize;
 
 use super::marks::{self, Mark};
 use super::{Paths, daemon_report, pve, wait};
@@ -23,9 +24,8 @@ pub(crate) const MAY_BE_OUTDATED: &str = "May be outdated";
 const MIXED: &str = "Mixed versions";
 const SEE_LOG: &str = "see 'journalctl -u pve-cluster'";
 
-/// The state of replication on this node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(default)]
+/// The state of replication on this node, as `pvecm` judges and prints it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Replication {
     #[serde(skip_serializing)]
     pub(crate) pid: u32,
@@ -36,7 +36,7 @@ pub struct Replication {
     /// Whether changes are made without a majority of the copies.
     pub(crate) offline: bool,
     /// Offline changes that wait on this node.
-    pub(crate) unmerged: u64,
+    pub(crate) unmerged: usize,
     /// Why the cluster does not accept this node's database.
     pub(crate) refused: Option<String>,
     /// Why this node accepts no changes.
@@ -50,14 +50,12 @@ pub struct Replication {
     #[serde(skip_serializing)]
     pub(crate) nodes: Vec<Daemon>,
     /// Open conflicts; none if they cannot be read.
-    #[serde(skip_deserializing)]
     pub(crate) conflicts: Option<usize>,
 }
 
 /// The daemon of a node, as that of this node sees it. Older ones and that of Proxmox VE tell nothing
 /// about themselves.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Daemon {
     pub name: String,
     pub id: u32,
@@ -84,22 +82,50 @@ pub(crate) struct Daemon {
     #[serde(skip_serializing)]
     pub programs: String,
     /// What the admin expects of its node.
-    #[serde(skip_deserializing)]
     pub marks: BTreeSet<Mark>,
     /// Those that run on its node, and are misplaced there or on another node.
     #[serde(skip_serializing)]
     pub guests: Vec<RunningGuest>,
 }
 
-/// A guest that runs on a node.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct RunningGuest {
-    pub id: u32,
-    /// As in `.vmlist`.
-    #[serde(rename = "type")]
-    pub kind: String,
-    /// The path of its configuration in the tree.
-    pub file: Option<String>,
+impl From<Report> for Replication {
+    fn from(report: Report) -> Self {
+        Self {
+            pid: report.pid,
+            mode: report.mode,
+            limited_by: report.limited_by,
+            offline: report.offline,
+            unmerged: report.unmerged,
+            refused: report.refused,
+            read_only: report.read_only,
+            waits_for: report.waits_for,
+            ring_only: report.ring_only,
+            nodes: report.nodes.into_iter().map(Daemon::from).collect(),
+            conflicts: None,
+        }
+    }
+}
+
+impl From<Node> for Daemon {
+    fn from(node: Node) -> Self {
+        Self {
+            name: node.name,
+            id: node.id,
+            mounted: node.mounted,
+            writable: node.writable,
+            in_sync: node.in_sync,
+            left_behind: node.left_behind,
+            awaited: node.awaited,
+            read_only: node.read_only,
+            waits_for: node.waits_for,
+            version: node.version,
+            keeps_record: node.keeps_record,
+            last_seen: node.last_seen,
+            programs: node.programs,
+            marks: BTreeSet::new(),
+            guests: node.guests,
+        }
+    }
 }
 
 /// Something that the admin should know.
@@ -127,7 +153,7 @@ impl Note {
 impl Replication {
     /// Reads the daemon's report, and the conflicts and marks if the file system is mounted.
     pub(crate) fn read(paths: &Paths, is_mounted: bool) -> Self {
-        let mut report: Self = daemon_report::read(paths).unwrap_or_default();
+        let mut report = Self::from(daemon_report::read(paths).unwrap_or_default());
         let paths = paths.clone();
         let read = move || {
             let conflicts = pmxcfs_admin::conflicts::count(&paths.pve(""));

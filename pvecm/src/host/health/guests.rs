@@ -1,9 +1,10 @@
 //! Describes the guests that run on a node which does not have their configuration file.
 
 use corosync_os::text::ShellCommand;
+use pmxcfs_client::report::RunningGuest;
 use pmxcfs_core::memdb::{GuestKind, GuestPath};
 
-use crate::host::replication::{Daemon, Note, RunningGuest};
+use crate::host::replication::{Daemon, Note};
 
 /// A failure for each such guest, with the node on which it runs. Guests that run twice come first.
 pub(super) fn misplaced(nodes: &[Daemon]) -> Vec<(&str, Note)> {

@@ -1,11 +1,12 @@
 use corosync_client::status::Node;
+use pmxcfs_client::report::RunningGuest;
 
 use super::*;
 use crate::doctor::metrics::GAUGES;
 use crate::host::corosync::state::tests::{nodes, state};
 use crate::host::corosync::state::{State, flags, summary};
 use crate::host::marks::Mark;
-use crate::host::replication::{Daemon, Replication, RunningGuest};
+use crate::host::replication::{Daemon, Replication};
 use crate::test_support::{AssertText as _, conf};
 
 struct Cluster {
