@@ -130,7 +130,7 @@ impl Suspects {
 
 /// Compares the guests of the host with the tree, again and again.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct GuestCheck {
     host: Arc<HostGuests>,
     look: Option<JoinHandle<Running>>,
     look_at: Instant,
@@ -139,7 +139,7 @@ pub(super) struct Watch {
     logged: BTreeSet<(String, u32)>,
 }
 
-impl Watch {
+impl GuestCheck {
     pub(super) fn new(host: Arc<HostGuests>, now: Instant) -> Self {
         Self {
             host,

@@ -25,7 +25,7 @@ use super::{
     BEHIND, Core, Shared,
     drive::{self, Leaving},
     events::{Events, unconnected},
-    misplaced::Watch,
+    misplaced::GuestCheck,
     report::{Reporter, logs_events},
     sockets::SocketState,
     starts::Start,
@@ -111,7 +111,7 @@ pub(super) struct Runner<G> {
     /// When those are written at the latest.
     events_at: Option<Instant>,
     guests: Arc<HostGuests>,
-    misplaced: Watch,
+    misplaced: GuestCheck,
 }
 
 impl<G: Group> Runner<G> {
@@ -134,7 +134,7 @@ impl<G: Group> Runner<G> {
             starts_until: Some(now + START_GRACE),
             events: Events::default(),
             events_at: None,
-            misplaced: Watch::new(Arc::clone(&guests), now),
+            misplaced: GuestCheck::new(Arc::clone(&guests), now),
             guests,
         }
     }
