@@ -36,6 +36,10 @@ use crate::options::{STAY_UP, ShareOptions};
 /// A reload makes these read only some of their files.
 const NEEDS_RESTART: [&str; 1] = ["dnsmasq"];
 
+/// Gives a service on this node a copy of its directory, and waits for the first turn.
+///
+/// # Errors
+/// If the copy cannot be made there, or the turn fails; nothing is changed then.
 pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
     let (name, mountpoint) = (&options.name, &options.mountpoint);
     let host = &Host::real(mountpoint)?;
@@ -316,6 +320,10 @@ fn warn_of_mount_paths(shared: &Path, copy: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Stops sharing a service on this node. Its copy and the service stay as they are.
+///
+/// # Errors
+/// If the service is not shared here, or its watch cannot be stopped.
 pub fn unshare(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()> {
     ensure!(
         nix::unistd::geteuid().is_root(),

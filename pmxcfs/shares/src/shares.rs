@@ -24,6 +24,9 @@ const EXIT_STOPPED: u8 = 1;
 const EXIT_TIMEOUT: u8 = 75;
 
 /// Returns the exit code.
+///
+/// # Errors
+/// If the tree is not mounted, or the action cannot be carried out.
 pub fn shares(
     mountpoint: &Path,
     is_json: bool,

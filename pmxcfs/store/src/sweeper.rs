@@ -13,7 +13,7 @@ use std::{
 
 use corosync_os::locks::Unpoisoned as _;
 
-pub enum State {
+enum State {
     Off,
     On(Option<Child>),
 }

@@ -15,8 +15,8 @@ use ipnet::IpNet;
 use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use pmxcfs_client::address::is_connected;
-use pmxcfs_core::layout;
 use pmxcfs_client::mount::State as Mounted;
+use pmxcfs_core::layout;
 
 use super::facts::{
     AuthorityKey, ClusterFiles, Database, Facts, Interface, Journal, Lock, Messaging, Mode, Mount,

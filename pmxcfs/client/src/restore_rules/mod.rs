@@ -29,6 +29,7 @@ pub type Lookup<'a> = &'a dyn Fn(&[u8]) -> Result<Version>;
 
 /// Where old content comes from and goes to.
 pub struct Restore<'a> {
+    /// The kind of operation that writes it.
     pub way: Way,
     /// The tree in service.
     pub current: Lookup<'a>,
@@ -36,6 +37,7 @@ pub struct Restore<'a> {
     pub source: Lookup<'a>,
     /// Whether a directory without a rule in `source` had none. An archive of some files does not show that.
     pub knows_rules: bool,
+    /// Who reads the files that have no rule.
     pub groups: &'a MountGroups,
     /// The name of this node.
     pub own_node: &'a str,
@@ -45,6 +47,12 @@ pub struct Restore<'a> {
     pub with_retired_keys: bool,
 }
 
+impl std::fmt::Debug for Restore<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Restore").finish_non_exhaustive()
+    }
+}
+
 impl Restore<'_> {
     fn is_named(&self, path: &[u8]) -> bool {
         self.named.contains(&path)
@@ -52,6 +60,9 @@ impl Restore<'_> {
 }
 
 /// How these changes must be amended: at most once for each path.
+///
+/// # Errors
+/// If one of the trees cannot be read.
 pub fn check(restore: &Restore<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<Amendment>> {
     if restore.way == Way::Whole {
         return Ok(Vec::new());

@@ -73,6 +73,7 @@ impl Body {
 /// Who can read a member.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
+    /// Its permission bits.
     pub mode: u32,
     /// The name of its group; empty if that is unknown.
     group: Box<[u8]>,

@@ -74,9 +74,6 @@ impl InstanceLock {
     ///
     /// # Errors
     /// [`LockError::Held`] after `timeout` has passed.
-    ///
-    /// # Errors
-    /// If another process holds it, or its file cannot be opened.
     pub fn acquire(
         dir: &Path,
         timeout: Duration,
@@ -170,6 +167,9 @@ pub struct CommandLock(InstanceLock);
 
 impl CommandLock {
     /// Takes the lock without waiting.
+    ///
+    /// # Errors
+    /// If another process holds it, or its file cannot be opened.
     pub fn acquire(dir: &Path) -> Result<Self, LockError> {
         InstanceLock::acquire(dir, Duration::ZERO, |_| {}).map(Self)
     }

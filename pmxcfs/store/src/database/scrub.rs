@@ -22,16 +22,21 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// Why the files of the database may still have a secret.
 #[derive(Debug, Error)]
 pub enum ScrubError {
+    /// The storage has been closed.
     #[error("the daemon is stopping")]
     Closed,
+    /// The changes that removed the secret are not stored yet.
     #[error("the database has not stored the last changes; check its disk")]
     Behind,
+    /// A reader keeps the old pages alive.
     #[error("another program is using the database; end it")]
     InUse,
+    /// A merge still needs a version that has the secret.
     #[error(
         "the database keeps a version until its offline changes are merged; bring all nodes together"
     )]
     KeptForMerge,
+    /// The database could not be rewritten.
     #[error("{}", .0.chain())]
     Store(#[from] StoreError),
 }

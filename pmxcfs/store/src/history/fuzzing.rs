@@ -104,6 +104,9 @@ fn examine(log: &Log, tree: &Tree) {
 }
 
 /// A file of the log. Returns the kinds of its records, and the number of its edges.
+///
+/// # Panics
+/// If the code under test has a defect.
 pub fn segment(content: Bytes) -> (Vec<Kind>, usize) {
     let (mut log, mut again) = (Log::default(), Log::default());
     log.read(content);
@@ -132,6 +135,9 @@ pub fn segment_seeds() -> Vec<Vec<u8>> {
 }
 
 /// Messages to a node that is fetching. Returns whether each had an effect.
+///
+/// # Panics
+/// If the code under test has a defect.
 pub fn exchange(messages: impl Iterator<Item = Bytes>) -> Vec<bool> {
     let (mut node, mut exchange) = (node(), Exchange::default());
     exchange.set_others([2].into());

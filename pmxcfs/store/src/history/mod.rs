@@ -174,6 +174,9 @@ impl History {
     }
 
     /// Shares the history with the other nodes of the cluster from now on.
+    ///
+    /// # Errors
+    /// If its thread cannot be started.
     pub fn share(&self) -> io::Result<()> {
         peers::start(&self.dir, Arc::clone(&self.queue))
     }
@@ -210,6 +213,9 @@ pub fn versions(database: &Path, path: &[u8]) -> io::Result<Vec<Record>> {
 
 /// Has the daemon fetch what other nodes have, if it runs in a cluster. Returns the IDs of the nodes that
 /// did not answer.
+///
+/// # Errors
+/// If the daemon makes no progress, or another user holds its socket.
 pub fn fetch(database: &Path) -> io::Result<Vec<u32>> {
     peers::request(&directory(database))
 }
@@ -227,6 +233,9 @@ pub fn others(database: &Path) -> Compared {
 }
 
 /// Like [`versions`], for a part of the log.
+///
+/// # Errors
+/// If the log cannot be read.
 pub fn read(database: &Path, paths: &[&[u8]], changes: Changes<'_>) -> io::Result<Log> {
     let dir = directory(database);
     let Some(opened) = segments::if_found(File::open(&dir))? else {

@@ -16,8 +16,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use corosync_os::text::ShellCommand;
-use pmxcfs_core::layout;
 use pmxcfs_client::members::Members;
+use pmxcfs_core::layout;
 
 use super::{Ring, named, references, restart};
 use crate::change::apply_conf::{await_applied, pending};

@@ -1,7 +1,6 @@
 //! Tests of the suggested fixes: each test breaks a node in a temporary directory, runs the
 //! commands of the finding, and checks that the finding is gone.
 
-use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
 use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt as _;

@@ -15,7 +15,6 @@ use crate::cluster::value::NodeName;
 use crate::cluster::version::Version;
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::ssh::NO_HISTORY;
-use crate::host::pve;
 use crate::host::remote::info::Admitted;
 use crate::host::{Host, unix_time};
 

@@ -22,7 +22,6 @@ use super::auth::Caller;
 use super::params::Params;
 use super::routes::Call;
 use crate::cluster::version::{OWN, PROGRAM};
-use crate::host::Host;
 
 /// Most bytes of a request that writes a file: JSON takes six for a control character.
 pub(super) const FILE_BODY_MAX: usize = 6 * (files::SIZE_MAX + files::PATH_MAX) + 1024;

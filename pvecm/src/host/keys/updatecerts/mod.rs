@@ -14,8 +14,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use pmxcfs_core::layout;
 use pmxcfs_client::mount::State;
+use pmxcfs_core::layout;
 
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult, code};
