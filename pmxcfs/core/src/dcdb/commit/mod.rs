@@ -4,9 +4,9 @@
 //! run. Input comes in through the `handle_*` methods; [`Committer::advance`] then takes every step
 //! that is possible, and [`Committer::poll`] returns what the shell must do, in order.
 //!
-//! The [`Committer`] only connects the parts below: `inputs` passes the input on, and `steps` gives each part its facts
-//! and carries out what it decides. `probes` does both for the notes about leases. All parts read `member`, which has the
-//! replica and the session.
+//! The [`Committer`] only connects the parts below: `inputs` passes the input on, `events` follows what the state machine
+//! makes of it, and `steps` gives each part its facts and carries out what it decides. `probes` does that for the notes about
+//! leases. All parts read `member`, which has the replica and the session.
 //!
 //! | module | decides |
 //! |---|---|
@@ -57,6 +57,7 @@ pub mod abandoned;
 mod backoff;
 mod callers;
 mod disk;
+mod events;
 mod group;
 mod inputs;
 mod interface;

@@ -1,0 +1,257 @@
+//! Runs the state machine, and follows the events and actions to which an input leads.
+
+use std::{sync::Arc, time::Instant};
+
+use super::{Committer, Now, Output, Severity, member::Phase, readiness::AwaitedMerges};
+use crate::{
+    dcdb::{event::Event, participant::Participant},
+    dfsm::{Action, Dfsm, Mode},
+    layout::BACKUP_REQUEST,
+    memdb::{Change, Tree},
+    merge::missing_holders,
+    wire::{MemberId, control::Control, dfsm::Message, fuse_msg::FuseMessage},
+};
+
+impl Committer {
+    /// Gives the state machine an input, and follows what that leads to.
+    pub(super) fn drive(&mut self, now: Now, input: impl FnOnce(&mut Dfsm<Participant>)) {
+        let knowledge = self.up_to_date.knowledge(&self.disk);
+        self.member.dfsm.app_mut().set_knowledge(knowledge);
+        self.member.dfsm.app_mut().set_time(now.unix);
+        input(&mut self.member.dfsm);
+        if self.mode() != Mode::Synced {
+            self.member.phase = Phase::Outside;
+        }
+        if !self.member.takes_pieces() {
+            self.pieces.forget();
+        }
+        while let Some(event) = self.member.dfsm.app_mut().poll_event() {
+            self.follow(now, event);
+        }
+        self.take_actions(now);
+    }
+
+    fn follow(&mut self, now: Now, event: Event) {
+        match event {
+            Event::Applied(change, own, tree) => self.applied(change, own, *tree),
+            Event::Delivered {
+                from,
+                own,
+                delivery,
+                version,
+                route,
+            } => {
+                self.view.delivered(&self.member, from, version);
+                if self.awaited_merges.has_node(from.node) {
+                    self.callers.moved(now.at);
+                }
+                self.reports
+                    .note_delivery(now.at, from, route, version, &self.member);
+                if let Some(count) = own {
+                    let (member, out) = (&self.member, &mut self.out);
+                    self.callers
+                        .delivered(now.at, member, count, delivery.result, version, out);
+                }
+            }
+            Event::Replaced {
+                tree,
+                warning,
+                is_continued,
+            } => self.replace_tree(*tree, warning, is_continued),
+            Event::Conf { reload } => self.view.conf_changed(reload),
+            Event::GrantUnlock { path, checksum } => {
+                self.send_aside(now, &FuseMessage::Unlock { checksum, path });
+                // No caller waits for the commit, so a barrier has to find out if a silent member holds it up.
+                self.liveness.lease.begin_barrier();
+            }
+            Event::Ledger(edits) => drop(self.disk.edit(edits)),
+            Event::Dropped { keeps_tree: true } => self.callers.send_again(u64::MAX),
+            Event::Dropped { .. } if self.callers.awaits_return() => {}
+            Event::Dropped { .. } => self.callers.abort_sent(&mut self.out),
+            Event::Ended => self.end_session(),
+            Event::Contact(from, contact) => {
+                self.reports
+                    .handle_contact(now.at, from, contact, &self.member)
+            }
+            Event::Polled(from, version) => {
+                if from != self.member.own() {
+                    self.reports.doubt_paths(now.at, report_facts!(self));
+                }
+                self.reports.handle_poll(from, version, &self.member);
+                self.disk.prove(self.member.standing().proven());
+            }
+            Event::Control(from, control) => self.handle_control(now, from, control),
+            Event::Switch { from, degrades } => self.switch_session(now, from, degrades),
+            Event::Elected {
+                mergers,
+                has_writable_majority,
+                evidence,
+            } => {
+                self.up_to_date.handle_election(evidence, &self.member);
+                self.awaited_merges = AwaitedMerges::new(mergers, self.member.own());
+                if has_writable_majority {
+                    self.liveness.absent.clear();
+                }
+            }
+            Event::Began(version) => {
+                self.begin(now, version);
+                self.out.push(Output::Synchronized);
+            }
+            Event::Switched(version) => self.begin(now, version),
+            Event::Refused { is_tie } => self.refuse(is_tie),
+            Event::Foreign(member) => self.meet_foreign(member.node),
+        }
+    }
+
+    fn take_actions(&mut self, now: Now) {
+        let mut leave = None;
+        // Notes must not overtake updates if there are legacy members: those are assumed to have all that the leader
+        // has sent before a note.
+        let may_overtake = self
+            .member
+            .session()
+            .is_some_and(|it| it.legacy().is_empty());
+        while let Some(action) = self.member.dfsm.poll_action() {
+            match action {
+                Action::Send { message, or_leave }
+                    if may_overtake && Message::is_update(&message) =>
+                {
+                    self.group.send_update(message, or_leave);
+                }
+                Action::Send { message, or_leave } => {
+                    self.group.send(message, or_leave);
+                }
+                // The participant reports results, with the version that must be confirmed.
+                Action::Answer { .. } => {}
+                Action::Leave { reason } => leave = Some(reason),
+                Action::Log(text) => self.out.log(Severity::Detail, text),
+            }
+        }
+        if let Some(reason) = leave {
+            self.leave(now, &reason);
+        }
+    }
+
+    /// See [`Event::Applied`].
+    fn applied(&mut self, change: Change, own: Option<u64>, tree: Tree) {
+        let is_request = |entry: &Arc<_>| tree.find(BACKUP_REQUEST.as_bytes()) == Some(entry);
+        let is_alone = self.member.is_alone();
+        self.disk.changed(!is_alone);
+        if change.upsert.as_ref().is_some_and(is_request) {
+            self.disk.keep_copy();
+        }
+        let ticket = own.and_then(|count| self.callers.ticket(count));
+        self.view.applied(change, ticket, tree);
+    }
+
+    /// See [`Event::Ended`].
+    fn end_session(&mut self) {
+        self.group.end_session();
+        self.callers.end_session();
+        self.liveness.lease.end_session();
+        self.reports.end_session();
+    }
+
+    /// See [`Event::Replaced`].
+    fn replace_tree(&mut self, tree: Tree, warning: Option<String>, is_continued: bool) {
+        let lacks_nothing = warning.is_none() && self.member.merge_queue().is_empty();
+        self.callers
+            .outlast_tree(tree.version(), is_continued, lacks_nothing, &mut self.out);
+        let lacks_locks =
+            missing_holders(self.view.tree(), &tree).any(|it| self.awaited_merges.has_node(it));
+        let queue = self.member.dfsm.app_mut().merge_queue_mut();
+        self.merging.interrupt(queue, lacks_locks);
+        self.announce_merge();
+        self.disk.replaced();
+        self.view.replaced(tree, is_continued);
+        if let Some(text) = warning {
+            self.disk.keep_copy();
+            self.out.log(Severity::Warning, text);
+        }
+    }
+
+    /// Keeps the other members from waiting for this one's readers while it merges. It comes from another partition, so
+    /// what its kernel has cached is no older than what it has shown until now.
+    pub(super) fn announce_merge(&mut self) {
+        if self.merging.is_unfinished() && (self.member.is_ready || self.liveness.lease.is_held()) {
+            self.liveness.lease.give_up();
+            self.group.send_control(Control::Merging);
+        }
+    }
+
+    /// See [`Event::Foreign`].
+    fn meet_foreign(&mut self, node: u32) {
+        let text = format!(
+            "the host at the address of {} has the database of another cluster, or of a \
+             standalone node; it is refused and changes nothing",
+            self.member.name_of(node)
+        );
+        self.out.log(Severity::Warning, text);
+    }
+
+    /// This member is about to leave, because its database is not of this cluster.
+    fn refuse(&mut self, is_tie: bool) {
+        let text = if is_tie {
+            "this node meets a host with the database of another cluster, and is read-only until more \
+             members arrive or that host is gone; find out which of the two has the wrong address, key \
+             or /var/lib/pve-cluster/config.db"
+        } else {
+            "the database of this node is from another cluster, or from a standalone node, and is \
+             refused; to give this host the files of the cluster that it meets, run 'systemctl stop \
+             pve-cluster', move /var/lib/pve-cluster/config.db* away and start it again"
+        };
+        self.group.refuse(self.member.own().node, is_tie);
+        if self.member.refused.replace(text.to_owned()).as_deref() != Some(text) {
+            self.out.log(Severity::Error, text);
+        }
+    }
+
+    pub(super) fn leave(&mut self, now: Now, reason: &str) {
+        let text = format!("leaving the configuration group: {reason}");
+        self.out.log(Severity::Detail, text);
+        let has_timed_out = self.member.dfsm.has_timed_out();
+        let (last, pause) = self.group.farewell(has_timed_out);
+        self.out.push(Output::Leave(last));
+        self.start_over(now.at + pause);
+        // A timeout says nothing against this member's tree, so its callers keep waiting. They are answered if the next
+        // session begins with that tree.
+        if has_timed_out && !self.merging.is_active() {
+            self.callers.leave_round();
+        } else {
+            self.callers.abort_all(&mut self.out);
+        }
+    }
+
+    /// Another member has gone on without this one. Its callers and readers wait until it is back.
+    pub(super) fn leave_excluded(&mut self, now: Now, by: MemberId) {
+        let text = format!(
+            "this node did not answer in time, and {} has gone on without it; calls wait until \
+             it has joined again",
+            self.member.name_of(by.node)
+        );
+        self.out.log(Severity::Error, text);
+        self.out.push(Output::Leave(None));
+        let pause = self.group.pause_after_exclusion(now.at);
+        self.member.dfsm.app_mut().excluded_by(by);
+        let is_ready = self.member.is_ready;
+        self.start_over(now.at + pause);
+        self.member.is_ready = is_ready;
+        // The changes of a merge do not wait: the merge must look at the new tree before it continues.
+        if self.member.standing().is_left_behind() && !self.merging.is_active() {
+            self.callers.await_return();
+        } else {
+            self.callers.abort_all(&mut self.out);
+        }
+    }
+
+    pub(super) fn start_over(&mut self, join_at: Instant) {
+        self.member.dfsm.restart();
+        self.member.dfsm.app_mut().start_over();
+        (self.member.phase, self.member.is_ready) = (Phase::Outside, false);
+        self.liveness.start_over();
+        self.up_to_date.start_over();
+        self.reports.end_session();
+        self.pieces.forget();
+        self.group.start_over(join_at);
+    }
+}

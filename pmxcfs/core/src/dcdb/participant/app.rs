@@ -1,0 +1,256 @@
+//! What the state machine asks of the participant: the steps of a synchronization, notes, and the delivery of changes.
+
+use bytes::Bytes;
+
+use super::{Admission, Participant};
+use crate::{
+    dcdb::{
+        event::Event,
+        lineage::election::{Candidate, Election, Foreign},
+        release::Feature,
+        replica::Replica,
+        session::{Kind, Session},
+    },
+    dfsm::{App, Delivery, Evaluation, Opening, Violation},
+    memdb::{Digest, GuestPath},
+    merge::paths::RECEIPTS,
+    numbers::SessionId,
+    wire::{
+        MemberId,
+        dfsm::Message,
+        fuse_msg::subtype,
+        note::{Mark, Note, Route},
+    },
+};
+
+impl App for Participant {
+    const PROTOCOL: u32 = Replica::PROTOCOL;
+    const VERIFIES: bool = Replica::VERIFIES;
+
+    fn membership(&mut self, members: &[MemberId], lowest: bool) {
+        self.events.push_back(Event::Ended);
+        self.end_session();
+        (self.is_alone, self.doubts_order) = (members.len() == 1, false);
+        self.replica.membership(members, lowest);
+    }
+
+    fn state(&mut self, now: u64) -> Bytes {
+        let blob = self.replica.state(now);
+        self.take_effects();
+        blob
+    }
+
+    fn claim(&mut self, now: u64) -> Option<Bytes> {
+        if self.session.is_some() || self.election.is_some() {
+            self.events.push_back(Event::Ended);
+        }
+        self.end_session();
+        self.doubts_order = false;
+        self.return_to_base(now);
+        self.candidacy.activity.is_merging |= self.merge_queue.has_changes();
+        let mut claim = self.candidacy.claim(self.replica.tree(), &self.standing);
+        (claim.index, claim.running) = (self.replica.index_digest(), Some(self.running()));
+        Some(claim.encode())
+    }
+
+    fn state_digests(&self, _: &[(MemberId, Opening)]) -> Option<Vec<Digest>> {
+        self.election.as_ref()?.state_digests()
+    }
+
+    fn state_among(
+        &mut self,
+        now: u64,
+        openings: &[(MemberId, Opening)],
+        own: usize,
+    ) -> Result<Bytes, Violation> {
+        let election = Election::decode(openings)?;
+        if let Some(foreign) = election.foreign(own) {
+            return Err(self.refuse(foreign == Foreign::Tied));
+        }
+        let (tree, queue) = (self.replica.tree(), &mut self.merge_queue);
+        if election.overrules(own)
+            && let Some((shown, aside)) =
+                (self.standing).withdraw_unshown(tree, (&election, own), queue, self.unix)
+        {
+            self.rewind(shown, aside, now);
+        }
+        let state = election.present(own, &mut self.replica, openings, now);
+        self.take_effects();
+        self.election = Some(election);
+        state
+    }
+
+    fn evaluate(
+        &mut self,
+        _now: u64,
+        states: &[(MemberId, Bytes)],
+        own: usize,
+    ) -> Result<Evaluation, Violation> {
+        let Some(election) = self.election.take() else {
+            return Err(Violation("states without an election".into()));
+        };
+        let sender = |leader, synced: &[bool]| election.sender(leader, synced);
+        let evaluation = self.replica.compare(states, own, sender)?;
+        let Some((leader, index)) = self.replica.leader() else {
+            return Err(Violation("a synchronization without a leader".into()));
+        };
+        if election.is_stray(own, self.replica.tree(), index) {
+            return Err(self.refuse(false));
+        }
+        let leader = states
+            .iter()
+            .position(|(member, _)| *member == leader)
+            .unwrap_or(own);
+        let (node, version) = (election.node(leader), index.version);
+        self.updater = states
+            .get(sender(leader, &evaluation.synced))
+            .map(|it| it.0);
+        let name = self
+            .names
+            .get(&node)
+            .cloned()
+            .unwrap_or_else(|| format!("node {node}"));
+        let reason = match evaluation.synced.contains(&false) {
+            true => election.reason(leader),
+            false => "all nodes have the same files",
+        };
+        tracing::info!("election: the files of {name} lead, at version {version}: {reason}");
+        self.conclude(&election, leader, &evaluation.synced, own);
+        if self.drops_waiting() {
+            let keeps_tree = evaluation.synced.get(own) == Some(&true);
+            self.events.push_back(Event::Dropped { keeps_tree });
+        }
+        Ok(evaluation)
+    }
+
+    fn updater(&self) -> Option<MemberId> {
+        self.updater
+    }
+
+    fn drops_waiting(&self) -> bool {
+        let session = self.session.as_ref();
+        session.is_some_and(|session| session.legacy().is_empty())
+    }
+
+    fn commit(&mut self, now: u64, updates: Vec<Bytes>) -> Result<(), Violation> {
+        self.replica.commit(now, updates)?;
+        self.take_effects();
+        Ok(())
+    }
+
+    fn synced(&mut self, _now: u64) -> Vec<(u16, Bytes)> {
+        if self.is_alone {
+            let claim = self.candidacy.claim(self.replica.tree(), &self.standing);
+            let claim = Candidate::Claim(claim.into());
+            self.conclude(&Election::new(vec![(self.own, claim)]), 0, &[true], 0);
+        }
+        self.begin(Event::Began);
+        Vec::new()
+    }
+
+    fn note(&mut self, from: MemberId, note: Bytes) {
+        // Notes that cannot be decoded are ignored: they may be from a later release.
+        match (Note::decode(note), &mut self.session) {
+            (Ok(Note::Refused), _) => self.events.push_back(Event::Foreign(from)),
+            (Ok(Note::Control(it)), _) => self.events.push_back(Event::Control(from, it)),
+            (Ok(Note::Ack { .. } | Note::Poll { .. }), _) if self.doubts_order => {}
+            (Ok(Note::Contact { session, contact }), Some(own)) if session == own.id => {
+                self.events.push_back(Event::Contact(from, contact));
+            }
+            (Ok(Note::Poll { session, version }), Some(own)) if session == own.id => {
+                own.prove(version);
+                self.events.push_back(Event::Polled(from, version));
+            }
+            // Several members may ask, and the first note decides.
+            (Ok(Note::Switch { session, degrades }), Some(own))
+                if session == own.id && degrades != own.has_fewer_copies() =>
+            {
+                self.events.push_back(Event::Switch { from, degrades });
+            }
+            (Ok(note), Some(session)) => session.handle(from, &note),
+            _ => {}
+        }
+        self.mark_proven();
+    }
+
+    fn announce(&mut self, raw: &[u8]) {
+        if self.drops_waiting() {
+            self.replica.mark_next(Mark::of(raw));
+        }
+        if self.session.as_ref().is_some_and(Session::allows_direct) {
+            self.announced = (Route::of(raw), Message::count_of(raw));
+        }
+    }
+
+    fn deliver(
+        &mut self,
+        now: u64,
+        from: MemberId,
+        own: Option<u64>,
+        message: (u16, u32, Bytes),
+    ) -> Delivery {
+        let (id, kind) = self
+            .session
+            .as_ref()
+            .map_or((SessionId::OUTSIDE, Kind::Minority), |it| (it.id, it.kind));
+        // A majority's or a degraded session applies a change even without quorum, because the loss of quorum may be
+        // reported before a change that the others commit. The members' notes decide whether it is committed.
+        let is_degraded = self.session.as_ref().is_some_and(Session::is_degraded);
+        let is_safe = (matches!(kind, Kind::Majority(_)) || is_degraded) && self.drops_waiting();
+        self.replica
+            .set_quorate(self.admission == Admission::Applied || is_safe);
+        let is_atomic = |it: &Session| it.all_know(Feature::AtomicRenames);
+        self.replica
+            .set_atomic_renames(self.session.as_ref().is_some_and(is_atomic));
+        let start = self.version();
+        let before = self.tree().clone();
+        let (route, count) = std::mem::take(&mut self.announced);
+        let route = (message.0 != subtype::UNLOCK_REQUEST).then_some(route);
+        // Whether the writer is known to accept offline changes. Messages from before the session were dropped, and a
+        // member sends a caller's change only once it accepts them. An unlock is sent without that wait.
+        let is_accepted =
+            is_degraded || self.drops_waiting() && from != self.own && message.0 != subtype::UNLOCK;
+        let delivery = self.replica.deliver(now, from, own, message);
+        let version = self.version();
+        if version != start {
+            self.standing.note_work(&before, self.replica.tree());
+            match kind.is_offline() {
+                true => {
+                    let (writer, queue) = (self.names.get(&from.node), &self.merge_queue);
+                    let is_owner = |guest: &GuestPath| {
+                        writer.is_some_and(|name| **name == *guest.node)
+                            || own.is_some() && queue.destroys(guest.id)
+                    };
+                    self.standing.change_offline(id, &before, is_accepted);
+                    self.standing
+                        .note_removals((&before, self.replica.tree()), is_owner);
+                }
+                false => self.standing.change(id, start),
+            }
+            if let Some(receipts) = before.find(RECEIPTS) {
+                self.standing.check_receipts(receipts, self.replica.tree());
+            }
+            let is_pair = |it: &Session| it.kind.is_offline() && it.members().count() == 2;
+            if from == self.own || !self.session.as_ref().is_some_and(is_pair) {
+                self.standing.stop_following(version);
+            }
+            if let Some(session) = &mut self.session {
+                session.applied(version, from, count);
+            }
+            self.mark_proven();
+        }
+        self.take_effects();
+        self.events.push_back(Event::Delivered {
+            from,
+            own,
+            delivery,
+            version,
+            route,
+        });
+        delivery
+    }
+
+    fn checksum(&mut self) -> Digest {
+        self.replica.checksum()
+    }
+}
