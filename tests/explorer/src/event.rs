@@ -4,8 +4,6 @@ use std::{fmt, str::FromStr};
 
 use clap::ValueEnum;
 
-use crate::release::Release;
-
 /// The nodes of a cluster, and their votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Shape {
@@ -135,21 +133,6 @@ pub enum Action {
     Ha,
     /// From the beginning, it runs the C daemon.
     CDaemon,
-    /// From the beginning, it runs an older release. Only played on request.
-    #[value(name = "release-0.1.5")]
-    Release0_1_5,
-    /// Only played on request.
-    #[value(name = "release-0.1.4")]
-    Release0_1_4,
-    /// Part of each search.
-    #[value(name = "release-0.1.3")]
-    Release0_1_3,
-    /// Only played on request.
-    #[value(name = "release-0.1.2")]
-    Release0_1_2,
-    /// Only played on request.
-    #[value(name = "release-0.1.1")]
-    Release0_1_1,
 }
 
 impl Action {
@@ -158,27 +141,11 @@ impl Action {
     }
 
     pub(crate) fn is_on_request(self) -> bool {
-        use Action::{Lock, Release0_1_1, Release0_1_2, Release0_1_4, Release0_1_5, Watchdog};
-        matches!(
-            self,
-            Watchdog | Lock | Release0_1_5 | Release0_1_4 | Release0_1_2 | Release0_1_1
-        ) || self == Self::Conf
+        matches!(self, Self::Watchdog | Self::Lock | Self::Conf)
     }
 
     pub(crate) fn is_legacy(self) -> bool {
         matches!(self, Self::CWork | Self::CIdle | Self::CWithout)
-    }
-
-    pub(crate) fn release(self) -> Option<Release> {
-        match self {
-            Self::CDaemon => Some(Release::C),
-            Self::Release0_1_5 => Some(Release::V0_1_5),
-            Self::Release0_1_4 => Some(Release::V0_1_4),
-            Self::Release0_1_3 => Some(Release::V0_1_3),
-            Self::Release0_1_2 => Some(Release::V0_1_2),
-            Self::Release0_1_1 => Some(Release::V0_1_1),
-            _ => None,
-        }
     }
 }
 

@@ -21,7 +21,6 @@ use crate::{
     disk::Disk,
     event::Shape,
     objects::{FIRST_NEW, Object, conflicts, guests_of, owner},
-    release::Release,
 };
 
 /// Kinds of rows in the ledger; see `docs/internals/formats.md`.
@@ -61,7 +60,7 @@ fn ids(mut row: Bytes) -> Vec<u32> {
 impl Ledger {
     /// A C daemon keeps none, and is judged by its version alone.
     fn of_host(host: &Host) -> Self {
-        if host.release != Some(Release::C) {
+        if !host.runs_c_daemon {
             return Self::of(&host.disk).unwrap_or_default();
         }
         Self {
@@ -143,7 +142,7 @@ fn extended_state(node: usize, host: &Host) -> Option<impl std::hash::Hash + use
         BTreeSet::from_iter(host.guests.iter().map(kind)),
         (image.is_unused, host.has_left_image()),
         Ledger::of(&image.disk).map(|it| it.state),
-        host.release,
+        host.runs_c_daemon,
     ))
 }
 

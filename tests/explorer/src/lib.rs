@@ -4,7 +4,7 @@
 //! the network loses nothing and the cluster comes to rest after each event, so all sequences can be tried. A second
 //! pass lets one event interrupt another at each of its steps.
 //!
-//! [`Cluster::extended`] adds guests that run, edits, HA, lost databases, old images, C daemons and older releases.
+//! [`Cluster::extended`] adds guests that run, edits, HA, lost databases, old images and C daemons.
 //!
 //! [`Load`] runs the same daemons in a large cluster, and [`record_example`] in the examples of merges.
 
@@ -21,7 +21,6 @@ mod load;
 mod objects;
 mod oracle;
 mod quorum;
-mod release;
 mod script;
 mod search;
 

@@ -15,7 +15,7 @@ struct Arguments {
     /// Length of the sequences
     #[arg(long, default_value_t = 7)]
     events: usize,
-    /// Add guests that run, edits, HA, lost databases, old images, a past under C daemons and an older release
+    /// Add guests that run, edits, HA, lost databases, old images, a past under C daemons and a C daemon as a member
     #[arg(long)]
     extended: bool,
     /// Let nodes wait for the changes that they may have missed; otherwise each wait is overruled at once

@@ -86,7 +86,6 @@ fn steps(before: &Cluster, after: &Cluster, event: Event) -> Vec<String> {
         }
         Action::Wipe => lines(&["wipe", if is_on { "start" } else { "boot" }]),
         Action::Restore => lines(&["power-loss", "restore", "boot"][usize::from(!is_on)..]),
-        Action::Release0_1_3 => lines(&["stop", "release", "start"]),
         _ => vec![event.to_string()],
     }
 }
@@ -112,17 +111,16 @@ fn guests(before: &Cluster, after: &Cluster, event: Event) -> Vec<String> {
 }
 
 /// Plays an event. Returns its lines, or `None` if a script cannot say it: a call that is left waiting or makes its
-/// directories, or a daemon other than ours of the last two releases.
+/// directories, or a C daemon.
 fn lines_of(cluster: &mut Cluster, event: Event) -> Result<Option<Vec<String>>, Violation> {
     let before = cluster.clone();
     let is_blank = has_started_over(&before.hosts[event.node].disk.stored.tree);
-    let is_older = event.action.release().is_some() && event.action != Action::Release0_1_3;
     cluster.calls = Some(Vec::new());
     cluster.play(event)?;
     let calls = cluster.calls.take().unwrap_or_default();
     if cluster.caller.is_some()
         || is_blank && !calls.is_empty()
-        || is_older
+        || event.action == Action::CDaemon
         || event.action.is_legacy()
     {
         return Ok(None);

@@ -53,7 +53,7 @@ impl Finding {
             Action::Restore => Some("old image"),
             Action::CDaemon => Some("C daemon as a member"),
             _ if action.is_legacy() => Some("C daemons"),
-            _ => action.release().map(|_| "older release"),
+            _ => None,
         };
         let names = BTreeSet::from_iter(self.events.0.iter().filter_map(|it| name(it.action)));
         let names = Vec::from_iter(names).join(", ");
@@ -138,7 +138,7 @@ impl State {
             Action::Stall | Action::Outage => left > 1,
             // Changes that all nodes get are as good as one.
             Action::Idle => left > 0 && cluster.peers(node).len() < hosts.len(),
-            _ if action.release().is_some() && hosts.iter().any(|it| it.release.is_some()) => false,
+            Action::CDaemon if hosts.iter().any(|it| it.runs_c_daemon) => false,
             _ => left > 0,
         }
     }
@@ -159,10 +159,10 @@ fn fault_of(action: Action) -> u8 {
         Action::Stall => 1,
         Action::Wipe => 2,
         Action::Image | Action::Restore => 4,
+        Action::CDaemon => 16,
         Action::Ha => 32,
         Action::Edit => 64,
         _ if action.is_legacy() => 8,
-        _ if action.release().is_some() => 16,
         _ => 0,
     }
 }

@@ -417,12 +417,12 @@ fn work_outlasts_old_images_empty_databases_and_higher_versions() {
 }
 
 #[test]
-fn guests_and_locks_of_an_older_member_stay_as_among_c_daemons() {
+fn guests_and_locks_of_a_c_daemon_stay_as_among_c_daemons() {
     let sequences = [
-        "release-0.1.3 1, run 1, kill 2, idle 1, local 2, start 2",
-        "release-0.1.3 1, kill 2, work 1, work 1, local 2, start 2",
-        "release-0.1.3 1, cut 1, run 1, work 1, work 2, heal",
-        "release-0.1.3 1, cut 1, work 1, work 2, run 2, heal",
+        "c-daemon 1, run 1, kill 2, idle 1, local 2, start 2",
+        "c-daemon 1, kill 2, work 1, work 1, local 2, start 2",
+        "c-daemon 1, cut 1, run 1, work 1, work 2, heal",
+        "c-daemon 1, cut 1, work 1, work 2, run 2, heal",
     ];
     keeps_the_guarantees(Shape::TwoNode, &sequences);
 }
@@ -517,17 +517,6 @@ fn work_on_c_daemons_is_told_from_none() {
     keeps_the_guarantees(Shape::Three, &sequences);
 }
 
-/// n1 leads by the older rules, as soon as it has booted. C daemons would take the files of n2.
-#[test]
-fn work_on_c_daemons_applies_in_full_next_to_an_older_release() {
-    let sequences = [
-        "release-0.1.3 1, c-work 2, boot 1, boot 2",
-        "release-0.1.3 2, c-work 2, boot 1, boot 2",
-        "release-0.1.4 1, c-work 2, boot 1, boot 2",
-    ];
-    keeps_the_guarantees(Shape::Unequal, &sequences);
-}
-
 #[test]
 fn higher_version_of_a_c_daemon_loses_to_a_majority_that_has_lost_power() {
     let events = "c-idle 2, boot 1, work 1, power-loss 1, boot 2, boot 1";
@@ -612,12 +601,12 @@ fn scripts_have_calls_and_end_with_all_nodes_writable() {
 #[test]
 fn scripts_spell_out_the_extended_events() {
     let cluster = Cluster::new(Shape::Three).unwrap().extended();
-    let first = "release-0.1.3 3, run 1, status 1, restore 2, stop 3, wipe 3, work 2, alone 1";
+    let first = "run 1, status 1, restore 2, stop 3, wipe 3, work 2, alone 1";
     let script = random_script(cluster, &first.parse().unwrap(), 0, 1).unwrap();
     let is_event = |line: &&str| !["#", "c", "see"].iter().any(|it| line.starts_with(it));
     assert_eq!(
         Vec::from_iter(script.lines().filter(is_event)).join(", "),
-        "image 1, image 2, image 3, stop 3, release 3, start 3, run 1 100, run 1 101, \
+        "image 1, image 2, image 3, run 1 100, run 1 101, \
          power-loss 2, restore 2, boot 2, stop 3, wipe 3, start 3, halt 1 100, halt 1 101, \
          &shutdown 1, &shutdown 2, &shutdown 3, boot 1, force 1, boot 2, boot 3"
     );

@@ -47,7 +47,7 @@ impl Cluster {
     }
 
     /// Whether a node has the right to wait for a daemon that hangs. That is so only in a synchronization: next to a C
-    /// daemon or an older release, if the others are no majority, or if none of them can know that the hanging one has no
+    /// daemon, if the others are no majority, or if none of them can know that the hanging one has no
     /// newer tree, and is no C daemon.
     pub(super) fn may_wait_for_hang(&self, node: usize) -> bool {
         let Some(own) = self.daemon(node).filter(|it| !it.is_stalled) else {
@@ -70,7 +70,7 @@ impl Cluster {
         let can_go_on = own.company.is_unchanged
             || self.oracle.is_majority(&running) && hanging.iter().all(is_known);
         let is_synchronizing = |daemon: &Daemon| daemon.core.mode() != Mode::Synced;
-        let is_stuck = match ring.iter().any(|it| self.hosts[*it].release.is_some()) {
+        let is_stuck = match ring.iter().any(|it| self.hosts[*it].runs_c_daemon) {
             true => (running.iter().filter_map(|it| self.daemon(*it))).any(is_synchronizing),
             false => !can_go_on,
         };

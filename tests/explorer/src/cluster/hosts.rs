@@ -11,7 +11,6 @@ use crate::{
     event::{Action, Event},
     objects::{FIRST_NEW, blank_tree, first_tree, owner},
     oracle::Verdict,
-    release::Release,
 };
 
 /// The disk of a host at an earlier time.
@@ -106,7 +105,7 @@ impl Cluster {
             _ if action.is_legacy() && self.oracle.is_managed => false,
             Action::CWork | Action::CIdle => self.era != Some(Era::Later),
             Action::CWithout => is_at_beginning && self.hosts.len() > 2,
-            _ => is_at_beginning && host.release.is_none(),
+            _ => is_at_beginning && !host.runs_c_daemon,
         }
     }
 
@@ -140,10 +139,8 @@ impl Cluster {
                 let others = Vec::from_iter((0..nodes).filter(|it| *it != node));
                 self.run_legacy((node + 1) % nodes, Action::Work, &others)?;
             }
-            _ => action
-                .release()
-                .into_iter()
-                .for_each(|it| self.run_release(node, it)),
+            Action::CDaemon => self.run_c_daemon(node),
+            _ => {}
         }
         Ok(())
     }
@@ -223,10 +220,10 @@ impl Cluster {
         Ok(())
     }
 
-    fn run_release(&mut self, node: usize, release: Release) {
+    fn run_c_daemon(&mut self, node: usize) {
         self.end_daemon(node, true);
-        self.hosts[node].release = Some(release);
-        self.oracle.runs_release(node, release);
+        self.hosts[node].runs_c_daemon = true;
+        self.oracle.runs_c_daemon(node);
         self.start_daemon(node);
     }
 

@@ -30,7 +30,6 @@ use crate::{
     objects::first_tree,
     oracle::{Oracle, Verdict, Violation},
     quorum::Quorum,
-    release::Release,
 };
 
 #[derive(Clone, Debug)]
@@ -46,8 +45,7 @@ pub(crate) struct Host {
     /// The guests that run on it. They end with the host, not with the daemon.
     pub(crate) guests: BTreeSet<u32>,
     pub(crate) image: Option<Image>,
-    /// `None` for the present one.
-    pub(crate) release: Option<Release>,
+    pub(crate) runs_c_daemon: bool,
     pub(crate) seniority: Seniority,
 }
 
@@ -101,7 +99,7 @@ impl Cluster {
             has_lock: false,
             guests: BTreeSet::new(),
             image: None,
-            release: None,
+            runs_c_daemon: false,
             seniority: Seniority::default(),
         };
         let mut cluster = Self {
@@ -260,7 +258,7 @@ impl Cluster {
             Action::Local => self.work_locally(node)?,
             _ => self.begin_extended(event)?,
         }
-        if event.action.release().is_none() && event.action != Action::Ha {
+        if !matches!(event.action, Action::CDaemon | Action::Ha) {
             let is_legacy = event.action.is_legacy();
             self.era = self
                 .era
@@ -300,9 +298,9 @@ impl Cluster {
         let (now, member) = (self.now(), self.next_member(node));
         let host = &mut self.hosts[node];
         let nodes = node_list(self.shape.listed_nodes(), |node| self.shape.votes([node]));
-        host.daemon = Some(match host.release {
-            Some(Release::C) => Daemon::start_legacy(now, member, &host.disk),
-            _ => Daemon::start(now, nodes, member, &host.disk, &mut host.runtime),
+        host.daemon = Some(match host.runs_c_daemon {
+            true => Daemon::start_legacy(now, member, &host.disk),
+            false => Daemon::start(now, nodes, member, &host.disk, &mut host.runtime),
         });
         self.oracle.starts(node);
         self.tell_quorum(node);

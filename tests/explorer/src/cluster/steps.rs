@@ -278,11 +278,6 @@ impl Cluster {
         let was_joined = daemon.is_joined;
         let mut turn = daemon.turn(now, &mut host.disk);
         daemon.delay_datagrams(&mut turn);
-        if let Some(release) = host.release {
-            turn.messages
-                .iter_mut()
-                .for_each(|it| *it = release.cut(it));
-        }
         if let Some(Err(invariant)) = daemon.core.ours().map(Committer::validate) {
             violation(invariant, node, "breaks it")?;
         }

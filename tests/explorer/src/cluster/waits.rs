@@ -37,12 +37,12 @@ impl Cluster {
         let host = &self.hosts[node];
         let has_worked_last = self.members(node) == [node]
             && !self.shape.is_majority(others)
-            && host.release.is_none()
+            && !host.runs_c_daemon
             && host.quorum.is_some_and(|it| !it.is_forced(self.shape));
         let seniority = &mut self.hosts[node].seniority;
         seniority.is_unbroken = true;
         seniority.has_worked_last |= has_worked_last;
-        let is_ours = self.hosts.iter().all(|it| it.release.is_none());
+        let is_ours = self.hosts.iter().all(|it| !it.runs_c_daemon);
         if is_ours && self.peers(node).len() == self.hosts.len() {
             self.oracle.unites();
         }

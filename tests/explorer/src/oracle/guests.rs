@@ -209,7 +209,7 @@ impl Oracle {
                 return violation("a guest has its own firewall", node, text);
             }
         }
-        let place = owner(tree, MANAGED).filter(|_| self.is_managed && self.oldest.is_none());
+        let place = owner(tree, MANAGED).filter(|_| self.is_managed && !self.has_c_daemon());
         // HA adds a guest that its status lacks.
         let status = text(MANAGER_STATUS).filter(|it| !it.ends_with(b"@0"));
         match (status, place) {

@@ -91,7 +91,7 @@ impl Oracle {
             };
             // A C daemon merges nothing, so its lock comes with its tree.
             let is_excused = self.c_daemons >> host & 1 == 1
-                || self.oldest.is_some() && self.floor_of(group) >> grant & 1 == 1;
+                || self.has_c_daemon() && self.floor_of(group) >> grant & 1 == 1;
             if others & self.acknowledged & !(1 << grant) == 0 && !is_excused {
                 let text = format!("shows the one of n{}", host + 1);
                 return violation("an outdated lock of local mode is dropped", node, text);

@@ -1,5 +1,5 @@
 //! Judges a cluster by what its callers were told and its readers saw. It knows nothing of elections or merges, and
-//! only a lost database, an old image, a C daemon or an older release relaxes it.
+//! only a lost database, an old image or a C daemon relaxes it.
 //!
 //! Each change of an object builds on the one whose value it replaces. A tree *keeps* a change if it has the value of
 //! that change, or of one that builds on it. Two changes of an object are *rivals* if neither builds on the other.
@@ -25,7 +25,6 @@ use self::{
 use crate::{
     event::Shape,
     objects::{Object, Value, conflicts, has_started_over},
-    release::Release,
 };
 
 /// A set of changes, as bits.
@@ -127,14 +126,10 @@ pub(crate) struct Oracle {
     is_surely_serving: bool,
     /// Whether HA manages a guest.
     pub(crate) is_managed: bool,
-    /// The oldest release of any node, unless all say what runs on them.
-    oldest: Option<Release>,
     /// The nodes that have not been in a majority since the switch from C daemons. No member can tell that they have lost
     /// their databases.
     unlisted: Nodes,
-    /// The nodes that run an older release.
-    older: Nodes,
-    /// Those of them that run the C daemon.
+    /// The nodes that run the C daemon.
     c_daemons: Nodes,
     /// By node. Only an extended cluster has images.
     runners: Vec<Runner>,
@@ -186,9 +181,7 @@ impl Oracle {
             serving: 0,
             is_surely_serving: false,
             is_managed: false,
-            oldest: None,
             unlisted: 0,
-            older: 0,
             c_daemons: 0,
             runners: vec![Runner::default(); nodes],
             holders: vec![Holder::default(); nodes],
@@ -452,7 +445,7 @@ impl Oracle {
     /// first, since they say which changes may yield.
     pub(crate) fn watches(&mut self, node: usize, tree: &Tree, group: &[usize]) -> Verdict {
         self.weighs_pasts(tree, group);
-        self.weighs_releases(tree, group);
+        self.weighs_silence(tree, group);
         self.weighs_c_daemons(group);
         self.keeps_guests(node, tree, group)?;
         self.weighs_ha();
@@ -469,7 +462,7 @@ impl Oracle {
         members: &[usize],
         unanswered: Option<usize>,
     ) -> Verdict {
-        if self.goes_forward() {
+        if !self.has_c_daemon() {
             self.keeps(node, tree, self.known[node], "never back in time")?;
             let due = self.known_to(members) & !unanswered.map_or(0, |at| 1 << at);
             self.keeps(node, tree, due, "write bits come with all changes")?;
@@ -517,7 +510,7 @@ impl Oracle {
         members: &[usize],
         has_majority: bool,
     ) -> Verdict {
-        let promised = self.all(|it| self.goes_forward() || !it.object.is_volatile());
+        let promised = self.all(|it| !self.has_c_daemon() || !it.object.is_volatile());
         let due = self.known_to(members) & promised & !self.shown_early(node);
         self.keeps(node, tree, due, "no takeover")?;
         self.shares(node, tree, members);

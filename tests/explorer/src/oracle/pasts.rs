@@ -1,13 +1,10 @@
 //! Judges trees that lack a past: those of nodes that have lost their databases or gone back to old images, those that C
-//! daemons have left, and those next to a member of an older release.
+//! daemons have left, and those next to a C daemon.
 
 use pmxcfs::memdb::Tree;
 
 use super::{Changes, Floor, Nodes, Oracle, Verdict, each, set_of, violation};
-use crate::{
-    objects::{Object, owner},
-    release::Release,
-};
+use crate::objects::{Object, owner};
 
 /// What a node still has of its past.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -86,7 +83,7 @@ impl Oracle {
         let absent = self.all(|it| it.node.is_none() && it.value.is_none());
         self.known[node] = image.known | absent;
         (self.floors[node], self.memories[node]) = (image.floor, image.memory);
-        let is_noticed = image.memory == Memory::Lost && self.oldest.is_none();
+        let is_noticed = image.memory == Memory::Lost && !self.has_c_daemon();
         let had = Vec::from_iter(self.known.iter().map(|it| self.pasts(*it)));
         for at in each(self.committed) {
             let holders = Vec::from_iter((0..had.len()).filter(|it| had[*it] >> at & 1 == 1));
@@ -111,7 +108,7 @@ impl Oracle {
     pub(super) fn passes_for_majority(&self, nodes: Nodes) -> bool {
         let counts = |node: &usize| {
             self.memories[*node] != Memory::Lost
-                || self.oldest.is_some()
+                || self.has_c_daemon()
                 || self.unlisted >> node & 1 == 1
         };
         self.shape.is_majority(each(nodes.into()).filter(counts))
@@ -143,20 +140,15 @@ impl Oracle {
         self.is_linear &= !changes.any(|it| matches!(it.object, Object::LrmStatus(_)));
     }
 
-    pub(crate) fn runs_release(&mut self, node: usize, release: Release) {
+    pub(crate) fn runs_c_daemon(&mut self, node: usize) {
         self.divides();
-        if release >= Release::V0_1_4 {
-            return;
-        }
-        self.older |= 1 << node;
-        self.c_daemons |= Nodes::from(release == Release::C) << node;
-        self.oldest = Some(self.oldest.map_or(release, |it| it.min(release)));
-        self.is_linear &= self.goes_forward();
+        self.c_daemons |= 1 << node;
+        self.is_linear = false;
     }
 
-    /// Whether all members promise that no node goes back in time, and that work in turn keeps its locks and status.
-    pub(super) fn goes_forward(&self) -> bool {
-        self.oldest.is_none_or(|it| it >= Release::V0_1_3)
+    /// Next to a C daemon, a node can go back in time, and work in turn can lose its locks and status.
+    pub(super) fn has_c_daemon(&self) -> bool {
+        self.c_daemons != 0
     }
 
     /// The changes that C daemons on these nodes would keep. Between equal versions, their clocks would decide.
@@ -172,26 +164,26 @@ impl Oracle {
         highest.map(|it| self.pasts(it.changes))
     }
 
-    /// Whether a node can insist on an object for what runs on it. Next to an older member, only if C daemons would
+    /// Whether a node can insist on an object for what runs on it. Next to a C daemon, only if C daemons would
     /// leave the object as the node knows it, whatever their clocks say.
     pub(super) fn may_insist(&self, node: usize, object: Object, group: &[usize]) -> bool {
         let changes = self.all(|it| it.object == object && it.node.is_some());
         let is_left = |kept| (kept ^ self.pasts(self.known[node])) & changes == 0;
-        self.oldest.is_none() || self.highest(group).all(is_left)
+        !self.has_c_daemon() || self.highest(group).all(is_left)
     }
 
-    /// An older member does not say which guests run on it, or whether a lock has been released. Where C daemons would drop
+    /// A C daemon does not say which guests run on it, or whether a lock has been released. Where C daemons would drop
     /// a change, it must not take a running guest or bring an outdated lock. So it may be a conflict if it takes any guest
     /// from that member, and any lock of local mode may be dropped.
-    pub(super) fn weighs_releases(&mut self, tree: &Tree, group: &[usize]) {
-        let older = self.older & set_of(group);
-        if older == 0 {
+    pub(super) fn weighs_silence(&mut self, tree: &Tree, group: &[usize]) {
+        let silent = self.c_daemons & set_of(group);
+        if silent == 0 {
             return;
         }
         let dropped = self.pasts(self.known_to(group)) & !self.floor_of(group);
-        let is_on_older = |id| owner(tree, id).is_some_and(|node| older >> node & 1 == 1);
+        let is_on_silent = |id| owner(tree, id).is_some_and(|node| silent >> node & 1 == 1);
         self.yielded |=
-            dropped & self.all(|it| matches!(it.object, Object::Guest(id) if is_on_older(id)));
+            dropped & self.all(|it| matches!(it.object, Object::Guest(id) if is_on_silent(id)));
         self.void |=
             dropped & self.local & self.all(|it| it.object == Object::Lock && it.value.is_some());
     }

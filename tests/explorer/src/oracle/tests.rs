@@ -152,26 +152,6 @@ fn guest_that_runs_on_both_sides_may_go_back() {
 }
 
 #[test]
-fn older_member_leaves_a_running_guest_to_the_highest_version() {
-    let events = format!("release-0.1.3 2, {IN_TURN}, run 1");
-    assert_eq!(allowed(Shape::QDevice, &events), [true, true]);
-    let cluster = after(Shape::QDevice, &format!("{events}, idle 1"));
-    let rule = verdict(&cluster, &tree_of(&cluster, 1));
-    assert_eq!(rule, Some("a running guest stays"));
-}
-
-/// n2 gets the same messages whether or not the guests run on n1.
-#[test]
-fn older_member_may_keep_guests_that_do_not_run_only_with_the_highest_version() {
-    let events = format!("release-0.1.3 1, {IN_TURN}");
-    assert_eq!(allowed(Shape::QDevice, &events), [true, false]);
-    let events = format!("{events}, idle 1");
-    assert_eq!(allowed(Shape::QDevice, &events), [true, true]);
-    let events = format!("{IN_TURN}, idle 1");
-    assert_eq!(allowed(Shape::QDevice, &events), [true, false]);
-}
-
-#[test]
 fn running_holder_keeps_its_lock() {
     let cluster = after(Shape::QDevice, "shutdown 1, lock 2, alone 1, lock 1");
     assert_eq!(
@@ -217,18 +197,6 @@ fn work_on_c_daemons_may_be_listed_only_if_it_meets_a_serving_majority() {
         assert_eq!(listed.is_none(), may_be_listed, "{events}");
         assert!(verdict(&cluster, &with_guests_on_n1(&cluster, false)).is_some());
     }
-}
-
-/// Release 0.1.2 hands no lead over, so the work of n1 is merged, and leaves a receipt.
-#[test]
-fn members_follow_the_rules_of_the_release_to_which_one_is_cut() {
-    let has_merged = ["0.1.1", "0.1.2", "0.1.3"].map(|release| {
-        let events =
-            format!("release-{release} 2, stop 1, stop 2, stop 3, start 1, work 1, start 2");
-        let tree = tree_of(&after(Shape::Three, &events), 0);
-        tree.find(b"priv/.merged").is_some()
-    });
-    assert_eq!(has_merged, [true, true, false]);
 }
 
 #[test]
