@@ -20,6 +20,8 @@ pub struct Report {
     pub mode: Option<String>,
     /// Members with the daemon of Proxmox VE.
     pub limited_by: Vec<String>,
+    /// The nodes whose daemons are too old to be members together with this one.
+    pub too_old: Vec<String>,
     /// Whether changes are made without a majority of the copies.
     pub offline: bool,
     /// Offline changes that wait on this node.

@@ -80,7 +80,6 @@ pub fn notes(input: Bytes) -> impl Debug {
 
 const HELLO: Control = Control::Hello {
     lease: LeaseState::Lost,
-    is_current: true,
     lacks_past: true,
 };
 
@@ -106,11 +105,6 @@ pub fn note_seeds() -> Vec<Bytes> {
         session,
         count,
         progress,
-    };
-    let skip = Note::Skip {
-        session,
-        member,
-        version,
     };
     let controls = [
         HELLO,
@@ -144,7 +138,7 @@ pub fn note_seeds() -> Vec<Bytes> {
         Note::Contact { session, contact },
         Note::Poll { session, version },
     );
-    let notes = [ack, skip, contact, poll]
+    let notes = [ack, contact, poll]
         .into_iter()
         .chain(controls.map(Note::Control));
     notes

@@ -159,8 +159,7 @@ pub(crate) const CONGESTION_MAX: Duration = Duration::from_secs(5);
 
 // Disks
 
-/// How long callers wait for this node's disk if a majority has stored their change without it. Also how long they wait
-/// for a member of release 0.1.0, which has no leases.
+/// How long callers wait for this node's disk if a majority has stored their change without it.
 pub(crate) const LAG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a new session waits for the disk of a member that answers, before it continues with fewer copies.
@@ -191,6 +190,10 @@ pub(crate) const TIE_STAGGER: Duration = Duration::from_millis(700);
 
 /// The pause before rejoining for a node whose database is not from this cluster.
 pub(crate) const REFUSED_PAUSE: Duration = Duration::from_secs(60);
+
+/// The pause before rejoining for a member that has left the group to daemons which are too old for it. It is short, so
+/// that the node is back soon after their upgrade.
+pub(crate) const TOO_OLD_PAUSE: Duration = Duration::from_secs(10);
 
 /// The pause before rejoining for an excluded member: at first, and after many exclusions.
 pub(crate) const EXCLUDED_PAUSE: [Duration; 2] =

@@ -215,6 +215,7 @@ pub(crate) fn write_report(
         pid: std::process::id(),
         mode: Some(mode.to_owned()),
         limited_by: summary.limited_by.clone(),
+        too_old: summary.too_old.clone(),
         offline: summary.is_offline,
         unmerged: summary.unmerged,
         refused: summary.refused.clone(),

@@ -33,6 +33,8 @@ pub struct Replication {
     pub(crate) mode: Option<String>,
     /// Members with the daemon of Proxmox VE, or an older one.
     pub(crate) limited_by: Vec<String>,
+    /// The nodes whose daemons are too old to be members together with this one.
+    pub(crate) too_old: Vec<String>,
     /// Whether changes are made without a majority of the copies.
     pub(crate) offline: bool,
     /// Offline changes that wait on this node.
@@ -94,6 +96,7 @@ impl From<Report> for Replication {
             pid: report.pid,
             mode: report.mode,
             limited_by: report.limited_by,
+            too_old: report.too_old,
             offline: report.offline,
             unmerged: report.unmerged,
             refused: report.refused,
@@ -256,6 +259,19 @@ impl Replication {
         }
         if let Some(note) = self.read_only_note() {
             add(note.is_failure, &note.title, &note.what, &note.remedy);
+        }
+        // If it is this node that stays out, the reason for being read-only has said so.
+        let names = self.too_old.join(", ");
+        let what = format!("pmxcfs on {names} is older than 0.1.6");
+        let is_said = (self.read_only.as_ref()).is_some_and(|why| why.starts_with(&what));
+        if !self.too_old.is_empty() && !is_said {
+            let remedy = "upgrade it there, or stop pve-cluster there until you can";
+            add(
+                false,
+                "Too old",
+                &format!("{what}, and is turned away"),
+                remedy,
+            );
         }
         if let Some(count) = self.conflicts.filter(|count| *count > 0) {
             let title = counted(count, "open conflict");

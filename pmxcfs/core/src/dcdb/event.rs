@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 
-use super::{lineage::election::Evidence, storage::LedgerEdit};
+use super::{
+    lineage::{candidacy::TooOld, election::Evidence},
+    storage::LedgerEdit,
+};
 use crate::{
     dfsm::Delivery,
     memdb::{Change, Digest, Tree},
@@ -66,6 +69,8 @@ pub(super) enum Event {
     Refused {
         is_tie: bool,
     },
+    /// This member sits the synchronization out.
+    TooOld(TooOld),
     /// Another member has left because its database is from another cluster.
     Foreign(MemberId),
     Control(MemberId, Control),

@@ -9,7 +9,6 @@ pub mod guard;
 mod lineage;
 mod participant;
 mod published;
-mod release;
 mod replica;
 mod session;
 mod storage;

@@ -132,7 +132,7 @@ impl Replica {
         self.quorate = quorate;
     }
 
-    /// Older daemons remove the target of a rename before they find that its source is not empty, without a new version.
+    /// Legacy daemons remove the target of a rename before they find that its source is not empty, without a new version.
     /// All members must do the same while one of those is among them.
     pub(super) fn set_atomic_renames(&mut self, are_atomic: bool) {
         self.has_atomic_renames = are_atomic;

@@ -4,7 +4,7 @@
 //! All of them reach that point with the same message, and so with the same knowledge. If the claims show that
 //! some states are equal, each is sent only once.
 //!
-//! All members send their states if one runs an older daemon, or if a state may differ from its
+//! All members send their states if one runs a legacy daemon, or if a state may differ from its
 //! claim: a member is foreign, may withdraw offline changes, or has a file with a length but no
 //! data.
 
@@ -14,6 +14,7 @@ use super::{Action, App, Dfsm, Member, Message, Mode, Opening, Violation, second
 use crate::wire::{
     MemberId,
     control::Control,
+    dfsm::Epoch,
     note::{Aside, Note},
 };
 
@@ -52,9 +53,7 @@ impl<A: App> Dfsm<A> {
     /// Starts a synchronization without a change of membership. All members must make claims: a C
     /// daemon would not take part.
     pub(crate) fn synchronize_again(&mut self, now: u64) {
-        self.epoch_counter = self.epoch_counter.wrapping_add(1);
-        let epoch = super::Epoch::new(self.epoch_counter, seconds(now), self.own);
-        let time = seconds(now);
+        let (time, epoch) = (seconds(now), self.next_epoch(now));
         self.send(&Message::SyncStart { time, epoch }, false);
     }
 
@@ -138,6 +137,17 @@ impl<A: App> Dfsm<A> {
         }
     }
 
+    /// Ignores the rest of this synchronization, by taking an epoch that no other member has. The others may finish it
+    /// without this member's state, and their updates would then be a reason to leave.
+    fn sit_out(&mut self, now: u64) {
+        self.epoch = self.next_epoch(now);
+    }
+
+    pub(super) fn next_epoch(&mut self, now: u64) -> Epoch {
+        self.epoch_counter = self.epoch_counter.wrapping_add(1);
+        Epoch::new(self.epoch_counter, seconds(now), self.own)
+    }
+
     pub(super) fn state_if_opened(&mut self, now: u64) {
         let has_opened = |it: &Member| it.claim.is_some() || it.state.is_some();
         if !self.owes_state || self.mode != Mode::StartSync || !self.members.iter().all(has_opened)
@@ -156,7 +166,8 @@ impl<A: App> Dfsm<A> {
         };
         self.owes_state = false;
         let blob = match self.app.state_among(now, &openings, own) {
-            Ok(blob) => blob,
+            Ok(Some(blob)) => blob,
+            Ok(None) => return self.sit_out(now),
             Err(Violation(reason)) => return self.leave(reason),
         };
         let digests = self.app.state_digests(&openings).unwrap_or_default();

@@ -88,7 +88,8 @@ pub trait App {
         None
     }
 
-    /// State of this process, given what all members have said, in member order.
+    /// State of this process, given what all members have said, in member order. With `None`, it sits this
+    /// synchronization out: it stays in the group, sends no state, and waits for the next one.
     ///
     /// # Errors
     /// If this process cannot take part: it then leaves.
@@ -97,8 +98,8 @@ pub trait App {
         now: u64,
         _openings: &[(MemberId, Opening)],
         _own: usize,
-    ) -> Result<Bytes, Violation> {
-        Ok(self.state(now))
+    ) -> Result<Option<Bytes>, Violation> {
+        Ok(Some(self.state(now)))
     }
 
     /// Called after [`Self::state_among`]. If the claims show which states are equal: for each member, a digest that

@@ -235,8 +235,7 @@ impl<A: App> Dfsm<A> {
 
     /// The membership changed. `joined`: whether there are new members.
     pub fn handle_membership(&mut self, now: u64, members: &[MemberId], joined: bool) {
-        self.epoch_counter = self.epoch_counter.wrapping_add(1);
-        self.epoch = Epoch::new(self.epoch_counter, seconds(now), self.own);
+        self.epoch = self.next_epoch(now);
         self.verification = Verification {
             id: self.verify_counter,
             ..Verification::default()

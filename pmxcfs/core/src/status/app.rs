@@ -35,9 +35,9 @@ impl App for Status {
         _: u64,
         openings: &[(MemberId, Opening)],
         _: usize,
-    ) -> Result<Bytes, Violation> {
+    ) -> Result<Option<Bytes>, Violation> {
         self.takes_bundles = self.state_digests(openings).is_some();
-        Ok(std::mem::take(&mut self.claimed))
+        Ok(Some(std::mem::take(&mut self.claimed)))
     }
 
     fn state_digests(&self, openings: &[(MemberId, Opening)]) -> Option<Vec<Digest>> {

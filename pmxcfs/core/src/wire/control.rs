@@ -1,4 +1,4 @@
-//! Notes about read leases and membership. They belong to no session, and version 0.1.0 ignores them.
+//! Notes about read leases and membership. They belong to no session.
 
 use bytes::{BufMut, BytesMut};
 
@@ -40,14 +40,11 @@ pub(crate) enum Control {
     /// The sender has seen the membership change, and understands these notes.
     Hello {
         lease: LeaseState,
-        /// Whether it knows degraded sessions and pieces, which version 0.1.1 does not.
-        is_current: bool,
         /// Whether it may have lost its database: its tree has no identity, or it is recovering.
         lacks_past: bool,
     },
     /// Shows its sender that it has read all earlier messages. If it `resumes`, the sender holds a lease
-    /// from here on. It is a roll call if members are `called`, who answer with a probe of their own. Those of release
-    /// 0.1.2 and older answer every roll call.
+    /// from here on. It is a roll call if members are `called`, who answer with a probe of their own.
     Probe {
         count: u64,
         resumes: bool,
@@ -57,7 +54,7 @@ pub(crate) enum Control {
     Revoke { member: MemberId, id: u64 },
     /// The lease that was revoked under this ID has run out: no caller waits for the member.
     Expire { member: MemberId, id: u64 },
-    /// The member counts as stopped, if the members have the checksum `among`.
+    /// The member must leave. If the members have the checksum `among`, the others count it as stopped at once.
     Exclude { member: MemberId, among: u32 },
     /// The sender leaves to start a synchronization over, and joins again in a few seconds.
     Away,
@@ -77,15 +74,10 @@ impl Control {
             out.put_u32_le(member.pid);
         };
         match self {
-            Self::Hello {
-                lease,
-                is_current,
-                lacks_past,
-            } => out.put_slice(&[
-                4,
-                *lease as u8,
-                u8::from(*is_current) | u8::from(*lacks_past) << 1,
-            ]),
+            Self::Hello { lease, lacks_past } => {
+                // Level 1 neither degrades a session nor sends pieces next to a member without the first flag.
+                out.put_slice(&[4, *lease as u8, 1 | u8::from(*lacks_past) << 1]);
+            }
             Self::Away => out.put_u8(12),
             Self::Merging => out.put_u8(15),
             Self::Disk { has_failed } => out.put_slice(&[13, (*has_failed).into()]),
@@ -130,12 +122,8 @@ impl Control {
                     // Waiting for a member is always safe.
                     _ => LeaseState::Held,
                 };
-                let flags = reader.u8().unwrap_or(0);
-                Self::Hello {
-                    lease,
-                    is_current: flags & 1 != 0,
-                    lacks_past: flags & 2 != 0,
-                }
+                let lacks_past = reader.u8()? & 2 != 0;
+                Self::Hello { lease, lacks_past }
             }
             5 => Self::Probe {
                 count: reader.u64()?,

@@ -41,18 +41,18 @@
 //! | list | u32 node ID and votes |
 //! | list | u32 IDs of the nodes that have stayed together |
 //! | u32, bytes | length, and the lineage |
-//! | u64 | optional from here on: last version known to be committed |
-//! | u32 | latest time in the tree |
+//! | u64 | last version known to be committed |
+//! | u32 | latest time in the tree, which no member uses |
 //! | list | u64 version and u32 checksum of the newest entries before any offline changes; empty once all nodes have been in a majority |
 //! | u64 | proven version |
 //! | list | u32 node ID and u64 reported version; empty unless the tree ends with unproven changes of a minority |
 //! | u8 | 1 if the member is slow |
-//! | u8 | flags: 1 the member is writable, 2 it has changes to merge or expects a member back, 16 it runs 0.1.3 and asks to adjourn the session, 64 it withholds its tree, 128 it knows fallback sessions; 4, 8 and 32 announce the next three fields |
+//! | u8 | flags: 1 the member is writable, 2 it has changes to merge or expects a member back, 64 it withholds its tree; 4 and 8 announce the next two fields; 32 and 128 are always set. The claim of a member that is too old lacks 128, or ends before this field |
 //! | with flag 4 | its departure, without the first field |
 //! | with flag 8 | the SHA-256 of its index |
-//! | with flag 32 | a list of the u32 VMIDs of its running guests; a list of the u32 keys of the paths of its locks; the u64 version of the last release of a lock that it has seen; the last list of the lineage, which a claim leaves out there |
+//! | 2 lists, u64, list | a list of the u32 VMIDs of its running guests; a list of the u32 keys of the paths of its locks; the u64 version of the last release of a lock that it has seen; the last list of the lineage, which a claim leaves out there |
 //! | list | u32 IDs of the nodes in its ring |
-//! | u8 | 2, the level of the protocol; release 0.1.6 has level 1, and ends before it |
+//! | u8 | the [level](super::level) of the protocol; a claim of level 1 ends before it |
 //! | u8 | flags: 1 the member is up to date, 2 its disk may have an earlier record, 4 announces the next field |
 //! | with flag 4 | a list of the u32 IDs of the other nodes in its record |
 //!
@@ -62,7 +62,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{DecodeError, Reader, length_field};
+use super::{DecodeError, Reader, length_field, level::Level};
 use crate::numbers::{SessionId, Term, TreeVersion, non_zero};
 
 /// Where a tree comes from.
@@ -83,8 +83,7 @@ pub(crate) struct Lineage {
     /// Whether this node has been writable with the tree in a way that the spans do not show: in local mode, or in a
     /// minority that has changed nothing.
     pub(crate) was_writable: bool,
-    /// The other nodes of that minority. A claim has them in [`Running`] instead, since earlier releases would misread the
-    /// field before this one.
+    /// The other nodes of that minority. A claim has them in [`Running`] instead.
     pub(crate) partners: Vec<u32>,
     /// Whether this node has lost its database, and has not been in a majority's session since.
     pub(crate) is_recovering: bool,
@@ -169,8 +168,6 @@ pub(crate) struct Activity {
     pub(crate) is_serving: bool,
     /// Whether it has changes to merge whichever tree leads, or expects a member back that may have some.
     pub(crate) is_merging: bool,
-    /// Whether it runs release 0.1.3, and asks the members to wait for a daemon that it expects back.
-    pub(crate) is_adjourning: bool,
     /// Whether its readers have not seen its tree, because a merge into that is under way.
     pub(crate) is_withholding: bool,
 }
@@ -188,9 +185,6 @@ pub(crate) struct Running {
     /// See [`Lineage::partners`].
     pub(crate) partners: Vec<u32>,
 }
-
-/// The level of the protocol. It rises when the members must decide something differently.
-const LEVEL: u8 = 2;
 
 /// What a member knows about changes that it may have missed. See `dcdb::commit::up_to_date`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -224,44 +218,62 @@ pub(crate) struct Claim {
     /// Nodes that have been in the group, without a break, since this member's last majority.
     pub(crate) continuous_members: Vec<u32>,
     pub(crate) lineage: Lineage,
-    /// The changes up to this version are known to be committed. A claim may end before this field.
-    pub(crate) committed: Option<TreeVersion>,
-    /// The latest time of the root or an entry; `utime` sets that of the root too. It follows `committed`.
-    pub(crate) newest: Option<u32>,
+    /// The changes up to this version are known to be committed.
+    pub(crate) committed: TreeVersion,
+    /// The latest time of the root or an entry. No member uses it, but the claim has a place for it.
+    pub(crate) newest: u32,
     /// Version and checksum of the newest entries before any offline changes, while some node has not been in a
-    /// majority. It follows `newest`. A member whose claim ends before it elects by the rules of the
-    /// first releases.
-    pub(crate) recent: Option<Vec<(TreeVersion, u32)>>,
-    /// The changes up to this version are known to be in the order of the ring, if that is recorded. It
-    /// follows `recent`.
+    /// majority.
+    pub(crate) recent: Vec<(TreeVersion, u32)>,
+    /// The changes up to this version are known to be in the order of the ring, if that is recorded.
     pub(crate) proven: Option<TreeVersion>,
     /// If the tree ends with unproven changes of a minority's session: the other nodes of that session, each with the
-    /// version that it has reported to this member. It follows `proven`.
+    /// version that it has reported to this member.
     pub(crate) reports: Vec<(u32, TreeVersion)>,
-    /// Whether this member has lost its lease for being slow. It follows `reports`. A member whose claim ends before it
-    /// expects the updates from the leader.
-    pub(crate) is_slow: Option<bool>,
-    /// It follows `is_slow`. A member whose claim ends before it hands no lead over, and does not say when it has
-    /// merged.
-    pub(crate) activity: Option<Activity>,
-    /// If the tree has offline changes, and that record of them. It follows `activity`.
+    /// Whether this member has lost its lease for being slow.
+    pub(crate) is_slow: bool,
+    pub(crate) activity: Activity,
+    /// If the tree has offline changes, and that record of them.
     pub(crate) departure: Option<Departure>,
-    /// The digest of the tree's index, unless the tree may change before its state is sent. It follows `departure`.
+    /// The digest of the tree's index, unless the tree may change before its state is sent.
     pub(crate) index: Option<[u8; 32]>,
-    /// It follows `index`. A member whose claim ends before it counts a node that has lost its database as a witness.
-    pub(crate) running: Option<Running>,
-    /// The nodes in the member's ring. It follows `running`. A member whose claim ends before it elects by the rules of
-    /// release 0.1.4.
-    pub(crate) ring: Option<Vec<u32>>,
-    /// Whether the member knows fallback sessions, which release 0.1.5 does not. It is sent with `activity`.
-    pub(crate) knows_fallback: bool,
-    /// It follows `ring`. A member whose claim ends before it never waits for changes that it may have missed.
+    pub(crate) running: Running,
+    /// The nodes in the member's ring.
+    pub(crate) ring: Vec<u32>,
+    /// A member of [`Level::One`] does not say.
     pub(crate) knowledge: Option<Knowledge>,
+}
+
+/// Why a claim cannot take part in an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClaimError {
+    /// Its member is older than [`Level::One`]. `is_serving`: whether its node has write bits, or does not say.
+    TooOld {
+        is_serving: bool,
+    },
+    Malformed(DecodeError),
+}
+
+impl From<DecodeError> for ClaimError {
+    fn from(error: DecodeError) -> Self {
+        Self::Malformed(error)
+    }
+}
+
+/// The flags of a claim.
+mod flag {
+    pub(super) const SERVING: u8 = 1;
+    pub(super) const MERGING: u8 = 2;
+    pub(super) const DEPARTURE: u8 = 4;
+    pub(super) const INDEX: u8 = 8;
+    pub(super) const WITHHOLDING: u8 = 64;
+    /// All levels set both bits, and no older release does.
+    pub(super) const HAS_LEVEL: u8 = 32 | 128;
 }
 
 impl Knowledge {
     fn encode(&self, out: &mut BytesMut) {
-        out.put_u8(LEVEL);
+        out.put_u8(Level::OWN as u8);
         out.put_u8(
             u8::from(self.is_up_to_date)
                 | u8::from(self.has_earlier_record) << 1
@@ -276,6 +288,25 @@ impl Knowledge {
             is_up_to_date: flags & 1 != 0,
             has_earlier_record: flags & 2 != 0,
             companions: (flags & 4 != 0).then(|| decode_nodes(reader)).transpose()?,
+        })
+    }
+}
+
+impl Running {
+    fn encode(&self, out: &mut BytesMut) {
+        for numbers in [&self.guests, &self.locks] {
+            put_list(out, numbers, |out, number| out.put_u32_le(*number));
+        }
+        out.put_u64_le(self.last_release.0);
+        encode_nodes(out, &self.partners);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self {
+            guests: list(reader, Reader::u32)?,
+            locks: list(reader, Reader::u32)?,
+            last_release: reader.version()?,
+            partners: decode_nodes(reader)?,
         })
     }
 }
@@ -411,6 +442,14 @@ impl Lineage {
 }
 
 impl Claim {
+    /// The level at which the members can work with this one.
+    pub(crate) fn level(&self) -> Level {
+        match self.knowledge {
+            Some(_) => Level::Two,
+            None => Level::One,
+        }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64_le(self.nonce);
@@ -429,53 +468,72 @@ impl Claim {
         let lineage = self.lineage.encode();
         out.put_u32_le(length_field(lineage.len()));
         out.put_slice(&lineage);
-        if let Some(version) = self.committed {
+        out.put_u64_le(self.committed.0);
+        out.put_u32_le(self.newest);
+        put_list(&mut out, &self.recent, |out, (version, sum)| {
             out.put_u64_le(version.0);
-            self.newest.inspect(|time| out.put_u32_le(*time));
-            if let (Some(_), Some(recent)) = (self.newest, &self.recent) {
-                put_list(&mut out, recent, |out, (version, sum)| {
-                    out.put_u64_le(version.0);
-                    out.put_u32_le(*sum);
-                });
-                out.put_u64_le(self.proven.unwrap_or_default().0);
-                put_list(&mut out, &self.reports, |out, (node, version)| {
-                    out.put_u32_le(*node);
-                    out.put_u64_le(version.0);
-                });
-                out.extend(self.is_slow.map(u8::from));
-                if let (Some(_), Some(activity)) = (self.is_slow, self.activity) {
-                    out.put_u8(
-                        u8::from(activity.is_serving)
-                            | u8::from(activity.is_merging) << 1
-                            | u8::from(self.departure.is_some()) << 2
-                            | u8::from(self.index.is_some()) << 3
-                            | u8::from(activity.is_adjourning) << 4
-                            | u8::from(self.running.is_some()) << 5
-                            | u8::from(activity.is_withholding) << 6
-                            | u8::from(self.knows_fallback) << 7,
-                    );
-                    self.departure.iter().for_each(|it| it.encode(&mut out));
-                    out.extend(self.index.iter().flatten());
-                    if let Some(running) = &self.running {
-                        for numbers in [&running.guests, &running.locks] {
-                            put_list(&mut out, numbers, |out, number| out.put_u32_le(*number));
-                        }
-                        out.put_u64_le(running.last_release.0);
-                        encode_nodes(&mut out, &running.partners);
-                        if let Some(ring) = &self.ring {
-                            encode_nodes(&mut out, ring);
-                            self.knowledge.iter().for_each(|it| it.encode(&mut out));
-                        }
-                    }
-                }
-            }
-        }
+            out.put_u32_le(*sum);
+        });
+        out.put_u64_le(self.proven.unwrap_or_default().0);
+        put_list(&mut out, &self.reports, |out, (node, version)| {
+            out.put_u32_le(*node);
+            out.put_u64_le(version.0);
+        });
+        out.put_u8(self.is_slow.into());
+        out.put_u8(self.flags());
+        self.departure.iter().for_each(|it| it.encode(&mut out));
+        out.extend(self.index.iter().flatten());
+        self.running.encode(&mut out);
+        encode_nodes(&mut out, &self.ring);
+        self.knowledge.iter().for_each(|it| it.encode(&mut out));
         out.freeze()
     }
 
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+    fn flags(&self) -> u8 {
+        let flags = [
+            (self.activity.is_serving, flag::SERVING),
+            (self.activity.is_merging, flag::MERGING),
+            (self.departure.is_some(), flag::DEPARTURE),
+            (self.index.is_some(), flag::INDEX),
+            (self.activity.is_withholding, flag::WITHHOLDING),
+        ];
+        let set = flags.into_iter().filter(|(is_set, _)| *is_set);
+        set.fold(flag::HAS_LEVEL, |all, (_, flag)| all | flag)
+    }
+
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, ClaimError> {
         let reader = &mut Reader::new(bytes);
-        let mut claim = Self {
+        let (mut claim, flags) = Self::decode_up_to_flags(reader).map_err(|error| match error {
+            DecodeError::TooShort { .. } => ClaimError::TooOld { is_serving: true },
+            error => ClaimError::Malformed(error),
+        })?;
+        let has = |flag| flags & flag == flag;
+        let is_serving = has(flag::SERVING);
+        if !has(flag::HAS_LEVEL) {
+            return Err(ClaimError::TooOld { is_serving });
+        }
+        claim.activity = Activity {
+            is_serving,
+            is_merging: has(flag::MERGING),
+            is_withholding: has(flag::WITHHOLDING),
+        };
+        if has(flag::DEPARTURE) {
+            claim.departure = Some(Departure::decode(reader)?);
+        }
+        if has(flag::INDEX) {
+            claim.index = Some(reader.array()?);
+        }
+        claim.running = Running::decode(reader)?;
+        claim.ring = decode_nodes(reader)?;
+        if reader.remaining() > 0 {
+            claim.knowledge = Some(Knowledge::decode(reader)?);
+        }
+        Ok(claim)
+    }
+
+    /// The fields before the flags, which all releases have in the same places as far as they have them, and the flags.
+    fn decode_up_to_flags(reader: &mut Reader) -> Result<(Self, u8), DecodeError> {
+        let claim = Self {
             nonce: reader.u64()?,
             version: reader.version()?,
             mtime: reader.u32()?,
@@ -490,59 +548,15 @@ impl Claim {
                 let len = super::size_of_field(reader.u32()?);
                 Lineage::decode(reader.take(len)?)?
             },
-            committed: (reader.remaining() > 0)
-                .then(|| reader.version())
-                .transpose()?,
-            newest: (reader.remaining() > 0).then(|| reader.u32()).transpose()?,
-            recent: (reader.remaining() > 0)
-                .then(|| list(reader, |reader| Ok((reader.version()?, reader.u32()?))))
-                .transpose()?,
-            proven: match reader.remaining() {
-                0 => None,
-                _ => non_zero(reader.version()?),
-            },
-            reports: match reader.remaining() {
-                0 => Vec::new(),
-                _ => list(reader, |reader| Ok((reader.u32()?, reader.version()?)))?,
-            },
-            is_slow: match reader.remaining() {
-                0 => None,
-                _ => Some(reader.u8()? != 0),
-            },
-            activity: None,
-            departure: None,
-            index: None,
-            running: None,
-            ring: None,
-            knows_fallback: false,
-            knowledge: None,
+            committed: reader.version()?,
+            newest: reader.u32()?,
+            recent: list(reader, |reader| Ok((reader.version()?, reader.u32()?)))?,
+            proven: non_zero(reader.version()?),
+            reports: list(reader, |reader| Ok((reader.u32()?, reader.version()?)))?,
+            is_slow: reader.u8()? != 0,
+            ..Self::default()
         };
-        if let Ok(flags) = reader.u8() {
-            claim.activity = Some(Activity {
-                is_serving: flags & 1 != 0,
-                is_merging: flags & 2 != 0,
-                is_adjourning: flags & 16 != 0,
-                is_withholding: flags & 64 != 0,
-            });
-            claim.knows_fallback = flags & 128 != 0;
-            let departure = (flags & 4 != 0).then(|| Departure::decode(reader));
-            claim.departure = departure.transpose()?;
-            claim.index = (flags & 8 != 0).then(|| reader.array()).transpose()?;
-            if flags & 32 != 0 {
-                let (guests, locks) = (list(reader, Reader::u32)?, list(reader, Reader::u32)?);
-                claim.running = Some(Running {
-                    guests,
-                    locks,
-                    last_release: reader.version()?,
-                    partners: list(reader, Reader::u32)?,
-                });
-                let ring = (reader.remaining() > 0).then(|| list(reader, Reader::u32));
-                claim.ring = ring.transpose()?;
-                let knowledge = (reader.remaining() > 0).then(|| Knowledge::decode(reader));
-                claim.knowledge = knowledge.transpose()?;
-            }
-        }
-        Ok(claim)
+        Ok((claim, reader.u8()?))
     }
 }
 

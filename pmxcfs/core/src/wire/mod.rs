@@ -9,6 +9,7 @@
 //! | [`fuse_msg`] | changes of the configuration tree (`dcdb`, subtypes 1 to 8) |
 //! | [`index`] | state blob and update entries of the configuration tree |
 //! | `lineage` | where a tree comes from, and the claim that carries it |
+//! | `level` | the level of the protocol, which a claim shows |
 //! | `note` | confirmations and other messages that only this implementation reads |
 //! | `piece` | long messages in pieces, which only this implementation reads too |
 //! | `direct` | confirmations that go from one member to another, outside the ring |
@@ -30,6 +31,7 @@ pub mod direct;
 pub mod fuse_msg;
 pub mod index;
 pub mod kv;
+pub(crate) mod level;
 pub(crate) mod lineage;
 #[doc(hidden)]
 pub mod note;

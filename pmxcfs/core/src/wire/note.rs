@@ -13,9 +13,9 @@
 //! | message | payload |
 //! |---|---|
 //! | note 1, progress | u8 1; u64 session; u64 number of the note; u8 1 if promised; u64 versions stored, shown, synced, and wanted on disk |
-//! | note 2, skip | u8 2; u64 session; u32 node ID, process ID; u64 version that this member has to show |
+//! | note 2 | ignored; level 1 sends it about a slow member whose hello it has missed |
 //! | note 3, refused | u8 3 |
-//! | note 4, hello | u8 4; u8 0 if the sender holds a read lease, 1 if it is read-only until it has the tree, 2 if it has lost the lease; optionally u8 flags: 1 if it knows note 11 and pieces, 2 if its tree has no identity or it has lost its database |
+//! | note 4, hello | u8 4; u8 0 if the sender holds a read lease, 1 if it is read-only until it has the tree, 2 if it has lost the lease; u8 flags: 1 always, 2 if its tree has no identity or it has lost its database |
 //! | note 5, probe | u8 5; u64 number; u8 1 if the sender holds a lease from here on; u8 1 for a roll call; optionally u128 with a bit for each node that must answer, by its ID modulo 128 |
 //! | notes 6 and 7, revoke and expire | u8 6 or 7; u32 node ID, process ID; u64 ID of the revocation |
 //! | note 8, exclude | u8 8; u32 node ID, process ID; u32 CRC-32 of the node and process IDs of all members |
@@ -35,7 +35,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
-    DecodeError, MemberId, Reader,
+    DecodeError, Reader,
     control::Control,
     dfsm::{Epoch, Message},
     direct::Contact,
@@ -136,13 +136,6 @@ pub(crate) enum Note {
         count: u64,
         progress: Progress,
     },
-    /// No caller waits for that member any more, until it has seen this version. Takes the place of a
-    /// revocation if the sender or that member runs version 0.1.0.
-    Skip {
-        session: SessionId,
-        member: MemberId,
-        version: TreeVersion,
-    },
     /// The sender leaves, because its tree is not from this cluster.
     Refused,
     Control(Control),
@@ -181,17 +174,6 @@ impl Note {
                 out.put_u64_le(progress.synced.0);
                 out.put_u64_le(progress.wanted.0);
             }
-            Self::Skip {
-                session,
-                member,
-                version,
-            } => {
-                out.put_u8(2);
-                out.put_u64_le(session.0);
-                out.put_u32_le(member.node);
-                out.put_u32_le(member.pid);
-                out.put_u64_le(version.0);
-            }
             Self::Refused => out.put_u8(3),
             Self::Control(control) => control.encode(&mut out),
             Self::Contact { session, contact } => {
@@ -227,11 +209,6 @@ impl Note {
                     synced: reader.version()?,
                     wanted: reader.version()?,
                 },
-            },
-            2 => Self::Skip {
-                session: SessionId(reader.u64()?),
-                member: reader.member()?,
-                version: reader.version()?,
             },
             3 => Self::Refused,
             9 => Self::Contact {
@@ -335,6 +312,7 @@ mod tests {
     use super::*;
     use crate::wire::control::Called;
     use crate::wire::{
+        MemberId,
         control::LeaseState,
         direct::{Endpoint, Secret},
     };
@@ -362,11 +340,6 @@ mod tests {
                 session,
                 count: 6,
                 progress,
-            },
-            Note::Skip {
-                session,
-                member,
-                version,
             },
             Note::Refused,
             Note::Switch {
@@ -403,18 +376,13 @@ mod tests {
     }
 
     #[test]
-    fn hello_of_version_0_1_1_is_one_byte_shorter() {
-        let hello = |is_current| {
+    fn hello_has_the_flag_that_level_1_expects() {
+        for (lacks_past, flags) in [(false, 1), (true, 3)] {
             let lease = LeaseState::Lost;
-            Note::Control(Control::Hello {
-                lease,
-                is_current,
-                lacks_past: false,
-            })
-        };
-        assert_eq!(hello(true).encode(), [4, 2, 1][..]);
-        assert_eq!(Note::decode(hello(true).encode()), Ok(hello(true)));
-        assert_eq!(Note::decode(Bytes::from_static(&[4, 2])), Ok(hello(false)));
+            let hello = Note::Control(Control::Hello { lease, lacks_past });
+            assert_eq!(hello.encode(), [4, 2, flags][..]);
+            assert_eq!(Note::decode(hello.encode()), Ok(hello));
+        }
     }
 
     #[test]

@@ -2,7 +2,11 @@
 
 use std::{sync::Arc, time::Instant};
 
-use super::{Committer, Now, Output, Severity, member::Phase, readiness::AwaitedMerges};
+use super::{
+    Committer, Now, Output, Severity,
+    member::{Phase, Refusal},
+    readiness::AwaitedMerges,
+};
 use crate::{
     dcdb::{event::Event, participant::Participant},
     dfsm::{Action, Dfsm, Mode},
@@ -99,6 +103,7 @@ impl Committer {
             }
             Event::Switched(version) => self.begin(now, version),
             Event::Refused { is_tie } => self.refuse(is_tie),
+            Event::TooOld(old) => self.meet_too_old(now, &old),
             Event::Foreign(member) => self.meet_foreign(member.node),
         }
     }
@@ -201,8 +206,14 @@ impl Committer {
              pve-cluster', move /var/lib/pve-cluster/config.db* away and start it again"
         };
         self.group.refuse(self.member.own().node, is_tie);
-        if self.member.refused.replace(text.to_owned()).as_deref() != Some(text) {
-            self.out.log(Severity::Error, text);
+        self.note_refusal(Refusal::ForeignDatabase(text.to_owned()));
+    }
+
+    /// Makes this node read-only, and logs why unless that is known already.
+    pub(super) fn note_refusal(&mut self, refusal: Refusal) {
+        if self.member.refused.as_ref() != Some(&refusal) {
+            self.out.log(Severity::Error, refusal.text());
+            self.member.refused = Some(refusal);
         }
     }
 

@@ -12,11 +12,7 @@ use super::{
     liveness::checksum,
 };
 use crate::{
-    dcdb::{
-        ProposeError, StorageError,
-        participant::Participant,
-        release::{Feature, Release},
-    },
+    dcdb::{ProposeError, StorageError, participant::Participant},
     dfsm::{App as _, Mode},
     group::NodeList,
     memdb::{Op, is_lock_path},
@@ -181,6 +177,7 @@ impl Committer {
         self.settle(now);
         let was_quorate = self.member.quorum.is_quorate;
         self.liveness.handle_quorum(quorum.is_quorate, &quorum.ring);
+        self.too_old.handle_ring(&quorum.ring);
         self.member.dfsm.app_mut().set_ring(quorum.ring.clone());
         self.member.quorum = quorum;
         self.member.admit(false);
@@ -245,7 +242,7 @@ impl Committer {
 
     /// Corosync has skipped a ring, so the members may have got different messages, even if it reports no change.
     ///
-    /// They synchronize at the first hello, since members of older releases do not notice the ring. Until then, this one
+    /// They synchronize at the first hello, since not every member may notice the ring. Until then, this one
     /// confirms nothing. A legacy member would ignore that synchronization, so the trees are verified instead.
     ///
     /// If the others have had to wait for this member, it calls the roll first, and says hello when it hears one of them.
@@ -255,7 +252,7 @@ impl Committer {
         if !matches!(self.mode(), Mode::Synced | Mode::Update) || self.members().count() < 2 {
             return;
         }
-        let says_hello = |member: &MemberId| self.liveness.roster.knows(*member, Feature::Leases);
+        let says_hello = |member: &MemberId| self.liveness.roster.has_said_hello(*member);
         if self.members().all(|member| says_hello(&member)) {
             self.settle(now);
             self.member.dfsm.app_mut().set_doubts_order(true);
@@ -338,7 +335,6 @@ impl Committer {
         let activity = Activity {
             is_serving: self.member.is_ready,
             is_merging: self.expects_changes(now),
-            is_adjourning: false,
             is_withholding: self.view.is_withheld(),
         };
         self.member
@@ -378,13 +374,8 @@ impl Committer {
     pub(super) fn handle_control(&mut self, now: Now, from: MemberId, control: Control) {
         let own = self.member.own();
         match control {
-            Control::Hello {
-                lease,
-                is_current,
-                lacks_past,
-            } => {
-                let release = Release::from_hello(is_current);
-                self.liveness.roster.greet(from, release);
+            Control::Hello { lease, lacks_past } => {
+                self.liveness.roster.greet(from);
                 self.liveness.roster.set_lacks_past(from, lacks_past);
                 // A hello precedes its sender's claim, so Corosync has left out a change of membership.
                 let is_unexpected = from != own && self.mode() == Mode::Synced;

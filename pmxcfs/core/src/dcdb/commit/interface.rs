@@ -120,8 +120,10 @@ pub(super) type Mcast<'a> = &'a mut dyn FnMut(&Bytes) -> Result<(), McastError>;
 /// What limits the guarantees on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Names of the members that run a C daemon or an older version.
+    /// Names of the members that run a legacy daemon, such as the C daemon.
     pub limited_by: Vec<String>,
+    /// Names of the nodes whose daemons are too old to be members together with this one.
+    pub too_old: Vec<String>,
     /// Whether changes are made without a majority of the copies.
     pub is_offline: bool,
     /// How many offline changes wait to be merged.

@@ -63,6 +63,25 @@ impl Phase {
     }
 }
 
+/// Why this node is kept out of the cluster, with the text for the administrator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    ForeignDatabase(String),
+    /// It has left the group to daemons that are too old for it.
+    TooOldNodes(String),
+}
+
+impl Refusal {
+    pub(super) fn text(&self) -> &str {
+        let (Self::ForeignDatabase(text) | Self::TooOldNodes(text)) = self;
+        text
+    }
+
+    pub(super) fn is_for_too_old(&self) -> bool {
+        matches!(self, Self::TooOldNodes(_))
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(super) dfsm: Dfsm<Participant>,
@@ -71,8 +90,7 @@ pub(crate) struct Member {
     pub(super) nodes: NodeList,
     /// The name of this node.
     pub(super) name: String,
-    /// Why this node is kept out of the cluster.
-    pub(super) refused: Option<String>,
+    pub(super) refused: Option<Refusal>,
     /// Whether readers have seen the cluster's tree since this node was last away.
     pub(super) is_ready: bool,
     pub(super) is_stopping: bool,
@@ -226,8 +244,8 @@ impl Member {
             let text = "this node cannot take part in the cluster, see the log";
             return Err(ProposeError::Storage(text.into()));
         }
-        if let Some(text) = &self.refused {
-            return Err(ProposeError::Storage(text.clone()));
+        if let Some(refusal) = &self.refused {
+            return Err(ProposeError::Storage(refusal.text().to_owned()));
         }
         if let Some(error) = trouble {
             return Err(error.clone().into());

@@ -20,6 +20,7 @@
 //! | `merging` | the steps by which offline changes reach the cluster |
 //! | `readiness` | for whose merges this node waits before it gets its write bits |
 //! | `up_to_date` | whether a minority may have missed changes, and so acts as without quorum |
+//! | `too_old` | who leaves if a member is too old for this one |
 //! | `listing` | whether `corosync.conf` lists this node, without which it accepts no changes |
 //! | `pulse` | for how long this process was paused |
 //!
@@ -76,6 +77,7 @@ mod sequence;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod too_old;
 #[doc(hidden)]
 pub mod unconfirmed;
 mod up_to_date;
@@ -92,12 +94,13 @@ use self::{
     interface::{Mcast, Outputs},
     listing::Listing,
     liveness::Liveness,
-    member::Member,
+    member::{Member, Refusal},
     merging::Merging,
     pieces::Pieces,
     pulse::Pulse,
     readiness::AwaitedMerges,
     reports::Reports,
+    too_old::TooOldNodes,
     up_to_date::UpToDate,
     view::View,
 };
@@ -136,6 +139,7 @@ pub struct Committer {
     merging: Merging,
     awaited_merges: AwaitedMerges,
     up_to_date: UpToDate,
+    too_old: TooOldNodes,
     pulse: Pulse,
     out: Outputs,
 }
@@ -163,6 +167,7 @@ impl Committer {
             merging,
             awaited_merges: AwaitedMerges::default(),
             up_to_date: UpToDate::default(),
+            too_old: TooOldNodes::default(),
             pulse: Pulse::new(now.at),
             out: Outputs::default(),
         }
@@ -344,11 +349,7 @@ impl Committer {
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
         let is_member = self.member.quorum.is_quorate && self.group.is_joined();
-        let is_skipped = self
-            .member
-            .session()
-            .is_some_and(|session| session.skipped().is_some());
-        is_member && (self.liveness.lease.owes_barrier() || is_skipped)
+        is_member && self.liveness.lease.owes_barrier()
     }
 
     /// What readers must do at present.
@@ -377,17 +378,12 @@ impl Committer {
     #[must_use]
     pub fn summary(&self) -> Summary {
         let legacy = self.member.session().map_or(&[][..], Session::legacy);
-        let skipped = self
-            .member
-            .session()
-            .into_iter()
-            .flat_map(Session::skipped_nodes);
         let own = self.member.own().node;
         let slow = self
             .liveness
             .slow_nodes(own)
             .chain(self.disk.is_slow().then_some(own));
-        let slow: BTreeSet<u32> = skipped.chain(slow).collect();
+        let slow: BTreeSet<u32> = slow.collect();
         let trouble = match self.writable() {
             Err(ProposeError::Storage(text) | ProposeError::NoSpace(text)) => Some(text),
             Err(error @ ProposeError::Unlisted) => Some(error.to_string()),
@@ -396,6 +392,11 @@ impl Committer {
         // An unlisted node would gain nothing by the end of a wait.
         let waiting = Some(&self.up_to_date).filter(|_| self.listing.is_listed());
         let read_only = waiting.and_then(|it| it.explain(&self.member)).or(trouble);
+        let (refused, read_only) = match self.member.refused.clone() {
+            Some(Refusal::ForeignDatabase(text)) => (Some(text), None),
+            Some(Refusal::TooOldNodes(text)) => (None, Some(text)),
+            None => (None, read_only),
+        };
         Summary {
             limited_by: legacy
                 .iter()
@@ -403,8 +404,9 @@ impl Committer {
                 .collect(),
             is_offline: self.member.is_offline() && self.member.is_active(),
             unmerged: self.member.merge_queue().len(),
-            read_only: read_only.filter(|_| self.member.refused.is_none()),
-            refused: self.member.refused.clone(),
+            read_only,
+            refused,
+            too_old: self.too_old.names(&self.member),
             waits_for: (waiting.into_iter().flat_map(UpToDate::awaited))
                 .map(|it| self.member.name_of(*it))
                 .collect(),

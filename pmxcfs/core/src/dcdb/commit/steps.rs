@@ -16,7 +16,6 @@ use super::{
 use crate::{
     dcdb::{
         ProposeError,
-        release::Feature,
         session::{Kind, Session},
     },
     group::McastError,
@@ -29,7 +28,7 @@ use crate::{
 /// Whether a long message is sent in pieces.
 fn may_split(own: &Member, roster: &Roster) -> bool {
     let has_peers = |session: &Session| !session.is_alone() && session.legacy().is_empty();
-    own.session().is_some_and(has_peers) && roster.all_know(own, Feature::Pieces)
+    own.session().is_some_and(has_peers) && roster.have_all_said_hello_since_joining(own)
 }
 
 impl Committer {
@@ -165,6 +164,7 @@ impl Committer {
         let Some(kind) = self.member.session().map(|session| session.kind) else {
             return;
         };
+        self.too_old.forget_members(&self.member);
         if !self.member.is_alone() {
             self.member.refused = None;
         }
@@ -204,9 +204,6 @@ impl Committer {
             return;
         };
         let kind = session.kind;
-        if kind == Kind::Adjourned {
-            return;
-        }
         if kind.is_offline() {
             if !self.member.quorum.is_quorate || !self.is_grace_over(now) {
                 return;
@@ -325,7 +322,6 @@ impl Committer {
         let session = self.member.entered()?;
         let has_disk = self.disk.trouble().is_none() && !self.disk.is_behind(now.at);
         Some(ChangeFacts {
-            committed: session.committed(),
             received: session.received(),
             confirmed: session.confirmed(|member| self.liveness.roster.is_awaited(member)),
             stored: has_disk.then(|| self.progress().stored),
@@ -378,14 +374,14 @@ impl Committer {
     /// Sends the notes about progress that are due.
     fn report(&mut self, now: Now) {
         if self.member.dfsm.app().doubts_order() {
-            // A member of an older release would count them, since it does not notice a skipped ring.
+            // A member that has not noticed the skipped ring would count them.
             return;
         }
         self.reports
             .exchange_directly(now.at, report_facts!(self), &mut self.group);
         self.note_progress();
         self.reports
-            .send_progress(now.at, report_facts!(self), &mut self.group, &mut self.out);
+            .send_progress(now.at, report_facts!(self), &mut self.group);
     }
 
     /// Notes what this member waits for, and sends the probe that is due.

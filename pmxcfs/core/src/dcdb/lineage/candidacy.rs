@@ -20,7 +20,7 @@ use crate::{
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
-        lineage::{Activity, Claim, Knowledge, Lineage, Running},
+        lineage::{Activity, Claim, ClaimError, Knowledge, Lineage, Running},
     },
 };
 
@@ -118,25 +118,24 @@ impl Candidacy {
                 partners: Vec::new(),
                 ..standing.lineage.clone()
             },
-            committed: Some(standing.known_committed(tree)),
-            newest: Some(times.fold(root.mtime, u32::max)),
-            recent: Some(if self.is_upgrading(standing) {
+            committed: standing.known_committed(tree),
+            newest: times.fold(root.mtime, u32::max),
+            recent: if self.is_upgrading(standing) {
                 recent_entries(standing.base.as_ref().unwrap_or(tree))
             } else {
                 Vec::new()
-            }),
+            },
             proven: non_zero(standing.watermarks.proven),
             reports: match &self.reports {
                 Some((id, reports)) if standing.unproven_session() == Some(*id) => reports.clone(),
                 _ => Vec::new(),
             },
-            is_slow: Some(self.is_slow),
-            activity: Some(self.activity),
+            is_slow: self.is_slow,
+            activity: self.activity,
             departure: standing.departure().cloned(),
             index: None,
-            running: Some(Running::default()),
-            ring: Some(self.ring.clone()),
-            knows_fallback: true,
+            running: Running::default(),
+            ring: self.ring.clone(),
             knowledge: Some(Knowledge {
                 companions: standing.companions.clone(),
                 ..self.knowledge
@@ -154,19 +153,48 @@ fn is_unrelated(tree: &Tree, index: &MemdbIndex) -> bool {
     !index.entries.iter().any(has)
 }
 
+/// The members of a synchronization that would elect by the rules of an older release.
+#[derive(Clone, Debug, Default)]
+pub(in crate::dcdb) struct TooOld {
+    pub(in crate::dcdb) members: Vec<MemberId>,
+    /// Whether one of them has write bits.
+    pub(in crate::dcdb) is_serving: bool,
+}
+
+/// Why the members can hold no election.
+#[derive(Debug)]
+pub(in crate::dcdb) enum NoElection {
+    TooOld(TooOld),
+    Malformed(Violation),
+}
+
 impl Election {
     /// Reads what the members have said.
-    pub(in crate::dcdb) fn decode(openings: &[(MemberId, Opening)]) -> Result<Self, Violation> {
-        let decode = |(member, opening): &(MemberId, Opening)| {
+    pub(in crate::dcdb) fn decode(openings: &[(MemberId, Opening)]) -> Result<Self, NoElection> {
+        let (mut members, mut too_old) = (Vec::new(), TooOld::default());
+        for (member, opening) in openings {
             let said = match opening.clone() {
                 Opening::Claim(it) => Claim::decode(it).map(|it| Candidate::Claim(it.into())),
-                Opening::State(it) => MemdbIndex::decode(it).map(Candidate::Legacy),
+                Opening::State(it) => {
+                    (MemdbIndex::decode(it).map(Candidate::Legacy)).map_err(ClaimError::Malformed)
+                }
             };
-            let said = said.map_err(|error| Violation(format!("state of {member}: {error}")))?;
-            Ok((*member, said))
-        };
-        let members = openings.iter().map(decode).collect::<Result<_, _>>()?;
-        Ok(Self::new(members))
+            match said {
+                Ok(said) => members.push((*member, said)),
+                Err(ClaimError::TooOld { is_serving }) => {
+                    too_old.members.push(*member);
+                    too_old.is_serving |= is_serving;
+                }
+                Err(ClaimError::Malformed(error)) => {
+                    let violation = Violation(format!("state of {member}: {error}"));
+                    return Err(NoElection::Malformed(violation));
+                }
+            }
+        }
+        match too_old.members.is_empty() {
+            true => Ok(Self::new(members)),
+            false => Err(NoElection::TooOld(too_old)),
+        }
     }
 
     /// The state that the member `own` sends: the real one if its tree has won, otherwise one with
@@ -227,8 +255,9 @@ impl Election {
 
     /// The member that sends the updates: the `leader`, unless it is slow and one that keeps up has the same tree.
     pub(in crate::dcdb) fn sender(&self, leader: usize, synced: &[bool]) -> usize {
-        let is_slow = |at| self.claim(at).and_then(|claim| claim.is_slow);
+        let is_slow = |at| self.claim(at).map(|claim| claim.is_slow);
         let mut members = 0..self.members.len();
+        // A legacy member expects the updates from the leader.
         if is_slow(leader) != Some(true) || members.clone().any(|at| is_slow(at).is_none()) {
             return leader;
         }
@@ -248,7 +277,6 @@ impl Election {
         let mut members = Members {
             confirming: Vec::new(),
             legacy: Vec::new(),
-            oldest: self.oldest,
             lacks_witness: self.lacks_witness(),
         };
         for (member, said) in &self.members {
@@ -326,7 +354,6 @@ impl Election {
                 knows_node: self.has_lost_identity(own),
                 lists_node: claim.is_some_and(|it| it.lineage.nodes.contains(&self.node(own))),
                 earlier_mergers: self.earlier_mergers(own),
-                oldest: self.oldest,
                 has_older_status: self.is_served(own) && !self.is_served(leader),
                 members: self.members.iter().map(|(member, _)| member.node).collect(),
                 in_use: self.in_use(own),

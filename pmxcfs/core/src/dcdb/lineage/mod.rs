@@ -247,7 +247,7 @@ impl Standing {
         self.is_left_behind &= term.is_none();
         (self.left_by_legacy).retain(|node, _| !elected.leader.members.contains(node));
         let own = std::mem::take(&mut self.lineage);
-        let claimed = elected.leader.claim.as_ref().and_then(|it| it.committed);
+        let claimed = elected.leader.claim.as_ref().map(|it| it.committed);
         self.watermarks.leader_committed = claimed.unwrap_or(version).min(version);
         let proven = elected.leader.claim.as_ref().and_then(|it| it.proven);
         self.watermarks.proven = term.map_or(proven.unwrap_or_default().min(version), |_| version);
@@ -256,7 +256,7 @@ impl Standing {
                 let answered = claim.maybe_confirmed.min(version);
                 self.watermarks.maybe_confirmed = answered.max(self.watermarks.committed);
                 self.departure = claim.departure;
-                let seen = claim.running.unwrap_or_default().last_release;
+                let seen = claim.running.last_release;
                 self.last_release = self.last_release.max(seen).min(version);
                 claim.lineage
             }

@@ -27,9 +27,7 @@ pub(super) fn recent_entries(tree: &Tree) -> Vec<(TreeVersion, u32)> {
 /// Whether a tree without a term has left the history of a majority's tree, however high its version is: it has
 /// a change in place of a committed one, or others in place of all that the majority may have acknowledged.
 pub(super) fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
-    let (Some(own), Some(theirs)) = (&claim.recent, &majority.recent) else {
-        return false;
-    };
+    let (own, theirs) = (&claim.recent, &majority.recent);
     if theirs.is_empty() {
         return false;
     }
@@ -59,9 +57,7 @@ pub(super) fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
 /// Whether the majority's tree has replaced more entries of the one without a term than its uncommitted changes can have.
 /// A member that `is_alone` a majority has committed all that it has stored.
 pub(super) fn lacks_committed(claim: &Claim, majority: &Claim, is_alone: bool) -> bool {
-    let (Some(own), Some(theirs)) = (&claim.recent, &majority.recent) else {
-        return false;
-    };
+    let (own, theirs) = (&claim.recent, &majority.recent);
     let committed = if is_alone && majority.lineage.offline.is_none() {
         majority.version
     } else {
@@ -78,10 +74,7 @@ pub(super) fn lacks_committed(claim: &Claim, majority: &Claim, is_alone: bool) -
 
 /// The version up to which a majority has committed its tree.
 fn committed(majority: &Claim) -> TreeVersion {
-    majority
-        .committed
-        .unwrap_or_default()
-        .min(answered(majority))
+    majority.committed.min(answered(majority))
 }
 
 fn answered(majority: &Claim) -> TreeVersion {

@@ -7,7 +7,6 @@ use super::{
     watermarks::Watermarks,
 };
 use crate::{
-    dcdb::release::Feature,
     memdb::Tree,
     merge::{Divergence, MergeQueue, ReturningNode, Scope, Uncertainty},
     numbers::TreeVersion,
@@ -31,8 +30,8 @@ fn drop_outdated(queue: &mut MergeQueue, new: &Tree, leader: &Leader, kept: Tree
     let verified = leader.lineage().filter(|it| it.trust == Trust::Verified);
     let past = verified.map(|it| it.stretches(TreeVersion::ZERO, new.version()));
     queue.drop_contained(&past.unwrap_or_default());
-    // The tree has no trace of a lock that was granted and released, and an older leader does not say.
-    let running = leader.claim.as_ref().and_then(|it| it.running.as_ref());
+    // The tree has no trace of a lock that was granted and released, and a legacy leader does not say.
+    let running = leader.claim.as_ref().map(|it| &it.running);
     if running.map_or(queue.is_outbid(new.version()), |it| it.last_release > kept) {
         queue.drop_local_locks();
     }
@@ -228,7 +227,7 @@ impl Standing {
             0
         };
         // A member that is not the first to merge needs a receipt to learn that an earlier one has merged the changes.
-        let has_receipt = leader.oldest.knows(Feature::Receipts) && !plan.sessions.is_empty();
+        let has_receipt = !plan.sessions.is_empty();
         let merges = earlier == 0 || has_receipt || !queue.is_empty();
         let merge = plan.merge.filter(|_| merges);
         let unchanged = Scope::Unverified {

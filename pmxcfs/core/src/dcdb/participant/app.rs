@@ -6,8 +6,10 @@ use super::{Admission, Participant};
 use crate::{
     dcdb::{
         event::Event,
-        lineage::election::{Candidate, Election, Foreign},
-        release::Feature,
+        lineage::{
+            candidacy::NoElection,
+            election::{Candidate, Election, Foreign},
+        },
         replica::Replica,
         session::{Kind, Session},
     },
@@ -49,7 +51,7 @@ impl App for Participant {
         self.return_to_base(now);
         self.candidacy.activity.is_merging |= self.merge_queue.has_changes();
         let mut claim = self.candidacy.claim(self.replica.tree(), &self.standing);
-        (claim.index, claim.running) = (self.replica.index_digest(), Some(self.running()));
+        (claim.index, claim.running) = (self.replica.index_digest(), self.running());
         Some(claim.encode())
     }
 
@@ -62,8 +64,15 @@ impl App for Participant {
         now: u64,
         openings: &[(MemberId, Opening)],
         own: usize,
-    ) -> Result<Bytes, Violation> {
-        let election = Election::decode(openings)?;
+    ) -> Result<Option<Bytes>, Violation> {
+        let election = match Election::decode(openings) {
+            Ok(election) => election,
+            Err(NoElection::Malformed(violation)) => return Err(violation),
+            Err(NoElection::TooOld(old)) => {
+                self.events.push_back(Event::TooOld(old));
+                return Ok(None);
+            }
+        };
         if let Some(foreign) = election.foreign(own) {
             return Err(self.refuse(foreign == Foreign::Tied));
         }
@@ -77,7 +86,7 @@ impl App for Participant {
         let state = election.present(own, &mut self.replica, openings, now);
         self.take_effects();
         self.election = Some(election);
-        state
+        state.map(Some)
     }
 
     fn evaluate(
@@ -199,7 +208,7 @@ impl App for Participant {
         let is_safe = (matches!(kind, Kind::Majority(_)) || is_degraded) && self.drops_waiting();
         self.replica
             .set_quorate(self.admission == Admission::Applied || is_safe);
-        let is_atomic = |it: &Session| it.all_know(Feature::AtomicRenames);
+        let is_atomic = |it: &Session| it.legacy().is_empty();
         self.replica
             .set_atomic_renames(self.session.as_ref().is_some_and(is_atomic));
         let start = self.version();

@@ -379,10 +379,7 @@ impl Participant {
         let elected = election.conclude(leader, synced, own);
         let (members, votes) = (election.session_members(), election.votes.clone());
         let term = election.next_term();
-        let mut session = Session::new(elected.session, term, self.own, members, votes);
-        if election.is_adjourned() {
-            session.adjourn();
-        }
+        let session = Session::new(elected.session, term, self.own, members, votes);
         (self.session, self.elected) = (Some(session), Some(elected));
         self.awaited_voters = election.awaited_voters();
         let mut mergers = election.mergers();
@@ -418,7 +415,7 @@ impl Participant {
             // record shows a returning member that the others had those changes.
             self.standing.enter(session.id, version);
         }
-        let is_running = !matches!(session.kind, Kind::Adjourned | Kind::Minority);
+        let is_running = session.kind != Kind::Minority;
         let nodes = session.members().filter(|_| is_running);
         self.candidacy.continuous_members = nodes.map(|member| member.node).collect();
         self.save_merge_queue();

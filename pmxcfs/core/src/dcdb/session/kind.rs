@@ -16,9 +16,6 @@ pub(in crate::dcdb) enum Kind {
     /// Their copies count as in [`Self::Mixed`], and are enough even if they make no majority. With the term of the session
     /// before this one, if that had one.
     Fallback(Option<Term>),
-    /// The members are a majority, but one of release 0.1.3 waits for another daemon. They change nothing and begin no
-    /// term, until that member starts the next synchronization.
-    Adjourned,
     /// The members are no majority, or only with nodes that have lost their databases.
     Minority,
 }
@@ -28,17 +25,13 @@ impl Kind {
     pub(in crate::dcdb) fn own_term(self) -> Option<Term> {
         match self {
             Self::Majority(term) => Some(term),
-            Self::Mixed
-            | Self::Degraded(_)
-            | Self::Fallback(_)
-            | Self::Adjourned
-            | Self::Minority => None,
+            Self::Mixed | Self::Degraded(_) | Self::Fallback(_) | Self::Minority => None,
         }
     }
 
     /// Whether no majority confirms changes. Those that the members accept anyway are offline changes.
     pub(in crate::dcdb) fn is_offline(self) -> bool {
-        matches!(self, Self::Degraded(_) | Self::Adjourned | Self::Minority)
+        matches!(self, Self::Degraded(_) | Self::Minority)
     }
 
     /// Whether the copies of legacy members count. Such a session has no term.

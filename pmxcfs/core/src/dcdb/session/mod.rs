@@ -30,7 +30,6 @@ pub(super) use self::kind::Kind;
 use super::{
     chain::Chain,
     lineage::election::{Members, Votes},
-    release::{Feature, Release},
 };
 use crate::{
     numbers::{SessionId, Term, TreeVersion, capped},
@@ -74,8 +73,6 @@ struct Peer {
     reported: Report,
     /// A report about a version that this member has yet to reach.
     early: Option<Report>,
-    /// Set while the peer is skipped: the version that it must show before callers wait for it again.
-    skipped: Option<TreeVersion>,
 }
 
 impl Peer {
@@ -112,8 +109,6 @@ impl Peer {
 pub(super) struct Session {
     pub(super) id: SessionId,
     pub(super) kind: Kind,
-    /// See [`Members::oldest`].
-    oldest: Release,
     pub(super) votes: Votes,
     own: MemberId,
     /// The members that confirm changes, this one included.
@@ -164,14 +159,10 @@ impl Session {
         };
         // Proofs guard against dropouts. If a commit needs every member, no member can have other changes in its place.
         let is_spare = |spare| votes.is_majority(nodes().filter(|node| *node != spare));
-        let needs_proofs = members.oldest.knows(Feature::Proofs)
-            && legacy.is_empty()
-            && kind != Kind::Minority
-            && nodes().any(is_spare);
+        let needs_proofs = legacy.is_empty() && kind != Kind::Minority && nodes().any(is_spare);
         Self {
             id,
             kind,
-            oldest: members.oldest,
             votes,
             own,
             peers: confirming.iter().map(|id| (*id, Peer::default())).collect(),
@@ -189,13 +180,6 @@ impl Session {
         }
     }
 
-    /// See [`Kind::Adjourned`]. A minority begins no term anyway.
-    pub(super) fn adjourn(&mut self) {
-        if let Kind::Majority(_) = self.kind {
-            (self.kind, self.proven) = (Kind::Adjourned, None);
-        }
-    }
-
     /// The next session of the same members, begun without a synchronization. A majority's session is followed by a
     /// degraded one, or next to legacy members by a fallback. Those are followed by a majority's again, with the next
     /// term. No other session has a successor.
@@ -203,7 +187,6 @@ impl Session {
         let members = Members {
             confirming: self.peers.keys().copied().collect(),
             legacy: self.legacy.clone(),
-            oldest: self.oldest,
             lacks_witness: false,
         };
         let with_term = |term| Self::new(id, term, self.own, members, self.votes.clone());
@@ -215,7 +198,7 @@ impl Session {
                 return Some(with_term(term.next()));
             }
             Kind::Fallback(None) => Kind::Mixed,
-            Kind::Adjourned | Kind::Minority => return None,
+            Kind::Minority => return None,
         };
         // None of these has a term.
         Some(Self {
@@ -235,11 +218,9 @@ impl Session {
         matches!(self.kind, Kind::Degraded(_) | Kind::Fallback(_))
     }
 
-    /// Whether it has legacy members, and all others know how to rely on them.
+    /// Whether it has legacy members, on whose copies the others could rely.
     pub(super) fn can_fall_back(&self) -> bool {
-        !self.legacy.is_empty()
-            && !self.kind.is_offline()
-            && self.oldest.knows(Feature::FallbackSessions)
+        !self.legacy.is_empty() && !self.kind.is_offline()
     }
 
     /// Whether the copies of these members are enough for a session that has all its copies. Legacy members count only
@@ -260,8 +241,9 @@ impl Session {
         &self.legacy
     }
 
-    pub(super) fn all_know(&self, feature: Feature) -> bool {
-        self.legacy.is_empty() && self.oldest.knows(feature)
+    /// Whether this is a member that has made a claim, and so confirms changes.
+    pub(super) fn confirms(&self, member: MemberId) -> bool {
+        self.peers.contains_key(&member)
     }
 
     pub(super) fn is_alone(&self) -> bool {
@@ -366,45 +348,29 @@ impl Session {
 
     /// A note in the ring.
     pub(super) fn handle(&mut self, from: MemberId, note: &Note) {
-        match *note {
-            Note::Ack {
-                session,
-                count,
-                progress,
-            } if session == self.id => {
-                let Some(peer) = self.peers.get_mut(&from) else {
-                    return;
-                };
-                peer.skipped = peer.skipped.filter(|version| progress.shown < *version);
-                self.presumed = self.presumed.max(progress.stored);
-                if from == self.own {
-                    (self.returned, self.returned_count) = (progress, count);
-                } else if std::mem::replace(&mut peer.noted, progress).wanted != progress.wanted {
-                    let others = self.peers.iter().filter(|(id, _)| **id != self.own);
-                    self.wanted = others
-                        .map(|(_, it)| it.noted.wanted)
-                        .max()
-                        .unwrap_or_default();
-                }
-                if progress.stored > self.committed {
-                    self.update_committed();
-                }
-            }
-            Note::Skip {
-                session,
-                member,
-                version,
-            } if session == self.id => {
-                let (is_own, returned) = (member == self.own, self.returned);
-                if let Some(peer) = self.peers.get_mut(&member) {
-                    // Decided by delivered notes alone, as on every other member.
-                    let shown = if is_own { returned } else { peer.noted }.shown;
-                    if shown < version {
-                        peer.skipped = peer.skipped.max(Some(version));
-                    }
-                }
-            }
-            _ => {}
+        let Note::Ack {
+            session,
+            count,
+            progress,
+        } = *note
+        else {
+            return;
+        };
+        let Some(peer) = self.peers.get_mut(&from).filter(|_| session == self.id) else {
+            return;
+        };
+        self.presumed = self.presumed.max(progress.stored);
+        if from == self.own {
+            (self.returned, self.returned_count) = (progress, count);
+        } else if std::mem::replace(&mut peer.noted, progress).wanted != progress.wanted {
+            let others = self.peers.iter().filter(|(id, _)| **id != self.own);
+            self.wanted = others
+                .map(|(_, it)| it.noted.wanted)
+                .max()
+                .unwrap_or_default();
+        }
+        if progress.stored > self.committed {
+            self.update_committed();
         }
     }
 
@@ -482,9 +448,10 @@ impl Session {
     }
 
     fn awaited(&self, has_lease: impl HasLease) -> impl Iterator<Item = (MemberId, Progress)> {
-        let awaited = self.peers.iter().filter(move |(id, peer)| {
-            **id == self.own || (peer.skipped.is_none() && has_lease(**id))
-        });
+        let awaited = self
+            .peers
+            .iter()
+            .filter(move |(id, _)| **id == self.own || has_lease(**id));
         awaited.map(|(id, peer)| (*id, peer.progress()))
     }
 
@@ -512,7 +479,7 @@ impl Session {
             noted.max(reported.min(self.committed).min(self.unanimous()))
         };
         match self.kind {
-            Kind::Degraded(_) | Kind::Adjourned | Kind::Minority => on_all_awaited(),
+            Kind::Degraded(_) | Kind::Minority => on_all_awaited(),
             Kind::Majority(_) | Kind::Mixed => on_majority(),
             Kind::Fallback(_) => on_majority().max(on_all_awaited().min(self.committed)),
         }
@@ -619,17 +586,6 @@ impl Session {
                 ))
             }
         })
-    }
-
-    /// The version that this member has to see before callers wait for it again.
-    pub(super) fn skipped(&self) -> Option<TreeVersion> {
-        self.peers.get(&self.own)?.skipped
-    }
-
-    /// The nodes of the members for which callers do not wait any longer.
-    pub(super) fn skipped_nodes(&self) -> impl Iterator<Item = u32> {
-        let skipped = self.peers.iter().filter(|(_, peer)| peer.skipped.is_some());
-        skipped.map(|(member, _)| member.node)
     }
 
     pub(super) fn validate(&self) -> Result<(), &'static str> {

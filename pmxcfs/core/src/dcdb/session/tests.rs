@@ -12,7 +12,6 @@ fn session(confirming: &[u32], legacy: &[u32]) -> Session {
     let members = Members {
         confirming,
         legacy,
-        oldest: Release::CURRENT,
         lacks_witness: false,
     };
     let votes = Votes((1..=5).map(|node| (node, 1)).collect());
@@ -51,30 +50,6 @@ fn majority_commits_and_all_confirm() {
     assert_eq!(all(&session), [9, 0, 4].map(V));
     ack(&mut session, 4, [10, 8, 8]);
     assert_eq!(all(&session), [10, 8, 8].map(V));
-}
-
-#[test]
-fn skipped_member_is_awaited_again_when_it_has_caught_up() {
-    let mut session = session(&[1, 2, 3, 4], &[]);
-    for node in 1..=3 {
-        ack(&mut session, node, [20, 20, 0]);
-    }
-    assert_eq!(session.late(V(10), |_| true), [member(4)]);
-    let skip = |session| Note::Skip {
-        session,
-        member: member(4),
-        version: V(10),
-    };
-    session.handle(member(2), &skip(SessionId(6)));
-    assert_eq!(session.confirmed(|_| true), V(0));
-    session.handle(member(2), &skip(SessionId(7)));
-    assert_eq!(session.confirmed(|_| true), V(20));
-    ack(&mut session, 4, [9, 9, 0]);
-    assert_eq!(session.confirmed(|_| true), V(20));
-    ack(&mut session, 4, [10, 10, 0]);
-    // Too late: it has that version.
-    session.handle(member(2), &skip(SessionId(7)));
-    assert_eq!(session.confirmed(|_| true), V(10));
 }
 
 #[test]

@@ -46,27 +46,25 @@ fn sample() -> Claim {
         votes: vec![(1, 1), (2, 3)],
         continuous_members: vec![2],
         lineage: sample_lineage(),
-        committed: Some(TreeVersion(17)),
-        newest: Some(19),
-        recent: Some(vec![(TreeVersion(20), 21)]),
+        committed: TreeVersion(17),
+        newest: 19,
+        recent: vec![(TreeVersion(20), 21)],
         proven: Some(TreeVersion(22)),
         reports: vec![(23, TreeVersion(24))],
-        is_slow: Some(true),
-        activity: Some(Activity {
+        is_slow: true,
+        activity: Activity {
             is_serving: false,
             is_merging: true,
-            is_adjourning: true,
             is_withholding: true,
-        }),
+        },
         index: Some([7; 32]),
-        running: Some(Running {
+        running: Running {
             guests: [29].into(),
             locks: [30].into(),
             last_release: TreeVersion(31),
             partners: vec![32],
-        }),
-        ring: Some(vec![33]),
-        knows_fallback: true,
+        },
+        ring: vec![33],
         knowledge: Some(Knowledge {
             is_up_to_date: true,
             has_earlier_record: false,
@@ -132,20 +130,37 @@ fn partners_follow_the_fields_that_earlier_releases_know() {
     assert_eq!(Lineage::decode(lineage.encode()), Ok(lineage));
 }
 
+/// The sample has so many bytes after its flags, and so many that level 2 has added.
+const AFTER_FLAGS: usize = 116;
+const OF_LEVEL_2: usize = 10;
+
 #[test]
-fn claim_may_grow_but_not_shrink() {
+fn claim_may_grow_and_shows_its_level_by_its_length() {
     let bytes = sample().encode();
     let longer = [&bytes[..], b"later field"].concat();
     assert_eq!(Claim::decode(longer.into()), Ok(sample()));
-    for len in 0..bytes.len() {
-        let claim = Claim::decode(bytes.slice(..len)).ok();
-        let expected = match bytes.len() - len {
-            10 | 18 | 117 | 118 | 134 | 142 | 158 => Some((Some(TreeVersion(17)), Some(19))),
-            162 => Some((Some(TreeVersion(17)), None)),
-            170 => Some((None, None)),
-            _ => None,
-        };
-        assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");
+    for len in 0..=bytes.len() {
+        let level = Claim::decode(bytes.slice(..len)).map(|it| it.level());
+        match bytes.len() - len {
+            0 => assert_eq!(level, Ok(Level::Two)),
+            OF_LEVEL_2 => assert_eq!(level, Ok(Level::One)),
+            cut if cut <= AFTER_FLAGS => {
+                assert!(matches!(level, Err(ClaimError::Malformed(_))), "{len}")
+            }
+            _ => assert_eq!(level, Err(ClaimError::TooOld { is_serving: true })),
+        }
+    }
+}
+
+#[test]
+fn claim_without_the_last_flag_is_too_old() {
+    let mut bytes = sample().encode().to_vec();
+    let at = bytes.len() - AFTER_FLAGS - 1;
+    assert_eq!(bytes[at], 0b1110_1110);
+    for is_serving in [false, true] {
+        bytes[at] = 0b0110_1110 | u8::from(is_serving);
+        let claim = Claim::decode(bytes.clone().into());
+        assert_eq!(claim, Err(ClaimError::TooOld { is_serving }));
     }
 }
 

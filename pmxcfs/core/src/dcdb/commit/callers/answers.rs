@@ -34,7 +34,6 @@ use crate::{
 /// How far the changes of the session have come, in versions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChangeFacts {
-    pub(crate) committed: TreeVersion,
     /// Committed, and assumed to have reached the legacy members too.
     pub(crate) received: TreeVersion,
     /// Also shown by every member with a read lease.
@@ -126,10 +125,6 @@ impl Callers {
             self.synced_at = self.synced_at.max(Some(now + done.unsynced_for));
             self.reply(done.who, done.result, out);
         }
-        let first = self.first_version();
-        let held = self.held.filter(|(version, _)| Some(*version) == first);
-        let first = first.filter(|version| *version <= facts.committed);
-        self.held = held.or(first.map(|version| (version, now)));
     }
 
     pub(in crate::dcdb::commit) fn answer_syncs(
@@ -162,7 +157,6 @@ mod tests {
             (Some(6), true, 6),
         ] {
             let facts = ChangeFacts {
-                committed: TreeVersion(8),
                 received: TreeVersion(7),
                 confirmed: TreeVersion(5),
                 stored: stored.map(TreeVersion),

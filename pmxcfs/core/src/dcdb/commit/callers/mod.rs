@@ -104,8 +104,6 @@ pub(super) struct Callers {
     /// The changes that were applied here and wait to be confirmed, oldest first.
     delivered: VecDeque<Awaiting>,
     syncing: Vec<Awaiting>,
-    /// The version for which the first caller waits, and when it was committed.
-    held: Option<(TreeVersion, Instant)>,
     /// When a change of this node was last answered.
     answered_at: Option<Instant>,
     /// From when on the other members have synced all changes that were answered here.
@@ -183,7 +181,6 @@ impl Callers {
 
     /// A synchronization begins.
     pub(super) fn end_session(&mut self) {
-        self.held = None;
         if self.awaits_return {
             return;
         }
@@ -213,7 +210,7 @@ impl Callers {
     /// Keeps the callers waiting after this member was excluded. It has followed the majority's order until now, so
     /// the tree that it gets on its return shows which of their changes were applied.
     pub(super) fn await_return(&mut self) {
-        (self.held, self.awaits_return) = (None, true);
+        self.awaits_return = true;
         for (proposal, _) in self.sent.values_mut() {
             proposal.fate = Fate::Known;
         }
@@ -278,11 +275,6 @@ impl Callers {
             .map(|it| it.version)
             .max()
             .unwrap_or_default()
-    }
-
-    /// The version for which the first caller waits, and when it was committed.
-    pub(super) fn held(&self) -> Option<(TreeVersion, Instant)> {
-        self.held
     }
 
     /// Parks the change of a caller who saw the tree of the generation `seen`.

@@ -231,7 +231,7 @@ impl Sending<'_> {
         {
             return Err(ProposeError::Outdated);
         }
-        // Older members ignore marks, so the operation is rewritten to what its mark means for this tree.
+        // Legacy members ignore marks, so the operation is rewritten to what its mark means for this tree.
         let op = self
             .member
             .dfsm

@@ -93,12 +93,7 @@ impl OwnLease {
             None if !self.is_held && !is_ready => LeaseState::Arriving,
             _ => LeaseState::Held,
         };
-        let is_current = true;
-        Control::Hello {
-            lease,
-            is_current,
-            lacks_past,
-        }
+        Control::Hello { lease, lacks_past }
     }
 
     /// Gives up the lease without a probation, because this node has lost quorum, has left the group, or is merging.

@@ -20,7 +20,6 @@ use super::roll::Roll;
 use crate::{
     dcdb::{
         commit::{Outputs, Severity, group::GroupMembership, member::Member},
-        release::{Feature, Release},
         session::Session,
     },
     timing::{LEASE, SILENCE},
@@ -55,6 +54,14 @@ pub(super) struct Revocation {
     is_answered: bool,
 }
 
+/// When a process has last said hello. A legacy daemon never does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Hello {
+    /// Before it or this process last joined. After a reboot, a legacy daemon may have the same process ID.
+    Earlier,
+    SinceJoining,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(in crate::dcdb::commit) struct Roster {
     /// The members as the messaging daemon lists them, excluded ones included.
@@ -66,8 +73,8 @@ pub(in crate::dcdb::commit) struct Roster {
     /// The nodes whose last hello said that they may have lost their databases, and whose disks have not counted since. As
     /// with `greeted`, that still holds when the same process joins again.
     lacking_past: BTreeSet<u32>,
-    /// By node, the last process that has said hello, and its release.
-    greeted: BTreeMap<u32, (MemberId, Release)>,
+    /// By node, the last process that has said hello, and when.
+    greeted: BTreeMap<u32, (MemberId, Hello)>,
     /// Members that have sent nothing since they joined, or since this process did.
     unheard: BTreeSet<MemberId>,
     /// The [`Self::checksums`] before each recent change of the members, newest first.
@@ -135,12 +142,12 @@ impl Roster {
                 self.notified.insert(*member);
             }
         }
-        self.doubt_releases(|member| joined.contains(member));
+        self.outdate_hellos(|member| joined.contains(member));
     }
 
     /// This process is out of the group, and misses what happens there.
     pub(super) fn start_over(&mut self) {
-        self.doubt_releases(|_| true);
+        self.outdate_hellos(|_| true);
         *self = Self {
             greeted: std::mem::take(&mut self.greeted),
             lacking_past: std::mem::take(&mut self.lacking_past),
@@ -155,9 +162,9 @@ impl Roster {
         self.excluded.insert(member);
         self.leaving.insert(member);
         self.leases.insert(member, Lease::Expired);
-        if !self.knows(member, Feature::Leases) {
+        if !self.has_said_hello(member) {
             // This process has started since the member's last hello. Only one that has said hello is excluded.
-            self.greeted.insert(member.node, (member, Release::V0_1_1));
+            self.greeted.insert(member.node, (member, Hello::Earlier));
         }
         // A change of membership makes the members repeat an exclusion, which counts once.
         if self.silent.insert(member, Duration::MAX) != Some(Duration::MAX) {
@@ -206,7 +213,7 @@ impl Roster {
         let was_then = |(age, then): (usize, &(u32, u32))| {
             then.1 == among && (then.0 != listed || age < self.excluded_since_hello)
         };
-        self.knows(from, Feature::DegradedSessions)
+        self.has_said_hello_since_joining(from)
             && among != taking_part
             && self.earlier.iter().enumerate().any(was_then)
     }
@@ -231,7 +238,7 @@ impl Roster {
     /// return. But if n2 runs a legacy daemon that has begun to synchronize, it may have applied the change too.
     pub(crate) fn is_left_alone(&self, own: &Member, members: &[MemberId]) -> bool {
         let has_dropped_them =
-            |member| self.knows(member, Feature::Leases) || self.unheard.contains(&member);
+            |member| self.has_said_hello(member) || self.unheard.contains(&member);
         members == [own.own()]
             && !own.is_majority(members.iter().copied())
             && own.members().all(has_dropped_them)
@@ -251,11 +258,11 @@ impl Roster {
     }
 }
 
-/// Which release each member runs.
+/// Which members are known not to be legacy daemons.
 impl Roster {
     /// A member has said hello.
-    pub(crate) fn greet(&mut self, from: MemberId, release: Release) {
-        self.greeted.insert(from.node, (from, release));
+    pub(crate) fn greet(&mut self, from: MemberId) {
+        self.greeted.insert(from.node, (from, Hello::SinceJoining));
         self.excluded_since_hello = 0;
         self.failed_disks.remove(&from);
     }
@@ -288,36 +295,45 @@ impl Roster {
         self.greeted.clear();
     }
 
-    /// Assumes the oldest release that says hello. After a reboot, an older daemon may have the same process ID.
-    fn doubt_releases(&mut self, may_be_new: impl Fn(&MemberId) -> bool) {
-        for (process, release) in self.greeted.values_mut() {
+    #[cfg(test)]
+    pub(crate) fn forget_hello_of(&mut self, node: u32) {
+        self.greeted.remove(&node);
+    }
+
+    fn outdate_hellos(&mut self, may_be_new: impl Fn(&MemberId) -> bool) {
+        for (process, hello) in self.greeted.values_mut() {
             if may_be_new(process) {
-                *release = Release::V0_1_1;
+                *hello = Hello::Earlier;
             }
         }
     }
 
-    /// Whether the member is known to understand this.
-    pub(crate) fn knows(&self, member: MemberId, feature: Feature) -> bool {
+    /// Whether the member has ever said hello, and so knows leases, roll calls and exclusions.
+    pub(crate) fn has_said_hello(&self, member: MemberId) -> bool {
         let greeted = self.greeted.get(&member.node);
-        greeted.is_some_and(|(process, release)| *process == member && release.knows(feature))
+        greeted.is_some_and(|(process, _)| *process == member)
     }
 
-    /// Whether all members are known to understand this.
-    pub(crate) fn all_know(&self, own: &Member, feature: Feature) -> bool {
-        own.members().all(|member| self.knows(member, feature))
+    fn has_said_hello_since_joining(&self, member: MemberId) -> bool {
+        self.greeted.get(&member.node) == Some(&(member, Hello::SinceJoining))
+    }
+
+    /// Whether no member can be a legacy daemon, whose tree would differ after a degraded session or a message in pieces.
+    pub(crate) fn have_all_said_hello_since_joining(&self, own: &Member) -> bool {
+        own.members()
+            .all(|member| self.has_said_hello_since_joining(member))
     }
 
     /// Whether all members can follow a switch to a session with fewer copies.
     pub(crate) fn allows_fewer_copies(&self, own: &Member) -> bool {
-        self.all_know(own, Feature::DegradedSessions)
+        self.have_all_said_hello_since_joining(own)
             || own.session().is_some_and(Session::can_fall_back)
     }
 
     /// Whether the member is known to expect a synchronization. A C daemon misses one if Corosync has not reported a
     /// change of membership, but Corosync always reports that a process has joined the group.
     pub(super) fn expects_synchronization(&self, member: MemberId) -> bool {
-        self.knows(member, Feature::Leases) || self.notified.contains(&member)
+        self.has_said_hello(member) || self.notified.contains(&member)
     }
 }
 
@@ -334,7 +350,7 @@ impl Roster {
 
     /// The nodes of the members that are left out, or excluded. None next to a legacy member, which waits for all.
     pub(crate) fn left_out_nodes(&self, own: &Member) -> Vec<u32> {
-        let says_hello = |member| self.knows(member, Feature::Leases);
+        let says_hello = |member| self.has_said_hello(member);
         if !self.present(own).all(says_hello) {
             return Vec::new();
         }

@@ -26,7 +26,6 @@ use super::{
 use crate::{
     dcdb::{
         commit::{group::GroupMembership, member::Member},
-        release::Feature,
         session::Owed,
     },
     dfsm::{Mode, UPDATE_STEP},
@@ -237,7 +236,7 @@ impl Watch {
         if self.is_calling_roll(roster) {
             let lasts = facts.limits().answer_lasts;
             let is_called = |it: &MemberId| {
-                roster.knows(*it, Feature::Leases) && !roster.roll.was_heard(now, *it, lasts)
+                roster.has_said_hello(*it) && !roster.roll.was_heard(now, *it, lasts)
             };
             for member in facts.members().filter(is_called) {
                 watched.entry(member).or_insert(Due::Answer);
@@ -346,12 +345,12 @@ impl Watch {
     }
 
     /// Whether the synchronization will end by itself, however long that takes. It may be stuck instead if a member
-    /// runs an older daemon, which can miss its start, or if a member answers roll calls and still does not take its
+    /// runs a legacy daemon, which can miss its start, or if a member answers roll calls and still does not take its
     /// step.
     pub(crate) fn is_merely_slow(&self, facts: Facts<'_>) -> bool {
         let is_stuck = |(member, due, suspect): (MemberId, Due, &Suspect)| {
             // A legacy daemon answers no roll call, so its silence does not show that it hangs.
-            let hangs = suspect.silent * u32::from(facts.roster.knows(member, Feature::Leases));
+            let hangs = suspect.silent * u32::from(facts.roster.has_said_hello(member));
             matches!(due, Due::Step(_))
                 && (suspect.answering >= STUCK || suspect.owing >= STUCK_IF_SLOW + hangs)
         };
@@ -369,7 +368,7 @@ impl Watch {
             let lateness = self.lateness.get(&member);
             let is_often_late = lateness.is_some_and(|(sum, at)| *at == now && *sum >= PATIENCE);
             match facts.roster.lease(member) {
-                _ if !facts.roster.knows(member, Feature::Leases) => {}
+                _ if !knows_leases(facts, member) => {}
                 None if late >= PATIENCE || is_often_late => {
                     let id = u64::from(facts.own().node) << 32 ^ facts.lease.probes_sent();
                     group.send_control(Control::Revoke { member, id });
@@ -438,6 +437,11 @@ fn awaited(facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
     due
 }
 
+/// Whether a member would give up its lease on request. Its claim shows that too, in case Corosync has dropped its hello.
+fn knows_leases(facts: Facts<'_>, member: MemberId) -> bool {
+    facts.roster.has_said_hello(member) || facts.session().is_some_and(|it| it.confirms(member))
+}
+
 /// The sender of updates that another member waits for, if it is left out. Only members with the tree can exclude it.
 fn left_out_updater(facts: Facts<'_>) -> Option<MemberId> {
     if !facts.has_entered() || facts.dfsm.are_all_synced() {
@@ -465,7 +469,7 @@ fn may_exclude(facts: Facts<'_>, member: MemberId, due: Due) -> bool {
         && facts.lease.has_caught_up()
         && facts.is_majority(others().filter(counts))
         // A daemon that has not said hello would ignore the exclusion, and keep waiting.
-        && others().all(|other| facts.roster.knows(other, Feature::Leases))
+        && others().all(|other| facts.roster.has_said_hello(other))
 }
 
 #[cfg(test)]

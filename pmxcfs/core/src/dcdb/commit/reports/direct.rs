@@ -26,10 +26,7 @@ use super::{
     paths::{Datagram, Found, Obstacle, Paths},
 };
 use crate::{
-    dcdb::{
-        commit::{group::GroupMembership, member::Member},
-        release::Feature,
-    },
+    dcdb::commit::{group::GroupMembership, member::Member},
     numbers::TreeVersion,
     timing::{FALLBACK_PAUSE, FEW, LARGE_GROUP_WAIT, ON_PROBATION, REPEAT, SLOW_PROBE, excess},
     wire::{
@@ -575,21 +572,13 @@ impl Reports {
         let names = |obstacle| {
             let others = facts.members().filter(|it| *it != facts.own());
             let hit = others.filter(|it| {
-                // One that has said hello is about to announce its endpoints.
-                let is_about_to = obstacle == Obstacle::Unannounced
-                    && facts.roster.knows(*it, Feature::DirectNotes);
                 let is_slow = !facts.roster.keeps_up(*it);
-                paths.obstacle(now, *it) == Some(obstacle) && !is_about_to && !is_slow
+                paths.obstacle(now, *it) == Some(obstacle) && !is_slow
             });
             let names: Vec<String> = hit.map(|it| facts.name_of(it.node)).collect();
             (!names.is_empty()).then(|| names.join(", "))
         };
         let texts = [
-            (
-                Obstacle::Unannounced,
-                "version 0.1.0 runs on",
-                "upgrade pmxcfs there",
-            ),
             (
                 Obstacle::PortsTaken,
                 "neither UDP port 5404 nor 5412 is open on",

@@ -49,8 +49,6 @@ pub struct Datagram {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum Obstacle {
-    /// It has announced nothing.
-    Unannounced,
     /// It has none of this member's ports.
     PortsTaken,
     /// It answers on no path.
@@ -178,10 +176,7 @@ impl Paths {
     }
 
     pub(super) fn obstacle(&self, now: Instant, member: MemberId) -> Option<Obstacle> {
-        let Some(peer) = self.peers.get(&member) else {
-            return Some(Obstacle::Unannounced);
-        };
-        if peer.paths.is_empty() {
+        if self.peers.get(&member)?.paths.is_empty() {
             return Some(Obstacle::PortsTaken);
         }
         (now >= self.searches.get(&member)?.since + UNREACHABLE).then_some(Obstacle::Silent)

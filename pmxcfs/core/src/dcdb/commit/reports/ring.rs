@@ -8,12 +8,9 @@ use std::time::Instant;
 
 use super::{Facts, Reports};
 use crate::{
-    dcdb::{
-        commit::{Outputs, Severity, group::GroupMembership, member::Member},
-        release::Feature,
-    },
+    dcdb::commit::{group::GroupMembership, member::Member},
     numbers::TreeVersion,
-    timing::{BUSY_TICK, LAG_TIMEOUT, REPEAT},
+    timing::{BUSY_TICK, REPEAT},
     wire::{
         MemberId,
         note::{Note, Progress, Route},
@@ -39,8 +36,6 @@ pub(super) struct ProgressSender {
     pub(super) written: TreeVersion,
     /// When `stored` was first held back, to be sent with `shown`.
     deferred: Option<Instant>,
-    /// When members were last skipped.
-    skipped_at: Option<Instant>,
 }
 
 impl ProgressSender {
@@ -97,7 +92,6 @@ impl Reports {
         now: Instant,
         facts: Facts<'_>,
         group: &mut GroupMembership,
-        out: &mut Outputs,
     ) {
         let Some(session) = facts.entered() else {
             self.notes.deferred = None;
@@ -109,7 +103,6 @@ impl Reports {
         let progress = self.proven_progress(facts);
         let notes = &mut self.notes;
         let sent = notes.sent;
-        let awaited = notes.awaited.max(session.skipped().unwrap_or_default());
         // In a large group, a member sends no note just for a promise or a copy that a majority has reported already.
         let is_large = facts.limits().is_large;
         let is_stored = progress.stored > sent.stored
@@ -120,7 +113,7 @@ impl Reports {
             && !(is_large && session.is_promised_by_others());
         // No caller is answered before its change is committed in this session.
         let is_shown = progress.shown > sent.shown
-            && sent.shown < awaited
+            && sent.shown < notes.awaited
             && !(is_large && session.allows_direct() && session.committed() == TreeVersion::ZERO);
         let may_defer = session.commits_in_pairs()
             && sent.stored >= notes.written
@@ -144,43 +137,6 @@ impl Reports {
                 count,
                 progress,
             });
-        }
-        self.skip_late(now, facts, group, out);
-    }
-
-    /// Stops waiting for members of version 0.1.0 that have not shown a committed change in time. The note
-    /// takes effect when it is delivered, which proves that the ring is not what holds them up.
-    fn skip_late(
-        &mut self,
-        now: Instant,
-        facts: Facts<'_>,
-        group: &mut GroupMembership,
-        out: &mut Outputs,
-    ) {
-        let (Some(session), Some((version, since))) = (facts.session(), facts.callers.held())
-        else {
-            return;
-        };
-        let is_repeated = self.notes.skipped_at.is_some_and(|at| now < at + REPEAT);
-        if now < since + LAG_TIMEOUT || is_repeated {
-            return;
-        }
-        let is_old = |member| !facts.roster.knows(member, Feature::Leases);
-        let (late, session) = (session.late(version, is_old), session.id);
-        for member in late {
-            self.notes.skipped_at = Some(now);
-            group.send_note(&Note::Skip {
-                session,
-                member,
-                version,
-            });
-            let text = format!(
-                "pmxcfs on {} has not confirmed a change for {} s; going on without it until it has \
-                 caught up",
-                facts.name_of(member.node),
-                LAG_TIMEOUT.as_secs()
-            );
-            out.log(Severity::Warning, text);
         }
     }
 }

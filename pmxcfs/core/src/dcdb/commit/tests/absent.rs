@@ -1,28 +1,9 @@
 //! Which daemons are waited for when they are out of the group, and which are not.
 
 use super::*;
-use crate::{
-    dfsm::App as _,
-    wire::{
-        control::Control,
-        lineage::Claim,
-        note::{Aside, Note},
-    },
-};
+use crate::wire::{control::Control, note::Note};
 
 const ALL: [u32; 3] = [1, 2, 3];
-
-/// The message with the flag that version 0.1.3 sets while it waits for a daemon, if it is a claim.
-pub(super) fn adjourning(message: &Bytes) -> Option<Bytes> {
-    let message = Message::decode(Participant::PROTOCOL, message.clone()).ok()?;
-    let Aside::Claim(epoch, claim) = Aside::of(&message)? else {
-        return None;
-    };
-    let mut claim = Claim::decode(claim).unwrap();
-    claim.activity.as_mut().unwrap().is_adjourning = true;
-    let message = Aside::Claim(epoch, claim.encode()).into_message();
-    Some(message.encode(Participant::PROTOCOL))
-}
 
 /// n1 is paused, and was excluded when n3 restarted. The others have granted the lock since.
 fn with_excluded_member() -> Cluster {
@@ -106,26 +87,6 @@ fn member_is_not_expected_back_once_its_host_has_left_the_ring() {
         events.contains("n2 rw") && events.contains("n3 rw"),
         "{events}"
     );
-}
-
-#[test]
-fn majority_begins_no_term_while_a_member_of_version_0_1_3_waits_for_a_daemon() {
-    let mut c = with_awaited_state();
-    let before = c.node(2).lineage().promised;
-    c.restart(3, |_, _| {});
-    c.node(3).is_adjourning = true;
-    let events = c.form(&[2, 3], &ALL).mkdir(2, "a").wait(19);
-    assert!(
-        events.contains("n2 session") && !events.contains("rw"),
-        "{events}"
-    );
-    assert_eq!(c.node(2).lineage().promised, before);
-    // That member gives up.
-    let (now, node) = (c.now, c.node(3));
-    node.is_adjourning = false;
-    node.core
-        .drive(now, |dfsm| dfsm.synchronize_again(now.steady));
-    assert!(c.wait(0).contains("n2 done"));
 }
 
 #[test]

@@ -115,7 +115,7 @@ fn member_that_is_left_out_still_counts_in_the_size_of_a_majority() {
 
 #[test]
 fn skipped_ring_waits_for_no_member_that_is_left_out() {
-    // A member of an older release does not notice the ring.
+    // Not every member has to notice the ring.
     for notices in [true, false] {
         let mut c = with_voter();
         c.pause(2).skip_ring(&[1]).saves(1, "a", 5);

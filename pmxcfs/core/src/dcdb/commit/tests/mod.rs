@@ -26,6 +26,7 @@ mod running;
 mod sick;
 mod skipped_rings;
 mod slow;
+mod too_old;
 mod unproven;
 mod unshown;
 mod up_to_date;
@@ -65,10 +66,11 @@ struct Node {
     has_slow_readers: bool,
     /// The messages and membership changes that wait while the process is paused.
     paused: Option<Vec<Missed>>,
-    /// Whether its hellos are lost, so that it passes for version 0.1.0.
-    is_old: bool,
-    /// Whether its claims ask the others to wait for a daemon, as those of version 0.1.3 can.
-    is_adjourning: bool,
+    loses_hellos: bool,
+    /// Whether the other members get its claims as those of release 0.1.5.
+    is_too_old: bool,
+    /// Whether it gets all claims with a level, and so plays a member that works with release 0.1.5.
+    accepts_too_old: bool,
     /// Outputs that wait for the disk or the readers.
     held: Vec<Output>,
     was_writable: bool,
@@ -106,8 +108,9 @@ impl Node {
             syncs_left: u32::MAX,
             has_slow_readers: false,
             paused: None,
-            is_old: false,
-            is_adjourning: false,
+            loses_hellos: false,
+            is_too_old: false,
+            accepts_too_old: false,
             held: Vec::new(),
             was_writable: false,
             farewell: None,
@@ -360,9 +363,8 @@ impl Cluster {
                     return Err(McastError::Backpressure);
                 }
                 let is_hello = message.len() == 35 && message[32] == 4;
-                if self.sending.is_ok() && !(node.is_old && is_hello) {
-                    let edited = node.is_adjourning.then(|| absent::adjourning(message));
-                    sent.push((member(node.id), edited.flatten().unwrap_or(message.clone())));
+                if self.sending.is_ok() && !(node.loses_hellos && is_hello) {
+                    sent.push((member(node.id), message.clone()));
                 }
                 self.sending.clone()
             });
@@ -378,8 +380,17 @@ impl Cluster {
         self.states += sent.iter().filter(|it| it.1.starts_with(&[2, 0])).count();
         let lengths = sent.iter().map(|(_, message)| message.len());
         self.longest = lengths.fold(self.longest, usize::max);
-        for (from, message) in sent.iter().filter(|_| !self.is_dropping) {
+        let is_dropping = self.is_dropping;
+        for (from, message) in sent.iter().filter(|_| !is_dropping) {
+            let is_too_old = self.node(from.node).is_too_old;
+            let old = is_too_old
+                .then(|| too_old::without_level(message))
+                .flatten();
             for node in self.nodes.iter_mut().filter(|it| it.members.contains(from)) {
+                let message = old
+                    .as_ref()
+                    .filter(|_| !node.accepts_too_old)
+                    .unwrap_or(message);
                 node.receive(now, Missed::Message(*from, message.clone()));
             }
         }

@@ -1,7 +1,6 @@
 //! Long messages go in pieces, between which everything else goes on.
 
 use super::*;
-use crate::dcdb::release::Release;
 
 const LARGE: usize = 500_000;
 
@@ -171,21 +170,8 @@ fn daemon_with_the_process_id_of_an_earlier_one_must_say_hello_itself() {
     let mut c = with_file(2);
     c.form(&[1], &[1, 2]).form(&[2], &[1, 2]).wait(0);
     c.restart(2, |_, _| {});
-    c.node(2).is_old = true;
+    c.node(2).loses_hellos = true;
     c.form(&[1, 2], &[1, 2]).wait(1);
     c.change(1, write_large(1)).wait(0);
-    assert!(c.longest > LARGE);
-}
-
-#[test]
-fn version_0_1_1_gets_whole_messages() {
-    let mut c = with_file(2);
-    c.node(1)
-        .core
-        .liveness
-        .roster
-        .greet(member(2), Release::V0_1_1);
-    c.change(1, write_large(1)).wait(0);
-    assert_all_have(&c, 1);
     assert!(c.longest > LARGE);
 }

@@ -450,18 +450,21 @@ fn change_of_membership_does_not_restart_wait() {
 }
 
 #[test]
-fn older_member_is_skipped_and_named_but_nobody_is_excluded_next_to_it() {
+fn member_whose_hello_is_lost_loses_its_lease_but_nobody_is_excluded_next_to_it() {
     let mut c = Cluster::new(3);
-    c.node(3).is_old = true;
+    c.node(3).loses_hellos = true;
     for node in &mut c.nodes {
         node.core.liveness.roster.forget_hellos();
     }
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
-    c.pause(3)
-        .mkdir(1, "a")
-        .expect(4, "3000: n1 Warning, n1 done");
-    c.resume(3).wait(1);
+    let events = c.pause(3).mkdir(1, "a").wait(4);
+    assert!(
+        events.contains("n1 Warning") && events.contains("n1 done"),
+        "{events}"
+    );
+    // Its probation ends.
+    c.resume(3).wait(12);
     c.pause(2);
     let now = c.now;
     c.node(1)

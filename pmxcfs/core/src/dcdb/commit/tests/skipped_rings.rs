@@ -1,7 +1,6 @@
 //! Rings that break and form again, while Corosync reports no change of membership.
 
 use super::*;
-use crate::dcdb::release::Release;
 
 /// n3 has missed the lock that n1 has granted, and all notes about it.
 fn with_missed_lock() -> Cluster {
@@ -43,7 +42,7 @@ impl Cluster {
 
 #[test]
 fn member_that_has_missed_a_lock_does_not_grant_it_again() {
-    // The other members may run an older release, which does not notice the ring.
+    // Not every member has to notice the ring.
     for noticing in [&[1, 2, 3][..], &[1], &[3]] {
         let mut c = with_missed_lock();
         let events = c.skip_ring(noticing).mkdir(3, "lock").wait(1);
@@ -123,7 +122,7 @@ fn trees_are_verified_next_to_a_member_that_says_no_hello() {
         };
         c.wait(10);
         for node in &mut c.nodes {
-            node.core.liveness.roster.greet(member(1), Release::V0_1_0);
+            node.core.liveness.roster.forget_hello_of(1);
         }
         let events = c.skip_ring(&[2, 3]).wait(1);
         assert_eq!(events.contains("n3 leaves"), has_missed, "{events}");

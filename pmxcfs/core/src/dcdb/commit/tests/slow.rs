@@ -1,7 +1,7 @@
 //! Slow is not gone: whoever is slow or paused stays in the order, and nothing is granted twice.
 
 use super::*;
-use crate::{dcdb::release::Release, numbers::Term, test_support::put};
+use crate::{numbers::Term, test_support::put};
 
 fn is_offline(c: &mut Cluster, id: u32) -> bool {
     c.node(id).core.summary().is_offline
@@ -567,13 +567,9 @@ fn member_that_is_silent_at_every_step_gets_in() {
 }
 
 #[test]
-fn session_is_not_degraded_next_to_version_0_1_1() {
+fn session_is_not_degraded_next_to_a_member_that_has_said_no_hello() {
     let mut c = Cluster::new(2);
-    c.node(1)
-        .core
-        .liveness
-        .roster
-        .greet(member(2), Release::V0_1_1);
+    c.node(1).core.liveness.roster.forget_hello_of(2);
     assert_none_of(&c.pause(2).mkdir(1, "a").wait(30), &["done", "session"]);
     assert!(c.resume(2).wait(0).contains("n1 done"));
 }

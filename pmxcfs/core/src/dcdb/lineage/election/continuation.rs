@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The fork of two trees, if the lineages say that the tree of `claim` goes on from where the `earlier` one ends.
-pub(super) fn fork_at_end(claim: &Claim, earlier: &Claim) -> Option<Fork> {
+fn fork_at_end(claim: &Claim, earlier: &Claim) -> Option<Fork> {
     let fork = claim
         .lineage
         .fork(claim.version, &earlier.lineage, earlier.version);

@@ -1,7 +1,7 @@
 //! What the claims show about changes that the members may have missed. `commit::up_to_date` decides by it.
 
 use super::Election;
-use crate::{dcdb::release::Feature, wire::MemberId};
+use crate::wire::{MemberId, level::Level};
 
 /// What one member has learned from an election.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +47,7 @@ impl Election {
                 && (knowledge.has_earlier_record || records[*at].as_ref().is_some_and(leaves_out))
         });
         Evidence {
-            has_older_member: self.best_legacy().is_some() || !self.oldest.knows(Feature::Records),
+            has_older_member: self.best_legacy().is_some() || self.level() < Level::Two,
             is_continued: said().any(|(_, knowledge)| knowledge.is_up_to_date),
             whole_records: distinct.into_iter().filter(is_whole).cloned().collect(),
             holders: holders.map(|(at, _)| self.members[at].0).collect(),

@@ -7,11 +7,7 @@ use crate::wire::lineage::Claim;
 impl Election {
     /// Whether the member `at` has lost its database and started over: the `old` tree lists its node, and its own does not
     /// list the node of that tree.
-    pub(super) fn has_started_over(
-        &self,
-        (at, own): (usize, &Claim),
-        (other, old): (usize, &Claim),
-    ) -> bool {
+    fn has_started_over(&self, (at, own): (usize, &Claim), (other, old): (usize, &Claim)) -> bool {
         own.lineage.began_blank()
             && self.knows_as_another(old, at, own)
             && !own.lineage.nodes.contains(&self.node(other))
@@ -78,7 +74,7 @@ impl Election {
     }
 
     /// The member loses even if it is running, and merges what it has recorded.
-    pub(super) fn revoke_term(&mut self, at: usize) {
+    fn revoke_term(&mut self, at: usize) {
         if let Some((_, Candidate::Claim(claim))) = self.members.get_mut(at) {
             claim.lineage.term = None;
             claim.lineage.was_writable = true;

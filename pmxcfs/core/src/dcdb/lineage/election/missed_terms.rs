@@ -2,7 +2,7 @@
 //! then lose to a member that has the term and fewer changes.
 
 use super::{Candidate, Election, has_term};
-use crate::wire::lineage::{Claim, Lineage, Offline, OfflineKind, Span, Trust};
+use crate::wire::lineage::{Claim, Offline, OfflineKind, Span, Trust};
 
 /// Whether the tree of `claim` has gone through the session that established the term of the `other` one, but lacks that
 /// term.
@@ -23,24 +23,20 @@ fn has_followed_term(claim: &Claim, other: &Claim) -> bool {
 impl Election {
     /// Credits each tree with the term that its member has missed, and another one has stored.
     pub(super) fn credit_terms(&mut self) {
-        // If it has not left that session, the offline changes before it have become ordinary ones.
-        self.credit(has_followed_term, |lineage| {
-            let last = lineage.spans.last().filter(|it| it.term == lineage.term);
-            (lineage.offline).take_if(|it| last.is_some_and(|span| it.base < span.start));
-        });
-    }
-
-    /// Gives each tree the highest term that it `is_owed` by another, and `then` adjusts its lineage.
-    pub(super) fn credit(&mut self, is_owed: fn(&Claim, &Claim) -> bool, then: fn(&mut Lineage)) {
         for at in 0..self.members.len() {
-            let owes = |other: &&Claim| self.claim(at).is_some_and(|it| is_owed(it, other));
+            let owes = |other: &&Claim| {
+                self.claim(at)
+                    .is_some_and(|it| has_followed_term(it, other))
+            };
             let others = self.claims().map(|(_, other)| other).filter(owes);
             if let Some(term) = others.map(|other| other.lineage.term).max()
                 && let Some((_, Candidate::Claim(claim))) = self.members.get_mut(at)
             {
-                claim.lineage.term = term;
-                claim.lineage.trust = Trust::Verified;
-                then(&mut claim.lineage);
+                let lineage = &mut claim.lineage;
+                (lineage.term, lineage.trust) = (term, Trust::Verified);
+                // If it has not left that session, the offline changes before it have become ordinary ones.
+                let last = lineage.spans.last().filter(|it| it.term == term);
+                (lineage.offline).take_if(|it| last.is_some_and(|span| it.base < span.start));
             }
         }
     }

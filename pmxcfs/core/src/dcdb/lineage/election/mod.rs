@@ -8,14 +8,13 @@
 //! 2. The trees are put in order, by one table (`order`).
 //! 3. The first one hands the lead over to a tree that continues it (`continuation`).
 //!
-//! Invariant: the result depends only on what the members have said, so all of them reach it. That is why the oldest
-//! release among them sets the rules (`older`).
+//! Invariant: the result depends only on what the members have said, so all of them reach it. That includes the
+//! members of the previous [level](crate::wire::level): a rule may change only with the level, which `tests::recorded` checks.
 
 mod continuation;
 mod evidence;
 mod identities;
 mod missed_terms;
-mod older;
 mod order;
 mod running;
 mod votes;
@@ -23,72 +22,22 @@ mod witnesses;
 
 use std::cmp::{Ordering, Reverse};
 
-use self::order::Rank;
 pub(in crate::dcdb) use self::{evidence::Evidence, votes::Votes};
-use super::recent::{has_branched_off, lacks_committed};
 use crate::{
-    dcdb::release::Release,
     numbers::TreeVersion,
     wire::{
         MemberId,
         index::MemdbIndex,
+        level::Level,
         lineage::{Claim, Trust},
     },
 };
-
-/// The parts of an election in which releases differ.
-#[derive(Clone, Copy, Debug)]
-struct Rules {
-    credit_terms: fn(&mut Election),
-    /// Whether the member with the second claim has left the one with the first.
-    has_parted: fn(&Claim, &Claim) -> bool,
-    rank: fn(&Election, &Claim) -> Rank,
-    /// Whether a tree from before the upgrade has left the history of that member's, which is a majority's.
-    has_branched_off: fn(&Election, &Claim, (usize, &Claim)) -> bool,
-    /// Whether a tree that was not repaired loses to all sound ones.
-    is_doubtful: fn(&Election, usize, &Claim) -> bool,
-    /// Whether the forced changes of a tree count when versions are compared.
-    counts_forced: fn(&Election, &Claim) -> bool,
-    /// The time that breaks a tie.
-    clock: fn(&Claim) -> Option<u32>,
-    hand_over: fn(&mut Election),
-    /// Whether a winner withdraws the changes that no reader has seen.
-    withdraws: bool,
-    /// Whether the others wait for a member that gives up its tree, because it may bring back a guest.
-    brings_guests: fn(&Election, usize) -> bool,
-}
-
-impl Rules {
-    const CURRENT: Self = Self {
-        credit_terms: |election| {
-            election.credit_terms();
-            election.revoke_terms();
-        },
-        has_parted,
-        rank: Election::rank,
-        has_branched_off: |election, claim, (at, majority)| {
-            has_branched_off(claim, majority)
-                || lacks_committed(claim, majority, election.is_majority(at))
-        },
-        is_doubtful: |election, at, claim| {
-            election.lacks_past(at, claim) && !election.has_started_over_alone(at, claim)
-        },
-        // They count as they do among C daemons, unless that would overrule better changes.
-        counts_forced: |election, claim| {
-            !election.may_lack_changes(claim) && !election.lacks_work_since_switch(claim)
-        },
-        clock: |_| None,
-        hand_over: Election::hand_over,
-        withdraws: true,
-        brings_guests: |election, at| !election.insisted(at).guests.is_empty(),
-    };
-}
 
 /// What a member has said.
 #[derive(Clone, Debug)]
 pub(in crate::dcdb) enum Candidate {
     Claim(Box<Claim>),
-    /// The state of a C daemon or an older version.
+    /// The state of a daemon that makes no claims, such as the C daemon.
     Legacy(MemdbIndex),
 }
 
@@ -107,8 +56,6 @@ pub(in crate::dcdb) struct Members {
     /// The members that make claims, and confirm changes.
     pub(in crate::dcdb) confirming: Vec<MemberId>,
     pub(in crate::dcdb) legacy: Vec<MemberId>,
-    /// The oldest release among those that make claims.
-    pub(in crate::dcdb) oldest: Release,
     /// See [`Election::lacks_witness`].
     pub(in crate::dcdb) lacks_witness: bool,
 }
@@ -128,11 +75,7 @@ fn has_grown_from_blank(claim: &Claim) -> bool {
 /// Whether a member is known to have shown an offline change to its readers.
 fn has_shown_offline(claim: &Claim) -> bool {
     let offline = claim.lineage.offline;
-    offline.is_some_and(|offline| {
-        claim
-            .committed
-            .is_some_and(|committed| committed > offline.base)
-    })
+    offline.is_some_and(|offline| claim.committed > offline.base)
 }
 
 /// The last version that two trees have in common, if their lineages show it.
@@ -172,9 +115,6 @@ pub(in crate::dcdb) enum Foreign {
 pub(in crate::dcdb) struct Election {
     pub(in crate::dcdb) members: Vec<(MemberId, Candidate)>,
     pub(in crate::dcdb) votes: Votes,
-    /// The oldest release among the members that make claims, and its rules.
-    pub(super) oldest: Release,
-    rules: Rules,
     winner: Option<usize>,
     has_handed_over: bool,
 }
@@ -182,20 +122,17 @@ pub(in crate::dcdb) struct Election {
 impl Election {
     pub(in crate::dcdb) fn new(members: Vec<(MemberId, Candidate)>) -> Self {
         let claims = || members.iter().filter_map(|(_, said)| said.claim());
-        let oldest = claims().map(Release::from_claim).min();
-        let oldest = oldest.unwrap_or(Release::CURRENT);
         let newest = claims().min_by_key(|it| Reverse(it.config_version));
         let mut election = Self {
             votes: Votes(newest.iter().flat_map(|it| it.votes.clone()).collect()),
             members,
-            oldest,
-            rules: Rules::of(oldest),
             winner: None,
             has_handed_over: false,
         };
-        (election.rules.credit_terms)(&mut election);
+        election.credit_terms();
+        election.revoke_terms();
         election.winner = election.first();
-        (election.rules.hand_over)(&mut election);
+        election.hand_over();
         election
     }
 
@@ -205,6 +142,12 @@ impl Election {
 
     pub(in crate::dcdb) fn claim(&self, at: usize) -> Option<&Claim> {
         self.members.get(at)?.1.claim()
+    }
+
+    /// The lowest level among the members that make claims.
+    fn level(&self) -> Level {
+        let levels = self.claims().map(|(_, claim)| claim.level());
+        levels.min().unwrap_or(Level::OWN)
     }
 
     pub(in crate::dcdb) fn node(&self, at: usize) -> u32 {
@@ -250,8 +193,7 @@ impl Election {
 
     /// The nodes that have stayed with the member of this claim since their last session began.
     fn continuous_nodes(&self, claim: &Claim) -> impl Iterator<Item = u32> {
-        let has_parted = move |other| (self.rules.has_parted)(claim, other);
-        let agrees = move |at: &usize| !self.claim(*at).is_some_and(has_parted);
+        let agrees = move |at: &usize| !self.claim(*at).is_some_and(|it| has_parted(claim, it));
         let nodes = (0..self.members.len())
             .filter(agrees)
             .map(|at| self.node(at));
@@ -280,7 +222,7 @@ impl Election {
 
     /// Whether a member has an identity that no majority has stored: n3 was upgraded, took part in the first
     /// synchronization of n1 and n2, and left before it had their tree. They count it as upgraded, so their claims list no
-    /// entries by which [`has_branched_off`] could judge it.
+    /// entries by which [`has_branched_off`](super::recent::has_branched_off) could judge it.
     fn has_missed_identity(&self, at: usize, claim: &Claim) -> bool {
         claim.lineage.term.is_none() && self.is_known_as_another(at, claim)
     }
@@ -328,7 +270,7 @@ impl Election {
             offline.is_some_and(|it| other.maybe_confirmed > it.base)
                 && lacks(own, other, other.maybe_confirmed)
         };
-        self.rules.withdraws && self.best_legacy().is_none() && self.claims().any(is_overruled)
+        self.best_legacy().is_none() && self.claims().any(is_overruled)
     }
 
     /// Whether no other node relies on a member for the changes after the version `shown`, which a majority has ordered.
@@ -365,13 +307,10 @@ impl Election {
         }
     }
 
-    /// Whether some node has shown a member's tree with write bits until now. An older daemon does not say, and is
+    /// Whether some node has shown a member's tree with write bits until now. A legacy daemon does not say, and is
     /// taken to have.
     pub(super) fn is_served(&self, at: usize) -> bool {
-        let is_serving = |at| {
-            let activity = self.claim(at).and_then(|claim| claim.activity);
-            activity.is_none_or(|it| it.is_serving)
-        };
+        let is_serving = |at| self.claim(at).is_none_or(|it| it.activity.is_serving);
         (0..self.members.len()).any(|other| self.have_same_tree(other, at) && is_serving(other))
     }
 
@@ -401,10 +340,8 @@ impl Election {
                 let common = winner.and_then(|winner| fork_of(claim, winner));
                 !claim.is_blank && !self.leads(at) && common.is_none_or(|fork| fork < claim.version)
             };
-            let insists = || !self.leads(at) && (self.rules.brings_guests)(self, at);
-            claim
-                .activity
-                .is_some_and(|it| it.is_merging || it.is_adjourning || is_ahead() || insists())
+            let brings_guests = || !self.leads(at) && !self.insisted(at).guests.is_empty();
+            claim.activity.is_merging || is_ahead() || brings_guests()
         };
         let mergers = self.claims().filter(may_merge);
         mergers.map(|(at, _)| self.members[at].0).collect()

@@ -6,7 +6,10 @@ use std::cmp::{Ordering, Reverse};
 
 use super::{Election, fork_of, has_shown_offline, has_term, lacks};
 use crate::{
-    dcdb::update::is_blank,
+    dcdb::{
+        lineage::recent::{has_branched_off, lacks_committed},
+        update::is_blank,
+    },
     numbers::{Term, TreeVersion, capped},
     wire::{
         index::MemdbIndex,
@@ -18,32 +21,29 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 struct Place {
     /// Set for the tree of a running majority.
-    running: Option<(Rank, TieBreak)>,
+    running: Option<(Rank, Reverse<usize>)>,
     /// Of the trees with a term, only the best in rank contends. One without a term contends unless it has left the
     /// history of that tree.
     contends: bool,
     strength: Strength,
-    clock: Option<u32>,
     has_term: bool,
     member: Reverse<usize>,
     /// It has decided `running` and `contends`, and only explains them here.
     rank: Rank,
 }
 
-type TieBreak = (Option<u32>, Reverse<usize>);
-
 /// Compares trees that have a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank {
-    pub(super) term: Option<Term>,
-    pub(super) tier: Tier,
-    pub(super) proven: Option<TreeVersion>,
-    pub(super) version: TreeVersion,
+struct Rank {
+    term: Option<Term>,
+    tier: Tier,
+    proven: Option<TreeVersion>,
+    version: TreeVersion,
 }
 
 /// Compares the trees of one term by their offline changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Tier {
+enum Tier {
     /// They are merged into another tree.
     Merged,
     /// It has none.
@@ -83,7 +83,6 @@ enum Rest {
 }
 
 const HIGHEST: &str = "they have the highest version";
-const LATER_TIME: &str = "the versions are equal, and they have the later time";
 const LOWEST_ID: &str = "the versions are equal, and it has the lowest node ID";
 const LACK_CHANGES: &str = "the other nodes lack changes that a majority may have committed";
 
@@ -99,7 +98,6 @@ impl Place {
         let of_rank = match self.rank.advantage(other.rank) {
             _ if !other.has_term => LACK_CHANGES,
             Some(advantage) => advantage,
-            None if self.clock != other.clock => LATER_TIME,
             None => LOWEST_ID,
         };
         let of_running = match other.running {
@@ -112,7 +110,6 @@ impl Place {
             (self.running.cmp(&other.running), of_running),
             (self.contends.cmp(&other.contends), of_rank),
             (self.strength.cmp(&other.strength), of_strength),
-            (self.clock.cmp(&other.clock), LATER_TIME),
             (self.has_term.cmp(&other.has_term), of_term),
             (self.member.cmp(&other.member), LOWEST_ID),
         ];
@@ -186,10 +183,9 @@ impl Election {
                     latest.is_none_or(|latest| !self.predates(claim, latest))
                 },
                 strength: self.strength(at, claim),
-                clock: (self.rules.clock)(claim),
                 has_term: has_term(claim),
                 member: Reverse(at),
-                rank: (self.rules.rank)(self, claim),
+                rank: self.rank(claim),
             };
             (place, at, claim)
         })
@@ -234,15 +230,12 @@ impl Election {
         selected.max_by_key(|(at, claim)| self.ranked(*at, claim))
     }
 
-    fn ranked(&self, at: usize, claim: &Claim) -> (Rank, TieBreak) {
-        let rules = self.rules;
-        (
-            (rules.rank)(self, claim),
-            ((rules.clock)(claim), Reverse(at)),
-        )
+    /// The order of the members breaks a tie.
+    fn ranked(&self, at: usize, claim: &Claim) -> (Rank, Reverse<usize>) {
+        (self.rank(claim), Reverse(at))
     }
 
-    pub(super) fn rank(&self, claim: &Claim) -> Rank {
+    fn rank(&self, claim: &Claim) -> Rank {
         Rank {
             term: claim.lineage.term,
             tier: (claim.lineage.offline).map_or(Tier::Plain, |it| self.tier(claim, it)),
@@ -252,7 +245,7 @@ impl Election {
     }
 
     /// The claims with the same term as this one.
-    pub(super) fn rivals(&self, claim: &Claim) -> impl Iterator<Item = &Claim> {
+    fn rivals(&self, claim: &Claim) -> impl Iterator<Item = &Claim> {
         let (term, all) = (claim.lineage.term, self.claims().map(|(_, other)| other));
         all.filter(move |other| other.lineage.term == term)
     }
@@ -270,7 +263,7 @@ impl Election {
         // have been answered, it is enough that version 41 may be committed.
         let is_ahead = |other: &Claim| {
             let is_answered = claim.maybe_confirmed > offline.base;
-            let committed = other.committed.filter(|_| is_answered);
+            let committed = is_answered.then_some(other.committed);
             let reached = capped(other.maybe_confirmed, committed);
             other.lineage.offline.is_none()
                 && reached > offline.base
@@ -283,11 +276,10 @@ impl Election {
             && self.rivals(claim).any(|it| self.proven(it) > claim.proven);
         // n2 is merging into a tree whose last change nobody has seen, while n1 has shown others in its place.
         let has_shown_more = |other: &Claim| {
-            let known = fork_of(other, claim).zip(other.committed);
-            has_shown_offline(other) && known.is_some_and(|(fork, committed)| committed > fork)
+            has_shown_offline(other)
+                && fork_of(other, claim).is_some_and(|fork| other.committed > fork)
         };
-        let is_unseen = claim.activity.is_some_and(|it| it.is_withholding)
-            && self.rivals(claim).any(has_shown_more);
+        let is_unseen = claim.activity.is_withholding && self.rivals(claim).any(has_shown_more);
         match offline.kind {
             _ if may_be_dropout => Tier::Merged,
             OfflineKind::Witnessed => Tier::Witnessed,
@@ -299,12 +291,14 @@ impl Election {
     }
 
     /// Whether a tree from before the upgrade loses to that of a majority, whatever its version.
-    fn predates(&self, claim: &Claim, majority: (usize, &Claim)) -> bool {
+    fn predates(&self, claim: &Claim, (at, majority): (usize, &Claim)) -> bool {
         let lineage = &claim.lineage;
         let is_witnessed = lineage.offline.map(|it| it.kind) == Some(OfflineKind::Witnessed);
         let is_unknown =
             lineage.term.is_none() && lineage.trust != Trust::Verified && !is_witnessed;
-        is_unknown && (self.rules.has_branched_off)(self, claim, majority)
+        is_unknown
+            && (has_branched_off(claim, majority)
+                || lacks_committed(claim, majority, self.is_majority(at)))
     }
 
     pub(super) fn is_sound(&self, at: usize, claim: &Claim) -> bool {
@@ -313,12 +307,12 @@ impl Election {
 
     fn condition(&self, at: usize, claim: &Claim) -> Condition {
         let is_doubtful = matches!(claim.lineage.trust, Trust::Repaired { .. })
-            || (self.rules.is_doubtful)(self, at, claim);
+            || self.lacks_past(at, claim) && !self.has_started_over_alone(at, claim);
         condition(claim.is_blank, is_doubtful)
     }
 
     /// Whether a tree may lack changes of another: the spans show that, or a legacy member takes part, which could not merge them.
-    pub(super) fn may_lack_changes(&self, claim: &Claim) -> bool {
+    fn may_lack_changes(&self, claim: &Claim) -> bool {
         let is_ahead =
             |other: &Claim| fork_of(claim, other).is_some_and(|fork| fork < other.version);
         self.best_legacy().is_some() || self.claims().any(|(_, other)| is_ahead(other))
@@ -326,7 +320,7 @@ impl Election {
 
     /// Whether a tree from before the switch meets work that a majority has committed since. It lacks that, although the two
     /// share no session.
-    pub(super) fn lacks_work_since_switch(&self, claim: &Claim) -> bool {
+    fn lacks_work_since_switch(&self, claim: &Claim) -> bool {
         let has_committed_work = |other: &Claim| {
             let lineage = &other.lineage;
             let start = lineage.start(other.version);
@@ -340,6 +334,12 @@ impl Election {
             && self.claims().any(|(_, other)| has_committed_work(other))
     }
 
+    /// Whether the forced changes of a tree count when versions are compared. They do as among C daemons, unless that
+    /// would overrule better changes.
+    fn counts_forced(&self, claim: &Claim) -> bool {
+        !self.may_lack_changes(claim) && !self.lacks_work_since_switch(claim)
+    }
+
     /// The version up to which the changes of a tree count.
     pub(super) fn counted(&self, claim: &Claim) -> TreeVersion {
         let Some(offline) = claim.lineage.offline else {
@@ -347,7 +347,7 @@ impl Election {
         };
         match offline.kind {
             OfflineKind::Witnessed => claim.version,
-            OfflineKind::Forced if (self.rules.counts_forced)(self, claim) => claim.version,
+            OfflineKind::Forced if self.counts_forced(claim) => claim.version,
             OfflineKind::Forced | OfflineKind::Tentative | OfflineKind::Local => offline.base,
         }
     }

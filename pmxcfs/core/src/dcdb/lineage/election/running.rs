@@ -26,10 +26,6 @@ fn was_writable_apart(own: &Lineage, other: &Lineage) -> bool {
     apart.any(was_writable)
 }
 
-fn is_serving(claim: &Claim) -> bool {
-    claim.activity.is_some_and(|it| it.is_serving)
-}
-
 impl Election {
     /// Whether the member `at` keeps what runs on it against the changes of the `other` one: it has been writable since
     /// their trees parted. If it was merely isolated, HA has taken its guests on purpose. A legacy member does not say.
@@ -37,12 +33,10 @@ impl Election {
         let (Some(claim), Some(theirs)) = (self.claim(at), self.claim(other)) else {
             return true;
         };
-        let was_with_it = |holder: usize| {
-            let running = claim.running.as_ref();
-            holder == at || running.is_some_and(|it| it.partners.contains(&self.node(holder)))
-        };
+        let was_with_it =
+            |holder: usize| holder == at || claim.running.partners.contains(&self.node(holder));
         let mut holders = (0..self.members.len()).filter(|it| self.have_same_tree(*it, other));
-        is_serving(claim)
+        claim.activity.is_serving
             || claim.lineage.was_writable && !holders.all(was_with_it)
             || was_writable_apart(&claim.lineage, &theirs.lineage)
     }
@@ -56,8 +50,9 @@ impl Election {
         is_same && !self.leads(own)
     }
 
+    /// `None` for a legacy member.
     fn running(&self, at: usize) -> Option<&Running> {
-        self.claim(at)?.running.as_ref()
+        self.claim(at).map(|claim| &claim.running)
     }
 
     fn has_serving_majority(&self) -> bool {
@@ -72,22 +67,23 @@ impl Election {
         }
     }
 
-    /// Whether the guests of the member `own` give way to the winner's tree. A leader that does not say what it runs may
+    /// Whether the guests of the member `own` give way to the winner's tree. A legacy leader does not say what it runs. It may
     /// have started those that it has taken, so they stay where C daemons would leave them.
     fn is_overruled(&self, own: usize) -> bool {
         let is_higher = |version| version > self.version(own);
-        let Some(winner) = self.winner.and_then(|at| self.claim(at)) else {
-            return (self.best_legacy()).is_some_and(|it| is_higher(TreeVersion(it.version)));
-        };
-        self.has_serving_majority()
-            || winner.running.is_none() && is_serving(winner) && is_higher(winner.version)
+        match self.winner {
+            Some(_) => self.has_serving_majority(),
+            None => (self.best_legacy()).is_some_and(|it| is_higher(TreeVersion(it.version))),
+        }
     }
 
     /// What runs on the member `own` alone, and stands against the winner's tree.
     pub(super) fn insisted(&self, own: usize) -> Running {
         let insists = |mine: &Claim| match self.winner {
             Some(winner) => self.insists(own, winner),
-            None => is_serving(mine) || mine.lineage.was_writable || has_shown_offline(mine),
+            None => {
+                mine.activity.is_serving || mine.lineage.was_writable || has_shown_offline(mine)
+            }
         };
         let insisted = self
             .running(own)

@@ -1,7 +1,6 @@
 //! Every majority includes a member of the one before. But that member is no witness if it has lost its database.
 
 use super::Election;
-use crate::dcdb::release::Feature;
 
 impl Election {
     /// Whether a member has lost its database, and has not been in a majority's session since. One that joins for the
@@ -18,12 +17,12 @@ impl Election {
     /// Whether no member knows that a node has ever had a copy of the tree.
     fn is_unlisted(&self, node: u32) -> bool {
         let mut lineages = self.claims().map(|(_, claim)| &claim.lineage);
-        self.oldest.knows(Feature::Voters) && lineages.all(|it| !it.nodes.contains(&node))
+        lineages.all(|it| !it.nodes.contains(&node))
     }
 
     /// The nodes that are not members, except those that only vote: they are in the ring, and no lineage lists them.
     pub(super) fn absent(&self) -> Vec<u32> {
-        let rings = self.claims().filter_map(|(_, claim)| claim.ring.as_ref());
+        let rings = self.claims().map(|(_, claim)| &claim.ring);
         let is_absent = |node: &u32| {
             let only_votes = self.is_unlisted(*node) && rings.clone().any(|it| it.contains(node));
             !only_votes && self.members.iter().all(|(member, _)| member.node != *node)
@@ -36,8 +35,7 @@ impl Election {
     pub(in crate::dcdb) fn lacks_witness(&self) -> bool {
         let recovering = (0..self.members.len()).filter(|at| self.is_recovering(*at));
         let (absent, recovering) = (self.absent(), recovering.map(|at| self.node(at)));
-        self.oldest.knows(Feature::Recovery)
-            && self.best_legacy().is_none()
+        self.best_legacy().is_none()
             && !absent.is_empty()
             && self.votes.is_majority(recovering.chain(absent))
     }

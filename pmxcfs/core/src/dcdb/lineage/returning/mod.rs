@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     confwatch::TREE_NAME,
-    dcdb::{release::Release, update::is_blank},
+    dcdb::update::is_blank,
     memdb::Tree,
     merge::{
         Caution, InUse, MergeQueue, Scope, Stretch, Uncertainty, earliest_fork, estimate_fork,
@@ -39,8 +39,6 @@ pub(in crate::dcdb) struct Leader {
     pub(in crate::dcdb) lists_node: bool,
     /// How many members give up the same tree, and merge before this one.
     pub(in crate::dcdb) earlier_mergers: usize,
-    /// The oldest release among the members that make claims.
-    pub(in crate::dcdb) oldest: Release,
     /// Whether this member's tree was being served until now, and the leader's was not.
     pub(in crate::dcdb) has_older_status: bool,
     /// The nodes in the session.

@@ -1,5 +1,4 @@
-//! Each election is held by the rules of several releases. Arrays of five results are those of 0.1.0 to 0.1.3, and the
-//! current one. `recorded` has those of 0.1.4 and 0.1.5.
+//! Elections among a few claims. `recorded` compares many more with those of the previous level.
 
 mod properties;
 mod recorded;
@@ -10,7 +9,7 @@ use crate::{
     numbers::{SessionId, Term, TreeVersion as V, non_zero},
     wire::{
         index::IndexEntry,
-        lineage::{Activity, Departure, Lineage, Offline, OfflineKind, Running, Span},
+        lineage::{Activity, Departure, Lineage, Offline, OfflineKind, Span},
     },
 };
 
@@ -19,13 +18,8 @@ fn claim(term: u64, version: u64) -> Claim {
     Claim {
         version,
         maybe_confirmed: version,
-        committed: Some(version),
-        recent: Some(Vec::new()),
-        is_slow: Some(false),
-        activity: Some(Activity::default()),
-        running: Some(Running::default()),
-        ring: Some(vec![1, 2, 3]),
-        knows_fallback: true,
+        committed: version,
+        ring: vec![1, 2, 3],
         knowledge: Some(crate::wire::lineage::Knowledge::default()),
         votes: vec![(1, 1), (2, 1), (3, 1)],
         lineage: Lineage {
@@ -40,8 +34,8 @@ fn claim(term: u64, version: u64) -> Claim {
 }
 
 /// For [`Claim::recent`].
-fn listing(entries: &[(u64, u32)]) -> Option<Vec<(V, u32)>> {
-    Some(entries.iter().map(|it| (V(it.0), it.1)).collect())
+fn listing(entries: &[(u64, u32)]) -> Vec<(V, u32)> {
+    entries.iter().map(|it| (V(it.0), it.1)).collect()
 }
 
 fn with(mut claim: Claim, change: impl FnOnce(&mut Claim)) -> Claim {
@@ -56,44 +50,6 @@ fn offline(kind: OfflineKind, term: u64, base: u64) -> Claim {
             base: V(base),
         });
     })
-}
-
-/// Removes the fields that a release does not send.
-fn sent_by(release: Release, mut claim: Claim) -> Claim {
-    if release < Release::V0_1_7 {
-        claim.knowledge = None;
-    }
-    if release < Release::V0_1_6 {
-        claim.knows_fallback = false;
-    }
-    if release < Release::V0_1_5 {
-        claim.ring = None;
-    }
-    if release < Release::V0_1_4 {
-        claim.running = None;
-    }
-    if release < Release::V0_1_3 {
-        (claim.activity, claim.departure, claim.index) = (None, None, None);
-    }
-    if release < Release::V0_1_2 {
-        (claim.is_slow, claim.reports) = (None, Vec::new());
-    }
-    if release < Release::V0_1_1 {
-        (claim.recent, claim.proven) = (None, None);
-    }
-    assert_eq!(Release::from_claim(&claim), release);
-    claim
-}
-
-fn elections<const N: usize>(claims: [Claim; N], legacy: Option<u64>) -> [Election; 5] {
-    let releases = [
-        Release::V0_1_0,
-        Release::V0_1_1,
-        Release::V0_1_2,
-        Release::V0_1_3,
-        Release::CURRENT,
-    ];
-    releases.map(|release| election(claims.clone().map(|it| sent_by(release, it)), legacy))
 }
 
 fn election(claims: impl IntoIterator<Item = Claim>, legacy: Option<u64>) -> Election {
@@ -115,15 +71,15 @@ fn election(claims: impl IntoIterator<Item = Claim>, legacy: Option<u64>) -> Ele
     Election::new(members.zip(said.chain(legacy)).collect())
 }
 
-fn winners<const N: usize>(claims: [Claim; N]) -> [usize; 5] {
-    elections(claims, None).map(|it| it.winner().unwrap())
+fn winner<const N: usize>(claims: [Claim; N]) -> usize {
+    election(claims, None).winner().unwrap()
 }
 
 #[test]
 fn term_counts_before_version() {
-    assert_eq!(winners([claim(4, 500), claim(5, 20)]), [1; 5]);
-    assert_eq!(winners([claim(5, 20), claim(5, 21)]), [1; 5]);
-    assert_eq!(winners([claim(5, 20), claim(5, 20)]), [0; 5]);
+    assert_eq!(winner([claim(4, 500), claim(5, 20)]), 1);
+    assert_eq!(winner([claim(5, 20), claim(5, 21)]), 1);
+    assert_eq!(winner([claim(5, 20), claim(5, 20)]), 0);
 }
 
 #[test]
@@ -132,42 +88,42 @@ fn longer_tree_with_an_identity_that_no_majority_has_stored_loses() {
         (it.lineage.cluster, it.lineage.promised) = (Some(9), Term::new(1));
         it.lineage.trust = Trust::Unverified { until: V(0) };
     });
-    assert_eq!(winners([upgraded, claim(1, 20)]), [0, 1, 1, 1, 1]);
+    assert_eq!(winner([upgraded, claim(1, 20)]), 1);
 }
 
 #[test]
 fn member_that_was_not_told_of_a_split_is_no_running_majority() {
     let unaware = with(claim(5, 22), |it| {
-        (it.committed, it.continuous_members) = (Some(V(20)), vec![1, 2]);
+        (it.committed, it.continuous_members) = (V(20), vec![1, 2]);
     });
     let forced = offline(OfflineKind::Forced, 5, 20);
-    assert_eq!(winners([unaware, forced]), [0, 1, 1, 1, 1]);
+    assert_eq!(winner([unaware, forced]), 1);
 }
 
 #[test]
 fn offline_changes_lead_only_those_who_stood_still() {
     let forced = || offline(OfflineKind::Forced, 5, 20);
-    assert_eq!(winners([claim(5, 20), forced()]), [1; 5]);
-    assert_eq!(winners([claim(5, 21), forced()]), [0; 5]);
-    assert_eq!(winners([claim(6, 20), forced()]), [0; 5]);
+    assert_eq!(winner([claim(5, 20), forced()]), 1);
+    assert_eq!(winner([claim(5, 21), forced()]), 0);
+    assert_eq!(winner([claim(6, 20), forced()]), 0);
     let witnessed = offline(OfflineKind::Witnessed, 5, 20);
-    assert_eq!(winners([claim(5, 21), witnessed]), [1; 5]);
+    assert_eq!(winner([claim(5, 21), witnessed]), 1);
     let local = offline(OfflineKind::Local, 5, 20);
-    assert_eq!(winners([local, claim(5, 20)]), [1; 5]);
+    assert_eq!(winner([local, claim(5, 20)]), 1);
 }
 
 #[test]
 fn proven_version_counts_before_version() {
     let proven = |proven, version| with(claim(5, version), |it| it.proven = non_zero(V(proven)));
-    assert_eq!(winners([proven(20, 23), proven(21, 21)]), [0, 1, 1, 1, 1]);
-    assert_eq!(winners([proven(21, 21), proven(21, 22)]), [1; 5]);
+    assert_eq!(winner([proven(20, 23), proven(21, 21)]), 1);
+    assert_eq!(winner([proven(21, 21), proven(21, 22)]), 1);
     let forced = with(offline(OfflineKind::Forced, 5, 23), |it| {
         it.proven = Some(V(20))
     });
-    assert_eq!(winners([forced.clone(), proven(21, 21)]), [0, 1, 1, 1, 1]);
-    assert_eq!(winners([forced, proven(20, 21)]), [0; 5]);
-    // Version 0.1.0 has stored one of the trees.
-    assert_eq!(winners([proven(0, 23), proven(21, 21)]), [0; 5]);
+    assert_eq!(winner([forced.clone(), proven(21, 21)]), 1);
+    assert_eq!(winner([forced, proven(20, 21)]), 0);
+    // One of the trees was stored without a proof.
+    assert_eq!(winner([proven(0, 23), proven(21, 21)]), 0);
 }
 
 #[test]
@@ -181,7 +137,7 @@ fn offline_changes_do_not_lead_a_tree_that_has_them_all_and_more() {
     let member = |claim| {
         with(claim, |it| {
             (it.lineage.promised, it.lineage.spans) = (Term::new(6), spans.clone());
-            it.committed = Some(V(38));
+            it.committed = V(38);
         })
     };
     let elect = |version| {
@@ -193,11 +149,11 @@ fn offline_changes_do_not_lead_a_tree_that_has_them_all_and_more() {
             .lineage
             .spans
             .extend((version > 38).then_some(span(4, 38, 0)));
-        winners([killed, member(claim(6, 42))])
+        winner([killed, member(claim(6, 42))])
     };
-    assert_eq!(elect(38), [1, 0, 1, 1, 1]);
+    assert_eq!(elect(38), 1);
     // It has a forced change that the other tree lacks.
-    assert_eq!(elect(39), [1, 0, 0, 0, 0]);
+    assert_eq!(elect(39), 0);
 }
 
 #[test]
@@ -212,7 +168,7 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
     };
     let excluded = |committed| {
         with(claim(6, 21), |it| {
-            (it.committed, it.lineage.spans) = (Some(V(committed)), spans(&[(5, 3), (6, 20)]));
+            (it.committed, it.lineage.spans) = (V(committed), spans(&[(5, 3), (6, 20)]));
         })
     };
     let forced = |promised| {
@@ -221,24 +177,24 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
             it.lineage.spans = spans(&[(5, 3), (6, 20), (10, 20)]);
         })
     };
-    assert_eq!(winners([excluded(20), forced(6)]), [0, 1, 1, 1, 1]);
-    assert_eq!(winners([excluded(21), forced(6)]), [0; 5]);
-    // The current rules go by the sessions in the spans, and not by the promise.
-    assert_eq!(winners([excluded(20), forced(5)]), [0, 0, 0, 1, 1]);
+    assert_eq!(winner([excluded(20), forced(6)]), 1);
+    assert_eq!(winner([excluded(21), forced(6)]), 0);
+    // The sessions in the spans count, and not the promise.
+    assert_eq!(winner([excluded(20), forced(5)]), 1);
     let without_term = with(forced(6), |it| {
         (it.lineage.term, it.lineage.trust) = (None, Trust::Unverified { until: V(0) });
     });
-    assert_eq!(winners([excluded(20), without_term]), [0, 1, 1, 1, 1]);
+    assert_eq!(winner([excluded(20), without_term]), 1);
 
     // It has stored the term just before the session was degraded, and was stopped during that one.
     let stopped = |degraded| {
         with(offline(OfflineKind::Forced, 6, 20), |it| {
-            (it.version, it.maybe_confirmed, it.committed) = (V(30), V(30), Some(V(30)));
+            (it.version, it.maybe_confirmed, it.committed) = (V(30), V(30), V(30));
             it.lineage.spans = spans(&[(5, 3), (6, 20), (degraded, 20)]);
         })
     };
-    assert_eq!(winners([stopped(10), forced(6)]), [0, 1, 1, 1, 1]);
-    assert_eq!(winners([stopped(20), forced(6)]), [0, 0, 0, 1, 1]);
+    assert_eq!(winner([stopped(10), forced(6)]), 1);
+    assert_eq!(winner([stopped(20), forced(6)]), 1);
 }
 
 #[test]
@@ -251,7 +207,7 @@ fn member_that_was_killed_before_it_stored_the_term_has_no_offline_changes_left(
     let in_session = |term, version| {
         with(claim(term, version), |it| {
             (it.committed, it.proven, it.lineage.promised) =
-                (Some(V(39)), Some(V(version)), Term::new(3));
+                (V(39), Some(V(version)), Term::new(3));
             it.lineage.spans = [(1, 3, 1), (2, 30, 0), (3, 39, 3)].map(span).into();
         })
     };
@@ -259,16 +215,16 @@ fn member_that_was_killed_before_it_stored_the_term_has_no_offline_changes_left(
         let kind = OfflineKind::Forced;
         it.lineage.offline = Some(Offline { kind, base: V(30) });
     });
-    assert_eq!(winners([killed, in_session(3, 41)]), [1, 0, 0, 1, 1]);
+    assert_eq!(winner([killed, in_session(3, 41)]), 1);
 }
 
 #[test]
 fn running_majority_leads() {
     let live = || with(claim(5, 20), |it| it.continuous_members = vec![1, 2]);
-    assert_eq!(winners([live(), live(), claim(9, 500)]), [0; 5]);
+    assert_eq!(winner([live(), live(), claim(9, 500)]), 0);
     // It was not told that the others went on without it.
     let unaware = with(claim(5, 20), |it| it.continuous_members = vec![1, 2, 3]);
-    assert_eq!(winners([unaware, claim(6, 25), claim(6, 25)]), [1; 5]);
+    assert_eq!(winner([unaware, claim(6, 25), claim(6, 25)]), 1);
 }
 
 #[test]
@@ -279,16 +235,16 @@ fn doubtful_trees_lead_only_blank_ones() {
     let restored = with(claim(0, 500), |it| it.lineage = Lineage::default());
     let blank = with(claim(9, 3), |it| it.is_blank = true);
     for doubtful in [repaired, restored] {
-        assert_eq!(winners([doubtful.clone(), claim(5, 20)]), [1; 5]);
-        assert_eq!(winners([blank.clone(), doubtful]), [1; 5]);
+        assert_eq!(winner([doubtful.clone(), claim(5, 20)]), 1);
+        assert_eq!(winner([blank.clone(), doubtful]), 1);
     }
 }
 
 #[test]
 fn stored_change_overrules_forced_ones_only_if_it_is_known_to_be_committed() {
     let forced = || offline(OfflineKind::Forced, 5, 20);
-    let restarted = with(claim(5, 21), |it| it.committed = Some(V(20)));
-    assert_eq!(winners([restarted, forced()]), [0, 1, 1, 1, 1]);
+    let restarted = with(claim(5, 21), |it| it.committed = V(20));
+    assert_eq!(winner([restarted, forced()]), 1);
 }
 
 #[test]
@@ -298,20 +254,20 @@ fn forced_changes_that_were_never_answered_overrule_no_stored_change() {
             it.maybe_confirmed = V(20)
         })
     };
-    let restarted = with(claim(5, 21), |it| it.committed = Some(V(20)));
-    assert_eq!(winners([unanswered(), restarted]), [1; 5]);
-    assert_eq!(winners([claim(5, 20), unanswered()]), [1; 5]);
+    let restarted = with(claim(5, 21), |it| it.committed = V(20));
+    assert_eq!(winner([unanswered(), restarted]), 1);
+    assert_eq!(winner([claim(5, 20), unanswered()]), 1);
 }
 
 #[test]
 fn forced_changes_that_were_shown_lead_those_that_may_not_have_been() {
     let forced = |version, committed| {
         with(offline(OfflineKind::Forced, 5, 20), |it| {
-            (it.version, it.committed) = (V(version), Some(V(committed)));
+            (it.version, it.committed) = (V(version), V(committed));
         })
     };
-    assert_eq!(winners([forced(23, 20), forced(21, 21)]), [0, 1, 1, 1, 1]);
-    assert_eq!(winners([forced(23, 21), forced(21, 21)]), [0; 5]);
+    assert_eq!(winner([forced(23, 20), forced(21, 21)]), 1);
+    assert_eq!(winner([forced(23, 21), forced(21, 21)]), 0);
 }
 
 /// Both have the forced changes up to version 36, and readers have seen those.
@@ -319,8 +275,8 @@ fn forced_changes_that_were_shown_lead_those_that_may_not_have_been() {
 fn tree_that_is_withheld_for_a_merge_gives_way_to_changes_that_were_shown() {
     let forced = |session, version, committed, is_withholding| {
         with(offline(OfflineKind::Forced, 5, 20), |it| {
-            (it.version, it.committed) = (V(version), Some(V(committed)));
-            it.activity.as_mut().unwrap().is_withholding = is_withholding;
+            (it.version, it.committed) = (V(version), V(committed));
+            it.activity.is_withholding = is_withholding;
             let span = |(session, start)| Span {
                 session: SessionId(session),
                 start: V(start),
@@ -330,36 +286,32 @@ fn tree_that_is_withheld_for_a_merge_gives_way_to_changes_that_were_shown() {
         })
     };
     let merging = || forced(3, 48, 48, true);
-    assert_eq!(
-        winners([merging(), forced(4, 38, 38, false)]),
-        [0, 0, 0, 0, 1]
-    );
-    assert_eq!(winners([merging(), forced(4, 38, 36, false)]), [0; 5]);
+    assert_eq!(winner([merging(), forced(4, 38, 38, false)]), 1);
+    assert_eq!(winner([merging(), forced(4, 38, 36, false)]), 0);
 }
 
 #[test]
 fn one_of_two_nodes_has_missed_no_committed_change() {
     let of_two = |claim, proven| {
         with(claim, |it| {
-            (it.votes, it.proven, it.committed) =
-                (vec![(1, 1), (2, 1)], Some(V(proven)), Some(V(20)));
+            (it.votes, it.proven, it.committed) = (vec![(1, 1), (2, 1)], Some(V(proven)), V(20));
         })
     };
     let forced = of_two(offline(OfflineKind::Forced, 5, 20), 19);
-    assert_eq!(winners([of_two(claim(5, 21), 21), forced]), [0, 1, 1, 1, 1]);
+    assert_eq!(winner([of_two(claim(5, 21), 21), forced]), 1);
 }
 
 #[test]
 fn version_without_term_counts_unless_tree_has_branched_off() {
     let upgraded = |entry| {
         with(claim(0, 500), |it| {
-            (it.newest, it.lineage.trust) = (Some(1), Trust::Unverified { until: V(0) });
+            (it.newest, it.lineage.trust) = (1, Trust::Unverified { until: V(0) });
             it.recent = listing(&[(500, 1), entry]);
         })
     };
     let majority = |committed| {
         with(claim(5, 20), |it| {
-            (it.mtime, it.committed) = (3600, Some(V(committed)));
+            (it.mtime, it.committed) = (3600, V(committed));
             it.recent = listing(&[(20, 1), (18, 1), (3, 1)]);
         })
     };
@@ -370,13 +322,8 @@ fn version_without_term_counts_unless_tree_has_branched_off() {
         ((17, 1), 19, 0),
         ((20, 2), 19, 0),
     ] {
-        let found = winners([upgraded(entry), majority(committed)]);
-        // Release 0.1.0 compares the times instead.
-        assert_eq!(
-            found,
-            [1, leader, leader, leader, leader],
-            "{entry:?} {committed}"
-        );
+        let found = winner([upgraded(entry), majority(committed)]);
+        assert_eq!(found, leader, "{entry:?} {committed}");
     }
 }
 
@@ -389,7 +336,7 @@ fn version_without_term_does_not_count_if_tree_has_no_change_of_the_majority() {
         })
     };
     let majority = with(claim(5, 20), |it| {
-        (it.committed, it.recent) = (Some(V(0)), listing(&[(20, 1), (18, 1), (3, 1)]));
+        (it.committed, it.recent) = (V(0), listing(&[(20, 1), (18, 1), (3, 1)]));
         it.lineage.spans = vec![Span {
             session: SessionId(1),
             start: V(17),
@@ -407,36 +354,36 @@ fn version_without_term_does_not_count_if_tree_has_no_change_of_the_majority() {
         (&[(17, 2)], 0),
     ] {
         for majority in [&majority, &forced] {
-            let found = winners([upgraded(recent), majority.clone()]);
-            assert_eq!(found, [0, leader, leader, leader, leader], "{recent:?}");
+            let found = winner([upgraded(recent), majority.clone()]);
+            assert_eq!(found, leader, "{recent:?}");
         }
     }
 }
 
 #[test]
-fn only_the_first_release_compares_the_time_of_a_tree_without_term() {
+fn time_of_a_tree_without_term_does_not_count() {
     let majority = || with(claim(5, 20), |it| it.mtime = 7);
     let upgraded = |mtime| {
         with(claim(0, 500), |it| {
-            (it.newest, it.lineage.trust) = (Some(mtime), Trust::Unverified { until: V(0) });
+            (it.newest, it.lineage.trust) = (mtime, Trust::Unverified { until: V(0) });
         })
     };
-    assert_eq!(winners([upgraded(6), majority()]), [1, 0, 0, 0, 0]);
-    assert_eq!(winners([upgraded(7), majority()]), [0; 5]);
+    assert_eq!(winner([upgraded(6), majority()]), 0);
+    assert_eq!(winner([upgraded(7), majority()]), 0);
     let forced = with(offline(OfflineKind::Forced, 5, 20), |it| it.mtime = 7);
-    // Its forced changes have taken it to version 900, which only the current rules count.
-    assert_eq!(winners([upgraded(6), forced]), [0, 0, 0, 0, 1]);
+    // Its forced changes have taken it to version 900.
+    assert_eq!(winner([upgraded(6), forced]), 1);
     let downgraded = with(upgraded(6), |it| it.lineage.term = Term::new(5));
-    assert_eq!(winners([downgraded, majority()]), [0; 5]);
+    assert_eq!(winner([downgraded, majority()]), 0);
 }
 
 #[test]
 fn unanswered_changes_do_not_overrule_legacy_member() {
     let cut_off = || with(claim(5, 24), |it| it.maybe_confirmed = V(20));
-    let winners = |claim, legacy| elections([claim], Some(legacy)).map(|it| it.winner());
-    assert_eq!(winners(cut_off(), 21), [None; 5]);
-    assert_eq!(winners(cut_off(), 19), [Some(0); 5]);
-    assert_eq!(winners(claim(5, 24), 21), [Some(0); 5]);
+    let winner = |claim, legacy| election([claim], Some(legacy)).winner();
+    assert_eq!(winner(cut_off(), 21), None);
+    assert_eq!(winner(cut_off(), 19), Some(0));
+    assert_eq!(winner(claim(5, 24), 21), Some(0));
 }
 
 #[test]
@@ -446,27 +393,25 @@ fn other_cluster_is_refused() {
             (it.lineage.cluster, it.conf) = (Some(8), 1)
         })
     };
-    let foreign = |all: [Election; 5]| all.map(|it| [0, 1, 2].map(|at| it.foreign(at)));
-    let three = elections([other(), claim(5, 20), claim(5, 20)], None);
-    assert_eq!(foreign(three), [[Some(Foreign::Outvoted), None, None]; 5]);
-    let two = elections([other(), claim(5, 20)], None);
+    let foreign = |election: Election| [0, 1, 2].map(|at| election.foreign(at));
+    let three = election([other(), claim(5, 20), claim(5, 20)], None);
+    assert_eq!(foreign(three), [Some(Foreign::Outvoted), None, None]);
+    let two = election([other(), claim(5, 20)], None);
     let tied = Some(Foreign::Tied);
-    assert_eq!(foreign(two), [[tied, tied, None]; 5]);
+    assert_eq!(foreign(two), [tied, tied, None]);
     let reborn = with(other(), |it| it.conf = 0);
-    assert_eq!(
-        foreign(elections([reborn, claim(5, 20)], None)),
-        [[None; 3]; 5]
-    );
+    assert_eq!(foreign(election([reborn, claim(5, 20)], None)), [None; 3]);
 }
 
 #[test]
-fn slow_leader_sends_the_updates_if_a_member_expects_them_from_it() {
-    let slow = with(claim(1, 9), |it| it.is_slow = Some(true));
-    let all = elections([slow, claim(1, 9), claim(1, 9)], None);
+fn slow_leader_sends_the_updates_only_if_a_legacy_member_expects_them_from_it() {
+    let slow = || with(claim(1, 9), |it| it.is_slow = true);
+    let sender = |election: Election| election.sender(0, &[true, true, false]);
     assert_eq!(
-        all.map(|it| it.sender(0, &[true, true, false])),
-        [0, 0, 1, 1, 1]
+        sender(election([slow(), claim(1, 9), claim(1, 8)], None)),
+        1
     );
+    assert_eq!(sender(election([slow(), claim(1, 9)], Some(8))), 0);
 }
 
 /// The claims of a member whose tree has had a later term without changes, and of one that has gone on from it.
@@ -489,7 +434,7 @@ fn idle_and_continuation() -> [Claim; 2] {
 
 #[test]
 fn continuation_leads_with_the_term_of_the_winner() {
-    assert_eq!(winners(idle_and_continuation()), [0, 0, 0, 1, 1]);
+    assert_eq!(winner(idle_and_continuation()), 1);
     let election = election(idle_and_continuation(), None);
     assert_eq!(election.claim(1).unwrap().lineage.term, Term::new(6));
     assert_eq!(election.mergers(), []);
@@ -497,16 +442,14 @@ fn continuation_leads_with_the_term_of_the_winner() {
 
 #[test]
 fn tree_that_is_no_safe_continuation_is_merged() {
-    let changes: [fn(&mut Claim, &mut Claim); 6] = [
+    let changes: [fn(&mut Claim, &mut Claim); 5] = [
         |idle, _| idle.version = idle.version.next(),
         // A dropout has other changes under the same versions.
         |idle, _| idle.sum = u128::MAX,
         |_, later| later.departure.as_mut().unwrap().has_erased = true,
         |_, later| later.departure = None,
         // No caller was answered.
-        |_, later| later.committed = Some(V(20)),
-        // It runs 0.1.2.
-        |idle, _| idle.activity = None,
+        |_, later| later.committed = V(20),
     ];
     for (at, change) in changes.into_iter().enumerate() {
         let [mut idle, mut later] = idle_and_continuation();
@@ -522,55 +465,18 @@ fn majority_keeps_the_lead_once_it_is_serving() {
     for (is_serving, leader) in [(false, 2), (true, 0)] {
         let [mut idle, later] = idle_and_continuation();
         idle.continuous_members = vec![1, 2];
-        idle.activity.as_mut().unwrap().is_serving = is_serving;
-        assert_eq!(
-            winners([idle.clone(), idle, later]),
-            [0, 0, 0, leader, leader]
-        );
+        idle.activity.is_serving = is_serving;
+        assert_eq!(winner([idle.clone(), idle, later]), leader);
     }
-}
-
-#[test]
-fn session_is_adjourned_only_while_no_other_node_is_writable() {
-    let doing = |is_serving, is_adjourning| {
-        let activity = Activity {
-            is_serving,
-            is_adjourning,
-            ..Activity::default()
-        };
-        with(claim(5, 20), |it| it.activity = Some(activity))
-    };
-    let adjourned = |claims, legacy| elections(claims, legacy).map(|it| it.is_adjourned());
-    let waiting = || [doing(true, true), doing(false, false)];
-    assert_eq!(
-        adjourned(waiting(), None),
-        [false, false, false, true, true]
-    );
-    assert_eq!(adjourned(waiting(), Some(20)), [false; 5]);
-    let running = waiting().map(|it| with(it, |it| it.continuous_members = vec![1, 2]));
-    assert_eq!(adjourned(running, None), [false; 5]);
-    assert_eq!(
-        adjourned([doing(false, true), doing(true, false)], None),
-        [false; 5]
-    );
-    assert_eq!(
-        adjourned([doing(false, false), doing(false, false)], None),
-        [false; 5]
-    );
 }
 
 /// The C daemon has the higher version, so the majority has to put its changes back.
 #[test]
 fn guests_of_an_overruled_majority_do_not_count_for_the_other_tree() {
     let live = with(claim(5, 20), |it| {
-        (
-            it.continuous_members,
-            it.activity.as_mut().unwrap().is_serving,
-        ) = (vec![1, 2], true);
+        (it.continuous_members, it.activity.is_serving) = (vec![1, 2], true);
     });
-    let running = with(live.clone(), |it| {
-        it.running.as_mut().unwrap().guests = [100].into()
-    });
+    let running = with(live.clone(), |it| it.running.guests = [100].into());
     assert_eq!(
         election([live, running], Some(30)).in_use(0).on_leader,
         [].into()
@@ -581,7 +487,7 @@ fn guests_of_an_overruled_majority_do_not_count_for_the_other_tree() {
 #[test]
 fn guests_and_locks_stand_against_a_c_daemon_with_a_lower_version() {
     let forced = with(offline(OfflineKind::Forced, 5, 20), |it| {
-        let running = it.running.as_mut().unwrap();
+        let running = &mut it.running;
         (running.guests, running.locks) = ([100].into(), [1].into());
     });
     for (version, count) in [(30, 1), (901, 0)] {
@@ -592,14 +498,13 @@ fn guests_and_locks_stand_against_a_c_daemon_with_a_lower_version() {
     }
 }
 
-/// The daemon of n3 does not say what it runs. If it has the tree of n2, it has taken part in the moves that n2 brings.
+/// The C daemon of n3 does not say what it runs. If it has the tree of n2, it has taken part in the moves that n2 brings.
 #[test]
 fn silent_member_holds_back_no_move_of_its_own_side() {
-    let forced = offline(OfflineKind::Forced, 5, 20);
-    for (third, silent) in [(forced.clone(), vec![]), (claim(6, 30), vec![3])] {
-        let mut third = sent_by(Release::V0_1_3, third);
-        third.activity.as_mut().unwrap().is_serving = true;
-        let election = election([claim(6, 30), forced.clone(), third], None);
+    // The entries of the C daemon have the sum 0.
+    for (sum, silent) in [(0, vec![]), (1, vec![3])] {
+        let forced = with(offline(OfflineKind::Forced, 5, 20), |it| it.sum = sum);
+        let election = election([claim(6, 1000), forced], Some(900));
         assert_eq!(election.winner(), Some(0));
         assert_eq!(election.in_use(1).silent, silent);
     }
@@ -649,33 +554,21 @@ fn forced_without_term(start: u64) -> Claim {
     })
 }
 
-/// The winner by the rules of release 0.1.5, and by the current ones.
-fn last_winners(claims: &[Claim]) -> [usize; 2] {
-    [Release::V0_1_5, Release::CURRENT].map(|release| {
-        let claims = claims.iter().map(|claim| sent_by(release, claim.clone()));
-        election(claims, None).winner().unwrap()
-    })
-}
-
 #[test]
 fn tree_that_began_blank_leads_by_its_version_once_it_has_had_work() {
     let worked = || forced_without_term(3);
-    let against = |new, versions: [u64; 2]| {
-        last_winners(&[claim(5, versions[0]), new, claim(5, versions[1])])
-    };
-    assert_eq!(against(worked(), [20, 20]), [0, 1]);
-    assert_eq!(against(worked(), [901, 901]), [0, 0]);
+    let against =
+        |new, versions: [u64; 2]| winner([claim(5, versions[0]), new, claim(5, versions[1])]);
+    assert_eq!(against(worked(), [20, 20]), 1);
+    assert_eq!(against(worked(), [901, 901]), 0);
     let idle = with(worked(), |it| it.lineage.idle_since = Some(V(3)));
-    assert_eq!(against(idle, [20, 20]), [0, 0]);
+    assert_eq!(against(idle, [20, 20]), 0);
     // An old tree is outdated, or may be.
-    assert_eq!(against(worked(), [21, 20]), [0, 0]);
-    assert_eq!(last_winners(&[claim(5, 20), worked()]), [0, 0]);
+    assert_eq!(against(worked(), [21, 20]), 0);
+    assert_eq!(winner([claim(5, 20), worked()]), 0);
     // A member without a term would not merge its files.
     let from_c_daemon = with(claim(0, 20), |it| it.lineage.cluster = None);
-    assert_eq!(
-        last_winners(&[claim(5, 20), from_c_daemon, worked()]),
-        [0, 0]
-    );
+    assert_eq!(winner([claim(5, 20), from_c_daemon, worked()]), 0);
 }
 
 #[test]
@@ -691,6 +584,6 @@ fn forced_changes_from_before_the_switch_do_not_count_against_committed_work() {
         })
     };
     let forced = || forced_without_term(20);
-    assert_eq!(last_winners(&[majority(None), forced()]), [1, 0]);
-    assert_eq!(last_winners(&[majority(Some(V(20))), forced()]), [1, 1]);
+    assert_eq!(winner([majority(None), forced()]), 0);
+    assert_eq!(winner([majority(Some(V(20))), forced()]), 1);
 }

@@ -1,4 +1,4 @@
-//! What holds for all claims, by the current rules.
+//! What holds for all claims.
 
 use proptest::prelude::*;
 
@@ -36,7 +36,7 @@ fn any_claim() -> impl Strategy<Value = Claim> {
             kind,
             base: V(base),
         });
-        (it.committed, it.proven) = (Some(V(version - unshown)), Some(V(base - unproven)));
+        (it.committed, it.proven) = (V(version - unshown), Some(V(base - unproven)));
         it.lineage.trust = trust;
         if is_running && kind.is_none() {
             it.continuous_members = vec![1, 2, 3];
@@ -85,7 +85,7 @@ proptest! {
         later.lineage.spans.push(span(2, None));
         later.departure = Some(Departure { base: name_of(0, past.version), ..Departure::default() });
         (later.version, later.continuous_members) = (V(40), Vec::new());
-        (later.maybe_confirmed, later.committed) = (V(40), Some(V(40)));
+        (later.maybe_confirmed, later.committed) = (V(40), V(40));
         // The other nodes have had further sessions, without changes.
         let term = Term::new(Term::number(past.lineage.term) + missed_terms);
         past.lineage.spans.extend((missed_terms > 0).then(|| span(3, term)));

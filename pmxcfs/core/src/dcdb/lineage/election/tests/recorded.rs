@@ -1,5 +1,5 @@
-//! All members must elect alike, so the rules of a release must never change. These tests compare them with what the
-//! released programs have elected from the same claims; see `tests/vectors/README.md`.
+//! All members must elect alike, so the rules must not change within a level. This test compares them with what release
+//! 0.1.6 has elected from the same claims; see `tests/vectors/elections/README.md`.
 
 use rand_core::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
@@ -88,8 +88,8 @@ impl Dice {
         self.go_on(&mut it);
         let version = it.version.0;
         it.maybe_confirmed = V(version - self.pick(&[0, 0, 1]));
-        it.committed = Some(V(it.maybe_confirmed.0 - self.below(3)));
-        (it.mtime, it.newest) = (self.pick(&[1, 2]), Some(self.pick(&[1, 2])));
+        it.committed = V(it.maybe_confirmed.0 - self.below(3));
+        (it.mtime, it.newest) = (self.pick(&[1, 2]), self.pick(&[1, 2]));
         (it.votes, it.conf, it.is_blank) = (votes.into(), self.one_in(8).into(), self.one_in(20));
         it.recent = listing(&[(version, self.pick(&[1, 2])), (19, self.pick(&[1, 1, 2]))]);
         it.lineage.idle_since = Some(it.lineage.spans[0].start).filter(|_| self.one_in(2));
@@ -98,13 +98,12 @@ impl Dice {
         if self.one_in(15) {
             it.lineage.trust = Trust::Repaired { until: V(20) };
         }
-        it.activity = Some(Activity {
+        it.activity = Activity {
             is_serving: self.one_in(2),
             is_withholding: self.one_in(6),
             ..Activity::default()
-        });
-        it.running.get_or_insert_default().guests =
-            self.pick(&[[].into(), [100].into(), [101].into()]);
+        };
+        it.running.guests = self.pick(&[[].into(), [100].into(), [101].into()]);
         it
     }
 }
@@ -117,23 +116,23 @@ fn span(session: u64, start: u64, term: u64) -> Span {
     }
 }
 
-/// The claims of two or three members, as they are sent, and the version of a legacy member. Only one of them runs the
-/// `release`.
-fn openings(release: Release, seed: u64) -> (Vec<bytes::Bytes>, Option<u64>) {
+/// The claims of two or three members, as they are sent, and the version of a legacy member. Only one of them has
+/// level 1.
+fn openings(seed: u64) -> (Vec<bytes::Bytes>, Option<u64>) {
     let mut dice = Dice(Pcg64Mcg::seed_from_u64(seed));
     let votes = dice.pick::<&[_]>(&[&[(1, 1), (2, 1), (3, 1)], &[(1, 3), (2, 1), (3, 1)]]);
     let count = 2 + dice.below(2);
     let mut claims = Vec::from_iter((0..count).map(|_| dice.claim(votes)));
     let older = dice.pick(&[0, 1]);
-    claims[older] = sent_by(release, claims[older].clone());
+    claims[older].knowledge = None;
     let legacy = (count == 2 && dice.one_in(3)).then(|| 20 + dice.below(6));
     (claims.iter().map(Claim::encode).collect(), legacy)
 }
 
-/// The winner's place or `-`, and `f` with the place of each foreign member. From release 0.1.4 on, `m` with the node of
+/// The winner's place or `-`, and `f` with the place of each foreign member. `m` with the node of
 /// each merger follows, and `w` if the members lack a witness.
-fn outcome(release: Release, seed: u64) -> String {
-    let (claims, legacy) = openings(release, seed);
+fn outcome(seed: u64) -> String {
+    let (claims, legacy) = openings(seed);
     let election = election(
         claims.into_iter().map(|it| Claim::decode(it).unwrap()),
         legacy,
@@ -141,30 +140,18 @@ fn outcome(release: Release, seed: u64) -> String {
     let mut text = election.winner().map_or("-".into(), |at| at.to_string());
     let foreign = (0..3).filter(|at| election.foreign(*at).is_some());
     text.extend(foreign.map(|at| format!("f{at}")));
-    if release >= Release::V0_1_4 {
-        text.extend(election.mergers().iter().map(|it| format!("m{}", it.node)));
-        text.extend(election.lacks_witness().then_some('w'));
-    }
+    text.extend(election.mergers().iter().map(|it| format!("m{}", it.node)));
+    text.extend(election.lacks_witness().then_some('w'));
     text
 }
 
 #[test]
-fn older_rules_elect_as_their_releases_do() {
-    for (release, name) in [
-        (Release::V0_1_0, "0.1.0"),
-        (Release::V0_1_1, "0.1.1"),
-        (Release::V0_1_2, "0.1.2"),
-        (Release::V0_1_3, "0.1.3"),
-        (Release::V0_1_4, "0.1.4"),
-        (Release::V0_1_5, "0.1.5"),
-        (Release::V0_1_6, "0.1.6"),
-    ] {
-        let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/vectors/elections");
-        let recorded = std::fs::read_to_string(format!("{dir}/{name}.txt")).unwrap();
-        let recorded = Vec::from_iter(recorded.split_whitespace());
-        assert_eq!(recorded.len() as u64, ELECTIONS);
-        for (seed, expected) in (0..).zip(recorded) {
-            assert_eq!(outcome(release, seed), expected, "{name}, seed {seed}");
-        }
+fn members_elect_as_release_0_1_6_does() {
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/vectors/elections");
+    let recorded = std::fs::read_to_string(format!("{dir}/0.1.6.txt")).unwrap();
+    let recorded = Vec::from_iter(recorded.split_whitespace());
+    assert_eq!(recorded.len() as u64, ELECTIONS);
+    for (seed, expected) in (0..).zip(recorded) {
+        assert_eq!(outcome(seed), expected, "seed {seed}");
     }
 }

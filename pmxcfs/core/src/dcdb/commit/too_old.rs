@@ -1,0 +1,107 @@
+//! What this member does when it meets one that is older than the [previous level](crate::wire::level) of the protocol.
+//!
+//! The two would elect by different rules, so this member sits that synchronization out: it sends no state, and promises
+//! nothing. To the others, it looks like a member that has paused after its claim. Then one side has to leave:
+//!
+//! | the nodes that are known to be too old have | who leaves |
+//! |---|---|
+//! | less than half of the votes | they do |
+//! | exactly half | they do, unless one of them is writable and this node is not |
+//! | more than half | this member; it is read-only, and tries again after [`TOO_OLD_PAUSE`] |
+//!
+//! So an old node that returns does not drive out the others, and a node that was upgraded too early does not drive out
+//! a cluster that works.
+//!
+//! The members that are present do not decide. After a cold start of three nodes, each upgraded one could otherwise meet
+//! the old one alone, and leave, and they would never meet each other. For the same reason, an old node still counts
+//! while it is out of the group.
+//!
+//! An old member is asked to leave with an exclusion that only its target obeys. The others see an ordinary change of
+//! membership, which C daemons follow too. It joins again after at most 32 s, and is asked again. Release 0.1.0 ignores
+//! exclusions, so changes wait until its daemon is stopped.
+
+use std::collections::BTreeSet;
+
+use super::{
+    Committer, Now, Output, Severity,
+    liveness::checksum,
+    member::{Member, Refusal},
+};
+use crate::{
+    dcdb::lineage::candidacy::TooOld,
+    timing::TOO_OLD_PAUSE,
+    wire::{control::Control, level::OLDEST_RELEASE},
+};
+
+/// The nodes whose daemons were too old when this member last met them, as long as their hosts stay in the ring.
+#[derive(Clone, Debug, Default)]
+pub(super) struct TooOldNodes(BTreeSet<u32>);
+
+impl TooOldNodes {
+    pub(super) fn handle_ring(&mut self, ring: &[u32]) {
+        self.0.retain(|node| ring.contains(node));
+    }
+
+    /// Forgets the nodes of the present members, whose daemons may have been upgraded.
+    pub(super) fn forget_members(&mut self, own: &Member) {
+        self.0
+            .retain(|node| own.members().all(|member| member.node != *node));
+    }
+
+    pub(super) fn names(&self, own: &Member) -> Vec<String> {
+        self.0.iter().map(|node| own.name_of(*node)).collect()
+    }
+
+    /// Whether it is this member that has to leave. `is_old_writable`: whether one of the old members is writable.
+    fn prevail(&self, own: &Member, is_old_writable: bool) -> bool {
+        let votes = own.dfsm.app().votes();
+        let others = votes.0.keys().filter(|node| !self.0.contains(node));
+        if votes.is_majority(others.copied()) {
+            return false;
+        }
+        let is_writable = own.is_ready && own.refused.is_none();
+        votes.is_majority(self.0.iter().copied()) || is_old_writable && !is_writable
+    }
+}
+
+impl Committer {
+    /// This member sits out a synchronization, because the `old` members are too old for it.
+    pub(super) fn meet_too_old(&mut self, now: Now, old: &TooOld) {
+        let known = self.too_old.0.clone();
+        self.too_old.forget_members(&self.member);
+        self.too_old
+            .0
+            .extend(old.members.iter().map(|member| member.node));
+        if self.too_old.prevail(&self.member, old.is_serving) {
+            return self.give_way(now);
+        }
+        let refused = &mut self.member.refused;
+        let has_given_way = refused.take_if(|it| it.is_for_too_old()).is_some();
+        for &member in &old.members {
+            // No group has these members, so all but the target ignore the note, and the target never finds it outdated.
+            let among = checksum([member, member].into_iter());
+            self.group.send_control(Control::Exclude { member, among });
+            if has_given_way || !known.contains(&member.node) {
+                let text = format!(
+                    "pmxcfs on {} is older than {OLDEST_RELEASE}, and is turned away; upgrade it there, or \
+                     stop pve-cluster there until you can",
+                    self.member.name_of(member.node)
+                );
+                self.out.log(Severity::Error, text);
+            }
+        }
+    }
+
+    /// Leaves the group to the old members.
+    fn give_way(&mut self, now: Now) {
+        let text = format!(
+            "pmxcfs on {} is older than {OLDEST_RELEASE}, so this node stays out of the cluster; \
+             upgrade it there, or install {OLDEST_RELEASE} here until all nodes have that",
+            self.too_old.names(&self.member).join(", ")
+        );
+        self.note_refusal(Refusal::TooOldNodes(text));
+        self.out.push(Output::Leave(None));
+        self.start_over(now.at + TOO_OLD_PAUSE);
+        self.callers.abort_all(&mut self.out);
+    }
+}
