@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::{GatherReason, Rules, Srp, State};
+use super::{GatherReason, Srp, State};
 use crate::wire::srp::{MembJoin, NODES_MAX, NodeId};
 
 /// How many token timeouts a node is kept out because a member cannot reach it.
@@ -133,7 +133,7 @@ impl Outsiders {
 impl Srp {
     /// Whether to adopt the `failed` list of an outsider.
     pub(super) fn believes_outsider(&self, join: &MembJoin, failed: &BTreeSet<NodeId>) -> bool {
-        self.rules == Rules::Own && !join.is_leave() && !self.would_break_ring(failed)
+        !join.is_leave() && !self.would_break_ring(failed)
     }
 
     /// Whether a list fails this node, or a member that this node has not failed.
@@ -152,7 +152,7 @@ impl Srp {
     ) -> bool {
         let is_candidate =
             !self.installed_members.contains(&from) && !self.membership.failed.contains(&from);
-        if !is_candidate || !matches!(self.state, State::Gather) || self.rules != Rules::Own {
+        if !is_candidate || !matches!(self.state, State::Gather) {
             return false;
         }
         let joins = self.join_interval() * DISPUTE_JOINS + self.config.send_join;

@@ -20,9 +20,6 @@ pub enum Rules {
     Own,
     /// Those of Corosync 3.1.
     Corosync,
-    /// As this daemon up to version 0.1.1, it neither believes nor fails an outsider that disagrees, and
-    /// never backs off.
-    Neutral,
 }
 
 impl Srp {

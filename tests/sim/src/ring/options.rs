@@ -194,8 +194,6 @@ pub struct Options {
     pub totem: String,
     /// Nodes that have the timers and the membership rules of Corosync.
     pub corosync: Vec<u32>,
-    /// Nodes that take no side in a dispute with an outsider, as corosync-lite up to version 0.1.1.
-    pub neutral: Vec<u32>,
     /// The quorum rules.
     pub votes: Votes,
     /// Network quality when no fault affects it.
@@ -275,7 +273,6 @@ impl Options {
             corosync: (1..=nodes)
                 .filter(|id| seed % 7 == 3 && id % 2 == 0)
                 .collect(),
-            neutral: Vec::new(),
             votes: draw_votes(rng, nodes),
             conditions: draw_conditions(rng).without_replay_if(forgets),
             narrow: None,

@@ -163,8 +163,6 @@ impl World {
                 if self.options.corosync.contains(&id) {
                     node.keep_corosync_timers();
                     node.follow(Rules::Corosync);
-                } else if self.options.neutral.contains(&id) {
-                    node.follow(Rules::Neutral);
                 }
                 member.node = Some(node);
                 member.lives += 1;

@@ -1,7 +1,6 @@
 //! A ring comes together again after outages that hit a merge, in every mix of daemons.
 //!
-//! A mix has one letter for each node: `C` has the rules of Corosync, `L` ours, and `N` is neutral in disputes
-//! as version 0.1.1.
+//! A mix has one letter for each node: `C` has the rules of Corosync, and `L` ours.
 
 use std::time::Duration;
 
@@ -25,7 +24,6 @@ fn options(mix: &str, seed: u64) -> Options {
         token_ms: 3000,
         totem: String::new(),
         corosync: with('C'),
-        neutral: with('N'),
         processes: u32::from(seed.is_multiple_of(4)),
         operation_gap_ms: 2000,
         message_max: 100,
@@ -96,10 +94,8 @@ fn every_mix_recovers_in_thousands_of_rounds() {
 
 #[test]
 fn node_between_two_of_corosync_must_take_a_side() {
-    let is_stuck = |seed: &u64| recovery("CNC", *seed).is_none();
-    let stuck: Vec<u64> = (0..1000).filter(is_stuck).take(2).collect();
-    assert_eq!(stuck.len(), 2, "the simulator does not find the livelock");
-    for seed in stuck {
+    // With these seeds, a node in the middle that neither believes nor fails an outsider keeps all three apart for good.
+    for seed in [3, 9] {
         let time = recovery("CLC", seed);
         assert!(
             time.is_some_and(|time| time < 2 * consensus(3)),
