@@ -224,7 +224,7 @@ pub(super) enum Command {
     ///
     /// A rule gives a directory at the top of /etc/pve, and everything in it, its own group and mode on all nodes.
     /// Only root can write. The rules are kept in /etc/pve/priv/pmxcfs-access.conf. While that file is missing or
-    /// empty, the last rules apply. Nodes that run release 0.1.3 or older, or Proxmox VE's daemon, ignore them,
+    /// empty, the last rules apply. Nodes that run Proxmox VE's daemon ignore them,
     /// so 'set' refuses a rule that www-data would get around there.
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     Access {

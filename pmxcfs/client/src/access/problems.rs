@@ -77,29 +77,20 @@ impl Rules {
         let report = fs::read(report).unwrap_or_default();
         let report: Value = serde_json::from_slice(&report).unwrap_or_default();
         let nodes = report["nodes"].as_array().into_iter().flatten();
-        // Nothing is known of a node that has not been connected since this daemon started.
+        // Nothing is known of a node that is not connected. One that announces a version is a member, or is turned away.
         let older = nodes.filter(|it| {
-            it["keeps_rules"] == false && (it["mounted"] == true || it["version"].is_string())
+            it["keeps_rules"] == false && it["mounted"] == true && it["version"].is_null()
         });
-        let (partly, not): (Vec<_>, Vec<_>) = older.partition(|it| it["version"] == "0.1.4");
-        let kinds = [
-            (
-                not,
-                "Proxmox VE's daemon, or pmxcfs 0.1.3 or older, ignores the rules, so www-data can read their directories",
-            ),
-            (
-                partly,
-                "pmxcfs 0.1.4 opens the directories while the file of the rules is missing, and in merges and restores",
-            ),
-        ];
-        let problem = |(nodes, what): (Vec<&Value>, &str)| {
-            let names = Vec::from_iter(nodes.iter().filter_map(|it| it["name"].as_str()));
-            let fix = "upgrade pmxcfs there; until then, keep secrets in 'priv'";
-            (!names.is_empty())
-                .then(|| (format!("on {}, {what}", names.join(", ")), fix.to_owned()))
-        };
-        let kinds = kinds.into_iter().filter(|_| !self.0.is_empty());
-        kinds.filter_map(problem).collect()
+        let names = Vec::from_iter(older.filter_map(|it| it["name"].as_str()));
+        if names.is_empty() || self.0.is_empty() {
+            return Vec::new();
+        }
+        let what = format!(
+            "on {}, Proxmox VE's daemon ignores the rules, so www-data can read their directories",
+            names.join(", ")
+        );
+        let fix = "install this pmxcfs there; until then, keep secrets in 'priv'";
+        vec![(what, fix.to_owned())]
     }
 
     fn problem(&self, mountpoint: &Path, dir: &str, rule: &Rule) -> Option<(String, String)> {

@@ -185,18 +185,16 @@ fn group_has_no_access_until_it_is_found() {
 fn older_daemons_are_named() {
     let node = |name, is_mounted, version: Option<&str>, keeps_rules| serde_json::json!({"name": name, "mounted": is_mounted, "version": version, "keeps_rules": keeps_rules});
     let nodes = [
-        node("new", true, Some("0.1.4"), true),
+        node("new", true, Some("0.1.6"), true),
         node("c", true, None, false),
-        node("off", false, Some("0.1.3"), false),
         node("unknown", false, None, false),
-        node("last", true, Some("0.1.4"), false),
     ];
     let report = tempfile::NamedTempFile::new().unwrap();
     serde_json::to_writer(&report, &serde_json::json!({"nodes": nodes})).unwrap();
-    let [(not, _), (partly, _)] = &Rules::parse(b"a g 640").older_daemons(report.path())[..] else {
-        panic!("not two kinds");
+    let [(what, _)] = &Rules::parse(b"a g 640").older_daemons(report.path())[..] else {
+        panic!("not one problem");
     };
-    assert!(not.starts_with("on c, off, Proxmox") && partly.starts_with("on last, pmxcfs 0.1.4"));
+    assert!(what.starts_with("on c, Proxmox"), "{what}");
     assert_eq!(Rules::default().older_daemons(report.path()), []);
 }
 
