@@ -155,7 +155,7 @@ run_plan $once <<END
 rings PMXCFS_LAB_SHARED= ring
 # Of two nodes that join at once, the second waits only 10 s for the lock of the first.
 hosts:5 pvecm five::
-hosts $mixed_ring nodes age_of_locks:: in_turn:: mixed:: upgrade::
+hosts $mixed_ring nodes age_of_locks:: in_turn:: mixed:: too_old:: upgrade::
 hosts nodes $apart
 hosts pvecm accidents:: page:: remedies:: rotation::
 hosts pvecm

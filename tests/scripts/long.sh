@@ -5,8 +5,6 @@
 all_parts="timed soak simulations ignored stack corosync lite fuzz"
 largest=largest_tree_is_adopted_within_the_limit_of_the_watchdog
 cost=idle_node_needs_no_more_memory_than_peer
-# The tests with a released daemon, which take other paths next to an older one.
-with_release="next_to_last_release on_released_node survives_other_release upgrade::three_nodes"
 
 has_part() {
     case " $parts " in *" $1 "*) ;; *) return 1 ;; esac
@@ -44,7 +42,6 @@ build_long() {
     if [ -e /usr/share/perl5/PVE/Cluster.pm ]; then
         export PMXCFS_PVE_PERL="${PMXCFS_PVE_PERL:-/usr/share/perl5}"
     fi
-    ! has_part lite || older_release=$(build_release "$older_commit")
     cost_peer=${PMXCFS_PEER_BIN:-}
     if has_part stack && [ -n "${PMXCFS_PVE_PERL:-}" ]; then
         # The test of an idle node would be too easy to pass against an unoptimized peer.
@@ -89,8 +86,6 @@ hosts:2 COROSYNC_BIN=corosync-lite -- '$bin/debug/guarantees' --seed $SEED --nod
 hosts COROSYNC_BIN=corosync-lite -- '$bin/debug/guarantees' --seed $SEED --nodes 3 --faults 1 --only hang-for-good
 hosts COROSYNC_BIN=corosync-lite PMXCFS_PEER_BIN='$PMXCFS_RELEASE_BIN' nodes mixed::
 hosts COROSYNC_BIN=corosync-lite PMXCFS_PEER_BIN='$PMXCFS_RELEASE_BIN' nodes --ignored age_of_locks::
-hosts COROSYNC_BIN=corosync-lite PMXCFS_PEER_BIN='$older_release' nodes mixed::
-hosts COROSYNC_BIN=corosync-lite PMXCFS_RELEASE_BIN='$older_release' nodes $with_release
 hosts COROSYNC_BIN=corosync-lite nodes $not_apart
 END
         fuzz) cat <<END ;;

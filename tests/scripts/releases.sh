@@ -6,14 +6,13 @@
 peer_commit=fcf0c29
 # Release 0.1.6, from which a cluster has to upgrade node by node.
 last_commit=155a4a37
-# Release 0.1.3, whose election, merge and history differ from today's. Only --long needs it.
-# shellcheck disable=SC2034
-older_commit=a644e675
+# Release 0.1.5, which is too old to be a member, and is turned away.
+too_old_commit=a6c78533
 
-# Whether both daemons are supplied or can be built. A source archive or a shallow clone lacks their commits.
+# Whether the daemons are supplied or can be built. A source archive or a shallow clone lacks their commits.
 has_releases() {
-    [ -z "${PMXCFS_PEER_BIN:+${PMXCFS_RELEASE_BIN:-}}" ] || return 0
-    git rev-parse --quiet "$peer_commit^{commit}" "$last_commit^{commit}" >/dev/null 2>&1
+    [ -z "${PMXCFS_PEER_BIN:+${PMXCFS_RELEASE_BIN:+${PMXCFS_TOO_OLD_BIN:-}}}" ] || return 0
+    git rev-parse --quiet "$peer_commit^{commit}" "$last_commit^{commit}" "$too_old_commit^{commit}" >/dev/null 2>&1
 }
 
 # build_release COMMIT [optimized]: builds its pmxcfs unless a run in any clone has, and prints the path.
@@ -46,11 +45,12 @@ copy_whole() {
     mkdir -p "${2%/*}" && cp "$1" "$2.$$" && mv "$2.$$" "$2"
 }
 
-# Builds the daemons that the caller has not supplied, and names both for the tests.
+# Builds the daemons that the caller has not supplied, and names them for the tests.
 build_releases() {
     [ -z "$lacks" ] && has_releases || return 0
     PMXCFS_PEER_BIN=${PMXCFS_PEER_BIN:-$(build_release $peer_commit)}
     PMXCFS_RELEASE_BIN=${PMXCFS_RELEASE_BIN:-$(build_release $last_commit)}
-    export PMXCFS_PEER_BIN PMXCFS_RELEASE_BIN
-    echo "mixed clusters run $PMXCFS_PEER_BIN and $PMXCFS_RELEASE_BIN"
+    PMXCFS_TOO_OLD_BIN=${PMXCFS_TOO_OLD_BIN:-$(build_release $too_old_commit)}
+    export PMXCFS_PEER_BIN PMXCFS_RELEASE_BIN PMXCFS_TOO_OLD_BIN
+    echo "mixed clusters run $PMXCFS_PEER_BIN, $PMXCFS_RELEASE_BIN and $PMXCFS_TOO_OLD_BIN"
 }

@@ -24,6 +24,8 @@ pub const MOUNT_POINT: &str = "/etc/pve";
 pub const PEER_VARIABLE: &str = "PMXCFS_PEER_BIN";
 /// Names the daemon of the last release.
 pub const RELEASE_VARIABLE: &str = "PMXCFS_RELEASE_BIN";
+/// Names the daemon of a release that is too old for the one under test.
+const TOO_OLD_VARIABLE: &str = "PMXCFS_TOO_OLD_BIN";
 
 /// A running daemon.
 #[derive(Debug)]
@@ -195,6 +197,12 @@ pub fn needed_peer() -> Option<PathBuf> {
 #[must_use]
 pub fn needed_release() -> Option<PathBuf> {
     needed(RELEASE_VARIABLE)
+}
+
+/// The daemon of a release that is too old for the one under test, for a test that is [skipped](skip::report) without it.
+#[must_use]
+pub fn needed_too_old() -> Option<PathBuf> {
+    needed(TOO_OLD_VARIABLE)
 }
 
 fn needed(variable: &str) -> Option<PathBuf> {

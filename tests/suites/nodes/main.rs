@@ -45,6 +45,7 @@ mod splits;
 mod stack;
 mod stored_0_1_6;
 mod support;
+mod too_old;
 mod undo;
 mod unreported;
 mod upgrade;
