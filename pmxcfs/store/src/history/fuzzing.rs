@@ -174,7 +174,7 @@ pub fn exchange_seeds() -> Vec<Vec<u8>> {
         below: u64::MAX,
         keys: vec![1],
         forgotten: vec![("other".into(), 9)],
-        room: Some(8),
+        room: 8,
         ..Want::default()
     };
     let messages = [

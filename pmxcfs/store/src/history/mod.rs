@@ -23,19 +23,7 @@
 //! history has gaps, and no change of a file fails or waits. The last segment is not synced: what a power
 //! failure takes from it is in the database, unless it was replaced in the last seconds.
 //!
-//! # Older releases
-//!
-//! A daemon reads their logs and talks to them, so it has to know these differences:
-//!
-//! | package version | difference |
-//! |---|---|
-//! | `0.1.6+TIME-1` | It forgets only in the history, and leaves the files of the database as they are. |
-//! | `0.1.3+TIME-1` | It has no index, and says neither what it has nor that it is busy. So every comparison goes through the whole log of all nodes. Its segments have up to an eighth of the size limit, and pruning holds one in memory. |
-//! | `0.1.2+TIME-1` | It ignores requests to forget that do not end in a zero byte. It answers with `copy` and `similar` for files that look like a forgotten one, which newer commands ignore. |
-//! | `0.1.1+TIME-1` | It ignores how many bytes a request allows, and sends and gets whole answers. |
-//! | | It listens on `history/fetch.sock`. Commands try that too, and a starting daemon removes it. Its own commands show what a newer daemon has already fetched. |
-//! | | It gives the short answer to every request to forget. |
-//! | `0.1.0+TIME-1` | It skips edges. Its records are placed by their order. |
+//! The logs of all releases can be read. Those of 0.1.0 have no edges (`loose`), and those up to 0.1.3 no index.
 
 mod behind;
 mod chain;

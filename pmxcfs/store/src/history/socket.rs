@@ -22,7 +22,7 @@ use nix::{
 };
 use pmxcfs_client::files::directory_of;
 
-/// Where version 0.1.1 listens, in the directory of the log.
+/// The socket that version 0.1.1 has left in the directory of the log.
 const OLD: &str = "fetch.sock";
 
 /// Users may delete the directory `log` at any time, so the socket is named after the device and inode of its parent.
@@ -49,9 +49,7 @@ pub(super) fn accept(listener: &UnixListener) -> Option<UnixStream> {
 
 /// The connection to the daemon that keeps `log`, if one listens.
 pub(super) fn connect(log: &Path) -> io::Result<Option<UnixStream>> {
-    let current = address(log).and_then(|address| UnixStream::connect_addr(&address));
-    // After an upgrade, the old daemon runs until it is restarted.
-    match current.or_else(|_| UnixStream::connect(log.join(OLD))) {
+    match address(log).and_then(|address| UnixStream::connect_addr(&address)) {
         Ok(daemon) if is_trusted(&daemon) => Ok(Some(daemon)),
         Ok(_) => Err(io::Error::other("another user holds the daemon's socket")),
         Err(_) => Ok(None),
@@ -82,14 +80,5 @@ mod tests {
         assert!(accept(&listener).is_none());
         assert!(connect(&log).unwrap().is_some());
         assert!(accept(&listener).is_some());
-    }
-
-    #[test]
-    fn command_reaches_released_daemon() {
-        let dir = tempfile::tempdir().unwrap();
-        let log = dir.path().join("history");
-        fs::create_dir(&log).unwrap();
-        let _released = UnixListener::bind(log.join("fetch.sock")).unwrap();
-        assert!(connect(&log).unwrap().is_some());
     }
 }

@@ -154,7 +154,7 @@ impl Writer {
         let now = clock::steady_seconds();
         if self.has_grown && now >= self.compare_at {
             (self.has_grown, self.compare_at) = (false, now + COMPARE_INTERVAL);
-            self.exchange.fetch_ahead();
+            self.exchange.fetch_later();
         }
     }
 

@@ -23,8 +23,7 @@ pub(in crate::history) type Window = (u64, u64);
 
 /// The number of keys in a window.
 const WINDOW: usize = 1024;
-/// An answer is cut off once it has this size. Version 0.1.1 gets it as one message, and changes wait
-/// behind that message.
+/// An answer is cut off once it has this size.
 const GIVE_MAX: usize = 64 << 10;
 /// A larger edge is not sent to other nodes. Only a jump can be that large.
 const EDGE_MAX: usize = MESSAGE_MAX - 2 * GIVE_MAX;

@@ -31,8 +31,8 @@ pub(in crate::history) struct Want {
     pub(in crate::history) below: u64,
     /// The paths that the sender has forgotten, each with the version of the tree before which its records are erased.
     pub(in crate::history) forgotten: Vec<(Bytes, u64)>,
-    /// Most bytes of edges in the first message of the answer. Version 0.1.1 neither sends nor reads this.
-    pub(in crate::history) room: Option<usize>,
+    /// Most bytes of edges in the first message of the answer.
+    pub(in crate::history) room: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,8 +51,7 @@ pub(in crate::history) enum Body {
     /// To all: the authors of the sender's last changes, and the sender's own time for changes on which the
     /// clocks disagree.
     Notes(Bytes),
-    /// Precedes an offer. After one, it says that the sender cannot give what it has offered. Versions up to 0.1.3
-    /// neither send nor read this, nor the next one.
+    /// Precedes an offer. After one, it says that the sender cannot give what it has offered.
     Extent(Extent),
     /// To all: the sender is busy, and will answer later.
     Busy,
@@ -100,9 +99,7 @@ impl Message {
                     put_field(out, path);
                     out.put_u64_le(*version);
                 });
-                if let Some(room) = want.room {
-                    out.put_u32_le(length_field(room));
-                }
+                out.put_u32_le(length_field(want.room));
             }
             Body::Give(edges, below) => {
                 out.put_u8(3);
@@ -153,7 +150,7 @@ impl Message {
                 below: reader.u64()?,
                 keys: list(&mut reader, Reader::u64)?,
                 forgotten: list(&mut reader, |it| Ok((field(it)?, it.u64()?)))?,
-                room: reader.u32().ok().map(size_of_field),
+                room: size_of_field(reader.u32()?),
             }),
             3 => {
                 let below = reader.u64()?;

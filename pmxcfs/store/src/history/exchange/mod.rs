@@ -184,8 +184,6 @@ pub(super) struct Exchange {
     pub(super) node: u32,
     /// The other nodes in the group.
     others: BTreeSet<u32>,
-    /// Those that have made an offer without an extent. Each comparison with them reads the whole log.
-    older: BTreeSet<u32>,
     is_due: bool,
     is_awaited: bool,
     fetch: Option<Fetch>,
@@ -216,7 +214,6 @@ impl Exchange {
 
     pub(super) fn set_others(&mut self, others: BTreeSet<u32>) {
         self.is_due |= self.others.is_empty();
-        self.older.retain(|node| others.contains(node));
         if let Some(fetch) = &mut self.fetch {
             fetch.extents.retain(|node, _| others.contains(node));
             fetch.awaited.retain(|node| others.contains(node));
@@ -229,11 +226,6 @@ impl Exchange {
     /// Fetches as soon as that is possible.
     pub(super) fn fetch_later(&mut self) {
         self.is_due = true;
-    }
-
-    /// Fetches so that little is left to compare when a reader comes, if that saves anything.
-    pub(super) fn fetch_ahead(&mut self) {
-        self.is_due |= self.older.is_empty();
     }
 
     /// These nodes are known to be silent, so the fetch does not wait for their offers.
@@ -329,7 +321,7 @@ impl Exchange {
                     below,
                     since: now,
                 };
-                self.give(from, answer, want.room.unwrap_or(usize::MAX));
+                self.give(from, answer, want.room);
             }
             (Body::More(room), _) => {
                 if let Some(rest) = self
@@ -385,10 +377,6 @@ impl Exchange {
         let is_awaited = |it: &mut Fetch| it.first == number && it.awaited.remove(&from);
         let Some(mut fetch) = self.fetch.take_if(is_awaited) else {
             return;
-        };
-        match fetch.extents.contains_key(&from) {
-            true => self.older.remove(&from),
-            false => self.older.insert(from),
         };
         let firsts = BTreeSet::from_iter(firsts);
         let windows = fetch.windows.iter().rev();
@@ -528,7 +516,7 @@ impl Exchange {
             keys: keys.collect(),
             below,
             forgotten: fetch.forgotten.paths.clone(),
-            room: Some(fetch.room()),
+            room: fetch.room(),
         };
         fetch.parts.clear();
         fetch.asking = Some((window, node, below));

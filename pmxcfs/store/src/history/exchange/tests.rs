@@ -139,17 +139,6 @@ fn fetch_leaves_the_link_to_changes_unless_a_reader_waits() {
 }
 
 #[test]
-fn version_0_1_1_gets_and_gives_whole_answers() {
-    let mut pair = Pair::new();
-    let without_room = |body: &mut Body| match body {
-        Body::Want(want) => want.room = None,
-        Body::Part(_) | Body::More(_) => panic!("it does not know this message"),
-        _ => {}
-    };
-    assert_eq!(pair.finish(without_room), (true, Vec::new()));
-}
-
-#[test]
 fn rest_of_an_answer_is_not_given_after_records_were_erased() {
     let mut pair = Pair::new();
     (0..5).for_each(|_| pair.step(|_| {}));

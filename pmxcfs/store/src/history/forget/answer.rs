@@ -1,6 +1,6 @@
 //! What a node answers to a request to forget.
 //!
-//! If the ID ends in `-2`, the answer is:
+//! After a success, the answer is:
 //!
 //! ```text
 //! done 2
@@ -16,11 +16,11 @@
 //!
 //! Version 0.1.6 lacks the second line. `records` counts what was erased, and `removed` the versions of one file; `unlisted` files did not fit. `current`
 //! and `conflict` name what is left in the tree, and `omitted` counts those beyond the first 200. Unknown lines are
-//! ignored. For other IDs, and after an error, the answer is a line with `done` or the error, and one with each backup.
+//! ignored. After an error, the answer is a line with the error, and one with each backup.
 
 use std::collections::BTreeMap;
 
-/// First line of a brief answer, the only kind that version 0.1.1 knows.
+/// First line of an answer that version 0.1.1 has left in the tree. Its other lines are backups.
 const DONE: &str = "done";
 /// First line of a detailed answer.
 const DONE_WITH_COPIES: &str = "done 2";
@@ -96,9 +96,10 @@ impl Answer {
         }
     }
 
-    pub(super) fn detailed(&self) -> String {
-        if self.outcome != Outcome::Done {
-            return self.brief();
+    pub(super) fn encode(&self) -> String {
+        if let Outcome::Failed(error) = &self.outcome {
+            let lines = [error].into_iter().chain(&self.backups);
+            return lines.map(|line| format!("{line}\n")).collect();
         }
         let mut findings = Vec::from_iter(&self.findings);
         findings.sort_by_key(|(_, finding)| std::cmp::Reverse(**finding));
@@ -128,20 +129,7 @@ impl Answer {
         lines.map(|line| line + "\n").collect()
     }
 
-    /// The answer in the form that the command of version 0.1.1 reads. That command takes any first line but [`DONE`]
-    /// for an error, and all further lines for backups. It must not report success while another file has the
-    /// content.
-    pub(super) fn brief(&self) -> String {
-        let first = match (&self.outcome, self.findings.keys().next()) {
-            (Outcome::Failed(error), _) => error.clone(),
-            (_, Some(name)) => format!("the path is forgotten, but '{name}' may have its content"),
-            (_, None) => DONE.to_owned(),
-        };
-        let lines = [&first].into_iter().chain(&self.backups);
-        lines.map(|line| format!("{line}\n")).collect()
-    }
-
-    /// Reads either kind; `None` if there is no answer yet. Unknown lines are ignored.
+    /// `None` if there is no answer yet. Unknown lines are ignored.
     pub fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
         let mut answer = Self::new(match lines.next()? {

@@ -58,7 +58,7 @@ use crate::{
 /// The directory of the requests. A request is a file `ID` that contains an [`Order`]; each node
 /// answers in `ID.NODE`.
 pub const DIR: &[u8] = FORGET_REQUESTS.as_bytes();
-/// Suffix of a request's ID if its sender can read a detailed answer, which version 0.1.1 cannot.
+/// Suffix of a request's ID, without which release 0.1.6 gives no detailed answer.
 pub const DETAILED: &[u8] = b"-2";
 
 /// A request in the tree.
@@ -149,10 +149,7 @@ impl Answerer {
     /// The answer is written through the mount, because the kernel learns of this node's changes only that way. A child
     /// process writes it: a daemon that is killed while it waits for its own mount could never exit.
     pub(super) fn send(&self, request: &Request, answer: &Answer) -> bool {
-        let text = match request.file.ends_with(DETAILED) {
-            true => answer.detailed(),
-            false => answer.brief(),
-        };
+        let text = answer.encode();
         let path = self.answer_path(request);
         let mut target = OsStr::new("of=").to_owned();
         target.push(self.mountpoint.join(OsStr::from_bytes(&path)));

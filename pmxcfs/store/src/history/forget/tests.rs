@@ -229,21 +229,15 @@ fn answers_suit_both_versions_of_command() {
         backups: vec!["/b 1".to_owned()],
         ..Answer::new(Outcome::Done)
     };
-    assert_eq!(answer.brief(), "done\n/b 1\n");
     let released = Answer::parse("done\n/b 1\n").unwrap();
     assert_eq!(released.outcome, Outcome::PathOnly);
     assert_eq!(released.backups, answer.backups);
     answer.findings.insert("a b".to_owned(), Finding::Conflict);
     answer.removed.insert("c d".to_owned(), 2);
-    assert_eq!(Answer::parse(&answer.detailed()).as_ref(), Some(&answer));
-    assert!(
-        answer
-            .brief()
-            .starts_with("the path is forgotten, but 'a b'")
-    );
+    assert_eq!(Answer::parse(&answer.encode()).as_ref(), Some(&answer));
     let many = (0..500).map(|number| (number.to_string(), Finding::Current));
     answer.findings.extend(many);
-    let cut = Answer::parse(&answer.detailed()).unwrap();
+    let cut = Answer::parse(&answer.encode()).unwrap();
     assert_eq!((cut.omitted, cut.findings["a b"]), (301, Finding::Conflict));
     let by_likeness = Answer::parse("done 2\ncopy a\nsimilar b\n").unwrap();
     assert!(by_likeness.findings.is_empty());
