@@ -75,7 +75,7 @@ function section({ service, nodes }) {
 function row({ node, state, has_present_files, detail, copy, has_check }) {
   const mark = badge(BADGES[state] ?? { level: 'unknown', text: state });
   const note = detail ? sentence(detail) : '';
-  if (state === 'not-shared' || state === 'older') return [[node], [mark], [], [], [note]];
+  if (state === 'not-shared') return [[node], [mark], [], [], [note]];
   const files = has_present_files ? 'Present' : 'Earlier';
   return [[node], [mark], [files], [copy ?? 'None'], [note || (has_check ? '' : 'No check')]];
 }
