@@ -1,50 +1,51 @@
 //! Acts for one share on this node: follows the files, the records and the service, and reports what it sees.
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Result, ensure};
 use corosync_os::text;
 
 use super::{
     cluster::Cluster,
-    files::Listing,
+    group::{Claim, Group},
     hook::public_message,
     host::Host,
-    members::Members,
-    plan::{Plan, Step, Turns},
-    record::{self, Record, Records, Report, Reported},
+    local::LocalShare,
+    members::{Members, Presence},
+    partners::{Company, Partners},
+    plan::{End, Plan, Step, Turns},
+    record::{self, Record, Report, Reported},
     restricted_copy::RestrictedCopy,
     say,
-    service::{Condition, Service},
+    service::Service,
     settings::Settings,
-    turn_locks::watch_of,
-    view,
+    turn::{Ending, Part, Turn, retry_while_locked},
+    turn_locks::{TurnLocks, watch_of},
+    view::{self, read_turns},
 };
 
 pub(super) struct Agent {
-    pub(super) host: Host,
-    pub(super) name: String,
-    /// The directory in the mount.
-    pub(super) shared: PathBuf,
-    pub(super) records: Records,
-    pub(super) service: Service,
-    pub(super) copy: Option<RestrictedCopy>,
+    host: Host,
+    pub(super) share: LocalShare,
+    service: Service,
     pub(super) plan: Plan,
+    partners: Partners,
     /// Just before this version of the tree, the files last worked on this node.
-    pub(super) good_before: Option<u64>,
+    good_before: Option<u64>,
     /// What this node tells the others.
-    pub(super) report: Report,
+    report: Report,
     /// The digest of the shared files, until an event says that they have changed.
     digest: Option<String>,
     status: String,
 }
 
 /// What a decision was based on.
-pub(super) struct Seen {
+struct Seen {
     /// The digest of the shared files.
-    pub(super) files: String,
-    pub(super) turns: Turns,
-    pub(super) members: Members,
+    files: String,
+    turns: Turns,
+    members: Members,
+    company: Company,
 }
 
 impl Agent {
@@ -53,32 +54,26 @@ impl Agent {
             .disk
             .load(name)?
             .unwrap_or_else(|| Settings::without_copy(name));
+        let share = LocalShare::new(host, name, settings);
         Ok(Self {
             host: host.clone(),
-            name: name.to_owned(),
-            records: Records::new(name),
-            copy: host.disk.copy(name, &settings).map(RestrictedCopy::new),
             report: Report {
-                copy: settings.directory.clone(),
+                copy: share.settings.directory.clone(),
                 ..Report::default()
             },
-            service: Service::new(host, name, settings, stay_up),
+            service: Service::new(host, share.clone(), stay_up),
+            share,
             plan: Plan::new(&host.node, None),
-            shared: host.cluster.shared(name),
+            partners: Partners::default(),
             good_before: None,
             digest: None,
             status: String::new(),
         })
     }
 
-    fn check_place(&self) -> Result<()> {
-        let copy = self.copy.as_ref();
-        copy.map_or(Ok(()), |copy| copy.lock().check_place().map(drop))
-    }
-
     /// Whether only root can replace the copy. If not, this tells the other nodes.
     pub(super) fn has_safe_place(&mut self) -> bool {
-        let Err(error) = self.check_place() else {
+        let Err(error) = self.share.check_place() else {
             return true;
         };
         // This writes the report, and fails for the same reason.
@@ -89,8 +84,8 @@ impl Agent {
 
     /// Creates the copy, and undoes an interrupted turn. Fails afterwards if the daemon is stopped.
     pub(super) fn prepare(&mut self) -> Result<()> {
-        if let Some(copy) = &self.copy {
-            copy.lock().prepare()?;
+        if let Some(copy) = &self.share.copy {
+            copy.lock()?.prepare()?;
         }
         // This needs no mount, which a firewall rule of the last turn may have cut off.
         self.go_back()?;
@@ -100,37 +95,38 @@ impl Agent {
     /// Finds out whether a turn is due at the start.
     pub(super) fn start(&mut self) -> Result<()> {
         self.report.has_check = self.service.has_check()?;
-        let Some(restricted) = &self.copy else {
+        if self.share.copy.is_none() {
             // A restart of such a watch is how an admin has always retried.
             self.plan.begin_anew();
             return Ok(());
-        };
-        let (shared, copy) = (Listing::read(&self.shared)?, restricted.lock());
-        self.good_before = copy.good_before();
-        self.report.files = copy.proven()?.map(|good| good.digest(&self.name));
-        let is_down = matches!(self.service.condition(), Ok(Condition::Down(_)));
-        if copy.has(&shared)? && !is_down {
-            self.plan = Plan::new(&self.host.node, self.report.files.clone());
+        }
+        let files = self.share.digest(&self.host)?;
+        let is_down =
+            self.service.describe(&mut self.report).is_ok() && self.report.state == Reported::Down;
+        if self.share.copy_has(&self.host, &files)? && !is_down {
+            self.plan = Plan::new(&self.host.node, Some(files));
         }
         Ok(())
     }
 
     /// Runs when the watch has exited, for whatever reason. systemd would delay a reload until this has ended, so
-    /// that is left to the next start.
+    /// that is left to the next start, and this waits for no other watch.
     pub(super) fn after_exit(&self) -> Result<()> {
-        if let Some(copy) = &self.copy {
-            copy.lock().put_back()?;
+        if self.share.is_on_trial()
+            && let Some(claim) = Group::of(&self.host, &self.share)?.try_claim()?
+        {
+            claim.put_back()?;
         }
         let cluster = self.cluster();
         if cluster.check_writable().is_err() {
             return Ok(());
         }
-        let path = self.records.report(&self.host.node);
+        let path = self.share.records.report(&self.host.node);
         let watch = self
             .host
             .systemd
-            .unit(&format!("{}.service", watch_of(&self.name)))?;
-        if self.copy.is_none() && watch.get("UnitFileState") == "disabled" {
+            .unit(&format!("{}.service", watch_of(&self.share.name)))?;
+        if self.share.copy.is_none() && watch.get("UnitFileState") == "disabled" {
             return cluster.remove(&path);
         }
         let Some(mut report) = record::read::<Report>(cluster, &path)? else {
@@ -168,73 +164,93 @@ impl Agent {
             self.cluster().check_writable().is_ok(),
             "this node is read-only, so the turn waits; see 'pvecm status'"
         );
-        let instances = self.service.settings.instances(&self.name);
-        let mut locks = self.cluster().lock(&instances)?;
-        self.digest = None;
+        let group = Group::of(&self.host, &self.share)?;
+        let mut locks = self.cluster().lock(&group.instances())?;
+        let claim = group.claim()?;
+        // Another watch of the group may have had a turn meanwhile, and may have been killed in it.
+        claim.go_back(&mut self.service)?;
+        self.observe()?;
+        self.note_change();
         let (step, seen) = self.decide()?;
-        if step == Step::Turn {
-            let taken = self.turn(&seen, &mut *locks);
+        let is_claimed = |part: &Part| group.0.iter().any(|share| share.name == part.share.name);
+        if step == Step::Turn && seen.company.parts.iter().all(is_claimed) {
+            let taken = self.turn(seen, &mut *locks, &claim);
             // A lock that cannot be released would keep all nodes waiting until it expires.
-            self.retry_while_locked(&mut *locks, |_| Ok(()))?;
+            retry_while_locked(&self.host, &mut *locks, |_| Ok(()))?;
             taken?;
         }
         Ok(step)
     }
 
-    /// Looks at the service and at the access rule, and updates this node's report. Fails if no turn is possible.
+    /// Undoes an interrupted turn. If another watch of the group is in one with this copy, it waits for its end.
+    fn go_back(&mut self) -> Result<()> {
+        if !self.share.is_on_trial() {
+            return Ok(());
+        }
+        Group::of(&self.host, &self.share)?
+            .claim()?
+            .go_back(&mut self.service)
+    }
+
+    /// Looks at the service, the copy and the access rule, and updates this node's report. Fails if no turn is possible.
     fn observe(&mut self) -> Result<()> {
         self.cluster().check_mounted()?;
-        let condition = self.service.condition().and_then(|condition| {
-            self.service
-                .settings
-                .check_keys(&self.host.disk, &self.name)?;
-            self.check_place()?;
-            ensure!(
-                self.copy.is_none() || self.shared.is_dir(),
-                "there is no directory '{}', so the copy stays as it is",
-                self.shared.display()
-            );
-            Ok(condition)
-        });
-        (self.report.state, self.report.detail) = match &condition {
-            Ok(Condition::Up) => (Reported::Up, String::new()),
-            Ok(Condition::Stopped) => (Reported::Stopped, String::new()),
-            Ok(Condition::Down(unit)) => (Reported::Down, unit.clone()),
-            Err(error) => (Reported::Blocked, format!("{error:#}")),
-        };
+        let observed = (self.service.describe(&mut self.report))
+            .and_then(|()| self.share.check_usable(&self.host));
+        if let Err(error) = &observed {
+            (self.report.state, self.report.detail) = (Reported::Blocked, format!("{error:#}"));
+        }
+        self.look_at_copy()?;
         if self
+            .share
             .copy
             .as_ref()
             .is_some_and(RestrictedCopy::take_loosened)
         {
             self.plan.begin_anew();
         }
-        if self.report.has_passed && condition.is_ok() && !self.service.is_stopped_now()? {
+        if self.report.has_passed && observed.is_ok() && !self.service.is_stopped_now()? {
             self.report.has_passed = false;
             // Without a copy, the service has just read the present files.
-            if self.copy.is_some() {
+            if self.share.copy.is_some() {
                 self.plan.make_due();
             }
         }
         let cluster = self.cluster();
         if cluster.check_writable().is_ok() {
-            record::write(cluster, &self.records.report(&self.host.node), &self.report)?;
+            record::write(
+                cluster,
+                &self.share.records.report(&self.host.node),
+                &self.report,
+            )?;
         }
-        condition.map(drop)
+        observed
+    }
+
+    /// Finds out which files the copy has accepted, since another watch of the group may have taken the turn.
+    fn look_at_copy(&mut self) -> Result<()> {
+        let Some(copy) = &self.share.copy else {
+            return Ok(());
+        };
+        let version = copy.peek().good_before();
+        if version != self.good_before {
+            self.report.files = copy
+                .lock()?
+                .proven()?
+                .map(|good| good.digest(&self.share.name));
+            self.good_before = version;
+        }
+        Ok(())
     }
 
     fn decide(&mut self) -> Result<(Step, Seen)> {
         let files = match self.digest.take() {
             Some(digest) => digest,
-            None => self.files()?,
+            None => self.share.digest(&self.host)?,
         };
         self.digest = Some(files.clone());
-        let cluster = self.cluster();
-        let turns = Turns {
-            failed: record::read(cluster, &self.records.failed)?,
-            begun: record::read(cluster, &self.records.begun)?,
-        };
-        let members = cluster.members()?;
+        let turns = read_turns(self.cluster(), &self.share.name)?;
+        let members = self.cluster().members()?;
         if self.report.state == Reported::Down
             && !self.report.has_passed
             && turns.failed.as_ref().is_some_and(Record::is_retry)
@@ -242,7 +258,22 @@ impl Agent {
             self.plan.make_due();
         }
         let last = turns.last(&files, |node| members.presence(node));
-        let step = self.plan.next(&files, last.as_ref(), self.host.clock.now());
+        let mut step = self.plan.next(&files, last.as_ref(), self.host.clock.now());
+        let mut company = Company::default();
+        // Asking during the pause lets those of all shares run at once.
+        if matches!(step, Step::Pause(_) | Step::Turn) {
+            let goes_first = last.is_some_and(|last| last.node == self.host.node);
+            company = self.partners.ask(
+                &self.host,
+                &self.share,
+                &mut self.service,
+                &members,
+                goes_first,
+            )?;
+        }
+        if step == Step::Turn {
+            step = company.delay.take().unwrap_or(step);
+        }
         match (&step, &turns.failed) {
             (Step::Halt, Some(failed)) => self.show_stop(failed),
             (Step::Rest | Step::Yield, _) => self.show_note(self.note_of_edits()),
@@ -254,43 +285,149 @@ impl Agent {
                 files,
                 turns,
                 members,
+                company,
             },
         ))
     }
 
+    fn turn(&mut self, seen: Seen, locks: &mut dyn TurnLocks, claim: &Claim<'_>) -> Result<()> {
+        let (name, files) = (self.share.name.clone(), seen.files.clone());
+        self.share
+            .records
+            .forget_removed(self.cluster(), &seen.members)?;
+        self.recall_left_down(&seen.turns)?;
+        if self.service.is_stopped_now()? && !self.share.is_new_copy() {
+            return self.pass(&seen);
+        }
+        // As after a rejected change was undone, or after another watch of the group has taken the turn.
+        if self.report.state == Reported::Up && self.share.copy_has(&self.host, &files)? {
+            self.share.records.clear(self.cluster())?;
+            self.plan.end(End::Done, &files);
+            return Ok(());
+        }
+        self.report.has_check = self.service.has_check()?;
+        let parts = self.parts(seen);
+        let mut turn = Turn {
+            host: &self.host,
+            service: &mut self.service,
+            locks,
+            claim,
+            endings: BTreeMap::new(),
+            has_reloaded: false,
+        };
+        let taken = turn.take(parts);
+        if turn.has_reloaded && self.share.copy.is_none() {
+            // Unless the turn has succeeded, nobody knows which files the service has.
+            self.report.files = None;
+        }
+        match turn.endings.remove(&name) {
+            Some(Ending::Accepted { read, version }) => {
+                if read == files {
+                    (self.good_before, self.report.files) = (Some(version), Some(files));
+                }
+                self.plan.end(End::Done, &read);
+            }
+            Some(Ending::Failed) => self.plan.end(End::Failed, &files),
+            None => {}
+        }
+        taken
+    }
+
+    /// This share and those that join its turn.
+    fn parts(&self, seen: Seen) -> Vec<Part> {
+        let Company {
+            mut parts,
+            mut digests,
+            ..
+        } = seen.company;
+        digests.insert(self.share.name.clone(), seen.files.clone());
+        let earlier = seen
+            .turns
+            .failed
+            .as_ref()
+            .and_then(|failed| failed.good_before);
+        parts.push(Part {
+            share: self.share.clone(),
+            report: self.report.clone(),
+            record: Record {
+                node: self.host.node.clone(),
+                files: seen.files,
+                good_before: self.good_before.or(earlier),
+                ..Record::default()
+            },
+            turns: seen.turns,
+        });
+        for part in &mut parts {
+            part.record.beside.clone_from(&digests);
+            part.record.beside.remove(&part.share.name);
+        }
+        parts
+    }
+
+    /// A unit that an earlier turn has left down is started, however it has exited.
+    fn recall_left_down(&mut self, turns: &Turns) -> Result<()> {
+        let is_own = |record: &&Record| record.node == self.host.node;
+        if let Some(own) = turns.failed.as_ref().filter(is_own) {
+            self.service.left_down.extend_from_slice(&own.left_down);
+        }
+        if turns.begun.as_ref().filter(is_own).is_some() {
+            self.service.note_left_down()?;
+        }
+        Ok(())
+    }
+
+    /// The turn of a service that the admin has stopped. Nobody waits for this node afterwards, but files that have
+    /// failed here still go no further. A copy keeps its files, since nothing here can show that the new ones work.
+    fn pass(&mut self, seen: &Seen) -> Result<()> {
+        self.clear_obsolete(seen)?;
+        say(&format!("{} is stopped, and stays so", self.share.name));
+        self.plan.end(End::Done, &seen.files);
+        self.report.has_passed = true;
+        if self.share.copy.is_none() {
+            // An undo to that version would also take back all changes that this node has passed.
+            self.good_before = None;
+            self.report.files = Some(seen.files.clone());
+        }
+        Ok(())
+    }
+
+    /// Removes the records that would make other nodes wait for this one, or for one that has left.
+    fn clear_obsolete(&self, seen: &Seen) -> Result<()> {
+        let still_holds = seen
+            .turns
+            .failed
+            .as_ref()
+            .is_some_and(|failed| failed.files == seen.files);
+        self.share
+            .records
+            .clear_if(self.cluster(), |record, has_failed| {
+                record.node == self.host.node && !(has_failed && still_holds)
+                    || seen.members.presence(&record.node) == Presence::Removed
+            })
+    }
+
     fn note_of_edits(&self) -> String {
-        let edits = self.copy.as_ref().and_then(|copy| copy.lock().edits());
+        let edits = self
+            .share
+            .copy
+            .as_ref()
+            .and_then(|copy| copy.peek().edits());
         edits.map_or_else(String::new, |edits| {
             format!(
                 "edits of the copy were moved to '{}'; make them in '{}', and delete them there",
                 edits.display(),
-                self.shared.display()
+                self.share.shared.display()
             )
         })
     }
 
-    pub(super) fn cluster(&self) -> &dyn Cluster {
+    fn cluster(&self) -> &dyn Cluster {
         &*self.host.cluster
-    }
-
-    /// The digest of the shared files as they are.
-    pub(super) fn files(&self) -> Result<String> {
-        Ok(self.listing()?.digest(&self.name))
-    }
-
-    pub(super) fn listing(&self) -> Result<Listing> {
-        let listing = Listing::read(&self.shared)?;
-        // Without the mount, all files would seem to be gone.
-        ensure!(
-            self.cluster().check_mounted().is_ok(),
-            "pve-cluster has stopped"
-        );
-        Ok(listing)
     }
 
     /// All users can read the status, so it leaves out the output of the check.
     fn show_stop(&mut self, failed: &Record) {
-        let stop = view::stop_sentence(&self.name, &failed.node);
+        let stop = view::stop_sentence(&self.share.name, &failed.node);
         self.show_note(format!("{stop}; 'pmxcfs shares' says why"));
     }
 

@@ -6,6 +6,8 @@
 //! | `proven` | exists once a turn has accepted `good`; it has the version of the tree that `good_before` names |
 //! | `staged` | the files that are being checked |
 //! | `trial` | the same files, from just before they enter the copy until the turn has succeeded or gone back |
+//! | `verdict` | exists while the trials of several copies are being accepted; it has the version for `proven` |
+//! | `claim` | nothing; the process that takes a turn with the copy locks it |
 //! | `edited/TIME` | what somebody had changed in the copy itself |
 //!
 //! Invariant: while `trial` does not exist, this module has put nothing but `good` into the copy. So after a crash at
@@ -42,7 +44,7 @@ const INCOMING: &str = ".#pmxcfs";
 /// For more files than this, one sync of the whole file system is quicker, although it also waits for other programs' data.
 const SYNCS_MAX: usize = 100;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct LocalCopy {
     directory: PathBuf,
     state: PathBuf,
@@ -70,6 +72,21 @@ impl LocalCopy {
         let copy = place::open(&self.directory)?;
         seal(&copy)?;
         Ok(copy)
+    }
+
+    /// The state directory, to lock it for one change.
+    pub(super) fn state_file(&self) -> Result<File> {
+        let opened = File::open(&self.state)
+            .or_else(|_| private_dir(&self.state).and_then(|()| File::open(&self.state)));
+        opened.with_context(|| format!("cannot open '{}'", self.state.display()))
+    }
+
+    /// The file to lock for a whole turn.
+    pub(super) fn claim_file(&self) -> Result<File> {
+        let (path, mut options) = (self.at("claim"), File::options());
+        let opened =
+            private_dir(&self.state).and_then(|()| options.append(true).create(true).open(&path));
+        opened.with_context(|| format!("cannot open '{}'", path.display()))
     }
 
     pub(super) fn staged(&self) -> PathBuf {
@@ -180,10 +197,26 @@ impl LocalCopy {
         self.at("trial").exists()
     }
 
+    /// Notes that the trials of this copy and of those in the same turn have succeeded.
+    pub(super) fn note_verdict(&self, version: u64) -> io::Result<()> {
+        files::replace(&self.at("verdict"), version.to_string().as_bytes(), 0o600)
+    }
+
+    pub(super) fn verdict(&self) -> Option<u64> {
+        fs::read_to_string(self.at("verdict")).ok()?.parse().ok()
+    }
+
+    pub(super) fn forget_verdict(&self) -> io::Result<()> {
+        remove(&self.at("verdict"))?;
+        sync([&self.state])
+    }
+
     /// Makes the files on trial the good ones.
     pub(super) fn accept(&self, version: u64) -> Result<()> {
-        remove(&self.at("old"))?;
-        self.rename("good", "old")?;
+        if self.at("good").exists() {
+            remove(&self.at("old"))?;
+            self.rename("good", "old")?;
+        }
         self.finish_accepting()?;
         Ok(files::replace(
             &self.at("proven"),
@@ -232,7 +265,9 @@ impl LocalCopy {
 
     /// Deletes the state, apart from edits that were kept aside. The copy stays.
     pub(super) fn forget(&self) -> io::Result<()> {
-        for name in ["proven", "trial", "staged", "old", "good"] {
+        for name in [
+            "proven", "verdict", "trial", "staged", "old", "good", "claim",
+        ] {
             remove(&self.at(name))?;
         }
         if self.edits().is_none() {

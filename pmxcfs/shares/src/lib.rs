@@ -6,7 +6,8 @@
 //! | `view`, `shares` | the state of all services on all nodes; `pmxcfs shares` |
 //! | `rollout`, `agent`, `turn` | `pmxcfs rollout`, the program of `pmxcfs-watch@`: its loop, its decisions, and the steps of a turn |
 //! | `host`, `systemd`, `cluster`, `time` | what a turn needs outside its process, behind traits that the tests fake |
-//! | `plan` | when this node takes its turn |
+//! | `plan`, `partners` | when this node takes its turn, and which shares join it |
+//! | `local`, `group` | a share as this host has it, and those with units in common |
 //! | `record`, `members`, `turn_locks` | what the nodes tell each other, who they are, and the locks |
 //! | `options` | what the commands are asked to do |
 //! | `settings` | how this host shares a service |
@@ -20,10 +21,13 @@ mod cluster;
 mod copy;
 mod directory;
 mod files;
+mod group;
 mod hook;
 mod host;
+mod local;
 mod members;
 pub mod options;
+mod partners;
 mod place;
 mod plan;
 mod record;

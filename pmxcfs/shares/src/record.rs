@@ -8,7 +8,10 @@
 //!
 //! The history ignores temporary files, so a rollout that works leaves nothing there.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use anyhow::Result;
 use pmxcfs_core::{
@@ -42,6 +45,9 @@ pub(super) struct Record {
     /// The stamps of the units that the turn has left down.
     #[serde(default, rename = "felled")]
     pub(super) left_down: Vec<String>,
+    /// The digests of the other shares with units in common. A change to one of them lets these files try again.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) beside: BTreeMap<String, String>,
 }
 
 impl Record {
@@ -94,7 +100,7 @@ pub(super) enum Reported {
 }
 
 /// The files of one service.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Records {
     pub(super) failed: Vec<u8>,
     pub(super) begun: Vec<u8>,

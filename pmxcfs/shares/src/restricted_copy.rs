@@ -1,9 +1,11 @@
 //! Applies a stricter access rule to the copy at once, also while the watch waits for a lock or for its service.
 
 use std::{
+    fs::File,
+    ops::Deref,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -11,7 +13,6 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use corosync_os::locks::Unpoisoned as _;
 use pmxcfs_client::{clock, watch};
 
 use super::{access::Limit, copy::LocalCopy, say};
@@ -22,20 +23,31 @@ const POLL: Duration = Duration::from_secs(2);
 /// A copy that a second thread keeps within the access rule.
 #[derive(Clone, Debug)]
 pub(super) struct RestrictedCopy {
-    copy: Arc<Mutex<LocalCopy>>,
+    copy: LocalCopy,
     is_loosened: Arc<AtomicBool>,
 }
 
 impl RestrictedCopy {
     pub(super) fn new(copy: LocalCopy) -> Self {
         Self {
-            copy: Arc::new(Mutex::new(copy)),
+            copy,
             is_loosened: Arc::default(),
         }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, LocalCopy> {
-        self.copy.lock().unpoisoned()
+    /// Keeps that thread, and the other watches of this host, from the copy.
+    pub(super) fn lock(&self) -> Result<Locked<'_>> {
+        let file = self.copy.state_file()?;
+        file.lock()?;
+        Ok(Locked {
+            copy: &self.copy,
+            _file: file,
+        })
+    }
+
+    /// For questions that need no lock, since they look at one name.
+    pub(super) fn peek(&self) -> &LocalCopy {
+        &self.copy
     }
 
     /// Whether the rule has begun to allow more since the last call. The copy gets that only in a turn.
@@ -70,7 +82,7 @@ impl RestrictedCopy {
         else {
             return Ok(());
         };
-        self.lock().restrict(limit)?;
+        self.lock()?.restrict(limit)?;
         if applied
             .replace(limit)
             .is_some_and(|before| limit.allows_more_than(before))
@@ -78,5 +90,18 @@ impl RestrictedCopy {
             self.is_loosened.store(true, Ordering::Relaxed);
         }
         Ok(())
+    }
+}
+
+pub(super) struct Locked<'a> {
+    copy: &'a LocalCopy,
+    _file: File,
+}
+
+impl Deref for Locked<'_> {
+    type Target = LocalCopy;
+
+    fn deref(&self) -> &LocalCopy {
+        self.copy
     }
 }

@@ -28,7 +28,7 @@ pub fn run(options: &RolloutOptions) -> Result<()> {
     let Records { failed, begun } = Records::new(name);
     let paths = [name.as_bytes().to_vec(), failed, begun];
     let (mut watch, _) = watch::connect(&options.runtime_dir, &paths)?;
-    if let Some(copy) = &agent.copy {
+    if let Some(copy) = &agent.share.copy {
         copy.start(host.cluster.shared(name), &options.runtime_dir)?;
     }
     agent.start()?;
@@ -48,7 +48,7 @@ pub fn run(options: &RolloutOptions) -> Result<()> {
         if events.iter().any(|event| is_shared(&event.path)) {
             agent.note_change();
         }
-        if watch.connections() != connections && agent.copy.is_none() {
+        if watch.connections() != connections && agent.share.copy.is_none() {
             // The service may have started while the mount was away.
             agent.plan.make_due();
         }

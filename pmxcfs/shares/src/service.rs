@@ -1,10 +1,6 @@
-//! Checks, reloads, starts and probes the units of a service.
+//! Checks, reloads, starts and probes the units that read one or more shares.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeMap, mem, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use corosync_os::text::ShellCommand;
@@ -12,7 +8,8 @@ use corosync_os::text::ShellCommand;
 use super::{
     hook::Hook,
     host::Host,
-    settings::Settings,
+    local::LocalShare,
+    record::{Report, Reported},
     systemd::Job,
     unit::{State, Unit},
 };
@@ -25,6 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 /// What is known after a reload that has worked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Evidence {
+    /// No unit runs.
+    Copied,
     /// The units have stayed up.
     Reloaded,
     /// A probe has also passed.
@@ -33,40 +32,63 @@ pub(super) enum Evidence {
 
 pub(super) struct Service {
     host: Host,
-    name: String,
-    pub(super) settings: Settings,
-    /// Where the units read the files.
-    files: PathBuf,
+    shares: Vec<LocalShare>,
     stay_up: Duration,
     /// The stamps of the units that a turn has left down. They count as failed, however they have exited.
     pub(super) left_down: Vec<String>,
 }
 
 impl Service {
-    pub(super) fn new(host: &Host, name: &str, settings: Settings, stay_up: Duration) -> Self {
+    pub(super) fn new(host: &Host, share: LocalShare, stay_up: Duration) -> Self {
         Self {
             host: host.clone(),
-            name: name.to_owned(),
-            files: settings
-                .directory
-                .clone()
-                .unwrap_or_else(|| host.cluster.shared(name)),
-            settings,
+            shares: vec![share],
             stay_up,
             left_down: Vec::new(),
         }
     }
 
+    /// Acts on the units of other shares from now on, and returns the present ones.
+    pub(super) fn replace_shares(&mut self, shares: Vec<LocalShare>) -> Vec<LocalShare> {
+        mem::replace(&mut self.shares, shares)
+    }
+
+    /// Acts on the units of other shares for one call.
+    pub(super) fn with_shares<T>(
+        &mut self,
+        shares: &[LocalShare],
+        call: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let own = self.replace_shares(shares.to_vec());
+        let result = call(self);
+        self.replace_shares(own);
+        result
+    }
+
+    /// The units that the settings name, without `.service`, each with its share.
+    fn mains(&self) -> impl Iterator<Item = (&LocalShare, &String)> {
+        let shares = self.shares.iter();
+        shares.flat_map(|share| share.settings.units.iter().map(move |unit| (share, unit)))
+    }
+
+    /// The names of all checks and probes, each with its share.
+    fn instances(&self) -> impl Iterator<Item = (&LocalShare, &str)> {
+        self.shares.iter().flat_map(|share| {
+            let instances = share.settings.instances(&share.name).into_iter();
+            instances.map(move |instance| (share, instance))
+        })
+    }
+
     /// Each unit, followed by its parts. A part that is down does not count while its unit is stopped.
     fn all_units(&self, query: impl Fn(&str) -> Result<Unit>) -> Result<Vec<Unit>> {
         let mut units = Vec::<Unit>::new();
-        for name in &self.settings.units {
+        for (share, name) in self.mains() {
             let main = query(&format!("{name}.service"))?;
             ensure!(
                 main.get("LoadState") != "not-found",
                 "there is no unit '{}'; install it, or run {}",
                 main.name,
-                ShellCommand::new("pmxcfs unshare").arg(&self.name)
+                ShellCommand::new("pmxcfs unshare").arg(&share.name)
             );
             let mut parts = main.parts().map(&query).collect::<Result<Vec<_>>>()?;
             parts.retain(|part| self.should_run(&main) || !is_down(part));
@@ -97,7 +119,7 @@ impl Service {
 
     /// Whether the admin has stopped the service, given the units that should run.
     pub(super) fn is_stopped(&self, units: &[Unit]) -> bool {
-        units.is_empty() && !self.settings.units.is_empty()
+        units.is_empty() && self.mains().next().is_some()
     }
 
     /// Like [`Self::is_stopped`], without waiting for a unit.
@@ -105,19 +127,19 @@ impl Service {
         Ok(self.is_stopped(&self.units_by(|name| self.host.systemd.unit(name))?))
     }
 
-    /// The state at this moment.
-    pub(super) fn condition(&self) -> Result<Condition> {
+    /// Puts the state at this moment into a report.
+    pub(super) fn describe(&self, report: &mut Report) -> Result<()> {
         let mut units = self.all_units(|name| self.host.systemd.unit(name))?;
         let mut down = units.iter().filter(|unit| is_down(unit));
-        if let Some(unit) = down.find(|unit| self.should_run(unit) || unit.has_quit()) {
-            return Ok(Condition::Down(unit.name.clone()));
-        }
+        let down = down.find(|unit| self.should_run(unit) || unit.has_quit());
+        let down = down.map(|unit| unit.name.clone());
         units.retain(|unit| self.should_run(unit));
-        Ok(if self.is_stopped(&units) {
-            Condition::Stopped
-        } else {
-            Condition::Up
-        })
+        (report.state, report.detail) = match down {
+            Some(unit) => (Reported::Down, unit),
+            None if self.is_stopped(&units) => (Reported::Stopped, String::new()),
+            None => (Reported::Up, String::new()),
+        };
+        Ok(())
     }
 
     /// Counts the units that have exited by themselves as failed. That is right after a turn which has gone wrong.
@@ -134,28 +156,32 @@ impl Service {
     }
 
     pub(super) fn has_check(&self) -> Result<bool> {
-        for instance in self.settings.instances(&self.name) {
-            if self.host.systemd.has_hook("check", instance)? {
+        for (share, instance) in self.instances() {
+            if share.settings.check.is_some() || self.host.systemd.has_hook("check", instance)? {
                 return Ok(true);
             }
         }
-        Ok(self.settings.check.is_some())
+        Ok(false)
     }
 
-    /// Runs all checks. With `staged`, they see that directory in place of the copy.
-    pub(super) fn check(&self, staged: Option<&Path>) -> Result<()> {
-        for instance in self.settings.instances(&self.name) {
-            let staged = staged.map(|staged| (self.files.clone(), staged.to_owned()));
+    /// Runs all checks. They see the staged files in place of each copy.
+    pub(super) fn check(&self) -> Result<()> {
+        let staged = self
+            .shares
+            .iter()
+            .filter_map(|share| Some((share.directory(), share.copy.as_ref()?.peek().staged())));
+        let staged = BTreeMap::from_iter(staged);
+        for (share, instance) in self.instances() {
             self.host.systemd.run_hook(&Hook {
                 kind: "check",
                 instance: instance.to_owned(),
-                files: self.files.clone(),
-                command: self
+                files: share.directory(),
+                command: share
                     .settings
                     .check
                     .clone()
-                    .filter(|_| instance == self.name),
-                staged: BTreeMap::from_iter(staged),
+                    .filter(|_| instance == share.name),
+                staged: staged.clone(),
                 reloaded_at: None,
             })?;
         }
@@ -164,7 +190,7 @@ impl Service {
 
     /// Gives the files to `units`, sees whether they stay up, and probes them.
     pub(super) fn apply(&mut self, units: &[Unit]) -> Result<Evidence> {
-        self.apply_by(units, self.settings.restart)
+        self.apply_by(units, false)
     }
 
     /// Makes the units read the previous files again: by a reload if that works, or else by a restart.
@@ -173,8 +199,7 @@ impl Service {
             self.note_left_down()?;
             // A unit that hangs has had its time already.
             let units = self.units_by(|name| self.query_ended(name))?;
-            self.apply_by(&units, is_restart || self.settings.restart)
-                .map(drop)
+            self.apply_by(&units, is_restart).map(drop)
         };
         attempt(false).or_else(|_| attempt(true))
     }
@@ -201,8 +226,9 @@ impl Service {
         } else {
             self.query_unit(name)?
         };
-        let mut mains = self.settings.units.iter();
-        let is_part = !mains.any(|main| format!("{main}.service") == *name);
+        let is_part = !self
+            .mains()
+            .any(|(_, main)| format!("{main}.service") == *name);
         let job = match unit.state() {
             // The restart of its main unit has left it down, or the admin has just stopped it. The next step reports that.
             _ if is_down(&unit) && !is_down(before) => return Ok(()),
@@ -210,12 +236,27 @@ impl Service {
             State::Up if unit.get("InvocationID") != before.get("InvocationID") && is_part => {
                 return Ok(());
             }
-            State::Up if is_restart => Job::Restart,
+            State::Up if is_restart || self.needs_restart(&unit) => Job::Restart,
             State::Up => Job::Reload,
             _ => Job::Start,
         };
         let done = self.host.systemd.run_job(job, name, self.timeout());
         done.with_context(|| format!("{} of {name} failed", job.verb()))
+    }
+
+    /// Whether a share that this unit reads has asked for restarts.
+    fn needs_restart(&self, unit: &Unit) -> bool {
+        let reads = |share: &LocalShare| {
+            share
+                .settings
+                .units
+                .iter()
+                .any(|main| format!("{main}.service") == unit.name)
+        };
+        let is_part = !self.shares.iter().any(reads);
+        self.shares
+            .iter()
+            .any(|share| share.settings.restart && (is_part || reads(share)))
     }
 
     fn await_staying(&self, units: &[Unit]) -> Result<()> {
@@ -241,17 +282,21 @@ impl Service {
 
     /// `began` is the time since the boot at which the reload began.
     fn probe(&self, units: &[Unit], began: Duration) -> Result<Evidence> {
-        let mut evidence = Evidence::Reloaded;
-        for instance in self.settings.instances(&self.name) {
-            let is_unit = self.settings.units.iter().any(|unit| unit == instance);
+        let mut evidence = if units.is_empty() {
+            Evidence::Copied
+        } else {
+            Evidence::Reloaded
+        };
+        for (share, instance) in self.instances() {
+            let is_unit = share.settings.units.iter().any(|unit| unit == instance);
             let runs = units
                 .iter()
                 .any(|unit| unit.name == format!("{instance}.service"));
-            let command = self
+            let command = share
                 .settings
                 .probe
                 .as_ref()
-                .filter(|_| instance == self.name);
+                .filter(|_| instance == share.name);
             if command.is_none()
                 && (is_unit && !runs || !self.host.systemd.has_hook("probe", instance)?)
             {
@@ -260,7 +305,7 @@ impl Service {
             self.host.systemd.run_hook(&Hook {
                 kind: "probe",
                 instance: instance.to_owned(),
-                files: self.files.clone(),
+                files: share.directory(),
                 command: command.cloned(),
                 staged: BTreeMap::new(),
                 reloaded_at: Some(began),
@@ -292,17 +337,12 @@ impl Service {
     }
 
     fn timeout(&self) -> Duration {
-        self.settings.timeout.map_or(TIMEOUT, Duration::from_secs)
+        let limits = self
+            .shares
+            .iter()
+            .map(|share| share.settings.timeout.map_or(TIMEOUT, Duration::from_secs));
+        limits.max().unwrap_or(TIMEOUT)
     }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Condition {
-    Up,
-    /// The admin has stopped all units.
-    Stopped,
-    /// This unit is down, although nobody has stopped it.
-    Down(String),
 }
 
 fn is_down(unit: &Unit) -> bool {

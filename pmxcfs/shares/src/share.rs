@@ -19,7 +19,9 @@ use super::{
     cluster::Cluster,
     copy::{LocalCopy, remove},
     files::Listing,
+    group::Group,
     host::Host,
+    local::LocalShare,
     place,
     record::Records,
     say,
@@ -53,7 +55,7 @@ pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
     let before = Before::find(&host.disk, name, &options.directory, &shared)?;
     check_directory(&host.disk, name, &before, &shared)?;
     let settings = settings_of(options, &before.directory);
-    let service = Service::new(host, name, settings.clone(), STAY_UP);
+    let service = Service::new(host, LocalShare::new(host, name, settings.clone()), STAY_UP);
     for unit in &settings.units {
         ensure!(
             Unit::query(&format!("{unit}.service"))?.get("LoadState") != "not-found",
@@ -361,14 +363,7 @@ pub fn unshare(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()>
 /// Stops the watch, ends a turn that this has interrupted, and removes what this node has told the others.
 fn stop_watch(host: &Host, name: &str, settings: &Settings) -> Result<()> {
     control_watch("stop", name)?;
-    if let Some(copy) = host
-        .disk
-        .copy(name, settings)
-        .filter(LocalCopy::is_on_trial)
-    {
-        let service = Service::new(host, name, settings.clone(), STAY_UP);
-        end_turn(&copy, service)?;
-    }
+    end_turn(host, LocalShare::new(host, name, settings.clone()))?;
     let cluster = &*host.cluster;
     if cluster.check_writable().is_err() {
         let again = ShellCommand::new("pmxcfs unshare").arg(name);
@@ -383,21 +378,24 @@ fn stop_watch(host: &Host, name: &str, settings: &Settings) -> Result<()> {
     cluster.remove(&records.report(&host.node))
 }
 
-fn end_turn(copy: &LocalCopy, mut service: Service) -> Result<()> {
+fn end_turn(host: &Host, share: LocalShare) -> Result<()> {
+    if !share.is_on_trial() {
+        return Ok(());
+    }
     // `unshare` is the way out of such a place.
-    if let Err(error) = copy.check_place() {
+    if let Err(error) = share.check_place() {
         say(&format!(
             "warning: the copy keeps the files of an unfinished turn: {error:#}"
         ));
         return Ok(());
     }
-    copy.put_back()?;
-    if let Err(error) = service.recover() {
-        say(&format!(
-            "warning: the previous files are back, but do not work: {error:#}"
-        ));
+    let group = Group::of(host, &share)?;
+    let claim = group.claim()?;
+    claim.put_back()?;
+    if let Err(error) = claim.go_back(&mut Service::new(host, share, STAY_UP)) {
+        say(&format!("warning: {error:#}"));
     }
-    Ok(copy.end_trial()?)
+    Ok(())
 }
 
 fn watch_unit(name: &str) -> String {

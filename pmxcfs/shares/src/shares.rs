@@ -8,11 +8,13 @@ use pmxcfs_client::{clock, messages::waiting};
 
 use super::{
     cluster::{Cluster, Mounted},
-    record::{Record, Records},
+    group::Group,
+    host::Host,
+    local::LocalShare,
+    record::{self, Record, Records},
     say,
-    settings::Disk,
     turn_locks::{TurnLocks, watch_of},
-    view::{NodeView, ServiceView, Snapshot, State, all_views},
+    view::{NodeView, ServiceView, Snapshot, State, all_views, read_turns},
 };
 use crate::options::SharesAction;
 
@@ -48,7 +50,7 @@ pub fn shares(
         Some(SharesAction::Retry { name, mountpoint }) => {
             retry(&Mounted::new(mountpoint), name, out)?
         }
-        Some(SharesAction::PutBack) => put_back(&Disk::usual())?,
+        Some(SharesAction::PutBack) => put_back(&Host::real(mountpoint)?)?,
     }
     Ok(0)
 }
@@ -171,6 +173,15 @@ pub(super) fn retry(cluster: &dyn Cluster, name: &str, out: &mut dyn Write) -> R
     };
     let retry = record.into_retry();
     Records::new(name).fail(cluster, &retry)?;
+    // Shares that need each other's new files can only succeed together.
+    for other in retry.beside.keys() {
+        if let Some(failed) = read_turns(cluster, other)?
+            .failed
+            .filter(|failed| failed.beside.contains_key(name))
+        {
+            record::write(cluster, &Records::new(other).failed, &failed.into_retry())?;
+        }
+    }
     let node = text::one_line(&retry.node);
     Ok(writeln!(
         out,
@@ -185,20 +196,18 @@ pub(super) fn take_lock(cluster: &dyn Cluster, name: &str) -> Result<Box<dyn Tur
 }
 
 /// At boot, before any service starts, undoes the turns that a crash has interrupted.
-pub(super) fn put_back(disk: &Disk) -> Result<()> {
+pub(super) fn put_back(host: &Host) -> Result<()> {
     let mut is_done = true;
-    for name in disk.names()? {
-        let put_back = || match disk
-            .load(&name)?
-            .and_then(|settings| disk.copy(&name, &settings))
-        {
-            Some(copy) if copy.is_on_trial() => {
+    for name in host.disk.names()? {
+        let put_back = || {
+            let share = LocalShare::new(host, &name, host.disk.load(&name)?.unwrap_or_default());
+            if share.is_on_trial() {
                 say(&format!(
                     "a turn of {name} was interrupted; putting the previous files back"
                 ));
-                copy.put_back()
+                Group::of(host, &share)?.claim()?.put_back()?;
             }
-            _ => Ok(()),
+            anyhow::Ok(())
         };
         if let Err(error) = put_back() {
             say(&format!("{name}: {error:#}"));

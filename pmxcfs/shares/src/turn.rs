@@ -3,22 +3,28 @@
 //! Invariants:
 //! * between the installation and going back, this thread does not touch the mount, which may hang;
 //! * without a copy, a turn has a result only if the daemon has run throughout, since the service finds no files otherwise;
-//! * a turn that returns without telling the plan how it has ended stays due.
+//! * a share whose turn has no result stays due.
 
-use std::{sync::mpsc, thread, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    slice,
+    sync::mpsc,
+    thread,
+    time::Duration,
+};
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Error, Result, anyhow, bail};
 
 use super::{
-    agent::{Agent, Seen},
     cluster::Cluster,
-    members::Presence,
-    plan::{End, Unfinished},
-    record::{self, Record, Records, Report, Reported},
+    group::Claim,
+    host::Host,
+    local::LocalShare,
+    plan::{Turns, Unfinished},
+    record::{self, Record, Report},
     say,
-    service::Evidence,
+    service::{Evidence, Service},
     turn_locks::TurnLocks,
-    unit::Unit,
     view,
 };
 
@@ -28,142 +34,189 @@ const RECORD_WITHIN: Duration = Duration::from_secs(20);
 /// The pause between two attempts to write a record.
 const RETRY: Duration = Duration::from_secs(1);
 
-impl Agent {
-    pub(super) fn turn(&mut self, seen: &Seen, locks: &mut dyn TurnLocks) -> Result<()> {
-        self.records.forget_removed(self.cluster(), &seen.members)?;
-        let is_own = |record: &&Record| record.node == self.host.node;
-        let failed = seen.turns.failed.as_ref();
-        if let Some(own) = failed.filter(is_own) {
-            self.service.left_down.extend_from_slice(&own.left_down);
+/// A share that takes part in a turn.
+pub(super) struct Part {
+    pub(super) share: LocalShare,
+    /// The records before the turn.
+    pub(super) turns: Turns,
+    /// What this node has reported before the turn.
+    pub(super) report: Report,
+    /// The record of this turn.
+    pub(super) record: Record,
+}
+
+/// How the turn of one share has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// The units have read the files with this digest, which the tree had just before that version.
+    Accepted {
+        read: String,
+        version: u64,
+    },
+    Failed,
+}
+
+/// How an attempt with some shares has ended.
+enum Attempt {
+    Accepted,
+    /// The files have changed, or the admin has stopped the service.
+    Outdated,
+    /// The node has gone back.
+    Failed(Error),
+}
+
+pub(super) struct Turn<'a> {
+    pub(super) host: &'a Host,
+    pub(super) service: &'a mut Service,
+    pub(super) locks: &'a mut dyn TurnLocks,
+    pub(super) claim: &'a Claim<'a>,
+    /// By the name of the share. They count even if the turn ends with an error afterwards.
+    pub(super) endings: BTreeMap<String, Ending>,
+    /// Whether the units may have read any files.
+    pub(super) has_reloaded: bool,
+}
+
+impl Turn<'_> {
+    pub(super) fn take(&mut self, parts: Vec<Part>) -> Result<()> {
+        let (mut begun, mut version) = (Vec::new(), 0);
+        for mut part in parts {
+            match part.turns.unfinished(&self.host.node, &part.record.files) {
+                Unfinished::None => {}
+                Unfinished::Once => part.record.why = "second attempt".to_owned(),
+                Unfinished::Twice => {
+                    let why = "two turns were left unfinished; the files may cut the node off or crash it";
+                    self.fail(&part, why)?;
+                    continue;
+                }
+            }
+            version = part.share.records.begin(self.cluster(), &part.record)?;
+            begun.push(part);
         }
-        if seen.turns.begun.as_ref().filter(is_own).is_some() {
-            self.service.note_left_down()?;
-        }
-        if self.service.is_stopped_now()? && !self.is_new_copy() {
-            return self.pass(seen);
-        }
-        if self.is_served(&seen.files)? {
-            self.records.clear(self.cluster())?;
-            self.plan.end(End::Done, &seen.files);
-            return Ok(());
-        }
-        let mut record = Record {
-            node: self.host.node.clone(),
-            files: seen.files.clone(),
-            good_before: self
-                .good_before
-                .or(failed.and_then(|failed| failed.good_before)),
-            ..Record::default()
-        };
-        match seen.turns.unfinished(&self.host.node, &seen.files) {
-            Unfinished::None => {}
-            Unfinished::Once => record.why = "second attempt".to_owned(),
-            Unfinished::Twice => {
-                let why =
-                    "two turns were left unfinished; the files may cut the node off or crash it";
-                return self.fail(record, &anyhow!(why), locks);
+        self.try_together_then_alone(&begun, version)
+    }
+
+    /// If the shares fail together, each is tried beside the copies that the others have by then. So a mistake in one
+    /// holds up only those that need it.
+    fn try_together_then_alone(&mut self, parts: &[Part], version: u64) -> Result<()> {
+        let all = BTreeSet::from_iter(0..parts.len());
+        let mut accepted = BTreeSet::new();
+        // Why each combination of new files has failed.
+        let mut failures = BTreeMap::new();
+        loop {
+            let singles = all.iter().map(|part| &accepted | &BTreeSet::from([*part]));
+            let mut combinations = [all.clone()].into_iter().chain(singles);
+            let Some(next) = combinations.find(|it| *it != accepted && !failures.contains_key(it))
+            else {
+                break;
+            };
+            let tried = Vec::from_iter(next.difference(&accepted).map(|part| &parts[*part]));
+            match self.attempt(&tried, version)? {
+                Attempt::Accepted => accepted = next,
+                Attempt::Failed(error) => drop(failures.insert(next, format!("{error:#}"))),
+                // The failure is recorded all the same, so that this node goes first with the next files.
+                Attempt::Outdated if !failures.is_empty() => break,
+                Attempt::Outdated => {
+                    let mut open = all.difference(&accepted).map(|part| &parts[*part].share);
+                    return open.try_for_each(|share| self.cluster().remove(&share.records.begun));
+                }
             }
         }
-        let tried = self.try_files(record, locks);
-        if let Some(copy) = &self.copy {
-            copy.lock().discard_staged()?;
+        // What has failed with all new files is what the admin has to correct.
+        let mut failed = all.difference(&accepted);
+        failed.try_for_each(|part| self.fail(&parts[*part], &failures[&all]))
+    }
+
+    fn attempt(&mut self, parts: &[&Part], version: u64) -> Result<Attempt> {
+        let shares = Vec::from_iter(parts.iter().map(|part| part.share.clone()));
+        let others = self.service.replace_shares(shares);
+        let attempt = self.try_files(parts, version);
+        self.service.replace_shares(others);
+        for copy in parts.iter().filter_map(|part| part.share.copy.as_ref()) {
+            copy.lock()?.discard_staged()?;
         }
-        tried
+        attempt
     }
 
-    /// A new copy gets its first files even if the service is stopped, which may be unable to start without them.
-    fn is_new_copy(&self) -> bool {
-        self.copy.is_some() && self.report.files.is_none()
-    }
-
-    /// Whether the copy has these files already, as after a rejected change was undone, and the service runs.
-    fn is_served(&self, files: &str) -> Result<bool> {
-        let Some(copy) = &self.copy else {
-            return Ok(false);
-        };
-        if self.report.state != Reported::Up || self.report.files.as_deref() != Some(files) {
-            return Ok(false);
-        }
-        let shared = self.listing()?;
-        Ok(shared.digest(&self.name) == files && copy.lock().has(&shared)?)
-    }
-
-    fn try_files(&mut self, record: Record, locks: &mut dyn TurnLocks) -> Result<()> {
+    fn try_files(&mut self, parts: &[&Part], version: u64) -> Result<Attempt> {
         let is_mounted = self.cluster().same_daemon()?;
-        let version = self.records.begin(self.cluster(), &record)?;
-        self.report.has_check = self.service.has_check()?;
-        let checked = self.stage_and_check(&record.files);
+        let checked = self.stage_and_check(parts);
         let units = self.service.units()?;
-        locks.check()?;
+        self.locks.check()?;
         self.cluster().check_writable()?;
+        let has_copies = parts.iter().all(|part| part.share.copy.is_some());
         let has_changed = match checked {
             // What was staged and checked cannot change.
-            Ok(is_staged) if self.copy.is_some() => !is_staged,
-            _ => self.files()? != record.files,
+            Ok(is_staged) if has_copies => !is_staged,
+            _ => self.digests(parts)? != expected(parts),
         };
         if has_changed {
-            return self.cluster().remove(&self.records.begun);
+            return Ok(Attempt::Outdated);
         }
         is_mounted()?;
         if let Err(error) = checked {
-            return self.fail(record, &error, locks);
+            return Ok(Attempt::Failed(error));
         }
-        if self.service.is_stopped(&units) && !self.is_new_copy() {
+        if self.service.is_stopped(&units) && !parts.iter().any(|part| part.share.is_new_copy()) {
             // The admin has stopped it during the check.
-            return self.cluster().remove(&self.records.begun);
+            return Ok(Attempt::Outdated);
         }
 
-        let applied = self.install_and_apply(&units);
-        let mut read = record.files.clone();
-        if self.copy.is_none() {
-            read = self.files()?;
+        let applied = self.install_and_apply(parts);
+        let mut read = expected(parts);
+        if !has_copies {
+            read = self.digests(parts)?;
             is_mounted()?;
         }
-        let evidence = match applied {
-            Ok(evidence) => evidence,
-            Err(error) => {
-                let error = match self.go_back() {
-                    Ok(()) => error,
-                    Err(worse) => anyhow!("{error:#}; {worse:#}"),
-                };
-                return self.fail(record, &error, locks);
+        let (evidence, mut reports) = match applied {
+            Ok(applied) => applied,
+            Err(error) => return Ok(self.give_up(error)),
+        };
+        for ((report, part), read) in reports.iter_mut().zip(parts).zip(&read) {
+            report.files = (*read == part.record.files).then(|| read.clone());
+        }
+        self.confirm(parts, &reports)?;
+        self.claim.accept(version)?;
+        for (part, read) in parts.iter().zip(read) {
+            let name = &part.share.name;
+            say(&match evidence {
+                Evidence::Probed => format!("{name} runs with the present files"),
+                Evidence::Reloaded => format!("{name} was reloaded"),
+                Evidence::Copied => format!("the copy of {name} was updated"),
+            });
+            self.endings
+                .insert(name.clone(), Ending::Accepted { read, version });
+        }
+        Ok(Attempt::Accepted)
+    }
+
+    fn digests(&self, parts: &[&Part]) -> Result<Vec<String>> {
+        parts
+            .iter()
+            .map(|part| part.share.digest(self.host))
+            .collect()
+    }
+
+    /// Returns false, without a check, if it has staged other files than the turn has begun with. So all staged files
+    /// are from one version of the tree.
+    fn stage_and_check(&self, parts: &[&Part]) -> Result<bool> {
+        for Part { share, record, .. } in parts {
+            let Some(copy) = &share.copy else {
+                continue;
+            };
+            let copy = copy.lock()?;
+            copy.prepare()?;
+            let listing = copy.stage(&share.shared)?;
+            if listing.digest(&share.name) != record.files {
+                return Ok(false);
             }
-        };
-        self.confirm(&record, &read, locks)?;
-        if let Some(copy) = &self.copy {
-            copy.lock().accept(version)?;
         }
-        let name = &self.name;
-        say(&match evidence {
-            Evidence::Probed => format!("{name} runs with the present files"),
-            Evidence::Reloaded if units.is_empty() => format!("the copy of {name} was updated"),
-            Evidence::Reloaded => format!("{name} was reloaded"),
-        });
-        if read == record.files {
-            self.good_before = Some(version);
-        }
-        self.report.files = (read == record.files).then_some(record.files);
-        self.plan.end(End::Done, &read);
-        Ok(())
+        self.service.check().map(|()| true)
     }
 
-    /// Returns false, without a check, if the files that it has staged are not those of this digest.
-    fn stage_and_check(&self, files: &str) -> Result<bool> {
-        let Some(copy) = &self.copy else {
-            return self.service.check(None).map(|()| true);
-        };
-        copy.lock().prepare()?;
-        let listing = copy.lock().stage(&self.shared)?;
-        if listing.digest(&self.name) != files {
-            return Ok(false);
-        }
-        let staged = copy.lock().staged();
-        self.service.check(Some(&staged)).map(|()| true)
-    }
-
-    fn install_and_apply(&mut self, units: &[Unit]) -> Result<Evidence> {
-        if let Some(copy) = &self.copy {
-            let copy = copy.lock();
+    /// Also returns what the node has to report about the units of each part.
+    fn install_and_apply(&mut self, parts: &[&Part]) -> Result<(Evidence, Vec<Report>)> {
+        for copy in parts.iter().filter_map(|part| part.share.copy.as_ref()) {
+            let copy = copy.lock()?;
             if let Some(aside) = copy.keep_edits()? {
                 say(&format!(
                     "the copy was edited; those files are kept in '{}'",
@@ -171,38 +224,52 @@ impl Agent {
                 ));
             }
             copy.begin_trial()?;
-        } else {
-            // If this fails, nobody knows which files the service has.
-            self.report.files = None;
         }
-        if self.service.is_stopped(units) {
-            return Ok(Evidence::Reloaded);
+        self.has_reloaded = true;
+        // A unit that was started until now may have read the previous files.
+        let units = self.service.units()?;
+        let evidence = match self.service.is_stopped(&units) {
+            true => Evidence::Copied,
+            false => self.service.apply(&units)?,
+        };
+        let mut reports = Vec::new();
+        for part in parts {
+            let mut report = part.report.clone();
+            self.service
+                .with_shares(slice::from_ref(&part.share), |service| {
+                    report.has_check = service.has_check()?;
+                    service.describe(&mut report)
+                })?;
+            reports.push(report);
         }
-        self.service.apply(units)
+        Ok((evidence, reports))
+    }
+
+    fn give_up(&mut self, error: Error) -> Attempt {
+        Attempt::Failed(match self.claim.go_back(self.service) {
+            Ok(()) => error,
+            Err(worse) => anyhow!("{error:#}; {worse:#}"),
+        })
     }
 
     /// Records a success in the cluster, which also shows that the files have not cut this node off. If that takes
-    /// too long, the node goes back, and the turn is unfinished. `read` is the digest of what the service has read.
-    fn confirm(&mut self, begun: &Record, read: &str, locks: &mut dyn TurnLocks) -> Result<()> {
-        let report = Report {
-            state: Reported::Up,
-            files: (read == begun.files).then(|| begun.files.clone()),
-            detail: String::new(),
-            ..self.report.clone()
-        };
-        let (host, name) = (self.host.clone(), self.name.clone());
+    /// too long, the node goes back, and the turn is unfinished.
+    fn confirm(&mut self, parts: &[&Part], reports: &[Report]) -> Result<()> {
+        let host = self.host;
         let (cluster, clock) = (&*host.cluster, &*host.clock);
         let write = || {
-            let records = Records::new(&name);
             cluster.check_writable()?;
-            record::write(cluster, &records.report(&host.node), &report)?;
-            records.clear(cluster)
+            for (Part { share, .. }, report) in parts.iter().zip(reports) {
+                record::write(cluster, &share.records.report(&host.node), report)?;
+                share.records.clear(cluster)?;
+            }
+            anyhow::Ok(())
         };
         let deadline = clock.now() + RECORD_WITHIN;
         // The scope waits for a write that hangs, so that it cannot arrive after the record below.
         let went_back = thread::scope(|scope| {
             let (written, wait) = mpsc::channel();
-            let locks = &mut *locks;
+            let locks = &mut *self.locks;
             scope.spawn(move || {
                 while clock.now() < deadline && locks.check().is_ok() {
                     if write().is_ok() {
@@ -212,16 +279,24 @@ impl Agent {
                 }
                 None
             });
-            wait.recv_timeout(RECORD_WITHIN)
-                .is_err()
-                .then(|| self.go_back())
+            let is_late = wait.recv_timeout(RECORD_WITHIN).is_err();
+            is_late.then(|| self.claim.go_back(self.service))
         });
         let Some(went_back) = went_back else {
             return Ok(());
         };
-        self.retry_while_locked(locks, |cluster| {
-            record::write(cluster, &self.records.begun, begun)?;
-            record::write(cluster, &self.records.report(&self.host.node), &self.report)
+        retry_while_locked(host, self.locks, |cluster| {
+            parts.iter().try_for_each(
+                |Part {
+                     share,
+                     record,
+                     report,
+                     ..
+                 }| {
+                    record::write(cluster, &share.records.begun, record)?;
+                    record::write(cluster, &share.records.report(&host.node), report)
+                },
+            )
         })?;
         went_back?;
         bail!(
@@ -229,74 +304,47 @@ impl Agent {
         )
     }
 
-    /// Returns the copy and the service to the last good files, if a turn has left others there.
-    pub(super) fn go_back(&mut self) -> Result<()> {
-        let Some(copy) = self.copy.as_ref().filter(|copy| copy.lock().is_on_trial()) else {
-            return Ok(());
+    fn fail(&mut self, part: &Part, why: &str) -> Result<()> {
+        let share = &part.share;
+        let record = Record {
+            why: why.to_owned(),
+            left_down: self.service.left_down.clone(),
+            ..part.record.clone()
         };
-        copy.lock().put_back().context("cannot go back")?;
-        let recovered = self.service.recover();
-        copy.lock().end_trial()?;
-        recovered.context("the previous files are back, but do not work either")?;
-        say(&format!(
-            "{} has gone back to the previous files",
-            self.name
-        ));
+        let stop = view::stop_sentence(&share.name, &self.host.node);
+        say(&format!("{stop}: {why}"));
+        retry_while_locked(self.host, self.locks, |cluster| {
+            share.records.fail(cluster, &record)
+        })?;
+        self.endings.insert(share.name.clone(), Ending::Failed);
         Ok(())
     }
 
-    fn fail(
-        &mut self,
-        mut record: Record,
-        why: &anyhow::Error,
-        locks: &mut dyn TurnLocks,
-    ) -> Result<()> {
-        record.why = format!("{why:#}");
-        record.left_down.clone_from(&self.service.left_down);
-        let stop = view::stop_sentence(&self.name, &self.host.node);
-        say(&format!("{stop}: {}", record.why));
-        self.retry_while_locked(locks, |cluster| self.records.fail(cluster, &record))?;
-        self.plan.end(End::Failed, &record.files);
-        Ok(())
+    fn cluster(&self) -> &dyn Cluster {
+        &*self.host.cluster
     }
+}
 
-    /// The turn of a service that the admin has stopped. Nobody waits for this node afterwards, but files that have
-    /// failed here still go no further. A copy keeps its files, since nothing here can show that the new ones work.
-    fn pass(&mut self, seen: &Seen) -> Result<()> {
-        self.records
-            .clear_if(self.cluster(), |record, has_failed| {
-                let still_holds = has_failed && record.files == seen.files;
-                record.node == self.host.node && !still_holds
-                    || seen.members.presence(&record.node) == Presence::Removed
-            })?;
-        say(&format!("{} is stopped, and stays so", self.name));
-        self.plan.end(End::Done, &seen.files);
-        self.report.has_passed = true;
-        if self.copy.is_none() {
-            // An undo to that version would also take back all changes that this node has passed.
-            self.good_before = None;
-            self.report.files = Some(seen.files.clone());
+/// The digests with which the turn has begun.
+fn expected(parts: &[&Part]) -> Vec<String> {
+    parts.iter().map(|part| part.record.files.clone()).collect()
+}
+
+/// Repeats a change until it works, for as long as the lock lasts.
+pub(super) fn retry_while_locked(
+    host: &Host,
+    locks: &mut dyn TurnLocks,
+    change: impl Fn(&dyn Cluster) -> Result<()>,
+) -> Result<()> {
+    let (cluster, mut is_said) = (&*host.cluster, false);
+    loop {
+        locks.check()?;
+        match cluster.check_writable().and_then(|()| change(cluster)) {
+            Ok(()) => return Ok(()),
+            Err(_) if is_said => {}
+            Err(error) => say(&format!("cannot end the turn yet: {error:#}")),
         }
-        Ok(())
-    }
-
-    /// Repeats a change until it works, for as long as the lock lasts.
-    pub(super) fn retry_while_locked(
-        &self,
-        locks: &mut dyn TurnLocks,
-        change: impl Fn(&dyn Cluster) -> Result<()>,
-    ) -> Result<()> {
-        let mut is_said = false;
-        loop {
-            locks.check()?;
-            let cluster = self.cluster();
-            match cluster.check_writable().and_then(|()| change(cluster)) {
-                Ok(()) => return Ok(()),
-                Err(_) if is_said => {}
-                Err(error) => say(&format!("cannot end the turn yet: {error:#}")),
-            }
-            is_said = true;
-            self.host.clock.pause(RETRY);
-        }
+        is_said = true;
+        host.clock.pause(RETRY);
     }
 }

@@ -84,9 +84,7 @@ impl Snapshot {
         let (records, members) = (Records::new(service), cluster.members()?);
         // A turn may begin or end while the records are read.
         let was_locked = cluster.is_locked(service);
-        // In this order, a turn that is just failing is seen in at least one record.
-        let begun = record::read(cluster, &records.begun)?;
-        let failed = record::read(cluster, &records.failed)?;
+        let turns = read_turns(cluster, service)?;
         let mut nodes = Vec::new();
         for node in members.names() {
             let report = record::read(cluster, &records.report(node))?;
@@ -94,7 +92,7 @@ impl Snapshot {
         }
         Ok(Self {
             service: service.to_owned(),
-            turns: Turns { failed, begun },
+            turns,
             is_locked: was_locked || cluster.is_locked(service),
             nodes,
         })
@@ -245,6 +243,24 @@ impl Snapshot {
             ),
         })
     }
+}
+
+/// The two records of a rollout. A failure counts as retried once a share has changed that was beside it.
+pub(super) fn read_turns(cluster: &dyn Cluster, service: &str) -> Result<Turns> {
+    let records = Records::new(service);
+    // In this order, a turn that is just failing is seen in at least one record.
+    let begun = record::read(cluster, &records.begun)?;
+    let mut failed = record::read::<Record>(cluster, &records.failed)?;
+    for (name, then) in failed
+        .clone()
+        .map(|failed| failed.beside)
+        .unwrap_or_default()
+    {
+        if Listing::read(&cluster.shared(&name))?.digest(&name) != then {
+            failed = failed.map(Record::into_retry);
+        }
+    }
+    Ok(Turns { failed, begun })
 }
 
 pub(super) fn stop_sentence(service: &str, node: &str) -> String {

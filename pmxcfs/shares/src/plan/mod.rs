@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(LOCK_LIFETIME_SECS);
 /// The last turn, if that has failed or has not ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Last {
-    node: String,
+    pub(super) node: String,
     presence: Presence,
     /// The digest of its files.
     files: String,
@@ -67,6 +67,19 @@ impl Turns {
             presence: presence(&record.node),
             files: record.files.clone(),
             has_failed,
+        })
+    }
+
+    /// Whether a turn on these files has failed or is unfinished on another member than `node`.
+    pub(super) fn is_held_elsewhere(
+        &self,
+        node: &str,
+        files: &str,
+        presence: impl Fn(&str) -> Presence,
+    ) -> bool {
+        let last = self.last(files, presence);
+        last.is_some_and(|last| {
+            last.files == files && last.node != node && last.presence != Presence::Removed
         })
     }
 

@@ -8,6 +8,7 @@
 //! | `crash` | the unit fails when it reads them |
 //! | `quit` | the unit exits without an error |
 //! | `wrong` | the probe fails |
+//! | `needs-X` | like `typo`, unless the unit also reads the word `has-X` |
 //! | `cutting` | the node is cut off while a unit runs with them |
 
 use std::{
@@ -80,7 +81,7 @@ impl Program {
         self.loaded = words(self.reads.iter().map(PathBuf::as_path));
         self.history.push(self.loaded.clone());
         self.run = match &self.loaded {
-            text if text.contains("typo") || text.contains("crash") => Run::Failed,
+            text if !is_valid(text) || text.contains("crash") => Run::Failed,
             text if text.contains("quit") => Run::Quit,
             _ => Run::Up,
         };
@@ -104,6 +105,13 @@ impl Program {
     }
 }
 
+fn is_valid(text: &str) -> bool {
+    let mut needed = text
+        .split(' ')
+        .filter_map(|word| word.strip_prefix("needs-"));
+    !text.contains("typo") && needed.all(|name| text.contains(&format!("has-{name}")))
+}
+
 /// The contents of all files in some directories, in one line.
 pub(super) fn words<'a>(directories: impl IntoIterator<Item = &'a Path>) -> String {
     let mut found = Vec::new();
@@ -122,6 +130,8 @@ pub(super) fn words<'a>(directories: impl IntoIterator<Item = &'a Path>) -> Stri
 #[derive(Debug, Default)]
 pub(super) struct Machine {
     pub(super) is_off: bool,
+    /// The shares whose watches are stopped.
+    pub(super) unwatched: BTreeSet<String>,
     /// By the name of its unit.
     pub(super) programs: BTreeMap<String, Program>,
 }
@@ -206,7 +216,21 @@ impl Clock for Fake {
 impl Systemd for Fake {
     fn unit(&self, name: &str) -> Result<Unit> {
         self.call(|world| {
-            let program = world.machines[self.id].programs.get(name);
+            let machine = &world.machines[self.id];
+            if let Some(share) = name.strip_prefix("pmxcfs-watch@") {
+                let is_stopped = machine
+                    .unwatched
+                    .contains(share.trim_end_matches(".service"));
+                return Ok(Unit::parse(
+                    name,
+                    if is_stopped {
+                        "ActiveState=inactive"
+                    } else {
+                        "ActiveState=active"
+                    },
+                ));
+            }
+            let program = machine.programs.get(name);
             let shown = program.map_or("LoadState=not-found".to_owned(), Program::properties);
             Ok(Unit::parse(name, &shown))
         })
@@ -238,7 +262,7 @@ impl Systemd for Fake {
             let seen = program.reads.iter();
             let seen = words(seen.map(|copy| &**hook.staged.get(copy).unwrap_or(copy)));
             match hook.kind {
-                "check" if seen.contains("typo") => bail!("the check failed"),
+                "check" if !is_valid(&seen) => bail!("the check failed"),
                 "probe" if program.loaded.contains("wrong") => bail!("the probe failed"),
                 _ => Ok(()),
             }

@@ -45,7 +45,7 @@ fn disturb(nodes: &mut Nodes, mishap: Mishap, calls: usize) -> bool {
 }
 
 /// Calls `judge` after each mishap at each call of a turn, on the nodes that `prepare` returns.
-fn after_each_mishap(prepare: impl Fn() -> Nodes, judge: impl Fn(&mut Nodes)) {
+pub(super) fn after_each_mishap(prepare: impl Fn() -> Nodes, judge: impl Fn(&mut Nodes)) {
     for mishap in MISHAPS {
         for calls in 0.. {
             println!("{mishap:?} after {calls} calls");

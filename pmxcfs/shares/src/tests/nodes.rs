@@ -13,7 +13,7 @@ use std::{
 use corosync_os::locks::Unpoisoned as _;
 use tempfile::TempDir;
 
-use super::fake::{Fake, NAMES, Run, World, words};
+use super::fake::{Fake, Machine, NAMES, Run, World, words};
 use crate::{
     agent::Agent,
     host::Host,
@@ -140,6 +140,12 @@ impl Nodes {
         agent.after_exit().unwrap();
     }
 
+    pub(super) fn stop_watch(&mut self, id: usize, share: &str) {
+        self.watches.insert((id, share.to_owned()), None);
+        self.world().machines[id].unwatched.insert(share.to_owned());
+        self.clean_up(id, share);
+    }
+
     pub(super) fn cut_power(&mut self, id: usize) {
         self.world().machines[id].is_off = true;
         for (_, watch) in self.watches.iter_mut().filter(|(key, _)| key.0 == id) {
@@ -148,7 +154,7 @@ impl Nodes {
     }
 
     pub(super) fn boot(&mut self, id: usize) {
-        shares::put_back(&self.hosts[id].disk).unwrap();
+        shares::put_back(&self.hosts[id]).unwrap();
         let machine = &mut self.world().machines[id];
         machine.is_off = false;
         machine
@@ -162,7 +168,9 @@ impl Nodes {
         self.world().now += PAUSE;
         let mut is_busy = false;
         for (id, share) in Vec::from_iter(self.watches.keys().cloned()) {
-            if ids.contains(&id) && !self.world().machines[id].is_off {
+            let is_stopped =
+                |machine: &Machine| machine.is_off || machine.unwatched.contains(&share);
+            if ids.contains(&id) && !is_stopped(&self.world().machines[id]) {
                 let step = self.step(id, &share).unwrap();
                 is_busy |= !matches!(step, Some(Step::Rest | Step::Halt | Step::Yield));
             }

@@ -1,0 +1,96 @@
+//! One share, as this host has it.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+
+use super::{
+    files::Listing, host::Host, record::Records, restricted_copy::RestrictedCopy,
+    settings::Settings,
+};
+
+#[derive(Clone)]
+pub(super) struct LocalShare {
+    pub(super) name: String,
+    pub(super) settings: Settings,
+    /// The directory in the mount.
+    pub(super) shared: PathBuf,
+    pub(super) records: Records,
+    pub(super) copy: Option<RestrictedCopy>,
+}
+
+impl LocalShare {
+    pub(super) fn new(host: &Host, name: &str, settings: Settings) -> Self {
+        Self {
+            name: name.to_owned(),
+            shared: host.cluster.shared(name),
+            records: Records::new(name),
+            copy: host.disk.copy(name, &settings).map(RestrictedCopy::new),
+            settings,
+        }
+    }
+
+    /// Where the units read the files.
+    pub(super) fn directory(&self) -> PathBuf {
+        self.settings
+            .directory
+            .as_ref()
+            .unwrap_or(&self.shared)
+            .clone()
+    }
+
+    pub(super) fn is_on_trial(&self) -> bool {
+        self.copy
+            .as_ref()
+            .is_some_and(|copy| copy.peek().is_on_trial())
+    }
+
+    /// A new copy gets its first files even if the service is stopped, which may be unable to start without them.
+    pub(super) fn is_new_copy(&self) -> bool {
+        self.copy
+            .as_ref()
+            .is_some_and(|copy| copy.peek().good_before().is_none())
+    }
+
+    /// Fails if another user can replace the copy.
+    pub(super) fn check_place(&self) -> Result<()> {
+        let copy = self.copy.as_ref();
+        copy.map_or(Ok(()), |copy| copy.peek().check_place().map(drop))
+    }
+
+    /// Fails if the admin has to do something before a turn is possible.
+    pub(super) fn check_usable(&self, host: &Host) -> Result<()> {
+        self.settings.check_keys(&host.disk, &self.name)?;
+        self.check_place()?;
+        ensure!(
+            self.copy.is_none() || self.shared.is_dir(),
+            "there is no directory '{}', so the copy stays as it is",
+            self.shared.display()
+        );
+        Ok(())
+    }
+
+    /// The shared files as they are.
+    pub(super) fn listing(&self, host: &Host) -> Result<Listing> {
+        let listing = Listing::read(&self.shared)?;
+        // Without the mount, all files would seem to be gone.
+        ensure!(
+            host.cluster.check_mounted().is_ok(),
+            "pve-cluster has stopped"
+        );
+        Ok(listing)
+    }
+
+    pub(super) fn digest(&self, host: &Host) -> Result<String> {
+        Ok(self.listing(host)?.digest(&self.name))
+    }
+
+    /// Whether the shared files have this digest, and a turn has put just them into the copy.
+    pub(super) fn copy_has(&self, host: &Host, files: &str) -> Result<bool> {
+        let Some(copy) = &self.copy else {
+            return Ok(false);
+        };
+        let shared = self.listing(host)?;
+        Ok(shared.digest(&self.name) == files && copy.lock()?.has(&shared)?)
+    }
+}

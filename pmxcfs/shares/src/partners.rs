@@ -1,0 +1,121 @@
+//! Decides which other shares of its group join the turn of a share.
+
+use std::{collections::BTreeMap, slice};
+
+use anyhow::Result;
+
+use super::{
+    group::Group,
+    host::Host,
+    local::LocalShare,
+    members::Members,
+    plan::{Plan, Step, Turns},
+    record::{self, Record, Report, Reported},
+    service::Service,
+    turn::Part,
+    turn_locks::watch_of,
+    unit::State,
+    view::read_turns,
+};
+
+/// The plans of the other shares, by name. Their own watches have the same ones.
+#[derive(Default)]
+pub(super) struct Partners(BTreeMap<String, Plan>);
+
+/// What the other shares mean for a turn.
+#[derive(Default)]
+pub(super) struct Company {
+    /// Those that join it.
+    pub(super) parts: Vec<Part>,
+    /// The digest of each, whether it joins or not.
+    pub(super) digests: BTreeMap<String, String>,
+    /// Set if the turn has to wait for one of them.
+    pub(super) delay: Option<Step>,
+}
+
+impl Partners {
+    /// `goes_first` says that the last turn of `own` has gone wrong on this node, so that the others wait for it.
+    pub(super) fn ask(
+        &mut self,
+        host: &Host,
+        own: &LocalShare,
+        service: &mut Service,
+        members: &Members,
+        goes_first: bool,
+    ) -> Result<Company> {
+        let mut company = Company::default();
+        for share in Group::of(host, own)?.0 {
+            if share.name == own.name {
+                continue;
+            }
+            let (files, turns) = (
+                share.digest(host)?,
+                read_turns(&*host.cluster, &share.name)?,
+            );
+            company.digests.insert(share.name.clone(), files.clone());
+            let plan = self.0.entry(share.name.clone());
+            let plan = plan.or_insert_with(|| Plan::new(&host.node, None));
+            plan.make_due();
+            let last = turns.last(&files, |node| members.presence(node));
+            let step = plan.next(&files, last.as_ref(), host.clock.now());
+            if let Step::Pause(_) = step {
+                company.delay = Some(step);
+                continue;
+            }
+            if turns.is_held_elsewhere(&host.node, &files, |node| members.presence(node)) {
+                continue;
+            }
+            let Some(part) = due_part(host, share, service, files, turns)? else {
+                continue;
+            };
+            if step == Step::Yield && !goes_first {
+                company.delay.get_or_insert(step);
+            }
+            company.parts.push(part);
+        }
+        Ok(company)
+    }
+}
+
+/// The part of a share whose watch would take a turn, and whose copy lacks these files.
+fn due_part(
+    host: &Host,
+    share: LocalShare,
+    service: &mut Service,
+    files: String,
+    turns: Turns,
+) -> Result<Option<Part>> {
+    let watch = host
+        .systemd
+        .unit(&format!("{}.service", watch_of(&share.name)))?;
+    let report = record::read::<Report>(&*host.cluster, &share.records.report(&host.node))?;
+    let Some(report) = report.filter(|report| report.state != Reported::Blocked) else {
+        return Ok(None);
+    };
+    if watch.state() != State::Up
+        || share.check_usable(host).is_err()
+        || share.copy_has(host, &files)?
+    {
+        return Ok(None);
+    }
+    if service.with_shares(slice::from_ref(&share), |it| it.is_stopped_now())?
+        && !share.is_new_copy()
+    {
+        return Ok(None);
+    }
+    let record = Record {
+        node: host.node.clone(),
+        files,
+        good_before: share
+            .copy
+            .as_ref()
+            .and_then(|copy| copy.peek().good_before()),
+        ..Record::default()
+    };
+    Ok(Some(Part {
+        share,
+        turns,
+        report,
+        record,
+    }))
+}
