@@ -46,6 +46,8 @@ struct Seen {
     turns: Turns,
     members: Members,
     company: Company,
+    /// Whether the files may enter the copy although no unit runs.
+    may_go_untried: bool,
 }
 
 impl Agent {
@@ -209,13 +211,8 @@ impl Agent {
         {
             self.plan.begin_anew();
         }
-        if self.report.has_passed && observed.is_ok() && !self.service.is_stopped_now()? {
-            self.report.has_passed = false;
-            // Without a copy, the service has just read the present files.
-            if self.share.copy.is_some() {
-                self.plan.make_due();
-            }
-        }
+        // A service without a copy reads the present files when it starts.
+        self.report.has_passed &= self.report.is_idle;
         let cluster = self.cluster();
         if cluster.check_writable().is_ok() {
             record::write(
@@ -252,13 +249,23 @@ impl Agent {
         let turns = read_turns(self.cluster(), &self.share.name)?;
         let members = self.cluster().members()?;
         if self.report.state == Reported::Down
-            && !self.report.has_passed
+            && !self.report.is_idle
             && turns.failed.as_ref().is_some_and(Record::is_retry)
         {
             self.plan.make_due();
         }
         let last = turns.last(&files, |node| members.presence(node));
         let mut step = self.plan.next(&files, last.as_ref(), self.host.clock.now());
+        let may_go_untried =
+            step == Step::Turn && self.share.may_take_untried(&self.host, &members, &files)?;
+        // With a record of its own, or of a node that has left, it takes the lock to remove that.
+        let has_nothing_to_clear = last.as_ref().is_none_or(|last| {
+            last.node != self.host.node && members.presence(&last.node) != Presence::Removed
+        });
+        let is_idle_copy = self.report.is_idle && self.share.copy.is_some();
+        if step == Step::Turn && is_idle_copy && !may_go_untried && has_nothing_to_clear {
+            step = Step::Yield;
+        }
         let mut company = Company::default();
         // Asking during the pause lets those of all shares run at once.
         if matches!(step, Step::Pause(_) | Step::Turn) {
@@ -286,6 +293,7 @@ impl Agent {
                 turns,
                 members,
                 company,
+                may_go_untried,
             },
         ))
     }
@@ -296,14 +304,20 @@ impl Agent {
             .records
             .forget_removed(self.cluster(), &seen.members)?;
         self.recall_left_down(&seen.turns)?;
-        if self.service.is_stopped_now()? && !self.share.is_new_copy() {
-            return self.pass(&seen);
-        }
+        let is_idle = self.service.is_stopped_now()?;
         // As after a rejected change was undone, or after another watch of the group has taken the turn.
-        if self.report.state == Reported::Up && self.share.copy_has(&self.host, &files)? {
-            self.share.records.clear(self.cluster())?;
+        if (is_idle || self.report.state == Reported::Up)
+            && self.share.copy_has(&self.host, &files)?
+        {
+            match is_idle {
+                true => self.clear_obsolete(&seen)?,
+                false => self.share.records.clear(self.cluster())?,
+            }
             self.plan.end(End::Done, &files);
             return Ok(());
+        }
+        if is_idle && !seen.may_go_untried {
+            return self.pass(&seen);
         }
         self.report.has_check = self.service.has_check()?;
         let parts = self.parts(seen);
@@ -356,6 +370,7 @@ impl Agent {
                 ..Record::default()
             },
             turns: seen.turns,
+            may_go_untried: seen.may_go_untried,
         });
         for part in &mut parts {
             part.record.beside.clone_from(&digests);
@@ -376,18 +391,20 @@ impl Agent {
         Ok(())
     }
 
-    /// The turn of a service that the admin has stopped. Nobody waits for this node afterwards, but files that have
-    /// failed here still go no further. A copy keeps its files, since nothing here can show that the new ones work.
+    /// The turn of a service that does not run. Nobody waits for this node afterwards, but files that have failed here
+    /// still go no further. A copy stays due, and gets the files once they have worked elsewhere.
     fn pass(&mut self, seen: &Seen) -> Result<()> {
         self.clear_obsolete(seen)?;
+        if self.share.copy.is_some() {
+            self.plan.end(End::Postponed, &seen.files);
+            return Ok(());
+        }
         say(&format!("{} is stopped, and stays so", self.share.name));
         self.plan.end(End::Done, &seen.files);
         self.report.has_passed = true;
-        if self.share.copy.is_none() {
-            // An undo to that version would also take back all changes that this node has passed.
-            self.good_before = None;
-            self.report.files = Some(seen.files.clone());
-        }
+        // An undo to that version would also take back all changes that this node has passed.
+        self.good_before = None;
+        self.report.files = Some(seen.files.clone());
         Ok(())
     }
 

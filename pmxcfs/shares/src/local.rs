@@ -5,7 +5,11 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 
 use super::{
-    files::Listing, host::Host, record::Records, restricted_copy::RestrictedCopy,
+    files::Listing,
+    host::Host,
+    members::{Members, Presence},
+    record::{Records, Reported},
+    restricted_copy::RestrictedCopy,
     settings::Settings,
 };
 
@@ -45,11 +49,32 @@ impl LocalShare {
             .is_some_and(|copy| copy.peek().is_on_trial())
     }
 
-    /// A new copy gets its first files even if the service is stopped, which may be unable to start without them.
-    pub(super) fn is_new_copy(&self) -> bool {
-        self.copy
-            .as_ref()
-            .is_some_and(|copy| copy.peek().good_before().is_none())
+    /// Whether this node may take files that it cannot try, because none of its units runs: once a node that runs the
+    /// service has accepted them, or if no connected node runs it.
+    pub(super) fn may_take_untried(
+        &self,
+        host: &Host,
+        members: &Members,
+        files: &str,
+    ) -> Result<bool> {
+        let Some(copy) = &self.copy else {
+            return Ok(false);
+        };
+        // The service may be unable to start without its first files.
+        if copy.peek().good_before().is_none() {
+            return Ok(true);
+        }
+        let mut running = self
+            .records
+            .reports_without(&*host.cluster, members, &host.node)?;
+        running.retain(|(_, report)| report.may_run());
+        let is_accepted = running.iter().any(|(_, report)| {
+            report.state == Reported::Up && report.files.as_deref() == Some(files)
+        });
+        Ok(is_accepted
+            || running
+                .iter()
+                .all(|(node, _)| members.presence(node) != Presence::Connected))
     }
 
     /// Fails if another user can replace the copy.

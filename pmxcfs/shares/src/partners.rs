@@ -65,7 +65,7 @@ impl Partners {
             if turns.is_held_elsewhere(&host.node, &files, |node| members.presence(node)) {
                 continue;
             }
-            let Some(part) = due_part(host, share, service, files, turns)? else {
+            let Some(part) = due_part(host, share, service, members, files, turns)? else {
                 continue;
             };
             if step == Step::Yield && !goes_first {
@@ -82,6 +82,7 @@ fn due_part(
     host: &Host,
     share: LocalShare,
     service: &mut Service,
+    members: &Members,
     files: String,
     turns: Turns,
 ) -> Result<Option<Part>> {
@@ -98,9 +99,8 @@ fn due_part(
     {
         return Ok(None);
     }
-    if service.with_shares(slice::from_ref(&share), |it| it.is_stopped_now())?
-        && !share.is_new_copy()
-    {
+    let may_go_untried = share.may_take_untried(host, members, &files)?;
+    if !may_go_untried && service.with_shares(slice::from_ref(&share), |it| it.is_stopped_now())? {
         return Ok(None);
     }
     let record = Record {
@@ -116,6 +116,7 @@ fn due_part(
         share,
         turns,
         report,
+        may_go_untried,
         record,
     }))
 }

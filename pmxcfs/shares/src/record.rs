@@ -77,14 +77,26 @@ pub(super) struct Report {
     pub(super) detail: String,
     pub(super) copy: Option<PathBuf>,
     pub(super) has_check: bool,
-    /// Whether the node has passed its turn because no unit was to run, and none has been started since.
+    /// Whether no unit is to run, so that a turn on this node cannot show whether files work.
+    pub(super) is_idle: bool,
+    /// Whether the node has passed its turn because no unit was to run, and none has been started since. With a copy,
+    /// only a watch of 0.1.6 passes.
     pub(super) has_passed: bool,
+}
+
+impl Report {
+    /// Whether the node runs the service, or will do so in its turn.
+    pub(super) fn may_run(&self) -> bool {
+        !self.is_idle
+            && !self.has_passed
+            && !matches!(self.state, Reported::Stopped | Reported::Nothing)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Reported {
-    /// The admin has stopped the service.
+    /// No unit runs, and none has failed.
     Stopped,
     Down,
     /// The watch cannot take turns until the admin has done something.
@@ -126,6 +138,21 @@ impl Records {
 
     pub(super) fn report(&self, node: &str) -> Vec<u8> {
         [&self.failed, format!("+{node}{TEMPORARY}").as_bytes()].concat()
+    }
+
+    /// The reports of all members but one.
+    pub(super) fn reports_without(
+        &self,
+        cluster: &dyn Cluster,
+        members: &Members,
+        own: &str,
+    ) -> Result<Vec<(String, Report)>> {
+        let mut reports = Vec::new();
+        for node in members.names().filter(|node| *node != own) {
+            reports
+                .extend(read(cluster, &self.report(node))?.map(|report| (node.to_owned(), report)));
+        }
+        Ok(reports)
     }
 
     /// Removes the reports of nodes that have left, since another host may get their name.

@@ -101,7 +101,11 @@ impl Service {
         Ok(units)
     }
 
+    /// A unit that is started on demand counts only while it runs, so no turn starts it.
     fn should_run(&self, unit: &Unit) -> bool {
+        if !unit.is_permanent() {
+            return !is_down(unit);
+        }
         unit.state() != State::Off
             || unit.get("LoadState") == "loaded" && self.left_down.contains(&unit.stamp())
     }
@@ -117,7 +121,7 @@ impl Service {
         Ok(units)
     }
 
-    /// Whether the admin has stopped the service, given the units that should run.
+    /// Whether none of the units is to run now, given the units that should run.
     pub(super) fn is_stopped(&self, units: &[Unit]) -> bool {
         units.is_empty() && self.mains().next().is_some()
     }
@@ -134,9 +138,10 @@ impl Service {
         let down = down.find(|unit| self.should_run(unit) || unit.has_quit());
         let down = down.map(|unit| unit.name.clone());
         units.retain(|unit| self.should_run(unit));
+        report.is_idle = self.is_stopped(&units);
         (report.state, report.detail) = match down {
             Some(unit) => (Reported::Down, unit),
-            None if self.is_stopped(&units) => (Reported::Stopped, String::new()),
+            None if report.is_idle => (Reported::Stopped, String::new()),
             None => (Reported::Up, String::new()),
         };
         Ok(())
@@ -266,8 +271,10 @@ impl Service {
             for (unit, first_run) in units.iter().zip(&mut runs) {
                 let unit = self.query_unit(&unit.name)?;
                 let run = unit.get("InvocationID");
+                let has_stayed =
+                    unit.state() == State::Up && first_run.get_or_insert(run.to_owned()) == run;
                 ensure!(
-                    unit.state() == State::Up && first_run.get_or_insert(run.to_owned()) == run,
+                    has_stayed || !unit.is_permanent() && unit.state() != State::Failed,
                     "{} failed to stay up, see {} there",
                     unit.name,
                     ShellCommand::new("journalctl -u").arg(&unit.name)

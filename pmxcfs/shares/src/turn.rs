@@ -41,6 +41,8 @@ pub(super) struct Part {
     pub(super) turns: Turns,
     /// What this node has reported before the turn.
     pub(super) report: Report,
+    /// Whether the files may enter the copy although no unit runs.
+    pub(super) may_go_untried: bool,
     /// The record of this turn.
     pub(super) record: Record,
 }
@@ -156,7 +158,7 @@ impl Turn<'_> {
         if let Err(error) = checked {
             return Ok(Attempt::Failed(error));
         }
-        if self.service.is_stopped(&units) && !parts.iter().any(|part| part.share.is_new_copy()) {
+        if self.service.is_stopped(&units) && !parts.iter().all(|part| part.may_go_untried) {
             // The admin has stopped it during the check.
             return Ok(Attempt::Outdated);
         }

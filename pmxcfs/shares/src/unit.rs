@@ -10,7 +10,8 @@ use super::systemctl::{PROMPT, systemctl};
 const PROPERTIES: &str = "--property=LoadState,ActiveState,SubState,Result,InvocationID,Job,\
     PropagatesReloadTo,ConsistsOf,NeedDaemonReload,BindReadOnlyPaths,UnitFileState,StatusText,\
     InactiveExitTimestampMonotonic,ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic,\
-    InactiveEnterTimestampMonotonic,ExecMainExitTimestampMonotonic";
+    InactiveEnterTimestampMonotonic,ExecMainExitTimestampMonotonic,\
+    Type,RemainAfterExit,TriggeredBy,WantedBy";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
@@ -52,6 +53,8 @@ impl Unit {
 
     pub(super) fn state(&self) -> State {
         match (self.get("ActiveState"), self.get("SubState")) {
+            // A job that is under way cannot be given new files.
+            _ if self.is_job() => State::Off,
             ("deactivating", _) => State::Stopping,
             ("activating", part) if part.contains("auto-restart") => State::Failed,
             ("activating" | "reloading", _) => State::Busy,
@@ -61,6 +64,16 @@ impl Unit {
             ("failed" | "inactive", _) => State::Off,
             _ => State::Up,
         }
+    }
+
+    /// Whether it is meant to run all the time, and not only when a timer, a socket or an admin asks for it.
+    pub(super) fn is_permanent(&self) -> bool {
+        !self.is_job() && (self.get("TriggeredBy").is_empty() || !self.get("WantedBy").is_empty())
+    }
+
+    /// Whether it only runs a command to its end.
+    fn is_job(&self) -> bool {
+        self.get("Type") == "oneshot" && self.get("RemainAfterExit") == "no"
     }
 
     /// Whether a stop has ended its last run. A unit is also "failed" if its program answers that with an error, or
@@ -76,7 +89,8 @@ impl Unit {
 
     /// Whether its program has exited without an error, although nobody has stopped the unit.
     pub(super) fn has_quit(&self) -> bool {
-        self.get("ActiveState") == "inactive"
+        self.is_permanent()
+            && self.get("ActiveState") == "inactive"
             && self.time("ActiveEnter") != 0
             && self.time("ExecMainExit") != 0
             && !self.was_stopped()
@@ -88,7 +102,7 @@ impl Unit {
             State::Busy | State::Stopping => true,
             // systemd would wait for `RestartSec=`.
             State::Failed => false,
-            State::Up | State::Off => !self.get("Job").is_empty(),
+            State::Up | State::Off => !self.is_job() && !self.get("Job").is_empty(),
         }
     }
 

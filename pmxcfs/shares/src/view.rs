@@ -66,6 +66,7 @@ pub(super) struct NodeView {
     pub(super) detail: String,
     pub(super) copy: Option<PathBuf>,
     pub(super) has_check: bool,
+    /// Whether its copy keeps the earlier files until the service is started, as under a watch of 0.1.6.
     #[serde(skip)]
     pub(super) has_passed: bool,
 }
@@ -113,9 +114,9 @@ impl Snapshot {
                 state,
                 has_present_files: report.files.as_deref() == Some(files),
                 detail,
+                has_passed: report.has_passed && report.copy.is_some(),
                 copy: report.copy,
                 has_check: report.has_check,
-                has_passed: report.has_passed,
             }
         };
         ServiceView {

@@ -111,8 +111,10 @@ pub(super) enum Step {
 /// How a turn has ended, unless it was interrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// The service runs with the files, or the admin has stopped it.
+    /// The service runs with the files, or will read them when it starts.
     Done,
+    /// The files have to work on another node first.
+    Postponed,
     Failed,
 }
 
@@ -195,7 +197,7 @@ impl Plan {
     /// `files` is the digest after the turn. If it is another, nobody knows which files the service has read.
     pub(super) fn end(&mut self, end: End, files: &str) {
         self.may_repeat = false;
-        self.is_due = end == End::Failed || self.settled.as_deref() != Some(files);
+        self.is_due = end != End::Done || self.settled.as_deref() != Some(files);
         self.waiting = None;
     }
 }

@@ -68,7 +68,9 @@ pub(super) struct Program {
     pub(super) loaded: String,
     /// All that it has ever read.
     pub(super) history: Vec<String>,
-    starts: u32,
+    /// More lines for `systemctl show`.
+    pub(super) more: &'static str,
+    pub(super) starts: u32,
 }
 
 impl Program {
@@ -96,11 +98,11 @@ impl Program {
             Run::Quit => ("inactive", 4, 3),
             Run::Stopped => ("inactive", 3, 4),
         };
-        let starts = self.starts;
+        let Self { starts, more, .. } = self;
         format!(
             "LoadState=loaded\nActiveState={state}\nInvocationID={starts}\nInactiveEnterTimestampMonotonic={starts}\n\
              InactiveExitTimestampMonotonic=1\nActiveEnterTimestampMonotonic=2\n\
-             ActiveExitTimestampMonotonic={left}\nExecMainExitTimestampMonotonic={exited}\n"
+             ActiveExitTimestampMonotonic={left}\nExecMainExitTimestampMonotonic={exited}\n{more}"
         )
     }
 }

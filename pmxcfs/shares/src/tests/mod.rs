@@ -4,4 +4,5 @@
 mod fake;
 mod faults;
 mod groups;
+mod idle_units;
 mod nodes;

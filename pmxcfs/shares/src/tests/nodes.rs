@@ -13,7 +13,7 @@ use std::{
 use corosync_os::locks::Unpoisoned as _;
 use tempfile::TempDir;
 
-use super::fake::{Fake, Machine, NAMES, Run, World, words};
+use super::fake::{Fake, Machine, NAMES, Program, Run, World, words};
 use crate::{
     agent::Agent,
     host::Host,
@@ -78,6 +78,18 @@ impl Nodes {
 
     pub(super) fn world(&self) -> MutexGuard<'_, World> {
         self.world.lock().unpoisoned()
+    }
+
+    /// Changes the unit `web` on some nodes.
+    pub(super) fn with_web(&self, ids: &[usize], change: impl Fn(&mut Program)) {
+        for id in ids {
+            change(
+                self.world().machines[*id]
+                    .programs
+                    .get_mut("web.service")
+                    .unwrap(),
+            );
+        }
     }
 
     pub(super) fn copy(&self, id: usize, share: &str) -> PathBuf {
