@@ -249,8 +249,15 @@ impl Service {
         done.with_context(|| format!("{} of {name} failed", job.verb()))
     }
 
-    /// Whether a share that this unit reads has asked for restarts.
+    /// Whether a reload would leave some of the files unread, or a share of this unit has asked for restarts.
     fn needs_restart(&self, unit: &Unit) -> bool {
+        match unit.program() {
+            // A reload ignores their options, such as the addresses to listen on.
+            "dnsmasq" | "unbound" => return true,
+            // A reload keeps its arguments, which name the files.
+            "haproxy" if self.host.systemd.is_edited_since_start(unit) => return true,
+            _ => {}
+        }
         let reads = |share: &LocalShare| {
             share
                 .settings

@@ -35,9 +35,6 @@ use super::{
 };
 use crate::options::{STAY_UP, ShareOptions};
 
-/// A reload makes these read only some of their files.
-const NEEDS_RESTART: [&str; 1] = ["dnsmasq"];
-
 /// Gives a service on this node a copy of its directory, and waits for the first turn.
 ///
 /// # Errors
@@ -98,7 +95,7 @@ fn settings_of(options: &ShareOptions, directory: &Path) -> Settings {
     }
     Settings {
         directory: Some(directory.to_owned()),
-        restart: options.restart || units.iter().any(|unit| NEEDS_RESTART.contains(&&**unit)),
+        restart: options.restart,
         units,
         check: options.check.clone(),
         probe: options.probe.clone(),

@@ -1,8 +1,13 @@
 //! What a turn asks of systemd.
 
-use std::time::Duration;
+use std::{
+    fs,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use anyhow::Result;
+use corosync_os::clock::since_1970;
+use nix::time::{ClockId, clock_gettime};
 
 use super::{
     hook::Hook,
@@ -34,6 +39,8 @@ impl Job {
 pub(super) trait Systemd: Send + Sync {
     /// The properties of a unit at this moment.
     fn unit(&self, name: &str) -> Result<Unit>;
+    /// Whether a restart may give a unit other arguments than those that it runs with.
+    fn is_edited_since_start(&self, unit: &Unit) -> bool;
     /// Waits for the end of the job. After the time limit, it may still run.
     fn run_job(&self, job: Job, unit: &str, limit: Duration) -> Result<()>;
     /// Whether the `check` or `probe` of this instance does anything without an added command.
@@ -47,6 +54,16 @@ pub(super) struct Systemctl;
 impl Systemd for Systemctl {
     fn unit(&self, name: &str) -> Result<Unit> {
         Unit::query(name)
+    }
+
+    fn is_edited_since_start(&self, unit: &Unit) -> bool {
+        let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map_or(Duration::ZERO, Duration::from);
+        let started =
+            UNIX_EPOCH + since_1970().saturating_sub(now.saturating_sub(unit.started_at()));
+        let mut times = unit
+            .definitions()
+            .flat_map(|path| fs::metadata(path)?.modified());
+        times.any(|edited| edited >= started)
     }
 
     fn run_job(&self, job: Job, unit: &str, limit: Duration) -> Result<()> {

@@ -1,6 +1,6 @@
 //! What systemd's properties say about a unit.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::Result;
 
@@ -11,7 +11,7 @@ const PROPERTIES: &str = "--property=LoadState,ActiveState,SubState,Result,Invoc
     PropagatesReloadTo,ConsistsOf,NeedDaemonReload,BindReadOnlyPaths,UnitFileState,StatusText,\
     InactiveExitTimestampMonotonic,ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic,\
     InactiveEnterTimestampMonotonic,ExecMainExitTimestampMonotonic,\
-    Type,RemainAfterExit,TriggeredBy,WantedBy";
+    Type,RemainAfterExit,TriggeredBy,WantedBy,FragmentPath,DropInPaths,EnvironmentFiles";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
@@ -40,10 +40,17 @@ impl Unit {
 
     /// From the output of `systemctl show`.
     pub(super) fn parse(name: &str, shown: &str) -> Self {
-        let pairs = shown.lines().filter_map(|line| line.split_once('='));
+        let mut properties = BTreeMap::<String, String>::new();
+        for (key, value) in shown.lines().filter_map(|line| line.split_once('=')) {
+            // Only this one has a line for each of its values.
+            let earlier = properties.remove(key).filter(|_| key == "EnvironmentFiles");
+            let value =
+                earlier.map_or_else(|| value.to_owned(), |earlier| format!("{earlier} {value}"));
+            properties.insert(key.to_owned(), value);
+        }
         Self {
             name: name.to_owned(),
-            properties: pairs.map(|(a, b)| (a.to_owned(), b.to_owned())).collect(),
+            properties,
         }
     }
 
@@ -111,6 +118,27 @@ impl Unit {
         let lists = ["PropagatesReloadTo", "ConsistsOf"].map(|property| self.get(property));
         let names = lists.into_iter().flat_map(str::split_whitespace);
         names.filter(|name| name.ends_with(".service"))
+    }
+
+    /// Its name, without an instance and without `.service`.
+    pub(super) fn program(&self) -> &str {
+        let name = self.name.trim_end_matches(".service");
+        name.split_once('@').map_or(name, |(program, _)| program)
+    }
+
+    /// The files that say with which arguments it starts.
+    pub(super) fn definitions(&self) -> impl Iterator<Item = &str> {
+        let lists =
+            ["FragmentPath", "DropInPaths", "EnvironmentFiles"].map(|property| self.get(property));
+        lists
+            .into_iter()
+            .flat_map(str::split_whitespace)
+            .filter(|word| word.starts_with('/'))
+    }
+
+    /// When its present run began, by the monotonic clock.
+    pub(super) fn started_at(&self) -> Duration {
+        Duration::from_micros(self.time("InactiveExit"))
     }
 
     /// Stays the same for as long as nobody starts a unit that is down.

@@ -54,7 +54,7 @@ pub(super) struct ShareOptions {
     /// Shell command that must succeed after the reload, besides the units' own probes
     #[arg(long, value_name = "COMMAND")]
     pub(super) probe: Option<String>,
-    /// Restart the units instead of reloading them; always so for dnsmasq
+    /// Restart the units instead of reloading them; always so for dnsmasq and unbound
     #[arg(long)]
     pub(super) restart: bool,
     /// Time limit for each reload or restart [default: 90]

@@ -71,11 +71,14 @@ pub(super) struct Program {
     /// More lines for `systemctl show`.
     pub(super) more: &'static str,
     pub(super) starts: u32,
+    /// Whether it would start with other arguments.
+    pub(super) is_edited: bool,
 }
 
 impl Program {
     pub(super) fn start(&mut self) {
         self.starts += 1;
+        self.is_edited = false;
         self.load();
     }
 
@@ -236,6 +239,10 @@ impl Systemd for Fake {
             let shown = program.map_or("LoadState=not-found".to_owned(), Program::properties);
             Ok(Unit::parse(name, &shown))
         })
+    }
+
+    fn is_edited_since_start(&self, unit: &Unit) -> bool {
+        self.world().machines[self.id].programs[&unit.name].is_edited
     }
 
     fn run_job(&self, job: Job, unit: &str, _: Duration) -> Result<()> {

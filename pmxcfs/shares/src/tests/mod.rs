@@ -6,3 +6,4 @@ mod faults;
 mod groups;
 mod idle_units;
 mod nodes;
+mod rules;
