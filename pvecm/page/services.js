@@ -23,6 +23,7 @@ const BADGES = {
   unfinished: { level: 'warn', text: 'Unfinished' },
   failed: { level: 'fail', text: 'Failed' },
   down: { level: 'fail', text: 'Down' },
+  edited: { level: 'warn', text: 'Edited' },
   blocked: { level: 'warn', text: 'Blocked' },
   stopped: { level: 'unknown', text: 'Stopped' },
   unwatched: { level: 'warn', text: 'Not watched' },

@@ -24,6 +24,9 @@ use super::{
     view::{self, read_turns},
 };
 
+/// How often the copy is compared with the good files. An edit is to show within a minute.
+const READ_COPY_EVERY: Duration = Duration::from_secs(45);
+
 pub(super) struct Agent {
     host: Host,
     pub(super) share: LocalShare,
@@ -36,6 +39,7 @@ pub(super) struct Agent {
     report: Report,
     /// The digest of the shared files, until an event says that they have changed.
     digest: Option<String>,
+    read_copy_at: Option<Duration>,
     status: String,
 }
 
@@ -69,6 +73,7 @@ impl Agent {
             partners: Partners::default(),
             good_before: None,
             digest: None,
+            read_copy_at: None,
             status: String::new(),
         })
     }
@@ -224,20 +229,35 @@ impl Agent {
         observed
     }
 
-    /// Finds out which files the copy has accepted, since another watch of the group may have taken the turn.
+    /// Finds out which files the copy has: another watch of the group may have taken the turn, or somebody may have
+    /// edited it.
     fn look_at_copy(&mut self) -> Result<()> {
         let Some(copy) = &self.share.copy else {
             return Ok(());
         };
-        let version = copy.peek().good_before();
-        if version != self.good_before {
-            self.report.files = copy
-                .lock()?
-                .proven()?
-                .map(|good| good.digest(&self.share.name));
-            self.good_before = version;
+        if copy.peek().good_before() == self.good_before && !self.is_time_to_read_copy() {
+            return Ok(());
         }
+        let copy = copy.lock()?;
+        if copy.is_on_trial() {
+            return Ok(());
+        }
+        let good = copy.proven()?;
+        self.report.files = good.as_ref().map(|good| good.digest(&self.share.name));
+        let good = good.filter(|_| copy.check_place().is_ok());
+        let edited = good
+            .map(|good| copy.first_edit(&good))
+            .transpose()?
+            .flatten();
+        self.report.edited = edited.map(|path| path.display().to_string());
+        (self.good_before, self.read_copy_at) = (copy.good_before(), Some(self.host.clock.now()));
         Ok(())
+    }
+
+    fn is_time_to_read_copy(&self) -> bool {
+        let now = self.host.clock.now();
+        self.read_copy_at
+            .is_none_or(|then| now >= then + READ_COPY_EVERY)
     }
 
     fn decide(&mut self) -> Result<(Step, Seen)> {
@@ -248,10 +268,10 @@ impl Agent {
         self.digest = Some(files.clone());
         let turns = read_turns(self.cluster(), &self.share.name)?;
         let members = self.cluster().members()?;
-        if self.report.state == Reported::Down
-            && !self.report.is_idle
-            && turns.failed.as_ref().is_some_and(Record::is_retry)
-        {
+        let needs_repair = self.report.state == Reported::Down && !self.report.is_idle
+            || self.report.edited.is_some();
+        let is_behind = self.share.copy.is_some() && self.report.files.as_ref() != Some(&files);
+        if is_behind || needs_repair && turns.failed.as_ref().is_some_and(Record::is_retry) {
             self.plan.make_due();
         }
         let last = turns.last(&files, |node| members.presence(node));
@@ -330,6 +350,7 @@ impl Agent {
             has_reloaded: false,
         };
         let taken = turn.take(parts);
+        self.read_copy_at = None;
         if turn.has_reloaded && self.share.copy.is_none() {
             // Unless the turn has succeeded, nobody knows which files the service has.
             self.report.files = None;

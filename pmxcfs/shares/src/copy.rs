@@ -139,6 +139,15 @@ impl LocalCopy {
         )
     }
 
+    /// The first file of the copy that differs from the good ones.
+    pub(super) fn first_edit(&self, good: &Listing) -> Result<Option<PathBuf>> {
+        let present = Listing::read(&self.check_place()?)?;
+        Ok(present
+            .differences(good)
+            .first()
+            .map(|path| below(&self.directory, path)))
+    }
+
     /// Copies `source` to `staged`, and returns what it has copied.
     pub(super) fn stage(&self, source: &Path) -> Result<Listing> {
         let (good, staged) = (self.at("good"), self.staged());

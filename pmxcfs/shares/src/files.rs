@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::Read as _,
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
@@ -96,6 +96,14 @@ impl Listing {
 
     pub(super) fn content(&self, path: &Path) -> Option<Content> {
         self.0.get(path).map(|entry| entry.content)
+    }
+
+    /// The paths whose entries are not the same in both listings.
+    pub(super) fn differences<'a>(&'a self, other: &'a Self) -> BTreeSet<&'a Path> {
+        let paths = self.0.keys().chain(other.0.keys()).map(PathBuf::as_path);
+        paths
+            .filter(|path| self.0.get(*path) != other.0.get(*path))
+            .collect()
     }
 
     /// Differs if names or bytes differ. Times, groups and modes do not count. `name` is that of the shared directory.

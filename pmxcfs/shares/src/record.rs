@@ -77,6 +77,8 @@ pub(super) struct Report {
     pub(super) detail: String,
     pub(super) copy: Option<PathBuf>,
     pub(super) has_check: bool,
+    /// A file of the copy that is not as the last turn has left it.
+    pub(super) edited: Option<String>,
     /// Whether no unit is to run, so that a turn on this node cannot show whether files work.
     pub(super) is_idle: bool,
     /// Whether the node has passed its turn because no unit was to run, and none has been started since. With a copy,

@@ -146,7 +146,7 @@ pub(super) fn outcome(nodes: &[NodeView]) -> Option<u8> {
         Some(EXIT_STOPPED)
     } else if nodes.iter().any(is_pending) {
         None
-    } else if has(State::Down) {
+    } else if has(State::Down) || has(State::Edited) {
         Some(EXIT_STOPPED)
     } else {
         Some(0)
@@ -160,7 +160,7 @@ pub(super) fn retry(cluster: &dyn Cluster, name: &str, out: &mut dyn Write) -> R
     let snapshot = Snapshot::read(cluster, name)?;
     let mut nodes = snapshot.view(cluster)?.nodes.into_iter();
     let down = nodes
-        .find(|node| node.state == State::Down)
+        .find(|node| matches!(node.state, State::Down | State::Edited))
         .map(|down| Record {
             node: down.node,
             ..Record::default()

@@ -236,7 +236,10 @@ impl Turn<'_> {
         };
         let mut reports = Vec::new();
         for part in parts {
-            let mut report = part.report.clone();
+            let mut report = Report {
+                edited: None,
+                ..part.report.clone()
+            };
             self.service
                 .with_shares(slice::from_ref(&part.share), |service| {
                     report.has_check = service.has_check()?;

@@ -26,6 +26,7 @@ pub(super) enum State {
     Unfinished,
     Failed,
     Down,
+    Edited,
     Blocked,
     Stopped,
     Unwatched,
@@ -42,6 +43,7 @@ impl From<State> for &str {
             State::Unfinished => "unfinished",
             State::Failed => "failed",
             State::Down => "down",
+            State::Edited => "edited",
             State::Blocked => "blocked",
             State::Stopped => "stopped",
             State::Unwatched => "unwatched",
@@ -112,7 +114,8 @@ impl Snapshot {
             NodeView {
                 node: node.clone(),
                 state,
-                has_present_files: report.files.as_deref() == Some(files),
+                has_present_files: report.files.as_deref() == Some(files)
+                    && report.edited.is_none(),
                 detail,
                 has_passed: report.has_passed && report.copy.is_some(),
                 copy: report.copy,
@@ -160,6 +163,9 @@ impl Snapshot {
             Reported::Blocked => (State::Blocked, report.detail.clone()),
             // It is about to clear its record.
             _ if failed.is_some() || begun.is_some() => (State::Waiting, String::new()),
+            _ if report.files.as_deref() == Some(files) && report.edited.is_some() => {
+                (State::Edited, edit_sentence(report))
+            }
             Reported::Down => (State::Down, format!("{} is down", report.detail)),
             Reported::Stopped => (State::Stopped, String::new()),
             Reported::Up if report.files.as_deref() == Some(files) => {
@@ -170,7 +176,7 @@ impl Snapshot {
         (state, detail)
     }
 
-    fn problems(&self, cluster: &dyn Cluster) -> Vec<ServiceProblem> {
+    pub(super) fn problems(&self, cluster: &dyn Cluster) -> Vec<ServiceProblem> {
         let service = &self.service;
         let retry = ShellCommand::new("pmxcfs shares retry").arg(service);
         let problem = |node: &str, title: String, what: String, remedy: String| ServiceProblem {
@@ -211,6 +217,28 @@ impl Snapshot {
                     ),
                     format!("{log} there says why; correct that, and start it"),
                 ));
+            } else if report.is_some_and(|report| report.state == Reported::Unwatched) {
+                let start = ShellCommand::new("systemctl start").arg(watch_of(service));
+                let unshare = ShellCommand::new("pmxcfs unshare").arg(service);
+                problems.push(problem(
+                    node,
+                    format!("The service {service} is not watched on {node}"),
+                    format!(
+                        "{} is not running on {node}, so no change reaches {service} there",
+                        watch_of(service)
+                    ),
+                    format!("run {start} there, or {unshare}"),
+                ));
+            } else if let Some(report) = report.filter(|report| report.edited.is_some()) {
+                problems.push(problem(
+                    node,
+                    format!("The copy of {service} was edited on {node}"),
+                    format!("on {node}, {}", edit_sentence(report)),
+                    format!(
+                        "make that change in '{}', or run {retry} to restore the copy",
+                        cluster.shared(service).display()
+                    ),
+                ));
             }
         }
         problems
@@ -244,6 +272,13 @@ impl Snapshot {
             ),
         })
     }
+}
+
+fn edit_sentence(report: &Report) -> String {
+    format!(
+        "'{}' is not as the last turn has left it",
+        report.edited.as_deref().unwrap_or_default()
+    )
 }
 
 /// The two records of a rollout. A failure counts as retried once a share has changed that was beside it.
@@ -310,7 +345,7 @@ struct StoppedRollout {
     remedy: String,
 }
 
-/// A rollout that has stopped or is unfinished, or a watched service that is down.
+/// A rollout that has stopped or is unfinished, a service that is down or not watched, or a copy that was edited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ServiceProblem {

@@ -11,7 +11,7 @@ use super::options::Mountpoint;
 const WAIT_CODES: &str = "\
 Exit codes:
   0    no node that is online and shares the service has a turn left to take
-  1    the rollout has stopped, or the service is down on a node
+  1    the rollout has stopped, the service is down on a node, or a copy was edited
   75   the rollout has not ended in time
   255  any other error";
 

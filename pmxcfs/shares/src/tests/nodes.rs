@@ -212,6 +212,16 @@ impl Nodes {
         snapshot.view(cluster).unwrap().nodes
     }
 
+    /// What `pvecm status` says on the second node.
+    pub(super) fn problems(&self, share: &str) -> Vec<String> {
+        let cluster = &*self.hosts[1].cluster;
+        let problems = Snapshot::read(cluster, share).unwrap().problems(cluster);
+        problems
+            .iter()
+            .map(|it| format!("{}: {}; {}", it.title, it.what, it.remedy))
+            .collect()
+    }
+
     pub(super) fn states(&self, share: &str) -> Vec<State> {
         self.view(share).iter().map(|node| node.state).collect()
     }
