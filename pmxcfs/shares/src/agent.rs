@@ -40,6 +40,8 @@ pub(super) struct Agent {
     /// The digest of the shared files, until an event says that they have changed.
     digest: Option<String>,
     read_copy_at: Option<Duration>,
+    /// Whether the cluster has the present report.
+    is_reported: bool,
     status: String,
 }
 
@@ -74,6 +76,7 @@ impl Agent {
             good_before: None,
             digest: None,
             read_copy_at: None,
+            is_reported: false,
             status: String::new(),
         })
     }
@@ -149,6 +152,20 @@ impl Agent {
         self.digest = None;
     }
 
+    /// Whether an agent that rests should take a step, although no event has come. This costs next to nothing.
+    pub(super) fn has_news(&self) -> bool {
+        let is_loosened = self
+            .share
+            .copy
+            .as_ref()
+            .is_some_and(RestrictedCopy::is_loosened);
+        !self.is_reported
+            || is_loosened
+            || self.is_time_to_read_copy()
+            || self.share.is_on_trial()
+            || self.host.systemd.has_news()
+    }
+
     /// Decides, and takes the turn if that is the decision. After an error, it reports that, and returns nothing.
     pub(super) fn step(&mut self) -> Option<Step> {
         let step = self.try_step();
@@ -219,13 +236,15 @@ impl Agent {
         // A service without a copy reads the present files when it starts.
         self.report.has_passed &= self.report.is_idle;
         let cluster = self.cluster();
-        if cluster.check_writable().is_ok() {
+        let is_writable = cluster.check_writable().is_ok();
+        if is_writable {
             record::write(
                 cluster,
                 &self.share.records.report(&self.host.node),
                 &self.report,
             )?;
         }
+        self.is_reported = is_writable;
         observed
     }
 
@@ -233,6 +252,7 @@ impl Agent {
     /// edited it.
     fn look_at_copy(&mut self) -> Result<()> {
         let Some(copy) = &self.share.copy else {
+            self.read_copy_at = Some(self.host.clock.now());
             return Ok(());
         };
         if copy.peek().good_before() == self.good_before && !self.is_time_to_read_copy() {

@@ -28,7 +28,7 @@ impl Host {
         Ok(Self {
             node: node_name()?,
             disk: Disk::usual(),
-            systemd: Arc::new(Systemctl),
+            systemd: Arc::new(Systemctl::default()),
             cluster: Arc::new(Mounted::new(mountpoint)),
             clock: Arc::new(BootClock),
         })

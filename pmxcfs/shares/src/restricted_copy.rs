@@ -18,7 +18,9 @@ use pmxcfs_client::{clock, watch};
 use super::{access::Limit, copy::LocalCopy, say};
 
 /// A group can appear on the host without any event in the mount.
-const POLL: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_secs(30);
+/// The pause before another look, after a change or an error.
+const SOON: Duration = Duration::from_secs(2);
 
 /// A copy that a second thread keeps within the access rule.
 #[derive(Clone, Debug)]
@@ -55,6 +57,11 @@ impl RestrictedCopy {
         self.is_loosened.swap(false, Ordering::Relaxed)
     }
 
+    /// Like [`Self::take_loosened`], but leaves the answer for that call.
+    pub(super) fn is_loosened(&self) -> bool {
+        self.is_loosened.load(Ordering::Relaxed)
+    }
+
     /// Applies the present rule of the directory `shared`, and starts the thread.
     pub(super) fn start(&self, shared: PathBuf, runtime_dir: &Path) -> Result<()> {
         let rules = [pmxcfs_core::layout::RULES.as_bytes().to_vec()];
@@ -62,11 +69,18 @@ impl RestrictedCopy {
         let (restricted, mut applied) = (self.clone(), None);
         restricted.follow(&shared, &mut applied)?;
         let run = move || {
+            let mut wait = SOON;
             loop {
-                watch::burst(&mut changes, Some(POLL));
+                let (events, _) = watch::burst(&mut changes, Some(wait));
+                wait = if events.is_empty() && changes.is_connected() {
+                    POLL
+                } else {
+                    SOON
+                };
                 if let Err(error) = restricted.follow(&shared, &mut applied) {
                     say(&format!("{error:#}"));
-                    clock::pause(POLL);
+                    clock::pause(SOON);
+                    wait = Duration::ZERO;
                 }
             }
         };

@@ -25,15 +25,21 @@ pub fn run(options: &RolloutOptions) -> Result<()> {
         host.clock.pause(POLL);
     }
     agent.prepare()?;
-    let Records { failed, begun } = Records::new(name);
-    let paths = [name.as_bytes().to_vec(), failed, begun];
+    let records = Records::new(name);
+    let paths = [
+        name.as_bytes().to_vec(),
+        records.report(&host.node),
+        records.failed,
+        records.begun,
+    ];
     let (mut watch, _) = watch::connect(&options.runtime_dir, &paths)?;
     if let Some(copy) = &agent.share.copy {
         copy.start(host.cluster.shared(name), &options.runtime_dir)?;
     }
     agent.start()?;
     loop {
-        let wait = match agent.step() {
+        let step = agent.step();
+        let wait = match step {
             Some(Step::Turn) => Duration::ZERO,
             Some(Step::Pause(left)) => left,
             Some(Step::Rest | Step::Halt | Step::Yield) => POLL,
@@ -43,7 +49,15 @@ pub fn run(options: &RolloutOptions) -> Result<()> {
             }
         };
         let connections = watch.connections();
-        let (events, _) = watch::burst(&mut watch, Some(wait));
+        let events = loop {
+            let (events, _) = watch::burst(&mut watch, Some(wait));
+            let is_quiet =
+                events.is_empty() && watch.is_connected() && watch.connections() == connections;
+            // A step asks the daemon a dozen questions, which would add up for many shares.
+            if step != Some(Step::Rest) || !is_quiet || agent.has_news() {
+                break events;
+            }
+        };
         let is_shared = |path: &[u8]| components(path).next() == Some(name.as_bytes());
         if events.iter().any(|event| is_shared(&event.path)) {
             agent.note_change();

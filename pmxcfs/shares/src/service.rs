@@ -133,7 +133,7 @@ impl Service {
 
     /// Puts the state at this moment into a report.
     pub(super) fn describe(&self, report: &mut Report) -> Result<()> {
-        let mut units = self.all_units(|name| self.host.systemd.unit(name))?;
+        let mut units = self.all_units(|name| self.host.systemd.recent_unit(name))?;
         let mut down = units.iter().filter(|unit| is_down(unit));
         let down = down.find(|unit| self.should_run(unit) || unit.has_quit());
         let down = down.map(|unit| unit.name.clone());

@@ -26,7 +26,7 @@ pub(super) enum State {
     Off,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Unit {
     pub(super) name: String,
     properties: BTreeMap<String, String>,

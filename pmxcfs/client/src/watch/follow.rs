@@ -93,7 +93,9 @@ impl Watch {
         }
     }
 
-    pub(crate) fn is_connected(&self) -> bool {
+    /// Whether the daemon is there.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
         self.connection.is_some()
     }
 

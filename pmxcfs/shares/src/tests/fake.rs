@@ -241,6 +241,14 @@ impl Systemd for Fake {
         })
     }
 
+    fn recent_unit(&self, name: &str) -> Result<Unit> {
+        self.unit(name)
+    }
+
+    fn has_news(&self) -> bool {
+        false
+    }
+
     fn is_edited_since_start(&self, unit: &Unit) -> bool {
         self.world().machines[self.id].programs[&unit.name].is_edited
     }
