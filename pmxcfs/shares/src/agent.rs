@@ -1,6 +1,9 @@
 //! Acts for one share on this node: follows the files, the records and the service, and reports what it sees.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use anyhow::{Result, ensure};
 use corosync_os::text;
@@ -67,6 +70,7 @@ impl Agent {
             host: host.clone(),
             report: Report {
                 copy: share.settings.directory.clone(),
+                knocks: share.settings.is_firewall(),
                 ..Report::default()
             },
             service: Service::new(host, share.clone(), stay_up),
@@ -142,7 +146,7 @@ impl Agent {
         let Some(mut report) = record::read::<Report>(cluster, &path)? else {
             return Ok(());
         };
-        report.state = Reported::Unwatched;
+        (report.state, report.knocks) = (Reported::Unwatched, false);
         report.detail.clear();
         record::write(cluster, &path, &report)
     }
@@ -367,6 +371,7 @@ impl Agent {
             locks,
             claim,
             endings: BTreeMap::new(),
+            forced: BTreeSet::new(),
             has_reloaded: false,
         };
         let taken = turn.take(parts);

@@ -114,6 +114,11 @@ impl LocalCopy {
         prepared().with_context(|| format!("cannot prepare '{}'", self.directory.display()))
     }
 
+    /// The files to which a turn would go back.
+    pub(super) fn good(&self) -> Result<Listing> {
+        Listing::read(&self.at("good"))
+    }
+
     /// The files of the last turn that has succeeded, if there was one.
     pub(super) fn proven(&self) -> Result<Option<Listing>> {
         let is_proven = self.at("proven").exists();

@@ -98,6 +98,14 @@ impl Listing {
         self.0.get(path).map(|entry| entry.content)
     }
 
+    /// Whether it has no files, apart from those with a dot at the start of a name, which `rm *` leaves.
+    pub(super) fn is_bare(&self) -> bool {
+        let is_hidden = |path: &Path| path.iter().any(|name| name.as_bytes().starts_with(b"."));
+        self.0
+            .iter()
+            .all(|(path, entry)| entry.content == Content::Directory || is_hidden(path))
+    }
+
     /// The paths whose entries are not the same in both listings.
     pub(super) fn differences<'a>(&'a self, other: &'a Self) -> BTreeSet<&'a Path> {
         let paths = self.0.keys().chain(other.0.keys()).map(PathBuf::as_path);

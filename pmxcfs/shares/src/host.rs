@@ -7,6 +7,7 @@ use pmxcfs_client::address::node_name;
 
 use super::{
     cluster::{Cluster, Mounted},
+    knock::{Knocker, ThroughRecords},
     settings::Disk,
     systemd::{Systemctl, Systemd},
     time::{BootClock, Clock},
@@ -20,16 +21,23 @@ pub(super) struct Host {
     pub(super) systemd: Arc<dyn Systemd>,
     pub(super) cluster: Arc<dyn Cluster>,
     pub(super) clock: Arc<dyn Clock>,
+    pub(super) knocker: Arc<dyn Knocker>,
 }
 
 impl Host {
     /// The host on which this program runs.
     pub(super) fn real(mountpoint: &Path) -> Result<Self> {
+        let node = node_name()?;
+        let cluster: Arc<dyn Cluster> = Arc::new(Mounted::new(mountpoint));
         Ok(Self {
-            node: node_name()?,
+            knocker: Arc::new(ThroughRecords {
+                node: node.clone(),
+                cluster: Arc::clone(&cluster),
+            }),
+            node,
             disk: Disk::usual(),
             systemd: Arc::new(Systemctl::default()),
-            cluster: Arc::new(Mounted::new(mountpoint)),
+            cluster,
             clock: Arc::new(BootClock),
         })
     }

@@ -6,6 +6,7 @@
 //! | `view`, `shares` | the state of all services on all nodes; `pmxcfs shares` |
 //! | `rollout`, `agent`, `turn` | `pmxcfs rollout`, the program of `pmxcfs-watch@`: its loop, its decisions, and the steps of a turn |
 //! | `host`, `systemd`, `cluster`, `time` | what a turn needs outside its process, behind traits that the tests fake |
+//! | `confirm`, `knock` | whether new files have cut this node off, from the cluster or from SSH |
 //! | `plan`, `partners` | when this node takes its turn, and which shares join it |
 //! | `local`, `group` | a share as this host has it, and those with units in common |
 //! | `record`, `members`, `turn_locks` | what the nodes tell each other, who they are, and the locks |
@@ -18,12 +19,14 @@
 mod access;
 mod agent;
 mod cluster;
+mod confirm;
 mod copy;
 mod directory;
 mod files;
 mod group;
 mod hook;
 mod host;
+mod knock;
 mod local;
 mod members;
 pub mod options;

@@ -1,6 +1,6 @@
 //! Which nodes belong to the cluster, and which of them are connected.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use anyhow::Result;
 use pmxcfs_client::mount::Mount;
@@ -19,6 +19,8 @@ pub(super) enum Presence {
 pub(super) struct Members {
     /// Whether each node is connected. This one always is.
     pub(super) nodes: BTreeMap<String, bool>,
+    /// The address of each node that has announced one.
+    pub(super) addresses: BTreeMap<String, IpAddr>,
     /// Whether a node that is not listed has been removed. A daemon in local mode lists only itself.
     pub(super) is_complete: bool,
 }
@@ -32,11 +34,26 @@ impl Members {
         let mut nodes = BTreeMap::from_iter(nodes);
         let is_complete = !nodes.is_empty() || !mount.at(CONF).exists();
         nodes.insert(listed.nodename.clone(), true);
-        Ok(Self { nodes, is_complete })
+        let address = |name: &str| Some((name.to_owned(), listed.address(name)?));
+        let addresses = listed.names().filter_map(address);
+        Ok(Self {
+            nodes,
+            addresses: addresses.collect(),
+            is_complete,
+        })
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.nodes.keys().map(String::as_str)
+    }
+
+    /// Whether all nodes are connected that were so in `before`.
+    pub(super) fn has_all_of(&self, before: &Self) -> bool {
+        let mut were_connected = before
+            .nodes
+            .iter()
+            .filter(|(_, is_connected)| **is_connected);
+        were_connected.all(|(node, _)| self.presence(node) != Presence::Away)
     }
 
     pub(super) fn presence(&self, node: &str) -> Presence {

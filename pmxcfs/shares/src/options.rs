@@ -61,6 +61,8 @@ pub enum SharesAction {
     Retry {
         /// The name of the shared directory.
         name: String,
+        /// Whether the present files are meant, even if there are none, or if they close SSH.
+        force: bool,
         /// Where the tree is mounted.
         mountpoint: PathBuf,
     },

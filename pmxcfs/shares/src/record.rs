@@ -5,6 +5,8 @@
 //! | `NAME` | why the rollout has stopped | the holder of the lock |
 //! | `NAME.tmp.0` | that a turn has begun. It is renamed to `NAME` or removed, so an unfinished turn leaves it behind | the holder of the lock |
 //! | `NAME+NODE.tmp.0` | which files that node has | that node |
+//! | `NAME.tmp.2` | the digest of files that the admin has forced | the holder of the lock |
+//! | `NAME.tmp.3`, `NAME.tmp.4` | a question of `knock`, and its answer | the holder of the lock, and the node that it asks |
 //!
 //! The history ignores temporary files, so a rollout that works leaves nothing there.
 
@@ -77,6 +79,8 @@ pub(super) struct Report {
     pub(super) detail: String,
     pub(super) copy: Option<PathBuf>,
     pub(super) has_check: bool,
+    /// Whether the watch tries the SSH port of other nodes for them.
+    pub(super) knocks: bool,
     /// A file of the copy that is not as the last turn has left it.
     pub(super) edited: Option<String>,
     /// Whether no unit is to run, so that a turn on this node cannot show whether files work.
@@ -140,6 +144,32 @@ impl Records {
 
     pub(super) fn report(&self, node: &str) -> Vec<u8> {
         [&self.failed, format!("+{node}{TEMPORARY}").as_bytes()].concat()
+    }
+
+    pub(super) fn question(&self) -> Vec<u8> {
+        [&self.failed[..], b".tmp.3"].concat()
+    }
+
+    pub(super) fn answer(&self) -> Vec<u8> {
+        [&self.failed[..], b".tmp.4"].concat()
+    }
+
+    fn forced(&self) -> Vec<u8> {
+        [&self.failed[..], b".tmp.2"].concat()
+    }
+
+    /// Notes that these files are meant, even if there are none, or if they close SSH.
+    pub(super) fn force(&self, cluster: &dyn Cluster, files: &str) -> Result<()> {
+        cluster.write(&self.forced(), files.into())
+    }
+
+    /// Whether the admin has forced these files. A turn on others ends that, or an empty share would stay forced.
+    pub(super) fn take_force(&self, cluster: &dyn Cluster, files: &str) -> Result<bool> {
+        let forced = cluster.read(&self.forced())?;
+        if !forced.is_empty() && forced != files.as_bytes() {
+            cluster.remove(&self.forced())?;
+        }
+        Ok(forced == files.as_bytes())
     }
 
     /// The reports of all members but one.

@@ -1,12 +1,14 @@
 //! The loop of `pmxcfs rollout`: lets the agent take a step whenever something may have changed.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
 use pmxcfs_client::watch;
 use pmxcfs_core::memdb::components;
 
-use super::{agent::Agent, host::Host, options::RolloutOptions, plan::Step, record::Records};
+use super::{
+    agent::Agent, host::Host, knock, options::RolloutOptions, plan::Step, record::Records,
+};
 
 /// How often to look at what sends no events: the members, the quorum and the units.
 const POLL: Duration = Duration::from_secs(3);
@@ -35,6 +37,14 @@ pub fn run(options: &RolloutOptions) -> Result<()> {
     let (mut watch, _) = watch::connect(&options.runtime_dir, &paths)?;
     if let Some(copy) = &agent.share.copy {
         copy.start(host.cluster.shared(name), &options.runtime_dir)?;
+    }
+    if agent.share.settings.is_firewall() {
+        knock::start_answering(
+            host.node.clone(),
+            Arc::clone(&host.cluster),
+            Records::new(name),
+            &options.runtime_dir,
+        )?;
     }
     agent.start()?;
     loop {

@@ -55,6 +55,11 @@ impl Settings {
         )
     }
 
+    /// Whether the files can close this node's ports.
+    pub(super) fn is_firewall(&self) -> bool {
+        self.units.iter().any(|unit| unit == "nftables")
+    }
+
     /// The shared directory and its units. Each has a lock, a check and a probe of that name.
     pub(super) fn instances<'a>(&'a self, name: &'a str) -> BTreeSet<&'a str> {
         self.units

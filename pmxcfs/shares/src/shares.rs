@@ -8,6 +8,7 @@ use pmxcfs_client::{clock, messages::waiting};
 
 use super::{
     cluster::{Cluster, Mounted},
+    files::Listing,
     group::Group,
     host::Host,
     local::LocalShare,
@@ -47,9 +48,11 @@ pub fn shares(
             print(&[view], *json, out)?;
             return Ok(code);
         }
-        Some(SharesAction::Retry { name, mountpoint }) => {
-            retry(&Mounted::new(mountpoint), name, out)?
-        }
+        Some(SharesAction::Retry {
+            name,
+            force,
+            mountpoint,
+        }) => retry(&Mounted::new(mountpoint), name, *force, out)?,
         Some(SharesAction::PutBack) => put_back(&Host::real(mountpoint)?)?,
     }
     Ok(0)
@@ -153,10 +156,19 @@ pub(super) fn outcome(nodes: &[NodeView]) -> Option<u8> {
     }
 }
 
-pub(super) fn retry(cluster: &dyn Cluster, name: &str, out: &mut dyn Write) -> Result<()> {
+pub(super) fn retry(
+    cluster: &dyn Cluster,
+    name: &str,
+    force: bool,
+    out: &mut dyn Write,
+) -> Result<()> {
     cluster.check_writable()?;
     shared_view(cluster, &Snapshot::read(cluster, name)?, name)?;
     let _locks = take_lock(cluster, name)?;
+    if force {
+        let files = Listing::read(&cluster.shared(name))?.digest(name);
+        Records::new(name).force(cluster, &files)?;
+    }
     let snapshot = Snapshot::read(cluster, name)?;
     let mut nodes = snapshot.view(cluster)?.nodes.into_iter();
     let down = nodes

@@ -13,10 +13,12 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Error, Result, anyhow, bail};
+use anyhow::{Error, Result, anyhow, bail, ensure};
+use corosync_os::text::ShellCommand;
 
 use super::{
     cluster::Cluster,
+    confirm::Reach,
     group::Claim,
     host::Host,
     local::LocalShare,
@@ -74,6 +76,8 @@ pub(super) struct Turn<'a> {
     pub(super) claim: &'a Claim<'a>,
     /// By the name of the share. They count even if the turn ends with an error afterwards.
     pub(super) endings: BTreeMap<String, Ending>,
+    /// The shares whose files the admin has forced.
+    pub(super) forced: BTreeSet<String>,
     /// Whether the units may have read any files.
     pub(super) has_reloaded: bool,
 }
@@ -92,6 +96,13 @@ impl Turn<'_> {
                 }
             }
             version = part.share.records.begin(self.cluster(), &part.record)?;
+            if part
+                .share
+                .records
+                .take_force(self.cluster(), &part.record.files)?
+            {
+                self.forced.insert(part.share.name.clone());
+            }
             begun.push(part);
         }
         self.try_together_then_alone(&begun, version)
@@ -163,6 +174,11 @@ impl Turn<'_> {
             return Ok(Attempt::Outdated);
         }
 
+        let mut shares = parts.iter().map(|part| &part.share);
+        let firewall =
+            shares.find(|share| share.settings.is_firewall() && !self.forced.contains(&share.name));
+        let firewall = firewall.filter(|_| has_copies && !units.is_empty());
+        let reach = Reach::find(self.host, firewall)?;
         let applied = self.install_and_apply(parts);
         let mut read = expected(parts);
         if !has_copies {
@@ -176,7 +192,23 @@ impl Turn<'_> {
         for ((report, part), read) in reports.iter_mut().zip(parts).zip(&read) {
             report.files = (*read == part.record.files).then(|| read.clone());
         }
-        self.confirm(parts, &reports)?;
+        if let Some((peer, firewall)) = self.confirm(parts, &reports, &reach)?.zip(firewall) {
+            let advice = if_meant(&firewall.name);
+            return Ok(self.give_up(anyhow!(
+                "{peer} could no longer connect to this node's sshd; {advice}"
+            )));
+        }
+        self.accept(parts, read, evidence, version)?;
+        Ok(Attempt::Accepted)
+    }
+
+    fn accept(
+        &mut self,
+        parts: &[&Part],
+        read: Vec<String>,
+        evidence: Evidence,
+        version: u64,
+    ) -> Result<()> {
         self.claim.accept(version)?;
         for (part, read) in parts.iter().zip(read) {
             let name = &part.share.name;
@@ -188,7 +220,7 @@ impl Turn<'_> {
             self.endings
                 .insert(name.clone(), Ending::Accepted { read, version });
         }
-        Ok(Attempt::Accepted)
+        Ok(())
     }
 
     fn digests(&self, parts: &[&Part]) -> Result<Vec<String>> {
@@ -211,6 +243,12 @@ impl Turn<'_> {
             if listing.digest(&share.name) != record.files {
                 return Ok(false);
             }
+            ensure!(
+                !listing.is_bare() || copy.good()?.is_bare() || self.forced.contains(&share.name),
+                "'{}' has become empty; {}",
+                share.shared.display(),
+                if_meant(&share.name)
+            );
         }
         self.service.check().map(|()| true)
     }
@@ -257,39 +295,52 @@ impl Turn<'_> {
         })
     }
 
-    /// Records a success in the cluster, which also shows that the files have not cut this node off. If that takes
-    /// too long, the node goes back, and the turn is unfinished.
-    fn confirm(&mut self, parts: &[&Part], reports: &[Report]) -> Result<()> {
+    /// Records a success in the cluster, if the files have not cut this node off. If that takes too long, the node goes
+    /// back, and the turn is unfinished. If they have closed SSH, this records nothing, and returns who has found that.
+    fn confirm<'r>(
+        &mut self,
+        parts: &[&Part],
+        reports: &[Report],
+        reach: &'r Reach,
+    ) -> Result<Option<&'r str>> {
         let host = self.host;
         let (cluster, clock) = (&*host.cluster, &*host.clock);
         let write = || {
             cluster.check_writable()?;
+            // Once a change has passed, the daemon knows which members have seen it.
+            parts[0].share.records.begin(cluster, &parts[0].record)?;
+            reach.check_members(host)?;
+            if let Some(peer) = reach.locked_out(host)? {
+                return Ok(Some(peer));
+            }
             for (Part { share, .. }, report) in parts.iter().zip(reports) {
                 record::write(cluster, &share.records.report(&host.node), report)?;
                 share.records.clear(cluster)?;
             }
-            anyhow::Ok(())
+            anyhow::Ok(None)
         };
         let deadline = clock.now() + RECORD_WITHIN;
         // The scope waits for a write that hangs, so that it cannot arrive after the record below.
-        let went_back = thread::scope(|scope| {
+        let answer = thread::scope(|scope| {
             let (written, wait) = mpsc::channel();
             let locks = &mut *self.locks;
             scope.spawn(move || {
                 while clock.now() < deadline && locks.check().is_ok() {
-                    if write().is_ok() {
-                        return written.send(()).ok();
+                    if let Ok(locked_out) = write() {
+                        return written.send(locked_out).ok();
                     }
                     clock.pause(RETRY);
                 }
                 None
             });
-            let is_late = wait.recv_timeout(RECORD_WITHIN).is_err();
-            is_late.then(|| self.claim.go_back(self.service))
+            wait.recv_timeout(RECORD_WITHIN)
+                .map_err(|_| self.claim.go_back(self.service))
         });
-        let Some(went_back) = went_back else {
-            return Ok(());
+        let went_back = match answer {
+            Ok(locked_out) => return Ok(locked_out),
+            Err(went_back) => went_back,
         };
+        reach.await_members(host);
         retry_while_locked(host, self.locks, |cluster| {
             parts.iter().try_for_each(
                 |Part {
@@ -305,7 +356,7 @@ impl Turn<'_> {
         })?;
         went_back?;
         bail!(
-            "the turn is unfinished, because this node could not reach the cluster after the reload"
+            "the turn is unfinished, because this node could not reach all members after the reload"
         )
     }
 
@@ -328,6 +379,13 @@ impl Turn<'_> {
     fn cluster(&self) -> &dyn Cluster {
         &*self.host.cluster
     }
+}
+
+fn if_meant(name: &str) -> String {
+    format!(
+        "if that is meant, run {}",
+        ShellCommand::new("pmxcfs shares retry --force").arg(name)
+    )
 }
 
 /// The digests with which the turn has begun.

@@ -87,6 +87,9 @@ pub(super) enum SharesAction {
         /// Name of the shared directory
         #[arg(value_parser = service_name)]
         name: String,
+        /// Roll the present files out even if there are none, or if they close SSH
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         mount: Mountpoint,
     },
@@ -151,8 +154,9 @@ impl SharesAction {
                 json,
                 mountpoint: mount.mountpoint,
             },
-            Self::Retry { name, mount } => options::SharesAction::Retry {
+            Self::Retry { name, force, mount } => options::SharesAction::Retry {
                 name,
+                force,
                 mountpoint: mount.mountpoint,
             },
             Self::PutBack => options::SharesAction::PutBack,

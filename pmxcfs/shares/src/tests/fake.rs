@@ -9,6 +9,8 @@
 //! | `quit` | the unit exits without an error |
 //! | `wrong` | the probe fails |
 //! | `needs-X` | like `typo`, unless the unit also reads the word `has-X` |
+//! | `splitting` | the node loses the others while a unit runs with them, but can still write, as with `two_node` |
+//! | `no-ssh` | no other node can connect to sshd while a unit runs with them |
 //! | `cutting` | the node is cut off while a unit runs with them |
 
 use std::{
@@ -27,7 +29,9 @@ use crate::{
     cluster::{Cluster, SameDaemon},
     files::Listing,
     hook::Hook,
+    knock::Knocker,
     members::Members,
+    record::Records,
     systemd::{Job, Systemd},
     time::Clock,
     turn_locks::TurnLocks,
@@ -218,6 +222,12 @@ impl Clock for Fake {
     }
 }
 
+impl Knocker for Fake {
+    fn is_ssh_open_to(&self, _: &str, _: &Records) -> Result<bool> {
+        self.change(|world| Ok(!world.machines[self.id].runs_with("no-ssh")))
+    }
+}
+
 impl Systemd for Fake {
     fn unit(&self, name: &str) -> Result<Unit> {
         self.call(|world| {
@@ -308,10 +318,13 @@ impl Cluster for Fake {
 
     fn members(&self) -> Result<Members> {
         self.call(|world| {
-            let is_connected = |id: usize| world.machines[id].is_connected();
+            let is_connected = |id: usize| {
+                world.machines[id].is_connected() && !world.machines[id].runs_with("splitting")
+            };
             let sees = |id| id == self.id || is_connected(id) && is_connected(self.id);
             Ok(Members {
                 nodes: (0..3).map(|id| (NAMES[id].to_owned(), sees(id))).collect(),
+                addresses: BTreeMap::new(),
                 is_complete: true,
             })
         })

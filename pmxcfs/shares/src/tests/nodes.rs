@@ -56,7 +56,8 @@ impl Nodes {
                 },
                 systemd: fake.clone(),
                 cluster: fake.clone(),
-                clock: fake,
+                clock: fake.clone(),
+                knocker: fake,
             }
         });
         Self {
@@ -116,10 +117,14 @@ impl Nodes {
         self.settle();
     }
 
+    /// An empty text deletes the file.
     pub(super) fn save(&mut self, path: &str, text: &str) {
         let path = self.root.path().join("tree").join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, text).unwrap();
+        match text {
+            "" => fs::remove_file(path).unwrap(),
+            _ => fs::write(path, text).unwrap(),
+        }
         self.watches
             .values_mut()
             .flatten()
@@ -202,7 +207,11 @@ impl Nodes {
     }
 
     pub(super) fn retry(&self, share: &str) {
-        shares::retry(&*self.hosts[1].cluster, share, &mut Vec::new()).unwrap();
+        shares::retry(&*self.hosts[1].cluster, share, false, &mut Vec::new()).unwrap();
+    }
+
+    pub(super) fn force(&self, share: &str) {
+        shares::retry(&*self.hosts[1].cluster, share, true, &mut Vec::new()).unwrap();
     }
 
     /// What `pmxcfs shares` shows on the second node.

@@ -55,3 +55,55 @@ fn stopped_watch_is_a_problem() {
     nodes.stop_watch(2, "web");
     assert!(nodes.problems("web")[0].contains("is not watched on n3"));
 }
+
+#[test]
+fn files_that_split_the_cluster_fail_although_the_node_can_write() {
+    let mut nodes = Nodes::serving();
+    nodes.save("web/conf", "splitting");
+    nodes.settle();
+    nodes.assert_all_have("web", "old");
+    assert_eq!(
+        (nodes.exit_code("web"), nodes.count_readers("splitting")),
+        (Some(1), 1)
+    );
+}
+
+#[test]
+fn rule_that_closes_ssh_is_rolled_out_only_by_force() {
+    let mut nodes = Nodes::new();
+    nodes.save("nftables/rules", "old");
+    nodes.share("nftables", &["nftables"]);
+    nodes.save("nftables/rules", "no-ssh");
+    nodes.settle();
+    nodes.retry("nftables");
+    nodes.settle();
+    nodes.assert_all_have("nftables", "old");
+    assert_eq!(nodes.count_readers("no-ssh"), 1);
+    assert!(nodes.problems("nftables")[0].contains("n2 could no longer connect"));
+    nodes.force("nftables");
+    nodes.settle();
+    nodes.assert_all_have("nftables", "no-ssh");
+    // A port that was closed before holds up no later change.
+    nodes.save("nftables/rules", "no-ssh later");
+    nodes.settle();
+    nodes.assert_all_have("nftables", "no-ssh later");
+}
+
+#[test]
+fn empty_share_is_rolled_out_only_by_force_each_time() {
+    let mut nodes = Nodes::serving();
+    nodes.save("web/.hidden", "dot");
+    for _ in 0..2 {
+        nodes.save("web/conf", "old");
+        nodes.settle();
+        nodes.save("web/conf", "");
+        nodes.settle();
+        nodes.retry("web");
+        nodes.settle();
+        nodes.assert_all_have("web", "dot old");
+        assert!(nodes.problems("web")[0].contains("has become empty"));
+        nodes.force("web");
+        nodes.settle();
+        nodes.assert_all_have("web", "dot");
+    }
+}
