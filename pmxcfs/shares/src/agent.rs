@@ -36,8 +36,6 @@ pub(super) struct Agent {
     service: Service,
     pub(super) plan: Plan,
     partners: Partners,
-    /// Just before this version of the tree, the files last worked on this node.
-    good_before: Option<u64>,
     /// What this node tells the others.
     report: Report,
     /// The digest of the shared files, until an event says that they have changed.
@@ -77,7 +75,6 @@ impl Agent {
             share,
             plan: Plan::new(&host.node, None),
             partners: Partners::default(),
-            good_before: None,
             digest: None,
             read_copy_at: None,
             is_reported: false,
@@ -259,7 +256,7 @@ impl Agent {
             self.read_copy_at = Some(self.host.clock.now());
             return Ok(());
         };
-        if copy.peek().good_before() == self.good_before && !self.is_time_to_read_copy() {
+        if copy.peek().good_before() == self.report.good_before && !self.is_time_to_read_copy() {
             return Ok(());
         }
         let copy = copy.lock()?;
@@ -274,7 +271,8 @@ impl Agent {
             .transpose()?
             .flatten();
         self.report.edited = edited.map(|path| path.display().to_string());
-        (self.good_before, self.read_copy_at) = (copy.good_before(), Some(self.host.clock.now()));
+        (self.report.good_before, self.read_copy_at) =
+            (copy.good_before(), Some(self.host.clock.now()));
         Ok(())
     }
 
@@ -383,7 +381,7 @@ impl Agent {
         match turn.endings.remove(&name) {
             Some(Ending::Accepted { read, version }) => {
                 if read == files {
-                    (self.good_before, self.report.files) = (Some(version), Some(files));
+                    (self.report.good_before, self.report.files) = (Some(version), Some(files));
                 }
                 self.plan.end(End::Done, &read);
             }
@@ -412,7 +410,7 @@ impl Agent {
             record: Record {
                 node: self.host.node.clone(),
                 files: seen.files,
-                good_before: self.good_before.or(earlier),
+                good_before: self.report.good_before.or(earlier),
                 ..Record::default()
             },
             turns: seen.turns,
@@ -449,7 +447,7 @@ impl Agent {
         self.plan.end(End::Done, &seen.files);
         self.report.has_passed = true;
         // An undo to that version would also take back all changes that this node has passed.
-        self.good_before = None;
+        self.report.good_before = None;
         self.report.files = Some(seen.files.clone());
         Ok(())
     }

@@ -5,9 +5,14 @@ use std::{
     fs::{self, File},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context as _, Result};
+use corosync_client::qb::{
+    client::Client,
+    wire::{REQUEST_HEADER_LEN, RequestHeader},
+};
 use nix::sys::statfs::fstatfs;
 use pmxcfs_client::mount::Mount;
 use pmxcfs_core::{memdb::printable, merge::record::Version};
@@ -16,6 +21,10 @@ use super::{
     members::Members,
     turn_locks::{LockCommands, TurnLocks, watch_of},
 };
+
+/// The number of the request to the daemon's service `pve2` that writes to the cluster log.
+const LOG_REQUEST: i32 = 7;
+const LOG_WITHIN: Duration = Duration::from_secs(5);
 
 /// Fails once the daemon that was running at its creation has stopped, even if another has started since.
 pub(super) type SameDaemon = Box<dyn Fn() -> Result<()>>;
@@ -43,6 +52,9 @@ pub(super) trait Cluster: Send + Sync {
     /// Waits for the locks of these shares and units, and for quorum.
     fn lock(&self, instances: &BTreeSet<&str>) -> Result<Box<dyn TurnLocks>>;
     fn is_locked(&self, instance: &str) -> bool;
+
+    /// Adds a warning to the cluster log.
+    fn log(&self, text: &str) -> Result<()>;
 }
 
 /// The cluster, through the mount of this host.
@@ -116,5 +128,20 @@ impl Cluster for Mounted {
 
     fn is_locked(&self, instance: &str) -> bool {
         self.0.join("priv/lock").join(watch_of(instance)).exists()
+    }
+
+    fn log(&self, text: &str) -> Result<()> {
+        // The priority, the lengths of the user and the program, and then these two and the text.
+        let body = [b"\x04\x05\x07root\0shares\0", text.as_bytes(), b"\0"].concat();
+        let size = i32::try_from(REQUEST_HEADER_LEN + body.len())?;
+        let header = RequestHeader {
+            id: LOG_REQUEST,
+            size,
+        }
+        .encode();
+        Client::connect("pve2", LOG_WITHIN)?
+            .caller
+            .call(&[&header, &body], LOG_WITHIN)?;
+        Ok(())
     }
 }

@@ -30,7 +30,7 @@ const TAIL: u64 = 64 * 1024;
 /// The end of a hook's output, as the cause of an error. It may contain secrets.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Printed(String);
+pub(super) struct Printed(pub(super) String);
 
 /// The message of an error for all users: without the output of a hook.
 pub(super) fn public_message(error: &anyhow::Error) -> String {

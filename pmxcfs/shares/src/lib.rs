@@ -10,6 +10,7 @@
 //! | `plan`, `partners` | when this node takes its turn, and which shares join it |
 //! | `local`, `group` | a share as this host has it, and those with units in common |
 //! | `record`, `members`, `turn_locks` | what the nodes tell each other, who they are, and the locks |
+//! | `undo` | what to undo after a failure |
 //! | `options` | what the commands are asked to do |
 //! | `settings` | how this host shares a service |
 //! | `copy`, `restricted_copy`, `access`, `files` | the local copy, its group and mode, and the digest |
@@ -47,6 +48,7 @@ mod tests;
 mod time;
 mod turn;
 mod turn_locks;
+mod undo;
 mod unit;
 mod view;
 mod walk;

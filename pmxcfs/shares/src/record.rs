@@ -47,6 +47,9 @@ pub(super) struct Record {
     /// The stamps of the units that the turn has left down.
     #[serde(default, rename = "felled")]
     pub(super) left_down: Vec<String>,
+    /// The files that the failed change has touched, each with a mark of its content. Empty if that is not known.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) changed: BTreeMap<String, String>,
     /// The digests of the other shares with units in common. A change to one of them lets these files try again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) beside: BTreeMap<String, String>,
@@ -75,6 +78,8 @@ pub(super) struct Report {
     pub(super) state: Reported,
     /// The digest of the files that the service has.
     pub(super) files: Option<String>,
+    /// Just before this version of the tree, it had those files.
+    pub(super) good_before: Option<u64>,
     /// The unit that is down, or what keeps the watch from its turn.
     pub(super) detail: String,
     pub(super) copy: Option<PathBuf>,

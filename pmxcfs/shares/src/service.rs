@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use corosync_os::text::ShellCommand;
 
 use super::{
-    hook::Hook,
+    hook::{Hook, Printed},
     host::Host,
     local::LocalShare,
     record::{Report, Reported},
@@ -177,7 +177,7 @@ impl Service {
             .filter_map(|share| Some((share.directory(), share.copy.as_ref()?.peek().staged())));
         let staged = BTreeMap::from_iter(staged);
         for (share, instance) in self.instances() {
-            self.host.systemd.run_hook(&Hook {
+            self.run_hook(&Hook {
                 kind: "check",
                 instance: instance.to_owned(),
                 files: share.directory(),
@@ -191,6 +191,20 @@ impl Service {
             })?;
         }
         Ok(())
+    }
+
+    /// The output names the files in the mount, since those are the ones to correct.
+    fn run_hook(&self, hook: &Hook) -> Result<()> {
+        self.host.systemd.run_hook(hook).map_err(|mut error| {
+            if let Some(Printed(output)) = error.downcast_mut() {
+                for share in &self.shares {
+                    let [copy, shared] = [&share.directory(), &share.shared]
+                        .map(|path| format!("{}/", path.display()));
+                    *output = output.replace(&copy, &shared);
+                }
+            }
+            error
+        })
     }
 
     /// Gives the files to `units`, sees whether they stay up, and probes them.
@@ -316,7 +330,7 @@ impl Service {
             {
                 continue;
             }
-            self.host.systemd.run_hook(&Hook {
+            self.run_hook(&Hook {
                 kind: "probe",
                 instance: instance.to_owned(),
                 files: share.directory(),

@@ -27,7 +27,7 @@ use super::{
     say,
     service::{Evidence, Service},
     turn_locks::TurnLocks,
-    view,
+    undo, view,
 };
 
 /// How long the cluster has to take the record of a success. It covers a failover or a restart of the daemon, and
@@ -191,6 +191,7 @@ impl Turn<'_> {
         };
         for ((report, part), read) in reports.iter_mut().zip(parts).zip(&read) {
             report.files = (*read == part.record.files).then(|| read.clone());
+            report.good_before = report.files.as_ref().map(|_| version);
         }
         if let Some((peer, firewall)) = self.confirm(parts, &reports, &reach)?.zip(firewall) {
             let advice = if_meant(&firewall.name);
@@ -362,17 +363,27 @@ impl Turn<'_> {
 
     fn fail(&mut self, part: &Part, why: &str) -> Result<()> {
         let share = &part.share;
-        let record = Record {
+        let mut record = Record {
             why: why.to_owned(),
             left_down: self.service.left_down.clone(),
             ..part.record.clone()
         };
+        // Without that, the advice is only less exact.
+        undo::describe(self.host, share, part.turns.failed.as_ref(), &mut record).ok();
         let stop = view::stop_sentence(&share.name, &self.host.node);
         say(&format!("{stop}: {why}"));
         retry_while_locked(self.host, self.locks, |cluster| {
             share.records.fail(cluster, &record)
         })?;
         self.endings.insert(share.name.clone(), Ending::Failed);
+        // More users than root can read the cluster log, and the output of a check can hold secrets.
+        let entry = format!(
+            "{stop}; 'pmxcfs shares' says what is wrong in '{}'",
+            share.shared.display()
+        );
+        if let Err(error) = self.cluster().log(&entry) {
+            say(&format!("cannot write to the cluster log: {error:#}"));
+        }
         Ok(())
     }
 

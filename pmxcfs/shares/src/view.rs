@@ -254,9 +254,22 @@ impl Snapshot {
         let directory = cluster.shared(&self.service);
         let undo = match failed.good_before {
             Some(version) => {
-                let restore = ShellCommand::new("pmxcfs history restore").arg(directory);
-                let restore = restore.words("--delete --before").arg(version.to_string());
-                format!("undo the change with {restore}")
+                let mut paths =
+                    Vec::from_iter(failed.changed.keys().map(|path| directory.join(path)));
+                if paths.is_empty() {
+                    paths.push(directory);
+                }
+                let restore = |path| {
+                    let restore = ShellCommand::new("pmxcfs history restore").arg(path);
+                    restore
+                        .words("--delete --before")
+                        .arg(version.to_string())
+                        .to_string()
+                };
+                format!(
+                    "undo the change with {}",
+                    Vec::from_iter(paths.into_iter().map(restore)).join(" and ")
+                )
             }
             None => {
                 let list = ShellCommand::new("pmxcfs history").arg(directory);

@@ -21,14 +21,14 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use corosync_os::locks::Unpoisoned as _;
 use pmxcfs_core::memdb::LOCK_LIFETIME_SECS;
 
 use crate::{
     cluster::{Cluster, SameDaemon},
     files::Listing,
-    hook::Hook,
+    hook::{Hook, Printed},
     knock::Knocker,
     members::Members,
     record::Records,
@@ -164,6 +164,7 @@ pub(super) struct World {
     records: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
     version: u64,
     locks: BTreeSet<String>,
+    pub(super) log: Vec<String>,
     /// The next fault, and how many calls come before it.
     pub(super) fault: Option<(usize, Fault)>,
     /// Set from a kill until all threads of that watch have ended.
@@ -289,7 +290,10 @@ impl Systemd for Fake {
             let seen = program.reads.iter();
             let seen = words(seen.map(|copy| &**hook.staged.get(copy).unwrap_or(copy)));
             match hook.kind {
-                "check" if !is_valid(&seen) => bail!("the check failed"),
+                "check" if !is_valid(&seen) => {
+                    let output = Printed(format!("{}/conf has {seen}", hook.files.display()));
+                    Err(anyhow!(output).context("the check failed"))
+                }
                 "probe" if program.loaded.contains("wrong") => bail!("the probe failed"),
                 _ => Ok(()),
             }
@@ -375,6 +379,13 @@ impl Cluster for Fake {
 
     fn is_locked(&self, instance: &str) -> bool {
         self.world().locks.contains(instance)
+    }
+
+    fn log(&self, text: &str) -> Result<()> {
+        self.change(|world| {
+            world.log.push(text.to_owned());
+            Ok(())
+        })
     }
 }
 

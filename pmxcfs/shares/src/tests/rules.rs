@@ -107,3 +107,48 @@ fn empty_share_is_rolled_out_only_by_force_each_time() {
         nodes.assert_all_have("web", "dot");
     }
 }
+
+#[test]
+fn rejection_names_the_shared_file_and_logs_no_output() {
+    let mut nodes = Nodes::serving();
+    nodes.save("web/conf", "typo secret");
+    nodes.settle();
+    assert!(nodes.problems("web")[0].contains("tree/web/conf has typo secret"));
+    let log = nodes.world().log.join("\n");
+    assert!(
+        log.contains("has stopped on n1") && !log.contains("secret"),
+        "{log}"
+    );
+}
+
+#[test]
+fn undo_leaves_the_changes_of_others() {
+    let mut nodes = Nodes::serving();
+    for (path, text) in [("web/bad", "typo"), ("web/later", "fine")] {
+        nodes.save(path, text);
+        nodes.settle();
+    }
+    let advice = &nodes.problems("web")[0];
+    assert!(
+        advice.contains("tree/web/bad --delete") && !advice.contains("later"),
+        "{advice}"
+    );
+}
+
+#[test]
+fn undo_leaves_the_changes_that_a_node_has_missed() {
+    let mut nodes = Nodes::serving();
+    nodes.cut_power(0);
+    nodes.save("web/conf", "missed");
+    nodes.settle();
+    let state = |id: usize| nodes.hosts[id].disk.state.join("web/proven");
+    let last_good = fs::read_to_string(state(2)).unwrap();
+    nodes.save("web/bad", "typo");
+    nodes.boot(0);
+    nodes.settle_on(&[0]);
+    let advice = &nodes.problems("web")[0];
+    assert!(
+        advice.contains(&format!("--before {last_good}'")),
+        "{advice}"
+    );
+}
