@@ -18,6 +18,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 
 use super::{
     copy::remove,
+    say,
     systemctl::{PROMPT, end_of, systemctl, systemctl_while},
     unit::Unit,
 };
@@ -97,7 +98,13 @@ impl Hook {
         output.set_len(0).ok();
         remove(drop_in).ok();
         match result {
-            Ok(_) => Ok(()),
+            Ok(_) => {
+                // With these words, a hook says what it could not find out.
+                if let Some((_, note)) = printed.split_once("note: ") {
+                    say(note);
+                }
+                Ok(())
+            }
             Err(error) if printed.is_empty() => bail!("the {kind} failed: {error:#}"),
             Err(_) => Err(anyhow!(Printed(printed)).context(format!("the {kind} failed"))),
         }
