@@ -13,7 +13,7 @@
 #                   VE), 'access' (SSH logins from the released version to the purge), 'guest' (what
 #                   changes on a host, and what a purge leaves), 'demo' (the demo, then the installation),
 #                   'watchdog' (paused and deadlocked daemons), 'services' (pmxcfs-watch@ without a
-#                   copy), 'shares' (pmxcfs share, with faults), 'programs' (its checks and probes,
+#                   copy, and when idle), 'shares' (pmxcfs share, with faults), 'programs' (its checks and probes,
 #                   and the certificate recipe), 'campaign' (random saves and faults), 'rollout-times'
 #                   (a measurement; not run by default) or 'unpackaged' (installation without packages)
 #   --shell         open a shell on the first host at the end

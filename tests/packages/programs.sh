@@ -12,17 +12,20 @@ resolves() { echo "dig +short +tries=1 +norecurse -p $1 @127.0.0.1 $2 | grep -x 
 log "HAProxy"
 frontend() { save haproxy/site.cfg "frontend site\n  $1\n  http-request return status 200 content-type text/plain string $2"; }
 frontend 'bind :8081' one
-share 'mkdir /etc/haproxy/cluster && echo "EXTRAOPTS=\"-f /etc/haproxy/cluster\"" >>/etc/default/haproxy && systemctl restart haproxy &&
-    systemd-run --quiet python3 -m http.server 8099 --directory /var/empty && pmxcfs share haproxy /etc/haproxy/cluster'
+on n2 'systemd-run --quiet python3 -m http.server 8099 --directory /var/empty'
+share "set -e; $(recipe file-system.md HAProxy)"
+check "it serves the files" n2 'curl -s 127.0.0.1:8081 | grep -x one'
 frontend 'bnid :8081' typo
 has_failed haproxy "the check failed.*bnid"
 frontend 'bind :8099' busy
 has_failed haproxy "HAProxy has not taken the files"
 check "it serves the old site, also after a restart" n2 \
     'curl -s 127.0.0.1:8081 | grep -x one && systemctl restart haproxy && curl -s 127.0.0.1:8081 | grep -x one'
+run=$(on n2 'systemctl show --value --property InvocationID haproxy')
 frontend 'bind :8081' two
 rolled_out haproxy
 check "it serves the new one" n2 'curl -s 127.0.0.1:8081 | grep -x two && journalctl -u pmxcfs-watch@haproxy | grep "runs with"'
+check "a reload was enough" n2 "systemctl show --value --property InvocationID haproxy | grep -x $run"
 
 log "unbound"
 record() { save unbound/hosts.conf "server:\n $1: \"host.example. A $2\""; }
@@ -38,6 +41,10 @@ record local-data 192.0.2.2
 has_failed unbound "the check failed.*Permission denied"
 on n1 'pmxcfs access set unbound unbound 0640'
 await 60 "the right rule begins a new rollout" n2 "$(resolves 5301 host.example 192.0.2.2)"
+rolled_out unbound
+save unbound/listen.conf 'server:\n interface: 192.0.2.77'
+has_failed unbound "unbound.service failed"
+check "a wrong address is taken back" n2 "systemctl restart unbound && $(resolves 5301 host.example 192.0.2.2)"
 
 log "BIND"
 zone() { save named/zone "\$TTL 60\n@ SOA ns root 1 60 60 60 60\n@ NS ns\nns A $1"; }
@@ -54,6 +61,8 @@ check "the zone that was put back is served" n2 "$(resolves 53 ns.example 192.0.
 zone 192.0.2.2
 rolled_out named
 check "the correction is served" n2 "$(resolves 53 ns.example 192.0.2.2)"
+save named/zones.conf 'zone example { type primary; file "/etc/bind/cluster/zone"; dnssec-policy default; };'
+has_failed named "BIND cannot sign example.*/etc/pve/named/zone"
 
 log "dnsmasq"
 share "set -e; $(recipe file-system.md 'A service with its own user')"
@@ -72,6 +81,9 @@ share 'echo "include /etc/keepalived/cluster/*.conf" >/etc/keepalived/keepalived
 await 30 "it has the address" n2 'ip address | grep 10.0.0.101'
 address virtual_ipadress 10.0.0.102
 has_failed keepalived "the check failed.*virtual_ipadress"
+save keepalived/script.conf 'vrrp_script alive {\n script /usr/bin/true\n}'
+address 'track_script {\n  alive\n }\n virtual_ipaddress' 10.0.0.101
+rolled_out keepalived
 on n1 'pmxcfs access set keepalived root 0755'
 address virtual_ipaddress 10.0.0.102
 has_failed keepalived "is executable"
@@ -105,9 +117,33 @@ on n1 'postmap /etc/pve/postfix/virtual'
 rolled_out postfix
 check "mail for the aliases is accepted" n2 "$accepts two && $accepts three && ! $accepts four"
 on n1 'mv /etc/pve/postfix/more /root'
-has_failed postfix "the check failed.*cluster/more"
+has_failed postfix "the check failed.*/etc/pve/postfix/more"
 on n1 'mv /root/more /etc/pve/postfix'
 rolled_out postfix
+save postfix/clients '192.0.2.0/24 REJECT'
+on n2 'cp /etc/postfix/main.cf /root && echo "smtpd_client_restrictions = check_client_access cidr:/etc/postfix/cluster/clients
+biff = yes
+tls_server_sni_maps = hash:/etc/postfix/cluster/names" >>/etc/postfix/main.cf'
+on n1 'cd /etc/pve/postfix && cat /etc/hostname >name.pem && echo "example.org /etc/pve/postfix/name.pem" >names && postmap -F names'
+rolled_out postfix
+save postfix/clients '0.0.0.0/0 DUNO'
+has_failed postfix "/etc/pve/postfix/clients has the unknown action .duno"
+on n2 'postconf smtpd_sender_restrictions=reject_unknwon_sender_domain 2>/dev/null'
+save postfix/clients '0.0.0.0/0 DUNNO'
+has_failed postfix "unknown restriction .reject_unknwon"
+on n2 'cp /root/main.cf /etc/postfix && postconf smtpd_upstream_proxy_protocol=haproxy && pmxcfs shares retry postfix >/dev/null'
+rolled_out postfix
+check "behind a proxy, the probe says that it cannot tell" n2 'journalctl -u pmxcfs-watch@postfix | grep "was not probed" &&
+    cp /root/main.cf /etc/postfix && systemctl reload postfix'
+
+log "the README's recipe, with a password file"
+# As on a plain host.
+on n1 'pmxcfs access set nginx root 0600'
+share "set -e; $(recipe ../README.md "Share a service's files")"
+save nginx/users 'admin:{PLAIN}secret'
+save nginx/private.conf 'server { listen 8082; root /var/www/html; index index.nginx-debian.html; auth_basic private; auth_basic_user_file /etc/nginx/cluster/users; }'
+rolled_out nginx
+check "the password opens the site" n2 'curl -sf -u admin:secret 127.0.0.1:8082 && ! curl -sf 127.0.0.1:8082'
 
 log "a certificate for nginx and Postfix"
 # Pebble validates at the address of n3, whichever node has asked.
@@ -159,6 +195,38 @@ on n1 "openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out /root
 has_failed tls "the check failed.*mismatch"
 on n1 'cp /root/site.pem /etc/pve/tls'
 all_use_it
+
+log "the certificate is renamed in both shares"
+on n1 'mv /etc/pve/tls/site.pem /etc/pve/tls/www.pem && sed -i s/site.pem/www.pem/g /etc/pve/nginx/tls.conf'
+has_failed tls "the probe failed.*STARTTLS"
+for each in $all; do check "Postfix needs the old name, so $each keeps both copies" "$each" 'grep site.pem /etc/nginx/cluster/tls.conf && test -s /etc/ssl/cluster/site.pem'; done
+on n1 'cp /etc/pve/tls/www.pem /etc/pve/tls/site.pem'
+rolled_out nginx
+rolled_out tls
+rename() { on n1 "mv /etc/pve/tls/$1.pem /etc/pve/tls/$2.pem && sed -i s/$1.pem/$2.pem/g /etc/pve/nginx/tls.conf"; }
+rename www second
+rolled_out nginx
+all_use_it
+
+log "it is replaced step by step while n3 is off"
+poweroff n3 90
+await 60 "n1 sees that" n1 "$(state tls n3 offline)"
+for step in 'cp tls/second.pem tls/third.pem' 'sed -i s/second.pem/third.pem/g nginx/tls.conf' 'rm tls/second.pem'; do
+    check "$step" n1 "cd /etc/pve && $step && pmxcfs shares wait --timeout 200 tls && pmxcfs shares wait --timeout 200 nginx"
+done
+start_host n3
+await 120 "n3 catches up" n1 "$(state nginx n3 current) && $(state tls n3 current)"
+
+log "a typo in a site blocks no renewal"
+save nginx/typo.conf 'server { retrun 200; }'
+has_failed nginx "unknown directive .retrun. in /etc/pve/nginx/typo.conf"
+on n1 'openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=www.example.org -keyout /root/new.key -out /root/new.crt 2>/dev/null
+    cat /root/new.key /root/new.crt | tee /etc/pve/tls/site.pem >/etc/pve/tls/third.pem'
+all_use_it
+on n1 'rm /etc/pve/nginx/typo.conf'
+rolled_out nginx
+
+log "a certificate that only Postfix is told of"
 for each in $all; do check "only Postfix is told of changes" "$each" 'pmxcfs share tls /etc/ssl/cluster --unit postfix'; done
 on n1 "$mismatch"
 has_failed tls "the probe failed.*STARTTLS"

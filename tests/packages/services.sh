@@ -1,4 +1,5 @@
 # pmxcfs-watch@ without a copy, on three hosts, with nginx, unbound, BIND, Postfix and a service that cannot reload.
+# Then copies for units that run on demand, and the cost of idle watches.
 # shellcheck shell=sh # sourced by tests/packages.sh
 
 . tests/packages/lib/services.sh
@@ -199,3 +200,36 @@ check "its instance fails on n3" n3 "systemctl kill --signal KILL $instance"
 await 30 "systemd notices" n3 "systemctl is-failed $instance"
 alias_for three
 everywhere "mail for the third alias is accepted" "$accepts three"
+
+log "a unit that a timer starts"
+for each in $all; do
+    on "$each" 'cd /etc/systemd/system && printf "[Timer]\nOnActiveSec=1h\n" >report.timer &&
+        printf "[Service]\nType=oneshot\nExecStart=cp /srv/report/conf /run/reported\n" >report.service'
+    check "it is shared" "$each" 'systemctl start report.timer && pmxcfs share report /srv/report --check "! grep -rs typo /srv/report"'
+done
+on n1 'echo typo >/etc/pve/report/conf'
+has_failed report "the check failed"
+on n1 'echo right >/etc/pve/report/conf'
+rolled_out report
+for each in $all; do
+    check "no turn has started it, and its next run gets the files" "$each" \
+        'test ! -e /run/reported && systemctl start report && grep -x right /run/reported'
+done
+
+log "thirty idle shares"
+# ticks SECONDS: the hundredths of a second that the watches, their children, the daemon and systemd take on n1
+ticks() {
+    on n1 "used() { for pid in 1 \$(pgrep --exact pmxcfs); do cat /proc/\$pid/stat; done | awk '{ sum += \$14 + \$15 + \$16 + \$17 } END { print sum }'; }
+        before=\$(used) && sleep $1 && echo \$((\$(used) - before))"
+}
+without=$(ticks 90)
+check "they are shared" n1 'for number in $(seq 30); do
+        printf "[Service]\nExecStart=sleep infinity\n" >/etc/systemd/system/idle$number.service
+        mkdir /etc/pve/idle$number && seq 100 >/etc/pve/idle$number/conf && systemctl start idle$number || exit 1
+    done; seq 30 | xargs -P 5 -I % pmxcfs share idle% /srv/idle%'
+rested idle30
+used=$(($(ticks 90) - without))
+echo "   they take $used hundredths of a second in 90 s, beside the $without without them"
+[ "$used" -lt 90 ] || fail "they take 1 % of a core, or more"
+on n1 'systemctl kill --signal KILL idle7'
+await 10 "a unit that fails still shows at once" n1 "$(state idle7 n1 down)"

@@ -65,6 +65,9 @@ log "a typo, and the hosts reboot before it is corrected"
 site 'return 200 good;'
 rolled_out nginx
 site 'retrun 200 typo;'
+has_failed nginx "unknown directive .retrun. in /etc/pve/nginx/site.conf"
+await 30 "the cluster log says so, without the output" n2 "grep 'nginx has stopped on $first' /etc/pve/.clusterlog && ! grep retrun /etc/pve/.clusterlog"
+on n1 'echo "# by a colleague" >/etc/pve/nginx/later.conf'
 has_failed nginx "unknown directive"
 for each in $all; do
     poweroff "$each" 90
@@ -76,7 +79,7 @@ check "also after a restart without the mount" n2 \
     "systemctl stop pve-cluster && systemctl restart nginx && $(serves good) && systemctl start pve-cluster"
 await 60 "n2 has quorum" n2 "$quorate"
 undo=$(on n3 'pvecm status 2>&1' | grep -o "pmxcfs history restore [^']*")
-check "the command in the report undoes the change" n3 "$undo --yes"
+check "the command in the report undoes the change, and no other" n3 "$undo --yes && rm /etc/pve/nginx/later.conf"
 rolled_out nginx
 healthy
 for each in $all; do
@@ -99,6 +102,7 @@ site 'return 200 three;'
 rolled_out nginx
 identity='stat -c "%i %a %G" /etc/nginx/cluster; stat -c "%i %a %G %y" /etc/nginx/cluster/kept.conf'
 on n2 "($identity) >/root/identity; echo '# mine' >>/etc/nginx/cluster/site.conf"
+await 60 "an edit shows" n1 "$(state nginx n2 edited) && pvecm status --json | grep 'copy of nginx was edited on n2'"
 site 'return 200 four;'
 rolled_out nginx
 check "the directory and an unchanged file stay as they are" n2 "($identity) | diff /root/identity -"
@@ -122,6 +126,11 @@ everywhere "a missing directory is reported" "$(state nginx '.*' blocked) | wc -
 everywhere "the copy stays" 'test -s /etc/nginx/cluster/site.conf'
 on n1 'cp -r /root/saved /etc/pve/nginx'
 rolled_out nginx
+on n1 'rm -r /etc/pve/nginx/*'
+has_failed nginx "has become empty"
+all_serve four
+on n1 'cp /root/saved/* /etc/pve/nginx'
+rolled_out nginx
 
 log "a full disk"
 check "a directory is shared without a unit" n2 'mkdir /srv/small && mount -t tmpfs -o size=1m small /srv/small &&
@@ -144,10 +153,9 @@ check "a retry starts the first" n1 'pmxcfs shares retry nginx && pmxcfs shares 
 site 'return 200 five;'
 rolled_out nginx
 check "n2 serves" n2 "$(serves five)"
-check "n3 stays off, with the files that it has tried" n3 '! systemctl is-active nginx && grep four /etc/nginx/cluster/site.conf'
-on n3 'systemctl start nginx'
-await 60 "it follows once it runs" n3 "$(serves five)"
-rested nginx
+check "n3 stays off, with the files that have worked on the others" n3 '! systemctl is-active nginx && grep five /etc/nginx/cluster/site.conf'
+check "a wait lasts for a unit that was just started" n3 "systemctl start nginx && sed -i s/five/soon/ /etc/pve/nginx/site.conf &&
+    pmxcfs shares wait --timeout 200 nginx && $(serves soon)"
 on n3 'nginx -s stop 2>/dev/null'
 site 'return 200 also-five;'
 check "one that has exited by itself fails the wait" n1 \
@@ -194,6 +202,16 @@ check "rules that could not be taken back are rejected" n1 'pmxcfs share nftable
 for each in $all; do
     check "it is shared" "$each" 'sed -i "1i flush ruleset" /etc/nftables.conf && pmxcfs share nftables /etc/nftables.d'
 done
+rule 'tcp dport 222 accept; tcp flags == syn iifname "host0" drop'
+has_failed nftables "could no longer connect to this node's sshd"
+ssh_is_open='for peer in n1 n2 n3; do timeout 5 bash -c "</dev/tcp/$peer/22" || exit 1; done'
+for each in $all; do check "$each reaches sshd on all hosts" "$each" "$ssh_is_open"; done
+check "the admin says that it is meant" n1 'pmxcfs shares retry --force nftables'
+rolled_out nftables
+refuse "now SSH is closed" n1 "$ssh_is_open"
+rule 'tcp dport 1 drop'
+rolled_out nftables
+gone_back="journalctl --since @$(date +%s) -u pmxcfs-watch@nftables | grep 'gone back'"
 rule 'iifname "host0" drop'
 await_file 60 /var/lib/pmxcfs-shares/nftables/trial || fail "no node takes the rule"
 cut=$found
@@ -201,7 +219,7 @@ await 200 "it stops" "$(echo "$all" | sed "s/$cut//" | awk '{ print $1 }')" "$(s
 await 60 "n1 has quorum" n1 "$quorate"
 has_failed nftables "two turns were left unfinished"
 for each in $all; do check "$each has quorum and the old rule" "$each" "$quorate && nft list ruleset | grep 'dport 1 drop'"; done
-for each in $others; do refuse "$each never took it" "$each" 'journalctl -u pmxcfs-watch@nftables | grep "gone back"'; done
+for each in $others; do refuse "$each never took it" "$each" "$gone_back"; done
 
 log "a power cut in that turn"
 on n1 'pmxcfs shares retry nftables >/dev/null'
@@ -216,7 +234,7 @@ witness=$(echo "$others" | awk '{ print $1 }')
 await 200 "the lock has expired, and the rollout is reported as unfinished" "$witness" \
     'pmxcfs lock -n pmxcfs-watch@nftables -- true && pvecm status --json | grep "nftables is unfinished"'
 rested nftables
-for each in $others; do refuse "$each has not followed" "$each" 'journalctl -u pmxcfs-watch@nftables | grep "gone back"'; done
+for each in $others; do refuse "$each has not followed" "$each" "$gone_back"; done
 rule 'tcp dport 2 drop'
 on "$cut" "rm -r $hold && systemctl daemon-reload && systemctl start pmxcfs-watch@nftables"
 rolled_out nftables
@@ -247,6 +265,7 @@ log "the node that has failed is removed"
 on n3 'echo nonsense >/etc/nginx/conf.d/broken.conf'
 for each in n1 n2; do on $each 'systemctl stop pmxcfs-watch@nginx'; done
 await 30 "the view shows watches that are stopped" n1 "$(state nginx n2 unwatched)"
+await 30 "and so does the health status" n1 'pvecm status --json | grep "nginx is not watched on n2"'
 check "a wait gives up" n1 'touch /etc/pve/nginx/empty.conf; pmxcfs shares wait --timeout 1 nginx; test $? = 75'
 site 'return 200 six;'
 has_failed nginx "the check failed"
