@@ -7,27 +7,17 @@
 //! Only tests and the generator of the manual pages use this library.
 
 pub mod cli;
-#[cfg_attr(doc, doc(hidden))]
 pub mod cluster;
 pub mod confwatch;
-#[cfg_attr(doc, doc(hidden))]
 pub mod daemon;
-#[cfg_attr(doc, doc(hidden))]
 pub mod fs;
-#[cfg_attr(doc, doc(hidden))]
 pub mod fuse;
-#[doc(hidden)]
 pub mod fuzzing;
-#[cfg_attr(doc, doc(hidden))]
 pub mod group;
 mod guests;
-#[cfg_attr(doc, doc(hidden))]
 pub mod metrics;
-#[cfg_attr(doc, doc(hidden))]
 pub mod rrd;
-#[cfg_attr(doc, doc(hidden))]
 pub mod service;
-#[cfg_attr(doc, doc(hidden))]
 pub mod standalone;
 #[cfg(test)]
 #[path = "../core/src/test_support.rs"]

@@ -20,23 +20,19 @@ macro_rules! ensure {
     };
 }
 
-#[doc(hidden)]
 pub mod access_rules;
 pub mod confwatch;
 pub mod dcdb;
 pub mod dfsm;
-#[doc(hidden)]
 pub mod fuzzing;
 pub mod group;
 pub mod layout;
 pub mod memdb;
-#[doc(hidden)]
 pub mod merge;
 mod numbers;
 pub mod samples;
 pub mod status;
 #[cfg(test)]
 mod test_support;
-#[doc(hidden)]
 pub mod timing;
 pub mod wire;

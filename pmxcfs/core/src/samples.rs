@@ -20,7 +20,6 @@ const BACKLOG_MAX: usize = SIZE_MAX / 2;
 const OVERHEAD: usize = 2 * size_of::<Bytes>();
 
 /// Lines by key, oldest first.
-#[doc(hidden)]
 pub type Lines = BTreeMap<Bytes, Vec<Bytes>>;
 
 /// Takes samples from the status group and never makes it wait for a disk.
@@ -77,7 +76,6 @@ impl Samples {
     }
 
     /// Returns lines that could not be written, oldest first. They go before those that came since.
-    #[doc(hidden)]
     pub fn put_back(&self, lines: impl IntoIterator<Item = (Bytes, Bytes)>) {
         let mut lines = lines.into_iter().peekable();
         if lines.peek().is_none() {
@@ -92,7 +90,6 @@ impl Samples {
     }
 
     /// Waits for a line, and then for `gather` for more; returns `None` once the queue is closed.
-    #[doc(hidden)]
     pub fn take(&self, gather: Duration) -> Option<Lines> {
         let changed = &self.0.changed;
         let mut state = changed
@@ -109,25 +106,21 @@ impl Samples {
     }
 
     /// Number of samples since the last call for which there was no room.
-    #[doc(hidden)]
     pub fn take_dropped(&self) -> u64 {
         std::mem::take(&mut self.lock().dropped)
     }
 
-    #[doc(hidden)]
     pub fn close(&self) {
         self.lock().closed = true;
         self.0.changed.notify_all();
     }
 
-    #[doc(hidden)]
     pub fn is_closed(&self) -> bool {
         self.lock().closed
     }
 }
 
 /// Each line with its key.
-#[doc(hidden)]
 pub fn pairs(lines: Lines) -> impl Iterator<Item = (Bytes, Bytes)> {
     lines
         .into_iter()

@@ -53,7 +53,6 @@ mod observe;
 mod open;
 mod pending_writes;
 mod redirection;
-#[doc(hidden)]
 pub mod testing;
 mod virt;
 

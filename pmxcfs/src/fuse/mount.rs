@@ -181,7 +181,6 @@ pub(crate) fn mount_over(
     started.map_err(MountError::io("serve", path))
 }
 
-#[doc(hidden)]
 pub use mount as mount_without_epoch;
 
 /// Removes stale mounts of a daemon that has died. Active mounts are left alone.

@@ -11,7 +11,6 @@ use super::{Discard, GatherReason, Srp, State};
 use crate::wire::srp::{MembJoin, NodeId};
 
 /// Whose membership rules a node follows.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rules {
@@ -24,7 +23,6 @@ pub enum Rules {
 
 impl Srp {
     /// Makes a node that is not started yet follow other rules.
-    #[doc(hidden)]
     pub fn follow(&mut self, rules: Rules) {
         self.rules = rules;
     }

@@ -4,14 +4,12 @@ use corosync_client::config::Document;
 use pmxcfs_core::confwatch::config_version;
 
 /// What to do with the example at `path`.
-#[doc(hidden)]
 #[must_use]
 pub fn advice_on_example(path: &str) -> String {
     format!("move it away with 'systemctl stop corosync', then 'mv {path} /root/'")
 }
 
 /// Whether a file describes no cluster: it has no `config_version`, and a single node at a loopback address.
-#[doc(hidden)]
 #[must_use]
 pub fn is_example(text: &[u8]) -> bool {
     let Ok(document) = Document::parse(text) else {

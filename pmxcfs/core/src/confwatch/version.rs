@@ -20,7 +20,6 @@ pub fn config_version(text: &[u8]) -> Option<u64> {
 }
 
 /// The text with `version` in place of every number that [`config_version`] could find.
-#[doc(hidden)]
 pub fn with_version(text: &[u8], version: u64) -> Vec<u8> {
     let (mut new, mut rest) = (Vec::new(), text);
     while let Some(at) = rest.windows(KEY.len()).position(|window| window == KEY) {

@@ -71,7 +71,6 @@ impl Author {
     }
 
     /// The inverse of [`Author::stored`].
-    #[doc(hidden)]
     #[must_use]
     pub fn from_stored(uid: u32, stored: &[u8]) -> Self {
         let text = std::array::from_fn(|at| stored.get(at).copied().unwrap_or(0));
@@ -79,7 +78,6 @@ impl Author {
     }
 
     /// The command and the task's user, separated by a zero byte. Earlier releases read only up to that byte.
-    #[doc(hidden)]
     #[must_use]
     pub fn stored(&self) -> &[u8] {
         let last = self.text.iter().rposition(|byte| *byte != 0);
@@ -127,7 +125,6 @@ impl Author {
     }
 
     /// The user of Proxmox VE who started the task, such as `alice@pve`.
-    #[doc(hidden)]
     #[must_use]
     pub fn task_user(&self) -> Option<&[u8]> {
         self.stored().split(|byte| *byte == 0).nth(1)

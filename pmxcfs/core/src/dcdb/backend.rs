@@ -206,7 +206,6 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// The nodes whose daemons are silent, and for which nothing should wait.
-    #[doc(hidden)]
     fn left_out_nodes(&self) -> Vec<u32> {
         Vec::new()
     }
@@ -231,7 +230,6 @@ pub trait Backend: Send + Sync + 'static {
 }
 
 /// Starts a change and waits for its result.
-#[doc(hidden)]
 pub fn wait_for(start: impl FnOnce(Done)) -> Result<u32, ProposeError> {
     let (sender, receiver) = sync_channel(1);
     // The channel has room for the only answer.

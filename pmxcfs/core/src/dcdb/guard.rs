@@ -36,7 +36,6 @@ pub fn checked(tree: &Tree, op: Op) -> Result<Op, ProposeError> {
 
 /// Rejects a cluster configuration that would break the cluster or isolate this node. `check` gets the
 /// new text and the old one.
-#[doc(hidden)]
 pub fn check_conf<E: std::fmt::Display>(
     tree: &Tree,
     op: &Op,

@@ -16,7 +16,6 @@ mod sync_schedule;
 mod update;
 
 pub use author::{Author, Caller};
-#[doc(hidden)]
 pub use backend::wait_for;
 pub use backend::{Applied, Backend, Done, Observer, ProposeError, Step};
 pub use lineage::{
@@ -26,5 +25,4 @@ pub use lineage::{
 pub use published::Published;
 pub use replica::{Effect, Replica};
 pub use storage::{BusyTimeout, Closed, LedgerEdit, LedgerRow, Storage, StorageError, Syncer};
-#[doc(hidden)]
 pub use sync_schedule::SyncSchedule;

@@ -53,7 +53,6 @@ impl Published {
     }
 
     /// Calls `done`, on any thread, once all readers see the last published tree.
-    #[doc(hidden)]
     pub fn when_seen(&self, done: Box<dyn FnOnce() + Send>) {
         match self.observer.get() {
             Some(observer) => observer.when_seen(done),

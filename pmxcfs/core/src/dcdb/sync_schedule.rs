@@ -34,7 +34,6 @@ use crate::{
 type Entries = OrdMap<Inode, Arc<TreeEntry>>;
 
 /// What a database has stored since its last sync began.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct SyncSchedule {
     /// When the first transaction was stored that starts the timer in any case.

@@ -80,7 +80,6 @@ impl<A: App> Dfsm<A> {
     /// Continues a synchronization that waits only for members on these nodes, as if their states were empty.
     ///
     /// Each member decides that by itself, so it is only for a group whose members need not evaluate the same states.
-    #[doc(hidden)]
     pub fn do_without(&mut self, now: u64, nodes: &[u32]) {
         let is_left_out = |member: &MemberId| nodes.contains(&member.node);
         let (step, awaited) = self.awaited();
@@ -101,7 +100,6 @@ impl<A: App> Dfsm<A> {
 
     /// The members that have yet to send their states are slow, and have not missed the synchronization. To
     /// leave and rejoin would not help.
-    #[doc(hidden)]
     pub fn wait_longer(&mut self, now: u64) {
         self.state_timer.extend(now);
     }

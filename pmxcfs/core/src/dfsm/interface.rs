@@ -105,13 +105,11 @@ pub trait App {
     /// Called after [`Self::state_among`]. If the claims show which states are equal: for each member, a digest that
     /// equal states share. Only the first member with each digest then sends its state, and none if all are equal. All
     /// members must return the same.
-    #[doc(hidden)]
     fn state_digests(&self, _openings: &[(MemberId, Opening)]) -> Option<Vec<Digest>> {
         None
     }
 
     /// The member that sends the updates after the last evaluation, if that may be another than the leader.
-    #[doc(hidden)]
     fn updater(&self) -> Option<MemberId> {
         None
     }

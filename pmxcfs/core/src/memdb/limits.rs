@@ -1,7 +1,6 @@
 //! Limits of the tree.
 
 /// The lowest VMID that Proxmox VE gives a guest.
-#[doc(hidden)]
 pub const VMID_MIN: u32 = 100;
 /// Largest file size in bytes. A write beyond it fails with `EFBIG` on every node.
 pub const MAX_FILE_SIZE: u32 = 1 << 20;

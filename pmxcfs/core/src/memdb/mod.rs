@@ -22,7 +22,6 @@ mod tree;
 
 pub use entry::{Content, Digest, Inode, Name, TreeEntry, TreeHasher};
 pub use guests::{Guest, GuestKind, GuestPath, Guests, is_valid_node_name};
-#[doc(hidden)]
 pub use limits::VMID_MIN;
 pub use limits::{MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES};
 pub use load::{LoadIssue, LoadProblem, RowRef, VIRTUAL_NAMES};
@@ -30,7 +29,6 @@ pub use lock::{LOCK_LIFETIME_SECS, LockTable, is_lock_path, lock_name};
 pub use observed::{OBSERVED_PATHS, ObservedCounters};
 pub use op::{Change, LockEffect, Op, OpError, Outcome, Stamp};
 pub use path::{components, join, printable, split};
-#[doc(hidden)]
 pub use path::{inside, through_links};
 pub use tree::{Root, Tree};
 

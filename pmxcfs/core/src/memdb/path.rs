@@ -41,7 +41,6 @@ pub fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
 }
 
 /// The rest of a path that is `dir` or below it.
-#[doc(hidden)]
 pub fn inside<'a>(path: &'a [u8], dir: &[u8]) -> Option<&'a [u8]> {
     match path.strip_prefix(dir)? {
         rest if rest.is_empty() || dir.is_empty() => Some(rest),
@@ -51,7 +50,6 @@ pub fn inside<'a>(path: &'a [u8], dir: &[u8]) -> Option<&'a [u8]> {
 
 /// Where a path leads in the mount of `node`, whose links `local`, `qemu-server`, `lxc` and `openvz`
 /// point into the directory of that node.
-#[doc(hidden)]
 pub fn through_links(path: &[u8], node: &[u8]) -> Vec<u8> {
     match components(path).next() {
         Some(name @ b"local") => [b"nodes/", node, &path[name.len()..]].concat(),

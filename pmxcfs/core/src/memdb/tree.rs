@@ -92,7 +92,6 @@ impl Tree {
 
     /// Repeats a change that was made to an equal tree. The guest list and the counters of observed
     /// files do not follow.
-    #[doc(hidden)]
     pub fn redo(&mut self, change: &super::Change) {
         if let Some(inode) = change.delete {
             self.remove(inode);

@@ -3,7 +3,6 @@
 use std::fmt;
 
 /// Returns the text that `write` writes.
-#[doc(hidden)]
 pub fn text(write: impl FnOnce(&mut String) -> fmt::Result) -> String {
     let mut out = String::new();
     write(&mut out).expect("a String takes everything");

@@ -27,7 +27,6 @@ pub const RRD_AGE_MAX: u32 = 300;
 /// The key under which a node announces its address.
 pub(crate) const ADDRESS_KEY: &[u8] = b"nodeip";
 /// The key under which a daemon announces its state.
-#[doc(hidden)]
 pub const STATE_KEY: &[u8] = b"pmxcfs-state";
 
 /// Why a value was rejected; it is neither stored nor sent.

@@ -372,7 +372,6 @@ impl Status {
     }
 
     /// The same, without a copy.
-    #[doc(hidden)]
     pub fn shared_rrd_text(&mut self, now: u32) -> Bytes {
         self.kv.shared_dump(now)
     }

@@ -34,7 +34,6 @@ use crate::numbers::{SessionId, TreeVersion};
 const TAG: usize = 16;
 
 /// No datagram is longer.
-#[doc(hidden)]
 pub const DATAGRAM_MAX: usize = 128;
 
 /// Two ports on each of Corosync's eight links.

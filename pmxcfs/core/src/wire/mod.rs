@@ -26,14 +26,12 @@ pub(crate) mod bundle;
 pub mod clusterlog;
 pub(crate) mod control;
 pub mod dfsm;
-#[doc(hidden)]
 pub mod direct;
 pub mod fuse_msg;
 pub mod index;
 pub mod kv;
 pub(crate) mod level;
 pub(crate) mod lineage;
-#[doc(hidden)]
 pub mod note;
 pub(crate) mod piece;
 pub mod ring;
@@ -112,13 +110,11 @@ impl fmt::Display for MemberId {
 
 /// Bounds-checked cursor; the returned bytes share the buffer.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Reader {
     rest: Bytes,
     taken: usize,
 }
 
-#[doc(hidden)]
 impl Reader {
     pub fn new(bytes: Bytes) -> Self {
         Self {
@@ -189,14 +185,12 @@ pub(crate) fn terminated(field: &Bytes, what: &'static str) -> Result<Bytes, Dec
 }
 
 /// The bytes before the first NUL, or all of them.
-#[doc(hidden)]
 pub fn until_nul(field: &Bytes) -> Bytes {
     let end = field.iter().position(|&b| b == 0).unwrap_or(field.len());
     field.slice(..end)
 }
 
 /// The bytes before the first NUL, or all of them.
-#[doc(hidden)]
 pub fn slice_until_nul(field: &[u8]) -> &[u8] {
     field.split(|&b| b == 0).next().unwrap_or_default()
 }
@@ -205,13 +199,11 @@ pub fn slice_until_nul(field: &[u8]) -> &[u8] {
 ///
 /// Every caller limits what it sends by the limits of the file system (1 MiB of data) or of a log
 /// entry, so the conversion cannot fail.
-#[doc(hidden)]
 pub fn length_field(len: usize) -> u32 {
     u32::try_from(len).expect("fields of outgoing messages are far below 4 GiB")
 }
 
 /// Converts a 32-bit length from a message to a size in memory.
-#[doc(hidden)]
 pub fn size_of_field(len: u32) -> usize {
     usize::try_from(len).unwrap_or(usize::MAX)
 }

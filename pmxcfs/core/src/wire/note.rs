@@ -230,7 +230,6 @@ impl Note {
 
 /// How a change is applied if all members know marks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Mark {
     #[default]
     None,
@@ -244,7 +243,6 @@ const VERSION_BITS: u32 = (1 << 30) - 1;
 
 impl Mark {
     /// The condition that an entry has that version.
-    #[doc(hidden)]
     pub fn if_version(version: u64) -> Self {
         Self::IfVersion(u32::try_from(version & u64::from(VERSION_BITS)).unwrap_or(0))
     }

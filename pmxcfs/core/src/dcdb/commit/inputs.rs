@@ -53,7 +53,6 @@ impl Committer {
 
     /// Like [`Self::handle_request`], for a change with a mark. `seen` is the generation of the tree that the caller
     /// saw.
-    #[doc(hidden)]
     pub fn handle_change(&mut self, now: Now, ticket: Ticket, op: Op, mark: Mark, seen: u64) {
         let proposal = Proposal::new(now.at, Who::Caller(ticket), op, mark);
         self.callers.park(proposal, seen);
@@ -214,7 +213,6 @@ impl Committer {
 
     /// `len` bytes of a long message have arrived. That is a sign of life: its sender cannot answer until it has sent
     /// the rest.
-    #[doc(hidden)]
     pub fn handle_unfinished(&mut self, from: MemberId, len: usize) {
         self.liveness
             .handle_unfinished(self.pulse.last(), from, len);
@@ -247,7 +245,6 @@ impl Committer {
     ///
     /// If the others have had to wait for this member, it calls the roll first, and says hello when it hears one of them.
     /// So it goes on if they all hang.
-    #[doc(hidden)]
     pub fn handle_skipped_ring(&mut self, now: Now) {
         if !matches!(self.mode(), Mode::Synced | Mode::Update) || self.members().count() < 2 {
             return;

@@ -53,7 +53,6 @@ macro_rules! report_facts {
     };
 }
 
-#[doc(hidden)]
 pub mod abandoned;
 mod backoff;
 mod callers;
@@ -78,7 +77,6 @@ mod steps;
 #[cfg(test)]
 mod tests;
 mod too_old;
-#[doc(hidden)]
 pub mod unconfirmed;
 mod up_to_date;
 mod view;
@@ -185,21 +183,18 @@ impl Committer {
     }
 
     /// To be called at the start, with the [`abandoned::record`].
-    #[doc(hidden)]
     pub fn set_abandoned(&mut self, record: &[u8]) {
         let digests = record.as_chunks().0.iter().copied();
         self.member.dfsm.app_mut().set_abandoned(digests.collect());
     }
 
     /// To be called at the start, with the check for offline changes.
-    #[doc(hidden)]
     pub fn set_review(&mut self, review: crate::merge::Review) {
         let queue = self.member.dfsm.app_mut().merge_queue_mut();
         queue.set_review(review);
     }
 
     /// The VMIDs of the guests that run on this host. To be called before each input that can begin a synchronization.
-    #[doc(hidden)]
     pub fn set_running_guests(&mut self, guests: BTreeSet<u32>) {
         self.member.dfsm.app_mut().set_guests(guests);
     }
@@ -207,13 +202,11 @@ impl Committer {
     /// The `corosync.conf` to write to the host at the start. If the host has a file already (`has_own`), the tree's is
     /// withheld until it is known to be committed. The host's file is never replaced by an older version, so one above
     /// the cluster's would stay there permanently.
-    #[doc(hidden)]
     pub fn conf_at_start(&mut self, has_own: bool) -> Option<Bytes> {
         self.view.conf_at_start(&self.member, has_own)
     }
 
     /// Makes messages of a few bytes count as long, for the simulator.
-    #[doc(hidden)]
     pub fn use_tiny_pieces(&mut self) {
         self.pieces.make_tiny();
     }
@@ -322,7 +315,6 @@ impl Committer {
     }
 
     /// Whether the tree has changes that no majority has stored yet. For the simulator.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_offline_changes(&self) -> bool {
         self.member.standing().lineage().offline.is_some()
@@ -417,14 +409,12 @@ impl Committer {
     }
 
     /// The nodes whose daemons are silent, and without which the others go on.
-    #[doc(hidden)]
     #[must_use]
     pub fn left_out_nodes(&self) -> Vec<u32> {
         self.liveness.roster.left_out_nodes(&self.member)
     }
 
     /// The nodes whose daemons are silent, and for which all changes wait.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaited_nodes(&self) -> Vec<u32> {
         self.liveness.watch.awaited_nodes().collect()
@@ -438,7 +428,6 @@ impl Committer {
 
     /// Why changes are confirmed in the ring rather than directly, as `CAUSE; FIX`. `None` if the cause is temporary,
     /// or is reported elsewhere.
-    #[doc(hidden)]
     pub fn detour(&self, now: Now) -> Option<String> {
         self.reports.detour(now.at, report_facts!(self))
     }
@@ -447,7 +436,6 @@ impl Committer {
     ///
     /// # Errors
     /// The invariant that does not hold.
-    #[doc(hidden)]
     pub fn validate(&self) -> Result<(), &'static str> {
         let version = self.member.version();
         self.member.validate()?;

@@ -18,7 +18,6 @@ const BATCH: [usize; 2] = [4 << 10, 1 << 20];
 const UNMEASURED_MAX: usize = 24 << 10;
 
 /// How much may be under way at a time. Public for the exchange of the history, which shares the ring.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Pace {
     limit: usize,

@@ -47,7 +47,6 @@ pub struct Datagram {
 
 /// Why direct notes cannot reach a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Obstacle {
     /// It has none of this member's ports.
     PortsTaken,
