@@ -17,7 +17,7 @@ const FILE_MAX: u64 = 16 << 20;
 
 /// Why the configuration cannot be used.
 #[derive(Debug)]
-pub enum ReadError {
+pub(crate) enum ReadError {
     /// A file cannot be read.
     File(PathBuf, io::Error),
     /// Its contents are invalid.
@@ -30,7 +30,7 @@ impl ReadError {
     }
 
     /// Exit code of a daemon started with it.
-    pub fn exit_code(&self) -> u8 {
+    pub(crate) fn exit_code(&self) -> u8 {
         match self {
             // As for most invalid ones.
             Self::File(..) => 8,
@@ -39,7 +39,7 @@ impl ReadError {
     }
 
     /// Formats the error as several lines for a terminal.
-    pub fn render(&self) -> String {
+    pub(crate) fn render(&self) -> String {
         match self {
             Self::File(..) => format!("{self}\n"),
             Self::Invalid(path, error) => error.render(&path.to_string_lossy()),
@@ -70,7 +70,7 @@ impl std::error::Error for ReadError {}
 
 /// The unparsed text of all files.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Texts {
+pub(crate) struct Texts {
     /// The configuration.
     pub main: Vec<u8>,
     /// The `uidgid.d` files.
@@ -81,7 +81,7 @@ pub struct Texts {
 ///
 /// # Errors
 /// The first file that cannot be read.
-pub fn texts(path: &Path) -> Result<Texts, ReadError> {
+pub(crate) fn texts(path: &Path) -> Result<Texts, ReadError> {
     let with_text = |path: PathBuf| contents(&path).map(|text| (path, text));
     Ok(Texts {
         main: contents(path)?,
@@ -96,7 +96,7 @@ pub fn texts(path: &Path) -> Result<Texts, ReadError> {
 ///
 /// # Errors
 /// The first file that cannot be read, or the first invalid line.
-pub fn keys(path: &Path, host: &dyn Host) -> Result<Keys, ReadError> {
+pub(crate) fn keys(path: &Path, host: &dyn Host) -> Result<Keys, ReadError> {
     let invalid = |path: &Path| {
         let path = path.to_owned();
         move |error| ReadError::invalid(&path, error)
@@ -116,7 +116,10 @@ pub fn keys(path: &Path, host: &dyn Host) -> Result<Keys, ReadError> {
 ///
 /// # Errors
 /// As [`keys`], and if the settings conflict.
-pub fn config<H: Host>(path: &Path, host: impl FnOnce(&Keys) -> H) -> Result<Config, ReadError> {
+pub(crate) fn config<H: Host>(
+    path: &Path,
+    host: impl FnOnce(&Keys) -> H,
+) -> Result<Config, ReadError> {
     let keys = keys(path, &ThisHost)?;
     let host = host(&keys);
     let config = Config::from_keys(keys, &host).and_then(Config::checked);

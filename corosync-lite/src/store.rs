@@ -6,7 +6,7 @@
 //! specific to this daemon: the last known addresses of the node names, one per line.
 //!
 //! Invariant: a file contains either the old or the new value in full; after
-//! [`StateStore::store_ring`] has returned, every later process on this host reads the new one. Only on
+//! `StateStore::store_ring` has returned, every later process on this host reads the new one. Only on
 //! a full disk are the few bytes overwritten in place.
 //!
 //! A running daemon does not wait for the disk at all. It puts numbers into a second directory of the
@@ -35,7 +35,7 @@ const NAMES: &str = "names";
 
 /// Why the state cannot be stored.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub(crate) enum StoreError {
     /// The directory does not exist and cannot be created.
     #[error("state directory {}: {error}; make it, or name another in system.state_dir", .path.display())]
     Directory {
@@ -64,7 +64,7 @@ pub enum StoreError {
 
 /// The files of one node.
 #[derive(Debug)]
-pub struct StateStore {
+pub(crate) struct StateStore {
     ring: PathBuf,
     votes: PathBuf,
     names: PathBuf,
@@ -77,7 +77,7 @@ impl StateStore {
     ///
     /// # Errors
     /// If it does not exist and cannot be created.
-    pub fn make_directory(directory: &Path) -> Result<(), StoreError> {
+    pub(crate) fn make_directory(directory: &Path) -> Result<(), StoreError> {
         let made = DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -93,7 +93,7 @@ impl StateStore {
     ///
     /// # Errors
     /// If the directory cannot be used.
-    pub fn open(directory: &Path, node: NodeId) -> Result<Self, StoreError> {
+    pub(crate) fn open(directory: &Path, node: NodeId) -> Result<Self, StoreError> {
         Self::make_directory(directory)?;
         let this = Self::at(directory, node);
         for path in [&this.ring, &this.votes, &this.names] {
@@ -146,7 +146,7 @@ impl StateStore {
     ///
     /// # Errors
     /// If an existing file cannot be read, or the ring ID cannot be written.
-    pub fn load(&self) -> Result<Stored, StoreError> {
+    pub(crate) fn load(&self) -> Result<Stored, StoreError> {
         let ring = |store: &Self| {
             let seq = read(&store.ring)?.map(u64::from_ne_bytes);
             Ok(seq.filter(|seq| *seq < RING_SEQ_LIMIT).unwrap_or(0))
@@ -170,7 +170,7 @@ impl StateStore {
     ///
     /// # Errors
     /// If it could not be written; the number must then not be used.
-    pub fn store_ring(&self, sequence: u64) -> Result<(), StoreError> {
+    pub(crate) fn store_ring(&self, sequence: u64) -> Result<(), StoreError> {
         Self::write(&self.ring, &sequence.to_ne_bytes())
     }
 
@@ -178,7 +178,7 @@ impl StateStore {
     ///
     /// # Errors
     /// If they could not be written.
-    pub fn store_expected_votes(&self, votes: u32) -> Result<(), StoreError> {
+    pub(crate) fn store_expected_votes(&self, votes: u32) -> Result<(), StoreError> {
         Self::write(&self.votes, &votes.to_ne_bytes())
     }
 
@@ -186,7 +186,10 @@ impl StateStore {
     ///
     /// # Errors
     /// If they could not be written.
-    pub fn store_names(&self, names: &BTreeMap<String, Vec<IpAddr>>) -> Result<(), StoreError> {
+    pub(crate) fn store_names(
+        &self,
+        names: &BTreeMap<String, Vec<IpAddr>>,
+    ) -> Result<(), StoreError> {
         let mut text = String::new();
         for (name, addresses) in names {
             text.push_str(name);
@@ -200,7 +203,7 @@ impl StateStore {
 
     /// The last known addresses of names from the file in this directory; empty if there is none.
     #[must_use]
-    pub fn last_names(directory: &Path) -> BTreeMap<String, Vec<IpAddr>> {
+    pub(crate) fn last_names(directory: &Path) -> BTreeMap<String, Vec<IpAddr>> {
         let text = fs::read_to_string(directory.join(NAMES)).unwrap_or_default();
         let name = |line: &str| {
             let mut words = line.split_whitespace();

@@ -39,6 +39,9 @@ pub fn history_exchange_seeds() -> Vec<Vec<u8>> {
 }
 
 /// A record for a watcher, without its NUL.
+///
+/// # Panics
+/// If what was decoded does not survive being encoded again.
 pub fn watch(input: &[u8]) -> impl Debug + use<> {
     watch::record::decode(input).map(|(path, state)| {
         let again = watch::record::encode(path, state);
@@ -50,6 +53,7 @@ pub fn watch(input: &[u8]) -> impl Debug + use<> {
     })
 }
 
+/// Valid inputs for [`watch()`].
 pub fn watch_seeds() -> Vec<Vec<u8>> {
     let tree = tree();
     let encode = |path: &str| {
@@ -79,6 +83,9 @@ pub fn service() -> impl FnMut(i32, &[u8], bool) -> nix::Result<Bytes> {
 }
 
 /// A database or backup, as the commands read it: if it is damaged, as a repair would leave it.
+///
+/// # Errors
+/// If nothing of it can be read.
 pub fn backup(path: &Path) -> anyhow::Result<Tree> {
     pmxcfs_admin::readable_tree(path)
 }

@@ -63,7 +63,7 @@ fn prepared(tree: &Tree, mut op: Op, is_append: bool) -> Result<Op, ProposeError
 type Answer = (Done, Result<u32, ProposeError>);
 
 /// The tree and the database of a node that needs no other one to accept a change.
-pub struct LocalDb {
+pub(crate) struct LocalDb {
     working: Mutex<Working>,
     disk: Mutex<Box<dyn Storage>>,
     syncer: Arc<dyn Syncer>,
@@ -73,7 +73,7 @@ pub struct LocalDb {
 impl LocalDb {
     /// A database for the tree that the storage holds.
     #[must_use]
-    pub fn new(tree: Tree, storage: Box<dyn Storage>) -> Self {
+    pub(crate) fn new(tree: Tree, storage: Box<dyn Storage>) -> Self {
         let locks = LockTable::default().rebuilt(&tree, clock::steady_seconds());
         let working = Working {
             tree: tree.clone(),
@@ -89,12 +89,12 @@ impl LocalDb {
     }
 
     /// Sets the observer of the published trees.
-    pub fn observe(&self, observer: Arc<dyn Observer>) {
+    pub(crate) fn observe(&self, observer: Arc<dyn Observer>) {
         self.published.observe(observer);
     }
 
     /// Closes the storage. Later changes fail.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         *Self::lock(&self.disk) = Box::new(Closed);
         self.store();
     }

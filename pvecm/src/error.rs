@@ -9,15 +9,15 @@ use std::io;
 /// Exit codes of the command.
 pub mod code {
     /// Success.
-    pub const OK: u8 = 0;
+    pub(crate) const OK: u8 = 0;
     /// The command failed; its changes were rolled back as far as possible.
-    pub const FAILED: u8 = 1;
+    pub(crate) const FAILED: u8 = 1;
     /// A check failed before anything was changed.
-    pub const REFUSED: u8 = 2;
+    pub(crate) const REFUSED: u8 = 2;
     /// The cluster has no quorum; nothing was changed.
-    pub const NO_QUORUM: u8 = 3;
+    pub(crate) const NO_QUORUM: u8 = 3;
     /// The command line is invalid.
-    pub const USAGE: u8 = 64;
+    pub(crate) const USAGE: u8 = 64;
 }
 
 /// The error of a command.
@@ -33,7 +33,7 @@ pub struct CommandError {
 
 impl CommandError {
     /// An error after the command has started its work.
-    pub fn failed(text: impl Display) -> Self {
+    pub(crate) fn failed(text: impl Display) -> Self {
         Self::new(code::FAILED, text)
     }
 
@@ -43,18 +43,18 @@ impl CommandError {
     }
 
     /// The cluster has no quorum; nothing was changed.
-    pub fn no_quorum(text: impl Display) -> Self {
+    pub(crate) fn no_quorum(text: impl Display) -> Self {
         Self::new(code::NO_QUORUM, text)
     }
 
     /// An invalid command line.
-    pub fn usage(text: impl Display) -> Self {
+    pub(crate) fn usage(text: impl Display) -> Self {
         Self::new(code::USAGE, text)
     }
 
     /// Only an exit code, as everything was printed already.
     #[must_use]
-    pub fn quiet(code: u8) -> Self {
+    pub(crate) fn quiet(code: u8) -> Self {
         Self::new(code, "")
     }
 
@@ -83,13 +83,13 @@ impl CommandError {
 
     /// Adds errors by parameter or part.
     #[must_use]
-    pub fn with_fields(self, fields: Vec<(String, String)>) -> Self {
+    pub(crate) fn with_fields(self, fields: Vec<(String, String)>) -> Self {
         Self { fields, ..self }
     }
 
     /// Adds a prefix to the text.
     #[must_use]
-    pub fn context(self, what: impl Display) -> Self {
+    pub(crate) fn context(self, what: impl Display) -> Self {
         Self {
             text: format!("{what}: {}", self.text),
             ..self
@@ -98,7 +98,7 @@ impl CommandError {
 
     /// Converts the error for a command that has made changes before: it is no longer a refusal.
     #[must_use]
-    pub fn after_changes(self) -> Self {
+    pub(crate) fn after_changes(self) -> Self {
         const AGAIN: &str = "run the command again";
         let text = match self.text.contains(AGAIN) || self.text.is_empty() {
             true => self.text,
@@ -113,19 +113,19 @@ impl CommandError {
 
     /// The text without its [`fields`](Self::fields).
     #[must_use]
-    pub fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
     /// Errors by parameter or part.
     #[must_use]
-    pub fn fields(&self) -> &[(String, String)] {
+    pub(crate) fn fields(&self) -> &[(String, String)] {
         &self.fields
     }
 
     /// The exit code.
     #[must_use]
-    pub fn code(&self) -> u8 {
+    pub(crate) fn code(&self) -> u8 {
         self.code
     }
 }

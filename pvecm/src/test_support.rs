@@ -8,7 +8,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::error::CommandError;
 
 /// The configuration of the nodes with these IDs, with more lines in the section `quorum`.
-pub fn conf(ids: impl IntoIterator<Item = u32>, quorum: &str) -> ClusterConf {
+pub(crate) fn conf(ids: impl IntoIterator<Item = u32>, quorum: &str) -> ClusterConf {
     let node = |id| {
         format!("  node {{\n    name: n{id}\n    nodeid: {id}\n    ring0_addr: 10.0.0.{id}\n  }}\n")
     };
@@ -19,32 +19,33 @@ pub fn conf(ids: impl IntoIterator<Item = u32>, quorum: &str) -> ClusterConf {
 }
 
 /// The text of a configuration.
-pub fn text(conf: &ClusterConf) -> String {
+pub(crate) fn text(conf: &ClusterConf) -> String {
     String::from_utf8(conf.text()).unwrap()
 }
 
 /// Where the files are that Proxmox VE's modules have written.
-pub const PROXMOX_FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/proxmox");
+pub(crate) const PROXMOX_FILES: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/proxmox");
 
 /// One of those files.
-pub fn proxmox_file(path: &str) -> String {
+pub(crate) fn proxmox_file(path: &str) -> String {
     std::fs::read_to_string(format!("{PROXMOX_FILES}/{path}")).unwrap()
 }
 
 /// Parses an address.
-pub fn ip(text: &str) -> IpAddr {
+pub(crate) fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
 /// Parses a command line whose words are separated by blanks.
-pub fn command(line: &str) -> Command {
+pub(crate) fn command(line: &str) -> Command {
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     let parsed = cli::parse(&words).unwrap_or_else(|stop| panic!("{line}: {}", stop.text));
     parsed.command
 }
 
 /// Assertions on a text or an error that show the whole text if they fail.
-pub trait AssertText: Display {
+pub(crate) trait AssertText: Display {
     /// Checks the whole text.
     #[track_caller]
     fn assert_is(&self, expected: &str) {
@@ -87,7 +88,7 @@ pub trait AssertText: Display {
 impl<T: Display + ?Sized> AssertText for T {}
 
 /// Assertions on a result.
-pub trait AssertResult {
+pub(crate) trait AssertResult {
     /// Checks that it is an error whose text contains `part`.
     #[track_caller]
     fn assert_fails(self, part: &str);
@@ -101,7 +102,7 @@ impl<T: Debug, E: Display> AssertResult for Result<T, E> {
 
 /// Checks the exit code of an error, and a part of its text.
 #[track_caller]
-pub fn assert_error(failure: &CommandError, code: u8, part: &str) {
+pub(crate) fn assert_error(failure: &CommandError, code: u8, part: &str) {
     assert_eq!(failure.code(), code, "{failure}");
     failure.assert_contains(part);
 }

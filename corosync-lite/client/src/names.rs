@@ -108,7 +108,8 @@ impl Names {
 
     /// Whether any name is unresolved but may get an address later.
     #[must_use]
-    pub fn is_incomplete(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_incomplete(&self) -> bool {
         let mut names = self.answers.keys();
         names.any(|name| self.unresolved(name).is_some())
     }

@@ -63,7 +63,7 @@ pub fn limit_free() {
 
 /// Other C libraries return free memory anyway.
 #[cfg(not(target_env = "gnu"))]
-pub fn limit_free() {}
+pub(crate) fn limit_free() {}
 
 #[cfg(target_env = "gnu")]
 fn give_back() {

@@ -11,16 +11,16 @@ use clap::{Parser, Subcommand};
 pub mod code {
     pub const USAGE: u8 = 1;
     pub const NO_QUORUM: u8 = 2;
-    pub const FORK: u8 = 4;
-    pub const LOGGING: u8 = 7;
-    pub const CONFIG: u8 = 8;
-    pub const FATAL: u8 = 15;
-    pub const STATE_DIR: u8 = 16;
-    pub const LOCK: u8 = 17;
-    pub const RUNNING: u8 = 18;
-    pub const SERVICES: u8 = 20;
-    pub const RING_ID: u8 = 21;
-    pub const KILLED: u8 = 255;
+    pub(crate) const FORK: u8 = 4;
+    pub(crate) const LOGGING: u8 = 7;
+    pub(crate) const CONFIG: u8 = 8;
+    pub(crate) const FATAL: u8 = 15;
+    pub(crate) const STATE_DIR: u8 = 16;
+    pub(crate) const LOCK: u8 = 17;
+    pub(crate) const RUNNING: u8 = 18;
+    pub(crate) const SERVICES: u8 = 20;
+    pub(crate) const RING_ID: u8 = 21;
+    pub(crate) const KILLED: u8 = 255;
 }
 
 const ABOUT: &str = "Group messaging, membership and quorum for clusters";

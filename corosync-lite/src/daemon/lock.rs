@@ -17,7 +17,7 @@ const STATE_LOCK: &str = "corosync-lite.lock";
 
 /// Why the lock was not acquired.
 #[derive(Debug, thiserror::Error)]
-pub enum LockError {
+pub(crate) enum LockError {
     /// Another process holds it.
     #[error(
         "Another Corosync instance is already running (process {holder}, lock file {}); stop it first",
@@ -41,7 +41,7 @@ pub enum LockError {
 
 /// The lock, held until it is dropped.
 #[derive(Debug)]
-pub struct InstanceLock {
+pub(crate) struct InstanceLock {
     /// File to remove on exit.
     path: Option<PathBuf>,
     /// Closing it releases the lock.
@@ -55,7 +55,7 @@ impl InstanceLock {
     ///
     /// # Errors
     /// See [`LockError`].
-    pub fn acquire(path: &Path) -> Result<Self, LockError> {
+    pub(crate) fn acquire(path: &Path) -> Result<Self, LockError> {
         let mut lock = Self::take(path)?;
         lock.path = Some(path.to_owned());
         Ok(lock)
@@ -65,7 +65,7 @@ impl InstanceLock {
     ///
     /// # Errors
     /// See [`LockError`].
-    pub fn of_state(directory: &Path) -> Result<Self, LockError> {
+    pub(crate) fn of_state(directory: &Path) -> Result<Self, LockError> {
         Self::take(&directory.join(STATE_LOCK))
     }
 
@@ -110,7 +110,7 @@ impl InstanceLock {
     }
 
     /// The previous holder of the lock, if it did not exit cleanly.
-    pub fn predecessor(&self) -> Option<i32> {
+    pub(crate) fn predecessor(&self) -> Option<i32> {
         self.before
     }
 }

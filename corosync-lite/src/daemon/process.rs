@@ -12,7 +12,7 @@ use crate::config::Keys;
 
 /// Scheduling of the process, from the `system` section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Scheduling {
+pub(crate) struct Scheduling {
     /// Run with real-time priority, before all ordinary processes.
     pub round_robin: bool,
     /// Nice value; 0 leaves it unchanged.
@@ -24,7 +24,7 @@ impl Scheduling {
     ///
     /// # Errors
     /// A message if a value is invalid.
-    pub fn read(keys: &Keys) -> Result<Self, String> {
+    pub(crate) fn read(keys: &Keys) -> Result<Self, String> {
         let nice = match keys.text("system.priority") {
             None => 0,
             Some("max") => i32::MIN,
@@ -41,7 +41,7 @@ impl Scheduling {
     }
 
     /// Applies the settings to this thread. Returns what was denied.
-    pub fn apply(self) -> Vec<String> {
+    pub(crate) fn apply(self) -> Vec<String> {
         let mut refused = Vec::new();
         let mut nice = self.nice;
         if self.round_robin {
@@ -69,7 +69,7 @@ impl Scheduling {
 ///
 /// # Errors
 /// A message about what was denied.
-pub fn lock_memory() -> Result<(), String> {
+pub(crate) fn lock_memory() -> Result<(), String> {
     setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY).map_err(|error| {
         // With a limit, later allocations would fail.
         format!(
@@ -92,7 +92,7 @@ pub fn lock_memory() -> Result<(), String> {
 ///
 /// # Errors
 /// A message about what was denied.
-pub fn protect_key() -> Result<(), String> {
+pub(crate) fn protect_key() -> Result<(), String> {
     let limited = setrlimit(Resource::RLIMIT_CORE, 0, 0);
     limited
         .and_then(|()| set_dumpable(false))

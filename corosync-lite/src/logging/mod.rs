@@ -36,7 +36,7 @@ mod sinks;
 mod tests;
 
 pub use corosync_os::system_log;
-pub use settings::Settings;
+pub(crate) use settings::Settings;
 
 /// Length of the queue to the writer thread.
 const QUEUE: usize = 4096;
@@ -77,7 +77,7 @@ impl Log {
     ///
     /// # Errors
     /// If the process already has a logger.
-    pub fn start(settings: Settings, foreground: bool) -> Result<Self, String> {
+    pub(crate) fn start(settings: Settings, foreground: bool) -> Result<Self, String> {
         let settings = Arc::new(settings);
         let sinks = Sinks::open(Arc::clone(&settings), foreground);
         let log = Self(Arc::new(Shared {
@@ -93,7 +93,7 @@ impl Log {
     ///
     /// # Errors
     /// If the thread cannot be created.
-    pub fn start_thread(&self) -> std::io::Result<()> {
+    pub(crate) fn start_thread(&self) -> std::io::Result<()> {
         let mut way = self.way();
         let Way::Direct(sinks) = &mut *way else {
             return Ok(());
@@ -112,12 +112,12 @@ impl Log {
     }
 
     /// Whether these are the active settings.
-    pub fn has(&self, settings: &Settings) -> bool {
+    pub(crate) fn has(&self, settings: &Settings) -> bool {
         *self.settings() == *settings
     }
 
     /// Changes the routing.
-    pub fn set(&self, settings: Settings) {
+    pub(crate) fn set(&self, settings: Settings) {
         let settings = Arc::new(settings);
         let mut current = self.0.settings.write().unpoisoned();
         *current = Arc::clone(&settings);
@@ -127,12 +127,12 @@ impl Log {
     }
 
     /// Reopens log files after a rotation.
-    pub fn reopen(&self) {
+    pub(crate) fn reopen(&self) {
         self.send(Job::Reopen);
     }
 
     /// Waits briefly until all lines are written.
-    pub fn finish(&self) {
+    pub(crate) fn finish(&self) {
         let (done, wait) = sync_channel(1);
         let way = self.way();
         if let Way::Thread { queue, thread, .. } = &*way

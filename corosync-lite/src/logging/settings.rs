@@ -12,7 +12,7 @@ pub(super) const TRACE: u8 = 8;
 
 /// Routing for one subsystem, or for all without their own rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rules {
+pub(crate) struct Rules {
     /// To standard error.
     pub to_stderr: bool,
     /// To the journal, or the system log.
@@ -31,7 +31,7 @@ pub struct Rules {
 
 /// The `logging` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// For all subsystems without their own rules.
     pub rules: Rules,
     /// By subsystem.
@@ -46,7 +46,7 @@ pub struct Settings {
 
 /// The `timestamp` key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Timestamp {
+pub(crate) enum Timestamp {
     Off,
     Seconds,
     Milliseconds,
@@ -155,7 +155,7 @@ impl Rules {
 
 impl Settings {
     /// Reads the section, which has already been checked.
-    pub fn read(keys: &Keys) -> Self {
+    pub(crate) fn read(keys: &Keys) -> Self {
         let rules = Rules::read(keys, "logging.", &Rules::default());
         let all = "logging.logger_subsys.";
         let names = keys.with_prefix(all).filter_map(|(key, _)| {

@@ -14,6 +14,7 @@ pub(crate) mod icmp;
 mod sys;
 pub mod udp;
 
-pub use bind::{AddressWatch, Change, Sockets};
-pub use sys::Outgoing;
-pub use udp::{Failure, Inbox, Socket};
+pub(crate) use bind::Change;
+pub use bind::{AddressWatch, Sockets};
+pub(crate) use sys::Outgoing;
+pub(crate) use udp::{Failure, Inbox};

@@ -26,7 +26,7 @@ const PARTS: usize = 4 * RUN_MAX;
 
 /// A datagram to send.
 #[derive(Clone, Copy, Debug)]
-pub struct Outgoing<'a> {
+pub(crate) struct Outgoing<'a> {
     /// The destination.
     pub to: SocketAddr,
     /// Its bytes.

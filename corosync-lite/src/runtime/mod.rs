@@ -58,7 +58,7 @@ use clients::{Clients, Taken};
 use names::Lookups;
 use outbox::Outbox;
 use reload::{Outcome, Reloads};
-pub use signals::Signals;
+pub(crate) use signals::Signals;
 use waiter::{Ready, Waiter};
 
 /// Maximum number of datagram batches read from one socket per iteration.
@@ -76,7 +76,7 @@ const SEND_ROUNDS: usize = 16;
 
 /// Why the loop has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ExitReason {
+pub(crate) enum ExitReason {
     /// Requested by a signal.
     Signal(Signal),
     /// Requested by the node.
@@ -85,7 +85,7 @@ pub enum ExitReason {
 
 /// An error that ends the loop.
 #[derive(Debug, thiserror::Error)]
-pub enum RuntimeError {
+pub(crate) enum RuntimeError {
     /// An essential system call failed.
     #[error("{what}: {error}")]
     System {
@@ -101,7 +101,7 @@ pub enum RuntimeError {
 
 /// The components used by the loop.
 #[derive(Debug)]
-pub struct Parts {
+pub(crate) struct Parts {
     /// The protocol.
     pub node: Node,
     /// Persistent state.
@@ -122,7 +122,7 @@ pub struct Parts {
 
 /// The main loop; see the module documentation.
 #[derive(Debug)]
-pub struct Runtime {
+pub(crate) struct Runtime {
     node: Node,
     store: StateWriter,
     clients: Clients,
@@ -155,7 +155,7 @@ impl Runtime {
     ///
     /// # Errors
     /// If a required system resource is unavailable, or another daemon offers the services.
-    pub fn new(parts: Parts) -> Result<Self, RuntimeError> {
+    pub(crate) fn new(parts: Parts) -> Result<Self, RuntimeError> {
         let system = |what| move |error| RuntimeError::System { what, error };
         let clients = Clients::new(parts.server, &parts.node)
             .map_err(system("cannot offer local services"))?;
@@ -212,7 +212,7 @@ impl Runtime {
     ///
     /// # Errors
     /// If the loop cannot continue. The node has then not left the ring cleanly.
-    pub fn run(mut self, mut ready: impl FnMut()) -> Result<ExitReason, RuntimeError> {
+    pub(crate) fn run(mut self, mut ready: impl FnMut()) -> Result<ExitReason, RuntimeError> {
         self.node.start(clock::now());
         self.settle(clock::now())?;
         loop {

@@ -8,14 +8,14 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 /// The handled signals, blocked in all threads and read from a descriptor.
 #[derive(Debug)]
-pub struct Signals(SignalFd);
+pub(crate) struct Signals(SignalFd);
 
 impl Signals {
     /// Blocks the signals and creates the descriptor. Must be called before any thread starts.
     ///
     /// # Errors
     /// If the signals cannot be blocked or the descriptor cannot be created.
-    pub fn take() -> io::Result<Self> {
+    pub(crate) fn take() -> io::Result<Self> {
         let mut set = SigSet::empty();
         for signal in [
             Signal::SIGHUP,

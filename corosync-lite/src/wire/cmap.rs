@@ -42,13 +42,14 @@ pub struct Item {
 
 impl Item {
     /// Type of an absent key.
-    pub const KIND_ABSENT: u8 = 0;
+    #[cfg(test)]
+    pub(crate) const KIND_ABSENT: u8 = 0;
     /// Type of a `u64`.
-    pub const KIND_U64: u8 = 8;
+    pub(crate) const KIND_U64: u8 = 8;
 
     /// The value, if it is a `u64`.
     #[must_use]
-    pub fn as_u64(&self) -> Option<u64> {
+    pub(crate) fn as_u64(&self) -> Option<u64> {
         if self.kind != Self::KIND_U64 {
             return None;
         }

@@ -6,16 +6,9 @@ use super::fields::{Source, fixed_field};
 use super::{DecodeError, NodeId, Put, Reader};
 
 /// Maximum length of a group name.
-pub const MAX_GROUP_NAME_LEN: usize = 128;
+pub(crate) const MAX_GROUP_NAME_LEN: usize = 128;
 /// Maximum number of node IDs in a downlist.
-pub const MAX_DOWNLIST: usize = 384;
-
-/// Length of a [`Message::Join`] or [`Message::Leave`], including its header.
-pub const PROCESS_LEN: usize = 168;
-/// Length of a [`Message::Mcast`] before its payload, including its header.
-pub const MCAST_HEAD_LEN: usize = 184;
-/// Length of a [`Message::Partial`] before its payload, including its header.
-pub const PARTIAL_HEAD_LEN: usize = 200;
+pub(crate) const MAX_DOWNLIST: usize = 384;
 
 const FUNCTION_JOIN: u16 = 0;
 const FUNCTION_LEAVE: u16 = 1;
@@ -64,7 +57,7 @@ pub enum Reason {
 impl Reason {
     /// The number on the wire and in the client library.
     #[must_use]
-    pub fn number(self) -> u32 {
+    pub(crate) fn number(self) -> u32 {
         match self {
             Self::Join => 1,
             Self::Leave => 2,
@@ -90,7 +83,7 @@ impl Reason {
 /// A process that joins or leaves. Its node is the sender of the message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Process {
-    /// Name of the group, at most [`MAX_GROUP_NAME_LEN`] arbitrary bytes.
+    /// Name of the group, at most `MAX_GROUP_NAME_LEN` arbitrary bytes.
     pub group: Bytes,
     /// Process ID.
     pub pid: u32,
@@ -153,7 +146,7 @@ pub enum Piece {
 pub struct Downlist {
     /// Number of members of the previous synchronized membership.
     pub old_members: u32,
-    /// The members that have left, at most [`MAX_DOWNLIST`].
+    /// The members that have left, at most `MAX_DOWNLIST`.
     pub left: Vec<NodeId>,
 }
 

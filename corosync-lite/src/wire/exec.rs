@@ -49,20 +49,20 @@ use bytes::Bytes;
 use super::{DecodeError, Put, Reader, cfg, cmap, cpg, votequorum};
 
 /// Length of the header.
-pub const HEADER_LEN: usize = 16;
+pub(crate) const HEADER_LEN: usize = 16;
 
 /// Service IDs.
 pub mod service {
     /// Configuration map.
-    pub const CMAP: u16 = 0;
+    pub(crate) const CMAP: u16 = 0;
     /// Cluster-wide commands.
-    pub const CFG: u16 = 1;
+    pub(crate) const CFG: u16 = 1;
     /// Process groups.
-    pub const CPG: u16 = 2;
+    pub(crate) const CPG: u16 = 2;
     /// Quorum. Sends no messages but takes part in the synchronization.
-    pub const QUORUM: u16 = 3;
+    pub(crate) const QUORUM: u16 = 3;
     /// Votes.
-    pub const VOTEQUORUM: u16 = 5;
+    pub(crate) const VOTEQUORUM: u16 = 5;
 }
 
 /// A message between services.
@@ -104,7 +104,7 @@ impl Message {
 
     /// The service and function numbers.
     #[must_use]
-    pub fn number(&self) -> (u16, u16) {
+    pub(crate) fn number(&self) -> (u16, u16) {
         match self {
             Self::Cmap(message) => (service::CMAP, message.function()),
             Self::Cfg(message) => (service::CFG, message.function()),

@@ -20,13 +20,13 @@
 use super::{DecodeError, Put, Reader};
 
 /// Length of a ping or pong.
-pub const PING_LEN: usize = 26;
+pub(crate) const PING_LEN: usize = 26;
 /// Length of a path MTU packet without padding.
-pub const PMTUD_LEN: usize = 9;
+pub(crate) const PMTUD_LEN: usize = 9;
 /// Length of the largest header. Used to calculate the data MTU, whatever the packet type.
-pub const MAX_HEADER_LEN: usize = PING_LEN;
+pub(crate) const MAX_HEADER_LEN: usize = PING_LEN;
 /// Maximum number of fragments per message: newer peers drop 255.
-pub const MAX_FRAGMENTS: u8 = 254;
+pub(crate) const MAX_FRAGMENTS: u8 = 254;
 
 const VERSION: u8 = 1;
 const TYPE_DATA: u8 = 0x00;

@@ -24,9 +24,9 @@ use bytes::Bytes;
 use super::{DecodeError, Put, Reader};
 
 /// Length of a frame's fixed header.
-pub const FRAME_HEADER_LEN: usize = 8;
+pub(crate) const FRAME_HEADER_LEN: usize = 8;
 /// Header bytes per piece.
-pub const PIECE_HEADER_LEN: usize = 2;
+pub(crate) const PIECE_HEADER_LEN: usize = 2;
 
 /// One frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -117,7 +117,7 @@ impl Group {
     }
 
     /// Appends the prefix of a message to this group only.
-    pub fn write_alone(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write_alone(&self, out: &mut Vec<u8>) {
         let name = self.name();
         out.put_u16(1);
         out.put_u16(u16::try_from(name.len()).unwrap_or(u16::MAX));
@@ -127,7 +127,7 @@ impl Group {
     /// Splits a message to exactly one of the two built-in groups, which covers all messages in
     /// practice. Use [`Message::decode`] for others.
     #[must_use]
-    pub fn split_alone(message: &Bytes) -> Option<(Self, Bytes)> {
+    pub(crate) fn split_alone(message: &Bytes) -> Option<(Self, Bytes)> {
         let one = |group: Self, len: usize| Some((group, message.slice(len..)));
         match message.get(..) {
             Some([1, 0, 1, 0, b'a', ..]) => one(Self::Executive, 5),
@@ -149,7 +149,8 @@ pub struct Message {
 impl Message {
     /// Creates a message to one group.
     #[must_use]
-    pub fn new(group: Group, body: Bytes) -> Self {
+    #[cfg(test)]
+    pub(crate) fn new(group: Group, body: Bytes) -> Self {
         Self {
             groups: vec![group],
             body,

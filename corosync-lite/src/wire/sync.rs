@@ -13,7 +13,7 @@ use super::exec::{decode_header, encode_message};
 use super::{DecodeError, Put, Reader, RingId};
 
 /// Maximum number of services that a node can list.
-pub const MAX_SERVICES: usize = 128;
+pub(crate) const MAX_SERVICES: usize = 128;
 const ID_BARRIER: u32 = 0;
 const ID_BUILD: u32 = 1;
 
@@ -29,7 +29,7 @@ pub enum Message {
     Build {
         /// The ring being synchronized.
         ring: RingId,
-        /// Service IDs in ascending order, at most [`MAX_SERVICES`].
+        /// Service IDs in ascending order, at most `MAX_SERVICES`.
         services: Vec<u32>,
     },
 }
@@ -62,7 +62,7 @@ impl Message {
         Ok(message)
     }
 
-    /// Appends the message to `out`. Services beyond [`MAX_SERVICES`] are omitted.
+    /// Appends the message to `out`. Services beyond `MAX_SERVICES` are omitted.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Barrier { ring } => encode_message(ID_BARRIER, out, |out| {

@@ -74,31 +74,31 @@ pub struct NodeFlags(pub u32);
 
 impl NodeFlags {
     /// The node is in a quorate partition.
-    pub const QUORATE: Self = Self(1);
+    pub(crate) const QUORATE: Self = Self(1);
     /// It is leaving.
-    pub const LEAVING: Self = Self(2);
+    pub(crate) const LEAVING: Self = Self(2);
     /// It waits until all nodes have been seen once.
-    pub const WAIT_FOR_ALL: Self = Self(4);
+    pub(crate) const WAIT_FOR_ALL: Self = Self(4);
     /// It has not seen another member yet.
-    pub const FIRST: Self = Self(8);
+    pub(crate) const FIRST: Self = Self(8);
     /// It has a quorum device.
-    pub const DEVICE_REGISTERED: Self = Self(16);
+    pub(crate) const DEVICE_REGISTERED: Self = Self(16);
     /// The device polls.
-    pub const DEVICE_ALIVE: Self = Self(32);
+    pub(crate) const DEVICE_ALIVE: Self = Self(32);
     /// The device casts its vote.
-    pub const DEVICE_CAST_VOTE: Self = Self(64);
+    pub(crate) const DEVICE_CAST_VOTE: Self = Self(64);
     /// The device alone decides.
-    pub const DEVICE_MASTER_WINS: Self = Self(128);
+    pub(crate) const DEVICE_MASTER_WINS: Self = Self(128);
 
     /// Whether all flags of `other` are set.
     #[must_use]
-    pub fn contains(self, other: Self) -> bool {
+    pub(crate) fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 
     /// Sets or clears the flags of `other`.
     #[must_use]
-    pub fn with(self, other: Self, on: bool) -> Self {
+    pub(crate) fn with(self, other: Self, on: bool) -> Self {
         if on {
             self | other
         } else {

@@ -11,7 +11,7 @@ use pmxcfs_client::{
     clock,
     files::{self, is_standard_stream},
 };
-use pmxcfs_core::confwatch;
+use pmxcfs_core::layout::CONF;
 use pmxcfs_store::database;
 
 use super::{access, host, output, secrets};
@@ -164,7 +164,7 @@ pub fn restore(
         out,
         "restored '{path}': version {version}, {entries} entries"
     )?;
-    if content.tree.find(confwatch::TREE_NAME.as_bytes()).is_some() {
+    if content.tree.find(CONF.as_bytes()).is_some() {
         writeln!(
             out,
             "on a member of a cluster that has changed since, the content of the other nodes replaces it; \

@@ -338,7 +338,7 @@ fn has_extension(path: &Path, wanted: &str) -> bool {
 }
 
 /// The paths in a directory; none if there is no such directory.
-pub fn list(dir: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn list(dir: &Path) -> Result<Vec<PathBuf>> {
     if !dir.is_dir() {
         return Ok(Vec::new());
     }

@@ -92,7 +92,7 @@ impl Rule {
     }
 
     /// The rule that leaves files of this mode to root.
-    pub fn only_root(mode: u16) -> Self {
+    pub(crate) fn only_root(mode: u16) -> Self {
         Self {
             group: "root".to_owned(),
             mode: mode & 0o700,
@@ -195,7 +195,7 @@ impl MountGroups {
     }
 
     /// Whether files without a rule are restricted: on some host, the web server cannot read them.
-    pub fn restrict(&self) -> bool {
+    pub(crate) fn restrict(&self) -> bool {
         self.iter().any(|group| group != USUAL_GROUP)
     }
 
@@ -205,7 +205,7 @@ impl MountGroups {
     }
 
     /// What `new` means on a host where it has a reader that `before` has not, if there is one.
-    pub fn widened<'a>(&'a self, new: Grant<'a>, before: Grant<'a>) -> Option<Grant<'a>> {
+    pub(crate) fn widened<'a>(&'a self, new: Grant<'a>, before: Grant<'a>) -> Option<Grant<'a>> {
         let group = self
             .iter()
             .find(|group| new.on(group).widens(before.on(group)));

@@ -20,10 +20,12 @@ use crate::{
     },
 };
 
+/// The writer and time of the sample files.
 pub const STAMP: Stamp = Stamp {
     writer: 1,
     mtime: 1000,
 };
+/// The sender of the sample messages.
 pub const MEMBER: MemberId = MemberId { node: 1, pid: 100 };
 
 /// Writes files, with the directories that they lack.
@@ -57,6 +59,9 @@ pub fn tree() -> Tree {
 }
 
 /// A claim, with its lineage, or a note of another member, from the ring or in a datagram.
+///
+/// # Panics
+/// If what was decoded does not survive being encoded again.
 pub fn notes(input: Bytes) -> impl Debug {
     let claim = Claim::decode(input.clone());
     if let Ok(claim) = &claim {
@@ -83,6 +88,7 @@ const HELLO: Control = Control::Hello {
     lacks_past: true,
 };
 
+/// Valid inputs for [`notes`].
 pub fn note_seeds() -> Vec<Bytes> {
     let (session, count, term, version) = (SessionId(1), 2, Term::new(4), TreeVersion(5));
     let lineage = Lineage {
@@ -149,6 +155,9 @@ pub fn note_seeds() -> Vec<Bytes> {
 }
 
 /// Rows with offline changes. Merging them must come to an end.
+///
+/// # Panics
+/// If it does not.
 pub fn merge(rows: Vec<Bytes>) -> impl Debug {
     let node = Context {
         id: 1,
@@ -180,6 +189,7 @@ pub fn merge(rows: Vec<Bytes>) -> impl Debug {
     panic!("the merge does not end");
 }
 
+/// Valid inputs for [`merge()`].
 pub fn merge_seeds() -> Vec<Bytes> {
     let base = tree();
     let files = [("user.cfg", "own\n"), ("nodes/n2/lxc/101.conf", "new\n")];
@@ -217,6 +227,9 @@ fn conflict_record() -> merge::record::Record {
 }
 
 /// The description of a conflict.
+///
+/// # Panics
+/// If what was decoded does not survive being encoded again.
 pub fn conflict(description: &[u8]) -> impl Debug + use<> {
     let id = conflict_record().id();
     let parse = |text: &[u8]| merge::record::Record::parse(&id, text, Some("c".into()));
@@ -227,6 +240,7 @@ pub fn conflict(description: &[u8]) -> impl Debug + use<> {
     record.map(drop)
 }
 
+/// A valid input for [`conflict`].
 pub fn conflict_seed() -> String {
     conflict_record().description()
 }

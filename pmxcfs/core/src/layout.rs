@@ -10,7 +10,7 @@
 /// The members of the cluster, and their links.
 pub const CONF: &str = "corosync.conf";
 /// While this file exists, no node waits for the changes that it may have missed.
-pub const PREFER_AVAILABILITY: &str = "priv/prefer-availability";
+pub(crate) const PREFER_AVAILABILITY: &str = "priv/prefer-availability";
 /// The access rules.
 pub const RULES: &str = "priv/pmxcfs-access.conf";
 /// What [`RULES`] had before it was last deleted or emptied.
@@ -21,7 +21,7 @@ pub const FORMER_STORAGES: &str = "storage.former-cluster";
 /// The directory of the cluster-wide locks.
 pub const LOCKS: &str = "priv/lock";
 /// The lock of HA's manager.
-pub const HA_LOCK: &str = "priv/lock/ha_manager_lock";
+pub(crate) const HA_LOCK: &str = "priv/lock/ha_manager_lock";
 /// Whoever creates this lock asks all nodes to back up their databases.
 pub const BACKUP_REQUEST: &str = "priv/lock/pmxcfs-backup";
 /// The state of HA's manager.
@@ -30,7 +30,7 @@ pub const HA_STATUS: &str = "ha/manager_status";
 pub const HA_COMMANDS: &str = "ha/crm_commands";
 
 /// The receipts of merges.
-pub const RECEIPTS: &str = "priv/.merged";
+pub(crate) const RECEIPTS: &str = "priv/.merged";
 /// The directory of the offline changes that a merge could not apply.
 pub const CONFLICTS: &str = "priv/conflicts";
 /// The directory of the requests to erase something from the history, and of the nodes' answers.

@@ -66,7 +66,7 @@ impl Samples {
     }
 
     /// Adds a line of a key. `key` is without `rrd/`.
-    pub fn push(&self, key: Bytes, line: Bytes) {
+    pub(crate) fn push(&self, key: Bytes, line: Bytes) {
         let mut state = self.lock();
         let was_empty = state.lines.is_empty();
         state.add(key, line);
@@ -110,11 +110,13 @@ impl Samples {
         std::mem::take(&mut self.lock().dropped)
     }
 
+    /// Ends the queue, and wakes whoever waits on it.
     pub fn close(&self) {
         self.lock().closed = true;
         self.0.changed.notify_all();
     }
 
+    /// Whether the queue has ended.
     pub fn is_closed(&self) -> bool {
         self.lock().closed
     }

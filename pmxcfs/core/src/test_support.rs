@@ -4,37 +4,37 @@ use bytes::Bytes;
 
 use super::memdb::{Change, Op, Stamp, Tree};
 
-pub fn bytes(text: &str) -> Bytes {
+pub(crate) fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-pub fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub fn mkdir(path: &str) -> Op {
+pub(crate) fn mkdir(path: &str) -> Op {
     Op::Mkdir { path: bytes(path) }
 }
 
-pub fn create(path: &str) -> Op {
+pub(crate) fn create(path: &str) -> Op {
     Op::Create { path: bytes(path) }
 }
 
-pub fn delete(path: &str) -> Op {
+pub(crate) fn delete(path: &str) -> Op {
     Op::Delete { path: bytes(path) }
 }
 
-pub fn rename(from: &str, to: &str) -> Op {
+pub(crate) fn rename(from: &str, to: &str) -> Op {
     let (from, to) = (bytes(from), bytes(to));
     Op::Rename { from, to }
 }
 
-pub fn touch(path: &str, mtime: u32) -> Op {
+pub(crate) fn touch(path: &str, mtime: u32) -> Op {
     let path = bytes(path);
     Op::Mtime { path, mtime }
 }
 
-pub fn write_at(path: &str, offset: u32, data: impl AsRef<[u8]>, truncate: bool) -> Op {
+pub(crate) fn write_at(path: &str, offset: u32, data: impl AsRef<[u8]>, truncate: bool) -> Op {
     Op::Write {
         path: bytes(path),
         offset,
@@ -44,25 +44,25 @@ pub fn write_at(path: &str, offset: u32, data: impl AsRef<[u8]>, truncate: bool)
 }
 
 /// Replaces the content of a file.
-pub fn put(path: &str, data: impl AsRef<[u8]>) -> Op {
+pub(crate) fn put(path: &str, data: impl AsRef<[u8]>) -> Op {
     write_at(path, 0, data, true)
 }
 
-pub fn truncate(path: &str, len: u32) -> Op {
+pub(crate) fn truncate(path: &str, len: u32) -> Op {
     write_at(path, len, "", true)
 }
 
 /// Creates a file with that content.
-pub fn new_file(path: &str, data: impl AsRef<[u8]>) -> [Op; 2] {
+pub(crate) fn new_file(path: &str, data: impl AsRef<[u8]>) -> [Op; 2] {
     [create(path), put(path, data)]
 }
 
-pub const fn stamp(writer: u32, mtime: u32) -> Stamp {
+pub(crate) const fn stamp(writer: u32, mtime: u32) -> Stamp {
     Stamp { writer, mtime }
 }
 
 /// Applies operations that must succeed.
-pub fn apply_all(tree: &mut Tree, stamp: Stamp, ops: &[Op]) -> Vec<Change> {
+pub(crate) fn apply_all(tree: &mut Tree, stamp: Stamp, ops: &[Op]) -> Vec<Change> {
     let apply = |op| {
         let outcome = tree.apply(op, stamp);
         assert!(outcome.result.is_ok(), "{op}: {:?}", outcome.result);
@@ -72,14 +72,14 @@ pub fn apply_all(tree: &mut Tree, stamp: Stamp, ops: &[Op]) -> Vec<Change> {
 }
 
 /// The tree that these operations build.
-pub fn built(stamp: Stamp, ops: &[Op]) -> Tree {
+pub(crate) fn built(stamp: Stamp, ops: &[Op]) -> Tree {
     let mut tree = Tree::new();
     apply_all(&mut tree, stamp, ops);
     tree
 }
 
 /// A tree whose digests in Proxmox VE's pmxcfs are known.
-pub fn reference_tree() -> Tree {
+pub(crate) fn reference_tree() -> Tree {
     let names = (0..100).map(|number| format!("testfile{number}"));
     let file = |name: String| [create(&name), write_at(&name, 0, [0; 32768], false)];
     built(stamp(0, 1234), &names.flat_map(file).collect::<Vec<_>>())

@@ -202,20 +202,20 @@ pub(crate) const EXCLUDED_PAUSE: [Duration; 2] =
 // Synchronization and merge, which count in seconds
 
 /// Seconds after which members that have not sent their state are logged.
-pub const SILENT_MEMBER_SECS: u64 = 5;
+pub(crate) const SILENT_MEMBER_SECS: u64 = 5;
 
 /// Seconds after which the lowest node leaves the group and rejoins it, if members have not sent their
 /// state. A C daemon whose Corosync left out a change of membership ignores the synchronization until
 /// it sees another change. The next node follows after twice the time, and so on. Members that are
 /// merely slow get more time with each attempt.
-pub const STATE_TIMEOUT_SECS: u64 = 15;
+pub(crate) const STATE_TIMEOUT_SECS: u64 = 15;
 
 /// Seconds between two verifications.
-pub const VERIFY_INTERVAL_SECS: u64 = 3600;
+pub(crate) const VERIFY_INTERVAL_SECS: u64 = 3600;
 
 /// Seconds after a synchronization before a verification may be requested: members that are still
 /// finishing would take the request for a protocol violation.
-pub const VERIFY_SETTLE_SECS: u64 = 10;
+pub(crate) const VERIFY_SETTLE_SECS: u64 = 10;
 
 /// Seconds without a new receipt after which the members that merge earlier count as failed. A daemon
 /// restarts in less.

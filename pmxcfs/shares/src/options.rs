@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 /// The default of `rollout --stay-up`.
-pub const STAY_UP: Duration = Duration::from_secs(3);
+pub(crate) const STAY_UP: Duration = Duration::from_secs(3);
 
 /// The watch of a shared service.
 #[derive(Clone, Debug)]

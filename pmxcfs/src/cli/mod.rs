@@ -32,7 +32,7 @@ use pmxcfs_client::{commands::ONLY_OF_PVECM, messages::EXIT_FAILURE};
 use self::command::Command;
 
 /// Exit code for invalid options.
-pub const EXIT_USAGE: u8 = 1;
+pub(crate) const EXIT_USAGE: u8 = 1;
 
 const ABOUT: &str = "Replicated configuration file system for clusters";
 
@@ -284,7 +284,7 @@ impl Cli {
 
     /// Path of the PID file.
     #[must_use]
-    pub fn pid_path(&self) -> PathBuf {
+    pub(crate) fn pid_path(&self) -> PathBuf {
         self.pid_file.clone().unwrap_or_else(|| {
             let mut path = self.runtime_dir.clone().into_os_string();
             path.push(".pid");

@@ -79,7 +79,7 @@ use pmxcfs_core::{
 pub(crate) use self::abandoned::abandoned_at_boot;
 pub(crate) use self::handover::take_handover;
 pub(crate) use self::report::write_report;
-pub use self::service::StatusService;
+pub(crate) use self::service::StatusService;
 use self::{
     drive::Core,
     freshness::Freshness,
@@ -95,7 +95,7 @@ use crate::{
 
 /// What the cluster shell must know about this node.
 #[derive(Clone, Debug)]
-pub struct ClusterOptions {
+pub(crate) struct ClusterOptions {
     /// Name of this node.
     pub node_name: String,
     /// The configuration file that Corosync reads.
@@ -190,28 +190,18 @@ impl Shared {
 }
 
 /// The configuration database of a cluster member.
-pub struct ClusterDb {
+pub(crate) struct ClusterDb {
     shared: Arc<Shared>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl ClusterDb {
     /// Updates the host's `corosync.conf` and starts the threads of a cluster node, for the tree
-    /// that the storage holds.
+    /// that the storage holds. What the next daemon must know about this one is kept in `runtime_dir`.
     ///
     /// # Errors
     /// If a thread or descriptor cannot be created, or the lineage cannot be read.
-    pub fn start(
-        tree: Tree,
-        storage: Box<dyn Storage>,
-        status: Arc<StatusService>,
-        options: ClusterOptions,
-    ) -> io::Result<Self> {
-        Self::start_with(tree, storage, status, options, None)
-    }
-
-    /// The same; what the next daemon must know about this one is kept in `runtime_dir`.
-    pub(crate) fn start_with(
+    pub(crate) fn start(
         mut tree: Tree,
         storage: Box<dyn Storage>,
         status: Arc<StatusService>,
@@ -297,12 +287,12 @@ impl ClusterDb {
     }
 
     /// Sets the observer of the published trees.
-    pub fn observe(&self, observer: Arc<dyn Observer>) {
+    pub(crate) fn observe(&self, observer: Arc<dyn Observer>) {
         self.shared.published.observe(observer);
     }
 
     /// Rejects changes from now on, and answers the waiting callers.
-    pub fn refuse(&self) {
+    pub(crate) fn refuse(&self) {
         self.shared.drive(|core, _| {
             core.is_stopping = true;
             core.committer.stop();
@@ -311,7 +301,7 @@ impl ClusterDb {
     }
 
     /// Leaves the groups and stores what is queued; waits until both are done.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.refuse();
         let mut threads = std::mem::take(&mut *self.threads.lock().unpoisoned());
         let join = |thread: JoinHandle<()>| {

@@ -24,7 +24,7 @@ use crate::rrd::Samples;
 
 /// The status of this node and, in a cluster, of the others.
 #[derive(Debug)]
-pub struct StatusService {
+pub(crate) struct StatusService {
     dfsm: Mutex<Dfsm<Status>>,
     /// Wakes the cluster thread, which sends; set in cluster mode.
     wake: OnceLock<Arc<EventFd>>,
@@ -36,7 +36,7 @@ impl StatusService {
     /// Status of a process that started at `start`, in seconds since 1970. `address` is announced to
     /// other nodes.
     #[must_use]
-    pub fn new(start: u32, own: MemberId, node_name: &str, address: Option<&str>) -> Self {
+    pub(crate) fn new(start: u32, own: MemberId, node_name: &str, address: Option<&str>) -> Self {
         let status = Status::new(start, own, node_name, address);
         Self {
             dfsm: Mutex::new(Dfsm::new(status, own)),
@@ -72,7 +72,7 @@ impl StatusService {
     }
 
     /// Writes to the cluster log of all nodes. Priorities are those of syslog.
-    pub fn log(&self, priority: u8, tag: &str, text: &str) {
+    pub(crate) fn log(&self, priority: u8, tag: &str, text: &str) {
         self.log_request(&LogRequest {
             pid: std::process::id(),
             priority,
@@ -83,7 +83,7 @@ impl StatusService {
     }
 
     /// Writes an entry of a local process to the cluster log of all nodes.
-    pub fn log_request(&self, request: &LogRequest<'_>) {
+    pub(crate) fn log_request(&self, request: &LogRequest<'_>) {
         let mut dfsm = self.lock();
         let message = dfsm.app_mut().log(clock::unix_seconds_u32(), request);
         if let Some(message) = message {
@@ -95,7 +95,7 @@ impl StatusService {
     ///
     /// # Errors
     /// If the value is not valid for the key.
-    pub fn set(&self, key: &[u8], value: Bytes) -> Result<(), SetError> {
+    pub(crate) fn set(&self, key: &[u8], value: Bytes) -> Result<(), SetError> {
         let mut dfsm = self.lock();
         let message = dfsm.app_mut().set(age_clock(), key, value)?;
         self.send(&dfsm, message);
@@ -104,14 +104,14 @@ impl StatusService {
 
     /// The value of a status key. `node` is the name of a node, empty for this one.
     #[must_use]
-    pub fn value(&self, node: &[u8], key: &[u8]) -> Option<Bytes> {
+    pub(crate) fn value(&self, node: &[u8], key: &[u8]) -> Option<Bytes> {
         let node = std::str::from_utf8(node).ok()?;
         self.lock().app().value(node, key)
     }
 
     /// The status keys of this node, for [`StatusService::restore_keys`].
     #[must_use]
-    pub fn saved_keys(&self) -> Bytes {
+    pub(crate) fn saved_keys(&self) -> Bytes {
         self.lock().app().saved_keys()
     }
 
@@ -119,7 +119,7 @@ impl StatusService {
     ///
     /// # Errors
     /// If they cannot be decoded.
-    pub fn restore_keys(&self, saved: Bytes) -> Result<(), DecodeError> {
+    pub(crate) fn restore_keys(&self, saved: Bytes) -> Result<(), DecodeError> {
         self.lock().app_mut().restore_keys(age_clock(), saved)
     }
 
@@ -137,7 +137,7 @@ impl StatusService {
 
     /// Text of `.version`.
     #[must_use]
-    pub fn version_text(&self, tree: &Tree) -> String {
+    pub(crate) fn version_text(&self, tree: &Tree) -> String {
         let files: Vec<(&str, u32)> = tree.observed().iter().collect();
         let counters = VersionCounters {
             vmlist: tree.guests().version(),
@@ -148,24 +148,18 @@ impl StatusService {
 
     /// Text of `.members`.
     #[must_use]
-    pub fn members_text(&self) -> String {
+    pub(crate) fn members_text(&self) -> String {
         self.lock()
             .app()
             .members_text(self.quorate.load(Ordering::Relaxed))
     }
 
     /// Passes on the RRD lines of all nodes from now on.
-    pub fn archive_rrd(&self, archive: Samples) {
+    pub(crate) fn archive_rrd(&self, archive: Samples) {
         self.lock().app_mut().archive_rrd(archive);
     }
 
     /// Text of `.rrd`.
-    #[must_use]
-    pub fn rrd_text(&self) -> Vec<u8> {
-        self.shared_rrd_text().into()
-    }
-
-    /// The same, without a copy.
     pub(crate) fn shared_rrd_text(&self) -> Bytes {
         self.lock().app_mut().shared_rrd_text(age_clock())
     }
@@ -173,7 +167,7 @@ impl StatusService {
     /// The newest log entries in the form of `.clusterlog`: `max` of them, 0 for the default number,
     /// and only those of `user`, if given.
     #[must_use]
-    pub fn clusterlog_text(&self, max: usize, user: Option<&[u8]>) -> String {
+    pub(crate) fn clusterlog_text(&self, max: usize, user: Option<&[u8]>) -> String {
         self.lock().app().log_text(max, user)
     }
 }

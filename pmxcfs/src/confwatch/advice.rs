@@ -4,7 +4,8 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::Path};
 
 use corosync_os::text::ShellCommand;
 use pmxcfs_core::{
-    confwatch::{ConfError, Problem, TREE_NAME},
+    confwatch::{ConfError, Problem},
+    layout::CONF,
     memdb::{Inode, Tree},
 };
 
@@ -22,7 +23,7 @@ pub(crate) fn explain(error: &ConfError, text: &[u8], tree: &Tree) -> String {
     let command = ShellCommand::new("sed")
         .arg(format!("s/config_version:.*/config_version: {wanted}/"))
         .arg(copy);
-    let target = mount.join(TREE_NAME);
+    let target = mount.join(CONF);
     format!(
         "{error}. To go back to an older file, run: {} >{}",
         command.as_str(),

@@ -11,7 +11,7 @@ use pmxcfs_core::confwatch::config_version;
 
 /// Result of updating the host's file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The tree's file is empty, for example because it is being written: nothing was done.
     Empty,
     /// The tree's file has no version above 0: nothing was done.
@@ -41,7 +41,7 @@ pub enum Outcome {
 #[error(
     "unable to write {path}, Corosync keeps its old configuration: {source}; make the directory writable and run 'systemctl restart pve-cluster'"
 )]
-pub struct SyncError {
+pub(crate) struct SyncError {
     /// The host's file.
     path: PathBuf,
     source: io::Error,
@@ -54,7 +54,7 @@ pub struct SyncError {
 ///
 /// # Errors
 /// If writing fails; the old file is then still in place.
-pub fn sync_host_file(tree_content: &[u8], host_path: &Path) -> Result<Outcome, SyncError> {
+pub(crate) fn sync_host_file(tree_content: &[u8], host_path: &Path) -> Result<Outcome, SyncError> {
     if tree_content.is_empty() {
         return Ok(Outcome::Empty);
     }

@@ -4,10 +4,7 @@ use std::{fs, path::Path};
 
 use bytes::Bytes;
 use pmxcfs_client::conf_check::check_here;
-use pmxcfs_core::{
-    confwatch::{ConfError, TREE_NAME},
-    memdb::Tree,
-};
+use pmxcfs_core::{confwatch::ConfError, layout::CONF, memdb::Tree};
 
 /// Like [`check_here`], but without an `old` file, the new one is compared with the host's: editors
 /// move the old one away before they write.
@@ -27,7 +24,7 @@ pub(crate) fn check_in_force(
 ///
 /// A node is separated in local mode, whose changes have no writer, and loses the host's file too.
 pub(crate) fn deleted_in_cluster(tree: &Tree, host_file: &Path) -> Option<Bytes> {
-    let is_deleted = tree.file(TREE_NAME.as_bytes()).is_none() && tree.root().writer != 0;
+    let is_deleted = tree.file(CONF.as_bytes()).is_none() && tree.root().writer != 0;
     is_deleted
         .then(|| fs::read(host_file).ok().map(Bytes::from))
         .flatten()
@@ -72,9 +69,9 @@ mod tests {
         let host = tempfile::NamedTempFile::new().unwrap();
         fs::write(&host, conf(5, "")).unwrap();
         let deleted_by = |writer| {
-            let mut tree = built(stamp(1, 0), &[create(TREE_NAME)]);
+            let mut tree = built(stamp(1, 0), &[create(CONF)]);
             assert_eq!(deleted_in_cluster(&tree, host.path()), None);
-            apply_all(&mut tree, stamp(writer, 0), &[delete(TREE_NAME)]);
+            apply_all(&mut tree, stamp(writer, 0), &[delete(CONF)]);
             deleted_in_cluster(&tree, host.path())
         };
         assert_eq!(deleted_by(2), Some(conf(5, "")));

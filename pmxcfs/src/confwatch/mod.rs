@@ -5,8 +5,8 @@
 //!
 //! - `advice` adds to a rejection the command that goes back to an older file.
 //! - `in_force` takes the host's file for the active one while the tree has none.
-//! - [`sync_host_file`] updates the host's file from the tree. Every member does this.
-//! - [`Reloader`] makes Corosync read the new files. One node does this, and those that missed it.
+//! - `sync_host_file` updates the host's file from the tree. Every member does this.
+//! - `Reloader` makes Corosync read the new files. One node does this, and those that missed it.
 //!
 //! Invariant: the host's file is replaced as a whole or not at all, never with an older version,
 //! and a valid file is never replaced with an invalid one.
@@ -17,6 +17,6 @@ mod in_force;
 mod reload;
 
 pub(crate) use self::advice::explain;
-pub use self::host::{Outcome, SyncError, sync_host_file};
+pub(crate) use self::host::{Outcome, sync_host_file};
 pub(crate) use self::in_force::{check_in_force, deleted_in_cluster};
-pub use self::reload::{DELAY, Reload, Reloader};
+pub(crate) use self::reload::{Reload, Reloader};

@@ -22,7 +22,7 @@ use pmxcfs_core::group::GroupError;
 use crate::group::corosync::{missed_reload, reload_config};
 
 /// Time for the other nodes to write their files.
-pub const DELAY: Duration = Duration::from_secs(1);
+pub(crate) const DELAY: Duration = Duration::from_secs(1);
 
 /// Time for the reload that another node requests. A random part of [`SPREAD_MS`] is added.
 const LOOK_AFTER: Duration = Duration::from_secs(3);
@@ -44,7 +44,7 @@ const COMMANDS: &str = "'corosync-cfgtool -R' or 'corosync-lite reload'";
 
 /// A request. The greater of two covers both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reload {
+pub(crate) enum Reload {
     /// Only if Corosync on this node has missed the reload to this version.
     IfMissed(u64),
     /// In any case, shortly.
@@ -53,7 +53,7 @@ pub enum Reload {
 
 /// Performs reloads on a separate thread. Dropping it performs a pending reload immediately, as the
 /// change is already applied.
-pub struct Reloader {
+pub(crate) struct Reloader {
     /// `None` when stopping.
     requests: Option<Sender<Reload>>,
     stopped: Receiver<()>,
@@ -64,7 +64,7 @@ impl Reloader {
     ///
     /// # Errors
     /// If the thread cannot be started.
-    pub fn spawn() -> std::io::Result<Self> {
+    pub(crate) fn spawn() -> std::io::Result<Self> {
         let delay = |wanted| match wanted {
             Reload::Always => DELAY,
             Reload::IfMissed(_) => {
@@ -94,7 +94,7 @@ impl Reloader {
     }
 
     /// Requests a reload; returns immediately.
-    pub fn reload(&self, wanted: Reload) {
+    pub(crate) fn reload(&self, wanted: Reload) {
         if let Some(requests) = &self.requests {
             // Fails only if the thread has panicked.
             requests.send(wanted).unwrap_or_default();

@@ -77,12 +77,12 @@ pub fn start(foreground: bool, debug: bool) -> io::Result<LogControl> {
 
 impl LogControl {
     /// Whether debug messages are on.
-    pub fn debug(&self) -> bool {
+    pub(crate) fn debug(&self) -> bool {
         self.debug.load(Ordering::Relaxed)
     }
 
     /// Turns debug messages on or off.
-    pub fn set_debug(&self, on: bool) {
+    pub(crate) fn set_debug(&self, on: bool) {
         self.debug.store(on, Ordering::Relaxed);
         if let Err(error) = self.filter.reload(targets(on)) {
             tracing::error!("debug messages could not be switched: {error}");

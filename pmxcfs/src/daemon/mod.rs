@@ -18,4 +18,3 @@ mod syslog;
 mod texts;
 
 pub use start::run;
-pub use texts::Texts;

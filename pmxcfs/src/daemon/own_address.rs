@@ -10,7 +10,7 @@ use bytes::Bytes;
 use corosync_os::net::AddressWatch;
 use nix::poll::{PollFd, PollFlags, poll};
 use pmxcfs_client::address::{self, NoAddress, Source};
-use pmxcfs_core::{confwatch, dcdb::Backend, wire::MemberId};
+use pmxcfs_core::{dcdb::Backend, layout::CONF, wire::MemberId};
 
 use crate::cluster::StatusService;
 
@@ -70,7 +70,7 @@ impl OwnAddress {
         let (changes, backend) = (AddressWatch::new().ok(), Arc::downgrade(backend));
         let conf = move || {
             let tree = backend.upgrade()?.snapshot();
-            tree.file(confwatch::TREE_NAME.as_bytes())
+            tree.file(CONF.as_bytes())
         };
         let follow = move || {
             while let Some(conf) = conf() {

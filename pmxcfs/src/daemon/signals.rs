@@ -15,7 +15,7 @@ use nix::{
 
 /// Why the daemon must exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ShutdownReason {
+pub(crate) enum ShutdownReason {
     /// A signal arrived.
     Signal(Signal),
     /// Another process unmounted the file system.
@@ -24,14 +24,14 @@ pub enum ShutdownReason {
 
 /// The signals that stop the daemon, blocked in all threads and read from a descriptor.
 #[derive(Debug)]
-pub struct Signals(SignalFd);
+pub(crate) struct Signals(SignalFd);
 
 impl Signals {
     /// Blocks the signals. To be called before any thread starts.
     ///
     /// # Errors
     /// If the signals cannot be blocked or no descriptor can be created.
-    pub fn take() -> io::Result<Self> {
+    pub(crate) fn take() -> io::Result<Self> {
         let mut set = SigSet::empty();
         for signal in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM] {
             set.add(signal);
@@ -47,7 +47,7 @@ impl Signals {
     ///
     /// # Errors
     /// If polling fails.
-    pub fn wait(&self, unmounted: BorrowedFd<'_>) -> io::Result<ShutdownReason> {
+    pub(crate) fn wait(&self, unmounted: BorrowedFd<'_>) -> io::Result<ShutdownReason> {
         loop {
             let mut fds = [
                 PollFd::new(self.0.as_fd(), PollFlags::POLLIN),

@@ -26,8 +26,9 @@ use nix::{
 };
 use pmxcfs_client::{address, clock, conf_check, files::sidecar, report, runtime, watch};
 use pmxcfs_core::{
-    confwatch::{TREE_NAME, check},
+    confwatch::check,
     dcdb::{Backend, Observer, commit::Summary, offline_storage},
+    layout::CONF,
     memdb::Tree,
 };
 use pmxcfs_store::{
@@ -404,7 +405,7 @@ fn open_database(cli: &Cli, name: &str) -> Result<(SqliteStorage, Tree)> {
                 "corosync.conf was deleted in the cluster; this node stays a member with '{}': copy \
                  that file to '{}', or remove it and restart to make this node standalone",
                 cli.corosync_conf.display(),
-                cli.mountpoint.join(TREE_NAME).display()
+                cli.mountpoint.join(CONF).display()
             );
         }
         Ok(_) if !cli.local && conf_of(&tree).is_none() => tracing::warn!(
@@ -430,7 +431,7 @@ fn is_empty(tree: &Tree) -> bool {
 }
 
 fn conf_of(tree: &Tree) -> Option<Bytes> {
-    tree.file(TREE_NAME.as_bytes())
+    tree.file(CONF.as_bytes())
 }
 
 /// The configuration of the cluster of which this node is a member.
@@ -480,7 +481,7 @@ impl Database {
         };
         watchdog::start(|text| tracing::error!("{text}")).context("cannot start the watchdog")?;
         let (storage, status) = (Box::new(storage), Arc::clone(status));
-        let cluster = ClusterDb::start_with(tree, storage, status, options, Some(&cli.runtime_dir))
+        let cluster = ClusterDb::start(tree, storage, status, options, Some(&cli.runtime_dir))
             .context("cannot start the threads of the cluster")?;
         cluster.report_to(report);
         Ok(Self::Cluster(Arc::new(cluster)))

@@ -12,7 +12,7 @@ use crate::{cluster::StatusService, fs::StatusSource};
 const PRIORITY_ERROR: u8 = 3;
 
 /// Serves `.version`, `.members`, `.rrd`, `.clusterlog` and `.debug`.
-pub struct Texts {
+pub(crate) struct Texts {
     /// The status of the nodes.
     pub status: Arc<StatusService>,
     /// The switch for debug messages.

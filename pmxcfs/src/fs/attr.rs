@@ -26,7 +26,7 @@ const BLOCK: u64 = 4096;
 
 /// Type of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Directory.
     Directory,
     /// Regular file.
@@ -37,7 +37,7 @@ pub enum Kind {
 
 /// Attributes of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Attr {
+pub(crate) struct Attr {
     /// Inode number. Together with a name, the number by which the kernel is to know the entry.
     pub ino: u64,
     /// Always 0: a number is not used again while the kernel knows it.
@@ -60,7 +60,7 @@ pub struct Attr {
 
 /// A time to be set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeChange {
+pub(crate) enum TimeChange {
     /// The current time.
     Now,
     /// Seconds since 1970, modulo 2^32.
@@ -69,7 +69,7 @@ pub enum TimeChange {
 
 /// Attributes to set; `None` leaves one unchanged.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct SetAttr {
+pub(crate) struct SetAttr {
     /// Permission bits, including special bits.
     pub mode: Option<u32>,
     /// Owner.
@@ -92,7 +92,7 @@ pub struct SetAttr {
 
 /// Statistics of the whole file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stats {
+pub(crate) struct Stats {
     /// Total blocks.
     pub blocks: u64,
     /// Free blocks.
@@ -110,7 +110,7 @@ impl Fs {
     ///
     /// # Errors
     /// [`FsError::Stale`] or [`FsError::NotFound`] if it is a directory that was removed, or unknown.
-    pub fn getattr(&self, ino: u64) -> Result<Attr, FsError> {
+    pub(crate) fn getattr(&self, ino: u64) -> Result<Attr, FsError> {
         match Virtual::from_ino(ino) {
             Some(entry) => Ok(self.virtual_attr(entry, &self.snapshot())),
             None => self.attr_for_kernel(&mut self.known(), ino),
@@ -151,7 +151,7 @@ impl Fs {
     ///
     /// # Errors
     /// [`FsError::Invalid`] if the entry is not a link.
-    pub fn readlink(&self, ino: u64) -> Result<Bytes, FsError> {
+    pub(crate) fn readlink(&self, ino: u64) -> Result<Bytes, FsError> {
         let Node::Virtual(entry) = Node::from_ino(ino) else {
             return Err(FsError::Invalid);
         };
@@ -164,7 +164,12 @@ impl Fs {
     /// # Errors
     /// Any error of the change; [`FsError::NotPermitted`] for an owner or a mode that does not
     /// match the path.
-    pub fn setattr(&self, ino: u64, handle: Option<u64>, set: &SetAttr) -> Result<Attr, FsError> {
+    pub(crate) fn setattr(
+        &self,
+        ino: u64,
+        handle: Option<u64>,
+        set: &SetAttr,
+    ) -> Result<Attr, FsError> {
         let now = self.getattr(ino)?;
         let node = self.node_to_change(ino, set.size.is_some())?;
         self.check_owner(node, set, &now)?;
@@ -193,7 +198,7 @@ impl Fs {
 
     /// Statistics of the whole file system.
     #[must_use]
-    pub fn statfs(&self) -> Stats {
+    pub(crate) fn statfs(&self) -> Stats {
         let tree = self.snapshot();
         let blocks = MAX_TOTAL_BYTES / BLOCK;
         let used = tree.total_bytes() + self.open.claimed();

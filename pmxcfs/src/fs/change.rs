@@ -21,33 +21,33 @@ use super::{
 };
 
 /// Callback for the result of a change; may run on any thread.
-pub type ChangeDone<T> = Box<dyn FnOnce(Result<T, FsError>) + Send>;
+pub(crate) type ChangeDone<T> = Box<dyn FnOnce(Result<T, FsError>) + Send>;
 
 impl Fs {
     /// Creates a directory: [`FsError::Exists`], or any error of the change.
-    pub fn mkdir_then(self: &Arc<Self>, dir: u64, name: &[u8], done: ChangeDone<Attr>) {
+    pub(crate) fn mkdir_then(self: &Arc<Self>, dir: u64, name: &[u8], done: ChangeDone<Attr>) {
         self.make(dir, name, |path| Op::Mkdir { path }, done);
     }
 
     /// Creates an empty file without opening it: [`FsError::Exists`], or any error of the change.
-    pub fn mknod_then(self: &Arc<Self>, dir: u64, name: &[u8], done: ChangeDone<Attr>) {
+    pub(crate) fn mknod_then(self: &Arc<Self>, dir: u64, name: &[u8], done: ChangeDone<Attr>) {
         self.make(dir, name, |path| Op::Create { path }, done);
     }
 
     /// Removes a file: [`FsError::IsDirectory`] for a directory, or any error of the change.
-    pub fn unlink_then(self: &Arc<Self>, dir: u64, name: &[u8], done: ChangeDone<()>) {
+    pub(crate) fn unlink_then(self: &Arc<Self>, dir: u64, name: &[u8], done: ChangeDone<()>) {
         self.remove(dir, name, false, done);
     }
 
     /// Removes an empty directory: [`FsError::NotDirectory`] for a file, or any error of the
     /// change.
-    pub fn rmdir_then(self: &Arc<Self>, dir: u64, name: &[u8], done: ChangeDone<()>) {
+    pub(crate) fn rmdir_then(self: &Arc<Self>, dir: u64, name: &[u8], done: ChangeDone<()>) {
         self.remove(dir, name, true, done);
     }
 
     /// Moves a file or an empty directory: [`FsError::Immutable`] from or onto a virtual entry, or any
     /// error of the change.
-    pub fn rename_then(
+    pub(crate) fn rename_then(
         self: &Arc<Self>,
         from: (u64, &[u8]),
         to: (u64, &[u8]),
@@ -95,7 +95,7 @@ impl Fs {
     ///
     /// # Errors
     /// If the disk fails to store them.
-    pub fn sync(&self) -> Result<(), FsError> {
+    pub(crate) fn sync(&self) -> Result<(), FsError> {
         Ok(self.backend.sync()?)
     }
 

@@ -65,7 +65,7 @@ pub enum FsError {
 impl FsError {
     /// The errno for the caller.
     #[must_use]
-    pub fn errno(&self) -> i32 {
+    pub(crate) fn errno(&self) -> i32 {
         match self {
             Self::Change(error) => error.errno(),
             Self::NotFound | Self::Removed => libc::ENOENT,

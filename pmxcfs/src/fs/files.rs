@@ -17,7 +17,7 @@ use super::{
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug)]
-pub struct OpenRequest {
+pub(crate) struct OpenRequest {
     /// Flags of `open(2)`.
     pub flags: i32,
     /// ID of the opening process; 0 if unknown.
@@ -53,7 +53,7 @@ impl OpenRequest {
 
 /// An opened file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Opened {
+pub(crate) struct Opened {
     /// Handle for all further calls.
     pub handle: u64,
     /// Whether the content must not be cached: it was generated for this handle, or this node and
@@ -69,7 +69,7 @@ impl Fs {
     /// # Errors
     /// [`FsError::Stale`] if it was removed and is to be written; with `O_TRUNC` also the reason if
     /// the tree is read-only.
-    pub fn open(&self, ino: u64, request: OpenRequest) -> Result<Opened, FsError> {
+    pub(crate) fn open(&self, ino: u64, request: OpenRequest) -> Result<Opened, FsError> {
         if let Some(entry) = Virtual::from_ino(ino) {
             return self.open_virtual(entry, request);
         }
@@ -160,7 +160,7 @@ impl Fs {
 
     /// Creates and opens a file; a file that exists by then is opened, unless `O_EXCL` is set:
     /// [`FsError::Exists`], or any error of the change.
-    pub fn create_then(
+    pub(crate) fn create_then(
         self: &Arc<Self>,
         dir: u64,
         name: &[u8],
@@ -261,7 +261,7 @@ impl Fs {
     ///
     /// # Errors
     /// [`FsError::BadHandle`] if the handle is not open.
-    pub fn read(&self, handle: u64, offset: u64, size: u32) -> Result<Bytes, FsError> {
+    pub(crate) fn read(&self, handle: u64, offset: u64, size: u32) -> Result<Bytes, FsError> {
         let file = match self.open.get(handle)? {
             Handle::Virtual(_, text) => return Ok(slice(&text, offset, size)),
             Handle::Directory(_) => return Err(FsError::IsDirectory),
@@ -295,7 +295,7 @@ impl Fs {
     ///
     /// # Errors
     /// The reason if the tree is read-only; [`FsError::TooLarge`], [`FsError::NoSpace`].
-    pub fn write(
+    pub(crate) fn write(
         &self,
         handle: u64,
         offset: u64,

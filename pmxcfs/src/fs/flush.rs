@@ -10,8 +10,8 @@ use std::{
 use bytes::Bytes;
 use pmxcfs_client::clock;
 use pmxcfs_core::{
-    confwatch::TREE_NAME,
     dcdb::{Done, ProposeError, commit::PROPOSE_LIMIT, wait_for},
+    layout::CONF,
     memdb::{Content, Op, OpError, Tree, TreeEntry},
 };
 
@@ -25,7 +25,7 @@ use super::{
 const RENAME_RETRIES: usize = 3;
 
 /// Callback for the result of a flush.
-pub type FlushDone = Box<dyn FnOnce(Result<(), FsError>) + Send>;
+pub(crate) type FlushDone = Box<dyn FnOnce(Result<(), FsError>) + Send>;
 
 /// An operation, and the tree for which it was made.
 struct Planned {
@@ -149,7 +149,7 @@ pub(crate) enum OnFailure {
 }
 
 impl Fs {
-    /// What to check before [`Self::flush`]; `None` if there is nothing to publish.
+    /// What to check before [`Self::flush_or`]; `None` if there is nothing to publish.
     ///
     /// # Errors
     /// [`FsError::BadHandle`] if the handle is not open; the error of an earlier flush.
@@ -210,16 +210,16 @@ impl Fs {
         Some(self.open.file(handle).ok()?.file.state().newest)
     }
 
-    /// Publishes the edits of a handle on `close`; on failure they are dropped, and the handle
-    /// accepts no more.
-    ///
-    /// # Errors
-    /// Any error of the change; [`FsError::Removed`].
-    pub fn flush(&self, handle: u64) -> Result<(), FsError> {
+    /// Publishes the edits of a handle, and drops them on failure.
+    #[cfg(test)]
+    pub(crate) fn flush(&self, handle: u64) -> Result<(), FsError> {
         self.flush_or(handle, OnFailure::Discard)
     }
 
-    /// The same, with another fate for edits that fail.
+    /// Publishes the edits of a handle on `close`. `on_failure` decides the fate of edits that fail.
+    ///
+    /// # Errors
+    /// Any error of the change; [`FsError::Removed`].
     pub(crate) fn flush_or(&self, handle: u64, on_failure: OnFailure) -> Result<(), FsError> {
         match self.open.get(handle)? {
             Handle::File(file) => self.publish(&file, on_failure),
@@ -229,11 +229,11 @@ impl Fs {
 
     /// Publishes the edits of a handle and makes them durable; on failure they are kept, so that a
     /// retry cannot report success for lost data. Only an append that may have been made is dropped as
-    /// by [`Self::flush`]: a retry could add it twice.
+    /// by [`Self::flush_or`]: a retry could add it twice.
     ///
     /// # Errors
     /// Any error of the change; [`FsError::Removed`].
-    pub fn fsync(&self, handle: u64) -> Result<(), FsError> {
+    pub(crate) fn fsync(&self, handle: u64) -> Result<(), FsError> {
         match self.open.get(handle)? {
             Handle::File(file) => {
                 self.publish(&file, OnFailure::Keep)?;
@@ -245,7 +245,7 @@ impl Fs {
 
     /// Whether a handle has edits to publish when it is released.
     #[must_use]
-    pub fn has_edits(&self, handle: u64) -> bool {
+    pub(crate) fn has_edits(&self, handle: u64) -> bool {
         let file = self.open.file(handle);
         file.is_ok_and(|file| file.file.state().edits.contains_key(&handle))
     }
@@ -253,7 +253,7 @@ impl Fs {
     /// Releases a handle. `published` is the result of the last publication of its edits. No caller
     /// is left to get an error, so it is reported to
     /// [`StatusSource::report_lost_write`](super::StatusSource).
-    pub fn close(&self, handle: u64, published: Result<(), FsError>) {
+    pub(crate) fn close(&self, handle: u64, published: Result<(), FsError>) {
         if let (Ok(file), Err(error)) = (self.open.file(handle), published) {
             self.report_lost(&file, &error);
         }
@@ -417,7 +417,7 @@ impl Fs {
             WriteKind::Own => self.backend.submit_for(&seen, op, done),
             WriteKind::Append => self.backend.append(&seen, op, done),
             // A second attempt would check the configuration on a thread that must not wait for a name server.
-            WriteKind::Edit if op.path() == TREE_NAME => self.backend.submit_for(&seen, op, done),
+            WriteKind::Edit if op.path() == CONF => self.backend.submit_for(&seen, op, done),
             WriteKind::Edit => self.backend.edit(&seen, op, done),
         }
     }
@@ -444,7 +444,7 @@ impl Fs {
         }
         // A partial write would shorten a file without data, and could mix the configuration that was checked with
         // another node's.
-        let is_fragile = matches!(entry.content, Content::Sparse(_)) || path == TREE_NAME;
+        let is_fragile = matches!(entry.content, Content::Sparse(_)) || path == CONF;
         let base = entry.data();
         let op = pending.publication(path.clone(), &base, is_fragile && pending.has_extents());
         // Writes that leave the content as it is still set the time, unless the caller has chosen one.

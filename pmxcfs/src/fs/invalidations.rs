@@ -16,11 +16,11 @@ use corosync_os::locks::Unpoisoned as _;
 use pmxcfs_core::memdb::{Name, Tree};
 
 /// Maximum number of separate invalidations of one kind.
-pub const LIMIT: usize = 16_384;
+pub(crate) const LIMIT: usize = 16_384;
 
 /// How much of an inode must be invalidated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Invalidation {
+pub(crate) enum Invalidation {
     /// Attributes.
     Attributes,
     /// Attributes and cached pages.
@@ -29,7 +29,7 @@ pub enum Invalidation {
 
 /// Inodes to invalidate.
 #[derive(Debug, Default)]
-pub struct InodeBatch {
+pub(crate) struct InodeBatch {
     /// By inode number, as `stat` shows it.
     pub inodes: BTreeMap<u64, Invalidation>,
     /// If set, also every inode that differs from that tree.
@@ -46,7 +46,7 @@ impl InodeBatch {
 
 /// Names to invalidate.
 #[derive(Debug, Default)]
-pub struct NameBatch {
+pub(crate) struct NameBatch {
     /// Inode number of the directory, as `stat` shows it, and name in it.
     pub names: BTreeSet<(u64, Name)>,
     /// If set, every name, or at least those that differ from that tree.
@@ -68,7 +68,7 @@ struct State {
 
 /// Pending invalidations for the kernel.
 #[derive(Debug, Default)]
-pub struct InvalidationQueue {
+pub(crate) struct InvalidationQueue {
     state: Mutex<State>,
     changed: Condvar,
     closing: Condvar,
@@ -76,7 +76,7 @@ pub struct InvalidationQueue {
 
 impl InvalidationQueue {
     /// An inode changed; `old` is the tree before the change.
-    pub fn inode(&self, ino: u64, stale: Invalidation, old: &Arc<Tree>) {
+    pub(crate) fn inode(&self, ino: u64, stale: Invalidation, old: &Arc<Tree>) {
         let mut state = self.lock();
         let batch = &mut state.inodes;
         // Otherwise the thread was woken for the first one.
@@ -93,7 +93,7 @@ impl InvalidationQueue {
 
     /// A name was added, removed, or now belongs to another entry; `old` is the tree before the
     /// change.
-    pub fn name(&self, dir: u64, name: Name, old: &Arc<Tree>) {
+    pub(crate) fn name(&self, dir: u64, name: Name, old: &Arc<Tree>) {
         let mut state = self.lock();
         let batch = &mut state.names;
         if batch.is_empty() {
@@ -107,7 +107,7 @@ impl InvalidationQueue {
     }
 
     /// Anything may have changed since `old`.
-    pub fn everything(&self, old: &Arc<Tree>) {
+    pub(crate) fn everything(&self, old: &Arc<Tree>) {
         let mut state = self.lock();
         state.inodes.since.get_or_insert_with(|| Arc::clone(old));
         state.names.since.get_or_insert_with(|| Arc::clone(old));
@@ -115,18 +115,18 @@ impl InvalidationQueue {
     }
 
     /// The modes of all entries changed.
-    pub fn all_attributes(&self) {
+    pub(crate) fn all_attributes(&self) {
         self.lock().inodes.all_attributes = true;
         self.changed.notify_all();
     }
 
     /// Waits for inodes to invalidate; `None` once closed.
-    pub fn next_inodes(&self) -> Option<InodeBatch> {
+    pub(crate) fn next_inodes(&self) -> Option<InodeBatch> {
         self.next(|state| (!state.inodes.is_empty()).then(|| std::mem::take(&mut state.inodes)))
     }
 
     /// Waits for names to invalidate; `None` once closed.
-    pub fn next_names(&self) -> Option<NameBatch> {
+    pub(crate) fn next_names(&self) -> Option<NameBatch> {
         self.next(|state| (!state.names.is_empty()).then(|| std::mem::take(&mut state.names)))
     }
 
@@ -139,7 +139,7 @@ impl InvalidationQueue {
     }
 
     /// Ends all waits; pending invalidations are dropped.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.lock().closed = true;
         self.closing.notify_all();
         self.changed.notify_all();

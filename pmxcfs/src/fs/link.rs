@@ -21,7 +21,13 @@ impl Fs {
     ///
     /// [`FsError::NotPermitted`] for any other name, and for a file that a process on this node has
     /// open for writing, because later writes would be missing in the copy.
-    pub fn link_then(self: &Arc<Self>, ino: u64, dir: u64, name: &[u8], done: ChangeDone<Attr>) {
+    pub(crate) fn link_then(
+        self: &Arc<Self>,
+        ino: u64,
+        dir: u64,
+        name: &[u8],
+        done: ChangeDone<Attr>,
+    ) {
         let (path, data) = match self.plan_link(ino, dir, name) {
             Ok(plan) => plan,
             Err(error) => return done(Err(error)),

@@ -14,7 +14,7 @@ use super::{
 
 /// An entry of a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Listed<'a> {
+pub(crate) struct Listed<'a> {
     /// Inode number, as `stat` shows it.
     pub ino: u64,
     /// Type.
@@ -31,7 +31,7 @@ impl Fs {
     /// # Errors
     /// [`FsError::Stale`] if the directory was removed, [`FsError::NotDirectory`] if it is not a
     /// directory.
-    pub fn opendir(&self, ino: u64) -> Result<u64, FsError> {
+    pub(crate) fn opendir(&self, ino: u64) -> Result<u64, FsError> {
         let inode = self.directory(&self.snapshot(), ino)?;
         let pass = Mutex::default();
         let directory = Arc::new(Directory { inode, pass });
@@ -45,7 +45,7 @@ impl Fs {
     ///
     /// # Errors
     /// [`FsError::BadHandle`] if the handle is not open.
-    pub fn read_dir(
+    pub(crate) fn read_dir(
         &self,
         handle: u64,
         position: u64,

@@ -62,22 +62,24 @@ use std::{
 };
 
 pub(crate) use access::Access;
-pub use attr::{Attr, Kind, SetAttr, Stats, TimeChange};
-pub use change::ChangeDone;
+pub(crate) use attr::{Attr, Kind, SetAttr, TimeChange};
+pub(crate) use change::ChangeDone;
 pub(crate) use contest::{Contested, Halt};
 pub use error::FsError;
-pub use files::{OpenRequest, Opened};
+pub(crate) use files::{OpenRequest, Opened};
+pub(crate) use flush::FlushDone;
+pub use flush::FlushProbe;
 pub(crate) use flush::OnFailure;
-pub use flush::{FlushDone, FlushProbe};
 pub(crate) use gone::NAME_LIFETIME;
-pub use invalidations::{InodeBatch, Invalidation, InvalidationQueue, NameBatch};
+pub(crate) use invalidations::{Invalidation, InvalidationQueue, NameBatch};
 pub(crate) use known::Kernel;
-pub use listing::Listed;
-pub use observe::{differences, differing_names};
+pub(crate) use observe::{differences, differing_names};
 pub(crate) use open::Lookalike;
-pub use pending_writes::PendingWrites;
+#[cfg(test)]
+use pending_writes::PendingWrites;
 pub(crate) use redirection::Awaited;
-pub use virt::{StatusSource, Virtual, vmlist};
+pub use virt::StatusSource;
+pub(crate) use virt::{Virtual, vmlist};
 
 use corosync_os::locks::Unpoisoned as _;
 use corosync_os::memory::Peak;
@@ -87,10 +89,10 @@ use pmxcfs_core::{
 };
 
 /// Maximum length of a name in bytes.
-pub const MAX_NAME: usize = 1024;
+pub(crate) const MAX_NAME: usize = 1024;
 
 /// Inode number of the root, as the kernel knows it.
-pub const ROOT_INO: u64 = 1;
+pub(crate) const ROOT_INO: u64 = 1;
 
 /// Parameters of a file system.
 pub struct FsConfig {
@@ -220,30 +222,30 @@ impl Fs {
 
     /// Invalidations for the kernel.
     #[must_use]
-    pub fn invalidations(&self) -> &Arc<InvalidationQueue> {
+    pub(crate) fn invalidations(&self) -> &Arc<InvalidationQueue> {
         &self.invalidations
     }
 
     /// The last published tree that every access to the mount sees.
     #[must_use]
-    pub fn snapshot(&self) -> Arc<Tree> {
+    pub(crate) fn snapshot(&self) -> Arc<Tree> {
         Arc::clone(&self.shown.read().unpoisoned())
     }
 
     /// Stores, publishes and answers submitted changes that are waiting for it.
-    pub fn commit_submitted(&self) {
+    pub(crate) fn commit_submitted(&self) {
         self.backend.commit_submitted();
     }
 
     /// Whether a change of this node is in progress in a directory, so that the kernel holds the
     /// lock of that directory.
     #[must_use]
-    pub fn is_changing(&self, dir: u64) -> bool {
+    pub(crate) fn is_changing(&self, dir: u64) -> bool {
         self.changing.contains(dir)
     }
 
     /// Handles a FORGET: the kernel has dropped `times` references to an inode.
-    pub fn forget(&self, ino: u64, times: u64) {
+    pub(crate) fn forget(&self, ino: u64, times: u64) {
         self.known().forget(ino, times);
     }
 
@@ -306,7 +308,7 @@ impl Node {
 /// old content. The kernel knows the entry by the same number, unless that is in use, or the entry has
 /// replaced another.
 #[must_use]
-pub fn ino_of(inode: Inode) -> u64 {
+pub(crate) fn ino_of(inode: Inode) -> u64 {
     inode.0.wrapping_add(1)
 }
 

@@ -20,17 +20,18 @@ pub(super) enum Found<'a> {
 }
 
 impl Fs {
-    /// Looks up a name; `None` if it does not exist.
+    #[cfg(test)]
+    pub(crate) fn lookup(&self, dir: u64, name: &[u8]) -> Result<Option<Attr>, FsError> {
+        self.lookup_in(&mut self.known(), dir, name)
+    }
+
+    /// Looks up a name for the thread `pid`; `None` if it does not exist. Also returns whether the name may
+    /// get a lifetime.
     ///
     /// The kernel then holds a reference to the entry, until [`Fs::forget`].
     ///
     /// # Errors
     /// [`FsError::Stale`] or [`FsError::NotFound`] if the directory was removed.
-    pub fn lookup(&self, dir: u64, name: &[u8]) -> Result<Option<Attr>, FsError> {
-        self.lookup_in(&mut self.known(), dir, name)
-    }
-
-    /// Like [`Self::lookup`], for the thread `pid`; also returns whether the name may get a lifetime.
     pub(crate) fn lookup_name(
         &self,
         dir: u64,

@@ -419,7 +419,7 @@ fn reused(old: &Tree, new: &Tree) -> BTreeSet<Inode> {
 /// Inode numbers of all entries that differ between two trees, as the kernel knows them, with what
 /// must be invalidated.
 #[must_use]
-pub fn differences(old: &Tree, new: &Tree) -> Vec<(u64, Invalidation)> {
+pub(crate) fn differences(old: &Tree, new: &Tree) -> Vec<(u64, Invalidation)> {
     let changes = old.entries().diff(new.entries());
     let changes = changes.map(|item| {
         let (inode, stale): (Inode, Invalidation) = match item {
@@ -441,7 +441,7 @@ pub fn differences(old: &Tree, new: &Tree) -> Vec<(u64, Invalidation)> {
 
 /// Directory (by the kernel's inode number) and name of all names that differ between two trees.
 #[must_use]
-pub fn differing_names(old: &Tree, new: &Tree) -> Vec<(u64, Name)> {
+pub(crate) fn differing_names(old: &Tree, new: &Tree) -> Vec<(u64, Name)> {
     let mut names = Vec::new();
     let mut note = |entry: &TreeEntry| names.push((ino_of(entry.parent), Arc::clone(&entry.name)));
     for item in old.entries().diff(new.entries()) {

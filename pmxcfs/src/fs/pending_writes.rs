@@ -14,7 +14,7 @@ use pmxcfs_core::memdb::Op;
 
 /// Pending edits of one open file.
 #[derive(Clone, Debug)]
-pub struct PendingWrites {
+pub(crate) struct PendingWrites {
     /// Number of bytes of the base that survive.
     keep: usize,
     /// Length set by a truncation, extended by later writes.
@@ -53,19 +53,19 @@ impl Default for PendingWrites {
 impl PendingWrites {
     /// Whether there are no edits.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.fixed.is_none() && self.extents.is_empty() && self.tail.is_empty()
     }
 
     /// Number of bytes held.
     #[must_use]
-    pub fn held(&self) -> usize {
+    pub(crate) fn held(&self) -> usize {
         self.written + self.tail.len()
     }
 
     /// Whether the file was truncated to zero length, as at the start of a rewrite.
     #[must_use]
-    pub fn is_emptied(&self) -> bool {
+    pub(crate) fn is_emptied(&self) -> bool {
         self.fixed == Some(0)
     }
 
@@ -90,13 +90,13 @@ impl PendingWrites {
     }
 
     /// Writes at an offset. `base` is the length of the underlying file.
-    pub fn write(&mut self, base: usize, offset: usize, data: &[u8]) {
+    pub(crate) fn write(&mut self, base: usize, offset: usize, data: &[u8]) {
         self.place_tail(base);
         self.insert(offset, data);
     }
 
     /// Appends to the end of the file at the time of publication.
-    pub fn append(&mut self, data: &[u8]) {
+    pub(crate) fn append(&mut self, data: &[u8]) {
         match self.fixed {
             Some(end) => self.insert(end, data),
             None => self.tail.extend_from_slice(data),
@@ -104,7 +104,7 @@ impl PendingWrites {
     }
 
     /// Truncates or extends the file to a length.
-    pub fn truncate(&mut self, base: usize, len: usize) {
+    pub(crate) fn truncate(&mut self, base: usize, len: usize) {
         self.place_tail(base);
         self.keep = self.keep.min(len);
         self.fixed = Some(len);
@@ -119,7 +119,7 @@ impl PendingWrites {
     }
 
     /// Adds later edits.
-    pub fn extend(&mut self, base: usize, later: Self) {
+    pub(crate) fn extend(&mut self, base: usize, later: Self) {
         if let Some(len) = later.fixed {
             let kept = later.keep.min(self.length(base));
             self.truncate(base, kept);
@@ -135,12 +135,12 @@ impl PendingWrites {
 
     /// Length of the file with the edits applied.
     #[must_use]
-    pub fn length(&self, base: usize) -> usize {
+    pub(crate) fn length(&self, base: usize) -> usize {
         self.body(base) + self.tail.len()
     }
 
     /// Applies the edits to the base.
-    pub fn apply(&self, view: &mut Vec<u8>) {
+    pub(crate) fn apply(&self, view: &mut Vec<u8>) {
         let body = self.body(view.len());
         view.truncate(self.keep);
         view.resize(body, 0);
@@ -152,7 +152,8 @@ impl PendingWrites {
 
     /// The single operation that publishes these edits over `base`; `None` if it changes nothing.
     #[must_use]
-    pub fn to_op(&self, path: Bytes, base: &[u8]) -> Option<Op> {
+    #[cfg(test)]
+    pub(crate) fn to_op(&self, path: Bytes, base: &[u8]) -> Option<Op> {
         self.publication(path, base, false)
     }
 

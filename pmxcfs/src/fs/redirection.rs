@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use pmxcfs_core::{confwatch::TREE_NAME, dcdb::ProposeError, memdb::Inode};
+use pmxcfs_core::{dcdb::ProposeError, layout::CONF, memdb::Inode};
 
 use super::{
     FlushDone, Fs, FsError,
@@ -32,7 +32,7 @@ impl State {
     /// Whether a handle is a redirection, and has appends that can be published by themselves.
     fn has_shell_appends(&self, handle: u64) -> bool {
         // The configuration is checked and applied as a whole.
-        let is_conf = self.entry.parent == Inode::ROOT && *self.entry.name == *TREE_NAME.as_bytes();
+        let is_conf = self.entry.parent == Inode::ROOT && *self.entry.name == *CONF.as_bytes();
         let (used, edits) = (self.handles.get(&handle), self.edits.get(&handle));
         used.is_some_and(|it| it.redirection != Redirection::No)
             && edits.is_some_and(|it| it.pending.has_tail() && !it.pending.has_extents())

@@ -6,7 +6,6 @@ use std::{
     sync::{
         Arc, Condvar, Mutex, MutexGuard, RwLock, Weak,
         atomic::{AtomicU32, Ordering},
-        mpsc::sync_channel,
     },
     thread,
 };
@@ -18,7 +17,9 @@ use pmxcfs_core::{
     memdb::{Op, OpError, Stamp, Tree},
 };
 
-use super::{ChangeDone, FsError, StatusSource};
+use super::StatusSource;
+#[cfg(test)]
+use super::{ChangeDone, FsError};
 
 /// Configured behaviour of the backend.
 #[derive(Debug, Default)]
@@ -106,17 +107,20 @@ impl MemBackend {
     }
 
     /// Makes the change after the next one fail.
-    pub fn fail_second(&self, error: ProposeError) {
+    #[cfg(test)]
+    pub(crate) fn fail_second(&self, error: ProposeError) {
         lock(&self.orders).fail_second = Some(error);
     }
 
     /// Applies another node's change just before the next local one.
-    pub fn remote_first(&self, op: Op) {
+    #[cfg(test)]
+    pub(crate) fn remote_first(&self, op: Op) {
         lock(&self.orders).remote_first = Some(op);
     }
 
     /// Replaces the tree by one with this change just before the next write is submitted.
-    pub fn replace_first(&self, op: Op) {
+    #[cfg(test)]
+    pub(crate) fn replace_first(&self, op: Op) {
         lock(&self.orders).replace_first = Some(op);
     }
 
@@ -236,7 +240,8 @@ impl MemBackend {
 
     /// How often a sync was requested.
     #[must_use]
-    pub fn syncs(&self) -> u32 {
+    #[cfg(test)]
+    pub(crate) fn syncs(&self) -> u32 {
         self.syncs.load(Ordering::Relaxed)
     }
 
@@ -462,7 +467,8 @@ impl FixedStatus {
     }
 
     /// Takes the reports of lost writes so far.
-    pub fn take_losses(&self) -> Vec<String> {
+    #[cfg(test)]
+    pub(crate) fn take_losses(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.losses))
     }
 
@@ -512,8 +518,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 ///
 /// # Panics
 /// If there is no answer.
-pub fn wait<T: Send + 'static>(start: impl FnOnce(ChangeDone<T>)) -> Result<T, FsError> {
-    let (sender, receiver) = sync_channel(1);
+#[cfg(test)]
+pub(crate) fn wait<T: Send + 'static>(start: impl FnOnce(ChangeDone<T>)) -> Result<T, FsError> {
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     start(Box::new(move |result| drop(sender.send(result))));
     receiver.recv().expect("each change is answered")
 }

@@ -31,7 +31,7 @@ pub trait StatusSource: Send + Sync + 'static {
 
 /// A virtual entry of the root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Virtual {
+pub(crate) enum Virtual {
     /// Link to this node's directory.
     Local,
     /// Link to this node's virtual machines.
@@ -56,7 +56,7 @@ pub enum Virtual {
 
 impl Virtual {
     /// All virtual entries, in the order of a listing.
-    pub const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Local,
         Self::QemuServer,
         Self::Openvz,
@@ -71,7 +71,7 @@ impl Virtual {
 
     /// Name in the root.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Local => "local",
             Self::QemuServer => "qemu-server",
@@ -88,7 +88,7 @@ impl Virtual {
 
     /// Finds a virtual entry by its name in the root.
     #[must_use]
-    pub fn from_name(name: &[u8]) -> Option<Self> {
+    pub(crate) fn from_name(name: &[u8]) -> Option<Self> {
         Self::ALL
             .into_iter()
             .find(|entry| entry.name().as_bytes() == name)
@@ -97,7 +97,7 @@ impl Virtual {
     /// Inode number, as the kernel knows it: at the top of the range, far above those of the
     /// database.
     #[must_use]
-    pub fn ino(self) -> u64 {
+    pub(crate) fn ino(self) -> u64 {
         let from_top = match self {
             Self::Local => 0,
             Self::QemuServer => 1,
@@ -115,13 +115,13 @@ impl Virtual {
 
     /// Inverse of [`Self::ino`].
     #[must_use]
-    pub fn from_ino(ino: u64) -> Option<Self> {
+    pub(crate) fn from_ino(ino: u64) -> Option<Self> {
         Self::ALL.into_iter().find(|entry| entry.ino() == ino)
     }
 
     /// Target of a link, relative to the root; `None` for a file.
     #[must_use]
-    pub fn link_target(self, node: &str) -> Option<String> {
+    pub(crate) fn link_target(self, node: &str) -> Option<String> {
         match self {
             Self::Local => Some(format!("nodes/{node}")),
             Self::QemuServer | Self::Openvz | Self::Lxc => {
@@ -138,13 +138,13 @@ impl Virtual {
 
     /// Mode bits of a file; links have [`pmxcfs_client::access::modes::link_mode`].
     #[must_use]
-    pub fn file_mode(self) -> u16 {
+    pub(crate) fn file_mode(self) -> u16 {
         if self == Self::Debug { 0o640 } else { 0o440 }
     }
 
     /// Current content of a file; empty for a link.
     #[must_use]
-    pub fn text(self, status: &dyn StatusSource, tree: &Tree) -> Bytes {
+    pub(crate) fn text(self, status: &dyn StatusSource, tree: &Tree) -> Bytes {
         match self {
             Self::Version => status.version(tree),
             Self::Members => status.members(),
@@ -159,7 +159,7 @@ impl Virtual {
 
 /// Content of `.vmlist`.
 #[must_use]
-pub fn vmlist(guests: &Guests) -> String {
+pub(crate) fn vmlist(guests: &Guests) -> String {
     let mut text = format!("{{\n\"version\": {}", guests.version());
     let mut separator = ",\n\"ids\": {\n";
     for (id, guest) in guests.iter() {

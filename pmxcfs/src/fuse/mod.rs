@@ -28,5 +28,6 @@ mod serve;
 mod table;
 
 pub(crate) use mount::abort_killed;
+pub(crate) use mount::clear_stale_mount;
 pub(crate) use mount::mount_over;
-pub use mount::{MountConfig, MountError, Session, clear_stale_mount, mount, mount_without_epoch};
+pub use mount::{MountConfig, MountError, Session, mount, mount_without_epoch};

@@ -187,7 +187,7 @@ pub use mount as mount_without_epoch;
 ///
 /// # Errors
 /// If the kernel fails to unmount.
-pub fn clear_stale_mount(path: &Path) -> io::Result<()> {
+pub(crate) fn clear_stale_mount(path: &Path) -> io::Result<()> {
     for _ in 0..STALE_MOUNTS_MAX {
         match nix::sys::statfs::statfs(path) {
             Err(nix::Error::ENOTCONN | nix::Error::ECONNABORTED) => {}

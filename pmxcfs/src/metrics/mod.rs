@@ -23,10 +23,10 @@ use prometheus_client::{
     registry::Registry,
 };
 
-pub use serve::serve;
+pub(crate) use serve::serve;
 
 /// The counters of this process.
-pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::new);
+pub(crate) static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::new);
 
 /// Upper limits of the buckets of durations, in seconds.
 const BUCKETS: [f64; 6] = [0.0001, 0.001, 0.01, 0.1, 1.0, 10.0];
@@ -36,7 +36,7 @@ type Label = [(&'static str, &'static str); 1];
 
 /// Everything that is counted.
 #[derive(Debug)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     /// Requests of the kernel, without waiting for other nodes.
     pub requests: Latency,
     /// Changes of files and directories, until they are replicated.
@@ -133,16 +133,16 @@ impl Metrics {
 
 /// A number that any thread may change.
 #[derive(Debug)]
-pub struct Number(AtomicU64);
+pub(crate) struct Number(AtomicU64);
 
 impl Number {
     /// Counts one event.
-    pub fn count(&self) {
+    pub(crate) fn count(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Sets the current value.
-    pub fn set(&self, value: usize) {
+    pub(crate) fn set(&self, value: usize) {
         self.0.store(value as u64, Ordering::Relaxed);
     }
 
@@ -158,11 +158,11 @@ impl Number {
 
 /// How long operations take.
 #[derive(Debug)]
-pub struct Latency(Histogram);
+pub(crate) struct Latency(Histogram);
 
 impl Latency {
     /// Counts an operation.
-    pub fn record(&self, took: Duration) {
+    pub(crate) fn record(&self, took: Duration) {
         self.0.observe(took.as_secs_f64());
     }
 }

@@ -14,7 +14,7 @@ use super::METRICS;
 
 /// Starts to answer, in a thread. What cannot be opened is logged: the daemon has more important
 /// tasks.
-pub fn serve(socket: &Path, port: Option<SocketAddr>) {
+pub(crate) fn serve(socket: &Path, port: Option<SocketAddr>) {
     // Left by the last daemon; there is only one for a run-time directory.
     fs::remove_file(socket).ok();
     let local =

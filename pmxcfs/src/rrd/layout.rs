@@ -6,7 +6,7 @@
 use std::process::Command;
 
 /// Seconds between two rows of the finest archive.
-pub const STEP: u64 = 60;
+pub(crate) const STEP: u64 = 60;
 
 /// The release of Proxmox VE whose files are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ impl Generation {
     /// Asks dpkg for the installed release of Proxmox VE: its package `pve-cluster` has the same
     /// major version. Without it, the newest one.
     #[must_use]
-    pub fn of_host() -> Self {
+    pub(crate) fn of_host() -> Self {
         let query = Command::new("dpkg-query")
             .args(["--show", "--showformat=${Version}", "pve-cluster"])
             .output();

@@ -33,7 +33,7 @@ mod statistics;
 
 pub(crate) use answer::{Answers, Caller};
 pub(crate) use serve::Listening;
-pub use serve::{Options, SHARED_MEMORY, Service};
+pub(crate) use serve::{Options, SHARED_MEMORY, Service};
 
 /// Most data that a client can receive: all of them have a buffer of 1 MiB, header included.
 const ANSWER_MAX: usize = (1 << 20) - corosync_client::qb::wire::RESPONSE_HEADER_LEN;

@@ -17,7 +17,6 @@ use nix::{
     sys::eventfd::{EfdFlags, EventFd},
 };
 use pmxcfs_client::clock;
-use pmxcfs_core::dcdb::Backend;
 
 use super::answer::{Answers, Caller, Source};
 use crate::{
@@ -27,7 +26,7 @@ use crate::{
 };
 
 /// Directory for the memory shared with clients.
-pub const SHARED_MEMORY: &str = "/dev/shm";
+pub(crate) const SHARED_MEMORY: &str = "/dev/shm";
 
 /// Code that rejected clients get; no error number, but what they expect.
 const REFUSED: i32 = 1;
@@ -40,7 +39,7 @@ const LISTEN_PAUSE: Duration = Duration::from_secs(1);
 
 /// What the service must know.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// Name of the socket.
     pub name: String,
     /// Group whose processes may read.
@@ -52,7 +51,7 @@ pub struct Options {
 impl Options {
     /// Where clients look for the service.
     #[must_use]
-    pub fn new(readers: u32) -> Self {
+    pub(crate) fn new(readers: u32) -> Self {
         Self {
             name: "pve2".to_owned(),
             readers,
@@ -62,7 +61,7 @@ impl Options {
 }
 
 /// The running service.
-pub struct Service {
+pub(crate) struct Service {
     stop: EventFd,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -73,10 +72,11 @@ impl Service {
     ///
     /// # Errors
     /// If a thread or descriptor cannot be created.
-    pub fn start(
+    #[cfg(test)]
+    pub(crate) fn start(
         options: Options,
         status: Arc<StatusService>,
-        backend: Arc<dyn Backend>,
+        backend: Arc<dyn pmxcfs_core::dcdb::Backend>,
     ) -> io::Result<Self> {
         let access = Access::new(options.readers);
         let follower = Arc::clone(&access);
@@ -90,7 +90,7 @@ impl Service {
     }
 
     /// Closes all connections; returns when the name is free.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         if let Err(error) = self.stop.write(1) {
             tracing::error!("cannot stop the service for local clients: {error}");
             return;

@@ -7,7 +7,7 @@
 )]
 
 #[path = "../../core/src/test_support.rs"]
-pub mod ops;
+pub(crate) mod ops;
 
 use std::{
     fmt::Debug,
@@ -33,13 +33,13 @@ use pmxcfs_client::clock;
 use pmxcfs_core::memdb::{self, Op};
 
 /// Group of all entries in these tests.
-pub const GID: u32 = 33;
+pub(crate) const GID: u32 = 33;
 
 /// How long a test waits for any condition before it fails.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A mounted file system; unmounted on drop, even if a test panics.
-pub struct Mounted {
+pub(crate) struct Mounted {
     pub backend: Arc<MemBackend>,
     pub fs: Arc<Fs>,
     pub status: Arc<FixedStatus>,
@@ -49,15 +49,15 @@ pub struct Mounted {
 }
 
 impl Mounted {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::with_threads(4)
     }
 
-    pub fn standalone() -> Self {
+    pub(crate) fn standalone() -> Self {
         Self::start(4, Fs::standalone)
     }
 
-    pub fn with_threads(threads: usize) -> Self {
+    pub(crate) fn with_threads(threads: usize) -> Self {
         Self::start(threads, |fs| fs)
     }
 
@@ -92,39 +92,39 @@ impl Mounted {
         }
     }
 
-    pub fn root(&self) -> &Path {
+    pub(crate) fn root(&self) -> &Path {
         self.dir.as_ref().unwrap().path()
     }
 
-    pub fn path(&self, name: impl AsRef<Path>) -> PathBuf {
+    pub(crate) fn path(&self, name: impl AsRef<Path>) -> PathBuf {
         self.root().join(name)
     }
 
     /// Opens a file for reading and writing.
-    pub fn open(&self, name: &str) -> File {
+    pub(crate) fn open(&self, name: &str) -> File {
         self.open_with(name, File::options().read(true).write(true))
     }
 
-    pub fn open_with(&self, name: &str, options: &OpenOptions) -> File {
+    pub(crate) fn open_with(&self, name: &str, options: &OpenOptions) -> File {
         options.open(self.path(name)).unwrap()
     }
 
-    pub fn read(&self, name: &str) -> Vec<u8> {
+    pub(crate) fn read(&self, name: &str) -> Vec<u8> {
         fs::read(self.path(name)).unwrap()
     }
 
     /// Waits until a file has that content.
-    pub fn await_content(&self, name: &str, content: impl AsRef<[u8]>) {
+    pub(crate) fn await_content(&self, name: &str, content: impl AsRef<[u8]>) {
         let what = format!("the content of {name}");
         eventually(&what, || self.read(name) == content.as_ref());
     }
 
     /// Runs a shell script in the root of the mount; panics if it fails.
-    pub fn sh(&self, script: &str) -> String {
+    pub(crate) fn sh(&self, script: &str) -> String {
         succeeded(script, self.try_sh(script))
     }
 
-    pub fn try_sh(&self, script: &str) -> Output {
+    pub(crate) fn try_sh(&self, script: &str) -> Output {
         Command::new("bash")
             .args(["-c", script])
             .current_dir(self.root())
@@ -134,7 +134,7 @@ impl Mounted {
     }
 
     /// Data written to a file by local operations since the log was last taken.
-    pub fn writes_of(&self, name: &str) -> Vec<Bytes> {
+    pub(crate) fn writes_of(&self, name: &str) -> Vec<Bytes> {
         let log = self.backend.take_log();
         let writes = log.into_iter().filter_map(|op| match op {
             Op::Write { path, data, .. } if path.as_ref() == name.as_bytes() => Some(data),
@@ -159,44 +159,44 @@ impl Drop for Mounted {
 }
 
 /// Standard output and standard error of a program.
-pub fn text(output: &Output) -> String {
+pub(crate) fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
 /// The standard output of a program that must have succeeded.
 #[track_caller]
-pub fn succeeded(what: impl Debug, output: Output) -> String {
+pub(crate) fn succeeded(what: impl Debug, output: Output) -> String {
     assert!(output.status.success(), "{what:?}: {}", text(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
 /// Runs a program that must succeed; returns its standard output.
 #[track_caller]
-pub fn run(command: &mut Command) -> String {
+pub(crate) fn run(command: &mut Command) -> String {
     let output = command.stdin(Stdio::null()).output().unwrap();
     succeeded(command, output)
 }
 
 /// Reports that a test cannot run here; with `PMXCFS_TEST_ALL`, fails it.
-pub fn skip(missing: &str) {
+pub(crate) fn skip(missing: &str) {
     skip::report(&format!("this needs {missing}"));
 }
 
 /// Whether a program is in the search path, or at that absolute path.
-pub fn is_installed(program: &str) -> bool {
+pub(crate) fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
 
 /// Skips the test if real mounts are not possible.
-pub fn require_mounts() {
+pub(crate) fn require_mounts() {
     if !(skip::machine::is_privileged() && skip::machine::has_fuse()) {
         skip::exit("this needs root with permission to mount, and /dev/fuse");
     }
 }
 
 /// Waits for a condition for which there is no event.
-pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let start = clock::monotonic();
     while !condition() {
         assert!(start.elapsed() < TIMEOUT, "{what}: not within {TIMEOUT:?}");

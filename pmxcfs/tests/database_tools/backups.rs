@@ -13,10 +13,10 @@ use pmxcfs_store::database::{self, Store};
 use super::{BINARY, Daemon, bad, built, failed, good, new_file, sh, shell, stamp, text, tool};
 
 /// Contents by path.
-pub type Files = BTreeMap<String, Vec<u8>>;
+pub(crate) type Files = BTreeMap<String, Vec<u8>>;
 
 /// The files of a database.
-pub fn files(database: &Path) -> Files {
+pub(crate) fn files(database: &Path) -> Files {
     let tree = database::check(database).unwrap().tree;
     let files = tree.entries().values().filter(|entry| !entry.is_dir());
     let path = |inode| String::from_utf8(tree.path_of(inode).unwrap()).unwrap();
@@ -24,7 +24,7 @@ pub fn files(database: &Path) -> Files {
 }
 
 /// A node with 40 guests. Its directory has `etc/pve`, `etc/hosts` and `db`, as a host does.
-pub fn node() -> Daemon {
+pub(crate) fn node() -> Daemon {
     let daemon = Daemon::start();
     daemon.sh(
         "mkdir -p mnt/priv mnt/$(readlink mnt/local)/{qemu-server,lxc,openvz} mnt/nodes/other/lxc

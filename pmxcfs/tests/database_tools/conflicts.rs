@@ -69,7 +69,7 @@ fn fails(daemon: &Daemon, args: &str, words: &str) {
     failed(args, &run(daemon, args), words);
 }
 
-pub fn conf(version: u32, token: u32) -> String {
+pub(crate) fn conf(version: u32, token: u32) -> String {
     let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
     format!(
         "quorum {{\n provider: corosync_votequorum\n}}\ntotem {{\n cluster_name: c\n version: 2\n \

@@ -27,7 +27,7 @@ use crate::host::{Host, clusterconf, wait};
 
 /// `add`.
 #[derive(Args, Clone, Debug)]
-pub struct Add {
+pub(crate) struct Add {
     /// Address or host name of a member (not needed with --info or --token-file; without all three, a plain host asks
     /// for a token)
     pub hostname: Option<String>,
@@ -82,7 +82,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// If a check or a step fails; this node is then restored to its previous state.
-pub fn run(host: &Host, args: &Add) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Add) -> CommandResult {
     Joining { host, args }.as_task(|it| it.join_standalone(false))
 }
 
@@ -90,7 +90,7 @@ pub fn run(host: &Host, args: &Add) -> CommandResult {
 ///
 /// # Errors
 /// As for [`run`].
-pub fn again(host: &Host, args: &Add) -> CommandResult {
+pub(crate) fn again(host: &Host, args: &Add) -> CommandResult {
     Joining { host, args }.as_task(|it| it.join_standalone(true))
 }
 
@@ -100,7 +100,11 @@ pub fn again(host: &Host, args: &Add) -> CommandResult {
 /// # Errors
 /// If a check fails, nothing was changed. Later changes are rolled back, but the node has left its
 /// old cluster.
-pub fn after_leaving(host: &Host, args: &Add, leave: &dyn Fn() -> CommandResult) -> CommandResult {
+pub(crate) fn after_leaving(
+    host: &Host,
+    args: &Add,
+    leave: &dyn Fn() -> CommandResult,
+) -> CommandResult {
     Joining { host, args }.as_task(|it| it.leave_and_join(leave))
 }
 

@@ -70,7 +70,7 @@ const IN_FORCE: Duration = Duration::from_secs(15);
 ///
 /// # Errors
 /// If the node is rejected.
-pub fn run(host: &Host, args: &Addnode) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Addnode) -> CommandResult {
     need_root()?;
     if let Some(votes) = args.settle {
         return grant_votes(host, &args.node, votes);
@@ -112,7 +112,7 @@ pub enum History {
 ///
 /// # Errors
 /// If the node is rejected; the cluster is then restored to its previous state.
-pub fn admit(
+pub(crate) fn admit(
     host: &Host,
     machine: &dyn Machine,
     args: &Addnode,
@@ -281,7 +281,7 @@ fn in_turn<L>(
 ///
 /// # Errors
 /// If the configuration cannot be written for a long time.
-pub fn grant_votes(host: &Host, name: &NodeName, votes: u32) -> CommandResult {
+pub(crate) fn grant_votes(host: &Host, name: &NodeName, votes: u32) -> CommandResult {
     let ring = VoteGrant {
         timeout: ARRIVAL,
         is_joined: &|id| ring::is_joined(id).unwrap_or(false),

@@ -24,7 +24,7 @@ use crate::host::{Host, files, services};
 ///
 /// # Errors
 /// If the caller is not root.
-pub fn need_root() -> CommandResult {
+pub(crate) fn need_root() -> CommandResult {
     if geteuid().is_root() {
         Ok(())
     } else {
@@ -45,7 +45,7 @@ pub(crate) fn node_lock(host: &Host) -> CommandResult<NodeLock> {
 /// # Errors
 /// If another command is running, if something cannot be rolled back, or if the rollback might
 /// overwrite newer changes.
-pub fn begin(host: &Host) -> CommandResult<NodeLock> {
+pub(crate) fn begin(host: &Host) -> CommandResult<NodeLock> {
     let lock = node_lock(host)?;
     let directory = journal::directory(&host.paths);
     match journal::interrupted(&directory)? {
@@ -60,7 +60,7 @@ pub fn begin(host: &Host) -> CommandResult<NodeLock> {
 ///
 /// # Errors
 /// As for [`begin`].
-pub fn begin_unless(dry_run: bool, host: &Host) -> CommandResult<Option<NodeLock>> {
+pub(crate) fn begin_unless(dry_run: bool, host: &Host) -> CommandResult<Option<NodeLock>> {
     if dry_run {
         warn_interrupted(host);
         return Ok(None);
@@ -149,7 +149,7 @@ fn report(host: &Host, recovered: &Recovered) -> CommandResult {
 }
 
 /// Warns the user of a dry run about an interrupted command that must be rolled back first.
-pub fn warn_interrupted(host: &Host) {
+pub(crate) fn warn_interrupted(host: &Host) {
     match journal::interrupted(&journal::directory(&host.paths)) {
         Ok(None) => {}
         Ok(Some(broken)) if broken.is_stale => notice(&stale(&broken)),

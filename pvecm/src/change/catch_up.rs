@@ -35,7 +35,7 @@ const AT_ONCE: usize = 8;
 
 /// `catch-up`.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct CatchUp {
+pub(crate) struct CatchUp {
     /// Print the steps without changing anything
     #[arg(long)]
     dry_run: bool,

@@ -22,7 +22,7 @@ use crate::host::{Host, pve, unix_time, wait};
 
 /// `certs`.
 #[derive(Args, Clone, Debug)]
-pub struct Certs {
+pub(crate) struct Certs {
     /// Action; lists all certificates if omitted.
     #[command(subcommand)]
     pub action: Option<CertsAction>,
@@ -33,7 +33,7 @@ pub struct Certs {
 
 /// What is done with certificates.
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub enum CertsAction {
+pub(crate) enum CertsAction {
     /// Replace the key of the cluster CA, in three steps.
     ///
     /// 'announce': the new CA is trusted next to the old one and signs nothing yet. 'switch': the new CA signs,
@@ -54,7 +54,7 @@ pub enum CertsAction {
 ///
 /// # Errors
 /// If a file cannot be read, or a step fails.
-pub fn run(host: &Host, args: &Certs) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Certs) -> CommandResult {
     pve::need_mount(&host.paths)?;
     match args.action {
         None => show_all(host, args.output_format),

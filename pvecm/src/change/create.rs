@@ -32,7 +32,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `create`.
 #[derive(Args, Clone, Debug)]
-pub struct Create {
+pub(crate) struct Create {
     /// Cluster name, at most 15 characters; cannot be changed later
     pub clustername: ClusterName,
     /// Addresses by link.
@@ -66,7 +66,7 @@ pub struct Create {
 ///
 /// # Errors
 /// If a check or a step fails; this node is then restored to its previous state.
-pub fn run(host: &Host, args: &Create) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Create) -> CommandResult {
     need_root()?;
     let permits_root_login = args.sshd.permits_root_login(host)?;
     if pve::need_mount(&host.paths).is_err() {

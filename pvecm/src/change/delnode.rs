@@ -28,7 +28,7 @@ use crate::host::{Host, clusterconf, pve, wait};
 
 /// `delnode`.
 #[derive(Args, Clone, Debug)]
-pub struct Delnode {
+pub(crate) struct Delnode {
     /// Name of the node
     pub node: NodeName,
     /// Also remove the node's SSH keys and its directory; on Proxmox VE, a directory with guests is kept
@@ -44,7 +44,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What was done, and what is left of the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Removed {
+pub(crate) struct Removed {
     /// What was done, one line each.
     pub done: Vec<String>,
     /// What the user must know or do, one line each.
@@ -57,7 +57,7 @@ pub struct Removed {
 ///
 /// # Errors
 /// If the node is unknown or is this one, if there is no quorum, or if a step fails.
-pub fn run(host: &Host, args: &Delnode) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Delnode) -> CommandResult {
     need_root()?;
     if args.dry_run {
         change::warn_interrupted(host);
@@ -83,7 +83,7 @@ pub fn run(host: &Host, args: &Delnode) -> CommandResult {
 ///
 /// # Errors
 /// If the node is unknown or is this one, if there is no quorum, or if a step fails.
-pub fn remove(host: &Host, machine: &dyn Machine, args: &Delnode) -> CommandResult<Removed> {
+pub(crate) fn remove(host: &Host, machine: &dyn Machine, args: &Delnode) -> CommandResult<Removed> {
     refuse_self(host, args)?;
     pve::need_quorum(&host.paths)?;
     let _node_lock = change::begin(host)?;

@@ -13,7 +13,7 @@ use crate::host::terminal::output::show;
 
 /// `keygen`.
 #[derive(Args, Clone, Debug)]
-pub struct Keygen {
+pub(crate) struct Keygen {
     /// File for the key, which must not exist; or - for standard output
     pub filename: PathBuf,
     /// Print the steps without changing anything
@@ -22,13 +22,13 @@ pub struct Keygen {
 }
 
 /// Size of a key in bytes, as in Corosync.
-pub const KEY_SIZE: usize = 256;
+pub(crate) const KEY_SIZE: usize = 256;
 
 /// Creates a key.
 ///
 /// # Errors
 /// If the file exists or cannot be written.
-pub fn run(args: &Keygen) -> CommandResult {
+pub(crate) fn run(args: &Keygen) -> CommandResult {
     if args.filename.as_os_str() == "-" {
         return print(args.dry_run);
     }
@@ -75,7 +75,7 @@ pub(super) fn new_key() -> CommandResult<[u8; KEY_SIZE]> {
 ///
 /// # Errors
 /// If the file exists or cannot be written.
-pub fn write(path: &Path) -> CommandResult {
+pub(crate) fn write(path: &Path) -> CommandResult {
     if let Some(directory) = path.parent() {
         files::make_directory(directory)?;
     }

@@ -34,7 +34,7 @@ use crate::host::{Host, clusterconf, storage, unix_time};
 
 /// `leave`.
 #[derive(Args, Clone, Debug)]
-pub struct Leave {
+pub(crate) struct Leave {
     /// Skip the confirmation prompt
     #[arg(long)]
     pub yes: bool,
@@ -69,7 +69,7 @@ const GUESTS: [&str; 3] = ["lxc", "openvz", "qemu-server"];
 /// # Errors
 /// If it is not in a cluster, the user declines, or a step fails; this node is then restored to its
 /// previous state.
-pub fn run(host: &Host, args: &Leave) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Leave) -> CommandResult {
     let is_out = separated(host, args, Purpose::Leave)?;
     if !is_out && !args.dry_run {
         notice(&format!(

@@ -18,7 +18,7 @@ const READ_ONLY_MAX: Duration = Duration::from_secs(30);
 
 /// The leftovers of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leftovers {
+pub(crate) struct Leftovers {
     name: NodeName,
     /// VMIDs of guests whose configuration is in its directory.
     guests: Vec<u32>,
@@ -37,7 +37,7 @@ impl Leftovers {
     ///
     /// # Errors
     /// If a file cannot be read.
-    pub fn find(host: &Host, node: &NodeName) -> CommandResult<Self> {
+    pub(crate) fn find(host: &Host, node: &NodeName) -> CommandResult<Self> {
         let name = node.as_str();
         let guests = pve::guests(&host.paths)?;
         let guests = guests.iter().filter(|(_, guest)| guest.node == name);
@@ -68,7 +68,7 @@ impl Leftovers {
 
     /// Describes the leftovers.
     #[must_use]
-    pub fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         let name = &self.name;
         let mut lines = Vec::new();
         if !self.guests.is_empty() {
@@ -90,7 +90,7 @@ impl Leftovers {
 
     /// Whether everything that [`purge`](Self::purge) removes is gone.
     #[must_use]
-    pub fn is_purged(&self) -> bool {
+    pub(crate) fn is_purged(&self) -> bool {
         self.keys.is_empty() && (self.directory.is_none() || !self.guests.is_empty())
     }
 
@@ -99,7 +99,7 @@ impl Leftovers {
     ///
     /// # Errors
     /// If something cannot be removed.
-    pub fn purge(&self, host: &Host) -> CommandResult<Vec<String>> {
+    pub(crate) fn purge(&self, host: &Host) -> CommandResult<Vec<String>> {
         let mut done = Vec::new();
         let removed = pve::when_writable(READ_ONLY_MAX, || ssh::purge(host, &self.name))?;
         done.extend(removed.iter().map(|line| format!("removed: {line}")));

@@ -21,7 +21,7 @@ use crate::host::{Host, clusterconf, pve};
 
 /// Changes of links.
 #[derive(Clone, Debug, Subcommand)]
-pub enum LinkChange {
+pub(crate) enum LinkChange {
     /// Add a link with the address of each node on it.
     Add {
         /// Link number
@@ -92,7 +92,7 @@ const NOTHING: &str = "already configured: nothing to do\n";
 /// # Errors
 /// If a check fails, or the nodes do not apply the change; the old configuration is then active
 /// again.
-pub fn run(host: &Host, action: &LinkChange, dry_run: bool) -> CommandResult {
+pub(crate) fn run(host: &Host, action: &LinkChange, dry_run: bool) -> CommandResult {
     need_root()?;
     pve::need_quorum(&host.paths)?;
     let rollout = |machine: &ThisMachine, lock: Option<LockGuard>| {

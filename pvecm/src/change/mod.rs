@@ -43,6 +43,6 @@ pub(crate) mod undo;
 pub(crate) mod unfinished;
 pub(crate) mod updatecerts;
 
-pub use begin::{begin, begin_unless, need_root, warn_interrupted};
+pub(crate) use begin::{begin, begin_unless, need_root, warn_interrupted};
 pub(crate) use begin::{node_lock, roll_back};
-pub use step::show_plan;
+pub(crate) use step::show_plan;

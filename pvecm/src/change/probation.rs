@@ -31,19 +31,19 @@ const JOIN_WAIT: Duration = Duration::from_secs(60);
 /// Votes of an entry that is written with `votes`: Proxmox VE omits a 0, and Corosync counts one
 /// vote for an entry without the key.
 #[must_use]
-pub fn counted(votes: u32) -> u32 {
+pub(crate) fn counted(votes: u32) -> u32 {
     votes.max(1)
 }
 
 /// Whether a node is on probation.
 #[must_use]
-pub fn is_on_probation(conf: &ClusterConf, name: &str) -> bool {
+pub(crate) fn is_on_probation(conf: &ClusterConf, name: &str) -> bool {
     conf.node(name).is_some_and(|node| node.votes == 0)
 }
 
 /// The nodes on probation, except `name`.
 #[must_use]
-pub fn on_probation(conf: &ClusterConf, name: &str) -> Vec<String> {
+pub(crate) fn on_probation(conf: &ClusterConf, name: &str) -> Vec<String> {
     let nodes = conf.nodes().into_iter();
     let others = nodes.filter(|node| node.votes == 0 && node.name != name);
     others.map(|node| node.name).collect()
@@ -52,7 +52,7 @@ pub fn on_probation(conf: &ClusterConf, name: &str) -> Vec<String> {
 /// Waits until all other nodes on probation are online, `is_off` returns true, or the time limit is
 /// reached. Changing the configuration while they are joining would keep them out: Corosync exits
 /// when it joins a ring whose configuration is newer than its own.
-pub fn await_others(host: &Host, name: &str, mut is_off: impl FnMut() -> bool) {
+pub(crate) fn await_others(host: &Host, name: &str, mut is_off: impl FnMut() -> bool) {
     let _waiting = waiting("other nodes to finish joining");
     until(JOIN_WAIT, || {
         let conf = clusterconf::read(host).ok()?;
@@ -69,7 +69,7 @@ pub fn await_others(host: &Host, name: &str, mut is_off: impl FnMut() -> bool) {
 /// # Errors
 /// If the lock, the ring or the configuration cannot be changed; the node is then still on
 /// probation.
-pub fn confirm(
+pub(crate) fn confirm(
     host: &Host,
     name: &str,
     votes: u32,
@@ -95,7 +95,7 @@ pub fn confirm(
 ///
 /// # Errors
 /// If the lock cannot be taken, or the configuration cannot be changed.
-pub fn revoke(host: &Host, name: &str) -> CommandResult<u64> {
+pub(crate) fn revoke(host: &Host, name: &str) -> CommandResult<u64> {
     let _lock = clusterconf::lock(host)?;
     let old = clusterconf::read(host)?;
     let mut conf = old.clone();

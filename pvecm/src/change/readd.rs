@@ -18,7 +18,7 @@ use crate::host::{Host, pve};
 
 /// `readd`.
 #[derive(Args, Clone, Debug)]
-pub struct Readd {
+pub(crate) struct Readd {
     /// How to join.
     #[command(flatten)]
     pub add: Add,
@@ -31,7 +31,7 @@ pub struct Readd {
 ///
 /// # Errors
 /// If this node is an active member of a cluster, a check fails, or a step fails.
-pub fn run(host: &Host, args: &Readd) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Readd) -> CommandResult {
     let joining = &Add {
         replace_files: args.add.replace_files || args.yes,
         ..args.add.clone()

@@ -32,7 +32,7 @@ const QUORUM: Duration = Duration::from_secs(15);
 
 /// `renumber`.
 #[derive(Args, Clone, Debug)]
-pub struct Renumber {
+pub(crate) struct Renumber {
     /// Two networks, such as 10.0.0.0/24=10.1.0.0/24, or two addresses
     #[arg(value_name = "OLD=NEW", required = true)]
     moves: Vec<Move>,

@@ -17,7 +17,7 @@ const SETTLE: Duration = Duration::from_millis(100);
 
 /// `ssh-keys`.
 #[derive(Args, Clone, Copy, Debug, Default)]
-pub struct SshKeys {
+pub(crate) struct SshKeys {
     /// Continue until stopped, as the service 'pvecm-ssh-keys' does
     #[arg(long)]
     pub watch: bool,

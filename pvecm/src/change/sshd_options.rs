@@ -7,7 +7,7 @@ use crate::host::Host;
 
 /// The options for that.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct SshdOptions {
+pub(crate) struct SshdOptions {
     /// Add 'PermitRootLogin yes' to sshd's settings, unless that keyword is set, so that other nodes can join this one
     /// with --use_ssh and a password; not on a plain host
     #[arg(long)]

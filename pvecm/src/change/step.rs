@@ -31,7 +31,7 @@ use crate::host::undo::{journal, rollback};
 
 /// The node that a change works on.
 #[derive(Clone, Copy)]
-pub struct Node<'a> {
+pub(crate) struct Node<'a> {
     /// Its name and files.
     pub host: &'a Host,
     /// Everything else of it.
@@ -54,7 +54,7 @@ impl<'a> Node<'a> {
     ///
     /// # Errors
     /// Any error of the service manager.
-    pub fn services(
+    pub(crate) fn services(
         self,
         transaction: &mut Transaction,
         verb: Verb,
@@ -138,20 +138,20 @@ impl<'a> Node<'a> {
     ///
     /// # Errors
     /// If it does not start, or stays read-only.
-    pub fn start_file_system(self, transaction: &mut Transaction) -> CommandResult {
+    pub(crate) fn start_file_system(self, transaction: &mut Transaction) -> CommandResult {
         self.services(transaction, Verb::Start, &[FILE_SYSTEM], Verb::Stop)?;
         wait_for_writable(self.host, self.machine)
     }
 }
 
 /// A change of a node or its cluster.
-pub trait Change<'a>: Sized {
+pub(crate) trait Change<'a>: Sized {
     /// Its steps, in order.
     fn steps(&self) -> Vec<Step<'a, Self>>;
 }
 
 /// A step of a change.
-pub struct Step<'a, C> {
+pub(crate) struct Step<'a, C> {
     description: String,
     reports: Option<String>,
     action: Action<'a, C>,
@@ -179,7 +179,7 @@ enum Action<'a, C> {
 impl<'a, C> Step<'a, C> {
     /// A step that changes this node, and only through the transaction. `description` completes the
     /// sentence "this would ...".
-    pub fn new(
+    pub(crate) fn new(
         description: impl Into<String>,
         action: impl FnOnce(&mut C, &mut Transaction) -> CommandResult + 'a,
     ) -> Self {
@@ -187,7 +187,7 @@ impl<'a, C> Step<'a, C> {
     }
 
     /// A step that leaves nothing in the journal: after a kill, the user runs the command again.
-    pub fn repeatable(
+    pub(crate) fn repeatable(
         description: impl Into<String>,
         action: impl FnOnce(&mut C) -> CommandResult + 'a,
     ) -> Self {
@@ -206,7 +206,7 @@ impl<'a, C> Step<'a, C> {
 
     /// Reports this line when the step starts.
     #[must_use]
-    pub fn reports(mut self, line: impl Into<String>) -> Self {
+    pub(crate) fn reports(mut self, line: impl Into<String>) -> Self {
         self.reports = Some(line.into());
         self
     }
@@ -214,14 +214,14 @@ impl<'a, C> Step<'a, C> {
     /// Calls `undo` if the step has started and is rolled back, before its changes in the journal
     /// are.
     #[must_use]
-    pub fn undone_by(mut self, undo: Undo<C>) -> Self {
+    pub(crate) fn undone_by(mut self, undo: Undo<C>) -> Self {
         self.undo = Some(undo);
         self
     }
 
     /// From this step on, nothing is undone, and no signal stops the change.
     #[must_use]
-    pub fn irreversible(mut self) -> Self {
+    pub(crate) fn irreversible(mut self) -> Self {
         self.is_final = true;
         self
     }
@@ -229,7 +229,7 @@ impl<'a, C> Step<'a, C> {
 
 /// A failed change.
 #[derive(Debug)]
-pub struct FailedChange {
+pub(crate) struct FailedChange {
     /// The cause.
     pub failure: CommandError,
     /// What could not be rolled back; nothing if no rollback was necessary.
@@ -251,13 +251,13 @@ impl From<CommandError> for FailedChange {
 impl FailedChange {
     /// Whether something could not be rolled back.
     #[must_use]
-    pub fn is_incomplete(&self) -> bool {
+    pub(crate) fn is_incomplete(&self) -> bool {
         self.left.as_ref().is_some_and(|left| !left.is_empty())
     }
 
     /// Converts it to the error of a cluster change.
     #[must_use]
-    pub fn context(self, host: &Host, what: &str) -> CommandError {
+    pub(crate) fn context(self, host: &Host, what: &str) -> CommandError {
         let failure = self.failure.context(what);
         match self.left {
             Some(left) if !left.is_empty() => CommandError::failed(format!(
@@ -273,12 +273,12 @@ impl FailedChange {
 ///
 /// # Errors
 /// If the output is closed.
-pub fn print_plan<'a, C: Change<'a>>(change: &C) -> CommandResult {
+pub(crate) fn print_plan<'a, C: Change<'a>>(change: &C) -> CommandResult {
     show_plan(&plan(change))
 }
 
 /// The description of each step.
-pub fn plan<'a, C: Change<'a>>(change: &C) -> Vec<String> {
+pub(crate) fn plan<'a, C: Change<'a>>(change: &C) -> Vec<String> {
     let steps = change.steps().into_iter();
     steps.map(|step| step.description).collect()
 }
@@ -287,7 +287,7 @@ pub fn plan<'a, C: Change<'a>>(change: &C) -> Vec<String> {
 ///
 /// # Errors
 /// If the output is closed.
-pub fn show_plan(steps: &[String]) -> CommandResult {
+pub(crate) fn show_plan(steps: &[String]) -> CommandResult {
     let lines: Vec<String> = steps.iter().map(|step| format!("would {step}\n")).collect();
     show_coloured(&lines.concat(), colour::of_diff)
 }
@@ -297,7 +297,7 @@ pub fn show_plan(steps: &[String]) -> CommandResult {
 ///
 /// # Errors
 /// The error of the step, and what could not be rolled back.
-pub fn run<'a, C: Change<'a>>(
+pub(crate) fn run<'a, C: Change<'a>>(
     node: Node<'a>,
     command: &str,
     change: &mut C,
@@ -310,7 +310,7 @@ pub fn run<'a, C: Change<'a>>(
 ///
 /// # Errors
 /// As for [`run`].
-pub fn run_on_node<'a, C: Change<'a>>(
+pub(crate) fn run_on_node<'a, C: Change<'a>>(
     node: Node<'a>,
     command: &str,
     change: &mut C,
@@ -336,7 +336,7 @@ pub fn run_on_node<'a, C: Change<'a>>(
 ///
 /// # Errors
 /// As for [`run`].
-pub fn run_with<'a, C: Change<'a>>(
+pub(crate) fn run_with<'a, C: Change<'a>>(
     node: Node<'a>,
     command: &str,
     change: &mut C,

@@ -24,7 +24,7 @@ const USER: &str = "root@pam";
 ///
 /// # Errors
 /// Any error of `work`.
-pub fn logged(
+pub(crate) fn logged(
     host: &Host,
     kind: &str,
     id: &str,

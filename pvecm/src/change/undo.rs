@@ -12,7 +12,7 @@ use clap::Args;
 
 /// `undo`.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct Undo {
+pub(crate) struct Undo {
     /// Keep the changes, and delete the saved copies
     #[arg(long)]
     pub forget: bool,
@@ -31,7 +31,7 @@ const NOTHING: &str = "no command was interrupted, nothing to roll back\n\
 ///
 /// # Errors
 /// If the user declines, or the rollback is incomplete.
-pub fn run(host: &Host, args: Undo) -> CommandResult {
+pub(crate) fn run(host: &Host, args: Undo) -> CommandResult {
     need_root()?;
     if args.dry_run {
         change::warn_interrupted(host);

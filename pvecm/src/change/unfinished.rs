@@ -90,13 +90,13 @@ pub(super) fn remember(
 ///
 /// # Errors
 /// If the record cannot be removed.
-pub fn forget(host: &Host) -> CommandResult {
+pub(crate) fn forget(host: &Host) -> CommandResult {
     files::remove(&path(host))
 }
 
 /// Whether an entry with this node's name in that cluster comes from an interrupted join.
 #[must_use]
-pub fn applies(host: &Host, cluster_state: &ClusterState) -> bool {
+pub(crate) fn applies(host: &Host, cluster_state: &ClusterState) -> bool {
     let own = host.name.as_str();
     read(host).is_some_and(|note| {
         let entry = cluster_state.nodes.iter().find(|node| node.name == own);

@@ -13,7 +13,7 @@ use crate::host::{Host, wait};
 
 /// `updatecerts`.
 #[derive(Args, Clone, Copy, Debug, Default)]
-pub struct Updatecerts {
+pub(crate) struct Updatecerts {
     /// Issue a new certificate for this node
     #[arg(long)]
     pub force: bool,
@@ -36,7 +36,7 @@ pub struct Updatecerts {
 /// # Errors
 /// If the cluster file system is not mounted, there is no quorum in time (unless silent), or
 /// something cannot be created.
-pub fn run(host: &Host, args: &Updatecerts) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Updatecerts) -> CommandResult {
     need_root()?;
     let options = UpdateOptions {
         force: args.force,

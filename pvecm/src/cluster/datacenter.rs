@@ -17,7 +17,7 @@ const NEXT_ID_UPPER: u32 = 1_000_000;
 
 /// The options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Datacenter {
+pub(crate) struct Datacenter {
     /// Range of VMIDs for new guests.
     pub next_id: NextId,
     /// The network over which guests migrate.
@@ -28,7 +28,7 @@ pub struct Datacenter {
 
 /// `next-id`: the range of VMIDs for new guests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NextId {
+pub(crate) struct NextId {
     /// The lowest VMID.
     pub lower: u32,
     /// The end of the range (exclusive).
@@ -47,7 +47,7 @@ impl Default for NextId {
 impl Datacenter {
     /// Parses the content of the file.
     #[must_use]
-    pub fn parse(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         let mut read = Self::default();
         for (line, text) in settings::lines(text) {
             let text = text.trim();

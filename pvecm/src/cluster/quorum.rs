@@ -7,14 +7,14 @@ const FIRST_PORT: u16 = 5405;
 
 /// UDP port of a link.
 #[must_use]
-pub fn port(link: u8) -> u16 {
+pub(crate) fn port(link: u8) -> u16 {
     FIRST_PORT + u16::from(link)
 }
 
 /// Describes what was found, and the likely cause. `connected` are the links on which other nodes
 /// respond.
 #[must_use]
-pub fn diagnosis(
+pub(crate) fn diagnosis(
     conf: &ClusterConf,
     own: &str,
     messaging: bool,

@@ -9,7 +9,7 @@ use crate::error::{CommandError, CommandResult};
 
 /// Advice for a cluster of two nodes that does not survive the failure of one.
 #[must_use]
-pub fn hint(conf: &ClusterConf) -> Option<String> {
+pub(crate) fn hint(conf: &ClusterConf) -> Option<String> {
     let is_bare = conf.nodes().len() == 2 && !conf.is_two_node() && !conf.has_device();
     is_bare.then(|| {
         "the cluster has two nodes: if one fails, the other becomes read-only. Add a third node, \
@@ -23,7 +23,7 @@ pub fn hint(conf: &ClusterConf) -> Option<String> {
 ///
 /// # Errors
 /// If the online nodes would lose quorum by that.
-pub fn leave_out(
+pub(crate) fn leave_out(
     conf: &mut ClusterConf,
     before: &[NodeEntry],
     present: &[NodeEntry],

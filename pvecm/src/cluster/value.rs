@@ -12,7 +12,7 @@ use clap::Args;
 use ipnet::IpNet;
 
 /// Highest link number.
-pub const LINK_MAX: u8 = 7;
+pub(crate) const LINK_MAX: u8 = 7;
 /// Maximum length of a cluster name; certificates and other tools have no room for more.
 const CLUSTER_NAME_MAX: usize = 15;
 /// Maximum length of a label in a host name.
@@ -57,7 +57,7 @@ pub struct NodeName(String);
 
 /// Name of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ClusterName(String);
+pub(crate) struct ClusterName(String);
 
 /// The value of `--linkN`: the address of a node on that link, and the link's priority.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ pub struct Links {
 impl Links {
     /// The given links, by number.
     #[must_use]
-    pub fn given(&self) -> BTreeMap<u8, Link> {
+    pub(crate) fn given(&self) -> BTreeMap<u8, Link> {
         let all = [
             &self.link0,
             &self.link1,
@@ -154,13 +154,7 @@ impl fmt::Display for NodeName {
     }
 }
 
-impl ClusterName {
-    /// The name.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
+impl ClusterName {}
 
 impl FromStr for ClusterName {
     type Err = ValueError;
@@ -220,14 +214,8 @@ impl fmt::Display for Link {
 impl Fingerprint {
     /// Wraps a hash.
     #[must_use]
-    pub fn new(hash: [u8; 32]) -> Self {
+    pub(crate) fn new(hash: [u8; 32]) -> Self {
         Self(hash)
-    }
-
-    /// The hash.
-    #[must_use]
-    pub fn as_bytes(&self) -> &[u8; 32] {
-        &self.0
     }
 }
 
@@ -279,7 +267,7 @@ fn is_label(text: &str) -> bool {
 
 /// Parses an IP address. Link-local ones may include their interface, as in `fe80::1%eth0`.
 #[must_use]
-pub fn ip(text: &str) -> Option<IpAddr> {
+pub(crate) fn ip(text: &str) -> Option<IpAddr> {
     let Some((address, zone)) = text.split_once('%') else {
         return text.parse().ok();
     };
@@ -291,7 +279,7 @@ pub fn ip(text: &str) -> Option<IpAddr> {
 
 /// Whether a text is an IP address or a valid DNS name.
 #[must_use]
-pub fn is_address(text: &str) -> bool {
+pub(crate) fn is_address(text: &str) -> bool {
     ip(text).is_some()
         || (text.len() <= 253
             && text.bytes().any(|byte| byte.is_ascii_alphabetic())
@@ -319,7 +307,7 @@ pub(crate) fn listed(items: impl IntoIterator<Item: ToString>) -> String {
 ///
 /// # Errors
 /// If it is not a network.
-pub fn network(text: &str) -> Result<IpNet, &'static str> {
+pub(crate) fn network(text: &str) -> Result<IpNet, &'static str> {
     text.parse()
         .map_err(|_| "not a network in CIDR notation, such as 10.0.0.0/24")
 }

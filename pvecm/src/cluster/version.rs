@@ -4,17 +4,17 @@
 //! unrelated; it only causes a warning.
 
 /// Version of the join API that this node supports.
-pub const API_VERSION: u32 = 1;
+pub(crate) const API_VERSION: u32 = 1;
 /// Version of this node's programs; they all have the same.
-pub const OWN: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const OWN: &str = env!("CARGO_PKG_VERSION");
 /// The oldest release that can share a cluster with this one.
 const OLDEST: [u64; 3] = [0, 1, 6];
 /// Name of the program in its version output.
-pub const PROGRAM: &str = "pvecm";
+pub(crate) const PROGRAM: &str = "pvecm";
 
 /// What a member runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Version {
+pub(crate) enum Version {
     /// This project's programs.
     Own(String),
     /// Proxmox VE.
@@ -24,14 +24,14 @@ pub enum Version {
 impl Version {
     /// Parses the output of `pvecm --version`. Proxmox VE does not have that option.
     #[must_use]
-    pub fn of_program(text: &str) -> Option<Self> {
+    pub(crate) fn of_program(text: &str) -> Option<Self> {
         let (program, version) = text.trim().split_once(' ')?;
         (program == PROGRAM).then(|| Self::Own(version.to_owned()))
     }
 
     /// Parses the output of `pveversion`, a command of Proxmox VE.
     #[must_use]
-    pub fn of_original(text: &str) -> Option<Self> {
+    pub(crate) fn of_original(text: &str) -> Option<Self> {
         let rest = text.trim().strip_prefix("pve-manager/")?;
         let version = rest.split(['/', ' ']).next()?;
         Some(Self::Original(version.to_owned()))
@@ -40,7 +40,7 @@ impl Version {
 
 /// Whether programs of two versions work together, with the message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fit {
+pub(crate) enum Fit {
     /// They have the same version.
     Same,
     /// They work together, as far as can be told.
@@ -53,7 +53,7 @@ pub enum Fit {
 
 /// Compares the version of the member `peer` with `own`, that of this node.
 #[must_use]
-pub fn compare(peer: &str, theirs: &Version, own: &str) -> Fit {
+pub(crate) fn compare(peer: &str, theirs: &Version, own: &str) -> Fit {
     let theirs = match theirs {
         Version::Own(theirs) if theirs == own => return Fit::Same,
         Version::Own(theirs) => theirs,

@@ -12,12 +12,12 @@ use ipnet::IpNet;
 
 use crate::host::corosync::qdevice::Report;
 use crate::host::corosync::state::{Peer, State};
-pub use crate::host::health::disk::Disk;
+pub(crate) use crate::host::health::disk::Disk;
 use crate::host::replication::Replication;
 
 /// All facts.
 #[derive(Clone, Debug)]
-pub struct Facts {
+pub(crate) struct Facts {
     /// This node.
     pub node: String,
     /// Time since 1970.
@@ -105,7 +105,7 @@ impl Facts {
 
 /// The backups of the database; times are since 1970.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Backup {
+pub(crate) enum Backup {
     /// When the last one was made, and in which directory.
     Made(Duration, String),
     /// There is none; when the database was created.
@@ -114,7 +114,7 @@ pub enum Backup {
 
 /// An address of an interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Interface {
+pub(crate) struct Interface {
     /// Name of the interface.
     pub name: String,
     /// The address.
@@ -129,7 +129,7 @@ pub struct Interface {
 
 /// The mount at `/etc/pve`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Mount {
+pub(crate) enum Mount {
     /// Nothing is mounted; the number of entries in the directory.
     Absent(usize),
     /// A stale mount: its daemon has exited.
@@ -144,7 +144,7 @@ pub enum Mount {
 
 /// Content of a text file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Text {
+pub(crate) enum Text {
     /// The file does not exist.
     Absent,
     /// The file cannot be read.
@@ -155,7 +155,7 @@ pub enum Text {
 
 /// Who has access besides root.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Access {
+pub(crate) struct Access {
     /// The group of `/etc/pve`.
     pub group: String,
     /// Programs that run in it, and not as root.
@@ -166,7 +166,7 @@ pub struct Access {
 
 /// Owner, mode and size of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mode {
+pub(crate) struct Mode {
     /// Permission bits.
     pub mode: u32,
     /// Its owner.
@@ -177,7 +177,7 @@ pub struct Mode {
 
 /// Content of `/etc/pve`.
 #[derive(Clone, Debug)]
-pub struct ClusterFiles {
+pub(crate) struct ClusterFiles {
     /// `.members`, if readable.
     pub members: Option<Members>,
     /// `corosync.conf`.
@@ -198,7 +198,7 @@ pub struct ClusterFiles {
 
 /// A certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Certificate {
+pub(crate) struct Certificate {
     /// Path of the file.
     pub path: PathBuf,
     /// The node that it belongs to; none for the cluster CA.
@@ -213,7 +213,7 @@ pub struct Certificate {
 
 /// The key with which the cluster CA signs node certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuthorityKey {
+pub(crate) enum AuthorityKey {
     /// It matches the certificate, or belongs to an administrator's CA and is kept elsewhere.
     Good,
     /// The file does not exist.
@@ -226,7 +226,7 @@ pub enum AuthorityKey {
 
 /// Content of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CertificateContent {
+pub(crate) struct CertificateContent {
     /// Seconds until its validity starts; negative if it has started.
     pub starts_in: i64,
     /// Seconds until it expires.
@@ -241,7 +241,7 @@ pub struct CertificateContent {
 
 /// A lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lock {
+pub(crate) struct Lock {
     /// Its name.
     pub name: String,
     /// Time since it was taken or renewed.
@@ -250,7 +250,7 @@ pub struct Lock {
 
 /// A storage on a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Storage {
+pub(crate) struct Storage {
     /// Its name.
     pub name: String,
     /// Address of the server.
@@ -259,7 +259,7 @@ pub struct Storage {
 
 /// The state of Corosync.
 #[derive(Clone, Debug, Default)]
-pub struct Messaging {
+pub(crate) struct Messaging {
     /// Nodes, links and quorum.
     pub status: Status,
     /// Vote counts, if there is a quorum provider.
@@ -270,7 +270,7 @@ pub struct Messaging {
 
 /// State of the database on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Database {
+pub(crate) enum Database {
     /// The file does not exist.
     Absent,
     /// It passed all checks.
@@ -290,7 +290,7 @@ pub enum Database {
 
 /// An interrupted change, or one in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Journal {
+pub(crate) struct Journal {
     /// The command that made it.
     pub command: String,
     /// When it was interrupted.
@@ -303,7 +303,7 @@ pub struct Journal {
 
 /// The external vote, as seen by this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct QDevice {
+pub(crate) struct QDevice {
     /// Whether `corosync-qdevice` is installed.
     pub is_installed: bool,
     /// Whether this node has the certificate of the cluster.
@@ -316,7 +316,7 @@ pub struct QDevice {
 
 /// The API service of a node.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Seen {
+pub(crate) struct Seen {
     /// How far its clock is ahead of this node's, in seconds; negative if behind.
     pub ahead: Option<f64>,
     /// Fingerprint of its certificate.
@@ -325,7 +325,7 @@ pub struct Seen {
 
 /// A program of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Program {
+pub(crate) struct Program {
     /// Its name.
     pub name: String,
     /// Its version, if it is installed.

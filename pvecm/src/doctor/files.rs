@@ -43,7 +43,7 @@ impl Text {
 impl Facts {
     /// The shared configuration, or else the local copy, unless that is Debian's example.
     #[must_use]
-    pub fn conf(&self) -> Option<ClusterConf> {
+    pub(crate) fn conf(&self) -> Option<ClusterConf> {
         if self.has_only_example() {
             return None;
         }

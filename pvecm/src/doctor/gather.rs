@@ -371,7 +371,7 @@ fn resolved(facts: &Facts, limit: Duration) -> Resolved {
 }
 
 /// Addresses of this node's interfaces.
-pub fn interfaces() -> Vec<Interface> {
+pub(crate) fn interfaces() -> Vec<Interface> {
     let found = getifaddrs().into_iter().flatten();
     let interface = |it: nix::ifaddrs::InterfaceAddress| {
         let address = ip(&it.address?)?;

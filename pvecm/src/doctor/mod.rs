@@ -31,7 +31,7 @@ mod backup;
 mod certificates;
 mod cluster;
 mod damage;
-pub mod facts;
+pub(crate) mod facts;
 mod files;
 mod gather;
 mod guests;
@@ -69,9 +69,9 @@ use corosync_os::text::{counted, one_line};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-pub use facts::Facts;
+pub(crate) use facts::Facts;
 use files::excuse_key_of_proxmox_ve;
-pub use gather::interfaces;
+pub(crate) use gather::interfaces;
 use needed::add_missing_files;
 
 use crate::error::{CommandError, CommandResult};
@@ -82,7 +82,7 @@ use crate::host::{Host, advice};
 /// Severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
+pub(crate) enum Level {
     /// No problem.
     Ok,
     /// The check was not possible.
@@ -106,7 +106,7 @@ impl Level {
 
 /// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
+pub(crate) struct Finding {
     /// Severity.
     pub level: Level,
     /// The check.
@@ -178,7 +178,7 @@ impl<'a> Check<'a> {
 ///
 /// # Errors
 /// If they are; names the storage and the fix.
-pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResult {
+pub(crate) fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResult {
     let interfaces = interfaces();
     let is_used = |it: &&facts::Interface| addresses.contains(&it.address);
     let used: Vec<&facts::Interface> = interfaces.iter().filter(is_used).collect();
@@ -196,7 +196,7 @@ pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResul
 
 /// Runs all checks.
 #[must_use]
-pub fn examine(facts: &Facts) -> Vec<Finding> {
+pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
     let checks: [fn(&Facts) -> Vec<Finding>; 26] = [
         moved::check,
         node::mount,
@@ -230,7 +230,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
 
 /// All findings of a node, for output.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub(crate) struct Report {
     node: String,
     cluster: Option<String>,
     health: Health,
@@ -240,7 +240,7 @@ pub struct Report {
 impl Report {
     /// Creates a report from the facts and findings.
     #[must_use]
-    pub fn new(facts: &Facts, findings: Vec<Finding>) -> Self {
+    pub(crate) fn new(facts: &Facts, findings: Vec<Finding>) -> Self {
         let conf = facts.conf();
         Self {
             node: facts.node.clone(),
@@ -296,7 +296,7 @@ impl Report {
 
     /// Whether there are no failures.
     #[must_use]
-    pub fn is_healthy(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         self.count(Level::Fail) == 0
     }
 
@@ -307,7 +307,7 @@ impl Report {
 
     /// The report as JSON.
     #[must_use]
-    pub fn document(&self) -> Value {
+    pub(crate) fn document(&self) -> Value {
         let mut document = json!({
             "node": self.node,
             "cluster": self.cluster,

@@ -26,7 +26,7 @@ use crate::host::test_node::notice;
 
 /// What to do with changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// Only count them.
     Check,
     /// Show them to the user.
@@ -37,7 +37,7 @@ pub enum Mode {
 
 /// Changes of a node.
 #[derive(Debug)]
-pub struct Changes<'a> {
+pub(crate) struct Changes<'a> {
     host: &'a Host,
     mode: Mode,
     silent: bool,
@@ -53,7 +53,7 @@ pub struct Changes<'a> {
 impl<'a> Changes<'a> {
     /// Starts without any changes.
     #[must_use]
-    pub fn new(host: &'a Host, mode: Mode, silent: bool) -> Self {
+    pub(crate) fn new(host: &'a Host, mode: Mode, silent: bool) -> Self {
         Self {
             host,
             mode,
@@ -69,7 +69,7 @@ impl<'a> Changes<'a> {
     /// Writes no shared file after `end`: a lock that covers the changes expires some time after
     /// its owner has stopped, and this node itself may have been suspended.
     #[must_use]
-    pub fn before(self, end: Instant) -> Self {
+    pub(crate) fn before(self, end: Instant) -> Self {
         Self {
             end: Some(end),
             ..self
@@ -98,29 +98,29 @@ impl<'a> Changes<'a> {
 
     /// The node.
     #[must_use]
-    pub fn host(&self) -> &'a Host {
+    pub(crate) fn host(&self) -> &'a Host {
         self.host
     }
 
     /// The changes that are needed, one line each.
     #[must_use]
-    pub fn found(&self) -> &[String] {
+    pub(crate) fn found(&self) -> &[String] {
         &self.found
     }
 
     /// Warnings for the user: what could not be done, but does not stop the rest.
     #[must_use]
-    pub fn warnings(&self) -> &[String] {
+    pub(crate) fn warnings(&self) -> &[String] {
         &self.warnings
     }
 
     /// Records a warning.
-    pub fn warn(&mut self, text: impl Into<String>) {
+    pub(crate) fn warn(&mut self, text: impl Into<String>) {
         self.warnings.push(text.into());
     }
 
     /// Reports progress, but only while changes are made.
-    pub fn progress(&self, text: &str) {
+    pub(crate) fn progress(&self, text: &str) {
         if self.mode == Mode::Apply && !self.silent {
             progress(text);
         }
@@ -137,7 +137,7 @@ impl<'a> Changes<'a> {
     ///
     /// # Errors
     /// If the change must be shown and the output is closed.
-    pub fn due(&mut self, what: impl Into<String>) -> CommandResult<bool> {
+    pub(crate) fn due(&mut self, what: impl Into<String>) -> CommandResult<bool> {
         let what = what.into();
         // Nothing was changed, so a later step can find the same.
         if self.mode != Mode::Apply && self.found.contains(&what) {
@@ -155,7 +155,7 @@ impl<'a> Changes<'a> {
     ///
     /// # Errors
     /// If the file cannot be read or written.
-    pub fn file(&mut self, path: &Path, content: &[u8], mode: u32) -> CommandResult {
+    pub(crate) fn file(&mut self, path: &Path, content: &[u8], mode: u32) -> CommandResult {
         if files::read(path)?.is_some_and(|found| found == content) {
             return self.protected(path, mode);
         }
@@ -189,7 +189,7 @@ impl<'a> Changes<'a> {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn put(&self, path: &Path, content: &[u8], mode: u32) -> CommandResult {
+    pub(crate) fn put(&self, path: &Path, content: &[u8], mode: u32) -> CommandResult {
         self.allowed(path)?;
         files::replace(path, content, mode)
     }
@@ -199,7 +199,7 @@ impl<'a> Changes<'a> {
     ///
     /// # Errors
     /// If the permissions cannot be changed.
-    pub fn protected(&mut self, path: &Path, mode: u32) -> CommandResult {
+    pub(crate) fn protected(&mut self, path: &Path, mode: u32) -> CommandResult {
         let Ok(found) = fs::metadata(path) else {
             return Ok(());
         };
@@ -218,7 +218,7 @@ impl<'a> Changes<'a> {
     ///
     /// # Errors
     /// If the directory cannot be created.
-    pub fn directory(&mut self, path: &Path, mode: u32) -> CommandResult {
+    pub(crate) fn directory(&mut self, path: &Path, mode: u32) -> CommandResult {
         if path.is_dir() {
             return Ok(());
         }
@@ -237,7 +237,7 @@ impl<'a> Changes<'a> {
     ///
     /// # Errors
     /// If the link cannot be created.
-    pub fn link(&mut self, path: &Path, target: &Path) -> CommandResult {
+    pub(crate) fn link(&mut self, path: &Path, target: &Path) -> CommandResult {
         if fs::read_link(path).is_ok_and(|found| found == target) {
             return Ok(());
         }
@@ -255,7 +255,7 @@ impl<'a> Changes<'a> {
     ///
     /// # Errors
     /// If the file cannot be removed.
-    pub fn absent(&mut self, path: &Path) -> CommandResult {
+    pub(crate) fn absent(&mut self, path: &Path) -> CommandResult {
         match path.symlink_metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(failed("look at", path, &error)),

@@ -17,7 +17,7 @@ use crate::error::{CommandError, CommandResult};
 ///
 /// # Errors
 /// If another node is changing the configuration.
-pub fn lock(host: &Host) -> CommandResult<Option<LockGuard>> {
+pub(crate) fn lock(host: &Host) -> CommandResult<Option<LockGuard>> {
     let others = pve::members(&host.paths)?.nodelist.len() > 1;
     let conf = host.paths.cluster_conf();
     others.then(|| conf_file::take(&conf)).transpose()
@@ -27,7 +27,7 @@ pub fn lock(host: &Host) -> CommandResult<Option<LockGuard>> {
 ///
 /// # Errors
 /// If this node is not in a cluster, or the configuration is invalid.
-pub fn read(host: &Host) -> CommandResult<ClusterConf> {
+pub(crate) fn read(host: &Host) -> CommandResult<ClusterConf> {
     let path = host.paths.cluster_conf();
     let Some(text) = files::read(&path)? else {
         let remedy = "this node is not in a cluster: create one with 'pvecm create', or join one \
@@ -64,7 +64,7 @@ pub(crate) fn removed_nodes(paths: &Paths) -> Vec<String> {
 ///
 /// # Errors
 /// If it was modified concurrently, by hand or because a lock was lost.
-pub fn unchanged(host: &Host, last: &ClusterConf) -> CommandResult {
+pub(crate) fn unchanged(host: &Host, last: &ClusterConf) -> CommandResult {
     let current = read(host)?;
     if current.text() == last.text() {
         return Ok(());
@@ -83,7 +83,7 @@ pub fn unchanged(host: &Host, last: &ClusterConf) -> CommandResult {
 ///
 /// # Errors
 /// If the cluster file system rejects it.
-pub fn write(host: &Host, text: &[u8]) -> CommandResult {
+pub(crate) fn write(host: &Host, text: &[u8]) -> CommandResult {
     conf_file::write(&host.paths.cluster_conf(), text)
 }
 
@@ -98,13 +98,13 @@ pub(crate) fn replace(host: &Host, old: &ClusterConf, new: &ClusterConf) -> Comm
 ///
 /// # Errors
 /// Why it would not.
-pub fn check(host: &Host, new: &ClusterConf) -> CommandResult {
+pub(crate) fn check(host: &Host, new: &ClusterConf) -> CommandResult {
     conf_file::check(&host.paths.cluster_conf(), &new.text())
 }
 
 /// The error for an invalid configuration, with all its faults.
 #[must_use]
-pub fn invalid(errors: &[String], warnings: &[String]) -> CommandError {
+pub(crate) fn invalid(errors: &[String], warnings: &[String]) -> CommandError {
     let name = |kind: &str, list: &[String]| -> Vec<(String, String)> {
         let numbered = list.iter().enumerate();
         numbered
@@ -118,7 +118,7 @@ pub fn invalid(errors: &[String], warnings: &[String]) -> CommandError {
 
 /// Checks a configuration with the addresses to which this node resolves its host names.
 #[must_use]
-pub fn verify(conf: &ClusterConf) -> Fault {
+pub(crate) fn verify(conf: &ClusterConf) -> Fault {
     conf::verify(conf, |names| resolve_all(names.iter().copied()))
 }
 
@@ -126,7 +126,7 @@ pub fn verify(conf: &ClusterConf) -> Fault {
 ///
 /// # Errors
 /// If the configuration has faults; lists them.
-pub fn verified(host: &Host) -> CommandResult<(ClusterConf, Vec<String>)> {
+pub(crate) fn verified(host: &Host) -> CommandResult<(ClusterConf, Vec<String>)> {
     let conf = read(host)?;
     let fault = verify(&conf);
     if fault.errors.is_empty() {
@@ -140,7 +140,7 @@ pub fn verified(host: &Host) -> CommandResult<(ClusterConf, Vec<String>)> {
 ///
 /// # Errors
 /// If a name does not resolve.
-pub fn resolved(
+pub(crate) fn resolved(
     conf: &ClusterConf,
     links: BTreeMap<u8, String>,
 ) -> CommandResult<BTreeMap<u8, String>> {

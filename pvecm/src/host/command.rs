@@ -17,11 +17,11 @@ use super::files::{CONTENT_MAX, read_limited};
 use crate::error::{CommandError, CommandResult};
 
 /// Where programs are searched, whatever the caller's environment says.
-pub const PATH: &str = "/sbin:/bin:/usr/sbin:/usr/bin";
+pub(crate) const PATH: &str = "/sbin:/bin:/usr/sbin:/usr/bin";
 
 /// Whether a program is installed.
 #[must_use]
-pub fn is_installed(name: &str) -> bool {
+pub(crate) fn is_installed(name: &str) -> bool {
     PATH.split(':')
         .any(|dir| Path::new(dir).join(name).exists())
 }
@@ -35,13 +35,13 @@ pub(crate) fn own_program() -> String {
 
 /// A command line to run.
 #[derive(Debug)]
-pub struct Program {
+pub(crate) struct Program {
     command: Command,
     shown: ShellCommand,
 }
 
 /// Creates a command line with empty standard input.
-pub fn program<I: AsRef<OsStr>>(name: &str, args: impl IntoIterator<Item = I>) -> Program {
+pub(crate) fn program<I: AsRef<OsStr>>(name: &str, args: impl IntoIterator<Item = I>) -> Program {
     let mut command = Command::new(name);
     command.env("PATH", PATH).stdin(Stdio::null());
     let mut shown = ShellCommand::program(name);
@@ -53,7 +53,7 @@ pub fn program<I: AsRef<OsStr>>(name: &str, args: impl IntoIterator<Item = I>) -
 }
 
 /// Creates a command line from all its words.
-pub fn program_line(words: &[String]) -> Program {
+pub(crate) fn program_line(words: &[String]) -> Program {
     let mut words = words.iter();
     program(words.next().map_or("true", String::as_str), words)
 }
@@ -61,14 +61,14 @@ pub fn program_line(words: &[String]) -> Program {
 impl Program {
     /// Detaches it from the terminal's process group, so that Ctrl-C does not end it.
     #[must_use]
-    pub fn apart(mut self) -> Self {
+    pub(crate) fn apart(mut self) -> Self {
         self.command.process_group(0);
         self
     }
 
     /// Shows this command in errors instead of the whole one, which may contain a long script.
     #[must_use]
-    pub fn shown_as(mut self, shown: ShellCommand) -> Self {
+    pub(crate) fn shown_as(mut self, shown: ShellCommand) -> Self {
         self.shown = shown;
         self
     }
@@ -86,7 +86,7 @@ impl Program {
 
     /// The command as errors show it.
     #[must_use]
-    pub fn shown(self) -> ShellCommand {
+    pub(crate) fn shown(self) -> ShellCommand {
         self.shown
     }
 
@@ -94,7 +94,7 @@ impl Program {
     ///
     /// # Errors
     /// If it cannot be started, or fails; the error includes its messages.
-    pub fn output(self) -> CommandResult<String> {
+    pub(crate) fn output(self) -> CommandResult<String> {
         self.output_if(|output| output.status.success())
     }
 
@@ -103,7 +103,7 @@ impl Program {
     ///
     /// # Errors
     /// If it cannot be started, or fails; the error includes its messages.
-    pub fn report(self) -> CommandResult<String> {
+    pub(crate) fn report(self) -> CommandResult<String> {
         self.output_if(|output| !output.stdout.is_empty())
     }
 
@@ -155,7 +155,7 @@ impl Program {
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn detach(mut self) -> CommandResult {
+    pub(crate) fn detach(mut self) -> CommandResult {
         let silent = self.command.stdout(Stdio::null()).stderr(Stdio::null());
         let spawned = silent.current_dir("/").process_group(0).spawn();
         let spawned = spawned.map(drop);

@@ -6,14 +6,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-pub use pmxcfs_store::database::write_dump as dump;
+pub(crate) use pmxcfs_store::database::write_dump as dump;
 
 use crate::error::CommandResult;
 use crate::host::files::failed;
 use crate::host::undo::transaction::Transaction;
 
 /// Files of an SQLite database.
-pub const FILES: [&str; 3] = ["config.db", "config.db-wal", "config.db-shm"];
+pub(crate) const FILES: [&str; 3] = ["config.db", "config.db-wal", "config.db-shm"];
 /// Number of backups to keep.
 const KEPT: usize = 10;
 /// Readable only by root: the database contains keys.
@@ -21,7 +21,7 @@ const DIRECTORY_MODE: u32 = 0o700;
 
 /// Name of a backup, for a time in seconds since 1970.
 #[must_use]
-pub fn copy_name(seconds: u64) -> String {
+pub(crate) fn copy_name(seconds: u64) -> String {
     format!("config-{seconds}.sql.gz")
 }
 
@@ -29,14 +29,14 @@ pub fn copy_name(seconds: u64) -> String {
 ///
 /// # Errors
 /// Names the directory.
-pub fn make_directory(path: &Path, transaction: &mut Transaction) -> CommandResult {
+pub(crate) fn make_directory(path: &Path, transaction: &mut Transaction) -> CommandResult {
     transaction.make_directory(path)?;
     let set = fs::set_permissions(path, fs::Permissions::from_mode(DIRECTORY_MODE));
     set.map_err(|error| failed("set the mode of", path, &error))
 }
 
 /// Removes all but the newest backups; returns the removed ones.
-pub fn prune(directory: &Path) -> Vec<PathBuf> {
+pub(crate) fn prune(directory: &Path) -> Vec<PathBuf> {
     let mut copies: Vec<PathBuf> = fs::read_dir(directory)
         .into_iter()
         .flatten()

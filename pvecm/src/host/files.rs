@@ -14,14 +14,14 @@ use corosync_os::file::{self, Durability};
 use crate::error::{CommandError, CommandResult};
 
 /// Mode of a file that everyone may read.
-pub const PUBLIC: u32 = 0o644;
+pub(crate) const PUBLIC: u32 = 0o644;
 /// Mode of a file that only root may read.
-pub const SECRET: u32 = 0o600;
+pub(crate) const SECRET: u32 = 0o600;
 /// Mode of a key that never changes.
-pub const KEY: u32 = 0o400;
+pub(crate) const KEY: u32 = 0o400;
 /// Limit for files and the output of other programs; the cluster's list of 100,000 guests takes
 /// half of it.
-pub const CONTENT_MAX: usize = 16 << 20;
+pub(crate) const CONTENT_MAX: usize = 16 << 20;
 
 /// Replaces a file: writes a temporary file, syncs it to disk and renames it.
 ///
@@ -29,18 +29,23 @@ pub const CONTENT_MAX: usize = 16 << 20;
 ///
 /// # Errors
 /// Names the file, whose old content is kept; or its directory, if the disk fails to store the rename.
-pub fn replace(path: &Path, content: &[u8], mode: u32) -> CommandResult {
+pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> CommandResult {
     replace_as(path, content, mode, None)
 }
 
 /// User and group of a file.
-pub type Owner = (u32, u32);
+pub(crate) type Owner = (u32, u32);
 
 /// Like [`replace`], but the file gets this `owner`, if given.
 ///
 /// # Errors
 /// As for [`replace`].
-pub fn replace_as(path: &Path, content: &[u8], mode: u32, owner: Option<Owner>) -> CommandResult {
+pub(crate) fn replace_as(
+    path: &Path,
+    content: &[u8],
+    mode: u32,
+    owner: Option<Owner>,
+) -> CommandResult {
     put(path, content, mode, owner, || Ok(()))
 }
 
@@ -67,7 +72,7 @@ pub(crate) fn replace_unless_changed(
 ///
 /// # Errors
 /// As for [`replace`].
-pub fn copy(from: &Path, to: &Path, mode: u32) -> CommandResult {
+pub(crate) fn copy(from: &Path, to: &Path, mode: u32) -> CommandResult {
     let source = File::open(from).map_err(|error| failed("read", from, &error))?;
     put(to, source, mode, None, || Ok(()))
 }
@@ -99,7 +104,7 @@ fn put(
 ///
 /// # Errors
 /// Names the file; also if it is larger than [`CONTENT_MAX`].
-pub fn read(path: &Path) -> CommandResult<Option<Vec<u8>>> {
+pub(crate) fn read(path: &Path) -> CommandResult<Option<Vec<u8>>> {
     read_unless(path, &[io::ErrorKind::NotFound])
 }
 
@@ -122,7 +127,7 @@ fn read_unless(path: &Path, gone: &[io::ErrorKind]) -> CommandResult<Option<Vec<
 ///
 /// # Errors
 /// If there are more than `most` bytes.
-pub fn read_limited(source: impl Read, most: usize) -> io::Result<Vec<u8>> {
+pub(crate) fn read_limited(source: impl Read, most: usize) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     let limit = u64::try_from(most).unwrap_or(u64::MAX);
     source
@@ -141,7 +146,7 @@ pub fn read_limited(source: impl Read, most: usize) -> io::Result<Vec<u8>> {
 ///
 /// # Errors
 /// If the line has more than `most` bytes, or is not UTF-8.
-pub fn line(source: impl BufRead, most: usize) -> io::Result<String> {
+pub(crate) fn line(source: impl BufRead, most: usize) -> io::Result<String> {
     let mut line = String::new();
     let limit = u64::try_from(most).unwrap_or(u64::MAX);
     source.take(limit.saturating_add(2)).read_line(&mut line)?;
@@ -159,7 +164,7 @@ pub fn line(source: impl BufRead, most: usize) -> io::Result<String> {
 ///
 /// # Errors
 /// Names the file.
-pub fn remove(path: &Path) -> CommandResult {
+pub(crate) fn remove(path: &Path) -> CommandResult {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(failed("remove", path, &error))
@@ -172,12 +177,12 @@ pub fn remove(path: &Path) -> CommandResult {
 ///
 /// # Errors
 /// Names the directory.
-pub fn make_directory(path: &Path) -> CommandResult {
+pub(crate) fn make_directory(path: &Path) -> CommandResult {
     fs::create_dir_all(path).map_err(|error| failed("make directory", path, &error))
 }
 
 /// The error of a failed file operation.
-pub fn failed(what: &str, path: &Path, error: &io::Error) -> CommandError {
+pub(crate) fn failed(what: &str, path: &Path, error: &io::Error) -> CommandError {
     CommandError::of_file(
         format!("cannot {what} '{}': {error}", path.display()),
         error,
@@ -188,7 +193,7 @@ pub fn failed(what: &str, path: &Path, error: &io::Error) -> CommandError {
 ///
 /// It has Proxmox VE's form, `NAME.tmp.DIGITS`, by which the daemon knows such files. The number is random, because
 /// threads share a PID, and so can processes on different nodes.
-pub fn temporary(path: &Path) -> PathBuf {
+pub(crate) fn temporary(path: &Path) -> PathBuf {
     thread_local! {
         static RANDOM: RandomState = RandomState::new();
     }
@@ -203,7 +208,7 @@ pub fn temporary(path: &Path) -> PathBuf {
 ///
 /// # Errors
 /// Names the directory.
-pub fn names(directory: &Path) -> CommandResult<Vec<OsString>> {
+pub(crate) fn names(directory: &Path) -> CommandResult<Vec<OsString>> {
     let listed = fs::read_dir(directory).and_then(|listed| {
         let names = listed.map(|entry| entry.map(|entry| entry.file_name()));
         names.collect::<io::Result<Vec<OsString>>>()

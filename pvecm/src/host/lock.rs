@@ -23,7 +23,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::terminal::output::waiting;
 
 /// Name of the cluster lock for certificates, SSH keys and directories.
-pub const SHARED_FILES: &str = "updatecerts";
+pub(crate) const SHARED_FILES: &str = "updatecerts";
 /// How long to wait for a lock.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval for renewing the cluster lock.
@@ -31,7 +31,7 @@ const FRESH: Duration = Duration::from_secs(30);
 
 /// This node's lock.
 #[derive(Debug)]
-pub struct NodeLock {
+pub(crate) struct NodeLock {
     file: Flock<File>,
 }
 
@@ -40,7 +40,7 @@ impl NodeLock {
     ///
     /// # Errors
     /// If another command holds it for more than ten seconds.
-    pub fn take(path: &Path) -> CommandResult<Self> {
+    pub(crate) fn take(path: &Path) -> CommandResult<Self> {
         Self::take_within(path, TIMEOUT)
     }
 
@@ -69,7 +69,7 @@ impl NodeLock {
     /// Writes the command and PID into the lock file, for others that wait. If that fails, the lock
     /// is valid anyway.
     #[must_use]
-    pub fn signed(self) -> Self {
+    pub(crate) fn signed(self) -> Self {
         let verb = std::env::args().nth(1).unwrap_or_default();
         let command = ShellCommand::new("pvecm").arg(verb);
         let text = format!("{command} (process {})\n", std::process::id());
@@ -94,7 +94,7 @@ fn taken_by(path: &Path) -> CommandError {
 
 /// Holds a lock that all nodes see: it is renewed as long as this exists, and released then.
 #[derive(Debug)]
-pub struct LockGuard {
+pub(crate) struct LockGuard {
     lock: Box<ClusterLock>,
     /// For messages.
     directory: PathBuf,
@@ -139,7 +139,7 @@ impl LockGuard {
     ///
     /// # Errors
     /// If another process holds it for more than ten seconds, or the cluster is read-only.
-    pub fn take(locks: &Path, name: &str) -> CommandResult<Self> {
+    pub(crate) fn take(locks: &Path, name: &str) -> CommandResult<Self> {
         files::make_directory(locks)?;
         let directory = locks.join(name);
         let _waiting = waiting(&format!("the lock '{}'", directory.display()));
@@ -161,7 +161,7 @@ impl LockGuard {
     ///
     /// # Errors
     /// If the lock exists but cannot be renewed.
-    pub fn inherit(locks: &Path, name: &str, number: u64) -> CommandResult<Option<Self>> {
+    pub(crate) fn inherit(locks: &Path, name: &str, number: u64) -> CommandResult<Option<Self>> {
         let lock = ClusterLock::adopt(locks, name.as_ref(), number);
         lock.map(|lock| Self::keep(lock, locks.join(name), FRESH))
             .transpose()
@@ -182,7 +182,7 @@ impl LockGuard {
 
     /// Identifies this lock among earlier and later ones of the same name.
     #[must_use]
-    pub fn number(&self) -> u64 {
+    pub(crate) fn number(&self) -> u64 {
         self.lock.number()
     }
 
@@ -190,7 +190,7 @@ impl LockGuard {
     ///
     /// # Errors
     /// If the lock was lost: another process may be making changes.
-    pub fn renew(&self) -> CommandResult {
+    pub(crate) fn renew(&self) -> CommandResult {
         self.lock.clone().refresh().map_err(|failure| {
             let why = match failure {
                 Failure::Lost => "it has expired".to_owned(),

@@ -82,7 +82,7 @@ impl Host {
     ///
     /// # Errors
     /// If the host name is not a valid node name.
-    pub fn this() -> CommandResult<Self> {
+    pub(crate) fn this() -> CommandResult<Self> {
         let name = nix::unistd::gethostname();
         let name = name.map_err(|error| CommandError::failed(format!("no host name: {error}")))?;
         let name = name.to_string_lossy();
@@ -109,7 +109,7 @@ impl Host {
     ///
     /// # Errors
     /// If there is none, or it is ambiguous.
-    pub fn address(&self) -> CommandResult<IpAddr> {
+    pub(crate) fn address(&self) -> CommandResult<IpAddr> {
         let conf = files::read(&self.paths.cluster_conf())?;
         let found = address(self.name.as_str(), conf.as_deref());
         found
@@ -128,7 +128,7 @@ pub fn unix_time() -> Duration {
 ///
 /// # Errors
 /// If the lock does not exist or is still held; the request may be granted a moment later.
-pub fn ask_for_release(path: &Path) -> io::Result<()> {
+pub(crate) fn ask_for_release(path: &Path) -> io::Result<()> {
     let zero = std::fs::FileTimes::new()
         .set_accessed(UNIX_EPOCH)
         .set_modified(UNIX_EPOCH);

@@ -31,7 +31,7 @@ pub fn take_from(started_as: &Path) {
 
 /// A text whose commands have the name of this program.
 #[must_use]
-pub fn in_commands(text: &str) -> Cow<'_, str> {
+pub(crate) fn in_commands(text: &str) -> Cow<'_, str> {
     match OWN.get() {
         Some(own) if own != USUAL => renamed(text, own).into(),
         _ => text.into(),

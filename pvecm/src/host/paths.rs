@@ -55,7 +55,7 @@ impl Paths {
     }
 
     /// A path in Corosync's directory.
-    pub fn corosync(&self, path: impl AsRef<Path>) -> PathBuf {
+    pub(crate) fn corosync(&self, path: impl AsRef<Path>) -> PathBuf {
         below(self.at("etc/corosync"), path.as_ref())
     }
 
@@ -70,7 +70,7 @@ impl Paths {
     }
 
     /// A path in root's SSH directory.
-    pub fn ssh(&self, path: impl AsRef<Path>) -> PathBuf {
+    pub(crate) fn ssh(&self, path: impl AsRef<Path>) -> PathBuf {
         below(self.at("root/.ssh"), path.as_ref())
     }
 }

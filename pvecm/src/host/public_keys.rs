@@ -23,7 +23,7 @@ pub(crate) fn named(text: &[u8], keys: &Keys) -> Option<String> {
 }
 
 /// The lines of a text, without their line breaks.
-pub fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let text = text.strip_suffix(b"\n").unwrap_or(text);
     let text = (!text.is_empty()).then_some(text);
     text.into_iter()
@@ -31,7 +31,7 @@ pub fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use std::fs;
     use std::path::{Path, PathBuf};
 
@@ -43,7 +43,7 @@ pub mod tests {
     use crate::host::command::program;
 
     /// A line with a fake key.
-    pub fn line(kind: &str, number: u8, comment: &str) -> String {
+    pub(crate) fn line(kind: &str, number: u8, comment: &str) -> String {
         let mut blob = u32::try_from(kind.len()).unwrap().to_be_bytes().to_vec();
         blob.extend(kind.as_bytes());
         blob.extend([0, 0, 0, 1, number]);
@@ -110,7 +110,7 @@ pub mod tests {
     }
 
     /// Generates a key; returns its path and its line.
-    pub fn keygen(dir: &Path) -> (PathBuf, String) {
+    pub(crate) fn keygen(dir: &Path) -> (PathBuf, String) {
         let path = dir.join("key");
         let name = path.to_str().unwrap();
         let args = ["-q", "-t", "ed25519", "-N", "", "-C", "x", "-f", name];

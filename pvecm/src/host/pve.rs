@@ -19,7 +19,7 @@ use crate::host::undo::journal;
 
 /// State of the mount at `/etc/pve`.
 #[must_use]
-pub fn state(paths: &Paths) -> State {
+pub(crate) fn state(paths: &Paths) -> State {
     State::of(&paths.pve(""))
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn is_quorate(paths: &Paths) -> bool {
 ///
 /// # Errors
 /// If it is not mounted; the error says what to do.
-pub fn need_mount(paths: &Paths) -> CommandResult {
+pub(crate) fn need_mount(paths: &Paths) -> CommandResult {
     match state(paths) {
         State::Unmounted => Err(CommandError::refused(format!(
             "pve configuration filesystem (pmxcfs) not mounted on '{}': {}",
@@ -71,7 +71,7 @@ pub fn need_mount(paths: &Paths) -> CommandResult {
 ///
 /// # Errors
 /// If there is no quorum, or the cluster file system is not mounted.
-pub fn need_quorum(paths: &Paths) -> CommandResult {
+pub(crate) fn need_quorum(paths: &Paths) -> CommandResult {
     need_mount(paths)?;
     match state(paths) {
         State::Writable => Ok(()),
@@ -120,7 +120,7 @@ pub(crate) fn await_accepted_change(paths: &Paths, timeout: Duration) -> Command
 ///
 /// # Errors
 /// If the file does not exist or is malformed.
-pub fn members(paths: &Paths) -> CommandResult<Members> {
+pub(crate) fn members(paths: &Paths) -> CommandResult<Members> {
     let path = paths.pve(".members");
     let text = files::read(&path)?.unwrap_or_default();
     serde_json::from_slice(&text)
@@ -129,7 +129,7 @@ pub fn members(paths: &Paths) -> CommandResult<Members> {
 
 /// The error for a VMID that this guest has, in the words of Proxmox VE.
 #[must_use]
-pub fn taken_by(guest: &Guest, paths: &Paths, id: u32) -> String {
+pub(crate) fn taken_by(guest: &Guest, paths: &Paths, id: u32) -> String {
     let conf = files::read(&paths.pve(guest.path(id))).ok().flatten();
     let name = conf.and_then(|conf| name_of_guest(&conf));
     let whose = described(&guest.kind, name.as_deref(), &guest.node);
@@ -138,14 +138,14 @@ pub fn taken_by(guest: &Guest, paths: &Paths, id: u32) -> String {
 
 /// Describes a guest for messages.
 #[must_use]
-pub fn described(kind: &str, name: Option<&str>, node: &str) -> String {
+pub(crate) fn described(kind: &str, name: Option<&str>, node: &str) -> String {
     let name = name.map_or_else(String::new, |name| format!(" '{name}'"));
     format!("{kind}{name} on node '{node}'")
 }
 
 /// The name in a guest's configuration; the sections of snapshots are ignored.
 #[must_use]
-pub fn name_of_guest(conf: &[u8]) -> Option<String> {
+pub(crate) fn name_of_guest(conf: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(conf);
     let name = settings::value(&text, "name").or_else(|| settings::value(&text, "hostname"))?;
     let shown = name.chars().filter(|ch| !ch.is_control());
@@ -154,7 +154,7 @@ pub fn name_of_guest(conf: &[u8]) -> Option<String> {
 
 /// Sorted names of the node directories; empty if they cannot be listed.
 #[must_use]
-pub fn node_directories(paths: &Paths) -> Vec<String> {
+pub(crate) fn node_directories(paths: &Paths) -> Vec<String> {
     let names = files::names(&paths.pve("nodes")).unwrap_or_default();
     let mut names: Vec<String> = names
         .into_iter()
@@ -174,7 +174,7 @@ pub(crate) fn access_rules(paths: &Paths) -> CommandResult<Rules> {
 ///
 /// # Errors
 /// If the file does not exist or is malformed.
-pub fn guests(paths: &Paths) -> CommandResult<BTreeMap<u32, Guest>> {
+pub(crate) fn guests(paths: &Paths) -> CommandResult<BTreeMap<u32, Guest>> {
     let path = paths.pve(".vmlist");
     let text = files::read(&path)?.unwrap_or_default();
     guests::parse(&text)
@@ -186,7 +186,7 @@ pub fn guests(paths: &Paths) -> CommandResult<BTreeMap<u32, Guest>> {
 ///
 /// # Errors
 /// If the file exists but cannot be read.
-pub fn datacenter(paths: &Paths) -> CommandResult<Datacenter> {
+pub(crate) fn datacenter(paths: &Paths) -> CommandResult<Datacenter> {
     let content = files::read(&paths.pve("datacenter.cfg"))?.unwrap_or_default();
     let options = Datacenter::parse(&String::from_utf8_lossy(&content));
     for warning in &options.warnings {

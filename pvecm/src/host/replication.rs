@@ -26,7 +26,7 @@ const SEE_LOG: &str = "see 'journalctl -u pve-cluster'";
 
 /// The state of replication on this node, as `pvecm` judges and prints it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Replication {
+pub(crate) struct Replication {
     #[serde(skip_serializing)]
     pub(crate) pid: u32,
     /// `cluster`, `local` or `standalone`; none if no running daemon reports.

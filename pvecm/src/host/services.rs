@@ -12,9 +12,9 @@ use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult};
 
 /// Corosync's unit; corosync-lite uses the same name.
-pub const MESSAGING: &str = "corosync.service";
+pub(crate) const MESSAGING: &str = "corosync.service";
 /// The cluster file system's unit.
-pub const FILE_SYSTEM: &str = "pve-cluster.service";
+pub(crate) const FILE_SYSTEM: &str = "pve-cluster.service";
 /// The unit of the API and the web page.
 pub(crate) const SERVE: &str = "pvecm-serve.service";
 /// The unit that shares root's keys.
@@ -35,26 +35,23 @@ const API: [&str; 3] = ["pvedaemon.service", "pveproxy.service", SERVE];
 
 /// An action on services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verb {
+pub(crate) enum Verb {
     /// Starts services that are not running.
     Start,
     /// Stops running services.
     Stop,
     /// Stops and starts services.
     Restart,
-    /// Reloads the settings; restarts services that cannot reload.
-    Reload,
 }
 
 impl Verb {
     /// The verb of `systemctl`.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Start => "start",
             Self::Stop => "stop",
             Self::Restart => "restart",
-            Self::Reload => "reload-or-restart",
         }
     }
 }
@@ -63,7 +60,7 @@ impl Verb {
 ///
 /// # Errors
 /// Any error of the service manager.
-pub fn control(word: &str, units: &[&str]) -> CommandResult {
+pub(crate) fn control(word: &str, units: &[&str]) -> CommandResult {
     note_dependents(word, units);
     run(systemctl(word, units))
 }
@@ -72,7 +69,7 @@ pub fn control(word: &str, units: &[&str]) -> CommandResult {
 ///
 /// # Errors
 /// Any error of the service manager.
-pub fn control_uninterrupted(word: &str, units: &[&str]) -> CommandResult {
+pub(crate) fn control_uninterrupted(word: &str, units: &[&str]) -> CommandResult {
     note_dependents(word, units);
     run(systemctl(word, units).apart())
 }
@@ -129,14 +126,14 @@ fn missing(unit: &str, state: CommandResult<String>) -> Option<String> {
 /// Whether a service that should run has exited. If the service manager does not say, the answer is
 /// no.
 #[must_use]
-pub fn has_ended(unit: &str) -> bool {
+pub(crate) fn has_ended(unit: &str) -> bool {
     is_in(unit, &["inactive", "failed"])
 }
 
 /// The unit of the running SSH server: `ssh` on Debian, `sshd` elsewhere. A socket-activated server
 /// may not be running; it reads its settings at the next connection.
 #[must_use]
-pub fn ssh_server() -> Option<&'static str> {
+pub(crate) fn ssh_server() -> Option<&'static str> {
     let mut units = ["ssh.service", "sshd.service"].into_iter();
     units.find(|unit| is_in(unit, &["active", "reloading"]))
 }
@@ -167,7 +164,7 @@ pub(crate) fn api_names(has_proxmox_ve: bool) -> &'static str {
 
 /// Reloads the services that use the node's certificate and name, through `control`. Returns what
 /// failed; not every node has all of these services.
-pub fn reload_api(control: &dyn Fn(&str, &[&str]) -> CommandResult) -> Vec<CommandError> {
+pub(crate) fn reload_api(control: &dyn Fn(&str, &[&str]) -> CommandResult) -> Vec<CommandError> {
     reload(&API, control)
 }
 
@@ -190,7 +187,7 @@ pub(crate) fn reload(
 /// ends: it moves the process to its own control group. The PID stays the same. Empty if the
 /// service manager does not support that; the user is warned then.
 #[must_use]
-pub fn scope_prefix(paths: &Paths, what: &str) -> Vec<String> {
+pub(crate) fn scope_prefix(paths: &Paths, what: &str) -> Vec<String> {
     if !paths.at("run/systemd/system").is_dir() {
         return Vec::new();
     }

@@ -15,7 +15,7 @@ use crate::error::{CommandError, CommandResult};
 
 /// SIGINT, SIGTERM and SIGHUP.
 #[derive(Debug)]
-pub struct Signals {
+pub(crate) struct Signals {
     descriptor: SignalFd,
     seen: Cell<bool>,
 }
@@ -25,7 +25,7 @@ impl Signals {
     ///
     /// # Errors
     /// Any error of the kernel.
-    pub fn block() -> CommandResult<Self> {
+    pub(crate) fn block() -> CommandResult<Self> {
         let mut set = SigSet::empty();
         for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
             set.add(signal);
@@ -42,7 +42,7 @@ impl Signals {
     }
 
     /// Whether a signal has arrived.
-    pub fn seen(&self) -> bool {
+    pub(crate) fn seen(&self) -> bool {
         while let Ok(Some(_)) = self.descriptor.read_signal() {
             self.seen.set(true);
         }
@@ -50,12 +50,12 @@ impl Signals {
     }
 
     /// Readable when there is a new signal.
-    pub fn descriptor(&self) -> BorrowedFd<'_> {
+    pub(crate) fn descriptor(&self) -> BorrowedFd<'_> {
         self.descriptor.as_fd()
     }
 }
 
 /// The error of an interrupted command.
-pub fn interrupted() -> CommandError {
+pub(crate) fn interrupted() -> CommandError {
     CommandError::failed("interrupted")
 }

@@ -26,7 +26,7 @@ pub fn until<T>(timeout: Duration, mut look: impl FnMut() -> Option<T>) -> Optio
 
 /// Runs something that may hang, such as access to a mount whose daemon is stuck, and waits for it
 /// no longer than `timeout`. A hanging call is abandoned and ends with the process.
-pub fn with_timeout<T: Send + 'static>(
+pub(crate) fn with_timeout<T: Send + 'static>(
     timeout: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {

@@ -19,11 +19,11 @@ use crate::error::CommandError;
 const REASON_MAX: usize = 512;
 
 /// An HTTP response.
-pub type Answer = Response<Either<Full<Bytes>, Pieces>>;
+pub(crate) type Answer = Response<Either<Full<Bytes>, Pieces>>;
 
 /// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ApiError {
+pub(crate) struct ApiError {
     /// HTTP status.
     pub status: u16,
     /// What went wrong.
@@ -34,7 +34,7 @@ pub struct ApiError {
 
 impl ApiError {
     /// An error with this message.
-    pub fn new(status: u16, message: impl Into<String>) -> Self {
+    pub(crate) fn new(status: u16, message: impl Into<String>) -> Self {
         Self {
             status,
             message: message.into(),
@@ -43,13 +43,13 @@ impl ApiError {
     }
 
     /// An error for one invalid parameter.
-    pub fn parameter(name: &str, error: impl Into<String>) -> Self {
+    pub(crate) fn parameter(name: &str, error: impl Into<String>) -> Self {
         Self::parameters([(name.to_owned(), error.into())].into())
     }
 
     /// An error for invalid parameters.
     #[must_use]
-    pub fn parameters(errors: BTreeMap<String, String>) -> Self {
+    pub(crate) fn parameters(errors: BTreeMap<String, String>) -> Self {
         Self {
             errors,
             ..Self::new(400, "Parameter verification failed.")
@@ -58,7 +58,7 @@ impl ApiError {
 
     /// Converts the error to a response.
     #[must_use]
-    pub fn answer(&self) -> Answer {
+    pub(crate) fn answer(&self) -> Answer {
         let mut body = Map::new();
         body.insert("data".to_owned(), Value::Null);
         body.insert("message".to_owned(), format!("{}\n", self.message).into());
@@ -93,7 +93,7 @@ impl From<CommandError> for ApiError {
 
 /// A response with data.
 #[must_use]
-pub fn data(data: Value) -> Answer {
+pub(crate) fn data(data: Value) -> Answer {
     let body: Map<String, Value> = [("data".to_owned(), data)].into_iter().collect();
     answer(StatusCode::OK, &Value::Object(body))
 }
@@ -106,7 +106,7 @@ fn answer(status: StatusCode, body: &Value) -> Answer {
 
 /// A response with a JSON body.
 #[must_use]
-pub fn json(text: Either<Full<Bytes>, Pieces>) -> Answer {
+pub(crate) fn json(text: Either<Full<Bytes>, Pieces>) -> Answer {
     let mut answer = Response::new(text);
     let fixed = [
         (CONTENT_TYPE, "application/json;charset=UTF-8"),

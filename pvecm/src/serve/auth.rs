@@ -18,14 +18,14 @@ const TICKET: &str = "PVEAuthCookie";
 /// Name of the CSRF token's header.
 const CSRF: &str = "csrfpreventiontoken";
 /// The only user with all privileges.
-pub const ROOT: &str = "root@pam";
+pub(crate) const ROOT: &str = "root@pam";
 
 /// Digest of a ticket.
-pub type Digest = [u8; 32];
+pub(crate) type Digest = [u8; 32];
 
 /// The credentials of a request.
 #[derive(Debug, Default)]
-pub struct SentCredentials {
+pub(crate) struct SentCredentials {
     ticket: Option<Zeroizing<String>>,
     csrf: Option<String>,
     join_token: Option<Zeroizing<String>>,
@@ -35,7 +35,7 @@ pub struct SentCredentials {
 
 /// The authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Caller {
+pub(crate) enum Caller {
     /// A caller without a login.
     Nobody,
     /// A user with a valid ticket.
@@ -54,7 +54,7 @@ pub enum Caller {
 impl Caller {
     /// The name for the log.
     #[must_use]
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         match self {
             Self::Nobody => "-".to_owned(),
             Self::User(user) => user.clone(),
@@ -67,7 +67,7 @@ impl Caller {
 impl SentCredentials {
     /// Reads the credentials from the headers. The cookie takes precedence over `Authorization`.
     #[must_use]
-    pub fn from_headers(headers: &HeaderMap) -> Self {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
         let cookies = headers.get_all(COOKIE).iter();
         let cookies = cookies.filter_map(|cookie| cookie.to_str().ok());
         let mut ticket = cookies.filter_map(|cookie| value(cookie, TICKET)).next();
@@ -89,7 +89,7 @@ impl SentCredentials {
 
     /// Digest of the ticket, if there is one.
     #[must_use]
-    pub fn digest(&self) -> Option<Digest> {
+    pub(crate) fn digest(&self) -> Option<Digest> {
         self.ticket.as_ref().map(|ticket| sha256(ticket.as_bytes()))
     }
 
@@ -97,7 +97,7 @@ impl SentCredentials {
     ///
     /// # Errors
     /// 401 if the credentials are invalid, 500 if they cannot be checked.
-    pub fn caller(&self, host: &Host, is_change: bool) -> Result<Caller, ApiError> {
+    pub(crate) fn caller(&self, host: &Host, is_change: bool) -> Result<Caller, ApiError> {
         let failed = || ApiError::new(401, "Authentication failed!");
         let unchecked = |failure| cannot_check(&host.paths, &failure);
         if let Some(ticket) = &self.ticket {

@@ -21,7 +21,7 @@ const COUNT_MAX: usize = 32;
 
 /// Tickets that have started tasks.
 #[derive(Debug, Default)]
-pub struct Followers(Mutex<VecDeque<(Digest, Instant)>>);
+pub(crate) struct Followers(Mutex<VecDeque<(Digest, Instant)>>);
 
 impl Followers {
     /// Remembers the ticket if the call starts a task, and recognizes it if the call reads one.
@@ -29,7 +29,7 @@ impl Followers {
     ///
     /// # Errors
     /// That of the usual authentication.
-    pub fn recognize(
+    pub(crate) fn recognize(
         &self,
         ticket: Option<Digest>,
         call: Option<Call>,

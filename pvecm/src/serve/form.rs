@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::answer::ApiError;
 
 /// Values by name, in the order of the request.
-pub type Values = BTreeMap<String, Vec<String>>;
+pub(crate) type Values = BTreeMap<String, Vec<String>>;
 
 /// Maximum number of parameters.
 const COUNT_MAX: usize = 128;
@@ -20,7 +20,7 @@ const COUNT_MAX: usize = 128;
 ///
 /// # Errors
 /// If a name or value is not UTF-8, or there are too many.
-pub fn decode_form(text: &[u8], into: &mut Values) -> Result<(), ApiError> {
+pub(crate) fn decode_form(text: &[u8], into: &mut Values) -> Result<(), ApiError> {
     let pairs = text.split(|byte| matches!(byte, b'&' | b';'));
     for pair in pairs.filter(|pair| !pair.is_empty()) {
         let mut halves = pair.splitn(2, |byte| *byte == b'=');
@@ -35,7 +35,7 @@ pub fn decode_form(text: &[u8], into: &mut Values) -> Result<(), ApiError> {
 ///
 /// # Errors
 /// If the text is not a JSON object, or contains nested objects.
-pub fn decode_json(text: &[u8], into: &mut Values) -> Result<(), ApiError> {
+pub(crate) fn decode_json(text: &[u8], into: &mut Values) -> Result<(), ApiError> {
     let refused = || ApiError::new(400, "the body is not a JSON object");
     let value: Value = serde_json::from_slice(text).map_err(|_| refused())?;
     let Value::Object(members) = value else {

@@ -77,7 +77,11 @@ impl Drop for Attempt {
 }
 
 /// Handles `POST /access/ticket`.
-pub async fn login(server: &Arc<Server>, from: IpAddr, params: Params) -> Result<Answer, ApiError> {
+pub(crate) async fn login(
+    server: &Arc<Server>,
+    from: IpAddr,
+    params: Params,
+) -> Result<Answer, ApiError> {
     let login = read(params)?;
 
     let begun = timeout(server.limits.turn, Attempt::begin(server, from)).await;

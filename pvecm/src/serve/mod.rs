@@ -92,7 +92,7 @@ pub trait Passwords: Send + Sync {
 
 /// The node's local users, through PAM.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct NodeUsers;
+pub(crate) struct NodeUsers;
 
 impl Passwords for NodeUsers {
     fn check(&self, user: &str, password: &str, from: IpAddr) -> Result<(), String> {

@@ -69,7 +69,7 @@ const FILES: &[(&str, &[u8])] = &files![
 
 /// The response for a path of the page, if there is one.
 #[must_use]
-pub fn find(method: &Method, path: &str, is_plain: impl FnOnce() -> bool) -> Option<Answer> {
+pub(crate) fn find(method: &Method, path: &str, is_plain: impl FnOnce() -> bool) -> Option<Answer> {
     let name = match path.strip_prefix('/')? {
         "" => "index.html",
         name => name,
@@ -95,14 +95,14 @@ pub fn find(method: &Method, path: &str, is_plain: impl FnOnce() -> bool) -> Opt
 
 /// Whether a request reloads the page.
 #[must_use]
-pub fn is_start(uri: &Uri) -> bool {
+pub(crate) fn is_start(uri: &Uri) -> bool {
     uri.path() == "/"
 }
 
 /// The response on a connection that was opened with an earlier certificate. The browser would load
 /// the rest of the page over new connections, and reject them without asking the user.
 #[must_use]
-pub fn again() -> Answer {
+pub(crate) fn again() -> Answer {
     let mut answer = Response::new(Either::Left(Full::default()));
     *answer.status_mut() = StatusCode::TEMPORARY_REDIRECT;
     let headers = answer.headers_mut();

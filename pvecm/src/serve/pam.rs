@@ -39,7 +39,7 @@ const MESSAGES_MAX: c_int = 32;
 /// Why a login was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Refused(String);
+pub(crate) struct Refused(String);
 
 #[repr(C)]
 struct Message {
@@ -126,7 +126,7 @@ impl Session {
 ///
 /// # Errors
 /// Any error of PAM.
-pub fn authenticate(user: &str, password: &str, from: IpAddr) -> Result<(), Refused> {
+pub(crate) fn authenticate(user: &str, password: &str, from: IpAddr) -> Result<(), Refused> {
     if password.is_empty() {
         return Err(Refused("no password".to_owned()));
     }

@@ -16,7 +16,7 @@ const UNKNOWN: &str =
 
 /// The parameters that no accessor has taken yet.
 #[derive(Debug)]
-pub struct Params {
+pub(crate) struct Params {
     values: Values,
     errors: BTreeMap<String, String>,
 }
@@ -24,7 +24,7 @@ pub struct Params {
 impl Params {
     /// All parameters of a request.
     #[must_use]
-    pub fn new(mut values: Values) -> Self {
+    pub(crate) fn new(mut values: Values) -> Self {
         // A cache buster, which only prevents cached responses.
         values.remove("_dc");
         Self {
@@ -34,7 +34,7 @@ impl Params {
     }
 
     /// A string of at most `longest` characters.
-    pub fn text(&mut self, name: &str, longest: usize) -> Option<String> {
+    pub(crate) fn text(&mut self, name: &str, longest: usize) -> Option<String> {
         let mut values = self.values.remove(name)?;
         let value = values.pop()?;
         if !values.is_empty() {
@@ -52,7 +52,7 @@ impl Params {
     }
 
     /// A required string.
-    pub fn needed(&mut self, name: &str, longest: usize) -> String {
+    pub(crate) fn needed(&mut self, name: &str, longest: usize) -> String {
         if !self.values.contains_key(name) {
             self.wrong(name, MISSING);
         }
@@ -60,7 +60,7 @@ impl Params {
     }
 
     /// An integer.
-    pub fn integer(&mut self, name: &str, range: RangeInclusive<u32>) -> Option<u32> {
+    pub(crate) fn integer(&mut self, name: &str, range: RangeInclusive<u32>) -> Option<u32> {
         let text = self.text(name, usize::MAX)?;
         let (least, most) = range.into_inner();
         let error = match text.parse::<i64>() {
@@ -78,7 +78,7 @@ impl Params {
     }
 
     /// A boolean; false if absent.
-    pub fn boolean(&mut self, name: &str) -> bool {
+    pub(crate) fn boolean(&mut self, name: &str) -> bool {
         let Some(text) = self.text(name, usize::MAX) else {
             return false;
         };
@@ -90,7 +90,7 @@ impl Params {
     }
 
     /// A value that is parsed with [`FromStr`].
-    pub fn parsed<T: FromStr<Err: Display>>(&mut self, name: &str) -> Option<T> {
+    pub(crate) fn parsed<T: FromStr<Err: Display>>(&mut self, name: &str) -> Option<T> {
         let text = self.text(name, 1024)?;
         match text.parse() {
             Ok(value) => Some(value),
@@ -102,7 +102,7 @@ impl Params {
     }
 
     /// A required value of that kind.
-    pub fn needed_parsed<T: FromStr<Err: Display>>(&mut self, name: &str) -> Option<T> {
+    pub(crate) fn needed_parsed<T: FromStr<Err: Display>>(&mut self, name: &str) -> Option<T> {
         if !self.values.contains_key(name) {
             self.wrong(name, MISSING);
         }
@@ -110,7 +110,7 @@ impl Params {
     }
 
     /// `link0` to `link7`.
-    pub fn links(&mut self) -> Links {
+    pub(crate) fn links(&mut self) -> Links {
         let mut links = Links::default();
         let places = [
             &mut links.link0,
@@ -129,7 +129,7 @@ impl Params {
     }
 
     /// The names and values of all remaining parameters.
-    pub fn pairs(&self) -> Vec<(String, String)> {
+    pub(crate) fn pairs(&self) -> Vec<(String, String)> {
         let mut pairs = Vec::new();
         for (name, values) in &self.values {
             pairs.extend(values.iter().map(|value| (name.clone(), value.clone())));
@@ -138,12 +138,12 @@ impl Params {
     }
 
     /// Takes all remaining parameters.
-    pub fn rest(&mut self) -> Values {
+    pub(crate) fn rest(&mut self) -> Values {
         std::mem::take(&mut self.values)
     }
 
     /// Records an invalid parameter; only the first error of each counts.
-    pub fn wrong(&mut self, name: &str, error: &str) {
+    pub(crate) fn wrong(&mut self, name: &str, error: &str) {
         let known = self.errors.entry(name.to_owned());
         known.or_insert_with(|| error.to_owned());
     }
@@ -152,7 +152,7 @@ impl Params {
     ///
     /// # Errors
     /// If there were invalid, missing or unknown parameters; lists them all.
-    pub fn finish(mut self) -> Result<(), ApiError> {
+    pub(crate) fn finish(mut self) -> Result<(), ApiError> {
         for name in std::mem::take(&mut self.values).into_keys() {
             self.wrong(excerpt(&name), UNKNOWN);
         }

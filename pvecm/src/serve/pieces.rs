@@ -10,12 +10,12 @@ use hyper::body::{Body, Bytes, Frame};
 use tokio::sync::Semaphore;
 
 /// Generates the next chunk, or nothing at the end; may read files.
-pub type NextPiece = Box<dyn FnMut() -> io::Result<Option<Vec<u8>>> + Send>;
+pub(crate) type NextPiece = Box<dyn FnMut() -> io::Result<Option<Vec<u8>>> + Send>;
 
 type Making = Pin<Box<dyn Future<Output = io::Result<Option<(Bytes, NextPiece)>>> + Send>>;
 
 /// A body that is generated in chunks. Slow clients do not block a thread.
-pub struct Pieces {
+pub(crate) struct Pieces {
     turns: Arc<Semaphore>,
     making: Option<Making>,
 }
@@ -29,7 +29,7 @@ impl std::fmt::Debug for Pieces {
 impl Pieces {
     /// A body from `next_piece`; each chunk takes one of the `turns`.
     #[must_use]
-    pub fn new(turns: Arc<Semaphore>, next_piece: NextPiece) -> Self {
+    pub(crate) fn new(turns: Arc<Semaphore>, next_piece: NextPiece) -> Self {
         let making = Some(make(Arc::clone(&turns), next_piece));
         Self { turns, making }
     }

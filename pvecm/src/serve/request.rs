@@ -24,7 +24,11 @@ use crate::host::wait::now;
 const BASE: &str = "/api2/json";
 
 /// Handles a request; always returns a response.
-pub async fn respond(server: &Arc<Server>, from: IpAddr, request: Request<Incoming>) -> Answer {
+pub(crate) async fn respond(
+    server: &Arc<Server>,
+    from: IpAddr,
+    request: Request<Incoming>,
+) -> Answer {
     let start = now();
     let method = request.method().clone();
     let path = shown_path(request.uri().path());

@@ -6,7 +6,7 @@ use crate::host::remote::member::SharedKey;
 
 /// Required permission; each level includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Who {
+pub(crate) enum Who {
     /// Everyone.
     Anybody,
     /// Authenticated users.
@@ -23,7 +23,7 @@ pub enum Who {
 
 /// A call. Proxmox VE does not have those below `/pvecm`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Call {
+pub(crate) enum Call {
     /// POST /access/ticket
     Login,
     /// GET /access/ticket: for clients that check whether logins are supported.
@@ -120,7 +120,7 @@ pub enum Call {
 
 /// A call with the parameters from its path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Route {
+pub(crate) struct Route {
     /// The call.
     pub call: Call,
     /// Who may use it.
@@ -133,7 +133,7 @@ pub struct Route {
 
 /// Finds the call for a method and a path relative to the base.
 #[must_use]
-pub fn find(method: &Method, path: &str) -> Option<Route> {
+pub(crate) fn find(method: &Method, path: &str) -> Option<Route> {
     let get = *method == Method::GET;
     let post = *method == Method::POST;
     let put = *method == Method::PUT;

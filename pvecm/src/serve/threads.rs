@@ -9,13 +9,13 @@ use super::Server;
 use super::answer::ApiError;
 
 /// The error if a request has waited too long for its turn.
-pub fn busy() -> ApiError {
+pub(crate) fn busy() -> ApiError {
     ApiError::new(503, "this node is busy: try again in a moment")
 }
 
 /// Runs `work` on another thread once one of the `turns` is free. A disconnected client
 /// does not free its slot before the work is done.
-pub async fn on_thread<T: Send + 'static>(
+pub(crate) async fn on_thread<T: Send + 'static>(
     server: &Arc<Server>,
     turns: &Arc<Semaphore>,
     work: impl FnOnce(&Server) -> Result<T, ApiError> + Send + 'static,

@@ -88,7 +88,7 @@ impl Bucket {
 
 /// Whether a login is admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Turn {
+pub(crate) enum Turn {
     /// Admitted; the login is open until its [`end`](Throttle::end).
     Now,
     /// Try again when an open login has ended.
@@ -99,7 +99,7 @@ pub enum Turn {
 
 /// Result of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub(crate) enum Ended {
     /// The password was correct.
     Succeeded,
     /// The password was wrong.
@@ -117,7 +117,7 @@ enum Scope {
 
 /// The budgets of all clients.
 #[derive(Debug)]
-pub struct Throttle {
+pub(crate) struct Throttle {
     buckets: BTreeMap<Scope, Bucket>,
     known: BTreeMap<IpAddr, Instant>,
     everybody: Bucket,
@@ -126,7 +126,7 @@ pub struct Throttle {
 impl Throttle {
     /// Starts without any failures.
     #[must_use]
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self {
             buckets: BTreeMap::new(),
             known: BTreeMap::new(),
@@ -135,7 +135,7 @@ impl Throttle {
     }
 
     /// Checks whether a login is admitted, and counts it as open.
-    pub fn begin(&mut self, from: IpAddr, now: Instant) -> Turn {
+    pub(crate) fn begin(&mut self, from: IpAddr, now: Instant) -> Turn {
         self.forget(now);
         let (address, network) = scopes(from);
         let turn = |scope, rate| {
@@ -158,7 +158,7 @@ impl Throttle {
     }
 
     /// Ends an open login. A successful one resets the failures of its address.
-    pub fn end(&mut self, from: IpAddr, now: Instant, how: Ended) {
+    pub(crate) fn end(&mut self, from: IpAddr, now: Instant, how: Ended) {
         let (address, network) = scopes(from);
         for (scope, rate) in [(address, ADDRESS), (network, NETWORK)] {
             if let Some(bucket) = self.buckets.get_mut(&scope) {
@@ -219,7 +219,7 @@ fn scopes(from: IpAddr) -> (Scope, Scope) {
 /// The address of a client for counting; the same for all addresses that one machine can choose
 /// from.
 #[must_use]
-pub fn client(from: IpAddr) -> IpAddr {
+pub(crate) fn client(from: IpAddr) -> IpAddr {
     subnet(from, 32, 64)
 }
 

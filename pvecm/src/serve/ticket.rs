@@ -21,13 +21,13 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::{Paths, files};
 
 /// Lifetime of a ticket.
-pub const LIFETIME: Duration = Duration::from_secs(2 * 3600);
+pub(crate) const LIFETIME: Duration = Duration::from_secs(2 * 3600);
 /// Maximum difference between the nodes' clocks.
 const GRACE: Duration = Duration::from_secs(300);
 
 /// A public key that verifies tickets.
 #[derive(Debug)]
-pub struct PublicKey {
+pub(crate) struct PublicKey {
     key: PKey<Public>,
     /// When it was replaced by a newer key.
     replaced: Option<Duration>,
@@ -61,7 +61,7 @@ enum NotValid {
 
 /// A valid ticket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ticket {
+pub(crate) struct Ticket {
     /// `NAME@REALM`.
     pub user: String,
     /// When it was issued, since 1970.
@@ -100,7 +100,7 @@ impl Keys {
     ///
     /// # Errors
     /// If the keys cannot be read.
-    pub fn user(&self, ticket: &str, now: Duration) -> CommandResult<Option<Ticket>> {
+    pub(crate) fn user(&self, ticket: &str, now: Duration) -> CommandResult<Option<Ticket>> {
         let mut keys = vec![PublicKey {
             key: self.public_key(layout::TICKET_PUBLIC_KEY)?,
             replaced: None,
@@ -129,7 +129,12 @@ impl Keys {
     ///
     /// # Errors
     /// If the key cannot be read.
-    pub fn is_csrf_token(&self, user: &str, token: &str, now: Duration) -> CommandResult<bool> {
+    pub(crate) fn is_csrf_token(
+        &self,
+        user: &str,
+        token: &str,
+        now: Duration,
+    ) -> CommandResult<bool> {
         let secret = self.csrf_secret()?;
         Ok(is_csrf(&secret, user, token, now))
     }

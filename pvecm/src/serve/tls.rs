@@ -35,7 +35,7 @@ struct Pair {
 type Mark = Vec<Option<(u64, i64, i64, u64)>>;
 
 /// The TLS acceptor in use.
-pub struct Tls {
+pub(crate) struct Tls {
     host: Host,
     acceptor: Mutex<Arc<SslAcceptor>>,
     /// Locked while the files are checked.
@@ -61,7 +61,7 @@ impl Tls {
     ///
     /// # Errors
     /// If there is no usable certificate.
-    pub fn open(host: &Host) -> CommandResult<Self> {
+    pub(crate) fn open(host: &Host) -> CommandResult<Self> {
         let mark = mark(host);
         let acceptor = load(host)?;
         Ok(Self {
@@ -73,7 +73,7 @@ impl Tls {
 
     /// The acceptor for a new connection. Checks the files, unless another connection is doing so:
     /// if the mount hangs, only that one waits.
-    pub fn acceptor(&self) -> Arc<SslAcceptor> {
+    pub(crate) fn acceptor(&self) -> Arc<SslAcceptor> {
         if let Some(mut seen) = self.try_check()
             && now().saturating_duration_since(seen.at) >= LOOK
         {
@@ -99,7 +99,7 @@ impl Tls {
     }
 
     /// The acceptor of the last check.
-    pub fn last_acceptor(&self) -> Arc<SslAcceptor> {
+    pub(crate) fn last_acceptor(&self) -> Arc<SslAcceptor> {
         Arc::clone(&self.in_use())
     }
 

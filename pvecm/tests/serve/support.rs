@@ -30,7 +30,7 @@ use pvecm::host::wait::until;
 use pvecm::host::{Host, Paths};
 use pvecm::serve::{Actions, Limits, Passwords, Server, serve};
 
-pub const PASSWORD: &str = "a pass&word=\u{e4}%+";
+pub(crate) const PASSWORD: &str = "a pass&word=\u{e4}%+";
 const CONF: &str = "totem {\n  cluster_name: lab\n  config_version: 1\n  interface {\n    linknumber: \
                     0\n  }\n  secauth: on\n  version: 2\n}\nnodelist {\n  node {\n    name: n1\n    \
                     nodeid: 1\n    quorum_votes: 1\n    ring0_addr: 10.77.0.1\n  }\n}\n";
@@ -38,9 +38,9 @@ const MEMBERS: &str = r#"{"nodename":"n1","version":3,"cluster":{"name":"lab","v
 const GUESTS: &str = r#"{"version":1,"ids":{"100":{"node":"n1","type":"qemu","version":1}}}"#;
 
 /// Far longer than anything should take.
-pub const TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub fn limits() -> Limits {
+pub(crate) fn limits() -> Limits {
     Limits {
         connections: 24,
         connections_of_one: 12,
@@ -50,7 +50,7 @@ pub fn limits() -> Limits {
 }
 
 /// Short time limits; not shorter, as a busy machine is slow as well.
-pub fn hasty() -> Limits {
+pub(crate) fn hasty() -> Limits {
     let short = Duration::from_secs(2);
     Limits {
         handshake: short,
@@ -119,7 +119,7 @@ impl Actions for Recorded {
 }
 
 /// A running server.
-pub struct Api {
+pub(crate) struct Api {
     pub host: Host,
     pub address: SocketAddr,
     _directory: tempfile::TempDir,
@@ -130,19 +130,19 @@ pub struct Api {
 }
 
 impl Api {
-    pub fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self::start_with(limits())
     }
 
     /// A server, and the headers with the credentials of root.
-    pub fn logged_in() -> (Self, String) {
+    pub(crate) fn logged_in() -> (Self, String) {
         let api = Self::start();
         let login = api.login();
         (api, login)
     }
 
     /// Adds a node to the cluster configuration.
-    pub fn enter(&self, name: &str) {
+    pub(crate) fn enter(&self, name: &str) {
         let entry = format!(
             "  node {{\n    name: {name}\n    nodeid: 3\n    ring0_addr: 10.77.0.3\n  }}\n}}\n"
         );
@@ -150,7 +150,7 @@ impl Api {
         fs::write(self.host.paths.cluster_conf(), format!("{nodes}{entry}")).unwrap();
     }
 
-    pub fn start_with(limits: Limits) -> Self {
+    pub(crate) fn start_with(limits: Limits) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let host = Host {
             paths: Paths::below(directory.path()),
@@ -189,32 +189,32 @@ impl Api {
     }
 
     /// Waits until node `slow` is being added.
-    pub fn await_slow(&self) {
+    pub(crate) fn await_slow(&self) {
         let begun = self.slow_begun.lock().unwrap();
         begun.recv_timeout(TIMEOUT).unwrap();
     }
 
     /// Lets the addition of node `slow` finish.
-    pub fn release_slow(&self) {
+    pub(crate) fn release_slow(&self) {
         self.slow_goes_on.send(()).unwrap();
     }
 
     /// Requests the shutdown of the server.
-    pub fn ask_to_end(&self) {
+    pub(crate) fn ask_to_end(&self) {
         let end = self.end.lock().unwrap().take();
         end.unwrap().send(()).unwrap();
     }
 
-    pub fn await_end(&mut self) {
+    pub(crate) fn await_end(&mut self) {
         self.thread.take().unwrap().join().unwrap();
     }
 
-    pub fn connect(&self) -> SslStream<TcpStream> {
+    pub(crate) fn connect(&self) -> SslStream<TcpStream> {
         self.connect_from("127.0.0.1").unwrap()
     }
 
     /// Connects from one of this machine's loopback addresses.
-    pub fn connect_from(&self, from: &str) -> Result<SslStream<TcpStream>, String> {
+    pub(crate) fn connect_from(&self, from: &str) -> Result<SslStream<TcpStream>, String> {
         let mut builder = SslConnector::builder(SslMethod::tls_client()).unwrap();
         builder.set_verify(SslVerifyMode::NONE);
         let stream = self.tcp_from(from);
@@ -222,7 +222,7 @@ impl Api {
         connected.map_err(|error| error.to_string())
     }
 
-    pub fn tcp_from(&self, from: &str) -> TcpStream {
+    pub(crate) fn tcp_from(&self, from: &str) -> TcpStream {
         let stream = runtime().block_on(async {
             let socket = TcpSocket::new_v4().unwrap();
             socket.bind(format!("{from}:0").parse().unwrap()).unwrap();
@@ -235,24 +235,24 @@ impl Api {
     }
 
     /// Connects and sends the start of a request, or one whose response is read later.
-    pub fn begin(&self, request: &str) -> SslStream<TcpStream> {
+    pub(crate) fn begin(&self, request: &str) -> SslStream<TcpStream> {
         let mut stream = self.connect();
         stream.write_all(request.as_bytes()).unwrap();
         stream
     }
 
     /// Sends bytes, and reads until the server closes the connection.
-    pub fn raw(&self, request: &[u8]) -> Reply {
+    pub(crate) fn raw(&self, request: &[u8]) -> Reply {
         let mut stream = self.connect();
         stream.write_all(request).ok();
         Reply::read(&mut stream)
     }
 
-    pub fn send(&self, method: &str, path: &str, headers: &str, body: &str) -> Reply {
+    pub(crate) fn send(&self, method: &str, path: &str, headers: &str, body: &str) -> Reply {
         self.send_from("127.0.0.1", method, path, headers, body)
     }
 
-    pub fn send_from(
+    pub(crate) fn send_from(
         &self,
         from: &str,
         method: &str,
@@ -274,17 +274,17 @@ impl Api {
         Reply::read(&mut stream)
     }
 
-    pub fn get(&self, path: &str, headers: &str) -> Reply {
+    pub(crate) fn get(&self, path: &str, headers: &str) -> Reply {
         self.send("GET", path, headers, "")
     }
 
     /// Asks for a ticket of root.
-    pub fn ticket(&self, password: &str) -> Reply {
+    pub(crate) fn ticket(&self, password: &str) -> Reply {
         self.send("POST", "/access/ticket", "", &login_form(password))
     }
 
     /// Logs in; returns the headers with the credentials.
-    pub fn login(&self) -> String {
+    pub(crate) fn login(&self) -> String {
         let data = self.ticket(PASSWORD).data();
         format!(
             "Cookie: PVEAuthCookie={}\r\nCSRFPreventionToken: {}\r\n",
@@ -294,7 +294,7 @@ impl Api {
     }
 
     /// Fingerprint of the server's certificate.
-    pub fn fingerprint(&self) -> Fingerprint {
+    pub(crate) fn fingerprint(&self) -> Fingerprint {
         let stream = self.connect();
         fingerprint_of(&stream.ssl().peer_certificate().unwrap()).unwrap()
     }
@@ -316,7 +316,7 @@ impl Drop for Api {
 
 /// A response.
 #[derive(Debug)]
-pub struct Reply {
+pub(crate) struct Reply {
     pub status: u16,
     pub reason: String,
     pub headers: String,
@@ -326,19 +326,19 @@ pub struct Reply {
 impl Reply {
     /// Checks the status line.
     #[track_caller]
-    pub fn assert_is(&self, status: u16, reason: &str) {
+    pub(crate) fn assert_is(&self, status: u16, reason: &str) {
         assert_eq!((self.status, self.reason.as_str()), (status, reason));
     }
 
     /// The data of a successful call.
     #[track_caller]
-    pub fn data(self) -> Value {
+    pub(crate) fn data(self) -> Value {
         assert_eq!(self.status, 200, "{self:?}");
         self.body["data"].clone()
     }
 
     /// Reads to the end; status 0 if there was no response.
-    pub fn read(stream: &mut SslStream<TcpStream>) -> Self {
+    pub(crate) fn read(stream: &mut SslStream<TcpStream>) -> Self {
         let mut bytes = Vec::new();
         // The connection may be closed without a TLS shutdown.
         stream.read_to_end(&mut bytes).ok();
@@ -359,20 +359,20 @@ fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-pub fn login_form(password: &str) -> String {
+pub(crate) fn login_form(password: &str) -> String {
     format!("username=root%40pam&password={}", encode(password))
 }
 
-pub fn encode(text: &str) -> String {
+pub(crate) fn encode(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
-pub fn new_key() -> PKey<Private> {
+pub(crate) fn new_key() -> PKey<Private> {
     PKey::from_rsa(Rsa::generate(2048).unwrap()).unwrap()
 }
 
 /// Creates a new certificate and key for the node.
-pub fn write_certificate(host: &Host, name: &str) -> Fingerprint {
+pub(crate) fn write_certificate(host: &Host, name: &str) -> Fingerprint {
     write_certificate_of(host, name, &new_key())
 }
 

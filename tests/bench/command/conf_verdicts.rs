@@ -41,7 +41,7 @@ struct Case {
     message: String,
 }
 
-pub fn record() -> Result<()> {
+pub(crate) fn record() -> Result<()> {
     require(&needs::RING)?;
     let mut vectors: Vectors = serde_json::from_slice(&fs::read(VECTORS)?)?;
     let lab = Lab::new(1)?;

@@ -10,7 +10,7 @@ use tests::print;
 /// Measure the CPU time and memory that the history of files takes, by the size of its log. Uses the programs in
 /// PMXCFS_BIN, PVECM_BIN and COROSYNC_BIN. Requires root, sqlite3, curl and GNU time.
 #[derive(Debug, Parser)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=16))]
     nodes: u8,
@@ -28,7 +28,7 @@ pub struct Arguments {
     json: bool,
 }
 
-pub fn measure(arguments: &Arguments) -> Result<()> {
+pub(crate) fn measure(arguments: &Arguments) -> Result<()> {
     require(&needs::MOUNTS)?;
     let log = |line: &str| eprintln!("{line}");
     let report = history::measure(arguments.nodes.into(), &arguments.sizes, log)?;

@@ -13,7 +13,7 @@ use tests::print;
 /// Measure how long HA's rounds take in a large cluster, while daemons start, restart and die. Uses the
 /// messaging daemon in COROSYNC_BIN. Requires root and sqlite3.
 #[derive(Debug, Parser)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Number of nodes
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u8).range(3..=128))]
     nodes: u8,
@@ -37,7 +37,7 @@ pub struct Arguments {
     candidate: Side,
 }
 
-pub fn measure(arguments: Arguments) -> Result<()> {
+pub(crate) fn measure(arguments: Arguments) -> Result<()> {
     require(&needs::MOUNTS)?;
     let plan = Plan {
         nodes: arguments.nodes.into(),

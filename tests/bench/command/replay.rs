@@ -18,7 +18,7 @@ use tests::wait::now;
 /// Play scripts of events on real daemons, and print where the results differ from those in the scripts.
 /// Fails if they do for the daemon under test. Requires root.
 #[derive(Debug, Parser)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Number of clusters that run at once
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u8).range(1..))]
     labs: u8,
@@ -33,7 +33,7 @@ pub struct Arguments {
     files: Vec<PathBuf>,
 }
 
-pub fn run(arguments: &Arguments) -> Result<()> {
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     require(&needs::MOUNTS)?;
     let mut scripts = Vec::new();
     for file in &arguments.files {

@@ -13,7 +13,7 @@ use tests::print;
 
 /// Compare two Corosync-compatible daemons on rings of test hosts. Requires root.
 #[derive(Debug, Parser)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Measure only a ring of three nodes, for less than a minute
     #[arg(long)]
     quick: bool,
@@ -53,7 +53,7 @@ pub struct Arguments {
     second: Side,
 }
 
-pub fn measure(arguments: Arguments) -> Result<()> {
+pub(crate) fn measure(arguments: Arguments) -> Result<()> {
     require(&needs::HOSTS)?;
     let mut plan = if arguments.quick {
         Plan::quick()

@@ -13,7 +13,7 @@ use tests::ring::load::{Plan, run};
 /// Send messages in a mixed ring of Corosync and corosync-lite while nodes are killed and
 /// restarted, and check that all members receive the same events. Requires root.
 #[derive(Debug, Parser)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Number of nodes that run Corosync
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=16))]
     corosync: u8,
@@ -40,7 +40,7 @@ pub struct Arguments {
     clear: bool,
 }
 
-pub fn load(arguments: &Arguments) -> Result<()> {
+pub(crate) fn load(arguments: &Arguments) -> Result<()> {
     require(&needs::RING)?;
     // The kinds alternate, so that the lowest and the highest node differ if possible.
     let (mut corosync, mut lite) = (arguments.corosync, arguments.lite);

@@ -25,7 +25,7 @@ const MIXED_PER_PURE: usize = 3;
 /// needs to be one ring again. Fails if a ring with corosync-lite is stuck, or is slower than the other
 /// daemon alone by more than a consensus timeout. Requires root.
 #[derive(Debug, Parser)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Least number of rounds on rings with corosync-lite; a third as many run without it
     #[arg(long, default_value_t = 2000, value_name = "N")]
     rounds: usize,
@@ -100,7 +100,7 @@ impl Kind {
 /// The time to recover in each round; `None` if the ring was stuck.
 type Times = Vec<Option<Duration>>;
 
-pub fn run(arguments: &Arguments) -> Result<()> {
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     require(&needs::RING)?;
     let queue = Mutex::new(plan(arguments).into_iter());
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();

@@ -14,7 +14,7 @@ use tests::print;
 /// Compare two Corosync-compatible daemons while three hosts write and the network of one of them
 /// is slow or congested. Requires root.
 #[derive(Debug, Parser)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Bandwidths in kbit/s
     #[arg(long, value_delimiter = ',', default_value = "500,1000,10000,100000")]
     rates: Vec<u32>,
@@ -45,7 +45,7 @@ pub struct Arguments {
     second: Side,
 }
 
-pub fn measure(arguments: Arguments) -> Result<()> {
+pub(crate) fn measure(arguments: Arguments) -> Result<()> {
     require(&needs::HOSTS)?;
     let places = match arguments.only.as_deref() {
         Some("host") => vec![Limited::Host],

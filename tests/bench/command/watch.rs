@@ -20,7 +20,7 @@ const WRITES: usize = 500;
 /// Measure 'pmxcfs watch' in a cluster of three nodes, with the daemons in PMXCFS_BIN and COROSYNC_BIN.
 /// Requires root.
 #[derive(Debug, Parser)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Rounds, each with and without idle watchers
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -66,7 +66,7 @@ fn write(cluster: &Cluster, mut then: impl FnMut() -> Result<()>) -> Result<Vec<
     (0..WRITES).map(once).collect()
 }
 
-pub fn measure(arguments: &Arguments) -> Result<()> {
+pub(crate) fn measure(arguments: &Arguments) -> Result<()> {
     require(&needs::MOUNTS)?;
     let cluster = Cluster::start(3)?;
     for name in ["busy", "idle"] {

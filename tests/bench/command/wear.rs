@@ -12,7 +12,7 @@ use tests::print;
 /// Count the bytes and flushes that reach a node's disk, on ext4 and btrfs, alone and in a cluster, idle and under HA.
 /// Requires root.
 #[derive(Debug, Parser)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// How long it runs; an idle C daemon takes ten minutes to fill its log
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=600))]
     minutes: u32,
@@ -24,7 +24,7 @@ pub struct Arguments {
     daemons: Vec<Side>,
 }
 
-pub fn compare(arguments: Arguments) -> Result<()> {
+pub(crate) fn compare(arguments: Arguments) -> Result<()> {
     require(&needs::CLUSTER)?;
     let mut daemons = arguments.daemons;
     if daemons.is_empty() {

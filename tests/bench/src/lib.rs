@@ -45,7 +45,7 @@ use lab::cluster::Cluster;
 use lab::corosync::Settings;
 
 pub use lab::statistics::{millis, percentile};
-pub use report::{Report, Row};
+pub use report::Report;
 pub use statistics::{STATISTICS_OPTION, run_statistics};
 pub use stream::{STREAM_OPTION, run_stream};
 

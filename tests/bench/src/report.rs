@@ -6,7 +6,7 @@ use serde::Serialize;
 
 /// Whether low or high values are better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum Better {
+pub(crate) enum Better {
     /// Low values are better: times, memory.
     Lower,
     /// High values are better: rates.
@@ -15,7 +15,7 @@ pub enum Better {
 
 /// A measured quantity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Metric {
+pub(crate) struct Metric {
     /// Name of the metric, the same for both daemons.
     pub name: String,
     /// Unit of the values.
@@ -26,18 +26,18 @@ pub struct Metric {
 
 /// The values of one daemon on rings of one size, in the order they were measured.
 #[derive(Clone, Debug, Default)]
-pub struct Sheet {
+pub(crate) struct Sheet {
     rows: Vec<(Metric, Vec<f64>)>,
 }
 
 impl Sheet {
     /// Adds a value of which less is better.
-    pub fn cost(&mut self, name: &str, unit: &'static str, value: f64) {
+    pub(crate) fn cost(&mut self, name: &str, unit: &'static str, value: f64) {
         self.note(name.to_owned(), unit, Better::Lower, value);
     }
 
     /// Adds a value of which more is better.
-    pub fn rate(&mut self, name: &str, unit: &'static str, value: f64) {
+    pub(crate) fn rate(&mut self, name: &str, unit: &'static str, value: f64) {
         self.note(name.to_owned(), unit, Better::Higher, value);
     }
 
@@ -59,7 +59,7 @@ impl Sheet {
 
 /// One row of the report.
 #[derive(Clone, Debug, Serialize)]
-pub struct Row {
+pub(crate) struct Row {
     /// Number of nodes in the ring.
     pub nodes: usize,
     /// The metric.
@@ -85,7 +85,7 @@ pub struct Report {
 impl Report {
     /// Creates an empty report for daemons with these names.
     #[must_use]
-    pub fn new(names: [String; 2]) -> Self {
+    pub(crate) fn new(names: [String; 2]) -> Self {
         Self {
             names,
             ..Self::default()
@@ -93,7 +93,7 @@ impl Report {
     }
 
     /// Adds a failure.
-    pub fn fail(&mut self, text: String) {
+    pub(crate) fn fail(&mut self, text: String) {
         self.failures.push(text);
     }
 
@@ -104,7 +104,7 @@ impl Report {
     }
 
     /// Adds the values of both daemons on rings of one size.
-    pub fn add(&mut self, nodes: usize, sheets: &[Sheet; 2]) {
+    pub(crate) fn add(&mut self, nodes: usize, sheets: &[Sheet; 2]) {
         let [first, second] = sheets;
         let only_second = second
             .rows
@@ -124,7 +124,8 @@ impl Report {
 
     /// Returns the rows of the report.
     #[must_use]
-    pub fn rows(&self) -> &[Row] {
+    #[cfg(test)]
+    pub(crate) fn rows(&self) -> &[Row] {
         &self.rows
     }
 }

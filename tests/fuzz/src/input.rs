@@ -8,7 +8,7 @@ const SHAPE_LEN: usize = 120;
 
 /// A step of a history: an operation and its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub(crate) struct Step {
     /// The operation; targets use it modulo the number of their operations.
     pub op: u8,
     /// Data of the operation.
@@ -18,7 +18,7 @@ pub struct Step {
 impl Step {
     /// Creates a step.
     #[must_use]
-    pub fn new(op: u8, bytes: impl Into<Vec<u8>>) -> Self {
+    pub(crate) fn new(op: u8, bytes: impl Into<Vec<u8>>) -> Self {
         Self {
             op,
             bytes: bytes.into(),
@@ -29,7 +29,7 @@ impl Step {
 /// Decodes steps: the operation, a length in two bytes, and the data. The last step may be
 /// truncated.
 #[must_use]
-pub fn steps(mut input: &[u8]) -> Vec<Step> {
+pub(crate) fn steps(mut input: &[u8]) -> Vec<Step> {
     let mut steps = Vec::new();
     while let [op, low, high, rest @ ..] = input {
         let len = usize::from(u16::from_le_bytes([*low, *high])).min(rest.len());
@@ -42,7 +42,7 @@ pub fn steps(mut input: &[u8]) -> Vec<Step> {
 
 /// Encodes steps; data of more than 65,535 bytes is truncated.
 #[must_use]
-pub fn join(steps: &[Step]) -> Vec<u8> {
+pub(crate) fn join(steps: &[Step]) -> Vec<u8> {
     let mut out = Vec::new();
     for step in steps {
         let len = u16::try_from(step.bytes.len()).unwrap_or(u16::MAX);
@@ -61,11 +61,11 @@ pub(super) fn join_all(items: Vec<impl Into<Vec<u8>>>) -> Vec<u8> {
 
 /// Reads numbers and slices from the start of a step's data; zeros at the end.
 #[derive(Clone, Copy, Debug)]
-pub struct Fields<'a>(pub &'a [u8]);
+pub(crate) struct Fields<'a>(pub &'a [u8]);
 
 impl<'a> Fields<'a> {
     /// One byte.
-    pub fn byte(&mut self) -> u8 {
+    pub(crate) fn byte(&mut self) -> u8 {
         let [first, rest @ ..] = self.0 else {
             return 0;
         };
@@ -74,23 +74,23 @@ impl<'a> Fields<'a> {
     }
 
     /// Two bytes.
-    pub fn short(&mut self) -> u16 {
+    pub(crate) fn short(&mut self) -> u16 {
         u16::from_le_bytes([self.byte(), self.byte()])
     }
 
     /// An index for a slice of that length; 0 if it is empty.
-    pub fn index(&mut self, len: usize) -> usize {
+    pub(crate) fn index(&mut self, len: usize) -> usize {
         usize::from(self.short()).checked_rem(len).unwrap_or(0)
     }
 
     /// All remaining data.
     #[must_use]
-    pub fn rest(self) -> &'a [u8] {
+    pub(crate) fn rest(self) -> &'a [u8] {
         self.0
     }
 
     /// Changes `bytes`: the data consists of offsets in two bytes, each followed by a new value.
-    pub fn patch(mut self, bytes: &mut [u8]) {
+    pub(crate) fn patch(mut self, bytes: &mut [u8]) {
         while self.0.len() >= 3 {
             let at = self.index(bytes.len());
             let value = self.byte();
@@ -104,11 +104,11 @@ impl<'a> Fields<'a> {
 /// The shape of an outcome, which distinguishes kinds of outcomes: inputs with a new shape are
 /// worth mutating further.
 #[derive(Debug, Default)]
-pub struct Shape(DefaultHasher);
+pub(crate) struct Shape(DefaultHasher);
 
 impl Shape {
     /// Adds the letters of the debug output of `value`, without numbers.
-    pub fn note(&mut self, value: &impl fmt::Debug) {
+    pub(crate) fn note(&mut self, value: &impl fmt::Debug) {
         let mut letters = Letters {
             hasher: &mut self.0,
             left: SHAPE_LEN,
@@ -119,7 +119,7 @@ impl Shape {
 
     /// Returns the shape as a number.
     #[must_use]
-    pub fn finish(&self) -> u64 {
+    pub(crate) fn finish(&self) -> u64 {
         self.0.finish()
     }
 }

@@ -190,7 +190,7 @@ pub fn find(name: &str) -> Result<&'static Target> {
 impl Target {
     /// Directory of the saved inputs.
     #[must_use]
-    pub fn folder(&self) -> PathBuf {
+    pub(crate) fn folder(&self) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("corpus")
             .join(self.name)

@@ -4,7 +4,7 @@ use super::input::{Step, join, steps};
 use rng::Rng;
 
 /// Maximum length of an input.
-pub const INPUT_MAX: usize = 64 << 10;
+pub(crate) const INPUT_MAX: usize = 64 << 10;
 /// Maximum number of changes per mutation.
 const CHANGES_MAX: u64 = 6;
 /// Maximum length of a block that is copied or removed.
@@ -15,7 +15,7 @@ const BLOCK_MAX: u64 = 256;
 pub enum Form {
     /// A message with numbers and lengths at fixed offsets.
     Message,
-    /// Steps of a history, see [`super::input::steps`].
+    /// Steps of a history, see `input::steps`.
     Steps,
     /// Lines of a configuration.
     Text,
@@ -73,7 +73,7 @@ const WORDS: [&str; 20] = [
 
 /// Creates a new input from `parent`, with parts of `other`.
 #[must_use]
-pub fn mutate(rng: &mut Rng, form: Form, parent: &[u8], other: &[u8]) -> Vec<u8> {
+pub(crate) fn mutate(rng: &mut Rng, form: Form, parent: &[u8], other: &[u8]) -> Vec<u8> {
     let mut input = parent.to_vec();
     for _ in 0..rng.between(1, CHANGES_MAX) {
         input = match form {

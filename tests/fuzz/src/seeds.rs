@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// A file or directory of captured traffic.
 #[must_use]
-pub fn vectors(name: &str) -> PathBuf {
+pub(crate) fn vectors(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../vectors")
         .join(name)
@@ -16,14 +16,14 @@ pub fn vectors(name: &str) -> PathBuf {
 /// # Panics
 /// If it does not exist.
 #[must_use]
-pub fn text(name: &str) -> String {
+pub(crate) fn text(name: &str) -> String {
     let path = vectors(name);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 /// Decodes hexadecimal text; other characters are skipped.
 #[must_use]
-pub fn unhex(text: &str) -> Vec<u8> {
+pub(crate) fn unhex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> = text
         .chars()
         .filter_map(|digit| digit.to_digit(16))
@@ -37,7 +37,7 @@ pub fn unhex(text: &str) -> Vec<u8> {
 
 /// Messages of the ring protocol.
 #[must_use]
-pub fn ring_messages() -> Vec<Vec<u8>> {
+pub(crate) fn ring_messages() -> Vec<Vec<u8>> {
     text("totem/srp-packets.txt")
         .lines()
         .filter_map(|line| line.rsplit_once('|'))
@@ -50,7 +50,7 @@ pub fn ring_messages() -> Vec<Vec<u8>> {
 /// # Panics
 /// If the file is invalid.
 #[must_use]
-pub fn datagrams() -> Vec<Vec<u8>> {
+pub(crate) fn datagrams() -> Vec<Vec<u8>> {
     let all: Vec<serde_json::Value> =
         serde_json::from_str(&text("totem/packets.json")).expect("a list of datagrams");
     all.iter()
@@ -77,7 +77,7 @@ pub fn configurations() -> Vec<Vec<u8>> {
 /// line: `>` and `*` for requests, `<` for responses, `!` for events. The first byte is the index
 /// of the service in `SERVICES`.
 #[must_use]
-pub fn local_messages(kinds: &[&str]) -> Vec<Vec<u8>> {
+pub(crate) fn local_messages(kinds: &[&str]) -> Vec<Vec<u8>> {
     let mut messages = Vec::new();
     for (number, service) in (0..).zip(SERVICES) {
         for name in files("ipc", ".hex") {
@@ -101,7 +101,7 @@ pub(super) fn local_frames(path: &Path, kinds: &[&str]) -> Vec<Vec<u8>> {
 }
 
 /// Local services, as named in the files.
-pub const SERVICES: [&str; 5] = ["cfg", "cmap", "cpg", "quorum", "votequorum"];
+pub(crate) const SERVICES: [&str; 5] = ["cfg", "cmap", "cpg", "quorum", "votequorum"];
 
 /// Decodes a frame, a length and tokens: `HH...`, `NxHH` or `Nx..`.
 fn frame_bytes(frame: &str) -> Vec<u8> {
@@ -118,7 +118,7 @@ fn frame_bytes(frame: &str) -> Vec<u8> {
 
 /// Messages between members of a pmxcfs cluster, and their states.
 #[must_use]
-pub fn replication_messages() -> Vec<Vec<u8>> {
+pub(crate) fn replication_messages() -> Vec<Vec<u8>> {
     files("replication", ".hex")
         .iter()
         .filter_map(|path| fs::read_to_string(path).ok())
@@ -128,7 +128,7 @@ pub fn replication_messages() -> Vec<Vec<u8>> {
 
 /// States that are stored in separate files.
 #[must_use]
-pub fn replication_states() -> Vec<Vec<u8>> {
+pub(crate) fn replication_states() -> Vec<Vec<u8>> {
     files("replication", ".bin")
         .iter()
         .filter_map(|path| fs::read(path).ok())

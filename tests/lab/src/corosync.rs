@@ -295,7 +295,7 @@ impl Corosync {
 
     /// Path of the daemon.
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 

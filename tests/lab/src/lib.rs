@@ -80,7 +80,7 @@ pub use host::{Host, Output};
 pub use memory::Memory;
 use namespaces::Namespaces;
 pub use network::{LINKS, Limit, Limited, address};
-pub use priority::messaging_prefix;
+pub(crate) use priority::messaging_prefix;
 pub use program::{Program, Programs, Stutter};
 pub use program::{in_time, in_time_by_steps};
 pub use requirements::{Requirement, available, require};

@@ -11,7 +11,7 @@ const SHARED: &str = "PMXCFS_LAB_SHARED";
 const ORDINARY: [&str; 4] = ["nice", "-n-8", "setpriv", "--bounding-set=-sys_nice"];
 
 /// The words before the command line of a messaging daemon; none unless the machine is shared.
-pub fn messaging_prefix() -> &'static [&'static str] {
+pub(crate) fn messaging_prefix() -> &'static [&'static str] {
     if is_shared() { &ORDINARY } else { &[] }
 }
 

@@ -45,7 +45,7 @@ impl Programs {
     }
 
     /// Kills those that are running.
-    pub fn kill(&self) {
+    pub(crate) fn kill(&self) {
         let all = Vec::from_iter(self.all().iter().filter_map(Weak::upgrade));
         // A program that waits for a mount ends only after its daemon, which may have started later.
         for process in &all {

@@ -96,7 +96,7 @@ pub fn device(host: &Host) -> Result<Program> {
 /// Where `rrdcached` listens.
 pub const RRD_SOCKET: &str = "/run/rrdcached.sock";
 /// Where it writes.
-pub const RRD_DIRECTORY: &str = "/var/lib/rrdcached/db/";
+pub(crate) const RRD_DIRECTORY: &str = "/var/lib/rrdcached/db/";
 
 /// Starts the daemon that collects writes to the files of statistics, with Debian's options.
 ///

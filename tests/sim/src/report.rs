@@ -14,7 +14,7 @@ pub struct Failure {
 
 impl Failure {
     /// A violation of what `checker` checks.
-    pub fn new(checker: &'static str, text: impl Into<String>) -> Self {
+    pub(crate) fn new(checker: &'static str, text: impl Into<String>) -> Self {
         let text = text.into();
         Self { checker, text }
     }

@@ -10,7 +10,7 @@ use tests::ring::Ring;
 use crate::support::{C, DEADLINE, L, can_run, lasting, ring, start};
 
 /// Installs the next version of the configuration on all hosts and triggers a reload from one node.
-pub fn reload(ring: &mut Ring, from: usize) {
+pub(crate) fn reload(ring: &mut Ring, from: usize) {
     ring.settings.config_version += 1;
     for host in ring.lab.hosts() {
         ring.settings.install(host).unwrap();
@@ -30,7 +30,7 @@ fn await_map(ring: &Ring, key: &str, value: u128) {
     }
 }
 
-pub fn ring_id(ring: &Ring, id: usize) -> String {
+pub(crate) fn ring_id(ring: &Ring, id: usize) -> String {
     QuorumView::of(ring.host(id)).unwrap().ring
 }
 

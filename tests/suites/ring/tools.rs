@@ -60,7 +60,7 @@ fn keys(text: &str) -> BTreeSet<String> {
 }
 
 /// Compares the settings and votes in the cmap, including their values.
-pub fn show_the_same_settings(ring: &Ring) {
+pub(crate) fn show_the_same_settings(ring: &Ring) {
     let sections = [
         "totem.",
         "nodelist.node.",
@@ -81,7 +81,7 @@ pub fn show_the_same_settings(ring: &Ring) {
 }
 
 /// Compares the transport status, for any transport.
-pub fn print_the_same_of_links(ring: &Ring) {
+pub(crate) fn print_the_same_of_links(ring: &Ring) {
     let mtus = |text: &str| -> BTreeSet<String> {
         let parts = text.split("mtu: ").skip(1);
         parts

@@ -53,7 +53,7 @@ impl Quorum {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn is_quorate(&mut self) -> Result<bool, Error> {
+    pub(crate) fn is_quorate(&mut self) -> Result<bool, Error> {
         match self.ask(Request::GetQuorate)? {
             Response::Quorate(is_quorate) => Ok(is_quorate),
             _ => Err(self.connection.unexpected()),

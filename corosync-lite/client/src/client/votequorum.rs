@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::cmap::Map;
 use super::{Cause, Connection, Error, because};
-use crate::service::votequorum::{Event, Info, NAME, Request, Response, flags};
-use crate::service::{RingId, Status, TRACK_CURRENT};
+use crate::service::Status;
+use crate::service::votequorum::{Info, NAME, Request, Response, flags};
 
 /// The key with the votes of the quorum device.
 const DEVICE_VOTES: &str = "quorum.device.votes";
@@ -38,24 +38,6 @@ impl Votequorum {
         }
     }
 
-    /// The ring of this node's partition.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub fn ring(&mut self) -> Result<RingId, Error> {
-        self.change(&Request::TrackStart {
-            context: 0,
-            flags: TRACK_CURRENT,
-        })?;
-        loop {
-            // Other events that arrive first do not contain the ring.
-            let event = self.0.await_event()?;
-            if let Event::Nodelist { ring, .. } = Event::decode(&event).map_err(because(NAME))? {
-                return Ok(ring);
-            }
-        }
-    }
-
     /// Sets the votes of a node in the running ring.
     ///
     /// # Errors
@@ -68,11 +50,11 @@ impl Votequorum {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn set_expected(&mut self, votes: u32) -> Result<(), Error> {
+    pub(crate) fn set_expected(&mut self, votes: u32) -> Result<(), Error> {
         self.change(&Request::SetExpected { votes })
     }
 
-    /// Like [`Self::set_expected`], also with a quorum device that does not vote. The daemons always
+    /// Like `set_expected`, also with a quorum device that does not vote. The daemons always
     /// expect its votes; if only that keeps this partition from quorum, they are suspended until
     /// [`resume_device`] or a reload. Returns the expected votes that will be in force.
     ///

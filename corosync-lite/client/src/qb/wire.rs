@@ -32,11 +32,11 @@ pub const REQUEST_HEADER_LEN: usize = 16;
 /// Encoded length of [`ResponseHeader`], also used for events.
 pub const RESPONSE_HEADER_LEN: usize = 24;
 /// Encoded length of [`Hello`].
-pub const HELLO_LEN: usize = 24;
+pub(crate) const HELLO_LEN: usize = 24;
 /// Encoded length of [`Welcome`], and minimum message size of a connection.
 pub const WELCOME_LEN: usize = 12328;
 /// The request with which a client closes its connection.
-pub const ID_DISCONNECT: i32 = -3;
+pub(crate) const ID_DISCONNECT: i32 = -3;
 
 /// ID of both handshake messages.
 const ID_AUTHENTICATE: i32 = -1;

@@ -8,7 +8,7 @@ use super::layout::{Builder, DecodeError, Fields, Message, Status, with_u32, wit
 /// Name of the service.
 pub const NAME: &str = "cmap";
 /// Maximum length of a key.
-pub const KEY_MAX: usize = 255;
+pub(crate) const KEY_MAX: usize = 255;
 
 /// The kinds of changes that a client can track.
 #[expect(missing_docs, reason = "the names say it")]
@@ -22,18 +22,18 @@ pub mod track {
 /// The value types as numbered in the protocol.
 #[expect(missing_docs, reason = "the names say it")]
 pub mod kind {
-    pub const I8: u8 = 1;
+    pub(crate) const I8: u8 = 1;
     pub const U8: u8 = 2;
-    pub const I16: u8 = 3;
+    pub(crate) const I16: u8 = 3;
     pub const U16: u8 = 4;
     pub const I32: u8 = 5;
     pub const U32: u8 = 6;
-    pub const I64: u8 = 7;
+    pub(crate) const I64: u8 = 7;
     pub const U64: u8 = 8;
     pub const F32: u8 = 9;
-    pub const F64: u8 = 10;
+    pub(crate) const F64: u8 = 10;
     pub const TEXT: u8 = 11;
-    pub const BINARY: u8 = 12;
+    pub(crate) const BINARY: u8 = 12;
 }
 
 /// A value in wire format: its type and its bytes. Strings end with a NUL.

@@ -12,7 +12,7 @@ pub const NAME: &str = "cpg";
 /// Maximum length of an unfragmented message.
 pub const MESSAGE_MAX: usize = 1_047_552;
 /// Maximum length of a group name.
-pub const GROUP_MAX: usize = 128;
+pub(crate) const GROUP_MAX: usize = 128;
 /// Maximum number of members in a list for clients.
 const MEMBERS_MAX: usize = 384;
 
@@ -295,7 +295,7 @@ impl Request {
 }
 
 /// What stands in front of `length` bytes of data in [`Request::Mcast`].
-pub fn mcast_head(guarantee: u32, length: usize) -> Vec<u8> {
+pub(crate) fn mcast_head(guarantee: u32, length: usize) -> Vec<u8> {
     Builder::new(40)
         .u32(24, guarantee)
         .count(32, length)
@@ -304,7 +304,7 @@ pub fn mcast_head(guarantee: u32, length: usize) -> Vec<u8> {
 
 /// What stands in front of `length` bytes of data in [`Request::PartialMcast`]; `whole` is the length of
 /// the message.
-pub fn partial_head(guarantee: u32, whole: u32, part: Part, length: usize) -> Vec<u8> {
+pub(crate) fn partial_head(guarantee: u32, whole: u32, part: Part, length: usize) -> Vec<u8> {
     Builder::new(56)
         .u32(24, guarantee)
         .u32(32, whole)

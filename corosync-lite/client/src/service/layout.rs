@@ -20,13 +20,12 @@ impl Status {
     pub const TRY_AGAIN: Self = Self(6);
     pub const INVALID_PARAM: Self = Self(7);
     pub const NO_MEMORY: Self = Self(8);
-    pub const BAD_HANDLE: Self = Self(9);
+    pub(crate) const BAD_HANDLE: Self = Self(9);
     pub const BUSY: Self = Self(10);
     pub const ACCESS: Self = Self(11);
     pub const NOT_EXIST: Self = Self(12);
-    pub const NAME_TOO_LONG: Self = Self(13);
+    pub(crate) const NAME_TOO_LONG: Self = Self(13);
     pub const EXIST: Self = Self(14);
-    pub const NO_SPACE: Self = Self(15);
     pub const INTERRUPT: Self = Self(16);
     pub const NAME_NOT_FOUND: Self = Self(17);
     pub const NO_RESOURCES: Self = Self(18);
@@ -83,7 +82,7 @@ pub enum DecodeError {
 
 impl DecodeError {
     /// The status for the client.
-    pub fn status(self) -> Status {
+    pub(crate) fn status(self) -> Status {
         match self {
             Self::NameTooLong(_) => Status::NAME_TOO_LONG,
             Self::TooShort { .. } | Self::UnknownId(_) | Self::BadField(_) => Status::INVALID_PARAM,

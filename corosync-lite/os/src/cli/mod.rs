@@ -15,6 +15,6 @@ mod question;
 mod waiting;
 
 pub use hidden::Hidden;
-pub use options::{JSON, json_option, nearest, reject_empty, with_both_spellings};
+pub use options::{JSON, nearest, reject_empty, with_both_spellings};
 pub use question::{ask, is_yes};
 pub use waiting::{PATIENCE, Waiting};

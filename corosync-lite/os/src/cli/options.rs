@@ -9,7 +9,7 @@ const FORMAT: &str = "output_format";
 
 /// The option `--json`.
 #[must_use]
-pub fn json_option() -> Arg {
+pub(crate) fn json_option() -> Arg {
     let option = Arg::new(JSON).long(JSON).action(ArgAction::SetTrue);
     option.help("Print JSON")
 }

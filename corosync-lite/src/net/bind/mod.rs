@@ -2,7 +2,7 @@
 //!
 //! A link is bound to one address of this host. The address may appear after the daemon has started
 //! (on a slow network) and disappear while it runs. [`AddressWatch`] reports when addresses may
-//! have changed; [`Sockets::refresh`] then closes the sockets whose address is gone, so that
+//! have changed; `Sockets::refresh` then closes the sockets whose address is gone, so that
 //! sending there fails at once, and opens those whose address has appeared.
 //!
 //! Invariant: an open socket matches its [`SocketSpec`].
@@ -20,7 +20,7 @@ use crate::proto::node::{SendFailure, SocketId, SocketSpec};
 
 /// A change of a socket's state.
 #[derive(Debug)]
-pub enum Change {
+pub(crate) enum Change {
     /// It is open.
     Bound(SocketId, SocketAddr),
     /// It is closed: the host has lost its address.
@@ -69,7 +69,7 @@ impl Sockets {
 
     /// Sets the sockets that the node wants. Unchanged sockets stay open; [`Sockets::refresh`] does
     /// the rest.
-    pub fn set(&mut self, wanted: Vec<SocketSpec>) {
+    pub(crate) fn set(&mut self, wanted: Vec<SocketSpec>) {
         let mut before = std::mem::take(&mut self.entries);
         for spec in wanted {
             let same = before.remove(&spec.id).filter(|entry| entry.spec == spec);
@@ -84,7 +84,7 @@ impl Sockets {
     }
 
     /// Opens and closes sockets to match the addresses of the host.
-    pub fn refresh(&mut self, present: &[IpAddr]) -> Vec<Change> {
+    pub(crate) fn refresh(&mut self, present: &[IpAddr]) -> Vec<Change> {
         let mut changes = Vec::new();
         for (id, entry) in &mut self.entries {
             let own = entry.own_address();
@@ -120,26 +120,26 @@ impl Sockets {
     }
 
     /// Whether a socket is waiting for its address.
-    pub fn is_incomplete(&self) -> bool {
+    pub(crate) fn is_incomplete(&self) -> bool {
         self.entries.values().any(|entry| entry.socket.is_none())
     }
 
     /// All open sockets, in the order in which to read them. Each has a number that is never
     /// reused, which distinguishes a reopened socket from its predecessor.
-    pub fn open(&self) -> impl Iterator<Item = (SocketId, u64, &Socket)> {
+    pub(crate) fn open(&self) -> impl Iterator<Item = (SocketId, u64, &Socket)> {
         self.entries
             .iter()
             .filter_map(|(id, entry)| Some((*id, entry.number, entry.socket.as_ref()?)))
     }
 
     /// A socket, if it is open.
-    pub fn get(&self, id: SocketId) -> Option<&Socket> {
+    pub(crate) fn get(&self, id: SocketId) -> Option<&Socket> {
         self.entries.get(&id)?.socket.as_ref()
     }
 
     /// Sends datagrams; returns how many are finished, as [`Socket::send`] does. Without a socket,
     /// all of them fail.
-    pub fn send(
+    pub(crate) fn send(
         &self,
         id: SocketId,
         datagrams: &[Outgoing<'_>],
@@ -163,7 +163,7 @@ impl Sockets {
     ///
     /// # Errors
     /// If the socket is unusable. It is then closed, and the next [`Sockets::refresh`] reopens it.
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         id: SocketId,
         inbox: &mut Inbox,

@@ -42,7 +42,7 @@ const REPORTS_MAX: usize = 256;
 
 /// A datagram that was not delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub(crate) struct Failure {
     /// Its index in this call; `None` if it was sent in an earlier one.
     pub index: Option<usize>,
     /// The destination.
@@ -55,7 +55,7 @@ pub struct Failure {
 
 /// A reusable buffer for received datagrams.
 #[derive(Debug)]
-pub struct Inbox {
+pub(crate) struct Inbox {
     space: Box<[u8]>,
     got: Vec<Option<Received>>,
 }
@@ -72,7 +72,7 @@ impl Default for Inbox {
 
 impl Inbox {
     /// Senders and datagrams of the last call.
-    pub fn iter(&self) -> impl Iterator<Item = (SocketAddr, &[u8])> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (SocketAddr, &[u8])> {
         let slots = self.space.chunks_exact(SLOT);
         self.got.iter().zip(slots).flat_map(|(got, slot)| {
             let got = got.as_ref();
@@ -90,14 +90,14 @@ impl Inbox {
     }
 
     /// Whether more datagrams may be pending than fitted.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.got.len() == BATCH
     }
 }
 
 /// One socket.
 #[derive(Debug)]
-pub struct Socket {
+pub(crate) struct Socket {
     socket: UdpSocket,
     /// Whether the kernel accepts runs.
     takes_runs: Cell<bool>,
@@ -109,7 +109,7 @@ impl Socket {
     /// # Errors
     /// `AddrNotAvailable` if the host does not have the address, `AddrInUse` if another program
     /// uses the port.
-    pub fn open(spec: &SocketSpec) -> io::Result<Self> {
+    pub(crate) fn open(spec: &SocketSpec) -> io::Result<Self> {
         // Several clusters may share a group and port; the node's own port is exclusive.
         let is_group = spec.id == SocketId::Multicast;
         let socket = make(spec.bind.is_ipv4(), is_group)?;
@@ -149,7 +149,7 @@ impl Socket {
     ///
     /// # Errors
     /// If the socket is unusable.
-    pub fn receive(&self, inbox: &mut Inbox, failures: &mut Vec<Failure>) -> io::Result<()> {
+    pub(crate) fn receive(&self, inbox: &mut Inbox, failures: &mut Vec<Failure>) -> io::Result<()> {
         // Each report makes one call fail, so the number of attempts is bounded.
         for _ in 0..REPORTS_MAX {
             match sys::receive(self.socket.as_fd(), &mut inbox.space, SLOT, &mut inbox.got) {
@@ -169,7 +169,7 @@ impl Socket {
 
     /// Sends datagrams; returns how many are finished, sent or failed. If some remain, the socket's
     /// buffer or the interface's queue is full. With `each_alone`, no runs are used.
-    pub fn send(
+    pub(crate) fn send(
         &self,
         datagrams: &[Outgoing<'_>],
         each_alone: bool,
@@ -236,7 +236,7 @@ impl Socket {
 
     /// Drains the error queue: adds the failures of earlier datagrams, and returns the host's own
     /// error for the one that was just rejected.
-    pub fn take_reports(&self, failures: &mut Vec<Failure>) -> Option<Failure> {
+    pub(crate) fn take_reports(&self, failures: &mut Vec<Failure>) -> Option<Failure> {
         let mut own = None;
         for _ in 0..REPORTS_MAX {
             let Some((report, is_local)) = self.report() else {

@@ -1,7 +1,7 @@
 //! Cluster-wide commands: reload, key change, kill and shutdown, plus link queries from tools.
 //!
-//! A core without I/O. It takes client requests and group messages; [`Cfg::poll_output`] returns
-//! the actions in order. Questions about the ring go through [`View`].
+//! A core without I/O. It takes client requests and group messages; `Cfg::poll_output` returns
+//! the actions in order. Questions about the ring go through `View`.
 //!
 //! Commands that concern the cluster are executed when they come back in the total order, on the
 //! sender too, so all nodes execute them at the same point in the stream.
@@ -30,7 +30,9 @@ use crate::wire::fields::Source;
 mod view;
 mod vote;
 
-pub use view::{FromConfig, LinkState, View};
+#[cfg(test)]
+pub(crate) use view::LinkState;
+pub(crate) use view::{FromConfig, View};
 use vote::{Decision, Vote};
 
 /// The only version of the response to [`Request::NodeStatus`].
@@ -53,7 +55,7 @@ pub enum Output {
     /// Send an event to a client.
     Event(ClientId, Event),
     /// Read the configuration file and apply it before anything else is delivered, then call
-    /// [`Cfg::reload_done`].
+    /// `Cfg::reload_done`.
     Reload,
     /// Reopen the log files.
     ReopenLogs,
@@ -108,7 +110,7 @@ pub enum Log {
 
 /// The result of a reload for this service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reloaded {
+pub(crate) enum Reloaded {
     /// The new configuration is active.
     Applied {
         /// The transport has a new key, cipher or hash, but does not send with it yet.
@@ -137,7 +139,7 @@ pub struct Cfg {
 impl Cfg {
     /// Creates the service on node `local`.
     #[must_use]
-    pub fn new(local: NodeId) -> Self {
+    pub(crate) fn new(local: NodeId) -> Self {
         Self {
             local,
             trackers: BTreeSet::new(),
@@ -150,7 +152,7 @@ impl Cfg {
     }
 
     /// Handles a request.
-    pub fn handle_request(
+    pub(crate) fn handle_request(
         &mut self,
         now: Instant,
         client: ClientId,
@@ -192,7 +194,7 @@ impl Cfg {
     }
 
     /// Forgets a client. If it was asked about a shutdown, it no longer objects.
-    pub fn client_gone(&mut self, client: ClientId) {
+    pub(crate) fn client_gone(&mut self, client: ClientId) {
         self.asked.remove(&client);
         for waiting in [&mut self.running, &mut self.next].into_iter().flatten() {
             waiting.remove(&client);
@@ -204,7 +206,7 @@ impl Cfg {
     }
 
     /// Handles the group's messages in total order, including this node's own.
-    pub fn handle_message(&mut self, sender: NodeId, message: &Message) {
+    pub(crate) fn handle_message(&mut self, sender: NodeId, message: &Message) {
         match message {
             Message::CryptoReconfig(CryptoPhase::Cleanup) if sender != self.local => {
                 self.output.push_back(Output::FollowKeys);
@@ -241,18 +243,18 @@ impl Cfg {
     }
 
     /// This node sends with the new key.
-    pub fn keys_used(&mut self) {
+    pub(crate) fn keys_used(&mut self) {
         self.mcast(Message::CryptoReconfig(CryptoPhase::Cleanup));
     }
 
     /// Whether a reload is in progress.
     #[must_use]
-    pub fn is_reloading(&self) -> bool {
+    pub(crate) fn is_reloading(&self) -> bool {
         self.running.is_some()
     }
 
     /// Reports the result of [`Output::Reload`].
-    pub fn reload_done(&mut self, result: Reloaded) {
+    pub(crate) fn reload_done(&mut self, result: Reloaded) {
         let Some(waiting) = self.running.take() else {
             return;
         };
@@ -273,7 +275,7 @@ impl Cfg {
     }
 
     /// Ends a vote that has timed out.
-    pub fn handle_timeout(&mut self, now: Instant) {
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
         let Some(vote) = self.vote.as_mut() else {
             return;
         };
@@ -294,12 +296,12 @@ impl Cfg {
 
     /// When [`Self::handle_timeout`] is due.
     #[must_use]
-    pub fn poll_timeout(&self) -> Option<Instant> {
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.vote.as_ref().map(|vote| vote.deadline)
     }
 
     /// The next action.
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub(crate) fn poll_output(&mut self) -> Option<Output> {
         self.output.pop_front()
     }
 

@@ -16,7 +16,7 @@ const OWN_MTU: u32 = 65_535;
 
 /// State of a link to another node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LinkState {
+pub(crate) struct LinkState {
     /// Pongs are arriving.
     pub connected: bool,
     /// Maximum payload in bytes.
@@ -24,7 +24,7 @@ pub struct LinkState {
 }
 
 /// The ring as the command service sees it.
-pub trait View {
+pub(crate) trait View {
     /// This node.
     fn local(&self) -> NodeId;
     /// The transport for datagrams.
@@ -47,7 +47,7 @@ pub trait View {
 
 /// The view of a node with its configuration and transport.
 #[derive(Clone, Debug)]
-pub struct FromConfig<'a> {
+pub(crate) struct FromConfig<'a> {
     /// This node.
     pub local: NodeId,
     /// The active configuration.

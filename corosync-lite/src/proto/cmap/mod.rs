@@ -1,7 +1,7 @@
 //! The configuration map as a cluster service: nodes exchange their configuration versions, clients
 //! read and write keys, and some writes trigger actions.
 //!
-//! A core without I/O around [`Map`]. [`Cmap::poll_output`] returns the actions in order; events
+//! A core without I/O around [`Map`]. `Cmap::poll_output` returns the actions in order; events
 //! caused by a request precede its response.
 //!
 //! A node that finds a newer configuration on others when it first meets them stops, because its
@@ -107,7 +107,7 @@ pub enum Log {
 }
 
 /// The state behind the map, read on demand.
-pub trait View {
+pub(crate) trait View {
     /// The active configuration.
     fn config(&self) -> &Config;
     /// Counters of messages between services.
@@ -141,7 +141,7 @@ pub struct Cmap {
 impl Cmap {
     /// Creates the service on node `local`, with a map filled from a configuration.
     #[must_use]
-    pub fn new(local: NodeId, config: &Config) -> Self {
+    pub(crate) fn new(local: NodeId, config: &Config) -> Self {
         let mut map = Map::default();
         let votes = config.quorum.provider.as_deref() == Some("corosync_votequorum");
         keys::put_services(&mut map, votes);
@@ -163,12 +163,12 @@ impl Cmap {
 
     /// The map itself.
     #[must_use]
-    pub fn map(&self) -> &Map {
+    pub(crate) fn map(&self) -> &Map {
         &self.map
     }
 
     /// Lets the daemon write keys, including read-only ones, and notifies trackers.
-    pub fn update<T>(&mut self, write: impl FnOnce(&mut Map) -> T) -> T {
+    pub(crate) fn update<T>(&mut self, write: impl FnOnce(&mut Map) -> T) -> T {
         let result = write(&mut self.map);
         self.notify();
         result
@@ -176,7 +176,7 @@ impl Cmap {
 
     /// Whether a process may use the local services: root, and the users and groups in the map.
     #[must_use]
-    pub fn allows(&self, uid: u32, gid: u32) -> bool {
+    pub(crate) fn allows(&self, uid: u32, gid: u32) -> bool {
         let named = |kind: &str, id: u32| {
             ["uidgid.", "uidgid.config."].into_iter().any(|prefix| {
                 let value = self.map.value(&format!("{prefix}{kind}.{id}"));
@@ -188,12 +188,12 @@ impl Cmap {
 
     /// The key `cfg.shutdown_timeout`, in milliseconds.
     #[must_use]
-    pub fn shutdown_timeout_ms(&self) -> Option<u32> {
+    pub(crate) fn shutdown_timeout_ms(&self) -> Option<u32> {
         self.map.value(SHUTDOWN_TIMEOUT).and_then(keys::number)
     }
 
     /// Handles a request.
-    pub fn handle_request(
+    pub(crate) fn handle_request(
         &mut self,
         now: Instant,
         client: ClientId,
@@ -216,12 +216,12 @@ impl Cmap {
     }
 
     /// Forgets a client.
-    pub fn client_gone(&mut self, client: ClientId) {
+    pub(crate) fn client_gone(&mut self, client: ClientId) {
         self.map.client_gone(client);
     }
 
     /// Handles a message of the group, including this node's own.
-    pub fn handle_message(&mut self, sender: NodeId, message: &Message) {
+    pub(crate) fn handle_message(&mut self, sender: NodeId, message: &Message) {
         if let Reason::Other(_) = message.reason {
             return;
         }
@@ -237,18 +237,18 @@ impl Cmap {
 
     /// A regular configuration was installed. `transitional` contains the members that moved with
     /// this node from the previous one.
-    pub fn sync_init(&mut self, members: &[NodeId], transitional: &[NodeId], _ring: RingId) {
+    pub(crate) fn sync_init(&mut self, members: &[NodeId], transitional: &[NodeId], _ring: RingId) {
         self.has_company = !transitional.is_empty();
         self.versions = members.iter().map(|node| (*node, None)).collect();
     }
 
     /// Announces this node's version to the others.
-    pub fn sync_process(&mut self) {
+    pub(crate) fn sync_process(&mut self) {
         self.send(Lane::Sync, Reason::Sync);
     }
 
     /// The versions are known, except for those of members whose messages have not arrived.
-    pub fn sync_activate(&mut self) {
+    pub(crate) fn sync_activate(&mut self) {
         let own = self.version();
         let others = std::mem::take(&mut self.versions);
         let others = others.into_iter().filter(|(node, _)| *node != self.local);
@@ -269,13 +269,13 @@ impl Cmap {
     }
 
     /// A newer configuration replaces this one.
-    pub fn sync_abort(&mut self) {
+    pub(crate) fn sync_abort(&mut self) {
         self.versions.clear();
     }
 
     /// Records the result of a reload in the map. The progress keys are set and cleared whatever
     /// the result, as programs wait for them, and a new version is announced to other nodes.
-    pub fn reloaded(&mut self, result: Result<&Config, &Refusal>) {
+    pub(crate) fn reloaded(&mut self, result: Result<&Config, &Refusal>) {
         const FLAGS: [&str; 2] = [
             "config.totemconfig_reload_in_progress",
             "config.reload_in_progress",
@@ -304,7 +304,7 @@ impl Cmap {
     }
 
     /// Sends events for tracked counters.
-    pub fn handle_timeout(&mut self, now: Instant, view: &dyn View) {
+    pub(crate) fn handle_timeout(&mut self, now: Instant, view: &dyn View) {
         if self.poll_timeout().is_some_and(|at| now >= at) {
             self.count(now, view);
             self.notify();
@@ -313,13 +313,13 @@ impl Cmap {
 
     /// When [`Self::handle_timeout`] is due.
     #[must_use]
-    pub fn poll_timeout(&self) -> Option<Instant> {
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let last = self.statistics_at.filter(|_| self.map.tracks_statistics());
         last.map(|at| at + TOLD_EVERY)
     }
 
     /// The next action.
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub(crate) fn poll_output(&mut self) -> Option<Output> {
         self.output.pop_front()
     }
 

@@ -1,7 +1,7 @@
 //! Closed process groups: membership, and totally ordered messages to groups.
 //!
 //! [`Cpg`] is one node's part of the service, without I/O. Its inputs are client requests, messages
-//! from other nodes, and the steps of a synchronization; [`Cpg::poll_output`] returns the actions
+//! from other nodes, and the steps of a synchronization; `Cpg::poll_output` returns the actions
 //! in order. Ordering, flow control and message encoding are handled elsewhere.
 //!
 //! A client's join, leave or message takes effect when it comes back in the total order, on its own
@@ -23,7 +23,7 @@
 //! # Limits
 //!
 //! Processes per node, members in a list for clients, and iterations per client. The caller bounds
-//! what clients send: it queries [`cost`] and passes on a request when there is room.
+//! what clients send: it passes on a request only when there is room.
 
 mod client;
 mod deliver;
@@ -34,7 +34,7 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub use super::srp::Lane;
-use crate::service::cpg::{Address, Event, Group, Reason, Request, Response};
+use crate::service::cpg::{Address, Event, Group, Reason, Response};
 use crate::service::{ClientId, RingId as ClientRingId};
 use crate::wire::cpg::{self as wire, Message};
 use crate::wire::{NodeId, RingId};
@@ -119,28 +119,10 @@ pub struct Cpg {
     outputs: VecDeque<Output>,
 }
 
-/// Size of the message that a request causes. 0 if it causes none; the request may then be passed
-/// on without room, even during a synchronization.
-#[must_use]
-pub fn cost(request: &Request) -> Option<usize> {
-    match request {
-        Request::Join { .. } | Request::Leave { .. } => Some(wire::PROCESS_LEN),
-        Request::Mcast { data, .. } => Some(wire::MCAST_HEAD_LEN + data.len()),
-        Request::PartialMcast { data, .. } => Some(wire::PARTIAL_HEAD_LEN + data.len()),
-        Request::Membership { .. }
-        | Request::LocalNode
-        | Request::IterInit { .. }
-        | Request::IterNext { .. }
-        | Request::IterFinalize { .. }
-        | Request::Finalize
-        | Request::ZeroCopy { .. } => None,
-    }
-}
-
 impl Cpg {
     /// Creates the service without groups and configuration.
     #[must_use]
-    pub fn new(local: NodeId) -> Self {
+    pub(crate) fn new(local: NodeId) -> Self {
         Self {
             local,
             clients: BTreeMap::new(),
@@ -157,29 +139,30 @@ impl Cpg {
 
     /// The next action.
     #[must_use]
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub(crate) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
     /// All members of all groups in the total order: group, node, process.
-    pub fn processes(&self) -> impl Iterator<Item = (&Group, NodeId, u32)> {
+    #[cfg(test)]
+    pub(crate) fn processes(&self) -> impl Iterator<Item = (&Group, NodeId, u32)> {
         let all = self.table.all();
         all.map(|(group, process)| (group, process.node, process.pid))
     }
 
     /// Whether messages from a client reach its group.
-    pub fn can_send(&self, client: ClientId) -> bool {
+    pub(crate) fn can_send(&self, client: ClientId) -> bool {
         let client = self.clients.get(&client);
         client.is_some_and(Client::can_send)
     }
 
     /// A client has connected.
-    pub fn client_connected(&mut self, client: ClientId) {
+    pub(crate) fn client_connected(&mut self, client: ClientId) {
         self.clients.insert(client, Client::default());
     }
 
     /// A client has disconnected: nothing more is sent to it.
-    pub fn client_gone(&mut self, client: ClientId) {
+    pub(crate) fn client_gone(&mut self, client: ClientId) {
         let Some(gone) = self.clients.remove(&client) else {
             return;
         };
@@ -195,7 +178,7 @@ impl Cpg {
     }
 
     /// Handles a message from any node, including this one, in total order.
-    pub fn handle_message(&mut self, sender: NodeId, message: Message) {
+    pub(crate) fn handle_message(&mut self, sender: NodeId, message: Message) {
         self.position += 1;
         match message {
             Message::Join(process) => self.deliver_join(sender, &process),

@@ -12,8 +12,8 @@ use crate::wire::NodeId;
 use crate::wire::fields::Source;
 
 impl Cpg {
-    /// Handles a client request. There must be room for the size that [`super::cost`] returns.
-    pub fn handle_request(&mut self, client: ClientId, request: Request) {
+    /// Handles a client request. There must be room for the message that it causes.
+    pub(crate) fn handle_request(&mut self, client: ClientId, request: Request) {
         if !self.clients.contains_key(&client) {
             return;
         }

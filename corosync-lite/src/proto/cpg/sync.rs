@@ -51,7 +51,7 @@ impl Sync {
 impl Cpg {
     /// A regular configuration was installed. `transitional` contains the members that were also in
     /// the previous one.
-    pub fn sync_init(&mut self, members: &[NodeId], transitional: &[NodeId], ring: RingId) {
+    pub(crate) fn sync_init(&mut self, members: &[NodeId], transitional: &[NodeId], ring: RingId) {
         let members: BTreeSet<NodeId> = members.iter().copied().collect();
         // An aborted exchange does not undo its configuration: nodes that missed it may have missed
         // messages.
@@ -65,7 +65,7 @@ impl Cpg {
     }
 
     /// Sends this node's list to the others.
-    pub fn sync_process(&mut self) {
+    pub(crate) fn sync_process(&mut self) {
         let left = self.members.iter().copied();
         let left = left.filter(|node| self.is_lost(*node)).collect();
         let old_members = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
@@ -84,7 +84,7 @@ impl Cpg {
     }
 
     /// The lists of all members were delivered: installs the new state.
-    pub fn sync_activate(&mut self) {
+    pub(crate) fn sync_activate(&mut self) {
         let Some(sync) = self.sync.take() else {
             return;
         };
@@ -118,7 +118,7 @@ impl Cpg {
     }
 
     /// A newer configuration replaces this one: discards the lists.
-    pub fn sync_abort(&mut self) {
+    pub(crate) fn sync_abort(&mut self) {
         self.sync = None;
     }
 

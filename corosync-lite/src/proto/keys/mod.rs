@@ -2,7 +2,7 @@
 //! file.
 //!
 //! Each function writes keys from plain data; unchanged values are not written, so trackers get no
-//! event. Counters that change all the time are written only when they are read: [`Traffic`] and
+//! event. Counters that change all the time are written only when they are read: `Traffic` and
 //! [`statistics::Statistics`].
 //!
 //! Invariant: the number of keys depends on the number of nodes, links and connections. Nothing
@@ -34,7 +34,7 @@ pub(super) const DUMP_FLIGHT_DATA: &str = "runtime.blackbox.dump_flight_data";
 
 /// A service in the map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ServiceFacts {
+pub(crate) struct ServiceFacts {
     /// Its number.
     pub id: u16,
     /// Its short name.
@@ -44,7 +44,7 @@ pub struct ServiceFacts {
 }
 
 /// The services of this daemon.
-pub const SERVICES: [ServiceFacts; 5] = [
+pub(crate) const SERVICES: [ServiceFacts; 5] = [
     service(0, "cmap", 1),
     service(1, "cfg", 5),
     service(2, "cpg", 7),
@@ -62,7 +62,7 @@ const fn service(id: u16, name: &'static str, functions: u16) -> ServiceFacts {
 
 /// Counters of messages between services, by service and type.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub(crate) struct Traffic {
     counts: BTreeMap<(u16, u16), Count>,
 }
 
@@ -74,14 +74,14 @@ struct Count {
 
 impl Traffic {
     /// Counts a sent message. Types that no service has are ignored.
-    pub fn sent(&mut self, service: u16, function: u16) {
+    pub(crate) fn sent(&mut self, service: u16, function: u16) {
         if let Some(count) = self.count(service, function) {
             count.sent += 1;
         }
     }
 
     /// Counts a delivered message.
-    pub fn received(&mut self, service: u16, function: u16) {
+    pub(crate) fn received(&mut self, service: u16, function: u16) {
         if let Some(count) = self.count(service, function) {
             count.received += 1;
         }
@@ -95,7 +95,7 @@ impl Traffic {
 }
 
 /// Writes the keys that exist from startup.
-pub fn put_services(map: &mut Map, votequorum: bool) {
+pub(crate) fn put_services(map: &mut Map, votequorum: bool) {
     for facts in SERVICES.iter().filter(|facts| facts.id != 5 || votequorum) {
         let internal = format!("internal_configuration.service.{}", facts.id);
         let full = format!("corosync_{}", facts.name);
@@ -110,7 +110,7 @@ pub fn put_services(map: &mut Map, votequorum: bool) {
 }
 
 /// Writes the counters of messages between services.
-pub fn put_traffic(map: &mut Map, traffic: &Traffic) {
+pub(crate) fn put_traffic(map: &mut Map, traffic: &Traffic) {
     let there = |facts: &&ServiceFacts| {
         let id = format!("runtime.services.{}.service_id", facts.name);
         map.value(&id).is_some()
@@ -128,7 +128,7 @@ pub fn put_traffic(map: &mut Map, traffic: &Traffic) {
 }
 
 /// Writes the keys of a configuration and those derived from it.
-pub fn put_config(map: &mut Map, config: &Config) {
+pub(crate) fn put_config(map: &mut Map, config: &Config) {
     let mut all = config.keys.clone();
     let position = config.local.and_then(|at| u32::try_from(at).ok());
     all.change("nodelist.local_node_pos", position.map(Value::U32));
@@ -176,7 +176,7 @@ pub fn put_config(map: &mut Map, config: &Config) {
 }
 
 /// Writes the effective settings, whether they are in the file or not.
-pub fn put_effective(map: &mut Map, config: &Config) {
+pub(crate) fn put_effective(map: &mut Map, config: &Config) {
     let (totem, timers) = (&config.totem, &config.totem.timers);
     let (model, threshold, level) = match &totem.compression {
         Some((model, threshold, level)) => (model.as_str(), *threshold, *level),
@@ -253,7 +253,7 @@ fn put_ping_timers(map: &mut Map, config: &Config) {
 }
 
 /// A node joined the ring.
-pub fn put_joined(map: &mut Map, node: NodeId, addresses: &BTreeMap<u8, IpAddr>) {
+pub(crate) fn put_joined(map: &mut Map, node: NodeId, addresses: &BTreeMap<u8, IpAddr>) {
     let key = |name: &str| format!("runtime.members.{node}.{name}");
     let shown = |(link, address): (&u8, &IpAddr)| format!("r({link}) ip({address}) ");
     let address: String = addresses.iter().map(shown).collect();
@@ -270,19 +270,19 @@ pub fn put_joined(map: &mut Map, node: NodeId, addresses: &BTreeMap<u8, IpAddr>)
 }
 
 /// A node left the ring. Its other keys are kept.
-pub fn put_left(map: &mut Map, node: NodeId) {
+pub(crate) fn put_left(map: &mut Map, node: NodeId) {
     let key = format!("runtime.members.{node}.status");
     map.set(&key, Raw::text(LEFT));
 }
 
 /// Writes a node's configuration version.
-pub fn put_member_version(map: &mut Map, node: NodeId, version: u64) {
+pub(crate) fn put_member_version(map: &mut Map, node: NodeId, version: u64) {
     let key = format!("runtime.members.{node}.config_version");
     map.set(&key, Raw::u64(version));
 }
 
 /// An unsigned 32-bit value.
-pub fn number(value: &Raw) -> Option<u32> {
+pub(crate) fn number(value: &Raw) -> Option<u32> {
     let bytes = value.bytes.as_slice().try_into().ok()?;
     (value.kind == kind::U32).then(|| u32::from_le_bytes(bytes))
 }

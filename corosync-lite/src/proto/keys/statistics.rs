@@ -73,7 +73,7 @@ pub struct Pause {
 
 impl Connection {
     /// Its keys and values.
-    pub fn values(&self) -> impl Iterator<Item = (String, Raw)> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = (String, Raw)> {
         let Self {
             service, pid, id, ..
         } = self;
@@ -85,7 +85,7 @@ impl Connection {
 
 impl Statistics {
     /// All keys and values.
-    pub fn values(&self, now: Instant) -> BTreeMap<String, Raw> {
+    pub(crate) fn values(&self, now: Instant) -> BTreeMap<String, Raw> {
         let mut values = BTreeMap::new();
         let mut put = |key: String, value: Raw| {
             values.insert(key, value);

@@ -9,7 +9,7 @@ use super::{LinkConfig, LinkMode};
 use crate::wire::NodeId;
 
 /// Links are numbered 0 to 7.
-pub const MAX_LINKS: u8 = 8;
+pub(crate) const MAX_LINKS: u8 = 8;
 
 /// Addresses of a host by link number.
 pub type Addresses = BTreeMap<u8, SocketAddr>;

@@ -23,7 +23,7 @@ use crate::proto::knet::Discard;
 use crate::wire::knet::DataHeader;
 
 /// Maximum message length.
-pub const MAX_MESSAGE_LEN: usize = 65_536;
+pub(crate) const MAX_MESSAGE_LEN: usize = 65_536;
 
 const RECENT_SETS: usize = 4096;
 const RECENT_WAYS: usize = 4;

@@ -25,19 +25,6 @@ pub enum LinkMode {
     RoundRobin,
 }
 
-impl LinkMode {
-    /// Parses the mode's name in the configuration file.
-    #[must_use]
-    pub fn from_name(name: &str) -> Option<Self> {
-        Some(match name {
-            "passive" => Self::Passive,
-            "active" => Self::Active,
-            "rr" => Self::RoundRobin,
-            _ => return None,
-        })
-    }
-}
-
 /// A remote host.
 #[derive(Debug)]
 pub(super) struct Host {
@@ -97,7 +84,8 @@ impl Host {
         links.find_map(|(number, link)| link.handle_timeout(now).then_some(*number))
     }
 
-    /// See [`Knet::is_gone`](super::Knet::is_gone).
+    /// Whether the host is up but runs no daemon: no link is left, and on at least one of them the host
+    /// itself reports that no process is listening.
     pub(super) fn is_gone(&self) -> bool {
         let mut links = self.links.values();
         links.all(|link| !link.is_up()) && self.links.values().any(Link::is_refused)

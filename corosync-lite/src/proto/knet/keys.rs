@@ -61,7 +61,7 @@ impl Ring<'_> {
 
 /// A step of a key change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum KeyStep {
+pub(crate) enum KeyStep {
     /// This node sends with the new suite.
     Used {
         /// True if it does so because others do.
@@ -97,7 +97,7 @@ pub(super) struct KeyChange {
 impl Knet {
     /// Accepts `suite` too, also for datagrams that arrived a moment ago. It is used for sending
     /// when [`Knet::change_keys`] says so.
-    pub fn load_keys(&mut self, now: Instant, suite: Suite) {
+    pub(crate) fn load_keys(&mut self, now: Instant, suite: Suite) {
         if self.key_change.is_none() {
             let hosts = self.hosts.values_mut();
             hosts.for_each(|host| host.keys = HostKeys::default());
@@ -132,12 +132,12 @@ impl Knet {
 
     /// Whether a key change is in progress.
     #[must_use]
-    pub fn is_changing_keys(&self) -> bool {
+    pub(crate) fn is_changing_keys(&self) -> bool {
         self.key_change.is_some()
     }
 
     /// Takes the next step of a key change, if it is due.
-    pub fn change_keys(&mut self, now: Instant, ring: &Ring<'_>) -> Option<KeyStep> {
+    pub(crate) fn change_keys(&mut self, now: Instant, ring: &Ring<'_>) -> Option<KeyStep> {
         self.key_change.as_ref()?;
         let is_majority = ring.is_majority(ring.members.iter());
         if !is_majority {
@@ -262,14 +262,14 @@ impl Knet {
     /// Sends with the suite of the host that caused the last [`Event::NextKeysUsed`]. That host drops
     /// the old one when it gets the token again, and by then all others have had the token with the
     /// new one loaded.
-    pub fn follow_keys(&mut self, now: Instant) -> Option<KeyStep> {
+    pub(crate) fn follow_keys(&mut self, now: Instant) -> Option<KeyStep> {
         let ahead = self.ahead()?;
         Some(self.use_keys(now, ahead, true))
     }
 
     /// Whether [`Knet::follow_keys`] has something to do.
     #[must_use]
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.ahead().is_some()
     }
 

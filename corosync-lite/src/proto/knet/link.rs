@@ -205,12 +205,6 @@ impl Link {
         !self.is_up() && now.saturating_duration_since(self.heard) >= self.timeout()
     }
 
-    /// Whether pongs arrive and none is late.
-    pub(super) fn is_prompt(&self, now: Instant) -> bool {
-        let usual = self.ping_interval() + self.latency.unwrap_or_default() * 2 + LATE * 2;
-        self.is_usable() && now.saturating_duration_since(self.heard) <= usual
-    }
-
     /// Starts or ends to ping the host often, because the ring waits for it.
     pub(super) fn watch(&mut self, is_awaited: bool) {
         if is_awaited && !self.is_watched {

@@ -43,10 +43,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-pub use config::{Addresses, Config, ConfigError, MAX_LINKS};
-pub use defrag::MAX_MESSAGE_LEN;
+pub use config::{Addresses, Config, ConfigError};
+pub(crate) use defrag::MAX_MESSAGE_LEN;
 pub use host::LinkMode;
-pub use keys::{KeyStep, Ring};
+pub(crate) use keys::KeyStep;
+pub use keys::Ring;
 pub use link::{LinkConfig, LinkDownReason};
 pub use outbox::Transmit;
 pub use stats::{Amount, Discard, Drops, Latencies, LinkStatus, Purpose, Stats, Traffic};
@@ -219,7 +220,7 @@ impl Knet {
     }
 
     /// Messages were retransmitted, so large packets may no longer get through.
-    pub fn handle_loss(&mut self, now: Instant) {
+    pub(crate) fn handle_loss(&mut self, now: Instant) {
         let links = self.hosts.values_mut().flat_map(|it| it.links.values_mut());
         links.for_each(|link| link.pmtud.handle_report(now));
         self.refresh(now);
@@ -267,7 +268,7 @@ impl Knet {
 
     /// Whether [`Knet::poll_event`] has something to return.
     #[must_use]
-    pub fn has_events(&self) -> bool {
+    pub(crate) fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
@@ -284,7 +285,7 @@ impl Knet {
     }
 
     /// Resets the counters.
-    pub fn clear_stats(&mut self) {
+    pub(crate) fn clear_stats(&mut self) {
         self.stats = Stats::default();
         for link in self.hosts.values_mut().flat_map(|it| it.links.values_mut()) {
             link.clear_stats();
@@ -293,7 +294,7 @@ impl Knet {
 
     /// Counters since startup or the last reset.
     #[must_use]
-    pub fn stats(&self) -> Stats {
+    pub(crate) fn stats(&self) -> Stats {
         self.stats
     }
 
@@ -334,7 +335,7 @@ impl Knet {
 
     /// Number of hosts that receive a message to all others.
     #[must_use]
-    pub fn reachable_hosts(&self) -> usize {
+    pub(crate) fn reachable_hosts(&self) -> usize {
         self.hosts.values().filter(|host| host.reachable).count()
     }
 
@@ -347,31 +348,23 @@ impl Knet {
     /// Hosts that have been silent on all links for the time that takes a link down, and hosts
     /// without a daemon.
     #[must_use]
-    pub fn silent(&self, now: Instant) -> BTreeSet<NodeId> {
+    pub(crate) fn silent(&self, now: Instant) -> BTreeSet<NodeId> {
         let is_silent =
             |host: &Host| host.is_gone() || host.links.values().all(|link| link.is_silent(now));
         let silent = self.hosts.iter().filter(|(_, host)| is_silent(host));
         silent.map(|(node, _)| *node).collect()
     }
 
-    /// Whether a host is up but runs no daemon: no link is left, and on at least one of them the host
-    /// itself reports that no process is listening.
+    /// Whether a host is up but runs no daemon.
     #[must_use]
-    pub fn is_gone(&self, host: NodeId) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_gone(&self, host: NodeId) -> bool {
         self.hosts.get(&host).is_some_and(Host::is_gone)
-    }
-
-    /// Whether a host answers pings without delay, on all links: where one of them fails, messages are
-    /// about to take the next.
-    #[must_use]
-    pub fn is_prompt(&self, now: Instant, host: NodeId) -> bool {
-        let host = self.hosts.get(&host);
-        host.is_some_and(|host| host.links.values().all(|link| link.is_prompt(now)))
     }
 
     /// The current payload per datagram.
     #[must_use]
-    pub fn data_room(&self) -> usize {
+    pub(crate) fn data_room(&self) -> usize {
         self.data_room
     }
 

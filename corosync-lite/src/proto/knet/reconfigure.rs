@@ -8,7 +8,7 @@ use super::host::Host;
 use super::link::{Link, LinkConfig, LinkDownReason};
 use super::outbox::smallest_mtu;
 use super::pmtud::Pmtud;
-use super::{Addresses, ConfigError, Event, Knet, LinkMode};
+use super::{Addresses, ConfigError, Event, Knet};
 use crate::wire::NodeId;
 
 impl Knet {
@@ -16,7 +16,7 @@ impl Knet {
     ///
     /// # Errors
     /// If the node ID is invalid or a link is not configured. Nothing is changed in that case.
-    pub fn set_host(
+    pub(crate) fn set_host(
         &mut self,
         now: Instant,
         node: NodeId,
@@ -52,7 +52,7 @@ impl Knet {
     }
 
     /// Removes a host.
-    pub fn remove_host(&mut self, now: Instant, node: NodeId) {
+    pub(crate) fn remove_host(&mut self, now: Instant, node: NodeId) {
         if let Some(mut host) = self.hosts.remove(&node) {
             remove_links(&mut self.events, node, &mut host, |_, _| false);
             if host.reachable {
@@ -67,7 +67,7 @@ impl Knet {
     ///
     /// # Errors
     /// If the link number or the timers are invalid.
-    pub fn set_link(
+    pub(crate) fn set_link(
         &mut self,
         now: Instant,
         number: u8,
@@ -85,7 +85,7 @@ impl Knet {
     }
 
     /// Removes a link from all hosts.
-    pub fn remove_link(&mut self, now: Instant, number: u8) {
+    pub(crate) fn remove_link(&mut self, now: Instant, number: u8) {
         self.link_configs.remove(&number);
         for (node, host) in &mut self.hosts {
             remove_links(&mut self.events, *node, host, |other, _| other != number);
@@ -100,13 +100,14 @@ impl Knet {
     }
 
     /// Changes the link mode.
-    pub fn set_link_mode(&mut self, mode: LinkMode) {
+    #[cfg(test)]
+    pub(crate) fn set_link_mode(&mut self, mode: super::LinkMode) {
         self.link_mode = mode;
     }
 
     /// Changes the interval of path MTU discovery, or disables it with a fixed size. Discovery
     /// restarts on all links.
-    pub fn set_mtu(&mut self, now: Instant, interval: Duration, fixed: Option<u16>) {
+    pub(crate) fn set_mtu(&mut self, now: Instant, interval: Duration, fixed: Option<u16>) {
         if (interval, fixed) == (self.pmtud_interval, self.fixed_mtu) {
             return;
         }

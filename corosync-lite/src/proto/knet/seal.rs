@@ -41,7 +41,7 @@ impl Seal {
 
     /// First step of a key change: accepts `suite` too. If it is the one used for sending, those
     /// loaded in the meantime count as older.
-    pub fn load(&mut self, suite: Suite) {
+    pub(crate) fn load(&mut self, suite: Suite) {
         if suite.id() == self.current.id() {
             self.older.append(&mut self.newer);
             return;
@@ -60,7 +60,7 @@ impl Seal {
 
     /// Second step: sends with this suite and still accepts the others. Does nothing if the suite is
     /// not newer than the one used for sending.
-    pub fn activate(&mut self, id: SuiteId) {
+    pub(crate) fn activate(&mut self, id: SuiteId) {
         if let Some(place) = self.newer.iter().position(|suite| suite.id() == id) {
             let newer = self.newer.split_off(place + 1);
             let next = self.newer.pop();
@@ -88,30 +88,30 @@ impl Seal {
     }
 
     /// Last step: stops accepting the suites that are older than the one used for sending.
-    pub fn cleanup(&mut self) {
+    pub(crate) fn cleanup(&mut self) {
         self.older.clear();
     }
 
     /// The suite used for sending.
     #[must_use]
-    pub fn current(&self) -> SuiteId {
+    pub(crate) fn current(&self) -> SuiteId {
         self.current.id()
     }
 
     /// Whether suites are accepted that are older than the one used for sending.
     #[must_use]
-    pub fn has_older(&self) -> bool {
+    pub(crate) fn has_older(&self) -> bool {
         !self.older.is_empty()
     }
 
     /// Suites to be used for sending, in the order in which they were loaded.
-    pub fn newer(&self) -> impl DoubleEndedIterator<Item = SuiteId> + '_ {
+    pub(crate) fn newer(&self) -> impl DoubleEndedIterator<Item = SuiteId> + '_ {
         self.newer.iter().map(Suite::id)
     }
 
     /// Whether packets are encrypted or signed when sent.
     #[must_use]
-    pub fn is_keyed(&self) -> bool {
+    pub(crate) fn is_keyed(&self) -> bool {
         matches!(self.current, Suite::Keyed(_))
     }
 
@@ -131,7 +131,7 @@ impl Seal {
     ///
     /// # Errors
     /// If there is no such suite, or the cryptographic library fails.
-    pub fn seal_newer(
+    pub(crate) fn seal_newer(
         &mut self,
         id: SuiteId,
         out: &mut Vec<u8>,
@@ -168,7 +168,7 @@ impl Seal {
 
     /// Maximum length of a packet that fits in `room` bytes once sealed.
     #[must_use]
-    pub fn packet_room(&self, room: usize) -> usize {
+    pub(crate) fn packet_room(&self, room: usize) -> usize {
         self.current.packet_room(room)
     }
 
@@ -176,7 +176,7 @@ impl Seal {
     ///
     /// Less than would fit: like peers, this counts the largest header.
     #[must_use]
-    pub fn data_room(&self, room: usize) -> usize {
+    pub(crate) fn data_room(&self, room: usize) -> usize {
         self.packet_room(room).saturating_sub(MAX_HEADER_LEN)
     }
 }

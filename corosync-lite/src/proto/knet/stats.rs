@@ -61,7 +61,7 @@ pub enum Discard {
 
 impl Discard {
     /// All reasons, in the order of the checks.
-    pub const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::UnknownSource,
         Self::Unauthentic,
         Self::Malformed,
@@ -81,7 +81,7 @@ impl Discard {
 
     /// Name in statistics and logs.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::UnknownSource => "unknown_source",
             Self::Unauthentic => "unauthentic",
@@ -121,12 +121,12 @@ impl Drops {
 
     /// Number of datagrams dropped for this reason.
     #[must_use]
-    pub fn of(&self, reason: Discard) -> u64 {
+    pub(crate) fn of(&self, reason: Discard) -> u64 {
         self.0.get(reason as usize).copied().unwrap_or(0)
     }
 
     /// All reasons with their counts.
-    pub fn iter(&self) -> impl Iterator<Item = (Discard, u64)> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Discard, u64)> + '_ {
         Discard::ALL
             .into_iter()
             .map(|reason| (reason, self.of(reason)))
@@ -194,7 +194,7 @@ pub struct LinkStatus {
 impl LinkStatus {
     /// The pseudo-link of a host to itself.
     #[must_use]
-    pub fn of_oneself(host: NodeId, link: u8, address: IpAddr) -> Self {
+    pub(crate) fn of_oneself(host: NodeId, link: u8, address: IpAddr) -> Self {
         Self {
             host,
             link,
@@ -229,7 +229,7 @@ pub struct Traffic {
 impl Traffic {
     /// The sum of all purposes.
     #[must_use]
-    pub fn total(&self) -> Amount {
+    pub(crate) fn total(&self) -> Amount {
         let all = [self.data, self.ping, self.pong, self.pmtud];
         all.into_iter().fold(Amount::default(), |sum, it| Amount {
             sent: sum.sent + it.sent,

@@ -26,9 +26,9 @@ use sha2::{Digest, Sha256, Sha384, Sha512};
 pub use crate::config::Cipher;
 
 /// Minimum length of a key file.
-pub const MIN_KEY_LEN: usize = 128;
+pub(crate) const MIN_KEY_LEN: usize = 128;
 /// Maximum length of a key file.
-pub const MAX_KEY_LEN: usize = 4096;
+pub(crate) const MAX_KEY_LEN: usize = 4096;
 
 const SALT_LEN: usize = 16;
 const BLOCK_LEN: usize = 16;
@@ -55,7 +55,8 @@ pub enum Hash {
 impl Hash {
     /// Parses the hash's name in the configuration file.
     #[must_use]
-    pub fn from_name(name: &str) -> Option<Self> {
+    #[cfg(test)]
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "none" => Self::None,
             "md5" => Self::Md5,
@@ -207,7 +208,7 @@ impl Suite {
 
     /// Its identity.
     #[must_use]
-    pub fn id(&self) -> SuiteId {
+    pub(crate) fn id(&self) -> SuiteId {
         match self {
             Self::Clear => SuiteId::default(),
             Self::Keyed(keyed) => keyed.id,

@@ -67,23 +67,13 @@ impl Knet {
     }
 
     /// Watches exactly these hosts.
-    pub fn watch(&mut self, now: Instant, awaited: &BTreeSet<NodeId>) {
+    pub(crate) fn watch(&mut self, now: Instant, awaited: &BTreeSet<NodeId>) {
         for (node, host) in &mut self.hosts {
             let is_awaited = awaited.contains(node);
             let links = host.links.values_mut();
             links.for_each(|link| link.watch(is_awaited));
         }
         self.run_links(now);
-    }
-
-    /// Watched hosts that have answered nothing on any link for this long, although they were pinged
-    /// several times.
-    #[must_use]
-    pub fn unresponsive(&self, now: Instant, time: Duration) -> BTreeSet<NodeId> {
-        let is_long = |since| now.saturating_duration_since(since) >= time;
-        let hosts = self.hosts.iter();
-        let hosts = hosts.filter(|(_, host)| host.contact().silent_since.is_some_and(is_long));
-        hosts.map(|(node, _)| *node).collect()
     }
 
     /// Drops the datagrams of a host until this time or until it restarts, so that the links go down on
@@ -96,7 +86,7 @@ impl Knet {
     }
 
     /// The ring has given these hosts up. Takes their links down, so that their return is noticed.
-    pub fn abandon(&mut self, now: Instant, lost: &BTreeSet<NodeId>) {
+    pub(crate) fn abandon(&mut self, now: Instant, lost: &BTreeSet<NodeId>) {
         for (node, host) in &mut self.hosts {
             if !lost.contains(node) {
                 continue;

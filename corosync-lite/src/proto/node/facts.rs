@@ -170,7 +170,7 @@ impl Facts<'_> {
 
 impl Node {
     /// Records that the daemon was not scheduled for a while, for the statistics.
-    pub fn note_pause(&mut self, pause: Pause) {
+    pub(crate) fn note_pause(&mut self, pause: Pause) {
         self.pauses.truncate(PAUSES_MAX - 1);
         self.pauses.push_front(pause);
     }
@@ -195,14 +195,14 @@ impl Node {
     }
 
     /// Records an invalid request.
-    pub fn note_invalid(&mut self, client: ClientId) {
+    pub(crate) fn note_invalid(&mut self, client: ClientId) {
         if let Some(connection) = self.connections.get_mut(&client) {
             connection.invalid += 1;
         }
     }
 
     /// Records how many events are queued for a client.
-    pub fn note_queue(&mut self, client: ClientId, queued: usize) {
+    pub(crate) fn note_queue(&mut self, client: ClientId, queued: usize) {
         if let Some(connection) = self.connections.get_mut(&client) {
             connection.queued = u32::try_from(queued).unwrap_or(u32::MAX);
         }
@@ -210,7 +210,7 @@ impl Node {
 
     /// Whether a client reads the statistics map rather than the configuration map.
     #[must_use]
-    pub fn looks_at_statistics(&self, client: ClientId) -> bool {
+    pub(crate) fn looks_at_statistics(&self, client: ClientId) -> bool {
         self.cmap.map().looks_at_statistics(client)
     }
 

@@ -89,25 +89,7 @@ pub enum Log {
     },
 }
 
-impl Log {
-    /// The severity.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        match self {
-            Self::Ring { .. } | Self::Synchronized(_) => Level::Debug,
-            Self::LinkUp { .. }
-            | Self::NodeReachable(_)
-            | Self::Membership { .. }
-            | Self::Quorate(true) => Level::Info,
-            Self::LinkDown { .. }
-            | Self::PathNarrowed { .. }
-            | Self::NodeUnreachable(_)
-            | Self::TokenLate(_)
-            | Self::Quorate(false) => Level::Warn,
-            Self::Service { level, .. } => *level,
-        }
-    }
-}
+impl Log {}
 
 impl fmt::Display for Log {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

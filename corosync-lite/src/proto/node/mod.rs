@@ -89,7 +89,6 @@ use super::srp::{self, Phase, Srp};
 use super::sync::Sync;
 use crate::config::Config;
 use crate::service::ClientId;
-use crate::service::map::Map;
 use crate::wire::exec::service;
 use crate::wire::srp::SeqNo;
 use crate::wire::{NodeId, RingId};
@@ -244,7 +243,7 @@ impl Node {
     /// Whether datagrams must be passed to the system one at a time: it recently had no room, and
     /// may silently drop some of a batch.
     #[must_use]
-    pub fn wants_each_alone(&self, now: Instant) -> bool {
+    pub(crate) fn wants_each_alone(&self, now: Instant) -> bool {
         self.egress.was_refused(now)
     }
 
@@ -427,14 +426,8 @@ impl Node {
 
     /// The process groups.
     #[must_use]
-    pub fn groups(&self) -> &Cpg {
+    pub(crate) fn groups(&self) -> &Cpg {
         &self.cpg
-    }
-
-    /// The configuration map.
-    #[must_use]
-    pub fn map(&self) -> &Map {
-        self.cmap.map()
     }
 
     /// All links to other nodes; empty for transports that do not monitor links.

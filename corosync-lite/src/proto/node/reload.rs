@@ -32,7 +32,7 @@ impl Node {
     }
 
     /// Applies the result of [`Reload::of_names`].
-    pub fn names_found(&mut self, now: Instant, found: &Reload) {
+    pub(crate) fn names_found(&mut self, now: Instant, found: &Reload) {
         self.apply(now, &found.plan, false);
         for note in &found.notes {
             self.log_line((Level::Info, note.to_string()));

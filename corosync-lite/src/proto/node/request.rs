@@ -31,7 +31,7 @@ impl Service {
 
     /// The name of the service's socket.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Cmap => cmap::NAME,
             Self::Cfg => cfg::NAME,
@@ -43,7 +43,7 @@ impl Service {
 
     /// The service's number in keys of the configuration map.
     #[must_use]
-    pub fn number(self) -> u16 {
+    pub(crate) fn number(self) -> u16 {
         match self {
             Self::Cmap => 0,
             Self::Cfg => 1,
@@ -55,7 +55,7 @@ impl Service {
 
     /// Whether clients wait for a response to this request number, even if the request is invalid.
     #[must_use]
-    pub fn is_answered(self, id: i32) -> bool {
+    pub(crate) fn is_answered(self, id: i32) -> bool {
         self != Self::Cpg || cpg::Request::is_answered(id)
     }
 }
@@ -76,7 +76,7 @@ impl Request {
     ///
     /// # Errors
     /// If the service does not know the request or it is too short. A client that waits for a
-    /// response ([`Service::is_answered`]) gets [`Message::rejected`].
+    /// response (`Service::is_answered`) gets [`Message::rejected`].
     pub fn decode(service: Service, message: &Bytes) -> Result<Self, DecodeError> {
         Ok(match service {
             Service::Cmap => Self::Cmap(cmap::Request::decode(message)?),

@@ -105,7 +105,7 @@ pub enum Refusal {
 impl Refusal {
     /// The error code for [`crate::qb::Server::refuse`].
     #[must_use]
-    pub fn errno(self) -> i32 {
+    pub(crate) fn errno(self) -> i32 {
         match self {
             Self::NotAllowed { .. } => -13,
             Self::NotLoaded => -38,

@@ -13,7 +13,7 @@ use crate::wire::{DecodeError, NodeId};
 ///
 /// Members must also agree on the messages that they lose. When Corosync gets the end of a message
 /// without its beginning, it drops that frame and all following ones, with all messages in them,
-/// until one ends on a message boundary; so does this. Senders that use [`Packer`](super::Packer)
+/// until one ends on a message boundary; so does this. Senders that use `Packer`
 /// never cause it.
 #[derive(Debug, Default)]
 pub struct Assembler {
@@ -107,7 +107,7 @@ impl Assembler {
     }
 
     /// Discards a node's unfinished messages, because it has left or just joined.
-    pub fn forget(&mut self, node: NodeId) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         for lane in [Lane::Ordinary, Lane::Sync] {
             self.open.remove(&(lane, node));
         }
@@ -115,7 +115,8 @@ impl Assembler {
 
     /// Number of messages dropped because their beginning was missing or they were too long.
     #[must_use]
-    pub fn lost(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn lost(&self) -> u64 {
         self.lost
     }
 }

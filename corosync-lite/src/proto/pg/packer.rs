@@ -15,7 +15,7 @@ const FRAME_LEN_MIN: usize = FRAME_HEADER_LEN + 2 * PIECE_HEADER_LEN + 2;
 
 /// Packs messages into frames.
 #[derive(Debug)]
-pub struct Packer {
+pub(crate) struct Packer {
     frame_len_max: usize,
     /// The frame being filled: the lengths of its pieces, and their data.
     lens: Vec<u16>,
@@ -33,7 +33,7 @@ pub struct Packer {
 impl Packer {
     /// Creates a packer for frames of at most `frame_len_max` bytes.
     #[must_use]
-    pub fn new(frame_len_max: usize) -> Self {
+    pub(crate) fn new(frame_len_max: usize) -> Self {
         Self {
             frame_len_max: frame_len_max.max(FRAME_LEN_MIN),
             lens: Vec::new(),
@@ -47,12 +47,12 @@ impl Packer {
 
     /// The current maximum frame length.
     #[must_use]
-    pub fn frame_len_max(&self) -> usize {
+    pub(crate) fn frame_len_max(&self) -> usize {
         self.frame_len_max
     }
 
     /// Changes the maximum length of future frames.
-    pub fn set_frame_len_max(&mut self, frame_len_max: usize) {
+    pub(crate) fn set_frame_len_max(&mut self, frame_len_max: usize) {
         let before = self.frame_len_max;
         if frame_len_max < before {
             self.flush();
@@ -62,7 +62,7 @@ impl Packer {
 
     /// Splits unsent frames to the current maximum length. `unsent` returns the frames that were
     /// taken but not sent; they must be taken again.
-    pub fn cut_unsent(&mut self, unsent: &VecDeque<Bytes>) {
+    pub(crate) fn cut_unsent(&mut self, unsent: &VecDeque<Bytes>) {
         let sent = self.taken.len().saturating_sub(unsent.len());
         self.taken.truncate(sent);
         let frames = unsent.iter().chain(&self.ready);
@@ -91,7 +91,7 @@ impl Packer {
     }
 
     /// Adds the message that `write` appends, group names included.
-    pub fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut start = self.data.len();
         write(&mut self.data);
         let mut cut = 0;
@@ -151,7 +151,7 @@ impl Packer {
     }
 
     /// Finishes the current frame, so that all pushed messages can be taken.
-    pub fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         if !self.lens.is_empty() {
             self.finish_frame(0, self.data.len(), 0);
             self.data.clear();
@@ -159,7 +159,7 @@ impl Packer {
     }
 
     /// Takes the next full frame.
-    pub fn poll_frame(&mut self) -> Option<Bytes> {
+    pub(crate) fn poll_frame(&mut self) -> Option<Bytes> {
         let frame = self.ready.pop_front()?;
         self.taken.push_back(frame.clone());
         Some(frame)
@@ -167,18 +167,18 @@ impl Packer {
 
     /// Whether there is a full frame.
     #[must_use]
-    pub fn has_frames(&self) -> bool {
+    pub(crate) fn has_frames(&self) -> bool {
         !self.ready.is_empty()
     }
 
     /// Whether all pushed messages were taken.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.ready.is_empty() && self.lens.is_empty()
     }
 
     /// Records that all frames taken, except the last `unsent`, have been sent.
-    pub fn forget_sent(&mut self, unsent: usize) {
+    pub(crate) fn forget_sent(&mut self, unsent: usize) {
         let sent = self.taken.len().saturating_sub(unsent);
         let keep_from = if self.continues_at(sent) {
             self.start_of_open(sent)
@@ -211,7 +211,7 @@ impl Packer {
 
     /// Restarts an interrupted message for members that have not received its beginning. `unsent`
     /// returns the frames that were taken but not sent; they must be taken again.
-    pub fn restart(&mut self, unsent: &VecDeque<Bytes>) {
+    pub(crate) fn restart(&mut self, unsent: &VecDeque<Bytes>) {
         let sent = self.taken.len().saturating_sub(unsent.len());
         let mut again = VecDeque::new();
         if self.continues_at(sent) {
@@ -232,7 +232,7 @@ impl Packer {
     }
 
     /// Discards everything unsent. `unsent` contains the frames that were taken but not sent.
-    pub fn discard(&mut self, unsent: &VecDeque<Bytes>) {
+    pub(crate) fn discard(&mut self, unsent: &VecDeque<Bytes>) {
         let sent = self.taken.len().saturating_sub(unsent.len());
         // The frame that cancels a message after an earlier interruption may still be unsent.
         let is_told = self.next_frame(sent) == Some(&beginning_anew());

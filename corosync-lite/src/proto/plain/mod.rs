@@ -96,7 +96,7 @@ pub struct Stats {
 
 /// The transport; see the module documentation.
 #[derive(Debug)]
-pub struct Plain {
+pub(crate) struct Plain {
     config: Config,
     outbox: VecDeque<Transmit>,
     delivered: VecDeque<Bytes>,
@@ -106,7 +106,7 @@ pub struct Plain {
 impl Plain {
     /// Creates the transport, which is usable at once.
     #[must_use]
-    pub fn new(config: Config) -> Self {
+    pub(crate) fn new(config: Config) -> Self {
         Self {
             config,
             outbox: VecDeque::new(),
@@ -116,7 +116,7 @@ impl Plain {
     }
 
     /// Applies new settings.
-    pub fn reconfigure(&mut self, config: Config) {
+    pub(crate) fn reconfigure(&mut self, config: Config) {
         self.config = config;
     }
 
@@ -124,7 +124,7 @@ impl Plain {
     ///
     /// # Errors
     /// The reason why it was dropped. It has already been counted; the caller need not act.
-    pub fn handle_datagram(&mut self, from: IpAddr, datagram: &[u8]) -> Result<(), Discard> {
+    pub(crate) fn handle_datagram(&mut self, from: IpAddr, datagram: &[u8]) -> Result<(), Discard> {
         self.stats.received += 1;
         let result = self.check(from.to_canonical(), datagram);
         match result {
@@ -146,7 +146,7 @@ impl Plain {
 
     /// Number of datagrams needed to send one message to all others.
     #[must_use]
-    pub fn copies(&self) -> usize {
+    pub(crate) fn copies(&self) -> usize {
         match self.config.group {
             Some(_) => 1,
             None => self.config.nodes.len(),
@@ -154,12 +154,12 @@ impl Plain {
     }
 
     /// Records that the system rejected a datagram.
-    pub fn handle_send_failure(&mut self) {
+    pub(crate) fn handle_send_failure(&mut self) {
         self.stats.send_failures += 1;
     }
 
     /// Sends a message.
-    pub fn send(&mut self, target: Target, payload: &Bytes) {
+    pub(crate) fn send(&mut self, target: Target, payload: &Bytes) {
         match target {
             Target::Node(node) if node == self.config.local => {
                 self.delivered.push_back(payload.clone());
@@ -202,25 +202,25 @@ impl Plain {
 
     /// The next datagram to send.
     #[must_use]
-    pub fn poll_transmit(&mut self) -> Option<Transmit> {
+    pub(crate) fn poll_transmit(&mut self) -> Option<Transmit> {
         self.outbox.pop_front()
     }
 
     /// Whether a received message is waiting.
     #[must_use]
-    pub fn has_delivered(&self) -> bool {
+    pub(crate) fn has_delivered(&self) -> bool {
         !self.delivered.is_empty()
     }
 
     /// The next received message.
     #[must_use]
-    pub fn poll_delivered(&mut self) -> Option<Bytes> {
+    pub(crate) fn poll_delivered(&mut self) -> Option<Bytes> {
         self.delivered.pop_front()
     }
 
     /// Counters since startup.
     #[must_use]
-    pub fn stats(&self) -> Stats {
+    pub(crate) fn stats(&self) -> Stats {
         self.stats
     }
 }

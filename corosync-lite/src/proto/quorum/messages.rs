@@ -8,7 +8,7 @@ use super::{Log, Quorum};
 
 impl Quorum {
     /// Handles a message from `sender`, including this node's own, in total order.
-    pub fn handle_message(&mut self, sender: NodeId, message: Message) {
+    pub(crate) fn handle_message(&mut self, sender: NodeId, message: Message) {
         if !self.provider {
             return;
         }

@@ -2,7 +2,7 @@
 //!
 //! [`Quorum`] counts the votes of nodes and of a quorum device, and serves the clients of two
 //! services: `quorum` (quorum state and members) and `votequorum` (details of the votes, and the
-//! device's calls). Both take part in synchronization, in this order; see [`Part`].
+//! device's calls). Both take part in synchronization, in this order; see `Part`.
 //!
 //! | module | owns |
 //! |---|---|
@@ -51,22 +51,14 @@ pub use report::{Log, Status};
 
 /// The two services that take part in a synchronization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub(crate) enum Part {
     /// `quorum`: reports the members to its clients. Sends no messages.
     Quorum,
     /// `votequorum`: exchanges votes. Exists only with a provider.
     Votequorum,
 }
 
-impl Part {
-    /// The service's number, which determines its order in the synchronization.
-    pub fn service(self) -> u32 {
-        match self {
-            Self::Quorum => 3,
-            Self::Votequorum => 5,
-        }
-    }
-}
+impl Part {}
 
 /// An action for the caller; actions are in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,7 +140,7 @@ impl Quorum {
     ///
     /// # Errors
     /// If quorum options conflict.
-    pub fn new(us: NodeId, config: &config::Config, tracked: u32) -> Result<Self, Conflict> {
+    pub(crate) fn new(us: NodeId, config: &config::Config, tracked: u32) -> Result<Self, Conflict> {
         let provider = match config.quorum.provider.as_deref() {
             None => false,
             Some(PROVIDER) => true,
@@ -192,7 +184,7 @@ impl Quorum {
     }
 
     /// Whether the `votequorum` service exists; if not, connections to it are denied.
-    pub fn has_votequorum(&self) -> bool {
+    pub(crate) fn has_votequorum(&self) -> bool {
         self.provider
     }
 
@@ -203,7 +195,7 @@ impl Quorum {
 
     /// Applies a changed configuration, after a reload or a change of a key under `quorum.` or
     /// `nodelist.`.
-    pub fn reload(&mut self, config: &config::Config) {
+    pub(crate) fn reload(&mut self, config: &config::Config) {
         if !self.provider {
             return;
         }
@@ -254,7 +246,7 @@ impl Quorum {
 
     /// Makes all nodes stop waiting for nodes that were never seen: `quorum.cancel_wait_for_all`
     /// was set to 1. The caller resets the key to 0.
-    pub fn cancel_wait_for_all(&mut self) {
+    pub(crate) fn cancel_wait_for_all(&mut self) {
         if self.provider {
             self.send_reconfigure(self.us, Parameter::CancelWaitForAll, 0);
         }
@@ -262,7 +254,7 @@ impl Quorum {
 
     /// This node is stopping: tells the others if that changes their count. Its messages must be
     /// delivered before it leaves the ring.
-    pub fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         if self.provider && self.settings.allow_downscale {
             self.votes.set_own_flag(NodeFlags::LEAVING, true);
             self.send_node_info(Lane::Ordinary);
@@ -270,14 +262,14 @@ impl Quorum {
     }
 
     /// When to call [`Self::handle_timeout`].
-    pub fn poll_timeout(&self) -> Option<Instant> {
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         // During a synchronization some records are outdated; the timer fires after it.
         let last_man = self.last_man.filter(|_| !self.votes.in_sync);
         [last_man, self.device.deadline].into_iter().flatten().min()
     }
 
     /// Handles expired timers.
-    pub fn handle_timeout(&mut self, now: Instant) {
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
         let is_due = |deadline: &Instant| *deadline <= now;
         if self.device.deadline.as_ref().is_some_and(is_due) {
             self.device_timeout();
@@ -292,7 +284,7 @@ impl Quorum {
     }
 
     /// The next action.
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub(crate) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 

@@ -80,7 +80,7 @@ pub enum Log {
 
 impl Quorum {
     /// The current vote count.
-    pub fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         if !self.provider {
             return Status {
                 quorate: true,

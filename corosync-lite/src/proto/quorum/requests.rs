@@ -14,7 +14,7 @@ use super::{Output, Quorum};
 
 impl Quorum {
     /// Handles a request from a client of `quorum`.
-    pub fn handle_quorum_request(&mut self, client: ClientId, request: quorum::Request) {
+    pub(crate) fn handle_quorum_request(&mut self, client: ClientId, request: quorum::Request) {
         let response = match request {
             quorum::Request::GetQuorate => quorum::Response::Quorate(self.announced.quorate),
             quorum::Request::TrackStart(wanted) => self.track_quorum(client, wanted),
@@ -30,7 +30,12 @@ impl Quorum {
     }
 
     /// Handles a request from a client of `votequorum`.
-    pub fn handle_votequorum_request(&mut self, now: Instant, client: ClientId, request: Request) {
+    pub(crate) fn handle_votequorum_request(
+        &mut self,
+        now: Instant,
+        client: ClientId,
+        request: Request,
+    ) {
         match request {
             Request::GetInfo { nodeid } => {
                 let info = Response::Info(self.info(nodeid));
@@ -72,7 +77,7 @@ impl Quorum {
     }
 
     /// A client of either service has disconnected.
-    pub fn client_gone(&mut self, client: ClientId) {
+    pub(crate) fn client_gone(&mut self, client: ClientId) {
         self.trackers.remove(client);
         self.device_client_gone(client);
     }

@@ -11,7 +11,7 @@ use super::{Log, Part, Quorum};
 impl Quorum {
     /// A regular configuration was installed. `transitional` contains the members that moved with
     /// this node from the previous one.
-    pub fn sync_init(
+    pub(crate) fn sync_init(
         &mut self,
         now: Instant,
         members: &[NodeId],
@@ -40,7 +40,7 @@ impl Quorum {
 
     /// Outputs the messages of a part. The part is complete when [`Self::sync_is_held`] returns
     /// false.
-    pub fn sync_process(&mut self, part: Part) {
+    pub(crate) fn sync_process(&mut self, part: Part) {
         if part == Part::Quorum || !self.provider {
             return;
         }
@@ -61,12 +61,12 @@ impl Quorum {
     ///
     /// This is the case until the device of this node has voted in the new ring. A poll, a timeout
     /// or its deregistration ends the wait, so check again after each input.
-    pub fn sync_is_held(&self) -> bool {
+    pub(crate) fn sync_is_held(&self) -> bool {
         self.device.holds_sync
     }
 
     /// The messages of all members were delivered: decides.
-    pub fn sync_activate(&mut self, part: Part) {
+    pub(crate) fn sync_activate(&mut self, part: Part) {
         match part {
             Part::Quorum => {
                 self.settled = self.votes.members.clone();
@@ -109,7 +109,7 @@ impl Quorum {
     }
 
     /// A newer configuration replaces this one.
-    pub fn sync_abort(&mut self) {
+    pub(crate) fn sync_abort(&mut self) {
         // Votes that have arrived are valid, but only a completed synchronization may act on them.
         self.votes.said.clear();
         self.device.holds_sync = false;

@@ -11,7 +11,7 @@ const SEND_QUEUE_BYTES: usize = 4 << 20;
 /// Rotations without a message after which Corosync holds the token.
 pub(super) const IDLE_ROTATIONS: u32 = 30;
 /// Largest datagram of any transport.
-pub const DATAGRAM_LEN_MAX: usize = 65_536;
+pub(crate) const DATAGRAM_LEN_MAX: usize = 65_536;
 
 /// When a message is delivered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -123,7 +123,7 @@ impl Config {
 
     /// With heartbeats enabled, how long after a token the ring counts as broken.
     #[must_use]
-    pub fn heartbeat(&self) -> Option<Duration> {
+    pub(crate) fn heartbeat(&self) -> Option<Duration> {
         (self.heartbeat_failures_allowed > 0).then(|| {
             self.token_retransmit * self.heartbeat_failures_allowed + self.max_network_delay
         })

@@ -25,7 +25,7 @@ use crate::wire::NodeId;
 
 /// Path properties reported by the transport before each visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Path {
+pub(crate) struct Path {
     /// Payload of a datagram.
     pub datagram: usize,
     /// Number of datagrams needed to send one message to all others.

@@ -65,7 +65,7 @@ impl Srp {
 
     /// Whether this node holds a token that may carry messages at once.
     #[must_use]
-    pub fn has_token(&self, now: Instant) -> bool {
+    pub(crate) fn has_token(&self, now: Instant) -> bool {
         let (hold, is_alone) = (&self.rotation.hold, self.ring_order.len() == 1);
         hold.is_fresh(now) || is_alone && hold.is_here()
     }

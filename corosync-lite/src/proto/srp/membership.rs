@@ -17,7 +17,7 @@ use crate::wire::srp::{
 };
 
 /// Higher ring sequence numbers are rejected, so that there is always a next one.
-pub const RING_SEQ_LIMIT: u64 = 1 << 62;
+pub(crate) const RING_SEQ_LIMIT: u64 = 1 << 62;
 
 /// Number of nodes up to which join messages are repeated at the configured interval.
 const JOINS_NODES: u32 = 16;
@@ -127,7 +127,7 @@ impl Srp {
 
     /// Whether the last ring was left only a moment ago. Most gathers end within that time.
     #[must_use]
-    pub fn has_just_left(&self, now: Instant) -> bool {
+    pub(crate) fn has_just_left(&self, now: Instant) -> bool {
         self.membership.gathering_for(now) < GATHER_USUAL
     }
 
@@ -233,15 +233,6 @@ impl Srp {
             && matches!(self.own_timeouts, Timeouts::StepsDown(_))
     }
 
-    /// The transport has lost a node, or the node has restarted. If its daemon exited (`is_gone`), it
-    /// is [given up](Srp::give_up).
-    pub fn lose(&mut self, now: Instant, node: NodeId, is_gone: bool) {
-        self.forget_unreachable(node);
-        if is_gone {
-            self.give_up(now, &BTreeSet::from([node]));
-        }
-    }
-
     /// The members of the ring in use or being formed, in the order of the token.
     pub(crate) fn ring_order(&self) -> &[NodeId] {
         &self.ring_order
@@ -260,7 +251,7 @@ impl Srp {
     /// The nodes that this one waits for: the next one on the way of the token, or all that have not
     /// agreed to a membership yet.
     #[must_use]
-    pub fn awaited(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn awaited(&self) -> BTreeSet<NodeId> {
         let mut awaited = match self.state {
             State::Stopped => BTreeSet::new(),
             State::Gather => self.membership.silent(&self.candidates()),
@@ -273,7 +264,7 @@ impl Srp {
     /// Fails lost nodes without waiting for a timeout, and starts a gather. While gathering, members of
     /// the last ring are failed at once. Other nodes may have been isolated for a long time, and a
     /// repaired network does not work between all pairs at the same moment.
-    pub fn give_up(&mut self, now: Instant, lost: &BTreeSet<NodeId>) {
+    pub(crate) fn give_up(&mut self, now: Instant, lost: &BTreeSet<NodeId>) {
         let is_gathering = matches!(self.state, State::Gather);
         if !is_gathering && !self.has_token_path() {
             return;
@@ -513,7 +504,7 @@ impl Srp {
     }
 
     /// A node has become reachable. A token that was sent to it before has been lost.
-    pub fn handle_reachable(&mut self, now: Instant, node: NodeId) {
+    pub(crate) fn handle_reachable(&mut self, now: Instant, node: NodeId) {
         if self.rules == Rules::Corosync {
             return;
         }

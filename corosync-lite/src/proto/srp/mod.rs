@@ -46,9 +46,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 pub(crate) use self::back_off::BackOffNews;
-pub use self::config::{Config, DATAGRAM_LEN_MAX, Delivery};
-pub use self::congestion::Path;
-pub use self::membership::RING_SEQ_LIMIT;
+pub(crate) use self::config::DATAGRAM_LEN_MAX;
+pub use self::config::{Config, Delivery};
+pub(crate) use self::congestion::Path;
+pub(crate) use self::membership::RING_SEQ_LIMIT;
 pub use self::rules::Rules;
 pub use self::stats::{Discard, GatherReason, Stats};
 pub(crate) use self::timeouts::Timeouts;
@@ -130,8 +131,8 @@ pub enum Event {
     },
     /// The token is late: this host or the network is overloaded.
     TokenLate(Duration),
-    /// The messages requested by [`Srp::repeat`] were sent, and the token was passed on; or
-    /// [`Srp::repeat_now`] was called.
+    /// The messages requested by `Srp::repeat` were sent, and the token was passed on; or
+    /// `Srp::repeat_now` was called.
     Repeated,
 }
 
@@ -291,14 +292,14 @@ impl Srp {
     }
 
     /// Forms a new membership although the current one works.
-    pub fn gather(&mut self, now: Instant) {
+    pub(crate) fn gather(&mut self, now: Instant) {
         if matches!(self.state, State::Operational) {
             self.enter_gather(now, GatherReason::InterfaceUp);
         }
     }
 
     /// Applies new parameters; running timers keep their deadlines.
-    pub fn reconfigure(&mut self, config: Config) {
+    pub(crate) fn reconfigure(&mut self, config: Config) {
         self.config = config;
     }
 
@@ -422,18 +423,18 @@ impl Srp {
     }
 
     /// A message is waiting to be packed, so an idle ring must not hold the token.
-    pub fn wake(&mut self, now: Instant) {
+    pub(crate) fn wake(&mut self, now: Instant) {
         self.cancel_hold(now);
     }
 
     /// Retransmits recent messages when the token arrives, without a request, because some members may
     /// have missed them. [`Event::Repeated`] follows.
-    pub fn repeat(&mut self) {
+    pub(crate) fn repeat(&mut self) {
         self.is_to_repeat = true;
     }
 
     /// Sets the path properties reported by the transport. Call before passing in a token.
-    pub fn set_path(&mut self, mut path: Path) {
+    pub(crate) fn set_path(&mut self, mut path: Path) {
         if self.ring_order.len() == 1 {
             // The token returns at once, so a node alone would wait for its network for ever.
             path.waiting = 0;
@@ -444,13 +445,13 @@ impl Srp {
     /// Bytes of messages per receiver that the transport may send until the token returns; `None`
     /// for no limit.
     #[must_use]
-    pub fn quota(&self) -> Option<usize> {
+    pub(crate) fn quota(&self) -> Option<usize> {
         self.congestion.quota()
     }
 
     /// The best frame length at present: losing one datagram of a frame loses the whole frame.
     #[must_use]
-    pub fn frame_len(&self) -> usize {
+    pub(crate) fn frame_len(&self) -> usize {
         let useful = self.congestion.frame_len(MCAST_HEADER_LEN);
         useful.min(self.config.frame_len_max)
     }
@@ -462,14 +463,14 @@ impl Srp {
 
     /// Number of free frames in a lane's queue.
     #[must_use]
-    pub fn room(&self, lane: Lane) -> usize {
+    pub(crate) fn room(&self, lane: Lane) -> usize {
         let most = self.config.send_queue_len_max;
         most.saturating_sub(self.unsent(lane))
     }
 
     /// Number of frames waiting in a lane's queue.
     #[must_use]
-    pub fn unsent(&self, lane: Lane) -> usize {
+    pub(crate) fn unsent(&self, lane: Lane) -> usize {
         match lane {
             Lane::Ordinary => self.ordinary.len(),
             Lane::Sync => self.sync.len(),
@@ -500,7 +501,7 @@ impl Srp {
     }
 
     /// Multicasts a leave message, so that the others need not wait for a timeout, and stops.
-    pub fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         if !matches!(self.state, State::Stopped) {
             self.send_leave();
             self.timers.stop_all();
@@ -540,13 +541,13 @@ impl Srp {
 
     /// Whether a sync phase is in progress.
     #[must_use]
-    pub fn is_synchronizing(&self) -> bool {
+    pub(crate) fn is_synchronizing(&self) -> bool {
         self.synchronizing
     }
 
     /// Every member of the installed ring has received all messages up to this one.
     #[must_use]
-    pub fn stable(&self) -> SeqNo {
+    pub(crate) fn stable(&self) -> SeqNo {
         self.rotation.stable
     }
 

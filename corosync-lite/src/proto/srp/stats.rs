@@ -134,13 +134,13 @@ impl Tokens {
 
     /// Arrival of the last token.
     #[must_use]
-    pub fn last(&self) -> Option<Instant> {
+    pub(crate) fn last(&self) -> Option<Instant> {
         self.0.back().map(|(at, _)| *at)
     }
 
     /// Mean interval between tokens.
     #[must_use]
-    pub fn mean_interval(&self) -> Duration {
+    pub(crate) fn mean_interval(&self) -> Duration {
         let first = self.0.front().map(|(at, _)| *at);
         let between = first
             .zip(self.last())
@@ -153,7 +153,7 @@ impl Tokens {
 
     /// Mean number of frames in the send queue.
     #[must_use]
-    pub fn mean_backlog(&self) -> u32 {
+    pub(crate) fn mean_backlog(&self) -> u32 {
         let sum: u64 = self.0.iter().map(|(_, backlog)| u64::from(*backlog)).sum();
         let count = u64::try_from(self.0.len()).unwrap_or(u64::MAX).max(1);
         u32::try_from(sum / count).unwrap_or(u32::MAX)

@@ -337,7 +337,7 @@ impl Srp {
 
     /// Like [`Srp::repeat`], but at once, and only if a member lacked a message when the token was here.
     /// [`Event::Repeated`] follows in any case.
-    pub fn repeat_now(&mut self) {
+    pub(crate) fn repeat_now(&mut self) {
         self.is_to_repeat = self.rotation.last_aru.is_before(self.rotation.last_seq);
         self.repeat_messages(self.regular.high());
         self.event(Event::Repeated);

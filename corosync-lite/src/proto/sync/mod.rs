@@ -39,7 +39,7 @@ pub enum Output {
         /// Members that moved with this node from the previous configuration.
         transitional: Vec<NodeId>,
     },
-    /// Make this service send its messages in the sync lane, then call [`Sync::processed`].
+    /// Make this service send its messages in the sync lane, then call `Sync::processed`.
     Process(u16),
     /// All members have sent this service's messages: activate it.
     Activate(u16),
@@ -92,7 +92,7 @@ enum State {
 impl Sync {
     /// Creates the barrier for `services` of this node.
     #[must_use]
-    pub fn new(mut services: Vec<u16>) -> Self {
+    pub(crate) fn new(mut services: Vec<u16>) -> Self {
         services.sort_unstable();
         services.dedup();
         Self {
@@ -110,7 +110,7 @@ impl Sync {
     }
 
     /// A transitional configuration was installed: the current phase cannot complete.
-    pub fn handle_transitional(&mut self, members: &[NodeId]) {
+    pub(crate) fn handle_transitional(&mut self, members: &[NodeId]) {
         self.transitional = members.to_vec();
         self.given_up = true;
         self.processing = false;
@@ -120,7 +120,7 @@ impl Sync {
     }
 
     /// A regular configuration was installed.
-    pub fn handle_regular(&mut self, ring: RingId, members: &[NodeId]) {
+    pub(crate) fn handle_regular(&mut self, ring: RingId, members: &[NodeId]) {
         // Without a preceding transitional configuration, no other member moved with this node.
         let mut transitional = std::mem::take(&mut self.transitional);
         if !self.given_up {
@@ -146,7 +146,7 @@ impl Sync {
     }
 
     /// Handles a message, including this node's own.
-    pub fn handle_message(&mut self, sender: NodeId, message: &Message) {
+    pub(crate) fn handle_message(&mut self, sender: NodeId, message: &Message) {
         let (Message::Build { ring, .. } | Message::Barrier { ring }) = message;
         if *ring != self.ring || !self.members.contains(&sender) {
             return;
@@ -204,7 +204,7 @@ impl Sync {
     }
 
     /// The service named in [`Output::Process`] has sent all its messages.
-    pub fn processed(&mut self) {
+    pub(crate) fn processed(&mut self) {
         if std::mem::take(&mut self.processing) {
             let ring = self.ring;
             self.outputs
@@ -214,7 +214,7 @@ impl Sync {
 
     /// Whether the caller must still call [`Sync::processed`].
     #[must_use]
-    pub fn is_processing(&self) -> bool {
+    pub(crate) fn is_processing(&self) -> bool {
         self.processing
     }
 
@@ -237,7 +237,7 @@ impl Sync {
 
     /// The lane in which the messages delivered now were sent.
     #[must_use]
-    pub fn lane(&self) -> Lane {
+    pub(crate) fn lane(&self) -> Lane {
         match self.state {
             State::Done => Lane::Ordinary,
             _ => Lane::Sync,
@@ -246,13 +246,13 @@ impl Sync {
 
     /// Whether all services are synchronized and no newer configuration is coming.
     #[must_use]
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.state == State::Done && !self.given_up
     }
 
     /// The next action.
     #[must_use]
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub(crate) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 }

@@ -3,7 +3,7 @@
 //! Owns the layout of the six message types and their basic types, [`RingId`] and [`SeqNo`].
 //! All integers are little endian; a message in the other byte order has its own error.
 //! Invariants: decoding never panics or reads out of bounds, the length of lists is limited
-//! ([`NODES_MAX`], [`RTR_MAX`]), and encoding a decoded message yields the original bytes, without
+//! (`NODES_MAX`, `RTR_MAX`), and encoding a decoded message yields the original bytes, without
 //! any trailing data.
 //!
 //! # Layout
@@ -50,16 +50,16 @@ const MAGIC: u16 = 0xC070;
 /// Protocol version.
 const VERSION: u8 = 3;
 /// Length of the common header.
-pub const HEADER_LEN: usize = 13;
+pub(crate) const HEADER_LEN: usize = 13;
 /// Length of a multicast before its body.
-pub const MCAST_HEADER_LEN: usize = 45;
+pub(crate) const MCAST_HEADER_LEN: usize = 45;
 /// Maximum number of nodes in a ring.
-pub const NODES_MAX: usize = 384;
+pub(crate) const NODES_MAX: usize = 384;
 /// Maximum number of retransmission requests in a token.
-pub const RTR_MAX: usize = 30;
+pub(crate) const RTR_MAX: usize = 30;
 
 /// `encapsulated` of a multicast that contains a message of the old ring.
-pub const ENCAPSULATED_OLD: u8 = 1;
+pub(crate) const ENCAPSULATED_OLD: u8 = 1;
 /// `encapsulated` of an ordinary multicast.
 pub const ENCAPSULATED_NOT: u8 = 2;
 
@@ -87,25 +87,25 @@ pub struct SeqNo(pub u32);
 
 impl SeqNo {
     /// The number before the first message, and the `aru` of an empty ring.
-    pub const ZERO: Self = Self(0);
+    pub(crate) const ZERO: Self = Self(0);
     /// The number before zero: the initial value of a node that has not accepted a token yet.
-    pub const BEFORE_ZERO: Self = Self(u32::MAX);
+    pub(crate) const BEFORE_ZERO: Self = Self(u32::MAX);
 
     /// The next number.
     #[must_use]
-    pub fn next(self) -> Self {
+    pub(crate) fn next(self) -> Self {
         self.plus(1)
     }
 
     /// The number `n` steps ahead.
     #[must_use]
-    pub fn plus(self, n: u32) -> Self {
+    pub(crate) fn plus(self, n: u32) -> Self {
         Self(self.0.wrapping_add(n))
     }
 
     /// Steps from `earlier` to here, modulo 2^32.
     #[must_use]
-    pub fn since(self, earlier: Self) -> u32 {
+    pub(crate) fn since(self, earlier: Self) -> u32 {
         self.0.wrapping_sub(earlier.0)
     }
 
@@ -117,19 +117,19 @@ impl SeqNo {
 
     /// Whether this number is `other` or comes before it.
     #[must_use]
-    pub fn is_up_to(self, other: Self) -> bool {
+    pub(crate) fn is_up_to(self, other: Self) -> bool {
         !other.is_before(self)
     }
 
     /// The earlier one.
     #[must_use]
-    pub fn earlier(self, other: Self) -> Self {
+    pub(crate) fn earlier(self, other: Self) -> Self {
         if other.is_before(self) { other } else { self }
     }
 
     /// The later one.
     #[must_use]
-    pub fn later(self, other: Self) -> Self {
+    pub(crate) fn later(self, other: Self) -> Self {
         if self.is_before(other) { other } else { self }
     }
 }
@@ -211,7 +211,7 @@ pub struct OrfToken {
     pub fcc: u32,
     /// Nonzero while a node still has old messages to send (recovery).
     pub retrans_flg: u32,
-    /// Retransmission requests, at most [`RTR_MAX`].
+    /// Retransmission requests, at most `RTR_MAX`.
     pub rtr: Vec<Rtr>,
 }
 
@@ -227,7 +227,7 @@ pub struct Rtr {
 /// An ordered message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mcast {
-    /// Common header; `encapsulated` is [`ENCAPSULATED_OLD`] or [`ENCAPSULATED_NOT`].
+    /// Common header; `encapsulated` is `ENCAPSULATED_OLD` or [`ENCAPSULATED_NOT`].
     pub header: Header,
     /// The original sender.
     pub system_from: NodeId,
@@ -263,9 +263,9 @@ pub struct MembJoin {
     pub header: Header,
     /// The sender, also in a leave message.
     pub system_from: NodeId,
-    /// Nodes under consideration, at most [`NODES_MAX`].
+    /// Nodes under consideration, at most `NODES_MAX`.
     pub proc: Vec<NodeId>,
-    /// Nodes that count as failed, at most [`NODES_MAX`].
+    /// Nodes that count as failed, at most `NODES_MAX`.
     pub failed: Vec<NodeId>,
     /// Sequence number of the sender's current ring.
     pub ring_seq: u64,
@@ -274,7 +274,7 @@ pub struct MembJoin {
 impl MembJoin {
     /// Whether this is a leave message.
     #[must_use]
-    pub fn is_leave(&self) -> bool {
+    pub(crate) fn is_leave(&self) -> bool {
         self.header.node == NodeId::NONE
     }
 }
@@ -293,7 +293,7 @@ pub struct CommitToken {
     pub retrans_flg: u32,
     /// Number of entries filled in so far.
     pub memb_index: i32,
-    /// Members with their entries in ascending order, at most [`NODES_MAX`].
+    /// Members with their entries in ascending order, at most `NODES_MAX`.
     pub members: Vec<(NodeId, CommitEntry)>,
 }
 
@@ -339,13 +339,13 @@ pub enum Message {
 /// Whether a datagram claims to be an ORF token. The upper layer flushes its packing buffer before
 /// passing one in.
 #[must_use]
-pub fn is_orf_token(datagram: &[u8]) -> bool {
+pub(crate) fn is_orf_token(datagram: &[u8]) -> bool {
     matches!(datagram, [0x70, 0xC0, VERSION, 0, ..])
 }
 
 /// Whether a datagram claims to be an ordered message.
 #[must_use]
-pub fn is_mcast(datagram: &[u8]) -> bool {
+pub(crate) fn is_mcast(datagram: &[u8]) -> bool {
     matches!(datagram, [0x70, 0xC0, VERSION, 1, ..])
 }
 
@@ -433,7 +433,7 @@ impl OrfToken {
 
     /// Encodes the token.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = start(0, self.header);
         out.put_u32s([self.seq.0, self.token_seq.0, self.aru.0, self.aru_addr.0]);
         out.put_ring(self.ring);
@@ -466,7 +466,7 @@ impl Mcast {
 
     /// Encodes the message.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = start(1, self.header);
         out.reserve_exact(MCAST_HEADER_LEN - HEADER_LEN + self.body.len());
         out.put_u32s([
@@ -552,7 +552,7 @@ impl CommitToken {
 
     /// Encodes the token.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = start(4, self.header);
         out.put_u32(self.token_seq.0);
         out.put_ring(self.ring);
@@ -570,7 +570,7 @@ impl CommitToken {
 impl HoldCancel {
     /// Encodes the message.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = start(5, self.header);
         out.put_ring(self.ring);
         out.into()

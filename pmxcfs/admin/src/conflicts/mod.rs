@@ -23,10 +23,11 @@ use pmxcfs_client::{
     typed_paths::tree_path,
 };
 use pmxcfs_core::{
+    layout::CONFLICTS,
     memdb::{GuestPath, printable, split},
     merge::{
         companions::{guests_of, has_other_changes},
-        record::{DATA_SUFFIX, DIR, Record, Version, is_id, is_part},
+        record::{DATA_SUFFIX, Record, Version, is_id, is_part},
     },
     status::json::escape,
 };
@@ -77,7 +78,7 @@ pub struct Conflict {
 /// # Errors
 /// If their directory cannot be read; only root can.
 pub fn count(mountpoint: &Path) -> io::Result<usize> {
-    let entries = match fs::read_dir(mountpoint.join(DIR)) {
+    let entries = match fs::read_dir(mountpoint.join(CONFLICTS)) {
         Err(error) if is_absent(&error) => return Ok(0),
         entries => entries?,
     };
@@ -101,9 +102,9 @@ fn read<'a>(
 ) -> Result<Vec<Conflict>> {
     let mut conflicts = Vec::new();
     for id in names.filter(|name| is_id(name)).map(printable) {
-        let description = file(format!("{DIR}/{id}").as_bytes())?.unwrap_or_default();
+        let description = file(format!("{CONFLICTS}/{id}").as_bytes())?.unwrap_or_default();
         if !description.is_empty() {
-            let data = file(format!("{DIR}/{id}{DATA_SUFFIX}").as_bytes())?;
+            let data = file(format!("{CONFLICTS}/{id}{DATA_SUFFIX}").as_bytes())?;
             let record = Record::parse(&id, &description, data);
             conflicts.push(Conflict { id, record });
         }
@@ -119,7 +120,7 @@ fn read<'a>(
 }
 
 fn read_mount(mount: &Mount<'_>) -> Result<Vec<Conflict>> {
-    let paths = mount.list(DIR.as_bytes())?;
+    let paths = mount.list(CONFLICTS.as_bytes())?;
     read(paths.iter().map(|path| split(path).1), |path| {
         Ok(match mount.read(path)? {
             Version::File(data) => Some(data),
@@ -136,7 +137,7 @@ pub fn list(mountpoint: &Path, database: Option<&Path>) -> Result<Vec<Conflict>>
     let conflicts = if database.is_some() {
         let tree = tree(&Database::new(database))?;
         let names = tree
-            .find(DIR.as_bytes())
+            .find(CONFLICTS.as_bytes())
             .and_then(|dir| tree.children(dir.inode));
         let names = names.into_iter().flatten().map(|(name, _)| &**name);
         read(names, |path| Ok(tree.file(path)))?
@@ -367,7 +368,7 @@ fn take_each(
 
 /// Removes contents whose conflict was resolved by a command that was interrupted.
 fn remove_orphans(mount: &Mount<'_>) -> Result<()> {
-    for path in mount.list(DIR.as_bytes())? {
+    for path in mount.list(CONFLICTS.as_bytes())? {
         let Some(description) = path.strip_suffix(DATA_SUFFIX.as_bytes()) else {
             continue;
         };
@@ -419,7 +420,7 @@ impl Conflict {
         let is_edited = match &record.cluster {
             Some(listed) => *listed != current.fingerprint(),
             // Earlier versions have recorded nothing better than the times.
-            None => mtime(&place) > mtime(format!("{DIR}/{}", self.id).as_bytes()),
+            None => mtime(&place) > mtime(format!("{CONFLICTS}/{}", self.id).as_bytes()),
         };
         let done = match current {
             Version::Absent => "deleted",
@@ -556,7 +557,7 @@ impl Conflict {
             }
             (Err(why), Side::Offline) => {
                 bail!(
-                    "cannot read it: {why}; see its files in '{DIR}', then take the cluster's side"
+                    "cannot read it: {why}; see its files in '{CONFLICTS}', then take the cluster's side"
                 )
             }
             (Err(_), Side::Cluster) => "removed".to_owned(),
@@ -568,7 +569,7 @@ impl Conflict {
     fn remove(&self, mount: &Mount<'_>) -> Result<()> {
         for suffix in ["", DATA_SUFFIX] {
             mount.put(
-                format!("{DIR}/{}{suffix}", self.id).as_bytes(),
+                format!("{CONFLICTS}/{}{suffix}", self.id).as_bytes(),
                 &Version::Absent,
             )?;
         }

@@ -178,12 +178,6 @@ impl PathHistory {
         Ok(versions)
     }
 
-    /// Like [`PathHistory::try_last_version`], with `None` for an error.
-    #[must_use]
-    pub fn last_version(&self, path: &str) -> Option<String> {
-        self.try_last_version(path).ok()?
-    }
-
     /// The number of the last version with content that any file had in the past of this tree; `path` is
     /// relative to the mount.
     ///

@@ -5,7 +5,8 @@ use std::{fs, sync::Arc};
 
 use pmxcfs_client::conf_check::HOST_FILE;
 use pmxcfs_core::{
-    confwatch::{self, TREE_NAME},
+    confwatch,
+    layout::CONF,
     memdb::{Content, Inode, Name, Tree, TreeEntry},
 };
 use pmxcfs_store::database::StoredRows;
@@ -18,7 +19,7 @@ pub(super) fn keep_membership(database: &Database, stored: &StoredRows, plan: &m
     // Changes in local mode, such as a separation, have no writer. Damage can hide the last one.
     let was_member = stored.state().writer != 0
         || stored.is_damaged && stored.rows.iter().any(|row| row.writer != 0);
-    if !database.is_own || !was_member || plan.tree.find(TREE_NAME.as_bytes()).is_some() {
+    if !database.is_own || !was_member || plan.tree.find(CONF.as_bytes()).is_some() {
         return;
     }
     let is_valid = |conf: &Vec<u8>| confwatch::check(conf, None, &database.node).is_ok();
@@ -30,12 +31,12 @@ pub(super) fn keep_membership(database: &Database, stored: &StoredRows, plan: &m
     let Some(number) = (2..=root.version).find(|it| plan.tree.get(Inode(*it)).is_none()) else {
         return;
     };
-    let (name, content) = (Name::from(TREE_NAME.as_bytes()), Content::File(conf.into()));
+    let (name, content) = (Name::from(CONF.as_bytes()), Content::File(conf.into()));
     let entry = TreeEntry::new(Inode(number), Inode::ROOT, number, 0, 0, name, content);
     let entries = plan.tree.entries().values().cloned();
     if let Ok((tree, _)) = Tree::load(root, entries.chain([Arc::new(entry)]).collect()) {
         plan.tree = tree;
-        let step = format!("'{TREE_NAME}': was missing: restored from '{HOST_FILE}'");
+        let step = format!("'{CONF}': was missing: restored from '{HOST_FILE}'");
         plan.steps.push(step);
     }
 }

@@ -14,14 +14,14 @@ use std::{collections::BTreeMap, io::Write, path::Path};
 
 use anyhow::{Context as _, Result, bail};
 use pmxcfs_client::clock;
-use pmxcfs_core::{confwatch::TREE_NAME, dcdb, memdb::Inode};
+use pmxcfs_core::{dcdb, layout::CONF, memdb::Inode};
 use pmxcfs_store::{
     backups::Source,
     database::{self, KIND_FILE, Problem, StoreError, StoredRow, StoredRows},
 };
 
-pub use places::Known;
-pub use plan::{Plan, plan};
+pub(crate) use places::Known;
+pub(crate) use plan::{Plan, plan};
 
 use crate::database::Database;
 
@@ -147,7 +147,7 @@ fn from_rows(
         writeln!(out, "{step}")?;
     }
     // What the repair has lost or made up is not a change that the cluster should get.
-    let ledger = if tree.find(TREE_NAME.as_bytes()).is_some() {
+    let ledger = if tree.find(CONF.as_bytes()).is_some() {
         dcdb::after_repair(
             &tree,
             stored.state().version,

@@ -12,11 +12,11 @@ use super::work::{QUARANTINE, Work, data};
 
 /// Rows of older copies of a database, newest first: parent and name by inode.
 #[derive(Clone, Debug, Default)]
-pub struct Known(Vec<BTreeMap<Inode, (Inode, Name)>>);
+pub(crate) struct Known(Vec<BTreeMap<Inode, (Inode, Name)>>);
 
 impl Known {
     /// Adds a copy that is older than the others.
-    pub fn add(&mut self, rows: &[StoredRow]) {
+    pub(crate) fn add(&mut self, rows: &[StoredRow]) {
         let place = |row: &StoredRow| (row.inode, (row.parent, row.name.clone()));
         self.0.push(rows.iter().map(place).collect());
     }

@@ -20,7 +20,7 @@ const ROUNDS: usize = 10_000;
 
 /// Result of planning a repair.
 #[derive(Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// The tree to store.
     pub tree: Tree,
     /// What was done, one line each; empty if nothing was wrong.
@@ -32,7 +32,12 @@ pub struct Plan {
 ///
 /// `None` if that fails, which is not known to happen for any set of rows.
 #[must_use]
-pub fn plan(stored: &StoredRows, lost: &[StoredRow], known: &Known, node: &str) -> Option<Plan> {
+pub(crate) fn plan(
+    stored: &StoredRows,
+    lost: &[StoredRow],
+    known: &Known,
+    node: &str,
+) -> Option<Plan> {
     let mut work = take_rows(stored);
     let mut completed = BTreeSet::new();
     for (inode, bytes) in &stored.cut {

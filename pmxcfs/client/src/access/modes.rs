@@ -26,7 +26,7 @@ pub fn is_private(path: &[u8]) -> bool {
 
 /// Whether a file of that name is executable for its owner: `vps.S` or `ID.S`.
 #[must_use]
-pub fn is_script(name: &[u8]) -> bool {
+pub(crate) fn is_script(name: &[u8]) -> bool {
     let Some(dot) = name.iter().position(|&byte| byte == b'.') else {
         return false;
     };

@@ -132,6 +132,9 @@ pub fn check(new: &[u8], old: Option<&[u8]>, own_node_name: &str) -> Result<(), 
 }
 
 /// Like [`check`], on the host that `host` describes for a file.
+///
+/// # Errors
+/// As for [`check`].
 pub fn check_on<H: Host>(
     host: &dyn Fn(&[u8]) -> H,
     new: &[u8],

@@ -7,6 +7,3 @@ mod version;
 pub use self::check::{ConfError, Problem, check, check_on};
 pub use self::split::{Partition, Split, check_split, dropped_nodes, listed_nodes};
 pub use self::version::{config_version, with_version};
-
-/// Name of the file in the root of the tree.
-pub const TREE_NAME: &str = crate::layout::CONF;

@@ -230,6 +230,9 @@ pub trait Backend: Send + Sync + 'static {
 }
 
 /// Starts a change and waits for its result.
+///
+/// # Errors
+/// That of the change.
 pub fn wait_for(start: impl FnOnce(Done)) -> Result<u32, ProposeError> {
     let (sender, receiver) = sync_channel(1);
     // The channel has room for the only answer.

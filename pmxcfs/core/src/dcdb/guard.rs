@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::ProposeError;
-use crate::confwatch::TREE_NAME;
+use crate::layout::CONF;
 use crate::memdb::{
     Content, GuestPath, MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, OpError, Stamp, Tree,
     TreeEntry,
@@ -36,14 +36,17 @@ pub fn checked(tree: &Tree, op: Op) -> Result<Op, ProposeError> {
 
 /// Rejects a cluster configuration that would break the cluster or isolate this node. `check` gets the
 /// new text and the old one.
+///
+/// # Errors
+/// The refusal, with the reason that `check` gave.
 pub fn check_conf<E: std::fmt::Display>(
     tree: &Tree,
     op: &Op,
     check: impl Fn(&[u8], Option<&[u8]>) -> Result<(), E>,
 ) -> Result<(), ProposeError> {
     let touches = match op {
-        Op::Write { path, .. } => path == TREE_NAME.as_bytes(),
-        Op::Rename { to, .. } => to == TREE_NAME.as_bytes(),
+        Op::Write { path, .. } => path == CONF.as_bytes(),
+        Op::Rename { to, .. } => to == CONF.as_bytes(),
         _ => false,
     };
     if !touches {
@@ -52,7 +55,7 @@ pub fn check_conf<E: std::fmt::Display>(
     let mut after = tree.clone();
     let (writer, mtime) = (0, 0);
     after.apply(op, Stamp { writer, mtime }).result?;
-    let content = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
+    let content = |tree: &Tree| tree.file(CONF.as_bytes());
     let old = content(tree).filter(|old| !old.is_empty());
     check(&content(&after).unwrap_or_default(), old.as_deref()).map_err(|error| {
         ProposeError::InvalidContent(format!(

@@ -120,7 +120,7 @@ impl Replica {
     }
 
     /// Returns to the state of the database after a change could not be stored.
-    pub fn reset(&mut self, tree: Tree, now: u64) {
+    pub(crate) fn reset(&mut self, tree: Tree, now: u64) {
         self.locks = self.locks.rebuilt(&tree, now);
         self.tree = tree;
         self.round = None;

@@ -30,7 +30,7 @@ pub enum Mode {
 impl Mode {
     /// Whether the process no longer takes part in the group.
     #[must_use]
-    pub fn is_error(self) -> bool {
+    pub(crate) fn is_error(self) -> bool {
         matches!(self, Self::Leave | Self::VersionError | Self::Error)
     }
 }

@@ -48,15 +48,16 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 pub(crate) use self::claims::UPDATE_STEP;
-pub use self::{
-    interface::{Action, App, Delivery, Evaluation, Mode, Opening, Violation},
-    state_timer::{SILENT_MEMBER_SECS, STATE_TIMEOUT_SECS},
-    verification::{VERIFY_INTERVAL_SECS, VERIFY_SETTLE_SECS},
-};
+pub use self::interface::{Action, App, Delivery, Evaluation, Mode, Opening, Violation};
 use self::{
     queue::{MessageQueue, Waiting},
     state_timer::{StateTimer, Verdict},
     verification::{Verification, first_verification},
+};
+#[cfg(test)]
+pub(crate) use self::{
+    state_timer::{SILENT_MEMBER_SECS, STATE_TIMEOUT_SECS},
+    verification::{VERIFY_INTERVAL_SECS, VERIFY_SETTLE_SECS},
 };
 use crate::{
     memdb::Digest,
@@ -68,7 +69,7 @@ use crate::{
 };
 
 /// How many messages may wait during a synchronization.
-pub const QUEUE_LIMIT: usize = 65_536;
+pub(crate) const QUEUE_LIMIT: usize = 65_536;
 
 #[derive(Clone, Debug)]
 struct Member {
@@ -176,7 +177,7 @@ impl<A: App> Dfsm<A> {
     }
 
     /// Whether this process runs on the lowest node of the group.
-    pub fn is_lowest(&self) -> bool {
+    pub(crate) fn is_lowest(&self) -> bool {
         self.members
             .first()
             .is_some_and(|member| member.id.node == self.own.node)

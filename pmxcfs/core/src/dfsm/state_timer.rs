@@ -16,7 +16,7 @@
 //! synchronization, the others may apply it twice. The verification that follows finds members that
 //! differ, and they synchronize again.
 
-pub use crate::timing::{SILENT_MEMBER_SECS, STATE_TIMEOUT_SECS};
+pub(crate) use crate::timing::{SILENT_MEMBER_SECS, STATE_TIMEOUT_SECS};
 
 /// How often the time for silent members is doubled at most.
 const DOUBLED_MAX: u32 = 5;

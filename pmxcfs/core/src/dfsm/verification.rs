@@ -2,7 +2,7 @@
 
 use super::{App, Dfsm, Digest, Epoch, MemberId, Message, seconds};
 
-pub use crate::timing::{VERIFY_INTERVAL_SECS, VERIFY_SETTLE_SECS};
+pub(crate) use crate::timing::{VERIFY_INTERVAL_SECS, VERIFY_SETTLE_SECS};
 
 /// Checksum computed for a verification request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

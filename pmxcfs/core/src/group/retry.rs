@@ -25,7 +25,8 @@ impl Busy {
 
     /// Whether it is busy.
     #[must_use]
-    pub fn is_busy(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_busy(&self) -> bool {
         self.0.is_some()
     }
 

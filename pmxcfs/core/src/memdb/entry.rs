@@ -244,7 +244,7 @@ pub struct TreeHasher(Sha256);
 
 impl TreeHasher {
     /// Adds the fields that every digest of an entry covers.
-    pub fn common(&mut self, entry: &TreeEntry) {
+    pub(crate) fn common(&mut self, entry: &TreeEntry) {
         self.0.update(entry.version.to_le_bytes());
         self.0.update(entry.writer.to_le_bytes());
         self.0.update(entry.mtime.to_le_bytes());

@@ -78,7 +78,7 @@ impl GuestPath {
 
     /// Whether `path` is a guest directory: `nodes/NODE/{qemu-server,openvz,lxc}`.
     #[must_use]
-    pub fn is_folder(path: &[u8]) -> bool {
+    pub(crate) fn is_folder(path: &[u8]) -> bool {
         let (dir, base) = split(path);
         let is_kind = GuestKind::ALL
             .iter()
@@ -147,7 +147,7 @@ impl Guests {
 
     /// Whether the VMID is in use on another node or by another type of guest.
     #[must_use]
-    pub fn conflicts(&self, path: &GuestPath) -> bool {
+    pub(crate) fn conflicts(&self, path: &GuestPath) -> bool {
         self.get(path.id)
             .is_some_and(|guest| guest.kind != path.kind || guest.node != path.node)
     }
@@ -159,7 +159,7 @@ impl Guests {
     }
 
     /// Removes a guest from the list; increments the version even if it was not listed.
-    pub fn remove(&mut self, id: u32) {
+    pub(crate) fn remove(&mut self, id: u32) {
         self.version = self.version.wrapping_add(1);
         self.by_id.remove(&id);
     }

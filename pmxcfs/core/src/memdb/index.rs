@@ -10,14 +10,14 @@ use super::{
 impl Tree {
     /// Highest inode in the tree, 0 if it is empty.
     #[must_use]
-    pub fn last_inode(&self) -> Inode {
+    pub(crate) fn last_inode(&self) -> Inode {
         self.entries
             .get_max()
             .map_or(Inode::ROOT, |(inode, _)| *inode)
     }
 
     /// Inode and digest of every entry, ascending, starting with the root.
-    pub fn digests(&self) -> impl Iterator<Item = (Inode, Digest)> + '_ {
+    pub(crate) fn digests(&self) -> impl Iterator<Item = (Inode, Digest)> + '_ {
         let root = (Inode::ROOT, self.root_entry().digest());
         std::iter::once(root).chain(self.entries.iter().map(|(inode, e)| (*inode, e.digest())))
     }
@@ -37,7 +37,7 @@ impl Tree {
     ///
     /// The node whose tree wins a tie calls this before it describes its tree: the transfer then
     /// repairs members that never allocated the bytes. Returns the changed entries.
-    pub fn fill_sparse(&mut self) -> Vec<Arc<TreeEntry>> {
+    pub(crate) fn fill_sparse(&mut self) -> Vec<Arc<TreeEntry>> {
         let sparse: Vec<_> = self
             .entries
             .values()

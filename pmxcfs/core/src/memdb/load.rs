@@ -23,7 +23,7 @@ pub struct RowRef {
 impl RowRef {
     /// Identifies the row of an entry.
     #[must_use]
-    pub fn of(entry: &TreeEntry) -> Self {
+    pub(crate) fn of(entry: &TreeEntry) -> Self {
         Self {
             inode: entry.inode,
             parent: entry.parent,
@@ -95,7 +95,7 @@ impl LoadIssue {
     /// members, or with a guest that is listed in only one place, where other implementations
     /// refuse to start.
     #[must_use]
-    pub fn is_fatal(&self) -> bool {
+    pub(crate) fn is_fatal(&self) -> bool {
         match self.problem {
             LoadProblem::MissingParent | LoadProblem::DuplicateName(_) => true,
             LoadProblem::ParentIsFile

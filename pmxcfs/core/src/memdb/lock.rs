@@ -12,7 +12,7 @@ pub const LOCK_LIFETIME_SECS: u64 = 120;
 
 /// Name of a lock, if the path is exactly `priv/lock/NAME`.
 #[must_use]
-pub fn lock_name(path: &[u8]) -> Option<&[u8]> {
+pub(crate) fn lock_name(path: &[u8]) -> Option<&[u8]> {
     let (dir, name) = super::path::split(path);
     (dir == LOCKS.as_bytes() && !name.is_empty()).then_some(name)
 }

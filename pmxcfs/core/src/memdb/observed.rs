@@ -66,7 +66,7 @@ impl Default for ObservedCounters {
 
 impl ObservedCounters {
     /// Counts a change of `path`, which is compared literally; other paths are ignored.
-    pub fn record(&mut self, path: &[u8]) {
+    pub(crate) fn record(&mut self, path: &[u8]) {
         let hit = OBSERVED_PATHS
             .iter()
             .position(|observed| observed.as_bytes() == path);
@@ -76,7 +76,7 @@ impl ObservedCounters {
     }
 
     /// Counts a change of every path, after the whole tree was replaced.
-    pub fn record_all(&mut self) {
+    pub(crate) fn record_all(&mut self) {
         for counter in &mut self.0 {
             *counter = counter.wrapping_add(1);
         }

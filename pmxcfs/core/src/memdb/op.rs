@@ -148,7 +148,7 @@ pub enum OpError {
 impl OpError {
     /// The errno of Proxmox VE's pmxcfs, which peers and clients expect.
     #[must_use]
-    pub fn errno(self) -> i32 {
+    pub(crate) fn errno(self) -> i32 {
         match self {
             Self::NotFound => libc::ENOENT,
             Self::NotDirectory => libc::ENOTDIR,

@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::change::write;
 use super::paths::ancestors;
-use super::record::{self, DATA_SUFFIX, DIR, Record, Version};
+use super::record::{self, DATA_SUFFIX, Record, Version};
+use crate::layout::CONFLICTS;
 use crate::memdb::{MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, Tree};
 
 /// Most open conflicts.
@@ -33,7 +34,7 @@ pub(super) enum Need {
 
 /// Cheap to compute, and changes when a conflict that did not fit may fit.
 pub(super) fn fingerprint(tree: &Tree, now: u32) -> [u64; 4] {
-    let files = match tree.find(DIR.as_bytes()) {
+    let files = match tree.find(CONFLICTS.as_bytes()) {
         None => 0,
         Some(dir) => tree.children(dir.inode).map_or(1, |all| all.len() + 2),
     };
@@ -50,13 +51,13 @@ impl ConflictPlanner {
     /// # Errors
     /// If a file is in the way of the directory.
     pub(super) fn new(tree: &Tree) -> Result<Self, String> {
-        let inside = format!("{DIR}/");
+        let inside = format!("{CONFLICTS}/");
         let is_file = |dir: &&[u8]| tree.find(dir).is_some_and(|entry| !entry.is_dir());
         if let Some(file) = ancestors(inside.as_bytes()).find(is_file) {
             let file = String::from_utf8_lossy(file);
             return Err(format!("'{file}' is not a directory; rename it"));
         }
-        let dir = tree.find(DIR.as_bytes());
+        let dir = tree.find(CONFLICTS.as_bytes());
         let files = dir.and_then(|dir| tree.children(dir.inode));
         let (mut count, mut bytes) = (0, 0);
         for (name, inode) in files.into_iter().flatten() {
@@ -75,8 +76,8 @@ impl ConflictPlanner {
 
     /// Reserves room for what is missing of a conflict. The content is written first.
     pub(super) fn place(&mut self, tree: &Tree, id: &str, record: &Record) -> Need {
-        let path = Bytes::from(format!("{DIR}/{id}"));
-        let data_path = Bytes::from(format!("{DIR}/{id}{DATA_SUFFIX}"));
+        let path = Bytes::from(format!("{CONFLICTS}/{id}"));
+        let data_path = Bytes::from(format!("{CONFLICTS}/{id}{DATA_SUFFIX}"));
         let stored = tree.file(&data_path);
         let mut missing = Vec::new();
         if let Version::File(data) = &record.kept

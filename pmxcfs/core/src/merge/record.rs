@@ -9,12 +9,10 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    layout,
+    layout::CONFLICTS,
     memdb::{TreeEntry, split},
 };
 
-/// The directory of conflicts.
-pub const DIR: &str = layout::CONFLICTS;
 /// End of the name of the file with the content.
 pub const DATA_SUFFIX: &str = ".data";
 
@@ -24,13 +22,17 @@ const ID_LEN: usize = 16;
 /// What one side has at a path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Version {
+    /// The path does not exist.
     #[default]
     Absent,
+    /// A directory, whatever it contains.
     Directory,
+    /// A file with this content.
     File(Bytes),
 }
 
 impl Version {
+    /// What the tree has at a path, given its entry there.
     pub fn new(entry: Option<&TreeEntry>) -> Self {
         match entry {
             None => Self::Absent,
@@ -69,6 +71,7 @@ impl Version {
 /// A change that was not applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
+    /// The path in the tree that both sides have changed.
     pub path: Bytes,
     /// What the change would have left at the path.
     pub kept: Version,
@@ -78,6 +81,7 @@ pub struct Record {
     pub node: String,
     /// When the change was made if `is_timed`, or else when that node returned; seconds since 1970.
     pub time: u32,
+    /// Whether the time of the change is known.
     pub is_timed: bool,
     /// The [`base_digest`] of the content that both sides have edited, if that is known.
     pub base: Option<String>,
@@ -89,12 +93,12 @@ pub struct Record {
 
 impl Record {
     /// The name of its file.
-    pub fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         id_of(&self.path, &self.kept)
     }
 
     /// The text of the file `ID`.
-    pub fn description(&self) -> String {
+    pub(crate) fn description(&self) -> String {
         let optional = [
             ("cluster", self.cluster.as_deref()),
             ("timed", self.is_timed.then_some("yes")),
@@ -190,7 +194,7 @@ pub(super) fn abridged(digest: &[u8; 32]) -> String {
     format!("{:016x}", u64::from_be_bytes(first))
 }
 
-/// Whether a name in [`DIR`] is that of a description.
+/// Whether a name in [`CONFLICTS`] is that of a description.
 pub fn is_id(name: &[u8]) -> bool {
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     name.len() == ID_LEN && name.iter().all(is_digit)
@@ -199,7 +203,7 @@ pub fn is_id(name: &[u8]) -> bool {
 /// Whether a path is one of the two files of a conflict.
 pub fn is_part(path: &[u8]) -> bool {
     let (dir, name) = split(path);
-    dir == DIR.as_bytes() && is_id(name.strip_suffix(DATA_SUFFIX.as_bytes()).unwrap_or(name))
+    dir == CONFLICTS.as_bytes() && is_id(name.strip_suffix(DATA_SUFFIX.as_bytes()).unwrap_or(name))
 }
 
 /// Printable ASCII stays, except `%`; other bytes become `%XX`.

@@ -3,6 +3,9 @@
 use std::fmt;
 
 /// Returns the text that `write` writes.
+///
+/// # Panics
+/// If `write` fails, which writing to a string never does.
 pub fn text(write: impl FnOnce(&mut String) -> fmt::Result) -> String {
     let mut out = String::new();
     write(&mut out).expect("a String takes everything");
@@ -24,7 +27,7 @@ pub fn escape(bytes: &[u8]) -> String {
 /// Stored texts already contain `\"` for quotes and `\uXXXX` for non-ASCII characters, but also
 /// unescaped backslashes of the original text. Those are doubled; complete escapes are kept.
 #[must_use]
-pub fn escape_log_text(text: &[u8]) -> String {
+pub(crate) fn escape_log_text(text: &[u8]) -> String {
     let text = String::from_utf8_lossy(text);
     let mut out = String::with_capacity(text.len());
     let mut rest = text.as_ref();

@@ -18,11 +18,11 @@ use crate::{
 /// Maximum length of a value.
 pub const VALUE_LEN_MAX: usize = 32_768;
 /// Maximum length of an RRD line, including the NUL.
-pub const RRD_VALUE_LEN_MAX: usize = 4095;
+pub(crate) const RRD_VALUE_LEN_MAX: usize = 4095;
 /// Maximum length of an address, including the NUL.
-pub const ADDRESS_LEN_MAX: usize = 255;
+pub(crate) const ADDRESS_LEN_MAX: usize = 255;
 /// Age in seconds above which an RRD line is dropped.
-pub const RRD_AGE_MAX: u32 = 300;
+pub(crate) const RRD_AGE_MAX: u32 = 300;
 
 /// The key under which a node announces its address.
 pub(crate) const ADDRESS_KEY: &[u8] = b"nodeip";
@@ -48,7 +48,7 @@ pub enum SetError {
 
 /// Side effect of storing a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stored {
+pub(crate) enum Stored {
     /// Nothing.
     Quietly,
     /// The address of the node has changed.
@@ -66,7 +66,7 @@ pub(crate) enum Owner<'a> {
 
 /// Everything that the nodes have announced.
 #[derive(Debug, Default)]
-pub struct KvStore {
+pub(crate) struct KvStore {
     own: KeyTable,
     peers: BTreeMap<u32, PeerTable>,
     /// By node name. Kept after the node has left.
@@ -124,19 +124,19 @@ impl KvStore {
 
     /// Last address announced for the node with this name.
     #[must_use]
-    pub fn address(&self, name: &str) -> Option<&Bytes> {
+    pub(crate) fn address(&self, name: &str) -> Option<&Bytes> {
         self.addresses.get(name)
     }
 
     /// Keys of this node.
     #[must_use]
-    pub fn own(&self) -> &KeyTable {
+    pub(crate) fn own(&self) -> &KeyTable {
         &self.own
     }
 
     /// Keys of another node, if any were received.
     #[must_use]
-    pub fn peer(&self, node_id: u32) -> Option<&KeyTable> {
+    pub(crate) fn peer(&self, node_id: u32) -> Option<&KeyTable> {
         self.peers.get(&node_id).map(|peer| &peer.keys)
     }
 
@@ -162,7 +162,7 @@ impl KvStore {
     }
 
     /// Drops old RRD lines and returns the others, one `KEY:DATA` per line.
-    pub fn dump_rrd(&mut self, now: u32) -> Vec<u8> {
+    pub(crate) fn dump_rrd(&mut self, now: u32) -> Vec<u8> {
         self.shared_dump(now).into()
     }
 
@@ -207,7 +207,7 @@ impl KvStore {
 
 /// Keys of one node, sorted by name.
 #[derive(Debug, Default)]
-pub struct KeyTable {
+pub(crate) struct KeyTable {
     rows: BTreeMap<Bytes, KeyRow>,
     /// Versions of keys whose process is gone. Readers only compare versions, so a key that
     /// reappears must not restart at a version they already know.
@@ -216,7 +216,7 @@ pub struct KeyTable {
 
 /// A value and its version.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeyRow {
+pub(crate) struct KeyRow {
     /// 0 when first set, then incremented each time, even if the value is the same.
     pub version: u32,
     /// Opaque bytes.
@@ -226,12 +226,12 @@ pub struct KeyRow {
 impl KeyTable {
     /// Looks up a key.
     #[must_use]
-    pub fn row(&self, key: &[u8]) -> Option<&KeyRow> {
+    pub(crate) fn row(&self, key: &[u8]) -> Option<&KeyRow> {
         self.rows.get(key)
     }
 
     /// All keys in order.
-    pub fn rows(&self) -> impl Iterator<Item = (&Bytes, &KeyRow)> {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = (&Bytes, &KeyRow)> {
         self.rows.iter()
     }
 

@@ -28,15 +28,12 @@ mod saved;
 
 use bytes::Bytes;
 
+pub(crate) use self::clusterlog::DUMP_ENTRIES;
 use self::{
     clusterlog::ClusterLog,
     kvstore::{ADDRESS_KEY, KvStore, Owner, Stored},
 };
-pub use self::{
-    clusterlog::{DUMP_ENTRIES, LogRequest},
-    kvstore::SetError,
-    render::VersionCounters,
-};
+pub use self::{clusterlog::LogRequest, kvstore::SetError, render::VersionCounters};
 use crate::{
     samples::Samples,
     wire::{
@@ -161,12 +158,6 @@ impl Status {
         &self.node_name
     }
 
-    /// Start time of the process in seconds since 1970.
-    #[must_use]
-    pub fn start_time(&self) -> u32 {
-        self.start_time
-    }
-
     /// Counts changes of the cluster configuration, membership and addresses.
     #[must_use]
     pub fn clinfo(&self) -> u32 {
@@ -244,7 +235,7 @@ impl Status {
     }
 
     /// Called when the mode becomes synced: returns the announcement of this node's address.
-    pub fn announce(&mut self, now: u32) -> Option<Outgoing> {
+    pub(crate) fn announce(&mut self, now: u32) -> Option<Outgoing> {
         let address = self.own_address.clone()?;
         // The address was checked when it was set; one from the resolver is short enough.
         self.store_own(now, ADDRESS_KEY, &address).ok()?;

@@ -36,11 +36,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{DecodeError, MemberId, Reader};
 
 /// Length of the header that every message starts with.
-pub const COMMON_HEADER_LEN: usize = 16;
+pub(crate) const COMMON_HEADER_LEN: usize = 16;
 /// Length of everything before the payload of a normal message.
-pub const NORMAL_HEADER_LEN: usize = 24;
+pub(crate) const NORMAL_HEADER_LEN: usize = 24;
 /// Length of everything before the payload of all other messages.
-pub const STATE_HEADER_LEN: usize = 32;
+pub(crate) const STATE_HEADER_LEN: usize = 32;
 
 /// Identifies one synchronization.
 ///
@@ -60,7 +60,7 @@ pub struct Epoch {
 impl Epoch {
     /// The epoch that `member` starts at its `counter`-th membership change.
     #[must_use]
-    pub fn new(counter: u32, time: u32, member: MemberId) -> Self {
+    pub(crate) fn new(counter: u32, time: u32, member: MemberId) -> Self {
         Self {
             counter,
             time,
@@ -321,7 +321,7 @@ impl Message {
 
     /// Wall clock of the sender in seconds.
     #[must_use]
-    pub fn time(&self) -> u32 {
+    pub(crate) fn time(&self) -> u32 {
         match self {
             Self::Normal { time, .. }
             | Self::SyncStart { time, .. }
@@ -337,7 +337,7 @@ impl Message {
 
     /// The synchronization to which a state message belongs; `None` for normal messages.
     #[must_use]
-    pub fn epoch(&self) -> Option<Epoch> {
+    pub(crate) fn epoch(&self) -> Option<Epoch> {
         match self {
             Self::Normal { .. } => None,
             Self::SyncStart { epoch, .. }
@@ -353,7 +353,7 @@ impl Message {
 
     /// The type number in the header.
     #[must_use]
-    pub fn kind(&self) -> u16 {
+    pub(crate) fn kind(&self) -> u16 {
         match self {
             Self::Normal { .. } => kind::NORMAL,
             Self::SyncStart { .. } => kind::SYNC_START,

@@ -183,7 +183,8 @@ impl FuseMessage {
 
     /// The path of the change; for a rename, the old one.
     #[must_use]
-    pub fn path(&self) -> &Bytes {
+    #[cfg(test)]
+    pub(crate) fn path(&self) -> &Bytes {
         match self {
             Self::Write { path, .. }
             | Self::Mkdir { path }

@@ -138,7 +138,7 @@ pub enum EntryKind {
 impl EntryKind {
     /// The number used on the wire and in the database.
     #[must_use]
-    pub fn code(self) -> u8 {
+    pub(crate) fn code(self) -> u8 {
         match self {
             Self::Directory => 4,
             Self::File => 8,
@@ -147,7 +147,7 @@ impl EntryKind {
 
     /// The type for a number; `None` except for 4 and 8.
     #[must_use]
-    pub fn from_code(code: u8) -> Option<Self> {
+    pub(crate) fn from_code(code: u8) -> Option<Self> {
         match code {
             4 => Some(Self::Directory),
             8 => Some(Self::File),

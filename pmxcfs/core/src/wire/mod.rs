@@ -116,6 +116,7 @@ pub struct Reader {
 }
 
 impl Reader {
+    /// Starts at the first byte.
     pub fn new(bytes: Bytes) -> Self {
         Self {
             rest: bytes,
@@ -123,6 +124,10 @@ impl Reader {
         }
     }
 
+    /// The next `len` bytes, without a copy.
+    ///
+    /// # Errors
+    /// If too few bytes are left.
     pub fn take(&mut self, len: usize) -> Result<Bytes, DecodeError> {
         if len > self.rest.len() {
             return Err(DecodeError::TooShort {
@@ -134,24 +139,40 @@ impl Reader {
         Ok(self.rest.split_to(len))
     }
 
+    /// The next `N` bytes.
+    ///
+    /// # Errors
+    /// If too few bytes are left.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let mut out = [0; N];
         out.copy_from_slice(&self.take(N)?);
         Ok(out)
     }
 
+    /// The next byte.
+    ///
+    /// # Errors
+    /// If too few bytes are left.
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
         self.array().map(u8::from_le_bytes)
     }
 
-    pub fn u16(&mut self) -> Result<u16, DecodeError> {
+    pub(crate) fn u16(&mut self) -> Result<u16, DecodeError> {
         self.array().map(u16::from_le_bytes)
     }
 
+    /// A little-endian number of four bytes.
+    ///
+    /// # Errors
+    /// If too few bytes are left.
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
         self.array().map(u32::from_le_bytes)
     }
 
+    /// A little-endian number of eight bytes.
+    ///
+    /// # Errors
+    /// If too few bytes are left.
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
         self.array().map(u64::from_le_bytes)
     }
@@ -161,11 +182,12 @@ impl Reader {
     }
 
     /// Bytes not yet read.
-    pub fn member(&mut self) -> Result<MemberId, DecodeError> {
+    pub(crate) fn member(&mut self) -> Result<MemberId, DecodeError> {
         let (node, pid) = (self.u32()?, self.u32()?);
         Ok(MemberId { node, pid })
     }
 
+    /// The number of bytes not yet read.
     pub fn remaining(&self) -> usize {
         self.rest.len()
     }
@@ -185,7 +207,7 @@ pub(crate) fn terminated(field: &Bytes, what: &'static str) -> Result<Bytes, Dec
 }
 
 /// The bytes before the first NUL, or all of them.
-pub fn until_nul(field: &Bytes) -> Bytes {
+pub(crate) fn until_nul(field: &Bytes) -> Bytes {
     let end = field.iter().position(|&b| b == 0).unwrap_or(field.len());
     field.slice(..end)
 }
@@ -199,6 +221,9 @@ pub fn slice_until_nul(field: &[u8]) -> &[u8] {
 ///
 /// Every caller limits what it sends by the limits of the file system (1 MiB of data) or of a log
 /// entry, so the conversion cannot fail.
+///
+/// # Panics
+/// At 4 GiB or more.
 pub fn length_field(len: usize) -> u32 {
     u32::try_from(len).expect("fields of outgoing messages are far below 4 GiB")
 }

@@ -231,6 +231,7 @@ impl Note {
 /// How a change is applied if all members know marks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mark {
+    /// An ordinary change.
     #[default]
     None,
     /// The data of a write goes to the end of the file.

@@ -19,14 +19,14 @@ use super::{
 };
 
 /// Size of the ring on every member.
-pub const RING_LEN: usize = 131_072;
+pub(crate) const RING_LEN: usize = 131_072;
 
 /// Offset of the first entry.
-pub const RING_HEADER_LEN: usize = 8;
+pub(crate) const RING_HEADER_LEN: usize = 8;
 
 /// A ring to which entries can be appended.
 #[derive(Debug, Clone)]
-pub struct Ring {
+pub(crate) struct Ring {
     bytes: Vec<u8>,
     newest: usize,
     /// Offset after the newest entry.
@@ -44,7 +44,7 @@ impl Default for Ring {
 impl Ring {
     /// An empty ring of [`RING_LEN`] bytes.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut ring = Self {
             bytes: vec![0; RING_LEN],
             newest: 0,
@@ -56,7 +56,7 @@ impl Ring {
     }
 
     /// Appends an entry as the newest; overwrites old ones when the ring is full.
-    pub fn append(&mut self, entry: &LogEntry) {
+    pub(crate) fn append(&mut self, entry: &LogEntry) {
         let size = entry.ring_size();
         let wraps = self.next + size >= self.bytes.len();
         let position = if wraps { RING_HEADER_LEN } else { self.next };
@@ -71,14 +71,14 @@ impl Ring {
 
     /// The entries, newest first.
     #[must_use]
-    pub fn walk(&self) -> Walk<'_> {
+    pub(crate) fn walk(&self) -> Walk<'_> {
         Walk::new(&self.bytes, self.newest)
     }
 
     /// Encodes the ring as a blob, without the part that was never used: every member sends one each
     /// time another joins. Members read a ring of any size and merge into one of [`RING_LEN`].
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let size = length_field(self.end).to_le_bytes();
         let rest = self.bytes.get(size.len()..self.end).unwrap_or_default();
         [&size, rest].concat().into()

@@ -296,6 +296,6 @@ pub(super) const DUMP: &str = ".sql.gz";
 /// Directories with the files of a replaced database.
 pub(super) const REPLACED: &str = "replaced-";
 /// Backup directory, next to the database.
-pub const FOLDER: &str = "backup";
+pub(crate) const FOLDER: &str = "backup";
 /// Next to the database, this file has the path of the last backup outside the backup directory, and is as old.
 pub const LAST_BACKUP: &str = "last-backup";

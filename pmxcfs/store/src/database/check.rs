@@ -154,7 +154,7 @@ impl Report {
 /// Checks the database at `path` and loads its tree. Changes nothing.
 ///
 /// Not for a database that this process has open: closing the descriptors used here would drop the
-/// locks of the open connection. Use [`Store::reload`](super::Store::reload) there.
+/// locks of the open connection.
 ///
 /// # Errors
 /// [`StoreError::Refused`] lists what is wrong with the content; other errors say why it could not

@@ -92,7 +92,7 @@ impl StoreError {
 
     /// Whether the disk, a quota or the database is full: writing works again once there is space.
     #[must_use]
-    pub fn is_no_space(&self) -> bool {
+    pub(crate) fn is_no_space(&self) -> bool {
         match self {
             Self::Io { source, .. } => matches!(
                 source.kind(),
@@ -105,7 +105,7 @@ impl StoreError {
 
     /// Whether another process held the database for longer than the busy timeout.
     #[must_use]
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         matches!(
             self.code(),
             Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked)
@@ -114,7 +114,8 @@ impl StoreError {
 
     /// Whether the disk failed, or the file system rejects writes.
     #[must_use]
-    pub fn is_io(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_io(&self) -> bool {
         if self.is_no_space() {
             return false;
         }
@@ -133,7 +134,8 @@ impl StoreError {
 
     /// Whether the content of the database is damaged.
     #[must_use]
-    pub fn is_corrupt(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_corrupt(&self) -> bool {
         matches!(self, Self::Refused(_))
             || matches!(
                 self.code(),

@@ -127,7 +127,7 @@ impl InstanceLock {
     ///
     /// # Errors
     /// [`LockError::Io`].
-    pub fn record_pid(&mut self) -> Result<(), LockError> {
+    pub(crate) fn record_pid(&mut self) -> Result<(), LockError> {
         let text = format!("{}\n", std::process::id());
         self.write(text.as_bytes()).map_err(|source| LockError::Io {
             path: self.path.clone(),

@@ -11,10 +11,10 @@
 //! - the table matches the tree row by row, and other implementations of this file system can open
 //!   it: same schema, same conventions, in WAL mode.
 //!
-//! Not durable at once: a commit survives the end of the process; [`Syncer::sync`] makes it survive
+//! Not durable at once: a commit survives the end of the process; `Syncer::sync` makes it survive
 //! a power failure. [`SqliteStorage`] does that automatically, for most commits within seconds.
 //!
-//! Threads: [`Store`] can move between threads and is used by one at a time. [`Syncer`] is
+//! Threads: [`Store`] can move between threads and is used by one at a time. `Syncer` is
 //! independent of it, so that waiting for the disk blocks no other work.
 //!
 //! These details differ from the C daemon on purpose:
@@ -76,11 +76,12 @@ pub use install::{finish_install, install, write_tree};
 pub use ledger::write_ledger;
 pub use lock::{CommandLock, is_served};
 pub use lock::{InstanceLock, LockError};
-pub use offline::{StoredRows, backup_folder, backups, copy, scratch, stored_rows};
+pub use offline::{StoredRows, backup_folder, backups, copy, stored_rows};
 pub use rows::StoredRow;
-pub use scrub::{ScrubError, Scrubber};
+pub(crate) use scrub::ScrubError;
+pub use scrub::Scrubber;
 pub use sqlite_storage::SqliteStorage;
-pub use syncer::Syncer;
+pub(crate) use syncer::Syncer;
 
 use contents::Contents;
 use files::{resolved, sidecar, tighten_modes};
@@ -235,7 +236,8 @@ impl Store {
 
     /// Path of the database.
     #[must_use]
-    pub fn path(&self) -> &Path {
+    #[cfg(test)]
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
@@ -309,7 +311,8 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Refused`] if they do not form a tree, [`StoreError::Sqlite`].
-    pub fn reload(&self) -> Result<Tree, StoreError> {
+    #[cfg(test)]
+    pub(crate) fn reload(&self) -> Result<Tree, StoreError> {
         self.prepare("read")?;
         let rows = rows::read(&self.conn).map_err(StoreError::sqlite("read", &self.path))?;
         match check::build(rows, Vec::new()) {
@@ -319,7 +322,7 @@ impl Store {
     }
 
     /// Sets how long to wait while another process has the database locked.
-    pub fn set_busy_timeout(&self, timeout: Duration) {
+    pub(crate) fn set_busy_timeout(&self, timeout: Duration) {
         if let Err(error) = self.conn.busy_timeout(timeout) {
             tracing::warn!(%error, "the busy timeout of the database stays as it was");
         }
@@ -329,7 +332,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Sqlite`].
-    pub fn probe(&mut self) -> Result<(), StoreError> {
+    pub(crate) fn probe(&mut self) -> Result<(), StoreError> {
         self.transaction("write to", |writer, _| writer.touch().map(Ok))?;
         self.syncer.unsynced.committed();
         Ok(())
@@ -378,13 +381,14 @@ impl Store {
     ///
     /// # Errors
     /// As for [`Syncer::sync`].
-    pub fn sync(&self) -> Result<(), StoreError> {
+    #[cfg(test)]
+    pub(crate) fn sync(&self) -> Result<(), StoreError> {
         self.syncer.sync()
     }
 
-    /// A handle that does what [`Store::sync`] does, without the store.
+    /// A handle that makes everything committed so far survive a power failure, without the store.
     #[must_use]
-    pub fn syncer(&self) -> Syncer {
+    pub(crate) fn syncer(&self) -> Syncer {
         self.syncer.clone()
     }
 

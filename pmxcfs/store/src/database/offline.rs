@@ -11,7 +11,7 @@ use super::{
     StoreError,
     backup::{self, FOLDER, write_copy},
     check::{log_state, look, look_alone, quick_check, whole_state},
-    files::{resolved, sidecar},
+    files::resolved,
     lock,
     raw::salvage::{Log, salvage},
     record::LogState,
@@ -123,7 +123,7 @@ fn readable_rows(path: &Path, with_log: bool) -> Result<StoredRows, StoreError> 
 /// Copies a database, even one in use, to a single file; durable on return.
 ///
 /// # Errors
-/// [`StoreError`], most likely [`StoreError::is_no_space`]. No partial copy is left behind.
+/// [`StoreError`], most likely `StoreError::is_no_space`. No partial copy is left behind.
 pub fn copy(path: &Path, target: &Path) -> Result<(), StoreError> {
     let is_served = path.parent().is_some_and(lock::is_served);
     let path = &resolved(path);
@@ -158,13 +158,4 @@ pub fn backup_folder(database: &Path) -> Result<PathBuf, StoreError> {
     let folder = resolved(database).with_file_name(FOLDER);
     backup::make_folder(&folder)?;
     Ok(folder)
-}
-
-/// Path of a scratch directory next to a database.
-#[must_use]
-pub fn scratch(database: &Path) -> PathBuf {
-    sidecar(
-        &resolved(database),
-        &format!("-scratch-{}", std::process::id()),
-    )
 }

@@ -153,7 +153,7 @@ fn decode(row: &Row<'_>, sparse: &SparseSizes) -> rusqlite::Result<StoredRow> {
 impl StoredRow {
     /// Identifies the row in messages.
     #[must_use]
-    pub fn reference(&self) -> RowRef {
+    pub(crate) fn reference(&self) -> RowRef {
         RowRef {
             inode: self.inode,
             parent: self.parent,

@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why the files of the database may still have a secret.
 #[derive(Debug, Error)]
-pub enum ScrubError {
+pub(crate) enum ScrubError {
     /// The storage has been closed.
     #[error("the daemon is stopping")]
     Closed,

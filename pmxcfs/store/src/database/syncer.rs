@@ -12,7 +12,7 @@ use super::{StoreError, log::Log, unsynced::Unsynced};
 
 /// Waits until committed changes are on disk.
 #[derive(Clone, Debug)]
-pub struct Syncer {
+pub(crate) struct Syncer {
     /// The log of the current files of the database.
     log: Arc<Mutex<Arc<Log>>>,
     pub(super) unsynced: Arc<Unsynced>,
@@ -47,7 +47,7 @@ impl Syncer {
     /// # Errors
     /// [`StoreError::Io`] if the disk fails to store them. All later calls fail too, until the store has
     /// rewritten the database.
-    pub fn sync(&self) -> Result<(), StoreError> {
+    pub(crate) fn sync(&self) -> Result<(), StoreError> {
         self.unsynced.begin_sync();
         let log = self.log();
         let synced = log.sync();
@@ -73,7 +73,7 @@ impl Syncer {
     ///
     /// # Errors
     /// [`StoreError::Io`] if the file system of the database has no space for it.
-    pub fn check_room(&self, len: u64) -> Result<(), StoreError> {
+    pub(crate) fn check_room(&self, len: u64) -> Result<(), StoreError> {
         let log = self.log();
         if log.index.has_room(&log.file, len) {
             return Ok(());

@@ -17,7 +17,7 @@ use pmxcfs_core::dcdb::SyncSchedule;
 pub(super) const SYNC_AFTER: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Default)]
-pub struct State {
+pub(crate) struct State {
     schedule: SyncSchedule,
     /// Whether there has been a commit since the start of the last sync.
     has_commits: bool,

@@ -35,7 +35,7 @@ const INPUTS_MAX: usize = 1024;
 const GATHER: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
-pub struct State {
+pub(crate) struct State {
     steps: Vec<Published>,
     changes: usize,
     bytes: usize,

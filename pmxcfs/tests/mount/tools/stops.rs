@@ -5,7 +5,7 @@
 
 /// A program, or one way to use it.
 #[derive(Debug)]
-pub struct Stop {
+pub(crate) struct Stop {
     pub name: &'static str,
     /// Programs that must be installed.
     pub needs: &'static [&'static str],
@@ -61,7 +61,7 @@ const EDITED: &[(&str, &str)] = &[("f", "two\n")];
 /// The same, with a backup file written by the editor.
 const EDITED_WITH_BACKUP: &[(&str, &str)] = &[("f", "two\n"), ("f~", "one\n")];
 
-pub const STOPS: &[Stop] = &[
+pub(crate) const STOPS: &[Stop] = &[
     // Copying.
     light("cp", &["cp"], "cp -r $SRC/. .", COPIED),
     light("cp -a", &["cp"], "cp -a $SRC/. .; echo old > f; cp -a $SRC/. .", COPIED),

@@ -30,7 +30,7 @@ const SPACE_MIN: u64 = 64 << 20;
 
 /// Checks this node, which is not in a cluster. Replaces host names of links with their addresses.
 /// Guests are not an obstacle if they are to be imported.
-pub fn local(
+pub(crate) fn local(
     host: &Host,
     machine: &dyn Machine,
     links: &mut BTreeMap<u8, Link>,
@@ -53,7 +53,7 @@ pub fn local(
 
 /// Checks this node as it will be after leaving its cluster. Some checks are only possible after
 /// that.
-pub fn leaving(
+pub(crate) fn leaving(
     host: &Host,
     machine: &dyn Machine,
     links: &mut BTreeMap<u8, Link>,
@@ -195,7 +195,7 @@ fn free_space(path: &Path) -> Option<u64> {
 
 /// Checks the cluster.
 #[must_use]
-pub fn cluster(
+pub(crate) fn cluster(
     peer: &str,
     cluster_state: &ClusterState,
     plan: &Plan,

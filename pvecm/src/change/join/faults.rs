@@ -3,11 +3,11 @@
 use crate::error::{CommandError, CommandResult};
 
 /// The end of every refusal.
-pub const UNCHANGED: &str = " Nothing was changed.";
+pub(crate) const UNCHANGED: &str = " Nothing was changed.";
 
 /// A failed check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub(crate) struct Fault {
     /// Cause and fix.
     pub text: String,
     /// Whether `--force` overrides it.
@@ -16,7 +16,7 @@ pub struct Fault {
 
 /// The results of all checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Faults {
+pub(crate) struct Faults {
     /// Faults that prevent the join.
     pub faults: Vec<Fault>,
     /// Warnings, which do not prevent it.
@@ -44,7 +44,7 @@ impl Faults {
     ///
     /// # Errors
     /// If there are faults that are not overridden; lists them.
-    pub fn into_result(self, force: bool, report: &dyn Fn(&str)) -> CommandResult {
+    pub(crate) fn into_result(self, force: bool, report: &dyn Fn(&str)) -> CommandResult {
         for warning in &self.warnings {
             report(&format!("warning: {warning}"));
         }

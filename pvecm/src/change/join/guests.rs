@@ -37,7 +37,7 @@ const VOLUMES: [&str; 10] = [
 
 /// A guest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Guest {
+pub(crate) struct Guest {
     /// VMID.
     pub id: u32,
     /// Directory of its kind.
@@ -50,7 +50,7 @@ pub struct Guest {
 ///
 /// # Errors
 /// If a file cannot be read.
-pub fn gather(host: &Host) -> CommandResult<Vec<Guest>> {
+pub(crate) fn gather(host: &Host) -> CommandResult<Vec<Guest>> {
     let mut guests = Vec::new();
     for folder in FOLDERS {
         let directory = host.paths.node(host.name.as_str(), folder);
@@ -83,7 +83,7 @@ fn number_of(path: &Path) -> Option<u32> {
 ///
 /// # Errors
 /// If the list of guests cannot be read.
-pub fn elsewhere(host: &Host, guests: &[Guest]) -> CommandResult<Vec<u32>> {
+pub(crate) fn elsewhere(host: &Host, guests: &[Guest]) -> CommandResult<Vec<u32>> {
     let known = pve::guests(&host.paths)?.into_keys();
     Ok(known
         .filter(|id| !guests.iter().any(|guest| guest.id == *id))

@@ -22,11 +22,11 @@
 //! After an error, a signal or a kill, this node is restored to its previous state, and its entry
 //! is removed from the cluster if the member is reachable.
 
-pub mod checks;
-pub mod faults;
-pub mod guests;
+pub(crate) mod checks;
+pub(crate) mod faults;
+pub(crate) mod guests;
 mod own_files;
-pub mod steps;
+pub(crate) mod steps;
 mod swapped;
 #[cfg(test)]
 mod tests;
@@ -49,7 +49,7 @@ pub(super) use own_files::OwnFiles;
 
 /// A planned join.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// The request to the member.
     pub request: Request,
     /// An earlier join of this node was interrupted, and the cluster may still have its entry.
@@ -71,7 +71,7 @@ pub struct Plan {
 impl Plan {
     /// Future addresses of this node in the cluster.
     #[must_use]
-    pub fn own_addresses(&self) -> Vec<IpAddr> {
+    pub(crate) fn own_addresses(&self) -> Vec<IpAddr> {
         let links = self.request.links.values();
         let given: Vec<IpAddr> = links.filter_map(|link| link.address.parse().ok()).collect();
         if given.is_empty() {
@@ -83,7 +83,7 @@ impl Plan {
 
     /// Address of this node on a link.
     #[must_use]
-    pub fn address_on(&self, link: u8) -> Option<IpAddr> {
+    pub(crate) fn address_on(&self, link: u8) -> Option<IpAddr> {
         if self.request.links.is_empty() {
             return self.request.fallback;
         }
@@ -95,7 +95,7 @@ impl Plan {
 ///
 /// # Errors
 /// If the working directory, `here`, is in `/etc/pve`.
-pub fn check_working_directory(host: &Host, here: &Path) -> CommandResult {
+pub(crate) fn check_working_directory(host: &Host, here: &Path) -> CommandResult {
     if here.starts_with(host.paths.pve("")) {
         return Err(CommandError::refused(
             "Navigate out of /etc/pve before running 'pvecm add', for example by running 'cd'.",
@@ -108,7 +108,12 @@ pub fn check_working_directory(host: &Host, here: &Path) -> CommandResult {
 ///
 /// # Errors
 /// If `peer` is this node.
-pub fn refuse_self(host: &Host, peer: &str, by_ssh: bool, machine: &dyn Machine) -> CommandResult {
+pub(crate) fn refuse_self(
+    host: &Host,
+    peer: &str,
+    by_ssh: bool,
+    machine: &dyn Machine,
+) -> CommandResult {
     let local = machine.network().addresses()?;
     let at = match resolve(client::bare(peer)) {
         Ok(at) => at,
@@ -135,7 +140,7 @@ pub fn refuse_self(host: &Host, peer: &str, by_ssh: bool, machine: &dyn Machine)
 ///
 /// # Errors
 /// If such a join cannot be completed.
-pub fn is_member(
+pub(crate) fn is_member(
     host: &Host,
     peer: &str,
     machine: &dyn Machine,
@@ -187,7 +192,7 @@ pub fn is_member(
 ///
 /// # Errors
 /// If a check or a step fails; all changes are then rolled back.
-pub fn join(
+pub(crate) fn join(
     host: &Host,
     plan: &mut Plan,
     peer: &mut dyn Peer,

@@ -99,7 +99,7 @@ pub(super) struct Join<'a> {
 ///
 /// # Errors
 /// If a step fails; includes what could not be rolled back.
-pub fn run(
+pub(crate) fn run(
     host: &Host,
     plan: &Plan,
     cluster_state: &ClusterState,
@@ -672,7 +672,7 @@ impl Join<'_> {
 }
 
 /// The last steps after a successful join; their errors do not roll it back.
-pub fn finish(host: &Host, machine: &dyn Machine) {
+pub(crate) fn finish(host: &Host, machine: &dyn Machine) {
     let names = services::api_names(host.has_proxmox_ve());
     machine.report(&match host.has_proxmox_ve() {
         true => format!("generated new node certificate, restart {names}"),

@@ -37,7 +37,7 @@ use crate::host::{Host, clusterconf, files, pve};
 
 /// Changes of a node.
 #[derive(Clone, Debug, Subcommand)]
-pub enum NodeChange {
+pub(crate) enum NodeChange {
     /// Change the address of this node.
     ///
     /// First add the new address to an interface, next to the old one, and to this node's line in /etc/hosts
@@ -75,7 +75,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// If a check or a step fails; the error says what to do.
-pub fn run(host: &Host, action: &NodeChange, dry_run: bool) -> CommandResult {
+pub(crate) fn run(host: &Host, action: &NodeChange, dry_run: bool) -> CommandResult {
     need_root()?;
     pve::need_quorum(&host.paths).map_err(|failure| match action {
         NodeChange::SetAddress { node, address, .. } => {

@@ -22,17 +22,17 @@ use clap::Args;
 pub(crate) use nodes::DepartingNode;
 #[cfg(test)]
 pub(crate) use remove::make as take_away;
-pub use remove::remove;
+pub(crate) use remove::remove;
 pub(crate) use repair::install;
-pub use repair::repair;
+pub(crate) use repair::repair;
 #[cfg(test)]
 pub(crate) use setup::make;
-pub use setup::{Setup, setup};
+pub(crate) use setup::{Setup, setup};
 pub(crate) use task::{On, Task};
 
 /// `qdevice remove` and `qdevice repair`.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct DryRun {
+pub(crate) struct DryRun {
     /// Print the steps without changing anything
     #[arg(long)]
     pub dry_run: bool,

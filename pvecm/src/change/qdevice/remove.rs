@@ -17,7 +17,7 @@ use crate::host::{Host, clusterconf, pve};
 ///
 /// # Errors
 /// If there is none, a node is offline although quorum is not forced, or a step fails; all changes are then rolled back.
-pub fn remove(host: &Host, args: DryRun) -> CommandResult {
+pub(crate) fn remove(host: &Host, args: DryRun) -> CommandResult {
     need_root()?;
     if args.dry_run {
         change::warn_interrupted(host);

@@ -16,7 +16,7 @@ use crate::host::{Host, clusterconf, pve};
 /// # Errors
 /// If there is none, no other node has the certificate, or the service does not start; this node is
 /// then restored to its previous state.
-pub fn repair(host: &Host, args: DryRun) -> CommandResult {
+pub(crate) fn repair(host: &Host, args: DryRun) -> CommandResult {
     need_root()?;
     pve::need_mount(&host.paths)?;
     let conf = clusterconf::read(host)?;

@@ -31,7 +31,7 @@ const VOTE: Duration = Duration::from_secs(45);
 
 /// `qdevice setup`.
 #[derive(Args, Clone, Debug)]
-pub struct Setup {
+pub(crate) struct Setup {
     /// IP address of the server, a host outside the cluster with the package corosync-qnetd
     pub address: IpAddr,
     /// Network from which the nodes must reach the server
@@ -49,7 +49,7 @@ pub struct Setup {
 ///
 /// # Errors
 /// If a check fails; nothing was changed then. If a step fails, all changes are rolled back.
-pub fn setup(host: &Host, args: &Setup) -> CommandResult {
+pub(crate) fn setup(host: &Host, args: &Setup) -> CommandResult {
     need_root()?;
     let shown = |name: &str| ShellCommand::program(name).arg(args.address.to_string());
     let run =

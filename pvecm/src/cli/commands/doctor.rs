@@ -14,7 +14,7 @@ use crate::host::terminal::output::{Format, show_as_is, show_coloured, waiting};
 /// # Errors
 /// If the caller is not root. If a check fails, the error has only an exit code, as the findings
 /// were printed.
-pub fn run(host: &Host, args: Doctor) -> CommandResult {
+pub(crate) fn run(host: &Host, args: Doctor) -> CommandResult {
     // Unreadable files would look broken, and the suggested fixes are drastic.
     need_root()?;
     let checking = waiting("the checks of this node and the others, up to half a minute");

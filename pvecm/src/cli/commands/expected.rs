@@ -43,7 +43,7 @@ pub(super) fn refuse_if_waiting(host: &Host) -> CommandResult {
 ///
 /// # Errors
 /// If Corosync refuses, or the value has no effect.
-pub fn run(host: &Host, args: &Expected) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Expected) -> CommandResult {
     need_root()?;
     pve::need_mount(&host.paths)?;
     let found = conf::read(&host.paths)?;

@@ -12,7 +12,7 @@ use crate::host::{Host, pve};
 ///
 /// # Errors
 /// If this node is not in a cluster.
-pub fn run(host: &Host, args: &JoinInfo) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &JoinInfo) -> CommandResult {
     pve::need_mount(&host.paths)?;
     let conf = ConfView::read(&host.paths)?.ok_or_else(|| {
         CommandError::refused("node is not in a cluster, no join info available!")

@@ -2,22 +2,22 @@
 //! are in [`change`](crate::change).
 
 mod conf;
-pub mod doctor;
-pub mod expected;
-pub mod join_info;
+pub(crate) mod doctor;
+pub(crate) mod expected;
+pub(crate) mod join_info;
 pub(super) mod links;
 pub(super) mod login;
 pub(super) mod metrics;
-pub mod mtunnel;
-pub mod nextid;
-pub mod nodes;
-pub mod qdevice;
-pub mod quorum;
-pub mod serve;
-pub mod status;
-pub mod token;
+pub(crate) mod mtunnel;
+pub(crate) mod nextid;
+pub(crate) mod nodes;
+pub(crate) mod qdevice;
+pub(crate) mod quorum;
+pub(crate) mod serve;
+pub(crate) mod status;
+pub(crate) mod token;
 pub(super) mod upkeep;
-pub mod wait_quorum;
+pub(crate) mod wait_quorum;
 pub(super) mod watch;
 
 use crate::cluster::version::API_VERSION;
@@ -28,6 +28,6 @@ use crate::host::terminal::output::show;
 ///
 /// # Errors
 /// If the output is closed.
-pub fn apiver() -> CommandResult {
+pub(crate) fn apiver() -> CommandResult {
     show(&format!("{API_VERSION}\n"))
 }

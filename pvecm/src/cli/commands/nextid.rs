@@ -21,7 +21,7 @@ use crate::host::{Host, ask_for_release, files, vmid};
 ///
 /// # Errors
 /// If the requested VMID is taken, none is free, or the reservation fails.
-pub fn run(host: &Host, args: &Nextid) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Nextid) -> CommandResult {
     need_root()?;
     if args.dry_run {
         pve::need_quorum(&host.paths)?;
@@ -45,7 +45,7 @@ pub fn run(host: &Host, args: &Nextid) -> CommandResult {
 ///
 /// # Errors
 /// If there is none.
-pub fn find(host: &Host, wanted: Option<u32>) -> CommandResult<u32> {
+pub(crate) fn find(host: &Host, wanted: Option<u32>) -> CommandResult<u32> {
     pve::need_mount(&host.paths)?;
     let guests = pve::guests(&host.paths)?;
     if let Some(number) = wanted {

@@ -16,7 +16,7 @@ use crate::host::terminal::output::{Format, notice, show, show_as_is};
 ///
 /// # Errors
 /// If this node is not in a cluster, or Corosync does not respond.
-pub fn run(host: &Host, args: Show) -> CommandResult {
+pub(crate) fn run(host: &Host, args: Show) -> CommandResult {
     let found = conf::read(&host.paths)?;
     let (state, nodes) = state::query()?;
     match args.output_format {

@@ -17,7 +17,7 @@ use crate::host::terminal::output::{Format, show, show_as_is};
 /// # Errors
 /// If there is no QDevice. Also if this node does not have its vote; the error then has only an exit
 /// code.
-pub fn run(host: &Host, args: Show) -> CommandResult {
+pub(crate) fn run(host: &Host, args: Show) -> CommandResult {
     let conf = conf::read(&host.paths)?.conf;
     let device = conf.device().ok_or_else(|| {
         CommandError::refused("No QDevice configured! 'pvecm qdevice setup SERVER' sets one up")

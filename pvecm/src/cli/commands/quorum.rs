@@ -20,7 +20,7 @@ use crate::host::{Host, pve};
 /// # Errors
 /// If the cluster is quorate, an offline node is known to run, the user declines, or Corosync
 /// refuses.
-pub fn run(host: &Host, args: &Quorum) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Quorum) -> CommandResult {
     need_root()?;
     pve::need_mount(&host.paths)?;
     conf::read(&host.paths)?;

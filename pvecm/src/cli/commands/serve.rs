@@ -33,7 +33,7 @@ use crate::serve::{Actions, Limits, NodeUsers, Server, serve};
 ///
 /// # Errors
 /// If the node has no certificate, or the address is in use.
-pub fn run(host: &Host, args: &Serve) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Serve) -> CommandResult {
     if !host.may_listen() {
         return Err(CommandError::refused(
             "a plain host serves nothing until it is in a cluster: run 'pvecm create NAME' or 'pvecm add'",

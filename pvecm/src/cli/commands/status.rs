@@ -29,7 +29,7 @@ const CLEAR: &str = "\u{1b}[H\u{1b}[2J";
 ///
 /// # Errors
 /// Also without quorum; the error then has only an exit code.
-pub fn run(host: &Host, args: Status) -> CommandResult {
+pub(crate) fn run(host: &Host, args: Status) -> CommandResult {
     let is_terminal = std::io::stdout().is_terminal();
     if args.watch {
         return watch(host, args.output_format, is_terminal);

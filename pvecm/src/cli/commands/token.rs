@@ -18,7 +18,7 @@ use crate::host::{Host, pve, services, unix_time};
 ///
 /// # Errors
 /// If there is no quorum, no cluster, or no such token.
-pub fn run(host: &Host, args: &Token) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Token) -> CommandResult {
     need_root()?;
     let tokens = Tokens::new(&host.paths);
     match &args.action {

@@ -20,7 +20,7 @@ const LONG: Duration = Duration::from_secs(3600);
 ///
 /// # Errors
 /// If the time limit is reached.
-pub fn run(host: &Host, args: &WaitQuorum) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &WaitQuorum) -> CommandResult {
     let limit = args.timeout.map(wait::limit);
     let (mut told, mut told_wait) = (State::Writable, None);
     loop {

@@ -11,7 +11,7 @@ const KNET_ID_MAX: u32 = 65535;
 
 /// The faults of a configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Fault {
+pub(crate) struct Fault {
     /// Errors: the configuration must not be changed further.
     pub errors: Vec<String>,
     /// Warnings about problems that do not prevent its use.
@@ -20,7 +20,7 @@ pub struct Fault {
 
 /// A node that asks to join.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Joiner {
+pub(crate) struct Joiner {
     /// Its name.
     pub name: NodeName,
     /// Requested node ID; none for the lowest free one.
@@ -39,7 +39,7 @@ pub struct Joiner {
 
 /// The entry of an admitted node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Admission {
+pub(crate) struct Admission {
     /// Node ID.
     pub id: u32,
     /// Votes; with 0, the key is omitted.
@@ -52,7 +52,7 @@ pub struct Admission {
 
 /// Why a node is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum JoinRefused {
+pub(crate) enum JoinRefused {
     /// An address is used by another node.
     #[error("corosync: address '{address}' already used on link {} by node \
              '{node}'", ring_key(*link))]
@@ -116,7 +116,7 @@ pub enum JoinRefused {
 
 /// Checks for settings that would break the communication between the nodes. `resolve_all` returns the
 /// addresses of host names; an IP address resolves to itself.
-pub fn verify(
+pub(crate) fn verify(
     conf: &ClusterConf,
     resolve_all: impl FnOnce(&[&str]) -> BTreeMap<String, Vec<IpAddr>>,
 ) -> Fault {
@@ -187,7 +187,7 @@ impl ClusterConf {
     ///
     /// # Errors
     /// The first rule that is violated.
-    pub fn admit(&self, joiner: &Joiner) -> Result<Admission, JoinRefused> {
+    pub(crate) fn admit(&self, joiner: &Joiner) -> Result<Admission, JoinRefused> {
         let nodes = self.nodes();
         let others = || {
             nodes

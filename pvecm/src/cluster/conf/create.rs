@@ -8,7 +8,7 @@ use crate::cluster::value::{ClusterName, Link, NodeName};
 
 /// The first node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FirstNode {
+pub(crate) struct FirstNode {
     /// Its name.
     pub name: NodeName,
     /// Node ID, at least 1.
@@ -23,7 +23,7 @@ pub struct FirstNode {
 ///
 /// `token_coefficient` is in milliseconds for each node after the second.
 #[must_use]
-pub fn create(name: &ClusterName, node: &FirstNode, token_coefficient: u32) -> String {
+pub(crate) fn create(name: &ClusterName, node: &FirstNode, token_coefficient: u32) -> String {
     let mut text = String::from("logging {\n  debug: off\n  to_syslog: yes\n}\n\n");
     text += "nodelist {\n  node {\n";
     line(&mut text, "name", &node.name);

@@ -21,7 +21,7 @@ const LAST_NODES: &str = "lms";
 
 /// The QDevice in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Device {
+pub(crate) struct Device {
     /// Address or host name of the server.
     pub host: String,
     /// Its port.
@@ -36,7 +36,7 @@ pub struct Device {
 impl Device {
     /// Whether its votes keep even a single node quorate.
     #[must_use]
-    pub fn is_for_last_nodes(&self) -> bool {
+    pub(crate) fn is_for_last_nodes(&self) -> bool {
         self.algorithm == LAST_NODES
     }
 }
@@ -44,7 +44,7 @@ impl Device {
 impl ClusterConf {
     /// The QDevice, if there is one.
     #[must_use]
-    pub fn device(&self) -> Option<Device> {
+    pub(crate) fn device(&self) -> Option<Device> {
         let quorum = self.document.root().named("quorum");
         let device = quorum.flat_map(|quorum| quorum.named("device")).last()?;
         let net = |key| {
@@ -66,7 +66,7 @@ impl ClusterConf {
 
     /// Adds a QDevice with this server, in place of an earlier one and of `two_node`, which excludes
     /// it.
-    pub fn put_device(&mut self, server: IpAddr) {
+    pub(crate) fn put_device(&mut self, server: IpAddr) {
         self.unset_device();
         self.set_two_node(false);
         let is_even = self.nodes().len().is_multiple_of(2);
@@ -92,7 +92,7 @@ impl ClusterConf {
 
     /// The risk of a QDevice with this number of nodes, if it has one.
     #[must_use]
-    pub fn device_risk(&self) -> Option<String> {
+    pub(crate) fn device_risk(&self) -> Option<String> {
         let (device, nodes) = (self.device()?, self.nodes().len());
         if device.is_for_last_nodes() {
             return Some(
@@ -125,7 +125,7 @@ impl ClusterConf {
     }
 
     /// Removes the QDevice.
-    pub fn remove_device(&mut self) {
+    pub(crate) fn remove_device(&mut self) {
         self.unset_device();
         self.raise_version();
     }

@@ -11,7 +11,7 @@ use crate::cluster::value::{LINK_MAX, Link, NodeName};
 
 /// Why an edit is not possible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum EditError {
+pub(crate) enum EditError {
     /// No such node.
     #[error("Node/IP: {0} is not a known host of the cluster.")]
     UnknownNode(String),
@@ -42,7 +42,13 @@ pub enum EditError {
 
 impl ClusterConf {
     /// Adds a node, or replaces the entry of that name.
-    pub fn put_node(&mut self, name: &NodeName, id: u32, votes: u32, links: &BTreeMap<u8, String>) {
+    pub(crate) fn put_node(
+        &mut self,
+        name: &NodeName,
+        id: u32,
+        votes: u32,
+        links: &BTreeMap<u8, String>,
+    ) {
         let fill = |node: &mut Section| {
             node.set("name", name.as_str());
             node.set("nodeid", &id.to_string());
@@ -75,7 +81,7 @@ impl ClusterConf {
 
     /// Removes all votes of a node, in a configuration that was not written yet: the version stays
     /// the same.
-    pub fn set_probation(&mut self, node: &str) {
+    pub(crate) fn set_probation(&mut self, node: &str) {
         self.edit_node(node, |section| section.set("quorum_votes", "0"));
         self.fit_device();
     }
@@ -83,7 +89,7 @@ impl ClusterConf {
     /// Sets or removes `two_node`, with which one vote is enough in a cluster of two. For a
     /// configuration that was not written yet: the version stays the same. Unless configured
     /// otherwise, the nodes wait for each other after a start.
-    pub fn set_two_node(&mut self, is_enough: bool) {
+    pub(crate) fn set_two_node(&mut self, is_enough: bool) {
         let root = self.document.root_mut();
         for quorum in root.named_mut("quorum") {
             quorum.unset("two_node");
@@ -101,7 +107,7 @@ impl ClusterConf {
     ///
     /// # Errors
     /// If there is no such node; nothing was changed then.
-    pub fn set_votes(&mut self, node: &str, votes: u32) -> Result<(), EditError> {
+    pub(crate) fn set_votes(&mut self, node: &str, votes: u32) -> Result<(), EditError> {
         if self.node(node).is_none() {
             return Err(EditError::UnknownNode(node.to_owned()));
         }
@@ -121,7 +127,7 @@ impl ClusterConf {
     ///
     /// # Errors
     /// If there is no such node; nothing was changed then.
-    pub fn remove_node(&mut self, name: &str) -> Result<(), EditError> {
+    pub(crate) fn remove_node(&mut self, name: &str) -> Result<(), EditError> {
         let lists = self.document.root_mut().named_mut("nodelist");
         let is_it = |part: &Section| part.name() == "node" && entry(part).name == name;
         let removed: usize = lists.map(|list| list.remove_sections(is_it)).sum();
@@ -137,7 +143,7 @@ impl ClusterConf {
     ///
     /// # Errors
     /// If the link exists, or an address is missing; nothing was changed then.
-    pub fn add_link(
+    pub(crate) fn add_link(
         &mut self,
         link: u8,
         addresses: &BTreeMap<String, String>,
@@ -172,7 +178,7 @@ impl ClusterConf {
     ///
     /// # Errors
     /// If there is no such link, or it is the last one; nothing was changed then.
-    pub fn remove_link(&mut self, link: u8) -> Result<(), EditError> {
+    pub(crate) fn remove_link(&mut self, link: u8) -> Result<(), EditError> {
         match self.links().as_slice() {
             links if !links.contains(&link) => return Err(EditError::UnknownLink(link)),
             [_] => return Err(EditError::LastLink(link)),
@@ -196,7 +202,12 @@ impl ClusterConf {
     ///
     /// # Errors
     /// If there is no such node or link; nothing was changed then.
-    pub fn set_address(&mut self, node: &str, link: u8, address: &str) -> Result<(), EditError> {
+    pub(crate) fn set_address(
+        &mut self,
+        node: &str,
+        link: u8,
+        address: &str,
+    ) -> Result<(), EditError> {
         let found = self.node(node);
         let found = found.ok_or_else(|| EditError::UnknownNode(node.to_owned()))?;
         if !found.addresses.contains_key(&link) {
@@ -211,7 +222,7 @@ impl ClusterConf {
     ///
     /// # Errors
     /// If there is no such node, or the new name is taken; nothing was changed then.
-    pub fn rename_node(&mut self, old: &str, new: &NodeName) -> Result<(), EditError> {
+    pub(crate) fn rename_node(&mut self, old: &str, new: &NodeName) -> Result<(), EditError> {
         if self.node(old).is_none() {
             return Err(EditError::UnknownNode(old.to_owned()));
         }
@@ -227,7 +238,7 @@ impl ClusterConf {
     ///
     /// # Errors
     /// If there is no such link; nothing was changed then.
-    pub fn set_priority(&mut self, link: u8, priority: u8) -> Result<(), EditError> {
+    pub(crate) fn set_priority(&mut self, link: u8, priority: u8) -> Result<(), EditError> {
         if !self.links().contains(&link) {
             return Err(EditError::UnknownLink(link));
         }
@@ -252,14 +263,14 @@ impl ClusterConf {
     }
 
     /// Raises the version above that of another configuration, which this one replaces.
-    pub fn raise_above(&mut self, other: &Self) {
+    pub(crate) fn raise_above(&mut self, other: &Self) {
         let next = self.version().max(other.version()).saturating_add(1);
         self.set_version(next);
     }
 
     /// Addresses of a joining node, in the form used by its entry.
     #[must_use]
-    pub fn addresses(links: &BTreeMap<u8, Link>) -> BTreeMap<u8, String> {
+    pub(crate) fn addresses(links: &BTreeMap<u8, Link>) -> BTreeMap<u8, String> {
         let address = |(link, at): (&u8, &Link)| (*link, at.address.clone());
         links.iter().map(address).collect()
     }

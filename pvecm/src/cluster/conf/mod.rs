@@ -25,10 +25,10 @@ use std::collections::BTreeMap;
 
 use corosync_client::config::{ConfigError, Document, IpVersion, Section};
 
-pub use check::{Admission, Fault, Joiner, verify};
-pub use create::{FirstNode, create};
-pub use device::Device;
-pub use edit::EditError;
+pub(crate) use check::{Admission, Fault, Joiner, verify};
+pub(crate) use create::{FirstNode, create};
+pub(crate) use device::Device;
+pub(crate) use edit::EditError;
 
 use crate::cluster::value::LINK_MAX;
 
@@ -37,13 +37,13 @@ const VOTES: u32 = 1;
 
 /// A configuration: its text, and access to its settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterConf {
+pub(crate) struct ClusterConf {
     document: Document,
 }
 
 /// An entry of the node list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeEntry {
+pub(crate) struct NodeEntry {
     /// Key `name`, or else the first address, as in Proxmox VE.
     pub name: String,
     /// Key `nodeid`, if it is a valid number.
@@ -56,14 +56,14 @@ pub struct NodeEntry {
 
 impl NodeEntry {
     /// Total votes of these nodes; large values do not overflow.
-    pub fn votes_of<'a>(nodes: impl IntoIterator<Item = &'a Self>) -> u64 {
+    pub(crate) fn votes_of<'a>(nodes: impl IntoIterator<Item = &'a Self>) -> u64 {
         nodes.into_iter().map(|node| u64::from(node.votes)).sum()
     }
 }
 
 /// Why a configuration is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConfError {
+pub(crate) enum ConfError {
     /// The text is not well-formed.
     #[error("{0}")]
     Syntax(#[from] ConfigError),
@@ -79,7 +79,7 @@ impl ClusterConf {
     ///
     /// # Errors
     /// The first line that Corosync would reject, or a missing version.
-    pub fn parse(text: &[u8]) -> Result<Self, ConfError> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, ConfError> {
         let conf = Self {
             document: Document::parse(text)?,
         };
@@ -89,13 +89,13 @@ impl ClusterConf {
 
     /// The text of the configuration.
     #[must_use]
-    pub fn text(&self) -> Vec<u8> {
+    pub(crate) fn text(&self) -> Vec<u8> {
         self.document.print()
     }
 
     /// Key `totem.config_version`.
     #[must_use]
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.written_version().unwrap_or(0)
     }
 
@@ -105,13 +105,13 @@ impl ClusterConf {
 
     /// Key `totem.cluster_name`.
     #[must_use]
-    pub fn cluster_name(&self) -> Option<&str> {
+    pub(crate) fn cluster_name(&self) -> Option<&str> {
         self.setting("totem", "cluster_name")
     }
 
     /// Which IP version host names resolve to.
     #[must_use]
-    pub fn ip_version(&self) -> IpVersion {
+    pub(crate) fn ip_version(&self) -> IpVersion {
         match self.setting("totem", "ip_version") {
             Some("ipv4") => IpVersion::V4,
             Some("ipv6") => IpVersion::V6,
@@ -122,7 +122,7 @@ impl ClusterConf {
 
     /// Whether a QDevice votes.
     #[must_use]
-    pub fn has_device(&self) -> bool {
+    pub(crate) fn has_device(&self) -> bool {
         let quorum = self.document.root().named("quorum");
         quorum
             .flat_map(|section| section.named("device"))
@@ -132,26 +132,26 @@ impl ClusterConf {
 
     /// Whether `two_node` is set: one vote is then enough in a cluster of two.
     #[must_use]
-    pub fn is_two_node(&self) -> bool {
+    pub(crate) fn is_two_node(&self) -> bool {
         let number = self.setting("quorum", "two_node");
         number.is_some_and(|text| text.parse::<u8>().is_ok_and(|number| number != 0))
     }
 
     /// The entries of the node list, in the order of the file.
     #[must_use]
-    pub fn nodes(&self) -> Vec<NodeEntry> {
+    pub(crate) fn nodes(&self) -> Vec<NodeEntry> {
         self.node_sections().map(entry).collect()
     }
 
     /// The entry of a node.
     #[must_use]
-    pub fn node(&self, name: &str) -> Option<NodeEntry> {
+    pub(crate) fn node(&self, name: &str) -> Option<NodeEntry> {
         self.nodes().into_iter().find(|node| node.name == name)
     }
 
     /// Links that have an `interface` section, with their priority; 0 if absent.
     #[must_use]
-    pub fn interfaces(&self) -> BTreeMap<u8, u8> {
+    pub(crate) fn interfaces(&self) -> BTreeMap<u8, u8> {
         let totem = self.document.root().named("totem");
         let sections = totem.flat_map(|totem| totem.named("interface"));
         sections
@@ -165,7 +165,7 @@ impl ClusterConf {
 
     /// Links that are used by any node.
     #[must_use]
-    pub fn links(&self) -> Vec<u8> {
+    pub(crate) fn links(&self) -> Vec<u8> {
         let nodes = self.nodes();
         let used = |link: &u8| nodes.iter().any(|node| node.addresses.contains_key(link));
         (0..=LINK_MAX).filter(used).collect()
@@ -173,14 +173,14 @@ impl ClusterConf {
 
     /// Priority of a link in use; 0 if absent.
     #[must_use]
-    pub fn priority(&self, link: u8) -> Option<u8> {
+    pub(crate) fn priority(&self, link: u8) -> Option<u8> {
         let is_used = self.links().contains(&link);
         is_used.then(|| self.interfaces().get(&link).copied().unwrap_or(0))
     }
 
     /// Value of a setting. If it is repeated, the last one counts, as in Corosync.
     #[must_use]
-    pub fn setting(&self, section: &str, key: &str) -> Option<&str> {
+    pub(crate) fn setting(&self, section: &str, key: &str) -> Option<&str> {
         let sections = self.document.root().sections().rev();
         sections
             .filter(|found| found.name() == section)

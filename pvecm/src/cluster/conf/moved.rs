@@ -18,7 +18,7 @@ impl ClusterConf {
     ///
     /// # Errors
     /// If there is no such node or link, or no link number is free for the temporary link.
-    pub fn address_change_steps(
+    pub(crate) fn address_change_steps(
         &self,
         node: &str,
         links: &[u8],
@@ -74,7 +74,7 @@ impl ClusterConf {
     /// The configurations that lead back from this one to the `old` one: directly, or in reverse
     /// through those of `between`. Each has a higher version than the one before.
     #[must_use]
-    pub fn rollback_steps(&self, between: &[Self], old: &Self) -> Vec<Self> {
+    pub(crate) fn rollback_steps(&self, between: &[Self], old: &Self) -> Vec<Self> {
         let between = if old.can_follow(self) { &[] } else { between };
         let mut way: Vec<Self> = Vec::new();
         for step in between.iter().rev().chain([old]) {

@@ -10,7 +10,7 @@
 
 pub(crate) mod addresses;
 pub(crate) mod conf_file;
-pub mod qdevice;
-pub mod ring;
-pub mod running;
-pub mod state;
+pub(crate) mod qdevice;
+pub(crate) mod ring;
+pub(crate) mod running;
+pub(crate) mod state;

@@ -17,11 +17,11 @@ use crate::error::{CommandError, CommandResult};
 /// The reason that a killed node logs.
 const REASON: &str = "Killed by pvecm";
 /// How long the daemon may take for one answer.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Whether Corosync responds.
 #[must_use]
-pub fn is_running() -> bool {
+pub(crate) fn is_running() -> bool {
     Cfg::connect(TIMEOUT).is_ok()
 }
 
@@ -29,7 +29,7 @@ pub fn is_running() -> bool {
 ///
 /// # Errors
 /// If the local Corosync does not do it.
-pub fn kill(id: u32) -> CommandResult {
+pub(crate) fn kill(id: u32) -> CommandResult {
     match cfg()?.kill_node(id, REASON) {
         Err(error) if error.status() != Some(Status::NOT_EXIST) => {
             Err(unable(&format!("put node {id} out of the ring"), &error))
@@ -47,7 +47,7 @@ pub(crate) fn reload() -> CommandResult {
 ///
 /// # Errors
 /// If Corosync does not respond.
-pub fn number(key: &str) -> CommandResult<Option<u64>> {
+pub(crate) fn number(key: &str) -> CommandResult<Option<u64>> {
     read(key, |map| map.number(key))
 }
 
@@ -55,7 +55,7 @@ pub fn number(key: &str) -> CommandResult<Option<u64>> {
 ///
 /// # Errors
 /// If Corosync does not respond.
-pub fn is_joined(id: u32) -> CommandResult<bool> {
+pub(crate) fn is_joined(id: u32) -> CommandResult<bool> {
     let key = format!("runtime.members.{id}.status");
     let status = read(&key, |map| map.text(&key))?;
     Ok(status.as_deref() == Some("joined"))
@@ -65,7 +65,7 @@ pub fn is_joined(id: u32) -> CommandResult<bool> {
 ///
 /// # Errors
 /// Any error of Corosync.
-pub fn give_votes(id: u32, votes: u32) -> CommandResult {
+pub(crate) fn give_votes(id: u32, votes: u32) -> CommandResult {
     let given = Votequorum::connect(TIMEOUT).and_then(|mut service| service.set_votes(id, votes));
     given.map_err(|error| unable(&format!("count the votes of node {id}"), &error))
 }
@@ -74,7 +74,7 @@ pub fn give_votes(id: u32, votes: u32) -> CommandResult {
 ///
 /// # Errors
 /// If Corosync does not respond.
-pub fn own_id() -> CommandResult<u32> {
+pub(crate) fn own_id() -> CommandResult<u32> {
     let id = cfg()?.local_node();
     id.map_err(|error| unable("read the node ID of this node", &error))
 }
@@ -83,7 +83,7 @@ pub fn own_id() -> CommandResult<u32> {
 ///
 /// # Errors
 /// If Corosync does not respond.
-pub fn links_down(id: u32, links: &BTreeMap<u8, String>) -> CommandResult<Vec<u8>> {
+pub(crate) fn links_down(id: u32, links: &BTreeMap<u8, String>) -> CommandResult<Vec<u8>> {
     let status = links_to(id)?;
     // The list has no gaps for unused link numbers, so links are matched by address.
     let is_down = |address: &str| {
@@ -99,7 +99,10 @@ pub fn links_down(id: u32, links: &BTreeMap<u8, String>) -> CommandResult<Vec<u8
 ///
 /// # Errors
 /// If Corosync does not respond.
-pub fn own_addresses(id: u32, links: &BTreeMap<u8, String>) -> CommandResult<BTreeMap<u8, IpAddr>> {
+pub(crate) fn own_addresses(
+    id: u32,
+    links: &BTreeMap<u8, String>,
+) -> CommandResult<BTreeMap<u8, IpAddr>> {
     let status = links_to(id)?;
     let own = |address: &String| {
         let mut links = status.iter();
@@ -133,7 +136,7 @@ fn links_to(id: u32) -> CommandResult<Vec<LinkStatus>> {
 
 /// Other nodes and links that are currently connected, according to Corosync.
 #[must_use]
-pub fn connected_links(conf: &ClusterConf, own: &str) -> Vec<(String, u8)> {
+pub(crate) fn connected_links(conf: &ClusterConf, own: &str) -> Vec<(String, u8)> {
     let Ok(mut map) = Map::statistics(TIMEOUT) else {
         return Vec::new();
     };
@@ -156,7 +159,7 @@ pub fn connected_links(conf: &ClusterConf, own: &str) -> Vec<(String, u8)> {
 ///
 /// # Errors
 /// If the local Corosync does not respond.
-pub fn versions(ids: &[u32]) -> CommandResult<BTreeMap<u32, u64>> {
+pub(crate) fn versions(ids: &[u32]) -> CommandResult<BTreeMap<u32, u64>> {
     read("runtime.members", |map| {
         let mut versions = BTreeMap::new();
         for id in ids {

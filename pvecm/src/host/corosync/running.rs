@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const SLEEP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Without quorum, marks the offline nodes whose hosts answer as reachable.
-pub fn mark_running(state: &State, nodes: &mut [Node]) {
+pub(crate) fn mark_running(state: &State, nodes: &mut [Node]) {
     mark_awake(state, nodes, |_| false);
 }
 

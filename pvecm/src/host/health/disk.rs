@@ -15,7 +15,7 @@ pub(crate) const MAKE_ROOM: &str =
 
 /// Disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Disk {
+pub(crate) struct Disk {
     /// Free bytes.
     pub free: u64,
     /// Total bytes.

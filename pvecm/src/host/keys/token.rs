@@ -31,7 +31,7 @@ use crate::host::{Paths, unix_time};
 /// Prefix of each token; the number changes with the format.
 pub(crate) const PREFIX: &str = "PVEJOIN1-";
 /// Authentication scheme of join tokens.
-pub const SCHEME: &str = "PVEJoinToken";
+pub(crate) const SCHEME: &str = "PVEJoinToken";
 /// Length of a secret in bytes.
 const SECRET_SIZE: usize = 32;
 /// Length of an ID in bytes.
@@ -204,7 +204,7 @@ pub struct Listed {
 
 /// Why a token was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TokenRefused {
+pub(crate) enum TokenRefused {
     /// The ID is unknown, or the secret is wrong.
     #[error("unknown join token: revoked, expired or never issued")]
     Unknown,
@@ -229,7 +229,7 @@ pub struct Tokens {
 /// A token that this process is using: [`assign`](Self::assign) or [`release`](Self::release) it.
 #[derive(Debug)]
 #[must_use = "a token that admitted no node must be released"]
-pub struct Claim {
+pub(crate) struct Claim {
     tokens: Tokens,
     id: TokenId,
     record: Record,
@@ -346,7 +346,7 @@ impl Tokens {
     ///
     /// # Errors
     /// Why it cannot be used.
-    pub fn check(&self, id: &TokenId, secret: &TokenSecret) -> Result<(), TokenRefused> {
+    pub(crate) fn check(&self, id: &TokenId, secret: &TokenSecret) -> Result<(), TokenRefused> {
         match self.proven(id, FRESH, secret)? {
             Some(_) => Ok(()),
             None => Err(match self.proven(id, USED, secret)? {
@@ -360,7 +360,7 @@ impl Tokens {
     ///
     /// # Errors
     /// Why it cannot be used.
-    pub fn claim(&self, id: &TokenId, secret: &TokenSecret) -> Result<Claim, TokenRefused> {
+    pub(crate) fn claim(&self, id: &TokenId, secret: &TokenSecret) -> Result<Claim, TokenRefused> {
         self.check(id, secret)?;
         let Some(record) = self.proven(id, FRESH, secret)? else {
             return Err(TokenRefused::Used);
@@ -388,7 +388,7 @@ impl Tokens {
     ///
     /// # Errors
     /// If there is no such token, or the secret is wrong.
-    pub fn joined(
+    pub(crate) fn joined(
         &self,
         id: &TokenId,
         secret: &TokenSecret,
@@ -469,7 +469,7 @@ impl Claim {
     ///
     /// # Errors
     /// If that cannot be written; the token is used anyway.
-    pub fn assign(mut self, node: &NodeName) -> CommandResult {
+    pub(crate) fn assign(mut self, node: &NodeName) -> CommandResult {
         self.record.joined = Some(node.to_string());
         let until = (unix_time() + UNDO_LIFETIME).as_secs();
         self.record.expires = self.record.expires.min(until);
@@ -481,7 +481,7 @@ impl Claim {
     ///
     /// # Errors
     /// If the cluster file system is not writable; the token is then lost.
-    pub fn release(self) -> CommandResult {
+    pub(crate) fn release(self) -> CommandResult {
         let path = self.tokens.path(&self.id, USED);
         fs::rename(&path, self.tokens.path(&self.id, FRESH))
             .map_err(|error| failed("give back the token", &path, &error))

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 /// What to change so that a name resolves to an address.
 #[must_use]
-pub fn advice(text: &[u8], name: &str, address: IpAddr) -> String {
+pub(crate) fn advice(text: &[u8], name: &str, address: IpAddr) -> String {
     let text = String::from_utf8_lossy(text);
     let found = text.lines().zip(1..).find_map(|(line, number)| {
         let mut words = line.split('#').next()?.split_ascii_whitespace();

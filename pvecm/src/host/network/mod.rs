@@ -10,12 +10,12 @@
 //! | [`reach`] | whether other nodes are reachable |
 //! | `sys` | functions of the C library that have no safe wrapper |
 
-pub mod hosts;
+pub(crate) mod hosts;
 mod listen;
 mod names;
-pub mod packets;
-pub mod ports;
-pub mod reach;
+pub(crate) mod packets;
+pub(crate) mod ports;
+pub(crate) mod reach;
 mod sys;
 
 use std::io;
@@ -26,14 +26,14 @@ use nix::ifaddrs::InterfaceAddress;
 use nix::net::if_::InterfaceFlags;
 
 pub(crate) use listen::listen;
-pub use names::{resolve, resolve_all};
-pub use sys::interface_mtu;
+pub(crate) use names::{resolve, resolve_all};
+pub(crate) use sys::interface_mtu;
 pub(crate) use sys::name_of;
 
 use crate::error::{CommandError, CommandResult};
 
 /// Port of the API on each node.
-pub const API_PORT: u16 = 8006;
+pub(crate) const API_PORT: u16 = 8006;
 /// Port of this program's API on a node of Proxmox VE, whose own has the usual one.
 pub(crate) const PAGE_PORT: u16 = 8016;
 
@@ -41,7 +41,7 @@ pub(crate) const PAGE_PORT: u16 = 8016;
 ///
 /// # Errors
 /// Any error of the kernel.
-pub fn local_addresses() -> CommandResult<Vec<IpAddr>> {
+pub(crate) fn local_addresses() -> CommandResult<Vec<IpAddr>> {
     interface_addresses(InterfaceFlags::empty()).map_err(|error| {
         CommandError::failed(format!("cannot list the addresses of this node: {error}"))
     })
@@ -51,7 +51,7 @@ pub fn local_addresses() -> CommandResult<Vec<IpAddr>> {
 ///
 /// # Errors
 /// Any error of the kernel.
-pub fn interface_addresses(flags: InterfaceFlags) -> io::Result<Vec<IpAddr>> {
+pub(crate) fn interface_addresses(flags: InterfaceFlags) -> io::Result<Vec<IpAddr>> {
     let interfaces = nix::ifaddrs::getifaddrs()?;
     let interfaces = interfaces.filter(|interface| interface.flags.contains(flags));
     let addresses = interfaces.filter_map(|interface| interface.address);
@@ -62,7 +62,7 @@ pub fn interface_addresses(flags: InterfaceFlags) -> io::Result<Vec<IpAddr>> {
 ///
 /// # Errors
 /// Any error of the kernel.
-pub fn local_networks() -> io::Result<Vec<IpNet>> {
+pub(crate) fn local_networks() -> io::Result<Vec<IpNet>> {
     let interfaces = nix::ifaddrs::getifaddrs()?;
     let network = |interface: InterfaceAddress| {
         let (address, mask) = (interface.address?, interface.netmask?);
@@ -73,7 +73,7 @@ pub fn local_networks() -> io::Result<Vec<IpNet>> {
 
 /// The IP address in a socket address, if there is one.
 #[must_use]
-pub fn ip(address: &nix::sys::socket::SockaddrStorage) -> Option<IpAddr> {
+pub(crate) fn ip(address: &nix::sys::socket::SockaddrStorage) -> Option<IpAddr> {
     let v4 = address.as_sockaddr_in().map(|at| IpAddr::V4(at.ip()));
     v4.or_else(|| address.as_sockaddr_in6().map(|at| IpAddr::V6(at.ip())))
 }

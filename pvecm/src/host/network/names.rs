@@ -13,7 +13,7 @@ const AT_ONCE: usize = 64;
 ///
 /// # Errors
 /// Any error of the resolver.
-pub fn resolve(name: &str) -> io::Result<Vec<IpAddr>> {
+pub(crate) fn resolve(name: &str) -> io::Result<Vec<IpAddr>> {
     let mut found: Vec<IpAddr> = (name, 0).to_socket_addrs()?.map(|at| at.ip()).collect();
     found.dedup();
     Ok(found)
@@ -23,7 +23,9 @@ pub fn resolve(name: &str) -> io::Result<Vec<IpAddr>> {
 ///
 /// The lookups run concurrently, so the timeout of a dead name server passes only once.
 #[must_use]
-pub fn resolve_all<'a>(names: impl IntoIterator<Item = &'a str>) -> BTreeMap<String, Vec<IpAddr>> {
+pub(crate) fn resolve_all<'a>(
+    names: impl IntoIterator<Item = &'a str>,
+) -> BTreeMap<String, Vec<IpAddr>> {
     // An address needs no thread.
     let is_address = |name: &&str| name.parse::<IpAddr>().is_ok();
     let names = BTreeSet::from_iter(names).into_iter();

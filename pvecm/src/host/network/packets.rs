@@ -42,7 +42,7 @@ const SHORT_LENGTH: usize = 56;
 /// Checks all pairs at once, from the first address to the second. Returns the full size where only
 /// short packets arrive; nothing if all is well or the check was not possible.
 #[must_use]
-pub fn too_large(pairs: &[(IpAddr, IpAddr)]) -> Vec<Option<usize>> {
+pub(crate) fn too_large(pairs: &[(IpAddr, IpAddr)]) -> Vec<Option<usize>> {
     let sizes = parallel::map(pairs, |&(from, to)| one(from, to).ok().flatten());
     sizes.into_iter().map(Option::flatten).collect()
 }

@@ -33,7 +33,7 @@ const NOTE_MAX: u64 = 64 * 1024;
 ///
 /// # Errors
 /// If no port is free, or the lock or the file cannot be written.
-pub fn listen(paths: &Paths, ip: IpAddr) -> CommandResult<TcpListener> {
+pub(crate) fn listen(paths: &Paths, ip: IpAddr) -> CommandResult<TcpListener> {
     let note = paths.at("var/tmp/pve-reserved-ports");
     let _turn = NodeLock::take(&paths.at("var/lock/pve-ports.lck"))?;
     let now = unix_time().as_secs();

@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub(crate) enum Reach {
     /// The node responded.
     Answered,
     /// No response: a firewall may drop the packets, or the node is offline.
@@ -30,7 +30,7 @@ pub enum Reach {
 
 /// Checks all pairs at once, from the first address to the second.
 #[must_use]
-pub fn all(pairs: &[(IpAddr, IpAddr)], interrupted: &dyn Fn() -> bool) -> Vec<Reach> {
+pub(crate) fn all(pairs: &[(IpAddr, IpAddr)], interrupted: &dyn Fn() -> bool) -> Vec<Reach> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();

@@ -40,7 +40,7 @@ pub(crate) fn name_of(address: IpAddr) -> String {
 
 /// MTU of an interface. `/sys/class/net` may show those of another network namespace.
 #[must_use]
-pub fn interface_mtu(name: &str) -> Option<u32> {
+pub(crate) fn interface_mtu(name: &str) -> Option<u32> {
     // SAFETY: all bytes zero is a valid value of this structure of numbers and a pointer.
     let mut request: libc::ifreq = unsafe { mem::zeroed() };
     // The name ends with a NUL.

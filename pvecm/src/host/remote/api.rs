@@ -19,7 +19,7 @@ use crate::host::terminal::secret::{Prompt, Secret};
 use crate::host::unix_time;
 
 /// Prompts for the user.
-pub trait Ask {
+pub(crate) trait Ask {
     /// Asks a question with a one-line answer.
     ///
     /// # Errors
@@ -45,7 +45,7 @@ impl Ask for Prompt<'_> {
 
 /// Credentials of the joining node.
 #[derive(Clone, Debug)]
-pub enum Credentials {
+pub(crate) enum Credentials {
     /// Root's password on the member.
     Password(Secret),
     /// A join token, in the form used in requests.
@@ -54,7 +54,7 @@ pub enum Credentials {
 
 /// A session on the member.
 #[derive(Debug)]
-pub struct Session<'a> {
+pub(crate) struct Session<'a> {
     client: Client<'a>,
     trust: Trust,
     headers: Vec<Header>,
@@ -65,7 +65,7 @@ pub struct Session<'a> {
 ///
 /// # Errors
 /// If the member is unreachable, or has a different certificate.
-pub fn authenticate(
+pub(crate) fn authenticate(
     client: &Client<'_>,
     trust: Trust,
     ask: &dyn Ask,
@@ -116,7 +116,7 @@ impl<'a> Session<'a> {
     ///
     /// # Errors
     /// If the member rejects the login.
-    pub fn login(
+    pub(crate) fn login(
         client: Client<'a>,
         trust: Trust,
         credentials: &Credentials,

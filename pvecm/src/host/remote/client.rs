@@ -44,7 +44,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Host and port of the API.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub(crate) struct Target {
     host: String,
     port: u16,
 }
@@ -52,7 +52,7 @@ pub struct Target {
 impl Target {
     /// Takes an address, with or without brackets, or a host name.
     #[must_use]
-    pub fn new(host: &str, port: u16) -> Self {
+    pub(crate) fn new(host: &str, port: u16) -> Self {
         Self {
             host: bare(host).to_owned(),
             port,
@@ -61,7 +61,7 @@ impl Target {
 
     /// The address or host name.
     #[must_use]
-    pub fn host(&self) -> &str {
+    pub(crate) fn host(&self) -> &str {
         &self.host
     }
 }
@@ -73,7 +73,7 @@ pub(crate) fn bare(host: &str) -> &str {
 
 /// Which certificate to trust.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trust {
+pub(crate) enum Trust {
     /// The one with this fingerprint.
     Pinned(Fingerprint),
     /// One that the system trusts, issued for the given name or address.
@@ -82,7 +82,7 @@ pub enum Trust {
 
 /// A header with credentials.
 #[derive(Clone, Debug)]
-pub struct Header {
+pub(crate) struct Header {
     /// Name of the header.
     pub name: &'static str,
     /// Its value.
@@ -91,7 +91,7 @@ pub struct Header {
 
 /// A response.
 #[derive(Clone, Debug)]
-pub struct Reply {
+pub(crate) struct Reply {
     /// HTTP status code.
     pub status: u16,
     /// Reason phrase, which contains the API's message.
@@ -114,7 +114,7 @@ pub(crate) struct Greeting {
 
 /// Why there is no response.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
+pub(crate) enum CallError {
     /// No connection.
     #[error("{0}")]
     Unreachable(String),
@@ -133,7 +133,7 @@ pub enum CallError {
 }
 
 /// The client.
-pub struct Client<'a> {
+pub(crate) struct Client<'a> {
     runtime: tokio::runtime::Runtime,
     target: Target,
     interrupted: &'a dyn Fn() -> bool,
@@ -150,7 +150,7 @@ impl fmt::Debug for Client<'_> {
 
 /// An API call.
 #[derive(Debug)]
-pub struct Call<'a> {
+pub(crate) struct Call<'a> {
     /// HTTP method.
     pub method: Method,
     /// Path after `/api2/json`.
@@ -166,7 +166,10 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// If the system has no resources for it.
-    pub fn new(target: Target, interrupted: &'a dyn Fn() -> bool) -> Result<Self, CommandError> {
+    pub(crate) fn new(
+        target: Target,
+        interrupted: &'a dyn Fn() -> bool,
+    ) -> Result<Self, CommandError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
@@ -185,7 +188,11 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// As for [`Client::call`].
-    pub fn call_uninterrupted(&self, trust: Trust, call: &Call<'_>) -> Result<Reply, CallError> {
+    pub(crate) fn call_uninterrupted(
+        &self,
+        trust: Trust,
+        call: &Call<'_>,
+    ) -> Result<Reply, CallError> {
         self.ignores_interrupts.set(true);
         let reply = self.call_within(JOIN_TIMEOUT, trust, call);
         self.ignores_interrupts.set(false);
@@ -194,7 +201,7 @@ impl<'a> Client<'a> {
 
     /// Host and port of the API.
     #[must_use]
-    pub fn target(&self) -> &Target {
+    pub(crate) fn target(&self) -> &Target {
         &self.target
     }
 
@@ -202,7 +209,7 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// If there is no response. An HTTP error is a response.
-    pub fn call(&self, trust: Trust, call: &Call<'_>) -> Result<Reply, CallError> {
+    pub(crate) fn call(&self, trust: Trust, call: &Call<'_>) -> Result<Reply, CallError> {
         self.call_within(ANSWER_TIMEOUT, trust, call)
     }
 
@@ -247,7 +254,7 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// As for [`Client::call`].
-    pub fn verify_certificate(&self, trust: Trust) -> Result<(), CallError> {
+    pub(crate) fn verify_certificate(&self, trust: Trust) -> Result<(), CallError> {
         let _waiting = waiting(&format!("a response from '{}'", self.target.host));
         self.connect(trust).map(drop)
     }
@@ -435,7 +442,7 @@ fn content(is_success: bool, body: &[u8]) -> Result<Value, CallError> {
 
 /// Encodes parameters as a form.
 #[must_use]
-pub fn form(parameters: &[(String, String)]) -> String {
+pub(crate) fn form(parameters: &[(String, String)]) -> String {
     let pair = |(name, value): &(String, String)| format!("{}={}", escape(name), escape(value));
     let pairs: Vec<String> = parameters.iter().map(pair).collect();
     pairs.join("&")
@@ -450,6 +457,6 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// Percent-encodes all characters that are special in URLs, forms or cookies.
 #[must_use]
-pub fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }

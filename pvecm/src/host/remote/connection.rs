@@ -20,12 +20,12 @@ use crate::host::files::failed;
 use crate::host::terminal::output::waiting;
 
 /// Runs a program until it exits, and returns its output.
-pub type Run<'a> = &'a dyn Fn(&str, &[String]) -> CommandResult<String>;
+pub(crate) type Run<'a> = &'a dyn Fn(&str, &[String]) -> CommandResult<String>;
 
 /// Creates the command line of ssh or a program like it. If that may prompt for a password, it
 /// starts with its own signals instead of the ones that this command blocks, so that Ctrl-C ends it.
 /// Others finish: it must be known what they have changed.
-pub fn ssh_program(name: &str, args: &[String]) -> Program {
+pub(crate) fn ssh_program(name: &str, args: &[String]) -> Program {
     let plain = program(name, args);
     if args.iter().any(|arg| arg == SILENT) {
         return plain;
@@ -50,7 +50,7 @@ const FINAL: [&str; 4] = [
 ];
 
 /// A connection as root to a member.
-pub struct Connection<'a> {
+pub(crate) struct Connection<'a> {
     member: String,
     directory: PathBuf,
     idle: Duration,
@@ -70,7 +70,7 @@ impl fmt::Debug for Connection<'_> {
 impl<'a> Connection<'a> {
     /// Creates the connection without logging in. Pauses between commands are never longer than
     /// `idle`.
-    pub fn new(host: &Host, member: &str, idle: Duration, run: Run<'a>) -> Self {
+    pub(crate) fn new(host: &Host, member: &str, idle: Duration, run: Run<'a>) -> Self {
         let directory = format!("run/pvecm-ssh.{}", std::process::id());
         Self {
             member: member.to_owned(),
@@ -82,7 +82,7 @@ impl<'a> Connection<'a> {
     }
 
     /// Whether root of this node can log in without user input.
-    pub fn login_silently(&mut self) -> bool {
+    pub(crate) fn login_silently(&mut self) -> bool {
         if self.is_shared && self.remote(&["true"]).is_ok() {
             return true;
         }
@@ -97,7 +97,7 @@ impl<'a> Connection<'a> {
     ///
     /// # Errors
     /// If the member rejects the login.
-    pub fn login_with_prompt(&mut self) -> CommandResult<bool> {
+    pub(crate) fn login_with_prompt(&mut self) -> CommandResult<bool> {
         match self.start(false) {
             Ok(()) => Ok(true),
             Err(failure) if is_final(&failure) => Err(failure),
@@ -109,7 +109,7 @@ impl<'a> Connection<'a> {
     ///
     /// # Errors
     /// If it fails, or the member is unreachable.
-    pub fn remote(&self, command: &[&str]) -> CommandResult<String> {
+    pub(crate) fn remote(&self, command: &[&str]) -> CommandResult<String> {
         let mut args = self.options();
         args.extend(["-l", "root", &self.member, "--"].map(str::to_owned));
         args.extend(command.iter().map(|&word| word.to_owned()));
@@ -118,14 +118,14 @@ impl<'a> Connection<'a> {
     }
 
     /// Options for ssh without user input.
-    pub fn options(&self) -> Vec<String> {
+    pub(crate) fn options(&self) -> Vec<String> {
         let mut options = [SILENT.to_owned(), format!("ConnectTimeout={LOGIN}")].to_vec();
         options.extend(self.sharing());
         given(&options)
     }
 
     /// The option that makes ssh use the master, if there is one.
-    pub fn sharing(&self) -> Option<String> {
+    pub(crate) fn sharing(&self) -> Option<String> {
         let socket = self.directory.join("master");
         let option = format!("ControlPath={}", socket.display());
         self.is_shared.then_some(option)

@@ -22,14 +22,14 @@ use crate::host::{Host, Paths, files};
 
 /// `corosync.conf` in the format of the API: sections as objects, all values as strings.
 #[derive(Clone, Debug)]
-pub struct ConfView {
+pub(crate) struct ConfView {
     document: Document,
     digest: String,
 }
 
 /// The content of the single line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JoinInfo {
+pub(crate) struct JoinInfo {
     /// Address of a member's API.
     pub address: String,
     /// Fingerprint of the member's certificate.
@@ -41,7 +41,7 @@ pub struct JoinInfo {
 #[error(
     "not valid join information: {0}; copy the whole line that 'pvecm join-info --base64' prints"
 )]
-pub struct NotJoinInfo(&'static str);
+pub(crate) struct NotJoinInfo(&'static str);
 
 /// What an added node receives.
 #[derive(Clone, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl ConfView {
     ///
     /// # Errors
     /// If it cannot be read or parsed.
-    pub fn read(paths: &Paths) -> CommandResult<Option<Self>> {
+    pub(crate) fn read(paths: &Paths) -> CommandResult<Option<Self>> {
         let path = paths.cluster_conf();
         let Some(text) = files::read(&path)? else {
             return Ok(None);
@@ -83,7 +83,7 @@ impl ConfView {
 
     /// The nodes by name, each as an object of its keys.
     #[must_use]
-    pub fn nodes(&self) -> BTreeMap<String, Map<String, Value>> {
+    pub(crate) fn nodes(&self) -> BTreeMap<String, Map<String, Value>> {
         let lists = self.document.root().named("nodelist");
         let nodes = lists.flat_map(|list| list.named("node"));
         nodes
@@ -98,7 +98,7 @@ impl ConfView {
 
     /// The section `totem`, with its interfaces by number.
     #[must_use]
-    pub fn totem(&self) -> Map<String, Value> {
+    pub(crate) fn totem(&self) -> Map<String, Value> {
         let mut totem = Map::new();
         let mut interfaces = Map::new();
         for section in self.document.root().named("totem") {
@@ -131,7 +131,7 @@ fn items(section: &Section) -> Map<String, Value> {
 ///
 /// # Errors
 /// If the cluster's files cannot be read, or there is no such member.
-pub fn join_info(host: &Host, conf: &ConfView, preferred: &str) -> CommandResult<Value> {
+pub(crate) fn join_info(host: &Host, conf: &ConfView, preferred: &str) -> CommandResult<Value> {
     let mut nodes = conf.nodes();
     if !nodes.contains_key(preferred) {
         return Err(CommandError::refused(format!("unknown node '{preferred}'")));
@@ -167,7 +167,7 @@ pub fn join_info(host: &Host, conf: &ConfView, preferred: &str) -> CommandResult
 ///
 /// # Errors
 /// If the address or fingerprint of the preferred node is missing.
-pub fn line(info: &Value) -> CommandResult<String> {
+pub(crate) fn line(info: &Value) -> CommandResult<String> {
     let nodes = info["nodelist"].as_array().map_or(&[][..], Vec::as_slice);
     let node = nodes
         .iter()

@@ -42,7 +42,7 @@ const SPENT_MAX: usize = 4096;
 
 /// The key that both sides have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SharedKey {
+pub(crate) enum SharedKey {
     /// That of Corosync, which a node still has after a long absence.
     Ring,
     /// That of login tickets, with which one can be root in any case.
@@ -60,7 +60,7 @@ impl SharedKey {
 
 /// What the proofs of one call are about.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Exchange {
+pub(crate) struct Exchange {
     pub(crate) key: SharedKey,
     server: Fingerprint,
     number: String,

@@ -19,7 +19,7 @@ use crate::host::remote::info::Admitted;
 use crate::host::{Host, unix_time};
 
 /// A member on which root of this node can log in.
-pub struct SshPeer<'a> {
+pub(crate) struct SshPeer<'a> {
     name: String,
     /// Root's key on this node.
     key: PathBuf,
@@ -38,7 +38,7 @@ impl std::fmt::Debug for SshPeer<'_> {
 impl<'a> SshPeer<'a> {
     /// Creates the client without connecting. Pauses between requests are never longer than `idle`.
     #[must_use]
-    pub fn new(host: &Host, name: &str, idle: Duration, run: Run<'a>) -> Self {
+    pub(crate) fn new(host: &Host, name: &str, idle: Duration, run: Run<'a>) -> Self {
         let bare = super::client::bare(name);
         Self {
             name: bare.to_owned(),
@@ -53,7 +53,7 @@ impl<'a> SshPeer<'a> {
     ///
     /// # Errors
     /// If the member rejects the login, and any error of `unknown`.
-    pub fn open(&mut self, unknown: &dyn Fn() -> CommandResult) -> CommandResult {
+    pub(crate) fn open(&mut self, unknown: &dyn Fn() -> CommandResult) -> CommandResult {
         if self.connection.login_silently() {
             return Ok(());
         }

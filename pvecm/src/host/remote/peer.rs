@@ -9,7 +9,7 @@ use crate::error::CommandResult;
 use crate::host::remote::info::Admitted;
 
 /// A member of the cluster, as seen by the joining node.
-pub trait Peer {
+pub(crate) trait Peer {
     /// Its name as given by the user.
     fn name(&self) -> String;
 
@@ -55,7 +55,7 @@ pub trait Peer {
 
 /// A VMID that is taken in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum VmidOwner {
+pub(crate) enum VmidOwner {
     /// The guest is known.
     Guest(ClusterGuest),
     /// The guest is unknown; the member's message, which may be empty.
@@ -64,7 +64,7 @@ pub enum VmidOwner {
 
 /// The guest of the cluster that has a VMID.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterGuest {
+pub(crate) struct ClusterGuest {
     /// Its node.
     pub node: String,
     /// Directory of its kind in the node's directory.
@@ -76,7 +76,7 @@ pub struct ClusterGuest {
 /// The state of the cluster. What the member did not report is `None` or empty; it runs its own
 /// checks anyway.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClusterState {
+pub(crate) struct ClusterState {
     /// Version of the join API.
     pub api_version: u32,
     /// Version of its programs.
@@ -97,7 +97,7 @@ pub struct ClusterState {
 
 /// A node of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClusterNode {
+pub(crate) struct ClusterNode {
     /// Its name.
     pub name: String,
     /// Node ID.
@@ -112,7 +112,7 @@ pub struct ClusterNode {
 
 /// The request of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Request {
+pub(crate) struct Request {
     /// Its name.
     pub name: NodeName,
     /// Addresses by link.
@@ -133,7 +133,7 @@ impl Request {
     /// Parameters of the API call. With `probation`, the entry has no votes until the node is
     /// online. A member that does not support that rejects the request without changing anything.
     #[must_use]
-    pub fn parameters(&self, probation: bool) -> Vec<(String, String)> {
+    pub(crate) fn parameters(&self, probation: bool) -> Vec<(String, String)> {
         let mut list = Vec::new();
         let mut add = |name: &str, value: String| list.push((name.to_owned(), value));
         if self.force {
@@ -164,7 +164,7 @@ impl Request {
 
 /// Why a node was not added.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NotAdmitted {
+pub(crate) enum NotAdmitted {
     /// The member refused; the cluster is unchanged.
     Refused(String),
     /// No response: this node may be in the cluster's configuration now.

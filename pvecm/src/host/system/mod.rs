@@ -8,9 +8,9 @@ mod services;
 
 use std::time::Duration;
 
-pub use network::Network;
-pub use ring::Ring;
-pub use services::Services;
+pub(crate) use network::Network;
+pub(crate) use ring::Ring;
+pub(crate) use services::Services;
 
 use pmxcfs_client::mount::State;
 
@@ -25,7 +25,7 @@ use crate::error::{CommandError, CommandResult};
 const WRITABLE: Duration = Duration::from_secs(60);
 
 /// The three parts of a machine, and the user who watches a change and may interrupt it.
-pub trait Machine {
+pub(crate) trait Machine {
     /// Its services and programs.
     fn services(&self) -> &dyn Services;
 
@@ -60,7 +60,7 @@ pub trait Machine {
 
 /// The node that the command runs on.
 #[derive(Debug)]
-pub struct ThisMachine {
+pub(crate) struct ThisMachine {
     signals: Option<Signals>,
     permits_root_login: bool,
 }
@@ -70,7 +70,7 @@ impl ThisMachine {
     ///
     /// # Errors
     /// Any error of the kernel.
-    pub fn catching_signals() -> CommandResult<Self> {
+    pub(crate) fn catching_signals() -> CommandResult<Self> {
         Signals::block().map(|signals| Self {
             signals: Some(signals),
             permits_root_login: false,
@@ -85,7 +85,7 @@ impl ThisMachine {
 
     /// For a server, which handles signals itself, and for dry runs.
     #[must_use]
-    pub fn leaving_signals_alone() -> Self {
+    pub(crate) fn leaving_signals_alone() -> Self {
         Self {
             signals: None,
             permits_root_login: false,
@@ -94,7 +94,7 @@ impl ThisMachine {
 
     /// The signals that interrupt it.
     #[must_use]
-    pub fn signals(&self) -> Option<&Signals> {
+    pub(crate) fn signals(&self) -> Option<&Signals> {
         self.signals.as_ref()
     }
 }
@@ -125,7 +125,7 @@ impl Machine for ThisMachine {
 ///
 /// # Errors
 /// If the command is interrupted.
-pub fn poll_for<T>(
+pub(crate) fn poll_for<T>(
     machine: &dyn Machine,
     timeout: Duration,
     mut look: impl FnMut() -> Option<T>,
@@ -169,7 +169,7 @@ pub(crate) fn poll_for_writable<T>(
 ///
 /// # Errors
 /// If that takes too long, or the command is interrupted.
-pub fn wait_for_writable(host: &Host, machine: &dyn Machine) -> CommandResult {
+pub(crate) fn wait_for_writable(host: &Host, machine: &dyn Machine) -> CommandResult {
     let writable = || (pve::state(&host.paths) == State::Writable).then_some(());
     poll_for_writable(host, machine, WRITABLE, writable)?.ok_or_else(|| {
         CommandError::failed(format!(
@@ -184,7 +184,11 @@ pub fn wait_for_writable(host: &Host, machine: &dyn Machine) -> CommandResult {
 ///
 /// # Errors
 /// If that takes too long, or the command is interrupted.
-pub fn await_version(machine: &dyn Machine, version: u64, timeout: Duration) -> CommandResult {
+pub(crate) fn await_version(
+    machine: &dyn Machine,
+    version: u64,
+    timeout: Duration,
+) -> CommandResult {
     let taken = || {
         let running = machine.ring().active_version();
         running
@@ -210,7 +214,10 @@ pub(crate) fn reload_api(machine: &dyn Machine) -> Vec<CommandError> {
 ///
 /// # Errors
 /// If Corosync does not respond.
-pub fn online_nodes(machine: &dyn Machine, conf: &ClusterConf) -> CommandResult<Vec<NodeEntry>> {
+pub(crate) fn online_nodes(
+    machine: &dyn Machine,
+    conf: &ClusterConf,
+) -> CommandResult<Vec<NodeEntry>> {
     let mut there = Vec::new();
     for node in conf.nodes() {
         if node

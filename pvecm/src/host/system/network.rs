@@ -14,7 +14,7 @@ use crate::host::network::{local_addresses, local_networks, packets, resolve};
 use crate::host::remote::client::{Client, Target};
 
 /// Lists addresses, resolves names, and probes other hosts.
-pub trait Network {
+pub(crate) trait Network {
     /// The address with which this node joins a cluster, unless it is given links.
     ///
     /// # Errors

@@ -15,7 +15,7 @@ use crate::host::corosync::state::{self, Member};
 use crate::host::pve;
 
 /// Queries and changes the running ring.
-pub trait Ring {
+pub(crate) trait Ring {
     /// Whether Corosync is running.
     fn corosync_runs(&self) -> bool;
 

@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Controls services, and runs programs.
-pub trait Services {
+pub(crate) trait Services {
     /// Whether a program is installed on this node.
     fn has_program(&self, name: &str) -> bool;
 

@@ -17,7 +17,7 @@ const CUT: &str = " [...]";
 
 /// A page of log lines that is being read.
 #[derive(Debug)]
-pub struct Page {
+pub(crate) struct Page {
     file: BufReader<File>,
     first: usize,
     count: usize,
@@ -40,7 +40,7 @@ impl Page {
     ///
     /// # Errors
     /// If there is no log.
-    pub fn open(path: &Path, first: usize, count: usize) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path, first: usize, count: usize) -> io::Result<Self> {
         Ok(Self {
             file: BufReader::new(File::open(path)?),
             first,
@@ -53,7 +53,7 @@ impl Page {
 
     /// Whether everything was read.
     #[must_use]
-    pub fn is_read(&self) -> bool {
+    pub(crate) fn is_read(&self) -> bool {
         self.stage == Stage::Ended
     }
 
@@ -61,7 +61,7 @@ impl Page {
     ///
     /// # Errors
     /// If the log is no longer readable.
-    pub fn piece(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn piece(&mut self) -> io::Result<Option<Vec<u8>>> {
         let mut piece = Vec::new();
         match self.stage {
             Stage::Begins => piece.extend(br#"{"data":["#),
@@ -117,7 +117,7 @@ impl Page {
 ///
 /// # Errors
 /// If the log cannot be read.
-pub fn last_line(path: &Path) -> io::Result<String> {
+pub(crate) fn last_line(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
     let length = file.seek(SeekFrom::End(0))?;
     file.seek(SeekFrom::Start(length.saturating_sub(LINE_MAX)))?;

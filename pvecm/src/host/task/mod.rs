@@ -256,7 +256,7 @@ pub(crate) fn process_start(pid: u32) -> Option<u64> {
 ///
 /// # Errors
 /// If there is no such task.
-pub fn status(paths: &Paths, upid: &Upid) -> CommandResult<Value> {
+pub(crate) fn status(paths: &Paths, upid: &Upid) -> CommandResult<Value> {
     let log = upid.log(paths);
     if !log.is_file() {
         return Err(CommandError::refused("no such task"));
@@ -296,7 +296,7 @@ fn exit_status(log: &Path) -> String {
 ///
 /// # Errors
 /// If there is no such task.
-pub fn log(paths: &Paths, upid: &Upid, first: usize, count: usize) -> CommandResult<Page> {
+pub(crate) fn log(paths: &Paths, upid: &Upid, first: usize, count: usize) -> CommandResult<Page> {
     let page = Page::open(&upid.log(paths), first, count);
     page.map_err(|_| CommandError::refused("no such task"))
 }

@@ -1,5 +1,5 @@
 //! The dialog with the user: [`output`], a [`question`] to confirm, and the input of a [`secret`].
 
-pub mod output;
-pub mod question;
-pub mod secret;
+pub(crate) mod output;
+pub(crate) mod question;
+pub(crate) mod secret;

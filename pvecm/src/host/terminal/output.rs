@@ -18,7 +18,7 @@ use crate::host::name::in_commands;
 
 /// How results are shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub(crate) enum Format {
     /// Plain text, in the format of Proxmox VE.
     #[default]
     Text,
@@ -34,7 +34,7 @@ const ERROR: &str = "<3>";
 static COPY: Mutex<Option<File>> = Mutex::new(None);
 
 /// Starts copying all messages to a log, or stops it.
-pub fn copy_to(log: Option<File>) {
+pub(crate) fn copy_to(log: Option<File>) {
     *copy() = log;
 }
 
@@ -49,7 +49,7 @@ fn write_copy(line: &str) {
 }
 
 /// Prints a message on standard error, separate from the result.
-pub fn notice(line: &str) {
+pub(crate) fn notice(line: &str) {
     let is_warning = line.starts_with("warning: ");
     to_stderr(if is_warning { WARNING } else { "" }, line);
 }
@@ -71,12 +71,12 @@ fn to_stderr(priority: &str, line: &str) {
 }
 
 /// Prints a question on standard error, without a line break.
-pub fn prompt(question: &str) {
+pub(crate) fn prompt(question: &str) {
     drop(text::write(&mut std::io::stderr(), &in_commands(question)));
 }
 
 /// Prints the progress of a command that makes changes, on standard output.
-pub fn progress(line: &str) {
+pub(crate) fn progress(line: &str) {
     let line = &in_commands(line);
     drop(write(&colour::for_stdout(
         &format!("{line}\n"),
@@ -102,7 +102,7 @@ pub(crate) fn show_coloured(
 ///
 /// # Errors
 /// If the output is closed.
-pub fn show(text: &str) -> CommandResult {
+pub(crate) fn show(text: &str) -> CommandResult {
     show_as_is(&printable(text))
 }
 
@@ -110,7 +110,7 @@ pub fn show(text: &str) -> CommandResult {
 ///
 /// # Errors
 /// If the output is closed.
-pub fn show_as_is(text: &str) -> CommandResult {
+pub(crate) fn show_as_is(text: &str) -> CommandResult {
     write(&in_commands(text))
 }
 

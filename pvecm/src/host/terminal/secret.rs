@@ -27,17 +27,17 @@ const PAUSE_AFTER: Duration = Duration::from_millis(200);
 
 /// A string that is never printed, and wiped when dropped.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret(Zeroizing<String>);
+pub(crate) struct Secret(Zeroizing<String>);
 
 impl Secret {
     /// Wraps a string.
-    pub fn new(text: impl Into<String>) -> Self {
+    pub(crate) fn new(text: impl Into<String>) -> Self {
         Self(Zeroizing::new(text.into()))
     }
 
     /// The string itself, for sending it.
     #[must_use]
-    pub fn expose(&self) -> &str {
+    pub(crate) fn expose(&self) -> &str {
         &self.0
     }
 }
@@ -50,20 +50,20 @@ impl fmt::Debug for Secret {
 
 /// Prompts on the terminal.
 #[derive(Debug)]
-pub struct Prompt<'a> {
+pub(crate) struct Prompt<'a> {
     signals: Option<&'a Signals>,
 }
 
 impl<'a> Prompt<'a> {
     /// Creates prompts that one of the signals can interrupt.
     #[must_use]
-    pub fn new(signals: Option<&'a Signals>) -> Self {
+    pub(crate) fn new(signals: Option<&'a Signals>) -> Self {
         Self { signals }
     }
 
     /// Whether standard input is a terminal.
     #[must_use]
-    pub fn is_terminal() -> bool {
+    pub(crate) fn is_terminal() -> bool {
         io::stdin().is_terminal()
     }
 
@@ -71,7 +71,7 @@ impl<'a> Prompt<'a> {
     ///
     /// # Errors
     /// If there is no input, or a signal arrives.
-    pub fn secret(&self, question: &str) -> CommandResult<Secret> {
+    pub(crate) fn secret(&self, question: &str) -> CommandResult<Secret> {
         let hidden = Prompt::is_terminal().then(Hidden::new).flatten();
         let line = self.line(question);
         if hidden.is_some() {
@@ -140,7 +140,7 @@ impl<'a> Prompt<'a> {
     ///
     /// # Errors
     /// If a signal arrives, or the input cannot be read.
-    pub fn line(&self, question: &str) -> CommandResult<String> {
+    pub(crate) fn line(&self, question: &str) -> CommandResult<String> {
         // The question may be invisible, but can still be answered.
         prompt(question);
         if self.signals.is_some() && Prompt::is_terminal() {
@@ -182,7 +182,7 @@ impl<'a> Prompt<'a> {
 ///
 /// # Errors
 /// If the file cannot be read, or is empty.
-pub fn from_file(path: &Path) -> CommandResult<Secret> {
+pub(crate) fn from_file(path: &Path) -> CommandResult<Secret> {
     wrapped_from_file(path, |_| true)
 }
 

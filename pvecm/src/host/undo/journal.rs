@@ -74,13 +74,13 @@ pub(super) enum Undo {
 
 /// Directory of the journal.
 #[must_use]
-pub fn directory(paths: &Paths) -> PathBuf {
+pub(crate) fn directory(paths: &Paths) -> PathBuf {
     paths.database("pvecm-undo")
 }
 
 /// An interrupted change that was not rolled back yet.
 #[derive(Debug, PartialEq, Eq)]
-pub struct InterruptedCommand {
+pub(crate) struct InterruptedCommand {
     /// The command.
     pub command: String,
     /// When it was interrupted, for messages.
@@ -196,7 +196,7 @@ pub(crate) fn is_join(command: &str) -> bool {
 ///
 /// # Errors
 /// If the journal cannot be read.
-pub fn interrupted(directory: &Path) -> CommandResult<Option<InterruptedCommand>> {
+pub(crate) fn interrupted(directory: &Path) -> CommandResult<Option<InterruptedCommand>> {
     let Some(journal) = Journal::read(directory)? else {
         return Ok(None);
     };
@@ -238,7 +238,7 @@ pub fn interrupted(directory: &Path) -> CommandResult<Option<InterruptedCommand>
 ///
 /// # Errors
 /// If the journal cannot be removed.
-pub fn forget(directory: &Path) -> CommandResult {
+pub(crate) fn forget(directory: &Path) -> CommandResult {
     files::remove(&directory.join(JOURNAL))?;
     fs::remove_dir_all(directory).map_err(|error| failed("remove", directory, &error))
 }

@@ -1,6 +1,6 @@
 //! Reversible changes: a [`transaction`] records in the [`journal`] how each one is undone, and
 //! [`rollback`] does that.
 
-pub mod journal;
-pub mod rollback;
-pub mod transaction;
+pub(crate) mod journal;
+pub(crate) mod rollback;
+pub(crate) mod transaction;

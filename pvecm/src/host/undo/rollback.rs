@@ -36,11 +36,11 @@ pub(super) enum By {
 }
 
 /// Runs a command of the service manager: the verb and the units.
-pub type Control<'a> = &'a dyn Fn(&str, &[&str]) -> CommandResult;
+pub(crate) type Control<'a> = &'a dyn Fn(&str, &[&str]) -> CommandResult;
 
 /// An interrupted change, and what could not be rolled back.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Recovered {
+pub(crate) struct Recovered {
     /// The interrupted command.
     pub command: String,
     /// Errors during the rollback.
@@ -51,7 +51,7 @@ pub struct Recovered {
 ///
 /// # Errors
 /// If the journal cannot be read.
-pub fn recover(directory: &Path, control: Control<'_>) -> CommandResult<Option<Recovered>> {
+pub(crate) fn recover(directory: &Path, control: Control<'_>) -> CommandResult<Option<Recovered>> {
     let Some(mut journal) = Journal::read(directory)? else {
         return Ok(None);
     };
@@ -119,7 +119,7 @@ pub(super) fn roll_back(
 
 /// Describes what could not be rolled back, and what to do about it.
 #[must_use]
-pub fn incomplete(host: &Host, left: &[String]) -> String {
+pub(crate) fn incomplete(host: &Host, left: &[String]) -> String {
     format!(
         "some changes could not be rolled back: {}; 'pvecm undo' retries that, as does the next \
          command that changes something within 15 minutes; the saved copies are in '{}'",

@@ -23,7 +23,7 @@ use crate::host::{Host, unix_time};
 /// Changes that are not committed yet.
 #[derive(Debug)]
 #[must_use = "changes are rolled back unless they are committed"]
-pub struct Transaction {
+pub(crate) struct Transaction {
     directory: PathBuf,
     journal: Journal,
     /// Held until the changes are committed or rolled back.
@@ -36,7 +36,7 @@ impl Transaction {
     /// # Errors
     /// If the journal cannot be written, or an earlier one still exists ([`recover`](rollback::recover) comes
     /// first).
-    pub fn begin(directory: &Path, command: &str) -> CommandResult<Self> {
+    pub(crate) fn begin(directory: &Path, command: &str) -> CommandResult<Self> {
         if Journal::exists(directory) {
             return Err(CommandError::refused(format!(
                 "changes of an earlier command are not rolled back yet: run 'pvecm undo' (the \
@@ -68,7 +68,7 @@ impl Transaction {
     ///
     /// # Errors
     /// If it cannot be copied; it must not be changed then.
-    pub fn save(&mut self, path: &Path) -> CommandResult {
+    pub(crate) fn save(&mut self, path: &Path) -> CommandResult {
         let undo = match fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Undo::Absent {
                 path: path.to_owned(),
@@ -96,7 +96,7 @@ impl Transaction {
     ///
     /// # Errors
     /// As for [`files::replace`].
-    pub fn replace(&mut self, path: &Path, content: &[u8], mode: u32) -> CommandResult {
+    pub(crate) fn replace(&mut self, path: &Path, content: &[u8], mode: u32) -> CommandResult {
         self.save(path)?;
         files::replace(path, content, mode)
     }
@@ -106,7 +106,7 @@ impl Transaction {
     ///
     /// # Errors
     /// If the file does not exist, and as for [`files::replace`].
-    pub fn rewrite(&mut self, path: &Path, content: &[u8]) -> CommandResult {
+    pub(crate) fn rewrite(&mut self, path: &Path, content: &[u8]) -> CommandResult {
         let place = fs::canonicalize(path).map_err(|error| failed("find", path, &error))?;
         let found = fs::metadata(&place).map_err(|error| failed("look at", path, &error))?;
         self.save(&place)?;
@@ -122,7 +122,7 @@ impl Transaction {
     ///
     /// # Errors
     /// As for [`files::remove`].
-    pub fn remove(&mut self, path: &Path) -> CommandResult {
+    pub(crate) fn remove(&mut self, path: &Path) -> CommandResult {
         self.save(path)?;
         files::remove(path)
     }
@@ -131,7 +131,7 @@ impl Transaction {
     ///
     /// # Errors
     /// Any error of the service manager.
-    pub fn services(
+    pub(crate) fn services(
         &mut self,
         control: Control<'_>,
         verb: Verb,
@@ -150,7 +150,7 @@ impl Transaction {
     ///
     /// # Errors
     /// If it cannot be recorded; the change must not be made then.
-    pub fn undo_with(
+    pub(crate) fn undo_with(
         &mut self,
         description: impl Into<String>,
         line: Vec<String>,
@@ -167,7 +167,7 @@ impl Transaction {
     ///
     /// # Errors
     /// If the file cannot be moved, or the move cannot be recorded.
-    pub fn move_away(&mut self, from: &Path) -> CommandResult<PathBuf> {
+    pub(crate) fn move_away(&mut self, from: &Path) -> CommandResult<PathBuf> {
         let to = self
             .directory
             .join(format!("moved-{}", self.journal.undo.len()));
@@ -183,7 +183,7 @@ impl Transaction {
     ///
     /// # Errors
     /// As for [`files::make_directory`].
-    pub fn make_directory(&mut self, path: &Path) -> CommandResult {
+    pub(crate) fn make_directory(&mut self, path: &Path) -> CommandResult {
         let missing: Vec<PathBuf> = path
             .ancestors()
             .take_while(|above| above.symlink_metadata().is_err())
@@ -196,12 +196,12 @@ impl Transaction {
     }
 
     /// Holds a lock of the cluster configuration until the changes are committed or rolled back.
-    pub fn hold(&mut self, lock: Option<LockGuard>) {
+    pub(crate) fn hold(&mut self, lock: Option<LockGuard>) {
         self.lock = lock;
     }
 
     /// Hands the lock over to the code that rolls back.
-    pub fn release(&mut self) -> Option<LockGuard> {
+    pub(crate) fn release(&mut self) -> Option<LockGuard> {
         self.lock.take()
     }
 
@@ -209,7 +209,7 @@ impl Transaction {
     ///
     /// # Errors
     /// If it cannot be written or saved, or if the lock was lost.
-    pub fn write_conf(&mut self, host: &Host, text: &[u8]) -> CommandResult {
+    pub(crate) fn write_conf(&mut self, host: &Host, text: &[u8]) -> CommandResult {
         let path = host.paths.cluster_conf();
         self.lock.as_ref().map_or(Ok(()), LockGuard::renew)?;
         let lock = self.lock.as_ref().map(LockGuard::number);
@@ -246,21 +246,25 @@ impl Transaction {
     ///
     /// # Errors
     /// If the journal cannot be removed: the next command would roll the changes back.
-    pub fn commit(self) -> CommandResult {
+    pub(crate) fn commit(self) -> CommandResult {
         journal::forget(&self.directory)
     }
 
     /// Rolls all changes back, the last one first; returns what could not be rolled back. `before` is
     /// called before each change is rolled back, with the number of those that are left, and at the
     /// end with 0.
-    pub fn rollback(mut self, control: Control<'_>, before: &mut dyn FnMut(usize)) -> Vec<String> {
+    pub(crate) fn rollback(
+        mut self,
+        control: Control<'_>,
+        before: &mut dyn FnMut(usize),
+    ) -> Vec<String> {
         let by = By::Command;
         rollback::roll_back(&self.directory, &mut self.journal, control, by, before)
     }
 
     /// Number of changes that would be rolled back.
     #[must_use]
-    pub fn changes(&self) -> usize {
+    pub(crate) fn changes(&self) -> usize {
         self.journal.undo.len()
     }
 

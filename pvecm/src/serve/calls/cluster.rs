@@ -10,7 +10,7 @@ use crate::host::{Host, files, pve, vmid};
 /// Range of VMIDs that other tools accept.
 const GUEST_IDS: std::ops::RangeInclusive<u32> = 100..=999_999_999;
 
-pub fn status(host: &Host, params: Params) -> Result<Value, ApiError> {
+pub(crate) fn status(host: &Host, params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let members = pve::members(&host.paths)?;
     let Some(cluster) = members.cluster else {
@@ -52,7 +52,7 @@ pub fn status(host: &Host, params: Params) -> Result<Value, ApiError> {
     Ok(entries.into())
 }
 
-pub fn nextid(host: &Host, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn nextid(host: &Host, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
     let wanted = params.integer("vmid", GUEST_IDS);
     params.finish()?;
     let guests = pve::guests(&host.paths)?;

@@ -15,17 +15,17 @@ use crate::host::corosync::qdevice::{self, Report};
 use crate::host::remote::info::{self, ConfView};
 use crate::host::task::Work;
 
-pub fn index(params: Params) -> Result<Value, ApiError> {
+pub(crate) fn index(params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     Ok(names(&["nodes", "totem", "join", "qdevice", "apiversion"]))
 }
 
-pub fn api_version(params: Params) -> Result<Value, ApiError> {
+pub(crate) fn api_version(params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     Ok(API_VERSION.into())
 }
 
-pub fn nodes(host: &Host, params: Params) -> Result<Value, ApiError> {
+pub(crate) fn nodes(host: &Host, params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let nodes = ConfView::read(&host.paths)?.map(|conf| conf.nodes());
     let nodes = nodes.into_iter().flatten().map(|(name, mut node)| {
@@ -35,13 +35,13 @@ pub fn nodes(host: &Host, params: Params) -> Result<Value, ApiError> {
     Ok(nodes.collect())
 }
 
-pub fn totem(host: &Host, params: Params) -> Result<Value, ApiError> {
+pub(crate) fn totem(host: &Host, params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let conf = ConfView::read(&host.paths)?;
     Ok(conf.map_or(Value::Null, |conf| conf.totem().into()))
 }
 
-pub fn join_info(host: &Host, mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn join_info(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     let node: Option<NodeName> = params.parsed("node");
     params.finish()?;
     let conf = ConfView::read(&host.paths)?
@@ -50,7 +50,7 @@ pub fn join_info(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     Ok(info::join_info(host, &conf, node.as_str())?)
 }
 
-pub fn qdevice(host: &Host, params: Params) -> Result<Value, ApiError> {
+pub(crate) fn qdevice(host: &Host, params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let report = qdevice::report(&host.paths);
     Ok(Value::Object(report.map_or_else(Map::new, shown_of)))
@@ -72,7 +72,7 @@ fn shown_of(report: Report) -> Map<String, Value> {
     pairs.map(|(label, value)| (label, value.into())).collect()
 }
 
-pub fn create(server: &Server, caller: &Caller, params: Params) -> Result<Value, ApiError> {
+pub(crate) fn create(server: &Server, caller: &Caller, params: Params) -> Result<Value, ApiError> {
     let (name, args) = create_args(params)?;
     if server.host.paths.cluster_conf().exists() {
         let text = "cluster config '/etc/pve/corosync.conf' already exists";
@@ -114,7 +114,11 @@ fn create_args(mut params: Params) -> Result<(String, Vec<String>), ApiError> {
     Ok((name, args))
 }
 
-pub fn join(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn join(
+    server: &Server,
+    caller: &Caller,
+    mut params: Params,
+) -> Result<Value, ApiError> {
     let hostname = params.needed("hostname", 253);
     if !hostname.is_empty() && !is_address(&hostname) {
         let error = "invalid format - neither an IP address nor a host name";
@@ -174,13 +178,13 @@ fn add_numbers(args: &mut Vec<String>, numbers: &[(&str, Option<u32>)]) {
     }
 }
 
-pub fn add_links(args: &mut Vec<String>, links: &Links) {
+pub(crate) fn add_links(args: &mut Vec<String>, links: &Links) {
     for (number, link) in links.given() {
         args.extend([format!("--link{number}"), link.to_string()]);
     }
 }
 
-pub fn start(
+pub(crate) fn start(
     server: &Server,
     caller: &Caller,
     kind: &'static str,

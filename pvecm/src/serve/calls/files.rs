@@ -38,7 +38,7 @@ struct Found {
     metadata: Metadata,
 }
 
-pub fn show(host: &Host, mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn show(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     let path = params.text("path", PATH_MAX).unwrap_or_default();
     params.finish()?;
     let found = locate(host, &path)?;
@@ -62,7 +62,7 @@ pub fn show(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     }))
 }
 
-pub fn change(host: &Host, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn change(host: &Host, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
     let path = params.needed("path", PATH_MAX);
     let content = params.needed("content", usize::MAX);
     let opened = params.needed("digest", 64);

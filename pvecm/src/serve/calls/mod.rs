@@ -52,7 +52,7 @@ impl Drop for ThreadName {
 ///
 /// # Errors
 /// The error response for the caller.
-pub fn run(
+pub(crate) fn run(
     server: &Server,
     caller: &Caller,
     call: Call,

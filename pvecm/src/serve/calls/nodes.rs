@@ -22,7 +22,7 @@ use crate::host::{Host, clusterconf, pve, wait};
 /// How long a stopped node may still count as online.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub fn add(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn add(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
     let history = match params.boolean("without-history") {
         true => History::Optional,
         false => History::Required,
@@ -51,7 +51,11 @@ pub fn add(server: &Server, caller: &Caller, mut params: Params) -> Result<Value
     }))
 }
 
-pub fn remove(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn remove(
+    server: &Server,
+    caller: &Caller,
+    mut params: Params,
+) -> Result<Value, ApiError> {
     let node: Option<NodeName> = params.needed_parsed("node");
     params.finish()?;
     let node = node.ok_or_else(|| ApiError::parameter("node", "it is missing"))?;

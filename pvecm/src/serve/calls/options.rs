@@ -114,12 +114,12 @@ struct Config {
     ignored: String,
 }
 
-pub fn show(host: &Host, params: Params) -> Result<Value, ApiError> {
+pub(crate) fn show(host: &Host, params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     Ok(Config::read(&host.paths)?.shown().into())
 }
 
-pub fn change(host: &Host, mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn change(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     let removed = params.text("delete", VALUE_MAX).unwrap_or_default();
     let description = params.text(DESCRIPTION, VALUE_MAX);
     let mut changed = BTreeMap::new();
@@ -163,7 +163,7 @@ pub fn change(host: &Host, mut params: Params) -> Result<Value, ApiError> {
 }
 
 /// Range of VMIDs for new guests.
-pub fn next_id(paths: &Paths) -> Result<NextId, ApiError> {
+pub(crate) fn next_id(paths: &Paths) -> Result<NextId, ApiError> {
     Ok(Config::read(paths)?.next_id())
 }
 

@@ -16,7 +16,7 @@ use crate::host::keys::ssh;
 use crate::host::keys::token::JoinToken;
 
 /// What a command prints as JSON.
-pub fn report(server: &Server, params: Params, args: &[&str]) -> Result<Value, ApiError> {
+pub(crate) fn report(server: &Server, params: Params, args: &[&str]) -> Result<Value, ApiError> {
     params.finish()?;
     Ok(server.actions.report(args)?)
 }
@@ -28,7 +28,7 @@ pub(super) fn shares(host: &Host, params: Params) -> Result<Value, ApiError> {
 }
 
 /// Creates a join token.
-pub fn token(server: &Server, mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn token(server: &Server, mut params: Params) -> Result<Value, ApiError> {
     let minutes = params.integer("minutes", 1..=u32::MAX);
     params.finish()?;
     let minutes = minutes.unwrap_or(60).to_string();
@@ -36,7 +36,7 @@ pub fn token(server: &Server, mut params: Params) -> Result<Value, ApiError> {
 }
 
 /// Lets this node join a cluster with a token.
-pub fn add(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn add(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
     let token: Option<JoinToken> = params.needed_parsed("token");
     let links = params.links();
     let options = join_options(&mut params);
@@ -51,7 +51,11 @@ pub fn add(server: &Server, caller: &Caller, mut params: Params) -> Result<Value
 
 /// Removes a node. Unlike `DELETE /cluster/config/nodes/{node}`, it can also remove the node's keys
 /// and files, and its log says what remains to be done.
-pub fn delnode(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn delnode(
+    server: &Server,
+    caller: &Caller,
+    mut params: Params,
+) -> Result<Value, ApiError> {
     let node: Option<NodeName> = params.needed_parsed("node");
     let purge = params.boolean("purge");
     params.finish()?;
@@ -65,7 +69,7 @@ pub fn delnode(server: &Server, caller: &Caller, mut params: Params) -> Result<V
 }
 
 /// Addresses of this node that a link can use.
-pub fn addresses(params: Params) -> Result<Value, ApiError> {
+pub(crate) fn addresses(params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let found = interfaces().into_iter().filter(|it| it.is_connected);
     let shown = found.map(|it| {
@@ -79,7 +83,7 @@ pub fn addresses(params: Params) -> Result<Value, ApiError> {
 }
 
 /// What a node needs to work out which of root's SSH keys it would bring and lose with a join.
-pub fn ssh_keys(host: &Host, params: Params) -> Result<Value, ApiError> {
+pub(crate) fn ssh_keys(host: &Host, params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     Ok(json!(ssh::join_files(host)?))
 }

@@ -14,12 +14,12 @@ use crate::cluster::value::NodeName;
 use crate::host::Host;
 use crate::host::task::{self, Upid};
 
-pub fn index(mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn index(mut params: Params) -> Result<Value, ApiError> {
     drop(params.rest());
     Ok(names(&["log", "status"]))
 }
 
-pub fn status(host: &Host, mut params: Params) -> Result<Value, ApiError> {
+pub(crate) fn status(host: &Host, mut params: Params) -> Result<Value, ApiError> {
     let upid = named(host, &mut params);
     params.finish()?;
     let status = task::status(&host.paths, &upid?);
@@ -27,7 +27,7 @@ pub fn status(host: &Host, mut params: Params) -> Result<Value, ApiError> {
 }
 
 /// Lines of a task's log; a long page is read while it is sent.
-pub fn log(server: &Server, mut params: Params) -> Result<Answer, ApiError> {
+pub(crate) fn log(server: &Server, mut params: Params) -> Result<Answer, ApiError> {
     let upid = named(&server.host, &mut params);
     let first = params.integer("start", 0..=u32::MAX).unwrap_or(0);
     let count = params.integer("limit", 0..=u32::MAX).unwrap_or(50);

@@ -38,7 +38,7 @@ pub struct Plan {
 
 /// Measurements of one kind of operation on one target, over all rounds.
 #[derive(Clone, Debug, Default)]
-pub struct Series {
+pub(crate) struct Series {
     /// Duration of each operation.
     pub latencies: Vec<Duration>,
     /// Time from the start of the first operation to the end of the last one, summed over all

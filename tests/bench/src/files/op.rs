@@ -77,7 +77,7 @@ impl Op {
 
     /// Name in reports.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Create => "create",
             Self::Replace => "replace",
@@ -96,7 +96,7 @@ impl Op {
 
     /// Whether it changes the tree.
     #[must_use]
-    pub fn is_change(self) -> bool {
+    pub(crate) fn is_change(self) -> bool {
         !matches!(self, Self::Read | Self::Stat | Self::Readdir)
     }
 

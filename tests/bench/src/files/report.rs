@@ -10,7 +10,7 @@ use crate::percentile;
 
 /// One kind of operation on one target.
 #[derive(Clone, Debug, Serialize)]
-pub struct Row {
+pub(crate) struct Row {
     /// Kind of operation.
     pub operation: Op,
     /// Name of the target.
@@ -35,7 +35,7 @@ pub struct Row {
 
 /// Memory of a daemon at the end.
 #[derive(Clone, Debug, Serialize)]
-pub struct Memory {
+pub(crate) struct Memory {
     /// Name of the target.
     pub target: String,
     /// Resident bytes.
@@ -84,7 +84,8 @@ impl Report {
 
     /// One row per kind of operation and target.
     #[must_use]
-    pub fn rows(&self) -> &[Row] {
+    #[cfg(test)]
+    pub(crate) fn rows(&self) -> &[Row] {
         &self.rows
     }
 }

@@ -164,13 +164,13 @@ impl Target {
 
     /// Name given on the command line.
     #[must_use]
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
     /// Whether the PID of the daemon is known.
     #[must_use]
-    pub fn has_daemon(&self) -> bool {
+    pub(crate) fn has_daemon(&self) -> bool {
         self.pid.is_some()
     }
 

@@ -34,7 +34,7 @@ const REST: Duration = Duration::from_millis(100);
 /// # Errors
 /// If the ring does not form, if a message is lost, duplicated or out of order, or if a daemon
 /// exits.
-pub fn session(side: &Side, nodes: usize, plan: &Plan, sheet: &mut Sheet) -> Result<()> {
+pub(crate) fn session(side: &Side, nodes: usize, plan: &Plan, sheet: &mut Sheet) -> Result<()> {
     let client = std::env::current_exe().context("cannot find this program")?;
     let mut session = Session {
         ring: Ring::for_measurements(&side.binary, nodes, plan.token_of(nodes), &client)?,

@@ -24,7 +24,7 @@ pub struct Plan {
     pub rounds: usize,
     /// No new round starts after this time.
     pub time: Duration,
-    /// Token timeout of the rings; for `None`, see [`Plan::token_of`].
+    /// Token timeout of the rings; for `None`, see `Plan::token_of`.
     pub token: Option<Duration>,
     /// How long to measure the CPU time of idle daemons.
     pub quiet: Duration,
@@ -83,7 +83,7 @@ impl Plan {
     /// Returns the token timeout for a ring: one second for up to four nodes, proportionally more
     /// for larger rings. All nodes share the cores of one machine, so large rings are slow.
     #[must_use]
-    pub fn token_of(&self, nodes: usize) -> Duration {
+    pub(crate) fn token_of(&self, nodes: usize) -> Duration {
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
         let proportional = Duration::from_millis(250).saturating_mul(nodes.max(4));
         self.token.unwrap_or(proportional)

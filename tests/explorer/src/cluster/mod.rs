@@ -190,7 +190,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The first guarantee that does not hold, or an event that cannot happen.
-    pub fn play(&mut self, event: Event) -> Verdict {
+    pub(crate) fn play(&mut self, event: Event) -> Verdict {
         self.begin(event)?;
         self.take_steps(event.steps)?;
         self.follow_removal()
@@ -206,7 +206,7 @@ impl Cluster {
     /// Plays one event after another.
     ///
     /// # Errors
-    /// See [`Self::play`].
+    /// See `play`.
     pub fn play_all(&mut self, events: &Sequence) -> Verdict {
         events.0.iter().try_for_each(|event| self.play(*event))
     }

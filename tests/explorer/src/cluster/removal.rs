@@ -5,8 +5,9 @@
 //! their old configuration, and with it the QDevice.
 
 use pmxcfs::{
-    confwatch::{Partition, TREE_NAME, check_split},
+    confwatch::{Partition, check_split},
     dcdb::commit::Request,
+    layout::CONF,
     memdb::{Op, Tree},
 };
 
@@ -46,8 +47,7 @@ struct Save {
 
 impl Save {
     fn is_in(&self, tree: &Tree) -> bool {
-        tree.file(TREE_NAME.as_bytes())
-            .is_some_and(|it| it == self.text)
+        tree.file(CONF.as_bytes()).is_some_and(|it| it == self.text)
     }
 }
 
@@ -134,7 +134,7 @@ impl Cluster {
                 is_reloaded: false,
             });
         }
-        self.play_calls(Client::saving(saver, (TREE_NAME.into(), text)), Some(0))
+        self.play_calls(Client::saving(saver, (CONF.into(), text)), Some(0))
     }
 
     /// Whether a node has gone on with the new file.

@@ -28,7 +28,7 @@ pub(super) struct Memory(BTreeMap<(usize, &'static str), Vec<Sample>>);
 
 /// Median memory of a daemon in each quarter after the warm-up.
 #[derive(Clone, Debug)]
-pub struct Growth {
+pub(crate) struct Growth {
     /// The node.
     pub node: usize,
     /// Name of the daemon.
@@ -40,7 +40,7 @@ pub struct Growth {
 impl Growth {
     /// Whether it is more than the size of the tree and the allocator explain.
     #[must_use]
-    pub fn is_leak(&self) -> bool {
+    pub(crate) fn is_leak(&self) -> bool {
         let [first, .., last] = self.quarters;
         last > first + first / 4 + 2 * MIB
     }

@@ -124,7 +124,7 @@ fn lines_with_known_links(log: &str) -> impl Iterator<Item = &str> {
 /// happens during a change of keys on a busy machine, because Corosync's threads get the new key
 /// one after another.
 #[must_use]
-pub fn complaints(kind: Messaging, log: &str, corosyncs: &[String]) -> Vec<String> {
+pub(crate) fn complaints(kind: Messaging, log: &str, corosyncs: &[String]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for line in lines_with_known_links(log).filter(|line| is_complaint(line)) {
         let sender = line.split_once(UNREADABLE).map(|(_, sender)| sender);

@@ -49,7 +49,7 @@ pub enum Step {
 
 /// Sender and content, if the event is a message.
 #[must_use]
-pub fn message(event: &Event) -> Option<(u32, Fingerprint)> {
+pub(crate) fn message(event: &Event) -> Option<(u32, Fingerprint)> {
     match event {
         Event::Message { from, print } => Some((*from, *print)),
         _ => None,
@@ -58,7 +58,7 @@ pub fn message(event: &Event) -> Option<(u32, Fingerprint)> {
 
 /// Splits the events of a node's client into sessions.
 #[must_use]
-pub fn sessions(node: u32, kind: Messaging, events: &[Event]) -> Vec<Session> {
+pub(crate) fn sessions(node: u32, kind: Messaging, events: &[Event]) -> Vec<Session> {
     let mut all: Vec<Session> = Vec::new();
     for event in events {
         if *event == Event::Joined {
@@ -88,7 +88,7 @@ pub fn sessions(node: u32, kind: Messaging, events: &[Event]) -> Vec<Session> {
 ///
 /// # Errors
 /// The first disagreement.
-pub fn check(sessions: &[Session]) -> Result<()> {
+pub(crate) fn check(sessions: &[Session]) -> Result<()> {
     sessions.iter().try_for_each(check_own)?;
     let senders = Senders::new(sessions);
     // The periods that each session shares with each other node.

@@ -2,7 +2,7 @@
 //!
 //! In tests, the nodes run the installed Corosync or corosync-lite. Each client reports everything
 //! delivered, and [`history`] checks that all received the same. If a daemon of either kind complains
-//! about received data, the test fails: see [`Ring::check`]. In benchmarks, the clients only count
+//! about received data, the test fails: see `Ring::check`. In benchmarks, the clients only count
 //! messages.
 
 mod client;
@@ -27,7 +27,8 @@ use crate::wait::eventually_ok;
 use crate::{Host, LINKS, Lab, address};
 pub use client::run as run_client;
 pub use clients::Clients;
-pub use complaints::{complaints, is_complaint};
+pub(crate) use complaints::complaints;
+pub use complaints::is_complaint;
 use history::Session;
 use protocol::{Event, Fingerprint, Mode, Order};
 
@@ -280,7 +281,7 @@ impl Ring {
     ///
     /// # Errors
     /// If one has; the message contains the log lines.
-    pub fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         self.check_running()?;
         let corosyncs = self.of_kind(Messaging::Corosync).into_iter();
         let corosyncs: Vec<_> = corosyncs
@@ -294,7 +295,7 @@ impl Ring {
         Ok(())
     }
 
-    /// Checks everything ([`check`](Self::check)), then stops all daemons cleanly.
+    /// Checks everything (`check`), then stops all daemons cleanly.
     ///
     /// # Errors
     /// If something was wrong, or a daemon does not exit.

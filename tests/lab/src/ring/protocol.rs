@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 /// Converts a time to nanoseconds, as used in messages and events.
-pub fn nanos(time: Duration) -> u64 {
+pub(crate) fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -90,7 +90,7 @@ pub struct Fingerprint {
 impl Fingerprint {
     /// Fingerprint of a message.
     #[must_use]
-    pub fn of(message: &[u8]) -> Self {
+    pub(crate) fn of(message: &[u8]) -> Self {
         let step = |hash: u64, word: &[u8]| {
             let mut bytes = [0; 8];
             bytes[..word.len()].copy_from_slice(word);

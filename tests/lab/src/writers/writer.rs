@@ -96,7 +96,7 @@ impl Writer {
     /// For a daemon that truncates a file before it replaces its content, and that cannot extend
     /// empty files.
     #[must_use]
-    pub fn in_pieces(self) -> Self {
+    pub(crate) fn in_pieces(self) -> Self {
         Self {
             in_pieces: true,
             ..self
@@ -110,12 +110,12 @@ impl Writer {
     }
 
     /// Continues in the same directory at another path.
-    pub fn move_to(&mut self, dir: impl Into<PathBuf>) {
+    pub(crate) fn move_to(&mut self, dir: impl Into<PathBuf>) {
         self.dir = dir.into();
     }
 
     /// Sets whether its node is about to be isolated.
-    pub fn set_loses_last(&mut self, loses_last: bool) {
+    pub(crate) fn set_loses_last(&mut self, loses_last: bool) {
         self.loses_last = loses_last;
         self.before_last.clear();
     }

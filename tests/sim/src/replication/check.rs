@@ -119,7 +119,7 @@ pub struct Observed {
 
 /// Observes all nodes, and keeps the first violated invariant.
 #[derive(Debug, Default)]
-pub struct Checker {
+pub(crate) struct Checker {
     /// Event counters.
     pub counts: Counts,
     /// By node.
@@ -161,7 +161,7 @@ fn shows(tree: &Tree, token: &[u8]) -> bool {
 impl Checker {
     /// Creates the checkers for a cluster with these disks.
     #[must_use]
-    pub fn new(disks: &[Disk], options: &Options) -> Self {
+    pub(crate) fn new(disks: &[Disk], options: &Options) -> Self {
         let has_legacy = options.legacy > 0;
         let observed = |disk: &Disk| Observed {
             disk: disk.clone(),
@@ -184,18 +184,18 @@ impl Checker {
     }
 
     /// Records a violated invariant; only the first one is kept.
-    pub fn fail(&mut self, checker: &'static str, text: impl Into<String>) {
+    pub(crate) fn fail(&mut self, checker: &'static str, text: impl Into<String>) {
         let text = text.into();
         self.failure.get_or_insert(Failure { checker, text });
     }
 
     /// Returns the first violated invariant.
-    pub fn take_failure(&mut self) -> Option<Failure> {
+    pub(crate) fn take_failure(&mut self) -> Option<Failure> {
         self.failure.take()
     }
 
     /// Something has happened under which only the rules for every history hold.
-    pub fn relax(&mut self) {
+    pub(crate) fn relax(&mut self) {
         self.is_strict = false;
     }
 
@@ -235,30 +235,30 @@ impl Checker {
     }
 
     /// Returns a token that no other change has, and that is not part of another one.
-    pub fn token(&mut self) -> Bytes {
+    pub(crate) fn token(&mut self) -> Bytes {
         self.tokens += 1;
         format!("T{}T", self.tokens).into()
     }
 
     /// How many traced changes have been acknowledged.
     #[must_use]
-    pub fn traced(&self) -> usize {
+    pub(crate) fn traced(&self) -> usize {
         self.traced.len()
     }
 
     /// Runs a fault that may take changes from the disk of a node.
-    pub fn erode(&mut self, node: Node, fault: impl FnOnce(&Disk)) {
+    pub(crate) fn erode(&mut self, node: Node, fault: impl FnOnce(&Disk)) {
         self.erode_to(node, usize::MAX, fault);
     }
 
     /// Copies the disk of a node, as an administrator does.
-    pub fn make_copy(&mut self, node: Node) {
+    pub(crate) fn make_copy(&mut self, node: Node) {
         self.nodes[node].disk.make_copy();
         self.nodes[node].copied = self.traced.len();
     }
 
     /// Puts that copy back. It may hold a change that was acknowledged later, but cannot know of that.
-    pub fn restore_copy(&mut self, node: Node) {
+    pub(crate) fn restore_copy(&mut self, node: Node) {
         self.missed.divide();
         self.erode_to(node, self.nodes[node].copied, Disk::restore_copy);
     }
@@ -282,7 +282,7 @@ impl Checker {
     }
 
     /// Checks a synchronized member after it processed `at` messages of a configuration.
-    pub fn in_sync(&mut self, node: Node, view: u64, at: u64, tree: &Tree) {
+    pub(crate) fn in_sync(&mut self, node: Node, view: u64, at: u64, tree: &Tree) {
         self.nodes[node].is_repaired = false;
         match self.synced.get(&(view, at)) {
             None => {
@@ -306,7 +306,7 @@ impl Checker {
     }
 
     /// A node has published a tree.
-    pub fn published(&mut self, tree: &Tree) {
+    pub(crate) fn published(&mut self, tree: &Tree) {
         self.overruled.iter_mut().for_each(|it| it.show(tree));
     }
 
@@ -332,7 +332,7 @@ impl Checker {
     }
 
     /// Checks a tree that a node shows as committed.
-    pub fn committed(&mut self, node: Node, tree: &Tree) {
+    pub(crate) fn committed(&mut self, node: Node, tree: &Tree) {
         if self.initial.contains(tree) || !self.has_one_history() {
             return;
         }
@@ -359,13 +359,13 @@ impl Checker {
     }
 
     /// Checks a call that has succeeded on a node. `before`: [`Self::traced`] when it began.
-    pub fn acknowledged(&mut self, node: Node, before: usize) {
+    pub(crate) fn acknowledged(&mut self, node: Node, before: usize) {
         self.counts.acknowledged += 1;
         self.is_current(node, before);
     }
 
     /// Checks a node that says that it has quorum. `before`: [`Self::traced`] when it got quorum.
-    pub fn is_current(&mut self, node: Node, before: usize) {
+    pub(crate) fn is_current(&mut self, node: Node, before: usize) {
         let seen = &self.nodes[node].seen;
         let mut earlier = self.traced[..before].iter().rev().take(20);
         if self.has_one_history()
@@ -381,7 +381,7 @@ impl Checker {
     }
 
     /// Checks a traced change that has succeeded. `members`: the nodes that must show it.
-    pub fn acknowledged_token(&mut self, node: Node, token: Bytes, members: &[Node]) {
+    pub(crate) fn acknowledged_token(&mut self, node: Node, token: Bytes, members: &[Node]) {
         if let Some(overruled) = &mut self.overruled {
             overruled.acknowledge(token.clone());
         }
@@ -418,7 +418,7 @@ impl Checker {
     }
 
     /// Records a traced change that has failed, and is said to have had no effect.
-    pub fn refused_token(&mut self, token: Bytes) {
+    pub(crate) fn refused_token(&mut self, token: Bytes) {
         self.refused.push(token);
     }
 
@@ -428,7 +428,7 @@ impl Checker {
     }
 
     /// Checks an `fsync` that has succeeded in the session of a majority, on a node that had shown `tree`.
-    pub fn synced(&mut self, node: Node, tree: &Tree) {
+    pub(crate) fn synced(&mut self, node: Node, tree: &Tree) {
         let mut shown = self.traced.iter().rev().filter(|it| shows(tree, &it.token));
         let Some(last) = shown.next().filter(|_| !self.has_legacy && !self.is_eroded) else {
             return;
@@ -443,7 +443,7 @@ impl Checker {
     ///
     /// # Errors
     /// The first change that is missing, or there although it must not be.
-    pub fn conclude(&mut self, tree: &Tree) -> Result<(), Failure> {
+    pub(crate) fn conclude(&mut self, tree: &Tree) -> Result<(), Failure> {
         let journal = tree.file(JOURNAL.as_bytes()).unwrap_or_default();
         let mut lines: Vec<&[u8]> = journal.split(|byte| *byte == b'\n').collect();
         lines.sort_unstable();

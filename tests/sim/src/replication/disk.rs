@@ -86,7 +86,7 @@ fn contains(text: &[u8], token: &[u8]) -> bool {
 impl Disk {
     /// Creates a database that contains a tree.
     #[must_use]
-    pub fn new(tree: &Tree) -> Self {
+    pub(crate) fn new(tree: &Tree) -> Self {
         let rows = Rows::of(tree);
         Self(Arc::new(Mutex::new(State {
             copy: rows.clone(),
@@ -116,17 +116,17 @@ impl Disk {
     }
 
     /// Sets whether the disk is full, so that writes fail.
-    pub fn set_full(&self, is_full: bool) {
+    pub(crate) fn set_full(&self, is_full: bool) {
         self.state().is_full = is_full;
     }
 
     /// Makes all transactions durable.
-    pub fn sync(&self) {
+    pub(crate) fn sync(&self) {
         self.state().unsynced.clear();
     }
 
     /// Simulates a power failure, which undoes a random number of the latest unsynced transactions.
-    pub fn lose_power(&self, rng: &mut Rng) {
+    pub(crate) fn lose_power(&self, rng: &mut Rng) {
         let mut state = self.state();
         let kept = rng.index(state.unsynced.len() + 1);
         if let Some(rows) = state.unsynced.get(kept) {
@@ -136,7 +136,7 @@ impl Disk {
     }
 
     /// Replaces the database with one that has this tree and ledger.
-    pub fn install(&self, tree: &Tree, ledger: &[LedgerEdit]) {
+    pub(crate) fn install(&self, tree: &Tree, ledger: &[LedgerEdit]) {
         let mut state = self.state();
         state.rows = Rows::of(tree);
         state.rows.edit(ledger);
@@ -144,13 +144,13 @@ impl Disk {
     }
 
     /// Makes a copy for [`Disk::restore_copy`].
-    pub fn make_copy(&self) {
+    pub(crate) fn make_copy(&self) {
         let mut state = self.state();
         state.copy = state.rows.clone();
     }
 
     /// Restores the earlier copy.
-    pub fn restore_copy(&self) {
+    pub(crate) fn restore_copy(&self) {
         let mut state = self.state();
         state.rows = state.copy.clone();
         state.unsynced.clear();
@@ -158,24 +158,24 @@ impl Disk {
 
     /// The version of the stored tree.
     #[must_use]
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.state().rows.root.version
     }
 
     /// Silently loses one row.
-    pub fn drop_row(&self) {
+    pub(crate) fn drop_row(&self) {
         self.state().rows.entries.pop_last();
     }
 
     /// Whether the database has a token, in the tree or in the ledger.
     #[must_use]
-    pub fn has(&self, token: &[u8]) -> bool {
+    pub(crate) fn has(&self, token: &[u8]) -> bool {
         self.state().rows.mentions(token)
     }
 
     /// Whether it would still have the token after any power failure.
     #[must_use]
-    pub fn has_synced(&self, token: &[u8]) -> bool {
+    pub(crate) fn has_synced(&self, token: &[u8]) -> bool {
         let state = self.state();
         state
             .unsynced
@@ -186,7 +186,7 @@ impl Disk {
 
     /// Whether a copy that the daemon has kept has a token.
     #[must_use]
-    pub fn has_in_backup(&self, token: &[u8]) -> bool {
+    pub(crate) fn has_in_backup(&self, token: &[u8]) -> bool {
         self.state().backups.iter().any(|rows| rows.mentions(token))
     }
 
@@ -194,7 +194,7 @@ impl Disk {
     ///
     /// # Errors
     /// If the rows are inconsistent. The error lists the problems.
-    pub fn load(&self) -> Result<Tree, String> {
+    pub(crate) fn load(&self) -> Result<Tree, String> {
         let rows = &self.state().rows;
         let loaded = Tree::load(rows.root, rows.entries.values().cloned().collect());
         loaded.map(|(tree, _)| tree).map_err(|issues| {
@@ -205,7 +205,7 @@ impl Disk {
 
     /// Returns the first difference between the rows and a tree.
     #[must_use]
-    pub fn difference(&self, tree: &Tree) -> Option<String> {
+    pub(crate) fn difference(&self, tree: &Tree) -> Option<String> {
         let rows = &self.state().rows;
         if rows.root != tree.root() {
             return Some(format!(
@@ -278,7 +278,7 @@ impl Storage for Disk {
         Ok(self.state().rows.ledger.iter().map(row).collect())
     }
 
-    /// The simulated shell calls [`Disk::sync`].
+    /// The simulated shell calls `Disk::sync`.
     fn syncer(&self) -> Arc<dyn Syncer> {
         Arc::new(Closed)
     }

@@ -107,7 +107,7 @@ pub enum Fault {
 
 impl Fault {
     /// All faults that any history may have.
-    pub const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 23] = [
         Self::Partition,
         Self::OneWay,
         Self::Crash,
@@ -397,7 +397,7 @@ impl Options {
 
     /// Returns whether a node keeps to the old protocol.
     #[must_use]
-    pub fn is_legacy(&self, node: usize) -> bool {
+    pub(crate) fn is_legacy(&self, node: usize) -> bool {
         (node as u64 + self.seed % 11) % (self.nodes as u64) < self.legacy as u64
     }
 
@@ -408,7 +408,7 @@ impl Options {
 
     /// Returns whether a fault can occur.
     #[must_use]
-    pub fn has(&self, fault: Fault) -> bool {
+    pub(crate) fn has(&self, fault: Fault) -> bool {
         self.faults.contains(&fault)
     }
 }

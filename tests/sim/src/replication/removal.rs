@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 use pmxcfs::{
-    confwatch::{Partition, TREE_NAME, check_split},
+    confwatch::{Partition, check_split},
+    layout::CONF,
     memdb::{Op, Tree},
 };
 
@@ -85,7 +86,7 @@ fn conf_text(version: u32, nodes: impl Iterator<Item = Node>) -> Bytes {
 
 fn save(data: Bytes) -> Op {
     Op::Write {
-        path: TREE_NAME.into(),
+        path: CONF.into(),
         offset: 0,
         data,
         truncate: true,
@@ -221,7 +222,7 @@ impl Removal<'_> {
     }
 
     fn has_file(&self, tree: &Tree) -> bool {
-        self.text.is_some() && tree.file(TREE_NAME.as_bytes()) == self.text
+        self.text.is_some() && tree.file(CONF.as_bytes()) == self.text
     }
 
     fn step(&mut self) -> Result<(), Failure> {

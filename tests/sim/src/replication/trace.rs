@@ -53,7 +53,7 @@ fn mode_name(mode: u64) -> &'static str {
 
 /// The most recent events of a history, and the hash of all of them.
 #[derive(Debug, Default)]
-pub struct Trace {
+pub(crate) struct Trace {
     hasher: DefaultHasher,
     last: VecDeque<Happened>,
     /// Whether each event is printed at once.
@@ -62,7 +62,7 @@ pub struct Trace {
 
 impl Trace {
     /// Adds an event.
-    pub fn add(&mut self, at_ms: u64, node: Node, what: &'static str, data: [u64; 2]) {
+    pub(crate) fn add(&mut self, at_ms: u64, node: Node, what: &'static str, data: [u64; 2]) {
         (at_ms, node, what, data).hash(&mut self.hasher);
         self.keep(Happened {
             at_ms,
@@ -74,7 +74,7 @@ impl Trace {
     }
 
     /// Adds an event described by a text.
-    pub fn log(&mut self, at_ms: u64, node: Node, text: String) {
+    pub(crate) fn log(&mut self, at_ms: u64, node: Node, text: String) {
         (at_ms, node, &text).hash(&mut self.hasher);
         self.keep(Happened {
             at_ms,
@@ -97,13 +97,13 @@ impl Trace {
 
     /// Returns the hash of all events so far.
     #[must_use]
-    pub fn hash(&self) -> u64 {
+    pub(crate) fn hash(&self) -> u64 {
         self.hasher.finish()
     }
 
     /// Returns the most recent events as text.
     #[must_use]
-    pub fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         self.last.iter().map(ToString::to_string).collect()
     }
 }

@@ -17,7 +17,7 @@ const PREFIX: u8 = b'U';
 
 /// A change of one of these files.
 #[derive(Clone, Debug)]
-pub struct Drawn {
+pub(crate) struct Drawn {
     pub(super) op: Op,
     /// The content that its client has seen. A merge creates a file before it fills it.
     seen: Bytes,
@@ -34,7 +34,7 @@ struct Undoing {
 
 /// The changes that have to stand.
 #[derive(Debug, Default)]
-pub struct Undone {
+pub(crate) struct Undone {
     changes: Vec<Undoing>,
     files: u64,
     contents: u64,
@@ -111,7 +111,7 @@ impl Undone {
 
 impl Checker {
     /// A change from `Undone::draw` was acknowledged on a node, by `members` with this version.
-    pub fn acknowledged_undoing(
+    pub(crate) fn acknowledged_undoing(
         &mut self,
         node: Node,
         change: Drawn,

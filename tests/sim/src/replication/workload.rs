@@ -11,7 +11,7 @@ use rng::Rng;
 
 /// The next action of a client.
 #[derive(Clone, Debug)]
-pub enum Operation {
+pub(crate) enum Operation {
     /// A change that is checked before it is sent.
     Change(Op),
     /// A change by a daemon that does not check anything.
@@ -41,7 +41,7 @@ const KINDS: [&str; 2] = ["qemu-server", "lxc"];
 
 /// Returns the changes that every cluster starts with.
 #[must_use]
-pub fn skeleton(nodes: usize) -> Vec<Op> {
+pub(crate) fn skeleton(nodes: usize) -> Vec<Op> {
     let mut dirs: Vec<String> = [TRACED, "priv", "priv/lock", "nodes", "d1", "d2"]
         .map(String::from)
         .into();
@@ -101,7 +101,7 @@ fn data(rng: &mut Rng, node: Node) -> Bytes {
 }
 
 /// Draws the next action of a client of a node.
-pub fn operation(rng: &mut Rng, node: Node, nodes: usize, unchecked: bool) -> Operation {
+pub(crate) fn operation(rng: &mut Rng, node: Node, nodes: usize, unchecked: bool) -> Operation {
     if unchecked && rng.chance(60) {
         return Operation::Unchecked(careless(rng));
     }

@@ -456,7 +456,7 @@ impl World {
 
     /// Returns whether the history simulates a group.
     #[must_use]
-    pub fn has_group(&self, group: Group) -> bool {
+    pub(crate) fn has_group(&self, group: Group) -> bool {
         group == Group::Config || self.env.options.status
     }
 }

@@ -79,7 +79,7 @@ pub enum Fault {
 
 impl Fault {
     /// The faults that are drawn. Another one would change the histories of all seeds.
-    pub const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Partition,
         Self::OneWay,
         Self::LinkCut,
@@ -129,7 +129,7 @@ pub enum Votes {
 impl Votes {
     /// Returns whether two partitions can never be quorate at the same time.
     #[must_use]
-    pub fn is_safe(self) -> bool {
+    pub(crate) fn is_safe(self) -> bool {
         matches!(self, Self::Majority | Self::WaitForAll | Self::TieBreaker)
     }
 }
@@ -294,7 +294,7 @@ impl Options {
 
     /// Returns whether a fault can occur.
     #[must_use]
-    pub fn has(&self, fault: Fault) -> bool {
+    pub(crate) fn has(&self, fault: Fault) -> bool {
         self.faults.contains(&fault)
     }
 }

@@ -6,18 +6,18 @@ use tests::lab::Host;
 
 use crate::support::downloaded;
 
-pub struct Client {
+pub(crate) struct Client {
     python: PathBuf,
 }
 
 impl Client {
-    pub fn find() -> Option<Self> {
+    pub(crate) fn find() -> Option<Self> {
         let python = downloaded("api-client", "serve/requirements.txt")?.join("bin/python3");
         Some(Self { python })
     }
 
     /// Runs a script from this directory on a host; it must succeed.
-    pub fn run(&self, host: &Host, script: &str, args: &[&str]) {
+    pub(crate) fn run(&self, host: &Host, script: &str, args: &[&str]) {
         let script = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("pvecm/serve")
             .join(script);

@@ -355,7 +355,7 @@ impl Problem {
     }
 
     /// How to fix the problem, if the message does not say so.
-    pub fn hint(&self) -> Option<&'static str> {
+    pub(crate) fn hint(&self) -> Option<&'static str> {
         Some(match self {
             Self::TooLarge => "remove everything that is not a setting",
             Self::LineTooLong => "shorten the line to 510 bytes, comments too",

@@ -245,13 +245,13 @@ pub struct Unresolved {
 
 impl Node {
     /// The links on which the node has or will have an address.
-    pub fn links(&self) -> impl Iterator<Item = u8> {
+    pub(crate) fn links(&self) -> impl Iterator<Item = u8> {
         let all = self.addresses.keys().chain(self.unresolved.keys());
         all.copied()
     }
 
     /// Whether the node is on this link.
-    pub fn has_link(&self, link: u8) -> bool {
+    pub(crate) fn has_link(&self, link: u8) -> bool {
         self.links().any(|other| other == link)
     }
 }

@@ -76,7 +76,8 @@ pub enum Refusal {
 impl Refusal {
     /// Formats the error as several lines for a person. `file` is the name under which the reader
     /// knows the text.
-    pub fn render(&self, file: &str) -> String {
+    #[cfg(test)]
+    pub(crate) fn render(&self, file: &str) -> String {
         match self {
             Self::Invalid(error) | Self::CutOff(CutOff::Invalid(error)) => error.render(file),
             other => format!("{file}: {other}\n"),

@@ -37,7 +37,7 @@ pub struct Section {
 
 /// The contents of a section, in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Part {
+pub(crate) enum Part {
     /// A comment or a blank line.
     Note(Line),
     /// `key: value`.
@@ -155,7 +155,7 @@ impl Section {
     }
 
     /// Its contents, in order.
-    pub fn parts(&self) -> &[Part] {
+    pub(crate) fn parts(&self) -> &[Part] {
         &self.parts
     }
 
@@ -199,7 +199,7 @@ impl Section {
     }
 
     /// The line that opens it; 0 for the whole file and for added sections.
-    pub fn line(&self) -> usize {
+    pub(crate) fn line(&self) -> usize {
         self.open.number
     }
 
@@ -331,7 +331,7 @@ impl Item {
     }
 
     /// Counted from 1; 0 for an added item.
-    pub fn line(&self) -> usize {
+    pub(crate) fn line(&self) -> usize {
         self.line.number
     }
 

@@ -288,7 +288,7 @@ impl Caller {
     ///
     /// # Errors
     /// When the connection is over.
-    pub fn is_held_back(&self) -> Result<bool, ClientError> {
+    pub(crate) fn is_held_back(&self) -> Result<bool, ClientError> {
         Ok(self.channels.flow_control()? != 0)
     }
 
@@ -337,7 +337,7 @@ impl Listener {
     ///
     /// # Errors
     /// See [`ClientError`]. Events that came before the end are taken first.
-    pub fn take(&mut self) -> Result<Option<Vec<u8>>, ClientError> {
+    pub(crate) fn take(&mut self) -> Result<Option<Vec<u8>>, ClientError> {
         let mut message = Vec::new();
         // A bell is rung after its event, so a second look finds the events of all bells that were heard.
         // Any other bell, and the end of the connection, keep the descriptor readable.
@@ -364,7 +364,7 @@ impl Listener {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub fn wait(&mut self, until: Instant) -> Result<Option<Vec<u8>>, ClientError> {
+    pub(crate) fn wait(&mut self, until: Instant) -> Result<Option<Vec<u8>>, ClientError> {
         loop {
             if let Some(event) = self.take()? {
                 return Ok(Some(event));

@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::poll::PollTimeout;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use nix::sys::socket::{setsockopt, sockopt};
 
@@ -174,7 +174,10 @@ impl Server {
     ///
     /// # Errors
     /// If the system call fails, except when interrupted by a signal.
-    pub fn wait(&self, timeout: Option<Duration>) -> io::Result<()> {
+    #[cfg(test)]
+    pub(crate) fn wait(&self, timeout: Option<Duration>) -> io::Result<()> {
+        use nix::poll::{PollFd, PollFlags, poll};
+
         let mut fds = [PollFd::new(self.as_fd(), PollFlags::POLLIN)];
         match poll(&mut fds, rounded_up(timeout)) {
             Ok(_) | Err(Errno::EINTR) => Ok(()),
@@ -199,7 +202,7 @@ impl Server {
         Ok(self.epoll.add(descriptor, event)?)
     }
 
-    /// [`Server::wait`] and [`Server::process`] with one system call; `now` is asked after the wait. Returns whether
+    /// Waits, and does what [`Server::process`] does, with one system call; `now` is asked after the wait. Returns whether
     /// the descriptor of [`Server::interrupt_on`] is readable.
     ///
     /// # Errors
@@ -412,7 +415,8 @@ impl Server {
     }
 
     /// All open connections, oldest first.
-    pub fn connections(&self) -> impl Iterator<Item = (ConnectionId, ServiceId)> {
+    #[cfg(test)]
+    pub(crate) fn connections(&self) -> impl Iterator<Item = (ConnectionId, ServiceId)> {
         let open = self
             .connections
             .iter()

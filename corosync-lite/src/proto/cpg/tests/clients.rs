@@ -260,23 +260,20 @@ fn iterations_survive_changes() {
 }
 
 #[test]
-fn sending_requests_have_cost() {
+fn requests_send_messages_of_corosyncs_sizes() {
     let mut desk = Desk::new();
     let group = group("g");
     let join = join_request(group.clone(), 7, 0);
     let mcast = mcast_request(bytes("hello"));
     let part = part_request(Part::First, 9, bytes("hello"));
     let leave = Request::Leave { group, pid: 7 };
-    for request in [join, mcast, part, leave] {
-        let cost = cost(&request).expect("a cost");
+    for (request, size) in [(join, 168), (mcast, 184 + 5), (part, 200 + 5), (leave, 168)] {
         desk.cpg.handle_request(A, request);
         desk.drain();
         let mut sent = Vec::new();
         let message = desk.ordinary.pop_front().unwrap();
         crate::wire::exec::Message::Cpg(message.clone()).encode(&mut sent);
-        assert_eq!(sent.len(), cost);
+        assert_eq!(sent.len(), size);
         desk.hear(LOCAL, message);
     }
-    assert_eq!(cost(&Request::LocalNode), None);
-    assert_eq!(cost(&Request::Finalize), None);
 }

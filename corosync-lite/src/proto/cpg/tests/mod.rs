@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::service::Status;
+use crate::service::cpg::Request;
 use crate::service::cpg::{IterKind, MESSAGE_MAX, Part};
 use crate::wire::cpg::{JoinlistEntry, Piece, Process as WireProcess};
 use crate::wire::fields::Source;

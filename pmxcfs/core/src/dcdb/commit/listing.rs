@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use super::{Outputs, Severity, member::Member};
 use crate::{
-    confwatch::{TREE_NAME, listed_nodes},
+    confwatch::listed_nodes,
     dcdb::ProposeError,
+    layout::CONF,
     memdb::{Op, Tree, TreeEntry, is_lock_path},
 };
 
@@ -26,14 +27,14 @@ impl Verdict {
     fn update(&mut self, tree: &Tree, member: &Member) {
         let own = member.own().node;
         // The ID is unknown until Corosync has answered.
-        let Some(file) = tree.find(TREE_NAME.as_bytes()).filter(|_| own != 0) else {
+        let Some(file) = tree.find(CONF.as_bytes()).filter(|_| own != 0) else {
             return;
         };
         if matches!(&self.compared, Some((known, id)) if Arc::ptr_eq(known, file) && *id == own) {
             return;
         }
         self.compared = Some((Arc::clone(file), own));
-        let nodes = listed_nodes(&tree.file(TREE_NAME.as_bytes()).unwrap_or_default());
+        let nodes = listed_nodes(&tree.file(CONF.as_bytes()).unwrap_or_default());
         // Names in the file may include a domain.
         let is_own = |name: &String| name.split('.').next() == Some(&member.name);
         if !nodes.is_empty() {

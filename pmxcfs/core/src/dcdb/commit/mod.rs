@@ -281,7 +281,7 @@ impl Committer {
 
     /// Whether work is pending that must be retried on a timer, because no input will trigger it.
     #[must_use]
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.callers.has_parked() || self.unsent() > 0 || self.reports.is_deferring()
     }
 

@@ -12,8 +12,8 @@ use super::{
     unconfirmed::place,
 };
 use crate::{
-    confwatch::TREE_NAME,
     dcdb::session::Session,
+    layout::CONF,
     memdb::{Change, Tree},
     numbers::TreeVersion,
     wire::MemberId,
@@ -139,7 +139,7 @@ impl View {
             && (first.change.is_some() || changes.is_empty())
             && let Some(Pending { tree, change, conf }) = self.pending.pop_front()
         {
-            if let Some((reload, content)) = conf.zip(tree.file(TREE_NAME.as_bytes())) {
+            if let Some((reload, content)) = conf.zip(tree.file(CONF.as_bytes())) {
                 let reload = reload
                     || self
                         .held_conf
@@ -182,10 +182,10 @@ impl View {
 
     /// See [`super::Committer::conf_at_start`].
     pub(super) fn conf_at_start(&mut self, member: &Member, has_own: bool) -> Option<Bytes> {
-        let conf = member.tree().find(TREE_NAME.as_bytes())?;
+        let conf = member.tree().find(CONF.as_bytes())?;
         self.is_conf_withheld = has_own && conf.changed() > member.known_committed();
         let is_due = !self.is_conf_withheld && !member.merge_queue().has_conf();
-        member.tree().file(TREE_NAME.as_bytes()).filter(|_| is_due)
+        member.tree().file(CONF.as_bytes()).filter(|_| is_due)
     }
 
     /// All readers see the tree of this generation and version, or a later one.
@@ -266,17 +266,14 @@ impl View {
     /// Gives the host its `corosync.conf` once nothing can undo or replace that.
     fn release_conf(&mut self, member: &Member, disk: &Disk, out: &mut Outputs) {
         if self.is_conf_withheld
-            && let Some(conf) = member.tree().find(TREE_NAME.as_bytes())
+            && let Some(conf) = member.tree().find(CONF.as_bytes())
             && conf.changed() <= member.known_committed()
         {
             self.is_conf_withheld = false;
-            self.held_conf = member
-                .tree()
-                .file(TREE_NAME.as_bytes())
-                .map(|content| HeldConf {
-                    content,
-                    reload: true,
-                });
+            self.held_conf = member.tree().file(CONF.as_bytes()).map(|content| HeldConf {
+                content,
+                reload: true,
+            });
         }
         if !(disk.may_drop_record(member) || member.merge_queue().has_conf())
             && let Some(HeldConf { content, reload }) = self.held_conf.take()

@@ -12,9 +12,9 @@ use super::{
     returning::Leader,
 };
 use crate::{
-    confwatch::TREE_NAME,
     dcdb::{replica::Replica, update::is_blank},
     dfsm::{App as _, Opening, Violation},
+    layout::CONF,
     memdb::{Digest, Inode, Tree},
     numbers::{SessionId, Term, TreeVersion, non_zero},
     wire::{
@@ -108,7 +108,7 @@ impl Candidacy {
             version: tree.version(),
             mtime: root.mtime,
             sum: ledger::sum_of(tree),
-            conf: crc32fast::hash(&tree.file(TREE_NAME.as_bytes()).unwrap_or_default()),
+            conf: crc32fast::hash(&tree.file(CONF.as_bytes()).unwrap_or_default()),
             is_blank: is_blank(root.version, tree.entries().len()),
             maybe_confirmed: standing.watermarks.maybe_confirmed.min(tree.version()),
             config_version: self.config_version,

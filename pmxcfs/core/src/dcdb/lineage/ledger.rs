@@ -406,7 +406,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        confwatch::TREE_NAME,
+        layout::CONF,
         test_support::{new_file, stamp},
         wire::lineage::{OfflineKind, Span},
     };
@@ -421,7 +421,7 @@ mod tests {
     /// A member's tree, the same after offline changes in two transactions, and the rows then.
     fn changed_offline(conf: &'static str) -> (Tree, Tree, Vec<LedgerRow>) {
         let mut base = Tree::new();
-        for path in [TREE_NAME, "a", "b"] {
+        for path in [CONF, "a", "b"] {
             write(&mut base, path, "old");
         }
         let (mut ledger, mut standing) = Ledger::load(base.clone(), &[]);
@@ -429,7 +429,7 @@ mod tests {
         (lineage.cluster, lineage.trust, lineage.is_detached) = (Some(7), Trust::Verified, true);
         standing.go_offline(OfflineKind::Local, &base);
         let (mut tree, mut rows) = (base.clone(), BTreeMap::new());
-        for (path, text) in [("a", "new"), (TREE_NAME, conf)] {
+        for (path, text) in [("a", "new"), (CONF, conf)] {
             write(&mut tree, path, text);
             write(&mut tree, "c", text);
             let edits;

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use self::{candidacy::Elected, watermarks::Watermarks};
 use crate::{
-    confwatch::TREE_NAME,
+    layout::CONF,
     memdb::{Digest, GuestPath, Tree, TreeEntry},
     merge::{Stretch, lock_count, lost_receipts, own_locks},
     numbers::{SessionId, Term, TreeVersion, capped, non_zero},
@@ -179,7 +179,7 @@ impl Standing {
     /// node keeps its lineage only if its `corosync.conf` is the one with which it left the cluster. Otherwise
     /// it begins a new cluster.
     pub(super) fn attach(&mut self, tree: &Tree) {
-        let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
+        let conf = |tree: &Tree| tree.file(CONF.as_bytes());
         let left = self.before_local.as_ref().or(self.base.as_ref());
         let is_same = left.is_some_and(|left| conf(left) == conf(tree));
         if std::mem::take(&mut self.lineage.is_detached) && !is_same {

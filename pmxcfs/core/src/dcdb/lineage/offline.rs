@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::{Standing, ledger::Ledger};
 use crate::{
-    confwatch::TREE_NAME,
     dcdb::storage::{BusyTimeout, Storage, StorageError, Syncer},
+    layout::CONF,
     memdb::{Change, Tree},
     numbers::SessionId,
 };
@@ -30,7 +30,7 @@ pub fn offline_storage(
     session: u64,
 ) -> Result<Box<dyn Storage>, StorageError> {
     let rows = storage.ledger()?;
-    let is_standalone = tree.find(TREE_NAME.as_bytes()).is_none();
+    let is_standalone = tree.find(CONF.as_bytes()).is_none();
     if is_standalone && !Ledger::is_kept(&rows) {
         return Ok(storage);
     }

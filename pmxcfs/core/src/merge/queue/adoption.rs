@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::{MergeQueue, is_moot};
 use crate::{
+    layout::CONFLICTS,
     memdb::Tree,
     merge::{
         Divergence, Stretch,
@@ -17,7 +18,7 @@ use crate::{
         paths::{listed, version_at},
         reason::Reason,
         receipts::{Receipt, key_of},
-        record::{self, DIR, Version},
+        record::{self, Version},
     },
     numbers::TreeVersion,
 };
@@ -117,7 +118,7 @@ impl MergeQueue {
             let (row, change) = reverted.get(&key_of(&path)).copied().unzip();
             let mut conflict = change.map_or(OfflineChange::deletion(path, now), Clone::clone);
             let id = record::id_of(&conflict.path, &conflict.wanted);
-            let listed = tree.find(format!("{DIR}/{id}").as_bytes());
+            let listed = tree.find(format!("{CONFLICTS}/{id}").as_bytes());
             if listed.is_some_and(|entry| entry.size() > 0)
                 || waiting.contains(&key(&conflict))
                 || change.is_some_and(|change| is_moot(change, tree) && !is_raced)

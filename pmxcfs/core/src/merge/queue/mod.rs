@@ -30,8 +30,9 @@ use super::decide::{UNCERTAIN, Verdict, decide};
 use super::paths::{HA_STATUS, RECEIPTS, find, guest_elsewhere, is_volatile, version_at};
 use super::reason::Reason;
 use super::receipts::{Receipt, Receipts};
-use super::record::{DIR, Record, Version, is_part};
+use super::record::{Record, Version, is_part};
 use super::{Context, Ops, Outcome, Rows, Step};
+use crate::layout::CONFLICTS;
 use crate::layout::RULES;
 use crate::memdb::{Op, Tree, components, printable};
 use crate::numbers::TreeVersion;
@@ -461,7 +462,7 @@ impl MergeQueue {
             }
             let record = record(change, tree, node);
             let id = record.id();
-            let path = Bytes::from(format!("{DIR}/{id}"));
+            let path = Bytes::from(format!("{CONFLICTS}/{id}"));
             if chunk.bytes >= CHUNK_BYTES || chunk.paths.contains(&path) {
                 break;
             }
@@ -507,7 +508,7 @@ impl MergeQueue {
         self.conflicts.rotate_left(1);
         if !std::mem::replace(&mut self.report.has_reported_block, true) {
             let text = format!(
-                "cannot write to '{DIR}': {why}; {} more conflicts wait in the database of {}",
+                "cannot write to '{CONFLICTS}': {why}; {} more conflicts wait in the database of {}",
                 self.conflicts.len(),
                 node.name
             );

@@ -12,7 +12,7 @@ use crate::memdb::{MAX_FILE_SIZE, MAX_TOTAL_BYTES};
 
 /// Removes the files of a conflict.
 fn resolve(world: &mut World, record: &Record) {
-    let path = format!("{DIR}/{}", record.id());
+    let path = format!("{CONFLICTS}/{}", record.id());
     world.online().rm(&path).rm(&format!("{path}{DATA_SUFFIX}"));
 }
 
@@ -65,11 +65,11 @@ fn conflicts_beyond_limits_wait_on_node() {
 fn file_in_place_of_directory_blocks_conflicts() {
     let mut w = world();
     w.offline().put("a", "own");
-    w.online().put("a", "theirs").put(DIR, "in the way");
+    w.online().put("a", "theirs").put(CONFLICTS, "in the way");
     w.add(Scope::All, true);
     w.finish();
     assert!(w.log[0].contains("'priv/conflicts' is not a directory"));
-    w.online().rm(DIR);
+    w.online().rm(CONFLICTS);
     w.finish();
     assert_eq!(w.conflicts(), ["write a own"]);
 }
@@ -88,10 +88,10 @@ fn conflicts_about_conflicts_do_not_nest() {
     };
     again
         .offline()
-        .put(format!("{DIR}/{}", record.id()), record.description());
-    again.offline().put(format!("{DIR}/notes"), "own");
+        .put(format!("{CONFLICTS}/{}", record.id()), record.description());
+    again.offline().put(format!("{CONFLICTS}/notes"), "own");
     again.cluster = w.cluster;
-    again.online().put(format!("{DIR}/notes"), "theirs");
+    again.online().put(format!("{CONFLICTS}/notes"), "theirs");
     again.merge(Scope::All, true);
     assert_eq!(
         again.conflicts(),
@@ -103,9 +103,9 @@ fn conflicts_about_conflicts_do_not_nest() {
 fn conflict_that_cluster_gets_meanwhile_does_not_nest() {
     for (name, conflicts) in [("0123456789abcdef.data", 0), ("cafe", 1)] {
         let mut w = world();
-        w.offline().put(format!("{DIR}/{name}"), "own");
+        w.offline().put(format!("{CONFLICTS}/{name}"), "own");
         w.add(Scope::All, true);
-        w.online().put(format!("{DIR}/{name}"), "theirs");
+        w.online().put(format!("{CONFLICTS}/{name}"), "theirs");
         w.finish();
         assert_eq!(w.records().len(), conflicts, "{name}");
     }

@@ -16,11 +16,12 @@ use bytes::Bytes;
 
 use super::change::write;
 use super::paths::ancestors;
-use super::record::{self, DATA_SUFFIX, DIR, Record};
+use super::record::{self, DATA_SUFFIX, Record};
 use super::{
     Context, Divergence, InUse, MergeQueue, Outcome, ReturningNode, Rows, Scope, Step, Stretch,
     Uncertainty,
 };
+use crate::layout::CONFLICTS;
 use crate::memdb::{Op, Stamp, Tree};
 use crate::numbers::{SessionId, TreeVersion};
 
@@ -251,10 +252,10 @@ impl World {
     }
 
     fn records(&self) -> Vec<Record> {
-        let dir = self.cluster.find(DIR.as_bytes());
+        let dir = self.cluster.find(CONFLICTS.as_bytes());
         let names = dir.and_then(|dir| self.cluster.children(dir.inode));
         let ids = names.into_iter().flatten().map(|(name, _)| name);
-        let read = |name: String| self.cluster.file(format!("{DIR}/{name}").as_bytes());
+        let read = |name: String| self.cluster.file(format!("{CONFLICTS}/{name}").as_bytes());
         ids.filter(|name| record::is_id(name))
             .map(|id| {
                 let id = String::from_utf8_lossy(id);

@@ -215,10 +215,10 @@ fn merge_goes_on_if_receipt_cannot_be_written() {
 #[test]
 fn empty_file_of_a_conflict_is_filled() {
     let mut w = away();
-    let path = format!("{DIR}/0123456789abcdef.data");
+    let path = format!("{CONFLICTS}/0123456789abcdef.data");
     w.offline().put(&path, "kept");
     w.online()
-        .mkdir(DIR)
+        .mkdir(CONFLICTS)
         .run(&Op::Create { path: bytes(&path) });
     w.merge(Scope::All, true);
     assert_eq!(w.text(&path).as_deref(), Some("kept"));
@@ -453,9 +453,9 @@ fn finish_merge_alone(is_dropout: bool) {
 
 #[test]
 fn file_of_a_conflict_that_a_dropout_has_filled_alone_is_not_lost() {
-    let part = format!("{DIR}/0123456789abcdef{DATA_SUFFIX}");
+    let part = format!("{CONFLICTS}/0123456789abcdef{DATA_SUFFIX}");
     let mut cluster = Tree::new();
-    Editor(&mut cluster, 1).mkdir(DIR);
+    Editor(&mut cluster, 1).mkdir(CONFLICTS);
     let mut base = cluster.clone();
     Editor(&mut base, OWN).run(&Op::Create { path: bytes(&part) });
     let mut w = World::new(base);
@@ -619,7 +619,7 @@ fn node_that_leaves_during_a_merge_has_not_undone_its_later_steps() {
 #[test]
 fn conflict_that_the_cluster_may_have_had_is_not_dropped() {
     let mut w = away();
-    let part = format!("{DIR}/0123456789abcdef{DATA_SUFFIX}");
+    let part = format!("{CONFLICTS}/0123456789abcdef{DATA_SUFFIX}");
     w.offline().put(&part, "kept");
     w.caution = Some(Caution {
         until: None,

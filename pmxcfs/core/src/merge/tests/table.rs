@@ -291,7 +291,7 @@ fn doubtful_versions_are_kept_but_not_applied() {
     let mut own = w.offline();
     own.put("nodes/n3/lrm_status", "status")
         .put("alike", "same");
-    let conflict = format!("{DIR}/0123456789abcdef.data");
+    let conflict = format!("{CONFLICTS}/0123456789abcdef.data");
     own.put("new/file", "doubtful")
         .put("a", "doubtful")
         .put(&conflict, "");
@@ -312,7 +312,7 @@ fn doubtful_versions_are_kept_but_not_applied() {
 /// The cluster may have lost the empty file in a repair, or never had it.
 #[test]
 fn file_of_a_conflict_that_was_filled_after_the_fork_is_not_taken_for_resolved() {
-    let conflict = format!("{DIR}/0123456789abcdef.data");
+    let conflict = format!("{CONFLICTS}/0123456789abcdef.data");
     let mut w = world();
     w.offline().put(&conflict, "");
     w.base = w.own.clone();
@@ -323,20 +323,20 @@ fn file_of_a_conflict_that_was_filled_after_the_fork_is_not_taken_for_resolved()
 
 #[test]
 fn doubtful_file_of_a_conflict_fills_the_clusters_empty_one() {
-    let conflict = format!("{DIR}/0123456789abcdef.data");
+    let conflict = format!("{CONFLICTS}/0123456789abcdef.data");
     let mut w = world();
     w.doubt.above = Some(w.own.version());
     w.offline().put(&conflict, "the only copy");
     w.base = w.own.clone();
     let path = bytes(&conflict);
-    w.online().mkdir(DIR).run(&Op::Create { path });
+    w.online().mkdir(CONFLICTS).run(&Op::Create { path });
     w.merge(Scope::All, false);
     assert_eq!(w.text(&conflict).unwrap(), "the only copy");
 }
 
 #[test]
 fn what_repaired_cluster_lacks_is_kept() {
-    let conflict = format!("{DIR}/0123456789abcdef.data");
+    let conflict = format!("{CONFLICTS}/0123456789abcdef.data");
     let mut w = world();
     w.offline().put(&conflict, "kept earlier");
     w.base = w.own.clone();

@@ -26,7 +26,7 @@ use crate::wire::{
 };
 
 /// Default number of entries in a dump.
-pub const DUMP_ENTRIES: usize = 50;
+pub(crate) const DUMP_ENTRIES: usize = 50;
 
 /// Highest syslog level.
 const PRIORITY_MAX: u8 = 7;
@@ -51,7 +51,7 @@ pub struct LogRequest<'a> {
 
 /// This node's copy of the log.
 #[derive(Debug)]
-pub struct ClusterLog {
+pub(crate) struct ClusterLog {
     node: Vec<u8>,
     ring: Ring,
     /// Newest entry seen, by node digest.
@@ -62,7 +62,7 @@ pub struct ClusterLog {
 impl ClusterLog {
     /// An empty log for the node with this name.
     #[must_use]
-    pub fn new(node: &str) -> Self {
+    pub(crate) fn new(node: &str) -> Self {
         Self {
             node: node.into(),
             ring: Ring::new(),
@@ -72,7 +72,7 @@ impl ClusterLog {
     }
 
     /// Creates an entry at `now` (seconds) and appends it; returns it for the other members.
-    pub fn log(&mut self, now: u32, request: &LogRequest<'_>) -> Option<LogEntry> {
+    pub(crate) fn log(&mut self, now: u32, request: &LogRequest<'_>) -> Option<LogEntry> {
         if request.priority > PRIORITY_MAX {
             return None;
         }
@@ -114,7 +114,7 @@ impl ClusterLog {
     }
 
     /// Appends an entry, unless this one or a newer one of its node was seen before.
-    pub fn insert(&mut self, entry: &LogEntry) -> bool {
+    pub(crate) fn insert(&mut self, entry: &LogEntry) -> bool {
         let is_new = note_newest(&mut self.newest, entry);
         if is_new {
             self.ring.append(entry);
@@ -123,7 +123,7 @@ impl ClusterLog {
     }
 
     /// Sorts the log and returns it as the blob for the other members.
-    pub fn state(&mut self) -> Bytes {
+    pub(crate) fn state(&mut self) -> Bytes {
         let mut sorted = SortedEntries::default();
         for entry in self.ring.walk() {
             sorted.add(entry);
@@ -136,7 +136,7 @@ impl ClusterLog {
     ///
     /// `blobs` are in member order, with this node's at index `own`; its current ring is used
     /// instead. A blob that is not a ring counts as empty; a damaged one is read up to the damage.
-    pub fn merge(&mut self, blobs: &[Bytes], own: usize) {
+    pub(crate) fn merge(&mut self, blobs: &[Bytes], own: usize) {
         let mut walks: Vec<_> = blobs
             .iter()
             .enumerate()
@@ -187,7 +187,7 @@ impl ClusterLog {
 
     /// The newest `max` entries as JSON, newest first; only those of `user`, if given.
     #[must_use]
-    pub fn dump(&self, max: usize, user: Option<&[u8]>) -> String {
+    pub(crate) fn dump(&self, max: usize, user: Option<&[u8]>) -> String {
         json::text(|out| self.write_dump(out, max, user.map(digest)))
     }
 

@@ -37,10 +37,10 @@ use super::{DecodeError, Reader, length_field, size_of_field, slice_until_nul};
 pub const SUBTYPE: u16 = 3;
 
 /// Maximum length of an entry.
-pub const ENTRY_LEN_MAX: usize = 4096;
+pub(crate) const ENTRY_LEN_MAX: usize = 4096;
 
 /// Length of an entry without its strings: 44 bytes before them and the padding after them.
-pub const ENTRY_FIXED_LEN: usize = 48;
+pub(crate) const ENTRY_FIXED_LEN: usize = 48;
 
 /// Offset of the strings.
 const STRINGS_AT: usize = 44;
@@ -64,7 +64,7 @@ pub struct LogEntry {
 
 /// Fields of a new entry. Strings end at their first NUL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LogDraft<'a> {
+pub(crate) struct LogDraft<'a> {
     /// Sequence number of the entry, counted by the logging process.
     pub uid: u32,
     /// Seconds since 1970.
@@ -89,7 +89,7 @@ impl LogEntry {
     /// Members reject an entry whose text lacks its NUL, so the text is truncated early enough,
     /// between two characters.
     #[must_use]
-    pub fn new(draft: &LogDraft<'_>) -> Self {
+    pub(crate) fn new(draft: &LogDraft<'_>) -> Self {
         let LogDraft {
             uid,
             time,
@@ -203,49 +203,50 @@ impl LogEntry {
 
     /// Length of the entry.
     #[must_use]
-    pub fn size(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn size(&self) -> usize {
         self.raw.len()
     }
 
     /// Space that the entry takes in a ring.
     #[must_use]
-    pub fn ring_size(&self) -> usize {
+    pub(crate) fn ring_size(&self) -> usize {
         self.raw.len().next_multiple_of(8)
     }
 
     /// Sequence number of the entry, counted by the logging process.
     #[must_use]
-    pub fn uid(&self) -> u32 {
+    pub(crate) fn uid(&self) -> u32 {
         self.header.uid
     }
 
     /// Seconds since 1970.
     #[must_use]
-    pub fn time(&self) -> u32 {
+    pub(crate) fn time(&self) -> u32 {
         self.header.time
     }
 
     /// [`digest`] of the node's name.
     #[must_use]
-    pub fn node_digest(&self) -> u64 {
+    pub(crate) fn node_digest(&self) -> u64 {
         self.header.node_digest
     }
 
     /// [`digest`] of the user.
     #[must_use]
-    pub fn ident_digest(&self) -> u64 {
+    pub(crate) fn ident_digest(&self) -> u64 {
         self.header.ident_digest
     }
 
     /// Process on whose behalf the entry was made.
     #[must_use]
-    pub fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.header.pid
     }
 
     /// Syslog level.
     #[must_use]
-    pub fn priority(&self) -> u8 {
+    pub(crate) fn priority(&self) -> u8 {
         self.header.priority
     }
 
@@ -306,7 +307,7 @@ impl Eq for LogEntry {}
 
 /// 64-bit FNV-1a hash of a string and its NUL, limited to the first 255 of these bytes.
 #[must_use]
-pub fn digest(string: &[u8]) -> u64 {
+pub(crate) fn digest(string: &[u8]) -> u64 {
     string
         .iter()
         .chain(&[0])

@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 static WATCHED: Mutex<Vec<(PathBuf, Weak<Syncs>)>> = Mutex::new(Vec::new());
 
 #[derive(Default)]
-pub struct State {
+pub(crate) struct State {
     /// What was synced, relative to the directory.
     names: Vec<String>,
     descriptors: BTreeSet<c_int>,

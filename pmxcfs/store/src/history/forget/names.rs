@@ -1,10 +1,11 @@
 //! Recognizes temporary and backup copies of a file by their names.
 
 use pmxcfs_core::{
+    layout::CONFLICTS,
     memdb::{GuestPath, inside, join, split},
     merge::{
         paths::is_temporary,
-        record::{DATA_SUFFIX, DIR, is_part},
+        record::{DATA_SUFFIX, is_part},
     },
 };
 
@@ -52,7 +53,7 @@ pub(super) fn is_scratch(path: &[u8]) -> bool {
 /// The paths of the two files of the conflict to which `path` belongs: its description and its content.
 pub(super) fn conflict_files(path: &[u8]) -> Option<[Vec<u8>; 2]> {
     let id = conflict_id(path)?;
-    let description = join(DIR.as_bytes(), id);
+    let description = join(CONFLICTS.as_bytes(), id);
     let data = [&description[..], DATA_SUFFIX.as_bytes()].concat();
     Some([description, data])
 }

@@ -14,11 +14,11 @@ use crate::host::remote::peer::ClusterState;
 use crate::host::system::Machine as _;
 use crate::test_support::AssertText as _;
 
-pub fn texts(found: &Faults) -> Vec<&str> {
+pub(crate) fn texts(found: &Faults) -> Vec<&str> {
     Vec::from_iter(found.faults.iter().map(|fault| fault.text.as_str()))
 }
 
-pub fn only(found: &Faults, part: &str) {
+pub(crate) fn only(found: &Faults, part: &str) {
     let texts = texts(found);
     assert_eq!(texts.len(), 1, "{part}: {texts:?}");
     texts[0].assert_contains(part);

@@ -13,30 +13,30 @@ use crate::host::keys::cert::fingerprint_of;
 use crate::host::keys::cert::tests::self_signed;
 use crate::host::unix_time;
 
-pub const PASSWORD: &str = "open sesame & more";
-pub const TOKEN: &str = "PVEJoinToken=0011:good";
-pub const TICKET: &str = "PVE:root@pam:6A:: +/=";
+pub(crate) const PASSWORD: &str = "open sesame & more";
+pub(crate) const TOKEN: &str = "PVEJoinToken=0011:good";
+pub(crate) const TICKET: &str = "PVE:root@pam:6A:: +/=";
 
 /// A received request.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub(crate) struct Seen {
     pub line: String,
     pub headers: Vec<String>,
     pub body: String,
 }
 
 impl Seen {
-    pub fn has_header(&self, wanted: &str) -> bool {
+    pub(crate) fn has_header(&self, wanted: &str) -> bool {
         let mut headers = self.headers.iter();
         headers.any(|header| header.eq_ignore_ascii_case(wanted))
     }
 }
 
 /// A response: status line and body.
-pub type Answer = (String, String);
+pub(crate) type Answer = (String, String);
 type Script = dyn Fn(&Seen) -> Option<Answer> + Send + Sync;
 
-pub struct Member {
+pub(crate) struct Member {
     pub port: u16,
     pub fingerprint: Fingerprint,
     pub seen: Arc<Mutex<Vec<Seen>>>,
@@ -44,7 +44,7 @@ pub struct Member {
 
 impl Member {
     /// Starts a healthy member; `script` can override its responses.
-    pub fn start(script: impl Fn(&Seen) -> Option<Answer> + Send + Sync + 'static) -> Self {
+    pub(crate) fn start(script: impl Fn(&Seen) -> Option<Answer> + Send + Sync + 'static) -> Self {
         let (certificate, key) = self_signed(unix_time());
 
         let mut acceptor = SslAcceptor::mozilla_intermediate_v5(SslMethod::tls()).unwrap();
@@ -69,13 +69,13 @@ impl Member {
         }
     }
 
-    pub fn seen(&self) -> Vec<Seen> {
+    pub(crate) fn seen(&self) -> Vec<Seen> {
         self.seen.lock().unwrap().clone()
     }
 }
 
 /// Listens on a free port.
-pub fn listen() -> (TcpListener, u16) {
+pub(crate) fn listen() -> (TcpListener, u16) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     (listener, port)
@@ -112,11 +112,11 @@ fn serve(stream: SslStream<TcpStream>, log: &Mutex<Vec<Seen>>, script: &Script) 
     }
 }
 
-pub fn ok(data: &str) -> Answer {
+pub(crate) fn ok(data: &str) -> Answer {
     ("200 OK".to_owned(), format!("{{\"data\":{data}}}"))
 }
 
-pub fn no(status: &str) -> Answer {
+pub(crate) fn no(status: &str) -> Answer {
     (status.to_owned(), r#"{"data":null}"#.to_owned())
 }
 

@@ -19,7 +19,7 @@ use crate::cluster::version::{OWN, Version};
 use crate::host::remote::peer::{ClusterNode, ClusterState, Request};
 
 /// Configuration of the one-node cluster to join.
-pub const CONF: &str = "totem {
+pub(crate) const CONF: &str = "totem {
   cluster_name: lab
   config_version: 1
   interface {
@@ -42,7 +42,7 @@ nodelist {
 
 /// The steps of a join, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Step {
+pub(crate) enum Step {
     Prepared = 1,
     Admitted,
     Stopped,
@@ -58,7 +58,7 @@ pub enum Step {
 
 impl Step {
     /// A machine whose join breaks after this step.
-    pub fn then(self, way: fn(usize) -> Break) -> Fake {
+    pub(crate) fn then(self, way: fn(usize) -> Break) -> Fake {
         let machine = Fake::joining();
         machine.break_at(way(self as usize));
         machine
@@ -66,7 +66,7 @@ impl Step {
 }
 
 /// A machine with all signs of being in a cluster.
-pub fn in_cluster() -> Fake {
+pub(crate) fn in_cluster() -> Fake {
     let machine = Fake::joining();
     machine.ring.runs.set(true);
     machine.host.write("etc/corosync/authkey", "key");
@@ -75,7 +75,7 @@ pub fn in_cluster() -> Fake {
 }
 
 /// An entry that has the name of the joining node, but not its address.
-pub fn named_entry(is_online: bool) -> ClusterNode {
+pub(crate) fn named_entry(is_online: bool) -> ClusterNode {
     ClusterNode {
         name: "n2".to_owned(),
         id: Some(2),
@@ -85,7 +85,7 @@ pub fn named_entry(is_online: bool) -> ClusterNode {
 }
 
 /// An entry that the cluster has for the joining node.
-pub fn own_entry(is_online: bool) -> ClusterNode {
+pub(crate) fn own_entry(is_online: bool) -> ClusterNode {
     ClusterNode {
         votes: Some(1),
         addresses: BTreeMap::from([(0, ADDRESS.to_owned())]),
@@ -93,7 +93,7 @@ pub fn own_entry(is_online: bool) -> ClusterNode {
     }
 }
 
-pub fn plan() -> Plan {
+pub(crate) fn plan() -> Plan {
     Plan {
         request: Request {
             name: "n2".parse().unwrap(),
@@ -115,14 +115,14 @@ pub fn plan() -> Plan {
 }
 
 /// The plan of a node that may replace its old entry.
-pub fn again() -> Plan {
+pub(crate) fn again() -> Plan {
     Plan {
         again: true,
         ..plan()
     }
 }
 
-pub fn cluster_state() -> ClusterState {
+pub(crate) fn cluster_state() -> ClusterState {
     ClusterState {
         api_version: 1,
         version: Some(Version::Own(OWN.to_owned())),

@@ -35,7 +35,7 @@ const STEPS: [Step; 10] = [
 type Admit = dyn Fn(&Request) -> Result<Admitted, NotAdmitted>;
 
 /// A member with configurable behavior.
-pub struct FakePeer {
+pub(crate) struct FakePeer {
     pub cluster_state: ClusterState,
     admit: Box<Admit>,
     withdraw: Box<dyn Fn() -> CommandResult>,
@@ -49,7 +49,7 @@ pub struct FakePeer {
 }
 
 impl FakePeer {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             taken: Some(BTreeMap::new()),
             cluster_state: cluster_state(),
@@ -121,7 +121,7 @@ fn run(machine: &Fake, peer: &mut FakePeer, plan: &mut Plan) -> CommandResult {
 
 /// Runs a join that must fail and leave all files as they were.
 #[track_caller]
-pub fn rolled_back(machine: &Fake, peer: &mut FakePeer, plan: &mut Plan) -> CommandError {
+pub(crate) fn rolled_back(machine: &Fake, peer: &mut FakePeer, plan: &mut Plan) -> CommandError {
     let before = machine.tree();
     let failure = run(machine, peer, plan).unwrap_err();
     assert_eq!(machine.tree(), before, "{failure}");

@@ -34,7 +34,7 @@ impl Fake {
         self.host.paths.pve("local").is_symlink()
     }
 
-    pub fn mount(&self) {
+    pub(crate) fn mount(&self) {
         if self.is_mounted() {
             return;
         }
@@ -53,7 +53,7 @@ impl Fake {
     }
 
     /// Shows all configured nodes as online, and the current name and address of this one.
-    pub fn write_members(&self) {
+    pub(crate) fn write_members(&self) {
         let nodes = clusterconf::read(&self.host).map(|conf| conf.nodes());
         let mut list = Map::new();
         for node in nodes.unwrap_or_default() {
@@ -67,7 +67,7 @@ impl Fake {
         self.host.write("etc/pve/.members", members.to_string());
     }
 
-    pub fn unmount(&self) {
+    pub(crate) fn unmount(&self) {
         if !self.is_mounted() {
             return;
         }
@@ -89,7 +89,7 @@ impl Fake {
     }
 
     /// Stores the tree in the database, and mounts it again.
-    pub fn remount(&self) {
+    pub(crate) fn remount(&self) {
         self.unmount();
         self.mount();
     }

@@ -10,15 +10,15 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::test_node::TestNode;
 
 /// Address of the joining node.
-pub const ADDRESS: &str = "10.77.0.2";
+pub(crate) const ADDRESS: &str = "10.77.0.2";
 /// Its authorized keys.
-pub const KEYS: &str = "ssh-ed25519 AAAA admin\n";
+pub(crate) const KEYS: &str = "ssh-ed25519 AAAA admin\n";
 /// Where its own tree is kept while it shows that of the cluster.
 const OWN_TREE: &str = "etc/.pve-local";
 
 /// The cluster to join.
 #[derive(Default)]
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub gives_no_quorum: bool,
     /// It keeps its configuration when votes are given, and a signal arrives.
     pub ignores_votes: bool,
@@ -34,7 +34,7 @@ pub struct Cluster {
 
 impl Fake {
     /// Node n2, standalone. Only the points between steps count.
-    pub fn joining() -> Self {
+    pub(crate) fn joining() -> Self {
         let directories = [
             "etc/cron.d",
             "root/.ssh",

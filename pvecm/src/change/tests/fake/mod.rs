@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
-pub use joining::{ADDRESS, KEYS};
+pub(crate) use joining::{ADDRESS, KEYS};
 
 use crate::change::step::Node;
 use crate::error::{CommandError, CommandResult};
@@ -23,7 +23,7 @@ use crate::test_support::AssertText as _;
 
 /// What happens at the point with this number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Break {
+pub(crate) enum Break {
     #[default]
     Never,
     Fails(usize),
@@ -35,7 +35,7 @@ pub enum Break {
 
 /// The kinds of points at which a command can break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Point {
+pub(crate) enum Point {
     /// Between two steps.
     Checkpoint,
     BeforeService,
@@ -47,7 +47,7 @@ pub enum Point {
     Other,
 }
 
-pub struct Fake {
+pub(crate) struct Fake {
     pub host: TestNode,
     /// Progress messages.
     pub said: RefCell<Vec<String>>,
@@ -73,7 +73,7 @@ pub struct Fake {
 }
 
 #[derive(Default)]
-pub struct FakeRing {
+pub(crate) struct FakeRing {
     pub runs: Cell<bool>,
     /// The node ID of this machine.
     pub id: u32,
@@ -94,7 +94,7 @@ pub struct FakeRing {
 
 impl Fake {
     /// Node n1, before its file system starts.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let directories = [
             "etc/pve",
             "etc/cron.d",
@@ -131,7 +131,7 @@ impl Fake {
     }
 
     /// Makes it a node of Proxmox VE on which HA and the firewall run.
-    pub fn install_proxmox_ve(&self) {
+    pub(crate) fn install_proxmox_ve(&self) {
         for file in [
             "usr/bin/pveproxy",
             "run/pve-ha-lrm.pid",
@@ -142,12 +142,12 @@ impl Fake {
         }
     }
 
-    pub fn node(&self) -> Node<'_> {
+    pub(crate) fn node(&self) -> Node<'_> {
         Node::new(&self.host, self)
     }
 
     /// Prepares for the next command, whose points are counted from 0.
-    pub fn break_at(&self, at: Break) {
+    pub(crate) fn break_at(&self, at: Break) {
         self.break_at.set(at);
         self.points.set(0);
         self.interrupted.set(false);
@@ -155,7 +155,7 @@ impl Fake {
     }
 
     /// Counts a point, and breaks the command if it is the chosen one.
-    pub fn pass(&self, kind: Point) -> CommandResult {
+    pub(crate) fn pass(&self, kind: Point) -> CommandResult {
         if !self.counted.is_empty() && !self.counted.contains(&kind) {
             return Ok(());
         }
@@ -170,22 +170,22 @@ impl Fake {
         Ok(())
     }
 
-    pub fn said(&self) -> String {
+    pub(crate) fn said(&self) -> String {
         self.said.borrow().join("\n")
     }
 
     #[track_caller]
-    pub fn assert_said(&self, part: &str) {
+    pub(crate) fn assert_said(&self, part: &str) {
         self.said().assert_contains(part);
     }
 
     /// All files and directories of the node, with mode and content.
-    pub fn tree(&self) -> Tree {
+    pub(crate) fn tree(&self) -> Tree {
         tree(&self.host.paths.at(""))
     }
 
     /// The files except for locks, and whether Corosync runs.
-    pub fn state(&self) -> (Tree, bool) {
+    pub(crate) fn state(&self) -> (Tree, bool) {
         let mut tree = self.tree();
         let locks = self.host.paths.at("var/lock").display().to_string();
         tree.retain(|path, _| !path.starts_with(&locks));
@@ -193,12 +193,12 @@ impl Fake {
     }
 
     /// Runs a command until it returns or is killed; returns nothing if it was killed.
-    pub fn run<T>(&self, command: impl FnOnce() -> T) -> Option<T> {
+    pub(crate) fn run<T>(&self, command: impl FnOnce() -> T) -> Option<T> {
         catch_unwind(AssertUnwindSafe(command)).ok()
     }
 
     /// Does what the next command does first; returns whether there was something to roll back.
-    pub fn recover(&self) -> bool {
+    pub(crate) fn recover(&self) -> bool {
         self.break_at(Break::Never);
         if self.is_in_local_mode.take() {
             self.unmount();

@@ -189,7 +189,7 @@ impl Ring for Fake {
     }
 }
 
-pub struct FakeNetwork {
+pub(crate) struct FakeNetwork {
     addresses: Vec<IpAddr>,
     /// The only name that resolves, and its address.
     pub name: (String, IpAddr),
@@ -203,7 +203,7 @@ pub struct FakeNetwork {
 
 impl FakeNetwork {
     /// The name resolves to the first address.
-    pub fn new(name: &str, addresses: &[&str]) -> Self {
+    pub(crate) fn new(name: &str, addresses: &[&str]) -> Self {
         let addresses: Vec<IpAddr> = addresses.iter().map(|it| it.parse().unwrap()).collect();
         Self {
             name: (name.to_owned(), addresses[0]),

@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// If there is no suitable address, no connection arrives, or the command fails.
-pub fn run(host: &Host, args: &Mtunnel) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &Mtunnel) -> CommandResult {
     let mut input = io::stdin().lock();
     tunnel(host, args, &mut input, &mut io::stdout())
 }

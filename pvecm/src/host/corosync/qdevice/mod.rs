@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use crate::host::Paths;
-pub use server::certificate;
+pub(crate) use server::certificate;
 
 /// Its socket.
 const SOCKET: &str = "var/run/corosync-qdevice/corosync-qdevice.sock";
@@ -18,11 +18,11 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const SIZE: u64 = 64 * 1024;
 
 /// What the daemon reports: values by label, as `corosync-qdevice-tool -sv` shows them.
-pub type Report = BTreeMap<String, String>;
+pub(crate) type Report = BTreeMap<String, String>;
 
 /// Asks the daemon, if it is running.
 #[must_use]
-pub fn report(paths: &Paths) -> Option<Report> {
+pub(crate) fn report(paths: &Paths) -> Option<Report> {
     let mut socket = UnixStream::connect(paths.at(SOCKET)).ok()?;
     socket.set_read_timeout(Some(TIMEOUT)).ok()?;
     socket.set_write_timeout(Some(TIMEOUT)).ok()?;
@@ -34,7 +34,7 @@ pub fn report(paths: &Paths) -> Option<Report> {
 
 /// Reads the lines that have a label and a value.
 #[must_use]
-pub fn parse(text: &str) -> Report {
+pub(crate) fn parse(text: &str) -> Report {
     let pairs = text.lines().filter_map(|line| line.split_once(':'));
     pairs
         .map(|(label, value)| (label.to_owned(), value.trim().to_owned()))

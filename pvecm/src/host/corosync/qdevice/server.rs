@@ -29,7 +29,7 @@ const TLS: u16 = 2;
 ///
 /// # Errors
 /// If it does not respond, or does not use TLS.
-pub fn certificate(device: &Device, cluster: &str) -> Result<X509, String> {
+pub(crate) fn certificate(device: &Device, cluster: &str) -> Result<X509, String> {
     let found = resolve(&device.host).map_err(|error| error.to_string())?;
     let address = found.first().ok_or("its name does not resolve")?;
     let at = SocketAddr::new(*address, device.port);

@@ -6,7 +6,7 @@ use super::{State, display_name, flags};
 
 /// The effects of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub(crate) struct Change {
     /// The effects, one line each.
     pub effect: Vec<String>,
     /// The risks, one line each.
@@ -19,7 +19,7 @@ pub struct Change {
 
 /// Evaluates a change to `wanted` expected votes by the same rules as Corosync.
 #[must_use]
-pub fn preview(state: &State, nodes: &[Node], wanted: u32) -> Change {
+pub(crate) fn preview(state: &State, nodes: &[Node], wanted: u32) -> Change {
     let now = &state.votes;
     let needed = if now.flags & flags::TWO_NODE != 0 {
         now.needed

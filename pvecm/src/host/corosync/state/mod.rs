@@ -12,27 +12,27 @@
 //!
 //! Invariant: nothing here waits for Corosync without a time limit; formatting has no side effects.
 
-pub mod expected;
+pub(crate) mod expected;
 mod print;
 mod query;
-pub mod summary;
+pub(crate) mod summary;
 
 #[cfg(test)]
 pub(crate) mod tests;
 
 use std::net::IpAddr;
 
-pub use corosync_client::service::votequorum::{Info, flags};
+pub(crate) use corosync_client::service::votequorum::{Info, flags};
 use corosync_client::status::Node;
-pub use print::{Form, blocks, complaints, date, flag_names, header, membership};
-pub use query::{NoState, Peer, query, query_peers};
+pub(crate) use print::{Form, blocks, complaints, date, flag_names, header, membership};
+pub(crate) use query::{NoState, Peer, query, query_peers};
 pub(crate) use query::{
     back_off, described, force_expected, hangs, query_all, revival, without_departures,
 };
 
 /// The state of the quorum, as seen by this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State {
+pub(crate) struct State {
     /// The quorum provider.
     pub provider: String,
     /// Node ID of this node.
@@ -70,7 +70,7 @@ impl State {
 
 /// The vote counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Votes {
+pub(crate) struct Votes {
     /// Expected votes of this node.
     pub expected: u32,
     /// Highest expected votes of any node.
@@ -85,7 +85,7 @@ pub struct Votes {
 
 /// A member of the ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub(crate) struct Member {
     /// Node ID.
     pub id: u32,
     /// Its votes and QDevice state; `None` if it has just left.
@@ -106,7 +106,7 @@ impl Member {
 
 /// The name of a node in messages.
 #[must_use]
-pub fn display_name(node: &Node) -> String {
+pub(crate) fn display_name(node: &Node) -> String {
     match &node.name {
         Some(name) => format!("{name} (node {})", node.id),
         None => format!("node {}", node.id),

@@ -11,7 +11,7 @@ use crate::cluster::conf::ClusterConf;
 
 /// Format of node IDs and names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub(crate) enum Form {
     /// Hexadecimal IDs and addresses, as in `status`.
     Status,
     /// Decimal IDs and names, as in `nodes`.
@@ -31,14 +31,14 @@ const FLAGS: [(u32, &str); 7] = [
 
 /// Names of the flags that are set.
 #[must_use]
-pub fn flag_names(set: u32) -> Vec<&'static str> {
+pub(crate) fn flag_names(set: u32) -> Vec<&'static str> {
     let set = FLAGS.into_iter().filter(|(flag, _)| set & flag != 0);
     set.map(|(_, name)| name).collect()
 }
 
 /// A local time in the format of `ctime`, without the line break.
 #[must_use]
-pub fn date(since_1970: Duration) -> String {
+pub(crate) fn date(since_1970: Duration) -> String {
     let time = Timestamp::UNIX_EPOCH.checked_add(since_1970);
     let local = time
         .unwrap_or_default()
@@ -48,7 +48,7 @@ pub fn date(since_1970: Duration) -> String {
 
 /// The first block of `status`.
 #[must_use]
-pub fn header(conf: &ClusterConf) -> String {
+pub(crate) fn header(conf: &ClusterConf) -> String {
     let setting = |key, default: &'static str| conf.setting("totem", key).unwrap_or(default);
     let lines = [
         ("Name:", setting("cluster_name", "UNKOWN?")),
@@ -66,7 +66,7 @@ pub fn header(conf: &ClusterConf) -> String {
 
 /// The blocks on quorum, votes and membership; `date` is the time of the query.
 #[must_use]
-pub fn blocks(state: &State, date: &str) -> String {
+pub(crate) fn blocks(state: &State, date: &str) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
     write_quorum(&mut text, state, date).ok();
@@ -100,7 +100,7 @@ fn write_quorum(out: &mut String, state: &State, date: &str) -> std::fmt::Result
 
 /// The block on membership, after an empty line.
 #[must_use]
-pub fn membership(state: &State, form: Form) -> String {
+pub(crate) fn membership(state: &State, form: Form) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
     write_members(&mut text, state, form).ok();
@@ -190,7 +190,7 @@ fn member_name(member: &Member, form: Form) -> String {
 
 /// The messages for standard error.
 #[must_use]
-pub fn complaints(state: &State) -> Vec<String> {
+pub(crate) fn complaints(state: &State) -> Vec<String> {
     let complaint = |member: &Member| {
         let status = member.address.err()?;
         let (id, code) = (member.id, super::query::code(status));

@@ -24,7 +24,7 @@ const VOTEQUORUM: &str = "corosync_votequorum";
 
 /// Why the state is unknown. The texts start like those of `corosync-quorumtool`.
 #[derive(Debug, thiserror::Error)]
-pub enum NoState {
+pub(crate) enum NoState {
     /// A service did not accept the connection.
     #[error("{what}: {}", .error.cause)]
     Connect {
@@ -123,7 +123,7 @@ pub(super) fn code(status: i32) -> String {
 ///
 /// # Errors
 /// If it is not running, or does not respond in time.
-pub fn query() -> Result<(State, Vec<Node>), NoState> {
+pub(crate) fn query() -> Result<(State, Vec<Node>), NoState> {
     query_all().map(|(state, status)| (state, status.nodes))
 }
 
@@ -144,7 +144,7 @@ impl State {
     ///
     /// # Errors
     /// If there is no quorum provider.
-    pub fn read(report: &status::Status) -> Result<Self, NoState> {
+    pub(crate) fn read(report: &status::Status) -> Result<Self, NoState> {
         let provider = report.quorum.provider.as_deref();
         let provider = provider.filter(|it| *it == VOTEQUORUM && !report.ring.members.is_empty());
         let provider = provider.ok_or(NoState::NoVotes)?.to_owned();
@@ -226,7 +226,7 @@ pub(crate) fn without_departures(nodes: &[Node]) -> Vec<Node> {
 
 /// What Corosync knows about another node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Peer {
+pub(crate) struct Peer {
     /// Protocol version in use with it, and the lowest and highest that it supports.
     pub onwire: Option<[u8; 3]>,
     /// Its active configuration version.
@@ -237,7 +237,7 @@ pub struct Peer {
 ///
 /// # Errors
 /// If it is not running, or does not respond in time.
-pub fn query_peers(ids: &[u32]) -> Result<BTreeMap<u32, Peer>, NoState> {
+pub(crate) fn query_peers(ids: &[u32]) -> Result<BTreeMap<u32, Peer>, NoState> {
     let mut map = Map::configuration(TIMEOUT)?;
     let mut links = Cfg::connect(TIMEOUT)?;
     let mut peers = BTreeMap::new();

@@ -9,16 +9,16 @@ use super::{Member, State, display_name, expected, flags};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 
 /// Latency above which a cluster starts to suffer, in milliseconds.
-pub const LATENCY_WARN_MS: f64 = 5.0;
+pub(crate) const LATENCY_WARN_MS: f64 = 5.0;
 /// Latency above which only very small clusters work, in milliseconds.
-pub const LATENCY_BAD_MS: f64 = 10.0;
+pub(crate) const LATENCY_BAD_MS: f64 = 10.0;
 
 /// Number of failures after which a link is reported as unreliable.
-pub const DOWNS_MANY: u64 = 5;
+pub(crate) const DOWNS_MANY: u64 = 5;
 
 /// The summary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Summary {
+pub(crate) struct Summary {
     /// Whether this node is quorate, and why.
     pub quorum: String,
     /// Configured nodes that are offline.
@@ -32,7 +32,7 @@ pub struct Summary {
 /// Summarizes the state. `nodes` are all nodes known to Corosync, with the links to them; `conf` is
 /// the cluster's configuration, if known.
 #[must_use]
-pub fn summarize(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Summary {
+pub(crate) fn summarize(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Summary {
     let missing = offline(state, nodes, conf);
     let links = nodes.iter().flat_map(|node| {
         let troubled = node.links.iter();
@@ -67,7 +67,7 @@ impl Summary {
     /// Formats it like the other blocks, after an empty line. The line on the votes to `spare` is no step, so it gets
     /// its own label here, although it is among the steps in JSON.
     #[must_use]
-    pub fn block(mut self, spare: Option<String>) -> String {
+    pub(crate) fn block(mut self, spare: Option<String>) -> String {
         let spare = spare.filter(|line| self.possible.contains(line));
         self.possible.retain(|line| Some(line) != spare.as_ref());
         let mut text = "\nSummary\n-------\n".to_owned();
@@ -95,7 +95,7 @@ pub(crate) fn labelled(label: &str, values: &[String]) -> String {
 
 /// Whether this node is quorate, and why.
 #[must_use]
-pub fn quorum(state: &State) -> String {
+pub(crate) fn quorum(state: &State) -> String {
     let counted = &state.votes;
     let (total, expected, needed) = (counted.total, counted.expected, counted.needed);
     let mut text = format!("{total} of {expected} votes present, {needed} required");
@@ -163,7 +163,7 @@ pub(crate) fn link_problem(node: &Node, number: u8, link: &Link) -> Option<Strin
 
 /// Whether this node was removed from the cluster while it was running.
 #[must_use]
-pub fn is_removed(state: &State, conf: &ClusterConf) -> bool {
+pub(crate) fn is_removed(state: &State, conf: &ClusterConf) -> bool {
     let nodes = conf.nodes();
     !nodes.is_empty()
         && nodes
@@ -222,7 +222,7 @@ pub(crate) fn without_device_vote(
 
 /// Advice for a QDevice whose vote this node does not have.
 #[must_use]
-pub fn silent_device(state: &State, conf: Option<&ClusterConf>) -> Option<String> {
+pub(crate) fn silent_device(state: &State, conf: Option<&ClusterConf>) -> Option<String> {
     (has_device(state, conf) && !state.has_device_vote()).then(|| {
         "the QDevice gives no vote to this node: 'pvecm qdevice status' shows why".to_owned()
     })
@@ -230,7 +230,7 @@ pub fn silent_device(state: &State, conf: Option<&ClusterConf>) -> Option<String
 
 /// The risk of a cluster of two nodes that loses quorum when one of them fails, and its remedy.
 #[must_use]
-pub fn fragile_pair(
+pub(crate) fn fragile_pair(
     state: &State,
     nodes: &[Node],
     conf: Option<&ClusterConf>,

@@ -62,7 +62,7 @@ pub(super) fn ensure(changes: &mut Changes<'_>) -> CommandResult {
 ///
 /// # Errors
 /// If the cluster is read-only, or another node holds the lock for too long.
-pub fn rotate(host: &Host, now: Duration) -> CommandResult<bool> {
+pub(crate) fn rotate(host: &Host, now: Duration) -> CommandResult<bool> {
     pve::need_quorum(&host.paths)?;
     if !is_old(host, now) {
         return Ok(false);

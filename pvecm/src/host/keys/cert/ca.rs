@@ -36,7 +36,7 @@ const RENEW_DAYS: i64 = 365;
 pub(super) const ORGANIZATION: &str = "PVE Cluster Manager CA";
 
 /// The CA, as available to the nodes.
-pub enum Authority {
+pub(crate) enum Authority {
     /// Can sign.
     Signs {
         /// Its certificate.
@@ -75,7 +75,11 @@ pub(super) fn take_key(changes: &mut Changes<'_>) -> CommandResult<PKey<Private>
 }
 
 /// Creates or renews the CA.
-pub fn ensure(changes: &mut Changes<'_>, now: Duration, force: bool) -> CommandResult<Authority> {
+pub(crate) fn ensure(
+    changes: &mut Changes<'_>,
+    now: Duration,
+    force: bool,
+) -> CommandResult<Authority> {
     let (what, key, old) = match necessary_change(changes.host(), now, force)? {
         Need::Nothing(certificate, key) => return Ok(Authority::Signs { certificate, key }),
         Need::NotOurs => return Ok(Authority::Elsewhere),
@@ -204,7 +208,7 @@ fn uuid() -> Result<String, ErrorStack> {
 }
 
 /// The error if the CA's key is kept elsewhere, so that nothing can be signed here.
-pub fn elsewhere(host: &Host) -> CommandError {
+pub(crate) fn elsewhere(host: &Host) -> CommandError {
     CommandError::failed(format!(
         "'{}' is not the cluster's own CA, and its key is not in '{}': install a certificate for \
          this node as '{}' with its key next to it, or move the CA certificate away to have a new \

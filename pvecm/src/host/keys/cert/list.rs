@@ -16,7 +16,7 @@ const OF_NODE: [&str; 2] = [layout::node::CERTIFICATE, "pveproxy-ssl.pem"];
 
 /// A certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Shown {
+pub(crate) struct Shown {
     /// Path in `/etc/pve`.
     pub file: String,
     /// The node that it belongs to; none for the CA.
@@ -39,7 +39,7 @@ pub struct Shown {
 
 /// A file without a valid certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Unusable {
+pub(crate) struct Unusable {
     /// Path in `/etc/pve`.
     pub file: String,
     /// What is wrong with it.
@@ -48,7 +48,7 @@ pub struct Unusable {
 
 /// The result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Listed {
+pub(crate) struct Listed {
     /// The CA's certificates, then those of the nodes by name.
     pub certificates: Vec<Shown>,
     /// Files without a valid certificate.
@@ -70,7 +70,7 @@ impl Listed {
 
 /// Lists all certificates.
 #[must_use]
-pub fn list(host: &Host, now: Duration) -> Listed {
+pub(crate) fn list(host: &Host, now: Duration) -> Listed {
     let mut all = Listed::default();
     let authority = ca::path(&host.paths);
     let file = layout::CA_CERTIFICATE.to_owned();

@@ -44,7 +44,7 @@ use crate::host::{Host, files};
 
 /// What certificates depend on besides files: the time and the address of this node.
 #[derive(Clone, Debug)]
-pub struct Circumstances {
+pub(crate) struct Circumstances {
     /// Time since 1970.
     pub now: Duration,
     /// The address by which other nodes know this one, or why there is none.
@@ -54,7 +54,7 @@ pub struct Circumstances {
 impl Circumstances {
     /// Those of this moment.
     #[must_use]
-    pub fn new(host: &Host) -> Self {
+    pub(crate) fn new(host: &Host) -> Self {
         Self {
             now: crate::host::unix_time(),
             address: host.address(),
@@ -67,7 +67,7 @@ impl Circumstances {
 ///
 /// # Errors
 /// If something essential cannot be created; everything else becomes a warning of `changes`.
-pub fn update(
+pub(crate) fn update(
     changes: &mut Changes<'_>,
     circumstances: &Circumstances,
     force: bool,
@@ -82,7 +82,7 @@ pub fn update(
 ///
 /// # Errors
 /// If there is no readable certificate.
-pub fn fingerprint(host: &Host, node: &str) -> CommandResult<Fingerprint> {
+pub(crate) fn fingerprint(host: &Host, node: &str) -> CommandResult<Fingerprint> {
     let own = host.paths.node(node, "pveproxy-ssl.pem");
     let path = if own.exists() {
         own

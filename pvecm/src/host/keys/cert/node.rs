@@ -42,7 +42,7 @@ const COMMON_NAME_MAX: usize = 64;
 const FILES: (&str, &str) = (layout::node::KEY, layout::node::CERTIFICATE);
 
 /// Creates or renews the certificate of this node; returns whether it did.
-pub fn ensure(
+pub(crate) fn ensure(
     changes: &mut Changes<'_>,
     circumstances: &Circumstances,
     authority: &Authority,

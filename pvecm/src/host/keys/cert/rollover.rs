@@ -27,7 +27,7 @@ use crate::host::{Host, Paths, clusterconf, pve};
 /// Progress of a rollover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Phase {
+pub(crate) enum Phase {
     /// No rollover: there is one CA.
     None,
     /// The new CA is trusted, but does not sign yet.
@@ -104,7 +104,7 @@ fn next(paths: &Paths) -> std::path::PathBuf {
 
 /// Progress of the rollover; [`Phase::None`] if the CA was not created by the cluster.
 #[must_use]
-pub fn phase(host: &Host) -> Phase {
+pub(crate) fn phase(host: &Host) -> Phase {
     State::read(host).map_or(Phase::None, |state| state.phase())
 }
 
@@ -134,7 +134,7 @@ pub(crate) fn start_anew(
 
 /// One of the three steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Step {
+pub(crate) enum Step {
     /// Create a new CA, and trust it next to the old one
     Announce,
     /// Sign with the new CA
@@ -147,7 +147,7 @@ pub enum Step {
 ///
 /// # Errors
 /// If the step is not possible yet, or a file cannot be written.
-pub fn step(
+pub(crate) fn step(
     changes: &mut Changes<'_>,
     circumstances: &Circumstances,
     wanted: Step,

@@ -24,13 +24,13 @@ const KEYS: [&str; 4] = [
 
 /// A self-signed certificate, created as of `now`, and its key. All tests share the key, as
 /// generating one is slow.
-pub fn self_signed(now: Duration) -> (X509, PKey<Private>) {
+pub(crate) fn self_signed(now: Duration) -> (X509, PKey<Private>) {
     static KEY: LazyLock<PKey<Private>> = LazyLock::new(|| x509::new_key(2048).unwrap());
     (ca::issue(&KEY, None, now).unwrap(), KEY.clone())
 }
 
 /// Installs the cluster's keys and CA, created as of `now`.
-pub fn install(host: &Host, now: Duration) {
+pub(crate) fn install(host: &Host, now: Duration) {
     let (authority, key) = self_signed(now);
     let text = &x509::key_text(&key).unwrap();
     let paths = &host.paths;

@@ -28,7 +28,7 @@ const SERIAL_BITS: i32 = 159;
 
 /// Content of a file that should have a key or certificate.
 #[derive(Debug)]
-pub enum Loaded<T> {
+pub(crate) enum Loaded<T> {
     /// The file is missing or empty.
     Missing,
     /// The content is invalid.
@@ -39,7 +39,7 @@ pub enum Loaded<T> {
 
 impl<T> Loaded<T> {
     /// The key or certificate, if there is one.
-    pub fn usable(self) -> Option<T> {
+    pub(crate) fn usable(self) -> Option<T> {
         match self {
             Self::Valid(it) => Some(it),
             Self::Missing | Self::Invalid(_) => None,
@@ -47,7 +47,7 @@ impl<T> Loaded<T> {
     }
 
     /// The same, but an invalid file is an error, so that it is not replaced.
-    pub fn or_nothing(self) -> CommandResult<Option<T>> {
+    pub(crate) fn or_nothing(self) -> CommandResult<Option<T>> {
         match self {
             Self::Valid(it) => Ok(Some(it)),
             Self::Missing => Ok(None),
@@ -57,7 +57,7 @@ impl<T> Loaded<T> {
 }
 
 /// The error for an invalid file.
-pub fn unusable(path: &Path, error: impl Display) -> CommandError {
+pub(crate) fn unusable(path: &Path, error: impl Display) -> CommandError {
     CommandError::failed(format!(
         "cannot use '{}': {error}; move it away to generate a new one",
         path.display()
@@ -65,12 +65,12 @@ pub fn unusable(path: &Path, error: impl Display) -> CommandError {
 }
 
 /// An error inside the library, such as missing memory or randomness, or a forbidden operation.
-pub fn failed(what: &str, error: &ErrorStack) -> CommandError {
+pub(crate) fn failed(what: &str, error: &ErrorStack) -> CommandError {
     CommandError::failed(format!("cannot create {what}: {error}"))
 }
 
 /// Reads a private key without a passphrase.
-pub fn key(path: &Path) -> CommandResult<Loaded<PKey<Private>>> {
+pub(crate) fn key(path: &Path) -> CommandResult<Loaded<PKey<Private>>> {
     // No passphrase prompt: the programs that use the key could not ask either.
     read(path, |text| {
         PKey::private_key_from_pem_callback(text, |_| Ok(0))
@@ -78,12 +78,12 @@ pub fn key(path: &Path) -> CommandResult<Loaded<PKey<Private>>> {
 }
 
 /// Reads the first certificate of a file.
-pub fn certificate(path: &Path) -> CommandResult<Loaded<X509>> {
+pub(crate) fn certificate(path: &Path) -> CommandResult<Loaded<X509>> {
     read(path, X509::from_pem)
 }
 
 /// Reads all certificates of a file; none if it does not exist.
-pub fn bundle(path: &Path) -> CommandResult<Vec<X509>> {
+pub(crate) fn bundle(path: &Path) -> CommandResult<Vec<X509>> {
     let found = read(path, X509::stack_from_pem)?.or_nothing()?;
     match found {
         Some(all) if all.is_empty() => Err(unusable(path, "no certificate found")),
@@ -92,7 +92,7 @@ pub fn bundle(path: &Path) -> CommandResult<Vec<X509>> {
 }
 
 /// Encodes certificates as PEM.
-pub fn bundle_text<'a>(all: impl IntoIterator<Item = &'a X509>) -> CommandResult<Vec<u8>> {
+pub(crate) fn bundle_text<'a>(all: impl IntoIterator<Item = &'a X509>) -> CommandResult<Vec<u8>> {
     let mut text = Vec::new();
     for certificate in all {
         let pem = certificate.to_pem();
@@ -116,7 +116,7 @@ fn read<T>(
 }
 
 /// Generates an RSA key.
-pub fn new_key(bits: u32) -> CommandResult<PKey<Private>> {
+pub(crate) fn new_key(bits: u32) -> CommandResult<PKey<Private>> {
     let made = Rsa::generate(bits).and_then(PKey::from_rsa);
     made.map_err(|error| failed("a key", &error))
 }
@@ -132,13 +132,13 @@ pub(super) fn take_key(changes: &mut Changes<'_>, bits: u32) -> CommandResult<PK
 }
 
 /// Encodes a private key as PKCS#8 PEM without a passphrase.
-pub fn key_text(key: &PKeyRef<Private>) -> CommandResult<Vec<u8>> {
+pub(crate) fn key_text(key: &PKeyRef<Private>) -> CommandResult<Vec<u8>> {
     key.private_key_to_pem_pkcs8()
         .map_err(|error| failed("the text of a key", &error))
 }
 
 /// Whether a certificate belongs to this key.
-pub fn is_of(certificate: &X509Ref, key: &PKeyRef<Private>) -> bool {
+pub(crate) fn is_of(certificate: &X509Ref, key: &PKeyRef<Private>) -> bool {
     certificate
         .public_key()
         .is_ok_and(|public| public.public_eq(key))
@@ -149,7 +149,7 @@ pub fn is_of(certificate: &X509Ref, key: &PKeyRef<Private>) -> bool {
 ///
 /// If the clock shows a time before 2026, for example without a battery, the clock is wrong and not
 /// the certificate.
-pub fn has_begun(certificate: &X509Ref, now: Duration) -> bool {
+pub(crate) fn has_begun(certificate: &X509Ref, now: Duration) -> bool {
     let has_begun = Asn1Time::from_unix(seconds(now))
         .and_then(|now| now.compare(certificate.not_before()))
         .is_ok_and(|order| order.is_ge());
@@ -157,7 +157,7 @@ pub fn has_begun(certificate: &X509Ref, now: Duration) -> bool {
 }
 
 /// Whole days until a certificate expires; negative after that.
-pub fn days_left(certificate: &X509Ref, now: Duration) -> i64 {
+pub(crate) fn days_left(certificate: &X509Ref, now: Duration) -> i64 {
     let left = Asn1Time::from_unix(seconds(now))
         .and_then(|now| now.diff(certificate.not_after()))
         .map_or(0, |left| i64::from(left.days) * DAY + i64::from(left.secs));
@@ -165,20 +165,20 @@ pub fn days_left(certificate: &X509Ref, now: Duration) -> i64 {
 }
 
 /// The text of an entry in a subject or issuer.
-pub fn entry(name: &X509NameRef, of: openssl::nid::Nid) -> Option<String> {
+pub(crate) fn entry(name: &X509NameRef, of: openssl::nid::Nid) -> Option<String> {
     let data = name.entries_by_nid(of).next()?.data();
     std::str::from_utf8(data.as_slice()).ok().map(str::to_owned)
 }
 
 /// A random serial number.
-pub fn random_serial() -> Result<Asn1Integer, ErrorStack> {
+pub(crate) fn random_serial() -> Result<Asn1Integer, ErrorStack> {
     let mut number = BigNum::new()?;
     number.rand(SERIAL_BITS, MsbOption::MAYBE_ZERO, false)?;
     number.to_asn1_integer()
 }
 
 /// The differences between CA and node certificates.
-pub struct Wanted<'a> {
+pub(crate) struct Wanted<'a> {
     /// Its subject.
     pub subject: &'a X509NameRef,
     /// Its key.
@@ -196,7 +196,7 @@ pub struct Wanted<'a> {
 }
 
 /// Issues a certificate.
-pub fn sign(wanted: Wanted<'_>, now: Duration) -> Result<X509, ErrorStack> {
+pub(crate) fn sign(wanted: Wanted<'_>, now: Duration) -> Result<X509, ErrorStack> {
     let start = seconds(now) - DAY;
     let mut builder = X509Builder::new()?;
     builder.set_version(VERSION_3)?;

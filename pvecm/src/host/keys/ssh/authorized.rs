@@ -242,7 +242,7 @@ pub(crate) fn keys_in_history(host: &Host, is_preview: bool) -> CommandResult<Ke
 ///
 /// # Errors
 /// If a file cannot be read or written.
-pub fn carry_over(host: &Host) -> CommandResult {
+pub(crate) fn carry_over(host: &Host) -> CommandResult {
     let changes = &mut Changes::new(host, Mode::Apply, true);
     let _lock = lock_copy(host)?;
     let found = KeyFiles::read(host)?;

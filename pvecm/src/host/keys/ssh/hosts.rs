@@ -79,7 +79,7 @@ pub(super) fn refresh(changes: &mut Changes<'_>, address: Option<IpAddr>) -> Com
 ///
 /// # Errors
 /// If the file cannot be read or written.
-pub fn unmerge(changes: &mut Changes<'_>) -> CommandResult {
+pub(crate) fn unmerge(changes: &mut Changes<'_>) -> CommandResult {
     let path = changes.host().paths.at("etc/ssh/ssh_known_hosts");
     if !path.is_symlink() {
         return Ok(());

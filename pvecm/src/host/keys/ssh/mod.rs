@@ -44,18 +44,18 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use authorized::carry_over;
+pub(crate) use authorized::carry_over;
 pub(crate) use authorized::{
     HISTORY_FIELD, JOIN_FILES, NO_HISTORY, complete_ledger, join_files, keep_ledger, keep_own_key,
     keys_in_history, keys_of_others, leave_cluster, preview_join, preview_merge,
 };
 pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
 pub(crate) use exposed::{exposed_members, renew_root_key, root_key_is_exposed};
-pub use hosts::unmerge;
-pub use purge::{leftovers, purge};
+pub(crate) use hosts::unmerge;
+pub(crate) use purge::{leftovers, purge};
 pub(crate) use purge::{note_removal, preview_leave, purge_own, revoke_again};
 pub(crate) use root::{fault as root_key_fault, public as root_key};
-pub use sshd::permit_root_login;
+pub(crate) use sshd::permit_root_login;
 
 use pmxcfs_core::layout;
 
@@ -78,7 +78,7 @@ const FORMER_KEYS: &str = layout::node::FORMER_ROOT_KEYS;
 ///
 /// # Errors
 /// If they cannot be created.
-pub fn prepare(changes: &mut Changes<'_>, silent: bool) -> CommandResult {
+pub(crate) fn prepare(changes: &mut Changes<'_>, silent: bool) -> CommandResult {
     root::key(changes, silent)?;
     root::config(changes)
 }
@@ -87,7 +87,7 @@ pub fn prepare(changes: &mut Changes<'_>, silent: bool) -> CommandResult {
 ///
 /// # Errors
 /// If a file cannot be read or written.
-pub fn merge(changes: &mut Changes<'_>) -> CommandResult {
+pub(crate) fn merge(changes: &mut Changes<'_>) -> CommandResult {
     authorized::merge(changes)
 }
 
@@ -95,14 +95,14 @@ pub fn merge(changes: &mut Changes<'_>) -> CommandResult {
 ///
 /// # Errors
 /// If a file cannot be read or written.
-pub fn pin(changes: &mut Changes<'_>, address: Option<IpAddr>) -> CommandResult {
+pub(crate) fn pin(changes: &mut Changes<'_>, address: Option<IpAddr>) -> CommandResult {
     hosts::pin(changes)?;
     hosts::refresh(changes, address)
 }
 
 /// Local files that the SSH setup may change.
 #[must_use]
-pub fn local_files(host: &Host) -> Vec<PathBuf> {
+pub(crate) fn local_files(host: &Host) -> Vec<PathBuf> {
     let root = ["id_rsa", "id_rsa.pub", "config", "authorized_keys"];
     let mut files: Vec<_> = root.map(|name| host.paths.ssh(name)).into();
     files.push(copy::record_path(&host.paths));

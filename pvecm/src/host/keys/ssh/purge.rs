@@ -24,7 +24,7 @@ use crate::host::{Host, pve};
 ///
 /// # Errors
 /// If a file cannot be read.
-pub fn leftovers(host: &Host, node: &NodeName) -> CommandResult<Vec<String>> {
+pub(crate) fn leftovers(host: &Host, node: &NodeName) -> CommandResult<Vec<String>> {
     let mut changes = Changes::new(host, Mode::Check, true);
     step(&mut changes, node)
 }
@@ -34,7 +34,7 @@ pub fn leftovers(host: &Host, node: &NodeName) -> CommandResult<Vec<String>> {
 ///
 /// # Errors
 /// If there is no quorum, or a file cannot be read or written.
-pub fn purge(host: &Host, node: &NodeName) -> CommandResult<Vec<String>> {
+pub(crate) fn purge(host: &Host, node: &NodeName) -> CommandResult<Vec<String>> {
     if leftovers(host, node)?.is_empty() {
         return Ok(Vec::new());
     }

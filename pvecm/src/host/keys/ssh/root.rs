@@ -11,7 +11,7 @@ use crate::host::files::{self, PUBLIC, SECRET};
 use crate::host::terminal::output::progress;
 
 /// Mode of root's SSH directory.
-pub const DIRECTORY: u32 = 0o700;
+pub(crate) const DIRECTORY: u32 = 0o700;
 /// Mode of the client settings.
 const CONFIG_MODE: u32 = 0o640;
 /// Ciphers with hardware support come first.
@@ -36,7 +36,7 @@ pub(super) fn replace(host: &Host) -> CommandResult {
 }
 
 /// Creates root's key if there is none. A file that has anything in it is never replaced.
-pub fn key(changes: &mut Changes<'_>, silent: bool) -> CommandResult {
+pub(crate) fn key(changes: &mut Changes<'_>, silent: bool) -> CommandResult {
     let host = changes.host();
     let (private, public) = (host.paths.ssh("id_rsa"), host.paths.ssh("id_rsa.pub"));
     changes.directory(&host.paths.ssh(""), DIRECTORY)?;
@@ -149,7 +149,7 @@ fn make(private: &Path, public: &Path, comment: &str, silent: bool) -> CommandRe
 }
 
 /// Creates the client settings if there are none.
-pub fn config(changes: &mut Changes<'_>) -> CommandResult {
+pub(crate) fn config(changes: &mut Changes<'_>) -> CommandResult {
     let path = changes.host().paths.ssh("config");
     if path.symlink_metadata().is_ok() {
         return Ok(());

@@ -114,7 +114,7 @@ pub(crate) fn root_login(host: &Host) -> CommandResult<RootLogin> {
 ///
 /// # Errors
 /// If a file cannot be read or written.
-pub fn permit_root_login(host: &Host, transaction: &mut Transaction) -> CommandResult<bool> {
+pub(crate) fn permit_root_login(host: &Host, transaction: &mut Transaction) -> CommandResult<bool> {
     if root_login(host)? != RootLogin::Default {
         return name_limits(host).map(|()| false);
     }

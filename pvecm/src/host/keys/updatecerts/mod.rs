@@ -30,9 +30,9 @@ use crate::host::wait::{self, now, until};
 use crate::host::{Host, Paths};
 
 /// Limit for writes under the cluster lock, before it expires.
-pub const LOCK_USE: Duration = Duration::from_secs(100);
+pub(crate) const LOCK_USE: Duration = Duration::from_secs(100);
 /// How long to wait for quorum and locks; must be shorter than the start timeout of the services.
-pub const TIMEOUT: Duration = ssh::LOCK_TIMEOUT;
+pub(crate) const TIMEOUT: Duration = ssh::LOCK_TIMEOUT;
 /// How long everything else may take before the cluster file system counts as hung.
 const GRACE: Duration = Duration::from_secs(8);
 /// Interval of reminders while waiting.
@@ -60,7 +60,7 @@ pub(crate) const SCHEDULE: &str = "# cluster wide vzdump cron schedule\n\
 
 /// Options for updating the cluster's files.
 #[derive(Clone, Copy, Debug)]
-pub struct UpdateOptions {
+pub(crate) struct UpdateOptions {
     /// Issue a new certificate for this node.
     pub force: bool,
     /// Do not report progress.
@@ -87,7 +87,7 @@ impl Default for UpdateOptions {
 
 /// The result of an update.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Updated {
+pub(crate) struct Updated {
     /// Number of changes.
     pub changes: usize,
     /// Whether this node has a new certificate, which its services must reload.
@@ -96,7 +96,7 @@ pub struct Updated {
 
 /// Why an update stops.
 #[derive(Debug)]
-pub enum Stop {
+pub(crate) enum Stop {
     /// The cluster was not ready in time; no error when called at the start of services.
     Late(CommandError),
     /// Something else failed.
@@ -114,7 +114,7 @@ impl From<CommandError> for Stop {
 ///
 /// # Errors
 /// If something cannot be created.
-pub fn prepare_local(host: &Host) -> CommandResult {
+pub(crate) fn prepare_local(host: &Host) -> CommandResult {
     let _lock = ssh::lock_keys(&host.paths)?;
     let mut changes = Changes::new(host, Mode::Apply, false);
     local_steps(&mut changes, false)?;
@@ -127,7 +127,7 @@ pub fn prepare_local(host: &Host) -> CommandResult {
 /// # Errors
 /// If there is no quorum, the lock is not free in time, or something cannot be created; the other
 /// files are created anyway.
-pub fn cluster_files(host: &Host, options: UpdateOptions) -> CommandResult<Updated> {
+pub(crate) fn cluster_files(host: &Host, options: UpdateOptions) -> CommandResult<Updated> {
     match update(host, options, &Circumstances::new(host)) {
         Ok(updated) => Ok(updated),
         Err(Stop::Late(failure) | Stop::Failed(failure)) => Err(failure),
@@ -138,7 +138,7 @@ pub fn cluster_files(host: &Host, options: UpdateOptions) -> CommandResult<Updat
 ///
 /// # Errors
 /// If the lock is not free in time, or a file cannot be read or written.
-pub fn merge_keys(host: &Host) -> CommandResult {
+pub(crate) fn merge_keys(host: &Host) -> CommandResult {
     let mut looked = Changes::new(host, Mode::Check, true);
     ssh::merge(&mut looked)?;
     if looked.found().is_empty() {
@@ -167,7 +167,7 @@ pub(crate) fn sync_keys(host: &Host) -> CommandResult {
 
 /// Directories of a node in the cluster file system.
 #[must_use]
-pub fn directories_of(paths: &Paths, name: &NodeName) -> Vec<std::path::PathBuf> {
+pub(crate) fn directories_of(paths: &Paths, name: &NodeName) -> Vec<std::path::PathBuf> {
     let mut directories = vec![paths.pve("priv")];
     directories.extend(OF_NODE.map(|directory| paths.node(name.as_str(), directory)));
     if !paths.is_plain() {
@@ -198,7 +198,7 @@ pub(crate) fn is_placeholder(paths: &Paths, inner: &Path) -> bool {
 /// # Errors
 /// If the cluster file system is not mounted, there is no quorum in time, or something cannot be
 /// created.
-pub fn update_node(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
+pub(crate) fn update_node(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
     let paths = host.paths.clone();
     timed(GRACE, move || Ok(pve::need_mount(&paths)?))?;
     let mut timeout = options.timeout;
@@ -348,7 +348,7 @@ pub(crate) fn forget_cluster_lock(paths: &Paths) -> CommandResult {
 
 /// Path of the lock of this node for changes of its certificates and keys.
 #[must_use]
-pub fn node_lock(paths: &Paths) -> std::path::PathBuf {
+pub(crate) fn node_lock(paths: &Paths) -> std::path::PathBuf {
     ssh::lock_path(paths)
 }
 
@@ -442,7 +442,7 @@ fn schedule(changes: &mut Changes<'_>) -> CommandResult {
 
 /// Files on this node's own disk that [`cluster_files`] may change, except for those of SSH.
 #[must_use]
-pub fn own_files(paths: &Paths) -> [std::path::PathBuf; 2] {
+pub(crate) fn own_files(paths: &Paths) -> [std::path::PathBuf; 2] {
     ["etc/cron.d/vzdump", "root/etc_cron_vzdump.org"].map(|file| paths.at(file))
 }
 

@@ -4,12 +4,12 @@ use anyhow::{Result, ensure};
 use bytes::{Buf as _, BufMut as _};
 
 /// Size of [`Header`] in bytes, and the minimum size of a message.
-pub const HEADER_LEN: usize = 32;
+pub(crate) const HEADER_LEN: usize = 32;
 const MAGIC: u32 = 0x7269_6e67;
 
 /// The header of each message; the rest is padding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Header {
+pub(crate) struct Header {
     /// Whether receivers record the latency.
     pub timed: bool,
     /// Number of the measurement.
@@ -22,7 +22,7 @@ pub struct Header {
 
 impl Header {
     /// Writes the header and the length of `message` to its start, which must have room for them.
-    pub fn write(&self, mut message: &mut [u8]) -> Result<()> {
+    pub(crate) fn write(&self, mut message: &mut [u8]) -> Result<()> {
         let size = u32::try_from(message.len())?;
         for word in [MAGIC, u32::from(self.timed), self.run, size] {
             message.put_u32_le(word);
@@ -33,7 +33,7 @@ impl Header {
     }
 
     /// Reads the header of a delivered message. Fails if the message is foreign or truncated.
-    pub fn read(mut message: &[u8]) -> Result<Self> {
+    pub(crate) fn read(mut message: &[u8]) -> Result<Self> {
         let len = message.len();
         ensure!(len >= HEADER_LEN, "a message of {len} bytes was delivered");
         let [magic, timed, run, size] = std::array::from_fn(|_| message.get_u32_le());

@@ -14,7 +14,7 @@ const WAITING_MAX: usize = 64;
 
 /// The endpoints of a node: one port on each of two links.
 #[must_use]
-pub fn endpoints_of(node: Node) -> Vec<Endpoint> {
+pub(crate) fn endpoints_of(node: Node) -> Vec<Endpoint> {
     let host = u8::try_from(node).unwrap_or(0);
     let on = |link| Endpoint::new(link, SocketAddr::from(([10, 0, link, host], 5404)));
     vec![on(0), on(1)]
@@ -22,7 +22,13 @@ pub fn endpoints_of(node: Node) -> Vec<Endpoint> {
 
 impl Net {
     /// Sends a datagram, unless it is among the `loss` per mille.
-    pub fn send_datagram(&mut self, from: Node, datagram: Datagram, loss: u64, rng: &mut Rng) {
+    pub(crate) fn send_datagram(
+        &mut self,
+        from: Node,
+        datagram: Datagram,
+        loss: u64,
+        rng: &mut Rng,
+    ) {
         let IpAddr::V4(address) = datagram.to.ip() else {
             return;
         };
@@ -35,7 +41,7 @@ impl Net {
     }
 
     /// Returns one of the datagrams for a host, if it has arrived.
-    pub fn next_datagram(&mut self, node: Node, rng: &mut Rng) -> Option<Bytes> {
+    pub(crate) fn next_datagram(&mut self, node: Node, rng: &mut Rng) -> Option<Bytes> {
         let waiting = &mut self.hosts[node].datagrams;
         if waiting.is_empty() || rng.chance(200) {
             return None;
@@ -54,7 +60,7 @@ impl Net {
 
     /// Returns whether datagrams are on their way to a host.
     #[must_use]
-    pub fn has_datagrams(&self, node: Node) -> bool {
+    pub(crate) fn has_datagrams(&self, node: Node) -> bool {
         !self.hosts[node].datagrams.is_empty()
     }
 }

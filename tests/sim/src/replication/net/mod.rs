@@ -23,7 +23,7 @@ use std::{
 use bytes::Bytes;
 use pmxcfs::{dcdb::commit::QuorumState, wire::MemberId};
 
-pub use self::{datagrams::endpoints_of, outside::Asked};
+pub(crate) use self::{datagrams::endpoints_of, outside::Asked};
 use super::votes::Votes;
 use rng::Rng;
 
@@ -32,7 +32,7 @@ pub type Node = usize;
 
 /// The two process groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Group {
+pub(crate) enum Group {
     /// The group of the configuration tree.
     Config = 0,
     /// The group of the status values.
@@ -41,7 +41,7 @@ pub enum Group {
 
 impl Group {
     /// Both groups.
-    pub const ALL: [Self; 2] = [Self::Config, Self::Status];
+    pub(crate) const ALL: [Self; 2] = [Self::Config, Self::Status];
 }
 
 /// An event for a member of a group.
@@ -153,7 +153,7 @@ const OUTGOING_MAX: usize = 256;
 
 /// The model of Corosync: hosts, the rings that they form, and undelivered events.
 #[derive(Clone, Debug)]
-pub struct Net {
+pub(crate) struct Net {
     hosts: Vec<Host>,
     rings: Vec<Ring>,
     safe_delivery: bool,
@@ -168,7 +168,7 @@ pub struct Net {
 impl Net {
     /// Creates running hosts that are not yet connected to each other.
     #[must_use]
-    pub fn new(nodes: usize, safe_delivery: bool, split_changes: bool) -> Self {
+    pub(crate) fn new(nodes: usize, safe_delivery: bool, split_changes: bool) -> Self {
         let host = Host {
             is_up: true,
             ..Host::default()
@@ -186,17 +186,16 @@ impl Net {
         }
     }
 
-    /// Returns whether the Corosync daemon of a host is running.
-    #[must_use]
-    pub fn is_up(&self, node: Node) -> bool {
-        self.hosts[node].is_up
-    }
-
     /// Sends a message.
     ///
     /// # Errors
     /// If the message is rejected.
-    pub fn send(&mut self, group: Group, from: MemberId, bytes: &Bytes) -> Result<(), Refused> {
+    pub(crate) fn send(
+        &mut self,
+        group: Group,
+        from: MemberId,
+        bytes: &Bytes,
+    ) -> Result<(), Refused> {
         let host = &mut self.hosts[node_of(from)];
         let joined = host
             .locals
@@ -219,7 +218,7 @@ impl Net {
 
     /// Connects the process of a host, which then gets the quorum state. Returns `false` if the
     /// daemon is down.
-    pub fn connect(&mut self, node: Node) -> bool {
+    pub(crate) fn connect(&mut self, node: Node) -> bool {
         let ring = self.hosts[node].ring;
         let host = &mut self.hosts[node];
         let quorum = ring.map_or(host.reported.clone(), |ring| self.rings[ring].quorum());
@@ -232,12 +231,12 @@ impl Net {
     }
 
     /// Joins a group. Returns `false` while an earlier leave is pending.
-    pub fn join(&mut self, group: Group, member: MemberId) -> bool {
+    pub(crate) fn join(&mut self, group: Group, member: MemberId) -> bool {
         self.admit(group, member, false)
     }
 
     /// Adds a process that never sends anything.
-    pub fn join_silent(&mut self, group: Group, member: MemberId) -> bool {
+    pub(crate) fn join_silent(&mut self, group: Group, member: MemberId) -> bool {
         self.admit(group, member, true)
     }
 
@@ -263,7 +262,7 @@ impl Net {
     }
 
     /// Removes a process that leaves or dies.
-    pub fn leave(&mut self, group: Group, member: MemberId) {
+    pub(crate) fn leave(&mut self, group: Group, member: MemberId) {
         let host = &mut self.hosts[node_of(member)];
         let known = |local: &&mut Local| {
             local.group == group && local.member == member && !local.is_leaving
@@ -279,7 +278,7 @@ impl Net {
     }
 
     /// Kills the process of a host, which gets no more events.
-    pub fn kill_process(&mut self, member: MemberId) {
+    pub(crate) fn kill_process(&mut self, member: MemberId) {
         for group in Group::ALL {
             self.leave(group, member);
         }
@@ -289,7 +288,7 @@ impl Net {
     }
 
     /// Kills the Corosync daemon of a host.
-    pub fn crash_daemon(&mut self, node: Node) {
+    pub(crate) fn crash_daemon(&mut self, node: Node) {
         if let Some(ring) = self.hosts[node].ring {
             self.rings[ring].is_stalled = true;
         }
@@ -302,12 +301,12 @@ impl Net {
     }
 
     /// Starts the Corosync daemon of a host.
-    pub fn start_daemon(&mut self, node: Node) {
+    pub(crate) fn start_daemon(&mut self, node: Node) {
         self.hosts[node].is_up = true;
     }
 
     /// Moves a host to a network partition.
-    pub fn set_side(&mut self, node: Node, side: u8) {
+    pub(crate) fn set_side(&mut self, node: Node, side: u8) {
         self.hosts[node].side = side;
         for ring in 0..self.rings.len() {
             let sides: BTreeSet<u8> = self.rings[ring]
@@ -320,17 +319,17 @@ impl Net {
     }
 
     /// Sets whether a host rejects messages for flow control.
-    pub fn set_busy(&mut self, node: Node, is_busy: bool) {
+    pub(crate) fn set_busy(&mut self, node: Node, is_busy: bool) {
         self.hosts[node].is_busy = is_busy;
     }
 
     /// Makes the next `count` messages of a host fail.
-    pub fn fail_sends(&mut self, node: Node, count: u32) {
+    pub(crate) fn fail_sends(&mut self, node: Node, count: u32) {
         self.hosts[node].fails = count;
     }
 
     /// Returns the hosts that have messages to order.
-    pub fn can_order(&self) -> impl Iterator<Item = Node> + '_ {
+    pub(crate) fn can_order(&self) -> impl Iterator<Item = Node> + '_ {
         (0..self.hosts.len()).filter(|node| {
             let host = &self.hosts[*node];
             let open = host.ring.is_some_and(|ring| !self.rings[ring].is_stalled);
@@ -340,7 +339,7 @@ impl Net {
 
     /// Returns the message that [`Self::order`] would take; an empty one for a join or a leave.
     #[must_use]
-    pub fn next_to_order(&self, node: Node) -> Option<&[u8]> {
+    pub(crate) fn next_to_order(&self, node: Node) -> Option<&[u8]> {
         self.can_order().find(|other| *other == node)?;
         Some(match self.hosts[node].outgoing.front()? {
             Entry::Data(_, _, message) => message,
@@ -349,7 +348,7 @@ impl Net {
     }
 
     /// Orders the oldest queued message of a host.
-    pub fn order(&mut self, node: Node) {
+    pub(crate) fn order(&mut self, node: Node) {
         let host = &mut self.hosts[node];
         if let Some(ring) = host.ring
             && let Some(entry) = host.outgoing.pop_front()
@@ -362,7 +361,7 @@ impl Net {
     }
 
     /// Returns the hosts that have messages left to receive or deliver.
-    pub fn can_advance(&self) -> impl Iterator<Item = Node> + '_ {
+    pub(crate) fn can_advance(&self) -> impl Iterator<Item = Node> + '_ {
         (0..self.hosts.len()).filter(|node| self.limits(*node).is_some())
     }
 
@@ -387,7 +386,7 @@ impl Net {
     }
 
     /// Lets a host receive some messages, or deliver some to its processes.
-    pub fn advance(&mut self, node: Node, rng: &mut Rng) {
+    pub(crate) fn advance(&mut self, node: Node, rng: &mut Rng) {
         let Some((receivable, limit)) = self.limits(node) else {
             return;
         };
@@ -435,7 +434,7 @@ impl Net {
 
     /// Returns the hosts whose ring does not match the reachable hosts.
     #[must_use]
-    pub fn unsettled(&self) -> Vec<Node> {
+    pub(crate) fn unsettled(&self) -> Vec<Node> {
         let up: Vec<Node> = (0..self.hosts.len())
             .filter(|at| self.hosts[*at].is_up)
             .collect();
@@ -452,20 +451,20 @@ impl Net {
 
     /// Returns whether the ring of a host has stopped, or its process has yet to learn of a new one.
     #[must_use]
-    pub fn is_breaking(&self, node: Node) -> bool {
+    pub(crate) fn is_breaking(&self, node: Node) -> bool {
         let host = &self.hosts[node];
         host.ring.is_none_or(|ring| self.rings[ring].is_stalled) || !host.quorum.is_empty()
     }
 
     /// Stops the ring of a host some time before it merges.
-    pub fn stall(&mut self, node: Node) {
+    pub(crate) fn stall(&mut self, node: Node) {
         if let Some(ring) = self.hosts[node].ring {
             self.rings[ring].is_stalled = true;
         }
     }
 
     /// Forms a new ring around a host. With `partial`, some hosts are left out and join later.
-    pub fn form(&mut self, node: Node, partial: bool, rng: &mut Rng) -> (u64, bool) {
+    pub(crate) fn form(&mut self, node: Node, partial: bool, rng: &mut Rng) -> (u64, bool) {
         let side = self.hosts[node].side;
         let mut members: BTreeSet<Node> = (0..self.hosts.len())
             .filter(|at| self.hosts[*at].is_up && self.hosts[*at].side == side)
@@ -536,7 +535,7 @@ impl Net {
 
     /// Returns whether the process of a host has events to read.
     #[must_use]
-    pub fn has_events(&self, node: Node) -> bool {
+    pub(crate) fn has_events(&self, node: Node) -> bool {
         let host = &self.hosts[node];
         host.is_disconnected
             || !host.quorum.is_empty()
@@ -545,17 +544,17 @@ impl Net {
 
     /// Returns whether the connection is lost; then there is nothing else to read.
     #[must_use]
-    pub fn is_disconnected(&self, node: Node) -> bool {
+    pub(crate) fn is_disconnected(&self, node: Node) -> bool {
         self.hosts[node].is_disconnected
     }
 
     /// Returns the next quorum change.
-    pub fn next_quorum(&mut self, node: Node) -> Option<QuorumState> {
+    pub(crate) fn next_quorum(&mut self, node: Node) -> Option<QuorumState> {
         self.hosts[node].quorum.pop_front()
     }
 
     /// Returns the next event of a group.
-    pub fn next_event(&mut self, node: Node, group: Group) -> Option<Event> {
+    pub(crate) fn next_event(&mut self, node: Node, group: Group) -> Option<Event> {
         let host = &mut self.hosts[node];
         let events = &mut host.events[group as usize];
         if host.reads_before_change > 0 && matches!(events.front(), Some(Event::Members { .. })) {
@@ -567,19 +566,19 @@ impl Net {
 
     /// Returns the number of events queued for the process of a host.
     #[must_use]
-    pub fn waiting(&self, node: Node) -> usize {
+    pub(crate) fn waiting(&self, node: Node) -> usize {
         self.hosts[node].events.iter().map(VecDeque::len).sum()
     }
 
     /// Sets whether some hosts leave out that a member went away and came back, as Corosync does if
     /// nothing was ordered in the meantime.
-    pub fn set_omits_changes(&mut self, omits_changes: bool) {
+    pub(crate) fn set_omits_changes(&mut self, omits_changes: bool) {
         self.omits_changes = omits_changes;
     }
 
     /// Returns whether all messages were ordered, received and delivered.
     #[must_use]
-    pub fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.can_order().next().is_none()
             && self.can_advance().next().is_none()
             && self.unsettled().is_empty()
@@ -588,7 +587,7 @@ impl Net {
 
     /// Describes a host in one line.
     #[must_use]
-    pub fn describe(&self, node: Node) -> String {
+    pub(crate) fn describe(&self, node: Node) -> String {
         let host = &self.hosts[node];
         let ring = host.ring.map(|ring| &self.rings[ring]);
         format!(
@@ -679,6 +678,6 @@ impl Host {
 
 /// The node on which a process runs.
 #[must_use]
-pub fn node_of(member: MemberId) -> Node {
+pub(crate) fn node_of(member: MemberId) -> Node {
     usize::try_from(member.node).unwrap_or(0).saturating_sub(1)
 }

@@ -7,7 +7,7 @@ use super::{Entry, Event, Group, Host, Net, Node, node_of};
 
 /// A request of a process to Corosync.
 #[derive(Clone, Debug)]
-pub enum Asked {
+pub(crate) enum Asked {
     /// Join a group.
     Join(Group, MemberId),
     /// Leave a group.
@@ -18,7 +18,7 @@ pub enum Asked {
 
 impl Net {
     /// Returns the oldest pending request of the process on a host.
-    pub fn take_asked(&mut self, node: Node) -> Option<Asked> {
+    pub(crate) fn take_asked(&mut self, node: Node) -> Option<Asked> {
         let entry = self.hosts[node].outgoing.pop_front()?;
         Some(match entry {
             Entry::Join(group, member) => Asked::Join(group, member),
@@ -29,12 +29,12 @@ impl Net {
 
     /// Returns whether the process on a host has pending requests.
     #[must_use]
-    pub fn has_asked(&self, node: Node) -> bool {
+    pub(crate) fn has_asked(&self, node: Node) -> bool {
         !self.hosts[node].outgoing.is_empty()
     }
 
     /// Queues an event for the process on a host if it is still in the group.
-    pub fn tell(&mut self, node: Node, group: Group, event: Event) {
+    pub(crate) fn tell(&mut self, node: Node, group: Group, event: Event) {
         let host = &mut self.hosts[node];
         let wants = |local: &super::Local| local.group == group && !local.is_leaving;
         if host.locals.iter().any(wants) {
@@ -43,7 +43,7 @@ impl Net {
     }
 
     /// Reports a quorum state to the process on a host.
-    pub fn tell_quorum(&mut self, node: Node, quorate: bool) {
+    pub(crate) fn tell_quorum(&mut self, node: Node, quorate: bool) {
         let quorum = QuorumState {
             is_quorate: quorate,
             is_forced: true,
@@ -54,14 +54,14 @@ impl Net {
     }
 
     /// Records that all hosts know that a process has left.
-    pub fn has_left(&mut self, group: Group, member: MemberId) {
+    pub(crate) fn has_left(&mut self, group: Group, member: MemberId) {
         let host = &mut self.hosts[node_of(member)];
         host.locals
             .retain(|local| local.group != group || local.member != member);
     }
 
     /// Records that the Corosync daemon of a host is gone.
-    pub fn daemon_gone(&mut self, node: Node) {
+    pub(crate) fn daemon_gone(&mut self, node: Node) {
         self.hosts[node] = Host {
             is_disconnected: true,
             ..Host::default()

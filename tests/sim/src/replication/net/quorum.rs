@@ -7,12 +7,12 @@ use crate::replication::votes::Votes;
 
 impl Net {
     /// Sets whether every ring has quorum from its start.
-    pub fn set_always_quorate(&mut self, is_always_quorate: bool) {
+    pub(crate) fn set_always_quorate(&mut self, is_always_quorate: bool) {
         self.is_always_quorate = is_always_quorate;
     }
 
     /// Sets the votes of the hosts.
-    pub fn set_votes(&mut self, votes: Votes) {
+    pub(crate) fn set_votes(&mut self, votes: Votes) {
         self.votes = votes;
     }
 
@@ -32,7 +32,7 @@ impl Net {
     }
 
     /// Gives the ring of a host quorum, as lowering its expected votes does.
-    pub fn force_quorum(&mut self, node: Node) {
+    pub(crate) fn force_quorum(&mut self, node: Node) {
         let Some(at) = self.hosts[node].ring else {
             return;
         };

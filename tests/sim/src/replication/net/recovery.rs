@@ -11,12 +11,12 @@ const READS_BEFORE_CHANGE: u64 = 60;
 impl Net {
     /// Sets whether a host may send while it lacks earlier messages. If the ring breaks then, those that
     /// stay together deliver their own messages without the earlier ones.
-    pub fn set_gaps(&mut self, has_gaps: bool) {
+    pub(crate) fn set_gaps(&mut self, has_gaps: bool) {
         self.has_gaps = has_gaps;
     }
 
     /// Lets only this host receive messages, or all again.
-    pub fn set_only_receiver(&mut self, node: Option<Node>) {
+    pub(crate) fn set_only_receiver(&mut self, node: Option<Node>) {
         self.only_receiver = node;
     }
 

@@ -34,7 +34,7 @@ pub(super) struct Call {
 
 impl Daemon {
     /// Does what a client wants. Returns whether the client waits for an answer.
-    pub fn serve(&mut self, env: &mut Env, client: usize, operation: Operation) -> bool {
+    pub(crate) fn serve(&mut self, env: &mut Env, client: usize, operation: Operation) -> bool {
         let mut call = Call {
             client,
             begun_ms: self.has_joined.then_some(env.now_ms),

@@ -44,7 +44,7 @@ const EPOCH_SECS: u64 = 1_700_000_000;
 
 /// The state shared by all parts of a simulation.
 #[derive(Debug)]
-pub struct Env {
+pub(crate) struct Env {
     /// Parameters of the history.
     pub options: Options,
     /// Group communication.
@@ -63,7 +63,7 @@ pub struct Env {
 
 /// The answer to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// The change was made.
     Done,
     /// The change was rejected and had no effect.
@@ -81,7 +81,7 @@ enum Engine {
 
 /// A process of the daemon.
 #[derive(Debug)]
-pub struct Daemon {
+pub(crate) struct Daemon {
     /// Index of the node.
     pub node: Node,
     /// The member ID of this process.
@@ -156,7 +156,7 @@ fn configure(committer: &mut Committer, env: &Env) {
 
 impl Daemon {
     /// Starts a process with an existing database.
-    pub fn start(node: Node, disk: Disk, env: &mut Env, clock_ahead: u64) -> Self {
+    pub(crate) fn start(node: Node, disk: Disk, env: &mut Env, clock_ahead: u64) -> Self {
         Self::start_showing(node, disk, env, clock_ahead, None)
     }
 
@@ -263,7 +263,7 @@ impl Daemon {
     }
 
     /// Kills the process.
-    pub fn crash(&mut self, env: &mut Env) {
+    pub(crate) fn crash(&mut self, env: &mut Env) {
         self.is_up = false;
         self.paused = false;
         env.net.kill_process(self.member);
@@ -280,7 +280,7 @@ impl Daemon {
 
     /// The working tree.
     #[must_use]
-    pub fn tree(&self) -> &Tree {
+    pub(crate) fn tree(&self) -> &Tree {
         match &self.config {
             Engine::Current(committer) => committer.tree(),
             Engine::Legacy(legacy) => legacy.dfsm.app().tree(),
@@ -289,7 +289,7 @@ impl Daemon {
 
     /// The state of the process in the configuration group.
     #[must_use]
-    pub fn mode(&self) -> Mode {
+    pub(crate) fn mode(&self) -> Mode {
         match &self.config {
             Engine::Current(committer) => committer.mode(),
             Engine::Legacy(legacy) => legacy.dfsm.mode(),
@@ -310,7 +310,7 @@ impl Daemon {
 
     /// Returns whether the process has something to do now.
     #[must_use]
-    pub fn is_runnable(&self, env: &Env) -> bool {
+    pub(crate) fn is_runnable(&self, env: &Env) -> bool {
         let is_due = || self.has_input || self.next_ms(env) <= env.now_ms;
         let has_events = env.net.has_events(self.node) || env.net.has_datagrams(self.node);
         self.is_up && !self.paused && (has_events || is_due())
@@ -318,7 +318,7 @@ impl Daemon {
 
     /// Returns when the process next has something to do without an event.
     #[must_use]
-    pub fn next_ms(&self, env: &Env) -> u64 {
+    pub(crate) fn next_ms(&self, env: &Env) -> u64 {
         if !self.connected {
             return self.tick_ms.min(self.connect_ms);
         }
@@ -335,7 +335,7 @@ impl Daemon {
 
     /// Returns whether the process is synchronized and has no pending work.
     #[must_use]
-    pub fn is_settled(&self, env: &Env) -> bool {
+    pub(crate) fn is_settled(&self, env: &Env) -> bool {
         let is_idle = match &self.config {
             Engine::Current(it) => {
                 let is_merged = |summary: Summary| summary.unmerged == 0 && !summary.is_offline;
@@ -357,12 +357,12 @@ impl Daemon {
 
     /// Whether its readers would notice that it has not read its messages for too long.
     #[must_use]
-    pub fn was_paused(&self, env: &Env) -> bool {
+    pub(crate) fn was_paused(&self, env: &Env) -> bool {
         Duration::from_millis(env.now_ms - self.drained_ms) > PAUSED
     }
 
     /// Runs one iteration of the main loop.
-    pub fn run(&mut self, env: &mut Env) {
+    pub(crate) fn run(&mut self, env: &mut Env) {
         (self.has_input, self.was_cut_off) = (false, !self.quorate);
         if self.was_paused(env) {
             self.drained_ms = env.now_ms;
@@ -600,7 +600,7 @@ impl Daemon {
 
     /// Describes the node in one line.
     #[must_use]
-    pub fn describe(&self, env: &Env) -> String {
+    pub(crate) fn describe(&self, env: &Env) -> String {
         let members: Vec<String> = self.members().iter().map(MemberId::to_string).collect();
         let rules = match &self.config {
             Engine::Current(it) => format!("idle={} {:?}", u8::from(it.is_idle()), it.summary()),
@@ -655,7 +655,7 @@ fn node_list(options: &Options) -> NodeList {
 
 /// Returns the name of a node.
 #[must_use]
-pub fn name_of(node: Node) -> String {
+pub(crate) fn name_of(node: Node) -> String {
     format!("n{}", node + 1)
 }
 

@@ -247,7 +247,7 @@ impl Daemon {
 
     /// Returns whether the disk or the kernel has something to do for this process.
     #[must_use]
-    pub fn has_items(&self, now_ms: u64) -> bool {
+    pub(crate) fn has_items(&self, now_ms: u64) -> bool {
         let has_writes = !self.jobs.is_empty() || self.can_sync(now_ms);
         self.is_up && !self.paused && (self.unseen.is_some() || (has_writes && !self.disk_hangs))
     }
@@ -257,7 +257,7 @@ impl Daemon {
     }
 
     /// Lets the disk finish a transaction or a sync, or the kernel its invalidations.
-    pub fn store(&mut self, env: &mut Env) {
+    pub(crate) fn store(&mut self, env: &mut Env) {
         let can_write = !self.disk_hangs && (self.unseen.is_none() || env.rng.chance(500));
         if can_write && self.can_sync(env.now_ms) && (self.jobs.is_empty() || env.rng.chance(500)) {
             (self.is_syncing, self.synced_ms) = (false, None);

@@ -47,7 +47,7 @@ pub struct Datagram {
 
 /// Why direct notes cannot reach a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Obstacle {
+pub(crate) enum Obstacle {
     /// It has none of this member's ports.
     PortsTaken,
     /// It answers on no path.

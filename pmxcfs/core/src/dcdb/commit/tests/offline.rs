@@ -3,8 +3,9 @@
 use super::*;
 use crate::{
     dcdb::after_repair,
+    layout::CONFLICTS,
     memdb::TreeEntry,
-    merge::record::{DATA_SUFFIX, DIR, Record},
+    merge::record::{DATA_SUFFIX, Record},
     numbers::{SessionId, Term},
     test_support::{apply_all, delete, mkdir, put, stamp, touch},
 };
@@ -194,7 +195,7 @@ fn merge_does_not_send_what_it_planned_for_replaced_tree() {
 pub(super) fn conflicts(tree: &Tree) -> Vec<Bytes> {
     let records = tree.entries().values().filter_map(|it| {
         let id = String::from_utf8_lossy(&it.name);
-        let data = tree.file(format!("{DIR}/{id}{DATA_SUFFIX}").as_bytes());
+        let data = tree.file(format!("{CONFLICTS}/{id}{DATA_SUFFIX}").as_bytes());
         Record::parse(&id, &it.data(), data).ok()
     });
     records.map(|it| it.path).collect()

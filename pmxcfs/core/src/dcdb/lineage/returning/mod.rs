@@ -11,8 +11,8 @@ use super::{
     watermarks::Watermarks,
 };
 use crate::{
-    confwatch::TREE_NAME,
     dcdb::update::is_blank,
+    layout::CONF,
     memdb::Tree,
     merge::{
         Caution, InUse, MergeQueue, Scope, Stretch, Uncertainty, earliest_fork, estimate_fork,
@@ -228,7 +228,7 @@ impl<'a> Meeting<'a> {
     }
 
     fn has_same_conf(&self) -> bool {
-        let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
+        let conf = |tree: &Tree| tree.file(CONF.as_bytes());
         conf(self.own).is_some() && conf(self.own) == conf(self.new)
     }
 
@@ -548,7 +548,7 @@ mod tests {
     fn offline_changes_are_merged_only_into_the_nodes_own_cluster() {
         let with_conf = |first: &[&'static str], text| {
             let mut tree = tree(first);
-            apply_all(&mut tree, stamp(1, 1), &new_file(TREE_NAME, text));
+            apply_all(&mut tree, stamp(1, 1), &new_file(CONF, text));
             tree
         };
         let old = with_conf(&["own"], "ours");
@@ -576,7 +576,7 @@ mod tests {
     fn blank_tree_brings_nothing_to_a_cluster_that_has_grown_from_one() {
         let imported = |time| {
             let mut tree = Tree::new();
-            apply_all(&mut tree, stamp(0, time), &new_file(TREE_NAME, "conf"));
+            apply_all(&mut tree, stamp(0, time), &new_file(CONF, "conf"));
             tree
         };
         let (mut old, new) = (imported(1), imported(2));
