@@ -469,8 +469,8 @@ impl Oracle {
         }
         let is_needless = |path: &&String| {
             let object = Object::at(path.as_bytes()).or(Object::behind_firewall(path));
-            // A directory is no object. It is listed with the files that have yielded.
-            let is_directory = object.is_none() && !path.contains('.');
+            // A directory is no object. After a start over, it is listed with the files that have yielded.
+            let is_directory = object.is_none() && !path.contains('.') && has_started_over(tree);
             let changes = self.all(|it| is_directory || Some(it.object) == object);
             self.is_linear && changes & self.yielded == 0
         };
