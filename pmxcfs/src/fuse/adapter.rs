@@ -11,10 +11,10 @@ use std::{
 };
 
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyOpen, ReplyStatfs,
-    ReplyWrite, Request, TimeOrNow, Version, WriteFlags,
+    Errno, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    IoctlFlags, KernelConfig, LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyOpen,
+    ReplyStatfs, ReplyWrite, Request, RequestId, SecurityContext, TimeOrNow, Version, WriteFlags,
 };
 use pmxcfs_client::clock;
 use pmxcfs_core::{dcdb::Caller, memdb::MAX_FILE_SIZE};
@@ -255,6 +255,8 @@ impl Filesystem for Adapter {
         config
             .add_capabilities(CAPABILITIES & config.capabilities())
             .map_err(|refused| io::Error::other(format!("{refused:?} cannot be used")))?;
+        // The parts of one direct write have to arrive in order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         config
             .set_max_write(MAX_FILE_SIZE)
             .map_err(|nearest| io::Error::other(format!("at most {nearest} bytes per write")))?;
@@ -266,8 +268,13 @@ impl Filesystem for Adapter {
         Ok(())
     }
 
-    fn destroy(&mut self) {
+    fn destroy(&self) {
         self.fs.commit_submitted();
+    }
+
+    /// A change that was sent cannot be called back.
+    fn interrupt(&self, _: &Request, _: RequestId) -> Result<(), Errno> {
+        Err(Errno::ENOSYS)
     }
 
     fn lookup(&self, from: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
@@ -306,35 +313,26 @@ impl Filesystem for Adapter {
         &self,
         request: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: fuser::SetAttr,
         handle: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
         self.serve_author(request, || {
             let pid = request.pid();
+            let (mode, gid) = (changes.mode.map(|mode| u32::from(mode.bits())), changes.gid);
             let program = mode.or(gid).map(|_| descriptors::program(pid));
             let is_among =
                 |names: &[&str]| program.as_deref().is_some_and(|it| names.contains(&it));
             let set = SetAttr {
                 mode,
-                uid,
+                uid: changes.uid,
                 gid,
-                size,
-                atime: atime.map(time_change),
-                mtime: mtime.map(time_change),
+                size: changes.size,
+                atime: changes.atime.map(time_change),
+                mtime: changes.mtime.map(time_change),
                 pid,
-                is_passing: mode.is_some_and(|mode| mode & 0o7777 == 0o700) && is_among(&PASSING),
+                is_passing: mode == Some(0o700) && is_among(&PASSING),
                 is_copying: is_among(&COPYING),
             };
             self.set_attr(ino.0, handle.map(|handle| handle.0), set, reply);
@@ -350,14 +348,16 @@ impl Filesystem for Adapter {
         from: &Request,
         dir: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        kind: FileType,
+        _: Mode,
+        _: Mode,
         _: u32,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         self.serve_author(from, || {
-            if mode & libc::S_IFMT != libc::S_IFREG {
+            if kind != FileType::RegularFile {
                 return reply.error(Errno::ENOSYS);
             }
             self.fs.mknod_then(dir.0, name.as_bytes(), self.made(reply));
@@ -369,9 +369,10 @@ impl Filesystem for Adapter {
         _: &Request,
         dir: INodeNo,
         name: &OsStr,
-        _: u32,
-        _: u32,
+        _: Mode,
+        _: Mode,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         self.serve(|| self.fs.mkdir_then(dir.0, name.as_bytes(), self.made(reply)));
@@ -391,7 +392,16 @@ impl Filesystem for Adapter {
         });
     }
 
-    fn symlink(&self, _: &Request, _: INodeNo, _: &OsStr, _: &Path, _: Owner, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: &OsStr,
+        _: &Path,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         self.serve(|| reply.error(Errno::ENOSYS));
     }
 
@@ -442,15 +452,20 @@ impl Filesystem for Adapter {
         from: &Request,
         dir: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
-        flags: i32,
+        mode: Mode,
+        _: Mode,
+        flags: OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let pid = from.pid();
-        let request = OpenRequest { flags, pid, mode };
+        let request = OpenRequest {
+            flags: flags.0,
+            pid,
+            mode: mode.bits().into(),
+        };
         let under_way = self.blocking.call();
         let (fs, lifetime) = (Arc::clone(&self.fs), Lifetimes::of(&self.fs).new_name);
         let answer = move |result: Result<(Attr, Opened), FsError>| {

@@ -151,7 +151,7 @@ impl Server {
             self.accept();
             self.watchers.retain_mut(|it| it.advance(&tree).is_ok());
             self.limit_backlog();
-            self.sent = Some(tree).filter(|_| !self.watchers.is_empty());
+            self.sent = (!self.watchers.is_empty()).then_some(tree);
             if sent.is_some() {
                 clock::pause(PAUSE);
             }

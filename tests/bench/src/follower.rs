@@ -192,7 +192,7 @@ impl Run {
 /// A row of the summary of `strace`.
 fn counted(line: &str) -> Option<(String, f64)> {
     let (calls, name) = line.trim().split_once(' ')?;
-    Some((name.to_owned(), calls.parse().ok()?)).filter(|_| name != "total")
+    (name != "total").then_some((name.to_owned(), calls.parse().ok()?))
 }
 
 /// The sum of Valgrind's lines `events-THREAD: COUNT`. Those with two numbers in their name are about calls under way.

@@ -29,10 +29,8 @@ pub(crate) fn unhex(text: &str) -> Vec<u8> {
         .filter_map(|digit| digit.to_digit(16))
         .filter_map(|digit| u8::try_from(digit).ok())
         .collect();
-    digits
-        .chunks_exact(2)
-        .map(|pair| pair[0] << 4 | pair[1])
-        .collect()
+    let (pairs, _) = digits.as_chunks();
+    pairs.iter().map(|[high, low]| high << 4 | low).collect()
 }
 
 /// Messages of the ring protocol.

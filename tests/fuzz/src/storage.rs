@@ -36,7 +36,7 @@ fn read(files: &[(&str, &[u8])]) -> u64 {
 /// A backup of any format.
 pub(super) fn backup(input: &[u8]) -> u64 {
     let mut input = input.to_vec();
-    let blocks = input.chunks_exact_mut(512);
+    let blocks = input.as_chunks_mut::<512>().0.iter_mut();
     for header in blocks.filter(|block| block[257..].starts_with(b"ustar")) {
         header[148..156].fill(b' ');
         let sum: u32 = header.iter().copied().map(u32::from).sum();

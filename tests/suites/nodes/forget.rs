@@ -1,6 +1,6 @@
 //! `pmxcfs history forget` succeeds only if no node has the secret any more.
 
-use rand_core::{RngCore as _, SeedableRng as _};
+use rand_core::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 use tests::expect::{assert_contains, await_true};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};

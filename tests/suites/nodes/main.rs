@@ -1,10 +1,5 @@
 //! Tests of real nodes, alone and in clusters, one module per subject.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "functions that tests share fail the test as tests do"
-)]
-
 mod access;
 mod acknowledged;
 mod age_of_locks;

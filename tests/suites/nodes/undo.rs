@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rand_core::{RngCore as _, SeedableRng as _};
+use rand_core::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 use tests::expect::{assert_contains, await_ok, await_true};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};

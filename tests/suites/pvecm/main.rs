@@ -1,10 +1,5 @@
 //! Clusters of test hosts that are created, changed and dissolved with `pvecm` only.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "functions that tests share fail the test as tests do"
-)]
-
 mod accidents;
 mod ceph;
 mod certificates;

@@ -1,10 +1,5 @@
 //! Tests of rings of Corosync and corosync-lite.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "functions that tests share fail the test as tests do"
-)]
-
 mod cold;
 mod compression;
 mod corosync_lite;

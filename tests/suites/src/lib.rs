@@ -3,6 +3,10 @@
 #[cfg(test)]
 mod layers;
 
+// Only for the features that they enable in shared dependencies; see Cargo.toml.
+use proptest as _;
+use stateright as _;
+
 pub use ::bench;
 pub use ::guarantees::{self, replay, soak};
 pub use ::lab::{self, expect, files, or_skip, ring, rng, sample, threads, wait, writers};

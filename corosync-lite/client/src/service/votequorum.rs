@@ -298,8 +298,10 @@ impl Event {
             3 => {
                 let flat = fields.u32s(48, fields.size(40)?.saturating_mul(2))?;
                 let pairs = flat
-                    .chunks_exact(2)
-                    .filter_map(|pair| Some((*pair.first()?, *pair.get(1)?)));
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .map(|&[node, state]| (node, state));
                 Self::Quorum {
                     context: fields.u64(32)?,
                     quorate: fields.u32(24)? != 0,

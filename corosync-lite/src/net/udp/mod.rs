@@ -73,7 +73,7 @@ impl Default for Inbox {
 impl Inbox {
     /// Senders and datagrams of the last call.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (SocketAddr, &[u8])> {
-        let slots = self.space.chunks_exact(SLOT);
+        let (slots, _) = self.space.as_chunks::<SLOT>();
         self.got.iter().zip(slots).flat_map(|(got, slot)| {
             let got = got.as_ref();
             let bytes = got.and_then(|got| slot.get(..got.len));

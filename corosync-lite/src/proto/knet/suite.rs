@@ -19,7 +19,7 @@ use cbc::cipher::{
 use hmac::{Hmac, KeyInit};
 use md5::Md5;
 use rand_chacha::ChaCha12Rng;
-use rand_core::RngCore as _;
+use rand_core::Rng as _;
 use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha384, Sha512};
 

@@ -78,7 +78,7 @@ pub(super) fn roots<'a>(members: &'a Members, scope: &'a [u8]) -> BTreeSet<&'a [
             let is_root = is_usual(dir)
                 || depth < SIGN_DEPTH && is_sign(rest, &member.body)
                 || dir == scope && !is_node && is_weak_sign(rest);
-            roots.extend(Some(dir).filter(|_| is_root && dir.len() >= scope.len()));
+            roots.extend((is_root && dir.len() >= scope.len()).then_some(dir));
         }
     }
     roots

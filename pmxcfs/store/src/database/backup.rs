@@ -11,10 +11,7 @@ use std::{
 };
 
 use pmxcfs_client::files::directory_of;
-use rusqlite::{
-    Connection,
-    types::{ToSqlOutput, ValueRef},
-};
+use rusqlite::{Connection, types::ValueRef};
 
 use super::{
     Store, StoreError,
@@ -32,7 +29,7 @@ impl Store {
     /// compressed dumps that management commands make, are left alone. `now`: seconds since 1970.
     ///
     /// # Errors
-    /// [`StoreError`], most likely [`StoreError::is_no_space`]. No partial copy is left behind.
+    /// [`StoreError`], most likely `StoreError::is_no_space`. No partial copy is left behind.
     pub fn backup(
         &self,
         folder: &Path,
@@ -196,7 +193,7 @@ pub(super) fn write_copy(conn: &Connection, target: &Path) -> Result<(), StoreEr
 }
 
 fn vacuum_into(conn: &Connection, target: &Path) -> Result<(), StoreError> {
-    let name = ToSqlOutput::Borrowed(ValueRef::Text(target.as_os_str().as_bytes()));
+    let name = ValueRef::Text(target.as_os_str().as_bytes());
     let copied = wal_vfs::on_new_files(|| conn.execute("VACUUM main INTO ?1", [name]));
     copied
         .and_then(|_| ledger::mark_as_copy(target))

@@ -168,7 +168,7 @@ pub(super) fn is_full(error: &rusqlite::Error) -> bool {
         || error
             .sqlite_error()
             // The index of the log could not grow, which happens only on a full file system.
-            .is_some_and(|error| error.extended_code == ffi::SQLITE_IOERR_SHMSIZE)
+            .is_some_and(|error| error.extended_code.get() == ffi::SQLITE_IOERR_SHMSIZE)
 }
 
 /// What to do about an error, where SQLite's own message does not say it.

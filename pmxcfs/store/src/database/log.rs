@@ -124,7 +124,7 @@ impl Log {
 
 /// Other errors, such as a full disk, leave no page behind that only seems to be written.
 pub(super) fn is_failed_sync(error: &rusqlite::Error) -> bool {
-    let code = error.sqlite_error().map(|error| error.extended_code);
+    let code = error.sqlite_error().map(|error| error.extended_code.get());
     matches!(code, Some(SQLITE_IOERR_FSYNC | SQLITE_IOERR_DIR_FSYNC))
 }
 

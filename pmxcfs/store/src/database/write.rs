@@ -8,7 +8,7 @@ use std::{
 use pmxcfs_core::memdb::{Change, Content, Inode, Root, TreeEntry};
 use rusqlite::{
     Connection, params,
-    types::{Null, ToSqlOutput, ValueRef},
+    types::{Null, ValueRef},
 };
 
 use super::{
@@ -63,8 +63,8 @@ impl RowWriter<'_> {
     /// Inserts or replaces the row of an entry.
     pub(super) fn put(&mut self, entry: &TreeEntry) -> rusqlite::Result<()> {
         let data = match &entry.content {
-            Content::File(data) if !data.is_empty() => ToSqlOutput::Borrowed(ValueRef::Blob(data)),
-            Content::Directory | Content::File(_) | Content::Sparse(_) => Null.into(),
+            Content::File(data) if !data.is_empty() => ValueRef::Blob(data),
+            Content::Directory | Content::File(_) | Content::Sparse(_) => ValueRef::Null,
         };
         self.conn.prepare_cached(REPLACE)?.execute(params![
             entry.inode.0.cast_signed(),
@@ -74,7 +74,7 @@ impl RowWriter<'_> {
             entry.mtime,
             entry.kind(),
             // Names are bytes, not always UTF-8.
-            ToSqlOutput::Borrowed(ValueRef::Text(&entry.name)),
+            ValueRef::Text(&entry.name),
             data,
         ])?;
         match entry.content {
@@ -92,7 +92,7 @@ impl RowWriter<'_> {
             root.writer,
             root.mtime,
             kind,
-            ToSqlOutput::Borrowed(ValueRef::Text(VERSION_ROW_NAME)),
+            ValueRef::Text(VERSION_ROW_NAME),
             Null,
         ])?;
         Ok(())

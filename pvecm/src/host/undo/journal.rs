@@ -207,7 +207,7 @@ pub(crate) fn interrupted(directory: &Path) -> CommandResult<Option<InterruptedC
     let time = time.and_then(|at| Asn1Time::from_unix(at).ok());
     let mut when = time.map_or_else(
         || "at an unknown time".to_owned(),
-        |at| format!("on {}", &*at),
+        |at| format!("on {}", *at),
     );
     if !is_of_now {
         when += ", before this system started";

@@ -1,7 +1,7 @@
 //! The only source of randomness of the harnesses. In a simulator, it determines everything that
 //! differs between histories.
 
-use rand_core::{RngCore as _, SeedableRng as _};
+use rand_core::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
 /// A seeded random number generator.

@@ -174,7 +174,7 @@ fn campaign(first: u64, last: u64, limit: Duration, arguments: &Arguments) -> Ex
                         if arguments.keep_going {
                             println!("seed {seed}: {}", text.lines().nth_back(1).unwrap_or(text));
                         } else if is_first {
-                            finish(&outcome);
+                            println!("{}\n{text}", outcome.line);
                         }
                     }
                     let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);

@@ -316,7 +316,7 @@ impl Ring {
         let less = |value: u64| (value & u64::from(u32::MAX) != 0).then(|| value - 1);
         self.header
             .double_word(SEMAPHORE)
-            .fetch_update(done, failed, less)
+            .try_update(done, failed, less)
             .is_ok()
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use rand_core::RngCore;
+use rand_core::Rng;
 
 use super::super::*;
 use super::net::{Net, keyed, numbered};

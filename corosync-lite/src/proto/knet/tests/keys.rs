@@ -1,6 +1,6 @@
 //! Key changes, with partitions, restarts, and nodes that lack the new key.
 
-use rand_core::RngCore;
+use rand_core::Rng;
 
 use super::super::suite::{Cipher, Hash, Suite};
 use super::super::*;

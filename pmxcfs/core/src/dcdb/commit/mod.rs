@@ -382,7 +382,7 @@ impl Committer {
             _ => None,
         };
         // An unlisted node would gain nothing by the end of a wait.
-        let waiting = Some(&self.up_to_date).filter(|_| self.listing.is_listed());
+        let waiting = self.listing.is_listed().then_some(&self.up_to_date);
         let read_only = waiting.and_then(|it| it.explain(&self.member)).or(trouble);
         let (refused, read_only) = match self.member.refused.clone() {
             Some(Refusal::ForeignDatabase(text)) => (Some(text), None),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rand_core::{RngCore as _, SeedableRng as _};
+use rand_core::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
 use super::super::paths::guest_elsewhere;

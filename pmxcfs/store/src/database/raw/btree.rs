@@ -1,6 +1,6 @@
 //! Decodes rows from the pages of a table without SQLite. See [`super::pages`].
 
-use rusqlite::types::{Null, ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 
 use super::pages::{DATABASE_HEADER, Pages, word};
 
@@ -18,13 +18,13 @@ pub(crate) enum Field {
 }
 
 impl Field {
-    pub(crate) fn to_sql(&self) -> ToSqlOutput<'_> {
+    pub(crate) fn to_sql(&self) -> ValueRef<'_> {
         match self {
-            Self::Null => Null.into(),
-            Self::Integer(value) => (*value).into(),
-            Self::Real(value) => (*value).into(),
-            Self::Text(bytes) => ToSqlOutput::Borrowed(ValueRef::Text(bytes)),
-            Self::Blob(bytes) => ToSqlOutput::Borrowed(ValueRef::Blob(bytes)),
+            Self::Null => ValueRef::Null,
+            Self::Integer(value) => ValueRef::Integer(*value),
+            Self::Real(value) => ValueRef::Real(*value),
+            Self::Text(bytes) => ValueRef::Text(bytes),
+            Self::Blob(bytes) => ValueRef::Blob(bytes),
         }
     }
 }
@@ -40,7 +40,7 @@ pub(crate) struct Cells {
 
 /// Type of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Leaf,
     Interior,
     Other,

@@ -11,7 +11,7 @@ use std::{
     path::Path,
 };
 
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::{Connection, params_from_iter, types::ValueRef};
 
 use super::{
     btree::{self, Cells, Field, Kind},
@@ -160,7 +160,7 @@ impl Found {
         let mut cut = BTreeMap::new();
         for (key, row) in &self.rows {
             let values = row.fields.iter().skip(1).take(7).map(Field::to_sql);
-            let values = std::iter::once((*key).into()).chain(values);
+            let values = std::iter::once(ValueRef::Integer(*key)).chain(values);
             conn.prepare_cached("INSERT INTO tree VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)")?
                 .execute(params_from_iter(values))?;
             if row.missing > 0 {

@@ -8,7 +8,7 @@ use pmxcfs_core::{
     memdb::{Op, Tree},
     merge::paths::is_status,
 };
-use rand_core::{RngCore as _, SeedableRng as _};
+use rand_core::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 use tempfile::TempDir;
 

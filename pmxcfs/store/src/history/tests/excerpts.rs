@@ -4,7 +4,7 @@
 use std::{fs::File, io::Write as _, time::SystemTime};
 
 use bytes::Bytes;
-use rand_core::{RngCore as _, SeedableRng as _};
+use rand_core::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 use tempfile::TempDir;
 

@@ -7,7 +7,7 @@ use pmxcfs_core::{
     dcdb::Author,
     memdb::{Op, Tree},
 };
-use rand_core::{RngCore as _, SeedableRng as _};
+use rand_core::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
 use crate::{

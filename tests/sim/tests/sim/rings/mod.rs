@@ -1,8 +1,6 @@
 //! Simulated histories of complete corosync-lite daemons: new seeds, regressions, fixed scenarios,
 //! and proof that the checkers detect defects.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot continue has failed")]
-
 mod addresses;
 mod holding;
 mod lossy;

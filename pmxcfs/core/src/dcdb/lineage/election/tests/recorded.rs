@@ -1,7 +1,7 @@
 //! All members must elect alike, so the rules must not change within a level. This test compares them with what release
 //! 0.1.6 has elected from the same claims; see `tests/vectors/elections/README.md`.
 
-use rand_core::{RngCore as _, SeedableRng as _};
+use rand_core::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
 use super::*;
@@ -92,7 +92,7 @@ impl Dice {
         (it.mtime, it.newest) = (self.pick(&[1, 2]), self.pick(&[1, 2]));
         (it.votes, it.conf, it.is_blank) = (votes.into(), self.one_in(8).into(), self.one_in(20));
         it.recent = listing(&[(version, self.pick(&[1, 2])), (19, self.pick(&[1, 1, 2]))]);
-        it.lineage.idle_since = Some(it.lineage.spans[0].start).filter(|_| self.one_in(2));
+        it.lineage.idle_since = self.one_in(2).then_some(it.lineage.spans[0].start);
         (it.lineage.is_mixed, it.lineage.is_recovering) = (self.one_in(12), self.one_in(8));
         it.lineage.was_writable = self.one_in(4);
         if self.one_in(15) {
