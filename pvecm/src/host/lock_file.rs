@@ -4,6 +4,13 @@
 //! way is replaced by a private one. Changing its mode would not help against a descriptor that is already open.
 //!
 //! Invariant: a file that a running, privileged process has locked is never replaced.
+//!
+//! | file | held during | shared with |
+//! |---|---|---|
+//! | `pvecm.lock` | a change | Proxmox VE |
+//! | `pvecm-updatecerts.lock` | a change of keys or certificates | |
+//! | `pvefw.lck` | a restart of `/etc/pve` | Proxmox VE |
+//! | `pve-ports.lck` | the choice of a port | Proxmox VE |
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, ErrorKind};

@@ -19,6 +19,14 @@
 //! A closed port counts only if the host itself reports it, not a router. The time of a step down counts from the first
 //! ping that is not answered on any link. A node that was paused for too long leaves its old ring when it hears a
 //! member in a newer one.
+//!
+//! | configuration | a node steps down after |
+//! |---|---|
+//! | default timers, with any number of nodes | 2.8 s |
+//! | a token timeout below 2.8 s | that timeout |
+//! | `token` or `token_coefficient` above its default | the token timeout, with the addition for each node |
+//! | `consensus` above its default | the token timeout plus `consensus` |
+//! | `knet_ping_timeout` above its default | at least that time |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

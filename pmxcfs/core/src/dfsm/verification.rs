@@ -1,4 +1,8 @@
 //! Verification: all members compare their checksums at the same point in the order.
+//!
+//! The lowest member requests one every hour. The leader also requests one after a synchronization with updates, because a
+//! C daemon that writes while it is updated applies its own change too late, and ends up with another tree. A member whose
+//! checksum differs from the requester's leaves and rejoins.
 
 use super::{App, Dfsm, Digest, Epoch, MemberId, Message, seconds};
 

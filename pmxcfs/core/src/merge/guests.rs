@@ -1,5 +1,15 @@
 //! Where a guest ends up if the two trees have it in different places. Starting a guest changes no file, so the trees alone
 //! cannot decide that.
+//!
+//! The first row that fits decides, whichever tree leads. A move, deletion or creation that is overruled becomes a conflict.
+//!
+//! | if the guest | the result is |
+//! |---|---|
+//! | is a different one on each side | the cluster's guest, with its firewall and permissions |
+//! | runs only on this node's side, which has been writable since the trees parted, and the leader is no serving majority | this node's version |
+//! | runs on a member of the leader's side that has been writable since then | the cluster's version |
+//! | is managed by HA, and both trees have it | the version of the side that provides HA's state |
+//! | is none of these | as for any file |
 
 use std::sync::Arc;
 

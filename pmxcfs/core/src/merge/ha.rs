@@ -34,6 +34,13 @@ pub(super) fn managed(tree: &Tree) -> BTreeSet<u32> {
 }
 
 /// The side from which HA's state comes; `None` if the trees agree on where the `managed` guests are.
+///
+/// The first of these decides:
+///
+/// 1. the only side that has changed the status or those guests;
+/// 2. the cluster, if it is a serving majority, or if one of those guests runs on the leader's side;
+/// 3. this node, if one of them runs on its side;
+/// 4. the side with the higher version.
 pub(super) fn side(trees: &Divergence<'_>, managed: &BTreeSet<u32>) -> Option<Side> {
     let moved = managed.iter().filter_map(|id| MovedGuest::new(trees, *id));
     let (own, theirs): (Vec<_>, Vec<_>) = moved

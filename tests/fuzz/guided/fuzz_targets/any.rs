@@ -1,4 +1,11 @@
 //! The libFuzzer entry point of all targets; the environment variable `FUZZ_TARGET` selects one.
+//!
+//! It needs a nightly compiler and cargo-fuzz, and starts from the inputs that `fuzz --write-seeds DIR` writes:
+//!
+//! ```text
+//! cd tests/fuzz/guided && cp ../../../Cargo.lock .
+//! FUZZ_TARGET=ring-history cargo +nightly fuzz run --fuzz-dir . any DIR/ring-history
+//! ```
 
 #![no_main]
 

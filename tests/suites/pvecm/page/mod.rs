@@ -1,4 +1,7 @@
 //! The web page of `pvecm serve`, used in a browser as an administrator does.
+//!
+//! With `PICTURES=$PWD/docs`, the tests take the manual's pictures; compress them with `pngquant`. With `VIEWS=DIR`, they
+//! take one of each view, wide and on a phone.
 
 use std::fs;
 use std::path::PathBuf;

@@ -245,6 +245,10 @@ impl Committer {
     ///
     /// If the others have had to wait for this member, it calls the roll first, and says hello when it hears one of them.
     /// So it goes on if they all hang.
+    ///
+    /// For example, n1 grants a lock, and n3 misses that because its Corosync is paused. n1 and n2 form a ring, and then
+    /// another with n3, and both break before they have reported anything. In the third ring, no member seems to have left
+    /// or joined, and n3 would grant the lock again.
     pub fn handle_skipped_ring(&mut self, now: Now) {
         if !matches!(self.mode(), Mode::Synced | Mode::Update) || self.members().count() < 2 {
             return;

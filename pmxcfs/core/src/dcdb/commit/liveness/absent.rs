@@ -1,6 +1,9 @@
 //! Which members are expected back, because they have left only to start a synchronization over.
 //!
 //! Such a member may have changes that the others lack, and has not stopped. A daemon that has died is not waited for.
+//!
+//! The member announces its return, and is expected for `timing::AWAY`, as long as its node stays in the ring. Meanwhile a
+//! minority accepts no offline changes, and no member becomes writable. A majority that is writable already continues.
 
 use std::{collections::BTreeMap, time::Instant};
 

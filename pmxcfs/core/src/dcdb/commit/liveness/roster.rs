@@ -10,6 +10,24 @@
 //!
 //! Invariant: the members that take part depend only on the order of delivery. A member that this one
 //! knows nothing about is waited for.
+//!
+//! # While a member is left out
+//!
+//! | what needs all members, or the lowest | what happens instead |
+//! |---|---|
+//! | confirming a change, and `fsync` | Callers do not wait for it. If the majority needs it, the session is degraded. |
+//! | a synchronization | It is excluded. Where that is unsafe, all wait. |
+//! | a new session for new votes | The lowest of the other members starts it, or puts it off if the member could not be excluded. |
+//! | the updates that it sends to another member | The members that have the tree exclude it, and one of them sends the updates. |
+//! | the hourly verification | The lowest of the other members requests it. |
+//! | a synchronization of the status group | Each member takes the missing state for an empty one (`Dfsm::do_without`). |
+//! | its merge | Nodes that are not writable yet wait up to `timing::MERGE_WAIT`, or they would show files without its changes. |
+//!
+//! # Exclusions
+//!
+//! Each exclusion doubles the time for which the member may be silent at its next attempt, so even a very slow one gets in.
+//! A change of membership ends all exclusions, since a new member does not know of them. A member that is still silent
+//! is excluded again at once. Nothing of this is stored, so if no member has kept running, all wait.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

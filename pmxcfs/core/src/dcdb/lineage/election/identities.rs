@@ -38,6 +38,16 @@ impl Election {
     }
 
     /// Whether the best tree of an identity gives way to the `other` one in spite of its term.
+    ///
+    /// The other tree must be sound, and have a higher version, the same `corosync.conf`, and another identity or none.
+    /// The first row that fits then decides:
+    ///
+    /// | the tree with the lower version | gives way |
+    /// |---|---|
+    /// | has started over | always |
+    /// | is a serving majority's, or meets a tree that has been repaired | no |
+    /// | meets a tree with a term | yes |
+    /// | meets a tree without one, as after the switch from C daemons | only if it has had no work since its lineage began |
     fn gives_way(
         &self,
         best @ (at, own): (usize, &Claim),

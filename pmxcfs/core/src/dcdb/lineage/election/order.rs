@@ -1,6 +1,13 @@
 //! The order of the trees. The first field in which two trees differ decides, and greater is better.
 //!
 //! Witnessed changes rank first, since no other partition can have had quorum at the same time.
+//!
+//! A repaired or rebuilt database may lack committed changes, so it is *doubtful*, and ranks below a *sound* one, whose
+//! history is known. A *blank* tree, which has nothing but the `corosync.conf` of a first start, ranks last.
+//!
+//! Forced changes count towards a tree's version, as among C daemons, unless they could then overrule better changes:
+//! next to a legacy member, if the tree lacks changes of another, or if it is from before the switch from C daemons and a
+//! majority has committed work since.
 
 use std::cmp::{Ordering, Reverse};
 

@@ -1,4 +1,22 @@
 //! Which differences between two trees the lineages do not explain. They become conflicts, in every case of a return.
+//!
+//! # After a dropout
+//!
+//! Two trees are known to agree only up to the last proven version, or to the newest entry that is identical in both.
+//! Between that point and the fork, either side may have missed what the other has:
+//!
+//! | in that range | result |
+//! |---|---|
+//! | only the leader has a file | a conflict, not a deletion |
+//! | only the member has a change | a conflict if a caller may have been told of it, or if a merge made it; otherwise only the member's backup keeps it |
+//!
+//! A dropout that has missed changes also gives its later ones too low a version. So a file that looks new on one side
+//! may be one that the other side has deleted, and is a conflict too.
+//!
+//! # After the switch from C daemons
+//!
+//! No lineage covers that time. If a node's entries, or a version above the leader's, show that it has changes which the
+//! leader lacks, all its differences are listed, deletions too. Otherwise it was merely off.
 
 use super::Meeting;
 use crate::{
