@@ -6,6 +6,15 @@
 //! Invariants: each step is decided on the receipts that its own receipt then replaces, so of two merges
 //! the later one knows of the earlier. A step is saved before its receipt is written, so a receipt with
 //! an unknown step is a *rival*, even if another copy of this node wrote it.
+//!
+//! # Layout
+//!
+//! A batch is saved in two rows with consecutive numbers. Each ends with the CRC-32 of its other bytes, as a u32.
+//!
+//! | first byte | followed by |
+//! |---|---|
+//! | `M` | the receipt, as a line of `priv/.merged`; the u32 keys of the files; if there are marks, two u32 zeros and the u32 marks |
+//! | `S` | for each step, its u64 number and the u64 version on which it was planned; the u64 number of members that merge earlier |
 
 use std::collections::{BTreeMap, BTreeSet};
 

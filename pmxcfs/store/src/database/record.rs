@@ -10,6 +10,17 @@
 //! the log is in use, SQLite changes pages of the database only to states that are in the log. The
 //! record is a hint: without it, or with the record of another log, nothing is rejected. Nor does a
 //! damaged sector make the log another database's.
+//!
+//! # Layout
+//!
+//! The file is text, and other lines are ignored. Salts and digests are in hex. A page has a digest for each 512 bytes:
+//! the first 8 bytes of their SHA-256.
+//!
+//! ```text
+//! version VERSION_OF_THE_TREE
+//! log SALT
+//! page NUMBER DIGEST...
+//! ```
 
 use std::{
     collections::BTreeSet,
