@@ -27,6 +27,9 @@
 //!   `stats.srp.back_offs` and `stats.srp.backing_off` are additions.
 //! - `totem.interface.N.bindnetaddr` survives a reload. Trackers of `stats.ipcs.` see every
 //!   connection at once, however short.
+//! - Votes that nodes have announced in an interrupted synchronization are discarded, or nodes would disagree with
+//!   those that they meet next.
+//! - With `allow_downscale`, the expected votes are never shown below the configured value.
 pub mod cfg;
 pub mod cmap;
 pub mod cpg;

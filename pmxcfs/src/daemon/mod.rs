@@ -8,6 +8,8 @@
 //!   hangs if a timer tick is lost.
 //! - It has `--version`, and options for paths, group and threads, with upstream's defaults.
 //! - It does not import a `corosync.conf` over 1 MiB, which the C daemon imports as an empty file.
+//! - It warns if the host has a `corosync.conf` and the database has none, which the C daemon ignores.
+//!   If nothing was written to the tree yet, it imports that file at the next start.
 
 pub mod logging;
 mod own_address;

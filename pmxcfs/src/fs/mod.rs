@@ -29,6 +29,13 @@
 //!   the call.
 //! - Shared mappings work, where the C daemon fails them with `ENODEV`.
 //! - A plain `O_CREAT` that loses a race opens the file instead of failing with `EEXIST`.
+//! - An offset or length beyond 32 bits fails with `EFBIG`. In a cluster, the C daemon cuts it short, and
+//!   so empties or overwrites the file.
+//! - `truncate` fills an empty file with zeros. The C daemon gives it a length without data, which crashes
+//!   daemons that read or send it.
+//! - An open file that is replaced or deleted leaves no `.fuse_hidden...` on the nodes.
+//! - Renaming a directory with files onto an empty one fails with `ENOTEMPTY`. The C daemon keeps the
+//!   target's row, and later does not start.
 
 mod access;
 mod answers;

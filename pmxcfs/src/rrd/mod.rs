@@ -11,6 +11,11 @@
 //! | `writer` | creates and updates files |
 //! | `rrdcached` | client of `rrdcached` |
 //! | `librrd` | RRDtool's library; the only module with `unsafe` |
+//!
+//! These details differ from the C daemon on purpose:
+//!
+//! - An unusable number costs only that number. The C daemon loses the sample, and with `rrdcached` others of that file.
+//! - While `rrdcached` is stopped, samples wait for a minute. Beyond 16 MiB, only each guest's newest is kept.
 
 mod layout;
 mod librrd;

@@ -23,6 +23,8 @@
 //!   newest value is sent later.
 //! - Two starts in one second report different start times, so no client keeps an outdated cache.
 //! - `.version` lists the watched files of both Proxmox VE 8 and 9; clients ignore the others.
+//! - Above about 25,000 guests, their list leaves out the versions, so clients reread each configuration.
+//! - While the daemon stays stopped, clients get an error at once instead of after 10 s.
 
 mod answer;
 mod guests;

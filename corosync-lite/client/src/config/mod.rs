@@ -21,6 +21,12 @@
 //! obsolete and unknown keys.
 //!
 //! Does no I/O; questions about the machine go through [`Host`].
+//!
+//! These details differ from Corosync on purpose:
+//!
+//! - `ip_dscp` also applies to IPv6. An invalid value only warns, because Corosync accepted any before 3.1.10.
+//! - Byte 0xA0 next to a key or value is part of the text. Since 3.1.8, Corosync takes it for white space.
+//! - Nodes without a `nodeid` count once for `token_coefficient`, as documented. Corosync counts them twice at the start.
 
 mod check;
 mod conflict;

@@ -21,6 +21,8 @@
 //!
 //! - A database that is rejected is not switched to WAL mode.
 //! - New databases have pages of 1024 bytes instead of 4096, so small changes write less.
+//! - A standalone node undoes a change that it cannot store, and tries the next. The C daemon keeps it in
+//!   memory, and then fails until a restart.
 
 mod backup;
 pub mod check;
