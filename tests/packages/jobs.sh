@@ -1,8 +1,8 @@
-# pmxcfs lock on three hosts: the recipes of docs/file-system.md, a restart of the daemon, and shutdowns.
+# pmxcfs lock on three hosts: the recipes of docs/locks.md, a restart of the daemon, and shutdowns.
 # shellcheck shell=sh # sourced by tests/packages.sh
 
 recipe() { # TITLE
-    sed -n "/^##* $1\$/,/^#/s/^    //p" docs/file-system.md
+    sed -n "/^##* $1\$/,/^#/s/^    //p" docs/locks.md
 }
 
 log "jobs"

@@ -13,7 +13,7 @@ log "HAProxy"
 frontend() { save haproxy/site.cfg "frontend site\n  $1\n  http-request return status 200 content-type text/plain string $2"; }
 frontend 'bind :8081' one
 on n2 'systemd-run --quiet python3 -m http.server 8099 --directory /var/empty'
-share "set -e; $(recipe file-system.md HAProxy)"
+share "set -e; $(recipe services.md HAProxy)"
 check "it serves the files" n2 'curl -s 127.0.0.1:8081 | grep -x one'
 frontend 'bnid :8081' typo
 has_failed haproxy "the check failed.*bnid"
@@ -65,7 +65,7 @@ save named/zones.conf 'zone example { type primary; file "/etc/bind/cluster/zone
 has_failed named "BIND cannot sign example.*/etc/pve/named/zone"
 
 log "dnsmasq"
-share "set -e; $(recipe file-system.md 'A service with its own user')"
+share "set -e; $(recipe services.md 'A service with its own user')"
 save dnsmasq/hosts.conf 'host-record=printer.test,192.0.2.1'
 rolled_out dnsmasq
 check "an option takes effect" n2 "$(resolves 5302 printer.test 192.0.2.1)"
@@ -157,10 +157,10 @@ check "a local ACME server starts" n1 "openssl req -x509 -newkey rsa:2048 -nodes
 await 30 "it answers" n1 "curl -sk https://${network}1:14000/dir"
 for each in $all; do
     on "$each" "printf 'server = https://${network}1:14000/dir\nno-verify-ssl = true\n' >>/etc/letsencrypt/cli.ini"
-    check "nginx is shared" "$each" "set -e; $(recipe file-system.md nginx)"
+    check "nginx is shared" "$each" "set -e; $(recipe services.md nginx)"
 done
 # The recipe has three blocks of commands: for one node, for each node, and for one node again.
-block() { sed -n '/^### A certificate/,/^## /p' docs/file-system.md | awk -v wanted="$1" '
+block() { sed -n '/^### A certificate/,/^## /p' docs/services.md | awk -v wanted="$1" '
     /^    / { number += !inside; inside = 1; if (number == wanted) print substr($0, 5); next } { inside = 0 }'; }
 check "one node gets the certificate" n1 "set -e; $(block 1)"
 for each in $all; do check "it is shared" "$each" "set -e; $(block 2)"; done

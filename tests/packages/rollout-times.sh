@@ -11,7 +11,7 @@ timed() {
 }
 
 log "nginx"
-for each in $all; do check "it is shared" "$each" "set -e; $(recipe file-system.md nginx)"; done
+for each in $all; do check "it is shared" "$each" "set -e; $(recipe services.md nginx)"; done
 for run in 1 2 3; do
     timed "one site" nginx "echo 'server { listen 8080; return 200 $run; }' >/etc/pve/nginx/site.conf"
 done

@@ -86,7 +86,7 @@ fn waiters_are_listed_and_served_in_order(cluster: &Cluster) {
 
 /// The indented lines of a section of the guide.
 fn recipe(title: &str) -> Vec<&'static str> {
-    let manual = include_str!("../../../docs/file-system.md");
+    let manual = include_str!("../../../docs/locks.md");
     let (_, section) = manual.split_once(&format!("# {title}\n")).unwrap();
     let lines = section.split("\n#").next().unwrap().lines();
     lines.filter_map(|line| line.strip_prefix("    ")).collect()

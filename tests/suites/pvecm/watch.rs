@@ -26,7 +26,7 @@ const UNIT: &str = include_str!("../../../systemd/pmxcfs-watch@.service");
 
 /// The commands of a recipe; test hosts know no templates, and start nothing on `enable`.
 fn recipe(title: &str) -> String {
-    let manual = include_str!("../../../docs/reference/services.md");
+    let manual = include_str!("../../../docs/services.md");
     let (_, section) = manual.split_once(&format!("\n## {title}\n")).unwrap();
     let section = section.split("\n#").next().unwrap();
     let commands = section.lines().filter_map(|line| line.strip_prefix("    "));
