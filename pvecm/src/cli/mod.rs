@@ -111,7 +111,7 @@ pub(crate) fn parse(args: &[String]) -> Result<Parsed, Stop> {
     };
     match word.as_str() {
         "help" => return Err(help(&all, given)),
-        "-h" | "--help" => return Err(Stop::answer(usage::list(&all))),
+        "-h" | "--help" => return Err(Stop::answer(usage::overview(&all))),
         "-V" | "--version" => return Err(Stop::answer(all.render_version())),
         _ => {}
     }
@@ -181,7 +181,7 @@ fn help(all: &clap::Command, given: &[String]) -> Stop {
     });
     let mut names = given.iter().filter(|word| !is_option(word));
     let Some(word) = names.next() else {
-        let mut text = usage::list(all);
+        let mut text = usage::overview(all);
         if verbose {
             for command in all.get_subcommands() {
                 text += &format!("\n{}", command.clone().render_long_help());
@@ -201,7 +201,7 @@ fn help(all: &clap::Command, given: &[String]) -> Stop {
         false => format!(
             "USAGE: {}\n\n{}",
             lines.join("\n       "),
-            command.render_help()
+            command.render_long_help()
         ),
     })
 }

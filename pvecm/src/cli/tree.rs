@@ -25,8 +25,8 @@ use crate::change::ssh_keys::SshKeys;
 use crate::change::undo::Undo;
 use crate::change::updatecerts::Updatecerts;
 
-/// End of the manual page; commands with other exit codes list them in their help.
-const AFTER_HELP: &str = "\
+/// End of the help and the manual page; commands with other exit codes list them in their help.
+pub(super) const AFTER_HELP: &str = "\
 Exit codes:
   0   done
   1   failed; changes were rolled back, or the message names what is left
@@ -66,15 +66,19 @@ pub(crate) enum Command {
     /// A node that was reinstalled under the same name takes over its old entry, node ID and votes, and the
     /// guests that the cluster still lists for it; the old node must be offline. A node that was removed
     /// while it was powered off first leaves its old cluster, as with 'pvecm leave', once all checks have
-    /// passed.
+    /// passed. If it then fails to join (exit code 1), run the command again.
     Readd(Readd),
     /// Add a node to the configuration (run on a member by the joining node).
     Addnode(Addnode),
     /// Remove a node from the cluster.
+    ///
+    /// Revokes the join tokens that were created on that node. Exit code 1 can mean that the node is out of
+    /// the configuration but still connected, or that some of its files could not be deleted.
     Delnode(Delnode),
     /// Separate this node from its cluster without reinstalling it.
     ///
-    /// Storages that it shares with the cluster are disabled on this node, unless it is the last one. The command
+    /// The node gets its own CA and login keys, and keeps the shared files, including their secrets. On Proxmox VE,
+    /// storages that it shares with the cluster are disabled on this node, unless it is the last one, and the command
     /// refuses while guests of this node have disks there.
     Leave(Leave),
     /// Set the expected votes until the offline nodes are back online.

@@ -6,6 +6,7 @@ use corosync_os::cli::nearest;
 use pmxcfs_client::commands::OF_PMXCFS;
 
 use super::Cli;
+use super::tree::AFTER_HELP;
 
 /// The commands by task, the everyday ones first.
 const TASKS: [(&str, &str); 6] = [
@@ -111,6 +112,11 @@ pub(super) fn list(all: &Command) -> String {
         text += "\n";
     }
     text + HELP
+}
+
+/// The help of the program: its commands and exit codes.
+pub(super) fn overview(all: &Command) -> String {
+    format!("{}\n{AFTER_HELP}\n", list(all))
 }
 
 /// The error for a word that is not a command.
