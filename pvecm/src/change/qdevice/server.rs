@@ -53,9 +53,9 @@ impl<'a> Server<'a> {
         let is_shared = self.connection.login_with_prompt().map_err(|failure| {
             let hint = match failure.text().contains("Permission denied") {
                 true => {
-                    "\nBy default, sshd accepts no password for root: add the line in \
-                     /root/.ssh/id_rsa.pub of this node to /root/.ssh/authorized_keys on the \
-                     server"
+                    "\nBy default, sshd accepts no password for root: add a public key of this \
+                     node's root to /root/.ssh/authorized_keys on the server; if /root/.ssh has \
+                     none, create one with 'ssh-keygen'"
                 }
                 false => "",
             };
@@ -65,10 +65,10 @@ impl<'a> Server<'a> {
         if is_shared {
             return Ok(());
         }
-        let copy = ShellCommand::new("ssh-copy-id -i /root/.ssh/id_rsa");
+        let copy = ShellCommand::new("ssh-copy-id");
         Err(CommandError::refused(format!(
             "'{address}' asks for a password each time: install the key of this node there first, \
-             with {}",
+             with {}; if root has none, create one with 'ssh-keygen'",
             copy.arg(format!("root@{address}"))
         )))
     }
