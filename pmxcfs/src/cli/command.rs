@@ -20,7 +20,14 @@ Exit codes:
   75   the lock is held by another process (--conflict-exit-code)
   126  COMMAND cannot be executed
   127  COMMAND was not found
-  255  the lock could not be taken for another reason, or was lost";
+  255  the lock could not be taken for another reason, or was lost
+
+Signals:
+  INT, QUIT, TERM        passed on; when COMMAND has ended, the processes that it has left get
+                         SIGTERM, and 15 seconds later SIGKILL
+  HUP, ALRM, USR1, USR2  passed on
+  KILL                   a helper kills COMMAND and its processes, and releases the lock
+  STOP                   the lock can expire; COMMAND is ended when this program resumes";
 
 const STOP_WAITING_CODES: &str = "\
 Exit codes:

@@ -145,7 +145,7 @@ pub struct Cli {
     )]
     pub corosync_conf: PathBuf,
 
-    /// Group that owns the files and may read those that are not private
+    /// Group that owns the files and may read those that are not private; on a plain host, the default is root
     #[arg(long, value_name = "NAME", default_value = "www-data")]
     pub group: String,
 
