@@ -39,6 +39,8 @@ pub const FORGET_REQUESTS: &str = "priv/forget";
 pub const JOB_RUNS: &str = "priv/pmxcfs-runs";
 /// The directory in which the nodes note how far the rollouts of shared services have come.
 pub const ROLLOUTS: &str = "priv/pmxcfs-rollouts";
+/// The directory with the revisions that `pmxcfs deploy` has stored.
+pub const REVISIONS: &str = "priv/pmxcfs-revisions";
 /// Exists while `pvecm rotate-keys` is unfinished.
 pub const ROTATION: &str = "priv/rotate-keys.unfinished";
 
@@ -139,7 +141,8 @@ pub enum Role {
     NodeKey,
     /// A key or certificate that all nodes share.
     ClusterKey(ClusterKey),
-    /// What the cluster cannot work out again: its identity, its CA's last serial number, and old SSH host keys.
+    /// What the cluster cannot work out again: its identity, its CA's last serial number, old SSH host keys, and the
+    /// revisions of deploys.
     ClusterRecord,
     /// The ledger of retired keys.
     RetiredKeys,
@@ -227,6 +230,7 @@ const DIRECTORIES: &[(&str, Role)] = &[
     (FORGET_REQUESTS, Role::Progress),
     (JOB_RUNS, Role::Progress),
     (ROLLOUTS, Role::Progress),
+    (REVISIONS, Role::ClusterRecord),
 ];
 
 /// What is at a path, which must be spelled as the tree does: without a leading, trailing or doubled slash.

@@ -25,7 +25,7 @@ use std::ops::Range;
 use bytes::{BufMut as _, Bytes};
 use pmxcfs_core::{
     dcdb::Author,
-    layout::FORGET_REQUESTS,
+    layout::{FORGET_REQUESTS, REVISIONS},
     memdb::{Tree, TreeEntry, inside, is_lock_path},
     merge::paths::is_status,
     wire::{DecodeError, Reader, length_field},
@@ -76,7 +76,10 @@ pub(super) fn agreement<'a>(entries: impl Iterator<Item = &'a Entry>, tree: &Tre
 /// history.
 pub(super) fn path_in(tree: &Tree, entry: &TreeEntry) -> Option<Bytes> {
     let mut path = tree.path_of(entry.inode)?;
-    if entry.is_dir() && is_lock_path(&path) || inside(&path, FORGET_REQUESTS.as_bytes()).is_some()
+    // One revision of a deploy can be larger than all that the history keeps.
+    let mut left_out = [FORGET_REQUESTS, REVISIONS].into_iter();
+    if entry.is_dir() && is_lock_path(&path)
+        || left_out.any(|dir| inside(&path, dir.as_bytes()).is_some())
     {
         return None;
     }
