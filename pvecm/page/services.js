@@ -12,7 +12,19 @@ import { badge, element, message, sentence, table } from './element.js';
  * @property {string | null} copy
  * @property {boolean} has_check
  *
- * @typedef {{service: string, nodes: NodeState[]}} Service
+ * @typedef {object} Deploy
+ * @property {string} revision
+ * @property {string | null} commit
+ * @property {boolean} is_modified
+ * @property {string} user
+ * @property {string} node
+ * @property {string} time
+ *
+ * @typedef {object} Service
+ * @property {string} service
+ * @property {NodeState[]} nodes
+ * @property {Deploy | null} deploy
+ * @property {{deploy: Deploy, node: string, why: string} | null} failed_deploy
  */
 
 /** @type {Record<string, Parameters<typeof badge>[0]>} */
@@ -67,9 +79,22 @@ export function servicesView() {
 }
 
 /** @param {Service} service */
-function section({ service, nodes }) {
+function section({ service, nodes, deploy, failed_deploy: failed }) {
   const columns = ['Node', 'State', 'Files', 'Copy', 'Note'];
-  return [element('h2', {}, service), table(columns, nodes.map(row), '')];
+  const parts = [element('h2', {}, service)];
+  if (deploy) parts.push(element('p', { class: 'hint' }, `${describe(deploy)}.`));
+  if (failed) {
+    const text = `${describe(failed.deploy)}, has failed on ${failed.node}: ${failed.why}`;
+    parts.push(element('p', { class: 'failure' }, text));
+  }
+  return [...parts, table(columns, nodes.map(row), '')];
+}
+
+/** @param {Deploy} deploy */
+function describe({ revision, commit, is_modified, user, node, time }) {
+  const origin = commit ? ` (commit ${commit.slice(0, 12)}${is_modified ? ', modified' : ''})` : '';
+  const when = new Date(time).toLocaleString();
+  return `Revision ${revision.slice(0, 12)}${origin}, deployed by ${user} on ${node} at ${when}`;
 }
 
 /** @param {NodeState} node */

@@ -1,8 +1,7 @@
 //! Keeps the secrets of an archive from the group of the mount, which can read the files outside of `priv`, and from
 //! those whom an access rule lets in.
 
-use bytes::Bytes;
-use pmxcfs_client::{access::Rules, address::node_name, settings};
+use pmxcfs_client::{access::Rules, address::node_name, files::has_private_key, settings};
 use pmxcfs_core::{
     access_rules::{Grant, MountGroups},
     layout::{self, ClusterKey},
@@ -195,11 +194,6 @@ fn suspicion(member: &Member<'_>) -> Option<String> {
         return None;
     };
     Some(why.to_owned())
-}
-
-fn has_private_key(content: &Bytes) -> bool {
-    let mut lines = content.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    lines.any(|line| line.starts_with(b"-----BEGIN") && line.ends_with(b"PRIVATE KEY-----"))
 }
 
 /// Proxmox VE keeps these outside of `priv`: the key for its forms, and those of each node for TLS.

@@ -2,12 +2,13 @@
 //! has a test that compares its list with its command line.
 
 /// All commands of `pmxcfs`.
-pub const OF_PMXCFS: [&str; 21] = [
+pub const OF_PMXCFS: [&str; 22] = [
     "access",
     "backup",
     "cat",
     "check",
     "conflicts",
+    "deploy",
     "export",
     "history",
     "import",

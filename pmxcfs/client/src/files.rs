@@ -23,6 +23,12 @@ pub fn is_standard_stream(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
+/// Whether the content of a file includes a private key in the PEM format.
+pub fn has_private_key(content: &[u8]) -> bool {
+    let mut lines = content.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    lines.any(|line| line.starts_with(b"-----BEGIN") && line.ends_with(b"PRIVATE KEY-----"))
+}
+
 /// Free space of a file system.
 pub fn free_bytes(disk: Statvfs) -> u64 {
     disk.blocks_available().saturating_mul(disk.fragment_size())

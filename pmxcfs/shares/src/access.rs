@@ -32,48 +32,79 @@ pub(super) fn is_own(user: u32) -> bool {
     user == 0 || user == geteuid().as_raw()
 }
 
-/// Who may read and execute a file. Write bits are left out, since they come and go with the quorum.
+/// The owner, group and permissions of a file. Set-ID and sticky bits do not count, and are never set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Access {
-    group: u32,
-    mode: u32,
+    pub(super) user: u32,
+    pub(super) group: u32,
+    pub(super) mode: u32,
 }
 
 impl Access {
+    /// That of all symbolic links, since theirs has no effect.
+    pub(super) const OF_LINK: Self = Self {
+        user: 0,
+        group: 0,
+        mode: 0o777,
+    };
+
     pub(super) fn of(found: &Stat) -> Self {
+        if kind_of(found) == FileType::Symlink {
+            return Self::OF_LINK;
+        }
         Self {
+            user: found.st_uid,
             group: found.st_gid,
-            mode: found.st_mode & 0o555,
+            mode: found.st_mode & 0o777,
+        }
+    }
+
+    /// What a file of the mount gets in a copy. Its own write bits come and go with the quorum.
+    pub(super) fn of_shared(found: &Stat) -> Self {
+        let is_directory = kind_of(found) == FileType::Directory;
+        Self {
+            mode: found.st_mode & 0o555 | if is_directory { 0o200 } else { 0 },
+            ..Self::of(found)
         }
     }
 
     /// What both allow, with the group of `limit`.
-    fn limited_by(self, limit: Self) -> Self {
+    pub(super) fn limited_by(self, limit: Self) -> Self {
         let mut mode = self.mode;
         if self.group != limit.group {
             // So far, the members of that group were other users.
             mode = mode & 0o707 | (mode & 0o007) << 3;
         }
-        mode &= limit.mode;
-        Self { mode, ..limit }
+        Self {
+            user: self.user,
+            group: limit.group,
+            mode: mode & limit.mode,
+        }
     }
 
-    /// Afterwards, the file has no ACL, and a directory belongs to root. At no step can anybody read it who could
-    /// neither before nor afterwards.
+    /// Only the owner can write, and that of a directory is root.
+    pub(super) fn sealed(mut self, is_directory: bool) -> Self {
+        self.mode &= !SHARED_WRITE;
+        if is_directory && !is_own(self.user) {
+            self.user = geteuid().as_raw();
+        }
+        self
+    }
+
+    /// Afterwards, the file has no ACL. At no step can anybody read it who could neither before nor afterwards.
     pub(super) fn apply(self, file: &File) -> io::Result<()> {
-        let found = fstat(file)?;
-        let is_directory = kind_of(&found) == FileType::Directory;
-        if is_directory && !is_own(found.st_uid) {
+        let found = Self::of(&fstat(file)?);
+        let set_mode = |mode| file.set_permissions(Permissions::from_mode(mode));
+        if found.user != self.user {
+            // Its owner could change the mode between the steps.
             fchown(file, Some(geteuid().as_raw()), None)?;
         }
-        let writable = if is_directory { 0o200 } else { 0 };
-        let set_mode = |mode| file.set_permissions(Permissions::from_mode(mode | writable));
-        set_mode(Self::of(&found).limited_by(self).mode)?;
+        set_mode(found.limited_by(self).mode)?;
         for name in acls_of(file)? {
             fremovexattr(file, name)?;
         }
-        if found.st_gid != self.group {
-            fchown(file, None, Some(self.group))?;
+        if (found.user, found.group) != (self.user, self.group) {
+            fchown(file, Some(self.user), Some(self.group))?;
         }
         set_mode(self.mode)
     }
@@ -92,7 +123,7 @@ fn acls_of(file: &File) -> io::Result<Vec<&'static str>> {
     Ok(found)
 }
 
-/// Leaves only root able to write a copy, and only its modes to say who reads it.
+/// Leaves only root able to add to a copy, only its owner to write a file, and only the modes to say who reads it.
 pub(super) fn seal(top: &Directory) -> Result<()> {
     restrict(top, Access::of)
 }
@@ -101,15 +132,14 @@ pub(super) fn seal(top: &Directory) -> Result<()> {
 /// turn replaces it, since programs trust what belongs to root.
 fn restrict(top: &Directory, wanted: impl Fn(&Stat) -> Access) -> Result<()> {
     walk(top, |path, found| {
-        let has_other_owner = match kind_of(found) {
-            FileType::Directory => !is_own(found.st_uid),
-            FileType::RegularFile => false,
+        let wanted = match kind_of(found) {
+            FileType::Directory => wanted(found).sealed(true),
+            FileType::RegularFile => wanted(found).sealed(false),
             _ => return Ok(()),
         };
-        let is_open = has_other_owner || found.st_mode & SHARED_WRITE != 0;
         let apply = |file: File| {
-            if is_open || wanted(found) != Access::of(found) || !acls_of(&file)?.is_empty() {
-                wanted(found).apply(&file)?;
+            if wanted != Access::of(found) || !acls_of(&file)?.is_empty() {
+                wanted.apply(&file)?;
             }
             Ok(())
         };
@@ -129,7 +159,7 @@ pub(super) struct Limit {
 impl Limit {
     /// Reads it from the mount, which has looked up the group.
     pub(super) fn read(shared: &Path) -> io::Result<Self> {
-        let directories = Access::of(&stat(shared)?);
+        let directories = Access::of_shared(&stat(shared)?);
         let files = any_file(shared)?;
         Ok(Self { directories, files })
     }
@@ -160,7 +190,7 @@ fn any_file(directory: &Path) -> io::Result<Option<Access>> {
         }
         let found = lstat(entry.path())?;
         if kind_of(&found) != FileType::Directory {
-            return Ok(Some(Access::of(&found)));
+            return Ok(Some(Access::of_shared(&found)));
         }
         if let Some(found) = any_file(&entry.path())? {
             return Ok(Some(found));
@@ -175,7 +205,11 @@ mod tests {
 
     #[test]
     fn limit_never_opens_a_file() {
-        let access = |(group, mode)| Access { group, mode };
+        let access = |(group, mode)| Access {
+            user: 0,
+            group,
+            mode,
+        };
         for (present, limit, expected) in [
             ((1, 0o444), (1, 0o440), (1, 0o440)),
             ((1, 0o400), (1, 0o555), (1, 0o400)),

@@ -10,15 +10,18 @@ use corosync_os::text;
 
 use super::{
     cluster::Cluster,
+    conclusion::{conclude, conclude_locked},
     group::{Claim, Group},
     hook::public_message,
     host::Host,
+    last_deploy::LastDeploy,
     local::LocalShare,
     members::{Members, Presence},
     partners::{Company, Partners},
-    plan::{End, Plan, Step, Turns},
+    plan::{End, Last, Plan, Step, Turns},
     record::{self, Record, Report, Reported},
     restricted_copy::RestrictedCopy,
+    revision::pointer::is_revision,
     say,
     service::Service,
     settings::Settings,
@@ -38,7 +41,7 @@ pub(super) struct Agent {
     partners: Partners,
     /// What this node tells the others.
     report: Report,
-    /// The digest of the shared files, until an event says that they have changed.
+    /// The digest of a shared directory, until an event says that they have changed.
     digest: Option<String>,
     read_copy_at: Option<Duration>,
     /// Whether the cluster has the present report.
@@ -69,6 +72,7 @@ impl Agent {
             report: Report {
                 copy: share.settings.directory.clone(),
                 knocks: share.settings.is_firewall(),
+                takes_deploys: true,
                 ..Report::default()
             },
             service: Service::new(host, share.clone(), stay_up),
@@ -181,6 +185,7 @@ impl Agent {
         self.go_back()?;
         // What keeps this node from its turn shall not cost the others the lock.
         self.observe()?;
+        conclude(self.cluster(), &self.share.name)?;
         let (step, _) = self.decide()?;
         if step != Step::Turn {
             return Ok(step);
@@ -203,6 +208,7 @@ impl Agent {
             // A lock that cannot be released would keep all nodes waiting until it expires.
             retry_while_locked(&self.host, &mut *locks, |_| Ok(()))?;
             taken?;
+            conclude_locked(self.cluster(), &self.share.name)?;
         }
         Ok(step)
     }
@@ -264,7 +270,10 @@ impl Agent {
             return Ok(());
         }
         let good = copy.proven()?;
-        self.report.files = good.as_ref().map(|good| good.digest(&self.share.name));
+        self.report.files = good.as_ref().map(|good| {
+            copy.label()
+                .unwrap_or_else(|| good.digest(&self.share.name))
+        });
         let good = good.filter(|_| copy.check_place().is_ok());
         let edited = good
             .map(|good| copy.first_edit(&good))
@@ -287,7 +296,7 @@ impl Agent {
             Some(digest) => digest,
             None => self.share.digest(&self.host)?,
         };
-        self.digest = Some(files.clone());
+        self.digest = (!is_revision(&files)).then(|| files.clone());
         let turns = read_turns(self.cluster(), &self.share.name)?;
         let members = self.cluster().members()?;
         let needs_repair = self.report.state == Reported::Down && !self.report.is_idle
@@ -296,7 +305,7 @@ impl Agent {
         if is_behind || needs_repair && turns.failed.as_ref().is_some_and(Record::is_retry) {
             self.plan.make_due();
         }
-        let last = turns.last(&files, |node| members.presence(node));
+        let last = self.last_turn(&files, &turns, &members)?;
         let mut step = self.plan.next(&files, last.as_ref(), self.host.clock.now());
         let may_go_untried =
             step == Step::Turn && self.share.may_take_untried(&self.host, &members, &files)?;
@@ -338,6 +347,20 @@ impl Agent {
                 may_go_untried,
             },
         ))
+    }
+
+    /// The turn that decides what happens to these files. The node on which a deploy has failed may stay broken, and
+    /// must not keep the others from going back.
+    fn last_turn(&self, files: &str, turns: &Turns, members: &Members) -> Result<Option<Last>> {
+        let Some(last) = turns.last(files, |node| members.presence(node)) else {
+            return Ok(None);
+        };
+        let deploy = LastDeploy::read(self.cluster(), &self.share.name)?;
+        let failure = deploy
+            .as_ref()
+            .and_then(|deploy| deploy.failure_behind(files));
+        let is_excused = failure.is_some_and(|failure| failure.node == last.node);
+        Ok((!is_excused || last.node == self.host.node).then_some(last))
     }
 
     fn turn(&mut self, seen: Seen, locks: &mut dyn TurnLocks, claim: &Claim<'_>) -> Result<()> {
@@ -474,10 +497,13 @@ impl Agent {
             .as_ref()
             .and_then(|copy| copy.peek().edits());
         edits.map_or_else(String::new, |edits| {
+            let keep = match self.share.shared.is_file() {
+                true => "deploy them".to_owned(),
+                false => format!("make them in '{}'", self.share.shared.display()),
+            };
             format!(
-                "edits of the copy were moved to '{}'; make them in '{}', and delete them there",
-                edits.display(),
-                self.share.shared.display()
+                "edits of the copy were moved to '{}'; {keep}, and delete them there",
+                edits.display()
             )
         })
     }

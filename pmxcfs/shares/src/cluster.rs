@@ -43,11 +43,13 @@ pub(super) trait Cluster: Send + Sync {
     /// A file that does not exist is empty.
     fn read(&self, path: &[u8]) -> Result<Vec<u8>>;
     fn write(&self, path: &[u8], data: Vec<u8>) -> Result<()>;
-    /// Deletes a file, if it exists.
+    /// Deletes a file or an empty directory, if it exists.
     fn remove(&self, path: &[u8]) -> Result<()>;
     fn rename(&self, from: &[u8], to: &[u8]) -> Result<()>;
     /// One more than the version of the tree that has created a file.
     fn version_after_creation(&self, path: &[u8]) -> Result<u64>;
+    /// Waits until all changes so far would survive a power cut.
+    fn sync(&self) -> Result<()>;
 
     /// Waits for the locks of these shares and units, and for quorum.
     fn lock(&self, instances: &BTreeSet<&str>) -> Result<Box<dyn TurnLocks>>;
@@ -120,6 +122,10 @@ impl Cluster for Mounted {
     fn version_after_creation(&self, path: &[u8]) -> Result<u64> {
         // The mount shows just that as the inode number.
         Ok(fs::metadata(self.mount()?.at(path))?.ino())
+    }
+
+    fn sync(&self) -> Result<()> {
+        Ok(self.mount()?.sync()?)
     }
 
     fn lock(&self, instances: &BTreeSet<&str>) -> Result<Box<dyn TurnLocks>> {

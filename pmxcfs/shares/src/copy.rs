@@ -10,6 +10,8 @@
 //! | `claim` | nothing; the process that takes a turn with the copy locks it |
 //! | `edited/TIME` | what somebody had changed in the copy itself |
 //!
+//! The files of a deploy have a *label* in `good` and `trial`: the digest of their revision, which a listing cannot tell.
+//!
 //! Invariant: while `trial` does not exist, this module has put nothing but `good` into the copy. So after a crash at
 //! any step, [`LocalCopy::put_back`] is all that is needed.
 //!
@@ -18,9 +20,13 @@
 
 use std::{
     collections::BTreeSet,
+    ffi::OsStr,
     fs::{self, DirBuilder, File},
     io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, OpenOptionsExt as _, symlink},
+    },
     path::{Path, PathBuf},
     time::UNIX_EPOCH,
 };
@@ -34,13 +40,15 @@ use rustix::fs::FileType;
 use super::{
     access::{Limit, seal},
     directory::{Directory, below, kind_of},
-    files::{Content, Listing},
+    files::{Content, Entry, Listing, Visit},
     place,
     walk::if_present,
 };
 
 /// In the copy, this has new files until all of them are written. Listings ignore the name.
 const INCOMING: &str = ".#pmxcfs";
+/// In a version, this has its label. Listings ignore the name, so it enters no copy.
+const LABEL: &str = ".#revision";
 /// For more files than this, one sync of the whole file system is quicker, although it also waits for other programs' data.
 const SYNCS_MAX: usize = 100;
 
@@ -106,7 +114,7 @@ impl LocalCopy {
             self.finish_accepting()?;
             if !self.at("good").exists() {
                 self.forget_proof()?;
-                self.stage(&self.directory)?;
+                self.stage(|visit| Listing::read_with(&self.directory, visit))?;
                 self.rename("staged", "good")?;
             }
             anyhow::Ok(())
@@ -127,6 +135,16 @@ impl LocalCopy {
             .transpose()
     }
 
+    /// The label of the good files, if they are those of a deploy.
+    pub(super) fn label(&self) -> Option<String> {
+        fs::read_to_string(self.at("good").join(LABEL)).ok()
+    }
+
+    /// Gives the staged files their label. That is done after the check, which would see it.
+    pub(super) fn label_staged(&self, digest: &str) -> io::Result<()> {
+        files::replace(&self.staged().join(LABEL), digest.as_bytes(), 0o600)
+    }
+
     pub(super) fn good_before(&self) -> Option<u64> {
         fs::read_to_string(self.at("proven")).ok()?.parse().ok()
     }
@@ -138,10 +156,18 @@ impl LocalCopy {
 
     /// Whether a turn has accepted exactly these files, and nobody has edited the copy since.
     pub(super) fn has(&self, files: &Listing) -> Result<bool> {
-        Ok(
-            self.proven()?.as_ref() == Some(files)
-                && Listing::read(&self.check_place()?)? == *files,
-        )
+        Ok(self.label().is_none()
+            && self.proven()?.as_ref() == Some(files)
+            && Listing::read(&self.check_place()?)? == *files)
+    }
+
+    /// Like [`Self::has`], for the revision with this digest.
+    pub(super) fn has_revision(&self, digest: &str) -> Result<bool> {
+        if self.label().as_deref() != Some(digest) {
+            return Ok(false);
+        }
+        self.proven()?
+            .map_or(Ok(false), |good| Ok(self.first_edit(&good)?.is_none()))
     }
 
     /// The first file of the copy that differs from the good ones.
@@ -153,25 +179,29 @@ impl LocalCopy {
             .map(|path| below(&self.directory, path)))
     }
 
-    /// Copies `source` to `staged`, and returns what it has copied.
-    pub(super) fn stage(&self, source: &Path) -> Result<Listing> {
+    /// Copies the files that `read` visits to `staged`, and returns their listing.
+    pub(super) fn stage(&self, read: impl FnOnce(Visit<'_>) -> Result<Listing>) -> Result<Listing> {
         let (good, staged) = (self.at("good"), self.staged());
         remove(&staged)?;
         let (known, mut written) = (Listing::read(&good)?, Vec::new());
-        let listing = Listing::read_with(source, |path, entry, data| {
+        let listing = read(&mut |path, entry, data| {
             let target = below(&staged, path);
             let mut write = || {
-                match entry.content {
+                let file = match entry.content {
                     Content::Foreign => return Ok(()),
-                    Content::Directory => private_dir(&target)?,
+                    Content::Link(_) => return symlink(OsStr::from_bytes(data), &target),
+                    Content::Directory => {
+                        private_dir(&target).and_then(|()| File::open(&target))?
+                    }
                     // A link costs neither space nor a sync.
                     Content::File(_) if known.0.get(path) == Some(entry) => {
                         return fs::hard_link(good.join(path), &target);
                     }
-                    Content::File(_) => private_file(&target)?.write_all(data)?,
-                }
+                    Content::File(_) => private_file(&target)?,
+                };
+                (&file).write_all(data)?;
                 written.push(target.clone());
-                entry.access.apply(&File::open(&target)?)
+                entry.access.apply(&file)
             };
             write().with_context(|| format!("cannot write '{}'", target.display()))
         })?;
@@ -266,11 +296,15 @@ impl LocalCopy {
         sync([&self.state])
     }
 
-    /// Applies a stricter access rule to the copy, and to everything that may enter it later.
+    /// Applies a stricter access rule to the copy, and to everything that may enter it later. The modes of a deploy are
+    /// its own.
     pub(super) fn restrict(&self, limit: Limit) -> Result<()> {
-        let versions = ["good", "staged", "trial"].map(|name| self.at(name));
-        for path in [self.check_place()?].iter().chain(&versions) {
-            if let Some(top) = if_present(Directory::open(path), path)? {
+        let installed = if self.is_on_trial() { "trial" } else { "good" };
+        let versions = ["good", "staged", "trial"].map(|name| (self.at(name), name));
+        for (path, version) in [(self.check_place()?, installed)].iter().chain(&versions) {
+            if !self.at(version).join(LABEL).exists()
+                && let Some(top) = if_present(Directory::open(path), path)?
+            {
                 limit.enforce(&top)?;
             }
         }
@@ -310,32 +344,44 @@ fn mirror(source: &Path, target: &Directory, incoming: &Path) -> Result<()> {
     let present = Listing::of(target)?;
     // One time for all, so that no generated file looks older than its source.
     let now = UNIX_EPOCH + since_1970();
-    let mut moves = Vec::new();
+    let (mut moves, mut written) = (Vec::new(), Vec::new());
     target.create_dir(incoming)?;
     let wanted = Listing::read_with(source, |path, entry, data| {
-        if present.content(path) != Some(entry.content) {
-            let new = incoming.join(moves.len().to_string());
-            if entry.content == Content::Directory {
-                target.create_dir(&new)?;
-            } else {
+        if present
+            .0
+            .get(path)
+            .is_some_and(|old| can_become(old, entry))
+        {
+            return Ok(());
+        }
+        let new = incoming.join(moves.len().to_string());
+        moves.push((new.clone(), path.to_owned()));
+        let file = match entry.content {
+            Content::Link(_) => return Ok(target.create_link(&new, data)?),
+            Content::Directory => target.create_dir(&new).and_then(|()| target.file(&new))?,
+            Content::File(_) | Content::Foreign => {
                 let mut file = target.create_file(&new)?;
                 file.write_all(data)?;
                 file.set_modified(now)?;
+                file
             }
-            entry.access.apply(&target.file(&new)?)?;
-            moves.push((new, path.to_owned()));
-        }
-        Ok(())
+        };
+        written.push(new);
+        Ok(entry.access.apply(&file)?)
     })?;
-    sync_with(moves.iter().map(|(new, _)| new), |path| target.file(path))?;
+    sync_with(written, |path| target.file(path))?;
 
-    let mut changed = BTreeSet::new();
+    let (mut changed, mut adjusted) = (BTreeSet::new(), Vec::new());
     for (path, old) in present.0.iter().rev() {
         let is_directory = |content| content == Content::Directory;
         match wanted.0.get(path) {
             Some(new) if new == old => {}
-            Some(new) if new.content == old.content => {
-                new.access.apply(&target.file(path)?)?;
+            Some(new) if can_become(old, new) => {
+                // A directory must not open while it has old files, nor stay open for new ones.
+                old.access
+                    .limited_by(new.access)
+                    .apply(&target.file(path)?)?;
+                adjusted.push((path, new.access));
                 changed.insert(path.as_path());
             }
             // The rename replaces it.
@@ -351,7 +397,17 @@ fn mirror(source: &Path, target: &Directory, incoming: &Path) -> Result<()> {
         target.rename(new, path)?;
         changed.extend(path.parent());
     }
+    for (path, access) in adjusted {
+        access.apply(&target.file(path)?)?;
+    }
     Ok(sync_with(changed, |path| target.file(path))?)
+}
+
+/// Whether an entry of a copy needs at most another group or mode. A file that changes its owner is replaced, since the
+/// old one may have it open for writing.
+fn can_become(old: &Entry, new: &Entry) -> bool {
+    old.content == new.content
+        && (old.content == Content::Directory || old.access.user == new.access.user)
 }
 
 /// Saves a file or a symbolic link of the copy. Sockets and the like have no content to keep.
@@ -359,7 +415,7 @@ fn keep(copy: &Directory, path: &Path, to: &Path) -> io::Result<()> {
     private_dir(files::directory_of(to))?;
     remove(to)?;
     match kind_of(&copy.stat(path)?) {
-        FileType::Symlink => std::os::unix::fs::symlink(copy.read_link(path)?, to)?,
+        FileType::Symlink => symlink(copy.read_link(path)?, to)?,
         FileType::RegularFile => {
             io::copy(&mut copy.file(path)?, &mut private_file(to)?)?;
             sync([to])?;
@@ -449,12 +505,18 @@ mod tests {
         }
 
         fn stage(&self, files: &[(&str, &str)]) {
-            self.copy.stage(&self.shared(files)).unwrap();
+            let shared = self.shared(files);
+            self.copy
+                .stage(|visit| Listing::read_shared(&shared, visit))
+                .unwrap();
+        }
+
+        fn listing(&self, files: &[(&str, &str)]) -> Listing {
+            Listing::read_shared(&self.shared(files), &mut |_, _, _| Ok(())).unwrap()
         }
 
         fn shows(&self, files: &[(&str, &str)]) -> bool {
-            Listing::read(&self.copy.directory).unwrap()
-                == Listing::read(&self.shared(files)).unwrap()
+            Listing::read(&self.copy.directory).unwrap() == self.listing(files)
         }
 
         fn metadata(&self, name: &str) -> fs::Metadata {
@@ -483,11 +545,7 @@ mod tests {
         assert_eq!(before, after);
         assert_eq!(host.metadata("changed").mode() & 0o777, 0o444);
         host.copy.accept(8).unwrap();
-        assert!(
-            host.copy
-                .has(&Listing::read(&host.shared(SECOND)).unwrap())
-                .unwrap()
-        );
+        assert!(host.copy.has(&host.listing(SECOND)).unwrap());
         assert_eq!(host.copy.good_before(), Some(8));
     }
 
@@ -528,13 +586,8 @@ mod tests {
         host.stage(SECOND);
         assert_eq!(host.copy.keep_edits().unwrap(), None);
         fs::write(host.copy.directory.join("a/mine"), "edit").unwrap();
-        std::os::unix::fs::symlink("/nowhere", host.copy.directory.join("link")).unwrap();
-        assert!(
-            !host
-                .copy
-                .has(&Listing::read(&host.shared(FIRST)).unwrap())
-                .unwrap()
-        );
+        symlink("/nowhere", host.copy.directory.join("link")).unwrap();
+        assert!(!host.copy.has(&host.listing(FIRST)).unwrap());
         let aside = host.copy.keep_edits().unwrap().unwrap();
         host.copy.begin_trial().unwrap();
         assert!(host.shows(SECOND));

@@ -5,15 +5,18 @@
 use std::{
     ffi::{OsStr, OsString},
     fs::File,
-    io,
-    os::{fd::OwnedFd, unix::ffi::OsStrExt as _},
+    io::{self, Read as _},
+    os::{
+        fd::{AsFd, BorrowedFd, OwnedFd},
+        unix::ffi::OsStrExt as _,
+    },
     path::{Path, PathBuf},
 };
 
 use pmxcfs_client::mount::is_absent;
 use rustix::fs::{
     AtFlags, Dir, FileType, Mode, OFlags, Stat, fstat, mkdirat, open, openat, readlinkat, renameat,
-    statat, unlinkat,
+    statat, symlinkat, unlinkat,
 };
 
 /// A named pipe in place of a file must not block the call.
@@ -48,6 +51,14 @@ impl Directory {
         }
         let (parent, name) = self.locate(path)?;
         Ok(openat(parent, name, READ | OFlags::NOFOLLOW, Mode::empty())?.into())
+    }
+
+    /// The bytes of a file that is expected to have that size.
+    pub(super) fn read(&self, path: &Path, size: usize) -> io::Result<Vec<u8>> {
+        let mut data = Vec::with_capacity(size + 1);
+        // A plain `File` would ask for its size and position once more.
+        self.file(path)?.take(u64::MAX).read_to_end(&mut data)?;
+        Ok(data)
     }
 
     pub(super) fn stat(&self, path: &Path) -> io::Result<Stat> {
@@ -87,6 +98,11 @@ impl Directory {
         Ok(openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?.into())
     }
 
+    pub(super) fn create_link(&self, path: &Path, target: &[u8]) -> io::Result<()> {
+        let (parent, name) = self.locate(path)?;
+        Ok(symlinkat(target, parent, name)?)
+    }
+
     pub(super) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let ((old_parent, old), (new_parent, new)) = (self.locate(from)?, self.locate(to)?);
         Ok(renameat(old_parent, old, new_parent, new)?)
@@ -110,15 +126,29 @@ impl Directory {
     }
 
     /// The directory that has an entry, and the entry's name.
-    fn locate<'a>(&self, path: &'a Path) -> io::Result<(OwnedFd, &'a OsStr)> {
+    fn locate<'a>(&self, path: &'a Path) -> io::Result<(Parent<'_>, &'a OsStr)> {
         let mut names = path.iter();
         let last = names.next_back().ok_or(io::ErrorKind::InvalidInput)?;
-        let mut parent = self.descriptor.try_clone()?;
+        let mut parent = Parent::Top(self.descriptor.as_fd());
         for name in names {
             let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            parent = openat(&parent, name, flags, Mode::empty())?;
+            parent = Parent::Below(openat(&parent, name, flags, Mode::empty())?);
         }
         Ok((parent, last))
+    }
+}
+
+enum Parent<'a> {
+    Top(BorrowedFd<'a>),
+    Below(OwnedFd),
+}
+
+impl AsFd for Parent<'_> {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
+            Self::Top(descriptor) => *descriptor,
+            Self::Below(descriptor) => descriptor.as_fd(),
+        }
     }
 }
 

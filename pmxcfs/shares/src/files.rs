@@ -3,35 +3,51 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    io::Read as _,
-    os::unix::ffi::OsStrExt as _,
+    io,
+    os::unix::ffi::{OsStrExt as _, OsStringExt as _},
     path::{Path, PathBuf},
 };
 
 use anyhow::Result;
 use corosync_os::text::hex;
-use pmxcfs_core::memdb::MAX_FILE_SIZE;
-use rustix::fs::FileType;
+use rustix::fs::{FileType, Stat};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    access::{Access, is_own},
+    access::Access,
     directory::{Directory, below, kind_of},
-    walk::{if_present, walk},
+    walk::{if_present, is_hidden, walk},
 };
 
 /// Release 0.1.6 leaves files of this name out of its digest.
 const LEFT_OUT: &str = "4913";
 /// In a digest, this comes before the hash of those files, if there are any.
 pub(super) const MORE: char = '+';
+/// The size of the largest revision, and so of the largest file that a share can have.
+pub(super) const SIZE_MAX: usize = 20 << 20;
+
+/// Is passed each entry of a listing, with the very bytes that were hashed. Those of a link are its target.
+pub(super) type Visit<'a> = &'a mut dyn FnMut(&Path, &Entry, &[u8]) -> Result<()>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Content {
     Directory,
     /// With the hash of its bytes.
     File([u8; 32]),
-    /// What the mount cannot hold, such as a symbolic link in a copy, or a file of another user.
+    /// With the hash of its target.
+    Link([u8; 32]),
+    /// What no share can hold, such as a socket in a copy.
     Foreign,
+}
+
+impl Content {
+    pub(super) fn of_file(data: &[u8]) -> Self {
+        Self::File(Sha256::digest(data).into())
+    }
+
+    pub(super) fn of_link(target: &[u8]) -> Self {
+        Self::Link(Sha256::digest(target).into())
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,42 +67,37 @@ impl Listing {
     }
 
     pub(super) fn of(top: &Directory) -> Result<Self> {
-        Self::of_with(top, |_, _, _| Ok(()))
+        Self::of_with(top, Access::of, &mut |_, _, _| Ok(()))
     }
 
-    /// Also passes each entry to `visit`, with the very bytes that were hashed.
+    /// Also passes each entry to `visit`; see [`Visit`].
     pub(super) fn read_with(
         top: &Path,
-        visit: impl FnMut(&Path, &Entry, &[u8]) -> Result<()>,
+        mut visit: impl FnMut(&Path, &Entry, &[u8]) -> Result<()>,
     ) -> Result<Self> {
+        Self::open_with(top, Access::of, &mut visit)
+    }
+
+    /// Lists a directory of the mount as its copy will be.
+    pub(super) fn read_shared(top: &Path, visit: Visit<'_>) -> Result<Self> {
+        Self::open_with(top, Access::of_shared, visit)
+    }
+
+    fn open_with(top: &Path, access: fn(&Stat) -> Access, visit: Visit<'_>) -> Result<Self> {
         match if_present(Directory::open(top), top)? {
-            Some(top) => Self::of_with(&top, visit),
+            Some(top) => Self::of_with(&top, access, visit),
             None => Ok(Self::default()),
         }
     }
 
-    fn of_with(
-        top: &Directory,
-        mut visit: impl FnMut(&Path, &Entry, &[u8]) -> Result<()>,
-    ) -> Result<Self> {
+    fn of_with(top: &Directory, access: fn(&Stat) -> Access, visit: Visit<'_>) -> Result<Self> {
         let mut listing = Self::default();
         walk(top, |path, found| {
-            let mut data = Vec::new();
-            let fits = u32::try_from(found.st_size).is_ok_and(|size| size <= MAX_FILE_SIZE);
-            let content = match kind_of(found) {
-                FileType::Directory => Content::Directory,
-                FileType::RegularFile if fits && is_own(found.st_uid) => {
-                    let read = top
-                        .file(path)
-                        .and_then(|mut file| file.read_to_end(&mut data));
-                    if if_present(read, &top.shown(path))?.is_none() {
-                        return Ok(());
-                    }
-                    Content::File(Sha256::digest(&data).into())
-                }
-                _ => Content::Foreign,
+            let Some((content, data)) = if_present(read_entry(top, path, found), &top.shown(path))?
+            else {
+                return Ok(());
             };
-            let access = Access::of(found);
+            let access = access(found);
             let entry = Entry { content, access };
             listing.0.insert(path.to_owned(), entry);
             visit(path, &entry, &data)
@@ -98,9 +109,8 @@ impl Listing {
         self.0.get(path).map(|entry| entry.content)
     }
 
-    /// Whether it has no files, apart from those with a dot at the start of a name, which `rm *` leaves.
+    /// Whether it has no files, apart from hidden ones.
     pub(super) fn is_bare(&self) -> bool {
-        let is_hidden = |path: &Path| path.iter().any(|name| name.as_bytes().starts_with(b"."));
         self.0
             .iter()
             .all(|(path, entry)| entry.content == Content::Directory || is_hidden(path))
@@ -130,6 +140,22 @@ impl Listing {
     }
 }
 
+fn read_entry(top: &Directory, path: &Path, found: &Stat) -> io::Result<(Content, Vec<u8>)> {
+    let size = usize::try_from(found.st_size).unwrap_or(usize::MAX);
+    Ok(match kind_of(found) {
+        FileType::Directory => (Content::Directory, Vec::new()),
+        FileType::RegularFile if size <= SIZE_MAX => {
+            let data = top.read(path, size)?;
+            (Content::of_file(&data), data)
+        }
+        FileType::Symlink => {
+            let target = top.read_link(path)?.into_os_string().into_vec();
+            (Content::of_link(&target), target)
+        }
+        _ => (Content::Foreign, Vec::new()),
+    })
+}
+
 fn hash(name: &str, entries: &[(&PathBuf, &Entry)]) -> String {
     let mut hash = Sha256::new();
     for (path, entry) in entries {
@@ -137,6 +163,7 @@ fn hash(name: &str, entries: &[(&PathBuf, &Entry)]) -> String {
         match entry.content {
             Content::Directory => hash.update(b"/\0"),
             Content::File(data) => hash.update([&b"\0"[..], &data].concat()),
+            Content::Link(target) => hash.update([&b"/@"[..], &target].concat()),
             Content::Foreign => hash.update(b"\0"),
         }
     }

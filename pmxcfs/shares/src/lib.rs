@@ -3,6 +3,8 @@
 //! | module | task |
 //! |---|---|
 //! | `share` | `pmxcfs share` and `unshare` |
+//! | `deploy`, `last_deploy`, `conclusion` | `pmxcfs deploy`, its record, and what ends it |
+//! | `source`, `revision` | the files of a share: a directory in the mount, or a stored revision |
 //! | `view`, `shares` | the state of all services on all nodes; `pmxcfs shares` |
 //! | `rollout`, `agent`, `turn` | `pmxcfs rollout`, the program of `pmxcfs-watch@`: its loop, its decisions, and the steps of a turn |
 //! | `host`, `systemd`, `cluster`, `time` | what a turn needs outside its process, behind traits that the tests fake |
@@ -20,14 +22,17 @@
 mod access;
 mod agent;
 mod cluster;
+mod conclusion;
 mod confirm;
 mod copy;
+mod deploy;
 mod directory;
 mod files;
 mod group;
 mod hook;
 mod host;
 mod knock;
+mod last_deploy;
 mod local;
 mod members;
 pub mod options;
@@ -36,11 +41,13 @@ mod place;
 mod plan;
 mod record;
 mod restricted_copy;
+mod revision;
 mod rollout;
 mod service;
 mod settings;
 mod share;
 mod shares;
+mod source;
 mod systemctl;
 mod systemd;
 #[cfg(test)]
@@ -59,6 +66,7 @@ use corosync_os::text;
 
 pub use self::view::{ServiceProblem, service_problems, shared_services};
 pub use self::{
+    deploy::deploy,
     rollout::run,
     settings::has_copy,
     share::{share, unshare},

@@ -2,22 +2,25 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
+use corosync_os::text::ShellCommand;
 
 use super::{
+    copy::LocalCopy,
     files::Listing,
     host::Host,
     members::{Members, Presence},
     record::{Records, Reported},
     restricted_copy::RestrictedCopy,
     settings::Settings,
+    source::Source,
 };
 
 #[derive(Clone)]
 pub(super) struct LocalShare {
     pub(super) name: String,
     pub(super) settings: Settings,
-    /// The directory in the mount.
+    /// The directory in the mount, or the pointer in its place.
     pub(super) shared: PathBuf,
     pub(super) records: Records,
     pub(super) copy: Option<RestrictedCopy>,
@@ -87,17 +90,26 @@ impl LocalShare {
     pub(super) fn check_usable(&self, host: &Host) -> Result<()> {
         self.settings.check_keys(&host.disk, &self.name)?;
         self.check_place()?;
-        ensure!(
-            self.copy.is_none() || self.shared.is_dir(),
-            "there is no directory '{}', so the copy stays as it is",
-            self.shared.display()
-        );
-        Ok(())
+        match self.source(host)? {
+            source if self.copy.is_some() => source.check_usable(&*host.cluster, &self.name),
+            Source::Deployed(_) => bail!(
+                "{} is deployed, so its files are not in the mount; give it a copy with {}",
+                self.name,
+                ShellCommand::new("pmxcfs share")
+                    .arg(&self.name)
+                    .words("DIRECTORY")
+            ),
+            Source::Directory(_) | Source::OtherFile(..) => Ok(()),
+        }
     }
 
-    /// The shared files as they are.
+    pub(super) fn source(&self, host: &Host) -> Result<Source> {
+        Source::find(&*host.cluster, &self.name)
+    }
+
+    /// The files of the directory in the mount as they are.
     pub(super) fn listing(&self, host: &Host) -> Result<Listing> {
-        let listing = Listing::read(&self.shared)?;
+        let listing = Listing::read_shared(&self.shared, &mut |_, _, _| Ok(()))?;
         // Without the mount, all files would seem to be gone.
         ensure!(
             host.cluster.check_mounted().is_ok(),
@@ -107,7 +119,21 @@ impl LocalShare {
     }
 
     pub(super) fn digest(&self, host: &Host) -> Result<String> {
-        Ok(self.listing(host)?.digest(&self.name))
+        Ok(match self.source(host)?.pointer() {
+            Some(pointer) => pointer.digest(),
+            None => self.listing(host)?.digest(&self.name),
+        })
+    }
+
+    /// Stages the present files. Returns their digest and their listing.
+    pub(super) fn stage(&self, host: &Host, copy: &LocalCopy) -> Result<(String, Listing)> {
+        let source = self.source(host)?;
+        let listing = copy.stage(|visit| source.list(&*host.cluster, &self.name, visit))?;
+        let digest = match source.pointer() {
+            Some(pointer) => pointer.digest(),
+            None => listing.digest(&self.name),
+        };
+        Ok((digest, listing))
     }
 
     /// Whether the shared files have this digest, and a turn has put just them into the copy.
@@ -115,6 +141,9 @@ impl LocalShare {
         let Some(copy) = &self.copy else {
             return Ok(false);
         };
+        if let Some(pointer) = self.source(host)?.pointer() {
+            return Ok(pointer.digest() == files && copy.lock()?.has_revision(files)?);
+        }
         let shared = self.listing(host)?;
         Ok(shared.digest(&self.name) == files && copy.lock()?.has(&shared)?)
     }

@@ -27,6 +27,8 @@ pub struct ShareOptions {
     pub name: String,
     /// The directory of the copy.
     pub directory: PathBuf,
+    /// Whether that directory may have files. If the share has none yet, they become its first deploy.
+    pub adopt: bool,
     /// The services that read the copy; by default, the one of that name.
     pub unit: Vec<String>,
     /// Whether nothing is reloaded.
@@ -39,6 +41,29 @@ pub struct ShareOptions {
     pub restart: bool,
     /// The time limit for each reload or restart, in seconds.
     pub timeout: Option<u64>,
+    /// Where the tree is mounted.
+    pub mountpoint: PathBuf,
+}
+
+/// A directory to roll out as one change.
+#[derive(Clone, Debug)]
+pub struct DeployOptions {
+    /// The name of the share.
+    pub name: String,
+    /// The directory with its new files.
+    pub directory: PathBuf,
+    /// Whether the changes are only named and checked.
+    pub dry_run: bool,
+    /// Whether the contents of the changes are printed.
+    pub diff: bool,
+    /// Whether the result is printed as JSON.
+    pub json: bool,
+    /// Whether the deploy may replace work that the directory does not include.
+    pub force: bool,
+    /// Whether the files of a firewall are meant, even if they close SSH.
+    pub may_close_ssh: bool,
+    /// When to stop waiting for the rollout.
+    pub timeout: Duration,
     /// Where the tree is mounted.
     pub mountpoint: PathBuf,
 }

@@ -7,6 +7,9 @@
 //! | `NAME+NODE.tmp.0` | which files that node has | that node |
 //! | `NAME.tmp.2` | the digest of files that the admin has forced | the holder of the lock |
 //! | `NAME.tmp.3`, `NAME.tmp.4` | a question of `knock`, and its answer | the holder of the lock, and the node that it asks |
+//! | `NAME.tmp.5` | that a deploy is open or has failed; see `last_deploy` | the holder of the lock |
+//! | `NAME.tmp.6` | nothing; it is about to be renamed to `NAME.tmp.5`, or to a pointer | the holder of the lock |
+//! | `NAME.tmp.7` | the pointer of a first deploy, until the directory has made way for it | the holder of the lock |
 //!
 //! The history ignores temporary files, so a rollout that works leaves nothing there.
 
@@ -93,6 +96,8 @@ pub(super) struct Report {
     /// Whether the node has passed its turn because no unit was to run, and none has been started since. With a copy,
     /// only a watch of 0.1.6 passes.
     pub(super) has_passed: bool,
+    /// Whether the watch knows revisions. That of 0.1.6 does not.
+    pub(super) takes_deploys: bool,
 }
 
 impl Report {
@@ -157,6 +162,18 @@ impl Records {
 
     pub(super) fn answer(&self) -> Vec<u8> {
         [&self.failed[..], b".tmp.4"].concat()
+    }
+
+    pub(super) fn last_deploy(&self) -> Vec<u8> {
+        [&self.failed[..], b".tmp.5"].concat()
+    }
+
+    pub(super) fn draft(&self) -> Vec<u8> {
+        [&self.failed[..], b".tmp.6"].concat()
+    }
+
+    pub(super) fn first_pointer(&self) -> Vec<u8> {
+        [&self.failed[..], b".tmp.7"].concat()
     }
 
     fn forced(&self) -> Vec<u8> {

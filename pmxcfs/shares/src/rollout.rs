@@ -31,6 +31,8 @@ pub fn run(options: &RolloutOptions) -> Result<()> {
     let paths = [
         name.as_bytes().to_vec(),
         records.report(&host.node),
+        records.last_deploy(),
+        records.first_pointer(),
         records.failed,
         records.begun,
     ];

@@ -18,16 +18,19 @@ use pmxcfs_core::memdb::VIRTUAL_NAMES;
 use super::{
     cluster::Cluster,
     copy::{LocalCopy, remove},
+    deploy,
     files::Listing,
     group::Group,
     host::Host,
     local::LocalShare,
     place,
     record::Records,
+    revision::store::Store,
     say,
     service::Service,
     settings::{Disk, Settings},
     shares::{POLL, take_lock},
+    source::Source,
     systemctl::{PROMPT, systemctl},
     turn_locks::watch_of,
     unit::{self, Unit},
@@ -44,13 +47,19 @@ pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
     let host = &Host::real(mountpoint)?;
     host.cluster.check_writable()?;
     let shared = mountpoint.join(name);
+    let source = Source::find(&*host.cluster, name)?;
     ensure!(
-        name != "nodes" && !VIRTUAL_NAMES.contains(&name.as_bytes()) && !shared.is_file(),
+        name != "nodes"
+            && !VIRTUAL_NAMES.contains(&name.as_bytes())
+            && !matches!(source, Source::OtherFile(..)),
         "'{}' cannot be shared; use a directory of your own",
         shared.display()
     );
-    let before = Before::find(&host.disk, name, &options.directory, &shared)?;
+    let mut before = Before::find(&host.disk, name, &options.directory, &shared)?;
     check_directory(&host.disk, name, &before, &shared)?;
+    if !options.adopt {
+        check_unused(host, name, &before, &source)?;
+    }
     let settings = settings_of(options, &before.directory);
     let service = Service::new(host, LocalShare::new(host, name, settings.clone()), STAY_UP);
     for unit in &settings.units {
@@ -62,6 +71,10 @@ pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
 
     let locks = take_lock(&*host.cluster, name)?;
     check_rollout(&*host.cluster, name)?;
+    if options.adopt && !shared.exists() {
+        deploy::adopt(host, name, &before.directory)?;
+        before.is_adopted = true;
+    }
     let started = start(host, name, &settings, &before);
     drop(locks);
     let state = match started.and_then(|()| await_first_turn(host, name)) {
@@ -81,7 +94,17 @@ pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
     if state == State::Stopped {
         say(&format!("{name} is stopped, and stays so"));
     }
-    let (directory, shared) = (before.directory.display(), shared.display());
+    let directory = before.directory.display();
+    if shared.is_file() {
+        let deploy = ShellCommand::new("pmxcfs deploy")
+            .arg(name)
+            .words("DIRECTORY");
+        return Ok(writeln!(
+            out,
+            "'{directory}' has the deployed files; make all changes with {deploy}"
+        )?);
+    }
+    let shared = shared.display();
     Ok(writeln!(
         out,
         "'{directory}' is a copy of '{shared}'; make all changes in '{shared}'"
@@ -114,6 +137,8 @@ struct Before {
     had_directory: bool,
     had_files: bool,
     had_shared: bool,
+    /// Whether this command has made the directory's files the first deploy.
+    is_adopted: bool,
 }
 
 impl Before {
@@ -129,6 +154,7 @@ impl Before {
             had_directory: directory.exists(),
             had_files: fs::read_dir(&directory).is_ok_and(|mut entries| entries.next().is_some()),
             had_shared: shared.exists(),
+            is_adopted: false,
             directory,
         })
     }
@@ -147,7 +173,11 @@ impl Before {
         if self.settings.is_none() && !self.had_directory && !self.is_takeover() {
             remove(&self.directory)?;
         }
-        if !self.had_shared {
+        if self.is_adopted {
+            let _locks = take_lock(&*host.cluster, name)?;
+            host.cluster.remove(name.as_bytes())?;
+            Store::new(&*host.cluster, name).clear()?;
+        } else if !self.had_shared {
             // This fails if somebody has saved a file there meanwhile.
             fs::remove_dir(host.cluster.shared(name)).ok();
         }
@@ -214,14 +244,31 @@ fn check_directory(disk: &Disk, name: &str, before: &Before, shared: &Path) -> R
             "{name} has its copy in '{}'; to move it, run {unshare} first",
             old.display()
         );
+    }
+    Ok(())
+}
+
+/// Fails if the directory has files of its own. A copy that `unshare` has left can be used again.
+fn check_unused(host: &Host, name: &str, before: &Before, source: &Source) -> Result<()> {
+    let is_copy = before
+        .settings
+        .as_ref()
+        .is_some_and(|settings| settings.directory.is_some());
+    if is_copy || !before.had_files {
         return Ok(());
     }
-    // A copy that `unshare` has left can be used again.
-    let digest = |path| Listing::read(path).map(|listing| listing.digest(name));
+    let shared = source.list(&*host.cluster, name, &mut |_, _, _| Ok(()))?;
+    let advice = match source {
+        Source::Directory(shared) => format!(
+            "move its files to '{}', or use a new directory",
+            shared.display()
+        ),
+        _ => "use a new directory".to_owned(),
+    };
     ensure!(
-        !before.had_files || digest(directory)? == digest(shared)?,
-        "'{shown}' is not empty; move its files to '{}', or use a new directory",
-        shared.display()
+        Listing::read(&before.directory)?.digest(name) == shared.digest(name),
+        "'{}' is not empty; {advice}, or take it over with --adopt",
+        before.directory.display()
     );
     Ok(())
 }
@@ -250,15 +297,17 @@ fn start(host: &Host, name: &str, settings: &Settings, before: &Before) -> Resul
     control_watch("stop", name)?;
     host.cluster
         .remove(&Records::new(name).report(&host.node))?;
-    fs::create_dir_all(&shared).with_context(|| format!("cannot create '{}'", shared.display()))?;
+    if !shared.exists() {
+        fs::create_dir(&shared).with_context(|| format!("cannot create '{}'", shared.display()))?;
+    }
     let copy = LocalCopy::new(&before.directory, &host.disk.state.join(name));
     if before.settings.is_none() {
         copy.forget()?;
     }
     copy.prepare()?;
-    if before.is_takeover() {
+    if before.is_takeover() && shared.is_dir() {
         // If the first turn goes back, the service must find the files that it has been running with.
-        copy.stage(&shared)?;
+        copy.stage(|visit| Listing::read_shared(&shared, visit))?;
         copy.begin_trial()?;
         copy.accept(0)?;
     }

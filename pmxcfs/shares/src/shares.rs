@@ -8,23 +8,22 @@ use pmxcfs_client::{clock, messages::waiting};
 
 use super::{
     cluster::{Cluster, Mounted},
-    files::Listing,
     group::Group,
     host::Host,
     local::LocalShare,
     record::{self, Record, Records},
-    say,
+    say, source,
     turn_locks::{TurnLocks, watch_of},
-    view::{NodeView, ServiceView, Snapshot, State, all_views, read_turns},
+    view::{FailedDeploy, NodeView, ServiceView, Snapshot, State, all_views, read_turns},
 };
 use crate::options::SharesAction;
 
 /// How often a command that waits looks at the rollout.
 pub(super) const POLL: Duration = Duration::from_millis(500);
 const POLL_MAX: Duration = Duration::from_secs(3);
-const EXIT_STOPPED: u8 = 1;
+pub(super) const EXIT_STOPPED: u8 = 1;
 /// As for `pmxcfs lock`.
-const EXIT_TIMEOUT: u8 = 75;
+pub(super) const EXIT_TIMEOUT: u8 = 75;
 
 /// Returns the exit code.
 ///
@@ -79,7 +78,30 @@ fn print(views: &[ServiceView], is_json: bool, out: &mut dyn Write) -> Result<()
             format!("{service:first$}  {node:second$}  {state:third$}  {files:fourth$}  {note}");
         writeln!(out, "{}", text::one_line(line.trim_end()))?;
     }
+    for line in views.iter().flat_map(deploy_lines) {
+        writeln!(out, "{}", text::one_line(&line))?;
+    }
     Ok(())
+}
+
+/// Who has deployed what.
+fn deploy_lines(view: &ServiceView) -> impl Iterator<Item = String> {
+    let service = &view.service;
+    let present = view
+        .deploy
+        .iter()
+        .map(move |deploy| format!("{service}: {}", deploy.describe()));
+    present.chain(
+        view.failed_deploy
+            .iter()
+            .map(move |FailedDeploy { deploy, failure }| {
+                let deploy = deploy.describe();
+                format!(
+                    "{service}: {deploy}, has failed on {}: {}",
+                    failure.node, failure.why
+                )
+            }),
+    )
 }
 
 fn row(service: &str, node: &NodeView) -> [String; 5] {
@@ -166,7 +188,7 @@ pub(super) fn retry(
     shared_view(cluster, &Snapshot::read(cluster, name)?, name)?;
     let _locks = take_lock(cluster, name)?;
     if force {
-        let files = Listing::read(&cluster.shared(name))?.digest(name);
+        let files = source::digest(cluster, name)?;
         Records::new(name).force(cluster, &files)?;
     }
     let snapshot = Snapshot::read(cluster, name)?;

@@ -24,6 +24,7 @@ use super::{
     local::LocalShare,
     plan::{Turns, Unfinished},
     record::{self, Record, Report},
+    revision::pointer::is_revision,
     say,
     service::{Evidence, Service},
     turn_locks::TurnLocks,
@@ -194,7 +195,7 @@ impl Turn<'_> {
             report.good_before = report.files.as_ref().map(|_| version);
         }
         if let Some((peer, firewall)) = self.confirm(parts, &reports, &reach)?.zip(firewall) {
-            let advice = if_meant(&firewall.name);
+            let advice = if_meant(firewall);
             return Ok(self.give_up(anyhow!(
                 "{peer} could no longer connect to this node's sshd; {advice}"
             )));
@@ -240,15 +241,17 @@ impl Turn<'_> {
             };
             let copy = copy.lock()?;
             copy.prepare()?;
-            let listing = copy.stage(&share.shared)?;
-            if listing.digest(&share.name) != record.files {
+            let (files, listing) = share.stage(self.host, &copy)?;
+            if files != record.files {
                 return Ok(false);
             }
+            // `deploy` has asked that itself.
+            let is_meant = is_revision(&files) || self.forced.contains(&share.name);
             ensure!(
-                !listing.is_bare() || copy.good()?.is_bare() || self.forced.contains(&share.name),
+                is_meant || !listing.is_bare() || copy.good()?.is_bare(),
                 "'{}' has become empty; {}",
                 share.shared.display(),
-                if_meant(&share.name)
+                if_meant(share)
             );
         }
         self.service.check().map(|()| true)
@@ -256,8 +259,14 @@ impl Turn<'_> {
 
     /// Also returns what the node has to report about the units of each part.
     fn install_and_apply(&mut self, parts: &[&Part]) -> Result<(Evidence, Vec<Report>)> {
-        for copy in parts.iter().filter_map(|part| part.share.copy.as_ref()) {
+        for Part { share, record, .. } in parts {
+            let Some(copy) = &share.copy else {
+                continue;
+            };
             let copy = copy.lock()?;
+            if is_revision(&record.files) {
+                copy.label_staged(&record.files)?;
+            }
             if let Some(aside) = copy.keep_edits()? {
                 say(&format!(
                     "the copy was edited; those files are kept in '{}'",
@@ -392,10 +401,13 @@ impl Turn<'_> {
     }
 }
 
-fn if_meant(name: &str) -> String {
+fn if_meant(share: &LocalShare) -> String {
+    if share.shared.is_file() {
+        return "if that is meant, deploy with --may-close-ssh".to_owned();
+    }
     format!(
         "if that is meant, run {}",
-        ShellCommand::new("pmxcfs shares retry --force").arg(name)
+        ShellCommand::new("pmxcfs shares retry --force").arg(&share.name)
     )
 }
 

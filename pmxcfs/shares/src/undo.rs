@@ -9,6 +9,7 @@ use super::{
     host::Host,
     local::LocalShare,
     record::Record,
+    revision::pointer::is_revision,
 };
 
 /// For more files than this, the advice names the whole directory.
@@ -35,7 +36,8 @@ pub(super) fn describe(
             record.good_before = record.good_before.max(report.good_before);
         }
     }
-    let Some(copy) = &share.copy else {
+    // A deploy is undone as a whole.
+    let Some(copy) = share.copy.as_ref().filter(|_| !is_revision(&record.files)) else {
         return Ok(());
     };
     let present = share.listing(host)?;
@@ -71,7 +73,7 @@ fn fingerprint(listing: &Listing, path: &Path) -> Option<String> {
         Some(Content::File(hash)) => {
             Some(format!("{:x}", u64::from_be_bytes(*hash.first_chunk()?)))
         }
-        Some(Content::Directory | Content::Foreign) => None,
+        Some(Content::Directory | Content::Link(_) | Content::Foreign) => None,
         None => Some(String::new()),
     }
 }

@@ -9,10 +9,12 @@ use serde_json::Value;
 
 use super::{
     cluster::{Cluster, Mounted},
-    files::Listing,
+    last_deploy::{Failure, LastDeploy},
     members::Presence,
     plan::Turns,
     record::{self, Record, Records, Report, Reported},
+    revision::pointer::Pointer,
+    source::{self, Source},
     turn_locks::watch_of,
 };
 
@@ -57,9 +59,20 @@ impl From<State> for &str {
 pub(super) struct ServiceView {
     pub(super) service: String,
     pub(super) nodes: Vec<NodeView>,
+    /// Missing for a share that is edited in the mount.
+    pub(super) deploy: Option<Pointer>,
+    pub(super) failed_deploy: Option<FailedDeploy>,
 }
 
+/// The last deploy, if it has failed.
 #[derive(Debug, Serialize)]
+pub(super) struct FailedDeploy {
+    pub(super) deploy: Pointer,
+    #[serde(flatten)]
+    pub(super) failure: Failure,
+}
+
+#[derive(Clone, Debug, Serialize)]
 pub(super) struct NodeView {
     pub(super) node: String,
     pub(super) state: State,
@@ -101,10 +114,20 @@ impl Snapshot {
         })
     }
 
-    /// Reads all files of the service, for their digest.
+    /// Reads all files of a shared directory, for their digest.
     pub(super) fn view(&self, cluster: &dyn Cluster) -> Result<ServiceView> {
-        let files = Listing::read(&cluster.shared(&self.service))?.digest(&self.service);
-        Ok(self.view_of(&files))
+        let source = Source::find(cluster, &self.service)?;
+        let failed = |last: LastDeploy| {
+            Some(FailedDeploy {
+                deploy: last.pointer,
+                failure: last.failure?,
+            })
+        };
+        Ok(ServiceView {
+            deploy: source.pointer().cloned(),
+            failed_deploy: LastDeploy::read(cluster, &self.service)?.and_then(failed),
+            ..self.view_of(&source.digest(&self.service)?)
+        })
     }
 
     pub(super) fn view_of(&self, files: &str) -> ServiceView {
@@ -125,7 +148,18 @@ impl Snapshot {
         ServiceView {
             service: self.service.clone(),
             nodes: self.nodes.iter().map(view).collect(),
+            deploy: None,
+            failed_deploy: None,
         }
+    }
+
+    /// The report of each member that follows the share, online or not.
+    pub(super) fn reports(&self) -> impl Iterator<Item = (&str, &Report)> {
+        let reports = self
+            .nodes
+            .iter()
+            .filter_map(|(node, _, report)| Some((&**node, report.as_ref()?)));
+        reports.filter(|(_, report)| report.state != Reported::Nothing)
     }
 
     fn judge(
@@ -235,8 +269,8 @@ impl Snapshot {
                     format!("The copy of {service} was edited on {node}"),
                     format!("on {node}, {}", edit_sentence(report)),
                     format!(
-                        "make that change in '{}', or run {retry} to restore the copy",
-                        cluster.shared(service).display()
+                        "{}, or run {retry} to restore the copy",
+                        how_to_change(cluster, service)
                     ),
                 ));
             }
@@ -287,6 +321,13 @@ impl Snapshot {
     }
 }
 
+fn how_to_change(cluster: &dyn Cluster, service: &str) -> String {
+    match cluster.shared(service) {
+        shared if shared.is_file() => "deploy that change".to_owned(),
+        shared => format!("make that change in '{}'", shared.display()),
+    }
+}
+
 fn edit_sentence(report: &Report) -> String {
     format!(
         "'{}' is not as the last turn has left it",
@@ -305,7 +346,7 @@ pub(super) fn read_turns(cluster: &dyn Cluster, service: &str) -> Result<Turns> 
         .map(|failed| failed.beside)
         .unwrap_or_default()
     {
-        if Listing::read(&cluster.shared(&name))?.digest(&name) != then {
+        if source::digest(cluster, &name)? != then {
             failed = failed.map(Record::into_retry);
         }
     }

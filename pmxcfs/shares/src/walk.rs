@@ -55,6 +55,11 @@ pub(super) fn is_ignored(name: &[u8]) -> bool {
     )
 }
 
+/// Whether a name on this path begins with a dot, so that `rm *` leaves it.
+pub(super) fn is_hidden(path: &Path) -> bool {
+    path.iter().any(|name| name.as_bytes().starts_with(b"."))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

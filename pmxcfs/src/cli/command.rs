@@ -8,7 +8,8 @@ use super::{
     conflicts::ConflictAction,
     history::HistoryAction,
     mount_args::{
-        AccessAction, LockOptions, RolloutOptions, ShareOptions, SharesAction, service_name,
+        AccessAction, DeployOptions, LockOptions, RolloutOptions, ShareOptions, SharesAction,
+        service_name,
     },
     options::{AllowLoss, Mountpoint, Named, Place, RetiredKeys, Target},
 };
@@ -28,6 +29,13 @@ Signals:
   HUP, ALRM, USR1, USR2  passed on
   KILL                   a helper kills COMMAND and its processes, and releases the lock
   STOP                   the lock can expire; COMMAND is ended when this program resumes";
+
+const DEPLOY_CODES: &str = "\
+Exit codes:
+  0    all nodes that are online have the files; with --dry-run, nothing speaks against them
+  1    the check has rejected them, the rollout has failed, another deploy has replaced them, or the service is down
+  75   the rollout has not ended in time, and continues
+  255  the deploy was refused, or could not be stored";
 
 const STOP_WAITING_CODES: &str = "\
 Exit codes:
@@ -278,6 +286,14 @@ pub(super) enum Command {
     /// the node goes back to its previous files, and no other node follows. This command waits for the first turn, and
     /// changes nothing if that fails. Run it again to change the options.
     Share(ShareOptions),
+    /// Roll a directory out to a shared service, as one change
+    ///
+    /// Takes DIRECTORY with its modes and symbolic links, and if it belongs to root, with its owners and groups. Names the
+    /// changes, and runs the service's check if this node shares it. Then the nodes take turns, as after a change in the
+    /// mount. If one fails, all return to the last good deploy, even if this command is interrupted. /etc/pve/NAME becomes
+    /// a file that names the deploy, so 'pmxcfs history' lists and restores deploys.
+    #[command(after_long_help = DEPLOY_CODES)]
+    Deploy(DeployOptions),
     /// Show the shared services on all nodes, wait for a rollout, or retry one
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     Shares {

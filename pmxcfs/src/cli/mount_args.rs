@@ -42,6 +42,12 @@ pub(super) struct ShareOptions {
     pub(super) name: String,
     /// New or empty directory for the copy, such as /etc/nginx/cluster; only root may be able to write those above it
     pub(super) directory: PathBuf,
+    /// Take over a DIRECTORY that has files, such as /etc/nginx
+    ///
+    /// If /etc/pve/NAME does not exist, they become its first deploy. Otherwise the shared files replace them, and those
+    /// that differ are kept in /var/lib/pmxcfs-shares/NAME/edited.
+    #[arg(long)]
+    pub(super) adopt: bool,
     /// Service that reads the copy; can be repeated [default: NAME]
     #[arg(long, value_name = "UNIT", value_parser = unit_name)]
     pub(super) unit: Vec<String>,
@@ -62,6 +68,36 @@ pub(super) struct ShareOptions {
     pub(super) timeout: Option<u64>,
     #[command(flatten)]
     pub(super) mount: Mountpoint,
+}
+
+/// Arguments of [`super::Command::Deploy`].
+#[derive(Args, Clone, Debug)]
+pub(super) struct DeployOptions {
+    /// Name of the share
+    #[arg(value_parser = service_name)]
+    name: String,
+    /// Directory with all its files; .git and editors' backups are left out
+    directory: PathBuf,
+    /// Name and check the changes without making them
+    #[arg(long)]
+    dry_run: bool,
+    /// Also print the changed lines, even those of private files
+    #[arg(long)]
+    diff: bool,
+    /// Print the changes and the result as JSON
+    #[arg(long)]
+    json: bool,
+    /// Deploy even if DIRECTORY is empty or lacks the last deployed commit, or /etc/pve/NAME has files
+    #[arg(long)]
+    force: bool,
+    /// Roll a firewall out even if it closes SSH
+    #[arg(long)]
+    may_close_ssh: bool,
+    /// Stop waiting for the rollout after this many seconds
+    #[arg(short = 'w', long, value_name = "SECONDS", default_value = "600", value_parser = seconds)]
+    timeout: Duration,
+    #[command(flatten)]
+    mount: Mountpoint,
 }
 
 /// What to do with a rollout.
@@ -129,11 +165,28 @@ impl ShareOptions {
         options::ShareOptions {
             name: self.name.clone(),
             directory: self.directory.clone(),
+            adopt: self.adopt,
             unit: self.unit.clone(),
             no_unit: self.no_unit,
             check: self.check.clone(),
             probe: self.probe.clone(),
             restart: self.restart,
+            timeout: self.timeout,
+            mountpoint: self.mount.mountpoint.clone(),
+        }
+    }
+}
+
+impl DeployOptions {
+    pub(super) fn request(&self) -> options::DeployOptions {
+        options::DeployOptions {
+            name: self.name.clone(),
+            directory: self.directory.clone(),
+            dry_run: self.dry_run,
+            diff: self.diff,
+            json: self.json,
+            force: self.force,
+            may_close_ssh: self.may_close_ssh,
             timeout: self.timeout,
             mountpoint: self.mount.mountpoint.clone(),
         }

@@ -198,6 +198,7 @@ fn execute(command: &Command, out: &mut dyn Write) -> Result<u8> {
         }
         Command::Rollout(args) => pmxcfs_shares::run(&args.request())?,
         Command::Share(args) => pmxcfs_shares::share(&args.request(), out)?,
+        Command::Deploy(args) => return pmxcfs_shares::deploy(&args.request(), out),
         Command::Shares {
             json,
             mount,

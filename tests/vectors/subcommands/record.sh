@@ -41,7 +41,7 @@ record() {
     done
 }
 
-for command in "" access "access set" "access remove" backup cat check conflicts "conflicts "{show,take,merge} export \
+for command in "" access "access set" "access remove" backup cat check conflicts "conflicts "{show,take,merge} deploy export \
     history "history "{show,diff,restore,forget} import lock locks ls repair replace restore restore-host rollout share \
     shares "shares "{wait,retry} stop-waiting unshare watch; do
     echo "pmxcfs ${command:+$command }--help"
@@ -182,6 +182,8 @@ pmxcfs lock job $at -- nothing
 pmxcfs lock a/b $at -- true
 pmxcfs shares $at
 pmxcfs shares --json $at
+pmxcfs deploy web backups $at
+pmxcfs deploy web nothing $at
 pmxcfs stop-waiting $at
 pmxcfs watch .members $at
 pmxcfs watch motd --initial $at -- sh -c 'tr "\0" "\n"; kill $PPID'

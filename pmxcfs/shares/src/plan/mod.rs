@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use pmxcfs_core::memdb::LOCK_LIFETIME_SECS;
 
-use super::{members::Presence, record::Record};
+use super::{members::Presence, record::Record, revision::pointer::is_revision};
 
 /// How long the files must stay as they are. It is longer than the gaps between the saves of a playbook, and than the
 /// second in which a further save would get the same time.
@@ -161,7 +161,8 @@ impl Plan {
         self.seen.take_if(|(seen, _)| seen != files);
         let (_, since) = self.seen.get_or_insert_with(|| (files.to_owned(), now));
         let left = (*since + PAUSE).saturating_sub(now);
-        if !left.is_zero() {
+        // A deploy is complete when it appears.
+        if !left.is_zero() && !is_revision(files) {
             return Step::Pause(left);
         }
         if self.settled.as_deref() != Some(files) {

@@ -8,6 +8,7 @@
 //! | `crash` | the unit fails when it reads them |
 //! | `quit` | the unit exits without an error |
 //! | `wrong` | the probe fails |
+//! | `fails-on-n2` | like `wrong`, but only on that node |
 //! | `needs-X` | like `typo`, unless the unit also reads the word `has-X` |
 //! | `splitting` | the node loses the others while a unit runs with them, but can still write, as with `two_node` |
 //! | `no-ssh` | no other node can connect to sshd while a unit runs with them |
@@ -15,6 +16,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
     panic::resume_unwind,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard},
@@ -23,11 +25,12 @@ use std::{
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use corosync_os::locks::Unpoisoned as _;
-use pmxcfs_core::memdb::LOCK_LIFETIME_SECS;
+use pmxcfs_core::memdb::{LOCK_LIFETIME_SECS, join, split};
 
 use crate::{
     cluster::{Cluster, SameDaemon},
-    files::Listing,
+    copy::remove,
+    files::{Content, Entry, Listing},
     hook::{Hook, Printed},
     knock::Knocker,
     members::Members,
@@ -77,6 +80,8 @@ pub(super) struct Program {
     pub(super) starts: u32,
     /// Whether it would start with other arguments.
     pub(super) is_edited: bool,
+    /// Whether it fails with any files.
+    pub(super) is_broken: bool,
 }
 
 impl Program {
@@ -90,7 +95,7 @@ impl Program {
         self.loaded = words(self.reads.iter().map(PathBuf::as_path));
         self.history.push(self.loaded.clone());
         self.run = match &self.loaded {
-            text if !is_valid(text) || text.contains("crash") => Run::Failed,
+            text if self.is_broken || !is_valid(text) || text.contains("crash") => Run::Failed,
             text if text.contains("quit") => Run::Quit,
             _ => Run::Up,
         };
@@ -126,8 +131,10 @@ pub(super) fn words<'a>(directories: impl IntoIterator<Item = &'a Path>) -> Stri
     let mut found = Vec::new();
     for directory in directories {
         let mut files = BTreeMap::new();
-        let note = |path: &Path, _: &_, data: &[u8]| {
-            files.insert(path.to_owned(), String::from_utf8_lossy(data).into_owned());
+        let note = |path: &Path, entry: &Entry, data: &[u8]| {
+            if let Content::File(_) = entry.content {
+                files.insert(path.to_owned(), String::from_utf8_lossy(data).into_owned());
+            }
             Ok(())
         };
         Listing::read_with(directory, note).unwrap();
@@ -160,8 +167,8 @@ impl Machine {
 pub(super) struct World {
     pub(super) now: Duration,
     pub(super) machines: [Machine; 3],
-    /// Each record, with the version that has created it.
-    records: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
+    /// Each file in `priv`, with the version that has created it. The others are on the disk.
+    pub(super) records: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
     version: u64,
     locks: BTreeSet<String>,
     pub(super) log: Vec<String>,
@@ -183,6 +190,11 @@ pub(super) struct Fake {
 impl Fake {
     fn world(&self) -> MutexGuard<'_, World> {
         self.world.lock().unpoisoned()
+    }
+
+    /// Where a path of the tree is on the disk, unless it is in `priv`.
+    fn on_disk(&self, path: &[u8]) -> Option<PathBuf> {
+        (!path.starts_with(b"priv/")).then(|| self.tree.join(str::from_utf8(path).unwrap()))
     }
 
     /// Makes a call that a fault can hit.
@@ -295,6 +307,13 @@ impl Systemd for Fake {
                     Err(anyhow!(output).context("the check failed"))
                 }
                 "probe" if program.loaded.contains("wrong") => bail!("the probe failed"),
+                "probe"
+                    if program
+                        .loaded
+                        .contains(&format!("fails-on-{}", NAMES[self.id])) =>
+                {
+                    bail!("the probe failed")
+                }
                 _ => Ok(()),
             }
         })
@@ -334,12 +353,29 @@ impl Cluster for Fake {
         })
     }
 
-    fn list(&self, _: &[u8]) -> Result<Vec<Vec<u8>>> {
-        self.call(|world| Ok(world.records.keys().cloned().collect()))
+    fn list(&self, directory: &[u8]) -> Result<Vec<Vec<u8>>> {
+        self.call(|world| {
+            if let Some(path) = self.on_disk(directory) {
+                let entries = fs::read_dir(path).into_iter().flatten().flatten();
+                let paths =
+                    entries.map(|entry| join(directory, entry.file_name().as_encoded_bytes()));
+                return Ok(paths.collect());
+            }
+            let paths = world
+                .records
+                .keys()
+                .filter(|path| split(path).0 == directory);
+            Ok(paths.cloned().collect())
+        })
     }
 
     fn read(&self, path: &[u8]) -> Result<Vec<u8>> {
-        self.call(|world| Ok(world.records.get(path).cloned().unwrap_or_default().1))
+        self.call(|world| {
+            Ok(match self.on_disk(path) {
+                Some(path) => fs::read(path).unwrap_or_default(),
+                None => world.records.get(path).cloned().unwrap_or_default().1,
+            })
+        })
     }
 
     fn write(&self, path: &[u8], data: Vec<u8>) -> Result<()> {
@@ -353,20 +389,27 @@ impl Cluster for Fake {
     fn remove(&self, path: &[u8]) -> Result<()> {
         self.change(|world| {
             world.records.remove(path);
-            Ok(())
+            Ok(self.on_disk(path).map_or(Ok(()), |path| remove(&path))?)
         })
     }
 
     fn rename(&self, from: &[u8], to: &[u8]) -> Result<()> {
         self.change(|world| {
             let record = world.records.remove(from).context("no such file")?;
-            world.records.insert(to.to_vec(), record);
+            match self.on_disk(to) {
+                Some(path) => fs::write(path, record.1)?,
+                None => drop(world.records.insert(to.to_vec(), record)),
+            }
             Ok(())
         })
     }
 
     fn version_after_creation(&self, path: &[u8]) -> Result<u64> {
         self.call(|world| Ok(world.records[path].0 + 1))
+    }
+
+    fn sync(&self) -> Result<()> {
+        self.check_writable()
     }
 
     fn lock(&self, instances: &BTreeSet<&str>) -> Result<Box<dyn TurnLocks>> {

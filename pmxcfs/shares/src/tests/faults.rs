@@ -20,7 +20,10 @@ const MISHAPS: [Mishap; 4] = [
 
 /// Lets the first node take its turn, with a mishap after so many calls. Returns false if the turn has fewer.
 fn disturb(nodes: &mut Nodes, mishap: Mishap, calls: usize) -> bool {
-    nodes.round(&[0, 1, 2]);
+    // The watches see the files, and pause. For a deploy they would not.
+    if !nodes.path("tree/web").is_file() {
+        nodes.round(&[0, 1, 2]);
+    }
     nodes.world().now += PAUSE;
     nodes.world().fault = match mishap {
         Mishap::Call(fault) => Some((calls, fault)),

@@ -1,7 +1,7 @@
 //! The unit `web` reads two shares: its site in `web`, and the certificate that the site names in `tls`.
 
 use super::{faults::after_each_mishap, nodes::Nodes};
-use crate::view::State;
+use crate::{files::Listing, view::State};
 
 fn two_shares() -> Nodes {
     let mut nodes = Nodes::serving();
@@ -152,7 +152,9 @@ fn crash_between_the_acceptance_of_two_copies_accepts_both() {
             .disk
             .copy(name, &host.disk.load(name).unwrap().unwrap())
             .unwrap();
-        copy.stage(&host.cluster.shared(name)).unwrap();
+        let shared = host.cluster.shared(name);
+        copy.stage(|visit| Listing::read_shared(&shared, visit))
+            .unwrap();
         copy.begin_trial().unwrap();
         copy
     });

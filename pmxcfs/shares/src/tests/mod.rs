@@ -1,6 +1,9 @@
 //! Takes real turns, with copies in temporary directories, on three nodes whose systemd and cluster are fakes.
 //! `tests/packages/shares.sh` checks what the fakes assume.
 
+mod deploy_faults;
+mod deployer;
+mod deploys;
 mod fake;
 mod faults;
 mod groups;

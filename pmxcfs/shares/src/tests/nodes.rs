@@ -125,6 +125,16 @@ impl Nodes {
             "" => fs::remove_file(path).unwrap(),
             _ => fs::write(path, text).unwrap(),
         }
+        self.note_change();
+    }
+
+    /// A path beside those of the nodes. `tree` stands in for the mount point.
+    pub(super) fn path(&self, path: &str) -> PathBuf {
+        self.root.path().join(path)
+    }
+
+    /// Does what an event of the mount does.
+    pub(super) fn note_change(&mut self) {
         self.watches
             .values_mut()
             .flatten()

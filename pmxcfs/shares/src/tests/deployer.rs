@@ -1,0 +1,148 @@
+//! Deploys directories to the share `web` of three fake nodes.
+
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use anyhow::Result;
+
+use super::nodes::Nodes;
+use crate::{
+    copy::remove,
+    deploy::{
+        self,
+        progress::{Ending, look},
+        proposal::Proposal,
+        switch::switch,
+    },
+    options::DeployOptions,
+    revision::pointer::Pointer,
+    source::Source,
+};
+
+pub(super) fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+}
+
+pub(super) fn sh(directory: &Path, script: &str) -> String {
+    let script = format!("umask 022; {script}");
+    let output = Command::new("sh")
+        .args(["-ec", &script])
+        .current_dir(directory)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// All that a copy has to share with its source, as other programs see it.
+pub(super) fn describe(directory: &Path) -> String {
+    sh(
+        directory,
+        "find . -name .git -prune -o -printf '%p %y %m %u:%g %l\\n' -type f -exec cksum {} ';' | sort",
+    )
+}
+
+impl Nodes {
+    /// All nodes run a deploy of `old`.
+    pub(super) fn deployed() -> Self {
+        let mut nodes = Self::serving();
+        let options = DeployOptions {
+            force: true,
+            ..nodes.files("old")
+        };
+        assert_eq!(nodes.deploy(&options), Ending::Deployed);
+        nodes
+    }
+
+    /// A new directory whose two files both have this text, so that a mix of two deploys shows.
+    pub(super) fn files(&self, text: &str) -> DeployOptions {
+        let directory = self.path(&format!("source-{text}"));
+        remove(&directory).unwrap();
+        fs::create_dir(&directory).unwrap();
+        set_mode(&directory, 0o755);
+        for name in ["conf", "more"] {
+            fs::write(directory.join(name), text).unwrap();
+            set_mode(&directory.join(name), 0o644);
+        }
+        self.options(directory)
+    }
+
+    pub(super) fn options(&self, directory: PathBuf) -> DeployOptions {
+        DeployOptions {
+            name: "web".to_owned(),
+            directory,
+            dry_run: false,
+            diff: false,
+            json: false,
+            force: false,
+            may_close_ssh: false,
+            timeout: Duration::ZERO,
+            mountpoint: self.path("tree"),
+        }
+    }
+
+    /// Runs the command on the second node. No watch takes a step meanwhile.
+    pub(super) fn command(&mut self, options: &DeployOptions) -> Result<(u8, String)> {
+        let mut out = Vec::new();
+        let code = deploy::run(&self.hosts[1], options, &mut out);
+        self.note_change();
+        Ok((code?, String::from_utf8(out).unwrap()))
+    }
+
+    /// The error of a deploy that has changed nothing.
+    #[track_caller]
+    pub(super) fn refusal(&mut self, options: &DeployOptions) -> String {
+        let before = (self.world().records.clone(), describe(&self.path("tree")));
+        let error = self.command(options).unwrap_err();
+        assert_eq!(
+            (self.world().records.clone(), describe(&self.path("tree"))),
+            before
+        );
+        format!("{error:#}")
+    }
+
+    /// Replaces the pointer, without the check on the deploying node.
+    pub(super) fn begin(&mut self, options: &DeployOptions) -> Pointer {
+        let proposal = Proposal::new(&self.hosts[1], options).unwrap();
+        switch(&self.hosts[1], options, &proposal).unwrap();
+        self.note_change();
+        proposal.pointer
+    }
+
+    pub(super) fn ending(&self, deploy: &Pointer) -> Option<Ending> {
+        look(&*self.hosts[1].cluster, "web", deploy).unwrap().1
+    }
+
+    pub(super) fn deploy(&mut self, options: &DeployOptions) -> Ending {
+        let pointer = self.begin(options);
+        self.settle();
+        self.ending(&pointer).unwrap()
+    }
+
+    pub(super) fn pointer(&self) -> Pointer {
+        let source = Source::find(&*self.hosts[1].cluster, "web").unwrap();
+        source.pointer().unwrap().clone()
+    }
+
+    /// All nodes run the deploy with this text, and no unit has ever read the files of two.
+    #[track_caller]
+    pub(super) fn assert_all_run(&self, text: &str) {
+        self.assert_all_have("web", &format!("{text} {text}"));
+        for machine in &self.world().machines {
+            // Before the first deploy, there was one file, and before the first turn none.
+            let read = machine.programs["web.service"].history.iter();
+            for read in read.filter(|read| !["", "old"].contains(&read.as_str())) {
+                assert!(
+                    read.split_once(' ')
+                        .is_some_and(|(one, other)| one == other),
+                    "{read}"
+                );
+            }
+        }
+    }
+}
