@@ -14,15 +14,16 @@
 #                   changes on a host, and what a purge leaves), 'demo' (the demo, then the installation),
 #                   'watchdog' (paused and deadlocked daemons), 'services' (pmxcfs-watch@ without a
 #                   copy, and when idle), 'shares' (pmxcfs share, with faults), 'programs' (its checks and probes,
-#                   and the certificate recipe), 'campaign' (random saves and faults), 'rollout-times'
-#                   (a measurement; not run by default) or 'unpackaged' (installation without packages)
+#                   and the certificate recipe), 'campaign' (random saves and faults), 'deploy' (docs/deploy.md,
+#                   random deploys and faults, and times), 'rollout-times' (a measurement; not run by default) or
+#                   'unpackaged' (installation without packages)
 #   --shell         open a shell on the first host at the end
 #
 # PACKAGES_DIR     directory of the hosts and of the Debian base systems, which are kept for the next
 #                  run; default /var/tmp/pmxcfs-packages; must not be on an overlay file system
 # PACKAGES_MIRROR  Debian mirror, if not debootstrap's default
 # PMXCFS_PEER_BIN  Proxmox VE's daemon, built for that release; default: our released one stands in
-# PACKAGES_SEED, PACKAGES_ROUNDS  of the campaign; default 1 and 24
+# PACKAGES_SEED, PACKAGES_ROUNDS  of the campaigns; default 1 and 24
 #
 # The hosts are systemd-nspawn containers on a bridge in a separate network namespace, with overlays on a
 # shared base system. Everything except the base systems is removed at the end.
@@ -43,7 +44,7 @@ usage() {
     exit 64
 }
 
-build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox access guest demo watchdog services shares programs campaign unpackaged"
+build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox access guest demo watchdog services shares programs campaign deploy unpackaged"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--no-build "*) build="" ;;
@@ -59,8 +60,8 @@ while [ $# -gt 0 ]; do
     shift
 done
 base=$dir/$release
-service_programs="bind9 bind9-dnsutils certbot curl dnsmasq git haproxy keepalived nftables nginx openvpn pebble
-    postfix python3 rsync unbound vim"
+service_programs="ansible-core bind9 bind9-dnsutils certbot curl dnsmasq git haproxy keepalived nftables nginx openssl
+    openvpn pebble postfix python3 rsync unbound vim"
 
 # ---- preparation, which needs the machine's network ----
 
@@ -139,7 +140,7 @@ prepare() {
     # As the manual installs them, with the packages that they recommend. Debian 13 has no e2fsprogs in its base.
     chroot "$base" apt-get -q -y --download-only install nginx curl e2fsprogs \
         >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
-    case $parts in *services* | *shares* | *programs* | *campaign* | *rollout-times*)
+    case $parts in *services* | *shares* | *programs* | *campaign* | *deploy* | *rollout-times*)
         # shellcheck disable=SC2086 # one word per package
         chroot "$base" apt-get -q -y --no-install-recommends --download-only install $service_programs \
             >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; } ;;

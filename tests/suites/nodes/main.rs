@@ -10,6 +10,7 @@ mod conf;
 mod copies;
 mod crash;
 mod daemon;
+mod deploys;
 mod direct;
 mod disk;
 mod ending;

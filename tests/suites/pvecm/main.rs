@@ -7,6 +7,7 @@ mod closed;
 mod conflicts;
 mod create;
 mod dependents;
+mod deploys;
 mod five;
 mod hardened;
 mod health;
