@@ -219,7 +219,7 @@ fn run_command(options: &LockOptions, signals: &Signals, lock: &mut ClusterLock)
     let refused = |error: io::Error| {
         let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
         let advice = match is_denied && is_shared(program.as_ref()) {
-            true => "; 'pmxcfs access set DIRECTORY root 0755' makes files executable",
+            true => "; 'pmxcfs access set DIRECTORY root 0700' makes files executable",
             false => "",
         };
         let program = printable(program.as_bytes());
