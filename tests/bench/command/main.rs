@@ -63,7 +63,7 @@ struct Arguments {
     #[arg(value_parser = clap::value_parser!(u8).range(2..=64))]
     #[arg(conflicts_with_all = ["ops", "seconds", "only", "nodes"])]
     sizes: Vec<u8>,
-    /// Add this many microseconds to the round trip between any two nodes
+    /// Make a round trip between any two nodes take this many microseconds, and print the measured time
     #[arg(long, value_name = "US", conflicts_with_all = ["faults", "services"])]
     round_trip: Option<u32>,
     /// Also draw the results of --sizes, as SVG

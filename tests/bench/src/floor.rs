@@ -29,6 +29,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) fn update(nodes: usize, round_trip: Duration) -> Result<Duration> {
     let mut lab = Lab::new(nodes)?;
     spread(&mut lab, round_trip)?;
+    round_trips(&lab, nodes, ROUND_TRIPS_OF_AN_UPDATE)
+}
+
+/// The median time of `count` round trips in a row, from the first host to the others up to number `nodes`.
+pub(super) fn round_trips(lab: &Lab, nodes: usize, count: usize) -> Result<Duration> {
     let bind = |id| {
         let address = lab.host(id).address(0);
         let socket = lab
@@ -40,7 +45,7 @@ pub(super) fn update(nodes: usize, round_trip: Duration) -> Result<Duration> {
     let writer = bind(1)?;
     let others: Vec<UdpSocket> = (2..=nodes).map(bind).collect::<Result<_>>()?;
     let update = || {
-        for _ in 0..ROUND_TRIPS_OF_AN_UPDATE {
+        for _ in 0..count {
             for other in &others {
                 writer.send_to(&[0; 64], other.local_addr()?)?;
             }
@@ -52,15 +57,15 @@ pub(super) fn update(nodes: usize, round_trip: Duration) -> Result<Duration> {
     };
     thread::scope(|scope| {
         for socket in &others {
-            scope.spawn(|| echo(socket));
+            scope.spawn(|| echo(socket, UPDATES * count));
         }
         Ok(percentile(&mut time_calls(UPDATES, update)?, 50))
     })
 }
 
-fn echo(socket: &UdpSocket) -> Result<()> {
+fn echo(socket: &UdpSocket, count: usize) -> Result<()> {
     let mut datagram = [0; 64];
-    for _ in 0..UPDATES * ROUND_TRIPS_OF_AN_UPDATE {
+    for _ in 0..count {
         let (_, from) = socket.recv_from(&mut datagram)?;
         socket.send_to(&datagram, from)?;
     }

@@ -56,10 +56,23 @@ fn start_cluster(program: &Path, messaging: &str, nodes: usize) -> Result<Cluste
     Cluster::start_with(&settings, &vec![program.to_owned(); nodes])
 }
 
-/// Adds `round_trip` between any two hosts.
-fn spread(lab: &mut Lab, round_trip: Duration) -> Result<()> {
-    // The distances of two hosts add up.
-    (1..=lab.hosts().len()).try_for_each(|id| lab.set_distance(id, round_trip / 2))
+/// Delays packets so that a round trip between any two hosts takes `round_trip`, and prints how long it does take.
+/// Returns the distance of each host.
+fn spread(lab: &mut Lab, round_trip: Duration) -> Result<Duration> {
+    /// With a distance of zero there would be no relay, which is quicker than any that was asked for.
+    const LEAST: Duration = Duration::from_micros(2);
+    if round_trip.is_zero() || lab.hosts().len() < 2 {
+        return Ok(Duration::ZERO);
+    }
+    let mut measure = |distance| {
+        (1..=lab.hosts().len()).try_for_each(|id| lab.set_distance(id, distance))?;
+        floor::round_trips(lab, 2, 1)
+    };
+    // The distances of two hosts add up, and the threads that delay the packets take time of their own.
+    let excess = measure(round_trip / 2)?.saturating_sub(round_trip);
+    let distance = (round_trip.saturating_sub(excess) / 2).max(LEAST);
+    eprintln!("a round trip takes {:.2} ms", millis(measure(distance)?));
+    Ok(distance)
 }
 
 /// Makes a call so many times, and returns how long each took.

@@ -149,7 +149,7 @@ impl Target {
         Ok(())
     }
 
-    /// Adds `round_trip` between any two nodes of its cluster, and `far` to the round trips of the last one.
+    /// Makes a round trip in its cluster take `round_trip`, and adds `far` to those of the last node.
     ///
     /// # Errors
     /// If it is no cluster of `pmxcfs` that the benchmark has started.
@@ -157,9 +157,9 @@ impl Target {
         let Some(Nodes::Cluster(cluster)) = &mut self.nodes else {
             bail!("not a cluster of pmxcfs; use NAME=PROGRAM:MESSAGING");
         };
-        crate::spread(&mut cluster.lab, round_trip)?;
+        let distance = crate::spread(&mut cluster.lab, round_trip)?;
         let last = cluster.lab.hosts().len();
-        cluster.lab.set_distance(last, round_trip / 2 + far)
+        cluster.lab.set_distance(last, distance + far)
     }
 
     /// Name given on the command line.

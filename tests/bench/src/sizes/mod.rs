@@ -41,7 +41,7 @@ pub struct Costs {
     floors: Vec<f64>,
 }
 
-/// Measures each target at each size, and tells `log` each result. `round_trip` is added between any two nodes.
+/// Measures each target at each size, and tells `log` each result. A round trip between two nodes takes `round_trip`.
 ///
 /// # Errors
 /// If a target is no cluster of `pmxcfs`, does not start, or fails an update.
