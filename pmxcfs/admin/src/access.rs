@@ -29,9 +29,6 @@ use pmxcfs_store::database::{Opened, Store};
 use super::{amend::access_warnings, archive, content::Content, repair, secrets::groups_for};
 use crate::database::Database;
 
-/// The runtime directory of the daemon that serves the default mount point.
-const RUNTIME_DIR: &str = "/run/pve-cluster";
-
 /// Keeps two commands from overwriting each other's rules.
 const LOCK: &str = "pmxcfs-access";
 
@@ -119,7 +116,7 @@ fn shuts_out_usual_group(rule: &Rule) -> bool {
 fn check_daemons(mountpoint: &Path, dir: &str) -> Result<()> {
     let _waiting = pmxcfs_client::messages::waiting("all nodes to say that they keep access rules");
     let deadline = clock::monotonic() + ANNOUNCED_WITHIN;
-    let report = || Report::read(&Path::new(RUNTIME_DIR).join(report::FILE));
+    let report = || Report::read(&report::usual_file());
     let is_plain = |node: &str| {
         mountpoint
             .join("nodes")
@@ -182,7 +179,7 @@ pub(super) fn read(mountpoint: &Path) -> Result<Rules> {
 pub fn warn(rules: &Rules, mountpoint: &Path) {
     let mut problems = rules.problems(mountpoint);
     if mountpoint == Path::new(USUAL) {
-        problems.extend(rules.older_daemons(&Path::new(RUNTIME_DIR).join(report::FILE)));
+        problems.extend(rules.older_daemons(&report::usual_file()));
     }
     for (what, fix) in problems {
         // The rules are in place, whether or not this can be shown.

@@ -3,12 +3,21 @@
 //! Invariant: the keys stay. During an upgrade, the reader and the daemon are of different releases, so unknown keys are
 //! ignored, and missing ones have their defaults.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use serde::{Deserialize, Serialize};
 
 /// The name of the file in the run-time directory. Proxmox VE's daemon writes none, and leaves that of its predecessor.
 pub const FILE: &str = "replication.json";
+
+/// The file of the daemon that serves the default mount point.
+#[must_use]
+pub fn usual_file() -> PathBuf {
+    Path::new("/run/pve-cluster").join(FILE)
+}
 
 /// The state of replication on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]

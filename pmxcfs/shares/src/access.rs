@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use nix::unistd::geteuid;
 use rustix::{
     fs::{FileType, Stat, fgetxattr, fremovexattr, fstat, lstat, stat},
@@ -128,6 +128,23 @@ pub(super) fn seal(top: &Directory) -> Result<()> {
     restrict(top, Access::of)
 }
 
+/// Fails if [`seal`] would change anything in a directory, since a turn that fails could not undo that.
+pub(super) fn check_sealed(directory: &Path) -> Result<()> {
+    let top = Directory::open(directory)?;
+    walk(&top, |path, found| {
+        let (kind, access) = (kind_of(found), Access::of(found));
+        ensure!(
+            !matches!(kind, FileType::Directory | FileType::RegularFile)
+                || access == access.sealed(kind == FileType::Directory)
+                    && acls_of(&top.file(path)?)?.is_empty(),
+            "a copy cannot keep the permissions of '{}': directories belong to root, only the owner writes, and there \
+             are no ACLs; change that, or move it elsewhere",
+            top.shown(path).display()
+        );
+        Ok(())
+    })
+}
+
 /// Seals a copy, and gives each file the access that `wanted` returns. A file of another user stays that user's until a
 /// turn replaces it, since programs trust what belongs to root.
 fn restrict(top: &Directory, wanted: impl Fn(&Stat) -> Access) -> Result<()> {
@@ -202,6 +219,19 @@ fn any_file(directory: &Path) -> io::Result<Option<Access>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn directory_with_other_writers_is_named_and_left_alone() {
+        let root = crate::place::tests::private_tempdir();
+        let open = root.path().join("open");
+        fs::create_dir(&open).unwrap();
+        fs::set_permissions(&open, Permissions::from_mode(0o775)).unwrap();
+        let error = check_sealed(root.path()).unwrap_err().to_string();
+        assert!(error.contains("/open'"), "{error}");
+        assert_eq!(open.metadata().unwrap().permissions().mode() & 0o777, 0o775);
+        seal(&Directory::open(root.path()).unwrap()).unwrap();
+        check_sealed(root.path()).unwrap();
+    }
 
     #[test]
     fn limit_never_opens_a_file() {

@@ -42,7 +42,7 @@ use super::{
     directory::{Directory, below, kind_of},
     files::{Content, Entry, Listing, Visit},
     place,
-    walk::if_present,
+    walk::{if_present, is_ignored},
 };
 
 /// In the copy, this has new files until all of them are written. Listings ignore the name.
@@ -221,12 +221,21 @@ impl LocalCopy {
         let (copy, mut is_any) = (self.open()?, false);
         for (path, entry) in Listing::of(&copy)?.0 {
             let is_known = [&expected, &staged].map(|known| known.content(&path));
-            if entry.content == Content::Directory || is_known.contains(&Some(entry.content)) {
-                continue;
+            let lost = match entry.content {
+                // No listing has its ignored files, which would go with it.
+                Content::Directory if staged.content(&path) != Some(Content::Directory) => {
+                    let names = copy.names(&path)?.into_iter();
+                    let ignored = names.filter(|name| is_ignored(name.as_bytes()));
+                    ignored.map(|name| path.join(name)).collect()
+                }
+                content if is_known.contains(&Some(content)) => Vec::new(),
+                _ => vec![path],
+            };
+            for path in lost {
+                keep(&copy, &path, &aside.join(&path))
+                    .with_context(|| format!("cannot save '{}'", copy.shown(&path).display()))?;
+                is_any = true;
             }
-            keep(&copy, &path, &aside.join(&path))
-                .with_context(|| format!("cannot save '{}'", copy.shown(&path).display()))?;
-            is_any = true;
         }
         Ok(is_any.then_some(aside))
     }
@@ -410,12 +419,17 @@ fn can_become(old: &Entry, new: &Entry) -> bool {
         && (old.content == Content::Directory || old.access.user == new.access.user)
 }
 
-/// Saves a file or a symbolic link of the copy. Sockets and the like have no content to keep.
+/// Saves a file, a symbolic link or a whole directory of the copy. Sockets and the like have no content to keep.
 fn keep(copy: &Directory, path: &Path, to: &Path) -> io::Result<()> {
     private_dir(files::directory_of(to))?;
     remove(to)?;
     match kind_of(&copy.stat(path)?) {
         FileType::Symlink => symlink(copy.read_link(path)?, to)?,
+        FileType::Directory => {
+            for name in copy.names(path)? {
+                keep(copy, &path.join(&name), &to.join(&name))?;
+            }
+        }
         FileType::RegularFile => {
             io::copy(&mut copy.file(path)?, &mut private_file(to)?)?;
             sync([to])?;
@@ -593,6 +607,20 @@ mod tests {
         assert!(host.shows(SECOND));
         assert_eq!(fs::read_to_string(aside.join("a/mine")).unwrap(), "edit");
         assert!(aside.join("link").is_symlink() && !aside.join("same").exists());
+    }
+
+    #[test]
+    fn ignored_files_are_kept_aside_before_their_directory_goes() {
+        let host = Host::new();
+        fs::create_dir(host.copy.directory.join("a/.git")).unwrap();
+        for name in ["a/.git/HEAD", "a/gone~", "same~"] {
+            fs::write(host.copy.directory.join(name), "mine").unwrap();
+        }
+        host.stage(SECOND);
+        let aside = host.copy.keep_edits().unwrap().unwrap();
+        host.copy.begin_trial().unwrap();
+        assert!(aside.join("a/.git/HEAD").exists() && aside.join("a/gone~").exists());
+        assert!(host.copy.directory.join("same~").exists() && !aside.join("same~").exists());
     }
 
     #[test]

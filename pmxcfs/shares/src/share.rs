@@ -16,6 +16,7 @@ use pmxcfs_client::{clock, messages::waiting};
 use pmxcfs_core::memdb::VIRTUAL_NAMES;
 
 use super::{
+    access::check_sealed,
     cluster::Cluster,
     copy::{LocalCopy, remove},
     deploy,
@@ -59,6 +60,8 @@ pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
     check_directory(&host.disk, name, &before, &shared)?;
     if !options.adopt {
         check_unused(host, name, &before, &source)?;
+    } else if before.had_directory {
+        check_sealed(&before.directory)?;
     }
     let settings = settings_of(options, &before.directory);
     let service = Service::new(host, LocalShare::new(host, name, settings.clone()), STAY_UP);
@@ -175,8 +178,12 @@ impl Before {
         }
         if self.is_adopted {
             let _locks = take_lock(&*host.cluster, name)?;
-            host.cluster.remove(name.as_bytes())?;
-            Store::new(&*host.cluster, name).clear()?;
+            // Other nodes may have joined the share meanwhile.
+            let snapshot = Snapshot::read(&*host.cluster, name)?;
+            if snapshot.reports().all(|(node, _)| node == host.node) {
+                host.cluster.remove(name.as_bytes())?;
+                Store::new(&*host.cluster, name).clear()?;
+            }
         } else if !self.had_shared {
             // This fails if somebody has saved a file there meanwhile.
             fs::remove_dir(host.cluster.shared(name)).ok();

@@ -194,13 +194,21 @@ impl Turn<'_> {
             report.files = (*read == part.record.files).then(|| read.clone());
             report.good_before = report.files.as_ref().map(|_| version);
         }
-        if let Some((peer, firewall)) = self.confirm(parts, &reports, &reach)?.zip(firewall) {
+        if let Some((peer, firewall)) = self.confirm(parts, &reach)?.zip(firewall) {
             let advice = if_meant(firewall);
             return Ok(self.give_up(anyhow!(
                 "{peer} could no longer connect to this node's sshd; {advice}"
             )));
         }
         self.accept(parts, read, evidence, version)?;
+        // Only now, since a crash until here would still put the previous files back.
+        retry_while_locked(self.host, self.locks, |cluster| {
+            for (Part { share, .. }, report) in parts.iter().zip(&reports) {
+                record::write(cluster, &share.records.report(&self.host.node), report)?;
+                share.records.clear(cluster)?;
+            }
+            Ok(())
+        })?;
         Ok(Attempt::Accepted)
     }
 
@@ -305,14 +313,9 @@ impl Turn<'_> {
         })
     }
 
-    /// Records a success in the cluster, if the files have not cut this node off. If that takes too long, the node goes
-    /// back, and the turn is unfinished. If they have closed SSH, this records nothing, and returns who has found that.
-    fn confirm<'r>(
-        &mut self,
-        parts: &[&Part],
-        reports: &[Report],
-        reach: &'r Reach,
-    ) -> Result<Option<&'r str>> {
+    /// Proves with a change in the cluster that the files have not cut this node off. If that takes too long, the node
+    /// goes back, and the turn is unfinished. If they have closed SSH, this returns who has found that.
+    fn confirm<'r>(&mut self, parts: &[&Part], reach: &'r Reach) -> Result<Option<&'r str>> {
         let host = self.host;
         let (cluster, clock) = (&*host.cluster, &*host.clock);
         let write = || {
@@ -320,17 +323,10 @@ impl Turn<'_> {
             // Once a change has passed, the daemon knows which members have seen it.
             parts[0].share.records.begin(cluster, &parts[0].record)?;
             reach.check_members(host)?;
-            if let Some(peer) = reach.locked_out(host)? {
-                return Ok(Some(peer));
-            }
-            for (Part { share, .. }, report) in parts.iter().zip(reports) {
-                record::write(cluster, &share.records.report(&host.node), report)?;
-                share.records.clear(cluster)?;
-            }
-            anyhow::Ok(None)
+            reach.locked_out(host)
         };
         let deadline = clock.now() + RECORD_WITHIN;
-        // The scope waits for a write that hangs, so that it cannot arrive after the record below.
+        // The scope waits for a write that hangs, so that it cannot arrive after the lock is released.
         let answer = thread::scope(|scope| {
             let (written, wait) = mpsc::channel();
             let locks = &mut *self.locks;
@@ -351,19 +347,7 @@ impl Turn<'_> {
             Err(went_back) => went_back,
         };
         reach.await_members(host);
-        retry_while_locked(host, self.locks, |cluster| {
-            parts.iter().try_for_each(
-                |Part {
-                     share,
-                     record,
-                     report,
-                     ..
-                 }| {
-                    record::write(cluster, &share.records.begun, record)?;
-                    record::write(cluster, &share.records.report(&host.node), report)
-                },
-            )
-        })?;
+        // The record of the turn stays, and holds up the other nodes.
         went_back?;
         bail!(
             "the turn is unfinished, because this node could not reach all members after the reload"

@@ -50,8 +50,8 @@ pub(crate) fn look(
             });
             failure.map(|failure| Ending::Failed(failure, last.before))
         }
-        // The next deploy has found this one good.
-        Some(last) if is_before(&last) => Some(Ending::Deployed),
+        // The next deploy would return to this one, but that does not prove that all nodes have had it.
+        Some(last) if is_before(&last) => Some(Ending::Replaced),
         _ if files == own => Some(Ending::Deployed),
         _ => Some(Ending::Replaced),
     };

@@ -10,6 +10,7 @@ use pmxcfs_client::{clock, files::has_private_key, messages::waiting};
 
 use super::checkout;
 use crate::{
+    cluster::Cluster,
     directory::below,
     group::Group,
     host::Host,
@@ -47,6 +48,7 @@ impl Proposal {
     pub(crate) fn new(host: &Host, options: &DeployOptions) -> Result<Self> {
         let (cluster, name, directory) = (&*host.cluster, &options.name, &options.directory);
         let revision = read_safely(directory)?;
+        check_daemons(cluster)?;
         let source = Source::find(cluster, name)?;
         let digest = source.digest(name)?;
         check_nodes(&Snapshot::read(cluster, name)?, name, &digest)?;
@@ -141,8 +143,10 @@ impl Proposal {
         share.settings.check_keys(&host.disk, name)?;
         let group = Group::of(host, share)?;
         let turn = waiting(&format!("the end of this node's turn for {name}"));
-        let _claim = group.claim()?;
+        let claim = group.claim()?;
         drop(turn);
+        // A watch that has just exited leaves that to whoever has the claim.
+        claim.put_back()?;
         let staged = copy.lock()?.stage(|visit| self.revision.list(visit));
         let checked = staged.map(|_| Service::new(host, share.clone(), STAY_UP).check());
         copy.lock()?.discard_staged()?;
@@ -221,6 +225,14 @@ pub(super) fn check_nodes(snapshot: &Snapshot, name: &str, files: &str) -> Resul
         "all nodes that share it are offline; start one"
     );
     Ok(())
+}
+
+/// Fails if a node would put the revision, with its keys, into its history, which would then not match the others'.
+pub(super) fn check_daemons(cluster: &dyn Cluster) -> Result<()> {
+    match cluster.member_without_deploys() {
+        Some(node) => bail!("{node} runs a release that knows no deploys; upgrade that node first"),
+        None => Ok(()),
+    }
 }
 
 /// Fails if a node would take the pointer for the service's files.

@@ -68,6 +68,7 @@ fn record(host: &Host, name: &str, proposal: &Proposal, snapshot: &Snapshot) -> 
     let (cluster, present) = (&*host.cluster, &proposal.present);
     // A node whose watch does not work would keep all deploys open, and one failure would undo them all.
     let mut nodes = snapshot.view_of(&present.digest).nodes;
+    let has_run = nodes.iter().any(|node| node.has_present_files);
     nodes.retain(|node| !matches!(node.state, State::Blocked | State::Unwatched));
     let open = LastDeploy::read(cluster, name)?;
     let open =
@@ -75,6 +76,8 @@ fn record(host: &Host, name: &str, proposal: &Proposal, snapshot: &Snapshot) -> 
     let replaces = open.is_some().then(|| present.digest.clone());
     let before = match (open, &present.source, &present.revision) {
         (Some(open), ..) => open.before,
+        // Going back to files that have never worked would spread them.
+        _ if !has_run => None,
         (None, Source::Deployed(pointer), Some(_)) => Some(pointer.clone()),
         (None, Source::Directory(_), Some(files)) => {
             let packed = Packed::new(files, None)?;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     deployer::{describe, set_mode, sh},
+    fake::Fault,
     nodes::Nodes,
 };
 use crate::{
@@ -336,6 +337,45 @@ fn failed_first_deploy_returns_to_the_files_of_the_mount() {
 }
 
 #[test]
+fn failed_deploy_does_not_return_to_files_that_never_worked() {
+    let mut nodes = Nodes::serving();
+    nodes.save("web/conf", "wrong");
+    nodes.settle();
+    let options = DeployOptions {
+        force: true,
+        ..nodes.files("crash")
+    };
+    assert!(matches!(nodes.deploy(&options), Ending::Failed(_, None)));
+    assert_eq!(nodes.count_readers("wrong"), 1);
+    nodes.assert_all_have("web", "old");
+}
+
+#[test]
+fn check_puts_back_what_a_killed_turn_has_left() {
+    let mut has_left_files = false;
+    for calls in (0..150).step_by(5) {
+        let mut nodes = Nodes::deployed();
+        nodes.begin(&nodes.files("new"));
+        nodes.world().fault = Some((calls, Fault::Kill));
+        nodes.step(1, "web").ok();
+        nodes.world().fault = None;
+        if nodes.hosts[1].disk.state.join("web/trial").exists() {
+            has_left_files = true;
+            nodes.command(&nodes.files("typo")).unwrap();
+            assert_eq!(nodes.has(1, "web"), "old old", "after {calls} calls");
+        }
+    }
+    assert!(has_left_files);
+}
+
+#[test]
+fn member_that_would_record_the_revisions_is_named() {
+    let mut nodes = Nodes::deployed();
+    nodes.world().machines[2].is_outdated = true;
+    assert_has(&nodes.refusal(&nodes.files("new")), "n3 runs a release");
+}
+
+#[test]
 fn slower_of_two_deploys_at_once_is_refused() {
     let mut nodes = Nodes::deployed();
     let slower = nodes.files("slower");
@@ -367,6 +407,8 @@ fn stopped_watch_does_not_let_a_failure_undo_earlier_deploys() {
     nodes.settle();
     assert_eq!(nodes.ending(&good), None);
     nodes.begin(&nodes.files("wrong"));
+    // The third node has never had it.
+    assert_eq!(nodes.ending(&good), Some(Ending::Replaced));
     nodes.settle();
     assert_eq!((nodes.pointer(), nodes.count_readers("wrong")), (good, 1));
 }

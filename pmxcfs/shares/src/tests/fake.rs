@@ -146,6 +146,8 @@ pub(super) fn words<'a>(directories: impl IntoIterator<Item = &'a Path>) -> Stri
 #[derive(Debug, Default)]
 pub(super) struct Machine {
     pub(super) is_off: bool,
+    /// Whether its daemon is of the last release.
+    pub(super) is_outdated: bool,
     /// The shares whose watches are stopped.
     pub(super) unwatched: BTreeSet<String>,
     /// By the name of its unit.
@@ -337,6 +339,12 @@ impl Cluster for Fake {
         self.check_mounted()?;
         let fake = self.clone();
         Ok(Box::new(move || fake.check_mounted()))
+    }
+
+    fn member_without_deploys(&self) -> Option<String> {
+        let world = self.world.lock().unpoisoned();
+        let id = world.machines.iter().position(|it| it.is_outdated)?;
+        Some(NAMES[id].to_owned())
     }
 
     fn members(&self) -> Result<Members> {

@@ -1,7 +1,13 @@
 //! Fails each call of a turn, and kills the watch at each. Only the outcomes count, so the steps are free to change.
 
+use std::sync::Arc;
+
 use super::{fake::Fault, nodes::Nodes};
-use crate::{plan::PAUSE, view::State};
+use crate::{
+    plan::PAUSE,
+    source,
+    view::{Snapshot, State},
+};
 
 /// How the first turn on new files is disturbed.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +31,16 @@ fn disturb(nodes: &mut Nodes, mishap: Mishap, calls: usize) -> bool {
         nodes.round(&[0, 1, 2]);
     }
     nodes.world().now += PAUSE;
+    let cluster = Arc::clone(&nodes.hosts[1].cluster);
+    let (old, new) = (
+        nodes.has(0, "web"),
+        source::digest(&*cluster, "web").unwrap(),
+    );
+    let reports_new = || {
+        let view = Snapshot::read(&*cluster, "web").unwrap().view_of(&new);
+        view.nodes[0].has_present_files
+    };
+    let was_behind = !reports_new();
     nodes.world().fault = match mishap {
         Mishap::Call(fault) => Some((calls, fault)),
         Mishap::PowerCut => Some((calls, Fault::Kill)),
@@ -43,6 +59,11 @@ fn disturb(nodes: &mut Nodes, mishap: Mishap, calls: usize) -> bool {
     if let Mishap::PowerCut = mishap {
         nodes.boot(0);
     }
+    let has_gone_back = was_behind && nodes.has(0, "web") == old;
+    assert!(
+        !(has_gone_back && reports_new()),
+        "the report is ahead of the copy"
+    );
     nodes.settle();
     true
 }
