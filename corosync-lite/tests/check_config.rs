@@ -21,7 +21,8 @@ fn example_of_man_page_is_valid() {
     fs::write(&file, text).unwrap();
     // The shell of `tests/scripts/unoptimized.sh` drops Cargo's variable for this path, as its name has a dash.
     let suite = std::env::current_exe().unwrap();
-    let mut check = Command::new(suite.with_file_name("../corosync-lite"));
+    let mut programs = suite.ancestors().map(|dir| dir.join("corosync-lite"));
+    let mut check = Command::new(programs.find(|path| path.is_file()).unwrap());
     check.args(["-t", "-c"]).arg(file);
     fs::write(key, [7; 256]).unwrap();
     let output = check.output().unwrap();

@@ -166,11 +166,10 @@ pub fn built(name: &str, variable: &str) -> Result<PathBuf> {
         return Ok(PathBuf::from(path));
     }
     let own = std::env::current_exe()?;
-    // Tests are in `deps`, commands in its parent directory.
+    // Commands are in the directory of the profile, and tests somewhere below it.
     let found = own
         .ancestors()
         .skip(1)
-        .take(2)
         .map(|dir| dir.join(name))
         .find(|p| p.is_file());
     found.with_context(|| {
