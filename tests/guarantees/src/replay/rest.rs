@@ -80,6 +80,12 @@ pub(super) fn daemons(hosts: &[(&Host, String)], is_quorate: bool) -> Result<()>
 /// Returns whether the daemon names a reason for staying read-only.
 fn by_report(text: &str, own: usize, ids: &[u64], is_quorate: bool) -> Result<bool> {
     let report: Value = serde_json::from_str(text)?;
+    let mut awaited = report["waits_for"].as_array().into_iter().flatten();
+    let is_here = |name: &Value| ids.iter().any(|id| *name == format!("n{id}"));
+    ensure!(
+        !awaited.any(is_here),
+        "it waits for a daemon that is about to join"
+    );
     if !(report["refused"].is_null() && report["read_only"].is_null()) {
         return Ok(true);
     }
