@@ -1,7 +1,9 @@
 //! Tests of commands that change the cluster configuration on a member.
 
 use std::fs;
-use std::os::unix::net::UnixListener;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::time::Duration;
 
 use super::{Fake, WAYS, at_each_point};
@@ -137,13 +139,18 @@ fn assert_refuses_join(node: &Fake, cause: &str) {
     assert_eq!(files(), before);
 }
 
+/// Listens for readers of the history, as a daemon does that never finishes its fetch.
+fn silent_daemon(node: &Fake) -> UnixListener {
+    fs::create_dir_all(node.host.paths.database("history")).unwrap();
+    let dir = fs::metadata(node.host.paths.database("")).unwrap();
+    let name = format!("pmxcfs-history-{}-{}", dir.dev(), dir.ino());
+    UnixListener::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap()
+}
+
 #[test]
 fn history_that_does_not_answer_stops_join() {
     let node = member();
-    let history = node.host.paths.database("history");
-    fs::create_dir_all(&history).unwrap();
-    // A daemon that does not finish its fetch.
-    let _daemon = UnixListener::bind(history.join("fetch.sock")).unwrap();
+    let _daemon = silent_daemon(&node);
     assert_refuses_join(&node, "it has not answered");
 }
 
@@ -152,9 +159,7 @@ fn history_that_does_not_answer_stops_join() {
 fn join_holds_no_lock_while_it_waits_for_history() {
     let node = member();
     let paths = &node.host.paths;
-    let history = paths.database("history");
-    fs::create_dir_all(&history).unwrap();
-    let daemon = UnixListener::bind(history.join("fetch.sock")).unwrap();
+    let daemon = silent_daemon(&node);
     let locks = || {
         let _reader = daemon.accept().unwrap();
         let is_held = NodeLock::is_held(&paths.at("var/lock/pvecm.lock"));
