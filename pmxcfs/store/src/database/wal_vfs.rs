@@ -2,11 +2,11 @@
 //!
 //! SQLite writes each page to the log with two system calls, which cost more than everything else
 //! when a file of many pages is stored. This layer between SQLite and the file buffers what a
-//! commit appends, and writes it when the last page of the transaction arrives. That is before
+//! commit appends, and writes it when the last header of the transaction arrives. That is before
 //! SQLite shows the transaction to any process, and early enough for a failure to fail the commit.
 //!
 //! SQLite documents the format of the log, but not that each page comes in two writes, its header
-//! first. So the library's version is pinned, and a test of the store checks these writes.
+//! last. So the library's version is pinned, and a test of the store checks these writes.
 //!
 //! The layer also leaves out syncs that protect nothing: see [`on_new_files`].
 //!
@@ -91,80 +91,87 @@ struct Gathered {
     bytes: Vec<u8>,
     /// End of everything written since the log was restarted, buffered bytes included.
     end: i64,
-    /// The next page ends a transaction.
-    ends_transaction: bool,
+    /// Where the bytes have room for the header of their last page, which has not arrived yet.
+    gap: Option<usize>,
     /// The commit to which the bytes belong.
     commit: u64,
+    /// The last commit that has ended its transaction. It may still pad the log.
+    ended: u64,
 }
 
 impl Gathered {
     /// Buffers data, and writes with `put` what must be in the file now.
     fn write(&mut self, data: &[u8], at: i64, put: &mut dyn FnMut(&[u8], i64) -> c_int) -> c_int {
-        let Some(end) = i64::try_from(data.len())
-            .ok()
-            .and_then(|len| at.checked_add(len))
-        else {
-            return SQLITE_IOERR;
-        };
         self.drop_leftovers();
-        // The header of the log and rewrites of earlier data bypass the buffer.
-        if COMMIT.get() == 0 || at == 0 || at < self.end {
+        let (commit, end) = (COMMIT.get(), at + offset(data.len()));
+        self.end = if at == 0 { end } else { end.max(self.end) };
+        let is_header = data.len() == FRAME_HEADER;
+        // A header has the size of the database after the transaction, or 0 if more pages follow.
+        if is_header && data[4..8] != [0; 4] {
+            self.ended = commit;
+        }
+        let may_gather = commit != 0 && commit != self.ended;
+        if is_header && let Some(gap) = self.gap.take_if(|gap| self.start + offset(*gap) == at) {
+            self.bytes[gap..][..FRAME_HEADER].copy_from_slice(data);
+            return if may_gather {
+                SQLITE_OK
+            } else {
+                self.flush(put)
+            };
+        }
+
+        let (is_gathered, frame) = (
+            may_gather && !is_header && at > 0,
+            at - offset(FRAME_HEADER),
+        );
+        let follows = self.gap.is_none()
+            && frame == self.start + offset(self.bytes.len())
+            && self.bytes.len() + FRAME_HEADER + data.len() <= GATHER_MAX;
+        if !(is_gathered && follows) {
             let done = self.flush(put);
             if done != SQLITE_OK {
                 return done;
             }
-            self.end = if at == 0 { end } else { end.max(self.end) };
+        }
+        if !is_gathered {
             return put(data, at);
         }
-        if at != self.end || self.bytes.len() + data.len() > GATHER_MAX {
-            let ends_transaction = self.ends_transaction;
-            let done = self.flush(put);
-            self.ends_transaction = ends_transaction && at == self.end;
-            if done != SQLITE_OK {
-                return done;
-            }
-        }
         if self.bytes.is_empty() {
-            self.start = at;
-            self.commit = COMMIT.get();
+            (self.start, self.commit) = (frame, commit);
         }
+        self.gap = Some(self.bytes.len());
+        self.bytes.extend_from_slice(&[0; FRAME_HEADER]);
         self.bytes.extend_from_slice(data);
-        self.end = end;
-        if data.len() == FRAME_HEADER {
-            // The size of the database after the transaction; 0 if more pages follow.
-            self.ends_transaction = data.get(4..8).is_some_and(|size| size != [0; 4]);
-            return SQLITE_OK;
-        }
-        if self.ends_transaction {
-            return self.flush(put);
-        }
         SQLITE_OK
     }
 
     /// Drops bytes of any commit but the current one.
     fn drop_leftovers(&mut self) {
-        if !self.bytes.is_empty() && self.commit != COMMIT.get() {
+        if self.commit != COMMIT.get() {
             self.bytes.clear();
-            self.end = self.start;
-            self.ends_transaction = false;
+            self.gap = None;
         }
     }
 
     /// Writes the buffer. If that fails, the bytes are dropped: their transaction fails.
     fn flush(&mut self, put: &mut dyn FnMut(&[u8], i64) -> c_int) -> c_int {
         self.drop_leftovers();
-        self.ends_transaction = false;
-        if self.bytes.is_empty() {
-            return SQLITE_OK;
-        }
-        let done = put(&self.bytes, self.start);
+        // A page that gets no header replaces one whose header is in the file already.
+        let len = self.bytes.len();
+        let gap = (self.gap.take()).map_or(len..len, |gap| gap..gap + FRAME_HEADER);
+        let done = [0..gap.start, gap.end..len]
+            .into_iter()
+            .filter(|part| !part.is_empty())
+            .map(|part| put(&self.bytes[part.clone()], self.start + offset(part.start)))
+            .find(|done| *done != SQLITE_OK);
         self.bytes.clear();
         self.bytes.shrink_to(KEEP_MAX);
-        if done != SQLITE_OK {
-            self.end = self.start;
-        }
-        done
+        done.unwrap_or(SQLITE_OK)
     }
+}
+
+fn offset(len: usize) -> i64 {
+    i64::try_from(len).expect("SQLite writes at most a page at a time")
 }
 
 /// Name of the VFS to open a database with; `None` if it is unavailable.
@@ -415,12 +422,16 @@ mod tests {
         let at = 32 + number * FRAME;
         let mut header = [1; FRAME_HEADER];
         header[4..8].copy_from_slice(&u32::from(ends).to_be_bytes());
-        let done = log.write(&header, at, &mut |data, at| disk.put(data, at));
-        if done != SQLITE_OK {
-            return done;
-        }
         let page = [u8::try_from(number % 256).unwrap(); 512];
-        log.write(&page, at + 24, &mut |data, at| disk.put(data, at))
+        let mut done = log.write(&page, at + 24, &mut |data, at| disk.put(data, at));
+        if done == SQLITE_OK {
+            done = log.write(&header, at, &mut |data, at| disk.put(data, at));
+        }
+        if ends {
+            // What follows belongs to the next commit.
+            COMMIT.set(COMMIT.get().saturating_sub(1));
+        }
+        done
     }
 
     /// State inside a running commit.
@@ -449,7 +460,7 @@ mod tests {
         frame(&mut log, &mut disk, 0, false);
         frame(&mut log, &mut disk, 1, true);
         let mut header = [7; FRAME_HEADER];
-        header[4..8].fill(1);
+        header[4..8].fill(0);
         let at = 32 + FRAME;
         log.write(&header, at, &mut |data, at| disk.put(data, at));
         assert_eq!(disk.writes.last(), Some(&(at, 24)));
@@ -463,6 +474,23 @@ mod tests {
         assert_eq!(disk.writes.len(), 5);
         frame(&mut log, &mut disk, 1, true);
         assert_eq!(disk.writes.last(), Some(&(32, 2 * 536)));
+    }
+
+    #[test]
+    fn replaced_page_keeps_its_header() {
+        let (mut log, mut disk) = setup();
+        frame(&mut log, &mut disk, 0, false);
+        log.write(&[9; 512], 56, &mut |data, at| disk.put(data, at));
+        frame(&mut log, &mut disk, 1, true);
+        assert_eq!((disk.bytes[32], disk.bytes[56], disk.bytes[568]), (1, 9, 1));
+    }
+
+    #[test]
+    fn padding_after_a_transaction_is_not_buffered() {
+        let (mut log, mut disk) = setup();
+        log.write(&[1; 24], 32, &mut |data, at| disk.put(data, at));
+        log.write(&[1; 512], 56, &mut |data, at| disk.put(data, at));
+        assert_eq!(disk.writes, [(32, 24), (56, 512)]);
     }
 
     #[test]
@@ -516,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn last_page_is_written_after_its_header() {
+    fn last_header_writes_pages_of_any_size() {
         for page in [512, 60_000, 65_536] {
             let (mut log, mut disk) = setup();
             let mut put = |data: &[u8], at| disk.put(data, at);
@@ -525,8 +553,8 @@ mod tests {
             let mut at = 32;
             for number in 0..10 {
                 header[4] = u8::from(number == 9);
-                log.write(&header, at, &mut put);
                 log.write(&pages, at + 24, &mut put);
+                log.write(&header, at, &mut put);
                 at += 24 + i64::try_from(page).unwrap();
             }
             assert!(log.bytes.is_empty());
