@@ -179,3 +179,71 @@ fn small_answer_about_directory_reads_little_of_its_history() {
     let list = |it: &PathHistory| assert_eq!(it.changes(3).unwrap().len(), 3);
     eventually("the index", || is_cheap("gone", &list));
 }
+
+#[test]
+fn command_on_one_file_reads_no_other_content() {
+    const OTHERS: u64 = 20 * 1_000_000;
+    let daemon = Daemon::start();
+    daemon.in_mount(
+        "echo one >f; echo two >f; cp f gone; rm gone; mkdir -p priv/lock/job
+         for n in $(seq 20); do head -c 1000000 /dev/urandom >other$n; done
+         for n in $(seq 300); do echo $n >small$n; done",
+    );
+    let first = &list(&daemon, "f")[0].version;
+    let mount = daemon.path("mnt");
+    let at = format!(
+        "--mountpoint {} --database {}",
+        mount.display(),
+        daemon.database().display()
+    );
+    for (command, shown) in [
+        ("history f", "current"),
+        ("history gone", "removed"),
+        ("history diff f", "+two"),
+        (&format!("restore f {first} --dry-run"), "write   f"),
+        (&format!("$pmxcfs locks {at}"), "job"),
+    ] {
+        // The count of a shell includes the children that have ended.
+        let script = format!("{command}; grep rchar /proc/$$/io");
+        eventually(command, || {
+            let output = daemon.in_mount(&script);
+            assert!(output.contains(shown), "{output}");
+            let read = output.split_whitespace().next_back().unwrap();
+            read.parse::<u64>().unwrap() < OTHERS / 4
+        });
+    }
+}
+
+#[test]
+fn file_has_the_same_list_with_and_without_the_daemon() {
+    let mut daemon = Daemon::start();
+    daemon.in_mount(
+        "mkdir -p nodes/{a,b}/lxc d; echo 1 >nodes/a/lxc/100.conf; mv nodes/{a,b}/lxc/100.conf
+         echo 1 >touched; touch -d @7 touched; echo 1 >d/f; rm -r d; echo 1 >new; mv new moved
+         echo 1 >again; rm again; echo 2 >again; for n in $(seq 300); do echo $n >busy; done",
+    );
+    let lists = |daemon: &Daemon| {
+        let guest = "nodes/a/lxc/100.conf";
+        [guest, "touched", "d", "d/f", "moved", "again", "busy"].map(|it| list(daemon, it))
+    };
+    let served = lists(&daemon);
+    daemon.stop();
+    assert_eq!(served, lists(&daemon));
+}
+
+#[test]
+fn earlier_version_is_withheld_if_a_secret_has_its_content() {
+    let daemon = Daemon::start();
+    // The later changes push the secret's record out of the part of the log that every question reads.
+    daemon.in_mount(
+        "mkdir priv; echo hidden >f; cp f priv/key; rm f; echo one >f; echo two >f
+         for n in $(seq 5); do head -c 1000000 /dev/urandom >other$n; done; touch last",
+    );
+    let first = &list(&daemon, "f")[0].version;
+    let read = || PathHistory::read(&daemon.database(), "f").unwrap();
+    assert!(read().diff(Some(first)).unwrap().contains("-hidden"));
+    let history = read().hiding(|path| path.starts_with(b"priv/"));
+    let diff = history.diff(Some(first));
+    assert!(matches!(diff, Err(HistoryError::Secret(_))), "{diff:?}");
+    assert!(history.diff(None).unwrap().ends_with("-one\n+two\n"));
+}

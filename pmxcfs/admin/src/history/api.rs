@@ -59,10 +59,16 @@ impl PathHistory {
     /// # Errors
     /// If the database cannot be read, and the history has nothing either.
     pub fn read(database: &Path, path: &str) -> Result<Self> {
-        let reader = Reader::open(&Database::new(Some(database)))?;
-        let path = tree_path(OsStr::new(&format!("{USUAL}/{path}")), &reader.node, |_| {
-            true
-        });
+        let reader = Reader::open_for_files(Database::new(Some(database)))?;
+        let path = tree_path(
+            OsStr::new(&format!("{USUAL}/{path}")),
+            reader.node(),
+            |_| true,
+        );
+        // Any other path may be or have been a directory.
+        if !reader.is_file(&path) {
+            reader.tree()?;
+        }
         Ok(Self {
             reader,
             path,
@@ -89,7 +95,7 @@ impl PathHistory {
     /// The version of the tree.
     #[must_use]
     pub fn version(&self) -> u64 {
-        self.reader.tree.root().version
+        self.reader.version
     }
 
     /// The `most` newest changes, newest first.
@@ -110,11 +116,7 @@ impl PathHistory {
                 > most
         };
         // A path that is gone may have been a directory, too.
-        let is_file = self
-            .reader
-            .tree
-            .find(&self.path)
-            .is_some_and(|it| !it.is_dir());
+        let is_file = self.reader.is_file(&self.path);
         let last = (!is_file).then(|| self.reader.last(&self.path, most as u64, suffices));
         let past = match last.transpose()? {
             Some(past) if past.is_directory(&self.path) => past,

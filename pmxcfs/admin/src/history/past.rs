@@ -14,6 +14,7 @@ use crate::time::utc;
 /// The part of the history that a command has asked for. Other paths may lack versions.
 pub(super) struct Past {
     pub(super) timeline: Timeline,
+    /// It may lack the files that were not asked for.
     pub(super) tree: Tree,
     /// Whether lists have the versions that are not the cluster's.
     pub(super) lists_all: bool,

@@ -34,10 +34,11 @@ const REPLACED: &str = "a tree that was replaced since; 'pmxcfs history restore 
 
 /// The version of the tree to which `path` goes back, and the history since.
 pub(super) fn find(reader: &Reader, path: &[u8], to: Moment<'_>) -> Result<(Past, u64)> {
+    let tree = reader.tree()?;
     let since = |version| {
         // Only the history knows a path that the tree lacks.
-        let gone = reader.tree.lookup(path).is_none().then_some(path);
-        reader.read(gone, Changes::Undone(version, &reader.tree))
+        let gone = tree.lookup(path).is_none().then_some(path);
+        reader.read(gone, Changes::Undone(version, tree))
     };
     let text = match to {
         Moment::At(text) => text,

@@ -1,9 +1,10 @@
-//! Reads as much of the history as a command needs.
+//! Reads as much of the history and of the tree as a command needs.
 
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
-    path::PathBuf,
+    path::Path,
 };
 
 use anyhow::{Context as _, Result};
@@ -14,7 +15,10 @@ use pmxcfs_core::{
     memdb::{Tree, inside},
     merge::paths::CONF,
 };
-use pmxcfs_store::history::{self, Changes, Log, Timeline};
+use pmxcfs_store::{
+    database::Outline,
+    history::{self, Changes, Log, Timeline, forget::is_covered},
+};
 
 use super::{file::directory_error, names::nodes_in, past::Past};
 use crate::{database::Database, inspect};
@@ -23,12 +27,16 @@ use crate::{database::Database, inspect};
 const WIDENING: u64 = 4;
 
 pub(super) struct Reader {
-    database: PathBuf,
-    pub(super) tree: Tree,
+    database: Database,
+    /// The names in the tree, for questions about single files.
+    outline: Option<Outline>,
+    /// The whole tree. With an outline, it is read only when a question needs it.
+    whole: OnceCell<Tree>,
+    /// The version of the tree when this was opened.
+    pub(super) version: u64,
     /// Whether lists have the versions that are not the cluster's.
     pub(super) lists_all: bool,
-    /// The name of this node, and those of all by ID.
-    pub(super) node: String,
+    /// The names of all nodes by ID.
     nodes: BTreeMap<u32, String>,
     /// What the answers have to do without, each with the cause.
     pub(super) lacks: Vec<String>,
@@ -36,24 +44,38 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Has the daemon fetch what other nodes have, and reads the tree.
-    pub(super) fn open(database: &Database) -> Result<Self> {
+    pub(super) fn open(database: Database) -> Result<Self> {
+        Self::with_outline(database, |_| None)
+    }
+
+    /// Like [`Reader::open`], for a command that may need only a few files.
+    pub(super) fn open_for_files(database: Database) -> Result<Self> {
+        Self::with_outline(database, Outline::read)
+    }
+
+    fn with_outline(database: Database, outline: fn(&Path) -> Option<Outline>) -> Result<Self> {
         let fetched = history::fetch(&database.path);
+        // Read the tree before the log, so that the log has all of the tree's changes.
         let mut reader = Self {
-            database: database.path.clone(),
-            tree: Tree::new(),
+            outline: outline(&database.path),
+            database,
+            whole: OnceCell::new(),
+            version: 0,
             lists_all: false,
-            node: database.node.clone(),
             nodes: BTreeMap::new(),
             lacks: Vec::new(),
         };
         let mut lacks = Vec::new();
-        // Read the tree before the log, so that the log has all of the tree's changes.
-        match inspect::tree(database) {
-            Ok(tree) => reader.tree = tree,
+        let tree = match reader.tree_with(|path| path == CONF) {
+            Ok(tree) => tree,
             Err(error) if reader.log(&[], Changes::All)?.is_empty() => return Err(error),
-            Err(error) => lacks.push(format!("the current version: {error:#}")),
-        }
-        reader.nodes = nodes_in(&reader.tree.file(CONF).unwrap_or_default());
+            Err(error) => {
+                lacks.push(format!("the current version: {error:#}"));
+                reader.whole.get_or_init(Tree::new).clone()
+            }
+        };
+        reader.version = tree.root().version;
+        reader.nodes = nodes_in(&tree.file(CONF).unwrap_or_default());
         match fetched {
             Err(error) => lacks.push(format!("the history of the other nodes: {error}")),
             Ok(silent) => lacks.extend(silent.iter().map(|id| {
@@ -68,8 +90,52 @@ impl Reader {
         Ok(reader)
     }
 
+    /// The name of this node.
+    pub(super) fn node(&self) -> &str {
+        &self.database.node
+    }
+
+    fn node_id(&self) -> Option<u32> {
+        let mut nodes = self.nodes.iter();
+        nodes.find_map(|(id, name)| (name == self.node()).then_some(*id))
+    }
+
+    pub(super) fn tree(&self) -> Result<&Tree> {
+        if let Some(tree) = self.whole.get() {
+            return Ok(tree);
+        }
+        let tree = inspect::tree(&self.database)?;
+        Ok(self.whole.get_or_init(|| tree))
+    }
+
+    /// The outline, until the whole tree was read.
+    fn outline(&self) -> Option<&Outline> {
+        self.outline.as_ref().filter(|_| self.whole.get().is_none())
+    }
+
+    /// A tree that has at least the wanted files.
+    pub(super) fn tree_with(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Result<Tree> {
+        let part = self.outline().and_then(|it| it.with_files(is_wanted));
+        part.map_or_else(|| self.tree().cloned(), Ok)
+    }
+
+    /// Whether the present tree has a file there.
+    pub(super) fn is_file(&self, path: &[u8]) -> bool {
+        match self.whole.get() {
+            Some(tree) => tree.find(path).is_some_and(|it| !it.is_dir()),
+            None => self.outline().is_some_and(|it| it.has_file(path)),
+        }
+    }
+
+    /// Whether the present tree has a directory there.
+    fn is_directory(&self, path: &[u8]) -> bool {
+        let tree = self.outline().map(Outline::directories);
+        let found = tree.or(self.whole.get()).and_then(|it| it.lookup(path));
+        found.is_some_and(|entry| entry.is_none_or(|it| it.is_dir()))
+    }
+
     fn log(&self, paths: &[&[u8]], changes: Changes<'_>) -> Result<Log> {
-        history::read(&self.database, paths, changes).context("cannot read the history")
+        history::read(&self.database.path, paths, changes).context("cannot read the history")
     }
 
     pub(super) fn path(&self, typed: &OsStr) -> Vec<u8> {
@@ -78,8 +144,8 @@ impl Reader {
             let mut entries = log.entries();
             entries.any(|it| inside(&it.record.path, path).is_some())
         };
-        tree_path(typed, &self.node, |path| {
-            self.tree.lookup(path).is_some() || has_existed(path)
+        tree_path(typed, self.node(), |path| {
+            self.is_file(path) || self.is_directory(path) || has_existed(path)
         })
     }
 
@@ -102,12 +168,6 @@ impl Reader {
         self.of(path)
     }
 
-    /// Whether the present tree has a directory there.
-    fn is_directory(&self, path: &[u8]) -> bool {
-        let found = self.tree.lookup(path);
-        found.is_some_and(|entry| entry.is_none_or(|it| it.is_dir()))
-    }
-
     pub(super) fn read(&self, path: Option<&[u8]>, changes: Changes<'_>) -> Result<Past> {
         self.read_paths(path.as_slice(), changes)
     }
@@ -116,11 +176,15 @@ impl Reader {
         // A version that is restored brings its access rule.
         let rules = paths.first().map(|_| RULES.as_bytes());
         let paths = &Vec::from_iter(paths.iter().copied().chain([CONF]).chain(rules));
-        let mut own = self.nodes.iter();
-        let own = own.find_map(|(id, name)| (*name == self.node).then_some(*id));
+        if matches!(changes, Changes::None)
+            && let Some(past) = self.read_files(paths)
+        {
+            return Ok(past);
+        }
+        let tree = self.tree()?;
         let read = |changes| -> Result<_> {
             let log = self.log(paths, changes)?;
-            let timeline = Timeline::of_node(&log, &self.tree, own);
+            let timeline = Timeline::of_node(&log, tree, self.node_id());
             Ok((timeline, log.since, log.is_excerpt()))
         };
         let (mut timeline, mut since, mut is_excerpt) = read(changes)?;
@@ -132,12 +196,27 @@ impl Reader {
             // Only all records can tell how the tree is related to the log.
             (timeline, since, is_excerpt) = read(Changes::All)?;
         }
-        let mut past = Past::new(timeline, self.tree.clone(), &self.node);
+        let mut past = Past::new(timeline, tree.clone(), self.node());
         (past.lists_all, past.is_whole) = (self.lists_all, !is_excerpt);
         if matches!(changes, Changes::Last(..)) {
             past.since = since;
         }
         Ok(past)
+    }
+
+    /// The versions of files without the rest of the tree, if that gives the same answer.
+    fn read_files(&self, paths: &[&[u8]]) -> Option<Past> {
+        let is_wanted = |path: &[u8]| paths.iter().any(|wanted| is_covered(path, wanted));
+        // The list of a directory says whether any changes are missing, which only all files can tell.
+        if paths.iter().any(|path| self.is_directory(path)) {
+            return None;
+        }
+        let part = self.outline()?.with_files(is_wanted)?;
+        let log = self.log(paths, Changes::None).ok()?;
+        let timeline = Timeline::of_files(&log, &part, self.node_id(), is_wanted)?;
+        let mut past = Past::new(timeline, part, self.node());
+        (past.lists_all, past.is_whole) = (self.lists_all, false);
+        (!paths.iter().any(|path| past.is_directory(path))).then_some(past)
     }
 
     /// The last changes in a directory: at first twice `count`, since some are not shown, and then more until they suffice.
@@ -149,7 +228,7 @@ impl Reader {
     ) -> Result<Past> {
         let mut count = count.max(1).saturating_mul(2);
         loop {
-            let past = self.read(None, Changes::Last(dir, count, &self.tree))?;
+            let past = self.read(None, Changes::Last(dir, count, self.tree()?))?;
             if past.since == 0 || suffices(&past) {
                 return Ok(past);
             }
@@ -159,7 +238,7 @@ impl Reader {
 
     /// What to do about changes between two versions that this node lacks.
     pub(super) fn elsewhere(&self, since: u64, until: u64) -> String {
-        let others = history::others(&self.database).into_iter();
+        let others = history::others(&self.database.path).into_iter();
         let others = others.filter(|(_, extent)| extent.has_some(since, until));
         let names = Vec::from_iter(others.filter_map(|(id, _)| self.nodes.get(&id).cloned()));
         let other_ways = "start the nodes that are offline, or use a backup with 'pmxcfs replace'";

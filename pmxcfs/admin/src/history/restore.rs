@@ -116,7 +116,7 @@ pub fn plan_rewind(request: Rewind<'_>) -> Result<RewindPlan<'_>> {
     if !is_dry && let Ok(mount) = Mount::open(mountpoint) {
         mount.check_writable().context("cannot restore")?;
     }
-    let reader = &Reader::open(&Database::new(database))?;
+    let reader = &Reader::open(Database::new(database))?;
     let path = &reader.path(request.path)[..];
     let failed = || match path.is_empty() {
         true => format!("cannot restore '{}'", mountpoint.display()),

@@ -9,7 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use bytes::Bytes;
 use pmxcfs_client::restore_rules::{Treatment, Way, treatment};
-use pmxcfs_core::memdb::split;
+use pmxcfs_core::{
+    layout::REVISIONS,
+    memdb::{inside, split},
+};
 use pmxcfs_store::history::{
     Event, Kind, Line, Listed,
     forget::{is_covered, original},
@@ -123,10 +126,21 @@ fn contents_of_secrets(
 ) -> Result<BTreeSet<Bytes>> {
     let removed = departures.iter().filter(|it| it.to.is_none());
     let names = BTreeSet::from_iter(removed.map(|it| split(&it.name).1));
-    // Conflicts are kept in `priv`, whichever file they are about.
-    let counts =
-        |path: &&Bytes| is_secret(path) && treatment(path, Way::Undo) != Treatment::Skipped;
-    let secrets = Vec::from_iter(past.timeline.lines.keys().filter(counts));
+    if names.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    // Conflicts are kept in `priv`, whichever file they are about. So are deploys, which have no history.
+    let counts = |path: &[u8]| {
+        is_secret(path)
+            && treatment(path, Way::Undo) != Treatment::Skipped
+            && inside(path, REVISIONS.as_bytes()).is_none()
+    };
+    let tree = reader.tree_with(counts)?;
+    let files = tree.entries().values().filter(|it| !it.is_dir());
+    let files = files.filter_map(|it| Some((Bytes::from(tree.path_of(it.inode)?), it.data())));
+    let present = BTreeMap::from_iter(files.filter(|(path, _)| counts(path)));
+    let recorded = past.timeline.lines.keys().filter(|path| counts(path));
+    let secrets = BTreeSet::from_iter(recorded.chain(present.keys()));
     let namesakes = secrets.iter().filter(|path| names.contains(split(path).1));
     let namesakes = BTreeSet::from_iter(namesakes.copied().cloned());
     let earlier = (!namesakes.is_empty()).then(|| reader.of_all(&namesakes));
@@ -140,6 +154,7 @@ fn contents_of_secrets(
     let versions = lines.flat_map(|line| &line.listed);
     let contents = versions.filter_map(|it| it.entry.record.event.content());
     Ok(contents
+        .chain(present.values())
         .filter(|it| !it.trim_ascii().is_empty())
         .cloned()
         .collect())

@@ -10,6 +10,7 @@ use pmxcfs_core::{
     layout::LOCKS,
     memdb::{printable, split},
 };
+use pmxcfs_store::database::Outline;
 use serde::Serialize;
 
 use crate::database::Database;
@@ -55,7 +56,10 @@ pub fn list(mountpoint: &Path, database: Option<&Path>) -> Result<Vec<ListedLock
 fn rows(mount: &Mount<'_>, database: &Database) -> Result<BTreeMap<String, Row>> {
     let members = mount.members()?;
     let paths = mount.list(LOCKS.as_bytes())?;
-    let tree = database.content()?.tree;
+    let tree = match Outline::read(&database.path) {
+        Some(outline) => outline.directories().clone(),
+        None => database.content()?.tree,
+    };
     let mut rows = BTreeMap::<_, Row>::new();
     for path in paths {
         // It may have been released by now.

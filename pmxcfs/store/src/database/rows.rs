@@ -54,12 +54,27 @@ pub(super) fn scan_stored(
     mut each: impl FnMut(StoredRow),
 ) -> rusqlite::Result<()> {
     let sparse = read_sparse(conn)?;
-    let mut statement = conn.prepare(SELECT_ALL)?;
+    let mut statement = conn.prepare(&select(DATA, "ORDER BY inode"))?;
     let mut cursor = statement.query([])?;
     while let Some(row) = cursor.next()? {
         each(decode(row, &sparse)?);
     }
     Ok(())
+}
+
+/// Reads all rows as if they had no data. SQLite then skips the pages that hold nothing else.
+pub(super) fn read_without_data(conn: &Connection) -> rusqlite::Result<Vec<StoredRow>> {
+    let mut statement = conn.prepare(&select("NULL", "ORDER BY inode"))?;
+    let rows = statement.query_map([], |row| decode(row, &SparseSizes::new()))?;
+    rows.collect()
+}
+
+/// Reads these rows; [`rusqlite::Error::QueryReturnedNoRows`] if one is missing.
+pub(super) fn read_some(conn: &Connection, inodes: &[Inode]) -> rusqlite::Result<Vec<StoredRow>> {
+    let sparse = read_sparse(conn)?;
+    let mut statement = conn.prepare(&select(DATA, "WHERE inode = ?1"))?;
+    let read = |it: &Inode| statement.query_row([it.0.cast_signed()], |row| decode(row, &sparse));
+    inodes.iter().map(read).collect()
 }
 
 /// Reads the version row; [`rusqlite::Error::QueryReturnedNoRows`] if there is none.
@@ -129,7 +144,7 @@ pub struct StoredRow {
 /// Decodes one row.
 ///
 /// Values are converted as in Proxmox VE's pmxcfs, whatever type they are stored with: see
-/// [`SELECT_ALL`]. Entries must come out the same on every member.
+/// [`select`]. Entries must come out the same on every member.
 fn decode(row: &Row<'_>, sparse: &SparseSizes) -> rusqlite::Result<StoredRow> {
     let inode = Inode(unsigned(row, 0)?);
     let version = unsigned(row, 2)?;
@@ -233,9 +248,15 @@ fn low_half(value: u64) -> u32 {
 
 /// The casts convert as SQLite's column functions do: text that is not a number becomes 0, numbers
 /// become text and then bytes. Values of the declared type are unchanged.
-const SELECT_ALL: &str = "SELECT inode, CAST(parent AS INTEGER), CAST(version AS INTEGER), \
-     CAST(writer AS INTEGER), CAST(mtime AS INTEGER), CAST(type AS INTEGER), \
-     CAST(name AS TEXT), CAST(data AS BLOB) FROM main.tree ORDER BY inode";
+fn select(data: &str, clause: &str) -> String {
+    format!(
+        "SELECT inode, CAST(parent AS INTEGER), CAST(version AS INTEGER), \
+         CAST(writer AS INTEGER), CAST(mtime AS INTEGER), CAST(type AS INTEGER), \
+         CAST(name AS TEXT), {data} FROM main.tree {clause}"
+    )
+}
+
+const DATA: &str = "CAST(data AS BLOB)";
 
 const SELECT_ROOT: &str = "SELECT CAST(version AS INTEGER), CAST(writer AS INTEGER), \
      CAST(mtime AS INTEGER) FROM main.tree WHERE inode = 0";

@@ -231,7 +231,46 @@ impl Timeline {
 
     /// `node`: the ID of the node whose log this is, so that its clock has exactly one vote.
     pub fn of_node(log: &Log, tree: &Tree, node: Option<u32>) -> Self {
-        let chain = Chain::new(log, tree);
+        Self::of_chain(log, &Chain::new(log, tree), tree, node)
+    }
+
+    /// Like [`Timeline::of_node`], for a `part` of a tree that has only the wanted files and `corosync.conf`. It holds
+    /// only for those.
+    ///
+    /// Only all files show which state a tree is in, so this takes the state that the log has for its version. The result
+    /// is `None` unless the wanted files bear that out: the log may be behind, or that of another tree.
+    pub fn of_files(
+        log: &Log,
+        part: &Tree,
+        node: Option<u32>,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Option<Self> {
+        let now = part.root().version;
+        let mut steps = log.edges.iter().filter(|edge| edge.is_own_step());
+        let step = steps.rfind(|edge| edge.since < now || edge.version <= now)?;
+        let mut records = Vec::from_iter(log.entries().filter(|it| {
+            it.record.version <= now && !it.is_directory() && is_wanted(&it.record.path)
+        }));
+        records.sort_by_key(|it| (it.record.version, it.kind != Kind::Gap));
+        let last = BTreeMap::from_iter(records.into_iter().map(|it| (&it.record.path, it)));
+        let is_last_word = |(path, it): (&Bytes, &Entry)| {
+            let file = part.find(path).filter(|file| !file.is_dir());
+            it.record.version <= step.version
+                && match it.kind {
+                    Kind::Gap => file.is_some_and(|file| file.version <= it.until),
+                    _ => it.record.event.content() == file.map(|file| file.data()).as_ref(),
+                }
+        };
+        let mut files = part.entries().values().filter(|it| !it.is_dir());
+        let fits = files.all(|it| it.version <= step.version) && last.into_iter().all(is_last_word);
+        // Records without edges are judged by all files.
+        let is_usable = fits && log.loose.is_empty();
+        let chain = is_usable.then(|| Chain::with_mark(log, part, step.after));
+        let chain = chain.filter(|it| it.is_current)?;
+        Some(Self::of_chain(log, &chain, part, node))
+    }
+
+    fn of_chain(log: &Log, chain: &Chain<'_>, tree: &Tree, node: Option<u32>) -> Self {
         let in_cluster = tree.find(CONF).is_some() && tree.root().writer != 0;
         let old = chain.edges().filter(|edge| edge.reach == Reach::Old);
         let old = old.filter(|it| it.since < it.version);
@@ -248,9 +287,9 @@ impl Timeline {
             in_cluster,
             first_change: changes.map(|edge| edge.since).fold(start, u64::min),
             holes: chain.holes.clone(),
-            moments: Moments::new(log, &chain, in_cluster, node),
+            moments: Moments::new(log, chain, in_cluster, node),
         };
-        timeline.add_records(log, &chain, tree);
+        timeline.add_records(log, chain, tree);
         let notes = chain.edges().filter(|edge| edge.reach == Reach::Note);
         let noted = notes.map(|it| (it.version, it.author));
         // Nodes make different records of one change, and only one of them knows its author.

@@ -55,7 +55,7 @@ const BY_TEXT: &str = "other files were not searched; 'pmxcfs history forget --s
 /// # Errors
 /// If nothing is found, a node has not confirmed, or a file or backup still has the secret.
 pub fn forget(request: Forget<'_>, out: &mut dyn Write) -> Result<()> {
-    let reader = Reader::open(&Database::new(request.database))?;
+    let reader = Reader::open(Database::new(request.database))?;
     let path = reader.path(request.path.unwrap_or_default());
     // All of the history is read, to suggest similar paths.
     let past = reader.read(None, Changes::All)?;

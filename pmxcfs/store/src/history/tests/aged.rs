@@ -596,6 +596,34 @@ fn forgotten_copy_is_not_fetched_back() {
 }
 
 #[test]
+fn part_of_a_tree_is_enough_only_if_the_log_ends_in_it() {
+    let mut cluster = Cluster::new(3, limits(2048, 90), 100);
+    cluster.apply(0, &[create("f"), put("f", "1"), create("other")]);
+    cluster.now += 1000;
+    cluster.apply(0, &[put("f", "2"), put("other", "1")]);
+    let (log, whole) = cluster.read(0, &[b"f"], Changes::None);
+    let listed_after = |unrecorded: &[Op]| {
+        let mut tree = (*cluster.tree).clone();
+        for op in unrecorded {
+            tree.apply(op, stamp(1, cluster.now)).change.unwrap();
+        }
+        let files = [&b"f"[..], b"corosync.conf"].map(|path| tree.find(path).cloned());
+        let files = files.into_iter().flatten().collect();
+        let (part, _) = Tree::load(tree.root(), files).unwrap();
+        let timeline = Timeline::of_files(&log, &part, Some(1), |path| path == b"f")?;
+        Some(timeline.lines[&b"f"[..]].listed.clone())
+    };
+    assert_eq!(
+        listed_after(&[]).as_ref(),
+        Some(&whole.lines[&b"f"[..]].listed)
+    );
+    assert!(listed_after(&[put(BUSY[0], "1")]).is_some());
+    assert_eq!(listed_after(&[delete("f")]), None);
+    assert_eq!(listed_after(&[put("f", "3")]), None);
+    assert_eq!(listed_after(&[put("f", "3"), put("f", "2")]), None);
+}
+
+#[test]
 fn question_costs_no_more_in_a_longer_log() {
     let mut cluster = Cluster::new(3, limits(2048, 90), 100);
     cluster.apply(
