@@ -3,13 +3,26 @@
 //! Invariants:
 //! * the age of a lock counts from before the call that took or refreshed it. Every node starts its timer later than that;
 //! * a lock that is no longer this one is neither refreshed nor removed.
+//!
+//! A waiter watches only what is just before it in the line, so a handover wakes two waiters however many there are. An
+//! event is merely a reason to look again: the mount decides.
 
 pub mod place;
 pub mod queue;
 
-use std::{ffi::OsStr, fs::File, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
+use std::{
+    ffi::OsStr,
+    fs::File,
+    os::{
+        fd::BorrowedFd,
+        unix::ffi::{OsStrExt as _, OsStringExt as _},
+    },
+    path::Path,
+    time::Duration,
+};
 
 use anyhow::{Result, anyhow, bail, ensure};
+use corosync_os::readiness::wait_ready;
 use nix::{
     errno::Errno,
     sys::stat::{Mode, mkdirat},
@@ -26,13 +39,23 @@ use crate::{
         place::{Place, make_dirs, set_time},
         queue::{Queue, Turn},
     },
+    mount, runtime, watch,
 };
 
 /// How long a lock is relied on without a refresh. The rest of its lifetime is for ending the work.
 pub const TRUSTED_FOR: Duration = Duration::from_secs(LOCK_LIFETIME_SECS - 30);
 
-/// Pauses between attempts: after the queue has moved, and at most.
-const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(250)];
+/// The pause between attempts while no daemon reports changes.
+const POLL: Duration = Duration::from_millis(100);
+
+/// The pause after a change that has come before the watch. The mount can show it a moment later.
+const MOMENT: Duration = Duration::from_millis(2);
+
+/// The longest pause. No event says that the holder or earlier waiters have died.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// So many waiters for one lock get events. The daemon serves a limited number of watchers, and services need some.
+const WATCHING_MAX: usize = 128;
 
 /// How often a waiter asks for the release of an expired lock. Each request is a message to all nodes.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -108,6 +131,41 @@ impl Waiter {
         let looks_expired = clock::unix_seconds().saturating_sub(mtime) >= LOCK_LIFETIME_SECS;
         Ok(Attempt::Held { looks_expired })
     }
+
+    /// Calls `pause` to wait until another attempt is worthwhile, for at most `left`.
+    fn wait(
+        &self,
+        mountpoint: &Path,
+        last: &Attempt,
+        left: Duration,
+        pause: impl Fn(Option<BorrowedFd<'_>>, Duration) -> bool,
+    ) -> bool {
+        let position = self.queue.position();
+        let time = match last {
+            Attempt::Unavailable(_) => return pause(None, POLL.min(left)),
+            // Those in front look after the holder.
+            Attempt::Held {
+                looks_expired: false,
+            } => ASK_EVERY.saturating_mul(u32::try_from(position + 1).unwrap_or(u32::MAX)),
+            _ => ASK_EVERY,
+        };
+        if position >= WATCHING_MAX {
+            return pause(None, ASK_EVERY.min(left));
+        }
+        let obstacle = [self.queue.obstacle().into_os_string().into_vec()];
+        // The run-time directory of another mount is unknown.
+        let connect = || watch::connect(Path::new(runtime::USUAL), &obstacle).ok();
+        let watch = (mountpoint == Path::new(mount::USUAL))
+            .then(connect)
+            .flatten();
+        let Some((watch, present)) = watch else {
+            return pause(None, POLL.min(left));
+        };
+        match watch.news().filter(|_| !present.is_empty()) {
+            Some(news) => pause(Some(news), time.min(PAUSE_MAX).min(left)),
+            None => pause(None, MOMENT.min(left)),
+        }
+    }
 }
 
 /// Asks the cluster to release a lock if it has expired, which another node carries out a moment later.
@@ -136,13 +194,14 @@ impl ClusterLock {
         name: &OsStr,
         timeout: Option<Duration>,
     ) -> Result<Option<Self>> {
-        Self::take_with(mountpoint, name, timeout, |time| {
-            clock::pause(time);
+        Self::take_with(mountpoint, name, timeout, |news, time| {
+            wait_ready(news.as_slice(), Some(time));
             true
         })
     }
 
-    /// Like [`Self::take`]; `pause` lets the time between two attempts pass, and returns whether to continue.
+    /// Like [`Self::take`]; `pause` waits between two attempts, until the descriptor is readable or the time has
+    /// passed, and returns whether to continue.
     ///
     /// # Errors
     /// If the name is invalid, or the mount is still unavailable after the timeout.
@@ -150,7 +209,7 @@ impl ClusterLock {
         mountpoint: &Path,
         name: &OsStr,
         timeout: Option<Duration>,
-        pause: impl Fn(Duration) -> bool,
+        pause: impl Fn(Option<BorrowedFd<'_>>, Duration) -> bool,
     ) -> Result<Option<Self>> {
         let is_name = !matches!(name.as_bytes(), b"" | b"." | b"..");
         ensure!(
@@ -162,9 +221,10 @@ impl ClusterLock {
             queue: Queue::new(mountpoint, name)?,
             asked: None,
         };
-        let (start, mut next_pause) = (clock::monotonic(), PAUSES[0]);
+        let start = clock::monotonic();
         loop {
-            let (grace, result) = match waiter.attempt()? {
+            let attempt = waiter.attempt()?;
+            let (grace, result) = match attempt {
                 Attempt::Taken(lock) => return Ok(Some(lock)),
                 Attempt::Held { looks_expired } => {
                     (RELEASE_WITHIN * looks_expired.into(), Ok(None))
@@ -180,13 +240,9 @@ impl ClusterLock {
             if timeout != Some(Duration::ZERO) {
                 waiter.queue.stay();
             }
-            if waiter.queue.has_moved() {
-                next_pause = PAUSES[0];
-            }
-            if !pause(next_pause.min(left)) {
+            if !waiter.wait(mountpoint, &attempt, left, &pause) {
                 return Ok(None);
             }
-            next_pause = PAUSES[1].min(next_pause * 2);
         }
     }
 

@@ -16,7 +16,7 @@ pub const FILE: &str = "replication.json";
 /// The file of the daemon that serves the default mount point.
 #[must_use]
 pub fn usual_file() -> PathBuf {
-    Path::new("/run/pve-cluster").join(FILE)
+    Path::new(crate::runtime::USUAL).join(FILE)
 }
 
 /// The state of replication on this node.

@@ -163,6 +163,42 @@ fn jobs_of_all_nodes_run_one_at_a_time() {
 }
 
 #[test]
+fn handover_costs_no_more_in_a_long_line() {
+    or_skip!(available(&needs::MOUNTS));
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let daemon = Pmxcfs::start(host, &[]).unwrap();
+    // The daemon reads each request of the kernel with one call.
+    let requests = || -> usize {
+        let counts = fs::read_to_string(format!("/proc/{}/io", daemon.program().pid())).unwrap();
+        let reads = counts.lines().find_map(|it| it.strip_prefix("syscr: "));
+        reads.unwrap().parse().unwrap()
+    };
+    let [short, long] = [4, 48].map(|count| {
+        host.run("mkdir -p /etc/pve/priv/lock/job");
+        let args = ["lock", "job", "--", "true"];
+        let start = |_| host.start("waiter", &binary().unwrap(), &args).unwrap();
+        let waiters = Vec::from_iter((0..count).map(start));
+        await_true(SYNC_DEADLINE, "the tickets", || {
+            fs::read_dir(host.path("/etc/pve/priv/lock"))
+                .unwrap()
+                .count()
+                > count
+        });
+        let before = requests();
+        fs::remove_dir(host.path("/etc/pve/priv/lock/job")).unwrap();
+        for waiter in waiters {
+            assert!(waiter.wait(SYNC_DEADLINE).unwrap().success());
+        }
+        (requests() - before) / count
+    });
+    assert!(
+        long < 2 * short,
+        "{long} requests for a job, and {short} in a short line"
+    );
+}
+
+#[test]
 fn job_gets_signals_and_does_not_outlast_its_lock() {
     or_skip!(available(&needs::MOUNTS));
     let lab = Lab::new(1).unwrap();

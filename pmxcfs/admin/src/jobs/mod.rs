@@ -15,7 +15,10 @@ use std::{
     fs::File,
     io::{self, IsTerminal as _},
     mem,
-    os::unix::{ffi::OsStrExt as _, fs::OpenOptionsExt as _},
+    os::{
+        fd::BorrowedFd,
+        unix::{ffi::OsStrExt as _, fs::OpenOptionsExt as _},
+    },
     path::PathBuf,
     process::Command,
     sync::{
@@ -98,8 +101,8 @@ pub fn run(options: &LockOptions) -> Result<u8> {
 fn take_and_run(options: &LockOptions, signals: &Signals) -> Result<u8> {
     let name = printable(options.name.as_bytes());
     // A signal ends the wait only between two attempts, when it cannot leave a lock behind.
-    let pause = |time| {
-        signals.wait(None, time);
+    let pause = |news: Option<BorrowedFd<'_>>, time| {
+        signals.wait(news, time);
         signals.interruption().is_none()
     };
     let mountpoint = &options.mountpoint;

@@ -10,7 +10,7 @@ use std::{
     fs::File,
     mem,
     os::unix::ffi::OsStrExt as _,
-    path::Path,
+    path::{Path, PathBuf},
     process,
     time::Duration,
 };
@@ -56,13 +56,11 @@ struct Line {
     free_since: Option<Duration>,
     /// Those who have let their turn pass.
     overtaken: BTreeSet<u64>,
-    has_moved: bool,
 }
 
 impl Line {
     fn turn(&mut self, first: Option<u64>, is_free: bool, now: Duration) -> Turn {
         let has_moved = mem::replace(&mut self.first, first) != first;
-        self.has_moved |= has_moved;
         let offered = self.free_since.take();
         if is_free && first.is_none() {
             return Turn::Own;
@@ -85,6 +83,8 @@ pub(super) struct Queue {
     ticket: Place,
     may_have_ticket: bool,
     line: Line,
+    /// The tickets before this one at the last look, in their order.
+    ahead: Vec<(u64, OsString)>,
 }
 
 impl Queue {
@@ -96,6 +96,7 @@ impl Queue {
             ticket: Place::new(mountpoint, LOCKS, &ticket),
             may_have_ticket: false,
             line: Line::default(),
+            ahead: Vec::new(),
         })
     }
 
@@ -110,8 +111,11 @@ impl Queue {
         }
         tickets.retain(|(number, _)| !self.line.overtaken.contains(number));
         let own = self.ticket.path.file_name();
-        let first = tickets.into_iter().min().filter(|it| Some(&*it.1) != own);
-        let number = first.as_ref().map(|it| it.0);
+        tickets.sort_unstable();
+        let ahead = tickets.into_iter().take_while(|it| Some(&*it.1) != own);
+        self.ahead = ahead.collect();
+        let first = self.ahead.first();
+        let number = first.map(|it| it.0);
         let turn = self.line.turn(number, is_free, clock::since_boot());
         if let Some((_, ticket)) = first.filter(|it| self.line.overtaken.contains(&it.0)) {
             // If its waiter is alive, that takes a new one.
@@ -121,9 +125,14 @@ impl Queue {
         Ok(turn)
     }
 
-    /// Whether another waiter has become the first since the last call.
-    pub(super) fn has_moved(&mut self) -> bool {
-        mem::take(&mut self.line.has_moved)
+    /// How many waiters were before this one at the last look.
+    pub(super) fn position(&self) -> usize {
+        self.ahead.len()
+    }
+
+    /// What has to go before it can be this waiter's turn: the ticket just before its own, or else the lock.
+    pub(super) fn obstacle(&self) -> PathBuf {
+        Path::new(LOCKS).join(self.ahead.last().map_or(&self.lock, |it| &it.1))
     }
 
     /// Creates the ticket, or keeps it from looking like a stale lock. If that fails, this process waits without one.

@@ -4,7 +4,10 @@ use std::{
     collections::BTreeMap,
     io::{self, BufRead as _, BufReader, ErrorKind, Write as _},
     net::Shutdown,
-    os::unix::net::UnixStream,
+    os::{
+        fd::{AsFd as _, BorrowedFd},
+        unix::net::UnixStream,
+    },
     path::PathBuf,
     time::Duration,
 };
@@ -91,6 +94,12 @@ impl Watch {
                 Err(_) => clock::pause(RETRY),
             }
         }
+    }
+
+    /// Becomes readable with the next change, or when the daemon goes. `None` if either has happened already.
+    pub(crate) fn news(&self) -> Option<BorrowedFd<'_>> {
+        let reader = &self.connection.as_ref()?.reader;
+        reader.buffer().is_empty().then(|| reader.get_ref().as_fd())
     }
 
     /// Whether the daemon is there.
