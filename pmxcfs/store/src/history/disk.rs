@@ -349,7 +349,7 @@ impl Disk {
         (edge.path, edge.since) = (request.order.subject.path(), request.version);
         self.append([&edge])?;
         self.segments.flush()?;
-        // While the request is in the last segment, every fetch reads the whole log.
+        // While the request is in the last segment, every fetch that brings an edge reads the whole log.
         self.seal()
     }
 }

@@ -44,7 +44,7 @@ pub(super) use self::{
 use self::{
     catalog::{is_disputed, keys, keys_with_note, note, reading, windows},
     message::MESSAGE_MAX,
-    survey::{Cached, Survey},
+    survey::{Beginning, Cached, Survey},
 };
 use super::{
     edge::{Edge, Log, Reach},
@@ -120,6 +120,8 @@ struct Fetch {
     offered: BTreeSet<Window>,
     known: BTreeSet<catalog::Key>,
     forgotten: Forgotten,
+    /// The versions that `forgotten` has to learn from before any edge is taken.
+    unread: Option<Window>,
     /// 0 if the log can take no more.
     bytes_left: u64,
     /// How many edges it has brought.
@@ -482,6 +484,19 @@ impl Exchange {
         let mut encoded = std::mem::take(&mut fetch.parts);
         encoded.extend_from_slice(last_part);
         let (mut edges, mut fresh, mut size) = (copies(encoded.into()), Vec::new(), Vec::new());
+        if let Some(range) = fetch.unread.filter(|_| !edges.is_empty()) {
+            let survey = Survey {
+                store,
+                cached: &mut self.catalog,
+                node: self.node,
+                now,
+            };
+            if survey.add_forgotten(range, &mut fetch.forgotten).is_none() {
+                fetch.silent.insert(from);
+                return;
+            }
+            fetch.unread = None;
+        }
         fetch.forgotten.learn(&edges);
         fetch.forgotten.erase(&mut edges);
         // Notes go last, since one is not needed if its edge has arrived too.
@@ -616,7 +631,13 @@ impl Exchange {
         let room = store.room();
         (self.is_due, self.number) = (false, self.number.wrapping_add(1));
         let begun = self.survey(store, now).begin(since, room.oldest);
-        let Some((horizon, sums, forgotten)) = begun else {
+        let Some(Beginning {
+            horizon,
+            sums,
+            forgotten,
+            unread,
+        }) = begun
+        else {
             return self.outputs.push(Output::Ended(Vec::from_iter(awaited)));
         };
         let all = BTreeSet::from([0]);
@@ -630,6 +651,7 @@ impl Exchange {
             offered: BTreeSet::new(),
             known: BTreeSet::new(),
             forgotten,
+            unread,
             bytes_left: room.bytes,
             count: 0,
             since,

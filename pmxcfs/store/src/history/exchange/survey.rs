@@ -26,6 +26,15 @@ pub(super) type Sums = Vec<(u64, u64)>;
 /// The catalog that was used last, and the time of that.
 pub(super) type Cached = Option<(Catalog, Instant)>;
 
+pub(super) struct Beginning {
+    pub(super) horizon: Horizon,
+    pub(super) sums: Sums,
+    /// What must not be fetched back, and the versions that have more of it. Most fetches bring no edge, and so need
+    /// not read those.
+    pub(super) forgotten: Forgotten,
+    pub(super) unread: Option<Window>,
+}
+
 pub(super) struct Survey<'a> {
     pub(super) store: &'a mut dyn EdgeStore,
     pub(super) cached: &'a mut Cached,
@@ -56,20 +65,19 @@ impl Survey<'_> {
         }
     }
 
-    /// What a fetch begins with: the first version and the sum of each window from version `since` on, and what must not
-    /// be fetched back.
-    pub(super) fn begin(mut self, since: u64, oldest: u32) -> Option<(Horizon, Sums, Forgotten)> {
+    /// What a fetch from version `since` on begins with.
+    pub(super) fn begin(mut self, since: u64, oldest: u32) -> Option<Beginning> {
         *self.cached = None;
         let newest = self.catalog((since, u64::MAX))?;
         let start = newest.extent.start;
         let horizon = Horizon { start, oldest };
         // A request to forget has also erased older versions.
         let has_forgotten = newest.last_request >= Some(since);
-        let first = if has_forgotten { 0 } else { since };
+        let unread = since.checked_sub(1).filter(|_| has_forgotten);
         let (mut sums, mut forgotten) = (Vec::new(), Forgotten::default());
-        self.scan((first, u64::MAX), |catalog, (first, last)| {
+        self.scan((since, u64::MAX), |catalog, part| {
             forgotten.learn(&catalog.edges);
-            let windows = catalog.windows((first.max(since), last));
+            let windows = catalog.windows(part);
             sums.extend(windows.map(|window| (window.0, catalog.sum(window, horizon))));
         })?;
         sums.sort_unstable();
@@ -78,7 +86,17 @@ impl Survey<'_> {
             (sums[0].0, sum)
         };
         let joined = sums.chunks(sums.len().div_ceil(WINDOWS_MAX).max(1));
-        Some((horizon, joined.map(join).collect(), forgotten))
+        Some(Beginning {
+            horizon,
+            sums: joined.map(join).collect(),
+            forgotten,
+            unread: unread.map(|last| (0, last)),
+        })
+    }
+
+    /// Adds what was erased in a range of versions.
+    pub(super) fn add_forgotten(mut self, range: Window, forgotten: &mut Forgotten) -> Option<()> {
+        self.scan(range, |catalog, _| forgotten.learn(&catalog.edges))
     }
 
     /// The sums of another node's windows, which are in order.

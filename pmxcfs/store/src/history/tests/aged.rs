@@ -5,6 +5,7 @@ use std::{fs, sync::Arc};
 
 use pmxcfs_core::{
     dcdb::Author,
+    layout::FORGET_REQUESTS,
     memdb::{Op, Tree},
     merge::paths::is_status,
 };
@@ -534,6 +535,33 @@ fn log_that_cannot_be_read_is_not_taken_for_an_empty_one() {
 
     fs::remove_dir_all(&cluster.nodes[1].dir).unwrap();
     cluster.fetch(1);
+}
+
+#[test]
+fn question_costs_no_more_after_a_request_to_forget() {
+    let mut cluster = Cluster::new(3, limits(2048, 90), 1000);
+    for _ in 0..600 {
+        cluster.now += 1000;
+        cluster.command(1);
+    }
+    // A request is a file that has no history, so its version is above that of all changes.
+    cluster.apply(0, &[mkdir("priv")]);
+    let cost = |cluster: &mut Cluster| {
+        cluster.fetch(0);
+        let before = bytes_read();
+        cluster.fetch(0);
+        bytes_read() - before
+    };
+    let usual = cost(&mut cluster);
+    cluster.apply(0, &[mkdir(FORGET_REQUESTS)]);
+    let (version, mark) = (cluster.tree.root().version, mark_of(&cluster.tree));
+    let mut request = Edge::at(Reach::Forget, version, mark, cluster.now);
+    request.path = "f0".into();
+    for (disk, _) in cluster.nodes.iter_mut().filter_map(|it| it.daemon.as_mut()) {
+        disk.store(std::slice::from_ref(&request)).unwrap();
+    }
+    let later = cost(&mut cluster);
+    assert!(later < 2 * usual, "{later} bytes instead of {usual}");
 }
 
 #[test]
