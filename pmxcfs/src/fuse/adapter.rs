@@ -25,6 +25,7 @@ use super::{
     holders,
     reply::{self, Lifetimes},
     serve::Turns,
+    table::Mount,
 };
 use crate::{
     fs::{
@@ -68,13 +69,13 @@ pub(super) struct Adapter {
 }
 
 impl Adapter {
-    pub(super) fn new(fs: Arc<Fs>, blocking: Blocking, device: OwnedFd, number: String) -> Self {
+    pub(super) fn new(fs: Arc<Fs>, blocking: Blocking, device: OwnedFd, mount: &Mount) -> Self {
         Self {
             fs,
             blocking,
             turns: Turns::new(device),
-            copies: Copies::new(number.clone()),
-            number,
+            copies: Copies::new(mount),
+            number: mount.device.clone(),
         }
     }
 

@@ -30,7 +30,7 @@ use std::{
     time::Duration,
 };
 
-use super::table;
+use super::table::{self, Mount};
 use crate::fs::{FlushProbe, Fs, FsError, Lookalike};
 
 /// Enough bytes for the relevant lines of a descriptor.
@@ -49,6 +49,8 @@ const TICK: Duration = Duration::from_millis(10);
 /// Finds copies of descriptors of one mount.
 #[derive(Debug)]
 pub(super) struct Copies {
+    /// The ID of the daemon's own mount. No other mount gets it, since the daemon ends with this one.
+    mount: u64,
     /// Device number in the mount table, `major:minor`.
     device: String,
     /// Whether `/proc` numbers the processes as the kernel's requests do.
@@ -60,6 +62,7 @@ struct Wanted<'a> {
     probe: &'a FlushProbe,
     /// The inode numbers that it may show.
     numbers: &'a [u64],
+    mount: u64,
     device: &'a str,
     /// Where its last write ended.
     position: u64,
@@ -69,11 +72,12 @@ struct Wanted<'a> {
 }
 
 impl Copies {
-    pub(super) fn new(device: String) -> Self {
+    pub(super) fn new(mount: &Mount) -> Self {
         let own = fs::read_link("/proc/self");
         let has_own_proc = own.is_ok_and(|own| own == Path::new(&std::process::id().to_string()));
         Self {
-            device,
+            mount: mount.id,
+            device: mount.device.clone(),
             has_own_proc,
         }
     }
@@ -93,6 +97,7 @@ impl Copies {
             let wanted = Wanted {
                 probe: &probe,
                 numbers: &numbers,
+                mount: self.mount,
                 device: &self.device,
                 position,
                 opened_at: fs.opened_at(handle),
@@ -247,7 +252,9 @@ fn matching(wanted: &Wanted<'_>, pid: u32) -> io::Result<Vec<u64>> {
             (found, task) = (with_access(&next, wanted.probe.flags)?, next);
         }
     }
-    let (mut positions, mut mounts) = (Vec::new(), BTreeMap::new());
+    // Only a bind mount or another namespace needs a mount table, which can have thousands of lines.
+    let mut mounts = BTreeMap::from([(wanted.mount.to_string(), true)]);
+    let mut positions = Vec::new();
     for name in found.unwrap_or_default() {
         let (path, mut start) = (task.join("fdinfo").join(name), [0; INFO_BYTES]);
         let read = unless_gone(File::open(path).and_then(|mut info| info.read(&mut start)))?;
@@ -359,7 +366,7 @@ fn status(pid: u32, key: &str) -> io::Result<Option<u32>> {
 mod tests {
     use std::{
         io::{BufRead as _, BufReader, Write as _},
-        os::unix::fs::MetadataExt,
+        os::{fd::AsRawFd as _, unix::fs::MetadataExt},
         process::{Command, Stdio},
     };
 
@@ -389,6 +396,7 @@ mod tests {
         let alone = Wanted {
             probe: &probe,
             numbers: &[probe.ino],
+            mount: u64::MAX,
             device: &device,
             position: 0,
             opened_at: Duration::ZERO,
@@ -421,6 +429,42 @@ mod tests {
         assert!(beside(0, (me, 0)) && beside(5, (1, 9)) && !beside(5, (1, 0)));
         drop((copy, file));
         assert!(!remains(&alone, me));
+    }
+
+    #[test]
+    fn copy_in_own_mount_is_found_without_a_mount_table() {
+        skip::own_process!();
+        let dir = tempfile::tempdir().unwrap();
+        let file = File::create(dir.path().join("copied")).unwrap();
+        let number = |path: &str, key| -> u64 {
+            let text = fs::read_to_string(path).unwrap();
+            field(&text, key).unwrap().parse().unwrap()
+        };
+        let probe = FlushProbe {
+            ino: file.metadata().unwrap().ino(),
+            flags: libc::O_WRONLY,
+            opener: 0,
+            writer: 0,
+            others: 0,
+            emptied: true,
+        };
+        let wanted = Wanted {
+            probe: &probe,
+            numbers: &[probe.ino],
+            mount: number(
+                &format!("/proc/self/fdinfo/{}", file.as_raw_fd()),
+                "mnt_id:",
+            ),
+            device: "",
+            position: 0,
+            opened_at: Duration::ZERO,
+            others: &[],
+        };
+        let table = fs::read(table::OWN).unwrap().len() as u64;
+        let before = number("/proc/thread-self/io", "rchar:");
+        assert!(remains(&wanted, std::process::id()));
+        let read = number("/proc/thread-self/io", "rchar:") - before;
+        assert!(read < table, "{read} bytes, and a table of {table}");
     }
 
     #[test]
@@ -462,6 +506,7 @@ mod tests {
         let probe = Wanted {
             probe: &probe,
             numbers: &[5, 7],
+            mount: 0,
             device: "",
             position: 0,
             opened_at: Duration::ZERO,

@@ -329,12 +329,12 @@ fn serve(
 ) -> io::Result<Session> {
     memory::limit_free();
     let blocking = Blocking::default();
-    let number = device_of(mountpoint)?;
+    let mount = topmost(mountpoint)?;
     let adapter = Adapter::new(
         Arc::clone(&fs),
         blocking.clone(),
         device.try_clone()?,
-        number.clone(),
+        &mount,
     );
     let mut options = fuser::Config::default();
     options.n_threads = Some(config.threads.max(THREADS_MIN));
@@ -349,7 +349,7 @@ fn serve(
     let stop_watching = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
     let mut session = Session {
         mountpoint: mountpoint.to_path_buf(),
-        device: number,
+        device: mount.device,
         life,
         blocking,
         invalidator,
@@ -434,11 +434,11 @@ fn watch_mounts(session: &Session, on_unmount: OnUnmount) -> io::Result<JoinHand
         })
 }
 
-/// Device number of the topmost mount at a path, according to the mount table.
-fn device_of(path: &Path) -> io::Result<String> {
+/// The topmost mount at a path, according to the mount table.
+fn topmost(path: &Path) -> io::Result<table::Mount> {
     let mounts = table::read(Path::new(table::OWN))?;
     let found = mounts.into_iter().rev().find(|mount| mount.at == path);
-    Ok(found.ok_or(io::ErrorKind::NotFound)?.device)
+    Ok(found.ok_or(io::ErrorKind::NotFound)?)
 }
 
 /// Whether that device is mounted at a path.
