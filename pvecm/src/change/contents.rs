@@ -1,11 +1,12 @@
 //! Lists the user's files in the tree: those that `pvecm` and the file system do not maintain.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use pmxcfs_core::layout::{self, Role, role};
 use pmxcfs_core::memdb::VIRTUAL_NAMES;
 
-use crate::host::{Paths, files};
+use crate::host::Paths;
 
 /// These are also maintained under any other extension than their own.
 const WITH_ANY_EXTENSION: [&str; 5] = [
@@ -21,10 +22,12 @@ pub(super) fn list(paths: &Paths) -> Vec<PathBuf> {
     let (mut waiting, mut found) = (vec![PathBuf::new()], Vec::new());
     while let Some(directory) = waiting.pop() {
         // Another node may remove anything in the meantime.
-        let names = files::names(&paths.pve(&directory)).unwrap_or_default();
-        let entries = names.iter().map(|name| directory.join(name));
-        for path in entries.filter(|path| !is_maintained(path)) {
-            match paths.pve(&path).symlink_metadata() {
+        let entries = fs::read_dir(paths.pve(&directory)).into_iter().flatten();
+        for entry in entries.map_while(Result::ok) {
+            let path = directory.join(entry.file_name());
+            // The listing has the type, while each `stat` is a request to the daemon.
+            match entry.file_type() {
+                _ if is_maintained(&path) => {}
                 Ok(kind) if kind.is_dir() => waiting.push(path),
                 Ok(kind) if kind.is_file() => found.push(path),
                 _ => {}

@@ -62,8 +62,8 @@ pub(crate) fn run(host: &Host, args: &Delnode) -> CommandResult {
     if args.dry_run {
         change::warn_interrupted(host);
         let machine = ThisMachine::leaving_signals_alone();
-        let removal = Removal::prepare(host, &machine, args)?;
-        Leftovers::find(host, &args.node)?;
+        let mut removal = Removal::prepare(host, &machine, args)?;
+        removal.removed.remains = Leftovers::find(host, &args.node)?.report(host)?;
         return print_plan(&removal);
     }
     let removed = remove(host, &ThisMachine::catching_signals()?, args)?;
@@ -153,12 +153,11 @@ impl<'a> Removal<'a> {
         })
     }
 
-    /// What is left of the node, for the dry run.
+    /// What is left of the node. Only a dry run shows this, and has searched for it.
     fn leftovers(&self) -> String {
         let name = &self.args.node;
         let verb = if self.args.purge { "remove" } else { "leave" };
-        let found = Leftovers::find(self.node.host, name).map(|found| found.lines());
-        let lines = found.unwrap_or_default();
+        let lines = &self.removed.remains;
         match lines.is_empty() {
             true => format!("find no leftovers of '{name}'"),
             false => format!("{verb} the leftovers of '{name}':\n{}", lines.join("\n")),
@@ -300,12 +299,14 @@ fn clean_up(host: &Host, args: &Delnode, removed: &mut Removed) {
         Ok(Vec::new())
     };
     // The node is removed already, so errors here do not fail the command.
-    match purged.and_then(|done| Ok((done, Leftovers::find(host, &args.node)?))) {
-        Ok((done, left)) => {
-            removed.done.extend(done);
-            removed.is_incomplete |= args.purge && !left.is_purged();
-            removed.remains.extend(left.lines());
-        }
+    let left = purged.and_then(|done| {
+        removed.done.extend(done);
+        let left = Leftovers::find(host, &args.node)?;
+        removed.is_incomplete |= args.purge && !left.is_purged();
+        left.report(host)
+    });
+    match left {
+        Ok(lines) => removed.remains.extend(lines),
         Err(failure) => {
             removed.is_incomplete = true;
             removed.remains.push(failure.to_string());

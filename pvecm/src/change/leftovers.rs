@@ -28,8 +28,6 @@ pub(crate) struct Leftovers {
     keys: Vec<String>,
     /// The warning that it has root's key in common with members.
     exposure: Option<String>,
-    /// What to say about the lines of other files that have its name.
-    mentions: Vec<String>,
 }
 
 impl Leftovers {
@@ -42,34 +40,21 @@ impl Leftovers {
         let guests = pve::guests(&host.paths)?;
         let guests = guests.iter().filter(|(_, guest)| guest.node == name);
         let directory = host.paths.pve("nodes").join(name);
-        let wanted = Wanted {
-            name: Some(name),
-            addresses: &[],
-        };
-        let mut found = wanted.search(host)?;
-        found.retain(|it| !it.file.starts_with(Path::new("nodes").join(name)));
-        let (references, others): (Vec<_>, Vec<_>) =
-            found.into_iter().partition(|it| it.is_reference);
-        let references = references
-            .iter()
-            .map(|it| format!("it is still named in {it}"));
-        let mentions = references
-            .chain(dependents::namesakes(name, &others))
-            .collect();
         Ok(Self {
             name: node.clone(),
             guests: guests.map(|(id, _)| *id).collect(),
             directory: directory.is_dir().then_some(directory),
             keys: ssh::leftovers(host, node)?,
             exposure: ssh::removed::warning(host, Some(name))?,
-            mentions,
         })
     }
 
-    /// Describes the leftovers.
-    #[must_use]
-    pub(crate) fn lines(&self) -> Vec<String> {
-        let name = &self.name;
+    /// Describes the leftovers, and the lines of other files that have the node's name. For those, all files are read.
+    ///
+    /// # Errors
+    /// If a file cannot be read.
+    pub(crate) fn report(&self, host: &Host) -> CommandResult<Vec<String>> {
+        let name = self.name.as_str();
         let mut lines = Vec::new();
         if !self.guests.is_empty() {
             lines.push(format!(
@@ -84,8 +69,18 @@ impl Leftovers {
         let keys = self.keys.iter();
         lines.extend(keys.map(|key| format!("remains: {key}")));
         lines.extend(self.exposure.clone());
-        lines.extend_from_slice(&self.mentions);
-        lines
+        let wanted = Wanted {
+            name: Some(name),
+            addresses: &[],
+        };
+        let mut found = wanted.search(host)?;
+        found.retain(|it| !it.file.starts_with(Path::new("nodes").join(name)));
+        let (references, others): (Vec<_>, Vec<_>) =
+            found.into_iter().partition(|it| it.is_reference);
+        let references = references.iter();
+        lines.extend(references.map(|it| format!("it is still named in {it}")));
+        lines.extend(dependents::namesakes(name, &others));
+        Ok(lines)
     }
 
     /// Whether everything that [`purge`](Self::purge) removes is gone.

@@ -293,7 +293,7 @@ impl Rename<'_> {
             machine.report(&line);
         }
         machine.report(&format!("node '{old}' is called '{new}' now"));
-        for line in Leftovers::find(host, old)?.lines() {
+        for line in Leftovers::find(host, old)?.report(host)? {
             machine.report(&line);
         }
         if !self.is_alone() {

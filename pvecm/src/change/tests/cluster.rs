@@ -495,6 +495,27 @@ fn delnode_warns_about_keys_of_node() {
 }
 
 #[test]
+fn delnode_searches_the_files_once_before_and_once_after() {
+    const SIZE: usize = 900_000;
+    let bytes_read = || -> usize {
+        let counts = fs::read_to_string("/proc/thread-self/io").unwrap();
+        counts.split_whitespace().nth(1).unwrap().parse().unwrap()
+    };
+    for line in ["delnode n2", "delnode n2 --purge"] {
+        let node = member();
+        node.host
+            .write("etc/pve/notes", "x".repeat(SIZE) + "\nn2\n");
+        let before = bytes_read();
+        let removed = remove(&node, line).unwrap();
+        assert_eq!((bytes_read() - before) / SIZE, 2, "{line}");
+        removed
+            .remains
+            .join("\n")
+            .assert_contains("it is still named in notes:2: n2");
+    }
+}
+
+#[test]
 fn unchanged_priority_writes_no_version() {
     let node = member();
     let conf = clusterconf::read(&node.host).unwrap();
