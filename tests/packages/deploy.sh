@@ -36,6 +36,8 @@ same_as /root/packaged /etc/nginx
 same_as /srv/bind /etc/bind
 check "n2 has kept its own key aside" n2 'ls /var/lib/pmxcfs-shares/named/edited/*/rndc.key'
 
+check "the README's example works" n2 "set -e; cd /root; $(recipe ../README.md "Deploy a service's files")"
+
 log "BIND"
 on n1 'cat >/srv/bind/db.test' <<'END'
 $TTL 60

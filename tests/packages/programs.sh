@@ -136,10 +136,10 @@ rolled_out postfix
 check "behind a proxy, the probe says that it cannot tell" n2 'journalctl -u pmxcfs-watch@postfix | grep "was not probed" &&
     cp /root/main.cf /etc/postfix && systemctl reload postfix'
 
-log "the README's recipe, with a password file"
+log "the recipe for nginx, with a password file"
 # As on a plain host.
 on n1 'pmxcfs access set nginx root 0600'
-share "set -e; $(recipe ../README.md "Share a service's files")"
+share "set -e; $(recipe services.md nginx)"
 save nginx/users 'admin:{PLAIN}secret'
 save nginx/private.conf 'server { listen 8082; root /var/www/html; index index.nginx-debian.html; auth_basic private; auth_basic_user_file /etc/nginx/cluster/users; }'
 rolled_out nginx
