@@ -171,13 +171,14 @@ fn small_answer_about_directory_reads_little_of_its_history() {
         ask(&history);
         bytes_read() - before < SIZE / 2
     };
+    // No answer is cheap before the daemon has written the index.
+    let list = |it: &PathHistory| assert_eq!(it.changes(3).unwrap().len(), 3);
+    eventually("the index", || is_cheap("gone", &list));
     let refused = |error: HistoryError| assert!(error.to_string().contains("is a directory"));
     assert!(is_cheap("here", &|it| refused(it.diff(None).unwrap_err())));
     let mount = daemon.path("mnt");
     let restore = |it: &PathHistory| refused(it.plan("1", &mount).unwrap_err());
     assert!(is_cheap("here", &restore));
-    let list = |it: &PathHistory| assert_eq!(it.changes(3).unwrap().len(), 3);
-    eventually("the index", || is_cheap("gone", &list));
 }
 
 #[test]
