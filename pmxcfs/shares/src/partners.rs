@@ -14,7 +14,6 @@ use super::{
     service::Service,
     turn::Part,
     turn_locks::watch_of,
-    unit::State,
     view::read_turns,
 };
 
@@ -93,10 +92,13 @@ fn due_part(
     let Some(report) = report.filter(|report| report.state != Reported::Blocked) else {
         return Ok(None);
     };
-    if watch.state() != State::Up
-        || share.check_usable(host).is_err()
-        || share.copy_has(host, &files)?
-    {
+    // A watch that has crashed comes back in a moment, and the others must not fail for lack of its files.
+    let is_watched = match watch.get("ActiveState") {
+        "inactive" | "failed" => false,
+        "deactivating" => watch.get("Result") != "success",
+        _ => true,
+    };
+    if !is_watched || share.check_usable(host).is_err() || share.copy_has(host, &files)? {
         return Ok(None);
     }
     let may_go_untried = share.may_take_untried(host, members, &files)?;

@@ -150,6 +150,8 @@ pub(super) struct Machine {
     pub(super) is_outdated: bool,
     /// The shares whose watches are stopped.
     pub(super) unwatched: BTreeSet<String>,
+    /// Whether systemd shows the other watches as crashed, and about to start again.
+    pub(super) are_watches_restarting: bool,
     /// By the name of its unit.
     pub(super) programs: BTreeMap<String, Program>,
 }
@@ -255,6 +257,8 @@ impl Systemd for Fake {
                     name,
                     if is_stopped {
                         "ActiveState=inactive"
+                    } else if machine.are_watches_restarting {
+                        "ActiveState=activating\nSubState=auto-restart"
                     } else {
                         "ActiveState=active"
                     },

@@ -111,6 +111,15 @@ fn share_whose_watch_is_stopped_joins_no_turn() {
 }
 
 #[test]
+fn share_whose_watch_has_just_crashed_joins_the_turn() {
+    let mut nodes = two_shares();
+    nodes.world().machines[0].are_watches_restarting = true;
+    rename_certificate(&mut nodes, "");
+    nodes.settle();
+    assert_all_serve(&nodes, "has-b needs-b");
+}
+
+#[test]
 fn no_mishap_mixes_the_shares() {
     let prepare = || {
         let mut nodes = two_shares();
