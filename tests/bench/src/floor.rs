@@ -21,7 +21,6 @@ use lab::Lab;
 /// An update is five changes. The others store each of them, and then show it.
 const ROUND_TRIPS_OF_AN_UPDATE: usize = 10;
 const UPDATES: usize = 100;
-const PORT: u16 = 5404;
 /// The lab loses no datagram, so this only ends a run that has failed.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -38,7 +37,7 @@ pub(super) fn round_trips(lab: &Lab, nodes: usize, count: usize) -> Result<Durat
         let address = lab.host(id).address(0);
         let socket = lab
             .host(id)
-            .inside(|| Ok(UdpSocket::bind((address.as_str(), PORT))?))?;
+            .inside(|| Ok(UdpSocket::bind((address.as_str(), 0))?))?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         Ok(socket)
     };

@@ -68,9 +68,17 @@ fn spread(lab: &mut Lab, round_trip: Duration) -> Result<Duration> {
         (1..=lab.hosts().len()).try_for_each(|id| lab.set_distance(id, distance))?;
         floor::round_trips(lab, 2, 1)
     };
-    // The distances of two hosts add up, and the threads that delay the packets take time of their own.
-    let excess = measure(round_trip / 2)?.saturating_sub(round_trip);
-    let distance = (round_trip.saturating_sub(excess) / 2).max(LEAST);
+    // The distances of two hosts add up. The threads that delay the packets take time of their own, which depends on
+    // how long they sleep, so this searches for the distance.
+    let (mut near, mut far) = (LEAST, LEAST + round_trip / 2);
+    for _ in 0..6 {
+        let middle = (near + far) / 2;
+        match measure(middle)? < round_trip {
+            true => near = middle,
+            false => far = middle,
+        }
+    }
+    let distance = (near + far) / 2;
     eprintln!("a round trip takes {:.2} ms", millis(measure(distance)?));
     Ok(distance)
 }
