@@ -3,6 +3,9 @@
 //!
 //! Programs that only talk to the daemon need just [`corosync_client`] and [`corosync_os`].
 
+// Much of the protocol cores is called only by the daemon.
+#![cfg_attr(not(feature = "daemon"), allow(dead_code, unused_imports))]
+
 #[cfg(feature = "daemon")]
 pub mod daemon;
 #[cfg(feature = "daemon")]
@@ -10,7 +13,6 @@ pub mod load;
 #[cfg(feature = "daemon")]
 pub mod logging;
 // Only the daemon uses its private parts.
-#[cfg_attr(not(feature = "daemon"), allow(dead_code))]
 pub mod net;
 pub mod proto;
 #[cfg(feature = "daemon")]

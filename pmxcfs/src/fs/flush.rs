@@ -149,7 +149,7 @@ pub(crate) enum OnFailure {
 }
 
 impl Fs {
-    /// What to check before [`Self::flush_or`]; `None` if there is nothing to publish.
+    /// What to check before a flush; `None` if there is nothing to publish.
     ///
     /// # Errors
     /// [`FsError::BadHandle`] if the handle is not open; the error of an earlier flush.
