@@ -12,7 +12,6 @@ pub mod daemon;
 pub mod load;
 #[cfg(feature = "daemon")]
 pub mod logging;
-// Only the daemon uses its private parts.
 pub mod net;
 pub mod proto;
 #[cfg(feature = "daemon")]
