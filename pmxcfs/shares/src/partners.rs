@@ -93,12 +93,10 @@ fn due_part(
         return Ok(None);
     };
     // A watch that has crashed comes back in a moment, and the others must not fail for lack of its files.
-    let is_watched = match watch.get("ActiveState") {
-        "inactive" | "failed" => false,
-        "deactivating" => watch.get("Result") != "success",
-        _ => true,
-    };
-    if !is_watched || share.check_usable(host).is_err() || share.copy_has(host, &files)? {
+    if !watch.runs_or_returns()
+        || share.check_usable(host).is_err()
+        || share.copy_has(host, &files)?
+    {
         return Ok(None);
     }
     let may_go_untried = share.may_take_untried(host, members, &files)?;

@@ -103,6 +103,15 @@ impl Unit {
             && !self.was_stopped()
     }
 
+    /// Whether it runs, or has just crashed, for a unit that systemd always restarts.
+    pub(super) fn runs_or_returns(&self) -> bool {
+        match self.get("ActiveState") {
+            "inactive" | "failed" => false,
+            "deactivating" => self.get("Result") != "success",
+            _ => true,
+        }
+    }
+
     /// Whether systemd is about to change its state.
     pub(super) fn is_changing(&self) -> bool {
         match self.state() {

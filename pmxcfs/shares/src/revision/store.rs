@@ -35,12 +35,16 @@ pub(crate) struct Packed {
 impl Packed {
     /// With the salt of the last revision, the same files get the same hash.
     pub(crate) fn new(revision: &Revision, salt: Option<Salt>) -> Result<Self> {
-        let mut random = [0; size_of::<Salt>()];
-        getrandom::fill(&mut random).map_err(|error| anyhow!("no random numbers: {error}"))?;
-        let bytes = pack(revision, salt.unwrap_or(Salt::from_le_bytes(random)))?;
+        let bytes = pack(revision, salt.map_or_else(new_salt, Ok)?)?;
         let hash = hex(&Sha256::digest(&bytes));
         Ok(Self { hash, bytes })
     }
+}
+
+fn new_salt() -> Result<Salt> {
+    let mut random = [0; size_of::<Salt>()];
+    getrandom::fill(&mut random).map_err(|error| anyhow!("no random numbers: {error}"))?;
+    Ok(Salt::from_le_bytes(random))
 }
 
 pub(crate) struct Store<'a> {
@@ -93,9 +97,10 @@ impl<'a> Store<'a> {
     /// Stores a revision as the newest one. Its pieces are replaced as a whole, since a node may be reading them.
     pub(crate) fn save(&self, packed: &Packed) -> Result<()> {
         let new = join(&self.directory, b"new.tmp.0");
+        // A leftover would pass its age on to the revision.
+        self.cluster.remove(&new)?;
         let mut pieces = packed.bytes.chunks(PIECE).enumerate().rev();
         let saved = pieces.try_for_each(|(number, piece)| {
-            self.cluster.remove(&new)?;
             self.cluster.write(&new, piece.to_vec())?;
             self.cluster.rename(&new, &self.piece(&packed.hash, number))
         });
