@@ -1,17 +1,19 @@
 //! Calls `systemctl`, always with a time limit.
 
 use std::{
-    process::{Command, Stdio},
+    os::fd::AsFd as _,
+    process::{Child, Command, Stdio},
     time::Duration,
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
+use nix::poll::{PollFd, PollFlags, poll};
 use pmxcfs_client::clock;
 
 /// The limit for a request that starts no job.
 pub(super) const PROMPT: Duration = Duration::from_secs(30);
-/// How often to look whether `systemctl` has exited.
-const POLL: Duration = Duration::from_millis(10);
+/// How often a caller that waits gets to do something.
+const TICK_MS: u8 = 10;
 /// So many characters of a program's output are kept, from its end.
 const OUTPUT_MAX: usize = 1000;
 
@@ -34,18 +36,25 @@ pub(super) fn systemctl_while(
         .stderr(Stdio::piped());
     let mut child = command.spawn().context("cannot run 'systemctl'")?;
     let start = clock::monotonic();
-    while child.try_wait()?.is_none() {
+    while !exits_soon(&child) {
         if clock::monotonic() - start >= limit {
             child.kill()?;
             child.wait()?;
             bail!("systemctl has not returned within {} s", limit.as_secs());
         }
         meanwhile();
-        clock::pause(POLL);
     }
     let output = child.wait_with_output()?;
     ensure!(output.status.success(), "{}", end_of(&output.stderr));
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Waits for at most one tick. A program has exited once its output is closed, which `poll` reports unasked.
+fn exits_soon(child: &Child) -> bool {
+    child.stdout.as_ref().is_none_or(|output| {
+        let mut closed = [PollFd::new(output.as_fd(), PollFlags::empty())];
+        poll(&mut closed, TICK_MS) == Ok(1)
+    })
 }
 
 /// The end of a program's output, in one line.
