@@ -99,7 +99,10 @@ impl Access {
             // Its owner could change the mode between the steps.
             fchown(file, Some(geteuid().as_raw()), None)?;
         }
-        set_mode(found.limited_by(self).mode)?;
+        let meanwhile = found.limited_by(self).mode;
+        if meanwhile != found.mode || found.user != self.user {
+            set_mode(meanwhile)?;
+        }
         for name in acls_of(file)? {
             fremovexattr(file, name)?;
         }

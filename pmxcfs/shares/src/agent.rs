@@ -395,6 +395,7 @@ impl Agent {
             forced: BTreeSet::new(),
             has_reloaded: false,
         };
+        let began = self.host.clock.now();
         let taken = turn.take(parts);
         self.read_copy_at = None;
         if turn.has_reloaded && self.share.copy.is_none() {
@@ -405,6 +406,8 @@ impl Agent {
             Some(Ending::Accepted { read, version }) => {
                 if read == files {
                     (self.report.good_before, self.report.files) = (Some(version), Some(files));
+                    // The turn has compared the copy, and has moved all edits aside.
+                    (self.report.edited, self.read_copy_at) = (None, Some(began));
                 }
                 self.plan.end(End::Done, &read);
             }

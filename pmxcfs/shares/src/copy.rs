@@ -15,11 +15,12 @@
 //! Invariant: while `trial` does not exist, this module has put nothing but `good` into the copy. So after a crash at
 //! any step, [`LocalCopy::put_back`] is all that is needed.
 //!
+//! A turn reads the good files and the copy once each, and none of the staged ones but those that it installs.
+//!
 //! Only root can reach the state directory. The copy may have been open to other users, so it is changed only through
 //! [`LocalCopy::open`].
 
 use std::{
-    collections::BTreeSet,
     ffi::OsStr,
     fs::{self, DirBuilder, File},
     io::{self, Write as _},
@@ -28,34 +29,40 @@ use std::{
         fs::{DirBuilderExt as _, OpenOptionsExt as _, symlink},
     },
     path::{Path, PathBuf},
-    time::UNIX_EPOCH,
 };
 
 use anyhow::{Context as _, Result};
-use corosync_os::clock::since_1970;
-use nix::unistd::syncfs;
 use pmxcfs_client::{clock, files, mount::is_absent};
 use rustix::fs::FileType;
 
 use super::{
     access::{Limit, seal},
     directory::{Directory, below, kind_of},
-    files::{Content, Entry, Listing, Visit},
+    files::{Content, Listing, Visit},
+    mirror::{Listed, mirror, sync_with},
     place,
+    revision::pointer::is_revision,
+    say,
     walk::{if_present, is_ignored},
 };
 
-/// In the copy, this has new files until all of them are written. Listings ignore the name.
-const INCOMING: &str = ".#pmxcfs";
 /// In a version, this has its label. Listings ignore the name, so it enters no copy.
 const LABEL: &str = ".#revision";
-/// For more files than this, one sync of the whole file system is quicker, although it also waits for other programs' data.
-const SYNCS_MAX: usize = 100;
 
 #[derive(Clone, Debug)]
 pub(super) struct LocalCopy {
     directory: PathBuf,
     state: PathBuf,
+}
+
+/// What staging has found out, for the later steps of a turn. No file of a version is ever rewritten, so the contents
+/// stay true. The groups and modes may not, since a stricter rule applies at once.
+pub(super) struct Staged {
+    pub(super) files: Listing,
+    /// The files to which the turn would go back.
+    pub(super) good: Listing,
+    /// Files that are only checked need not reach the disk.
+    unsynced: Vec<PathBuf>,
 }
 
 impl LocalCopy {
@@ -106,20 +113,31 @@ impl LocalCopy {
         Some(self.at("edited")).filter(|path| path.exists())
     }
 
-    /// Creates what is missing. Without earlier state, a turn goes back to whatever the copy has now.
+    /// Creates what is missing, and shuts other writers out.
     pub(super) fn prepare(&self) -> Result<()> {
-        let prepared = || {
+        self.create_missing()?;
+        self.open().map(drop).with_context(|| self.unprepared())
+    }
+
+    /// Without earlier state, a turn goes back to whatever the copy has now.
+    pub(super) fn create_missing(&self) -> Result<()> {
+        let created = || {
             private_dir(&self.state)?;
-            self.open()?;
+            place::open(&self.directory)?;
             self.finish_accepting()?;
             if !self.at("good").exists() {
+                self.open()?;
                 self.forget_proof()?;
-                self.stage(|visit| Listing::read_with(&self.directory, visit))?;
-                self.rename("staged", "good")?;
+                let staged = self.stage(|visit| Listing::read_with(&self.directory, visit))?;
+                self.keep_staged_as("good", &staged.unsynced)?;
             }
             anyhow::Ok(())
         };
-        prepared().with_context(|| format!("cannot prepare '{}'", self.directory.display()))
+        created().with_context(|| self.unprepared())
+    }
+
+    fn unprepared(&self) -> String {
+        format!("cannot prepare '{}'", self.directory.display())
     }
 
     /// The files to which a turn would go back.
@@ -140,11 +158,6 @@ impl LocalCopy {
         fs::read_to_string(self.at("good").join(LABEL)).ok()
     }
 
-    /// Gives the staged files their label. That is done after the check, which would see it.
-    pub(super) fn label_staged(&self, digest: &str) -> io::Result<()> {
-        files::replace(&self.staged().join(LABEL), digest.as_bytes(), 0o600)
-    }
-
     pub(super) fn good_before(&self) -> Option<u64> {
         fs::read_to_string(self.at("proven")).ok()?.parse().ok()
     }
@@ -154,20 +167,20 @@ impl LocalCopy {
         remove(&self.at("proven"))
     }
 
-    /// Whether a turn has accepted exactly these files, and nobody has edited the copy since.
-    pub(super) fn has(&self, files: &Listing) -> Result<bool> {
-        Ok(self.label().is_none()
-            && self.proven()?.as_ref() == Some(files)
-            && Listing::read(&self.check_place()?)? == *files)
-    }
-
-    /// Like [`Self::has`], for the revision with this digest.
-    pub(super) fn has_revision(&self, digest: &str) -> Result<bool> {
-        if self.label().as_deref() != Some(digest) {
-            return Ok(false);
+    /// The good files, if a turn has accepted them, they have this digest, and nobody has edited the copy since. `name`
+    /// is that of the share.
+    pub(super) fn intact(&self, name: &str, digest: &str) -> Result<Option<Listing>> {
+        let label = is_revision(digest).then_some(digest);
+        if self.label().as_deref() != label {
+            return Ok(None);
         }
-        self.proven()?
-            .map_or(Ok(false), |good| Ok(self.first_edit(&good)?.is_none()))
+        match self
+            .proven()?
+            .filter(|good| label.is_some() || good.digest(name) == digest)
+        {
+            Some(good) if self.first_edit(&good)?.is_none() => Ok(Some(good)),
+            _ => Ok(None),
+        }
     }
 
     /// The first file of the copy that differs from the good ones.
@@ -179,12 +192,12 @@ impl LocalCopy {
             .map(|path| below(&self.directory, path)))
     }
 
-    /// Copies the files that `read` visits to `staged`, and returns their listing.
-    pub(super) fn stage(&self, read: impl FnOnce(Visit<'_>) -> Result<Listing>) -> Result<Listing> {
+    /// Copies the files that `read` visits to `staged`.
+    pub(super) fn stage(&self, read: impl FnOnce(Visit<'_>) -> Result<Listing>) -> Result<Staged> {
         let (good, staged) = (self.at("good"), self.staged());
         remove(&staged)?;
-        let (known, mut written) = (Listing::read(&good)?, Vec::new());
-        let listing = read(&mut |path, entry, data| {
+        let (known, mut unsynced) = (Listing::read(&good)?, Vec::new());
+        let files = read(&mut |path, entry, data| {
             let target = below(&staged, path);
             let mut write = || {
                 let file = match entry.content {
@@ -200,13 +213,21 @@ impl LocalCopy {
                     Content::File(_) => private_file(&target)?,
                 };
                 (&file).write_all(data)?;
-                written.push(target.clone());
+                unsynced.push(target.clone());
                 entry.access.apply(&file)
             };
             write().with_context(|| format!("cannot write '{}'", target.display()))
         })?;
-        sync(&written).with_context(|| format!("cannot write '{}'", staged.display()))?;
-        Ok(listing)
+        Ok(Staged {
+            files,
+            good: known,
+            unsynced,
+        })
+    }
+
+    fn keep_staged_as(&self, version: &str, unsynced: &[PathBuf]) -> Result<()> {
+        sync(unsynced).with_context(|| format!("cannot write '{}'", self.staged().display()))?;
+        Ok(self.rename("staged", version)?)
     }
 
     pub(super) fn discard_staged(&self) -> io::Result<()> {
@@ -214,25 +235,24 @@ impl LocalCopy {
     }
 
     /// Saves what somebody has changed in the copy, before the staged files replace it. Returns where it is.
-    pub(super) fn keep_edits(&self) -> Result<Option<PathBuf>> {
-        let expected = self.proven()?.unwrap_or_default();
-        let staged = Listing::read(&self.staged())?;
+    fn keep_edits(&self, present: &Listed, staged: &Staged) -> Result<Option<PathBuf>> {
+        let expected = self.at("proven").exists().then_some(&staged.good);
         let aside = self.at("edited").join(clock::unix_seconds().to_string());
-        let (copy, mut is_any) = (self.open()?, false);
-        for (path, entry) in Listing::of(&copy)?.0 {
-            let is_known = [&expected, &staged].map(|known| known.content(&path));
+        let (copy, staged, mut is_any) = (&present.top, &staged.files, false);
+        for (path, entry) in &present.files.0 {
+            let is_known = [expected, Some(staged)].map(|known| known?.content(path));
             let lost = match entry.content {
                 // No listing has its ignored files, which would go with it.
-                Content::Directory if staged.content(&path) != Some(Content::Directory) => {
-                    let names = copy.names(&path)?.into_iter();
+                Content::Directory if staged.content(path) != Some(Content::Directory) => {
+                    let names = copy.names(path)?.into_iter();
                     let ignored = names.filter(|name| is_ignored(name.as_bytes()));
                     ignored.map(|name| path.join(name)).collect()
                 }
                 content if is_known.contains(&Some(content)) => Vec::new(),
-                _ => vec![path],
+                _ => vec![path.clone()],
             };
             for path in lost {
-                keep(&copy, &path, &aside.join(&path))
+                keep(copy, &path, &aside.join(&path))
                     .with_context(|| format!("cannot save '{}'", copy.shown(&path).display()))?;
                 is_any = true;
             }
@@ -240,10 +260,27 @@ impl LocalCopy {
         Ok(is_any.then_some(aside))
     }
 
-    /// Puts the staged files into the copy. Either [`Self::accept`] or [`Self::put_back`] must follow.
-    pub(super) fn begin_trial(&self) -> Result<()> {
-        self.rename("staged", "trial")?;
-        self.install(&self.at("trial"))
+    /// Puts the staged files into the copy. Either [`Self::accept`] or [`Self::put_back`] must follow. They get their
+    /// label only now, since the check would see it.
+    pub(super) fn begin_trial(&self, mut staged: Staged, label: Option<&str>) -> Result<()> {
+        if let Some(label) = label {
+            let path = self.staged().join(LABEL);
+            private_file(&path)
+                .and_then(|mut file| file.write_all(label.as_bytes()))
+                .with_context(|| format!("cannot write '{}'", path.display()))?;
+            staged.unsynced.push(path);
+        }
+        let present = Listed::read(self.open()?)?;
+        if let Some(aside) = self.keep_edits(&present, &staged)? {
+            say(&format!(
+                "the copy was edited; those files are kept in '{}'",
+                aside.display()
+            ));
+        }
+        self.keep_staged_as("trial", &staged.unsynced)?;
+        let top = Directory::open(&self.at("trial"))?;
+        let files = staged.files.with_access_in(&top)?;
+        mirror(&Listed { top, files }, &present)
     }
 
     pub(super) fn is_on_trial(&self) -> bool {
@@ -297,7 +334,7 @@ impl LocalCopy {
         for entry in fs::read_dir(self.at("trial"))? {
             remove(&entry?.path())?;
         }
-        self.install(&self.at("good"))
+        self.install("good")
     }
 
     pub(super) fn end_trial(&self) -> io::Result<()> {
@@ -338,85 +375,10 @@ impl LocalCopy {
         sync([&self.state])
     }
 
-    fn install(&self, source: &Path) -> Result<()> {
-        let (copy, incoming) = (self.open()?, Path::new(INCOMING));
-        copy.remove(incoming)?;
-        let installed = mirror(source, &copy, incoming);
-        copy.remove(incoming)?;
-        installed.with_context(|| format!("cannot update '{}'", self.directory.display()))
+    fn install(&self, version: &str) -> Result<()> {
+        let source = Listed::read(Directory::open(&self.at(version))?)?;
+        mirror(&source, &Listed::read(self.open()?)?)
     }
-}
-
-/// Makes `target` like `source`. Directories keep their inodes, and unchanged files their times. Nothing changes
-/// until all new files are in `incoming`, so a full disk leaves `target` whole.
-fn mirror(source: &Path, target: &Directory, incoming: &Path) -> Result<()> {
-    let present = Listing::of(target)?;
-    // One time for all, so that no generated file looks older than its source.
-    let now = UNIX_EPOCH + since_1970();
-    let (mut moves, mut written) = (Vec::new(), Vec::new());
-    target.create_dir(incoming)?;
-    let wanted = Listing::read_with(source, |path, entry, data| {
-        if present
-            .0
-            .get(path)
-            .is_some_and(|old| can_become(old, entry))
-        {
-            return Ok(());
-        }
-        let new = incoming.join(moves.len().to_string());
-        moves.push((new.clone(), path.to_owned()));
-        let file = match entry.content {
-            Content::Link(_) => return Ok(target.create_link(&new, data)?),
-            Content::Directory => target.create_dir(&new).and_then(|()| target.file(&new))?,
-            Content::File(_) | Content::Foreign => {
-                let mut file = target.create_file(&new)?;
-                file.write_all(data)?;
-                file.set_modified(now)?;
-                file
-            }
-        };
-        written.push(new);
-        Ok(entry.access.apply(&file)?)
-    })?;
-    sync_with(written, |path| target.file(path))?;
-
-    let (mut changed, mut adjusted) = (BTreeSet::new(), Vec::new());
-    for (path, old) in present.0.iter().rev() {
-        let is_directory = |content| content == Content::Directory;
-        match wanted.0.get(path) {
-            Some(new) if new == old => {}
-            Some(new) if can_become(old, new) => {
-                // A directory must not open while it has old files, nor stay open for new ones.
-                old.access
-                    .limited_by(new.access)
-                    .apply(&target.file(path)?)?;
-                adjusted.push((path, new.access));
-                changed.insert(path.as_path());
-            }
-            // The rename replaces it.
-            Some(new) if !is_directory(new.content) && !is_directory(old.content) => {}
-            _ => {
-                target.remove(path)?;
-                changed.remove(path.as_path());
-                changed.extend(path.parent());
-            }
-        }
-    }
-    for (new, path) in &moves {
-        target.rename(new, path)?;
-        changed.extend(path.parent());
-    }
-    for (path, access) in adjusted {
-        access.apply(&target.file(path)?)?;
-    }
-    Ok(sync_with(changed, |path| target.file(path))?)
-}
-
-/// Whether an entry of a copy needs at most another group or mode. A file that changes its owner is replaced, since the
-/// old one may have it open for writing.
-fn can_become(old: &Entry, new: &Entry) -> bool {
-    old.content == new.content
-        && (old.content == Content::Directory || old.access.user == new.access.user)
 }
 
 /// Saves a file, a symbolic link or a whole directory of the copy. Sockets and the like have no content to keep.
@@ -448,22 +410,8 @@ fn private_file(path: &Path) -> io::Result<File> {
     options.write(true).create_new(true).mode(0o600).open(path)
 }
 
-/// Makes files and directories of one file system durable.
 fn sync(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> io::Result<()> {
     sync_with(paths, |path| File::open(path))
-}
-
-fn sync_with(
-    paths: impl IntoIterator<Item = impl AsRef<Path>>,
-    open: impl Fn(&Path) -> io::Result<File>,
-) -> io::Result<()> {
-    let paths = Vec::from_iter(paths);
-    if paths.len() > SYNCS_MAX {
-        return Ok(syncfs(open(paths[0].as_ref())?)?);
-    }
-    paths
-        .iter()
-        .try_for_each(|path| open(path.as_ref())?.sync_all())
 }
 
 /// Deletes a file or a whole directory, if it exists.
@@ -500,8 +448,7 @@ mod tests {
             let copy = LocalCopy::new(&root.path().join("copy"), &root.path().join("state"));
             copy.prepare().unwrap();
             let host = Self { root, copy };
-            host.stage(FIRST);
-            host.copy.begin_trial().unwrap();
+            host.try_out(FIRST);
             host.copy.accept(7).unwrap();
             host
         }
@@ -518,11 +465,33 @@ mod tests {
             shared
         }
 
-        fn stage(&self, files: &[(&str, &str)]) {
+        fn stage(&self, files: &[(&str, &str)]) -> Staged {
             let shared = self.shared(files);
             self.copy
                 .stage(|visit| Listing::read_shared(&shared, visit))
-                .unwrap();
+                .unwrap()
+        }
+
+        fn try_out(&self, files: &[(&str, &str)]) {
+            self.copy.begin_trial(self.stage(files), None).unwrap();
+        }
+
+        fn has(&self, files: &[(&str, &str)]) -> bool {
+            let files = self.listing(files);
+            self.copy.intact("name", &files.digest("name")).unwrap() == Some(files)
+        }
+
+        /// Where the only edits are.
+        fn aside(&self) -> PathBuf {
+            let mut times = fs::read_dir(self.copy.edits().unwrap()).unwrap();
+            times.next().unwrap().unwrap().path()
+        }
+
+        /// A rule that lets only root read.
+        fn restrict(&self) {
+            let shared = self.shared(&[("only", "1")]);
+            fs::set_permissions(shared.join("only"), fs::Permissions::from_mode(0o600)).unwrap();
+            self.copy.restrict(Limit::read(&shared).unwrap()).unwrap();
         }
 
         fn listing(&self, files: &[(&str, &str)]) -> Listing {
@@ -547,9 +516,9 @@ mod tests {
             identity("same"),
             host.metadata("same").modified().unwrap(),
         );
-        host.stage(SECOND);
+        let staged = host.stage(SECOND);
         assert!(host.shows(FIRST));
-        host.copy.begin_trial().unwrap();
+        host.copy.begin_trial(staged, None).unwrap();
         assert!(host.shows(SECOND));
         let after = (
             identity(""),
@@ -559,15 +528,14 @@ mod tests {
         assert_eq!(before, after);
         assert_eq!(host.metadata("changed").mode() & 0o777, 0o444);
         host.copy.accept(8).unwrap();
-        assert!(host.copy.has(&host.listing(SECOND)).unwrap());
+        assert!(host.has(SECOND) && host.copy.edits().is_none());
         assert_eq!(host.copy.good_before(), Some(8));
     }
 
     #[test]
     fn files_that_are_put_back_get_new_times() {
         let host = Host::new();
-        host.stage(SECOND);
-        host.copy.begin_trial().unwrap();
+        host.try_out(SECOND);
         let tried = host.metadata("changed").modified().unwrap();
         host.copy.put_back().unwrap();
         assert!(host.shows(FIRST) && host.copy.is_on_trial());
@@ -584,7 +552,7 @@ mod tests {
             let all: [&dyn Fn(); 5] = [
                 &|| copy.rename("staged", "trial").unwrap(),
                 &|| remove(&copy.directory.join("a")).unwrap(),
-                &|| copy.install(&copy.at("trial")).unwrap(),
+                &|| copy.install("trial").unwrap(),
                 &|| copy.rename("good", "old").unwrap(),
                 &|| copy.rename("trial", "good").unwrap(),
             ];
@@ -597,13 +565,12 @@ mod tests {
     #[test]
     fn edit_of_the_copy_is_kept_aside() {
         let host = Host::new();
-        host.stage(SECOND);
-        assert_eq!(host.copy.keep_edits().unwrap(), None);
+        let staged = host.stage(SECOND);
         fs::write(host.copy.directory.join("a/mine"), "edit").unwrap();
         symlink("/nowhere", host.copy.directory.join("link")).unwrap();
-        assert!(!host.copy.has(&host.listing(FIRST)).unwrap());
-        let aside = host.copy.keep_edits().unwrap().unwrap();
-        host.copy.begin_trial().unwrap();
+        assert!(!host.has(FIRST));
+        host.copy.begin_trial(staged, None).unwrap();
+        let aside = host.aside();
         assert!(host.shows(SECOND));
         assert_eq!(fs::read_to_string(aside.join("a/mine")).unwrap(), "edit");
         assert!(aside.join("link").is_symlink() && !aside.join("same").exists());
@@ -616,21 +583,28 @@ mod tests {
         for name in ["a/.git/HEAD", "a/gone~", "same~"] {
             fs::write(host.copy.directory.join(name), "mine").unwrap();
         }
-        host.stage(SECOND);
-        let aside = host.copy.keep_edits().unwrap().unwrap();
-        host.copy.begin_trial().unwrap();
+        host.try_out(SECOND);
+        let aside = host.aside();
         assert!(aside.join("a/.git/HEAD").exists() && aside.join("a/gone~").exists());
         assert!(host.copy.directory.join("same~").exists() && !aside.join("same~").exists());
     }
 
     #[test]
+    fn rule_that_comes_during_the_check_applies_to_the_trial() {
+        let host = Host::new();
+        let staged = host.stage(SECOND);
+        host.restrict();
+        host.copy.begin_trial(staged, None).unwrap();
+        for name in ["same", "b/new"] {
+            assert_eq!(host.metadata(name).mode() & 0o777, 0o400);
+        }
+    }
+
+    #[test]
     fn going_back_keeps_a_stricter_rule() {
         let host = Host::new();
-        host.stage(SECOND);
-        host.copy.begin_trial().unwrap();
-        let shared = host.shared(&[("only", "1")]);
-        fs::set_permissions(shared.join("only"), fs::Permissions::from_mode(0o600)).unwrap();
-        host.copy.restrict(Limit::read(&shared).unwrap()).unwrap();
+        host.try_out(SECOND);
+        host.restrict();
         assert_eq!(host.metadata("b/new").mode() & 0o777, 0o400);
         host.copy.put_back().unwrap();
         assert_eq!(host.metadata("a/gone").mode() & 0o777, 0o400);

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use corosync_os::text::hex;
 use rustix::fs::{FileType, Stat};
 use sha2::{Digest as _, Sha256};
@@ -103,6 +103,16 @@ impl Listing {
             visit(path, &entry, &data)
         })?;
         Ok(listing)
+    }
+
+    /// The listing of a directory that these contents were written to. This reads no file.
+    pub(super) fn with_access_in(mut self, top: &Directory) -> Result<Self> {
+        self.0.retain(|_, entry| entry.content != Content::Foreign);
+        for (path, entry) in &mut self.0 {
+            let unread = || format!("cannot read '{}'", top.shown(path).display());
+            entry.access = Access::of(&top.stat(path).with_context(unread)?);
+        }
+        Ok(self)
     }
 
     pub(super) fn content(&self, path: &Path) -> Option<Content> {

@@ -15,7 +15,7 @@
 //! | `undo` | what to undo after a failure |
 //! | `options` | what the commands are asked to do |
 //! | `settings` | how this host shares a service |
-//! | `copy`, `restricted_copy`, `access`, `files` | the local copy, its group and mode, and the digest |
+//! | `copy`, `mirror`, `restricted_copy`, `access`, `files` | the local copy, its group and mode, and the digest |
 //! | `place`, `directory`, `walk` | where a copy may be, and calls that stay inside it |
 //! | `service`, `hook`, `unit`, `systemctl` | checking, reloading and probing |
 
@@ -35,6 +35,7 @@ mod knock;
 mod last_deploy;
 mod local;
 mod members;
+mod mirror;
 pub mod options;
 mod partners;
 mod place;

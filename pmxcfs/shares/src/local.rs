@@ -6,12 +6,13 @@ use anyhow::{Result, bail, ensure};
 use corosync_os::text::ShellCommand;
 
 use super::{
-    copy::LocalCopy,
+    copy::{LocalCopy, Staged},
     files::Listing,
     host::Host,
     members::{Members, Presence},
     record::{Records, Reported},
     restricted_copy::RestrictedCopy,
+    revision::pointer::is_revision,
     settings::Settings,
     source::Source,
 };
@@ -125,15 +126,15 @@ impl LocalShare {
         })
     }
 
-    /// Stages the present files. Returns their digest and their listing.
-    pub(super) fn stage(&self, host: &Host, copy: &LocalCopy) -> Result<(String, Listing)> {
+    /// Stages the present files. Also returns their digest.
+    pub(super) fn stage(&self, host: &Host, copy: &LocalCopy) -> Result<(String, Staged)> {
         let source = self.source(host)?;
-        let listing = copy.stage(|visit| source.list(&*host.cluster, &self.name, visit))?;
+        let staged = copy.stage(|visit| source.list(&*host.cluster, &self.name, visit))?;
         let digest = match source.pointer() {
             Some(pointer) => pointer.digest(),
-            None => listing.digest(&self.name),
+            None => staged.files.digest(&self.name),
         };
-        Ok((digest, listing))
+        Ok((digest, staged))
     }
 
     /// Whether the shared files have this digest, and a turn has put just them into the copy.
@@ -141,10 +142,13 @@ impl LocalShare {
         let Some(copy) = &self.copy else {
             return Ok(false);
         };
-        if let Some(pointer) = self.source(host)?.pointer() {
-            return Ok(pointer.digest() == files && copy.lock()?.has_revision(files)?);
-        }
-        let shared = self.listing(host)?;
-        Ok(shared.digest(&self.name) == files && copy.lock()?.has(&shared)?)
+        // The local disk is the quicker one to ask.
+        let Some(good) = copy.lock()?.intact(&self.name, files)? else {
+            return Ok(false);
+        };
+        Ok(match self.source(host)?.pointer() {
+            Some(pointer) => pointer.digest() == files,
+            None => !is_revision(files) && self.listing(host)? == good,
+        })
     }
 }

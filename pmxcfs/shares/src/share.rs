@@ -314,8 +314,8 @@ fn start(host: &Host, name: &str, settings: &Settings, before: &Before) -> Resul
     copy.prepare()?;
     if before.is_takeover() && shared.is_dir() {
         // If the first turn goes back, the service must find the files that it has been running with.
-        copy.stage(|visit| Listing::read_shared(&shared, visit))?;
-        copy.begin_trial()?;
+        let staged = copy.stage(|visit| Listing::read_shared(&shared, visit))?;
+        copy.begin_trial(staged, None)?;
         copy.accept(0)?;
     }
     copy.forget_proof()?;

@@ -19,6 +19,7 @@ use corosync_os::text::ShellCommand;
 use super::{
     cluster::Cluster,
     confirm::Reach,
+    copy::Staged,
     group::Claim,
     host::Host,
     local::LocalShare,
@@ -158,18 +159,20 @@ impl Turn<'_> {
         self.locks.check()?;
         self.cluster().check_writable()?;
         let has_copies = parts.iter().all(|part| part.share.copy.is_some());
-        let has_changed = match checked {
+        let has_changed = match &checked {
             // What was staged and checked cannot change.
-            Ok(is_staged) if has_copies => !is_staged,
+            Ok(staged) if has_copies => staged.is_none(),
             _ => self.digests(parts)? != expected(parts),
         };
         if has_changed {
             return Ok(Attempt::Outdated);
         }
         is_mounted()?;
-        if let Err(error) = checked {
-            return Ok(Attempt::Failed(error));
-        }
+        let staged = match checked {
+            Ok(Some(staged)) => staged,
+            Ok(None) => return Ok(Attempt::Outdated),
+            Err(error) => return Ok(Attempt::Failed(error)),
+        };
         if self.service.is_stopped(&units) && !parts.iter().all(|part| part.may_go_untried) {
             // The admin has stopped it during the check.
             return Ok(Attempt::Outdated);
@@ -180,7 +183,7 @@ impl Turn<'_> {
             shares.find(|share| share.settings.is_firewall() && !self.forced.contains(&share.name));
         let firewall = firewall.filter(|_| has_copies && !units.is_empty());
         let reach = Reach::find(self.host, firewall)?;
-        let applied = self.install_and_apply(parts);
+        let applied = self.install_and_apply(parts, staged);
         let mut read = expected(parts);
         if !has_copies {
             read = self.digests(parts)?;
@@ -240,48 +243,45 @@ impl Turn<'_> {
             .collect()
     }
 
-    /// Returns false, without a check, if it has staged other files than the turn has begun with. So all staged files
-    /// are from one version of the tree.
-    fn stage_and_check(&self, parts: &[&Part]) -> Result<bool> {
+    /// Returns what it has staged for each copy; or nothing, without a check, if those are other files than the turn
+    /// has begun with. So all staged files are from one version of the tree.
+    fn stage_and_check(&self, parts: &[&Part]) -> Result<Option<Vec<Staged>>> {
+        let mut all = Vec::new();
         for Part { share, record, .. } in parts {
             let Some(copy) = &share.copy else {
                 continue;
             };
             let copy = copy.lock()?;
-            copy.prepare()?;
-            let (files, listing) = share.stage(self.host, &copy)?;
+            copy.create_missing()?;
+            let (files, staged) = share.stage(self.host, &copy)?;
             if files != record.files {
-                return Ok(false);
+                return Ok(None);
             }
             // `deploy` has asked that itself.
             let is_meant = is_revision(&files) || self.forced.contains(&share.name);
             ensure!(
-                is_meant || !listing.is_bare() || copy.good()?.is_bare(),
+                is_meant || !staged.files.is_bare() || staged.good.is_bare(),
                 "'{}' has become empty; {}",
                 share.shared.display(),
                 if_meant(share)
             );
+            all.push(staged);
         }
-        self.service.check().map(|()| true)
+        self.service.check().map(|()| Some(all))
     }
 
     /// Also returns what the node has to report about the units of each part.
-    fn install_and_apply(&mut self, parts: &[&Part]) -> Result<(Evidence, Vec<Report>)> {
-        for Part { share, record, .. } in parts {
-            let Some(copy) = &share.copy else {
-                continue;
-            };
-            let copy = copy.lock()?;
-            if is_revision(&record.files) {
-                copy.label_staged(&record.files)?;
-            }
-            if let Some(aside) = copy.keep_edits()? {
-                say(&format!(
-                    "the copy was edited; those files are kept in '{}'",
-                    aside.display()
-                ));
-            }
-            copy.begin_trial()?;
+    fn install_and_apply(
+        &mut self,
+        parts: &[&Part],
+        staged: Vec<Staged>,
+    ) -> Result<(Evidence, Vec<Report>)> {
+        let copies = parts
+            .iter()
+            .filter_map(|part| Some((part.share.copy.as_ref()?, &*part.record.files)));
+        for ((copy, files), staged) in copies.zip(staged) {
+            copy.lock()?
+                .begin_trial(staged, is_revision(files).then_some(files))?;
         }
         self.has_reloaded = true;
         // A unit that was started until now may have read the previous files.

@@ -141,6 +141,11 @@ impl Proposal {
             return Ok(None);
         };
         share.settings.check_keys(&host.disk, name)?;
+        let service = Service::new(host, share.clone(), STAY_UP);
+        if !service.has_check()? {
+            // Nothing would read the staged files, but this node may lack one of their owners.
+            return self.revision.list(&mut |_, _, _| Ok(())).map(|_| None);
+        }
         let group = Group::of(host, share)?;
         let turn = waiting(&format!("the end of this node's turn for {name}"));
         let claim = group.claim()?;
@@ -148,7 +153,7 @@ impl Proposal {
         // A watch that has just exited leaves that to whoever has the claim.
         claim.put_back()?;
         let staged = copy.lock()?.stage(|visit| self.revision.list(visit));
-        let checked = staged.map(|_| Service::new(host, share.clone(), STAY_UP).check());
+        let checked = staged.map(|_| service.check());
         copy.lock()?.discard_staged()?;
         Ok(checked?.err().map(|error| format!("{error:#}")))
     }

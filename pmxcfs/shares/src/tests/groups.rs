@@ -162,9 +162,8 @@ fn crash_between_the_acceptance_of_two_copies_accepts_both() {
             .copy(name, &host.disk.load(name).unwrap().unwrap())
             .unwrap();
         let shared = host.cluster.shared(name);
-        copy.stage(|visit| Listing::read_shared(&shared, visit))
-            .unwrap();
-        copy.begin_trial().unwrap();
+        let staged = copy.stage(|visit| Listing::read_shared(&shared, visit));
+        copy.begin_trial(staged.unwrap(), None).unwrap();
         copy
     });
     copies[0].note_verdict(99).unwrap();

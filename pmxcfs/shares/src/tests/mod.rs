@@ -10,3 +10,4 @@ mod groups;
 mod idle_units;
 mod nodes;
 mod rules;
+mod work;
