@@ -33,6 +33,7 @@ use super::{
 /// How often the copy is compared with the good files. An edit is to show within a minute.
 const READ_COPY_EVERY: Duration = Duration::from_secs(45);
 
+#[derive(Clone, Debug)]
 pub(super) struct Agent {
     host: Host,
     pub(super) share: LocalShare,

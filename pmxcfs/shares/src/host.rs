@@ -1,6 +1,6 @@
 //! All that a turn needs outside its own process. The tests replace each part.
 
-use std::{path::Path, sync::Arc};
+use std::{fmt, path::Path, sync::Arc};
 
 use anyhow::Result;
 use pmxcfs_client::address::node_name;
@@ -22,6 +22,12 @@ pub(super) struct Host {
     pub(super) cluster: Arc<dyn Cluster>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) knocker: Arc<dyn Knocker>,
+}
+
+impl fmt::Debug for Host {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.node)
+    }
 }
 
 impl Host {

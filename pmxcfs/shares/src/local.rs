@@ -17,7 +17,7 @@ use super::{
     source::Source,
 };
 
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(super) struct LocalShare {
     pub(super) name: String,
     pub(super) settings: Settings,

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The plans of the other shares, by name. Their own watches have the same ones.
-#[derive(Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Partners(BTreeMap<String, Plan>);
 
 /// What the other shares mean for a turn.

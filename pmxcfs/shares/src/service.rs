@@ -30,6 +30,7 @@ pub(super) enum Evidence {
     Probed,
 }
 
+#[derive(Clone, Debug)]
 pub(super) struct Service {
     host: Host,
     shares: Vec<LocalShare>,

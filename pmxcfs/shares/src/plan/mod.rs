@@ -118,7 +118,7 @@ pub(super) enum End {
     Failed,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Plan {
     node: String,
     /// The digest of the files, and since when they have it.

@@ -5,7 +5,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use rand_core::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
-use super::{fake::Fault, faults::after_each_mishap, nodes::Nodes};
+use super::{
+    fake::Fault,
+    faults::after_each_mishap,
+    moments::{Moment, Seen},
+    nodes::Nodes,
+};
 use crate::{
     deploy::progress::Ending, last_deploy::LastDeploy, options::DeployOptions, view::State,
 };
@@ -26,26 +31,26 @@ fn disturb(nodes: &mut Nodes, options: &DeployOptions, calls: usize, fault: Faul
 }
 
 /// Calls `judge` after each fault at each call of a deploy of this text, once the nodes have come to rest.
-fn after_each_fault(prepare: impl Fn() -> Nodes, text: &str, judge: impl Fn(&Nodes)) {
+fn after_each_fault(mut nodes: Nodes, text: &str, judge: impl Fn(&Nodes)) {
+    let [options, next] = [text, "next"].map(|text| DeployOptions {
+        force: true,
+        ..nodes.files(text)
+    });
+    let (start, mut seen) = (Moment::of(&nodes), Seen::default());
     for fault in FAULTS {
         for calls in 0.. {
             println!("{fault:?} after {calls} calls");
-            let mut nodes = prepare();
-            let options = DeployOptions {
-                force: true,
-                ..nodes.files(text)
-            };
+            start.restore(&mut nodes);
             if !disturb(&mut nodes, &options, calls, fault) {
                 assert!(calls > 30, "that was no deploy");
                 break;
             }
+            if !seen.is_new(&nodes) {
+                continue;
+            }
             nodes.settle();
             judge(&nodes);
             assert_eq!(nodes.states("web"), [State::Current; 3]);
-            let next = DeployOptions {
-                force: true,
-                ..nodes.files("next")
-            };
             assert_eq!(nodes.deploy(&next), Ending::Deployed);
             nodes.assert_all_run("next");
         }
@@ -54,7 +59,7 @@ fn after_each_fault(prepare: impl Fn() -> Nodes, text: &str, judge: impl Fn(&Nod
 
 #[test]
 fn interrupted_deploy_reaches_all_nodes_or_none() {
-    after_each_fault(Nodes::deployed, "new", |nodes| {
+    after_each_fault(Nodes::deployed(), "new", |nodes| {
         nodes.assert_all_run(if nodes.count_readers("new") > 0 {
             "new"
         } else {
@@ -65,32 +70,26 @@ fn interrupted_deploy_reaches_all_nodes_or_none() {
 
 #[test]
 fn interrupted_deploy_is_set_back_without_the_command() {
-    after_each_fault(Nodes::deployed, "fails-on-n3", |nodes| {
+    after_each_fault(Nodes::deployed(), "fails-on-n3", |nodes| {
         nodes.assert_all_run("old")
     });
 }
 
 #[test]
 fn interrupted_deploy_leaves_an_open_one_its_way_back() {
-    let prepare = || {
-        let mut nodes = Nodes::deployed();
-        nodes.begin(&nodes.files("fails-on-n3"));
-        nodes.round(&[0]);
-        nodes
-    };
-    after_each_fault(prepare, "wrong", |nodes| nodes.assert_all_run("old"));
+    let mut nodes = Nodes::deployed();
+    nodes.begin(&nodes.files("fails-on-n3"));
+    nodes.round(&[0]);
+    after_each_fault(nodes, "wrong", |nodes| nodes.assert_all_run("old"));
 }
 
 #[test]
 fn interrupted_first_deploy_rolls_out_no_part_of_the_directory() {
-    let prepare = || {
-        let mut nodes = Nodes::new();
-        nodes.save("web/conf", "old");
-        nodes.save("web/sub/more", "old");
-        nodes.share("web", &["web"]);
-        nodes
-    };
-    after_each_fault(prepare, "new", |nodes| {
+    let mut nodes = Nodes::new();
+    nodes.save("web/conf", "old");
+    nodes.save("web/sub/more", "old");
+    nodes.share("web", &["web"]);
+    after_each_fault(nodes, "new", |nodes| {
         let is_deployed = nodes.path("tree/web").is_file();
         nodes.assert_all_run(if is_deployed { "new" } else { "old" });
         let read = nodes.world().machines[0].programs["web.service"]
@@ -108,29 +107,23 @@ fn begun(text: &str) -> Nodes {
 
 #[test]
 fn disturbed_turn_leaves_all_nodes_with_one_deploy() {
-    after_each_mishap(
-        || begun("new"),
-        |nodes| {
-            let has_failed = LastDeploy::read(&*nodes.hosts[1].cluster, "web")
-                .unwrap()
-                .is_some();
-            nodes.assert_all_run(if has_failed { "old" } else { "new" });
-            assert_eq!(nodes.states("web"), [State::Current; 3]);
-        },
-    );
+    after_each_mishap(begun("new"), |nodes| {
+        let has_failed = LastDeploy::read(&*nodes.hosts[1].cluster, "web")
+            .unwrap()
+            .is_some();
+        nodes.assert_all_run(if has_failed { "old" } else { "new" });
+        assert_eq!(nodes.states("web"), [State::Current; 3]);
+    });
 }
 
 #[test]
 fn disturbed_turn_with_bad_files_ends_with_the_last_good_deploy() {
     for text in ["crash", "wrong", "cutting"] {
-        after_each_mishap(
-            || begun(text),
-            |nodes| {
-                assert!(nodes.count_readers(text) <= 1);
-                nodes.assert_all_run("old");
-                assert_eq!(nodes.states("web"), [State::Current; 3]);
-            },
-        );
+        after_each_mishap(begun(text), |nodes| {
+            assert!(nodes.count_readers(text) <= 1);
+            nodes.assert_all_run("old");
+            assert_eq!(nodes.states("web"), [State::Current; 3]);
+        });
     }
 }
 

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::{
     deployer::{describe, set_mode, sh},
     fake::Fault,
+    moments::Moment,
     nodes::Nodes,
 };
 use crate::{
@@ -353,9 +354,11 @@ fn failed_deploy_does_not_return_to_files_that_never_worked() {
 #[test]
 fn check_puts_back_what_a_killed_turn_has_left() {
     let mut has_left_files = false;
+    let mut nodes = Nodes::deployed();
+    nodes.begin(&nodes.files("new"));
+    let start = Moment::of(&nodes);
     for calls in (0..150).step_by(5) {
-        let mut nodes = Nodes::deployed();
-        nodes.begin(&nodes.files("new"));
+        start.restore(&mut nodes);
         nodes.world().fault = Some((calls, Fault::Kill));
         nodes.step(1, "web").ok();
         nodes.world().fault = None;

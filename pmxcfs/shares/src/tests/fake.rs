@@ -42,6 +42,8 @@ use crate::{
 };
 
 pub(super) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+/// The same for all faults, since a caller cannot tell them apart.
+const FAILED: &str = "the call has failed";
 
 /// What happens at one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +68,7 @@ pub(super) enum Run {
     Quit,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Program {
     pub(super) run: Run,
     /// The copies that it reads.
@@ -143,7 +145,7 @@ pub(super) fn words<'a>(directories: impl IntoIterator<Item = &'a Path>) -> Stri
     found.join(" ")
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Machine {
     pub(super) is_off: bool,
     /// Whether its daemon is of the last release.
@@ -167,7 +169,7 @@ impl Machine {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct World {
     pub(super) now: Duration,
     pub(super) machines: [Machine; 3],
@@ -213,16 +215,21 @@ impl Fake {
             drop(world);
             resume_unwind(Box::new(Killed));
         }
-        ensure!(fault != Some((0, Fault::Refusal)), "the call was refused");
+        ensure!(fault != Some((0, Fault::Refusal)), FAILED);
         let answer = effect(&mut world);
-        ensure!(fault.is_none(), "the answer was lost");
+        ensure!(fault.is_none(), FAILED);
         answer
+    }
+
+    fn check_quorum(&self, world: &World) -> Result<()> {
+        ensure!(world.machines[self.id].is_connected(), "no quorum");
+        Ok(())
     }
 
     /// Makes a call that needs quorum.
     fn change<T>(&self, effect: impl FnOnce(&mut World) -> Result<T>) -> Result<T> {
         self.call(|world| {
-            ensure!(world.machines[self.id].is_connected(), "no quorum");
+            self.check_quorum(world)?;
             world.version += 1;
             effect(world)
         })
@@ -336,7 +343,7 @@ impl Cluster for Fake {
     }
 
     fn check_writable(&self) -> Result<()> {
-        self.change(|_| Ok(()))
+        self.call(|world| self.check_quorum(world))
     }
 
     fn same_daemon(&self) -> Result<SameDaemon> {

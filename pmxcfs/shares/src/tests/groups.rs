@@ -121,12 +121,9 @@ fn share_whose_watch_has_just_crashed_joins_the_turn() {
 
 #[test]
 fn no_mishap_mixes_the_shares() {
-    let prepare = || {
-        let mut nodes = two_shares();
-        rename_certificate(&mut nodes, "");
-        nodes
-    };
-    after_each_mishap(prepare, |nodes| {
+    let mut nodes = two_shares();
+    rename_certificate(&mut nodes, "");
+    after_each_mishap(nodes, |nodes| {
         if nodes.exit_code("web") == Some(1) {
             nodes.retry("web");
             nodes.settle();

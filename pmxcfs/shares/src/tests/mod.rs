@@ -8,6 +8,7 @@ mod fake;
 mod faults;
 mod groups;
 mod idle_units;
+mod moments;
 mod nodes;
 mod rules;
 mod work;

@@ -25,12 +25,14 @@ use crate::{
 
 const STAY_UP: Duration = Duration::from_millis(250);
 
+/// The watches that are enabled, by node and share. One that has exited has no agent.
+pub(super) type Watches = BTreeMap<(usize, String), Option<Agent>>;
+
 pub(super) struct Nodes {
     root: TempDir,
     world: Arc<Mutex<World>>,
     pub(super) hosts: [Host; 3],
-    /// The watches that are enabled, by node and share. One that has exited has no agent.
-    watches: BTreeMap<(usize, String), Option<Agent>>,
+    pub(super) watches: Watches,
 }
 
 impl Nodes {
