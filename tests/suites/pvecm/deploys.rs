@@ -1,22 +1,30 @@
-//! A deployed share on one host with units: from `share --adopt` to `restore-host`.
+//! A deployed share on hosts with units: from `share --adopt` to `restore-host`.
 
-use tests::expect::assert_contains;
+use std::thread;
+
+use tests::expect::{assert_contains, await_true};
+use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
 use tests::lab::services::PveLab;
 use tests::or_skip;
 
-use crate::support::{await_text, fresh};
+use crate::support::{await_text, cluster, fresh};
 
 const DESCRIBE: &str = "find . -printf '%p %y %m %u:%g %l\\n' -type f -exec cksum {} + | sort";
 
-/// A host whose service `web` reads `/etc/web`, as its package has left it. Test hosts know no templates.
 fn host() -> Option<PveLab> {
-    let nodes = fresh(&[Lite])?;
-    let install = |name: &str, text: &str| nodes.install_unit(1, name, text).unwrap();
+    fresh(&[Lite]).inspect(|nodes| install_web(nodes, 1, ""))
+}
+
+/// Gives a host the service `web`, which reads `/etc/web` as its package has left it. Test hosts know no templates.
+/// `wrapper` comes before the command of the watch.
+fn install_web(nodes: &PveLab, id: usize, wrapper: &str) {
+    let install = |name: &str, text: &str| nodes.install_unit(id, name, text).unwrap();
     let watch = include_str!("../../../systemd/pmxcfs-watch@.service");
     install(
         "pmxcfs-watch@web",
         &watch
+            .replace("ExecStart=", &format!("ExecStart={wrapper}"))
             .replace("-- %i", "--stay-up 0 %i")
             .replace("%i", "web"),
     );
@@ -30,17 +38,21 @@ fn host() -> Option<PveLab> {
         "web",
         "ExecStart=/bin/sleep infinity\nExecReload=/bin/cp /etc/web/enabled /run/web.reloaded\n",
     );
-    sh(
-        &nodes,
+    sh_on(
+        nodes,
+        id,
         "mkdir /etc/web; cd /etc/web; echo packaged >site; ln -s site enabled
          head -c 9 /dev/urandom >key; chown www-data key; chmod 640 key; systemctl start web",
     );
-    Some(nodes)
 }
 
 fn sh(nodes: &PveLab, script: &str) -> String {
+    sh_on(nodes, 1, script)
+}
+
+fn sh_on(nodes: &PveLab, id: usize, script: &str) -> String {
     nodes
-        .host(1)
+        .host(id)
         .run(&format!("set -e; umask 022; exec 2>&1; {script}"))
 }
 
@@ -95,4 +107,48 @@ fn directory_is_adopted_deployed_and_restored_on_a_new_host() {
         sh(new, "cat /var/lib/pmxcfs-shares/web/edited/*/site"),
         "packaged\n"
     );
+}
+
+/// Both commands find no share. The first one makes the deploy, and fails only after the second has taken that.
+#[test]
+fn failure_of_one_of_two_adoptions_at_once_leaves_the_other_its_deploy() {
+    let nodes = &or_skip!(cluster(&[Lite, Lite], 1));
+    install_web(nodes, 1, "/bin/sh /root/gated ");
+    install_web(nodes, 2, "");
+    let (lock, packaged) = (
+        "/etc/pve/priv/lock/pmxcfs-watch@web",
+        describe(nodes, "/etc/web"),
+    );
+    sh(
+        nodes,
+        &format!(
+            r#"mkfifo /run/gate; echo 'cat /run/gate; exec "$@"' >/root/gated; mkdir -p {lock}"#
+        ),
+    );
+    let await_waiters = |list: &str| {
+        await_true(SYNC_DEADLINE, list, || {
+            sh(nodes, "pmxcfs locks").contains(&format!("Z  {list}\n"))
+        });
+    };
+    thread::scope(|scope| {
+        let first = scope.spawn(|| sh(nodes, "! pmxcfs share web /etc/web --adopt --probe false"));
+        await_waiters("n1");
+        let second = scope.spawn(|| sh_on(nodes, 2, "pmxcfs share web /etc/web --adopt"));
+        await_waiters("n1, n2");
+        sh(nodes, &format!("rmdir {lock}"));
+        let second = second.join();
+        sh(nodes, ": >/run/gate");
+        assert_contains(&second.unwrap(), "has the deployed files");
+        assert_contains(&first.join().unwrap(), "the probe failed");
+    });
+    assert_eq!(
+        sh_on(nodes, 2, &format!("cd /etc/web; {DESCRIBE}")),
+        packaged
+    );
+    let said = sh(
+        nodes,
+        "cp -a /etc/web /root; echo new >/root/web/site; pmxcfs deploy web /root/web",
+    );
+    assert_contains(&said, "n2: current");
+    assert_contains(&said, "after 1 change\n");
 }
