@@ -1,9 +1,7 @@
 # pmxcfs lock on three hosts: the recipes of docs/locks.md, a restart of the daemon, and shutdowns.
 # shellcheck shell=sh # sourced by tests/packages.sh
 
-recipe() { # TITLE
-    sed -n "/^##* $1\$/,/^#/s/^    //p" docs/locks.md
-}
+. tests/packages/lib/services.sh
 
 log "jobs"
 echo old >"$dir/archive"
@@ -30,9 +28,12 @@ grep -q ends /etc/pve/runs || { systemctl restart pve-cluster && pvecm wait-quor
 $(seq --format '# Line %g is more than a shell reads at once.' 999)
 echo "\$0 ends" >>/etc/pve/runs
 END
-check "the script is shared" n1 "set -e; cd /root; $(recipe 'Share scripts')"
 for name in n1 n2 n3; do
-    check "$name has the timer" $name "set -e; $(recipe 'A nightly job')
+    check "$name shares scripts" $name "set -e; $(recipe_block locks.md 'Share scripts' 1)"
+done
+check "the script is deployed" n1 "set -e; cd /root; $(recipe_block locks.md 'Share scripts' 2)"
+for name in n1 n2 n3; do
+    check "$name has the timer" $name "set -e; $(recipe locks.md 'A nightly job')
         systemctl is-active backup.timer"
 done
 night=$(date --utc --date '10 seconds' '+%F %T UTC')
@@ -44,7 +45,9 @@ for name in n1 n2 n3; do
     await 120 "the job has ended on $name" $name 'journalctl -u backup.service | grep "Deactivated successfully"'
 done
 check "the run with the restart has come to its end, and one more has followed" n2 \
-    'test "$(cut -d" " -f2 /etc/pve/runs | xargs)" = "begins ends begins ends" && grep -x "/etc/pve/scripts/backup ends" /etc/pve/runs'
+    'test "$(cut -d" " -f2 /etc/pve/runs | xargs)" = "begins ends begins ends" && grep -x "/opt/scripts/backup ends" /etc/pve/runs'
+check "a script in the mount also outlasts a restart" n1 'pmxcfs access set mounted root 0700 && cp /root/backup /etc/pve/mounted &&
+    rm /etc/pve/runs && pmxcfs lock mounted -- /etc/pve/mounted/backup && grep -x "/etc/pve/mounted/backup ends" /etc/pve/runs'
 check "work in the background keeps the lock" n1 \
     'pmxcfs lock late -- sh -c "(sleep 1; test -d /etc/pve/priv/lock/late && touch /run/late) &" && test -e /run/late'
 

@@ -158,10 +158,10 @@ await 30 "it answers" n1 "curl -sk https://${network}1:14000/dir"
 for each in $all; do
     on "$each" "printf 'server = https://${network}1:14000/dir\nno-verify-ssl = true\n' >>/etc/letsencrypt/cli.ini"
     check "nginx is shared" "$each" "set -e; $(recipe services.md nginx)"
+    check "scripts are shared" "$each" "set -e; $(recipe deploy.md Scripts)"
 done
 # The recipe has three blocks of commands: for one node, for each node, and for one node again.
-block() { sed -n '/^### A certificate/,/^## /p' docs/services.md | awk -v wanted="$1" '
-    /^    / { number += !inside; inside = 1; if (number == wanted) print substr($0, 5); next } { inside = 0 }'; }
+block() { recipe_block services.md 'A certificate' "$1"; }
 check "one node gets the certificate" n1 "set -e; $(block 1)"
 for each in $all; do check "it is shared" "$each" "set -e; $(block 2)"; done
 check "a site uses it" n1 "set -e; $(block 3)"
@@ -176,7 +176,7 @@ all_use_it() {
     done
 }
 all_use_it
-renew='pmxcfs lock renew -- /etc/pve/scripts/renew'
+renew='pmxcfs lock renew -- /opt/scripts/renew'
 check "a certificate that is still good is not renewed" n2 "$renew && test ! -e /etc/letsencrypt/live"
 on n1 'openssl req -x509 -newkey rsa:2048 -nodes -days 1 -subj /CN=www.example.org -keyout /root/old.key -out /root/old.crt 2>/dev/null
     cat /root/old.key /root/old.crt >/etc/pve/tls/site.pem'

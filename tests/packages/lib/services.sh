@@ -31,6 +31,17 @@ healthy() {
 recipe() {
     sed -n "/^##* $2\$/,/^#/s/^    //p" "docs/$1"
 }
+# recipe_block PAGE TITLE NUMBER: one block of those commands
+recipe_block() {
+    sed -n "/^##* $2\$/,/^#/p" "docs/$1" | awk -v wanted="$3" '
+        /^    / { number += !inside; inside = 1; if (number == wanted) print substr($0, 5); next } { inside = 0 }'
+}
+# play FILE: a command that runs a playbook. Ansible needs blocking files as its streams.
+play() {
+    echo "{ LC_ALL=C.UTF-8 ANSIBLE_HOST_KEY_CHECKING=no ANSIBLE_PIPELINING=yes ANSIBLE_GATHERING=explicit \
+        ansible-playbook -i n1,n2,n3 -e ansible_python_interpreter=/usr/bin/python3 $1 </dev/null >/root/play.log 2>&1 ||
+        { cat /root/play.log; false; }; }"
+}
 # state NAME HOST STATE: a command that succeeds if 'pmxcfs shares' says so
 state() {
     echo "pmxcfs shares | grep -E '^$1 +$2 +$3'"
