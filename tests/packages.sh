@@ -15,7 +15,7 @@
 #                   'watchdog' (paused and deadlocked daemons), 'services' (pmxcfs-watch@ without a
 #                   copy, and when idle), 'shares' (pmxcfs share, with faults), 'programs' (its checks and probes,
 #                   and the certificate recipe), 'campaign' (random saves and faults), 'deploy' (docs/deploy.md,
-#                   random deploys and faults, and times), 'rollout-times' (a measurement; not run by default) or
+#                   random deploys and faults), 'rollout-times' (times of deploys and rollouts; not run by default) or
 #                   'unpackaged' (installation without packages)
 #   --shell         open a shell on the first host at the end
 #

@@ -1,4 +1,4 @@
-# The recipes of docs/deploy.md on Debian's own /etc/nginx and /etc/bind, deploys mixed with faults, and their times.
+# The recipes of docs/deploy.md on Debian's own /etc/nginx and /etc/bind, and deploys mixed with faults.
 # shellcheck shell=sh # sourced by tests/packages.sh
 
 . tests/packages/lib/services.sh
@@ -18,12 +18,6 @@ same_as() {
 # serves PASSWORD STATUS: a command that succeeds if the site answers so
 serves() {
     echo "curl -sk -o /dev/null -w '%{http_code}' -u alice:$1 https://127.0.0.1/ | grep -x $2"
-}
-ansible='LC_ALL=C.UTF-8 ANSIBLE_HOST_KEY_CHECKING=no ANSIBLE_PIPELINING=yes ANSIBLE_GATHERING=explicit \
-    ansible-playbook -i n1,n2,n3 -e ansible_python_interpreter=/usr/bin/python3'
-# play FILE: Ansible needs blocking files as its streams
-play() {
-    echo "{ $ansible $1 </dev/null >/root/play.log 2>&1 || { cat /root/play.log; false; }; }"
 }
 
 log "Debian's directories are taken over"
@@ -215,46 +209,3 @@ await 120 "it serves the last deploy" n2 "curl -s 127.0.0.1:8080 | grep -x $last
 rolled_out nginx
 on n1 'cp -a /etc/nginx /root/last'
 same_as /root/last /etc/nginx
-
-log "times"
-# timed WHAT HOST COMMAND
-timed() {
-    took=$(on "$2" "start=\$(date +%s%3N) && { $3; } >/root/timed.log 2>&1 && echo \$((\$(date +%s%3N) - start))") ||
-        { on "$2" 'tail /root/timed.log' >&2; fail "$1"; }
-    echo "   $1: $took ms, at a load of $(cut -d ' ' -f 1 /proc/loadavg)"
-}
-time_deploys() { # WHAT
-    for run in 1 2 3; do
-        timed "$1" n1 "echo '# $1 $run' >>/root/last/conf.d/site.conf && pmxcfs deploy nginx /root/last"
-    done
-}
-time_deploys "one file, with 3 s to stay up"
-for each in $all; do
-    on "$each" 'mkdir /etc/systemd/system/pmxcfs-watch@nginx.service.d &&
-        printf "[Service]\nExecStart=\nExecStart=/usr/bin/pmxcfs rollout --stay-up 0 nginx\n" \
-            >/etc/systemd/system/pmxcfs-watch@nginx.service.d/quick.conf &&
-        systemctl daemon-reload && systemctl restart pmxcfs-watch@nginx'
-done
-everywhere "the watches are back" 'test "$(pmxcfs shares | grep -cE "^nginx +n. +current")" = 3'
-time_deploys "one file, without that wait"
-on n1 'cat >/root/play/serial.yml' <<'END'
-- hosts: all
-  serial: 1
-  tasks:
-    - copy: {src: /root/last/conf.d/site.conf, dest: /etc/nginx/conf.d/site.conf, mode: "0644"}
-    - command: nginx -t -q
-    - systemd: {name: nginx, state: reloaded}
-END
-for run in 1 2 3; do
-    timed "one file, by a playbook" n1 "echo '# playbook $run' >>/root/last/conf.d/site.conf && $(play /root/play/serial.yml)"
-done
-
-for each in $all; do
-    check "$each shares 10,000 files" "$each" "pmxcfs share many /srv/many --no-unit && mkdir /root/many &&
-        head -c 10240000 /dev/urandom | split -a 4 -d -b 1024 - /root/many/ && sync"
-    timed "cp -a on $each" "$each" 'cp -a /root/many /root/copied'
-    timed "its sync" "$each" 'sync -f /root/copied'
-done
-timed "all new" n1 'pmxcfs deploy many /root/many'
-for run in 1 2 3; do timed "one changed" n1 "echo $run >/root/many/0000 && pmxcfs deploy many /root/many"; done
-same_as /root/many /srv/many
