@@ -157,12 +157,11 @@ fn has_name_of_secret(path: &[u8]) -> bool {
 /// Whether the name of a key's file shows that it belongs into `priv`.
 fn is_known_by_name(key: ClusterKey) -> bool {
     match key {
-        ClusterKey::Ticket | ClusterKey::Ca => true,
+        ClusterKey::Ticket | ClusterKey::Ca | ClusterKey::NextCa => true,
         ClusterKey::TicketPublic
         | ClusterKey::OldTicketPublic
         | ClusterKey::Csrf
-        | ClusterKey::CaCertificate
-        | ClusterKey::NextCa => false,
+        | ClusterKey::CaCertificate => false,
     }
 }
 
