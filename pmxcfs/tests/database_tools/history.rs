@@ -28,6 +28,12 @@ fn list(daemon: &Daemon, path: &str) -> Vec<Line> {
     lines.collect()
 }
 
+/// By this thread.
+fn bytes_read() -> u64 {
+    let counts = fs::read_to_string("/proc/thread-self/io").unwrap();
+    counts.split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
 fn rest(lines: &[Line]) -> Vec<&str> {
     lines.iter().map(|line| line.rest.as_str()).collect()
 }
@@ -161,10 +167,6 @@ fn small_answer_about_directory_reads_little_of_its_history() {
          rm -r gone/*; for n in $(seq 50); do echo $n >gone/$n; done; rm -r gone",
     );
     daemon.await_history();
-    let bytes_read = || -> u64 {
-        let counts = fs::read_to_string("/proc/thread-self/io").unwrap();
-        counts.split_whitespace().nth(1).unwrap().parse().unwrap()
-    };
     let is_cheap = |path: &str, ask: &dyn Fn(&PathHistory)| {
         let history = PathHistory::read(&daemon.database(), path).unwrap();
         let before = bytes_read();
@@ -179,6 +181,26 @@ fn small_answer_about_directory_reads_little_of_its_history() {
     let mount = daemon.path("mnt");
     let restore = |it: &PathHistory| refused(it.plan("1", &mount).unwrap_err());
     assert!(is_cheap("here", &restore));
+}
+
+#[test]
+fn question_about_removed_file_reads_no_other_content() {
+    const OTHERS: u64 = 20 * 1_000_000;
+    let daemon = Daemon::start();
+    daemon.in_mount(
+        "echo one >gone; rm gone
+         for n in $(seq 20); do head -c 1000000 /dev/urandom >other$n; done
+         for n in $(seq 300); do echo $n >small$n; done",
+    );
+    let (first, mount) = (&list(&daemon, "gone")[0].version, daemon.path("mnt"));
+    eventually("the index", || {
+        let before = bytes_read();
+        let read = |path| PathHistory::read(&daemon.database(), path).unwrap();
+        assert_eq!(read("gone").changes(9).unwrap().len(), 2);
+        read("gone").plan(first, &mount).unwrap();
+        assert!(read("never").contents().is_empty());
+        bytes_read() - before < OTHERS / 2
+    });
 }
 
 #[test]

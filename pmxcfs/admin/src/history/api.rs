@@ -36,10 +36,21 @@ pub enum HistoryError {
 
 type IsSecret = Box<dyn Fn(&[u8]) -> bool>;
 
+/// What a file has had in the past of this tree.
+#[derive(Debug)]
+pub struct Contents {
+    /// The content of each version that is kept.
+    pub all: Vec<Vec<u8>>,
+    /// The number of its present version, if it exists.
+    pub version: Option<u64>,
+}
+
 /// The history of a file or directory.
 pub struct PathHistory {
     reader: Reader,
     path: Vec<u8>,
+    /// Whether the path is known to be or have been one. Only then is the whole tree needed.
+    is_directory: bool,
     is_secret: IsSecret,
     /// The version of the tree that the caller knows.
     seen: Option<u64>,
@@ -59,19 +70,31 @@ impl PathHistory {
     /// # Errors
     /// If the database cannot be read, and the history has nothing either.
     pub fn read(database: &Path, path: &str) -> Result<Self> {
-        let reader = Reader::open_for_files(Database::new(Some(database)))?;
+        Self::new(Reader::open_for_files(Database::new(Some(database)))?, path)
+    }
+
+    /// Like [`PathHistory::read`], without waiting for what only other nodes have.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn read_own(database: &Path, path: &str) -> Result<Self> {
+        Self::new(Reader::open_own(Database::new(Some(database)))?, path)
+    }
+
+    fn new(reader: Reader, path: &str) -> Result<Self> {
         let path = tree_path(
             OsStr::new(&format!("{USUAL}/{path}")),
             reader.node(),
             |_| true,
         );
-        // Any other path may be or have been a directory.
-        if !reader.is_file(&path) {
+        let is_directory = reader.was_directory(&path);
+        if is_directory {
             reader.tree()?;
         }
         Ok(Self {
             reader,
             path,
+            is_directory,
             is_secret: Box::new(|_| false),
             seen: None,
             whole: Cell::default(),
@@ -115,9 +138,9 @@ impl PathHistory {
                 .count()
                 > most
         };
-        // A path that is gone may have been a directory, too.
-        let is_file = self.reader.is_file(&self.path);
-        let last = (!is_file).then(|| self.reader.last(&self.path, most as u64, suffices));
+        let last = self
+            .is_directory
+            .then(|| self.reader.last(&self.path, most as u64, suffices));
         let past = match last.transpose()? {
             Some(past) if past.is_directory(&self.path) => past,
             _ => self.reader.of(&self.path)?,
@@ -203,27 +226,53 @@ impl PathHistory {
     /// Like [`PathHistory::try_contents`], with as much as can be read in place of an error.
     #[must_use]
     pub fn contents(&self) -> Vec<Vec<u8>> {
-        self.known_contents().unwrap_or_default()
+        let past = self.reader.of_file(&self.path);
+        past.map_or_else(|_| Vec::new(), |past| self.contents_in(&past).all)
     }
 
     /// Every content that the file had in the past of this tree, as far as it is kept.
     ///
     /// # Errors
     /// If some may be missing: the history or the database cannot be read, or a node does not answer.
-    pub fn try_contents(&self) -> Result<Vec<Vec<u8>>> {
-        let lacks = &self.reader.lacks;
-        ensure!(lacks.is_empty(), "it lacks {}", lacks.join("; and "));
-        self.known_contents()
+    pub fn try_contents(&self) -> Result<Contents> {
+        self.check_lacks()?;
+        Ok(self.contents_in(&self.reader.of_file(&self.path)?))
     }
 
-    fn known_contents(&self) -> Result<Vec<Vec<u8>>> {
+    /// Like [`PathHistory::try_contents`], for a caller that needs only those after a `version` of the file. Also returns
+    /// whether none of these is missing. While the file still has that version, the history is not read.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn contents_after(&self, version: Option<u64>) -> Result<(Contents, bool)> {
+        self.check_lacks()?;
+        let tree = self.reader.tree_with(|path| path == self.path)?;
+        if version.is_some() && version == tree.find(&self.path).map(|it| it.version) {
+            let all = Vec::new();
+            return Ok((Contents { all, version }, true));
+        }
         let past = self.reader.of_file(&self.path)?;
+        let known = past.timeline.lines.get(&self.path[..]).zip(version);
+        let is_complete = known.is_some_and(|it| past.timeline.has_versions_after(it.0, it.1));
+        Ok((self.contents_in(&past), is_complete))
+    }
+
+    fn check_lacks(&self) -> Result<()> {
+        let lacks = &self.reader.lacks;
+        ensure!(lacks.is_empty(), "it lacks {}", lacks.join("; and "));
+        Ok(())
+    }
+
+    fn contents_in(&self, past: &Past) -> Contents {
         // This fails only if no version is kept.
-        let versions = Versions::new(&past, &self.path).map(|it| it.numbered());
+        let versions = Versions::new(past, &self.path).map(|it| it.numbered());
         let versions = versions.into_iter().flatten();
         let own = versions.filter(|it| it.1.origin == Origin::Own);
         let contents = own.filter_map(|it| it.1.entry.record.event.content());
-        Ok(contents.map(|it| it.to_vec()).collect())
+        Contents {
+            all: contents.map(|it| it.to_vec()).collect(),
+            version: past.tree.find(&self.path).map(|it| it.version),
+        }
     }
 
     /// What has changed since a version of the file, as a unified diff; without one, what the last

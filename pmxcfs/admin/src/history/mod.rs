@@ -19,7 +19,7 @@ use anyhow::Result;
 use bytes::Bytes;
 
 pub use self::{
-    api::{HistoryError, PathHistory},
+    api::{Contents, HistoryError, PathHistory},
     file_plan::FilePlan,
     forget::{Forget, forget},
     past::{Change, Table},

@@ -4,7 +4,7 @@ use std::{
     cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
-    path::Path,
+    io,
 };
 
 use anyhow::{Context as _, Result};
@@ -17,7 +17,7 @@ use pmxcfs_core::{
 };
 use pmxcfs_store::{
     database::Outline,
-    history::{self, Changes, Log, Timeline, forget::is_covered},
+    history::{self, Changes, Log, Timeline, TreeMark, forget::is_covered},
 };
 
 use super::{file::directory_error, names::nodes_in, past::Past};
@@ -32,6 +32,7 @@ pub(super) struct Reader {
     outline: Option<Outline>,
     /// The whole tree. With an outline, it is read only when a question needs it.
     whole: OnceCell<Tree>,
+    mark: OnceCell<TreeMark>,
     /// The version of the tree when this was opened.
     pub(super) version: u64,
     /// Whether lists have the versions that are not the cluster's.
@@ -45,21 +46,35 @@ pub(super) struct Reader {
 impl Reader {
     /// Has the daemon fetch what other nodes have, and reads the tree.
     pub(super) fn open(database: Database) -> Result<Self> {
-        Self::with_outline(database, |_| None)
+        let fetched = history::fetch(&database.path);
+        Self::new(database, fetched, None)
     }
 
     /// Like [`Reader::open`], for a command that may need only a few files.
     pub(super) fn open_for_files(database: Database) -> Result<Self> {
-        Self::with_outline(database, Outline::read)
+        let fetched = history::fetch(&database.path);
+        let outline = Outline::read(&database.path);
+        Self::new(database, fetched, outline)
     }
 
-    fn with_outline(database: Database, outline: fn(&Path) -> Option<Outline>) -> Result<Self> {
-        let fetched = history::fetch(&database.path);
+    /// Like [`Reader::open_for_files`], without asking other nodes.
+    pub(super) fn open_own(database: Database) -> Result<Self> {
+        let outline = Outline::read(&database.path);
+        Self::new(database, Ok(Vec::new()), outline)
+    }
+
+    /// `fetched`: the nodes that did not answer.
+    fn new(
+        database: Database,
+        fetched: io::Result<Vec<u32>>,
+        outline: Option<Outline>,
+    ) -> Result<Self> {
         // Read the tree before the log, so that the log has all of the tree's changes.
         let mut reader = Self {
-            outline: outline(&database.path),
+            outline,
             database,
             whole: OnceCell::new(),
+            mark: OnceCell::new(),
             version: 0,
             lists_all: false,
             nodes: BTreeMap::new(),
@@ -134,6 +149,15 @@ impl Reader {
         found.is_some_and(|entry| entry.is_none_or(|it| it.is_dir()))
     }
 
+    /// Whether a path is a directory, or the history has the creation or removal of one there. This reads nothing of
+    /// what was in it.
+    pub(super) fn was_directory(&self, path: &[u8]) -> bool {
+        let own = [path, b"/"].concat();
+        let is_recorded = |log: Log| log.entries().any(|it| it.record.path == own);
+        !self.is_file(path)
+            && (self.is_directory(path) || self.log(&[&own], Changes::None).is_ok_and(is_recorded))
+    }
+
     fn log(&self, paths: &[&[u8]], changes: Changes<'_>) -> Result<Log> {
         history::read(&self.database.path, paths, changes).context("cannot read the history")
     }
@@ -184,7 +208,13 @@ impl Reader {
         let tree = self.tree()?;
         let read = |changes| -> Result<_> {
             let log = self.log(paths, changes)?;
-            let timeline = Timeline::of_node(&log, tree, self.node_id());
+            let timeline = match changes {
+                Changes::Last(..) => {
+                    let mark = *self.mark.get_or_init(|| TreeMark::of(tree));
+                    Timeline::of_recent(&log, tree, mark, self.node_id())
+                }
+                _ => Timeline::of_node(&log, tree, self.node_id()),
+            };
             Ok((timeline, log.since, log.is_excerpt()))
         };
         let (mut timeline, mut since, mut is_excerpt) = read(changes)?;

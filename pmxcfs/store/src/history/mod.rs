@@ -85,7 +85,7 @@ pub use self::{
     extent::Compared,
     moments::Unplaced,
     record::Kind,
-    timeline::{Line, Listed, Origin, State, Timeline},
+    timeline::{Line, Listed, Origin, State, Timeline, TreeMark},
 };
 pub use self::{
     record::{Event, Record},

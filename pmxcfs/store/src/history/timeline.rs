@@ -12,7 +12,7 @@ use pmxcfs_core::{
 
 use super::{
     chain::{Chain, Hole},
-    edge::{Edge, Log, Reach, path_in},
+    edge::{Edge, Log, Mark, Reach, mark_of, path_in},
     keeper::{FILL_TIME, saved},
     loose::PAUSE_MIN,
     moments::{Moments, Unplaced},
@@ -206,6 +206,18 @@ fn repeats(last: &Listed, next: &Listed) -> bool {
         && (record.event.content().is_none() || is_saved)
 }
 
+/// Identifies the state of a tree in the log.
+#[derive(Clone, Copy, Debug)]
+pub struct TreeMark(Mark);
+
+impl TreeMark {
+    /// This reads all files.
+    #[must_use]
+    pub fn of(tree: &Tree) -> Self {
+        Self(mark_of(tree))
+    }
+}
+
 /// The history of the whole tree.
 #[derive(Debug)]
 pub struct Timeline {
@@ -231,7 +243,17 @@ impl Timeline {
 
     /// `node`: the ID of the node whose log this is, so that its clock has exactly one vote.
     pub fn of_node(log: &Log, tree: &Tree, node: Option<u32>) -> Self {
-        Self::of_chain(log, &Chain::new(log, tree), tree, node)
+        Self::of_chain(log, &Chain::new(log, tree), tree, node, 0)
+    }
+
+    /// Like [`Timeline::of_node`], for the changes from [`Log::since`] on. Files that have nothing to do with those get no
+    /// line, so a search that goes back in several steps pays for the tree only once, in its `mark`.
+    pub fn of_recent(log: &Log, tree: &Tree, mark: TreeMark, node: Option<u32>) -> Self {
+        let chain = Chain::with_mark(log, tree, mark.0);
+        // Only the files can tell whether a hole hides changes.
+        let holes = chain.holes.iter().filter(|hole| hole.until >= log.since);
+        let oldest = holes.map(|hole| hole.since).fold(log.since, u64::min);
+        Self::of_chain(log, &chain, tree, node, oldest)
     }
 
     /// Like [`Timeline::of_node`], for a `part` of a tree that has only the wanted files and `corosync.conf`. It holds
@@ -267,10 +289,11 @@ impl Timeline {
         let is_usable = fits && log.loose.is_empty();
         let chain = is_usable.then(|| Chain::with_mark(log, part, step.after));
         let chain = chain.filter(|it| it.is_current)?;
-        Some(Self::of_chain(log, &chain, part, node))
+        Some(Self::of_chain(log, &chain, part, node, 0))
     }
 
-    fn of_chain(log: &Log, chain: &Chain<'_>, tree: &Tree, node: Option<u32>) -> Self {
+    /// Files from before version `oldest` are left out, unless the log has a record of them.
+    fn of_chain(log: &Log, chain: &Chain<'_>, tree: &Tree, node: Option<u32>, oldest: u64) -> Self {
         let in_cluster = tree.find(CONF).is_some() && tree.root().writer != 0;
         let old = chain.edges().filter(|edge| edge.reach == Reach::Old);
         let old = old.filter(|it| it.since < it.version);
@@ -289,7 +312,8 @@ impl Timeline {
             holes: chain.holes.clone(),
             moments: Moments::new(log, chain, in_cluster, node),
         };
-        timeline.add_records(log, chain, tree);
+        let era = timeline.add_records(log, chain, tree.root().version);
+        timeline.add_present(tree, oldest, era);
         let notes = chain.edges().filter(|edge| edge.reach == Reach::Note);
         let noted = notes.map(|it| (it.version, it.author));
         // Nodes make different records of one change, and only one of them knows its author.
@@ -307,8 +331,8 @@ impl Timeline {
         timeline
     }
 
-    fn add_records(&mut self, log: &Log, chain: &Chain<'_>, tree: &Tree) {
-        let now = tree.root().version;
+    /// `now`: the version of the tree. Returns its era.
+    fn add_records(&mut self, log: &Log, chain: &Chain<'_>, now: u64) -> usize {
         // Earlier releases continued the log with whatever database they found.
         let (mut era, mut last) = (0, (0, 0));
         let mut eras = BTreeMap::new();
@@ -350,7 +374,17 @@ impl Timeline {
         for (edge, known, era) in overlapped {
             self.add_overlapped(edge, known, era);
         }
-        for entry in tree.entries().values() {
+        era
+    }
+
+    fn add_present(&mut self, tree: &Tree, oldest: u64, era: usize) {
+        let now = tree.root().version;
+        let recorded = self.lines.keys().filter(|_| oldest > 0);
+        let recorded = BTreeSet::from_iter(recorded.filter_map(|it| Some(tree.find(it)?.inode)));
+        let entries = tree.entries().values();
+        for entry in
+            entries.filter(|it| it.is_dir() || it.version >= oldest || recorded.contains(&it.inode))
+        {
             let Some(path) = path_in(tree, entry) else {
                 continue;
             };
@@ -511,6 +545,18 @@ impl Timeline {
         let holes = self.holes.iter();
         let hiding = holes.filter(|hole| self.hides_versions(hole, line));
         hiding.map(|hole| (hole.since, hole.until)).max()
+    }
+
+    /// Whether a file has had this `version`, and every later one is recorded.
+    pub fn has_versions_after(&self, line: &Line, version: u64) -> bool {
+        let versions = line.versions().chain(&line.today);
+        let same = versions.filter(|it| it.record.version == version);
+        same.map(|it| it.until).max().is_some_and(|known| {
+            let mut later = self.holes.iter().filter(|hole| hole.until > known);
+            known >= self.start
+                && !line.omits(known, u64::MAX)
+                && !later.any(|hole| hole.is_blind || self.hides_versions(hole, line))
+        })
     }
 
     /// Like `lacks_versions`, for the files of a directory, in a list that begins with version `first`. A hole before

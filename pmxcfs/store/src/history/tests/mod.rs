@@ -131,6 +131,20 @@ fn released_index_is_used_and_gives_the_same_answers() {
     assert_lists(&database, &released);
     let diff = PathHistory::read(&database, "list1").unwrap().diff(None);
     assert!(diff.unwrap().ends_with("+1199\n+1200\n"));
+
+    // A list of recent changes does no work for the other files, and shows the same.
+    let tree = crate::database::check(&database).unwrap().tree;
+    let last = read(&database, &[], Changes::Last(b"", 2, &tree)).unwrap();
+    let recent = Timeline::of_recent(&last, &tree, TreeMark::of(&tree), None).lines;
+    let all = Timeline::new(&last, &tree).lines;
+    assert!(recent.len() < all.len());
+    for (path, line) in all {
+        let is_old = |it: &Listed| it.is_current && it.entry.record.version < last.since;
+        match recent.get(&path) {
+            Some(found) => assert_eq!(found.listed, line.listed),
+            None => assert!(line.listed.iter().all(is_old)),
+        }
+    }
 }
 
 #[test]
