@@ -128,7 +128,7 @@ END
 # The modules of the suite 'nodes' that choose their messaging daemon themselves, or need none.
 apart="daemon:: crash:: guarantees:: outdated:: stack::"
 not_apart="--skip daemon:: --skip crash:: --skip guarantees:: --skip outdated:: --skip stack::"
-slow_units="history_that_does_not_answer change::tests::qdevice:: srp::tests:: unseen::"
+slow_units="change::tests::qdevice:: srp::tests:: unseen::"
 
 case ${1:-} in
     --quick)

@@ -29,6 +29,8 @@ pub struct CommandError {
     fields: Vec<(String, String)>,
     /// A file system has refused a change as `/etc/pve` does while its ring forms.
     is_unwritable: bool,
+    /// Another command has held a lock for too long.
+    is_locked: bool,
 }
 
 impl CommandError {
@@ -64,6 +66,7 @@ impl CommandError {
             text: text.to_string(),
             fields: Vec::new(),
             is_unwritable: code == code::NO_QUORUM,
+            is_locked: false,
         }
     }
 
@@ -74,6 +77,19 @@ impl CommandError {
             is_unwritable: matches!(cause.kind(), PermissionDenied | ResourceBusy),
             ..Self::failed(text)
         }
+    }
+
+    /// Another command holds a lock; nothing was changed.
+    pub(crate) fn locked(text: impl Display) -> Self {
+        Self {
+            is_locked: true,
+            ..Self::refused(text)
+        }
+    }
+
+    /// Whether it is one of [`locked`](Self::locked).
+    pub(crate) fn is_locked(&self) -> bool {
+        self.is_locked
     }
 
     /// Whether the cause may be a lack of quorum.

@@ -8,6 +8,7 @@ use corosync_os::text::ShellCommand;
 
 use super::apply_conf;
 use super::step::{self, Change, Node, Step, print_plan};
+use crate::change::stall::{STALL, in_line};
 use crate::change::{self, need_root, probation};
 use crate::cluster::conf::{Admission, ClusterConf, Joiner, NodeEntry};
 use crate::cluster::two_node;
@@ -15,7 +16,7 @@ use crate::cluster::value::{Links, NodeName};
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::program;
 use crate::host::corosync::ring;
-use crate::host::keys::ssh::keys::Keys;
+use crate::host::keys::ssh::former::{FormerKeys, PREVIEW_TIMEOUT};
 use crate::host::keys::{rotation, ssh, updatecerts};
 use crate::host::lock::{LockGuard, NodeLock};
 use crate::host::remote::info::Admitted;
@@ -63,8 +64,9 @@ const ARRIVAL: Duration = Duration::from_secs(900);
 
 /// How long another added node may take to come online before the next one is added.
 const TURN: Duration = Duration::from_secs(25);
-/// How long the ring may take to apply a new configuration.
-const IN_FORCE: Duration = Duration::from_secs(15);
+/// How long a join waits for the history of other nodes. After the check that comes before it, little is left to fetch, and
+/// older nodes wait only a minute for the answer.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Adds a node.
 ///
@@ -80,7 +82,7 @@ pub(crate) fn run(host: &Host, args: &Addnode) -> CommandResult {
         change::warn_interrupted(host);
         pve::need_quorum(&host.paths)?;
         // Before the request is looked at: a node that joins over SSH asks for this with a dry run.
-        let former = FormerKeys::look_up(host, args, History::Required)?;
+        let former = former_keys(host, args, History::Required)?;
         let decision = decide(host, &machine, args, former)?;
         let keys = host.with_ssh(|| ssh::preview_merge(host))?;
         for warning in decision.warnings.iter().chain(&keys) {
@@ -104,7 +106,7 @@ pub(crate) fn run(host: &Host, args: &Addnode) -> CommandResult {
 pub enum History {
     /// The node is refused if the history cannot be read.
     Required,
-    /// The node is then added with a warning.
+    /// Only this node's history is searched, and the node is added with a warning if that cannot be read.
     Optional,
 }
 
@@ -196,7 +198,7 @@ impl<'a> Change<'a> for Addition<'a> {
 
 impl Addition<'_> {
     fn note_keys(&mut self) -> CommandResult {
-        if let Err(failure) = ssh::complete_ledger(self.node.host, &self.decision.former_keys) {
+        if let Err(failure) = self.decision.former_keys.note(self.node.host) {
             self.decision.warnings.push(format!(
                 "cannot note the revoked SSH keys: {failure}; check the keys that the new node brings"
             ));
@@ -224,7 +226,7 @@ impl Addition<'_> {
     fn write_conf(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Decision { old, new, .. } = &self.decision;
         apply_conf::write(self.node, transaction, old, new)?;
-        await_version(self.node.machine, new.version(), IN_FORCE)
+        await_version(self.node.machine, new.version(), STALL)
     }
 }
 
@@ -248,9 +250,10 @@ fn take_turn(
     };
     let lock = || {
         // As late as possible, but not under the locks: it can take longer than other commands wait for them.
-        let former = FormerKeys::look_up(host, args, history)?;
-        let node_lock = change::begin(host)?;
-        Ok((former, node_lock, clusterconf::lock(host)?))
+        let former = former_keys(host, args, history)?;
+        let locks = || Ok((change::begin(host)?, clusterconf::lock(host)?));
+        let (node_lock, conf_lock) = in_line(host, machine.time_limit(STALL), locks)?;
+        Ok((former, node_lock, conf_lock))
     };
     in_turn(machine, machine.time_limit(TURN), is_turn, lock)
 }
@@ -369,37 +372,27 @@ struct Decision {
     gets_votes_later: bool,
     old: ClusterConf,
     new: ClusterConf,
-    /// The SSH keys that the history of the cluster's file has.
-    former_keys: Keys,
+    former_keys: FormerKeys,
     warnings: Vec<String>,
 }
 
-/// The SSH keys that the history of the cluster's file has.
-struct FormerKeys {
-    keys: Keys,
-    /// Why they are unknown.
-    warning: Option<String>,
-}
-
-impl FormerKeys {
-    /// Without the history, the new node could bring back keys that the cluster has revoked.
-    fn look_up(host: &Host, args: &Addnode, history: History) -> CommandResult<Self> {
-        // The wait would be in vain.
-        rotation::need_none(&host.paths)?;
-        let _waiting = waiting("the history of root's SSH keys");
-        let (keys, warning) = match ssh::keys_in_history(host, args.dry_run) {
-            Ok(keys) => (keys, None),
-            Err(failure) if history == History::Required && !args.force => {
-                return Err(CommandError::refused(format!(
-                    "{failure}; try again, or use --force and check the keys that the new node brings"
-                )));
-            }
-            Err(failure) => {
-                let warning = format!("{failure}; check the keys that the new node brings");
-                (Keys::new(), Some(warning))
-            }
-        };
-        Ok(Self { keys, warning })
+/// Without these, the new node could bring back keys that the cluster has revoked.
+fn former_keys(host: &Host, args: &Addnode, history: History) -> CommandResult<FormerKeys> {
+    // The wait would be in vain.
+    rotation::need_none(&host.paths)?;
+    let _waiting = waiting("the history of root's SSH keys");
+    let former = match (history, args.dry_run) {
+        (History::Optional, _) => FormerKeys::search_here(host),
+        (History::Required, true) => FormerKeys::search(host, PREVIEW_TIMEOUT),
+        (History::Required, false) => FormerKeys::search(host, HISTORY_TIMEOUT),
+    };
+    match &former.fault {
+        Some(fault) if history == History::Required && !args.force => {
+            Err(CommandError::refused(format!(
+                "{fault}; try again, or use --force and check the keys that the new node brings"
+            )))
+        }
+        _ => Ok(former),
     }
 }
 
@@ -411,7 +404,8 @@ fn decide(
 ) -> CommandResult<Decision> {
     rotation::need_none(&host.paths)?;
     let (old, mut warnings) = clusterconf::verified(host)?;
-    warnings.extend(former.warning);
+    let fault = former.fault.iter();
+    warnings.extend(fault.map(|it| format!("{it}; check the keys that the new node brings")));
     let mut conf = old.clone();
     let links = clusterconf::resolved(&conf, ClusterConf::addresses(&args.links.given()))?;
     let present = online_nodes(machine, &conf)?;
@@ -445,7 +439,7 @@ fn decide(
         admission,
         old,
         new: conf,
-        former_keys: former.keys,
+        former_keys: former,
         warnings,
     })
 }

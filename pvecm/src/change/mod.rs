@@ -35,6 +35,7 @@ pub(crate) mod renumber;
 pub(crate) mod rotate_keys;
 pub(crate) mod ssh_keys;
 pub(crate) mod sshd_options;
+mod stall;
 pub(crate) mod step;
 pub(crate) mod task;
 #[cfg(test)]

@@ -17,16 +17,12 @@
 //! Invariant: the entry of a node on probation contains `quorum_votes: 0`. An entry without that
 //! key has one vote, as in Corosync.
 
-use std::time::Duration;
-
+use super::stall::{STALL, in_line};
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::terminal::output::waiting;
 use crate::host::wait::until;
 use crate::host::{Host, clusterconf, pve};
-
-/// How long to wait for other nodes that are joining.
-const JOIN_WAIT: Duration = Duration::from_secs(60);
 
 /// Votes of an entry that is written with `votes`: Proxmox VE omits a 0, and Corosync counts one
 /// vote for an entry without the key.
@@ -54,7 +50,7 @@ pub(crate) fn on_probation(conf: &ClusterConf, name: &str) -> Vec<String> {
 /// when it joins a ring whose configuration is newer than its own.
 pub(crate) fn await_others(host: &Host, name: &str, mut is_off: impl FnMut() -> bool) {
     let _waiting = waiting("other nodes to finish joining");
-    until(JOIN_WAIT, || {
+    until(STALL, || {
         let conf = clusterconf::read(host).ok()?;
         let members = pve::members(&host.paths).ok()?;
         let others = on_probation(&conf, name);
@@ -75,7 +71,7 @@ pub(crate) fn confirm(
     votes: u32,
     give: &dyn Fn(u32, u32) -> CommandResult,
 ) -> CommandResult<Option<u64>> {
-    let _lock = clusterconf::lock(host)?;
+    let _lock = in_line(host, STALL, || clusterconf::lock(host))?;
     let old = clusterconf::read(host)?;
     let mut conf = old.clone();
     let Some(node) = conf.node(name).filter(|node| node.votes == 0) else {

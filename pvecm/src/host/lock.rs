@@ -86,7 +86,7 @@ fn taken_by(path: &Path) -> CommandError {
         "" => "another pvecm",
         owner => owner,
     };
-    CommandError::refused(format!(
+    CommandError::locked(format!(
         "{owner} runs on this node and holds '{}': try again when it is done",
         path.display()
     ))
@@ -148,7 +148,7 @@ impl LockGuard {
         }) {
             Some(Ok(lock)) => Self::keep(lock, directory, FRESH),
             Some(Err(error)) => Err(files::failed("take the lock", &directory, &error.into())),
-            None => Err(CommandError::refused(format!(
+            None => Err(CommandError::locked(format!(
                 "another change of the cluster is in progress: '{}' is locked; the lock expires \
                  two minutes after its owner has stopped",
                 directory.display()

@@ -35,6 +35,7 @@ pub mod keys;
 pub(crate) mod lock;
 mod lock_file;
 pub(crate) mod marks;
+pub(crate) mod memory;
 pub mod name;
 pub(crate) mod network;
 pub(crate) mod parallel;

@@ -7,6 +7,7 @@ use tokio::time::timeout;
 
 use super::Server;
 use super::answer::ApiError;
+use crate::host::memory;
 
 /// The error if a request has waited too long for its turn.
 pub(crate) fn busy() -> ApiError {
@@ -27,6 +28,7 @@ pub(crate) async fn on_thread<T: Send + 'static>(
     let done = tokio::task::spawn_blocking(move || {
         let done = work(&shared);
         drop(turn);
+        memory::give_back();
         done
     });
     done.await.unwrap_or_else(|_| {

@@ -11,11 +11,12 @@ use tests::lab::services::PveLab;
 use tests::or_skip;
 use tests::threads::{End, in_background};
 
+use crate::former_keys::{LEDGER, MARK};
 use crate::joining::{
     PASSWORD, cluster_of_one, fingerprint, secret, serve, token, with_password, with_token,
 };
 use crate::stand_in::start_proxy;
-use crate::support::{fails_with, fresh};
+use crate::support::{await_text, fails_with, fresh};
 
 /// Drops everything that a host sends to the ring.
 pub(crate) const MUTE: &str = "nft 'add table inet mute' && \
@@ -23,7 +24,7 @@ pub(crate) const MUTE: &str = "nft 'add table inet mute' && \
                     nft 'add rule inet mute out udp dport 5405-5412 drop'";
 
 /// Returns the state of a host that a join changes.
-fn state(nodes: &PveLab, id: usize) -> String {
+pub(crate) fn state(nodes: &PveLab, id: usize) -> String {
     let script = "cd / && find etc/corosync root/.ssh etc/ssh var/lib/pve-cluster ! -name '.*' \
                   ! -name 'config.db*' ! -path '*/history/*' ! -name secret -printf '%p %m %l\\n' | sort; \
                   cat etc/ssh/sshd_config; find etc/pve -type f ! -name '.*' | sort | xargs sha256sum";
@@ -45,28 +46,6 @@ fn stays_writable(path: PathBuf, work: impl FnOnce()) -> bool {
         is_writable
     };
     in_background([path], write, work).1 == [true]
-}
-
-#[test]
-fn join_needs_force_while_a_history_cannot_be_read() {
-    let nodes = or_skip!(fresh(&[Lite; 3]));
-    cluster_of_one(&nodes, 1);
-    let damage = "mkdir /var/lib/pve-cluster/history/1.log";
-    let cause = "cannot look up revoked SSH keys in the history: it lacks the history of n2";
-    let add = |id: usize| {
-        let link = nodes.host(id).address(0);
-        format!("add {} --link0 {link}", with_token(&nodes, 1, id))
-    };
-    nodes.pvecm(2, &add(2));
-    nodes.host(2).run(damage);
-    let (add, before) = (add(3), state(&nodes, 3));
-    fails_with(&nodes, 3, &add, 2, cause);
-    fails_with(&nodes, 1, "addnode n3", 2, cause);
-    assert_eq!(state(&nodes, 3), before);
-    assert_contains(
-        &nodes.pvecm(3, &format!("{add} --force")),
-        "successfully added",
-    );
 }
 
 #[test]
@@ -226,6 +205,8 @@ fn the_authority_gets_a_new_key(nodes: &PveLab) {
 fn join_checks_before_changing() {
     let nodes = or_skip!(fresh(&[Lite, Corosync]));
     cluster_of_one(&nodes, 1);
+    // The service has nothing left to write then.
+    await_text(&nodes, &[1], LEDGER, MARK);
     let trust = format!("--fingerprint {}", fingerprint(&nodes, 1));
     let before = (state(&nodes, 1), state(&nodes, 2));
     let peer = nodes.host(1).address(0);

@@ -257,6 +257,17 @@ fn print_plan(
     Ok(())
 }
 
+/// Why the member cannot look up revoked SSH keys. Unless the join is forced, this waits while its fetch makes progress.
+fn history_fault(plan: &Plan, peer: &mut dyn Peer, machine: &dyn Machine) -> Option<String> {
+    loop {
+        let fault = peer.history_fault(&plan.request.name)?;
+        if !fault.contains(ssh::former::STILL_FETCHING) || plan.force || machine.is_interrupted() {
+            return Some(fault);
+        }
+        machine.report("the member is still searching the history for revoked SSH keys...");
+    }
+}
+
 /// Checks the cluster, and completes the plan with the entry that this node replaces.
 ///
 /// # Errors
@@ -278,7 +289,7 @@ fn check_cluster(
         guests::check(guests, plan.request.name.as_str(), peer, &mut found);
     }
     // The member checks this too, but takes a request that replaces an entry for a forced one.
-    if let Some(fault) = host.with_ssh(|| Ok(peer.history_fault(&plan.request.name)))? {
+    if let Some(fault) = host.with_ssh(|| Ok(history_fault(plan, peer, machine)))? {
         found.overridable(format!(
             "'{name}' {fault}; try again, or use --force and check the keys that this node brings"
         ));

@@ -12,6 +12,7 @@ use corosync_os::text::ShellCommand;
 use super::Plan;
 use super::guests::{self, Guest};
 use super::own_files::OwnFiles;
+use crate::change::stall::STALL;
 use crate::change::step::{Change, FailedChange, Node, Step, run_with};
 use crate::change::{ha, proxmox_ve, qdevice};
 use crate::change::{probation, unfinished};
@@ -37,8 +38,6 @@ use crate::host::{Host, clusterconf, unix_time};
 const KEY_SIZES: std::ops::RangeInclusive<usize> = 128..=4096;
 /// How long a member may take to notice that this node has left the ring.
 const GONE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the running cluster may take to apply a new configuration.
-const CONF_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often Corosync is started before its exit counts as an error.
 const OVERTAKEN: usize = 3;
@@ -500,7 +499,7 @@ impl Join<'_> {
     /// Waits until the running cluster has applied a configuration version.
     fn await_taken(&self, version: u64) -> CommandResult {
         let _waiting = waiting(&format!("the cluster to apply version {version}"));
-        let taken = until(CONF_TIMEOUT, || {
+        let taken = until(STALL, || {
             if self.node.machine.is_interrupted() {
                 return Some(Err(interrupted()));
             }
@@ -510,7 +509,7 @@ impl Join<'_> {
             Err(CommandError::failed(format!(
                 "the cluster has not applied version {version} of its configuration within {} \
                  seconds",
-                CONF_TIMEOUT.as_secs()
+                STALL.as_secs()
             )))
         })
     }

@@ -16,6 +16,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandResult, code};
 use crate::host::changes::{Changes, Mode};
 use crate::host::keys::ssh;
+use crate::host::keys::ssh::former::{FormerKeys, STILL_FETCHING};
 use crate::host::keys::token::{TokenRefused, Tokens};
 use crate::host::lock::{LockGuard, NodeLock, SHARED_FILES};
 use crate::host::services::control_uninterrupted;
@@ -148,10 +149,11 @@ fn silent_daemon(node: &Fake) -> UnixListener {
 }
 
 #[test]
-fn history_that_does_not_answer_stops_join() {
+fn search_says_when_its_time_is_up() {
     let node = member();
     let _daemon = silent_daemon(&node);
-    assert_refuses_join(&node, "it has not answered");
+    let fault = FormerKeys::search(&node.host, Duration::ZERO).fault;
+    fault.unwrap().assert_contains(STILL_FETCHING);
 }
 
 /// Other commands wait only ten seconds for a lock, and a busy history can take longer.

@@ -40,6 +40,7 @@ pub(crate) fn run(host: &Host, args: &Serve) -> CommandResult {
         ));
     }
     log_to_stderr();
+    corosync_os::memory::limit_free();
     // The first certificate needs quorum. If there is none in time, the server says what is missing.
     if !host.has_proxmox_ve()
         && cert::fingerprint(host, host.name.as_str()).is_err()

@@ -12,6 +12,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::{ring, state};
 use crate::host::keys::cert::authkey;
 use crate::host::keys::cert::rollover::{self, Phase};
+use crate::host::keys::ssh::former::{self, Occasion};
 use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::keys::{rotated, ssh};
 use crate::host::pve;
@@ -20,7 +21,7 @@ use crate::host::system::ThisMachine;
 use crate::host::terminal::output::notice;
 use crate::host::undo::journal;
 use crate::host::wait::{now, pause};
-use crate::host::{Host, unix_time};
+use crate::host::{Host, memory, unix_time};
 
 /// Time between two turns.
 pub(super) const TURN: Duration = Duration::from_secs(3);
@@ -28,14 +29,19 @@ pub(super) const TURN: Duration = Duration::from_secs(3);
 const RENEWAL: Duration = Duration::from_secs(3600);
 /// Longest pause before a failure is tried again.
 const RETRY: Duration = Duration::from_secs(60);
+/// How long a turn waits for the history of other nodes. The daemon goes on fetching it.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 pub(super) struct Upkeep {
     host: Host,
     /// None if keys and certificates are left to another service.
     renew_at: Option<Instant>,
-    /// When to look for a rotation of the keys that is not on record; none once that is done.
-    search_at: Option<Instant>,
+    /// When to look for a rotation of the keys that is not on record. The history of other nodes arrives by and by.
+    search_at: Instant,
+    /// When the history may next be searched for root's keys, and the occasion of the last search that succeeded.
+    complete_at: Instant,
+    completed: Option<Occasion>,
     ask_at: Instant,
     /// Pause after the other nodes were asked; it grows while nothing helps.
     pause: Duration,
@@ -67,7 +73,9 @@ impl Upkeep {
         Self {
             host,
             renew_at: Some(now() + if is_checked { RETRY } else { Duration::ZERO }),
-            search_at: Some(now()),
+            search_at: now(),
+            complete_at: now(),
+            completed: None,
             ask_at: now() + TURN,
             pause: TURN,
             is_stopped_on_purpose: false,
@@ -91,9 +99,12 @@ impl Upkeep {
             State::Writable => {
                 (self.ask_at, self.pause) = (now() + 2 * TURN, TURN);
                 self.is_stopped_on_purpose = false;
-                ssh::keep_ledger(&self.host)
+                let done = ssh::keep_ledger(&self.host)
                     .and(self.renew())
-                    .and(self.record_rotation())
+                    .and(self.complete_ledger())
+                    .and(self.record_rotation());
+                memory::give_back();
+                done
             }
             State::ReadOnly if now() >= self.ask_at => self.catch_up(),
             State::ReadOnly | State::Unmounted => return None,
@@ -104,15 +115,26 @@ impl Upkeep {
         Some(self.last_failure.insert(failure))
     }
 
-    fn record_rotation(&mut self) -> CommandResult {
-        if self.search_at.is_none_or(|at| now() < at) {
+    fn complete_ledger(&mut self) -> CommandResult {
+        let occasion = Occasion::now(&self.host);
+        if occasion.is_none() || occasion == self.completed || now() < self.complete_at {
             return Ok(());
         }
-        self.search_at = Some(now() + RETRY);
+        self.complete_at = now() + RETRY;
+        former::complete_ledger(&self.host, HISTORY_TIMEOUT)?;
+        (self.complete_at, self.completed) = (now(), occasion);
+        Ok(())
+    }
+
+    fn record_rotation(&mut self) -> CommandResult {
+        if now() < self.search_at {
+            return Ok(());
+        }
+        self.search_at = now() + RETRY;
         if rotated::retire_unrecorded(&self.host)? {
             notice("the keys that an earlier release has replaced are noted as retired");
         }
-        self.search_at = None;
+        self.search_at = now() + RENEWAL;
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use super::retired;
 use crate::error::{CommandError, CommandResult};
 use crate::host::{Host, files, wait};
 
-/// Time limit for reading the history, which may ask other nodes.
+/// Time limit for reading the history.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A rotation calls this at its start, and again at its end, for the backups in between.
@@ -44,13 +44,14 @@ pub(crate) fn retire_unrecorded(host: &Host) -> CommandResult<bool> {
     retired::note(&host.paths, &names, &cert::certified_elsewhere(host)?).map(|()| true)
 }
 
-/// Whether the history has a version of a file. A part that is missing here is left to the node that has it.
+/// Whether the history has a version of a file. A part that is missing here is left to the node that has it, or to a
+/// later call: on a node that has just joined, waiting for it would fill the ring while the next one joins.
 fn has_existed(host: &Host, path: &'static str) -> CommandResult<bool> {
     if !host.paths.database("history").exists() {
         return Ok(false);
     }
     let database = host.paths.database("config.db");
-    let read = move || PathHistory::read(&database, path).map(|history| history.contents());
+    let read = move || PathHistory::read_own(&database, path).map(|history| history.contents());
     let cause = match wait::with_timeout(HISTORY_TIMEOUT, read) {
         Some(Ok(versions)) => return Ok(!versions.is_empty()),
         Some(Err(error)) => format!("{error:#}"),

@@ -33,9 +33,7 @@ use crate::host::unix_time;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a response: the member waits for two locks, ten seconds each.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time limit for the response to a join or its withdrawal. A member also waits for its history and for other joins.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time limit for the response to a long task; the server ends a connection after five minutes.
+/// Time limit for the response to a long task, such as a join behind other joins; the server ends a connection after five minutes.
 pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(280);
 /// Maximum size of a response; the largest contains a configuration and a key.
 const ANSWER_MAX: usize = 4 << 20;
@@ -194,7 +192,7 @@ impl<'a> Client<'a> {
         call: &Call<'_>,
     ) -> Result<Reply, CallError> {
         self.ignores_interrupts.set(true);
-        let reply = self.call_within(JOIN_TIMEOUT, trust, call);
+        let reply = self.call_within(LONG_TIMEOUT, trust, call);
         self.ignores_interrupts.set(false);
         reply
     }

@@ -13,7 +13,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::clusterconf;
-use crate::host::keys::ssh::NO_HISTORY;
+use crate::host::keys::ssh::former::{NO_HISTORY, STILL_FETCHING};
 use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{ClusterState, NotAdmitted, Peer, Request, VmidOwner};
 use crate::test_support::{AssertResult as _, AssertText as _, assert_error};
@@ -46,6 +46,8 @@ pub(crate) struct FakePeer {
     /// VMIDs that are taken, if it reports them.
     pub taken: Option<BTreeMap<u32, VmidOwner>>,
     history_fault: Option<String>,
+    /// How often it first answers that it is still fetching its history.
+    fetches: usize,
 }
 
 impl FakePeer {
@@ -55,6 +57,7 @@ impl FakePeer {
             cluster_state: cluster_state(),
             broken: None,
             history_fault: None,
+            fetches: 0,
             admit: Box::new(|_| Ok(admitted(true))),
             withdraw: Box::new(|| Ok(())),
             withdrawn: 0,
@@ -87,6 +90,10 @@ impl Peer for FakePeer {
     }
 
     fn history_fault(&mut self, _: &NodeName) -> Option<String> {
+        if self.fetches > 0 {
+            self.fetches -= 1;
+            return Some(format!("{NO_HISTORY}: {STILL_FETCHING}"));
+        }
         self.history_fault.clone()
     }
 
@@ -173,6 +180,14 @@ fn member_without_its_history_is_joined_only_by_force() {
     let mut forced = plan();
     forced.force = true;
     run(&machine, &mut peer, &mut forced).unwrap();
+}
+
+#[test]
+fn join_waits_while_the_member_fetches_its_history() {
+    let mut peer = FakePeer::new();
+    peer.fetches = 3;
+    run(&Fake::joining(), &mut peer, &mut plan()).unwrap();
+    assert_eq!(peer.fetches, 0);
 }
 
 #[test]

@@ -1,34 +1,25 @@
 //! Merges the authorized keys of all nodes into one file, of which root's own file is a copy or a link.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
-
-use pmxcfs_admin::history::PathHistory;
 
 use super::copy::{KeyFiles, SHARED, Tree, Update};
 use super::edits::extended;
+use super::former::{FormerKeys, PREVIEW_TIMEOUT};
 use super::keys::{Entry, Keys, entries, fingerprints, lines, named};
 use super::ledger::{self, Ledger, Memory};
 use super::list::{Decision, Offer, until_written};
 use super::nodes::{keys_of_nodes, lines_of_members, recorded};
 use super::{BACKUP, ROOT_KEYS, purge, removed, root};
 use crate::error::{CommandError, CommandResult};
+use crate::host::Host;
 use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, PUBLIC, SECRET};
 use crate::host::lock::NodeLock;
-use crate::host::{Host, wait};
 
 /// The files of the tree that decide what a join does to root's keys.
 pub(crate) const JOIN_FILES: [&str; 3] = [SHARED, ledger::SHARED, ledger::IDENTITY];
-/// By these words, a joining node knows that only the member's history is in its way.
-pub(crate) const NO_HISTORY: &str = "cannot look up revoked SSH keys in the history";
-/// The field of an error of [`join_files`] that has that message.
+/// The field of an error of [`join_files`] that says why the history cannot be searched.
 pub(crate) const HISTORY_FIELD: &str = "history";
-/// How long a member waits for the history before a join. It fetches all that it lacks, which can take minutes. That
-/// request changes nothing, so it does no harm if the joining node gives up earlier.
-const HISTORY_TIMEOUT_BEFORE: Duration = Duration::from_secs(240);
-/// The same during the join, when only the changes since then are left to fetch. Older nodes wait a minute for that answer.
-const HISTORY_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Merges the keys, and updates the copy or creates the link.
 pub(super) fn merge(changes: &mut Changes<'_>) -> CommandResult {
@@ -162,13 +153,14 @@ pub(crate) fn preview_join(
 /// # Errors
 /// If a file or the history cannot be read.
 pub(crate) fn join_files(host: &Host) -> CommandResult<BTreeMap<String, String>> {
+    let former = FormerKeys::search(host, PREVIEW_TIMEOUT);
+    if let Some(fault) = former.fault {
+        let error = CommandError::failed(&fault);
+        return Err(error.with_fields(vec![(HISTORY_FIELD.to_owned(), fault)]));
+    }
     let found = KeyFiles::read(host)?;
     let list = String::from_utf8_lossy(&found.present()).into_owned();
-    let earlier = keys_in_history(host, true).map_err(|error| {
-        let field = (HISTORY_FIELD.to_owned(), error.text().to_owned());
-        error.with_fields(vec![field])
-    })?;
-    let ledger = found.ledger.noting(&earlier, Keys::new());
+    let ledger = found.ledger.noting(&former.keys, Keys::new());
     let texts = [list, ledger.text(), found.identity.unwrap_or_default()];
     Ok(JOIN_FILES
         .map(str::to_owned)
@@ -205,36 +197,6 @@ pub(crate) fn keep_ledger(host: &Host) -> CommandResult {
     };
     found.note(changes, &fingerprints(list))?;
     found.identify(changes)
-}
-
-/// Before a join, enters the [`keys_in_history`], some of which came and went while no service was looking.
-///
-/// # Errors
-/// If a file cannot be read or written.
-pub(crate) fn complete_ledger(host: &Host, keys: &Keys) -> CommandResult {
-    KeyFiles::read(host)?.note(&mut Changes::new(host, Mode::Apply, true), keys)
-}
-
-/// The keys in the earlier versions of the cluster's file. Proxmox VE's daemon keeps none.
-///
-/// # Errors
-/// If the history cannot be read or does not answer. The message begins with [`NO_HISTORY`].
-pub(crate) fn keys_in_history(host: &Host, is_preview: bool) -> CommandResult<Keys> {
-    if let Ok(false) = host.paths.database("history").try_exists() {
-        return Ok(Keys::new());
-    }
-    let database = host.paths.database("config.db");
-    let read = move || PathHistory::read(&database, SHARED)?.try_contents();
-    let timeout = match is_preview {
-        true => HISTORY_TIMEOUT_BEFORE,
-        false => HISTORY_TIMEOUT,
-    };
-    let cause = match wait::with_timeout(timeout, read) {
-        Some(Ok(contents)) => return Ok(contents.iter().flat_map(|it| fingerprints(it)).collect()),
-        Some(Err(error)) => format!("{error:#}"),
-        None => format!("it has not answered in {} s", timeout.as_secs()),
-    };
-    Err(CommandError::failed(format!("{NO_HISTORY}: {cause}")))
 }
 
 /// Saves the currently authorized keys before a join, which replaces the files of this node. They

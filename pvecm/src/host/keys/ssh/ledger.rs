@@ -22,6 +22,9 @@ use crate::host::files::{self, SECRET};
 
 const HEADER: &str =
     "# Written by pvecm. Keys that are here and not in authorized_keys were revoked.\n";
+/// Begins the line that has the mark of [`former`](super::former). Earlier releases skip it as a comment. It is in the same file
+/// as the keys so that no write, restore or merge can keep it without them.
+const COMPLETE: &str = "# No key is missing up to this version of authorized_keys: ";
 /// The oldest keys beyond this number are forgotten; the rest fill a quarter of the largest file.
 const KEYS_MAX: usize = 4096;
 
@@ -39,6 +42,11 @@ pub(super) fn create_identity(changes: &mut Changes<'_>) -> CommandResult {
     changes.file(&changes.host().paths.pve(IDENTITY), text.as_bytes(), SECRET)
 }
 
+/// The version of the list up to which the cluster's ledger has all keys, if that is known.
+pub(super) fn complete_up_to(paths: &Paths) -> CommandResult<Option<u64>> {
+    Ok(Ledger::read_with_mark(paths)?.1)
+}
+
 /// The number of the last change of each key, by fingerprint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger(BTreeMap<String, u64>);
@@ -46,9 +54,21 @@ pub(super) struct Ledger(BTreeMap<String, u64>);
 impl Ledger {
     /// Reads the cluster's ledger.
     pub(super) fn read(paths: &Paths) -> CommandResult<Self> {
-        Ok(Self::parse(
-            &files::read(&paths.pve(SHARED))?.unwrap_or_default(),
-        ))
+        Ok(Self::read_with_mark(paths)?.0)
+    }
+
+    fn read_with_mark(paths: &Paths) -> CommandResult<(Self, Option<u64>)> {
+        let text = files::read(&paths.pve(SHARED))?.unwrap_or_default();
+        let mark = String::from_utf8_lossy(&text)
+            .lines()
+            .find_map(|line| line.strip_prefix(COMPLETE)?.trim().parse().ok());
+        Ok((Self::parse(&text), mark))
+    }
+
+    fn write(&self, changes: &mut Changes<'_>, mark: Option<u64>) -> CommandResult {
+        let mark = mark.map(|version| format!("{COMPLETE}{version}\n"));
+        let text = self.text() + &mark.unwrap_or_default();
+        changes.file(&changes.host().paths.pve(SHARED), text.as_bytes(), SECRET)
     }
 
     pub(super) fn parse(text: &[u8]) -> Self {
@@ -62,13 +82,25 @@ impl Ledger {
 
     /// Adds what this one knows to the cluster's ledger.
     pub(super) fn publish(&self, changes: &mut Changes<'_>) -> CommandResult {
-        let paths = &changes.host().paths;
-        let found = Self::read(paths)?;
+        let (found, mark) = Self::read_with_mark(&changes.host().paths)?;
         let all = self.joined(&found);
         if all == found {
             return Ok(());
         }
-        changes.file(&paths.pve(SHARED), all.text().as_bytes(), SECRET)
+        all.write(changes, mark)
+    }
+
+    /// Notes that the cluster's ledger is complete up to a version of the list, if it has these `keys`.
+    pub(super) fn mark_complete(
+        changes: &mut Changes<'_>,
+        keys: &Keys,
+        version: u64,
+    ) -> CommandResult {
+        let (found, mark) = Self::read_with_mark(&changes.host().paths)?;
+        if mark == Some(version) || !keys.iter().all(|key| found.has(key)) {
+            return Ok(());
+        }
+        found.write(changes, Some(version))
     }
 
     pub(super) fn has(&self, key: &str) -> bool {

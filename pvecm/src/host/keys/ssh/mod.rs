@@ -9,6 +9,7 @@
 //! | `edits` | combining versions of it |
 //! | `late`, `writers` | edits of the copy that arrive after it was replaced; whether a program is writing it |
 //! | `ledger` | which keys were revoked |
+//! | `former` | those of them that only the history knows |
 //! | `nodes` | the keys with which the nodes log in |
 //! | `removed`, `exposed` | those of removed nodes; replacing one that a member has too |
 //! | `hosts` | host keys: stored by each node, and the shared file of older clusters |
@@ -26,6 +27,7 @@ mod authorized;
 mod copy;
 mod edits;
 mod exposed;
+pub(crate) mod former;
 pub(crate) mod hosts;
 mod late;
 mod ledger;
@@ -46,11 +48,12 @@ use std::time::Duration;
 
 pub(crate) use authorized::carry_over;
 pub(crate) use authorized::{
-    HISTORY_FIELD, JOIN_FILES, NO_HISTORY, complete_ledger, join_files, keep_ledger, keep_own_key,
-    keys_in_history, keys_of_others, leave_cluster, preview_join, preview_merge,
+    HISTORY_FIELD, JOIN_FILES, join_files, keep_ledger, keep_own_key, keys_of_others,
+    leave_cluster, preview_join, preview_merge,
 };
 pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
 pub(crate) use exposed::{exposed_members, renew_root_key, root_key_is_exposed};
+pub(crate) use former::NO_HISTORY;
 pub(crate) use hosts::unmerge;
 pub(crate) use purge::{leftovers, purge};
 pub(crate) use purge::{note_removal, preview_leave, purge_own, revoke_again};
