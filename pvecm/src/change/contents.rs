@@ -1,12 +1,17 @@
-//! Lists the user's files in the tree: those that `pvecm` and the file system do not maintain.
+//! Lists and reads the user's files in the tree: those that `pvecm` and the file system do not maintain.
 
+use std::ffi::OsString;
 use std::fs;
+use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
+use pmxcfs_client::mount::State;
 use pmxcfs_core::layout::{self, Role, role};
-use pmxcfs_core::memdb::VIRTUAL_NAMES;
+use pmxcfs_core::memdb::{Tree, VIRTUAL_NAMES};
+use pmxcfs_store::database;
 
-use crate::host::Paths;
+use crate::error::CommandResult;
+use crate::host::{Paths, files, pve};
 
 /// These are also maintained under any other extension than their own.
 const WITH_ANY_EXTENSION: [&str; 5] = [
@@ -36,6 +41,41 @@ pub(super) fn list(paths: &Paths) -> Vec<PathBuf> {
     }
     found.sort();
     found
+}
+
+/// Calls `look` with the path and the content of each of those files, in the order of [`list`].
+///
+/// # Errors
+/// If a file cannot be read.
+pub(super) fn each(paths: &Paths, mut look: impl FnMut(&Path, &[u8])) -> CommandResult {
+    let Some(tree) = served_tree(paths) else {
+        for file in list(paths) {
+            // It may be gone by now.
+            if let Some(content) = files::read_listed(&paths.pve(&file))? {
+                look(&file, &content);
+            }
+        }
+        return Ok(());
+    };
+    let all = tree.entries().values().filter(|it| !it.is_dir());
+    let mut all = Vec::from_iter(all.filter_map(|entry| {
+        let path = PathBuf::from(OsString::from_vec(tree.path_of(entry.inode)?));
+        (!path.ancestors().any(is_maintained)).then_some((path, entry))
+    }));
+    all.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    for (path, entry) in all {
+        look(&path, &entry.data());
+    }
+    Ok(())
+}
+
+/// The mounted tree from its database: through the mount, each file costs several requests to the daemon. A daemon that
+/// accepts no changes may be one that cannot store them.
+fn served_tree(paths: &Paths) -> Option<Tree> {
+    if !database::is_served(&paths.database("")) || pve::state(paths) != State::Writable {
+        return None;
+    }
+    Some(database::check(&paths.database("config.db")).ok()?.tree)
 }
 
 /// Whether `pvecm` or the file system maintains a file. That includes its copies, which have further extensions.
@@ -93,6 +133,27 @@ mod tests {
 
     use super::*;
     use crate::host::test_node::TestNode;
+
+    #[test]
+    fn listed_file_may_have_been_replaced() {
+        let node = TestNode::new("n1", &[]);
+        for path in ["a", "directory", "file/inner", "gone", "z"] {
+            node.write(&format!("etc/pve/{path}"), "text");
+        }
+        let (path, mut seen) = (|name: &str| node.paths.pve(name), Vec::new());
+        let look = |file: &Path, _: &[u8]| {
+            if seen.is_empty() {
+                fs::remove_file(path("gone")).unwrap();
+                fs::remove_file(path("directory")).unwrap();
+                fs::create_dir(path("directory")).unwrap();
+                fs::remove_dir_all(path("file")).unwrap();
+                fs::write(path("file"), "").unwrap();
+            }
+            seen.push(file.to_owned());
+        };
+        each(&node.paths, look).unwrap();
+        assert_eq!(seen, ["a", "z"].map(PathBuf::from));
+    }
 
     #[test]
     fn paths_have_their_recorded_answers() {

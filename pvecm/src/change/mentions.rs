@@ -5,6 +5,7 @@
 //!
 //! Invariant: nothing of a secret file is shown but its path and the number of the line.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
@@ -17,7 +18,7 @@ use pmxcfs_core::memdb::{GuestPath, OBSERVED_PATHS};
 use super::contents;
 use crate::cluster::formats::{ceph, sections};
 use crate::error::CommandResult;
-use crate::host::{Host, files, pve};
+use crate::host::{Host, pve};
 
 /// Most characters that are shown of a line.
 const SHOWN_MAX: usize = 160;
@@ -66,9 +67,9 @@ impl Wanted<'_> {
     pub(super) fn search(self, host: &Host) -> CommandResult<Vec<Mention>> {
         let has_address = |line: &str| self.addresses.iter().any(|it| has_address(line, *it));
         let (rules, mut found) = (pve::access_rules(&host.paths)?, Vec::new());
-        for file in contents::list(&host.paths) {
-            let text = read(host, &file)?;
-            let hosts = self.lines_with_host(&file, &text);
+        contents::each(&host.paths, |file, content| {
+            let text = text_of(content);
+            let hosts = self.lines_with_host(file, &text);
             for (line, number) in text.lines().zip(1..) {
                 let is_host = |before: &str| {
                     BEFORE_HOST.iter().any(|it| before.ends_with(it))
@@ -83,11 +84,11 @@ impl Wanted<'_> {
                 if is_reference || !places.is_empty() {
                     found.push(Mention {
                         is_reference,
-                        ..Mention::new(&rules, &file, number, line)
+                        ..Mention::new(&rules, file, number, line)
                     });
                 }
             }
-        }
+        })?;
         Ok(found)
     }
 
@@ -140,11 +141,12 @@ impl Mention {
     }
 }
 
-/// The text of a file; none if it is binary, a key or a certificate, or if it is gone.
-fn read(host: &Host, file: &Path) -> CommandResult<String> {
-    let content = files::read_listed(&host.paths.pve(file))?;
-    let text = content.filter(|it| !it.contains(&0) && !it.starts_with(b"-----BEGIN"));
-    Ok(String::from_utf8_lossy(&text.unwrap_or_default()).into_owned())
+/// The text of a file; none if it is binary, a key or a certificate.
+fn text_of(content: &[u8]) -> Cow<'_, str> {
+    match content.contains(&0) || content.starts_with(b"-----BEGIN") {
+        true => Cow::default(),
+        false => String::from_utf8_lossy(content),
+    }
 }
 
 /// What precedes each place at which a line has the name as a separate word, also in the `FABRIC_NODE` of SDN.
@@ -167,17 +169,7 @@ fn has_address(line: &str, address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::test_node::TestNode;
     use crate::test_support::ip;
-
-    #[test]
-    fn listed_file_may_have_been_replaced() {
-        let host = TestNode::new("n1", &["etc/pve/directory"]);
-        host.write("etc/pve/file", "n2");
-        let texts = ["file", "gone", "directory", "file/inner"]
-            .map(|path| read(&host, Path::new(path)).unwrap());
-        assert_eq!(texts, ["n2", "", "", ""]);
-    }
 
     fn has_name(line: &str, name: &str) -> bool {
         before_name(line, name).next().is_some()

@@ -2,10 +2,11 @@
 //! waits without a time limit.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
 use std::net::IpAddr;
+use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -17,6 +18,7 @@ use nix::ifaddrs::getifaddrs;
 use pmxcfs_client::address::is_connected;
 use pmxcfs_client::mount::State as Mounted;
 use pmxcfs_core::layout;
+use pmxcfs_core::memdb::Tree;
 
 use super::facts::{
     AuthorityKey, ClusterFiles, Database, Facts, Interface, Journal, Lock, Messaging, Mode, Mount,
@@ -44,8 +46,6 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for resolving names at a glance.
 const GLANCE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of files whose times are checked.
-const ENTRIES_MAX: usize = 5000;
 /// How often the database is checked if it changes during the check.
 const LOOKS: usize = 3;
 /// The cluster's programs, and their options for showing the version.
@@ -184,7 +184,11 @@ pub(super) fn read_files(paths: &Paths, facts: &mut Facts) {
     facts.files = files.flatten();
     facts.replication = Replication::read(paths, facts.files.is_some());
     read_settings(paths, facts);
-    facts.database = database(&paths.database("config.db"));
+    let newest;
+    (facts.database, newest) = database(&paths.database("config.db"));
+    if let Some(files) = &mut facts.files {
+        files.newest = newest.map(|(path, time)| (paths.pve(path), time));
+    }
     facts.backup = super::backup::newest(&paths.database("config.db"));
     facts.request_limit = request_limit(paths);
 }
@@ -284,7 +288,7 @@ fn cluster_files(paths: &Paths) -> ClusterFiles {
         locks: locks(&paths.locks(), now),
         directories,
         storages: Vec::new(),
-        newest: newest(&paths.pve("")),
+        newest: None,
     }
 }
 
@@ -295,8 +299,7 @@ fn directories(paths: &Paths) -> BTreeMap<String, Vec<u32>> {
     let with_guests = |name: String| {
         let of_node = guests.iter().filter(|(_, guest)| guest.node == name);
         let mut ids: BTreeSet<u32> = of_node.map(|(id, _)| *id).collect();
-        // Without a limit, as the advice may be to remove the directory.
-        each_below(&paths.node(&name, ""), usize::MAX, |path, _| {
+        each_below(&paths.node(&name, ""), |path| {
             let stem = path.file_stem().and_then(OsStr::to_str);
             let id = stem.filter(|_| path.extension() == Some(OsStr::new("conf")));
             ids.extend(id.and_then(|id| id.parse::<u32>().ok()));
@@ -325,32 +328,25 @@ fn changed(found: &fs::Metadata) -> Option<Duration> {
     found.modified().ok()?.duration_since(UNIX_EPOCH).ok()
 }
 
-/// The last modified file in the mount.
-fn newest(root: &Path) -> Option<(PathBuf, Duration)> {
-    let mut newest: Option<(PathBuf, Duration)> = None;
-    each_below(root, ENTRIES_MAX, |path, found| {
-        if let Some(time) = changed(found)
-            && newest.as_ref().is_none_or(|(_, latest)| time > *latest)
-        {
-            newest = Some((path.to_owned(), time));
-        }
-    });
-    newest
+/// The path and time of the last modified file.
+type Newest = Option<(PathBuf, Duration)>;
+
+fn newest(tree: &Tree) -> Newest {
+    let files = tree.entries().values().filter(|it| !it.is_dir());
+    let file = files.max_by_key(|it| it.mtime)?;
+    let path = OsString::from_vec(tree.path_of(file.inode)?);
+    Some((path.into(), Duration::from_secs(file.mtime.into())))
 }
 
-/// Calls `look` for the files in a directory tree, up to `most` entries.
-fn each_below(root: &Path, most: usize, mut look: impl FnMut(&Path, &fs::Metadata)) {
+/// Calls `look` for the files in a directory tree.
+fn each_below(root: &Path, mut look: impl FnMut(&Path)) {
     let mut waiting = vec![root.to_owned()];
-    let mut seen = 0;
     while let Some(directory) = waiting.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            seen += 1;
-            if seen > most {
-                return;
-            }
-            match entry.metadata() {
-                Ok(found) if found.is_dir() => waiting.push(entry.path()),
-                Ok(found) if found.is_file() => look(&entry.path(), &found),
+            // The listing has the type, while each `stat` is a request to the daemon.
+            match entry.file_type() {
+                Ok(kind) if kind.is_dir() => waiting.push(entry.path()),
+                Ok(kind) if kind.is_file() => look(&entry.path()),
                 _ => {}
             }
         }
@@ -419,16 +415,21 @@ fn lost_packets(facts: &Facts) -> BTreeMap<String, usize> {
 }
 
 /// Checks the database as the daemon does before opening it.
-fn database(path: &Path) -> Database {
+fn database(path: &Path) -> (Database, Newest) {
     if let Ok(false) = path.try_exists() {
-        return Database::Absent;
+        return (Database::Absent, None);
     }
     let owned = path.to_owned();
     let checked = wait::with_timeout(TIMEOUT, move || check(&owned));
-    checked.unwrap_or_else(|| Database::Unknown("the check takes too long".to_owned()))
+    checked.unwrap_or_else(|| {
+        (
+            Database::Unknown("the check takes too long".to_owned()),
+            None,
+        )
+    })
 }
 
-fn check(path: &Path) -> Database {
+fn check(path: &Path) -> (Database, Newest) {
     let mut last = Database::Absent;
     // Concurrent writes can make a valid database look damaged.
     for _ in 0..LOOKS {
@@ -436,11 +437,12 @@ fn check(path: &Path) -> Database {
             Ok(report) => {
                 let issues = report.issues.iter().map(ToString::to_string);
                 let notes = report.notes.iter().map(ToString::to_string);
-                return Database::Good {
+                let good = Database::Good {
                     version: report.tree.root().version,
                     notes: issues.chain(notes).collect(),
                     mode: mode(path),
                 };
+                return (good, newest(&report.tree));
             }
             Err(error @ pmxcfs_store::database::StoreError::Refused(_)) => {
                 Database::Bad(error.to_string())
@@ -448,7 +450,7 @@ fn check(path: &Path) -> Database {
             Err(error) => Database::Unknown(error.chain()),
         };
     }
-    last
+    (last, None)
 }
 
 /// An interrupted change, or one in progress.

@@ -150,10 +150,11 @@ fn needed(host: &Host, facts: &Facts) -> Vec<Needed> {
 /// The number of the last version of each file that the history has.
 fn last_versions(host: &Host, missing: &[Needed]) -> Result<BTreeMap<String, String>, String> {
     let mut versions = BTreeMap::new();
-    if missing.is_empty() || matches!(host.paths.database("history").try_exists(), Ok(false)) {
+    let has_history = !matches!(host.paths.database("history").try_exists(), Ok(false));
+    let Some(first) = missing.first().filter(|_| has_history) else {
         return Ok(versions);
-    }
-    let history = PathHistory::read(&host.paths.database("config.db"), "");
+    };
+    let history = PathHistory::read(&host.paths.database("config.db"), &first.path);
     let history = history.map_err(|error| format!("{error:#}"))?;
     for Needed { path, .. } in missing {
         let last = history.try_last_version(path);

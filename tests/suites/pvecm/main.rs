@@ -9,6 +9,8 @@ mod create;
 mod dependents;
 mod deploys;
 mod five;
+mod former_keys;
+mod growth;
 mod hardened;
 mod health;
 mod install;

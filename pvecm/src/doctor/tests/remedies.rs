@@ -3,7 +3,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::ops::Deref;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::process::Command as Process;
 
 use super::*;
@@ -19,6 +19,8 @@ use crate::host::test_node::TestNode;
 use crate::host::undo::{journal, rollback};
 use crate::host::unix_time;
 
+/// The only file that the database has too.
+const STORED: &str = "stored.cfg";
 const DIRECTORIES: [&str; 8] = [
     "etc/corosync",
     "etc/pve/nodes/n1/qemu-server",
@@ -90,8 +92,19 @@ impl Node {
         fs::set_permissions(self.host.paths.at(path), Permissions::from_mode(mode)).unwrap();
     }
 
+    /// Stores the time of [`STORED`] in the database, as the cluster file system does.
+    fn store(&self) {
+        let Ok(file) = self.host.paths.pve(STORED).metadata() else {
+            return;
+        };
+        let database = rusqlite::Connection::open(self.host.paths.database("config.db")).unwrap();
+        let insert = "INSERT OR REPLACE INTO tree VALUES (1, 0, 1, 0, ?1, 8, ?2, NULL)";
+        database.execute(insert, (file.mtime(), STORED)).unwrap();
+    }
+
     /// The facts from the node's files, and those of a healthy node for the rest.
     fn facts(&self) -> Facts {
+        self.store();
         let mut facts = healthy();
         facts.now = unix_time();
         facts.services.clear();
@@ -470,7 +483,7 @@ fn remedy_of_request_limits_works() {
 #[test]
 fn remedy_of_file_from_future_works() {
     mends("time ... in the future", |node| {
-        let path = node.host.paths.pve("user.cfg");
+        let path = node.host.paths.pve(STORED);
         let in_an_hour = std::time::UNIX_EPOCH + unix_time() + Duration::from_secs(3600);
         File::create(path)
             .unwrap()
