@@ -1,4 +1,4 @@
-//! Measures what questions about a long history of files cost: `bench history`.
+//! Measures what a long history of files costs a daemon that starts: `bench history`.
 
 use anyhow::Result;
 use clap::Parser;
@@ -7,8 +7,8 @@ use tests::bench::history;
 use tests::lab::{needs, require};
 use tests::print;
 
-/// Measure the CPU time and memory that the history of files takes, by the size of its log. Uses the programs in
-/// PMXCFS_BIN, PVECM_BIN and COROSYNC_BIN. Requires root, sqlite3, curl and GNU time.
+/// Measure the CPU time and memory that the history of files takes when a daemon starts, by the size of its log. Uses
+/// the programs in PMXCFS_BIN and COROSYNC_BIN. Requires root and sqlite3.
 #[derive(Debug, Parser)]
 pub(crate) struct Arguments {
     /// Number of nodes

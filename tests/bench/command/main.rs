@@ -2,6 +2,7 @@
 //! The other measurements are subcommands.
 
 mod conf_verdicts;
+mod growth;
 mod history;
 mod large;
 mod replay;
@@ -90,6 +91,7 @@ struct Arguments {
 enum Other {
     #[command(hide = true)]
     Batch(Batch),
+    Growth(growth::Arguments),
     History(history::Arguments),
     Large(large::Arguments),
     Replay(replay::Arguments),
@@ -115,6 +117,7 @@ fn main() -> Result<()> {
     match arguments.other.take() {
         None => compare(arguments),
         Some(Other::Batch(batch)) => Ok(serde_json::to_writer(io::stdout(), &batch.run()?)?),
+        Some(Other::Growth(arguments)) => growth::measure(arguments),
         Some(Other::History(arguments)) => history::measure(&arguments),
         Some(Other::Large(arguments)) => large::measure(arguments),
         Some(Other::Replay(arguments)) => replay::run(&arguments),

@@ -8,7 +8,8 @@
 //! | [`services`] | `bench --services` | what services and scripts do on a node |
 //! | [`waits`] | `bench --faults` | the longest wait on a healthy node while another is sick |
 //! | [`wear`] | `bench wear` | bytes and flushes that reach a node's disk |
-//! | [`history`] | `bench history` | CPU time and memory of questions about a long history of files |
+//! | [`growth`] | `bench growth` | every subcommand and route, on a small and on a large cluster |
+//! | [`history`] | `bench history` | CPU time and memory of a start with a long history of files |
 //! | [`ring`] | `bench ring` | latency, throughput, CPU time and memory of messaging daemons |
 //! | [`clusters`] | `bench ring --clusters` | whole clusters of several sizes |
 //! | [`failover`] | `bench ring --failover` | the loss of a node |
@@ -21,6 +22,7 @@ pub mod failover;
 pub mod files;
 mod floor;
 pub mod follower;
+pub mod growth;
 pub mod history;
 pub mod large;
 pub mod lossy;

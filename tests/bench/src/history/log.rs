@@ -10,6 +10,8 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use bytes::{Buf as _, BufMut as _};
 
+/// Where a host has its log.
+pub(crate) const DIRECTORY: &str = "/var/lib/pve-cluster/history";
 /// The file whose history is asked for. It has so many versions in a log of any size.
 pub(super) const WANTED: &str = "nodes/n1/qemu-server/100.conf";
 pub(super) const VERSIONS: u64 = 20;
@@ -22,8 +24,29 @@ const SEGMENT: usize = 256 << 10;
 /// The changes are spread over so many seconds.
 const SPAN: u64 = 60 * 86_400;
 
+/// SQL that prepares a tree for a past: its version leaves room for the changes, and the wanted file is as the last of
+/// them leaves it. Otherwise a question about that file would distrust the log, and read the whole tree.
+pub(crate) fn tree_changes() -> String {
+    let (_, name) = WANTED.rsplit_once('/').unwrap_or_default();
+    format!(
+        "UPDATE tree SET version = 100000000 WHERE inode = 0;
+         UPDATE tree SET data = CAST('{}' AS BLOB) WHERE name = '{name}';",
+        content(0)
+    )
+}
+
+/// What the change writes after which so many others follow.
+fn content(later: u64) -> String {
+    format!("#{later}{}\n", "x".repeat(CONTENT))
+}
+
+/// The limit under which a log of this size is nearly full, both in MB.
+pub(crate) fn limit_above(size: u32) -> u32 {
+    size + size / 16 + 1
+}
+
 /// The changes before the first state that a daemon has recorded.
-pub(super) struct Past {
+pub(crate) struct Past {
     count: u64,
     /// That state, its version and its time.
     mark: u64,
@@ -33,7 +56,7 @@ pub(super) struct Past {
 
 impl Past {
     /// Changes of about `size` bytes that lead to the start of the log in a directory.
-    pub(super) fn before(dir: &Path, size: u64) -> Result<Self> {
+    pub(crate) fn before(dir: &Path, size: u64) -> Result<Self> {
         let files = fs::read_dir(dir)?.flatten().map(|file| file.path());
         let segments = files.filter(|path| path.extension().is_some_and(|it| it == "log"));
         let content = fs::read(segments.min().context("no history")?)?;
@@ -48,12 +71,12 @@ impl Past {
     }
 
     /// The time of the change after which so many others follow.
-    pub(super) fn time(&self, later: u64) -> u64 {
+    fn time(&self, later: u64) -> u64 {
         self.time - 1 - later * SPAN / self.count
     }
 
     /// The segments are as large as those of version 0.1.3, except for what a daemon adds before it joins them.
-    pub(super) fn write(&self, dir: &Path) -> Result<()> {
+    pub(crate) fn write(&self, dir: &Path) -> Result<()> {
         let (mut segment, old) = (Vec::new(), usize::try_from(self.count * CHANGE / 8)?);
         for later in (0..self.count).rev() {
             self.change(later, &mut segment)?;
@@ -83,7 +106,7 @@ impl Past {
             record.put_u32_le(text.len().try_into()?);
             record.put_slice(text.as_bytes());
         }
-        record.put_slice(format!("#{version}{}\n", "x".repeat(CONTENT)).as_bytes());
+        record.put_slice(content(later).as_bytes());
         put_frame(b'1', &record, out)?;
         // Like hashes, the states are in no order.
         let mark = |later: u64| self.mark ^ later.wrapping_mul(0x9e37_79b9_7f4a_7c15);
