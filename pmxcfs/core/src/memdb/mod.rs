@@ -31,6 +31,7 @@ pub use observed::{OBSERVED_PATHS, ObservedCounters};
 pub use op::{Change, LockEffect, Op, OpError, Outcome, Stamp};
 pub use path::{components, join, printable, split};
 pub use path::{inside, through_links};
+pub(crate) use tree::path_in;
 pub use tree::{Root, Tree};
 
 #[cfg(test)]

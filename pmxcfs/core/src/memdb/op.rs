@@ -1,6 +1,6 @@
 //! Operations on the tree and their results.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -170,6 +170,19 @@ pub struct Change {
     pub delete: Option<Inode>,
     /// State of the whole tree after the change.
     pub root: Root,
+}
+
+impl Change {
+    /// The last state of each row that these changes touch; `None` if it is deleted.
+    #[must_use]
+    pub fn last_states(changes: &[Self]) -> BTreeMap<Inode, Option<&Arc<TreeEntry>>> {
+        let mut rows = BTreeMap::new();
+        for change in changes {
+            rows.extend(change.delete.map(|inode| (inode, None)));
+            rows.extend(change.upsert.as_ref().map(|new| (new.inode, Some(new))));
+        }
+        rows
+    }
 }
 
 /// Effect on the timer of a lock.

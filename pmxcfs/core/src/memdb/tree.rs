@@ -202,19 +202,10 @@ impl Tree {
     /// unreachable.
     #[must_use]
     pub fn path_of(&self, inode: Inode) -> Option<Vec<u8>> {
-        let mut names: Vec<&[u8]> = Vec::new();
-        let mut at = inode;
-        while at != Inode::ROOT {
-            let entry = self.entries.get(&at)?;
-            names.push(&entry.name);
-            at = entry.parent;
-            if names.len() > self.entries.len() {
-                // A cycle of directories, which only occurs in damaged databases.
-                return None;
-            }
+        if inode == Inode::ROOT {
+            return Some(Vec::new());
         }
-        names.reverse();
-        Some(names.join(&b'/'))
+        path_in(&self.entries, self.entries.get(&inode)?)
     }
 
     /// Continues all counters from those of the tree that this one replaces.
@@ -274,4 +265,21 @@ impl PartialEq for Tree {
     fn eq(&self, other: &Self) -> bool {
         self.root == other.root && self.entries == other.entries
     }
+}
+
+/// Path of an entry whose directories are among these `entries`; `None` if it is unreachable.
+pub(crate) fn path_in(
+    entries: &OrdMap<Inode, Arc<TreeEntry>>,
+    entry: &TreeEntry,
+) -> Option<Vec<u8>> {
+    let mut names: Vec<&[u8]> = vec![&entry.name];
+    let mut at = entry.parent;
+    while at != Inode::ROOT {
+        // A cycle of directories only occurs in damaged databases.
+        let directory = entries.get(&at).filter(|_| names.len() <= entries.len())?;
+        names.push(&directory.name);
+        at = directory.parent;
+    }
+    names.reverse();
+    Some(names.join(&b'/'))
 }

@@ -267,8 +267,8 @@ impl Store {
             ledger::write(writer.conn, edits).map(Ok)
         })?;
         self.syncer.unsynced.schedule(|schedule, now| {
+            schedule.stored(now, &self.contents.entries, changes);
             for change in changes {
-                schedule.stored(now, &self.contents.entries, change);
                 self.contents.change(change);
             }
             schedule.edited(now, self.contents.root.version, edits);

@@ -18,7 +18,7 @@ use super::{
 /// How many backup copies are kept.
 const BACKUPS_KEPT: usize = 10;
 
-/// A [`Store`] whose commits are synced within five seconds, except those of HA's status, and the directory for its backups.
+/// A [`Store`] whose commits are synced within five seconds, except what HA repeats, and the directory for its backups.
 #[derive(Debug)]
 pub struct SqliteStorage {
     pub(super) logged: Checkpoints,

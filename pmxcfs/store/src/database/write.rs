@@ -28,15 +28,7 @@ impl<'a> Batch<'a> {
     /// Combines changes; `None` if there are none.
     pub(super) fn new(changes: &'a [Change]) -> Option<Self> {
         let root = changes.last()?.root;
-        let mut rows = BTreeMap::new();
-        for change in changes {
-            if let Some(inode) = change.delete {
-                rows.insert(inode, None);
-            }
-            if let Some(entry) = &change.upsert {
-                rows.insert(entry.inode, Some(entry));
-            }
-        }
+        let rows = Change::last_states(changes);
         Some(Self { rows, root })
     }
 

@@ -56,9 +56,13 @@ impl<'a> Managed<'a> {
             resources += &format!("vm: {id}00\n\tstate started\n\n");
         }
         fs::write(cluster.path(1, "ha/resources.cfg"), resources).unwrap();
-        let hosts = nodes.iter().map(|id| cluster.lab.host(*id));
-        let services = hosts.map(|host| start(host, "ha", &[])).collect();
+        let services = Self::start_services(cluster, nodes);
         Self { cluster, services }
+    }
+
+    fn start_services(cluster: &Cluster, nodes: &[usize]) -> Vec<Program> {
+        let hosts = nodes.iter().map(|id| cluster.lab.host(*id));
+        hosts.map(|host| start(host, "ha", &[])).collect()
     }
 
     /// The state that the master writes, as a node reads it.
@@ -318,6 +322,51 @@ fn node_with_a_slow_disk_keeps_its_lock_when_another_shuts_down() {
         managed.assert_renews(id, &format!("ha_agent_n{id}_lock"), HANGS);
     });
     managed.assert_calm(&nodes);
+}
+
+/// A manager that finds the status from before the migration would put the guest into the state `error`.
+#[test]
+fn guest_survives_power_cut_of_all_nodes_after_its_migration() {
+    or_skip!(is_runnable(&needs::CLUSTER));
+    let (shape, lab) = (Shape::Whole(3), Lab::new(NODES.len()).unwrap());
+    let dirs = ["/var/lib/pve-cluster"];
+    let disks = NODES.map(|id| Disk::new(lab.host(id), &dirs).unwrap());
+    let binaries = vec![binary().unwrap(); NODES.len()];
+    let (mut cluster, _) = shape.start(lab, &shape.settings(), &binaries).unwrap();
+    cluster.lab.hosts().iter().for_each(install);
+    let mut managed = Managed::start(&mut cluster, &NODES);
+    assert_eq!(managed.await_running(&NODES, ROUNDS), NODES);
+    managed.migrate(1, 1, 2);
+
+    // The next round is ten seconds later, so the disks have had their five.
+    let time = || managed.state(1).unwrap()["timestamp"].clone();
+    let migrated = time();
+    await_ok(ROUNDS, "the manager's next round", || {
+        ensure!(time() != migrated);
+        Ok(())
+    });
+    let service = |it: &Managed<'_>| it.state(1).unwrap()["service_status"]["vm:100"].clone();
+    let before = service(&managed);
+    for (id, disk) in NODES.into_iter().zip(&disks) {
+        disk.cut_power(managed.cluster.lab.host(id)).unwrap();
+    }
+    NODES
+        .into_iter()
+        .for_each(|id| managed.cluster.power_off(id));
+    for (id, disk) in NODES.into_iter().zip(&disks) {
+        managed.cluster.lab.boot(id).unwrap();
+        disk.mount(managed.cluster.lab.host(id)).unwrap();
+        managed.cluster.start_node(id).unwrap();
+    }
+    managed.cluster.await_in_sync().unwrap();
+    let after = service(&managed);
+    assert_eq!(
+        (&after["node"], &after["state"]),
+        (&before["node"], &before["state"])
+    );
+
+    managed.services = Managed::start_services(managed.cluster, &NODES);
+    assert_eq!(managed.await_running(&NODES, RECOVERY), [2, 2, 3]);
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! A transaction, as the shell runs it.
 
 use crate::{
-    dcdb::{LedgerEdit, Storage, StorageError, lineage::ledger::differences},
-    memdb::{Change, Tree},
+    dcdb::{LedgerEdit, Storage, StorageError, lineage::ledger::changes_between},
+    memdb::Tree,
 };
 
 /// One transaction.
@@ -37,24 +37,6 @@ impl Job {
         if self.keeps_copy {
             storage.start_backup()?;
         }
-        let root = self.new.root();
-        let change = |upsert, delete| Change {
-            upsert,
-            delete,
-            root,
-        };
-        let differences = differences(&self.old, &self.new);
-        let mut changes: Vec<Change> = differences
-            .map(|(old, new)| {
-                change(
-                    new.cloned(),
-                    old.filter(|_| new.is_none()).map(|it| it.inode),
-                )
-            })
-            .collect();
-        if changes.is_empty() && root != self.old.root() {
-            changes.push(change(None, None));
-        }
-        storage.commit_with(&changes, &self.edits)
+        storage.commit_with(&changes_between(&self.old, &self.new), &self.edits)
     }
 }

@@ -28,7 +28,7 @@ use crate::{
         storage::{LedgerEdit, LedgerRow},
         update::{entry_from, update_of},
     },
-    memdb::{Digest, Inode, Root, Tree, TreeEntry},
+    memdb::{Change, Digest, Inode, Root, Tree, TreeEntry},
     numbers::{SessionId, TreeVersion},
     wire::{
         DecodeError, Reader,
@@ -162,6 +162,24 @@ pub(in crate::dcdb) fn differences<'a>(
         DiffItem::Remove(_, entry) => (Some(entry), None),
         DiffItem::Update { old, new } => (Some(old.1), Some(new.1)),
     })
+}
+
+/// The changes that take a database from one tree to the other.
+pub(in crate::dcdb) fn changes_between(old: &Tree, new: &Tree) -> Vec<Change> {
+    let root = new.root();
+    let change = |upsert, delete| Change {
+        upsert,
+        delete,
+        root,
+    };
+    let mut changes = Vec::from_iter(differences(old, new).map(|(old, new)| {
+        let delete = old.filter(|_| new.is_none()).map(|it| it.inode);
+        change(new.cloned(), delete)
+    }));
+    if changes.is_empty() && root != old.root() {
+        changes.push(change(None, None));
+    }
+    changes
 }
 
 /// The rows of the changes that wait to be merged.

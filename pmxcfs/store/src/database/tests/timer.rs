@@ -24,11 +24,11 @@ impl Node {
 fn status_waits_for_the_sync_of_a_lock_that_is_still_held() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Node::start(dir.path(), limits(FAST));
-    assert!(node.starts_timer(&["ha", "priv", "priv/lock"].map(mkdir)));
+    assert!(node.starts_timer(&["nodes", "nodes/n1", "priv", "priv/lock"].map(mkdir)));
     node.storage.syncer().sync().unwrap();
     node.syncs.take();
 
-    assert!(!node.starts_timer(&new_file("ha/manager_status", "{}")));
+    assert!(!node.starts_timer(&new_file("nodes/n1/lrm_status", "{}")));
     assert!(!node.starts_timer(&[mkdir("priv/lock/brief"), delete("priv/lock/brief")]));
     assert_eq!(node.syncs.take(), [""; 0]);
     Arc::clone(&node.syncs).hold(|| {

@@ -59,9 +59,9 @@ fn fsync_without_quorum_fails_if_others_may_not_have_synced() {
     for (path, pause, answer) in [
         ("a", 9, "0: n1 EBUSY"),
         ("a", 10, "0: n1 done"),
-        // This starts no timer for a sync.
-        ("ha/manager_status", 129, "0: n1 EBUSY"),
-        ("ha/manager_status", 130, "0: n1 done"),
+        // This may start no timer for a sync.
+        ("ha/manager_status.tmp.1", 129, "0: n1 EBUSY"),
+        ("ha/manager_status.tmp.1", 130, "0: n1 done"),
     ] {
         let mut c = Cluster::new(3);
         c.mkdir(1, "ha").wait(1);
