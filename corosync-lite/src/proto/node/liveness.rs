@@ -203,17 +203,10 @@ impl Node {
             Some(Timeouts::StepsDown(time)) => Some(time),
             _ => None,
         };
-        let has = |timeouts| {
-            let mut nodes = self.srp.ring_order().iter();
-            nodes.any(|node| announced(node) == Some(timeouts))
-        };
-        let own = time_of(&self.local).filter(|_| !self.is_stopped());
-        let step_down = if has(Timeouts::Unannounced) {
-            own.map(|own| own.min(settings::step_down_for_old_versions(&self.config)))
-        } else {
-            // Two nodes that have stepped down could meet again while Corosync is still quorate.
-            own.filter(|_| !has(Timeouts::Corosync))
-        };
+        let is_corosync = |node: &NodeId| announced(node) == Some(Timeouts::Corosync);
+        // Two nodes that have stepped down could meet again while Corosync is still quorate.
+        let waits = self.is_stopped() || self.srp.ring_order().iter().any(is_corosync);
+        let step_down = time_of(&self.local).filter(|_| !waits);
         let mut members = self.members.iter();
         let longest = members.try_fold(Duration::ZERO, |most, node| Some(most.max(time_of(node)?)));
         Limits {

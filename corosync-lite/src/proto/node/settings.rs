@@ -70,16 +70,6 @@ pub(super) fn step_down(config: &Config) -> Duration {
         .fold(time, Duration::max)
 }
 
-/// The same next to versions that announce no timeout. They give a member up after `token`, without
-/// the addition for each node if that leaves three seconds, or when the token is lost, which may have been
-/// held before.
-pub(super) fn step_down_for_old_versions(config: &Config) -> Duration {
-    let timers = &config.totem.timers;
-    let theirs = timers.token_base.max(TOKEN_MS);
-    let theirs = theirs.min(timers.token.saturating_sub(timers.hold));
-    ms(theirs).saturating_sub(ms(TOKEN_MS) - STEP_DOWN)
-}
-
 fn ms(n: u32) -> Duration {
     Duration::from_millis(n.into())
 }

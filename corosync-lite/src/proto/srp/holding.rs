@@ -17,7 +17,7 @@ impl Srp {
     pub(super) fn announcement(&mut self, seq: SeqNo) -> u32 {
         let asks = self.config.seqno_unchanged_const <= IDLE_ROTATIONS
             && self.config.delivery == Delivery::Agreed
-            && self.own_timeouts != Timeouts::Corosync
+            && self.own_timeouts != Some(Timeouts::Corosync)
             && !self.congestion.is_narrow();
         let announced = if asks { ASKS } else { 0 };
         self.note_announcement(self.node, seq, announced);
@@ -99,8 +99,8 @@ impl Srp {
             // This also wakes the nodes on the way of the token before it reaches them.
             return vec![Destination::Others];
         };
-        // The token follows a message round the ring. Release fcf0c29 may keep it for further messages.
-        if is_new && self.timeouts_of(sender) != Some(Timeouts::Unannounced) {
+        // The token follows a message round the ring.
+        if is_new {
             return Vec::new();
         }
         let holders = BTreeSet::from([sender, self.ring.rep]).into_iter();

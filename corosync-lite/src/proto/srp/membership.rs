@@ -230,7 +230,7 @@ impl Srp {
     /// quorate until its timers expire.
     fn heeds_exclusion_by(&self, node: NodeId) -> bool {
         self.installed_members.contains(&node)
-            && matches!(self.own_timeouts, Timeouts::StepsDown(_))
+            && matches!(self.own_timeouts, Some(Timeouts::StepsDown(_)))
     }
 
     /// The members of the ring in use or being formed, in the order of the token.

@@ -226,7 +226,7 @@ pub struct Srp {
     back_off: BackOff,
     rules: Rules,
     /// What this node announces about its timers, and what the members have announced.
-    own_timeouts: Timeouts,
+    own_timeouts: Option<Timeouts>,
     timeouts: BTreeMap<NodeId, Timeouts>,
     /// Messages of the installed ring.
     regular: SortQueue,
@@ -268,7 +268,7 @@ impl Srp {
             outsiders: Outsiders::default(),
             back_off: BackOff::default(),
             rules: Rules::Own,
-            own_timeouts: Timeouts::Unannounced,
+            own_timeouts: None,
             timeouts: BTreeMap::new(),
             regular: SortQueue::default(),
             rotation: Rotation::default(),

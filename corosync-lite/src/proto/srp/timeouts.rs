@@ -1,13 +1,11 @@
 //! What each member has announced about the time after which it gives up quorum.
 //!
-//! The announcement is in the field `guarantee` of every message, which Corosync and older versions of
-//! this daemon ignore. It is noted on delivery, and kept for members that move on to the next ring
-//! together, as those are the same processes.
+//! The announcement is in the field `guarantee` of every message, which Corosync ignores. It is noted on
+//! delivery, and kept for members that move on to the next ring together, as those are the same processes.
 
 use std::time::Duration;
 
 use super::Srp;
-use super::hold::ASKS;
 use crate::wire::srp::{Mcast, NodeId};
 
 /// The highest byte of an announcement; the others are milliseconds.
@@ -19,8 +17,6 @@ const MILLIS_MAX: i32 = (1 << 24) - 1;
 pub(crate) enum Timeouts {
     /// As Corosync: it waits for `token` and `consensus`, and stays quorate for that long.
     Corosync,
-    /// An older version of this daemon: it gives members up early, whatever their own timers are.
-    Unannounced,
     /// It leaves a ring this long after it was cut off from the majority.
     StepsDown(Duration),
 }
@@ -31,8 +27,6 @@ impl Timeouts {
         if mcast.guarantee & !MILLIS_MAX == MARK {
             let millis = (mcast.guarantee & MILLIS_MAX).unsigned_abs();
             Self::StepsDown(Duration::from_millis(millis.into()))
-        } else if mcast.announcement == ASKS {
-            Self::Unannounced
         } else {
             Self::Corosync
         }
@@ -50,26 +44,21 @@ impl Timeouts {
 impl Srp {
     /// Sets what this node announces.
     pub(crate) fn set_timeouts(&mut self, own: Timeouts) {
-        self.own_timeouts = own;
+        self.own_timeouts = Some(own);
     }
 
     /// What a node has announced, or `None` if no message of it has been delivered yet.
     pub(crate) fn timeouts_of(&self, node: NodeId) -> Option<Timeouts> {
         if node == self.node {
-            return Some(self.own_timeouts);
+            return self.own_timeouts;
         }
         self.timeouts.get(&node).copied()
     }
 
     /// Notes the announcement in a delivered message.
     pub(super) fn note_timeouts(&mut self, sender: NodeId, timeouts: Timeouts) {
-        if !self.installed_members.contains(&sender) {
-            return;
-        }
-        let known = self.timeouts.entry(sender).or_insert(timeouts);
-        // An older version looks like Corosync while its network is slow.
-        if timeouts != Timeouts::Corosync {
-            *known = timeouts;
+        if self.installed_members.contains(&sender) {
+            self.timeouts.insert(sender, timeouts);
         }
     }
 }
@@ -78,7 +67,7 @@ impl Srp {
 mod tests {
     use bytes::Bytes;
 
-    use super::*;
+    use super::{super::hold::ASKS, *};
     use crate::wire::srp::{Header, RingId, SeqNo};
 
     fn announced(announcement: u32, guarantee: i32) -> Timeouts {
@@ -95,11 +84,10 @@ mod tests {
     }
 
     #[test]
-    fn three_kinds_of_sender_are_told_apart() {
+    fn both_kinds_of_sender_are_told_apart() {
         for guarantee in [0, 1, 2, -1] {
             assert_eq!(announced(0, guarantee), Timeouts::Corosync);
         }
-        assert_eq!(announced(ASKS, 0), Timeouts::Unannounced);
         let steps_down = Timeouts::StepsDown(Duration::from_millis(2800));
         assert_eq!(steps_down.encode(), 0x5100_0af0);
         assert_eq!(announced(0, 0x5100_0af0), steps_down);

@@ -21,6 +21,7 @@ use bytes::Bytes;
 
 use super::hold::{Arrived, Hold};
 use super::ordering::{SortQueue, Stored, WINDOW};
+use super::timeouts::Timeouts;
 use super::timer::Timer;
 use super::{Delivery, Destination, Discard, Event, GatherReason, Lane, Rules, Srp, State};
 use crate::wire::srp::{
@@ -392,7 +393,7 @@ impl Srp {
                 this_seqno: self.this_seqno,
                 ring: self.ring,
                 announcement: self.announcement(seq),
-                guarantee: self.own_timeouts.encode(),
+                guarantee: self.own_timeouts.map_or(0, Timeouts::encode),
                 body,
             };
             let raw = mcast.encode();
