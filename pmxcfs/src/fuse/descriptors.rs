@@ -30,6 +30,11 @@ use std::{
     time::Duration,
 };
 
+use nix::{
+    fcntl::{OFlag, openat},
+    sys::stat::Mode,
+};
+
 use super::table::{self, Mount};
 use crate::fs::{FlushProbe, Fs, FsError, Lookalike};
 
@@ -255,9 +260,18 @@ fn matching(wanted: &Wanted<'_>, pid: u32) -> io::Result<Vec<u64>> {
     // Only a bind mount or another namespace needs a mount table, which can have thousands of lines.
     let mut mounts = BTreeMap::from([(wanted.mount.to_string(), true)]);
     let mut positions = Vec::new();
-    for name in found.unwrap_or_default() {
-        let (path, mut start) = (task.join("fdinfo").join(name), [0; INFO_BYTES]);
-        let read = unless_gone(File::open(path).and_then(|mut info| info.read(&mut start)))?;
+    let names = found.unwrap_or_default();
+    if names.is_empty() {
+        return Ok(positions);
+    }
+    // Each directory on the way to a file in `/proc` costs a check of the process.
+    let Some(infos) = unless_gone(File::open(task.join("fdinfo")).map(Some))? else {
+        return Ok(positions);
+    };
+    for name in names {
+        let (flags, mut start) = (OFlag::O_RDONLY | OFlag::O_CLOEXEC, [0; INFO_BYTES]);
+        let info = openat(&infos, name.as_os_str(), flags, Mode::empty()).map_err(io::Error::from);
+        let read = unless_gone(info.and_then(|info| File::from(info).read(&mut start)))?;
         let info = String::from_utf8_lossy(&start[..read]);
         let Some(mount) = field(&info, "mnt_id:").filter(|_| is_same(&info, wanted)) else {
             continue;
