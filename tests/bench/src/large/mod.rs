@@ -120,6 +120,18 @@ impl Run<'_> {
         self.event("it returns, one by one", kept, |run| {
             (kept + 1..=nodes).try_for_each(|id| run.start(id..=id))
         })?;
+        self.event("a third fails, with its messaging daemons", kept, |run| {
+            for id in kept + 1..=nodes {
+                run.take(id)?.kill();
+                run.cluster.corosync[id - 1] = None;
+            }
+            // Changes stop once the ring is broken, so the second round begins in the new one.
+            run.await_rounds(kept)
+        })?;
+        self.event("it boots at once", kept, |run| {
+            (kept + 1..=nodes).try_for_each(|id| run.cluster.start_corosync(id))?;
+            run.start(kept + 1..=nodes)
+        })?;
         for (name, text) in [
             ("members called slow", "this node is too slow"),
             ("members in a degraded session", "too few nodes keep up"),
