@@ -3,6 +3,7 @@
 use std::{ffi::OsString, path::PathBuf};
 
 use clap::{Args, Subcommand};
+use pmxcfs_client::runtime;
 
 use super::{
     conflicts::ConflictAction,
@@ -317,7 +318,7 @@ pub(super) enum Command {
         #[command(flatten)]
         mount: Mountpoint,
         /// Run-time directory of the daemon
-        #[arg(long, value_name = "DIR", default_value = "/run/pve-cluster")]
+        #[arg(long, value_name = "DIR", default_value = runtime::USUAL)]
         runtime_dir: PathBuf,
     },
     /// Stop sharing a service on this node; its copy and the service stay as they are
@@ -345,7 +346,7 @@ pub(super) struct WatchOptions {
     #[command(flatten)]
     pub(super) mount: Mountpoint,
     /// Run-time directory of the daemon
-    #[arg(long, value_name = "DIR", default_value = "/run/pve-cluster")]
+    #[arg(long, value_name = "DIR", default_value = runtime::USUAL)]
     pub(super) runtime_dir: PathBuf,
     /// Run this after each burst of changes, and again after the second of the last save if it has started within that
     /// second. Its input has the paths, each with a NUL at its end

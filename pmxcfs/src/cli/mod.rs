@@ -27,7 +27,7 @@ use std::{
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
 use corosync_os::cli::{nearest, reject_empty, with_both_spellings};
-use pmxcfs_client::{commands::ONLY_OF_PVECM, messages::EXIT_FAILURE};
+use pmxcfs_client::{commands::ONLY_OF_PVECM, messages::EXIT_FAILURE, runtime};
 
 use self::command::Command;
 
@@ -127,7 +127,7 @@ pub struct Cli {
     #[arg(
         long,
         value_name = "DIR",
-        default_value = "/run/pve-cluster",
+        default_value = runtime::USUAL,
         help_heading = "Paths"
     )]
     pub runtime_dir: PathBuf,

@@ -4,6 +4,7 @@ use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
 use jiff::{Span, SpanRelativeTo};
+use pmxcfs_client::runtime;
 use pmxcfs_shares::options;
 
 use super::options::Mountpoint;
@@ -27,7 +28,7 @@ pub(super) struct RolloutOptions {
     #[command(flatten)]
     pub(super) mount: Mountpoint,
     /// Run-time directory of the daemon
-    #[arg(long, value_name = "DIR", default_value = "/run/pve-cluster")]
+    #[arg(long, value_name = "DIR", default_value = runtime::USUAL)]
     pub(super) runtime_dir: PathBuf,
     /// Only clean up after a watch that has exited
     #[arg(long, hide = true)]
