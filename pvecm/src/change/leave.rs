@@ -546,7 +546,7 @@ fn forget_cluster(
         let path = nodes.join(&entry);
         if has_guests(&path) {
             let to = format!("backup/node-{name}-{}", unix_time().as_secs());
-            keep_aside(transaction, &path, &host.paths.database(to))?;
+            transaction.copy_directory(&path, &host.paths.database(to))?;
         }
         fs::remove_dir_all(&path).map_err(|error| failed("remove", &path, &error))?;
     }
@@ -559,21 +559,6 @@ fn has_guests(directory: &Path) -> bool {
         let files = fs::read_dir(directory.join(kind));
         files.is_ok_and(|mut files| files.next().is_some())
     })
-}
-
-/// Copies a directory of the cluster to one that is readable only by root.
-fn keep_aside(transaction: &mut Transaction, from: &Path, to: &Path) -> CommandResult {
-    transaction.make_directory(to)?;
-    for name in files::names(from)? {
-        let (path, to) = (from.join(&name), to.join(&name));
-        if path.is_dir() {
-            keep_aside(transaction, &path, &to)?;
-        } else {
-            transaction.save(&to)?;
-            files::copy(&path, &to, SECRET)?;
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

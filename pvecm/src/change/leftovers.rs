@@ -9,7 +9,7 @@ use super::dependents;
 use super::mentions::Wanted;
 use crate::cluster::value::{NodeName, listed};
 use crate::error::CommandResult;
-use crate::host::files::{self, SECRET, failed};
+use crate::host::files::{self, failed};
 use crate::host::keys::ssh;
 use crate::host::{Host, pve, unix_time};
 
@@ -103,7 +103,7 @@ impl Leftovers {
         {
             let to = format!("backup/node-{}-{}", self.name, unix_time().as_secs());
             let to = host.paths.database(to);
-            keep_aside(directory, &to)?;
+            files::copy_directory(directory, &to)?;
             pve::when_writable(READ_ONLY_MAX, || match fs::remove_dir_all(directory) {
                 // The outcome of the attempt before was unknown.
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -116,23 +116,4 @@ impl Leftovers {
         }
         Ok(done)
     }
-}
-
-/// Copies a directory of the cluster to one that is readable only by root.
-fn keep_aside(from: &Path, to: &Path) -> CommandResult {
-    use std::os::unix::fs::DirBuilderExt as _;
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true).mode(0o700);
-    builder
-        .create(to)
-        .map_err(|error| failed("make directory", to, &error))?;
-    for name in files::names(from)? {
-        let (path, to) = (from.join(&name), to.join(&name));
-        if path.is_dir() {
-            keep_aside(&path, &to)?;
-        } else {
-            files::copy(&path, &to, SECRET)?;
-        }
-    }
-    Ok(())
 }

@@ -3,13 +3,14 @@
 //! Invariant: an existing file has either its old or its new content, even after a crash.
 
 use std::ffi::OsString;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::{self, BufRead, Read};
-use std::os::unix::fs::{PermissionsExt as _, fchown};
+use std::io::{self, BufRead, Read, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use corosync_os::file::{self, Durability};
+use nix::unistd::syncfs;
 
 use crate::error::{CommandError, CommandResult};
 
@@ -75,6 +76,36 @@ pub(crate) fn replace_unless_changed(
 pub(crate) fn copy(from: &Path, to: &Path, mode: u32) -> CommandResult {
     let source = File::open(from).map_err(|error| failed("read", from, &error))?;
     put(to, source, mode, None, || Ok(()))
+}
+
+/// Copies a directory to a new one that only root may read. One sync covers all files, so a crash can leave a part.
+///
+/// # Errors
+/// Names the file or directory.
+pub(crate) fn copy_directory(from: &Path, to: &Path) -> CommandResult {
+    copy_unsynced(from, to)?;
+    let synced = File::open(to).and_then(|directory| Ok(syncfs(directory)?));
+    synced.map_err(|error| failed("sync", to, &error))
+}
+
+fn copy_unsynced(from: &Path, to: &Path) -> CommandResult {
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(to);
+    made.map_err(|error| failed("make directory", to, &error))?;
+    for name in names(from)? {
+        let (from, to) = (from.join(&name), to.join(&name));
+        if from.is_dir() {
+            copy_unsynced(&from, &to)?;
+            continue;
+        }
+        let content = fs::read(&from).map_err(|error| failed("read", &from, &error))?;
+        let mut options = File::options();
+        let options = options.write(true).create(true).truncate(true).mode(SECRET);
+        let written = options
+            .open(&to)
+            .and_then(|mut file| file.write_all(&content));
+        written.map_err(|error| failed("write", &to, &error))?;
+    }
+    Ok(())
 }
 
 fn put(

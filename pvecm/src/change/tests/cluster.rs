@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::time::Duration;
 
-use super::{Fake, WAYS, at_each_point};
+use super::{Fake, WAYS, at_each_point, io_count};
 use crate::change::addnode::History;
 use crate::change::apply_conf::Rollout;
 use crate::change::delnode::{self, Removed};
@@ -499,10 +499,7 @@ fn delnode_warns_about_keys_of_node() {
 #[test]
 fn delnode_searches_the_files_once_before_and_once_after() {
     const SIZE: usize = 900_000;
-    let bytes_read = || -> usize {
-        let counts = fs::read_to_string("/proc/thread-self/io").unwrap();
-        counts.split_whitespace().nth(1).unwrap().parse().unwrap()
-    };
+    let bytes_read = || io_count("rchar");
     for line in ["delnode n2", "delnode n2 --purge"] {
         let node = member();
         node.host

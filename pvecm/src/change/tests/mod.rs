@@ -40,3 +40,10 @@ fn at_each_point<S>(
         number += 1;
     }
 }
+
+/// A counter of this thread's reads and writes.
+fn io_count(name: &str) -> usize {
+    let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    let count = counts.lines().find_map(|line| line.strip_prefix(name));
+    count.unwrap().trim_matches([':', ' ']).parse().unwrap()
+}

@@ -1,6 +1,6 @@
 //! Tests of creating and leaving a cluster.
 
-use super::{Break, Fake, WAYS, at_each_point};
+use super::{Break, Fake, WAYS, at_each_point, io_count};
 use crate::change::create::Creation;
 use crate::change::leave::{LeavePlan, Separation};
 use crate::change::proxmox_ve::following_certificate;
@@ -172,6 +172,28 @@ fn leave_backs_up_guests_of_others() {
     let mut kept = backup.map(|entry| entry.unwrap().path());
     let aside = kept.find(|path| path.to_string_lossy().contains("/node-n2-"));
     assert!(aside.unwrap().join("qemu-server/200.conf").exists());
+}
+
+#[test]
+fn leave_writes_as_much_for_each_guest_of_others() {
+    let written = || io_count("wchar");
+    let [none, some, twice] = [0, 250, 500].map(|count| {
+        let node = member();
+        for id in 1000..1000 + count {
+            let guest = node
+                .host
+                .paths
+                .pve(format!("nodes/n2/qemu-server/{id}.conf"));
+            std::fs::write(guest, "cores: 1\n").unwrap();
+        }
+        let before = written();
+        leave(&node).unwrap();
+        written() - before
+    });
+    assert!(
+        twice - some < (some - none) * 3 / 2,
+        "{none}, {some} and {twice} bytes"
+    );
 }
 
 #[test]

@@ -62,6 +62,8 @@ pub(super) enum Undo {
     Moved { from: PathBuf, to: PathBuf },
     /// There was no directory.
     NoDirectory { path: PathBuf },
+    /// There was no directory, and all that is in it now is a copy.
+    Copy { path: PathBuf },
     /// The cluster had another configuration. The old one and all that replaced it are in the
     /// journal's directory.
     Conf {
@@ -260,7 +262,7 @@ impl Undo {
 
     fn words(&self) -> String {
         match self {
-            Self::Absent { path } => format!("remove '{}'", path.display()),
+            Self::Absent { path } | Self::Copy { path } => format!("remove '{}'", path.display()),
             Self::NoDirectory { path } => format!("remove '{}' if it is empty", path.display()),
             Self::Services { verb, units } => format!("{verb} {}", units.join(" ")),
             Self::Command { says, .. } => says.clone(),

@@ -286,6 +286,10 @@ impl Undo {
             Self::Moved { from, to } => {
                 fs::rename(to, from).map_err(|error| failed("move back", from, &error))
             }
+            Self::Copy { path } if path.symlink_metadata().is_err() => Ok(()),
+            Self::Copy { path } => {
+                fs::remove_dir_all(path).map_err(|error| failed("remove", path, &error))
+            }
             Self::NoDirectory { path } => match fs::remove_dir(path) {
                 // Anything else in the directory was created by others.
                 Err(error)

@@ -195,6 +195,24 @@ impl Transaction {
         files::make_directory(path)
     }
 
+    /// Copies a directory to a new one. One record covers all of its files, since each record rewrites the journal.
+    ///
+    /// # Errors
+    /// If something is at `to` already, and as for [`files::copy_directory`].
+    pub(crate) fn copy_directory(&mut self, from: &Path, to: &Path) -> CommandResult {
+        if to.symlink_metadata().is_ok() {
+            return Err(failed(
+                "make directory",
+                to,
+                &io::ErrorKind::AlreadyExists.into(),
+            ));
+        }
+        self.remember(Undo::Copy {
+            path: to.to_owned(),
+        })?;
+        files::copy_directory(from, to)
+    }
+
     /// Holds a lock of the cluster configuration until the changes are committed or rolled back.
     pub(crate) fn hold(&mut self, lock: Option<LockGuard>) {
         self.lock = lock;
