@@ -1,14 +1,22 @@
 //! `pmxcfs check`, `ls` and `cat`: read a database without changing it.
 
-use std::{collections::BTreeMap, ffi::OsStr, fmt, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
+    fmt,
+    path::Path,
+};
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use pmxcfs_client::{access::Rules, typed_paths::tree_path};
-use pmxcfs_core::memdb::{Inode, RowRef, Tree, TreeEntry, join, printable};
+use pmxcfs_core::{
+    layout::{Role, role},
+    memdb::{Inode, RowRef, Tree, TreeEntry, inside, join, printable},
+};
 use pmxcfs_store::{
     backups::{Source, UNKNOWN_FORMAT, Undecided},
-    database::{self, Refusal, Report, StoreError},
+    database::{self, Outline, Refusal, Report, StoreError},
 };
 use serde_json::{Value, json};
 
@@ -258,6 +266,14 @@ pub fn list(
     is_recursive: bool,
     out: &mut dyn FnMut(Listed<'_>) -> Result<()>,
 ) -> Result<()> {
+    let is_wanted = |file: &[u8], path: &[u8]| {
+        let below = inside(file, path);
+        below.is_some_and(|rest| is_recursive || !rest.contains(&b'/'))
+            || matches!(role(file), Role::AccessRules | Role::LastAccessRules)
+    };
+    if let Some((tree, path)) = served_part(database, path, is_wanted) {
+        return list_tree(&tree, &path, is_recursive, out);
+    }
     let content = database.content()?;
     content.warn(database);
     list_tree(
@@ -267,6 +283,18 @@ pub fn list(
         out,
     )?;
     content.check_whole(database)
+}
+
+/// The path that the user has typed, and a tree with the files that `is_wanted` accepts for it. `None` unless a daemon
+/// serves the database: any other has to be read whole, since it may be damaged.
+fn served_part(
+    database: &Database,
+    typed: &OsStr,
+    is_wanted: impl Fn(&[u8], &[u8]) -> bool,
+) -> Option<(Tree, Vec<u8>)> {
+    let outline = Outline::read(&database.path).filter(|_| database.place.is_none())?;
+    let path = tree_path(typed, &database.node, |it| outline.has(it));
+    Some((outline.with_files(|file| is_wanted(file, &path))?, path))
 }
 
 fn list_tree(
@@ -373,14 +401,20 @@ pub struct StoredFile {
 /// # Errors
 /// If the database cannot be read, or has no such file.
 pub fn read(database: &Database, path: &OsStr) -> Result<StoredFile> {
-    let content = database.content()?;
-    content.warn(database);
-    let path = tree_path(path, &database.node, |it| content.tree.lookup(it).is_some());
-    match content.tree.lookup(&path) {
+    let (tree, path, cut) = match served_part(database, path, |file, path| file == path) {
+        Some((tree, path)) => (tree, path, BTreeSet::new()),
+        None => {
+            let content = database.content()?;
+            content.warn(database);
+            let path = tree_path(path, &database.node, |it| content.tree.lookup(it).is_some());
+            (content.tree, path, content.cut)
+        }
+    };
+    match tree.lookup(&path) {
         None => bail!("cannot print '{}': no such file", printable(&path)),
         Some(Some(file)) if !file.is_dir() => Ok(StoredFile {
             data: file.data(),
-            is_cut: content.cut.contains(&file.inode),
+            is_cut: cut.contains(&file.inode),
             path,
         }),
         Some(_) => bail!("cannot print '{}': it is a directory", printable(&path)),

@@ -214,17 +214,17 @@ fn command_on_one_file_reads_no_other_content() {
     );
     let first = &list(&daemon, "f")[0].version;
     let mount = daemon.path("mnt");
-    let at = format!(
-        "--mountpoint {} --database {}",
-        mount.display(),
-        daemon.database().display()
-    );
+    let database = format!("--database {}", daemon.database().display());
+    let at = format!("--mountpoint {} {database}", mount.display());
     for (command, shown) in [
         ("history f", "current"),
         ("history gone", "removed"),
         ("history diff f", "+two"),
         (&format!("restore f {first} --dry-run"), "write   f"),
         (&format!("$pmxcfs locks {at}"), "job"),
+        (&format!("$pmxcfs cat f {database}"), "two"),
+        (&format!("$pmxcfs ls f {database}"), " 4 "),
+        (&format!("$pmxcfs ls priv {database}"), "drwx------"),
     ] {
         // The count of a shell includes the children that have ended.
         let script = format!("{command}; grep rchar /proc/$$/io");

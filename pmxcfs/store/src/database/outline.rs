@@ -74,6 +74,12 @@ impl Outline {
         self.files.iter().any(|file| file.0 == path)
     }
 
+    /// Whether there is a file or a directory at a path.
+    #[must_use]
+    pub fn has(&self, path: &[u8]) -> bool {
+        self.has_file(path) || self.directories.lookup(path).is_some()
+    }
+
     /// The tree without the files whose paths are not wanted. `None` if a wanted one has changed since.
     pub fn with_files(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Option<Tree> {
         let wanted = self.files.iter().filter(|file| is_wanted(&file.0));
