@@ -43,6 +43,8 @@ pub struct Report {
     pub waits_for: Vec<String>,
     /// Why changes are confirmed in the ring instead of directly.
     pub ring_only: Option<String>,
+    /// While this node is read-only for a synchronization: a number that rises as that makes progress.
+    pub progress: Option<u64>,
     /// The daemons of all nodes.
     pub nodes: Vec<Node>,
 }

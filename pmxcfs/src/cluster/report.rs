@@ -222,6 +222,7 @@ pub(crate) fn write_report(
         read_only: summary.read_only.clone(),
         waits_for: summary.waits_for.clone(),
         ring_only: detour.map(str::to_owned),
+        progress: summary.progress,
         nodes: nodes.to_vec(),
     };
     let (new, text) = (path.with_extension("new"), format!("{}\n", json!(report)));

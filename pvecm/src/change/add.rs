@@ -67,7 +67,7 @@ pub(crate) struct Add {
     /// What may happen to sshd.
     #[command(flatten)]
     pub sshd: SshdOptions,
-    /// Seconds to wait for quorum before the join is rolled back
+    /// Seconds to wait for quorum without progress before the join is rolled back
     #[arg(long, default_value_t = 90)]
     pub timeout: u64,
     /// Print the steps without changing anything

@@ -24,6 +24,25 @@ pub fn until<T>(timeout: Duration, mut look: impl FnMut() -> Option<T>) -> Optio
     }
 }
 
+/// Like [`until`], but the time starts again whenever `progress` gives a new number.
+pub(crate) fn while_moving<T>(
+    timeout: Duration,
+    progress: impl Fn() -> Option<u64>,
+    mut look: impl FnMut() -> Option<T>,
+) -> Option<T> {
+    let mut last = None;
+    loop {
+        let found = until(timeout, || match (look(), progress()) {
+            (None, now) if now.is_none() || now == last => None,
+            (found, now) => Some((found, now)),
+        });
+        match found? {
+            (None, now) => last = now,
+            (found, _) => return found,
+        }
+    }
+}
+
 /// Runs something that may hang, such as access to a mount whose daemon is stuck, and waits for it
 /// no longer than `timeout`. A hanging call is abandoned and ends with the process.
 pub(crate) fn with_timeout<T: Send + 'static>(

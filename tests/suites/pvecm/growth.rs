@@ -5,9 +5,10 @@ use std::fs;
 use tests::expect::{assert_contains, await_true};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
+use tests::lab::{Limit, Limited};
 use tests::or_skip;
 
-use crate::joining::{PASSWORD, cluster_of_one};
+use crate::joining::{PASSWORD, cluster_of_one, with_password};
 use crate::support::{create, fresh};
 
 #[test]
@@ -23,7 +24,7 @@ fn server_gives_its_memory_back() {
     };
     let before = kib();
     for number in 0..10 * MEGABYTES {
-        fs::write(nodes.path(1, &format!("{number}")), vec![b'x'; 100_000]).unwrap();
+        fs::write(nodes.path(1, number.to_string()), vec![b'x'; 100_000]).unwrap();
     }
     let api = "https://127.0.0.1:8006/api2/json";
     let shown = host.run(&format!(
@@ -38,13 +39,32 @@ fn server_gives_its_memory_back() {
 }
 
 #[test]
+fn join_waits_for_as_long_as_the_files_arrive() {
+    let nodes = or_skip!(fresh(&[Lite, Lite]));
+    cluster_of_one(&nodes, 1);
+    // At this rate they need 32 s.
+    let fill = "for n in $(seq 8); do head -c 1000000 /dev/urandom >/etc/pve/large$n; done";
+    nodes.host(1).run(fill);
+    nodes
+        .lab
+        .limit(1, Limit::slow(Limited::Host, 2000))
+        .unwrap();
+    nodes.pvecm(
+        2,
+        &format!("add {} --timeout 25", with_password(&nodes, 1, 2)),
+    );
+    let [sent, got] = [1, 2].map(|id| fs::read(nodes.path(id, "large8")).unwrap());
+    assert!(sent == got);
+}
+
+#[test]
 fn commands_do_not_visit_each_guest_in_the_mount() {
     const GUESTS: usize = 3000;
     let nodes = or_skip!(fresh(&[Lite]));
     create(&nodes, 1, "lab", 1);
     nodes.pvecm(1, "addnode n2 --link0 10.77.0.2 --apiversion 1 --probation");
     let host = nodes.host(1);
-    let guest = |id: usize| nodes.path(1, &format!("nodes/n1/qemu-server/{id}.conf"));
+    let guest = |id: usize| nodes.path(1, format!("nodes/n1/qemu-server/{id}.conf"));
     for id in 100..100 + GUESTS {
         fs::write(guest(id), "cores: 1\n").unwrap();
     }

@@ -31,8 +31,8 @@ use crate::host::system::Machine;
 use crate::host::terminal::output::waiting;
 use crate::host::undo::transaction::Transaction;
 use crate::host::undo::{journal, rollback};
-use crate::host::wait::until;
-use crate::host::{Host, clusterconf, unix_time};
+use crate::host::wait::{until, while_moving};
+use crate::host::{Host, clusterconf, daemon_report, unix_time};
 
 /// Key sizes that Corosync accepts.
 const KEY_SIZES: std::ops::RangeInclusive<usize> = 128..=4096;
@@ -154,7 +154,7 @@ impl<'a> Change<'a> for Join<'a> {
                 .undone_by(Self::withdraw_votes),
             Step::new(
                 format!(
-                    "wait for quorum, {} seconds at most",
+                    "wait for quorum, {} seconds at most without progress",
                     plan.timeout.as_secs()
                 ),
                 Self::wait_for_quorum,
@@ -418,7 +418,8 @@ impl Join<'_> {
         let Node { host, machine } = self.node;
         let timeout = self.plan.timeout;
         let mut looks = 0_u32;
-        let seen = until(timeout, || {
+        let progress = || daemon_report::read(&host.paths)?.progress;
+        let seen = while_moving(timeout, progress, || {
             if machine.is_interrupted() {
                 return Some(Err(interrupted()));
             }

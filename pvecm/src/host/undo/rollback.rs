@@ -226,6 +226,17 @@ fn await_taken(conf: &ClusterConf) {
     });
 }
 
+/// Anything that is left in the directory was created by others.
+fn remove_if_empty(path: &Path) -> CommandResult {
+    use io::ErrorKind::{DirectoryNotEmpty, NotFound};
+    match fs::remove_dir(path) {
+        Err(error) if !matches!(error.kind(), NotFound | DirectoryNotEmpty) => {
+            Err(failed("remove", path, &error))
+        }
+        _ => Ok(()),
+    }
+}
+
 impl Undo {
     fn apply(&self, directory: &Path, control: Control<'_>, by: By) -> CommandResult {
         match self {
@@ -290,18 +301,7 @@ impl Undo {
             Self::Copy { path } => {
                 fs::remove_dir_all(path).map_err(|error| failed("remove", path, &error))
             }
-            Self::NoDirectory { path } => match fs::remove_dir(path) {
-                // Anything else in the directory was created by others.
-                Err(error)
-                    if !matches!(
-                        error.kind(),
-                        io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty
-                    ) =>
-                {
-                    Err(failed("remove", path, &error))
-                }
-                _ => Ok(()),
-            },
+            Self::NoDirectory { path } => remove_if_empty(path),
         }
     }
 }

@@ -139,6 +139,8 @@ pub struct Summary {
     pub is_writable: bool,
     /// Whether the last synchronization has ended.
     pub is_synced: bool,
+    /// While this node is read-only for a synchronization: a number that rises as that makes progress.
+    pub progress: Option<u64>,
     /// IDs of the nodes that do not keep up.
     pub left_behind: Vec<u32>,
 }

@@ -389,6 +389,7 @@ impl Committer {
             Some(Refusal::TooOldNodes(text)) => (None, Some(text)),
             None => (None, read_only),
         };
+        let (is_writable, is_synced) = (self.writable().is_ok(), self.mode() == Mode::Synced);
         Summary {
             limited_by: legacy
                 .iter()
@@ -402,8 +403,9 @@ impl Committer {
             waits_for: (waiting.into_iter().flat_map(UpToDate::awaited))
                 .map(|it| self.member.name_of(*it))
                 .collect(),
-            is_writable: self.writable().is_ok(),
-            is_synced: self.mode() == Mode::Synced,
+            is_writable,
+            is_synced,
+            progress: (!is_writable && !is_synced).then(|| self.callers.moves()),
             left_behind: slow.into_iter().collect(),
         }
     }

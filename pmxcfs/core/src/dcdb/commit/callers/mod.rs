@@ -111,6 +111,8 @@ pub(super) struct Callers {
     /// When something slow last made progress: the leader's tree, a large file, a member for whose state all wait, or
     /// this process after a pause. No call times out while that goes on.
     moved_at: Option<Instant>,
+    /// How often that has happened.
+    moves: u64,
     /// Whether an answer came so shortly before the loss of quorum that the others may not have synced it.
     may_be_unsynced: bool,
     /// Whether the changes in `sent` wait for this member to return from an exclusion.
@@ -165,6 +167,11 @@ impl Callers {
 
     pub(super) fn moved(&mut self, now: Instant) {
         self.moved_at = Some(now);
+        self.moves += 1;
+    }
+
+    pub(super) fn moves(&self) -> u64 {
+        self.moves
     }
 
     /// When something slow last made progress, but not before `since`.
