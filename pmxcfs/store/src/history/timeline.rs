@@ -130,6 +130,8 @@ impl Line {
         if path.ends_with(b"/") {
             self.listed.iter_mut().for_each(|it| it.is_current = false);
         }
+        self.listed.shrink_to_fit();
+        self.facts.shrink_to_fit();
     }
 
     /// Whether versions were left out after `from`, up to `to`.
@@ -454,6 +456,8 @@ impl Timeline {
     fn add(&mut self, entry: &Entry, origin: Origin, era: usize) -> &mut Listed {
         let line = self.lines.entry(entry.record.path.clone()).or_default();
         let at = line.listed.len();
+        // Most lines have one or two records, and a vector would begin with room for four.
+        line.listed.reserve_exact(usize::from(at < 4));
         line.listed.push(Listed {
             entry: entry.clone(),
             origin,

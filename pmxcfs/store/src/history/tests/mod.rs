@@ -184,3 +184,13 @@ fn released_history_is_whole_with_any_index() {
     fs::write(log.join("index.db"), &index[..index.len() / 2]).unwrap();
     check();
 }
+
+#[test]
+fn line_has_no_room_beyond_its_records() {
+    let mut tree = Tree::new();
+    for op in new_file("f", "x") {
+        tree.apply(&op, stamp(0, 1)).change.unwrap();
+    }
+    let lines = Timeline::new(&Log::default(), &tree).lines;
+    assert_eq!(lines[&b"f"[..]].listed.capacity(), 1);
+}
