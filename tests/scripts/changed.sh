@@ -1,27 +1,27 @@
 #!/bin/sh
 # 'tests/all.sh --changed': the unit tests of each edited crate, and the suite that tries it from outside.
 
-# The directory of a crate, its package, and a line for the plan of tests/scripts/runner.py, if it has a suite.
-# A file belongs to the first directory that contains it.
+# The directory of a crate, its package, the target with its unit tests, and a line for the plan of
+# tests/scripts/runner.py, if it has a suite. A file belongs to the first directory that contains it.
 crates="
-pmxcfs/core             pmxcfs-core     cores examples
-pmxcfs/client           pmxcfs-client   cores database_tools
-pmxcfs/store            pmxcfs-store    cores database_tools
-pmxcfs/admin            pmxcfs-admin    cores database_tools
-pmxcfs/shares           pmxcfs-shares
-pmxcfs                  pmxcfs          hosts mount
-corosync-lite/client    corosync-client cores check_config
-corosync-lite/os        corosync-os
-corosync-lite           corosync-lite   cores check_config
-pvecm                   pvecm           cores command
-systemd/packages/pages  pages
-tests/bench             bench
-tests/explorer          explorer        cores examples
-tests/fuzz              fuzz            cores fuzz
-tests/guarantees        guarantees
-tests/lab               lab
-tests/sim               sim             cores sim
-tests/suites            tests
+pmxcfs/core             pmxcfs-core     --lib  cores examples
+pmxcfs/client           pmxcfs-client   --lib  cores database_tools
+pmxcfs/store            pmxcfs-store    --lib  cores database_tools
+pmxcfs/admin            pmxcfs-admin    --lib  cores database_tools
+pmxcfs/shares           pmxcfs-shares   --lib
+pmxcfs                  pmxcfs          --lib  hosts mount
+corosync-lite/client    corosync-client --lib  cores check_config
+corosync-lite/os        corosync-os     --lib
+corosync-lite           corosync-lite   --lib  cores check_config
+pvecm                   pvecm           --lib  cores command
+systemd/packages/pages  pages           --bins
+tests/bench             bench           --lib
+tests/explorer          explorer        --lib  cores examples
+tests/fuzz              fuzz            --lib  cores fuzz
+tests/guarantees        guarantees      --lib
+tests/lab               lab             --lib
+tests/sim               sim             none   cores sim
+tests/suites            tests           --lib
 "
 
 # edited_crates COMMIT: prints the row of each crate that differs from that commit.
@@ -51,7 +51,7 @@ prepare_changed() {
         exit 2
     fi
     install_missing quick
-    suites=$(echo "$edited" | awk 'NF > 2 && !seen[$4]++ { print $4 }')
+    suites=$(echo "$edited" | awk 'NF > 3 && !seen[$5]++ { print $5 }')
     for suite in $suites; do
         prepare "$suite"
     done
@@ -59,12 +59,13 @@ prepare_changed() {
 
 run_changed() {
     echo "testing the crates:$(echo "$edited" | awk '{ printf " %s", $2 }')"
-    # shellcheck disable=SC2046 # several words
-    build --package features $(echo "$edited" | awk '{ print "--package", $2, $2 == "pages" ? "--bins" : "" }') --lib
+    units=$(echo "$edited" | awk '$3 != "none" { print "--package", $2, seen[$3]++ ? "" : $3 }')
+    # shellcheck disable=SC2086 # several words
+    [ -z "$units" ] || build --package features $units
     # shellcheck disable=SC2046,SC2086 # several words
     [ -z "$suites" ] || build --workspace $(printf -- '--test %s ' $suites)
     run_plan <<END
-$(echo "$edited" | awk 'NF > 2 { print $3, $4 }')
-cores units
+$(echo "$edited" | awk 'NF > 3 { print $4, $5 }')
+${units:+cores units}
 END
 }
