@@ -61,7 +61,7 @@ check "the zone that was put back is served" n2 "$(resolves 53 ns.example 192.0.
 zone 192.0.2.2
 rolled_out named
 check "the correction is served" n2 "$(resolves 53 ns.example 192.0.2.2)"
-save named/zones.conf 'zone example { type primary; file "/etc/bind/cluster/zone"; dnssec-policy default; };'
+save named/zones.conf 'zone example { type primary; file "/etc/bind/cluster/zone"; dnssec-policy default; inline-signing yes; };'
 has_failed named "BIND cannot sign example.*/etc/pve/named/zone"
 
 log "dnsmasq"
