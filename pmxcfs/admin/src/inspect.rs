@@ -292,7 +292,10 @@ fn served_part(
     typed: &OsStr,
     is_wanted: impl Fn(&[u8], &[u8]) -> bool,
 ) -> Option<(Tree, Vec<u8>)> {
-    let outline = Outline::read(&database.path).filter(|_| database.place.is_none())?;
+    if database.place.is_some() {
+        return None;
+    }
+    let outline = Outline::read(&database.path)?;
     let path = tree_path(typed, &database.node, |it| outline.has(it));
     Some((outline.with_files(|file| is_wanted(file, &path))?, path))
 }

@@ -204,15 +204,17 @@ fn question_about_removed_file_reads_no_other_content() {
 }
 
 #[test]
-fn command_on_one_file_reads_no_other_content() {
+fn command_reads_no_content_that_it_does_not_need() {
     const OTHERS: u64 = 20 * 1_000_000;
     let daemon = Daemon::start();
     daemon.in_mount(
         "echo one >f; echo two >f; cp f gone; rm gone; mkdir -p priv/lock/job
          for n in $(seq 20); do head -c 1000000 /dev/urandom >other$n; done
-         for n in $(seq 300); do echo $n >small$n; done",
+         for n in $(seq 300); do echo $n >small$n; done
+         mkdir d; for n in $(seq 100); do echo $n >d/$n; cp d/$n late; done",
     );
     let first = &list(&daemon, "f")[0].version;
+    let late = &list(&daemon, "d/100")[0].version;
     let mount = daemon.path("mnt");
     let database = format!("--database {}", daemon.database().display());
     let at = format!("--mountpoint {} {database}", mount.display());
@@ -221,6 +223,20 @@ fn command_on_one_file_reads_no_other_content() {
         ("history gone", "removed"),
         ("history diff f", "+two"),
         (&format!("restore f {first} --dry-run"), "write   f"),
+        ("history", "d/100"),
+        ("history d", "d/100"),
+        (
+            &format!("restore late --before {late} --dry-run"),
+            "write   late",
+        ),
+        (
+            &format!("restore d --before {late} --delete --dry-run"),
+            "delete  d/100",
+        ),
+        (
+            "restore f --at \"$(date -u '+%F %T UTC')\" --dry-run",
+            "nothing to change",
+        ),
         (&format!("$pmxcfs locks {at}"), "job"),
         (&format!("$pmxcfs cat f {database}"), "two"),
         (&format!("$pmxcfs ls f {database}"), " 4 "),
@@ -252,6 +268,49 @@ fn file_has_the_same_list_with_and_without_the_daemon() {
     let served = lists(&daemon);
     daemon.stop();
     assert_eq!(served, lists(&daemon));
+}
+
+#[test]
+fn lists_and_restores_are_the_same_with_a_part_of_the_tree_and_with_all() {
+    // With and without an index.
+    for filler in [0, 6] {
+        let mut daemon = Daemon::start();
+        daemon.in_mount(&format!(
+            "mkdir -p nodes/{{a,b}}/{{lxc,qemu-server}} d e priv; echo 1 >nodes/a/lxc/100.conf; echo 1 >nodes/b/lxc/101.conf
+             for n in $(seq {filler}); do head -c 1000000 /dev/urandom >other$n; done
+             for n in $(seq 60); do echo $n >d/$n; cp d/$n e/$n; done; echo 1 >nodes/a/lrm_status"
+        ));
+        let before = [list(&daemon, "d/30"), list(&daemon, "e/60")].map(|it| it[0].version.clone());
+        daemon.stop();
+        daemon.restart();
+        daemon.in_mount(
+            "mv nodes/{a,b}/lxc/100.conf; touch -d @7 d/1; mv d/2 e/moved; mv e/3 d/3~; rm d/3~; rm -r e
+             echo 2 >nodes/a/lrm_status; for n in $(seq 30); do echo $n >busy; cp busy d/4; done",
+        );
+        let paths = [
+            ".",
+            "d",
+            "e",
+            "nodes/a",
+            "nodes/b",
+            "nodes/a/lxc/100.conf",
+            "nodes/a/qemu-server/101.conf",
+            "d/1",
+        ];
+        let mut script = "history; history --json; ".to_owned();
+        for path in paths {
+            script += &format!("history {path} 2>&1 || true; ");
+            for version in &before {
+                script +=
+                    &format!("restore {path} --before {version} --delete --dry-run 2>&1 || true; ");
+            }
+        }
+        let part = daemon.in_mount(&script);
+        assert!(part.contains("move    nodes/b/lxc/100.conf to"), "{part}");
+        // Without this file, the daemon cannot say which state its tree is in.
+        fs::remove_file(daemon.database().with_file_name(".pmxcfs.lockfile")).unwrap();
+        assert_eq!(part, daemon.in_mount(&script));
+    }
 }
 
 #[test]

@@ -49,7 +49,7 @@ pub struct Contents {
 pub struct PathHistory {
     reader: Reader,
     path: Vec<u8>,
-    /// Whether the path is known to be or have been one. Only then is the whole tree needed.
+    /// Whether the path is known to be or have been one.
     is_directory: bool,
     is_secret: IsSecret,
     /// The version of the tree that the caller knows.
@@ -70,7 +70,7 @@ impl PathHistory {
     /// # Errors
     /// If the database cannot be read, and the history has nothing either.
     pub fn read(database: &Path, path: &str) -> Result<Self> {
-        Self::new(Reader::open_for_files(Database::new(Some(database)))?, path)
+        Reader::open(Database::new(Some(database))).map(|reader| Self::new(reader, path))
     }
 
     /// Like [`PathHistory::read`], without waiting for what only other nodes have.
@@ -78,27 +78,23 @@ impl PathHistory {
     /// # Errors
     /// As there.
     pub fn read_own(database: &Path, path: &str) -> Result<Self> {
-        Self::new(Reader::open_own(Database::new(Some(database)))?, path)
+        Reader::open_own(Database::new(Some(database))).map(|reader| Self::new(reader, path))
     }
 
-    fn new(reader: Reader, path: &str) -> Result<Self> {
+    fn new(reader: Reader, path: &str) -> Self {
         let path = tree_path(
             OsStr::new(&format!("{USUAL}/{path}")),
             reader.node(),
             |_| true,
         );
-        let is_directory = reader.was_directory(&path);
-        if is_directory {
-            reader.tree()?;
-        }
-        Ok(Self {
+        Self {
+            is_directory: reader.was_directory(&path),
             reader,
             path,
-            is_directory,
             is_secret: Box::new(|_| false),
             seen: None,
             whole: Cell::default(),
-        })
+        }
     }
 
     /// Leaves these paths out of lists. What their files had under earlier names is neither listed, compared nor restored.

@@ -76,11 +76,7 @@ impl Selection<'_> {
 
     /// As much of the history as is listed, and the path in the tree.
     fn read(self) -> Result<(Past, Option<Vec<u8>>)> {
-        let database = Database::new(self.database);
-        let mut reader = match self.path {
-            Some(_) => Reader::open_for_files(database)?,
-            None => Reader::open(database)?,
-        };
+        let mut reader = Reader::open(Database::new(self.database))?;
         reader.lists_all = self.lists_all;
         match self.path.map(|typed| reader.path(typed)) {
             None => Ok((listing::read_runs(&reader)?, None)),
@@ -107,7 +103,7 @@ impl FileHistory {
     /// # Errors
     /// If the history cannot be read, or the path is that of a directory.
     pub fn read(database: Option<&Path>, typed: &OsStr) -> Result<Self> {
-        let reader = Reader::open_for_files(Database::new(database))?;
+        let reader = Reader::open(Database::new(database))?;
         let path = reader.path(typed);
         let past = reader.of_file(&path)?;
         Ok(Self { past, path })

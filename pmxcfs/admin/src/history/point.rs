@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use jiff::{Timestamp, tz::TimeZone};
 use pmxcfs_client::clock;
 use pmxcfs_core::memdb::GuestPath;
-use pmxcfs_store::history::{Changes, Kind, Origin, Unplaced, forget::is_covered};
+use pmxcfs_store::history::{Kind, Origin, Unplaced, forget::is_covered};
 
 use super::{
     listing::{is_of_editor, is_temporary},
@@ -34,12 +34,7 @@ const REPLACED: &str = "a tree that was replaced since; 'pmxcfs history restore 
 
 /// The version of the tree to which `path` goes back, and the history since.
 pub(super) fn find(reader: &Reader, path: &[u8], to: Moment<'_>) -> Result<(Past, u64)> {
-    let tree = reader.tree()?;
-    let since = |version| {
-        // Only the history knows a path that the tree lacks.
-        let gone = tree.lookup(path).is_none().then_some(path);
-        reader.read(gone, Changes::Undone(version, tree))
-    };
+    let since = |version| reader.to_undo(path, version);
     let text = match to {
         Moment::At(text) => text,
         Moment::Before(version) => {
@@ -55,7 +50,7 @@ pub(super) fn find(reader: &Reader, path: &[u8], to: Moment<'_>) -> Result<(Past
     })?;
     let earlier = || reader.elsewhere(0, past.timeline.start);
     match at(&past, path, time) {
-        Ok(version) if past.since == 0 => Ok((past, version)),
+        Ok(version) if past.since == 0 && past.is_whole => Ok((past, version)),
         Ok(version) => Ok((since(version)?, version)),
         Err(Unplaced::TooEarly(None)) => bail!("there is no history of this tree; {}", earlier()),
         Err(Unplaced::TooEarly(Some(first))) => bail!(

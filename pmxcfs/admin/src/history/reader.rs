@@ -2,6 +2,7 @@
 
 use std::{
     cell::OnceCell,
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
     io,
@@ -9,15 +10,15 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use pmxcfs_client::typed_paths::tree_path;
+use pmxcfs_client::{restore_rules::is_consulted, typed_paths::tree_path};
 use pmxcfs_core::{
     layout::RULES,
-    memdb::{Tree, inside},
-    merge::paths::CONF,
+    memdb::{GuestPath, Tree, inside},
+    merge::paths::{CONF, is_status},
 };
 use pmxcfs_store::{
     database::Outline,
-    history::{self, Changes, Log, Timeline, TreeMark, forget::is_covered},
+    history::{self, Changes, Log, Present, Timeline, TreeMark, forget::is_covered},
 };
 
 use super::{file::directory_error, names::nodes_in, past::Past};
@@ -26,9 +27,29 @@ use crate::{database::Database, inspect};
 /// By this factor a search goes further back each time.
 const WIDENING: u64 = 4;
 
+/// What a command wants to know besides the versions of the paths that it names.
+#[derive(Clone, Copy)]
+enum Question<'a> {
+    Nothing,
+    /// At least so many of the last changes in a directory.
+    Last(&'a [u8], u64),
+    /// All that a restore of a file or directory to a version needs.
+    Undo(&'a [u8], u64),
+}
+
+impl<'a> Question<'a> {
+    fn changes(self, tree: &'a dyn Present) -> Changes<'a> {
+        match self {
+            Self::Nothing => Changes::None,
+            Self::Last(dir, count) => Changes::Last(dir, count, tree),
+            Self::Undo(_, version) => Changes::Undone(version, tree),
+        }
+    }
+}
+
 pub(super) struct Reader {
     database: Database,
-    /// The names in the tree, for questions about single files.
+    /// The names in the tree, if a daemon serves it.
     outline: Option<Outline>,
     /// The whole tree. With an outline, it is read only when a question needs it.
     whole: OnceCell<Tree>,
@@ -44,34 +65,22 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Has the daemon fetch what other nodes have, and reads the tree.
+    /// Has the daemon fetch what other nodes have, and reads the names in the tree.
     pub(super) fn open(database: Database) -> Result<Self> {
         let fetched = history::fetch(&database.path);
-        Self::new(database, fetched, None)
+        Self::new(database, fetched)
     }
 
-    /// Like [`Reader::open`], for a command that may need only a few files.
-    pub(super) fn open_for_files(database: Database) -> Result<Self> {
-        let fetched = history::fetch(&database.path);
-        let outline = Outline::read(&database.path);
-        Self::new(database, fetched, outline)
-    }
-
-    /// Like [`Reader::open_for_files`], without asking other nodes.
+    /// Like [`Reader::open`], without asking other nodes.
     pub(super) fn open_own(database: Database) -> Result<Self> {
-        let outline = Outline::read(&database.path);
-        Self::new(database, Ok(Vec::new()), outline)
+        Self::new(database, Ok(Vec::new()))
     }
 
     /// `fetched`: the nodes that did not answer.
-    fn new(
-        database: Database,
-        fetched: io::Result<Vec<u32>>,
-        outline: Option<Outline>,
-    ) -> Result<Self> {
+    fn new(database: Database, fetched: io::Result<Vec<u32>>) -> Result<Self> {
         // Read the tree before the log, so that the log has all of the tree's changes.
         let mut reader = Self {
-            outline,
+            outline: Outline::read(&database.path),
             database,
             whole: OnceCell::new(),
             mark: OnceCell::new(),
@@ -115,7 +124,7 @@ impl Reader {
         nodes.find_map(|(id, name)| (name == self.node()).then_some(*id))
     }
 
-    pub(super) fn tree(&self) -> Result<&Tree> {
+    fn tree(&self) -> Result<&Tree> {
         if let Some(tree) = self.whole.get() {
             return Ok(tree);
         }
@@ -135,7 +144,7 @@ impl Reader {
     }
 
     /// Whether the present tree has a file there.
-    pub(super) fn is_file(&self, path: &[u8]) -> bool {
+    fn is_file(&self, path: &[u8]) -> bool {
         match self.whole.get() {
             Some(tree) => tree.find(path).is_some_and(|it| !it.is_dir()),
             None => self.outline().is_some_and(|it| it.has_file(path)),
@@ -175,13 +184,13 @@ impl Reader {
 
     /// All versions of a file, or of all that was in a directory.
     pub(super) fn of(&self, path: &[u8]) -> Result<Past> {
-        self.read(Some(path), Changes::None)
+        self.read(&[path], Question::Nothing)
     }
 
     /// All versions of several files.
     pub(super) fn of_all(&self, paths: &BTreeSet<Bytes>) -> Result<Past> {
         let paths = Vec::from_iter(paths.iter().map(|path| &path[..]));
-        self.read_paths(&paths, Changes::None)
+        self.read(&paths, Question::Nothing)
     }
 
     /// All versions of a file. A directory is refused first, since its history can be the whole log.
@@ -192,19 +201,76 @@ impl Reader {
         self.of(path)
     }
 
-    pub(super) fn read(&self, path: Option<&[u8]>, changes: Changes<'_>) -> Result<Past> {
-        self.read_paths(path.as_slice(), changes)
+    /// The whole history, with the whole tree.
+    pub(super) fn all(&self) -> Result<Past> {
+        self.read_with_tree(&[], Changes::All)
     }
 
-    fn read_paths(&self, paths: &[&[u8]], changes: Changes<'_>) -> Result<Past> {
+    /// What a restore of a file or directory to a version needs.
+    pub(super) fn to_undo(&self, path: &[u8], version: u64) -> Result<Past> {
+        // Only the history knows a path that the tree lacks.
+        let gone = (!self.is_file(path) && !self.is_directory(path)).then_some(path);
+        self.read(gone.as_slice(), Question::Undo(path, version))
+    }
+
+    fn read(&self, paths: &[&[u8]], question: Question<'_>) -> Result<Past> {
         // A version that is restored brings its access rule.
         let rules = paths.first().map(|_| RULES.as_bytes());
         let paths = &Vec::from_iter(paths.iter().copied().chain([CONF]).chain(rules));
-        if matches!(changes, Changes::None)
-            && let Some(past) = self.read_files(paths)
-        {
-            return Ok(past);
+        match self.read_with_outline(paths, question) {
+            Some(past) => Ok(past),
+            None => self.read_with_tree(paths, question.changes(self.tree()?)),
         }
+    }
+
+    /// Reads the content of only those files that the answer depends on. `None` if that might give another answer, or
+    /// one of them has changed since the outline was read.
+    fn read_with_outline(&self, paths: &[&[u8]], question: Question<'_>) -> Option<Past> {
+        let outline = self.outline()?;
+        let read = || self.log(paths, question.changes(outline)).ok();
+        // A change is in the database a moment before the daemon begins to record it.
+        let log = read()
+            .filter(|log| !log.ends_before(self.version))
+            .or_else(read)?;
+        let (mut named, mut since) = (paths.to_vec(), 0);
+        let is_needed: &dyn Fn(&[u8]) -> bool = match question {
+            Question::Nothing => &|_| false,
+            Question::Last(dir, count) => {
+                // Where the log is short, the older files fill the list.
+                since = match log.since {
+                    0 => version_back(outline, dir, count),
+                    since => since,
+                };
+                let changed = log.paths_since(since, outline)?;
+                &move |path| inside(path, dir).is_some() && changed.contains(path)
+            }
+            Question::Undo(scope, version) => {
+                named.push(scope);
+                let changed = log.paths_since(version, outline)?;
+                // A guest is restored wherever it is now.
+                let guest = |path: &[u8]| GuestPath::parse(path).map(|guest| guest.id);
+                let recorded = log.entries().map(|it| &it.record.path[..]);
+                let inner = recorded.filter(|path| is_covered(path, scope));
+                let guests = BTreeSet::from_iter(inner.chain([scope]).filter_map(guest));
+                &move |path| {
+                    changed.contains(path)
+                        || is_consulted(path)
+                        || guest(path).is_some_and(|id| guests.contains(&id))
+                }
+            }
+        };
+        // Status files change all the time, and are neither listed nor restored with others.
+        let part = outline.with_files(|path| match is_status(path) {
+            true => named.contains(&path),
+            false => named.iter().any(|it| is_covered(path, it)) || is_needed(path),
+        })?;
+        let timeline = Timeline::of_part(&log, &part, self.node_id())?;
+        let mut past = Past::new(timeline, part, self.node());
+        (past.lists_all, past.is_whole, past.since) = (self.lists_all, false, since);
+        Some(past)
+    }
+
+    fn read_with_tree(&self, paths: &[&[u8]], changes: Changes<'_>) -> Result<Past> {
         let tree = self.tree()?;
         let read = |changes| -> Result<_> {
             let log = self.log(paths, changes)?;
@@ -219,7 +285,7 @@ impl Reader {
         };
         let (mut timeline, mut since, mut is_excerpt) = read(changes)?;
         if !timeline.is_current {
-            // A change is in the database a moment before the daemon begins to record it.
+            // The daemon may be about to record the last change.
             (timeline, since, is_excerpt) = read(changes)?;
         }
         if !timeline.is_current && is_excerpt {
@@ -234,21 +300,6 @@ impl Reader {
         Ok(past)
     }
 
-    /// The versions of files without the rest of the tree, if that gives the same answer.
-    fn read_files(&self, paths: &[&[u8]]) -> Option<Past> {
-        let is_wanted = |path: &[u8]| paths.iter().any(|wanted| is_covered(path, wanted));
-        // The list of a directory says whether any changes are missing, which only all files can tell.
-        if paths.iter().any(|path| self.is_directory(path)) {
-            return None;
-        }
-        let part = self.outline()?.with_files(is_wanted)?;
-        let log = self.log(paths, Changes::None).ok()?;
-        let timeline = Timeline::of_files(&log, &part, self.node_id(), is_wanted)?;
-        let mut past = Past::new(timeline, part, self.node());
-        (past.lists_all, past.is_whole) = (self.lists_all, false);
-        (!paths.iter().any(|path| past.is_directory(path))).then_some(past)
-    }
-
     /// The last changes in a directory: at first twice `count`, since some are not shown, and then more until they suffice.
     pub(super) fn last(
         &self,
@@ -258,7 +309,7 @@ impl Reader {
     ) -> Result<Past> {
         let mut count = count.max(1).saturating_mul(2);
         loop {
-            let past = self.read(None, Changes::Last(dir, count, self.tree()?))?;
+            let past = self.read(&[], Question::Last(dir, count))?;
             if past.since == 0 || suffices(&past) {
                 return Ok(past);
             }
@@ -279,5 +330,15 @@ impl Reader {
                 names.join(" or ")
             ),
         }
+    }
+}
+
+/// The version from which on a directory has `count` files; 0 if it has no more than that.
+fn version_back(outline: &Outline, dir: &[u8], count: u64) -> u64 {
+    let files = outline.files().filter(|it| inside(it.0, dir).is_some());
+    let mut versions = Vec::from_iter(files.map(|it| Reverse(it.1)));
+    match usize::try_from(count) {
+        Ok(count) if count < versions.len() => versions.select_nth_unstable(count).1.0 + 1,
+        _ => 0,
     }
 }

@@ -16,6 +16,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use pmxcfs_core::{
     access_rules::MountGroups,
+    layout::{Role, role},
     memdb::{Tree, inside},
     merge::record::Version,
 };
@@ -34,6 +35,7 @@ pub struct Restore<'a> {
     /// The tree in service.
     pub current: Lookup<'a>,
     /// The tree from which the content comes. It lacks what is unknown: for a conflict, all but the access rules.
+    /// Only the paths that [`is_consulted`] accepts are looked up.
     pub source: Lookup<'a>,
     /// Whether a directory without a rule in `source` had none. An archive of some files does not show that.
     pub knows_rules: bool,
@@ -100,6 +102,15 @@ fn staying_directories(changes: &[(Bytes, Version)], amendments: &[Amendment]) -
             why: None,
         })
         .collect()
+}
+
+/// Whether the check needs a file of the tree from which old content comes.
+pub fn is_consulted(path: &[u8]) -> bool {
+    use Role::{AccessRules, LastAccessRules, RetiredKeys, RootKeyRecord};
+    matches!(
+        role(path),
+        AccessRules | LastAccessRules | RetiredKeys | RootKeyRecord
+    )
 }
 
 /// Whether no undo deletes this file.

@@ -30,7 +30,10 @@ pub(super) fn amendments(
         &adjust(Restore {
             way: Way::Undo,
             current: &|path| Ok(version(current, path)),
-            source: &|path| Ok(version(source, path)),
+            source: &|path| {
+                assert!(is_consulted(path), "{path:?}");
+                Ok(version(source, path))
+            },
             knows_rules: true,
             groups: &MountGroups::new(group, []),
             own_node: "n1",

@@ -68,6 +68,11 @@ impl Outline {
         &self.directories
     }
 
+    /// The path and version of each file.
+    pub fn files(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.files.iter().map(|file| (&file.0[..], file.2))
+    }
+
     /// Whether there is a file at a path.
     #[must_use]
     pub fn has_file(&self, path: &[u8]) -> bool {

@@ -32,8 +32,10 @@ const POLL: Duration = Duration::from_millis(10);
 /// Counts the rounds since the daemon has started.
 pub(super) type RoundNumber = libc::off_t;
 
-/// A lock on so many rounds; 0 stands for all from `first` on.
-fn lock(kind: libc::c_int, first: RoundNumber, count: RoundNumber) -> libc::flock {
+/// The first of some bytes, and their number; 0 stands for all from the first on.
+type Span = (libc::off_t, libc::off_t);
+
+fn lock(kind: libc::c_int, (first, count): Span) -> libc::flock {
     libc::flock {
         l_type: kind.try_into().unwrap_or_default(),
         l_whence: 0,
@@ -43,27 +45,27 @@ fn lock(kind: libc::c_int, first: RoundNumber, count: RoundNumber) -> libc::floc
     }
 }
 
-/// Tells readers whether the log in this directory lacks a round. The lock is released if the daemon ends.
-pub(super) fn announce(dir: &File, round: RoundNumber, is_behind: bool) {
-    let kind = match is_behind {
+/// Takes or releases a record lock. It is released too when the file is closed.
+pub(super) fn set_lock(file: &File, bytes: Span, is_held: bool) -> nix::Result<()> {
+    let kind = match is_held {
         true => libc::F_RDLCK,
         false => libc::F_UNLCK,
     };
-    // On a file system without locks, readers do not wait.
-    let locked = fcntl(dir, FcntlArg::F_OFD_SETLK(&lock(kind, round, 1)));
-    attempt("have readers wait", locked);
+    fcntl(file, FcntlArg::F_OFD_SETLK(&lock(kind, bytes))).map(drop)
 }
 
-/// The first and the number of the rounds that the log lacks, if any of these is among them. They follow each other, so
-/// the kernel has joined their locks into one.
-fn missing(
-    dir: &File,
-    (first, count): (RoundNumber, RoundNumber),
-) -> io::Result<Option<(RoundNumber, RoundNumber)>> {
-    let mut found = lock(libc::F_WRLCK, first, count);
-    fcntl(dir, FcntlArg::F_OFD_GETLK(&mut found))?;
+/// A record lock that has any of these bytes. The kernel joins adjacent locks into one.
+pub(super) fn find_lock(file: &File, bytes: Span) -> io::Result<Option<Span>> {
+    let mut found = lock(libc::F_WRLCK, bytes);
+    fcntl(file, FcntlArg::F_OFD_GETLK(&mut found))?;
     let is_locked = libc::c_int::from(found.l_type) != libc::F_UNLCK;
     Ok(is_locked.then_some((found.l_start, found.l_len)))
+}
+
+/// Tells readers whether the log in this directory lacks a round.
+pub(super) fn announce(dir: &File, round: RoundNumber, is_behind: bool) {
+    // On a file system without locks, readers do not wait.
+    attempt("have readers wait", set_lock(dir, (round, 1), is_behind));
 }
 
 /// Tells the readers that wait for the log in this directory that the daemon makes progress.
@@ -100,10 +102,10 @@ impl<'a> Timeout<'a> {
 
 /// Waits until the log has all changes that were made before this call, or until the timeout.
 pub(super) fn wait(dir: &File, mut timeout: Timeout<'_>) -> io::Result<()> {
-    let Some(rounds) = missing(dir, (0, 0))? else {
+    let Some(rounds) = find_lock(dir, (0, 0))? else {
         return Ok(());
     };
-    while missing(dir, rounds)?.is_some() && !timeout.has_expired(clock::monotonic()) {
+    while find_lock(dir, rounds)?.is_some() && !timeout.has_expired(clock::monotonic()) {
         // The kernel cannot wait for a lock without taking it.
         clock::pause(POLL);
     }
@@ -131,17 +133,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let open = || File::open(&dir).unwrap();
         let (queue, reader) = (Queue::new(open()), open());
-        assert_eq!(missing(&reader, (0, 0)).unwrap(), None);
+        assert_eq!(find_lock(&reader, (0, 0)).unwrap(), None);
         // One change is being recorded, and the other is still in the queue.
         publish(&queue);
         take(&queue);
         publish(&queue);
-        let rounds = missing(&reader, (0, 0)).unwrap().unwrap();
+        let rounds = find_lock(&reader, (0, 0)).unwrap().unwrap();
         queue.recorded();
         take(&queue);
-        assert!(missing(&reader, rounds).unwrap().is_some());
+        assert!(find_lock(&reader, rounds).unwrap().is_some());
         queue.recorded();
-        assert_eq!(missing(&reader, (0, 0)).unwrap(), None);
+        assert_eq!(find_lock(&reader, (0, 0)).unwrap(), None);
     }
 
     #[test]

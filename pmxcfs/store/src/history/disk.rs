@@ -8,6 +8,7 @@ use pmxcfs_core::memdb::Tree;
 use super::{
     attempt,
     changes::Published,
+    covered::Covered,
     edge::{Edge, Log, Reach},
     excerpt::{self, Changes},
     exchange::{Catalog, EdgeStore, Room, Window},
@@ -32,6 +33,8 @@ pub(super) struct Disk {
     pub(super) recorder: Option<Recorder>,
     /// The last closed edge that was written, without its records.
     last: Option<Edge>,
+    /// The version of the last edge, open or not; `None` while the log lacks one.
+    end: Option<u64>,
     /// The time of day, which the caller keeps up to date.
     pub(super) now: u32,
     /// When the keeper's period began, and the bytes of the log that had been written by then.
@@ -57,6 +60,7 @@ impl Disk {
             limits,
             recorder: None,
             last: None,
+            end: None,
             now,
             period: (now, 0),
             memo: Memo::default(),
@@ -101,6 +105,7 @@ impl Disk {
             .tip()
             .filter(|tip| tip.after == recorder.mark)
             .map(end_of);
+        self.end = self.last.as_ref().map(|edge| edge.version);
         self.recorder = Some(recorder);
         self.expected = self.numbers();
         let limits = [self.limits.size, self.limits.age];
@@ -135,6 +140,11 @@ impl Disk {
         (round, written)
     }
 
+    /// The versions of the tree that the last edge stands for.
+    pub(super) fn covered(&self) -> Option<Covered> {
+        Some(self.end?..=self.recorder.as_ref()?.tree.root().version)
+    }
+
     fn begin_period(&mut self) {
         self.period = (self.now, self.segments.written);
         if let Some(recorder) = &mut self.recorder {
@@ -143,9 +153,9 @@ impl Disk {
     }
 
     fn write(&mut self, round: &Round) -> io::Result<()> {
-        if round.edges.is_empty() && round.open.is_none() {
+        let Some(end) = round.open.as_ref().or(round.edges.last()) else {
             return Ok(());
-        }
+        };
         self.segments.reopen();
         let mut open = Vec::new();
         round.open.iter().for_each(|edge| edge.encode(&mut open));
@@ -156,6 +166,7 @@ impl Disk {
         if is_other_tree {
             self.forget_comparisons();
         }
+        self.end = written.is_ok().then_some(end.version);
         if written.is_ok() {
             self.last = round.edges.last().map(end_of).or(self.last.take());
         } else if let Some(recorder) = &mut self.recorder {

@@ -32,7 +32,10 @@ use pmxcfs_core::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::record::{EDGE, Entry, Frame, Frames, Kind, field, put_field, put_frame};
+use super::{
+    covered::Covered,
+    record::{EDGE, Entry, Frame, Frames, Kind, field, put_field, put_frame},
+};
 
 /// The maximum number of records in an edge. Its frame has eight bytes for each.
 pub(super) const ENTRIES_MAX: usize = 1 << 17;
@@ -76,15 +79,18 @@ pub(super) fn agreement<'a>(entries: impl Iterator<Item = &'a Entry>, tree: &Tre
 /// history.
 pub(super) fn path_in(tree: &Tree, entry: &TreeEntry) -> Option<Bytes> {
     let mut path = tree.path_of(entry.inode)?;
-    // One revision of a deploy can be larger than all that the history keeps.
-    let mut left_out = [FORGET_REQUESTS, REVISIONS].into_iter();
-    if entry.is_dir() && is_lock_path(&path)
-        || left_out.any(|dir| inside(&path, dir.as_bytes()).is_some())
-    {
+    if entry.is_dir() && is_lock_path(&path) || !has_history(&path) {
         return None;
     }
     path.extend(entry.is_dir().then_some(b'/'));
     Some(path.into())
+}
+
+/// Whether the versions of a file are recorded.
+pub(super) fn has_history(path: &[u8]) -> bool {
+    // One revision of a deploy can be larger than all that the history keeps.
+    let mut left_out = [FORGET_REQUESTS, REVISIONS].into_iter();
+    left_out.all(|dir| inside(path, dir.as_bytes()).is_none())
 }
 
 /// What an entry adds to the [`Mark`]. Status files add nothing, so an idle cluster records no edges.
@@ -299,6 +305,8 @@ pub struct Log {
     pub since: u64,
     /// In an excerpt, the stretches that the settled edges make up, newest first. It has only some of those edges.
     pub(super) skipped: Option<Vec<Stretch>>,
+    /// The versions of the tree that its end stands for, as the daemon said before it was read.
+    pub(super) covered: Option<Covered>,
 }
 
 impl Log {
@@ -376,6 +384,21 @@ impl Log {
     /// The edge to the last state that this node has recorded.
     pub(super) fn tip(&self) -> Option<&Edge> {
         self.edges.iter().rfind(|edge| edge.is_own_step())
+    }
+
+    /// Whether the daemon had not yet come to this version of its tree.
+    pub fn ends_before(&self, version: u64) -> bool {
+        self.covered.as_ref().is_some_and(|it| *it.end() < version)
+    }
+
+    /// The index of the edge that leads to or across a `version` of the daemon's tree. `None` if only all files can
+    /// tell: the log may be behind, or have records from before edges.
+    pub(super) fn step_to(&self, version: u64) -> Option<usize> {
+        let (first, last) = self.covered.clone()?.into_inner();
+        let has_old = !self.loose.is_empty() || self.edges.iter().any(|it| it.reach == Reach::Old);
+        let leads = |it: &Edge| it.is_own_step() && (it.since < version || it.version <= version);
+        let is_covered = self.tip()?.version >= first && version <= last && !has_old;
+        self.edges.iter().rposition(leads).filter(|_| is_covered)
     }
 }
 

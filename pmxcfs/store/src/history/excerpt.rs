@@ -26,12 +26,13 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use pmxcfs_core::memdb::{Tree, inside};
+use pmxcfs_core::memdb::inside;
 
 use super::{
     chain::Chain,
-    edge::{Edge, Log, Mark, Point, Reach, Stretch, path_in},
+    edge::{Edge, Log, Mark, Point, Reach, Stretch},
     index::Index,
+    present::Present,
     record::{Entry, Event},
     retention::Id,
     segments::{self, Stat},
@@ -45,9 +46,9 @@ pub enum Changes<'a> {
     /// The whole log.
     All,
     /// At least so many of the last ones in a directory, and what they have replaced in this tree.
-    Last(&'a [u8], u64, &'a Tree),
+    Last(&'a [u8], u64, &'a dyn Present),
     /// Those from a version on, and what they have replaced in this tree.
-    Undone(u64, &'a Tree),
+    Undone(u64, &'a dyn Present),
     /// For the exchange: all edges that say anything about the versions up to `last`, as far back as `first` or as these
     /// versions have about `most` bytes.
     Offered {
@@ -215,16 +216,13 @@ impl<'a> Excerpt<'a> {
     }
 
     /// Adds what each path in a directory had before a version, if it was changed from then on.
-    fn add_replaced(&mut self, dir: &[u8], since: u64, tree: &Tree) -> Result<()> {
+    fn add_replaced(&mut self, dir: &[u8], since: u64, tree: &dyn Present) -> Result<()> {
         let edges = self.log.edges.iter().filter(|it| it.version >= since);
         let recorded = edges
             .flat_map(|it| &it.entries)
             .map(|it| it.record.path.clone());
         // Setting the time of a file gives it a new version, but leaves no record.
-        let newer = tree.entries().values().filter(|it| it.version >= since);
-        let paths: BTreeSet<Bytes> = recorded
-            .chain(newer.filter_map(|it| path_in(tree, it)))
-            .collect();
+        let paths: BTreeSet<Bytes> = recorded.chain(tree.changed_since(since)).collect();
         let mut wanted = Vec::new();
         for path in paths.iter().filter(|path| inside(path, dir).is_some()) {
             wanted.extend(self.index.edges_before(path, since)?);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `queue` | published trees that are not recorded yet |
 //! | `behind` | lets readers wait for them |
+//! | `covered`, `present` | let them do without most of the tree |
 //! | `writer` | the thread that records them |
 //! | `disk` | the log of this node, as that thread and the exchange use it |
 //! | `changes` | what happened to files, by one change or between two trees |
@@ -28,6 +29,7 @@
 mod behind;
 mod chain;
 mod changes;
+mod covered;
 mod disk;
 mod edge;
 mod excerpt;
@@ -41,6 +43,7 @@ mod keeper;
 mod loose;
 mod moments;
 mod peers;
+mod present;
 mod queue;
 mod record;
 mod recorder;
@@ -84,6 +87,7 @@ pub use self::{
     excerpt::Changes,
     extent::Compared,
     moments::Unplaced,
+    present::Present,
     record::Kind,
     timeline::{Line, Listed, Origin, State, Timeline, TreeMark},
 };
@@ -231,5 +235,7 @@ pub fn read(database: &Path, paths: &[&[u8]], changes: Changes<'_>) -> io::Resul
     };
     // If the wait times out, the reader gets what is recorded so far.
     behind::wait(&opened, Timeout::new(&dir, READ_TIMEOUT))?;
-    excerpt::read(&dir, paths, changes)
+    let covered = covered::open(database).and_then(|file| covered::read(&file));
+    let log = excerpt::read(&dir, paths, changes)?;
+    Ok(Log { covered, ..log })
 }

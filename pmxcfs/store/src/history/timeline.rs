@@ -12,7 +12,7 @@ use pmxcfs_core::{
 
 use super::{
     chain::{Chain, Hole},
-    edge::{Edge, Log, Mark, Reach, mark_of, path_in},
+    edge::{Edge, Log, Mark, Reach, agreement, mark_of, path_in},
     keeper::{FILL_TIME, saved},
     loose::PAUSE_MIN,
     moments::{Moments, Unplaced},
@@ -258,40 +258,15 @@ impl Timeline {
         Self::of_chain(log, &chain, tree, node, oldest)
     }
 
-    /// Like [`Timeline::of_node`], for a `part` of a tree that has only the wanted files and `corosync.conf`. It holds
-    /// only for those.
-    ///
-    /// Only all files show which state a tree is in, so this takes the state that the log has for its version. The result
-    /// is `None` unless the wanted files bear that out: the log may be behind, or that of another tree.
-    pub fn of_files(
-        log: &Log,
-        part: &Tree,
-        node: Option<u32>,
-        is_wanted: impl Fn(&[u8]) -> bool,
-    ) -> Option<Self> {
+    /// Like [`Timeline::of_node`], for a `part` of the daemon's tree that has all directories and `corosync.conf`. It
+    /// does not hold for the files that were left out. `None` if only the whole tree can tell its state.
+    pub fn of_part(log: &Log, part: &Tree, node: Option<u32>) -> Option<Self> {
         let now = part.root().version;
-        let mut steps = log.edges.iter().filter(|edge| edge.is_own_step());
-        let step = steps.rfind(|edge| edge.since < now || edge.version <= now)?;
-        let mut records = Vec::from_iter(log.entries().filter(|it| {
-            it.record.version <= now && !it.is_directory() && is_wanted(&it.record.path)
-        }));
-        records.sort_by_key(|it| (it.record.version, it.kind != Kind::Gap));
-        let last = BTreeMap::from_iter(records.into_iter().map(|it| (&it.record.path, it)));
-        let is_last_word = |(path, it): (&Bytes, &Entry)| {
-            let file = part.find(path).filter(|file| !file.is_dir());
-            it.record.version <= step.version
-                && match it.kind {
-                    Kind::Gap => file.is_some_and(|file| file.version <= it.until),
-                    _ => it.record.event.content() == file.map(|file| file.data()).as_ref(),
-                }
-        };
-        let mut files = part.entries().values().filter(|it| !it.is_dir());
-        let fits = files.all(|it| it.version <= step.version) && last.into_iter().all(is_last_word);
-        // Records without edges are judged by all files.
-        let is_usable = fits && log.loose.is_empty();
-        let chain = is_usable.then(|| Chain::with_mark(log, part, step.after));
-        let chain = chain.filter(|it| it.is_current)?;
-        Some(Self::of_chain(log, &chain, part, node, 0))
+        let chain = Chain::with_mark(log, part, log.edges[log.step_to(now)?].after);
+        // Another tree may have replaced this one since it was read.
+        let earlier = chain.entries().filter(|it| it.record.version <= now);
+        let fits = chain.is_current && agreement(earlier, part) != Some(false);
+        fits.then(|| Self::of_chain(log, &chain, part, node, 0))
     }
 
     /// Files from before version `oldest` are left out, unless the log has a record of them.
@@ -381,7 +356,9 @@ impl Timeline {
 
     fn add_present(&mut self, tree: &Tree, oldest: u64, era: usize) {
         let now = tree.root().version;
-        let recorded = self.lines.keys().filter(|_| oldest > 0);
+        // The names of the writers come from `corosync.conf`.
+        let recorded = self.lines.keys().map(|it| &it[..]).chain([CONF]);
+        let recorded = recorded.filter(|_| oldest > 0);
         let recorded = BTreeSet::from_iter(recorded.filter_map(|it| Some(tree.find(it)?.inode)));
         let entries = tree.entries().values();
         for entry in

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    fs::File,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
     time::Duration,
@@ -13,6 +14,7 @@ use pmxcfs_core::memdb::Tree;
 
 use super::{
     changes::{Between, Published},
+    covered,
     disk::Disk,
     edge::{Log, path_in},
     exchange::Exchange,
@@ -31,6 +33,7 @@ const COMPARE_INTERVAL: u64 = 600;
 
 pub(super) struct Writer {
     database: PathBuf,
+    lock_file: Option<File>,
     queue: Arc<Queue>,
     answerer: Arc<OnceLock<Answerer>>,
     /// The requests to forget that this daemon has carried out, with the answers that are still to be sent.
@@ -57,6 +60,7 @@ impl Writer {
     ) -> Self {
         Self {
             database: database.to_path_buf(),
+            lock_file: covered::open(database),
             queue: Arc::clone(queue),
             answerer: Arc::clone(answerer),
             requests: BTreeMap::new(),
@@ -135,6 +139,9 @@ impl Writer {
                 (counts.sum(), error.to_string())
             }
         };
+        if let Some(file) = &self.lock_file {
+            covered::announce(file, self.disk.covered());
+        }
         self.queue.recorded();
         if let Some(count) = self.lost.add(clock::monotonic(), round.lost + lost) {
             tracing::warn!("the history of files lacks {count} changes: {reason}");

@@ -19,10 +19,7 @@ use pmxcfs_client::mount::{Mount, confirm};
 use pmxcfs_core::memdb::{MAX_FILE_SIZE, printable, split};
 use pmxcfs_store::{
     database::dump::BYTE_ORDER_MARK,
-    history::{
-        Changes,
-        forget::{Answer, Needle, Order, Subject, is_covered},
-    },
+    history::forget::{Answer, Needle, Order, Subject, is_covered},
 };
 
 use self::requests::{Asked, Reply};
@@ -58,7 +55,7 @@ pub fn forget(request: Forget<'_>, out: &mut dyn Write) -> Result<()> {
     let reader = Reader::open(Database::new(request.database))?;
     let path = reader.path(request.path.unwrap_or_default());
     // All of the history is read, to suggest similar paths.
-    let past = reader.read(None, Changes::All)?;
+    let past = reader.all()?;
     ensure!(
         !request.path.is_some_and(OsStr::is_empty),
         "cannot forget: the path is empty"

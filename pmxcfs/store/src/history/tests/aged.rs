@@ -307,7 +307,7 @@ impl Cluster {
                 assert!(then == version || compare(&whole, then, tree));
             }
             if index == chosen {
-                let (log, part) = self.read(at, &[], Changes::Undone(version, &self.tree));
+                let (log, part) = self.read(at, &[], Changes::Undone(version, &*self.tree));
                 assert_eq!(compare(&part, version, tree), is_whole, "version {version}");
                 self.counts = [
                     self.counts[0] + 1,
@@ -629,26 +629,36 @@ fn part_of_a_tree_is_enough_only_if_the_log_ends_in_it() {
     cluster.apply(0, &[create("f"), put("f", "1"), create("other")]);
     cluster.now += 1000;
     cluster.apply(0, &[put("f", "2"), put("other", "1")]);
+    let (earlier, _) = cluster.read(0, &[b"f"], Changes::None);
+    cluster.apply(0, &[put("f", "3")]);
+    // The second of these leaves no edge.
+    cluster.apply(0, &[put(BUSY[0], "1"), put(BUSY[0], "2")]);
+    cluster.apply(0, &[put(BUSY[0], "3")]);
     let (log, whole) = cluster.read(0, &[b"f"], Changes::None);
-    let listed_after = |unrecorded: &[Op]| {
-        let mut tree = (*cluster.tree).clone();
+    let covered = cluster.nodes[0].daemon.as_ref().unwrap().0.covered();
+    assert!(covered.as_ref().is_some_and(|it| it.start() < it.end()));
+    let listed = |log: &Log, covered: &Option<_>, unrecorded: &[Op]| {
+        let (mut log, mut tree) = (log.clone(), (*cluster.tree).clone());
+        log.covered.clone_from(covered);
         for op in unrecorded {
             tree.apply(op, stamp(1, cluster.now)).change.unwrap();
         }
         let files = [&b"f"[..], b"corosync.conf"].map(|path| tree.find(path).cloned());
         let files = files.into_iter().flatten().collect();
         let (part, _) = Tree::load(tree.root(), files).unwrap();
-        let timeline = Timeline::of_files(&log, &part, Some(1), |path| path == b"f")?;
+        let timeline = Timeline::of_part(&log, &part, Some(1))?;
         Some(timeline.lines[&b"f"[..]].listed.clone())
     };
     assert_eq!(
-        listed_after(&[]).as_ref(),
+        listed(&log, &covered, &[]).as_ref(),
         Some(&whole.lines[&b"f"[..]].listed)
     );
-    assert!(listed_after(&[put(BUSY[0], "1")]).is_some());
-    assert_eq!(listed_after(&[delete("f")]), None);
-    assert_eq!(listed_after(&[put("f", "3")]), None);
-    assert_eq!(listed_after(&[put("f", "3"), put("f", "2")]), None);
+    assert_eq!(listed(&log, &None, &[]), None);
+    // Someone has deleted the end of the log.
+    assert_eq!(listed(&earlier, &covered, &[]), None);
+    for op in [delete("f"), put("f", "4"), delete("other")] {
+        assert_eq!(listed(&log, &covered, &[op]), None);
+    }
 }
 
 #[test]
