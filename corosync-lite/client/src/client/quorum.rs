@@ -53,6 +53,7 @@ impl Quorum {
     ///
     /// # Errors
     /// See [`Error`].
+    #[cfg(feature = "status")]
     pub(crate) fn is_quorate(&mut self) -> Result<bool, Error> {
         match self.ask(Request::GetQuorate)? {
             Response::Quorate(is_quorate) => Ok(is_quorate),
