@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::report::Cost;
 use super::row::Row;
@@ -80,18 +80,27 @@ fn cost_of(stage: &Stage, row: &Row, script: &str) -> Result<Cost> {
     })
 }
 
-/// Saves a file in each interval. After a delay it catches up, so the mean rate is the same on any cluster.
+/// Saves a file in each interval. After a delay it catches up, and fails if it stays far behind.
 fn write(host: &Host, interval: Duration, end: &End) -> Result<()> {
     let dir = host
         .path(MOUNT_POINT)
         .join(format!("saves-{}", host.name()));
     fs::create_dir_all(&dir)?;
     let begun = now();
-    for count in (0..).take_while(|_| !end.is_reached()) {
+    let mut count = 0;
+    while !end.is_reached() {
         let path = dir.join((count % FILES_OF_A_WRITER).to_string());
         fs::write(path, format!("{count:400}\n"))
             .with_context(|| format!("a save on {} has failed", host.name()))?;
+        count += 1;
         rest((interval * count).saturating_sub(begun.elapsed()));
     }
+    let reached = (interval * count).div_duration_f64(begun.elapsed());
+    ensure!(
+        reached >= 0.9,
+        "{} has reached only {:.0} % of its rate",
+        host.name(),
+        reached * 100.0
+    );
     Ok(())
 }

@@ -9,6 +9,7 @@ umask 022
 PASSWORD=benchmark
 # The history that a cluster starts with has versions of this file from its first day to its last.
 GUEST=nodes/n1/qemu-server/100.conf
+SECOND_ADDRESS=10.77.0.101
 TO_SECOND_NETWORK=10.77.0.0/24=10.78.0.0/24
 
 # fail_with FILE
@@ -77,6 +78,16 @@ serve_votes() {
 # address NAME
 address() {
     getent hosts "$1" | cut -d ' ' -f 1
+}
+
+# second_address add|delete
+second_address() {
+    ip address "$1" $SECOND_ADDRESS/24 dev "$(ip -o address show to 10.77.0.0/24 | awk 'NR == 1 { print $2 }')"
+}
+
+# rename_address OLD NEW
+rename_address() {
+    sed -i "s/^$1\\b/$2/" /etc/hosts
 }
 
 fingerprint() {

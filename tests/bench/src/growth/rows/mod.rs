@@ -30,7 +30,7 @@ pub(super) fn all(large: Size) -> Vec<Row> {
         pvecm::keys(),
         loads::all(large),
         pmxcfs::forgetting(),
-        vec![pvecm::renumber()],
+        vec![pvecm::rollover(), pvecm::renumber()],
     ]
     .concat()
 }

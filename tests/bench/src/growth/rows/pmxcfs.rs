@@ -108,6 +108,7 @@ pub(super) fn shares() -> Vec<Row> {
         route("GET /pvecm/shares", "").before("share_site"),
         command("pmxcfs shares wait", "web").before("share_site"),
         script("pmxcfs deploy", deploy).before("share_site; edit_site"),
+        command("pmxcfs shares retry", "web").before("share_site"),
         script("pmxcfs rollout, until its first turn has ended", roll_out)
             .before(&deploy_without_watch)
             .after("systemctl start pmxcfs-watch@web")

@@ -46,6 +46,8 @@ pub(super) fn changes() -> Vec<Row> {
              cat /run/$NEW.pub >>/root/.ssh/authorized_keys",
         ),
         command("pvecm token", ""),
+        command("pvecm token revoke", "$id")
+            .before("pvecm token; id=$(pvecm token list --json | jq -er '.[0].id')"),
         command("pvecm undo, with nothing to roll back", "--yes"),
         command("pvecm updatecerts", ""),
         // It restarts the daemon, which reads the whole tree.
@@ -64,18 +66,39 @@ pub(super) fn links() -> Vec<Row> {
         "pvecm qdevice setup --force $(address n4)",
         "pvecm qdevice remove",
     );
+    let of_qdevice = |name| {
+        let row = command(name, "").needs(Stage::with_vote_server);
+        row.before(set_up).after(take_down).slow()
+    };
     vec![
         script("pvecm link add", add).after(remove).slow(),
         script("pvecm link remove", remove).before(add).slow(),
+        command("pvecm link set-priority", "1 20").before(add).after(remove).slow(),
+        command("pvecm link set-address", "0 n1 $SECOND_ADDRESS")
+            .before("second_address add")
+            .after("pvecm link set-address 0 n1 $(address n1); second_address delete")
+            .slow(),
+        command("pvecm node set-address", "n1 $SECOND_ADDRESS")
+            .before("first=$(address n1); second_address add; rename_address $first $SECOND_ADDRESS")
+            .after("rename_address $SECOND_ADDRESS $first; pvecm node set-address n1 $first; second_address delete")
+            .slow(),
         script("pvecm qdevice setup", set_up)
             .needs(Stage::with_vote_server)
             .after(take_down)
             .slow(),
+        of_qdevice("pvecm qdevice status"),
+        of_qdevice("pvecm qdevice repair, with nothing to do"),
+        script("pvecm qdevice remove", take_down).needs(Stage::with_vote_server).before(set_up).slow(),
     ]
 }
 
 pub(super) fn keys() -> Vec<Row> {
     vec![command("pvecm rotate-keys", "").slow()]
+}
+
+/// The rollover stays under way, so no rotation of the keys can follow.
+pub(super) fn rollover() -> Row {
+    command("pvecm certs rollover", "announce").slow()
 }
 
 /// It restarts the daemon. No other row can follow, since the spare host stays in the first network.
