@@ -211,7 +211,7 @@ fn command_reads_no_content_that_it_does_not_need() {
         "echo one >f; echo two >f; cp f gone; rm gone; mkdir -p priv/lock/job
          for n in $(seq 20); do head -c 1000000 /dev/urandom >other$n; done
          for n in $(seq 300); do echo $n >small$n; done
-         mkdir d; for n in $(seq 100); do echo $n >d/$n; cp d/$n late; done",
+         mkdir d; echo one >late; for n in $(seq 100); do echo $n >d/$n; cp d/$n copy$n; done; echo two >late",
     );
     let first = &list(&daemon, "f")[0].version;
     let late = &list(&daemon, "d/100")[0].version;

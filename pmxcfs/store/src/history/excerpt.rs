@@ -121,10 +121,16 @@ impl<'a> Excerpt<'a> {
     fn read(mut self, files: &[Stat], paths: &[&[u8]], changes: Changes<'_>) -> Result<Log> {
         let index = self.index;
         let uncovered = index.uncovered(files).context("another log")?;
+        ensure!(!matches!(changes, Changes::All) && !paths.contains(&&b""[..]));
+        ensure!(!index.has_old()?);
+        for file in &uncovered {
+            let loose = self.add_piece(file.number, 0, segments::content(self.dir, file.number)?);
+            self.log.loose.extend(loose);
+        }
         let since = match changes {
             Changes::None => u64::MAX,
             Changes::All => 0,
-            Changes::Last(dir, count, _) => index.version_back(dir, count)?,
+            Changes::Last(dir, count, _) => self.version_back(dir, count)?,
             Changes::Undone(version, _) => version,
             Changes::Offered { first, last, most } => {
                 // Each part has all that the index lacks, which must not be most of the work.
@@ -137,12 +143,7 @@ impl<'a> Excerpt<'a> {
             _ => b"",
         };
         let is_part = matches!(changes, Changes::Offered { .. }) || !dir.is_empty();
-        ensure!((since > 0 || is_part) && !paths.contains(&&b""[..]));
-        ensure!(!index.has_old()?);
-        for file in uncovered {
-            let loose = self.add_piece(file.number, 0, segments::content(self.dir, file.number)?);
-            self.log.loose.extend(loose);
-        }
+        ensure!(since > 0 || is_part);
         let mut wanted = match (changes, dir) {
             (Changes::Offered { last, .. }, _) => index.edges_about(since, last)?,
             (_, []) => index.edges_since(since)?,
@@ -165,6 +166,22 @@ impl<'a> Excerpt<'a> {
         let is_gap = |edge: &Edge| edge.reach == Reach::Gap && edge.version >= since;
         ensure!(!matches!(changes, Changes::Undone(..)) || !log.edges.iter().any(is_gap));
         Ok(log)
+    }
+
+    /// The version from which on a directory has `count` edges, including those that the index lacks; 0 if it has fewer.
+    fn version_back(&self, dir: &[u8], count: u64) -> Result<u64> {
+        let indexed = self.index.last_version()?.unwrap_or(0);
+        let is_inside = |it: &Entry| inside(&it.record.path, dir).is_some();
+        let newer = self.log.edges.iter().filter(|edge| {
+            edge.version > indexed && !edge.is_idle() && edge.entries.iter().any(is_inside)
+        });
+        let versions = BTreeSet::from_iter(newer.map(|edge| edge.version));
+        match versions.iter().nth_back(count.try_into()?) {
+            Some(version) => Ok(*version),
+            None => Ok(self
+                .index
+                .version_back(dir, count - versions.len() as u64)?),
+        }
     }
 
     /// Adds the edges of a segment from an offset on, and returns the loose records among them.
