@@ -232,37 +232,30 @@ impl Reader {
         let log = read()
             .filter(|log| !log.ends_before(self.version))
             .or_else(read)?;
-        let (mut named, mut since) = (paths.to_vec(), 0);
-        let is_needed: &dyn Fn(&[u8]) -> bool = match question {
-            Question::Nothing => &|_| false,
+        let (since, changed) = match question {
+            Question::Nothing => (0, BTreeSet::new()),
             Question::Last(dir, count) => {
                 // Where the log is short, the older files fill the list.
-                since = match log.since {
+                let since = match log.since {
                     0 => version_back(outline, dir, count),
                     since => since,
                 };
-                let changed = log.paths_since(since, outline)?;
-                &move |path| inside(path, dir).is_some() && changed.contains(path)
+                let mut changed = log.paths_since(since, outline)?;
+                changed.retain(|path| inside(path, dir).is_some());
+                (since, changed)
             }
-            Question::Undo(scope, version) => {
-                named.push(scope);
-                let changed = log.paths_since(version, outline)?;
-                // A guest is restored wherever it is now.
-                let guest = |path: &[u8]| GuestPath::parse(path).map(|guest| guest.id);
-                let recorded = log.entries().map(|it| &it.record.path[..]);
-                let inner = recorded.filter(|path| is_covered(path, scope));
-                let guests = BTreeSet::from_iter(inner.chain([scope]).filter_map(guest));
-                &move |path| {
-                    changed.contains(path)
-                        || is_consulted(path)
-                        || guest(path).is_some_and(|id| guests.contains(&id))
-                }
-            }
+            Question::Undo(_, version) => (0, log.paths_since(version, outline)?),
         };
-        // Status files change all the time, and are neither listed nor restored with others.
-        let part = outline.with_files(|path| match is_status(path) {
-            true => named.contains(&path),
-            false => named.iter().any(|it| is_covered(path, it)) || is_needed(path),
+        let is_listed =
+            |path: &[u8]| changed.contains(path) || paths.iter().any(|it| is_covered(path, it));
+        let is_compared = match question {
+            Question::Undo(scope, _) => Some(compared_in_restore(&log, scope)),
+            _ => None,
+        };
+        let part = outline.with_files(|path| {
+            // Status files change all the time, and lists leave them out.
+            is_listed(path) && (!is_status(path) || paths.contains(&path))
+                || is_compared.as_ref().is_some_and(|it| it(path))
         })?;
         let timeline = Timeline::of_part(&log, &part, self.node_id())?;
         let mut past = Past::new(timeline, part, self.node());
@@ -340,5 +333,18 @@ fn version_back(outline: &Outline, dir: &[u8], count: u64) -> u64 {
     match usize::try_from(count) {
         Ok(count) if count < versions.len() => versions.select_nth_unstable(count).1.0 + 1,
         _ => 0,
+    }
+}
+
+/// The files that a restore of `scope` looks at. A guest that was ever there is restored wherever it is now.
+fn compared_in_restore(log: &Log, scope: &[u8]) -> impl Fn(&[u8]) -> bool {
+    let guest = |path: &[u8]| GuestPath::parse(path).map(|guest| guest.id);
+    let recorded = log.entries().map(|it| &it.record.path[..]);
+    let inner = recorded.filter(|path| is_covered(path, scope));
+    let guests = BTreeSet::from_iter(inner.chain([scope]).filter_map(guest));
+    move |path| {
+        is_covered(path, scope)
+            || is_consulted(path)
+            || guest(path).is_some_and(|id| guests.contains(&id))
     }
 }
