@@ -17,6 +17,9 @@ pub(super) const WANTED: &str = "nodes/n1/qemu-server/100.conf";
 pub(super) const VERSIONS: u64 = 20;
 /// The other changes go to so many guests in turn.
 const GUESTS: u64 = 2000;
+const FIRST_GUEST: u64 = 10_000;
+/// The version in which the past ends.
+const LAST: u64 = 100_000_000;
 /// The bytes of a file, about those of a change in the log, and those of a new segment.
 const CONTENT: usize = 1900;
 const CHANGE: u64 = 2048;
@@ -24,14 +27,23 @@ const SEGMENT: usize = 256 << 10;
 /// The changes are spread over so many seconds.
 const SPAN: u64 = 60 * 86_400;
 
-/// SQL that prepares a tree for a past: its version leaves room for the changes, and the wanted file is as the last of
-/// them leaves it. Otherwise a question about that file would distrust the log, and read the whole tree.
+/// SQL that prepares a tree for a past: its version leaves room for the changes, and the files are as the last of them
+/// leave them. Otherwise a question would distrust the log, and read the whole tree.
 pub(crate) fn tree_changes() -> String {
-    let (_, name) = WANTED.rsplit_once('/').unwrap_or_default();
+    let (_, wanted) = WANTED.rsplit_once('/').unwrap_or_default();
+    let padding = "x".repeat(CONTENT);
+    let set = |later: &str| {
+        format!(
+            "UPDATE tree SET version = {LAST} - ({later}),
+                 data = CAST('#' || ({later}) || '{padding}' || char(10) AS BLOB)"
+        )
+    };
     format!(
-        "UPDATE tree SET version = 100000000 WHERE inode = 0;
-         UPDATE tree SET data = CAST('{}' AS BLOB) WHERE name = '{name}';",
-        content(0)
+        "UPDATE tree SET version = {LAST} WHERE inode = 0;
+         {} WHERE name = '{wanted}';
+         {} WHERE name LIKE '%.conf' AND name - {FIRST_GUEST} BETWEEN 0 AND {GUESTS} - 1;",
+        set("0"),
+        set(&format!("CAST(name AS INTEGER) - {FIRST_GUEST}")),
     )
 }
 
@@ -93,7 +105,7 @@ impl Past {
         let (version, time) = (self.version - later, u32::try_from(self.time(later))?);
         let path = match later % (self.count / VERSIONS + 1) {
             0 => WANTED.to_owned(),
-            _ => format!("nodes/n1/qemu-server/{}.conf", 10_000 + later % GUESTS),
+            _ => format!("nodes/n1/qemu-server/{}.conf", FIRST_GUEST + later % GUESTS),
         };
         // It is part of an edge, and root has made it on node 1.
         let is_new = later + GUESTS >= self.count && path != WANTED;
