@@ -631,9 +631,8 @@ fn part_of_a_tree_is_enough_only_if_the_log_ends_in_it() {
     cluster.apply(0, &[put("f", "2"), put("other", "1")]);
     let (earlier, _) = cluster.read(0, &[b"f"], Changes::None);
     cluster.apply(0, &[put("f", "3")]);
-    // The second of these leaves no edge.
-    cluster.apply(0, &[put(BUSY[0], "1"), put(BUSY[0], "2")]);
-    cluster.apply(0, &[put(BUSY[0], "3")]);
+    // A lock leaves no edge.
+    cluster.apply(0, &["priv", "priv/lock", "priv/lock/job"].map(mkdir));
     let (log, whole) = cluster.read(0, &[b"f"], Changes::None);
     let covered = cluster.nodes[0].daemon.as_ref().unwrap().0.covered();
     assert!(covered.as_ref().is_some_and(|it| it.start() < it.end()));
