@@ -116,7 +116,7 @@ impl Upkeep {
     }
 
     fn complete_ledger(&mut self) -> CommandResult {
-        let occasion = Occasion::now(&self.host);
+        let occasion = Occasion::at(&self.host, unix_time().as_secs().cast_signed());
         if occasion.is_none() || occasion == self.completed || now() < self.complete_at {
             return Ok(());
         }

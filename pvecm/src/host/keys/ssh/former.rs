@@ -7,9 +7,10 @@
 //!
 //! Invariant: the mark passes changes that this node has missed only after every node was asked for them.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use pmxcfs_admin::history::{Contents, PathHistory};
 
@@ -129,18 +130,22 @@ impl FormerKeys {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Occasion {
     /// The time and size of the cluster's file.
-    file: (SystemTime, u64),
+    file: (i64, u64),
+    /// Times are whole seconds, so until that second is over, a key can come and go without changing either.
+    is_second_over: bool,
     /// Older releases drop the mark when they write the ledger.
     has_mark: bool,
     are_all_online: bool,
 }
 
 impl Occasion {
-    /// None if the cluster has no file of keys.
-    pub(crate) fn now(host: &Host) -> Option<Self> {
+    /// `now` is in seconds since 1970. None if the cluster has no file of keys.
+    pub(crate) fn at(host: &Host, now: i64) -> Option<Self> {
         let file = host.paths.pve(SHARED).metadata().ok()?;
         Some(Self {
-            file: (file.modified().ok()?, file.len()),
+            file: (file.mtime(), file.len()),
+            // The writer's clock may be a little behind.
+            is_second_over: now > file.mtime() + 1,
             has_mark: matches!(ledger::complete_up_to(&host.paths), Ok(Some(_))),
             are_all_online: are_all_online(host),
         })
@@ -161,4 +166,20 @@ pub(crate) fn complete_ledger(host: &Host, timeout: Duration) -> CommandResult {
 
 fn are_all_online(host: &Host) -> bool {
     pve::members(&host.paths).is_ok_and(|it| it.nodelist.values().all(|node| node.online == 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::test_node::TestNode;
+
+    #[test]
+    fn search_is_repeated_once_when_the_time_of_the_file_is_over() {
+        let host = TestNode::new("n1", &[]);
+        host.write(&format!("etc/pve/{SHARED}"), "");
+        let written = host.paths.pve(SHARED).metadata().unwrap().mtime();
+        let [at_once, next, later] = [0, 3, 3600].map(|it| Occasion::at(&host, written + it));
+        assert_ne!(at_once, next);
+        assert_eq!(next, later);
+    }
 }
