@@ -44,6 +44,7 @@ pub fn systemctl(args: &[String]) -> Result<ExitCode> {
     // As under systemd, a service must not inherit the signals that the caller blocks.
     SigSet::empty().thread_set_mask()?;
     let _one_at_a_time = lock()?;
+    let is_now = args.iter().any(|word| word == "--now");
     match verb {
         "start" => start(units)?,
         "stop" => stop(&ordered(with_dependents(units)))?,
@@ -73,10 +74,20 @@ pub fn systemctl(args: &[String]) -> Result<ExitCode> {
         }
         "is-active" => return Ok(is_active(&units)),
         "show" => units.iter().try_for_each(|unit| show(unit, args))?,
-        "enable" => units.iter().try_for_each(Unit::enable)?,
-        "disable" => units
-            .iter()
-            .for_each(|unit| drop(fs::remove_file(unit.link()))),
+        "enable" => {
+            units.iter().try_for_each(Unit::enable)?;
+            if is_now {
+                start(units)?;
+            }
+        }
+        "disable" => {
+            for unit in &units {
+                drop(fs::remove_file(unit.link()));
+            }
+            if is_now {
+                stop(&ordered(with_dependents(units)))?;
+            }
+        }
         "reset-failed" => {}
         _ => bail!("'{verb}' is not supported by the systemctl of test hosts"),
     }
