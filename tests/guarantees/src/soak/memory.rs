@@ -37,19 +37,13 @@ pub(crate) struct Growth {
     pub quarters: [u64; 4],
 }
 
-/// A daemon that has grown by more than the size of the tree and the allocator explain.
-///
-/// A process that was restarted in the first quarter warms up only afterwards. So no daemon is expected to stay below
-/// what the same program had by then on the `kept` node, which is never restarted.
-pub(super) fn find_leak(all: &[Growth], kept: usize) -> Option<&Growth> {
-    all.iter().find(|it| {
-        let [first, .., last] = it.quarters;
-        let same = all
-            .iter()
-            .find(|other| (other.node, other.daemon) == (kept, it.daemon));
-        let warm = same.map_or(first, |same| first.max(same.quarters[0]));
-        last > warm + warm / 4 + 2 * MIB
-    })
+impl Growth {
+    /// Whether it is more than the size of the tree and the allocator explain.
+    #[must_use]
+    pub(crate) fn is_leak(&self) -> bool {
+        let [first, .., last] = self.quarters;
+        last > first + first / 4 + 2 * MIB
+    }
 }
 
 impl Memory {
@@ -115,22 +109,7 @@ mod tests {
         };
         let restarted = growth(|n| if n % 7 == 0 { MIB } else { 20 * MIB });
         assert_eq!(restarted[0].quarters, [20 * MIB; 4]);
-        assert!(find_leak(&restarted, 1).is_none());
-        assert!(find_leak(&growth(|n| u64::from(20 + n / 5) * MIB), 1).is_some());
-    }
-
-    #[test]
-    fn late_warm_up_is_no_leak() {
-        let leaking = |restarted: [u64; 4], kept: [u64; 4]| {
-            let all = [(1, restarted), (3, kept)].map(|(node, quarters)| Growth {
-                node,
-                daemon: "pmxcfs",
-                quarters: quarters.map(|it| it * MIB),
-            });
-            find_leak(&all, 3).map(|it| it.node)
-        };
-        assert_eq!(leaking([7, 9, 11, 12], [12; 4]), None);
-        assert_eq!(leaking([7, 12, 15, 18], [12; 4]), Some(1));
-        assert_eq!(leaking([12; 4], [12, 14, 16, 18]), Some(3));
+        assert!(!restarted[0].is_leak());
+        assert!(growth(|n| u64::from(20 + n / 5) * MIB)[0].is_leak());
     }
 }

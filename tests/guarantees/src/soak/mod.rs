@@ -114,7 +114,7 @@ fn rounds(plan: &Plan, hosts: &mut Hosts, report: &mut Report, log: impl Fn(&str
     }
     report.memory = memory.growth(start.elapsed());
     hosts.check_logs()?;
-    let grown = memory::find_leak(&report.memory, KEPT);
+    let grown = report.memory.iter().find(|it| it.is_leak());
     ensure!(grown.is_none(), "memory grows: {grown:?}");
     Ok(())
 }
