@@ -109,12 +109,17 @@ impl Disk {
         self.recorder = Some(recorder);
         self.expected = self.numbers();
         let limits = [self.limits.size, self.limits.age];
-        let memo = Memo::read(&self.dir).filter(|memo| memo.limits == limits);
-        self.memo = memo.unwrap_or(Memo {
-            limits,
-            pruned: self.expected.first().copied().unwrap_or(self.now.into()),
-            ..Memo::default()
-        });
+        // A higher limit has room for edges that earlier comparisons have left out.
+        let is_raised = |memo: &Memo| limits[0] > memo.limits[0] || limits[1] > memo.limits[1];
+        self.memo = match Memo::read(&self.dir).filter(|memo| !is_raised(memo)) {
+            Some(memo) if memo.limits == limits => memo,
+            earlier => Memo {
+                limits,
+                pruned: self.expected.first().copied().unwrap_or(self.now.into()),
+                size: 0,
+                compared: earlier.map(|memo| memo.compared).unwrap_or_default(),
+            },
+        };
         if self.last.is_none() {
             self.update_index();
         }

@@ -485,6 +485,27 @@ fn edit_in_local_mode_costs_no_version_and_fetches_only_what_is_missing() {
     }
 }
 
+#[test]
+fn pruned_versions_are_fetched_again_only_under_a_higher_limit() {
+    let mut cluster = Cluster::new(9, limits(1024, 90), 0);
+    for at in 0..85 {
+        cluster.now += 100;
+        let path = format!("f{at}");
+        cluster.apply(0, &[create(&path), put(&path, format!("{at:10000}"))]);
+    }
+    cluster.fetch(0);
+    let mut restart = |kilobytes| {
+        cluster.nodes[0].daemon = None;
+        cluster.nodes[0].start(limits(kilobytes, 90), cluster.now);
+        cluster.nodes[0].follow(&cluster.tree, Between::Transfer, cluster.now);
+        cluster.fetch(0)
+    };
+    let bytes = restart(512);
+    assert!(bytes < 10_000, "{bytes}");
+    let bytes = restart(1024);
+    assert!(bytes > 300_000, "{bytes}");
+}
+
 /// The other nodes lack the authors of all saves, so each window differs.
 #[test]
 fn first_question_after_many_saves_reads_each_log_a_few_times() {
