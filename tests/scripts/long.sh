@@ -62,7 +62,8 @@ alone COROSYNC_BIN=corosync-lite:corosync -- '$bin/debug/guarantees' --seed $SEE
 END
         soak) cat <<END ;;
 # It takes the warning of a messaging daemon that gets no real-time priority for a defect.
-rings PMXCFS_LAB_SHARED= -- '$bin/debug/soak' --seed $SEED --cluster 1 --minutes 10
+# A daemon that has just restarted is small. Only a quarter with several restarts shows its usual memory.
+rings PMXCFS_LAB_SHARED= -- '$bin/debug/soak' --seed $SEED --cluster 1 --minutes 35
 END
         ignored) cat <<END ;;
 cores units --ignored
