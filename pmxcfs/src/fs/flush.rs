@@ -169,7 +169,8 @@ impl Fs {
             opener: file.pid,
             writer: edits.writer_pid,
             others: state.others_like(handle, file.flags).count(),
-            emptied: edits.pending.is_emptied(),
+            // After a refused edit, the file keeps its old content.
+            emptied: edits.pending.is_emptied() && edits.failed.is_none(),
         }))
     }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::process::ExitStatus;
 use std::sync::mpsc::channel;
 use std::thread;
@@ -393,6 +393,18 @@ fn signals_cause_clean_shutdown() {
         let mounts = host.run("cat /proc/mounts");
         assert!(!mounts.contains(MOUNT_POINT), "{mounts}");
     }
+}
+
+/// Like a container, this process is outside the daemon's PID namespace.
+#[test]
+fn refused_first_write_of_container_fails_its_close() {
+    let lab = or_skip!(lab());
+    let daemon = Pmxcfs::start(lab.host(1), &["-l"]).unwrap();
+    files::replace(&daemon.path("f"), b"old").unwrap();
+    let file = fs::File::create(daemon.path("f")).unwrap();
+    let refused = file.write_at(b"new", 2 << 20).unwrap_err();
+    assert_eq!(files::close(file).unwrap_err().kind(), refused.kind());
+    assert_eq!(fs::read(daemon.path("f")).unwrap(), b"old");
 }
 
 /// During `execve`, the kernel closes the close-on-exec descriptors while it holds locks of the
