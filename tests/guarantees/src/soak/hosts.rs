@@ -24,14 +24,13 @@ use lab::ring::is_complaint;
 pub(super) const DATABASE_DIR: &str = "var/lib/pve-cluster";
 /// Room for the largest tree of the writers, and for a history of files, which leaves 64 MiB free.
 const DISK: &str = "size=160m";
+/// Pruning and comparing the history take memory in proportion to its log. With this limit, the log is full by the end of
+/// the warm-up, so any later growth is a leak.
+const OPTIONS: &str = "history-size = 4\n";
 
 /// Errors of pmxcfs that follow from a full disk, and from a write that arrives when the node has just
-/// lost quorum. Only `write` and `truncate` look for space, so their caller has had that error before the log repeats it.
-const EXPECTED: [&str; 3] = [
-    "could not be written",
-    "could not be applied",
-    "cannot find space for a change",
-];
+/// lost quorum.
+const EXPECTED: [&str; 2] = ["could not be written", "could not be applied"];
 /// Parts of lines of lower levels in which pmxcfs reports a defect.
 const INTERNAL: [&str; 3] = [
     "panicked",
@@ -87,6 +86,7 @@ impl Hosts {
             let (flags, disk) = (MsFlags::empty(), lab.host(id).disk(DATABASE_DIR));
             mount(Some("tmpfs"), &disk, Some("tmpfs"), flags, Some(DISK))?;
             lab.boot(id)?;
+            fs::write(lab.host(id).path("/etc/pmxcfs.conf"), OPTIONS)?;
             let program = program_of(plan.messaging, id)?;
             if program.ends_with("corosync-lite") {
                 own.push((id, "corosync-lite"));
@@ -232,9 +232,6 @@ mod tests {
         ));
         assert!(line("ERROR pmxcfs::cluster::run: something new"));
         let late = "ERROR pmxcfs::daemon::texts: writes to 'a' could not be published after its last close";
-        assert!(!line(&format!(
-            "{late}: cannot find space for a change in 'config.db-wal'"
-        )));
         assert!(line(&format!("{late}: no quorum")));
         assert!(line(
             " WARN pmxcfs: this node's tree differs from the one that was verified"

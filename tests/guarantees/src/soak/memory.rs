@@ -9,7 +9,7 @@ use anyhow::Result;
 use lab::process;
 
 const MIB: u64 = 1 << 20;
-/// Until then, the trees grow to their usual size.
+/// Until then, the trees and the history grow to their usual size.
 const WARM_UP: Duration = Duration::from_secs(300);
 
 /// A daemon under test: the node, its name, and its process.
