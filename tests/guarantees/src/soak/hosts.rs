@@ -5,6 +5,7 @@
 //! `libfaketime`): it adds an offset, read from a file, to the time of day. The monotonic clock and
 //! the machine's clock stay as they are.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +13,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 
-use super::faults::Kind;
+use super::faults::{Fault, Kind};
 use super::memory::Daemon;
 use super::{KEPT, NODES, Plan};
 use lab::Lab;
@@ -28,9 +29,14 @@ const DISK: &str = "size=160m";
 /// the warm-up, so any later growth is a leak.
 const OPTIONS: &str = "history-size = 4\n";
 
-/// Errors of pmxcfs that follow from a full disk, and from a write that arrives when the node has just
-/// lost quorum.
-const EXPECTED: [&str; 2] = ["could not be written", "could not be applied"];
+/// The error of pmxcfs for a write that arrives when the node has just lost quorum, which any fault can cause.
+const LATE_WRITE: &str = "could not be applied";
+/// The errors that pmxcfs may log in a round in which its own node has that fault.
+const EXPLAINED: [(Kind, &str); 3] = [
+    (Kind::FullDisk, "could not be written"),
+    (Kind::KillMessaging, "no connection to corosync"),
+    (Kind::FreezeMessaging, "does not keep up with the cluster"),
+];
 /// Parts of lines of lower levels in which pmxcfs reports a defect.
 const INTERNAL: [&str; 3] = [
     "panicked",
@@ -43,6 +49,8 @@ pub(super) struct Hosts {
     pub(super) cluster: Cluster,
     /// The daemons under test on each node.
     own: Vec<(usize, &'static str)>,
+    /// How many lines of their logs have been checked.
+    checked: BTreeMap<(usize, &'static str), usize>,
 }
 
 /// Gives this process its own view of mounts, so that those of the disks end with it. Call it
@@ -105,7 +113,11 @@ impl Hosts {
         settings.messaging = names.collect::<Vec<_>>().join(":");
         let corosync = Corosync::start_cluster(&lab, &settings)?;
         let cluster = Cluster::over(lab, corosync, &binaries)?;
-        Ok(Self { cluster, own })
+        Ok(Self {
+            cluster,
+            own,
+            checked: BTreeMap::new(),
+        })
     }
 
     /// Each node with the root of its tree, until the host is powered off.
@@ -153,16 +165,20 @@ impl Hosts {
             .collect()
     }
 
-    /// Checks that no daemon under test has logged an error that the faults do not explain.
-    pub(super) fn check_logs(&self) -> Result<()> {
-        for (id, name) in &self.own {
-            let (log, is_wrong): (_, fn(&str) -> bool) = match *name {
-                "pmxcfs" => ("pmxcfs", is_defect),
-                _ => ("corosync", is_complaint),
+    /// Checks that since the last round, no daemon under test has logged an error that these faults do not explain.
+    pub(super) fn check_logs(&mut self, faults: &[Fault]) -> Result<()> {
+        for &(id, name) in &self.own {
+            let kinds = Vec::from_iter(faults.iter().filter(|it| it.node == id).map(|it| it.kind));
+            let (log, is_wrong): (_, &dyn Fn(&str) -> bool) = match name {
+                "pmxcfs" => ("pmxcfs", &|line| is_defect(line, &kinds)),
+                _ => ("corosync", &is_complaint),
             };
-            let text = self.cluster.lab.host(*id).log(log);
+            let text = self.cluster.lab.host(id).log(log);
             ensure!(!text.is_empty(), "{name} on n{id} has no log");
-            if let Some(line) = text.lines().find(|line| is_wrong(line)) {
+            // The last line may be incomplete, and is then checked again.
+            let checked = self.checked.insert((id, name), text.matches('\n').count());
+            let mut lines = text.lines().skip(checked.unwrap_or(0));
+            if let Some(line) = lines.find(|line| is_wrong(line)) {
                 bail!("{name} on n{id} reports: {line}");
             }
         }
@@ -189,10 +205,11 @@ impl Drop for Hosts {
     }
 }
 
-/// Whether a line in the log of pmxcfs reports a defect.
-fn is_defect(line: &str) -> bool {
-    let contains = |parts: &[&str]| parts.iter().any(|part| line.contains(part));
-    contains(&INTERNAL) || line.contains(" ERROR ") && !contains(&EXPECTED)
+/// Whether a line in the log of pmxcfs reports a defect, if its node has had these faults.
+fn is_defect(line: &str, faults: &[Kind]) -> bool {
+    let explains = |(kind, part): &(Kind, &str)| faults.contains(kind) && line.contains(part);
+    let is_expected = line.contains(LATE_WRITE) || EXPLAINED.iter().any(explains);
+    INTERNAL.iter().any(|part| line.contains(part)) || line.contains(" ERROR ") && !is_expected
 }
 
 fn clock(dir: &Path, id: usize) -> PathBuf {
@@ -223,10 +240,10 @@ mod tests {
     #[test]
     fn errors_explained_by_faults_are_accepted() {
         let time = "2026-12-24T02:18:53.238243Z ";
-        let line = |rest: &str| is_defect(&format!("{time}{rest}"));
-        assert!(!line(
-            "ERROR pmxcfs::cluster::disk: the database could not be written; ..."
-        ));
+        let line = |rest: &str| is_defect(&format!("{time}{rest}"), &[Kind::FullDisk]);
+        let full = " ERROR pmxcfs::cluster::disk: the database could not be written; ...";
+        assert!(!line(full));
+        assert!(is_defect(full, &[Kind::Cut]));
         assert!(!line(
             " WARN pmxcfs::cluster::run: node lost quorum: no connection to n1"
         ));

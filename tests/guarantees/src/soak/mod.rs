@@ -113,7 +113,6 @@ fn rounds(plan: &Plan, hosts: &mut Hosts, report: &mut Report, log: impl Fn(&str
         ));
     }
     report.memory = memory.growth(start.elapsed());
-    hosts.check_logs()?;
     let grown = report.memory.iter().find(|it| it.is_leak());
     ensure!(grown.is_none(), "memory grows: {grown:?}");
     Ok(())
@@ -156,5 +155,6 @@ fn round(
     locks.release(&roots)?;
     hosts.cluster.await_equal()?;
     writers.check(&hosts.cluster.roots())?;
+    hosts.check_logs(&faults.all)?;
     Ok(took)
 }
