@@ -34,5 +34,6 @@ pub mod samples;
 pub mod status;
 #[cfg(test)]
 mod test_support;
+pub mod tested;
 pub mod timing;
 pub mod wire;
