@@ -6,6 +6,7 @@
 use std::{fmt::Debug, path::Path, sync::Arc};
 
 use bytes::Bytes;
+use corosync_client::qb::wire::RESPONSE_HEADER_LEN;
 use pmxcfs_client::watch;
 use pmxcfs_core::{
     fuzzing::{MEMBER, STAMP, tree},
@@ -15,7 +16,7 @@ use pmxcfs_store::history;
 
 use crate::{
     cluster::StatusService,
-    service::{Answers, Caller},
+    service::{Answers, Caller, Pieces, Recipient},
 };
 
 /// A segment of the history.
@@ -67,8 +68,13 @@ pub fn watch_seeds() -> Vec<Vec<u8>> {
     ["priv", "user.cfg", "missing"].map(encode).into()
 }
 
-/// The service `pve2`. It takes the ID of a request, its message and whether the client may only read.
-pub fn service() -> impl FnMut(i32, &[u8], bool) -> nix::Result<Bytes> {
+/// The service `pve2`. It takes the ID of a request, its message and whether the client may only read. It
+/// returns the rest of the reply's header and its data. Messages are short, so that the usual answers come in pieces.
+///
+/// # Panics
+/// If a reply does not fit in a message.
+pub fn service() -> impl FnMut(i32, &[u8], bool) -> (Vec<u8>, nix::Result<Bytes>) {
+    const BODY_MAX: usize = 1000;
     let status = Arc::new(StatusService::new(STAMP.mtime, MEMBER, "n1", None));
     let tree = Arc::new(tree());
     let mut answers = Answers::new(
@@ -76,9 +82,18 @@ pub fn service() -> impl FnMut(i32, &[u8], bool) -> nix::Result<Bytes> {
         Box::new(move || Arc::clone(&tree)),
         crate::fs::Access::new(33),
     );
+    let mut pieces = Pieces::new();
     move |id, message, is_read_only| {
         let pid = MEMBER.pid;
-        answers.answer(Caller { pid, is_read_only }, id, message)
+        let to = Recipient {
+            connection: is_read_only,
+            caller: Caller { pid, is_read_only },
+            message_max: RESPONSE_HEADER_LEN + BODY_MAX,
+        };
+        let answer = |id, limit| answers.answer(to.caller, id, message, limit);
+        let reply = pieces.reply(to, id, message, answer);
+        assert!(reply.header.len() + reply.data.as_ref().map_or(0, Bytes::len) <= BODY_MAX);
+        (reply.header, reply.data)
     }
 }
 

@@ -9,8 +9,7 @@ use std::{
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
 
-/// Maximum size of all keys and lines together, in bytes. Samples of 17,000 guests, which is as many
-/// as Proxmox VE's services can list, take 4 MB.
+/// Maximum size of all keys and lines together, in bytes. Samples of 17,000 guests take 4 MB.
 const SIZE_MAX: usize = 32 << 20;
 
 /// Above this size a line replaces the older ones of its key, so that room stays for other keys.

@@ -8,10 +8,10 @@ use crate::fs::vmlist;
 
 /// The guest list as JSON of at most `limit` bytes.
 ///
-/// Usually the text of `.vmlist`. Clients cannot receive more than 1 MiB, which this text exceeds at
-/// about 17,000 guests; a client that gets no list takes it for an empty one. So it is shortened if
-/// necessary: first without white space, then without the guests' versions, which only makes clients
-/// read configurations again.
+/// Usually the text of `.vmlist`. Clients from before pve-cluster 9.1.7 cannot receive more than 1 MiB,
+/// which this text exceeds at about 17,000 guests; a client that gets no list takes it for an empty one.
+/// So it is shortened if necessary: first without white space, then without the guests' versions, which
+/// only makes clients read configurations again.
 pub(super) fn guest_list(guests: &Guests, limit: usize) -> Option<String> {
     let fits = |text: &String| text.len() <= limit;
     Some(vmlist(guests))

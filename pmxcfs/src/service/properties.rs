@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use pmxcfs_core::{
     memdb::{Guest, Tree},
     status::json,
+    wire::slice_until_nul,
 };
 
 /// Number of different queries to remember. Services use three.
@@ -120,14 +121,15 @@ fn found(vmid: u32, config: &[u8], names: &[&[u8]]) -> Option<String> {
     (!text.is_empty()).then(|| text + "}")
 }
 
-/// The last value of each property before the first section, which is where snapshots begin.
+/// The last value of each property before the first section, which is where snapshots begin. A value
+/// ends at a NUL.
 fn values<'a>(config: &'a [u8], names: &[&[u8]]) -> Vec<Option<&'a [u8]>> {
     let mut values = vec![None; names.len()];
     let lines = config.split(|byte| *byte == b'\n');
     for line in lines.take_while(|line| line.first() != Some(&b'[')) {
         for (name, value) in names.iter().zip(&mut values) {
             if let Some([b':', rest @ ..]) = line.strip_prefix(*name) {
-                let found = trim(rest);
+                let found = slice_until_nul(trim(rest));
                 if !found.is_empty() {
                     *value = Some(found);
                 }
@@ -137,16 +139,19 @@ fn values<'a>(config: &'a [u8], names: &[&[u8]]) -> Vec<Option<&'a [u8]>> {
     values
 }
 
-/// Without white space at both ends, including the vertical tab.
+/// Without white space at both ends, including the vertical tab. Of a blank value, the last byte stays, as in
+/// Proxmox VE's parser.
 fn trim(mut value: &[u8]) -> &[u8] {
     let is_space = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\r' | 0x0b | 0x0c);
     while let [first, rest @ ..] = value
         && is_space(first)
+        && !rest.is_empty()
     {
         value = rest;
     }
     while let [rest @ .., last] = value
         && is_space(last)
+        && !rest.is_empty()
     {
         value = rest;
     }
@@ -174,7 +179,9 @@ mod tests {
             ("lock:backup\n", Some("backup")),
             ("name: x\nlock:  \t a b \r\n", Some("a b")),
             ("lock:\n", None),
-            ("lock:  \n", None),
+            ("lock:  \n", Some(" ")),
+            ("lock: a \0b \n", Some("a ")),
+            ("lock: a\nlock: \0b\n", Some("a")),
             (" lock: x\n#lock: x\nLOCK: x\nlock : x\nlockx: x\n", None),
             ("lock: 1\nlock: 2\nlock: 3\nlock: 4\n", Some("4")),
             ("[snap]\nlock: x\n", None),

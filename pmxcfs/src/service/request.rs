@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | 1 | | text of `.version` |
 //! | 2 | | text of `.members` |
-//! | 3 | | text of `.vmlist`; shorter JSON if that is over 1 MiB |
+//! | 3 | | text of `.vmlist` |
 //! | 4 | key (256), value | |
 //! | 5 | key (256), node name (256), empty for this node | value |
 //! | 6 | path | content of the file |
@@ -17,7 +17,8 @@
 //! | 12 | `USER@REALM!TOKEN VALUE` | |
 //! | 13 | VMID u32, number of names u8, names of properties | as for 11 |
 //!
-//! Texts end in NUL. An error is a negative errno, without data.
+//! Texts end in NUL. An error is a negative errno, without data. `pieces` describes how an answer
+//! of more than 1 MiB is sent.
 
 use nix::errno::Errno;
 use pmxcfs_core::{
@@ -104,14 +105,16 @@ impl<'a> Request<'a> {
             10 => without_body(Self::RrdDump),
             11 => {
                 let (vmid, name) = u32_at_start(body)?;
+                let names = Ok(vec![last_text(name)?]);
                 let vmid = checked_vmid(vmid)?;
-                let names = last_text(name).map(|name| vec![name]);
                 Ok(Self::Properties { vmid, names })
             }
             12 => token(body),
             13 => {
                 let (vmid, rest) = u32_at_start(body)?;
-                let (&count, names) = rest.split_first().ok_or(Errno::EINVAL)?;
+                // The shortest name has one letter and its NUL.
+                let rest = rest.split_first().filter(|(_, names)| names.len() > 1);
+                let (&count, names) = rest.ok_or(Errno::EINVAL)?;
                 let vmid = checked_vmid(vmid)?;
                 let names = property_names(count, names);
                 Ok(Self::Properties { vmid, names })
@@ -209,6 +212,7 @@ mod tests {
     fn property_lists_must_match_their_count() {
         let names = |body: &[u8]| match decode(13, &[&[0; 4], body].concat()) {
             Ok(Request::Properties { names, .. }) => names,
+            Err(error) => Err(error),
             other => panic!("{other:?}"),
         };
         assert_eq!(names(b"\x02lock\0tags\0"), Ok(vec![&b"lock"[..], b"tags"]));

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use corosync_client::qb::{self, ConnectionId, Credentials, Event, SendError, Server};
+use corosync_client::qb::{self, ConnectionId, Credentials, Event, Request, Server};
 use corosync_os::locks::Unpoisoned as _;
 use nix::{
     errno::Errno,
@@ -18,7 +18,10 @@ use nix::{
 };
 use pmxcfs_client::clock;
 
-use super::answer::{Answers, Caller, Source};
+use super::{
+    answer::{Answers, Caller, Source},
+    pieces::{Pieces, Recipient},
+};
 use crate::{
     cluster::StatusService,
     fs::{Access, Fs},
@@ -141,6 +144,7 @@ impl Listening {
             options,
             server,
             answers: Answers::new(status, tree, access),
+            pieces: Pieces::new(),
             arrivals: VecDeque::new(),
             readers: 0,
             callers: BTreeMap::new(),
@@ -168,6 +172,7 @@ struct Serving {
     options: Options,
     server: Server,
     answers: Answers,
+    pieces: Pieces<ConnectionId>,
     /// Clients waiting for their connection, which takes longer than an answer.
     arrivals: VecDeque<(ConnectionId, Caller)>,
     callers: BTreeMap<ConnectionId, Caller>,
@@ -266,18 +271,11 @@ impl Serving {
                 connection,
                 request,
                 ..
-            } => {
-                if let Some(caller) = self.callers.get(&connection) {
-                    let (id, message) = (request.id, &request.message);
-                    let start = clock::monotonic();
-                    let answer = self.answers.answer(*caller, id, message);
-                    METRICS.clients.record(clock::monotonic() - start);
-                    self.respond(connection, id, answer.as_deref());
-                }
-            }
+            } => self.respond(connection, &request),
             Event::Closed {
                 connection, reason, ..
             } => {
+                self.pieces.forget(connection);
                 if let Some(caller) = self.callers.remove(&connection) {
                     self.readers -= usize::from(caller.is_read_only);
                     METRICS.connections.set(self.callers.len());
@@ -309,16 +307,26 @@ impl Serving {
         }
     }
 
-    fn respond(&mut self, connection: ConnectionId, id: i32, answer: Result<&[u8], &Errno>) {
-        let sent = match answer {
-            Ok(data) => self.server.respond(connection, id, 0, &[data]),
-            Err(error) => self.server.respond(connection, id, -(*error as i32), &[]),
+    fn respond(&mut self, connection: ConnectionId, request: &Request) {
+        let caller = self.callers.get(&connection).copied();
+        let Some((caller, message_max)) = caller.zip(self.server.message_max(connection)) else {
+            return;
         };
-        if let Err(SendError::TooLong { size, limit }) = sent {
-            tracing::warn!(id, size, limit, "an answer is too long for a local client");
-            let error = -(Errno::ENOBUFS as i32);
-            // A client that has gone is reported by an event.
-            self.server.respond(connection, id, error, &[]).ok();
-        }
+        let to = Recipient {
+            connection,
+            caller,
+            message_max,
+        };
+        let (message, start) = (&request.message, clock::monotonic());
+        let answer = |id, limit| self.answers.answer(caller, id, message, limit);
+        let reply = self.pieces.reply(to, request.id, message, answer);
+        METRICS.clients.record(clock::monotonic() - start);
+        let (error, data) = match &reply.data {
+            Ok(data) => (0, &data[..]),
+            Err(error) => (-(*error as i32), &[][..]),
+        };
+        // A client that has gone is reported by an event.
+        let body = [&reply.header[..], data];
+        self.server.respond(connection, reply.id, error, &body).ok();
     }
 }

@@ -20,7 +20,7 @@ enum Cut {
 }
 
 /// Shortens the lines of guests if `dump` exceeds `limit`: from about 5,000 guests, it is more than
-/// clients can receive.
+/// clients from before pve-cluster 9.1.7 can receive.
 pub(super) fn fit(dump: Bytes, limit: usize) -> Bytes {
     [Cut::Pressure, Cut::Digits, Cut::Transfer]
         .into_iter()

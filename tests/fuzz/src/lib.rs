@@ -334,11 +334,16 @@ fn status_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Captured requests, a few at a time.
+/// Captured requests, a few at a time; and each as a client of pieces sends it, which then asks for the next piece.
 fn pve2_seeds() -> Vec<Vec<u8>> {
     let requests = seeds::local_frames(&seeds::vectors("ipc/pve2-ops.hex"), &[">"]);
-    requests
-        .chunks(8)
-        .map(|some| join_all(some.to_vec()))
-        .collect()
+    let next = [0x4001_0000, 0, 20, 0, 1].map(u32::to_le_bytes).concat();
+    let in_pieces = |request: &Vec<u8>| {
+        let mut request = request.clone();
+        request[3] |= 0x40;
+        [request, next.clone()]
+    };
+    let pairs = Vec::from_iter(requests.iter().flat_map(in_pieces));
+    let groups = requests.chunks(8).chain(pairs.chunks(8));
+    groups.map(|some| join_all(some.to_vec())).collect()
 }

@@ -141,19 +141,29 @@ pub(super) fn configuration(input: &[u8]) -> u64 {
 pub(super) fn pve2(input: &[u8]) -> u64 {
     /// Requests for versions, members, guests, the log, and properties of guests.
     const WITH_JSON: [i32; 6] = [1, 2, 3, 8, 11, 13];
+    const IN_PIECES: i32 = 1 << 30;
+    const NEXT_PIECE: i32 = IN_PIECES | 1 << 16;
     let (mut answer, mut outcome) = (fuzzing::service(), Shape::default());
+    // For each of the two clients, its last operation and what has arrived of the answer.
+    let mut received = [(0, Vec::new()), (0, Vec::new())];
     for step in steps(input) {
         let id = step
             .bytes
             .first_chunk()
             .copied()
             .map_or(0, i32::from_le_bytes);
-        let answer = answer(id, &step.bytes, step.op % 2 == 1);
-        if let (Ok(text), true) = (&answer, WITH_JSON.contains(&id)) {
+        let (operation, text) = &mut received[usize::from(step.op % 2)];
+        if id != NEXT_PIECE {
+            (*operation, *text) = (id & !IN_PIECES, Vec::new());
+        }
+        let (header, data) = answer(id, &step.bytes, step.op % 2 == 1);
+        let is_last = header.first() != Some(&2);
+        text.extend_from_slice(data.as_deref().unwrap_or_default());
+        if data.is_ok() && is_last && WITH_JSON.contains(operation) {
             let parsed = serde_json::from_slice::<serde_json::Value>(text);
             assert!(parsed.is_ok(), "the answer is not JSON: {text:?}");
         }
-        outcome.note(&answer.map(|text| text.is_empty()));
+        outcome.note(&(is_last, data.map(|data| data.is_empty())));
     }
     outcome.finish()
 }

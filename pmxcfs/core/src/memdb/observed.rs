@@ -3,10 +3,13 @@
 //! Local to the process; clients only compare them for equality.
 
 /// The observed paths, in the order in which `.version` prints them.
-pub const OBSERVED_PATHS: [&str; 47] = [
+pub const OBSERVED_PATHS: [&str; 51] = [
     "corosync.conf",
     "corosync.conf.new",
+    "cluster-id",
     "storage.cfg",
+    "multipath.cfg",
+    "multipath-overrides.conf",
     "user.cfg",
     "domains.cfg",
     "notifications.cfg",
@@ -43,6 +46,7 @@ pub const OBSERVED_PATHS: [&str; 47] = [
     "sdn/.running-config",
     "virtual-guest/cpu-models.conf",
     "virtual-guest/profiles.cfg",
+    "virtual-guest/used-guest-ids",
     "firewall/cluster.fw",
     "mapping/directory.cfg",
     "mapping/pci.cfg",

@@ -12,12 +12,15 @@ pub fn text(write: impl FnOnce(&mut String) -> fmt::Result) -> String {
     out
 }
 
-/// Escapes the content of a JSON string; bytes that are not UTF-8 become replacement characters.
+/// Escapes the content of a JSON string; each byte that is not UTF-8 becomes a replacement character.
 #[must_use]
 pub fn escape(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len());
-    for c in String::from_utf8_lossy(bytes).chars() {
-        push_escaped(&mut out, c);
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            push_escaped(&mut out, c);
+        }
+        out.extend(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER));
     }
     out
 }
@@ -93,6 +96,12 @@ mod tests {
         let text = "a\"b\\c\n\u{0}\u{7f}\u{e4}\u{1f600}";
         assert_eq!(parse(&escape(text.as_bytes())), text);
         assert_eq!(escape(b"plain"), "plain");
+    }
+
+    #[test]
+    fn each_broken_byte_is_replaced() {
+        let escaped = escape(b"\xe2\x82a\xf0\x9f\x98\xe2\x82\xac\xed\xa0\x80");
+        assert_eq!(escaped.replace('\u{fffd}', "?"), "??a???\u{20ac}???");
     }
 
     #[test]

@@ -6,7 +6,10 @@ use std::{
         linux::net::SocketAddrExt as _,
         unix::net::{SocketAddr, UnixStream},
     },
-    sync::atomic::{AtomicU32, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
     time::Duration,
 };
 
@@ -15,9 +18,14 @@ use corosync_client::qb::{
     wire::{Hello, RequestHeader, ResponseHeader, WELCOME_LEN, Welcome},
 };
 use nix::unistd::getgid;
+use pmxcfs_core::dcdb::Backend as _;
 
 use super::{files, service};
-use crate::service::{Options, Service};
+use crate::{
+    cluster::StatusService,
+    fs::{testing::MemBackend, vmlist},
+    service::{Options, Service},
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -30,12 +38,17 @@ struct Running {
 
 impl Running {
     fn new() -> Self {
-        static NUMBER: AtomicU32 = AtomicU32::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        Self::named(&format!("pve2-test-{}-{number}", std::process::id()))
+        Self::with(service(None), files())
     }
 
-    fn named(name: &str) -> Self {
+    fn with(status: Arc<StatusService>, files: Arc<MemBackend>) -> Self {
+        static NUMBER: AtomicU32 = AtomicU32::new(0);
+        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+        let name = format!("pve2-test-{}-{number}", std::process::id());
+        Self::named(&name, status, files)
+    }
+
+    fn named(name: &str, status: Arc<StatusService>, files: Arc<MemBackend>) -> Self {
         let directory = tempfile::tempdir_in("/dev/shm").unwrap();
         let options = Options {
             name: name.to_owned(),
@@ -43,7 +56,7 @@ impl Running {
             directory: directory.path().to_owned(),
         };
         Self {
-            service: Service::start(options, service(None), files()).unwrap(),
+            service: Service::start(options, status, files).unwrap(),
             name: name.to_owned(),
             _directory: directory,
         }
@@ -71,6 +84,78 @@ fn call(client: &mut Client, id: i32, body: &[u8]) -> Result<(i32, Vec<u8>), Cli
     let answer = client.caller.call(&[&header, body], TIMEOUT)?;
     let header = ResponseHeader::decode(&answer).unwrap();
     Ok((header.error, answer[24..].to_vec()))
+}
+
+/// Asks as clients do since pve-cluster 9.1.7, without their fallback. `between` runs after each piece.
+fn call_in_pieces(
+    client: &mut Client,
+    id: i32,
+    body: &[u8],
+    mut between: impl FnMut(),
+) -> (i32, Vec<u8>) {
+    let (mut id, mut body, mut whole) = (id, body.to_vec(), Vec::new());
+    for number in 0_u32.. {
+        let (error, rest) = call(client, id | 1 << 30, &body).unwrap();
+        let (header, data) = rest.split_at(16);
+        assert_eq!(header[8..12], number.to_le_bytes());
+        whole.extend_from_slice(data);
+        if header[0] == 4 {
+            return (error, whole);
+        }
+        assert_eq!((error, header[0], data.len()), (0, 2, 1_048_536));
+        between();
+        (id, body) = (1 << 16, (number + 1).to_le_bytes().to_vec());
+    }
+    unreachable!("too many pieces")
+}
+
+#[test]
+fn answers_about_20_000_guests_are_exact() {
+    let (status, files) = (service(None), files());
+    let meta = "creation-qemu=10.1.2,ctime=1799496659,rtime=1799496659351,uid=wbpe6zwmorkg4g5th4gh";
+    let line = "8640000:web:running:0:1732616626:4:0.0123456789012345:8589934592:4294967296\0";
+    for vmid in 1000..21_000 {
+        let path = format!("nodes/n1/qemu-server/{vmid}.conf");
+        files.remote_write(&path, format!("meta: {meta}\n").as_bytes());
+        let key = format!("rrd/pve-vm-9.0/{vmid}");
+        status.set(key.as_bytes(), line.into()).unwrap();
+    }
+    let running = Running::with(Arc::clone(&status), Arc::clone(&files));
+    let client = &mut running.connect();
+    let list = vmlist(files.snapshot().guests()).into_bytes();
+    assert!(call_in_pieces(client, 3, b"", || ()) == (0, list));
+    // A change does not reach an answer that has begun.
+    let dump = status.shared_rrd_text().to_vec();
+    let change = || status.set(b"rrd/a", "1\0".into()).unwrap();
+    assert!(call_in_pieces(client, 10, b"", change) == (0, dump));
+    let query = b"\0\0\0\0\x01meta\0";
+    let (_, found) = call_in_pieces(client, 13, query, || ());
+    let found: serde_json::Value = serde_json::from_slice(&found).unwrap();
+    assert!((1000..21_000).all(|vmid| found[vmid.to_string()]["meta"] == meta));
+
+    // An older client still gets all guests, in a shorter list.
+    let (_, list) = call(client, 3, b"").unwrap();
+    assert_eq!(pmxcfs_client::guests::parse(&list).unwrap().len(), 20_003);
+    assert_eq!(call(client, 13, query).unwrap(), (-90, Vec::new()));
+}
+
+#[test]
+fn largest_file_needs_pieces() {
+    let (files, content) = (files(), Vec::from_iter((0..=250).cycle().take(1 << 20)));
+    files.remote_write("large", &content);
+    let running = Running::with(service(None), files);
+    let client = &mut running.connect();
+    assert!(call_in_pieces(client, 6, b"large\0", || ()) == (0, content));
+    assert_eq!(call(client, 6, b"large\0").unwrap(), (-90, Vec::new()));
+    assert_eq!(
+        call_in_pieces(client, 6, b"none\0", || ()),
+        (-2, Vec::new())
+    );
+    assert_eq!(call_in_pieces(client, 14, b"", || ()), (-44, Vec::new()));
+    assert_eq!(
+        call(client, 1 << 16, &[1, 0, 0, 0]).unwrap(),
+        (-44, Vec::new())
+    );
 }
 
 #[test]
@@ -122,7 +207,7 @@ fn clients_are_served_in_parallel() {
 fn socket_name_is_taken_over_when_free() {
     skip::own_process!();
     let first = Running::new();
-    let second = Running::named(&first.name);
+    let second = Running::named(&first.name, service(None), files());
     assert_eq!(call(&mut first.connect(), 2, b"").unwrap().0, 0);
     let mut client = first.connect();
     first.service.stop();

@@ -18,7 +18,10 @@ use pmxcfs_core::{
     },
 };
 
-use super::answer::{Answers, Caller};
+use super::{
+    ANSWER_MAX,
+    answer::{Answers, Caller},
+};
 use crate::{
     cluster::StatusService,
     fs::{Access, testing::MemBackend},
@@ -68,7 +71,7 @@ fn group_of_mount_reads_what_access_rules_allow() {
     let mut readable = |caller| {
         dirs.map(|dir| {
             let message = [&[0; REQUEST_HEADER_LEN][..], dir.as_bytes(), b"/f\0"].concat();
-            answers.answer(caller, 6, &message).map(drop)
+            answers.answer(caller, 6, &message, ANSWER_MAX).map(drop)
         })
     };
     assert_eq!(readable(ROOT), [Ok(()); 5]);
@@ -124,7 +127,7 @@ fn replay(name: &str, caller: Caller, answers: &mut Answers) -> Vec<String> {
         let number =
             |frame: &[u8], at: usize| i32::from_le_bytes(*frame[at..].first_chunk().unwrap());
         let id = number(&request.bytes, 0);
-        let answer = answers.answer(caller, id, &request.bytes);
+        let answer = answers.answer(caller, id, &request.bytes, ANSWER_MAX);
         if response.matches(&whole(id, &answer)) {
             continue;
         }
@@ -156,7 +159,12 @@ fn comparable(id: i32, data: &[u8]) -> String {
     let mut text = String::from_utf8(data.to_vec()).unwrap();
     match id {
         1 => {
+            // The captured daemon, 9.1.6, does not observe these.
             for path in [
+                "cluster-id",
+                "multipath.cfg",
+                "multipath-overrides.conf",
+                "virtual-guest/used-guest-ids",
                 "priv/ipam.db",
                 "priv/macs.db",
                 "sdn/fabrics/openfabric.cfg",
@@ -262,7 +270,7 @@ fn private_files_need_root_for_any_spelling() {
     let mut answers = answers_from(service(None), files());
     let mut read = |caller, path: &str| {
         let message = [&[0; 16], path.as_bytes(), b"\0"].concat();
-        answers.answer(caller, 6, &message)
+        answers.answer(caller, 6, &message, ANSWER_MAX)
     };
     for path in [
         "priv/shadow.cfg",
@@ -278,4 +286,41 @@ fn private_files_need_root_for_any_spelling() {
         Ok(Bytes::from("secret\n"))
     );
     assert!(read(WWW_DATA, "/user.cfg").is_ok());
+}
+
+#[test]
+fn files_of_proxmox_ve_9_3_have_counters() {
+    let backend = files();
+    let mut answers = answers_from(service(None), Arc::clone(&backend));
+    let mut version = || {
+        let text = answers.answer(ROOT, 1, &[0; REQUEST_HEADER_LEN], ANSWER_MAX);
+        String::from_utf8(text.unwrap().into()).unwrap()
+    };
+    backend.remote(mkdir("virtual-guest"));
+    backend.remote(create("multipath.cfg"));
+    backend.remote(create("virtual-guest/used-guest-ids"));
+    let text = version().replace(['"', '\n'], "");
+    for part in [
+        "corosync.conf.new: 1,cluster-id: 1,storage.cfg: 2,multipath.cfg: 2,multipath-overrides.conf: 1,",
+        "virtual-guest/profiles.cfg: 1,virtual-guest/used-guest-ids: 2,",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+}
+
+#[test]
+fn unknown_request_is_logged_once() {
+    let mut answers = answers_from(service(None), files());
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
+    tracing::subscriber::with_default(subscriber.finish(), || {
+        for id in [14, 14, 9, 14].into_iter().chain(100..1000) {
+            let answer = answers.answer(WWW_DATA, id, &[0; REQUEST_HEADER_LEN], ANSWER_MAX);
+            assert_eq!(answer, Err(Errno::ECHRNG));
+        }
+    });
+    let log = std::fs::read_to_string(log.path()).unwrap();
+    let count = |text| log.matches(text).count();
+    assert_eq!((count("request 14;"), count("request 9;")), (1, 1), "{log}");
+    assert_eq!(count("unknown request"), 64);
 }

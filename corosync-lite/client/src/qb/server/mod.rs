@@ -409,6 +409,11 @@ impl Server {
         self.open(connection).map(|open| open.traffic)
     }
 
+    /// The length of the longest message on an open connection, header included.
+    pub fn message_max(&self, connection: ConnectionId) -> Option<usize> {
+        self.open(connection).map(|open| open.max_message)
+    }
+
     /// The credentials of an open connection's client.
     pub fn credentials(&self, connection: ConnectionId) -> Option<Credentials> {
         self.open(connection).map(|open| open.credentials)
