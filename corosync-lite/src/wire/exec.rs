@@ -35,6 +35,7 @@
 //! | | 1 | change | node u32, value u32, parameter u8 (1 expected votes, 2 votes, 3 cancel `wait_for_all`), reserved (7) |
 //! | | 2 | device | registered u32 (0, 1), name (255, with NUL), reserved (5) |
 //! | | 3 | device renamed | old and new name (255 each, with NUL), reserved (2) |
+//! | | 4 | the device's extra information | node u32, n u32 (0 clears it, at most 4096), n bytes |
 //!
 //! A cmap item is: key as a long name, type u8 (0 absent, 8 a u64), reserved (7), length u64, value padded to a
 //! multiple of 8. The only key that is sent is `totem.config_version`.
@@ -42,7 +43,7 @@
 //! The reasons in cpg are 1 join, 2 leave, 3 node down, 4 node up and 5 process exited.
 //!
 //! The flags in votequorum are 1 quorate, 2 leaving, 4 `wait_for_all` pending, and 8 no other node seen yet; for the
-//! device, 16 registered, 32 alive, 64 casts its vote and 128 master wins.
+//! device, 16 registered, 32 alive, 64 casts its vote, 128 master wins and 256 has extra information.
 
 use bytes::Bytes;
 
@@ -162,7 +163,7 @@ mod tests {
     fn known_ids() -> Vec<u32> {
         vec![
             0, 0x10000, 0x10001, 0x10002, 0x10003, 0x10004, 0x20000, 0x20001, 0x20002, 0x20003,
-            0x20005, 0x20006, 0x50000, 0x50001, 0x50002, 0x50003,
+            0x20005, 0x20006, 0x50000, 0x50001, 0x50002, 0x50003, 0x50004,
         ]
     }
 

@@ -6,11 +6,13 @@ use std::ops::BitOr;
 use bytes::Bytes;
 
 use super::{DecodeError, NodeId, Put, Reader};
+use crate::service::votequorum::EXTRA_INFO_MAX;
 
 const FUNCTION_NODE_INFO: u16 = 0;
 const FUNCTION_RECONFIGURE: u16 = 1;
 const FUNCTION_DEVICE: u16 = 2;
 const FUNCTION_DEVICE_RENAME: u16 = 3;
+const FUNCTION_EXTRA_INFO: u16 = 4;
 /// Length of the field for a device's name, including its terminator.
 const DEVICE_NAME_CAPACITY: usize = 255;
 
@@ -41,6 +43,13 @@ pub enum Message {
         old: Bytes,
         /// The new name.
         new: Bytes,
+    },
+    /// What a quorum device has attached to its node. Corosync 3.1 skips this message.
+    ExtraInfo {
+        /// The sender.
+        node: NodeId,
+        /// Empty if it was cleared.
+        info: Bytes,
     },
 }
 
@@ -89,6 +98,8 @@ impl NodeFlags {
     pub(crate) const DEVICE_CAST_VOTE: Self = Self(64);
     /// The device alone decides.
     pub(crate) const DEVICE_MASTER_WINS: Self = Self(128);
+    /// The device has extra information.
+    pub(crate) const DEVICE_EXTRA_INFO: Self = Self(256);
 
     /// Whether all flags of `other` are set.
     #[must_use]
@@ -128,6 +139,7 @@ impl Message {
             Self::Reconfigure { .. } => FUNCTION_RECONFIGURE,
             Self::Device { .. } => FUNCTION_DEVICE,
             Self::DeviceRename { .. } => FUNCTION_DEVICE_RENAME,
+            Self::ExtraInfo { .. } => FUNCTION_EXTRA_INFO,
         }
     }
 
@@ -175,6 +187,14 @@ impl Message {
                 reader.skip(2)?;
                 Self::DeviceRename { old, new }
             }
+            Ok(FUNCTION_EXTRA_INFO) => {
+                let (node, len) = (reader.node()?, reader.length()?);
+                if len > EXTRA_INFO_MAX {
+                    return Err(DecodeError::Malformed("length of the extra information"));
+                }
+                let info = Bytes::copy_from_slice(reader.take(len)?);
+                Self::ExtraInfo { node, info }
+            }
             _ => return Err(DecodeError::UnknownKind(function)),
         };
         Ok(message)
@@ -208,6 +228,11 @@ impl Message {
                 encode_device_name(old, out);
                 encode_device_name(new, out);
                 out.put_zeros(2);
+            }
+            Self::ExtraInfo { node, info } => {
+                out.put_u32(node.0);
+                out.put_length(info.len());
+                out.put_bytes(info);
             }
         }
     }
@@ -256,11 +281,24 @@ mod tests {
                 Message::Reconfigure { node, value, parameter: Parameter::Votes },
                 Message::Reconfigure { node, value, parameter: Parameter::CancelWaitForAll },
                 Message::Device { registered, name: old.clone() },
+                Message::ExtraInfo { node, info: new.clone() },
                 Message::DeviceRename { old, new },
             ] {
                 assert_round_trip(exec::Message::Votequorum(message));
             }
         }
+    }
+
+    #[test]
+    fn oversized_extra_info_is_rejected() {
+        let decode = |len| {
+            let (node, info) = (NodeId(1), vec![7; len].into());
+            let mut out = Vec::new();
+            exec::Message::Votequorum(Message::ExtraInfo { node, info }).encode(&mut out);
+            exec::Message::decode(&out.into())
+        };
+        assert!(decode(EXTRA_INFO_MAX).is_ok());
+        assert!(decode(EXTRA_INFO_MAX + 1).is_err());
     }
 
     #[test]

@@ -24,6 +24,26 @@ fn votes(ring: &Ring, id: usize) -> Vec<String> {
     lines.map(|line| line.replace(" (local)", "")).collect()
 }
 
+/// Sets and clears a device's extra information on each node. The tool can do that since Corosync 3.2.0.
+fn exchange_extra_info(ring: &Ring) {
+    let help = ring.host(1).sh("corosync-quorumtool -h").unwrap();
+    if !help.stdout.contains("-X <string>") {
+        return;
+    }
+    for id in [1, 2] {
+        for (option, is_set) in [("-X rack-7", true), ("-C", false), ("-X rack-7", true)] {
+            ring.host(id).run(&format!("corosync-quorumtool {option}"));
+            let shown = format!("n{id} [rack-7]");
+            await_true(DEADLINE, option, || {
+                [1, 2].iter().all(|on| {
+                    let lines = votes(ring, *on);
+                    lines.iter().any(|line| line.contains(&shown)) == is_set
+                })
+            });
+        }
+    }
+}
+
 #[test]
 fn qdevice_keeps_remaining_node_quorate() {
     or_skip!(can_run() && available(&[Requirement::Qdevice]));
@@ -37,6 +57,7 @@ fn qdevice_keeps_remaining_node_quorate() {
     await_true(DEADLINE, "the same votes on both", || {
         votes(&ring, 1) == votes(&ring, 2)
     });
+    exchange_extra_info(&ring);
     crate::tools::show_the_same_settings(&ring);
     // The server's information about the nodes comes from the daemons.
     let known = ring.host(1).run("corosync-qnetd-tool -l");

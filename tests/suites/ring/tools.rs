@@ -18,6 +18,19 @@ fn on_both(ring: &Ring, command: &str) -> [String; 2] {
     })
 }
 
+/// Returns the map of one node of each kind. corosync-lite shows the ports of the links, as Corosync
+/// does since 3.1.10, so they are left out next to an older one.
+fn maps(ring: &Ring) -> [String; 2] {
+    let [corosync, lite] = on_both(ring, "corosync-cmapctl");
+    let is_port = |line: &str| line.starts_with("runtime.config.") && line.contains(".mcastport ");
+    let has_ports = corosync.lines().any(is_port);
+    let kept: Vec<_> = lite
+        .lines()
+        .filter(|it| has_ports || !is_port(it))
+        .collect();
+    [corosync, kept.join("\n")]
+}
+
 /// Masks numbers and addresses, so that only the format remains.
 fn form(text: &str) -> String {
     let digit = |c: char| if c.is_ascii_digit() { '0' } else { c };
@@ -76,7 +89,7 @@ pub(crate) fn show_the_same_settings(ring: &Ring) {
         });
         lines.map(str::to_owned).collect()
     };
-    let [corosync, lite] = on_both(ring, "corosync-cmapctl").map(|text| settings(&text));
+    let [corosync, lite] = maps(ring).map(|text| settings(&text));
     assert_eq!(corosync, lite, "settings in the map");
 }
 
@@ -99,7 +112,7 @@ pub(crate) fn print_the_same_of_links(ring: &Ring) {
             corosync == lite
         });
     }
-    let [corosync, lite] = on_both(ring, "corosync-cmapctl").map(|text| keys(&text));
+    let [corosync, lite] = maps(ring).map(|text| keys(&text));
     assert_eq!(corosync, lite, "keys of the map");
 }
 
@@ -141,7 +154,7 @@ fn tools_print_same_output_on_both() {
     let [corosync, lite] =
         groups.map(|text| text.lines().map(str::to_owned).collect::<BTreeSet<_>>());
     assert_eq!(corosync, lite, "members of groups");
-    let [corosync, lite] = on_both(&ring, "corosync-cmapctl").map(|text| keys(&text));
+    let [corosync, lite] = maps(&ring).map(|text| keys(&text));
     assert_eq!(corosync, lite, "keys of the map");
     show_the_same_settings(&ring);
     let [corosync, lite] = on_both(&ring, "corosync-cmapctl -m stats").map(|text| counters(&text));

@@ -34,7 +34,7 @@ impl Votequorum {
             Response::Info(Ok(info)) => Ok(Some(info)),
             Response::Info(Err(Status::NOT_EXIST)) => Ok(None),
             Response::Info(Err(status)) => Err(because(NAME)(Cause::Refused(status))),
-            Response::Done(_) => Err(self.0.unexpected()),
+            Response::Done(_) | Response::ExtraInfo(_) => Err(self.0.unexpected()),
         }
     }
 
@@ -79,7 +79,7 @@ impl Votequorum {
     fn change(&mut self, request: &Request) -> Result<(), Error> {
         match self.ask(request)? {
             Response::Done(status) => self.0.done(status),
-            Response::Info(_) => Err(self.0.unexpected()),
+            Response::Info(_) | Response::ExtraInfo(_) => Err(self.0.unexpected()),
         }
     }
 

@@ -1,11 +1,15 @@
 //! Service `votequorum`: votes of nodes, and the quorum device.
 
+use bytes::Bytes;
+
 use super::layout::{Builder, DecodeError, Fields, Message, RingId, Status, bare, with_u32};
 
 /// Name of the service.
 pub const NAME: &str = "votequorum";
 /// Length of the field for a device's name, including its NUL.
 const DEVICE_NAME: usize = 255;
+/// Maximum length of the extra information that a device attaches to its node.
+pub const EXTRA_INFO_MAX: usize = 4096;
 
 /// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +42,10 @@ pub enum Request {
     },
     /// Set whether the node that the device selects is quorate whatever the vote count.
     DeviceMasterWins { name: String, allow: bool },
+    /// Set the device's extra information for this node; an empty one clears it.
+    SetExtraInfo { info: Bytes },
+    /// Get the extra information of a node's device.
+    GetExtraInfo { nodeid: u32 },
 }
 
 impl Request {
@@ -79,6 +87,12 @@ impl Request {
                 name: name()?,
                 allow: fields.u32(272)? != 0,
             },
+            10 => Self::SetExtraInfo {
+                info: extra_info(fields, 16, 20)?,
+            },
+            11 => Self::GetExtraInfo {
+                nodeid: fields.u32(16)?,
+            },
             id => return Err(DecodeError::UnknownId(id)),
         })
     }
@@ -114,8 +128,22 @@ impl Request {
             Self::DeviceMasterWins { name, allow } => {
                 named(280, name).u32(272, u32::from(*allow)).request(9, &[])
             }
+            Self::SetExtraInfo { info } => Builder::new(24 + info.len())
+                .count(16, info.len())
+                .bytes(20, info)
+                .request(10, &[]),
+            Self::GetExtraInfo { nodeid } => with_u32(11, *nodeid),
         }
     }
+}
+
+/// Reads a device's extra information, whose length is at `length_at`.
+fn extra_info(fields: Fields<'_>, length_at: usize, at: usize) -> Result<Bytes, DecodeError> {
+    let length = fields.size(length_at)?;
+    if length > EXTRA_INFO_MAX {
+        return Err(DecodeError::BadField("length of the extra information"));
+    }
+    fields.bytes(at, length).map(Bytes::copy_from_slice)
 }
 
 /// Information about a node and this partition.
@@ -156,6 +184,7 @@ pub mod flags {
     pub const DEVICE_ALIVE: u32 = 128;
     pub const DEVICE_CAST_VOTE: u32 = 256;
     pub const DEVICE_MASTER_WINS: u32 = 512;
+    pub const DEVICE_HAS_EXTRA_INFO: u32 = 1024;
 }
 
 /// A response to a client.
@@ -163,6 +192,8 @@ pub mod flags {
 pub enum Response {
     /// To [`Request::GetInfo`]; [`Status::NOT_EXIST`] for an unknown node.
     Info(Result<Info, Status>),
+    /// To [`Request::GetExtraInfo`]; empty if the node has none.
+    ExtraInfo(Result<Bytes, Status>),
     /// To all other requests.
     Done(Status),
 }
@@ -175,6 +206,12 @@ impl Response {
             // Same length as a successful response, as clients copy the whole structure.
             Self::Info(Err(status)) => return Builder::new(320).message(1, *status),
             Self::Info(Ok(info)) => info,
+            // Clients read the length even after an error.
+            Self::ExtraInfo(Err(status)) => return Builder::new(32).message(6, *status),
+            Self::ExtraInfo(Ok(info)) => {
+                let fields = Builder::new(32 + info.len()).count(24, info.len());
+                return fields.bytes(28, info).message(6, Status::OK);
+            }
         };
         let numbers = [
             info.nodeid,
@@ -204,6 +241,8 @@ impl Response {
             0 => return Ok(Self::Done(status)),
             1 if status != Status::OK => return Ok(Self::Info(Err(status))),
             1 => {}
+            6 if status != Status::OK => return Ok(Self::ExtraInfo(Err(status))),
+            6 => return Ok(Self::ExtraInfo(Ok(extra_info(fields, 24, 28)?))),
             id => return Err(DecodeError::UnknownId(id)),
         }
         Ok(Self::Info(Ok(Info {
@@ -249,6 +288,15 @@ pub enum Event {
         /// Its members.
         members: Vec<u32>,
     },
+    /// A node has sent its device's extra information. Libraries before 3.2.0 fail on this event.
+    ExtraInfo {
+        /// The client's context.
+        context: u64,
+        /// The node.
+        nodeid: u32,
+        /// Empty if it was cleared.
+        info: Bytes,
+    },
 }
 
 impl Event {
@@ -285,6 +333,16 @@ impl Event {
                 .count(48, members.len())
                 .u32s(56, members)
                 .message(5, Status::OK),
+            Self::ExtraInfo {
+                context,
+                nodeid,
+                info,
+            } => Builder::new(48 + info.len())
+                .u64(24, *context)
+                .u32(32, *nodeid)
+                .count(40, info.len())
+                .bytes(48, info)
+                .message(7, Status::OK),
         }
     }
 
@@ -316,6 +374,11 @@ impl Event {
                 context: fields.u64(24)?,
                 ring: fields.ring(32)?,
                 members: fields.u32s(56, fields.size(48)?)?,
+            },
+            7 => Self::ExtraInfo {
+                context: fields.u64(24)?,
+                nodeid: fields.u32(32)?,
+                info: extra_info(fields, 40, 48)?,
             },
             id => return Err(DecodeError::UnknownId(id)),
         })

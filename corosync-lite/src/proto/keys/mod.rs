@@ -49,7 +49,7 @@ pub(crate) const SERVICES: [ServiceFacts; 5] = [
     service(1, "cfg", 5),
     service(2, "cpg", 7),
     service(3, "quorum", 0),
-    service(5, "votequorum", 4),
+    service(5, "votequorum", 5),
 ];
 
 const fn service(id: u16, name: &'static str, functions: u16) -> ServiceFacts {
@@ -222,10 +222,10 @@ pub(crate) fn put_effective(map: &mut Map, config: &Config) {
     let compression = "runtime.config.totem.knet_compression";
     map.set(&format!("{compression}_model"), Raw::text(model));
     map.set(&format!("{compression}_level"), Raw::i32(level));
-    put_ping_timers(map, config);
+    put_links(map, config);
 }
 
-fn put_ping_timers(map: &mut Map, config: &Config) {
+fn put_links(map: &mut Map, config: &Config) {
     const PREFIX: &str = "runtime.config.totem.interface.";
     let of_link = |key: &str| {
         key.strip_prefix(PREFIX)?
@@ -249,6 +249,9 @@ fn put_ping_timers(map: &mut Map, config: &Config) {
         let key = format!("{PREFIX}{number}.knet_ping");
         map.set(&format!("{key}_interval"), Raw::u32(link.ping_interval));
         map.set(&format!("{key}_timeout"), Raw::u32(link.ping_timeout));
+        if config.totem.transport == Transport::Knet {
+            map.set(&format!("{PREFIX}{number}.mcastport"), Raw::u16(link.port));
+        }
     }
 }
 

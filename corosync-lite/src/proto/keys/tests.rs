@@ -66,6 +66,7 @@ fn derived_settings_are_in_map() {
         ("runtime.config.totem.token", Raw::u32(3000)),
         (model, Raw::text("none")),
         (ping, Raw::u32(1500)),
+        ("runtime.config.totem.interface.0.mcastport", Raw::u16(5405)),
     ] {
         assert_value(&map, key, value);
     }

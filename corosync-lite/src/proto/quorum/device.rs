@@ -89,6 +89,7 @@ impl Quorum {
             for flag in DEVICE_FLAGS {
                 self.votes.set_own_flag(flag, false);
             }
+            self.change_extra_info(Bytes::new());
             self.send_node_info(lane);
             self.forget_name(self.device.name.clone());
         }

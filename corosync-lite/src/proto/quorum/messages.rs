@@ -1,5 +1,7 @@
 //! Handles quorum messages from other nodes, in total order.
 
+use bytes::Bytes;
+
 use crate::wire::NodeId;
 use crate::wire::votequorum::{Message, NodeFlags, NodeInfo, Parameter};
 
@@ -36,6 +38,7 @@ impl Quorum {
                     self.device.name = new;
                 }
             }
+            Message::ExtraInfo { info, .. } => self.handle_extra_info(sender, &info),
         }
         self.publish();
     }
@@ -66,6 +69,10 @@ impl Quorum {
             _ => info.flags,
         };
         let has = |flag| flags.contains(flag);
+        if !own && !has(NodeFlags::DEVICE_EXTRA_INFO) {
+            // A node that has restarted sends no message to clear it.
+            self.extra_info.put(node, Bytes::new());
+        }
         let decided = has(NodeFlags::QUORATE);
         let adopts = decided && !self.votes.quorate && info.expected_votes > 0;
         if adopts && !self.votes.in_sync {

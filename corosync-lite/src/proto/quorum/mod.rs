@@ -10,6 +10,7 @@
 //! | `messages` | messages from other nodes |
 //! | `sync` | the steps of a synchronization |
 //! | `device` | the device of this node: calls and timer |
+//! | `extra_info` | what the devices attach to their nodes |
 //! | `requests` | all other client requests |
 //! | `trackers` | events for clients |
 //! | `report` | log lines, map keys and status |
@@ -21,6 +22,7 @@
 //! The announced state never changes during a synchronization.
 
 mod device;
+mod extra_info;
 mod messages;
 mod report;
 mod requests;
@@ -44,6 +46,7 @@ use crate::wire::votequorum::{Message, NodeFlags, NodeInfo, Parameter};
 use crate::wire::{NodeId, RingId};
 
 use device::Device;
+use extra_info::ExtraInfo;
 use trackers::Trackers;
 use votes::{Decrease, Votes};
 
@@ -57,8 +60,6 @@ pub(crate) enum Part {
     /// `votequorum`: exchanges votes. Exists only with a provider.
     Votequorum,
 }
-
-impl Part {}
 
 /// An action for the caller; actions are in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,6 +115,7 @@ pub struct Quorum {
     removed: Vec<NodeId>,
     announced: Announced,
     device: Device,
+    extra_info: ExtraInfo,
     /// When nodes that left stop counting.
     last_man: Option<Instant>,
     /// Permanently disabled, because a node has several votes.
@@ -163,6 +165,7 @@ impl Quorum {
             removed: Vec::new(),
             announced: Announced::default(),
             device: Device::default(),
+            extra_info: ExtraInfo::default(),
             last_man: None,
             last_man_off: false,
             told_expected: 0,
@@ -331,11 +334,12 @@ impl Quorum {
 
     fn send_node_info(&mut self, lane: Lane) {
         let own = self.votes.own();
+        let has_extra_info = self.extra_info.has(self.us);
         let info = NodeInfo {
             node: self.us,
             votes: own.votes,
             expected_votes: own.expected,
-            flags: own.flags,
+            flags: own.flags.with(NodeFlags::DEVICE_EXTRA_INFO, has_extra_info),
         };
         self.send(lane, Message::NodeInfo(info));
     }

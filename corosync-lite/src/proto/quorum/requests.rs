@@ -72,6 +72,8 @@ impl Quorum {
             Request::DeviceMasterWins { name, allow } => {
                 self.device_master_wins(client, &name, allow);
             }
+            Request::SetExtraInfo { info } => self.set_extra_info(client, info),
+            Request::GetExtraInfo { nodeid } => self.get_extra_info(client, NodeId(nodeid)),
         }
         self.publish();
     }
@@ -110,6 +112,7 @@ impl Quorum {
         if wanted & (TRACK_CURRENT | TRACK_CHANGES) != 0 {
             self.notify_nodelist(client, context);
             self.notify_votequorum(client, context);
+            self.notify_all_extra_info(client, context);
         }
         if self.trackers.votequorum.contains_key(&client) {
             return Status::EXIST;
@@ -172,13 +175,13 @@ impl Quorum {
             highest_expected: counted().map(|record| record.expected).max().unwrap_or(0),
             total_votes: total,
             quorum: self.votes.quorum,
-            flags: self.info_flags(record),
+            flags: self.info_flags(node, record),
             device_votes: self.votes.device,
             device_name: shown(&self.device.name),
         })
     }
 
-    fn info_flags(&self, record: Record) -> u32 {
+    fn info_flags(&self, node: NodeId, record: Record) -> u32 {
         let settings = &self.settings;
         let has = |flag| record.flags.contains(flag);
         let bits = [
@@ -195,6 +198,7 @@ impl Quorum {
                 has(NodeFlags::DEVICE_MASTER_WINS),
                 flags::DEVICE_MASTER_WINS,
             ),
+            (self.extra_info.has(node), flags::DEVICE_HAS_EXTRA_INFO),
         ];
         let set = bits.into_iter().filter(|(set, _)| *set);
         set.fold(0, |all, (_, bit)| all | bit)

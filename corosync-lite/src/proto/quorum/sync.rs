@@ -31,6 +31,7 @@ impl Quorum {
             left: self.left.clone(),
         });
         let somebody_left = self.votes.enter(members, transitional);
+        self.extra_info.enter(members);
         self.ring = ring;
         if self.provider {
             self.start_last_man(now, somebody_left);
@@ -46,6 +47,9 @@ impl Quorum {
         }
         self.device.holds_sync = self.device.awaited;
         self.send_node_info(Lane::Sync);
+        if self.extra_info.has(self.us) {
+            self.send_extra_info(Lane::Sync);
+        }
         self.send_device_info(Lane::Sync);
         if !self.device.name.is_empty() {
             let name = self.device.name.clone();

@@ -25,6 +25,8 @@ pub(super) struct Trackers {
     pub(super) quorum: BTreeSet<ClientId>,
     /// Clients of `votequorum`, each with the context that it passed.
     pub(super) votequorum: BTreeMap<ClientId, u64>,
+    /// Clients of `votequorum` that have set or read extra information, tracking or not.
+    pub(super) extra_info_readers: BTreeSet<ClientId>,
 }
 
 impl Trackers {
@@ -32,6 +34,7 @@ impl Trackers {
         self.models.remove(&client);
         self.quorum.remove(&client);
         self.votequorum.remove(&client);
+        self.extra_info_readers.remove(&client);
     }
 
     pub(super) fn model(&self, client: ClientId) -> Model {

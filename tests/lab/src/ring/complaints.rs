@@ -105,7 +105,11 @@ const UNREADABLE: &str = "Unable to decrypt packet from ";
 const BEFORE_UNREADABLE: [&str; 2] = ["Digest does not match", "Unable to decrypt/auth packet"];
 
 /// What libknet logs about a packet from an address that is not that of one of its links.
-const UNKNOWN_SENDER: [&str; 2] = ["Unable to determine source link", "Packet rejected"];
+const UNKNOWN_SENDER: [&str; 3] = [
+    "Unable to determine source link",
+    "Packet rejected",
+    "Invalid link_id in packet (unconfigured)",
+];
 
 /// The lines of a log, except those about unknown senders while Corosync exits. It then stops forwarding data, and
 /// removes its links one by one, but still receives from nodes that have not noticed yet.

@@ -3,6 +3,7 @@
 mod captures;
 mod conversations;
 mod device;
+mod extra_info;
 mod net;
 mod options;
 mod simulated;

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::Setup;
 use super::net::Net;
 use crate::proto::srp::Lane;
-use crate::service::votequorum::Request;
+use crate::service::votequorum::{Request, Response};
 use crate::service::{ClientId, RingId};
 use crate::wire::NodeId;
 use crate::wire::votequorum::{Message, NodeFlags, NodeInfo, Parameter};
@@ -28,6 +28,8 @@ enum Step {
     Expect(u8, u8),
     /// Nodes stop waiting for missing ones.
     Cancel(u8),
+    /// A node's device sets extra information of this length. The message is not delivered yet.
+    Attach(u8, u8),
 }
 
 const NODES: usize = 6;
@@ -165,6 +167,31 @@ impl World {
         self.partition(&spread);
     }
 
+    fn attach(&mut self, id: u32, len: u8) {
+        let name = "A".to_owned();
+        self.net.call(id, Request::DeviceRegister { name });
+        let (now, info) = (self.net.now, vec![len; len.into()].into());
+        let peer = self.net.peer(id);
+        peer.core
+            .handle_votequorum_request(now, ClientId(1), Request::SetExtraInfo { info });
+        peer.drain();
+    }
+
+    /// All members show what each of them has set last.
+    fn check_extra_info(&mut self) -> Result<(), TestCaseError> {
+        for group in self.net.groups() {
+            self.net.run(&group);
+            for &nodeid in &group {
+                let own = self.net.call(nodeid, Request::GetExtraInfo { nodeid });
+                prop_assert!(matches!(own, Response::ExtraInfo(Ok(_))));
+                for id in &group {
+                    prop_assert_eq!(&self.net.call(*id, Request::GetExtraInfo { nodeid }), &own);
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn step(&mut self, step: &Step) {
         self.steps += 1;
         match step {
@@ -199,6 +226,11 @@ impl World {
                 if let Some(id) = self.one(*which) {
                     let votes = u32::from(*votes);
                     self.net.call(id, Request::SetExpected { votes });
+                }
+            }
+            Step::Attach(which, len) => {
+                if let Some(id) = self.one(*which) {
+                    self.attach(id, *len);
                 }
             }
             Step::Cancel(which) => {
@@ -258,7 +290,7 @@ fn message() -> impl Strategy<Value = Message> {
     ];
     let name = || prop::sample::select(vec!["", "A", "B"]).prop_map(Into::into);
     prop_oneof![
-        (number(), number(), number(), 0_u32..256).prop_map(|(node, votes, expected, flags)| {
+        (number(), number(), number(), 0_u32..512).prop_map(|(node, votes, expected, flags)| {
             Message::NodeInfo(NodeInfo {
                 node: NodeId(node),
                 votes,
@@ -275,6 +307,10 @@ fn message() -> impl Strategy<Value = Message> {
         ),
         (any::<bool>(), name()).prop_map(|(registered, name)| Message::Device { registered, name }),
         (name(), name()).prop_map(|(old, new)| Message::DeviceRename { old, new }),
+        (number(), name()).prop_map(|(node, info)| Message::ExtraInfo {
+            node: NodeId(node),
+            info,
+        }),
     ]
 }
 
@@ -298,6 +334,8 @@ fn request() -> impl Strategy<Value = Request> {
             ring,
         }),
         (name(), any::<bool>()).prop_map(|(name, allow)| Request::DeviceMasterWins { name, allow }),
+        name().prop_map(|text| Request::SetExtraInfo { info: text.into() }),
+        number().prop_map(|nodeid| Request::GetExtraInfo { nodeid }),
     ]
 }
 
@@ -338,6 +376,21 @@ proptest! {
             world.step(step);
             world.check_agreement()?;
         }
+    }
+
+    #[test]
+    fn members_agree_on_extra_info(
+        seed: u64,
+        steps in prop::collection::vec(
+            prop_oneof![step(), (any::<u8>(), 0_u8..3).prop_map(|(node, len)| Step::Attach(node, len))],
+            1..16,
+        ),
+    ) {
+        let mut world = World::new(Setup::new(4, &["device {\nmodel: net\n}"]), seed);
+        for step in &steps {
+            world.step(step);
+        }
+        world.check_extra_info()?;
     }
 
     /// Whatever members and clients send, the core keeps working and answers each request at most
