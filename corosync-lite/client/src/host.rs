@@ -10,7 +10,7 @@ use std::process::Command;
 
 use nix::unistd::{Group, User, gethostname};
 
-use crate::config::hazard::{Daemon, Programs, version};
+use crate::config::hazard::{Daemon, Programs};
 use crate::config::{AnyNode, Host};
 
 /// Directories of installed daemons.
@@ -30,28 +30,35 @@ pub fn any_node(text: &[u8]) -> AnyNode {
 pub fn programs() -> Programs {
     let running = fs::read_to_string("/run/corosync.pid")
         .and_then(|pid| fs::read_to_string(format!("/proc/{}/comm", pid.trim())));
-    let daemon = match (
+    // One that runs from another directory was built together with this program.
+    let lite = || {
+        installed("corosync-lite").unwrap_or(Programs {
+            daemon: Some(Daemon::Lite),
+            has_long_names: true,
+            ..Programs::default()
+        })
+    };
+    let found = match (
         running.as_deref().map(str::trim),
         ThisHost.has_corosync_lite(),
     ) {
-        (Ok("corosync-lite"), _) => Some(Daemon::Lite),
-        (Ok("corosync"), _) | (_, false) => installed_corosync(),
-        (_, true) => installed_corosync().is_none().then_some(Daemon::Lite),
+        (Ok("corosync-lite"), _) => Some(lite()),
+        (Ok("corosync"), _) | (_, false) => installed("corosync"),
+        (_, true) => installed("corosync").is_none().then(lite),
     };
     Programs {
-        daemon,
         has_proxmox_ve: Some(Path::new("/usr/share/perl5/PVE/Corosync.pm").exists()),
+        ..found.unwrap_or_default()
     }
 }
 
-fn installed_corosync() -> Option<Daemon> {
-    let mut paths = PROGRAMS
-        .iter()
-        .rev()
-        .map(|it| Path::new(it).join("corosync"));
+/// What the installed daemon of this name says about itself.
+#[must_use]
+pub fn installed(name: &str) -> Option<Programs> {
+    let mut paths = PROGRAMS.iter().rev().map(|it| Path::new(it).join(name));
     let output = paths.find_map(|path| Command::new(path).arg("-v").output().ok())?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    version(text.split_once("version '")?.1).map(Daemon::Corosync)
+    let found = Programs::from_version_text(&String::from_utf8_lossy(&output.stdout));
+    found.daemon.map(|_| found)
 }
 
 /// This machine.

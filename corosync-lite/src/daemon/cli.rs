@@ -94,7 +94,7 @@ pub struct Cli {
     #[arg(short, long)]
     pub foreground: bool,
 
-    /// Check the configuration and exit; unlike a start, this also rejects SCTP links
+    /// Check the configuration and exit; unlike a start, this also rejects SCTP links, and encryption that the installed Corosync reads differently
     #[arg(short, long)]
     pub test: bool,
 
@@ -167,7 +167,7 @@ fn version() -> String {
     format!(
         "corosync-lite {}, speaks the protocols of Corosync 3\n\
          Transports: knet udpu udp\n\
-         Ciphers: aes128 aes192 aes256\n\
+         Ciphers: aes128 aes192 aes256 aes-128-cbc aes-192-cbc aes-256-cbc\n\
          Hashes: md5 sha1 sha256 sha384 sha512\n",
         env!("CARGO_PKG_VERSION")
     )

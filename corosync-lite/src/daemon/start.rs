@@ -9,9 +9,9 @@ use super::cli::{Cli, code};
 use super::lock::{InstanceLock, LockError};
 use super::process::{self, Scheduling};
 use crate::clock;
-use crate::config::hazard::hazards;
+use crate::config::hazard::{Programs, Verdict, hazards};
 use crate::config::{Config, ConfigError, Host as _, Keys, Problem};
-use crate::host::ThisHost;
+use crate::host::{ThisHost, installed};
 use crate::load::{self, ReadError};
 use crate::logging::{Log, Settings};
 use crate::names::{Addresses, Names};
@@ -56,6 +56,10 @@ pub fn run(cli: &Cli) -> u8 {
     if cli.test {
         return match load::config(&cli.config, Names::for_test) {
             Ok(config) => match config.check_links() {
+                Ok(()) if let Some(verdict) = other_encryption(&config) => {
+                    complain(&format!("error: {verdict}\n"));
+                    code::CONFIG
+                }
                 Ok(()) => {
                     mention_hazards(&cli.config);
                     judge(&config)
@@ -122,6 +126,17 @@ fn judge(config: &Config) -> u8 {
             failure.code
         }
     }
+}
+
+/// Why the installed Corosync does not encrypt as this daemon would. A node that switches between the
+/// two would lose the ring.
+fn other_encryption(config: &Config) -> Option<Verdict> {
+    let hazards = Some(config.encryption_hazards()).filter(|it| !it.is_empty())?;
+    let daemons = [
+        ("the installed Corosync".to_owned(), installed("corosync")?),
+        ("corosync-lite".to_owned(), Programs::parse("corosync-lite")),
+    ];
+    hazards.iter().find_map(|it| it.judge("", &daemons))
 }
 
 /// Other nodes read the same file, maybe with other programs.

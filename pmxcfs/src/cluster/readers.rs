@@ -20,8 +20,8 @@ impl Shared {
         let before = hazards_here(active);
         let is_new = |hazard: &&Hazard| !before.iter().any(|it| it.is_like(hazard));
         let mut verdicts = found.iter().filter(is_new).filter_map(|it| self.judge(it));
-        let certain = verdicts.find(|verdict| verdict.is_certain);
-        certain.map_or(Ok(()), |verdict| Err(format!("corosync.conf {verdict}")))
+        let blocking = verdicts.find(|verdict| verdict.is_blocking);
+        blocking.map_or(Ok(()), |verdict| Err(format!("corosync.conf {verdict}")))
     }
 
     /// Logs the hazards of a file that this node has received. Only it knows which directories it lacks.

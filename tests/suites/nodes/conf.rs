@@ -379,6 +379,21 @@ fn in_force_on(cluster: &Cluster, nodes: &[usize], settings: &Settings) {
     }
 }
 
+#[test]
+fn long_cipher_name_is_saved() {
+    let mut settings = Settings::new(1).with_messaging("corosync-lite");
+    or_skip!(available(&needs::CLUSTER));
+    let cluster = Cluster::with_settings(&settings).unwrap();
+    settings.config_version += 1;
+    let name = "crypto_cipher: aes-256-cbc";
+    settings.totem = vec!["secauth: on".to_owned(), name.to_owned()];
+    install(&cluster, 1, settings.render().as_bytes()).unwrap();
+    await_true(SYNC_DEADLINE, "the reload", || {
+        let map = cluster.lab.host(1).run("corosync-cmapctl totem.");
+        map.contains("crypto_cipher (str) = aes-256-cbc")
+    });
+}
+
 /// n1 runs corosync-lite; n2 runs Corosync, and has Proxmox VE.
 #[test]
 fn file_that_stops_a_program_on_any_node_is_rejected() {
@@ -393,7 +408,7 @@ fn file_that_stops_a_program_on_any_node_is_rejected() {
         await_true(SYNC_DEADLINE, words, || {
             let report: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
             let programs = report["nodes"][1]["programs"].as_str().unwrap_or_default();
-            programs.starts_with("corosync=") && programs.ends_with(words)
+            programs.starts_with("corosync=") && programs.contains(words)
         });
     };
     let write = |cluster: &Cluster, id, settings: &mut Settings| {
@@ -417,6 +432,13 @@ fn file_that_stops_a_program_on_any_node_is_rejected() {
         Errno::EINVAL
     );
     assert_contains(&log(&cluster, 1), "cannot read the file, which affects n2");
+    // Corosync 3.1 rejects this name, and 3.2.0 uses another cipher.
+    settings.totem = vec!["crypto_cipher: aes-128-cbc".to_owned()];
+    assert_eq!(
+        files::errno(write(&cluster, 1, &mut settings)),
+        Errno::EINVAL
+    );
+    assert_contains(&log(&cluster, 1), "which affects n2; write 'aes128'");
     settings.totem.clear();
 
     // Only n2 can tell that it lacks the directory.

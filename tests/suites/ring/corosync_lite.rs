@@ -182,6 +182,36 @@ fn users_need_permission() {
     daemon.stop().unwrap();
 }
 
+/// The manual has `--test` run before a node switches.
+#[test]
+fn check_rejects_other_encryption_than_installed_corosync() {
+    let lab = or_skip!(lab(1));
+    let host = lab.host(1);
+    Settings::new(1).install(host).unwrap();
+    host.run("mount -t tmpfs none /usr/local/sbin");
+    let check = |features: &str, lines: &str| {
+        let version = format!("Corosync Cluster Engine, version '3.2.0' {features} aes-256-cbc");
+        let stand_in = format!("#!/bin/sh\necho \"{version}\"\n");
+        fs::write(host.path("usr/local/sbin/corosync"), stand_in).unwrap();
+        host.run("chmod +x /usr/local/sbin/corosync");
+        let text = Settings::new(1).render();
+        let text = text.replace("crypto_cipher: aes256\n  crypto_hash: sha256", lines);
+        fs::write(host.disk("etc/corosync/corosync.conf"), text).unwrap();
+        failing_start(host, &["-t"])
+    };
+    let long = |bits| format!("secauth: on\ncrypto_cipher: aes-{bits}-cbc");
+    assert_eq!(check("unencrypted", "").0, Some(0));
+    assert_eq!(check("enforce_encryption", &long(256)).0, Some(0));
+    for (features, lines, advice) in [
+        ("enforce_encryption", "", "write 'secauth: on'"),
+        ("unencrypted", &long(128), "write 'aes128'"),
+    ] {
+        let (code, text) = check(features, lines);
+        assert_eq!(code, Some(8));
+        assert_contains(&text, advice);
+    }
+}
+
 #[test]
 fn start_errors_have_codes_of_corosync() {
     let lab = or_skip!(lab(1));

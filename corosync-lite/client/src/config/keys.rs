@@ -489,7 +489,15 @@ const CHOICES: &[(&str, &[&str], &str)] = &[
     ),
     (
         "totem.crypto_cipher",
-        &["none", "aes256", "aes192", "aes128"],
+        &[
+            "none",
+            "aes256",
+            "aes192",
+            "aes128",
+            "aes-256-cbc",
+            "aes-192-cbc",
+            "aes-128-cbc",
+        ],
         "Invalid cipher type. Should be none, aes256, aes192 or aes128",
     ),
     (

@@ -114,7 +114,12 @@ impl Node {
             .is_none_or(|at| now >= *at + REPORT_EVERY);
         if persists(datagrams, node, now, REPORT_AFTER) && is_due {
             reported.insert(node, now);
-            let text = format!("dropping datagrams of node {node} from {from}: {why}");
+            let mut text = format!("dropping datagrams of node {node} from {from}: {why}");
+            let is_garbled = matches!(reason, Discard::Unauthentic | Discard::Malformed);
+            if is_garbled && let Some(hazard) = self.config.encryption_hazards().first() {
+                let advice = hazard.advice();
+                text = format!("{text}. A possible cause in corosync.conf: {hazard}; {advice}");
+            }
             self.log_line((Level::Warn, text));
         }
     }

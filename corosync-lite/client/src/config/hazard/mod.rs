@@ -1,6 +1,7 @@
 //! Settings that corosync-lite starts with, but that stop another program which reads the file: a release
 //! of Corosync, or Proxmox VE. Whether they matter depends on what the nodes of a cluster run.
 
+mod encryption;
 mod perl;
 mod programs;
 #[cfg(test)]
@@ -9,9 +10,9 @@ mod tests;
 use std::fmt;
 use std::path::Path;
 
+pub(crate) use self::programs::Daemon;
 pub use self::programs::Programs;
 use self::programs::Version;
-pub(crate) use self::programs::{Daemon, version};
 use super::error::{ConfigError, Place, Problem};
 use super::host::AnyNode;
 use super::keys::Keys;
@@ -34,6 +35,14 @@ enum Victims {
     CorosyncWithoutDirectory,
     /// Those with corosync-lite next to Corosync, and those whose Corosync was built without SCTP.
     WithoutSctp,
+    /// Those with a program that rejects cipher names such as `aes-256-cbc`.
+    WithoutLongNames,
+    /// Those with a Corosync that accepts such names, but does not apply them.
+    IgnoringLongNames,
+    /// Those whose Corosync was built with `enforce_encryption`.
+    Enforcing,
+    /// The same, unless all nodes have such a build.
+    EnforcingAmongOthers,
     ProxmoxVe,
 }
 
@@ -51,6 +60,9 @@ pub struct Hazard {
 pub struct Verdict {
     /// Whether a node is known to be affected; otherwise one may be.
     pub is_certain: bool,
+    /// Whether a file that adds the hazard is rejected: if it is certain, or if a wrong guess could
+    /// silently end the encryption.
+    pub is_blocking: bool,
     /// The line, the effect and the nodes.
     pub what: String,
     /// How to fix it.
@@ -88,16 +100,31 @@ impl Hazard {
         self.what == other.what
     }
 
+    /// How to fix it.
+    #[must_use]
+    pub fn advice(&self) -> &str {
+        &self.advice
+    }
+
     /// Judges it for these nodes, of which `own` is this machine. `None` if it stops none of them.
     #[must_use]
     pub fn judge(&self, own: &str, nodes: &[(String, Programs)]) -> Option<Verdict> {
         let is_corosync = |it: &Programs| matches!(it.daemon, Some(Daemon::Corosync(_)));
         let has_corosync = nodes.iter().any(|(_, programs)| is_corosync(programs));
+        let enforcing = || nodes.iter().map(|(_, it)| it.is_enforcing());
+        let is_mixed = match enforcing().any(|it| it == Some(false)) {
+            true => Some(true),
+            false => enforcing().all(|it| it.is_some()).then_some(false),
+        };
         let stops = |name: &str, programs: &Programs| match (self.victims, programs.daemon) {
             (Victims::ProxmoxVe, _) => programs.has_proxmox_ve,
+            (Victims::EnforcingAmongOthers, _) if programs.enforces_encryption => is_mixed,
+            (Victims::Enforcing | Victims::EnforcingAmongOthers, _) => programs.is_enforcing(),
+            (Victims::WithoutLongNames, Some(_)) => Some(!programs.has_long_names),
             (Victims::WithoutSctp, Some(Daemon::Lite)) => has_corosync.then_some(true),
             (Victims::WithoutSctp, _) | (_, None) => None,
             (_, Some(Daemon::Lite)) => Some(false),
+            (Victims::IgnoringLongNames, _) => Some(programs.has_long_names),
             (Victims::CorosyncFrom(first), Some(Daemon::Corosync(it))) => Some(it >= first),
             (Victims::CorosyncBefore(end), Some(Daemon::Corosync(it))) => Some(it < end),
             (Victims::CorosyncWithoutDirectory, _) => (name == own).then_some(true),
@@ -109,6 +136,7 @@ impl Hazard {
                 let names: Vec<&str> = hit.map(|(name, _)| name.as_str()).collect();
                 (!names.is_empty()).then(|| Verdict {
                     is_certain: answer.is_some(),
+                    is_blocking: answer.is_some() || self.victims == Victims::IgnoringLongNames,
                     what: format!("{self}, which {verb} {}", names.join(", ")),
                     advice: self.advice.clone(),
                 })
@@ -135,6 +163,8 @@ pub fn hazards(text: &[u8], is_directory: &dyn Fn(&Path) -> Option<bool>) -> Vec
             "remove knet_transport",
         )
     }));
+    found.extend(config.encryption_hazards());
+    found.extend(encryption::unknown_name(&config.keys));
     found.extend(code_points(document.root()));
     found.extend(nested_sections(document.root()));
     found.extend(directories(&config.keys, is_directory));

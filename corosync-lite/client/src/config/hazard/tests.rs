@@ -184,12 +184,84 @@ fn verdict_names_affected_or_unknown_nodes() {
     assert_eq!(said(&text, &[lite, lite]), is(false, "may affect n1, n2"));
 }
 
+const LITE: &str = "corosync-lite proxmox-ve=no long-cipher-names";
+/// Proxmox's build of Corosync 3.2.0, and the default one.
+const PROXMOX: &str = "corosync=3.2.0 proxmox-ve=yes long-cipher-names";
+const UPSTREAM: &str = "corosync=3.2.0 proxmox-ve=no long-cipher-names enforces-encryption";
+
+/// For these lines in place of `secauth`: whether a save is rejected (`x`), warned of (`?`) or fine.
+fn mark(lines: &str, programs: &[&str]) -> &'static str {
+    let text = with(TOTEM, "").replace(TOTEM, lines);
+    let found = verdict(&text, programs);
+    found.map_or("-", |it| if it.is_blocking { "x" } else { "?" })
+}
+
+#[test]
+fn encryption_is_judged_for_each_program() {
+    let others = [
+        LITE,
+        PROXMOX,
+        UPSTREAM,
+        "corosync=3.1.9 proxmox-ve=yes",
+        // Release 0.1.7, a C daemon, and a node that is offline.
+        "corosync-lite proxmox-ve=no",
+        "proxmox-ve=yes",
+        "",
+    ];
+    for (marks, lines) in [
+        ("-------", "secauth: on"),
+        ("-------", "crypto_cipher: aes128\ncrypto_hash: sha1"),
+        ("---xx??", "secauth: on\ncrypto_cipher: aes-256-cbc"),
+        ("-xxxxxx", "secauth: on\ncrypto_cipher: aes-128-cbc"),
+        ("-xxxxxx", "crypto_cipher: aes-256-cbc\ncrypto_hash: sha256"),
+        ("--x---?", ""),
+        ("--x---?", "crypto_hash: sha256"),
+        ("--x---?", "secauth: off"),
+        ("--x---?", "secauth: on\ncrypto_cipher: none"),
+        ("--x---?", "transport: udpu"),
+    ] {
+        let found = others.map(|other| mark(lines, &[LITE, other]));
+        assert_eq!(found.concat(), marks, "{lines}");
+    }
+}
+
+#[test]
+fn enforcing_builds_agree_among_themselves() {
+    assert_eq!(mark("", &[UPSTREAM, UPSTREAM]), "-");
+    assert_eq!(mark("", &[UPSTREAM, ""]), "?");
+    assert_eq!(mark("", &[UPSTREAM, PROXMOX]), "x");
+    assert_eq!(mark("secauth: off", &[UPSTREAM, UPSTREAM]), "x");
+}
+
+#[test]
+fn version_texts_name_features() {
+    let corosync = |version: &str, features: &str, ciphers: &str| {
+        let text = format!(
+            "Corosync Cluster Engine, version '{version}'\n\nBuilt-in features: {features}\n{ciphers}"
+        );
+        Programs::from_version_text(&text).to_string()
+    };
+    let ciphers = "Available crypto ciphers: aes-256-cbc aes256\n";
+    assert_eq!(corosync("3.1.9", "systemd pie", ""), "corosync=3.1.9");
+    assert_eq!(
+        corosync("3.2.0", "unencrypted udpu", ciphers),
+        "corosync=3.2.0 long-cipher-names"
+    );
+    assert_eq!(
+        corosync("3.2.0", "enforce_encryption without_udpu", ""),
+        "corosync=3.2.0 enforces-encryption"
+    );
+    let lite = Programs::from_version_text("corosync-lite 0.1.7, speaks\nCiphers: aes256\n");
+    assert_eq!(lite.to_string(), "corosync-lite");
+}
+
 #[test]
 fn programs_survive_their_words() {
     for words in [
         "",
         "corosync-lite proxmox-ve=no",
         "corosync=3.1.10 proxmox-ve=yes",
+        UPSTREAM,
     ] {
         assert_eq!(Programs::parse(words).to_string(), words);
     }

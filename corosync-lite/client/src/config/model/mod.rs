@@ -92,9 +92,9 @@ impl Cipher {
     pub fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "none" => Self::None,
-            "aes128" => Self::Aes128,
-            "aes192" => Self::Aes192,
-            "aes256" => Self::Aes256,
+            "aes128" | "aes-128-cbc" => Self::Aes128,
+            "aes192" | "aes-192-cbc" => Self::Aes192,
+            "aes256" | "aes-256-cbc" => Self::Aes256,
             _ => return None,
         })
     }

@@ -94,6 +94,21 @@ fn encryption_follows_settings() {
     for (totem, cipher, hash) in [
         ("secauth: on", Cipher::Aes256, Hash::Sha256),
         ("secauth: on\ncrypto_hash: sha1", Cipher::Aes256, Hash::Sha1),
+        (
+            "secauth: on\ncrypto_cipher: aes-128-cbc",
+            Cipher::Aes128,
+            Hash::Sha256,
+        ),
+        (
+            "secauth: on\ncrypto_cipher: aes-192-cbc",
+            Cipher::Aes192,
+            Hash::Sha256,
+        ),
+        (
+            "crypto_cipher: aes-256-cbc\ncrypto_hash: md5",
+            Cipher::Aes256,
+            Hash::Md5,
+        ),
         ("crypto_hash: sha512", Cipher::None, Hash::Sha512),
     ] {
         let crypto = of(totem).unwrap();

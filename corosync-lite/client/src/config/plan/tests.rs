@@ -116,6 +116,14 @@ fn settings_apply_at_once() {
     assert_eq!(token, [links.to_vec(), vec![Change::Timers]].concat());
     assert_eq!(changed("priority: 2", "priority: 3"), links[..1]);
     assert_eq!(changed("secauth: on", "secauth: off"), [Change::Crypto]);
+    let cipher = |name| {
+        changed(
+            "secauth: on",
+            &format!("secauth: on\n crypto_cipher: {name}"),
+        )
+    };
+    assert_eq!(cipher("aes-256-cbc"), [Change::Keys]);
+    assert_eq!(cipher("aes-128-cbc"), [Change::Crypto]);
     let (totem, quorum, end) = ("secauth: on\n", "votequorum\n", "votequorum\n}\n");
     for (after, added, change) in [
         (totem, " keyfile: other\n", Change::Crypto),

@@ -194,6 +194,57 @@ fn key_change_loses_no_message() {
 }
 
 #[test]
+fn long_cipher_name_joins_short_one() {
+    let mut cluster = Cluster::knet(2);
+    let mut net = Scenario::formed(&cluster);
+    net.kill(2);
+    net.wait_for_ring(&[1]);
+    cluster.crypto = Some(("aes-256-cbc", "sha256"));
+    net.boot(&cluster, 2);
+    net.wait_for_ring(&[1, 2]);
+}
+
+/// Node 2 encrypts, as the default build of Corosync 3.2.0 does with the file of node 1.
+#[test]
+fn log_explains_encryption_without_secauth() {
+    let mut net = Scenario::formed(&Cluster::plain(Transport::Knet, 2));
+    net.kill(2);
+    net.boot(&Cluster::knet(2), 2);
+    net.wait("the advice", |net| {
+        net.observed(1).logged("write 'secauth: on'") == 1
+    });
+    net.wait("the other node's complaint", |net| {
+        net.observed(2).logged("dropping datagrams") == 1
+    });
+    assert_eq!(net.observed(2).logged("secauth"), 0);
+}
+
+#[test]
+fn extra_info_reaches_restarted_node() {
+    let mut cluster = Cluster::knet(2);
+    cluster.quorum += "device {\nmodel: net\n}\n";
+    let mut net = Scenario::formed(&cluster);
+    let info = payload(votequorum::EXTRA_INFO_MAX, 1);
+    let client = net.connect(1, Service::Votequorum);
+    for request in [
+        votequorum::Request::DeviceRegister { name: "A".into() },
+        votequorum::Request::SetExtraInfo { info: info.clone() },
+    ] {
+        net.ask(1, client, Request::Votequorum(request));
+    }
+    net.kill(2);
+    net.wait_for_ring(&[1]);
+    net.boot(&cluster, 2);
+    net.wait_for_ring(&[1, 2]);
+    let client = net.connect(2, Service::Votequorum);
+    let request = votequorum::Request::GetExtraInfo { nodeid: 1 };
+    assert_eq!(
+        net.ask(2, client, Request::Votequorum(request)),
+        Response::Votequorum(votequorum::Response::ExtraInfo(Ok(info)))
+    );
+}
+
+#[test]
 fn running_ring_gains_node_and_link() {
     let mut cluster = Cluster::knet(2);
     let mut net = Scenario::formed(&cluster);
