@@ -13,6 +13,7 @@
 //! | `root_login` | checking the setting of sshd that this program makes |
 //! | `rotation` | reporting a replacement of the keys that has not ended |
 //! | `strays` | reporting files that were written while nothing was mounted |
+//! | `tested` | reporting a Proxmox VE that is newer than the tested one |
 //! | `units` | asking systemd for the services of `pvecm`, and checking them |
 //! | `watches` | checking the services that reload others, and reporting the problems of shared services |
 //! | `ha` | checking what HA makes of members without Proxmox VE |
@@ -55,6 +56,7 @@ mod services;
 mod skipped;
 mod storage;
 mod strays;
+mod tested;
 mod units;
 pub(crate) mod verdict;
 mod watches;
@@ -286,6 +288,7 @@ impl Report {
         findings.extend(rotation::retired(host));
         findings.extend(storage::check(host, &facts));
         findings.extend(strays::check(host));
+        findings.extend(tested::check(host));
         findings.extend(units::check(host, &facts));
         findings.extend(watches::check(host, &of_services));
         Self {
