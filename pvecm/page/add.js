@@ -81,6 +81,7 @@ async function joinInformation() {
     peerLinks,
     ring_addr: Object.values(peerLinks),
     totem: found.totem,
+    pveVersion: found['pve-version'],
   });
   const bytes = new TextEncoder().encode(text);
   return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));

@@ -79,6 +79,8 @@ pub struct Node {
     pub keeps_record: Option<bool>,
     /// The programs on its node that read `corosync.conf`.
     pub programs: String,
+    /// The version of Proxmox VE on its node, as last announced.
+    pub proxmox_ve: Option<String>,
     /// When it was last connected, in seconds since 1970; none while it is.
     pub last_seen: Option<u64>,
     /// The guests that run on its node, and are misplaced there or on another node.

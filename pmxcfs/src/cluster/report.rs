@@ -43,7 +43,7 @@ pub(super) struct Reporter {
 }
 
 /// The summary, the counter of the configuration and membership, and each node's [`announcements`].
-type Sources = (Summary, u32, Vec<(Option<Bytes>, bool)>);
+type Sources = (Summary, u32, Vec<(Option<Bytes>, Option<String>)>);
 
 impl Reporter {
     pub(super) fn set_awaited(&mut self, nodes: Vec<u32>) {
@@ -83,6 +83,10 @@ impl Reporter {
             && let Err(error) = status.set(STATE_KEY, state.into())
         {
             tracing::warn!("cannot announce the state of this node: {error}");
+        }
+        // After the state, without which the last release would take the key for a sign of Proxmox VE.
+        if programs.lacks_proxmox_ve() {
+            status.update_stand_in();
         }
         let dfsm = status.lock();
         let status = dfsm.app();
@@ -148,6 +152,7 @@ impl Reporter {
                 keeps_rules: Some(state["keeps_rules"] == true || node.id == own),
                 keeps_record: Some(state["keeps_record"] == true || node.id == own),
                 programs: programs_of(status, &node.name).to_string(),
+                proxmox_ve: status.proxmox_ve_version(&node.name),
                 last_seen: self.left_at.get(&node.id).copied().filter(|_| !is_online),
                 guests: guests.collect(),
             }
@@ -156,20 +161,20 @@ impl Reporter {
     }
 }
 
-/// The state that a node has announced, and whether it has a key that Proxmox VE's statistics service sets.
-fn announcements(status: &Status, node: &str) -> (Option<Bytes>, bool) {
+/// The state that a node has announced, and its version of Proxmox VE.
+fn announcements(status: &Status, node: &str) -> (Option<Bytes>, Option<String>) {
     (
         status.value(node, STATE_KEY),
-        status.value(node, b"kv/version-info").is_some(),
+        status.proxmox_ve_version(node),
     )
 }
 
 /// What a node has announced about its programs that read `corosync.conf`. Next to a daemon that announces
 /// nothing, Proxmox VE shows by a key that its statistics service sets.
 pub(super) fn programs_of(status: &Status, node: &str) -> Programs {
-    let (announced, has_key) = announcements(status, node);
+    let (announced, version) = announcements(status, node);
     let state: Value = serde_json::from_slice(&announced.unwrap_or_default()).unwrap_or_default();
-    let shown = has_key.then_some("proxmox-ve=yes");
+    let shown = version.map(|_| "proxmox-ve=yes");
     Programs::parse(state["programs"].as_str().or(shown).unwrap_or_default())
 }
 

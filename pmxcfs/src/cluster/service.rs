@@ -102,6 +102,14 @@ impl StatusService {
         Ok(())
     }
 
+    /// Keeps this node, which has no Proxmox VE, from blocking the features that need every member's version.
+    pub(super) fn update_stand_in(&self) {
+        let mut dfsm = self.lock();
+        if let Some(message) = dfsm.app_mut().update_stand_in(age_clock()) {
+            self.send(&dfsm, message);
+        }
+    }
+
     /// The value of a status key. `node` is the name of a node, empty for this one.
     #[must_use]
     pub(crate) fn value(&self, node: &[u8], key: &[u8]) -> Option<Bytes> {

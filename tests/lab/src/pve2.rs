@@ -12,6 +12,7 @@ use crate::Host;
 const GET_MEMBERS: i32 = 2;
 const GET_GUESTS: i32 = 3;
 const SET_STATUS: i32 = 4;
+const GET_STATUS: i32 = 5;
 const GET_FILE: i32 = 6;
 const GET_SAMPLES: i32 = 10;
 /// Size of the field for a status key.
@@ -81,6 +82,14 @@ impl Service {
     pub fn set_status(&mut self, key: &str, value: &str) -> io::Result<()> {
         self.ask(SET_STATUS, &format!("{key:\0<KEY_LEN$}{value}\0"))
             .map(drop)
+    }
+
+    /// The value of a node's status key.
+    ///
+    /// # Errors
+    /// `ENOENT` if the node has not set it.
+    pub fn status(&mut self, node: &str, key: &str) -> io::Result<Vec<u8>> {
+        self.ask(GET_STATUS, &format!("{key:\0<KEY_LEN$}{node:\0<KEY_LEN$}"))
     }
 
     fn ask(&mut self, id: i32, body: &str) -> io::Result<Vec<u8>> {

@@ -4,9 +4,10 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use tests::expect::{assert_contains, await_ok};
+use tests::expect::{assert_contains, await_ok, await_true};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::daemon::binary;
+use tests::lab::pve2::Service;
 use tests::lab::{available, needs};
 use tests::or_skip;
 use tests::sample::write_sample_tree;
@@ -25,6 +26,33 @@ fn parallel_writers_leave_equal_nodes() {
             .count();
         assert_eq!(count, 40, "files of n{id}");
     }
+    cluster.stop().unwrap();
+}
+
+/// On n2, the test acts as `pvestatd`.
+#[test]
+fn host_without_proxmox_ve_repeats_version() {
+    const KEY: &str = "kv/version-info";
+    or_skip!(available(&needs::CLUSTER));
+    let cluster = Cluster::start(2).unwrap();
+    let mut service = Service::on(cluster.lab.host(2)).unwrap();
+    assert!(service.status("n1", KEY).is_err());
+    for version in ["9.2.28", "9.3.1"] {
+        let property = format!(r#""version":"{version}""#);
+        service.set_status(KEY, &format!("{{{property}}}")).unwrap();
+        await_true(SYNC_DEADLINE, "the version of n1", || {
+            let value = service.status("n1", KEY).unwrap_or_default();
+            String::from_utf8_lossy(&value).contains(&property)
+        });
+    }
+    let path = cluster
+        .lab
+        .host(2)
+        .path("/run/pve-cluster/replication.json");
+    await_true(SYNC_DEADLINE, "only n2 to count as Proxmox VE", || {
+        let report: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        [0, 1].map(|at| report["nodes"][at]["proxmox_ve"].as_str()) == [None, Some("9.3.1")]
+    });
     cluster.stop().unwrap();
 }
 

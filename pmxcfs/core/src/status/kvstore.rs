@@ -156,6 +156,13 @@ impl KvStore {
         }
     }
 
+    /// Drops one key of another node.
+    pub(super) fn remove_of_peer(&mut self, node_id: u32, key: &[u8]) {
+        if let Some(peer) = self.peers.get_mut(&node_id) {
+            peer.keys.set(key, b"");
+        }
+    }
+
     /// Drops the keys of all nodes that `keep` rejects.
     pub(crate) fn retain_peers(&mut self, keep: impl Fn(u32) -> bool) {
         self.peers.retain(|node_id, _| keep(*node_id));

@@ -25,6 +25,7 @@ pub mod json;
 pub mod kvstore;
 mod render;
 mod saved;
+pub mod versions;
 
 use bytes::Bytes;
 
@@ -197,6 +198,7 @@ impl Status {
     pub fn confchg(&mut self, members: &[MemberId]) {
         self.members = members.to_vec();
         self.kv.note_members(members);
+        self.drop_outdated_stand_ins();
         if self.cluster.is_some() {
             self.bump_clinfo();
         }

@@ -4,15 +4,16 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use super::Status;
+use super::{Status, versions::is_stand_in};
 use crate::wire::{DecodeError, Reader, kv::KvUpdate, length_field, size_of_field};
 
 impl Status {
-    /// All keys of this node, each as the length and the bytes of an update.
+    /// The keys that clients have set on this node, each as the length and the bytes of an update.
     #[must_use]
     pub fn saved_keys(&self) -> Bytes {
         let mut saved = BytesMut::new();
-        for (key, row) in self.kv.own().client_rows() {
+        let rows = self.kv.own().client_rows();
+        for (key, row) in rows.filter(|(key, row)| !is_stand_in(key, &row.value)) {
             let (key, value) = (key.clone(), row.value.clone());
             let update = KvUpdate { key, value }.encode();
             saved.put_u32_le(length_field(update.len()));

@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use corosync_client::config::{Document, Section};
 use corosync_os::text::hex;
 use pmxcfs_client::members::Members;
+use pmxcfs_core::status::versions::numbers;
 use serde_json::{Map, Value, json};
 
 use crate::cluster::value::{Fingerprint, LINK_MAX, is_address};
@@ -18,7 +19,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::keys::cert::fingerprint;
 use crate::host::network::resolve_all;
 use crate::host::pve;
-use crate::host::{Host, Paths, files};
+use crate::host::{Host, Paths, daemon_report, files};
 
 /// `corosync.conf` in the format of the API: sections as objects, all values as strings.
 #[derive(Clone, Debug)]
@@ -160,7 +161,18 @@ pub(crate) fn join_info(host: &Host, conf: &ConfView, preferred: &str) -> Comman
     if conf.has_device() {
         info["qdevice"] = 1.into();
     }
+    if let Some(version) = highest_version(host) {
+        info["pve-version"] = version.into();
+    }
     Ok(info)
+}
+
+/// The highest version of Proxmox VE that a node has announced. Its join dialog warns of a difference.
+fn highest_version(host: &Host) -> Option<String> {
+    let nodes = daemon_report::read(&host.paths)?.nodes.into_iter();
+    let versions = nodes.filter_map(|node| node.proxmox_ve);
+    let ranked = versions.filter_map(|version| Some((numbers(&version)?, version)));
+    ranked.max().map(|(_, version)| version)
 }
 
 /// The single line, built from the API's JSON.
@@ -185,14 +197,17 @@ pub(crate) fn line(info: &Value) -> CommandResult<String> {
     });
     let links: Map<String, Value> = links.collect();
     let addresses: Vec<Value> = links.values().cloned().collect();
+    let version = info.get("pve-version");
+    let version = version.map(|version| format!(r#","pveVersion":{version}"#));
     // Not serialized as a whole, to keep the key order of Proxmox VE.
     let text = format!(
-        r#"{{"ipAddress":{},"fingerprint":{},"peerLinks":{},"ring_addr":{},"totem":{}}}"#,
+        r#"{{"ipAddress":{},"fingerprint":{},"peerLinks":{},"ring_addr":{},"totem":{}{}}}"#,
         Value::from(address),
         Value::from(fingerprint),
         Value::from(links),
         Value::from(addresses),
         info["totem"],
+        version.unwrap_or_default(),
     );
     Ok(BASE64.encode(text))
 }
@@ -267,6 +282,33 @@ mod tests {
         let members = r#"{"nodename":"n1","version":1,"cluster":{"name":"lab","version":3,"nodes":1,"quorate":1},"nodelist":{"n1":{"id":1,"online":1,"ip":"10.0.0.1"}}}"#;
         host.write("etc/pve/.members", members);
         host
+    }
+
+    #[test]
+    fn join_information_has_highest_version() {
+        let host = host();
+        let (certificate, _) = self_signed(crate::host::unix_time());
+        host.write(
+            "etc/pve/nodes/n1/pve-ssl.pem",
+            certificate.to_pem().unwrap(),
+        );
+        host.write("proc/7/comm", "");
+        let conf = ConfView::read(&host.paths).unwrap().unwrap();
+        let shown = |versions: &[Option<&str>]| {
+            let nodes = Vec::from_iter(versions.iter().map(|it| json!({"proxmox_ve": it})));
+            host.write(
+                daemon_report::FILE,
+                json!({"pid": 7, "nodes": nodes}).to_string(),
+            );
+            let info = join_info(&host, &conf, "n1").unwrap();
+            let copied = BASE64.decode(line(&info).unwrap()).unwrap();
+            let copied: Value = serde_json::from_slice(&copied).unwrap();
+            assert_eq!(copied.get("pveVersion"), info.get("pve-version"));
+            info.get("pve-version").cloned()
+        };
+        assert_eq!(shown(&[None]), None);
+        let highest = shown(&[Some("9.2.9"), None, Some("9.2.10"), Some("junk")]);
+        assert_eq!(highest.unwrap(), "9.2.10");
     }
 
     #[test]

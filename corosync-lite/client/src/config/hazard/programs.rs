@@ -66,6 +66,12 @@ impl Programs {
         }
         known
     }
+
+    /// Whether the node is known to have no Proxmox VE.
+    #[must_use]
+    pub fn lacks_proxmox_ve(self) -> bool {
+        self.has_proxmox_ve == Some(false)
+    }
 }
 
 impl fmt::Display for Programs {
