@@ -17,6 +17,8 @@ pub const RULES: &str = "priv/pmxcfs-access.conf";
 pub const LAST_RULES: &str = "priv/.pmxcfs-access.last";
 /// The shared storages that a node has had in common with the cluster that it has left, one in each line.
 pub const FORMER_STORAGES: &str = "storage.former-cluster";
+/// The VMIDs that guests have had, which Proxmox VE can be told never to give out again.
+pub const USED_IDS: &str = "virtual-guest/used-guest-ids";
 
 /// The directory of the cluster-wide locks.
 pub const LOCKS: &str = "priv/lock";

@@ -36,4 +36,5 @@ pub mod status;
 mod test_support;
 pub mod tested;
 pub mod timing;
+pub mod used_ids;
 pub mod wire;
