@@ -264,12 +264,18 @@ fn read_stamp(text: &str) -> Option<Duration> {
     Some(Duration::from_secs(seconds))
 }
 
-/// Only the colon must be escaped.
 fn escape(user: &str) -> String {
-    user.replace(':', "%3A")
+    user.replace('%', "%25").replace(':', "%3A")
 }
 
+/// Nothing if the name has another escape than those of [`escape`]. It is then from a release that does not escape
+/// `%`, and decoding it would name another user than the one that has logged in.
 fn unescape(user: &str) -> Option<String> {
+    let mut codes = user.split('%').skip(1).filter_map(|rest| rest.get(..2));
+    let is_hex = |code: &str| code.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if codes.any(|code| is_hex(code) && !["25", "3A"].contains(&code)) {
+        return None;
+    }
     let user = percent_decode_str(user).decode_utf8().ok()?;
     Some(user.into_owned())
 }
@@ -305,6 +311,18 @@ mod tests {
         ticket.assert_starts_with("PVE:root@pam:69000000::");
         let found = verify(&[public(&KEY)], &ticket, NOW).unwrap();
         assert_eq!((found.user.as_str(), found.made), ("root@pam", NOW));
+    }
+
+    #[test]
+    fn ticket_names_one_user_only() {
+        for (user, escaped) in [("a%41@pve", "a%2541@pve"), ("a%3A:@pve", "a%253A%3A@pve")] {
+            let ticket = sign(&KEY, user, NOW).unwrap();
+            ticket.assert_starts_with(&format!("PVE:{escaped}:"));
+            assert_eq!(verify(&[public(&KEY)], &ticket, NOW).unwrap().user, user);
+        }
+        // Older releases of Proxmox VE do not escape the percent sign.
+        assert_eq!(unescape("r%6Fot@pam"), None);
+        assert_eq!(unescape("5%@pve").unwrap(), "5%@pve");
     }
 
     /// Created with the libraries of Proxmox VE: Crypt::OpenSSL::RSA 0.33 and Digest::SHA.
