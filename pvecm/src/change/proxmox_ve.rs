@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `pvedaemon`, `pveproxy`, `spiceproxy` | name, certificate, keys of logins | reloaded |
 //! | `pvestatd`, `pvescheduler` | name | reloaded |
+//! | `pve-notify-worker` | perhaps the name, and the settings for notifications | reloaded or restarted |
 //! | `pve-firewall` | name, network | [held](Firewall), and reloaded |
 //! | `pve-ha-lrm`, `pve-ha-crm` | name, locks, the watchdog | [stopped first](super::ha::Services) |
 //!
@@ -25,14 +26,15 @@ use crate::host::system::{poll_for, reload_api};
 use crate::host::terminal::output::waiting;
 use crate::host::{Host, services, wait};
 
-/// The daemons to reload, besides those of the API.
-const DAEMONS: [&str; 4] = [
+/// The daemons to reload, besides those of the API. Any other is left alone, as its restart may stop guests.
+const DAEMONS: [&str; 5] = [
     "pve-firewall.service",
+    "pve-notify-worker.service",
     "pvestatd.service",
     "pvescheduler.service",
     "spiceproxy.service",
 ];
-/// The PID files in `/run` of all daemons that are reloaded.
+/// The PID files in `/run` of the daemons that a SIGHUP reloads.
 const PID_FILES: [&str; 6] = [
     "pvedaemon",
     "pveproxy/pveproxy",
