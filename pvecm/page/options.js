@@ -14,14 +14,21 @@ export function optionsView() {
   });
   const type = element(
     'select',
-    { name: 'migration' },
+    {},
     element('option', { value: 'secure' }, 'Encrypted, over SSH'),
     element('option', { value: 'insecure' }, 'Not encrypted: faster, only for a trusted network'),
   );
   const networks = element('datalist', { id: 'networks' });
   const network = element('input', { placeholder: 'Network of the cluster', autocomplete: 'off' });
   network.setAttribute('list', networks.id);
-  lower.name = 'next-id';
+  // Each field is one property of an option, under the name that the API has for it.
+  const inputs = Object.entries({
+    'next-id.lower': lower,
+    'next-id.upper': upper,
+    'migration.type': type,
+    'migration.network': network,
+  });
+  for (const [name, input] of inputs) input.name = name;
   const saved = element('span', { role: 'status' });
   // Disabled until the current options are known, so that they do not replace what is entered.
   const fields = element(
@@ -44,8 +51,9 @@ export function optionsView() {
     networks,
   );
   const save = element('button', { class: 'primary', disabled: true }, 'Save');
-  const entered = () => [lower, upper, type, network].map((input) => input.value).join();
+  const entered = () => new Map(inputs.map(([name, input]) => [name, input.value.trim()]));
   let shown = entered();
+  const edited = () => [...entered()].filter(([name, value]) => value !== shown.get(name));
   const form = element(
     'form',
     { class: 'panel' },
@@ -80,20 +88,18 @@ export function optionsView() {
     event.preventDefault();
     showErrors(form);
     const sent = entered();
-    const range = list({ lower: lower.value, upper: upper.value });
-    const migration = list({
-      type: type.value === 'secure' && !network.value ? '' : type.value,
-      network: network.value.trim(),
-    });
-    const values = Object.entries({ 'next-id': range, migration });
-    const empty = values.filter(([, value]) => !value).map(([key]) => key);
-    const params = Object.fromEntries(values.filter(([, value]) => value));
-    // The old spelling would apply again without `migration`.
-    params.delete = [...empty, 'migration_unsecure'].join(',');
+    const changes = edited();
+    const params = Object.fromEntries(changes.filter(([, value]) => value));
+    const removed = changes.filter(([, value]) => !value).map(([name]) => name);
+    // Proxmox VE warns of the old spelling next to `migration`, which takes over its value.
+    if (Object.keys(params).some((name) => name.startsWith('migration.'))) {
+      removed.push('migration_unsecure');
+    }
+    if (removed.length > 0) params.delete = removed.join(',');
     try {
       await put('/cluster/options', params);
       shown = sent;
-      if (entered() === shown) saved.replaceChildren('Saved');
+      if (edited().length === 0) saved.replaceChildren('Saved');
     } catch (failure) {
       showErrors(form, failure);
     }
@@ -101,15 +107,6 @@ export function optionsView() {
   return {
     title: 'Options',
     content: [element('h1', {}, 'Options'), form],
-    isChanged: () => entered() !== shown,
+    isChanged: () => edited().length > 0,
   };
-}
-
-/**
- * `a=1,b=2` of those that are not empty.
- * @param {Record<string, string>} values
- */
-function list(values) {
-  const given = Object.entries(values).filter(([, value]) => value);
-  return given.map(([key, value]) => `${key}=${value}`).join(',');
 }

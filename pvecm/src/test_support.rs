@@ -3,6 +3,8 @@
 use std::fmt::{Debug, Display};
 use std::net::IpAddr;
 
+use rng::Rng;
+
 use crate::cli::{self, Command};
 use crate::cluster::conf::ClusterConf;
 use crate::error::CommandError;
@@ -30,6 +32,86 @@ pub(crate) const PROXMOX_FILES: &str =
 /// One of those files.
 pub(crate) fn proxmox_file(path: &str) -> String {
     std::fs::read_to_string(format!("{PROXMOX_FILES}/{path}")).unwrap()
+}
+
+/// Adds to the files of Proxmox VE what a later release might write. Each addition has the word `future`.
+pub(crate) struct Future(Rng);
+
+impl Future {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(Rng::new(seed))
+    }
+
+    /// A new name, which may begin or end like a known one.
+    fn name(&mut self) -> String {
+        let (start, end) = *self
+            .0
+            .pick(&[("", ""), ("nodes", ""), ("a-", "_node"), ("uid", "0")]);
+        format!("{start}future{}{end}", self.0.below(1_000_000))
+    }
+
+    fn value(&mut self) -> &'static str {
+        let values = ["1", "n1", "n1;n2", "10.0.0.1", "a b", "a=b", "\u{e4}%3A"];
+        self.0.pick::<&str>(&values)
+    }
+
+    /// Adds what `more` returns for some of the lines, and for an empty one at the end.
+    fn lines(&mut self, text: &str, more: fn(&mut Self, &str) -> Option<String>) -> String {
+        let mut all = String::new();
+        for line in text.split_inclusive('\n') {
+            all += line;
+            if self.0.chance(500) {
+                all.extend(more(self, line));
+            }
+        }
+        all + &more(self, "\n").unwrap_or_default()
+    }
+
+    /// Adds properties and types of sections.
+    pub(crate) fn sections(&mut self, text: &str) -> String {
+        self.lines(&format!("{text}\n"), |it, line| {
+            let property = format!("\t{} {}\n", it.name(), it.value());
+            Some(match line {
+                "\n" => format!("{}: {}\n{property}\n", it.name(), it.name()),
+                _ => property,
+            })
+        })
+    }
+
+    /// Adds lines of `KEY: VALUE`, and properties to the values that have some.
+    pub(crate) fn settings(&mut self, text: &str) -> String {
+        let mut longer = String::new();
+        for line in text.lines() {
+            longer += line;
+            if line.contains('=') {
+                longer += &format!(",{}={}", self.name(), self.value());
+            }
+            longer.push('\n');
+        }
+        self.lines(&longer, |it, _| {
+            Some(format!("{}: {}\n", it.name(), it.value()))
+        })
+    }
+
+    /// Adds keys and sections to `corosync.conf`.
+    pub(crate) fn corosync(&mut self, text: &str) -> String {
+        self.lines(text, |it, line| {
+            let key = format!("{}: {}\n", it.name(), it.value());
+            match line {
+                "\n" | "}\n" | "totem {\n" => Some(format!("{} {{\n{key}}}\n", it.name())),
+                _ => line.contains(':').then_some(key),
+            }
+        })
+    }
+
+    /// The additions to a file of `KEY: VALUE`, each with the key of its line.
+    pub(crate) fn in_settings(text: &str) -> Vec<(&str, &str)> {
+        let settings = text.lines().filter_map(|line| line.split_once(": "));
+        let parts = settings.flat_map(|(key, value)| value.split(',').map(move |it| (key, it)));
+        let mut found = Vec::from_iter(parts);
+        found.retain(|(key, part)| key.contains("future") || part.contains("future"));
+        found
+    }
 }
 
 /// Parses an address.

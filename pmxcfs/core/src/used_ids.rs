@@ -39,8 +39,17 @@ impl UsedIds {
     /// Whether a VMID is in the list.
     #[must_use]
     pub fn contains(&self, id: u32) -> bool {
+        self.next_unused(id) != Some(id)
+    }
+
+    /// The lowest number from `id` on that is not in the list.
+    #[must_use]
+    pub fn next_unused(&self, id: u32) -> Option<u32> {
         let at = self.ranges.partition_point(|(_, last)| *last < id);
-        self.ranges.get(at).is_some_and(|(first, _)| *first <= id)
+        match self.ranges.get(at) {
+            Some((first, last)) if *first <= id => last.checked_add(1),
+            _ => Some(id),
+        }
     }
 
     /// Adds a VMID, and returns whether it is new.

@@ -2,26 +2,25 @@
 
 use pmxcfs_core::layout;
 
+use super::jobs::Jobs;
 use super::step::{Node, Step};
 use crate::cluster::formats::sections::{self, Section};
 use crate::cluster::value::{NodeName, listed};
 use crate::error::{CommandError, CommandResult};
-use crate::host::files::{self, PUBLIC};
 use crate::host::services::Verb;
-use crate::host::{Host, pve};
+use crate::host::{Host, files, pve};
 
-const RESOURCES: &str = "ha/resources.cfg";
+const RESOURCES: Jobs = Jobs {
+    file: "ha/resources.cfg",
+    types: &["ct", "vm"],
+    off: "state ignored",
+};
 /// systemd stops the first before the second, which it may need for that.
 const UNITS: [&str; 2] = ["pve-ha-lrm", "pve-ha-crm"];
 
-/// The VMID of a section of `resources.cfg`.
+/// The VMID of a section of `resources.cfg`, of whatever type.
 fn vmid(resource: &Section<'_>) -> Option<u32> {
-    let is_guest = ["vm", "ct"].contains(&resource.kind.as_str());
-    resource.name.parse().ok().filter(|_| is_guest)
-}
-
-fn resources(host: &Host) -> CommandResult<Vec<u8>> {
-    Ok(files::read(&host.paths.pve(RESOURCES))?.unwrap_or_default())
+    resource.name.parse().ok()
 }
 
 /// Rejects a change after which HA would miss a node with these names, and start its guests elsewhere.
@@ -32,7 +31,8 @@ pub(super) fn refuse_managed(host: &Host, names: &[&NodeName], afterwards: &str)
         let guest = guests.get(id);
         guest.is_some_and(|guest| names.iter().any(|name| guest.node == name.as_str()))
     };
-    let managed: Vec<String> = sections::parse(&resources(host)?)
+    let resources = files::read(&host.paths.pve(RESOURCES.file))?.unwrap_or_default();
+    let managed: Vec<String> = sections::parse(&resources)
         .iter()
         .filter(|it| vmid(it).as_ref().is_some_and(is_here))
         .map(|it| format!("{}:{}", it.kind, it.name))
@@ -50,15 +50,9 @@ pub(super) fn refuse_managed(host: &Host, names: &[&NodeName], afterwards: &str)
 /// Removes the cluster's HA from the tree of a node that has left, except for the resources in `kept`.
 /// Its own manager would otherwise fence the other nodes, and try to recover their guests.
 pub(super) fn forget(host: &Host, kept: &[u32]) -> CommandResult {
-    let all = resources(host)?;
-    let mut resources = sections::parse(&all);
-    resources.retain(|it| vmid(it).is_some_and(|id| kept.contains(&id)));
-    let lines = resources.iter().flat_map(|it| &it.lines);
-    let text = Vec::from_iter(lines.flat_map(|line| line.bytes).copied());
     let mut gone = vec![layout::HA_STATUS, layout::HA_COMMANDS];
-    match text.is_empty() {
-        true => gone.extend([RESOURCES, "ha/groups.cfg", "ha/rules.cfg"]),
-        false => files::replace(&host.paths.pve(RESOURCES), &text, PUBLIC)?,
+    if !RESOURCES.forget(host, |it| vmid(it).is_some_and(|id| kept.contains(&id)))? {
+        gone.extend(["ha/groups.cfg", "ha/rules.cfg"]);
     }
     for file in gone {
         files::remove(&host.paths.pve(file))?;

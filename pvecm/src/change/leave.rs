@@ -15,7 +15,7 @@ use super::proxmox_ve::{self, Firewall};
 use super::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::join::guests;
 use crate::change::qdevice::DepartingNode;
-use crate::change::{self, delnode, departure, dependents, ha, need_root};
+use crate::change::{self, delnode, departure, dependents, ha, jobs, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult};
@@ -208,7 +208,12 @@ impl LeavePlan {
     }
 
     /// Decides what becomes of the shared storages, and checks that the guests of this node allow it.
-    fn choose_storage(&mut self, host: &Host, args: &Leave, purpose: Purpose) -> CommandResult {
+    pub(super) fn choose_storage(
+        &mut self,
+        host: &Host,
+        args: &Leave,
+        purpose: Purpose,
+    ) -> CommandResult {
         let by_default = !args.keep_shared_storage && !self.is_last(host.name.as_str());
         self.storage = match purpose {
             Purpose::Rejoin => SharedStorage::DisabledUntilJoin,
@@ -304,7 +309,7 @@ impl LeavePlan {
         // The nodes that have quorum may have started this node's HA guests.
         let kept = if self.quorate { &self.guests[..] } else { &[] };
         ha::forget(host, kept)?;
-        files::remove(&host.paths.pve("replication.cfg")).map(drop)
+        jobs::REPLICATION.forget(host, |_| false).map(drop)
     }
 
     /// The node that is asked first to remove this one, if any can.
@@ -610,5 +615,38 @@ mod tests {
         leave_plan.stranded.insert("n3".to_owned(), vec![300, 301]);
         let lines = leave_plan.consequences("n1").join("\n");
         lines.assert_contains("guests of the offline node 'n3': 300, 301");
+    }
+
+    #[test]
+    fn disk_on_storage_that_may_be_shared_is_refused() {
+        let refusal = |storage: &str, setting: &str| {
+            let host = TestNode::mounted(&[]);
+            host.write("etc/pve/storage.cfg", format!("# {storage}\n{storage}\n"));
+            host.write("etc/pve/nodes/n1/qemu-server/100.conf", setting);
+            refuse_shared_disks(&host).err()
+        };
+        for (storage, setting) in [
+            ("iscsi: san", "scsi0: san:0.0.1.a"),
+            ("nvmeof: san", "scsi0: san:a,size=4G"),
+            ("later: san", "scsi0: san:a"),
+            ("lvm: san\n\tshared 1", "scsi0: size=4G,file=san:a"),
+            ("nfs: san", "nvme0: san:100/a.raw"),
+            ("nfs: san", "[snap]\nlater: on=1,image=san:100/a.raw"),
+        ] {
+            let refusal = refusal(storage, setting).expect(setting);
+            refusal.assert_contains("100 on 'san'");
+        }
+        for (storage, setting) in [
+            ("lvmthin: san", "scsi0: san:a"),
+            ("later: san\n\tnodes n1", "scsi0: san:a"),
+            ("later: san\n\tdisable", "scsi0: san:a"),
+            ("nvmeof: san", "scsi0: local:a\ndescription: san:a\n#san:a"),
+            (
+                "nfs: san",
+                "ide2: san:iso/a.iso\nhookscript: san:snippets/a",
+            ),
+        ] {
+            assert_eq!(refusal(storage, setting), None, "{storage} {setting}");
+        }
     }
 }

@@ -108,9 +108,7 @@ impl Wanted<'_> {
         }
         let mut has_host = Vec::new();
         for section in sections::parse(text.as_bytes()) {
-            // SDN has a section `PROTOCOL_node: FABRIC_NODE`.
-            let node = section.name.rsplit_once('_').map(|(_, node)| node);
-            let is_its = section.kind.ends_with("_node") && node.is_some_and(|it| self.is(it));
+            let is_its = section.node().is_some_and(|it| self.is(it));
             has_host.extend(section.lines.iter().enumerate().map(|(at, line)| {
                 is_its && at == 0
                     || line.nodes().any(|it| self.is(it))

@@ -18,6 +18,7 @@ mod departure;
 mod dependents;
 mod diff;
 mod ha;
+mod jobs;
 pub(crate) mod join;
 pub(crate) mod keygen;
 pub(crate) mod leave;

@@ -1,14 +1,15 @@
 //! Reader for `datacenter.cfg`, limited to the options that the command needs.
 //!
 //! Lines are `key: value`; most values are lists `a=1,b=2`, in which one key can be omitted.
-//! Anything invalid is skipped with a warning, but the rest of the line is used: `migration:
-//! network=10.0.0.0/24` keeps its network although the type is missing.
+//! A property that is invalid or unknown is skipped with a warning, but the rest of the line is
+//! used: `migration: network=10.0.0.0/24` keeps its network although the type is missing.
 //!
 //! Invariant: invalid content never causes an error.
 
 use ipnet::IpNet;
 
 use super::formats::settings::{self, Line, parts};
+use super::value::boolean;
 
 /// Default for the lowest VMID.
 const NEXT_ID_LOWER: u32 = 100;
@@ -33,6 +34,10 @@ pub(crate) struct NextId {
     pub lower: u32,
     /// The end of the range (exclusive).
     pub upper: u32,
+    /// Whether a VMID that a guest has had is offered no more.
+    pub is_unique: bool,
+    /// Whether these rules also hold for a VMID that the user chooses.
+    pub is_enforced: bool,
 }
 
 impl Default for NextId {
@@ -40,6 +45,8 @@ impl Default for NextId {
         Self {
             lower: NEXT_ID_LOWER,
             upper: NEXT_ID_UPPER,
+            is_unique: false,
+            is_enforced: false,
         }
     }
 }
@@ -92,15 +99,19 @@ impl Datacenter {
     fn read_next_id(&mut self, value: &str) -> NextId {
         let mut range = NextId::default();
         for (key, value) in parts(value) {
-            let number = value.parse().ok();
-            match (key, number) {
-                (Some("lower"), Some(number)) => range.lower = number,
-                (Some("upper"), Some(number)) => range.upper = number,
-                _ => self.left_out("next-id", key, value),
+            match (key, value.parse(), boolean(value)) {
+                (Some("lower"), Ok(number), _) => range.lower = number,
+                (Some("upper"), Ok(number), _) => range.upper = number,
+                (Some("unique"), _, Some(is_on)) => range.is_unique = is_on,
+                (Some("enforce"), _, Some(is_on)) => range.is_enforced = is_on,
+                (None | Some("lower" | "upper" | "unique" | "enforce"), ..) => {
+                    self.left_out("next-id", key, value);
+                }
+                (Some(key), ..) => self.unknown("next-id", key),
             }
         }
         if range.lower >= range.upper {
-            let NextId { lower, upper } = range;
+            let NextId { lower, upper, .. } = range;
             self.warn(format!(
                 "next-id: no number is in the range from {lower} up to, not including, {upper}"
             ));
@@ -118,7 +129,8 @@ impl Datacenter {
                     Ok(found) => network = Some(found),
                     Err(_) => self.left_out(name, key, value),
                 },
-                _ => self.left_out(name, key, value),
+                (None | Some("type"), _) => self.left_out(name, key, value),
+                (Some(key), _) => self.unknown(name, key),
             }
         }
         network
@@ -127,6 +139,11 @@ impl Datacenter {
     fn left_out(&mut self, name: &str, key: Option<&str>, value: &str) {
         let part = key.map_or_else(|| value.to_owned(), |key| format!("{key}={value}"));
         self.warn(format!("{name}: '{part}' is invalid; ignored"));
+    }
+
+    /// It may be a typing error, or come from a later release of Proxmox VE.
+    fn unknown(&mut self, name: &str, key: &str) {
+        self.warn(format!("{name}: unknown property '{key}'; ignored"));
     }
 
     fn warn(&mut self, text: String) {
@@ -182,7 +199,7 @@ mod tests {
             [
                 "datacenter.cfg: 'nonsense' is not 'KEY: VALUE'; ignored",
                 "datacenter.cfg: migration: 'fast' is invalid; ignored",
-                "datacenter.cfg: migration: 'color=blue' is invalid; ignored",
+                "datacenter.cfg: migration: unknown property 'color'; ignored",
                 "datacenter.cfg: next-id: 'lower=x' is invalid; ignored",
                 "datacenter.cfg: next-id: no number is in the range from 100 up to, not including, 50",
             ]

@@ -135,6 +135,17 @@ impl Drop for LockRenewer {
 }
 
 impl LockGuard {
+    /// Takes the lock under which Proxmox VE edits a file, given by its path in the tree.
+    ///
+    /// # Errors
+    /// As for [`take`](Self::take).
+    pub(crate) fn for_file(locks: &Path, file: &str) -> CommandResult<Self> {
+        match file.starts_with("ha/") {
+            true => Self::take(locks, "domain-ha"),
+            false => Self::take(locks, &format!("file-{}", file.replace(['.', '/'], "_"))),
+        }
+    }
+
     /// Takes the lock `name` in `locks` (`/etc/pve/priv/lock`).
     ///
     /// # Errors
@@ -303,5 +314,22 @@ mod tests {
         assert!(path.exists());
         drop(other);
         assert!(!path.exists());
+    }
+
+    #[test]
+    fn files_have_the_locks_of_proxmox_ve() {
+        let locks = tempfile::tempdir().unwrap();
+        for (file, name) in [
+            ("multipath.cfg", "file-multipath_cfg"),
+            ("mapping/pci.cfg", "file-mapping_pci_cfg"),
+            (
+                "virtual-guest/used-guest-ids",
+                "file-virtual-guest_used-guest-ids",
+            ),
+            ("ha/rules.cfg", "domain-ha"),
+        ] {
+            let _lock = LockGuard::for_file(locks.path(), file).unwrap();
+            assert!(locks.path().join(name).is_dir(), "{name}");
+        }
     }
 }

@@ -11,7 +11,7 @@
 //! | `daemon_report`, `replication` | what the daemon reports; local mode, conflicts, and what limits the guarantees |
 //! | `plain` | whether a host leaves out what only Proxmox VE needs |
 //! | `marks` | nodes that sleep, or only vote |
-//! | `database`, `vmid` | backups of the database; free and reserved VMIDs |
+//! | `database`, `vmid` | backups of the database; free, used and reserved VMIDs |
 //! | `undo` | reversible changes, and their rollback |
 //! | `corosync` | the running Corosync: ring, quorum, QDevice |
 //! | `network` | interfaces, names, ports, and whether others are reachable |

@@ -9,19 +9,8 @@ use crate::error::CommandResult;
 use crate::host::files::PUBLIC;
 
 const FILE: &str = "storage.cfg";
-/// The types that are always on a server.
-const REMOTE: [&str; 10] = [
-    "cephfs",
-    "cifs",
-    "drbd",
-    "esxi",
-    "glusterfs",
-    "iscsi",
-    "iscsidirect",
-    "nfs",
-    "pbs",
-    "rbd",
-];
+/// The types that are on a node's own disks, unless they are marked as shared. Any other type may be on a server.
+const LOCAL: [&str; 5] = ["btrfs", "dir", "lvm", "lvmthin", "zfspool"];
 
 fn read(host: &Host, file: &str) -> CommandResult<Vec<u8>> {
     Ok(files::read(&host.paths.pve(file))?.unwrap_or_default())
@@ -35,8 +24,8 @@ pub(crate) fn shared(host: &Host) -> CommandResult<Vec<String>> {
         let is_here_and_elsewhere = it
             .value("nodes")
             .is_none_or(|nodes| list(nodes).any(is_own) && !list(nodes).all(is_own));
-        // The type `zfs` is ZFS over iSCSI.
-        let is_shared = REMOTE.contains(&&*it.kind) || it.kind == "zfs" || it.is_set("shared");
+        let is_remote = !it.kind.is_empty() && !LOCAL.contains(&&*it.kind);
+        let is_shared = is_remote || it.is_set("shared");
         is_shared && is_here_and_elsewhere && !it.is_set("disable")
     };
     let shared = sections::parse(&text).into_iter().filter(is_shared);
@@ -56,14 +45,10 @@ pub(crate) fn separate(host: &Host, disables: bool) -> CommandResult {
     }
     let (old, mut text) = (read(host, FILE)?, Vec::new());
     for storage in sections::parse(&old) {
-        let is_shared = names.iter().any(|name| name == storage.name);
-        for (at, line) in storage.lines.iter().enumerate() {
-            if is_shared && at == 0 {
-                text.extend([line.bytes.trim_ascii_end(), b"\n\tdisable\n"].concat());
-            } else if !is_shared || line.key != "disable" {
-                text.extend(line.bytes);
-            }
-        }
+        text.extend(match names.iter().any(|name| name == storage.name) {
+            true => storage.with_property("disable"),
+            false => storage.bytes(),
+        });
     }
     files::replace(&host.paths.pve(FILE), &text, PUBLIC)
 }

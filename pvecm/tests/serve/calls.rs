@@ -278,10 +278,34 @@ fn options_are_written_to_file() {
     let next = api.get("/cluster/nextid", &login);
     assert_eq!(next.body["data"], "300");
     let upside_down = api.send("PUT", path, &login, "next-id=lower%3D500,upper%3D400");
-    upside_down.assert_is(500, "lower (500) <= upper (400) boundary rule broken");
+    upside_down.assert_is(
+        500,
+        "next-id: upper boundary (400) must be greater than lower boundary (500)",
+    );
     let wrong = api.send("PUT", path, &login, "fencing=none&stray=1&delete=nothing");
     assert_eq!(wrong.body["errors"].as_object().unwrap().len(), 3);
     assert_eq!(fs::read_to_string(&file).unwrap(), wanted);
+}
+
+#[test]
+fn nextid_obeys_unique_and_enforce() {
+    let (api, login) = Api::logged_in();
+    let pve = |file| api.host.paths.pve(file);
+    fs::create_dir_all(pve("virtual-guest")).unwrap();
+    fs::write(pve("virtual-guest/used-guest-ids"), "1000-1002\n").unwrap();
+    fs::write(pve("datacenter.cfg"), "next-id: lower=1000,unique=1\n").unwrap();
+    let ask = |query: &str| api.get(&format!("/cluster/nextid{query}"), &login).body;
+    assert_eq!(ask("")["data"], "1003");
+    assert_eq!(ask("?vmid=1001")["data"], "1001");
+    let saved = api.send("PUT", "/cluster/options", &login, "next-id.enforce=1");
+    assert_eq!(saved.status, 200);
+    assert_eq!(ask("?vmid=1003")["data"], "1003");
+    assert_eq!(
+        ask("?vmid=1001")["errors"]["vmid"],
+        "guest ID 1001 was used before"
+    );
+    let below = "guest ID 999 is below the lower boundary 1000 of the next-id range";
+    assert_eq!(ask("?vmid=999")["errors"]["vmid"], below);
 }
 
 #[test]

@@ -10,7 +10,7 @@
 //! names, and the cluster must know their storages under the same names.
 //!
 //! Invariant: a guest whose configuration is already in this node's directory of the cluster, with
-//! the same content, counts as imported. An interrupted import can therefore be repeated.
+//! the same content except for a dropped `uid`, counts as imported. An interrupted import can therefore be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions};
@@ -18,22 +18,23 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::faults::Faults;
+use super::uids::{self, Uids};
 use crate::cluster::formats::{sections, settings};
 use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, failed};
 use crate::host::remote::peer::{ClusterGuest, Peer, VmidOwner};
-use crate::host::{Host, pve};
+use crate::host::{Host, pve, vmid};
 
 /// Directories of guests in a node's directory.
 const FOLDERS: [&str; 2] = ["qemu-server", "lxc"];
 /// Advice if a VMID is taken.
 const FREE: &str = "imported guests keep their VMID, as the names of their disks contain it: back \
     up one of the two guests, and restore it with a free VMID";
-/// Settings that name a volume, without the index that some of them have.
-const VOLUMES: [&str; 10] = [
-    "scsi", "virtio", "ide", "sata", "efidisk", "tpmstate", "rootfs", "mp", "unused", "vmstate",
-];
+/// Settings whose values can look like `STORAGE:VOLUME`, but are none. Any other may be a new kind of disk.
+const NO_VOLUMES: [&str; 6] = ["args", "description", "hostpci", "lxc", "nameserver", "usb"];
+/// The directories of volumes that are no disks.
+const NO_DISKS: [&str; 2] = ["iso/", "snippets/"];
 
 /// A guest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,7 +109,7 @@ pub(crate) fn check(guests: &[Guest], own: &str, peer: &mut dyn Peer, found: &mu
     let unknown: Vec<String> = taken
         .iter()
         .filter_map(|(id, taken)| match taken {
-            VmidOwner::Guest(_) => None,
+            VmidOwner::Guest(_) | VmidOwner::Rejected(_) => None,
             VmidOwner::Unknown(whose) if whose.is_empty() => Some(id.to_string()),
             VmidOwner::Unknown(whose) => Some(format!("{id} ({whose})")),
         })
@@ -121,6 +122,13 @@ pub(crate) fn check(guests: &[Guest], own: &str, peer: &mut dyn Peer, found: &mu
             unknown.join(", ")
         ));
     }
+    let reasons = taken.values().filter_map(|taken| match taken {
+        VmidOwner::Rejected(reason) => Some(reason.clone()),
+        VmidOwner::Guest(_) | VmidOwner::Unknown(_) => None,
+    });
+    if let Some(text) = rejection(reasons) {
+        found.fatal(text);
+    }
     for guest in guests {
         if let Some(VmidOwner::Guest(holder)) = taken.get(&guest.id)
             && !guest.is(holder, own)
@@ -131,17 +139,32 @@ pub(crate) fn check(guests: &[Guest], own: &str, peer: &mut dyn Peer, found: &mu
     }
 }
 
+/// The error if the cluster's option `next-id` forbids VMIDs for these reasons.
+fn rejection(reasons: impl Iterator<Item = String>) -> Option<String> {
+    let reasons = listed(reasons);
+    (!reasons.is_empty()).then(|| {
+        format!(
+            "the cluster rejects these VMIDs: {reasons}; turn 'enforce' off in its option 'next-id' for \
+             the join, or back up those guests and restore them with VMIDs that 'pvecm nextid' accepts there"
+        )
+    })
+}
+
 impl Guest {
-    /// Whether a disk of the guest or of one of its snapshots is on a storage. An ISO image is no disk.
+    /// Whether a disk of the guest or of one of its snapshots is on a storage.
     pub(crate) fn has_disk_on(&self, storage: &str) -> bool {
         let text = String::from_utf8_lossy(&self.conf);
-        let mut volumes = settings::all(&text).filter_map(volume_of);
-        volumes.any(|(place, name)| place == storage && !name.starts_with("iso/"))
+        let is_disk = |name: &str| !NO_DISKS.iter().any(|it| name.starts_with(it));
+        volumes(&text).any(|(_, place, name)| place == storage && is_disk(name))
     }
 
     /// Whether the cluster's guest with this VMID is the same one.
     fn is(&self, holder: &ClusterGuest, own: &str) -> bool {
-        holder.node == own && holder.folder == self.folder && holder.conf == self.conf
+        holder.node == own && holder.folder == self.folder && self.is_imported_as(&holder.conf)
+    }
+
+    fn is_imported_as(&self, conf: &[u8]) -> bool {
+        conf == self.conf || conf == uids::without(&self.conf)
     }
 
     /// The error if the cluster has another guest with this VMID.
@@ -180,16 +203,30 @@ pub(crate) fn again(host: &Host, seen: &[Guest]) -> CommandResult<Vec<Guest>> {
 /// it is written. Returns messages for the user.
 ///
 /// # Errors
-/// If a VMID is taken, or a file cannot be written.
+/// If a VMID is taken or rejected, or a file cannot be written.
 pub(crate) fn import(
     host: &Host,
     guests: &[Guest],
     made: &mut Vec<PathBuf>,
 ) -> CommandResult<Vec<String>> {
+    let rules = vmid::Rules::read(&host.paths, pve::datacenter(&host.paths)?.next_id)?;
+    let existing = pve::guests(&host.paths)?;
+    let new = guests.iter().filter(|it| !existing.contains_key(&it.id));
+    if let Some(text) = rejection(new.filter_map(|it| rules.rejection(it.id))) {
+        return Err(CommandError::failed(text));
+    }
+    let mut uids = Uids::lock(host, guests.iter().map(|it| it.conf.as_slice()))?;
     let mut lines = Vec::new();
     for guest in guests {
         let id = guest.id;
-        let is_new = place(host, guest, made)?;
+        let twin = uids.claim(id, &guest.conf);
+        let conf = twin.map(|_| uids::without(&guest.conf));
+        let is_new = place(host, guest, conf.as_ref().unwrap_or(&guest.conf), made)?;
+        lines.extend(twin.filter(|_| is_new).map(|twin| {
+            format!(
+                "guest {id} had the same uid as guest {twin}, and gets a new one at its next change"
+            )
+        }));
         if let Some(rules) = &guest.firewall {
             let path = host.paths.pve(format!("firewall/{id}.fw"));
             files::make_directory(&host.paths.pve("firewall"))?;
@@ -219,7 +256,7 @@ pub(crate) fn import(
 }
 
 /// Writes a guest's configuration; returns false if it exists already.
-fn place(host: &Host, guest: &Guest, made: &mut Vec<PathBuf>) -> CommandResult<bool> {
+fn place(host: &Host, guest: &Guest, conf: &[u8], made: &mut Vec<PathBuf>) -> CommandResult<bool> {
     let own = host.name.as_str();
     let other = |node: &str, folder: &str| {
         let path = host.paths.node(node, format!("{folder}/{}.conf", guest.id));
@@ -237,7 +274,7 @@ fn place(host: &Host, guest: &Guest, made: &mut Vec<PathBuf>) -> CommandResult<b
     let directory = host.paths.node(own, guest.folder);
     files::make_directory(&directory)?;
     let path = directory.join(format!("{}.conf", guest.id));
-    match write_new(&path, &guest.conf, made) {
+    match write_new(&path, conf, made) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         written => {
             let written = written.map(|()| true);
@@ -245,7 +282,7 @@ fn place(host: &Host, guest: &Guest, made: &mut Vec<PathBuf>) -> CommandResult<b
         }
     }
     match files::read(&path)? {
-        Some(there) if there == guest.conf => Ok(false),
+        Some(there) if guest.is_imported_as(&there) => Ok(false),
         _ => other(own, guest.folder),
     }
 }
@@ -280,8 +317,9 @@ fn unknown_storages(storages: &str, guests: &[Guest]) -> BTreeMap<String, BTreeS
     let mut unknown: BTreeMap<String, BTreeSet<u32>> = BTreeMap::new();
     for guest in guests {
         let text = String::from_utf8_lossy(&guest.conf);
-        for (storage, _) in settings::all(&text).filter_map(volume_of) {
-            if !known.contains(storage) {
+        for (property, storage, _) in volumes(&text) {
+            // In other properties, a MAC or IPv6 address would look like a volume.
+            if matches!(property, None | Some("volume" | "file")) && !known.contains(storage) {
                 unknown
                     .entry(storage.to_owned())
                     .or_default()
@@ -292,13 +330,21 @@ fn unknown_storages(storages: &str, guests: &[Guest]) -> BTreeMap<String, BTreeS
     unknown
 }
 
-/// The storage and the name of the volume in a setting of a guest.
-fn volume_of<'a>((key, value): (&str, &'a str)) -> Option<(&'a str, &'a str)> {
-    let kind = key.trim_end_matches(|ch: char| ch.is_ascii_digit());
-    let is_volume = |(key, _): &(Option<&str>, &str)| matches!(key, None | Some("volume" | "file"));
-    let (_, volume) = settings::parts(value).find(is_volume)?;
-    let (storage, name) = volume.split_once(':')?;
-    (VOLUMES.contains(&kind) && !storage.starts_with('/')).then_some((storage, name))
+/// All that may be a volume in a guest's configuration: the name of the property, the storage, and the name there.
+fn volumes(conf: &str) -> impl Iterator<Item = (Option<&str>, &str, &str)> {
+    let values = settings::all(conf).filter_map(|(key, value)| {
+        let kind = key
+            .split(|ch: char| ch.is_ascii_digit() || ch == '.')
+            .next()?;
+        (!NO_VOLUMES.contains(&kind)).then_some(value)
+    });
+    values
+        .flat_map(settings::parts)
+        .filter_map(|(property, value)| {
+            let (storage, name) = value.split_once(':')?;
+            let is_storage = storage.starts_with(|ch: char| ch.is_ascii_alphabetic());
+            is_storage.then_some((property, storage, name))
+        })
 }
 
 #[cfg(test)]
@@ -313,10 +359,9 @@ mod tests {
             conf: text.as_bytes().to_vec(),
             firewall: None,
         };
-        let first = "scsi0: fast:vm-100-disk-0,size=4G\nide2: none,media=cdrom\nname: a:b\n";
-        let second =
-            "rootfs: local:101/x.raw\nmp0: /mnt/x,mp=/x\nmp1: volume=slow:y\nscsihw: x:y\n";
-        let third = "[snap]\nvmstate: slow:vm-102-state\nscsi1: lvm:z\n";
+        let first = "scsi0: fast:vm-100-disk-0,size=4G\nide2: none,media=cdrom\nhostpci0: af:00\n";
+        let second = "rootfs: local:101/x.raw\nmp0: /mnt/x,mp=/x\nmp1: volume=slow:y\nlxc.mount.auto: proc:rw\n";
+        let third = "net0: virtio=BC:24:11:00:00:01\n[snap]\nlater: slow:vm-102-a\nscsi1: lvm:z\n";
         let guests = [guest(100, first), guest(101, second), guest(102, third)];
         let found = unknown_storages("dir: other\n\tpath /x\n\nlvmthin: lvm\n", &guests);
         let expected = [("fast", vec![100]), ("slow", vec![101, 102])];

@@ -5,7 +5,7 @@
 //! | [`checks`], `faults` | checks before anything changes, and what they have found |
 //! | `swapped` | detection of swapped links |
 //! | [`steps`] | the changes in order, and their rollback |
-//! | [`guests`] | import of this node's guests |
+//! | [`guests`], `uids` | import of this node's guests; their identities |
 //! | `own_files` | the list of its other files, which the cluster's replace |
 //!
 //! The order of a join:
@@ -30,6 +30,7 @@ pub(crate) mod steps;
 mod swapped;
 #[cfg(test)]
 mod tests;
+mod uids;
 
 use std::net::IpAddr;
 use std::path::Path;

@@ -43,6 +43,8 @@ impl OwnFiles {
             let content = files::read(&paths.pve(&path)).ok().flatten();
             if GuestPath::parse(path.as_os_str().as_encoded_bytes()).is_none()
                 && !STATUS.iter().any(has_name_of)
+                // Every node of Proxmox VE that has had a guest has this list.
+                && path != Path::new(layout::USED_IDS)
                 && content.as_deref() != Some(SCHEDULE.as_bytes())
             {
                 own.insert(path, content);

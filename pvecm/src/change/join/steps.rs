@@ -32,7 +32,7 @@ use crate::host::terminal::output::waiting;
 use crate::host::undo::transaction::Transaction;
 use crate::host::undo::{journal, rollback};
 use crate::host::wait::{until, while_moving};
-use crate::host::{Host, clusterconf, daemon_report, unix_time};
+use crate::host::{Host, clusterconf, daemon_report, unix_time, vmid};
 
 /// Key sizes that Corosync accepts.
 const KEY_SIZES: std::ops::RangeInclusive<usize> = 128..=4096;
@@ -180,13 +180,7 @@ impl<'a> Change<'a> for Join<'a> {
         if self.cluster_state.has_device {
             steps.push(Step::new(TAKE_DEVICE, Self::take_device));
         }
-        if let Some(guests) = plan.import.as_ref().filter(|all| !all.is_empty()) {
-            let ids = listed(guests.iter().map(|guest| guest.id));
-            let import = Step::new(format!("import guest {ids}"), |it: &mut Self, _| {
-                it.import()
-            });
-            steps.push(import.undone_by(Self::remove_guests));
-        }
+        steps.extend(self.import_steps());
         let prune = Step::repeatable("delete old backups of the database", Self::prune);
         steps.push(prune.irreversible());
         steps.extend(ha.start(self.node));
@@ -219,6 +213,19 @@ impl<'a> Join<'a> {
             left: Vec::new(),
             withdrawn: None,
         }
+    }
+
+    fn import_steps(&self) -> Vec<Step<'a, Self>> {
+        let Some(guests) = self.plan.import.as_ref().filter(|all| !all.is_empty()) else {
+            return Vec::new();
+        };
+        let ids = listed(guests.iter().map(|guest| guest.id));
+        let import = Step::new(format!("import guest {ids}"), |it: &mut Self, _| {
+            it.import()
+        });
+        // A VMID never leaves that list, and could be rejected if the join were repeated.
+        let record = Step::repeatable("add their VMIDs to the list of used ones", Self::record);
+        vec![import.undone_by(Self::remove_guests), record.irreversible()]
     }
 }
 
@@ -559,6 +566,18 @@ impl Join<'_> {
         let guests = self.guests.as_deref().unwrap_or_default();
         for line in guests::import(host, guests, &mut self.imported)? {
             machine.report(&line);
+        }
+        Ok(())
+    }
+
+    /// An error does little harm: Proxmox VE also adds a VMID when it destroys the guest.
+    fn record(&mut self) -> CommandResult {
+        let Node { host, machine } = self.node;
+        let ids = self.guests.iter().flatten().map(|guest| guest.id);
+        if let Err(failure) = vmid::record(&host.paths, ids) {
+            machine.report(&format!(
+                "warning: cannot record the VMIDs as used: {failure}"
+            ));
         }
         Ok(())
     }

@@ -148,7 +148,7 @@ fn plan(host: &Host, action: &NodeChange, machine: &dyn Machine) -> CommandResul
     })
 }
 
-fn perform(host: &Host, action: &NodeChange, machine: &dyn Machine) -> CommandResult {
+pub(super) fn perform(host: &Host, action: &NodeChange, machine: &dyn Machine) -> CommandResult {
     let ring = Ring::read(host, machine)?;
     let node = Node { host, machine };
     let lock = clusterconf::lock(host)?;

@@ -1,6 +1,7 @@
 //! The settings of Proxmox VE that name a node, when it is renamed.
 
 use std::fs;
+use std::path::PathBuf;
 
 use crate::cluster::formats::sections::{self, Line};
 use crate::cluster::formats::{SEPARATORS, settings};
@@ -10,32 +11,46 @@ use crate::host::files::{self, PUBLIC};
 use crate::host::lock::LockGuard;
 use crate::host::{Host, pve};
 
-/// Files whose lists of nodes follow the name, each with the lock under which Proxmox VE edits it.
-const FILES: [(&str, &str); 7] = [
-    ("storage.cfg", "file-storage_cfg"),
-    ("jobs.cfg", "file-jobs_cfg"),
-    ("ha/groups.cfg", "domain-ha"),
-    ("ha/rules.cfg", "domain-ha"),
-    ("mapping/directory.cfg", "file-mapping_directory_cfg"),
-    ("mapping/pci.cfg", "file-mapping_pci_cfg"),
-    ("mapping/usb.cfg", "file-mapping_usb_cfg"),
-];
+/// Files whose lists of nodes follow the name. Any other file at the top may be the user's, and is only reported.
+const FILES: [&str; 3] = ["storage.cfg", "multipath.cfg", "jobs.cfg"];
+/// Directories of Proxmox VE in which all settings follow it.
+const DIRECTORIES: [&str; 2] = ["ha", "mapping"];
+/// The directories in `/var/lib/ceph` that have other directories than those of daemons.
+const NO_DAEMONS: [&str; 2] = ["crash", "tmp"];
+
+/// The paths of the files `*.cfg` in a directory of the tree.
+fn settings_in(host: &Host, directory: &str) -> CommandResult<Vec<String>> {
+    let path = host.paths.pve(directory);
+    if !path.is_dir() {
+        return Ok(Vec::new());
+    }
+    let names = files::names(&path)?.into_iter();
+    let names = names.filter_map(|name| name.into_string().ok());
+    let names = names.filter(|name| name.ends_with(".cfg") && path.join(name).is_file());
+    let mut found = Vec::from_iter(names.map(|name| format!("{directory}/{name}")));
+    found.sort();
+    Ok(found)
+}
 
 /// Puts the new name in place of the old one; returns the files that had it.
-pub(super) fn follow(host: &Host, old: &str, new: &str) -> CommandResult<Vec<&'static str>> {
+pub(super) fn follow(host: &Host, old: &str, new: &str) -> CommandResult<Vec<String>> {
+    let mut all = Vec::from(FILES.map(str::to_owned));
+    for directory in DIRECTORIES {
+        all.extend(settings_in(host, directory)?);
+    }
     let mut changed = Vec::new();
-    for (file, lock) in FILES {
+    for file in all {
         let edited = || {
-            let text = files::read(&host.paths.pve(file))?.unwrap_or_default();
+            let text = files::read(&host.paths.pve(&file))?.unwrap_or_default();
             let renamed = renamed(&text, old, new);
             CommandResult::Ok((renamed != text).then_some(renamed))
         };
         if edited()?.is_none() {
             continue;
         }
-        let _lock = LockGuard::take(&host.paths.locks(), lock)?;
+        let _lock = LockGuard::for_file(&host.paths.locks(), &file)?;
         if let Some(text) = edited()? {
-            files::replace(&host.paths.pve(file), &text, PUBLIC)?;
+            files::replace(&host.paths.pve(&file), &text, PUBLIC)?;
             changed.push(file);
         }
     }
@@ -75,15 +90,7 @@ pub(super) fn refuse_bound(host: &Host, old: &NodeName) -> CommandResult {
         let text = files::read(&host.paths.pve(file))?.unwrap_or_default();
         CommandResult::Ok(String::from_utf8_lossy(&text).into_owned())
     };
-    let names_old = |file| {
-        let text = read(file)?;
-        let sections = sections::parse(text.as_bytes());
-        let mut nodes = sections
-            .iter()
-            .flat_map(|it| &it.lines)
-            .flat_map(Line::nodes);
-        CommandResult::Ok(nodes.any(|node| node == old.as_str()))
-    };
+    let names_old = |file: &str| CommandResult::Ok(names(&read(file)?, old.as_str()));
     let mut reasons = Vec::new();
     if names_old("replication.cfg")? {
         reasons.push(format!(
@@ -91,19 +98,15 @@ pub(super) fn refuse_bound(host: &Host, old: &NodeName) -> CommandResult {
              ('pvesr list', 'pvesr delete ID')"
         ));
     }
-    for file in ["sdn/zones.cfg", "sdn/controllers.cfg"] {
-        if names_old(file)? {
+    for file in settings_in(host, "sdn")? {
+        if names_old(&file)? {
             reasons.push(format!(
                 "'{file}' names '{old}', and SDN has to apply a change itself: take the node out \
                  there"
             ));
         }
     }
-    let has_daemon = |kind: &&str| {
-        let daemons = fs::read_dir(host.paths.at("var/lib/ceph").join(kind));
-        daemons.is_ok_and(|mut daemons| daemons.next().is_some())
-    };
-    if ["mon", "mgr", "mds", "osd"].iter().any(has_daemon) {
+    if has_ceph_daemon(host) {
         reasons.push(
             "Ceph knows the daemons and disks of this node by its name: remove them from it"
                 .to_owned(),
@@ -120,11 +123,9 @@ pub(super) fn refuse_bound(host: &Host, old: &NodeName) -> CommandResult {
         );
     }
     let mut busy = Vec::new();
-    for id in guests.keys() {
-        for kind in ["qemu-server", "lxc"] {
-            if is_busy(&read(&format!("nodes/{old}/{kind}/{id}.conf"))?) {
-                busy.push(id);
-            }
+    for (id, guest) in &guests {
+        if is_busy(&read(&guest.path(*id))?) {
+            busy.push(id);
         }
     }
     if !busy.is_empty() {
@@ -141,6 +142,23 @@ pub(super) fn refuse_bound(host: &Host, old: &NodeName) -> CommandResult {
             reasons.join("\n* ")
         ))),
     }
+}
+
+/// Whether a file of sections names a node.
+fn names(text: &str, node: &str) -> bool {
+    sections::parse(text.as_bytes()).iter().any(|section| {
+        let listed = section.lines.iter().flat_map(Line::nodes);
+        listed.chain(section.node()).any(|it| it == node)
+    })
+}
+
+/// Whether this node has a daemon of any kind. Each has a directory `/var/lib/ceph/KIND/CLUSTER-ID`.
+fn has_ceph_daemon(host: &Host) -> bool {
+    let entries = |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten();
+    entries(host.paths.at("var/lib/ceph"))
+        .filter(|kind| !NO_DAEMONS.iter().any(|name| kind.file_name() == *name))
+        .flat_map(|kind| entries(kind.path()))
+        .any(|it| it.path().is_dir() && it.file_name().as_encoded_bytes().contains(&b'-'))
 }
 
 /// Whether a guest's configuration has the lock of a task; the sections are snapshots.
@@ -198,5 +216,15 @@ mod tests {
         }
         let others = b"dir: n1\n\tserver n1\n\tcomment nodes n1 \xff\nnodes n1\n\tnodes\n";
         assert_eq!(renamed(others, "n1", "m1"), others);
+    }
+
+    #[test]
+    fn leftovers_of_ceph_are_no_daemons() {
+        let host = TestNode::new(
+            "n1",
+            &["var/lib/ceph/mon", "var/lib/ceph/crash/2026-01-01_a"],
+        );
+        host.write("var/lib/ceph/bootstrap-osd/ceph.keyring", "");
+        assert!(!has_ceph_daemon(&host));
     }
 }

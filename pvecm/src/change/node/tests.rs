@@ -418,6 +418,7 @@ fn services_of_proxmox_ve_follow_a_rename() {
     assert_eq!(calls[calls.len() - 1], "start pve-ha-lrm pve-ha-crm");
     for unit in [
         "pve-firewall",
+        "pve-notify-worker",
         "pvestatd",
         "pvescheduler",
         "spiceproxy",
@@ -450,7 +451,10 @@ fn rename_is_refused_where_proxmox_ve_cannot_follow() {
             "replication jobs",
         ),
         ("etc/pve/sdn/zones.cfg", "simple: a\n\tnodes n2,n1\n", "SDN"),
+        ("etc/pve/sdn/fabrics.cfg", "ospf_node: core_n1\n", "SDN"),
+        ("etc/pve/sdn/later.cfg", "later: a\n\tnode n1\n", "SDN"),
         ("var/lib/ceph/osd/ceph-0/whoami", "0", "Ceph"),
+        ("var/lib/ceph/radosgw/ceph-rgw.n1/keyring", "", "Ceph"),
         (
             "etc/pve/nodes/n1/host.fw",
             "[OPTIONS]\nnftables: 1\n",

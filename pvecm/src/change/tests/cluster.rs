@@ -30,7 +30,7 @@ use crate::test_support::{
     AssertResult as _, AssertText as _, assert_error, command, conf, ip, text,
 };
 
-const CONF: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_version: 4\n  ip_version: \
+pub(super) const CONF: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_version: 4\n  ip_version: \
                     ipv4-6\n  interface {\n    linknumber: 0\n  }\n}\nnodelist {\n  node {\n    name: \
                     n1\n    nodeid: 1\n    quorum_votes: 1\n    ring0_addr: 10.0.0.1\n  }\n  # the \
                     old one\n  node {\n    name: n2\n    nodeid: 2\n    quorum_votes: 1\n    \
@@ -62,7 +62,7 @@ fn replace(node: &Fake) -> CommandResult {
     admit(node, "addnode n2 --new_node_ip 10.0.0.9 --force")
 }
 
-fn admit(node: &Fake, line: &str) -> CommandResult {
+pub(super) fn admit(node: &Fake, line: &str) -> CommandResult {
     let Command::Addnode(args) = command(line) else {
         panic!("{line}")
     };
@@ -73,7 +73,7 @@ fn delete(node: &Fake) -> CommandResult {
     remove(node, "delnode n2").map(drop)
 }
 
-fn remove(node: &Fake, line: &str) -> CommandResult<Removed> {
+pub(super) fn remove(node: &Fake, line: &str) -> CommandResult<Removed> {
     let Command::Delnode(args) = command(line) else {
         panic!("{line}")
     };
@@ -81,7 +81,7 @@ fn remove(node: &Fake, line: &str) -> CommandResult<Removed> {
 }
 
 /// Activates configurations one at a time.
-fn roll_out(
+pub(super) fn roll_out(
     node: &Fake,
     lock: Option<LockGuard>,
     old: &ClusterConf,

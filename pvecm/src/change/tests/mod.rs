@@ -6,6 +6,7 @@ mod node;
 mod qdevice;
 mod step;
 mod undo;
+mod unknown;
 
 use fake::{Break, Fake};
 

@@ -67,6 +67,7 @@ fn node_does_not_leave_with_guests_that_ha_would_start_again() {
     assert_eq!(refusal("vm: 100\n\nvm: 200\n", true), Some(true));
     assert_eq!(refusal("vm: 200\n", true), None);
     assert_eq!(refusal("vm: 100\n", false), None);
+    assert!(refusal("later: 100\n", true).is_some());
 }
 
 #[test]

@@ -62,7 +62,7 @@ pub(super) fn with_device_vote(host: &Host) -> Vec<u32> {
     }
 }
 
-fn nodes() -> Fake {
+pub(super) fn nodes() -> Fake {
     let node = member();
     for (name, script) in PROGRAMS {
         let path = format!("programs/{name}");
@@ -75,7 +75,7 @@ fn nodes() -> Fake {
     node
 }
 
-fn set_up(node: &Fake, line: &str) -> CommandResult {
+pub(super) fn set_up(node: &Fake, line: &str) -> CommandResult {
     let server = |_: &str, args: &[String]| {
         node.pass(Point::Other)?;
         let script = args.last().map_or("", String::as_str);

@@ -11,7 +11,6 @@ use pmxcfs_client::guests::Guest;
 
 use crate::change::{need_root, show_plan};
 use crate::cli::Nextid;
-use crate::cluster::datacenter::NextId;
 use crate::error::{CommandError, CommandResult};
 use crate::host::pve;
 use crate::host::terminal::output::{Format, show};
@@ -41,7 +40,7 @@ pub(crate) fn run(host: &Host, args: &Nextid) -> CommandResult {
     }
 }
 
-/// The lowest free VMID in the range of `datacenter.cfg`, or `wanted` if that is free.
+/// The lowest free VMID that `datacenter.cfg` allows, or `wanted` if that is free.
 ///
 /// # Errors
 /// If there is none.
@@ -51,8 +50,7 @@ pub(crate) fn find(host: &Host, wanted: Option<u32>) -> CommandResult<u32> {
     if let Some(number) = wanted {
         return check(host, &guests, number).map(|()| number);
     }
-    let range = range(host)?;
-    vmid::lowest_free(host, &guests, range).ok_or_else(|| none_free(range))
+    rules(host)?.lowest_free(host, &guests)
 }
 
 /// Like [`find`], but also reserves the VMID for two minutes.
@@ -68,39 +66,33 @@ fn reserve(host: &Host, wanted: Option<u32>) -> CommandResult<u32> {
         }
         return Err(reserved(number));
     }
-    let range = range(host)?;
-    for number in vmid::without_guest(&guests, range) {
+    let rules = rules(host)?;
+    for number in rules.candidates(&guests) {
         if take(host, number)? {
             return Ok(number);
         }
     }
-    Err(none_free(range))
+    Err(rules.none_free())
 }
 
-fn range(host: &Host) -> CommandResult<NextId> {
-    Ok(pve::datacenter(&host.paths)?.next_id)
+fn rules(host: &Host) -> CommandResult<vmid::Rules> {
+    vmid::Rules::read(&host.paths, pve::datacenter(&host.paths)?.next_id)
 }
 
 fn check(host: &Host, guests: &BTreeMap<u32, Guest>, number: u32) -> CommandResult {
-    match guests.get(&number) {
-        Some(guest) => Err(CommandError::refused(format!(
-            "vmid: {}",
-            pve::taken_by(guest, &host.paths, number)
-        ))),
-        None => Ok(()),
-    }
+    let reason = match guests.get(&number) {
+        Some(guest) => Some(pve::taken_by(guest, &host.paths, number)),
+        None => rules(host)?.rejection(number),
+    };
+    reason.map_or(Ok(()), |it| {
+        Err(CommandError::refused(format!("vmid: {it}")))
+    })
 }
 
 fn reserved(number: u32) -> CommandError {
     CommandError::refused(format!(
         "vmid: VM {number} is reserved for a new guest; the reservation expires after two minutes \
          if it is not used"
-    ))
-}
-
-fn none_free(NextId { lower, upper }: NextId) -> CommandError {
-    CommandError::refused(format!(
-        "unable to get any free VMID in range [{lower}, {upper}]"
     ))
 }
 
@@ -147,6 +139,8 @@ mod tests {
     use crate::error::code;
     use crate::host::test_node::TestNode;
     use crate::test_support::{AssertResult as _, AssertText as _};
+
+    const USED: &str = "etc/pve/virtual-guest/used-guest-ids";
 
     fn node(guests: &[u32], datacenter: &str) -> TestNode {
         let node = TestNode::mounted(&[]);
@@ -212,5 +206,41 @@ mod tests {
         fs::remove_file(node.paths.pve("local")).unwrap();
         assert_eq!(find(&node, None).unwrap_err().code(), code::REFUSED);
         assert!(reserve(&node, None).is_err());
+    }
+
+    #[test]
+    fn nextid_obeys_unique_and_enforce() {
+        // The next VMID, and which of 999, 1001, 1003, 1005 and 2000 are free.
+        for (options, next, free) in [
+            ("", 1000, &[999, 1001, 1005, 2000][..]),
+            ("unique=0,enforce=No", 1000, &[999, 1001, 1005, 2000]),
+            ("unique=1", 1005, &[999, 1001, 1005, 2000]),
+            ("enforce=on", 1000, &[1001, 1005]),
+            ("unique=TRUE,enforce=yes", 1005, &[1005]),
+        ] {
+            let node = node(
+                &[1003],
+                &format!("next-id: lower=1000,upper=2000,{options}"),
+            );
+            node.write(USED, "1004\n1000-1002\n");
+            assert_eq!(find(&node, None), Ok(next), "{options}");
+            let asked = [999, 1001, 1003, 1005, 2000];
+            let found = asked.iter().filter_map(|id| find(&node, Some(*id)).ok());
+            assert_eq!(Vec::from_iter(found), free, "{options}");
+            let is_free = free.contains(&1001);
+            assert_eq!(reserve(&node, None), Ok(next), "{options}");
+            assert_eq!(reserve(&node, Some(1001)).is_ok(), is_free, "{options}");
+        }
+    }
+
+    #[test]
+    fn unique_vmids_run_out() {
+        let node = node(&[], "next-id: unique=1,enforce=1,upper=999999999");
+        assert_eq!(find(&node, None), Ok(100));
+        node.write(USED, "100-999999997\n");
+        assert_eq!(find(&node, None), Ok(999_999_998));
+        find(&node, Some(100)).assert_fails("vmid: guest ID 100 was used before");
+        node.write(USED, "100-4294967295\n");
+        find(&node, None).assert_fails("unable to get any free VMID");
     }
 }

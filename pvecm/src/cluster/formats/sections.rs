@@ -6,6 +6,8 @@
 //!
 //! Invariant: the lines of all sections together are the file, byte for byte.
 
+use std::net::IpAddr;
+
 use super::{host_of, list};
 
 /// Keys whose values are nodes, in HA with a priority: `n1:2,n2`.
@@ -17,8 +19,10 @@ const NODES: [&str; 6] = [
     "source",
     "target",
 ];
-/// Keys whose values are the names or addresses of servers.
-const SERVERS: [&str; 5] = ["monhost", "portal", "server", "server1", "server2"];
+/// Keys whose values can be the names of servers. An address is a server under any key.
+const SERVERS: [&str; 6] = [
+    "monhost", "portal", "portals", "server", "server1", "server2",
+];
 
 /// A heading, and all lines up to the next one. What precedes the first heading is a section without a name.
 #[derive(Debug, Default)]
@@ -96,6 +100,28 @@ impl<'a> Section<'a> {
     pub(crate) fn is_set(&self, key: &str) -> bool {
         self.value(key).is_some_and(|value| value != "0")
     }
+
+    /// The node of a section `PROTOCOL_node: FABRIC_NODE` of SDN.
+    pub(crate) fn node(&self) -> Option<&'a str> {
+        let (_, node) = self.name.rsplit_once('_')?;
+        self.kind.ends_with("_node").then_some(node)
+    }
+
+    /// The section as it is in the file.
+    pub(crate) fn bytes(&self) -> Vec<u8> {
+        self.lines.iter().flat_map(|it| it.bytes).copied().collect()
+    }
+
+    /// The section with a property such as `state ignored`, in place of those with the same key.
+    pub(crate) fn with_property(&self, property: &str) -> Vec<u8> {
+        let key = property.split_once(' ').map_or(property, |(key, _)| key);
+        let mut lines = self.lines.iter().filter(|it| it.key != key);
+        let heading = lines.next().map(|it| it.bytes.trim_ascii_end());
+        let mut text = heading.unwrap_or_default().to_vec();
+        text.extend(format!("\n\t{property}\n").bytes());
+        text.extend(lines.flat_map(|it| it.bytes));
+        text
+    }
 }
 
 impl<'a> Line<'a> {
@@ -111,7 +137,8 @@ impl<'a> Line<'a> {
     /// The servers that a property names.
     pub(crate) fn servers(&self) -> impl Iterator<Item = String> + use<'a> {
         let has_servers = SERVERS.contains(&self.key);
-        list(self.value).filter(move |_| has_servers).map(host_of)
+        let hosts = list(self.value).map(host_of);
+        hosts.filter(move |host| has_servers || host.parse::<IpAddr>().is_ok())
     }
 
     /// The line with another value, and otherwise as it is.

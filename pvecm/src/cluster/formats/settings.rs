@@ -1,4 +1,6 @@
-//! Reads files of `KEY: VALUE`, such as `datacenter.cfg` and those of guests.
+//! Reads and edits files of `KEY: VALUE`, such as `datacenter.cfg` and those of guests.
+//!
+//! Invariant: an edit keeps all other lines, byte for byte.
 
 /// A line that is not blank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,4 +62,50 @@ pub(crate) fn parts(value: &str) -> impl Iterator<Item = (Option<&str>, &str)> {
             Some((key, value)) => (Some(key.trim()), value.trim()),
             None => (None, part),
         })
+}
+
+/// All lines with their line breaks, each with its meaning unless it is blank.
+fn raw_lines(file: &[u8]) -> impl Iterator<Item = (Option<Line<'_>>, &[u8])> {
+    file.split_inclusive(|byte| *byte == b'\n').map(|bytes| {
+        let text = bytes.utf8_chunks().next().map_or("", |it| it.valid());
+        (lines(text).next().map(|(line, _)| line), bytes)
+    })
+}
+
+/// Splits a file before its first heading.
+pub(crate) fn split_main(file: &[u8]) -> (&[u8], &[u8]) {
+    let main = raw_lines(file).take_while(|(line, _)| *line != Some(Line::Heading));
+    file.split_at(main.map(|(_, bytes)| bytes.len()).sum())
+}
+
+/// The file with another value for a key, or without the key. A new key is sorted in, as by Proxmox VE.
+pub(crate) fn with_value(file: &[u8], key: &str, value: Option<&str>) -> Vec<u8> {
+    let all = Vec::from_iter(raw_lines(file));
+    let has_key =
+        |line: &Option<Line<'_>>| matches!(line, Some(Line::Setting(it, _)) if *it == key);
+    let is_later = |line: &Option<Line<'_>>| match line {
+        Some(Line::Setting(other, _)) => *other > key,
+        _ => *line == Some(Line::Heading),
+    };
+    let place = all.iter().rposition(|(line, _)| has_key(line));
+    let place = place.or_else(|| all.iter().position(|(line, _)| is_later(line)));
+    let (before, after) = all.split_at(place.unwrap_or(all.len()));
+    let [mut text, rest] = [before, after].map(|lines| {
+        let others = lines.iter().filter(|(line, _)| !has_key(line));
+        Vec::from_iter(others.flat_map(|(_, bytes)| *bytes).copied())
+    });
+    if let Some(value) = value {
+        if text.last().is_some_and(|last| *last != b'\n') {
+            text.push(b'\n');
+        }
+        text.extend(format!("{key}: {value}\n").bytes());
+    }
+    [text, rest].concat()
+}
+
+/// The file with these comments as its description.
+pub(crate) fn with_description(file: &[u8], comments: &str) -> Vec<u8> {
+    let others = raw_lines(file).filter(|(line, _)| !matches!(line, Some(Line::Description(_))));
+    let others = others.flat_map(|(_, bytes)| bytes).copied();
+    comments.bytes().chain(others).collect()
 }

@@ -52,6 +52,41 @@ fn settings_are_read_as_by_proxmox_ve() {
     assert!(settings::all(&guest).any(|it| it == ("name", "old")));
 }
 
+#[test]
+fn address_is_a_server_under_any_key() {
+    let file = "nvmeof: a\n\tportals 10.0.0.1:4420,[fd00::1]:4420,[fd00::2],san\n\
+                \tlater 10.0.0.2,word\n\tpath /10.0.0.3\n";
+    let sections = sections::parse(file.as_bytes());
+    let servers = Vec::from_iter(sections[0].lines.iter().flat_map(sections::Line::servers));
+    assert_eq!(
+        servers,
+        ["10.0.0.1", "fd00::1", "fd00::2", "san", "10.0.0.2"]
+    );
+}
+
+#[test]
+fn edit_of_a_setting_keeps_other_lines() {
+    let cases: [(&[u8], _, &[u8]); 6] = [
+        (b"", Some("1"), b"m: 1\n"),
+        (b"a: 1", Some("1"), b"a: 1\nm: 1\n"),
+        (
+            b"a:\xff\r\nz: 1\nz: 2",
+            Some("1"),
+            b"a:\xff\r\nm: 1\nz: 1\nz: 2",
+        ),
+        (
+            b"m: 2\nz: 1\n m:3\r\n#m: 4\n",
+            Some("1"),
+            b"z: 1\nm: 1\n#m: 4\n",
+        ),
+        (b"a: 1\n[b]\nc: 1\n", Some("1"), b"a: 1\nm: 1\n[b]\nc: 1\n"),
+        (b"m: 2\nother\nm: 3", None, b"other\n"),
+    ];
+    for (file, value, wanted) in cases {
+        assert_eq!(settings::with_value(file, "m", value), wanted);
+    }
+}
+
 proptest! {
     #[test]
     fn sections_keep_every_byte(parts in proptest::collection::vec(0..10_usize, 0..30)) {

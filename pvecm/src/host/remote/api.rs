@@ -17,6 +17,7 @@ use crate::host::network::PAGE_PORT;
 use crate::host::remote::info::Admitted;
 use crate::host::terminal::secret::{Prompt, Secret};
 use crate::host::unix_time;
+use crate::host::vmid;
 
 /// Prompts for the user.
 pub(crate) trait Ask {
@@ -389,7 +390,7 @@ impl Peer for Session<'_> {
             let reply = self.get(&format!("/cluster/nextid?vmid={id}"))?;
             match reply.status {
                 200 => {}
-                400 => drop(taken.insert(*id, VmidOwner::Unknown(vmid_owner(&reply)))),
+                400 => drop(taken.insert(*id, vmid_owner(&reply))),
                 _ => return Err(CommandError::failed(error_message(&reply))),
             }
         }
@@ -469,13 +470,21 @@ fn error_message(reply: &Reply) -> String {
 }
 
 /// The owner of a VMID, which the member may report in parentheses.
-fn vmid_owner(reply: &Reply) -> String {
+fn vmid_owner(reply: &Reply) -> VmidOwner {
     let said = text(&reply.body["errors"]["vmid"]).unwrap_or_default();
+    let shown = |text: &str| {
+        text.chars()
+            .filter(|ch| !ch.is_control())
+            .take(400)
+            .collect()
+    };
+    if vmid::is_rejection(said.trim_end()) {
+        return VmidOwner::Rejected(shown(&said));
+    }
     let inner = said
         .split_once('(')
         .and_then(|(_, rest)| rest.rsplit_once(')'));
-    let shown = inner.map_or("", |(inner, _)| inner).chars();
-    shown.filter(|ch| !ch.is_control()).take(400).collect()
+    VmidOwner::Unknown(shown(inner.map_or("", |(inner, _)| inner)))
 }
 
 fn data(reply: &Reply) -> Option<&Value> {

@@ -7,15 +7,18 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use pmxcfs_client::members::Members;
+use pmxcfs_core::layout::USED_IDS;
 
 use super::connection::{Connection, Run};
 use super::peer::{ClusterGuest, ClusterNode, ClusterState, NotAdmitted, Peer, Request, VmidOwner};
 use crate::cluster::conf::ClusterConf;
+use crate::cluster::datacenter::Datacenter;
 use crate::cluster::value::NodeName;
 use crate::cluster::version::Version;
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::ssh::NO_HISTORY;
 use crate::host::remote::info::Admitted;
+use crate::host::vmid;
 use crate::host::{Host, unix_time};
 
 /// A member on which root of this node can log in.
@@ -160,9 +163,20 @@ impl Peer for SshPeer<'_> {
         let taken = taken.map_err(|error| {
             CommandError::failed(format!("/etc/pve/.vmlist on '{}': {error}", self.name))
         })?;
+        // Either file may be missing. The import reads them again, so an error hides nothing.
+        let read = |file: &str| self.file(&format!("/etc/pve/{file}")).unwrap_or_default();
+        let options = Datacenter::parse(&String::from_utf8_lossy(&read("datacenter.cfg")));
+        let rules = vmid::Rules::new(options.next_id, &read(USED_IDS));
         let mut found = BTreeMap::new();
         for id in ids {
-            let Some(guest) = taken.get(id) else { continue };
+            let Some(guest) = taken.get(id) else {
+                found.extend(
+                    rules
+                        .rejection(*id)
+                        .map(|it| (*id, VmidOwner::Rejected(it))),
+                );
+                continue;
+            };
             let folder = guest.folder();
             let path = format!("/etc/pve/nodes/{}/{folder}/{id}.conf", guest.node);
             let holder = ClusterGuest {

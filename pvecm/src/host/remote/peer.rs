@@ -27,7 +27,7 @@ pub(crate) trait Peer {
     /// If the member does not respond.
     fn cluster_state(&mut self) -> CommandResult<ClusterState>;
 
-    /// Which of these VMIDs are taken in the cluster, and by which guests, if known.
+    /// Which of these VMIDs are not free in the cluster, and which guests have them, if known.
     ///
     /// # Errors
     /// If the member does not say.
@@ -53,13 +53,15 @@ pub(crate) trait Peer {
     fn withdraw(&mut self, name: &NodeName) -> CommandResult;
 }
 
-/// A VMID that is taken in the cluster.
+/// Why a VMID is not free in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum VmidOwner {
     /// The guest is known.
     Guest(ClusterGuest),
     /// The guest is unknown; the member's message, which may be empty.
     Unknown(String),
+    /// No guest has it, but the option `next-id` forbids it for this reason.
+    Rejected(String),
 }
 
 /// The guest of the cluster that has a VMID.

@@ -56,6 +56,7 @@ pub(crate) fn nextid(host: &Host, caller: &Caller, mut params: Params) -> Result
     let wanted = params.integer("vmid", GUEST_IDS);
     params.finish()?;
     let guests = pve::guests(&host.paths)?;
+    let rules = vmid::Rules::read(&host.paths, super::options::next_id(&host.paths)?)?;
     if let Some(id) = wanted {
         if let Some(guest) = guests.get(&id) {
             // Other users may not learn about guests.
@@ -65,21 +66,14 @@ pub(crate) fn nextid(host: &Host, caller: &Caller, mut params: Params) -> Result
             };
             return Err(ApiError::parameter("vmid", text));
         }
+        if let Some(text) = rules.rejection(id) {
+            return Err(ApiError::parameter("vmid", text));
+        }
         // Proxmox VE returns it as a string.
         return Ok(id.to_string().into());
     }
-    let range = super::options::next_id(&host.paths)?;
-    let free = vmid::lowest_free(host, &guests, range);
     // Also a string, as Proxmox VE clients expect.
-    free.map(|id| id.to_string().into()).ok_or_else(|| {
-        ApiError::new(
-            500,
-            format!(
-                "unable to get any free VMID in range [{}, {}]",
-                range.lower, range.upper
-            ),
-        )
-    })
+    Ok(rules.lowest_free(host, &guests)?.to_string().into())
 }
 
 /// The newest entries of the cluster log, newest first.

@@ -2,7 +2,9 @@
 // addresses of the nodes. Environment: PLAYWRIGHT, PASSWORD, PICTURES for those of the manual, and
 // VIEWS for a directory that gets one of each view, at both sizes.
 
+import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
+import { appendFileSync, writeFileSync } from 'node:fs';
 
 const { PLAYWRIGHT = '', PASSWORD = '', PICTURES, VIEWS } = process.env;
 const { chromium } = await import(PLAYWRIGHT);
@@ -186,7 +188,7 @@ async function notes(page) {
   await heading(page, 'All 3 nodes of lab online');
 }
 
-/** Sets an option, and edits its file in two tabs at once. */
+/** Sets options, and edits their file in two tabs at once. */
 async function edit(page) {
   const first = page.getByLabel('From');
   const read = async (route) => {
@@ -195,11 +197,23 @@ async function edit(page) {
     if (await first.isEnabled()) throw new Error('options can be entered before they are read');
     await route.continue();
   };
+  const file = '/etc/pve/datacenter.cfg';
+  writeFileSync(file, 'later: a\nnext-id: lower=1000,unique=1,later=b\n');
   await page.route('**/cluster/options*', read, { times: 1 });
   await page.getByRole('link', { name: 'Options' }).click();
-  await first.fill('200');
-  await button(page, 'Save');
-  await page.getByText('Saved').waitFor();
+  const save = async (label, value, params) => {
+    await page.getByLabel(label, { exact: true }).fill(value);
+    const request = page.waitForRequest((it) => it.method() === 'PUT');
+    await button(page, 'Save');
+    assert.deepEqual((await request).postDataJSON(), params);
+    await page.getByText('Saved').waitFor();
+  };
+  await save('From', '200', { 'next-id.lower': '200' });
+  // The form does not know of this change, and must not undo it.
+  appendFileSync(file, 'migration: insecure\n');
+  const network = '10.0.2.0/24';
+  await save('Network', network, { 'migration.network': network, delete: 'migration_unsecure' });
+  await save('Network', '', { delete: 'migration.network' });
   await fitsPhone(page, 'options');
   await page.getByRole('link', { name: 'Files' }).click();
   await page.getByRole('link', { name: 'datacenter.cfg' }).click();

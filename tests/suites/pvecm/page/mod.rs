@@ -105,9 +105,10 @@ fn page_creates_cluster_and_removes_node() {
     let is_changed = [1, 2, 3].map(|id| !fs::read(sshd_config(id)).unwrap().is_empty());
     assert_eq!(is_changed, [false, false, true]);
     nodes.await_online(&[1, 2, 3]).unwrap();
-    let options = "next-id: lower=200\nkeyboard: de\nlanguage: de\n";
+    let options = "later: a\nnext-id: lower=200,unique=1,later=b\nmigration: insecure\n\
+                   keyboard: de\nlanguage: de\n";
     let written = fs::read_to_string(nodes.path(1, "datacenter.cfg")).unwrap();
-    assert_eq!(written.trim_start(), options);
+    assert_eq!(written, options);
     step("conflicts", || {
         cause_conflicts(&nodes);
         report_nginx(&nodes, 2);

@@ -346,12 +346,24 @@ fn session_detects_member_without_cluster() {
 #[test]
 fn taken_vmid_names_its_owner() {
     let named = "lxc 'a (old)' on node 'n3'";
-    for (end, whose) in [(String::new(), ""), (format!(" ({named})"), named)] {
-        let body = format!(r#"{{"errors":{{"vmid":"VM 100 already exists{end}"}},"data":null}}"#);
+    let unknown = |whose: &str| VmidOwner::Unknown(whose.to_owned());
+    let rejected = |reason: &str| {
+        (
+            format!("{reason}\\n"),
+            VmidOwner::Rejected(reason.to_owned()),
+        )
+    };
+    for (said, owner) in [
+        ("VM 100 already exists".to_owned(), unknown("")),
+        (format!("VM 100 already exists ({named})"), unknown(named)),
+        ("guest ID 100 is already in use".to_owned(), unknown("")),
+        rejected("guest ID 100 was used before"),
+        rejected("guest ID 100 is below the lower boundary 500 of the next-id range"),
+    ] {
+        let body = format!(r#"{{"errors":{{"vmid":"{said}"}},"data":null}}"#);
         let answer = ("400 Parameter verification failed.".to_owned(), body);
         let member = answering("GET /api2/json/cluster/nextid?vmid=100", answer);
-        let taken = session(&member).taken(&[100]).unwrap();
-        assert_eq!(taken[&100], VmidOwner::Unknown(whose.to_owned()));
+        assert_eq!(session(&member).taken(&[100]).unwrap()[&100], owner);
     }
 }
 

@@ -11,11 +11,14 @@ use crate::change::join::{Plan, join};
 use crate::change::tests::fake::{Break, Fake};
 use crate::error::{CommandResult, code};
 use crate::host::remote::peer::{ClusterGuest, VmidOwner};
-use crate::test_support::{AssertText as _, assert_error};
+use crate::test_support::{AssertText as _, Future, assert_error};
 
 /// The configurations of the two guests.
 const FIRST: &str = "name: a\nscsi0: fast:vm-100-disk-0\n";
 const SECOND: &str = "hostname: b\nrootfs: local:101/x.raw\n";
+
+const USED: &str = "virtual-guest/used-guest-ids";
+const UID: &str = "uid=wbpe6zwmorkg4g5th4gh";
 
 /// A machine with two guests; the cluster has guests with the VMIDs `taken` on n1.
 fn machine(taken: &[u32]) -> Fake {
@@ -90,6 +93,10 @@ fn taken_vmids_stop_join() {
     let told = |whose: &str| VmidOwner::Unknown(whose.to_owned());
     let cases = [
         (told(""), "taken in the cluster: 100;"),
+        (
+            VmidOwner::Rejected("guest ID 100 was used before".to_owned()),
+            "guest ID 100 was used before; turn 'enforce' off",
+        ),
         (
             told("qemu 'a' on node 'n3'"),
             "taken in the cluster: 100 (qemu 'a' on node 'n3');",
@@ -188,4 +195,96 @@ fn dry_run_lists_imported_guests() {
     join(&machine.host, &mut plan, &mut peer, &machine, true).unwrap();
     machine.assert_said("would import guest 100, 101");
     assert_eq!(machine.tree(), before);
+}
+
+#[test]
+fn import_records_vmids_and_keeps_unknown_lines() {
+    for seed in 0..8 {
+        let (mut machine, mut future) = (machine(&[102]), Future::new(seed));
+        let conf = future.settings(&format!("meta: ctime=1,rtime=2,{UID}\ncores: 2\n"));
+        let (holder, path) = (format!("meta: {UID}\n"), "nodes/n2/lxc/101.conf");
+        machine.host.write(&format!("etc/pve/{path}"), &conf);
+        machine.cluster.files.extend([
+            (USED, format!("102\nfuture {seed}\n200-300\n")),
+            ("nodes/n1/qemu-server/102.conf", holder),
+        ]);
+        run(&machine, &mut FakePeer::new()).unwrap();
+        let used = machine.host.read(&format!("etc/pve/{USED}"));
+        assert_eq!(used, format!("100-102\n200-300\nfuture {seed}\n"));
+        let wanted = conf.replace(&format!(",rtime=2,{UID}"), "");
+        assert_eq!(read(&machine, "lxc/101.conf"), wanted);
+        machine.assert_said("guest 101 had the same uid as guest 102");
+    }
+}
+
+#[test]
+fn only_second_guest_loses_its_uid() {
+    let snapshot = format!("\n[old]\nmeta: {UID}\n");
+    let conf = format!("cores: 1\nmeta: {UID}\n{snapshot}");
+    let files = ["qemu-server/100.conf", "lxc/101.conf"];
+    let wanted = [conf.clone(), format!("cores: 1\n{snapshot}")];
+    // The second time, an interrupted join has imported them already.
+    for is_repeated in [false, true] {
+        let (mut machine, mut peer) = (machine(&[]), FakePeer::new());
+        for file in files {
+            machine
+                .host
+                .write(&format!("etc/pve/nodes/n2/{file}"), &conf);
+        }
+        if is_repeated {
+            machine.cluster.files = vec![
+                (".vmlist", machine.host.read("etc/pve/.vmlist")),
+                ("nodes/n2/qemu-server/100.conf", wanted[0].clone()),
+                ("nodes/n2/lxc/101.conf", wanted[1].clone()),
+                // Guests that exist are never rejected.
+                (
+                    "datacenter.cfg",
+                    "next-id: lower=500,enforce=1\n".to_owned(),
+                ),
+            ];
+            peer.taken = Some(BTreeMap::from([(101, holder("n2", "lxc", &wanted[1]))]));
+        }
+        run(&machine, &mut peer).unwrap();
+        assert_eq!(files.map(|file| read(&machine, file)), wanted);
+    }
+}
+
+#[test]
+fn import_obeys_enforce() {
+    for (options, refusal) in [
+        ("lower=500,unique=1", None),
+        ("enforce=1", None),
+        ("lower=101,enforce=1", Some("guest ID 100 is below")),
+        ("upper=101,enforce=1", Some("guest ID 101 is not below")),
+        ("unique=1,enforce=1", Some("guest ID 101 was used before")),
+    ] {
+        let (mut machine, mut peer) = (machine(&[]), FakePeer::new());
+        machine.cluster.files.extend([
+            ("datacenter.cfg", format!("next-id: {options}\n")),
+            (USED, "101\n".to_owned()),
+        ]);
+        let Some(words) = refusal else {
+            run(&machine, &mut peer).unwrap();
+            continue;
+        };
+        let failure = rolled_back(&machine, &mut peer, &mut with_guests(&machine));
+        failure.assert_contains_all(&[words, "turn 'enforce' off"]);
+    }
+}
+
+#[test]
+fn own_list_of_used_vmids_needs_no_consent() {
+    let machine = machine(&[]);
+    machine.host.remove("etc/pve/storage.cfg");
+    machine.host.write(&format!("etc/pve/{USED}"), "100-101\n");
+    let mut plan = with_guests(&machine);
+    plan.replaces_files = false;
+    join(
+        &machine.host,
+        &mut plan,
+        &mut FakePeer::new(),
+        &machine,
+        false,
+    )
+    .unwrap();
 }

@@ -54,6 +54,8 @@ impl Programs {
             ("date +%s", format!("{now}\n")),
             ("base64 /etc/corosync/authkey", folded(&[0xfe; 256])),
             ("base64 /etc/pve/corosync.conf", folded(CONF.as_bytes())),
+            ("datacenter.cfg", folded(b"next-id: unique=1,enforce=1\n")),
+            ("used-guest-ids", folded(b"101-103\n")),
             ("corosync.conf", CONF.to_owned()),
             ("pveversion", "pve-manager/9.1.1/42db4a6c\n".to_owned()),
             (".members", MEMBERS.to_owned()),
@@ -78,13 +80,17 @@ fn ssh_member_names_owner_of_vmid() {
     let run = |name: &str, args: &[String]| programs.run(name, args);
     let machine = Fake::joining();
     let mut peer = SshPeer::new(&machine.host, "n1", IDLE, &run);
-    let taken = peer.taken(&[100, 101]).unwrap();
+    let taken = peer.taken(&[100, 101, 103]).unwrap();
     let holder = ClusterGuest {
         node: "n2".to_owned(),
         folder: "lxc".to_owned(),
         conf: b"hostname: b\n".to_vec(),
     };
-    assert_eq!(Vec::from_iter(taken), [(101, VmidOwner::Guest(holder))]);
+    let used = VmidOwner::Rejected("guest ID 103 was used before".to_owned());
+    assert_eq!(
+        Vec::from_iter(taken),
+        [(101, VmidOwner::Guest(holder)), (103, used)]
+    );
 }
 
 #[test]
