@@ -1,10 +1,11 @@
 //! All members must elect alike, so the rules must not change within a level. This test compares them with what release
-//! 0.1.6 has elected from the same claims; see `tests/vectors/elections/README.md`.
+//! 0.1.7 has elected from the same claims; see `tests/vectors/elections/README.md`.
 
 use rand_core::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
 use super::*;
+use crate::wire::lineage::Knowledge;
 
 const ELECTIONS: u64 = 3000;
 
@@ -106,6 +107,17 @@ impl Dice {
         it.running.guests = self.pick(&[[].into(), [100].into(), [101].into()]);
         it
     }
+
+    /// A record is one of a few groups, so that members often hold the same one.
+    fn knowledge(&mut self, own: u32) -> Knowledge {
+        let group = self.pick::<&[u32]>(&[&[], &[1, 2], &[1, 2], &[2, 3], &[1, 2, 3]]);
+        let others = group.iter().copied().filter(|node| *node != own);
+        Knowledge {
+            is_up_to_date: self.one_in(5),
+            has_earlier_record: self.one_in(6),
+            companions: (!self.one_in(4)).then(|| others.collect()),
+        }
+    }
 }
 
 fn span(session: u64, start: u64, term: u64) -> Span {
@@ -116,21 +128,22 @@ fn span(session: u64, start: u64, term: u64) -> Span {
     }
 }
 
-/// The claims of two or three members, as they are sent, and the version of a legacy member. Only one of them has
-/// level 1.
+/// The claims of two or three members, as they are sent, and the version of a legacy member.
 fn openings(seed: u64) -> (Vec<bytes::Bytes>, Option<u64>) {
     let mut dice = Dice(Pcg64Mcg::seed_from_u64(seed));
     let votes = dice.pick::<&[_]>(&[&[(1, 1), (2, 1), (3, 1)], &[(1, 3), (2, 1), (3, 1)]]);
     let count = 2 + dice.below(2);
     let mut claims = Vec::from_iter((0..count).map(|_| dice.claim(votes)));
-    let older = dice.pick(&[0, 1]);
-    claims[older].knowledge = None;
+    for (node, claim) in (1..).zip(&mut claims) {
+        claim.knowledge = Some(dice.knowledge(node));
+    }
     let legacy = (count == 2 && dice.one_in(3)).then(|| 20 + dice.below(6));
     (claims.iter().map(Claim::encode).collect(), legacy)
 }
 
 /// The winner's place or `-`, and `f` with the place of each foreign member. `m` with the node of
-/// each merger follows, and `w` if the members lack a witness.
+/// each merger follows, and `w` if the members lack a witness. After that comes the evidence for the first member: `c`
+/// if some member is up to date, `r` with the nodes of each whole record, and `h` with the node of each holder.
 fn outcome(seed: u64) -> String {
     let (claims, legacy) = openings(seed);
     let election = election(
@@ -142,13 +155,20 @@ fn outcome(seed: u64) -> String {
     text.extend(foreign.map(|at| format!("f{at}")));
     text.extend(election.mergers().iter().map(|it| format!("m{}", it.node)));
     text.extend(election.lacks_witness().then_some('w'));
+    let evidence = election.evidence(0, true);
+    text.extend(evidence.is_continued.then_some('c'));
+    for record in &evidence.whole_records {
+        text.push('r');
+        text.extend(record.iter().map(u32::to_string));
+    }
+    text.extend(evidence.holders.iter().map(|it| format!("h{}", it.node)));
     text
 }
 
 #[test]
-fn members_elect_as_release_0_1_6_does() {
+fn members_elect_as_release_0_1_7_does() {
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/vectors/elections");
-    let recorded = std::fs::read_to_string(format!("{dir}/0.1.6.txt")).unwrap();
+    let recorded = std::fs::read_to_string(format!("{dir}/0.1.7.txt")).unwrap();
     let recorded = Vec::from_iter(recorded.split_whitespace());
     assert_eq!(recorded.len() as u64, ELECTIONS);
     for (seed, expected) in (0..).zip(recorded) {
