@@ -40,6 +40,7 @@ mod slow;
 mod splits;
 mod stack;
 mod stored_0_1_6;
+mod stored_0_1_7;
 mod support;
 mod too_old;
 mod undo;

@@ -18,7 +18,7 @@ fn host() -> Option<PveLab> {
 
 /// Gives a host the service `web`, which reads `/etc/web` as its package has left it. Test hosts know no templates.
 /// `wrapper` comes before the command of the watch.
-fn install_web(nodes: &PveLab, id: usize, wrapper: &str) {
+pub(crate) fn install_web(nodes: &PveLab, id: usize, wrapper: &str) {
     let install = |name: &str, text: &str| nodes.install_unit(id, name, text).unwrap();
     let watch = include_str!("../../../systemd/pmxcfs-watch@.service");
     install(
@@ -50,7 +50,7 @@ fn sh(nodes: &PveLab, script: &str) -> String {
     sh_on(nodes, 1, script)
 }
 
-fn sh_on(nodes: &PveLab, id: usize, script: &str) -> String {
+pub(crate) fn sh_on(nodes: &PveLab, id: usize, script: &str) -> String {
     nodes
         .host(id)
         .run(&format!("set -e; umask 022; exec 2>&1; {script}"))

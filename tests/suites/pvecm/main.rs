@@ -34,6 +34,7 @@ mod stand_in;
 mod state;
 mod stored_0_1_5;
 mod stored_0_1_6;
+mod stored_0_1_7;
 mod support;
 mod watch;
 
