@@ -5,7 +5,7 @@
 #   --no-build      use the existing packages in target/debian
 #   --debug         build them, and the release, in the development profile
 #   --release NAME  Debian release: bookworm (12, the default) or trixie (13)
-#   --from COMMIT   release from which hosts are upgraded; default: 0.1.6
+#   --from COMMIT   release from which hosts are upgraded; default: 0.1.7
 #   --part PART     run only 'jobs' (pmxcfs lock under timers, and at a shutdown),
 #                   'cluster' (two hosts, from installation to removal), 'beside' (Corosync and
 #                   corosync-lite on one host), 'page' (docs/first-cluster.md on plain hosts, to the purge),

@@ -100,9 +100,4 @@ for package in corosync-lite pmxcfs pvecm; do
     pack "$packages" "$package" --package "$package"
 done
 pack "$packages/proxmox-ve" pmxcfs-pve --package pmxcfs --variant pve
-
-# Scripts for releases up to 0.1.6 install a plain host from here.
-rm -rf "$packages/plain"
-mkdir "$packages/plain"
-ln "$packages"/*.deb "$packages/plain"
 (cd "$packages" && sha256sum -- *.deb */*.deb >SHA256SUMS)

@@ -18,9 +18,8 @@ fresh 1
 fresh 2
 cp "$dir/$released"/*.deb "$dir/n1/root/root"
 cp "$target"/debian/*.deb "$dir/n2/root/root"
-for name in n1 n2; do
-    check "$name has its packages" $name 'apt-get -q -y --no-install-recommends install /root/*.deb'
-done
+check "n1 is a drop-in" n1 'PMXCFS_DROP_IN=1 apt-get -q -y --no-install-recommends install /root/*.deb'
+check "n2 is plain" n2 'apt-get -q -y --no-install-recommends install /root/*.deb'
 check "the cluster is created" n1 'pvecm create mixed'
 join n2 n1
 for name in n1 n2; do
@@ -41,7 +40,7 @@ for name in n1 n2 n3; do
 done
 for name in n1 n2; do
     cp "$dir/$released"/*.deb "$dir/$name/root/root"
-    check "$name has the released version" $name 'apt-get -q -y --no-install-recommends install /root/*.deb'
+    check "$name has the released version" $name 'PMXCFS_DROP_IN=1 apt-get -q -y --no-install-recommends install /root/*.deb'
 done
 on n3 'mkdir -p /etc/cron.d && echo "# of this host" >/etc/cron.d/vzdump'
 check "n3 has this version" n3 "$install && test ! -L $keys && test -L /etc/cron.d/vzdump"

@@ -24,7 +24,7 @@ check "a first turn that fails changes nothing" n1 \
 refuse "there is nothing to wait for" n1 'pmxcfs shares wait nginx'
 refuse "or to unshare" n1 'pmxcfs unshare nginx'
 
-log "next to a watch of 0.1.6, and in its place"
+log "next to a watch of the last release, and in its place"
 cp "$dir/released-watch" "$dir/n3/root/usr/local/bin/released"
 site 'return 200 one;'
 for each in n1 n2; do check "the guide's recipe" $each "set -e; $(recipe services.md nginx)"; done

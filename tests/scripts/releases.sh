@@ -4,10 +4,10 @@
 
 # Without a C daemon, the other implementation is the last release with its protocol.
 peer_commit=fcf0c29
-# Release 0.1.6, from which a cluster has to upgrade node by node.
-last_commit=155a4a37
-# Release 0.1.5, which is too old to be a member, and is turned away.
-too_old_commit=a6c78533
+# Release 0.1.7, from which a cluster has to upgrade node by node.
+last_commit=c8024bd5
+# Release 0.1.6, which is too old to be a member, and is turned away.
+too_old_commit=155a4a37
 
 # Whether the daemons are supplied or can be built. A source archive or a shallow clone lacks their commits.
 has_releases() {

@@ -75,7 +75,7 @@ pub struct Node {
     pub version: Option<String>,
     /// Whether it has announced that it keeps the access rules.
     pub keeps_rules: Option<bool>,
-    /// Whether it records who has worked last, and waits if that was not its node. Release 0.1.6 does not report this.
+    /// Whether it records who has worked last, and waits if that was not its node. The commands of release 0.1.7 read this.
     pub keeps_record: Option<bool>,
     /// The programs on its node that read `corosync.conf`.
     pub programs: String,
@@ -113,15 +113,16 @@ mod tests {
 
     use super::*;
 
-    /// A report with all keys of release 0.1.6, none of which has its default.
+    /// A report with all keys of release 0.1.7, none of which has its default.
     fn released() -> Value {
         json!({
             "pid": 7, "mode": "cluster", "limited_by": ["n3"], "offline": true, "unmerged": 2,
-            "refused": "a", "read_only": "b", "ring_only": "c",
+            "refused": "a", "read_only": "b", "ring_only": "c", "waits_for": ["n1"], "too_old": ["n4"],
             "nodes": [{
                 "name": "n2", "id": 2, "mounted": true, "writable": false, "in_sync": true,
-                "left_behind": true, "awaited": true, "read_only": "d", "version": "0.1.6",
-                "keeps_rules": true, "programs": "proxmox-ve=yes", "last_seen": 9,
+                "left_behind": true, "awaited": true, "read_only": "d", "version": "0.1.7",
+                "keeps_rules": true, "keeps_record": true, "waits_for": ["n1"],
+                "programs": "proxmox-ve=yes", "last_seen": 9,
                 "guests": [{"id": 100, "type": "qemu", "file": "nodes/n1/qemu-server/100.conf"}],
             }],
         })

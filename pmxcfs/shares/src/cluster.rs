@@ -14,10 +14,7 @@ use corosync_client::qb::{
     wire::{REQUEST_HEADER_LEN, RequestHeader},
 };
 use nix::sys::statfs::fstatfs;
-use pmxcfs_client::{
-    mount::Mount,
-    report::{self, Report},
-};
+use pmxcfs_client::mount::Mount;
 use pmxcfs_core::{memdb::printable, merge::record::Version};
 
 use super::{
@@ -40,8 +37,6 @@ pub(super) trait Cluster: Send + Sync {
     fn check_writable(&self) -> Result<()>;
     fn same_daemon(&self) -> Result<SameDaemon>;
     fn members(&self) -> Result<Members>;
-    /// A node whose daemon keeps a history, but does not know that revisions stay out of it.
-    fn member_without_deploys(&self) -> Option<String>;
 
     /// The paths in a directory, if it exists.
     fn list(&self, directory: &[u8]) -> Result<Vec<Vec<u8>>>;
@@ -100,14 +95,6 @@ impl Cluster for Mounted {
 
     fn members(&self) -> Result<Members> {
         Members::read(&self.mount()?)
-    }
-
-    fn member_without_deploys(&self) -> Option<String> {
-        let report = Report::read(&report::usual_file())?;
-        // Both have come with one release. Proxmox VE's daemon announces no version, and keeps no history.
-        let mut nodes = report.nodes.into_iter();
-        let old = nodes.find(|node| node.version.is_some() && node.keeps_record != Some(true));
-        old.map(|node| node.name)
     }
 
     fn list(&self, directory: &[u8]) -> Result<Vec<Vec<u8>>> {

@@ -19,7 +19,7 @@ use super::{
     walk::{if_present, is_hidden, walk},
 };
 
-/// Release 0.1.6 leaves files of this name out of its digest.
+/// Stored digests leave files of this name out of their first part.
 const LEFT_OUT: &str = "4913";
 /// In a digest, this comes before the hash of those files, if there are any.
 pub(super) const MORE: char = '+';

@@ -34,7 +34,7 @@ use super::{
 
 const ROLLOUTS: &[u8] = pmxcfs_core::layout::ROLLOUTS.as_bytes();
 const TEMPORARY: &str = ".tmp.0";
-/// The second part of a digest has a key of its own, so that a failure also stops the watches of 0.1.6.
+/// The second part of a digest is stored under a key of its own.
 const MORE_FILES: &str = "more_files";
 
 /// A turn that has begun or failed.
@@ -93,10 +93,10 @@ pub(super) struct Report {
     pub(super) edited: Option<String>,
     /// Whether no unit is to run, so that a turn on this node cannot show whether files work.
     pub(super) is_idle: bool,
-    /// Whether the node has passed its turn because no unit was to run, and none has been started since. With a copy,
-    /// only a watch of 0.1.6 passes.
+    /// Whether the node has passed its turn because no unit was to run, and none has been started since. A node with
+    /// a copy never passes.
     pub(super) has_passed: bool,
-    /// Whether the watch knows revisions. That of 0.1.6 does not.
+    /// Always set, since release 0.1.7 refuses to deploy to a watch that does not report it.
     pub(super) takes_deploys: bool,
 }
 

@@ -162,8 +162,7 @@ fn wait(cluster: &dyn Cluster, name: &str, timeout: Duration) -> Result<(u8, Ser
 pub(super) fn outcome(nodes: &[NodeView]) -> Option<u8> {
     let is_pending = |node: &NodeView| match node.state {
         State::Waiting | State::InTurn | State::Unfinished => true,
-        State::Down | State::Stopped => !node.has_present_files && !node.has_passed,
-        State::Blocked | State::Unwatched => !node.has_present_files,
+        State::Down | State::Stopped | State::Blocked | State::Unwatched => !node.has_present_files,
         _ => false,
     };
     let has = |state| nodes.iter().any(|node| node.state == state);

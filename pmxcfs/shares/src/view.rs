@@ -81,9 +81,6 @@ pub(super) struct NodeView {
     pub(super) detail: String,
     pub(super) copy: Option<PathBuf>,
     pub(super) has_check: bool,
-    /// Whether its copy keeps the earlier files until the service is started, as under a watch of 0.1.6.
-    #[serde(skip)]
-    pub(super) has_passed: bool,
 }
 
 /// What the tree says about one service.
@@ -140,7 +137,6 @@ impl Snapshot {
                 has_present_files: report.files.as_deref() == Some(files)
                     && report.edited.is_none(),
                 detail,
-                has_passed: report.has_passed && report.copy.is_some(),
                 copy: report.copy,
                 has_check: report.has_check,
             }

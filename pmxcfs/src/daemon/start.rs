@@ -33,7 +33,7 @@ use pmxcfs_core::{
 };
 use pmxcfs_store::{
     database::{self, InstanceLock, Scrubber, SqliteStorage, Store},
-    history::{self, History, Limits},
+    history::{History, Limits},
 };
 
 use super::{
@@ -244,7 +244,6 @@ fn start_history(
         age: u64::from(cli.history_days) * 86_400,
     };
     let path = cli.database_dir.join(database::DB_FILE);
-    history::remove_old_socket(&path);
     if limits.size == 0 {
         return None;
     }

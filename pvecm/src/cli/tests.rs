@@ -323,9 +323,12 @@ fn join_with_address_leads_to_add() {
 }
 
 #[test]
-fn new_commands_take_no_abbreviation_away() {
-    assert!(matches!(command("wa"), Command::WaitQuorum(_)));
-    assert!(matches!(command("re 10.0.0.1"), Command::Readd(_)));
+fn abbreviation_is_one_of_proxmox_ve_or_unambiguous() {
+    assert!(matches!(command("n"), Command::Nodes(_)));
+    assert!(matches!(command("q status"), Command::Qdevice(_)));
+    assert!(matches!(command("wai"), Command::WaitQuorum(_)));
+    let ambiguous = parsed("wa").unwrap_err();
+    ambiguous.text.assert_contains("unknown command 'pvecm wa'");
     let Command::Watch(watch) = command("wat -- mail -s alert") else {
         panic!("not watch");
     };

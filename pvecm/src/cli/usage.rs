@@ -30,43 +30,9 @@ const TASKS: [(&str, &str); 6] = [
     ),
 ];
 
-/// The commands of Proxmox VE, then those of each release. Later ones do not take an abbreviation away
-/// from earlier ones.
-const GROUPS: [&[&str]; 5] = [
-    &[
-        "add",
-        "addnode",
-        "apiver",
-        "create",
-        "delnode",
-        "qdevice",
-        "expected",
-        "keygen",
-        "mtunnel",
-        "nodes",
-        "status",
-        "updatecerts",
-    ],
-    &[
-        "certs",
-        "doctor",
-        "join-info",
-        "leave",
-        "link",
-        "nextid",
-        "node",
-        "quorum",
-        "readd",
-        "serve",
-        "ssh-keys",
-        "token",
-        "undo",
-        "wait-quorum",
-    ],
-    &["catch-up", "metrics", "renumber", "watch"],
-    &["rotate-keys"],
-    &["login", "plain"],
-];
+/// The commands that Proxmox VE's `pvecm` has too.
+const OF_PROXMOX_VE: &str =
+    "add addnode apiver create delnode expected keygen mtunnel nodes qdevice status updatecerts";
 const HELP: &str = "\
 'pvecm help COMMAND' shows its arguments and options. Commands that show something have --json,
 those that change something --dry-run.
@@ -85,16 +51,17 @@ pub(super) fn command_of<'a>(all: &'a Command, word: &str) -> Option<&'a Command
     if let Some(exact) = all.find_subcommand(word) {
         return Some(exact);
     }
-    for groups in 1..=GROUPS.len() {
-        let names = GROUPS.iter().take(groups).copied().flatten().copied();
-        // 'q' was 'quorum' before there was 'qdevice'.
-        let is_meant = |name: &&str| name.starts_with(word) && (*name, word) != ("qdevice", "q");
-        let mut fitting = names.filter(is_meant);
-        if let (Some(name), None) = (fitting.next(), fitting.next()) {
-            return all.find_subcommand(name);
-        }
-    }
-    None
+    let only = |names: &mut dyn Iterator<Item = &'static str>| {
+        let mut fitting = names.filter(|name| name.starts_with(word));
+        fitting.next().filter(|_| fitting.next().is_none())
+    };
+    let name = only(&mut OF_PROXMOX_VE.split(' ')).or_else(|| only(&mut names()))?;
+    all.find_subcommand(name)
+}
+
+/// The names of all commands.
+fn names() -> impl Iterator<Item = &'static str> {
+    TASKS.iter().flat_map(|(_, names)| names.split(' '))
 }
 
 /// The list of commands.
@@ -121,8 +88,7 @@ pub(super) fn overview(all: &Command) -> String {
 
 /// The error for a word that is not a command.
 pub(super) fn unknown(all: &Command, word: &str) -> String {
-    let names = TASKS.iter().flat_map(|(_, names)| names.split(' '));
-    let rest = match nearest(word, names.chain(["help"])) {
+    let rest = match nearest(word, names().chain(["help"])) {
         _ if OF_PMXCFS.contains(&word) => {
             format!(
                 "Did you mean 'pmxcfs {word}'? That program has the commands for files and backups.\n"

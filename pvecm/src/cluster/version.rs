@@ -3,12 +3,12 @@
 //! Invariant: the version of a Proxmox VE member never prevents a join, as its numbering is
 //! unrelated; it only causes a warning.
 
+use pmxcfs_core::wire::level::OLDEST_RELEASE;
+
 /// Version of the join API that this node supports.
 pub(crate) const API_VERSION: u32 = 1;
 /// Version of this node's programs; they all have the same.
 pub(crate) const OWN: &str = env!("CARGO_PKG_VERSION");
-/// The oldest release that can share a cluster with this one.
-const OLDEST: [u64; 3] = [0, 1, 6];
 /// Name of the program in its version output.
 pub(crate) const PROGRAM: &str = "pvecm";
 
@@ -70,11 +70,10 @@ pub(crate) fn compare(peer: &str, theirs: &Version, own: &str) -> Fit {
         "'{peer}' runs version {} of {PROGRAM}, this node {own}",
         shown(theirs)
     );
-    if numbers(theirs).is_some_and(|theirs| theirs < OLDEST) {
-        let oldest = OLDEST.map(|number| number.to_string()).join(".");
+    if numbers(theirs).is_some_and(|theirs| Some(theirs) < numbers(OLDEST_RELEASE)) {
         return Fit::TooOld(format!(
-            "{text}, which cannot share a cluster with a release before {oldest}: upgrade all \
-             nodes of the cluster of '{peer}' to {oldest} first"
+            "{text}, which cannot share a cluster with a release before {OLDEST_RELEASE}: upgrade \
+             all nodes of the cluster of '{peer}' to {OLDEST_RELEASE} first"
         ));
     }
     match (breaking(theirs), breaking(own)) {
@@ -137,11 +136,11 @@ mod tests {
 
     #[test]
     fn compare_rejects_releases_before_the_oldest() {
-        for theirs in ["0.1.5", "0.1.0-1", "0.1.3+20260101-1", "0.0.9"] {
-            let Fit::TooOld(text) = compare("n1", &Version::Own(theirs.to_owned()), "0.1.7") else {
+        for theirs in ["0.1.6", "0.1.0-1", "0.1.3+20260101-1", "0.0.9"] {
+            let Fit::TooOld(text) = compare("n1", &Version::Own(theirs.to_owned()), "0.1.8") else {
                 panic!("{theirs}");
             };
-            text.assert_contains_all(&[theirs, "all nodes of the cluster of 'n1' to 0.1.6 first"]);
+            text.assert_contains_all(&[theirs, "all nodes of the cluster of 'n1' to 0.1.7 first"]);
         }
     }
 
@@ -149,7 +148,7 @@ mod tests {
     fn compare_accepts_small_differences_and_proxmox() {
         let same = Version::Own("1.2.3".to_owned());
         assert_eq!(compare("n1", &same, "1.2.3"), Fit::Same);
-        for (theirs, own) in [("1.2.3", "1.9.0"), ("0.1.6", "0.1.9"), ("0.1.10", "0.1.7")] {
+        for (theirs, own) in [("1.2.3", "1.9.0"), ("0.1.7", "0.1.9"), ("0.1.10", "0.1.7")] {
             let fit = compare("n1", &Version::Own(theirs.to_owned()), own);
             assert!(matches!(&fit, Fit::Works(text) if text.contains("they work together")));
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use corosync_os::text::{counted, one_line};
 use pmxcfs_client::members::Member;
 use pmxcfs_client::report::{Node, Report, RunningGuest};
+use pmxcfs_core::wire::level::OLDEST_RELEASE;
 use serde::Serialize;
 
 use super::marks::{self, Mark};
@@ -75,9 +76,6 @@ pub(crate) struct Daemon {
     /// See [`Replication::waits_for`].
     pub waits_for: Vec<String>,
     pub version: Option<String>,
-    /// Whether it records who has worked last, and waits if that was not its node.
-    #[serde(skip_serializing)]
-    pub keeps_record: Option<bool>,
     /// When it was last connected, in seconds since 1970; none while it is.
     pub last_seen: Option<u64>,
     /// Those on its node that read `corosync.conf`.
@@ -122,7 +120,6 @@ impl From<Node> for Daemon {
             read_only: node.read_only,
             waits_for: node.waits_for,
             version: node.version,
-            keeps_record: node.keeps_record,
             last_seen: node.last_seen,
             programs: node.programs,
             marks: BTreeSet::new(),
@@ -218,19 +215,6 @@ impl Replication {
         })
     }
 
-    /// Names the nodes that never wait. One that is offline counts too: it is the one that misses changes.
-    fn without_record(&self) -> Option<Note> {
-        let is_older = |it: &&Daemon| it.version.is_some() && it.keeps_record == Some(false);
-        let older = self.nodes.iter().filter(is_older);
-        let names = Vec::from_iter(older.map(|node| node.name.as_str()));
-        let what = format!(
-            "the guarantees are limited by {}, with an older pmxcfs: a node that has missed changes \
-             can accept new ones",
-            names.join(", ")
-        );
-        (!names.is_empty()).then(|| Note::new(false, MIXED, &what, "upgrade pmxcfs there"))
-    }
-
     /// Why this node accepts no changes, unless it is refused or lacks quorum.
     pub(crate) fn read_only_note(&self) -> Option<Note> {
         let why = self.read_only.as_ref()?;
@@ -262,7 +246,7 @@ impl Replication {
         }
         // If it is this node that stays out, the reason for being read-only has said so.
         let names = self.too_old.join(", ");
-        let what = format!("pmxcfs on {names} is older than 0.1.6");
+        let what = format!("pmxcfs on {names} is older than {OLDEST_RELEASE}");
         let is_said = (self.read_only.as_ref()).is_some_and(|why| why.starts_with(&what));
         if !self.too_old.is_empty() && !is_said {
             let remedy = "upgrade it there, or stop pve-cluster there until you can";
@@ -303,8 +287,6 @@ impl Replication {
         if let Some(what) = self.limit() {
             let remedy = concat!("install pmxcfs ", env!("CARGO_PKG_VERSION"), " there");
             add(false, MIXED, &what, remedy);
-        } else if let Some(note) = self.without_record() {
-            add(note.is_failure, &note.title, &note.what, &note.remedy);
         }
         if let Some(why) = &self.ring_only {
             let (why, remedy) = why.split_once("; ").unwrap_or((why, SEE_LOG));

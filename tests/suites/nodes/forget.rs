@@ -173,7 +173,7 @@ fn request_in_local_mode_reaches_all_nodes_later() {
 }
 
 #[test]
-fn copies_on_released_node_are_admitted_and_do_not_spread() {
+fn this_release_and_the_last_forget_for_each_other() {
     let peer = or_skip!(needed_release());
     let mut cluster = or_skip!(three_nodes());
     stop(&mut cluster, 3);
@@ -183,9 +183,8 @@ fn copies_on_released_node_are_admitted_and_do_not_spread() {
     let script = format!("printf 'hunter2\\nn: 0\\n' >token; {saves}; rm token");
     in_tree(&cluster, 3, &script);
     let (is_done, said) = forget(&cluster, 1, "token");
-    assert!(!is_done, "{said}");
-    assert_contains(&said, "n3: forgotten in the history only");
-    assert_gone(&cluster, &[1, 2], "hunter2");
+    assert!(is_done, "{said}");
+    assert_gone(&cluster, &NODES, "hunter2");
 
     // The released command understands the answers of the other nodes.
     let script = format!(
@@ -201,15 +200,7 @@ fn copies_on_released_node_are_admitted_and_do_not_spread() {
     // The same holds for a text.
     in_tree(&cluster, 3, "echo key=hunter5 >other; rm other");
     let (is_gone, said) = forget_text(&cluster, 1, "hunter5");
-    assert!(!is_gone, "{said}");
-    assert_gone(&cluster, &[1, 2], "hunter5");
-
-    stop(&mut cluster, 3);
-    cluster.binaries[2] = binary().unwrap();
-    merged(&mut cluster);
-    assert!(forget(&cluster, 1, "token").0);
-    assert_gone(&cluster, &NODES, "hunter2");
-    assert!(forget_text(&cluster, 1, "hunter5").0);
+    assert!(is_gone, "{said}");
     assert_gone(&cluster, &NODES, "hunter5");
     cluster.stop().unwrap();
 }

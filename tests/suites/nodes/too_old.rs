@@ -1,4 +1,4 @@
-//! Release 0.1.5 is too old to be a member next to this one. One side stays out, says why, and loses nothing.
+//! Release 0.1.6 is too old to be a member next to this one. One side stays out, says why, and loses nothing.
 //!
 //! Each test ends with the upgrade of the old nodes, after which all nodes must have all acknowledged changes.
 
@@ -24,7 +24,7 @@ const PACKAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../systemd/packa
 
 struct Programs {
     old: PathBuf,
-    /// Release 0.1.6, which works with both others.
+    /// Release 0.1.7, which works with both others.
     last: PathBuf,
     new: PathBuf,
 }
@@ -68,7 +68,7 @@ fn undisturbed(
 /// Waits until node `id` names these nodes as too old, in its report, its log and `pvecm status`.
 fn await_named(cluster: &Cluster, id: usize, names: &[&str], consequence: &str) {
     let text = format!(
-        "pmxcfs on {} is older than 0.1.6, {consequence}",
+        "pmxcfs on {} is older than 0.1.7, {consequence}",
         names.join(", ")
     );
     await_ok(SYNC_DEADLINE, "the report", || {
@@ -250,7 +250,7 @@ fn packages_refuse_the_upgrade_while_the_daemon_knows_an_old_node() {
     let Programs { old, last, .. } = or_skip!(programs());
     let (mut cluster, _) = start(Shape::Whole(2), &[&last, &old]);
     let preinst = |cluster: &Cluster, id, package: &str| {
-        let script = format!("sh {PACKAGES}/{package}/preinst upgrade 0.1.5 0.1.7");
+        let script = format!("sh {PACKAGES}/{package}/preinst upgrade 0.1.6 0.1.8");
         let output = cluster.lab.host(id).sh(&script).unwrap();
         (output.status.success(), output.text())
     };
@@ -262,11 +262,11 @@ fn packages_refuse_the_upgrade_while_the_daemon_knows_an_old_node() {
         });
     };
     for id in [1, 2] {
-        await_version(&cluster, id, "0.1.5");
+        await_version(&cluster, id, "0.1.6");
         for package in ["pmxcfs", "pmxcfs-pve"] {
             let (is_accepted, text) = preinst(&cluster, id, package);
             assert!(!is_accepted, "{package} on n{id}");
-            assert_contains(&text, "pmxcfs on n2 is older than 0.1.6");
+            assert_contains(&text, "pmxcfs on n2 is older than 0.1.7");
         }
     }
     // A daemon that is killed leaves its report behind.
@@ -275,7 +275,7 @@ fn packages_refuse_the_upgrade_while_the_daemon_knows_an_old_node() {
         preinst(&cluster, 2, "pmxcfs").0
     });
     restart_as(&mut cluster, 2, &last);
-    await_version(&cluster, 1, "0.1.6");
+    await_version(&cluster, 1, "0.1.7");
     assert_eq!(preinst(&cluster, 1, "pmxcfs"), (true, String::new()));
 }
 

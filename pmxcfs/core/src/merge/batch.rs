@@ -321,7 +321,7 @@ impl Batch {
     /// The operations that put a receipt in place of the last one; none if the tree needs none.
     pub(super) fn record(&self, tree: &Tree, node: &Context, mut receipt: Receipt) -> Ops {
         let mut receipts = Receipts::of(tree);
-        // For members of earlier releases, whose lineage does not tell them.
+        // For members that get this tree from a legacy daemon, and so without its lineage.
         receipts.forgotten = receipts.forgotten.max(node.lost_receipts);
         let is_final = |it: &Receipt| receipt.is_closed && it.is_closed && it.includes(&receipt);
         if receipts

@@ -75,8 +75,7 @@ impl Control {
         };
         match self {
             Self::Hello { lease, lacks_past } => {
-                // Level 1 neither degrades a session nor sends pieces next to a member without the first flag.
-                out.put_slice(&[4, *lease as u8, 1 | u8::from(*lacks_past) << 1]);
+                out.put_slice(&[4, *lease as u8, u8::from(*lacks_past) << 1]);
             }
             Self::Away => out.put_u8(12),
             Self::Merging => out.put_u8(15),

@@ -9,10 +9,8 @@
 //! its fields; the first 16 bytes of an HMAC-SHA-256 of all that, with the receiver's key.
 //!
 //! - 1 ping, 2 pong: u8 position of the link; u16 port.
-//! - 3 report: u64 version applied, its digest, and the versions stored, shown, synced and held. Releases up to 0.1.5
-//!   end before the last, and only 0.1.6 sets it.
+//! - 3 report: u64 version applied, its digest, and the versions stored, shown and synced.
 //! - 4 commit, 5 sync: u64 version.
-//! - 6 release: u64 first and last version; the receiver holds none of the changes after the first, up to the last.
 //!
 //! The digest is 0 when a session begins. After each message that changes the tree, it is the first 8 bytes of the
 //! SHA-256 of three u64: the previous digest, the sender's node ID × 2³² + process ID, and the sequence number. A
@@ -154,8 +152,6 @@ pub(crate) struct Report {
     pub(crate) stored: TreeVersion,
     pub(crate) shown: TreeVersion,
     pub(crate) synced: TreeVersion,
-    /// A member of release 0.1.6 makes the readers of these changes wait, and does not report when it shows them.
-    pub(crate) held: TreeVersion,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,8 +164,6 @@ pub(crate) enum DirectNote {
     Commit(TreeVersion),
     /// Asks for a report when this version is on the receiver's disk.
     Sync(TreeVersion),
-    /// Asks a member of release 0.1.6 to hold none of the sender's changes in this session.
-    Release,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -219,19 +213,11 @@ impl Envelope {
                 numbers(
                     &mut out,
                     3,
-                    &[
-                        version.0,
-                        digest,
-                        it.stored.0,
-                        it.shown.0,
-                        it.synced.0,
-                        it.held.0,
-                    ],
+                    &[version.0, digest, it.stored.0, it.shown.0, it.synced.0],
                 );
             }
             DirectNote::Commit(version) => numbers(&mut out, 4, &[version.0]),
             DirectNote::Sync(version) => numbers(&mut out, 5, &[version.0]),
-            DirectNote::Release => numbers(&mut out, 6, &[0, u64::MAX]),
         }
         out
     }
@@ -259,11 +245,9 @@ impl Envelope {
                     stored: reader.version()?,
                     shown: reader.version()?,
                     synced: reader.version()?,
-                    held: reader.version().unwrap_or_default(),
                 }),
                 4 => DirectNote::Commit(reader.version()?),
                 5 => DirectNote::Sync(reader.version()?),
-                6 => DirectNote::Release,
                 kind => return Err(DecodeError::UnknownSubtype(kind.into())),
             },
         })
@@ -289,12 +273,10 @@ mod tests {
             stored: TreeVersion(5),
             shown: TreeVersion(6),
             synced: TreeVersion(7),
-            held: TreeVersion(9),
         };
         let paths = [DirectNote::Ping, DirectNote::Pong].map(|it| it(path));
         let versions = [DirectNote::Commit, DirectNote::Sync].map(|it| it(TreeVersion(8)));
-        let others = [DirectNote::Report(report), DirectNote::Release];
-        for note in [paths, versions, others].concat() {
+        for note in [&paths[..], &versions, &[DirectNote::Report(report)]].concat() {
             let [from, to] = [1, 2].map(|node| MemberId { node, pid: 9 });
             let envelope = Envelope {
                 session: SessionId(1),

@@ -52,7 +52,7 @@
 //! | with flag 8 | the SHA-256 of its index |
 //! | 2 lists, u64, list | a list of the u32 VMIDs of its running guests; a list of the u32 keys of the paths of its locks; the u64 version of the last release of a lock that it has seen; the last list of the lineage, which a claim leaves out there |
 //! | list | u32 IDs of the nodes in its ring |
-//! | u8 | the [level](super::level) of the protocol; a claim of level 1 ends before it |
+//! | u8 | the [level](super::level) of the protocol; the claim of level 1, which is too old, ends before it |
 //! | u8 | flags: 1 the member is up to date, 2 its disk may have an earlier record, 4 announces the next field |
 //! | with flag 4 | a list of the u32 IDs of the other nodes in its record |
 //!
@@ -62,7 +62,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{DecodeError, Reader, length_field, level::Level};
+use super::{DecodeError, Reader, length_field, level::LEVEL};
 use crate::numbers::{SessionId, Term, TreeVersion, non_zero};
 
 /// Where a tree comes from.
@@ -240,14 +240,13 @@ pub(crate) struct Claim {
     pub(crate) running: Running,
     /// The nodes in the member's ring.
     pub(crate) ring: Vec<u32>,
-    /// A member of [`Level::One`] does not say.
-    pub(crate) knowledge: Option<Knowledge>,
+    pub(crate) knowledge: Knowledge,
 }
 
 /// Why a claim cannot take part in an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClaimError {
-    /// Its member is older than [`Level::One`]. `is_serving`: whether its node has write bits, or does not say.
+    /// Its member is older than [`LEVEL`]. `is_serving`: whether its node has write bits, or does not say.
     TooOld {
         is_serving: bool,
     },
@@ -273,7 +272,7 @@ mod flag {
 
 impl Knowledge {
     fn encode(&self, out: &mut BytesMut) {
-        out.put_u8(Level::OWN as u8);
+        out.put_u8(LEVEL);
         out.put_u8(
             u8::from(self.is_up_to_date)
                 | u8::from(self.has_earlier_record) << 1
@@ -442,14 +441,6 @@ impl Lineage {
 }
 
 impl Claim {
-    /// The level at which the members can work with this one.
-    pub(crate) fn level(&self) -> Level {
-        match self.knowledge {
-            Some(_) => Level::Two,
-            None => Level::One,
-        }
-    }
-
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64_le(self.nonce);
@@ -485,7 +476,7 @@ impl Claim {
         out.extend(self.index.iter().flatten());
         self.running.encode(&mut out);
         encode_nodes(&mut out, &self.ring);
-        self.knowledge.iter().for_each(|it| it.encode(&mut out));
+        self.knowledge.encode(&mut out);
         out.freeze()
     }
 
@@ -525,9 +516,10 @@ impl Claim {
         }
         claim.running = Running::decode(reader)?;
         claim.ring = decode_nodes(reader)?;
-        if reader.remaining() > 0 {
-            claim.knowledge = Some(Knowledge::decode(reader)?);
+        if reader.remaining() == 0 {
+            return Err(ClaimError::TooOld { is_serving });
         }
+        claim.knowledge = Knowledge::decode(reader)?;
         Ok(claim)
     }
 

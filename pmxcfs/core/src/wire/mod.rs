@@ -30,7 +30,7 @@ pub mod direct;
 pub mod fuse_msg;
 pub mod index;
 pub mod kv;
-pub(crate) mod level;
+pub mod level;
 pub(crate) mod lineage;
 pub mod note;
 pub(crate) mod piece;

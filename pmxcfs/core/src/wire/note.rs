@@ -13,9 +13,8 @@
 //! | message | payload |
 //! |---|---|
 //! | note 1, progress | u8 1; u64 session; u64 number of the note; u8 1 if promised; u64 versions stored, shown, synced, and wanted on disk |
-//! | note 2 | ignored; level 1 sends it about a slow member whose hello it has missed |
 //! | note 3, refused | u8 3 |
-//! | note 4, hello | u8 4; u8 0 if the sender holds a read lease, 1 if it is read-only until it has the tree, 2 if it has lost the lease; u8 flags: 1 always, 2 if its tree has no identity or it has lost its database |
+//! | note 4, hello | u8 4; u8 0 if the sender holds a read lease, 1 if it is read-only until it has the tree, 2 if it has lost the lease; u8 2 if its tree has no identity or it has lost its database, and otherwise 0 |
 //! | note 5, probe | u8 5; u64 number; u8 1 if the sender holds a lease from here on; u8 1 for a roll call; optionally u128 with a bit for each node that must answer, by its ID modulo 128 |
 //! | notes 6 and 7, revoke and expire | u8 6 or 7; u32 node ID, process ID; u64 ID of the revocation |
 //! | note 8, exclude | u8 8; u32 node ID, process ID; u32 CRC-32 of the node and process IDs of all members |
@@ -375,8 +374,8 @@ mod tests {
     }
 
     #[test]
-    fn hello_has_the_flag_that_level_1_expects() {
-        for (lacks_past, flags) in [(false, 1), (true, 3)] {
+    fn hello_keeps_its_format() {
+        for (lacks_past, flags) in [(false, 0), (true, 2)] {
             let lease = LeaseState::Lost;
             let hello = Note::Control(Control::Hello { lease, lacks_past });
             assert_eq!(hello.encode(), [4, 2, flags][..]);

@@ -81,7 +81,6 @@ pub(super) fn run(host: &Host, options: &DeployOptions, out: &mut dyn Write) -> 
 /// Makes the files of a directory the first deploy of a share that has none. The caller has its lock.
 pub(super) fn adopt(host: &Host, name: &str, directory: &Path) -> Result<()> {
     let cluster = &*host.cluster;
-    proposal::check_daemons(cluster)?;
     proposal::check_followers(&Snapshot::read(cluster, name)?, name)?;
     let packed = Packed::new(&proposal::read_safely(directory)?, None)?;
     Store::new(cluster, name).save(&packed)?;

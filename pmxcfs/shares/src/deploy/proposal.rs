@@ -10,7 +10,6 @@ use pmxcfs_client::{clock, files::has_private_key, messages::waiting};
 
 use super::checkout;
 use crate::{
-    cluster::Cluster,
     directory::below,
     group::Group,
     host::Host,
@@ -48,7 +47,6 @@ impl Proposal {
     pub(crate) fn new(host: &Host, options: &DeployOptions) -> Result<Self> {
         let (cluster, name, directory) = (&*host.cluster, &options.name, &options.directory);
         let revision = read_safely(directory)?;
-        check_daemons(cluster)?;
         let source = Source::find(cluster, name)?;
         let digest = source.digest(name)?;
         check_nodes(&Snapshot::read(cluster, name)?, name, &digest)?;
@@ -232,14 +230,6 @@ pub(super) fn check_nodes(snapshot: &Snapshot, name: &str, files: &str) -> Resul
     Ok(())
 }
 
-/// Fails if a node would put the revision, with its keys, into its history, which would then not match the others'.
-pub(super) fn check_daemons(cluster: &dyn Cluster) -> Result<()> {
-    match cluster.member_without_deploys() {
-        Some(node) => bail!("{node} runs a release that knows no deploys; upgrade that node first"),
-        None => Ok(()),
-    }
-}
-
 /// Fails if a node would take the pointer for the service's files.
 pub(super) fn check_followers(snapshot: &Snapshot, name: &str) -> Result<()> {
     let share = ShellCommand::new("pmxcfs share")
@@ -250,10 +240,6 @@ pub(super) fn check_followers(snapshot: &Snapshot, name: &str) -> Result<()> {
         ensure!(
             report.copy.is_some(),
             "the service on {node} reads the mount, where a deploy leaves no files; run {share} there, or {unshare}"
-        );
-        ensure!(
-            report.takes_deploys,
-            "{node} follows it with a release that knows no deploys; upgrade that node, or run {unshare} there"
         );
     }
     Ok(())

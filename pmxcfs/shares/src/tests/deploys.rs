@@ -275,20 +275,10 @@ fn checkout_without_the_last_commit_needs_force() {
 fn follower_that_cannot_take_a_deploy_is_named_even_if_it_is_off() {
     let mut nodes = Nodes::deployed();
     nodes.cut_power(2);
-    for (report, expected) in [
-        (
-            r#"{"state":"up","copy":"/srv/web"}"#,
-            "n3 follows it with a release that knows no deploys",
-        ),
-        (
-            r#"{"state":"up","takes_deploys":true}"#,
-            "the service on n3 reads the mount",
-        ),
-    ] {
-        let path = Records::new("web").report("n3");
-        nodes.hosts[1].cluster.write(&path, report.into()).unwrap();
-        assert_has(&nodes.refusal(&nodes.files("new")), expected);
-    }
+    let (path, report) = (Records::new("web").report("n3"), r#"{"state":"up"}"#);
+    nodes.hosts[1].cluster.write(&path, report.into()).unwrap();
+    let refusal = nodes.refusal(&nodes.files("new"));
+    assert_has(&refusal, "the service on n3 reads the mount");
 }
 
 #[test]
@@ -369,13 +359,6 @@ fn check_puts_back_what_a_killed_turn_has_left() {
         }
     }
     assert!(has_left_files);
-}
-
-#[test]
-fn member_that_would_record_the_revisions_is_named() {
-    let mut nodes = Nodes::deployed();
-    nodes.world().machines[2].is_outdated = true;
-    assert_has(&nodes.refusal(&nodes.files("new")), "n3 runs a release");
 }
 
 #[test]

@@ -148,8 +148,6 @@ pub(super) fn words<'a>(directories: impl IntoIterator<Item = &'a Path>) -> Stri
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Machine {
     pub(super) is_off: bool,
-    /// Whether its daemon is of the last release.
-    pub(super) is_outdated: bool,
     /// The shares whose watches are stopped.
     pub(super) unwatched: BTreeSet<String>,
     /// Whether systemd shows the other watches as crashed, and about to start again.
@@ -350,12 +348,6 @@ impl Cluster for Fake {
         self.check_mounted()?;
         let fake = self.clone();
         Ok(Box::new(move || fake.check_mounted()))
-    }
-
-    fn member_without_deploys(&self) -> Option<String> {
-        let world = self.world.lock().unpoisoned();
-        let id = world.machines.iter().position(|it| it.is_outdated)?;
-        Some(NAMES[id].to_owned())
     }
 
     fn members(&self) -> Result<Members> {

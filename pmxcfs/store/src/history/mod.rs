@@ -212,11 +212,6 @@ pub fn fetch(database: &Path) -> io::Result<Vec<u32>> {
     peers::request(&directory(database))
 }
 
-/// Removes the socket that version 0.1.1 kept in the history. The caller holds the lock of the database.
-pub fn remove_old_socket(database: &Path) {
-    socket::remove_old(&directory(database));
-}
-
 /// What the other nodes had when the daemon last fetched from them.
 pub fn others(database: &Path) -> Compared {
     Memo::read(&directory(database))

@@ -22,9 +22,6 @@ use nix::{
 };
 use pmxcfs_client::files::directory_of;
 
-/// The socket that version 0.1.1 has left in the directory of the log.
-const OLD: &str = "fetch.sock";
-
 /// Users may delete the directory `log` at any time, so the socket is named after the device and inode of its parent.
 fn address(log: &Path) -> io::Result<SocketAddr> {
     let dir = fs::metadata(directory_of(log))?;
@@ -53,16 +50,6 @@ pub(super) fn connect(log: &Path) -> io::Result<Option<UnixStream>> {
         Ok(daemon) if is_trusted(&daemon) => Ok(Some(daemon)),
         Ok(_) => Err(io::Error::other("another user holds the daemon's socket")),
         Err(_) => Ok(None),
-    }
-}
-
-pub(super) fn remove_old(log: &Path) {
-    let socket = log.join(OLD);
-    match fs::remove_file(&socket) {
-        Err(error) if socket.exists() => {
-            tracing::warn!("cannot remove '{}': {error}", socket.display());
-        }
-        _ => {}
     }
 }
 

@@ -230,7 +230,7 @@ impl<'a> Session<'a> {
         self.client.call(self.trust, &call)
     }
 
-    /// A member of release 0.1.6, or one whose ledger is incomplete, first fetches the history of the other nodes.
+    /// A member whose ledger is incomplete first fetches the history of the other nodes.
     fn ask_for_key_files(&self) -> Option<Reply> {
         let call = Call {
             method: Method::GET,

@@ -466,7 +466,7 @@ impl Stage {
 
     fn stop_waiting(&self, id: usize) -> Result<()> {
         let report = fs::read_to_string(self.host(id).path(STATE));
-        // The C daemon and release 0.1.6 report no such key.
+        // A legacy daemon reports no such key.
         if report.is_ok_and(|it| it.contains("\"waits_for\"")) {
             let command = format!("{} stop-waiting", lab::daemon::binary()?.display());
             self.host(id).sh_ok(&command)?;

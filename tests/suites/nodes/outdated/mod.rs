@@ -257,30 +257,15 @@ fn no_single_failure_costs_write_bits(mut pair: Pair) {
 }
 
 #[test]
-fn survivor_is_upgraded_from_the_last_release_which_the_status_names() {
+fn survivor_is_upgraded_from_the_last_release() {
     let release = or_skip!(needed_release());
     let mut pair = or_skip!(Pair::start_with("corosync-lite", &release));
-    assert_says(
-        &pair.cluster,
-        1,
-        "pmxcfs stop-waiting",
-        0,
-        "nothing was changed",
-    );
     pair.crash(2);
     pair.await_alone(1);
     restart_as(&mut pair.cluster, 1, &binary().unwrap());
     pair.await_alone(1);
     pair.boot(2);
     pair.await_both();
-    await_ok(SYNC_DEADLINE, "n2 as the limit", || {
-        let (_, text) = run(&pair.cluster, 1, "pvecm status");
-        ensure!(
-            text.contains("limited by n2, with an older pmxcfs"),
-            "{text}"
-        );
-        Ok(())
-    });
 }
 
 /// The line with which the package prepares its restart.

@@ -17,20 +17,12 @@ fn result(reply: &Reply, order: &Order) -> String {
         }
         (Some(_), ..) if order.is_dry => "searched",
         (None, Presence::Online, _) if order.is_dry => {
-            "no answer; it may run an older version, or keep no history"
+            "no answer; it may run Proxmox VE's daemon, or keep no history"
         }
         (None, ..) if order.is_dry => "not reached",
         (Some(Outcome::Done), ..) => "forgotten",
-        (Some(Outcome::HistoryOnly), ..) => {
-            "forgotten in the history only: its version leaves traces in the database; upgrade it, \
-             then run this again"
-        }
-        (Some(Outcome::PathOnly), ..) => {
-            "forgotten under this name only: version 0.1.1 does not look for copies, such as \
-             resolved conflicts and temporary files; upgrade it, then run this again"
-        }
         (None, Presence::Online, _) => {
-            "no answer; if it runs an older version or keeps no history, delete \
+            "no answer; if it runs Proxmox VE's daemon or keeps no history, delete \
              /var/lib/pve-cluster/history there"
         }
         (None, Presence::Offline, Subject::Path(_)) => {
@@ -124,11 +116,7 @@ pub(super) fn print_findings(
             )?,
         }
     }
-    // The count of an earlier release includes files that merely look alike.
-    let omitted = answers()
-        .filter(|it| !it.findings.is_empty())
-        .map(|it| it.omitted);
-    if let Some(omitted @ 1..) = omitted.max() {
+    if let Some(omitted @ 1..) = answers().map(|it| it.omitted).max() {
         writeln!(out, "and {omitted} more files")?;
     }
     Ok(!findings.is_empty())

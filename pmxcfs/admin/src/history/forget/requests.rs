@@ -139,10 +139,7 @@ fn is_finished(mount: &Mount<'_>, request: &[u8], nodes: &BTreeMap<String, Prese
     let is_final = |node: &String| {
         let file = mount.at(&answer_path(request, node)).metadata();
         let is_old = file.is_ok_and(|file| file.mtime() < limit);
-        // A node that has not looked for copies does so after its upgrade.
-        answer(mount, request, node).is_some_and(|answer| {
-            !request.ends_with(DETAILED) || is_old && answer.outcome != Outcome::PathOnly
-        })
+        is_old && answer(mount, request, node).is_some()
     };
     nodes.keys().all(is_final)
 }

@@ -9,7 +9,7 @@
 //! | it has all nodes of a *record*, they all hold that record, and the other copies are no majority | the others could not begin without one of them, whose record would show that |
 //! | no copy is absent | there is nobody to wait for |
 //! | quorum is forced, [`PREFER_AVAILABILITY`] exists, or the admin [says so](super::Committer::stop_waiting) | the admin has decided |
-//! | a member keeps no records | it would go on anyway, and all must decide alike |
+//! | a legacy daemon is a member | it keeps no records, so it would go on anyway, and all must decide alike |
 //!
 //! A record names the members of the last session that could go on. It is stored in the ledger.
 //!

@@ -136,10 +136,10 @@ impl Candidacy {
             index: None,
             running: Running::default(),
             ring: self.ring.clone(),
-            knowledge: Some(Knowledge {
+            knowledge: Knowledge {
                 companions: standing.companions.clone(),
                 ..self.knowledge
-            }),
+            },
         }
     }
 }

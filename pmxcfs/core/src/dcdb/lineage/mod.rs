@@ -272,7 +272,7 @@ impl Standing {
         };
         // The leader may have withdrawn changes since its claim.
         lineage.spans.retain(|span| span.start <= version);
-        // A leader of an earlier release does not pass `lost_receipts` on, so fall back on this member's own record.
+        // The leader may have got its tree from a legacy daemon, which does not pass `lost_receipts` on.
         let lost = own.lost_receipts.filter(|_| own.cluster == lineage.cluster);
         lineage.lost_receipts = lineage.lost_receipts.or(lost).map(|lost| lost.min(version));
         if lineage.offline != own.offline {

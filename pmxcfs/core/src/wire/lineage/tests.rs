@@ -65,11 +65,11 @@ fn sample() -> Claim {
             partners: vec![32],
         },
         ring: vec![33],
-        knowledge: Some(Knowledge {
+        knowledge: Knowledge {
             is_up_to_date: true,
             has_earlier_record: false,
             companions: Some(vec![34]),
-        }),
+        },
         departure: Some(Departure {
             base: 25,
             has_erased: true,
@@ -140,14 +140,14 @@ fn claim_may_grow_and_shows_its_level_by_its_length() {
     let longer = [&bytes[..], b"later field"].concat();
     assert_eq!(Claim::decode(longer.into()), Ok(sample()));
     for len in 0..=bytes.len() {
-        let level = Claim::decode(bytes.slice(..len)).map(|it| it.level());
+        let claim = Claim::decode(bytes.slice(..len));
         match bytes.len() - len {
-            0 => assert_eq!(level, Ok(Level::Two)),
-            OF_LEVEL_2 => assert_eq!(level, Ok(Level::One)),
+            0 => assert_eq!(claim, Ok(sample())),
+            OF_LEVEL_2 => assert_eq!(claim, Err(ClaimError::TooOld { is_serving: false })),
             cut if cut <= AFTER_FLAGS => {
-                assert!(matches!(level, Err(ClaimError::Malformed(_))), "{len}")
+                assert!(matches!(claim, Err(ClaimError::Malformed(_))), "{len}")
             }
-            _ => assert_eq!(level, Err(ClaimError::TooOld { is_serving: true })),
+            _ => assert_eq!(claim, Err(ClaimError::TooOld { is_serving: true })),
         }
     }
 }

@@ -14,17 +14,15 @@
 //! backup /var/lib/pve-cluster/backup/config-1798031491.db
 //! ```
 //!
-//! Version 0.1.6 lacks the second line. `records` counts what was erased, and `removed` the versions of one file; `unlisted` files did not fit. `current`
+//! `records` counts what was erased, and `removed` the versions of one file; `unlisted` files did not fit. `current`
 //! and `conflict` name what is left in the tree, and `omitted` counts those beyond the first 200. Unknown lines are
 //! ignored. After an error, the answer is a line with the error, and one with each backup.
 
 use std::collections::BTreeMap;
 
-/// First line of an answer that version 0.1.1 has left in the tree. Its other lines are backups.
-const DONE: &str = "done";
-/// First line of a detailed answer.
-const DONE_WITH_COPIES: &str = "done 2";
-/// Its line that says that the node clears the files of its database too.
+/// First line of an answer after a success.
+const DONE: &str = "done 2";
+/// Its second line, without which the command of release 0.1.7 reports traces in the database.
 const CLEARED: &str = "database cleared";
 /// The maximum number of findings in an answer, which must fit into a file.
 const FINDINGS_MAX: usize = 200;
@@ -36,15 +34,11 @@ const REMOVED_MAX: usize = 128 << 10;
 pub enum Outcome {
     /// It has removed the path and its copies.
     Done,
-    /// It has removed them from the history, but not from the files of its database.
-    HistoryOnly,
-    /// It has removed the path, but may not have looked for copies.
-    PathOnly,
     /// It could not carry out the request, for this reason.
     Failed(String),
 }
 
-/// Why a file of the tree is reported. The files that version 0.1.2 reports for their likeness are not read.
+/// Why a file of the tree is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Finding {
     /// It has the text, or is a working copy of the path.
@@ -111,7 +105,7 @@ impl Answer {
             size <= REMOVED_MAX
         }));
         let head = [
-            DONE_WITH_COPIES.to_owned(),
+            DONE.to_owned(),
             CLEARED.to_owned(),
             format!("records {}", self.records),
             format!("omitted {omitted}"),
@@ -133,12 +127,10 @@ impl Answer {
     pub fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
         let mut answer = Self::new(match lines.next()? {
-            DONE_WITH_COPIES if text.lines().any(|line| line == CLEARED) => Outcome::Done,
-            DONE_WITH_COPIES => Outcome::HistoryOnly,
-            DONE => Outcome::PathOnly,
+            DONE => Outcome::Done,
             error => Outcome::Failed(error.to_owned()),
         });
-        if let Outcome::PathOnly | Outcome::Failed(_) = answer.outcome {
+        if let Outcome::Failed(_) = answer.outcome {
             answer.backups.extend(lines.map(str::to_owned));
             return Some(answer);
         }

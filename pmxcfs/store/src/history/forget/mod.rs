@@ -58,7 +58,7 @@ use crate::{
 /// The directory of the requests. A request is a file `ID` that contains an [`Order`]; each node
 /// answers in `ID.NODE`.
 pub const DIR: &[u8] = FORGET_REQUESTS.as_bytes();
-/// Suffix of a request's ID, without which release 0.1.6 gives no detailed answer.
+/// Suffix of a request's ID. Without it, the command of release 0.1.7 removes the request as soon as all have answered.
 pub const DETAILED: &[u8] = b"-2";
 
 /// A request in the tree.

@@ -223,15 +223,12 @@ fn erased_copy_is_not_taken_back() {
 }
 
 #[test]
-fn answers_suit_both_versions_of_command() {
+fn answer_is_parsed_as_it_was_encoded() {
     let mut answer = Answer {
         records: 3,
         backups: vec!["/b 1".to_owned()],
         ..Answer::new(Outcome::Done)
     };
-    let released = Answer::parse("done\n/b 1\n").unwrap();
-    assert_eq!(released.outcome, Outcome::PathOnly);
-    assert_eq!(released.backups, answer.backups);
     answer.findings.insert("a b".to_owned(), Finding::Conflict);
     answer.removed.insert("c d".to_owned(), 2);
     assert_eq!(Answer::parse(&answer.encode()).as_ref(), Some(&answer));
@@ -239,12 +236,7 @@ fn answers_suit_both_versions_of_command() {
     answer.findings.extend(many);
     let cut = Answer::parse(&answer.encode()).unwrap();
     assert_eq!((cut.omitted, cut.findings["a b"]), (301, Finding::Conflict));
-    let by_likeness = Answer::parse("done 2\ncopy a\nsimilar b\n").unwrap();
-    assert!(by_likeness.findings.is_empty());
-    let uncleared = Answer::parse("done 2\nrecords 3\n").unwrap();
-    assert_eq!(
-        (uncleared.outcome, uncleared.records),
-        (Outcome::HistoryOnly, 3)
-    );
+    let unknown_lines = Answer::parse("done 2\ncopy a\nsimilar b\n");
+    assert_eq!(unknown_lines, Some(Answer::new(Outcome::Done)));
     assert_eq!(Answer::parse(""), None);
 }

@@ -62,8 +62,8 @@ fn checks_pass_on_clean_node() {
 fn checks_compare_version_of_member() {
     let of = |version| ask_if(|cluster_state| cluster_state.version = Some(version));
     only(&of(Version::Own("77.0.0".to_owned())), "upgrade this node");
-    let too_old = of(Version::Own("0.1.5".to_owned()));
-    only(&too_old, "to 0.1.6 first");
+    let too_old = of(Version::Own("0.1.6".to_owned()));
+    only(&too_old, "to 0.1.7 first");
     assert!(
         too_old.into_result(true, &|_| ()).is_err(),
         "--force overrides it"

@@ -180,15 +180,7 @@ impl Reports {
             return;
         };
         match note {
-            DirectNote::Report(report) => {
-                if let Some(paths) = &mut exchange.paths
-                    && report.held > TreeVersion::ZERO
-                {
-                    // Otherwise that member would never report that it shows the change.
-                    paths.send(from, DirectNote::Release);
-                }
-                session.handle_report(from, report);
-            }
+            DirectNote::Report(report) => session.handle_report(from, report),
             DirectNote::Commit(version) => session.handle_commit(version),
             DirectNote::Sync(version) => {
                 let writer = exchange.writers.entry(from).or_default();
@@ -203,7 +195,7 @@ impl Reports {
                     paths.send(from, DirectNote::Report(writer.reported));
                 }
             }
-            DirectNote::Pong(_) | DirectNote::Release => {}
+            DirectNote::Pong(_) => {}
         }
     }
 
@@ -339,7 +331,6 @@ impl Reports {
                 stored,
                 shown,
                 synced,
-                held: TreeVersion::ZERO,
             };
             if writer.is_due(now, &report) {
                 (writer.reported, writer.report_at) = (report, None);

@@ -3,10 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::*;
-use crate::{
-    numbers::TreeVersion,
-    wire::direct::{DirectNote, Envelope, Key, Secret},
-};
+use crate::numbers::TreeVersion;
 
 impl Cluster {
     /// Nodes 1 to `count`, of which the first `direct` take direct notes.
@@ -45,31 +42,6 @@ fn cost_grows_with_the_number_of_members() {
         c.mkdir(2, "a").expect(2, "0: n2 EEXIST");
         assert_eq!(c.sent(), (1, others));
     }
-}
-
-/// A member of release 0.1.6 that holds a change does not report when it shows it.
-#[test]
-fn writer_declines_a_hold() {
-    let mut c = Cluster::with_direct(2, 2);
-    let session = c.node(1).core.member.session().unwrap().id;
-    let [n1, n2] = [1, 2].map(|id| Key::new(&Secret([id; 32]).for_session(session)));
-    (c.latency, c.node(2).has_slow_readers) = (Duration::from_millis(10), true);
-    c.mkdir(1, "a").run(Duration::from_millis(5));
-    for (_, datagram) in &mut c.under_way {
-        let mut envelope = Envelope::open(&datagram.bytes, &n1).unwrap();
-        if let DirectNote::Report(report) = &mut envelope.note {
-            report.held = report.stored;
-        }
-        datagram.bytes = envelope.seal(&n1);
-    }
-    assert_eq!(c.run(c.latency), "");
-    let mut sent = c.under_way.iter();
-    let release = sent.find_map(|(_, datagram)| {
-        Envelope::open(&datagram.bytes, &n2).filter(|it| it.note == DirectNote::Release)
-    });
-    // That release reads it as "from version 0 to the highest".
-    let fields = [&[6][..], &[0; 8], &[0xff; 8]].concat();
-    assert!(release.unwrap().encode().ends_with(&fields));
 }
 
 #[test]

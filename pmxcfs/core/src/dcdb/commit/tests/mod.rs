@@ -67,9 +67,9 @@ struct Node {
     /// The messages and membership changes that wait while the process is paused.
     paused: Option<Vec<Missed>>,
     loses_hellos: bool,
-    /// Whether the other members get its claims as those of release 0.1.5.
+    /// Whether the other members get its claims as those of release 0.1.6.
     is_too_old: bool,
-    /// Whether it gets all claims with a level, and so plays a member that works with release 0.1.5.
+    /// Whether it gets all claims with a level, and so plays a member that works with release 0.1.6.
     accepts_too_old: bool,
     /// Outputs that wait for the disk or the readers.
     held: Vec<Output>,

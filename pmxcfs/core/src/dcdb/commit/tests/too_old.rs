@@ -1,4 +1,4 @@
-//! Members that are older than the previous level of the protocol.
+//! Members that are older than this level of the protocol.
 //!
 //! They run the present code, and the others get their claims without a level. The suite `nodes` has the real release.
 
@@ -10,19 +10,17 @@ use crate::{
 
 const ALL: [u32; 3] = [1, 2, 3];
 
-/// The message as release 0.1.5 would send it, if it is a claim.
+/// The message as release 0.1.6 would send it, if it is a claim.
 pub(super) fn without_level(message: &Bytes) -> Option<Bytes> {
     let message = Message::decode(Participant::PROTOCOL, message.clone()).ok()?;
     let Aside::Claim(epoch, claim) = Aside::of(&message)? else {
         return None;
     };
     let mut claim = Claim::decode(claim).unwrap();
-    claim.knowledge = None;
+    // Without a record, the level and its flags are the last two bytes.
+    claim.knowledge.companions = None;
     let mut bytes = claim.encode().to_vec();
-    // The flags are the only byte that changes with one of them.
-    claim.activity.is_merging ^= true;
-    let flags = (bytes.iter().zip(&claim.encode())).position(|(one, other)| one != other);
-    bytes[flags.unwrap()] &= !128;
+    bytes.truncate(bytes.len() - 2);
     let message = Aside::Claim(epoch, bytes.into()).into_message();
     Some(message.encode(Participant::PROTOCOL))
 }
@@ -90,7 +88,7 @@ fn old_member_is_turned_away_until_it_is_upgraded() {
     }
 }
 
-/// n1 works with the old member, as release 0.1.6 does. With equal trees, the two finish the synchronization at once.
+/// n1 works with the old member, as release 0.1.7 does. With equal trees, the two finish the synchronization at once.
 #[test]
 fn session_that_the_others_begin_meanwhile_does_not_drive_this_member_out() {
     let mut c = with_files(3);
@@ -123,7 +121,7 @@ fn member_gives_way_to_an_old_majority_and_promises_nothing() {
     assert_eq!(summary.refused, None);
     let reason = summary.read_only.unwrap();
     assert!(
-        reason.starts_with("pmxcfs on n2, n3 is older than 0.1.6"),
+        reason.starts_with("pmxcfs on n2, n3 is older than 0.1.7"),
         "{reason}"
     );
 

@@ -9,7 +9,7 @@
 //! 3. The first one hands the lead over to a tree that continues it (`continuation`).
 //!
 //! Invariant: the result depends only on what the members have said, so all of them reach it. That includes the
-//! members of the previous [level](crate::wire::level): a rule may change only with the level, which `tests::recorded` checks.
+//! members of the previous release: a rule may change only with the [level](crate::wire::level), which `tests::recorded` checks.
 
 mod continuation;
 mod evidence;
@@ -28,7 +28,6 @@ use crate::{
     wire::{
         MemberId,
         index::MemdbIndex,
-        level::Level,
         lineage::{Claim, Trust},
     },
 };
@@ -142,12 +141,6 @@ impl Election {
 
     pub(in crate::dcdb) fn claim(&self, at: usize) -> Option<&Claim> {
         self.members.get(at)?.1.claim()
-    }
-
-    /// The lowest level among the members that make claims.
-    fn level(&self) -> Level {
-        let levels = self.claims().map(|(_, claim)| claim.level());
-        levels.min().unwrap_or(Level::OWN)
     }
 
     pub(in crate::dcdb) fn node(&self, at: usize) -> u32 {

@@ -1,4 +1,4 @@
-//! Elections among a few claims. `recorded` compares many more with those of the previous level.
+//! Elections among a few claims. `recorded` compares many more with those of the previous release.
 
 mod properties;
 mod recorded;
@@ -20,7 +20,6 @@ fn claim(term: u64, version: u64) -> Claim {
         maybe_confirmed: version,
         committed: version,
         ring: vec![1, 2, 3],
-        knowledge: Some(crate::wire::lineage::Knowledge::default()),
         votes: vec![(1, 1), (2, 1), (3, 1)],
         lineage: Lineage {
             cluster: Some(7),

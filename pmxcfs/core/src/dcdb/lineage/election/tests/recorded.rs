@@ -135,7 +135,7 @@ fn openings(seed: u64) -> (Vec<bytes::Bytes>, Option<u64>) {
     let count = 2 + dice.below(2);
     let mut claims = Vec::from_iter((0..count).map(|_| dice.claim(votes)));
     for (node, claim) in (1..).zip(&mut claims) {
-        claim.knowledge = Some(dice.knowledge(node));
+        claim.knowledge = dice.knowledge(node);
     }
     let legacy = (count == 2 && dice.one_in(3)).then(|| 20 + dice.below(6));
     (claims.iter().map(Claim::encode).collect(), legacy)
