@@ -10,7 +10,8 @@
 #                   'cluster' (two hosts, from installation to removal), 'beside' (Corosync and
 #                   corosync-lite on one host), 'page' (docs/first-cluster.md on plain hosts, to the purge),
 #                   'proxmox' (all commands of docs/proxmox.md, with stand-ins for the packages of Proxmox
-#                   VE), 'access' (SSH logins from the released version to the purge), 'guest' (what
+#                   VE), 'major' (minor and major upgrades of those),
+#                   'access' (SSH logins from the released version to the purge), 'guest' (what
 #                   changes on a host, and what a purge leaves), 'demo' (the demo, then the installation),
 #                   'watchdog' (paused and deadlocked daemons), 'services' (pmxcfs-watch@ without a
 #                   copy, and when idle), 'shares' (pmxcfs share, with faults), 'programs' (its checks and probes,
@@ -44,7 +45,7 @@ usage() {
     exit 64
 }
 
-build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox access guest demo watchdog services shares programs campaign deploy unpackaged"
+build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox major access guest demo watchdog services shares programs campaign deploy unpackaged"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--no-build "*) build="" ;;

@@ -35,6 +35,8 @@ if ! dpkg --validate-version "$version"; then
     echo "use a version such as 1.2.3-1" >&2
     exit 64
 fi
+tested=$(sed -n 's/^pub const TESTED_PVE_CLUSTER: &str = "\([0-9]*\)\..*/\1/p' pmxcfs/core/src/tested.rs)
+next_major=$((${tested:?not found in pmxcfs/core/src/tested.rs} + 1))
 target=${CARGO_TARGET_DIR:-target}
 packages=$target/debian triple="" emulator=""
 if [ "$arch" != "$own_arch" ]; then
@@ -81,6 +83,9 @@ add_rest() { # NAME TREE
     for file in systemd/packages/lintian-overrides "systemd/packages/$1/lintian-overrides"; do
         [ ! -e "$file" ] || cat "$file"
     done >"$2/usr/share/lintian/overrides/$1"
+    if [ "$1" = pmxcfs-pve ]; then
+        sed -i "s/@NEXT_MAJOR@/$next_major/" "$2/DEBIAN/preinst" "$2/usr/share/pmxcfs/apt-hook"
+    fi
     (cd "$2" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum >DEBIAN/md5sums)
 }
 
