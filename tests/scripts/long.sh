@@ -33,6 +33,8 @@ prepare_long() {
 }
 
 build_long() {
+    # The build names an older daemon of ours as the peer, unless the caller has named one.
+    c_daemon=${PMXCFS_PEER_BIN:-}
     [ "$parts" = simulations ] || build_all
     # This profile keeps all assertions, and halves the time of the campaigns.
     ! has_part simulations || cargo build --locked --profile fuzz --package sim --package explorer
@@ -42,6 +44,7 @@ build_long() {
     if [ -e /usr/share/perl5/PVE/Cluster.pm ]; then
         export PMXCFS_PVE_PERL="${PMXCFS_PVE_PERL:-/usr/share/perl5}"
     fi
+    differences=${PMXCFS_PVE_PERL:+"hosts:4 PMXCFS_PEER_BIN='$c_daemon' -- '$bin/debug/bench' differences --seed $SEED"}
     cost_peer=${PMXCFS_PEER_BIN:-}
     if has_part stack && [ -n "${PMXCFS_PVE_PERL:-}" ]; then
         # The test of an idle node would be too easy to pass against an unoptimized peer.
@@ -78,6 +81,7 @@ END
 hosts PMXCFS_BIN='$bin/release/pmxcfs' PMXCFS_PEER_BIN='$cost_peer' nodes --ignored $cost
 hosts nodes --ignored stack:: --skip $cost
 hosts nodes stack::
+$differences
 END
         corosync) cat <<END ;;
 hosts COROSYNC_BIN=corosync nodes $not_apart

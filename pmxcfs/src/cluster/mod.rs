@@ -22,13 +22,9 @@
 //! | the C daemon | this daemon |
 //! |---|---|
 //! | leaves the group on a verification message outside normal operation | ignores it, and sends none for 10 s after a synchronization |
-//! | rejoins about 6 s after an error, with one futile attempt | rejoins after 5 s with a new handle |
-//! | reads out of bounds on invalid states | checks lengths, order and offsets |
-//! | reports success if a state transfer's transaction cannot begin | leaves and rejoins |
+//! | rejoins at once after an error | rejoins after 5 s |
 //! | fails until a restart after a failed state transfer | synchronizes again from the stored tree |
-//! | crashes on a received rename without a target | leaves the group and rejoins |
 //! | lets writers hang if a member has a newer protocol | returns `EIO` |
-//! | resets the age of locks in a state transfer | keeps it for unchanged locks |
 //! | ages locks and RRD values when the clock is set | keeps their age |
 //! | does not sync the host's `corosync.conf` | syncs file and directory |
 //! | makes the writer of `corosync.conf` wait 1 s | reloads later, once for all changes in 1 s |

@@ -18,8 +18,7 @@
 //! - A rewrite that does not change the content sends only the new time. A `utime`, `truncate` or
 //!   rewrite that changes neither content nor time sends nothing, except for locks.
 //! - `.vmlist` and `.version` are sorted.
-//! - Keys in `.version`, and tags, users and backslashes in `.clusterlog`, are escaped, so they
-//!   cannot break the JSON.
+//! - Tags, users and backslashes in `.clusterlog` are escaped, so they cannot break the JSON.
 //! - `st_blocks` counts 512 bytes instead of 4096, and `statfs` does not wrap below zero.
 //! - Inode numbers are stable, unless a descriptor keeps old content (`numbers`), and `readdir` gives
 //!   the types of virtual files.
@@ -31,11 +30,7 @@
 //! - A plain `O_CREAT` that loses a race opens the file instead of failing with `EEXIST`.
 //! - An offset or length beyond 32 bits fails with `EFBIG`. In a cluster, the C daemon cuts it short, and
 //!   so empties or overwrites the file.
-//! - `truncate` fills an empty file with zeros. The C daemon gives it a length without data, which crashes
-//!   daemons that read or send it.
 //! - An open file that is replaced or deleted leaves no `.fuse_hidden...` on the nodes.
-//! - Renaming a directory with files onto an empty one fails with `ENOTEMPTY`. The C daemon keeps the
-//!   target's row, and later does not start.
 
 mod access;
 mod answers;

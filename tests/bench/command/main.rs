@@ -2,6 +2,7 @@
 //! The other measurements are subcommands.
 
 mod conf_verdicts;
+mod differences;
 mod growth;
 mod history;
 mod large;
@@ -91,6 +92,7 @@ struct Arguments {
 enum Other {
     #[command(hide = true)]
     Batch(Batch),
+    Differences(differences::Arguments),
     Growth(growth::Arguments),
     History(history::Arguments),
     Large(large::Arguments),
@@ -117,6 +119,7 @@ fn main() -> Result<()> {
     match arguments.other.take() {
         None => compare(arguments),
         Some(Other::Batch(batch)) => Ok(serde_json::to_writer(io::stdout(), &batch.run()?)?),
+        Some(Other::Differences(arguments)) => differences::run(&arguments),
         Some(Other::Growth(arguments)) => growth::measure(arguments),
         Some(Other::History(arguments)) => history::measure(&arguments),
         Some(Other::Large(arguments)) => large::measure(arguments),

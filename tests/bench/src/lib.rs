@@ -15,9 +15,11 @@
 //! | [`failover`] | `bench ring --failover` | the loss of a node |
 //! | [`slow`] | `bench slow` | writes over slow or congested networks |
 //! | [`lossy`] | `bench slow --lossy` | writes over links that lose packets |
+//! | [`differences`] | `bench differences` | where the C daemon and the programs of Proxmox VE answer differently from ours |
 
 pub mod clusters;
 mod database;
+pub mod differences;
 pub mod failover;
 pub mod files;
 mod floor;

@@ -18,7 +18,7 @@
 //! | `/proc/sys/kernel/random/boot_id` | new after each boot |
 //! | everything else | the machine's |
 //!
-//! The public modules run daemons on hosts ([`corosync`], [`daemon`], [`tenants`]), combine them
+//! The public modules run daemons on hosts ([`corosync`], [`daemon`], [`perl`], [`tenants`]), combine them
 //! ([`cluster`], [`shape`], [`services`]) and observe them ([`compare`], [`conflicts`], [`direct`], [`process`], [`pve2`],
 //! [`quorum`]).
 
@@ -44,6 +44,7 @@ mod memory;
 mod namespaces;
 pub mod needs;
 mod network;
+pub mod perl;
 mod priority;
 pub mod process;
 mod program;

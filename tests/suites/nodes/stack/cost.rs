@@ -14,8 +14,7 @@ use tests::lab::process::{Memory, cpu_time};
 use tests::or_skip;
 use tests::wait::rest;
 
-use super::cluster::NODES;
-use super::support::{install, is_runnable, start};
+use super::support::{NODES, install, is_runnable, start};
 
 const GUESTS: usize = 20;
 /// Time until all services have made their first rounds.

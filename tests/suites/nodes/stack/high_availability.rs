@@ -15,8 +15,7 @@ use tests::lab::{Disk, Lab, Program, Requirement, available, needs};
 use tests::or_skip;
 use tests::threads::in_parallel;
 
-use super::cluster::{NODES, on_clusters};
-use super::support::{install, is_runnable, run, start};
+use super::support::{NODES, install, is_runnable, on_clusters, run, start};
 
 /// Time limit for a state that follows within some rounds of the services, which take ten seconds.
 pub(super) const ROUNDS: Duration = Duration::from_secs(120);

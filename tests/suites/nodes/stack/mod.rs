@@ -1,10 +1,6 @@
-//! The Perl modules of Proxmox VE on this daemon: programs that use them as the services do, and
-//! what they print.
-//!
-//! The expected output was printed on the C daemon; `PMXCFS_BIN` selects the daemon to test.
+//! The services of Proxmox VE on this daemon, above all its HA manager. `tests/compare.sh` compares the rest of its
+//! Perl modules on both daemons.
 
-mod alone;
-mod cluster;
 mod cost;
 mod high_availability;
 mod outage;

@@ -1,8 +1,0 @@
-# Runs the pvecm of Proxmox VE.
-
-use strict;
-use warnings;
-
-use PVE::CLI::pvecm;
-
-PVE::CLI::pvecm->run_cli_handler();
