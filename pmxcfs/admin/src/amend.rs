@@ -6,7 +6,7 @@ use pmxcfs_client::{
     access::Rules,
     address::node_name,
     mount::Mount,
-    restore_rules::{self, Amendment, Lookup, Restore, Way},
+    restore_rules::{self, Amendment, Earlier, Lookup, Restore, Way},
 };
 use pmxcfs_core::{
     access_rules::{Grant, MountGroups},
@@ -22,6 +22,8 @@ use super::effects::Effects;
 pub(super) struct Asked<'a> {
     pub(super) named: &'a [&'a [u8]],
     pub(super) with_retired_keys: bool,
+    /// The history of the mounted tree. A file that is named needs none.
+    pub(super) history: Option<Earlier<'a>>,
 }
 
 impl Asked<'_> {
@@ -37,6 +39,7 @@ impl Asked<'_> {
             way: Way::Undo,
             current: &|path| mount.read(path),
             source,
+            history: self.history.unwrap_or(&|_| Vec::new()),
             knows_rules,
             groups: &mount.groups()?,
             own_node: &node_name()?,

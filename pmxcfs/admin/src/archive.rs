@@ -230,6 +230,7 @@ fn amended(
         },
         current: &at_present,
         source: &in_tree(&source.tree),
+        history: &crate::history::earlier_contents(Some(Database::new(Some(&database.path)))),
         knows_rules: source.source.knows_rules(&source.tree),
         groups: &secrets::groups_for(current),
         own_node: &database.node,

@@ -8,11 +8,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use corosync_os::text::ShellCommand;
-use pmxcfs_client::{
-    clock,
-    mount::{Mount, USUAL},
-    typed_paths::tree_path,
-};
+use pmxcfs_client::{clock, mount::Mount, typed_paths::tree_path};
 use pmxcfs_core::{
     layout::{BACKUP_REQUEST, RULES},
     memdb::{Tree, inside, printable, split},
@@ -24,7 +20,11 @@ use super::{
     access,
     rollback::{Files, Plan, Scope},
 };
-use crate::{Consent, database::Database};
+use crate::{
+    Consent,
+    database::Database,
+    history::{database_of, earlier_contents},
+};
 
 /// A request to make the mounted tree, or a part of it, equal to a backup.
 #[derive(Clone, Copy, Debug)]
@@ -102,11 +102,13 @@ pub fn plan(request: Replace<'_>) -> Result<Replacement<'_>> {
             is_taken,
         )
         .with_context(failed)?;
+    let history = earlier_contents(database_of(&mount, request.database));
     let scope = Scope {
         path,
         deletes: !request.keep_newer,
         with_conf: request.with_conf,
         with_retired_keys: request.consent.with_retired_keys,
+        history: &history,
         knows_rules: content.source.knows_rules(&content.tree),
     };
     let mut plan = Plan::new(&mount, &stored(&content.tree), &scope)?;
@@ -222,10 +224,9 @@ fn back_up(request: &Replace<'_>, mount: &Mount<'_>) -> Result<Option<PathBuf>> 
     }
     mount.sync()?;
     // Other daemons ignore the lock, and returning nodes push automatic copies out, so this node gets another.
-    if request.database.is_none() && request.mountpoint != Path::new(USUAL) {
+    let Some(database) = database_of(mount, request.database) else {
         return Ok(None);
-    }
-    let database = Database::new(request.database);
+    };
     let copy = database::new_backup(
         &database::backup_folder(&database.path)?,
         clock::unix_seconds(),

@@ -12,7 +12,7 @@ use corosync_os::text::ShellCommand;
 use pmxcfs_client::{
     access::Rules,
     mount::{Mount, USUAL, is_virtual, order},
-    restore_rules::{Treatment, Way, treatment},
+    restore_rules::{Earlier, Treatment, Way, treatment},
 };
 use pmxcfs_core::{
     confwatch::with_version,
@@ -41,6 +41,8 @@ pub(super) struct Scope<'a> {
     pub(super) deletes: bool,
     pub(super) with_conf: bool,
     pub(super) with_retired_keys: bool,
+    /// The history of the mounted tree.
+    pub(super) history: Earlier<'a>,
     /// Whether a directory without a rule in the wanted tree had none.
     pub(super) knows_rules: bool,
 }
@@ -64,6 +66,8 @@ pub(super) struct Plan {
     pub(super) moves_guests: bool,
     /// Whether `--with-corosync-conf` has that file replaced.
     replaces_conf: bool,
+    /// Whether `--with-retired-keys` has keys replaced, which are then retired in their turn.
+    replaces_keys: bool,
     /// A warning of the SSH keys that it lets in.
     new_keys: Option<String>,
 }
@@ -118,6 +122,8 @@ impl Plan {
     /// `wanted` is the whole tree: a guest may have come from outside of the scope.
     pub(super) fn new(mount: &Mount<'_>, wanted: &Files, scope: &Scope<'_>) -> Result<Self> {
         let mut plan = Self::compare(mount, wanted, scope)?;
+        let is_key = |it: &Change| treatment(&it.path, Way::Undo) == Treatment::Key;
+        plan.replaces_keys = scope.with_retired_keys && plan.changes.iter().any(is_key);
         let mut changes = plan.changes.iter();
         if let Some(new) = changes.find(|it| it.path == pmxcfs_client::root_keys::PATH) {
             let old = mount.read(&new.path)?;
@@ -219,6 +225,7 @@ impl Plan {
         let asked = Asked {
             named: &[scope.path],
             with_retired_keys: scope.with_retired_keys,
+            history: Some(scope.history),
         };
         let source = |path: &[u8]| Ok(wanted.get(path).cloned().unwrap_or(Version::Absent));
         let changes = self.changes.iter();
@@ -319,6 +326,9 @@ impl Plan {
     ) -> ShellCommand {
         if self.replaces_conf {
             command = command.words("--with-corosync-conf");
+        }
+        if self.replaces_keys {
+            command = command.words("--with-retired-keys");
         }
         if mountpoint != Path::new(USUAL) {
             command = command.words("--mountpoint").arg(mountpoint);

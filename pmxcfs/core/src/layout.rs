@@ -62,6 +62,8 @@ pub const CA_KEY: &str = "priv/pve-root-ca.key";
 pub const NEXT_CA_KEY: &str = "priv/pve-root-ca-next.key";
 /// The last serial number that the cluster's CA has used.
 pub const CA_SERIAL: &str = "priv/pve-root-ca.srl";
+/// The organization in the name of each CA that a cluster has created for itself.
+pub const CA_ORGANIZATION: &str = "PVE Cluster Manager CA";
 /// The directory of join tokens. In [`RETIRED`], it stands for all of them, and `DIRECTORY/ID` for one.
 pub const TOKENS: &str = "priv/join-tokens";
 

@@ -37,7 +37,13 @@ pub use self::{
     api::{Comparison, Conflicts, Resolution},
     proposal::{Merge, merge},
 };
-use super::{amend::Asked, diff, inspect::tree, time::utc};
+use super::{
+    amend::Asked,
+    diff,
+    history::{database_of, earlier_contents},
+    inspect::tree,
+    time::utc,
+};
 use crate::database::Database;
 
 /// After this many seconds, no node is still writing the description for a file with content.
@@ -197,8 +203,10 @@ fn resolve_sides(request: Take<'_>, mount: &Mount<'_>, out: &mut dyn Write) -> R
             named.push(&record.path[..]);
         }
     }
+    let history = earlier_contents(database_of(mount, None));
     let asked = Asked {
         named: &named,
+        history: Some(&history),
         with_retired_keys,
     };
     take_each(&selected, side, asked, mount, out)

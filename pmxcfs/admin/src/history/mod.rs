@@ -1,6 +1,7 @@
 //! `pmxcfs history`: lists, compares, restores and forgets earlier versions of files.
 
 mod api;
+mod earlier;
 mod file;
 mod file_plan;
 mod forget;
@@ -18,6 +19,7 @@ use std::{ffi::OsStr, path::Path};
 use anyhow::Result;
 use bytes::Bytes;
 
+pub(crate) use self::earlier::{database_of, earlier_contents};
 pub use self::{
     api::{Contents, HistoryError, PathHistory},
     file_plan::FilePlan,

@@ -20,6 +20,7 @@ use pmxcfs_core::{
 use pmxcfs_store::history::State;
 
 use super::{
+    earlier::earlier_contents,
     listing::{is_of_editor, is_temporary},
     past::Past,
     point::{self, Moment},
@@ -135,6 +136,7 @@ pub fn plan_rewind(request: Rewind<'_>) -> Result<RewindPlan<'_>> {
         deletes: request.deletes,
         with_conf: request.with_conf,
         with_retired_keys: request.with_retired_keys,
+        history: &earlier_contents(Some(Database::new(database))),
         knows_rules: true,
     };
     let then = Then::new(&past, version, path);

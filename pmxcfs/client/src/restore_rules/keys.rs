@@ -1,8 +1,9 @@
 //! Retired keys and join tokens, and revoked SSH keys, do not come back as a side effect.
 //!
-//! Whatever retires the content of a file gives its path a higher number in [`RETIRED`]. That file is part of each
-//! backup, so a tree with a lower number is from before. This also covers keys that the cluster has long forgotten,
-//! such as the daily keys of login tickets.
+//! A key that another one has replaced needs no record: see [`replaced`](super::replaced). But a file that was removed on
+//! purpose, such as a token or the key of a removed node, looks like one that was lost. So the commands that revoke
+//! these give the path a higher number in [`RETIRED`]. That file is part of each backup, so a tree with a lower number is
+//! from before.
 //!
 //! Invariant: no restore takes anything away from the records of what is retired.
 
@@ -19,6 +20,7 @@ use pmxcfs_core::{
 
 use super::{
     Amendment, Lookup, Restore, ledger,
+    replaced::Keys,
     state::{Treatment, Way, treatment},
 };
 use crate::ssh_keys::{Entry, entries};
@@ -150,6 +152,7 @@ impl RootKeys {
 /// The records of both trees.
 struct Records<'a> {
     restore: &'a Restore<'a>,
+    keys: Keys<'a>,
     retired: [Ledger; 2],
     root_keys: RootKeys,
 }
@@ -165,6 +168,7 @@ pub(super) fn check(restore: &Restore<'_>, changes: &[(Bytes, Version)]) -> Resu
     let is_merge = restore.way == Way::Merge;
     let records = Records {
         restore,
+        keys: Keys { restore, changes },
         retired: both(RETIRED)?,
         root_keys: RootKeys::new(authorized.data(), both(EVER_AUTHORIZED)?, is_merge),
     };
@@ -219,6 +223,9 @@ impl Records<'_> {
         treatment: Treatment,
         wanted: &Version,
     ) -> Result<Option<Objection>> {
+        if let Some(why) = self.keys.objection(path, wanted)? {
+            return Ok(Some((None, why.to_owned())));
+        }
         let (Version::File(text), Ok(name)) = (wanted, str::from_utf8(path)) else {
             return Ok(None);
         };
@@ -237,14 +244,9 @@ impl Records<'_> {
                 (is_used || self.is_retired(token) || self.is_retired(TOKENS))
                     .then_some("the join token was used, or may have been revoked")
             }
-            _ => {
-                // A key in service stays with its certificate.
-                let certificate = name.strip_suffix(".key").map(|it| format!("{it}.pem"));
-                let is_in_pair =
-                    certificate.is_some_and(|it| self.is_retired(&it)) && exists(name)?;
-                (is_in_pair || self.is_retired(name))
-                    .then_some("this version may be from before its key was retired")
-            }
+            _ => self
+                .is_retired(name)
+                .then_some("this version may be from before its key was retired"),
         };
         Ok(why.map(|why| (None, why.to_owned())))
     }
@@ -322,14 +324,6 @@ mod tests {
         assert_eq!(after(&now, &old, other, ""), "old");
         assert_eq!(after(&now, &[(key, "lost"), now[1]], key, ""), "lost");
         assert_eq!(after(&[], &old, key, ""), "old");
-    }
-
-    #[test]
-    fn key_in_service_stays_with_its_certificate() {
-        let key = "nodes/n1/pve-ssl.key";
-        let now = [(RETIRED, "nodes/n1/pve-ssl.pem 1"), (key, "new")];
-        assert_eq!(after(&now, &[(key, "old")], key, ""), "new");
-        assert_eq!(after(&now[..1], &[(key, "old")], key, ""), "old");
     }
 
     #[test]

@@ -2,12 +2,15 @@
 //! content into a tree. Does no I/O.
 //!
 //! `replace`, `import`, `history restore`, `conflicts` and the merge pass their changes to `check`, and follow its
-//! amendments. `state` says what happens to which file. `pvecm` keeps the records that it reads.
+//! amendments. `state` says what happens to which file. `replaced` judges keys by the trees and the history, and `keys`
+//! by the records that `pvecm` keeps.
 
 pub mod access;
 pub mod keys;
 pub mod ledger;
+mod pem;
 mod records;
+mod replaced;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -28,6 +31,9 @@ pub use pmxcfs_core::merge::Amendment;
 /// What a tree has at a path.
 pub type Lookup<'a> = &'a dyn Fn(&[u8]) -> Result<Version>;
 
+/// The contents that a file has had in the past of a tree, oldest first, as far as they are known.
+pub type Earlier<'a> = &'a dyn Fn(&[u8]) -> Vec<Bytes>;
+
 /// Where old content comes from and goes to.
 pub struct Restore<'a> {
     /// The kind of operation that writes it.
@@ -37,6 +43,8 @@ pub struct Restore<'a> {
     /// The tree from which the content comes. It lacks what is unknown: for a conflict, all but the access rules.
     /// Only the paths that [`is_consulted`] accepts are looked up.
     pub source: Lookup<'a>,
+    /// The history of the tree in service. It is asked only about keys that the tree has lost.
+    pub history: Earlier<'a>,
     /// Whether a directory without a rule in `source` had none. An archive of some files does not show that.
     pub knows_rules: bool,
     /// Who reads the files that have no rule.
@@ -106,10 +114,10 @@ fn staying_directories(changes: &[(Bytes, Version)], amendments: &[Amendment]) -
 
 /// Whether the check needs a file of the tree from which old content comes.
 pub fn is_consulted(path: &[u8]) -> bool {
-    use Role::{AccessRules, LastAccessRules, RetiredKeys, RootKeyRecord};
+    use Role::{AccessRules, ClusterKey, LastAccessRules, NodeKey, RetiredKeys, RootKeyRecord};
     matches!(
         role(path),
-        AccessRules | LastAccessRules | RetiredKeys | RootKeyRecord
+        AccessRules | LastAccessRules | ClusterKey(_) | NodeKey | RetiredKeys | RootKeyRecord
     )
 }
 
@@ -133,6 +141,7 @@ pub fn review(own: &Tree, cluster: &Tree, changes: &[(Bytes, Version)]) -> Vec<A
         way: Way::Merge,
         current: &in_tree(cluster),
         source: &in_tree(own),
+        history: &|_| Vec::new(),
         knows_rules: true,
         groups: &MountGroups::of(cluster),
         own_node: "",

@@ -46,7 +46,7 @@ pub enum Treatment {
     NodeRecord,
     /// It gets the lines of both versions.
     Joined,
-    /// It is written unless it was retired since, and the command names it. That of a member is not deleted.
+    /// It is written only if the file has lost it, and it was not replaced or retired since. That of a member is not deleted.
     Key,
     /// A token is written unless it was used or revoked since. The note of its use stays.
     Token,

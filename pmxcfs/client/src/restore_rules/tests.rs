@@ -34,6 +34,7 @@ pub(super) fn amendments(
                 assert!(is_consulted(path), "{path:?}");
                 Ok(version(source, path))
             },
+            history: &|_| Vec::new(),
             knows_rules: true,
             groups: &MountGroups::new(group, []),
             own_node: "n1",
