@@ -15,7 +15,7 @@ use crate::host::keys::cert::list::{Listed, list};
 use crate::host::keys::cert::rollover::{self, Phase};
 use crate::host::keys::cert::{self, Circumstances};
 use crate::host::keys::{ssh, updatecerts};
-use crate::host::lock::{LockGuard, SHARED_FILES};
+use crate::host::lock::{AUTHORITY, LockGuard, SHARED_FILES};
 use crate::host::system::ThisMachine;
 use crate::host::terminal::output::{Format, show, show_as_is};
 use crate::host::{Host, pve, unix_time, wait};
@@ -134,6 +134,7 @@ pub(super) fn under_locks<T>(
 ) -> CommandResult<T> {
     let _own = ssh::lock_keys(&host.paths)?;
     let _lock = LockGuard::take(&host.paths.locks(), SHARED_FILES)?;
+    let _authority = LockGuard::take(&host.paths.locks(), AUTHORITY)?;
     let changes = Changes::new(host, Mode::Apply, false).with_keys(keys);
     work(&mut changes.before(wait::now() + updatecerts::LOCK_USE))
 }

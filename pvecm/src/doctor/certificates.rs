@@ -12,7 +12,7 @@ use openssl::x509::X509;
 use super::facts::{AuthorityKey, Certificate, CertificateContent, Facts};
 use super::{Check, Finding, Level};
 use crate::host::files;
-use crate::host::keys::cert::{address_of, fingerprint_of, is_ours};
+use crate::host::keys::cert::{address_of, fingerprint_of, has_key_usage, is_ours};
 
 /// Seconds of a day.
 const DAY: i64 = 24 * 60 * 60;
@@ -103,6 +103,8 @@ fn content(certificate: &X509, now: Duration) -> Result<CertificateContent, Erro
         names: names.map(str::to_owned).collect(),
         addresses: addresses.collect(),
         fingerprint: fingerprint_of(certificate)?.to_string(),
+        has_key_usage: has_key_usage(certificate),
+        is_cluster_ca: is_ours(certificate),
     })
 }
 
@@ -185,7 +187,14 @@ fn renewal(certificate: &Certificate) -> String {
             "'mv /etc/pve/pve-root-ca.pem /root/', then 'pvecm updatecerts' on every node"
                 .to_owned()
         }
-        None => "'pvecm updatecerts --force' renews it".to_owned(),
+        None if certificate
+            .content
+            .as_ref()
+            .is_ok_and(|it| it.is_cluster_ca) =>
+        {
+            "'pvecm updatecerts' renews it".to_owned()
+        }
+        None => "renew it where it was created, and install it here".to_owned(),
     }
 }
 
@@ -205,6 +214,10 @@ fn faults(
         let what =
             "it is not valid yet: the clock of this node, or of the one that made it, is wrong";
         faults.push((Level::Fail, what.to_owned()));
+    }
+    if certificate.node.is_none() && !content.has_key_usage {
+        let what = "it has no key usage, so strict clients such as Python 3.13 reject it";
+        faults.push((Level::Warn, what.to_owned()));
     }
     if certificate.is_signed == Some(false) {
         let what = "not issued by the CA of this cluster".to_owned();

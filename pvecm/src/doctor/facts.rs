@@ -237,6 +237,10 @@ pub(crate) struct CertificateContent {
     pub addresses: Vec<IpAddr>,
     /// SHA-256 fingerprint.
     pub fingerprint: String,
+    /// Whether it says what its key may be used for.
+    pub has_key_usage: bool,
+    /// Whether it is a CA that a cluster has created for itself.
+    pub is_cluster_ca: bool,
 }
 
 /// A lock.

@@ -24,6 +24,9 @@ use crate::host::terminal::output::waiting;
 
 /// Name of the cluster lock for certificates, SSH keys and directories.
 pub(crate) const SHARED_FILES: &str = "updatecerts";
+/// Name of the lock under which Proxmox VE signs certificates, counts their serial numbers and changes the CA. It is taken
+/// after [`SHARED_FILES`].
+pub(crate) const AUTHORITY: &str = "domain-pve-root-ca";
 /// How long to wait for a lock.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval for renewing the cluster lock.

@@ -184,6 +184,8 @@ fn the_authority_gets_a_new_key(nodes: &PveLab) {
         assert!(shown.ends_with(&format!(": OK\n{count}\n")), "{shown}");
     };
     let step = |id: usize, name: &str| nodes.pvecm(id, &format!("certs rollover {name}"));
+    // Its service would follow the switch at once.
+    nodes.host(2).run("systemctl stop pvecm-serve");
     trusted(1);
     step(1, "announce");
     nodes.await_equal(&[1, 2]).unwrap();

@@ -11,7 +11,7 @@ use tests::or_skip;
 use crate::joining::{serve, with_password};
 use crate::plain::{add, make_plain};
 use crate::remedies::remedy;
-use crate::support::{await_text, cluster, create, fresh, link_args};
+use crate::support::{cluster, create, fresh, link_args};
 
 const LEDGER: &str = "/etc/pve/priv/retired-keys";
 
@@ -245,7 +245,7 @@ fn doctor_knows_of_backups_in_another_directory() {
 }
 
 /// Makes a backup on n1. Returns the arguments of `pmxcfs` for the two ways to go back to this moment.
-fn ways_back(nodes: &PveLab) -> [String; 2] {
+pub(crate) fn ways_back(nodes: &PveLab) -> [String; 2] {
     let mark = "pmxcfs backup /root/old.db >/dev/null; echo later >/etc/pve/mark; pmxcfs history --json mark";
     let history: serde_json::Value = serde_json::from_str(&nodes.host(1).run(mark)).unwrap();
     let version = &history[0]["before"];
@@ -305,39 +305,11 @@ fn keys_stay_retired_without_a_proper_record() {
     host.run(&format!("echo 'pve-www.key two' >>{LEDGER}"));
     assert_contains(&remedy(&nodes, 1, "'PATH NUMBER'"), "correct that line");
 
-    // Release 0.1.4 has rotated without a ledger. Until the next release's service has run, the keys are named.
-    host.run(&format!("systemctl stop pvecm-serve; rm {LEDGER}"));
-    for way in &ways {
-        let said = host.run(&format!("pmxcfs {way} --dry-run"));
-        let warning = said.lines().find(|line| line.contains("replaces keys"));
-        assert_contains(
-            warning.expect(&said),
-            "priv/pve-root-ca.key, pve-root-ca.pem, pve-www.key;",
-        );
-    }
-    host.run("systemctl start pvecm-serve");
-    await_text(&nodes, &[1], LEDGER, "pve-www.key");
+    host.run(&format!("rm {LEDGER}"));
     assert_keys_stay();
     let said = host.run("systemctl stop pve-cluster; pmxcfs restore /root/old.db");
     assert_contains(
         &said,
         "warning: this replaces keys and certificates: authkey.pub, ",
     );
-}
-
-#[test]
-fn rollover_without_a_record_is_found_in_the_history() {
-    let nodes = or_skip!(cluster(&[Lite], 1));
-    let ways = ways_back(&nodes);
-    for step in ["announce", "switch", "finish"] {
-        nodes.pvecm(1, &format!("certs rollover {step}"));
-    }
-    nodes.host(1).run(&format!("rm {LEDGER}"));
-    serve(&nodes, 1);
-    await_text(&nodes, &[1], LEDGER, "priv/pve-root-ca.key");
-    for way in ways {
-        let said = nodes.host(1).run(&format!("pmxcfs {way}"));
-        assert_contains(&said, "priv/pve-root-ca.key is skipped");
-        assert!(!said.contains("replaces keys"), "{said}");
-    }
 }

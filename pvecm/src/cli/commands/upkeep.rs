@@ -10,11 +10,11 @@ use crate::change::step::Node;
 use crate::change::{catch_up, need_root, node_lock};
 use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::{ring, state};
-use crate::host::keys::cert::authkey;
 use crate::host::keys::cert::rollover::{self, Phase};
+use crate::host::keys::cert::{self, authkey};
+use crate::host::keys::ssh;
 use crate::host::keys::ssh::former::{self, Occasion};
 use crate::host::keys::updatecerts::{self, UpdateOptions};
-use crate::host::keys::{rotated, ssh};
 use crate::host::pve;
 use crate::host::replication::Replication;
 use crate::host::system::ThisMachine;
@@ -29,6 +29,9 @@ pub(super) const TURN: Duration = Duration::from_secs(3);
 const RENEWAL: Duration = Duration::from_secs(3600);
 /// Longest pause before a failure is tried again.
 const RETRY: Duration = Duration::from_secs(60);
+/// How long a node of Proxmox VE leaves a replaced CA to the command that has replaced it. That reloads `pveproxy` on
+/// one node after the other, and a second reload at the same time would kill the proxy.
+const ROTATION: Duration = Duration::from_secs(300);
 /// How long a turn waits for the history of other nodes. The daemon goes on fetching it.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -37,8 +40,10 @@ pub(super) struct Upkeep {
     host: Host,
     /// None if keys and certificates are left to another service.
     renew_at: Option<Instant>,
-    /// When to look for a rotation of the keys that is not on record. The history of other nodes arrives by and by.
-    search_at: Instant,
+    /// The digest of the CA's files at the last turn.
+    authority: Option<[u8; 32]>,
+    /// On Proxmox VE: since when this node lags behind a change of the CA.
+    lags_since: Option<Instant>,
     /// When the history may next be searched for root's keys, and the occasion of the last search that succeeded.
     complete_at: Instant,
     completed: Option<Occasion>,
@@ -51,7 +56,7 @@ pub(super) struct Upkeep {
 }
 
 /// `catch-up --watch`: looks for a missed `corosync.conf`, until the process is ended. On Proxmox VE it also
-/// follows a rollover of the CA.
+/// follows a change of the CA.
 pub(crate) fn keep_up(host: Host) -> CommandResult {
     need_root()?;
     let mut upkeep = Upkeep {
@@ -73,7 +78,8 @@ impl Upkeep {
         Self {
             host,
             renew_at: Some(now() + if is_checked { RETRY } else { Duration::ZERO }),
-            search_at: now(),
+            authority: None,
+            lags_since: None,
             complete_at: now(),
             completed: None,
             ask_at: now() + TURN,
@@ -101,8 +107,7 @@ impl Upkeep {
                 self.is_stopped_on_purpose = false;
                 let done = ssh::keep_ledger(&self.host)
                     .and(self.renew())
-                    .and(self.complete_ledger())
-                    .and(self.record_rotation());
+                    .and(self.complete_ledger());
                 memory::give_back();
                 done
             }
@@ -126,19 +131,16 @@ impl Upkeep {
         Ok(())
     }
 
-    fn record_rotation(&mut self) -> CommandResult {
-        if now() < self.search_at {
-            return Ok(());
-        }
-        self.search_at = now() + RETRY;
-        if rotated::retire_unrecorded(&self.host)? {
-            notice("the keys that an earlier release has replaced are noted as retired");
-        }
-        self.search_at = now() + RENEWAL;
-        Ok(())
+    /// Whether the CA has changed since the last turn, so that this node has something to do.
+    fn has_new_authority(&mut self) -> bool {
+        let digest = cert::authority_digest(&self.host);
+        self.authority.replace(digest) != Some(digest) && cert::lags_behind_authority(&self.host)
     }
 
     fn renew(&mut self) -> CommandResult {
+        if self.renew_at.is_some() && !self.host.has_proxmox_ve() && self.has_new_authority() {
+            self.renew_soon();
+        }
         if self.renew_at.is_none_or(|at| now() < at) {
             return Ok(());
         }
@@ -154,7 +156,7 @@ impl Upkeep {
             ..UpdateOptions::default()
         };
         if self.host.has_proxmox_ve() {
-            return self.follow_rollover(options);
+            return self.follow_authority(options);
         }
         if authkey::rotate(&self.host, unix_time())? {
             tracing::info!("the key that signs login tickets was renewed");
@@ -166,10 +168,13 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Proxmox VE renews its keys and certificates itself, but only those of the CA that signs.
-    fn follow_rollover(&self, options: UpdateOptions) -> CommandResult {
+    /// Proxmox VE renews its keys and certificates itself, but looks for another CA only once a day.
+    fn follow_authority(&mut self, options: UpdateOptions) -> CommandResult {
         let (host, machine) = (&self.host, &ThisMachine::leaving_signals_alone());
-        if rollover::phase(host) != Phase::Switched {
+        let since = self.lags_since.unwrap_or_else(now);
+        self.lags_since = cert::lags_behind_authority(host).then_some(since);
+        let is_overdue = self.lags_since.is_some_and(|it| now() >= it + ROTATION);
+        if !is_overdue && rollover::phase(host) != Phase::Switched {
             return Ok(());
         }
         let update = || updatecerts::cluster_files(host, options);

@@ -118,6 +118,11 @@ fn certificate_problems_are_found() {
     let found = after(|facts| content(facts).ends_in = 9 * DAY + 5);
     found.assert_one("warn certificates /etc/pve/nodes/n2/pve-ssl.pem ... expires in 9 days");
     after(|facts| content(facts).starts_in = 60).assert_one("FAIL certificates ... not valid yet");
+    let found = after(|facts| {
+        files(facts).certificates[1].node = None;
+        content(facts).has_key_usage = false;
+    });
+    found.assert_one("warn certificates ... no key usage ... 'pvecm updatecerts' renews it");
     let found = after(|facts| files(facts).certificates[1].is_signed = Some(false));
     found.assert_one("FAIL certificates ... not issued by the CA");
     let found = after(|facts| content(facts).names.clear());

@@ -52,6 +52,8 @@ fn certificate(node: u32) -> Certificate {
         content: Ok(CertificateContent {
             starts_in: -DAY,
             ends_in: 700 * DAY,
+            has_key_usage: true,
+            is_cluster_ca: true,
             names: vec!["localhost".to_owned(), format!("n{node}")],
             addresses: vec![format!("10.77.0.{node}").parse().unwrap()],
             fingerprint: format!("0{node}:AA"),

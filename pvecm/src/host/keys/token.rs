@@ -339,7 +339,7 @@ impl Tokens {
         let names = Vec::from_iter(ids.map(|id| format!("{TOKENS}/{id}")));
         let names = Vec::from_iter(names.iter().map(String::as_str));
         let remove = || found.iter().try_for_each(|path| files::remove(path));
-        retired::by(&self.paths, &names, &[], remove)
+        retired::by(&self.paths, &names, remove)
     }
 
     /// Checks whether a token can be used now.

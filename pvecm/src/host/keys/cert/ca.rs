@@ -18,7 +18,7 @@ use openssl::nid::Nid;
 use openssl::pkey::{PKey, PKeyRef, Private};
 use openssl::x509::extension::{BasicConstraints, KeyUsage};
 use openssl::x509::{X509, X509Name, X509NameBuilder, X509NameRef, X509Ref};
-use pmxcfs_core::layout;
+use pmxcfs_core::layout::{self, CA_ORGANIZATION};
 
 use super::x509::{self, Wanted};
 use crate::error::{CommandError, CommandResult};
@@ -30,10 +30,8 @@ use crate::host::{Host, Paths};
 const KEY_BITS: u32 = if cfg!(test) { 2048 } else { 4096 };
 /// Lifetime of its certificate.
 const DAYS: i64 = 3650;
-/// With fewer days left, the certificate is renewed, as node certificates must not outlive it.
-const RENEW_DAYS: i64 = 365;
-/// Organization in the names of CAs created here.
-pub(super) const ORGANIZATION: &str = "PVE Cluster Manager CA";
+/// With fewer days left, the certificate is renewed: a node's certificate could no longer get its full lifetime.
+const RENEW_DAYS: i64 = 732;
 
 /// The CA, as available to the nodes.
 pub(crate) enum Authority {
@@ -75,12 +73,8 @@ pub(super) fn take_key(changes: &mut Changes<'_>) -> CommandResult<PKey<Private>
 }
 
 /// Creates or renews the CA.
-pub(crate) fn ensure(
-    changes: &mut Changes<'_>,
-    now: Duration,
-    force: bool,
-) -> CommandResult<Authority> {
-    let (what, key, old) = match necessary_change(changes.host(), now, force)? {
+pub(crate) fn ensure(changes: &mut Changes<'_>, now: Duration) -> CommandResult<Authority> {
+    let (what, key, old) = match necessary_change(changes.host(), now)? {
         Need::Nothing(certificate, key) => return Ok(Authority::Signs { certificate, key }),
         Need::NotOurs => return Ok(Authority::Elsewhere),
         Need::Both => ("create the cluster CA", None, None),
@@ -115,10 +109,16 @@ pub(crate) fn ensure(
     let others = others.iter().filter(|it| !x509::is_of(it, &key));
     let text = x509::bundle_text([&certificate].into_iter().chain(others))?;
     changes.put(&path(paths), &text, PUBLIC)?;
+    if old.is_some() {
+        changes.notice(&format!(
+            "the certificate of the cluster CA was renewed: give '{}' to the clients that have a copy",
+            path(paths).display()
+        ));
+    }
     Ok(Authority::Signs { certificate, key })
 }
 
-fn necessary_change(host: &Host, now: Duration, force: bool) -> CommandResult<Need> {
+fn necessary_change(host: &Host, now: Duration) -> CommandResult<Need> {
     let key = x509::key(&host.paths.pve(layout::CA_KEY))?.or_nothing()?;
     let bundle = x509::bundle(&path(&host.paths))?;
     let signs = |it: &&X509| key.as_ref().is_some_and(|key| x509::is_of(it, key));
@@ -140,7 +140,7 @@ fn necessary_change(host: &Host, now: Duration, force: bool) -> CommandResult<Ne
                 Need::Certificate(key, None)
             } else if !x509::has_begun(&certificate, now)
                 || x509::days_left(&certificate, now) < RENEW_DAYS
-                || (force && !has_key_usage(&certificate))
+                || !has_key_usage(&certificate)
             {
                 Need::Certificate(key, Some(certificate))
             } else {
@@ -152,11 +152,11 @@ fn necessary_change(host: &Host, now: Duration, force: bool) -> CommandResult<Ne
 
 pub(crate) fn is_ours(certificate: &X509Ref) -> bool {
     x509::entry(certificate.subject_name(), Nid::ORGANIZATIONNAME)
-        .is_some_and(|name| name == ORGANIZATION)
+        .is_some_and(|name| name == CA_ORGANIZATION)
 }
 
 /// Whether the key usage is set. CAs of older releases lack it, and strict clients reject them.
-fn has_key_usage(certificate: &X509Ref) -> bool {
+pub(crate) fn has_key_usage(certificate: &X509Ref) -> bool {
     // The library only provides extensions as text.
     let text = certificate.to_text().unwrap_or_default();
     String::from_utf8_lossy(&text).contains("X509v3 Key Usage")
@@ -192,7 +192,7 @@ fn new_name() -> Result<X509Name, ErrorStack> {
     let mut builder = X509NameBuilder::new()?;
     builder.append_entry_by_nid(Nid::COMMONNAME, "Proxmox Virtual Environment")?;
     builder.append_entry_by_nid(Nid::ORGANIZATIONALUNITNAME, &uuid()?)?;
-    builder.append_entry_by_nid(Nid::ORGANIZATIONNAME, ORGANIZATION)?;
+    builder.append_entry_by_nid(Nid::ORGANIZATIONNAME, CA_ORGANIZATION)?;
     Ok(builder.build())
 }
 

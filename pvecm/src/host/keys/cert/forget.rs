@@ -6,6 +6,7 @@ use super::{ca, x509};
 use crate::error::CommandResult;
 use crate::host::keys::rotation;
 use crate::host::keys::token::Tokens;
+use crate::host::lock::{AUTHORITY, LockGuard};
 use crate::host::{Host, files};
 
 /// Whether a key goes in any case: one can log in with it, or issue certificates.
@@ -28,6 +29,7 @@ fn is_always_removed(key: ClusterKey) -> bool {
 /// If a file cannot be read or removed.
 pub(crate) fn forget(host: &Host) -> CommandResult {
     let paths = &host.paths;
+    let _lock = LockGuard::take(&paths.locks(), AUTHORITY)?;
     let authority = x509::bundle(&ca::path(paths)).unwrap_or_default();
     // The key of the cluster's earlier CA may still be there.
     let key = x509::key(&paths.pve(layout::CA_KEY))?.or_nothing();

@@ -10,8 +10,9 @@
 //! | `forget` | removal of the keys of a former cluster |
 //! | `x509` | reading and creating keys and certificates |
 //!
-//! Invariant: a private key is written before its certificate or public key. Whatever a killed
-//! command leaves, the next one repairs.
+//! Invariants: a private key is written before its certificate or public key. Whatever a killed
+//! command leaves, the next one repairs. Whoever signs, or changes the CA, holds the lock
+//! [`AUTHORITY`](crate::host::lock::AUTHORITY).
 
 pub mod authkey;
 mod ca;
@@ -26,10 +27,11 @@ mod x509;
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub(crate) use ca::{is_ours, new_key as new_ca_key};
+pub(crate) use ca::{has_key_usage, is_ours, new_key as new_ca_key};
 pub(crate) use forget::forget;
 pub(crate) use node::{
-    can_issue, certified_elsewhere, need_valid_authority, new_key as new_node_key, replace_key,
+    can_issue, certified_elsewhere, is_behind, need_valid_authority, new_key as new_node_key,
+    replace_key,
 };
 use openssl::error::ErrorStack;
 use openssl::sha::sha256;
@@ -73,8 +75,25 @@ pub(crate) fn update(
     force: bool,
 ) -> CommandResult<bool> {
     authkey::ensure(changes)?;
-    let authority = ca::ensure(changes, circumstances.now, force)?;
+    let authority = ca::ensure(changes, circumstances.now)?;
+    rollover::repair(changes)?;
     node::ensure(changes, circumstances, &authority, force)
+}
+
+/// Whether another node or program has changed the CA, and this node has yet to catch up.
+pub(crate) fn lags_behind_authority(host: &Host) -> bool {
+    is_behind(host, host.name.as_str()) || rollover::needs_repair(host)
+}
+
+/// A digest of the files that [`lags_behind_authority`] depends on. It takes much less time.
+pub(crate) fn authority_digest(host: &Host) -> [u8; 32] {
+    let shared = [layout::CA_KEY, layout::CA_CERTIFICATE, layout::NEXT_CA_KEY];
+    let own = host
+        .paths
+        .node(host.name.as_str(), layout::node::CERTIFICATE);
+    let paths = shared.map(|it| host.paths.pve(it)).into_iter().chain([own]);
+    let texts = paths.filter_map(|path| files::read(&path).ok()?);
+    sha256(&Vec::from_iter(texts).concat())
 }
 
 /// Fingerprint of the certificate that a node's API uses: that of `pveproxy-ssl.pem`, or else the

@@ -1,8 +1,8 @@
 //! The certificate of a node.
 //!
 //! It is replaced if it is missing, does not match the key or the cluster CA, lacks a name or
-//! address of the node, is about to expire, or is not valid yet. A valid certificate of another
-//! issuer is kept.
+//! address of the node, is about to expire, is not valid yet, or lacks what strict clients require.
+//! A valid certificate of another issuer is kept.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ use openssl::x509::extension::{BasicConstraints, ExtendedKeyUsage, SubjectAltern
 use openssl::x509::{X509, X509Name, X509NameBuilder, X509Ref, X509VerifyResult};
 use pmxcfs_core::layout;
 
-use super::ca::{self, Authority, ORGANIZATION, elsewhere};
+use super::ca::{self, Authority, elsewhere};
 use super::x509::{self, Wanted};
 use super::{Circumstances, address_of};
 use crate::error::{CommandError, CommandResult};
@@ -141,7 +141,7 @@ pub(crate) fn replace_key(
     changes: &mut Changes<'_>,
     circumstances: &Circumstances,
 ) -> CommandResult {
-    let authority = ca::ensure(changes, circumstances.now, false)?;
+    let authority = ca::ensure(changes, circumstances.now)?;
     let names = Names::new(changes.host(), circumstances.address.clone()?);
     renew(
         changes,
@@ -172,11 +172,12 @@ fn reason(
     let lifetime = match authority {
         Authority::Elsewhere => return None,
         Authority::Due => return Some("the cluster CA is new".to_owned()),
-        Authority::Signs { certificate, key } => {
-            // The name must match as well: a CA with the same key may have another name.
-            let is_named = certificate.issued(found) == X509VerifyResult::OK;
-            if !(is_named && found.verify(key).unwrap_or(false)) {
+        Authority::Signs { certificate, .. } => {
+            if !is_by(found, certificate) {
                 return is_of_a_cluster(found).then(|| "issued by another CA".to_owned());
+            }
+            if certificate.subject_key_id().is_some() && found.authority_key_id().is_none() {
+                return Some("strict clients require the identifier of the CA's key".to_owned());
             }
             lifetime(certificate, now).unwrap_or(0)
         }
@@ -192,9 +193,31 @@ fn reason(
     (!lacks.is_empty()).then(|| format!("it lacks {}", lacks.join(", ")))
 }
 
+fn is_by(found: &X509Ref, authority: &X509Ref) -> bool {
+    // The name must match as well: a CA with the same key may have another name.
+    let is_signed = authority.public_key().and_then(|key| found.verify(&key));
+    authority.issued(found) == X509VerifyResult::OK && is_signed.unwrap_or(false)
+}
+
+/// Whether a node has a certificate of a cluster CA other than the one that signs. No node has while that CA is
+/// incomplete, as it is between the two renames that replace it.
+pub(crate) fn is_behind(host: &Host, node: &str) -> bool {
+    let check = || {
+        let found = x509::certificate(&host.paths.node(node, FILES.1))
+            .ok()?
+            .usable()?;
+        let key = x509::key(&host.paths.pve(layout::CA_KEY)).ok()?.usable()?;
+        let bundle = x509::bundle(&ca::path(&host.paths)).ok()?;
+        let signer = bundle.iter().find(|it| x509::is_of(it, &key))?;
+        Some(is_of_a_cluster(&found) && !is_by(&found, signer))
+    };
+    check().unwrap_or(false)
+}
+
 /// Whether the issuer looks like a cluster CA, not like that of an administrator.
 pub(super) fn is_of_a_cluster(found: &X509Ref) -> bool {
-    x509::entry(found.issuer_name(), Nid::ORGANIZATIONNAME).is_some_and(|name| name == ORGANIZATION)
+    x509::entry(found.issuer_name(), Nid::ORGANIZATIONNAME)
+        .is_some_and(|name| name == layout::CA_ORGANIZATION)
 }
 
 fn renew(

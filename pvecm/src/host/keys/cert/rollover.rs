@@ -9,19 +9,22 @@
 //! Anyone with a copy of the file must update it between the first two steps. The last step is
 //! refused while a node still uses a certificate of the old key.
 //!
+//! The file of the next key also has its certificate, and that of the CA which it is to replace. Proxmox VE knows nothing
+//! of that file. So if its renewal of the CA drops the announced certificate, that is put back; and if it replaces the
+//! CA, the next key is never used, since whoever knew the old key may know that one too.
+//!
 //! Invariants: a key is written before its certificate. The file always contains the certificate of
 //! the signing key, so an interrupted step can simply be run again.
 
 use openssl::pkey::{PKey, Private};
-use openssl::x509::{X509, X509Ref};
-use pmxcfs_core::layout::{self, NODE_CERTIFICATES};
+use openssl::x509::X509;
+use pmxcfs_core::layout;
 
 use super::x509;
 use super::{Circumstances, ca};
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Changes;
-use crate::host::files::{PUBLIC, SECRET};
-use crate::host::keys::retired;
+use crate::host::files::{self, PUBLIC, SECRET};
 use crate::host::{Host, Paths, clusterconf, pve};
 
 /// Progress of a rollover.
@@ -39,6 +42,8 @@ pub(crate) enum Phase {
 struct State {
     key: PKey<Private>,
     next: Option<PKey<Private>>,
+    /// The certificates that are stored with the next key. Release 0.1.7 has stored none.
+    announced: Vec<X509>,
     /// The certificates in the file, in order.
     bundle: Vec<X509>,
 }
@@ -55,24 +60,38 @@ impl State {
         match key {
             Some(key) if has_own(&key) => Ok(Self {
                 next: x509::key(&next(paths))?.or_nothing()?,
+                announced: X509::stack_from_pem(&files::read(&next(paths))?.unwrap_or_default())
+                    .unwrap_or_default(),
                 key,
                 bundle,
             }),
-            _ if bundle.first().is_some_and(|first| !ca::is_ours(first)) => {
-                Err(CommandError::refused(
-                    "cannot replace the key of the CA: it was not created by this cluster; create a \
-                 new one where it was created",
-                ))
-            }
-            _ => Err(CommandError::refused(
+            _ => need_own_authority(host).and(Err(CommandError::refused(
                 "the cluster CA is incomplete: run 'pvecm updatecerts' first",
-            )),
+            ))),
         }
     }
 
-    /// The next key, until it starts signing.
-    fn waiting(&self) -> Option<&PKey<Private>> {
-        self.next.as_ref().filter(|next| !next.public_eq(&self.key))
+    /// The next key and its certificate, if they were announced under the key that signs.
+    fn waiting(&self) -> Option<(&PKey<Private>, &X509)> {
+        let next = self.next.as_ref().filter(|it| !it.public_eq(&self.key))?;
+        let all = match self.announced.is_empty() {
+            true => &self.bundle,
+            false => &self.announced,
+        };
+        let of = |key: &PKey<Private>| all.iter().find(|it| x509::is_of(it, key));
+        of(&self.key).and(of(next)).map(|it| (next, it))
+    }
+
+    /// The announced certificate, if the file of the CA has lost it.
+    fn dropped(&self) -> Option<&X509> {
+        let waiting = self.waiting().filter(|(key, _)| !self.has(key));
+        waiting.map(|(_, certificate)| certificate)
+    }
+
+    /// Whether there is a next key that must never sign.
+    fn has_stale_key(&self) -> bool {
+        let next = self.next.as_ref();
+        next.is_some_and(|it| !it.public_eq(&self.key)) && self.waiting().is_none()
     }
 
     fn has(&self, key: &PKey<Private>) -> bool {
@@ -90,8 +109,7 @@ impl State {
 
     fn phase(&self) -> Phase {
         match self.waiting() {
-            Some(next) if self.has(next) => Phase::Announced,
-            Some(_) => Phase::None,
+            Some(_) => Phase::Announced,
             None if self.others().next().is_some() => Phase::Switched,
             None => Phase::None,
         }
@@ -120,6 +138,46 @@ pub(crate) fn is_possible(host: &Host) -> CommandResult<bool> {
     }
 }
 
+/// Refuses a CA that an administrator has installed.
+pub(crate) fn need_own_authority(host: &Host) -> CommandResult {
+    match x509::bundle(&ca::path(&host.paths))?.first() {
+        Some(first) if !ca::is_ours(first) => Err(CommandError::refused(
+            "cannot replace the key of the CA: it was not created by this cluster; create a new one \
+             where it was created",
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Whether [`repair`] has something to do.
+pub(super) fn needs_repair(host: &Host) -> bool {
+    State::read(host).is_ok_and(|state| state.dropped().is_some() || state.has_stale_key())
+}
+
+/// Brings an announcement in line with what another program has done to the CA since.
+pub(super) fn repair(changes: &mut Changes<'_>) -> CommandResult {
+    let Ok(state) = State::read(changes.host()) else {
+        return Ok(());
+    };
+    if state.has_stale_key() {
+        return changes.absent(&next(&changes.host().paths));
+    }
+    if let Some(dropped) = state.dropped()
+        && changes.due("trust the announced cluster CA again")?
+    {
+        write(changes, state.bundle.iter().chain([dropped]))?;
+    }
+    Ok(())
+}
+
+/// Takes all three steps, in any phase, and without waiting for the nodes.
+pub(crate) fn at_once(changes: &mut Changes<'_>, circumstances: &Circumstances) -> CommandResult {
+    // Another program may have been interrupted between the key and its certificate.
+    ca::ensure(changes, circumstances.now)?;
+    start_anew(changes, circumstances)?;
+    distrust_others(changes, &State::read(changes.host())?)
+}
+
 /// Takes the first two steps at once, in any phase. A key that was announced before is not used, since whoever knows
 /// the old one may know that too; the last step drops its certificate.
 pub(crate) fn start_anew(
@@ -127,7 +185,6 @@ pub(crate) fn start_anew(
     circumstances: &Circumstances,
 ) -> CommandResult {
     let host = changes.host();
-    changes.absent(&next(&host.paths))?;
     announce(changes, &State::read(host)?, circumstances)?;
     switch(changes, &State::read(host)?)
 }
@@ -152,6 +209,7 @@ pub(crate) fn step(
     circumstances: &Circumstances,
     wanted: Step,
 ) -> CommandResult<(Phase, &'static str)> {
+    repair(changes)?;
     let state = State::read(changes.host())?;
     match (wanted, state.phase()) {
         (Step::Announce, Phase::None) => announce(changes, &state, circumstances)?,
@@ -187,10 +245,9 @@ pub(crate) fn step(
         ),
         Step::Switch => (
             Phase::Switched,
-            "the new CA signs: each node gets a new certificate within an hour, or immediately \
-             with 'pvecm updatecerts' on that node; on Proxmox VE without pmxcfs-pve, run '/usr/bin/pvecm \
-             updatecerts --force' and 'systemctl reload pveproxy'; when all have one, run 'pvecm certs rollover \
-             finish'",
+            "the new CA signs: each node gets a new certificate by itself; on Proxmox VE without \
+             pmxcfs-pve, run '/usr/bin/pvecm updatecerts --force' and 'systemctl reload pveproxy'; \
+             when all have one, run 'pvecm certs rollover finish'",
         ),
         Step::Finish => (Phase::None, "the old CA is no longer trusted"),
     })
@@ -205,17 +262,12 @@ fn announce(
         return Ok(());
     }
     let paths = &changes.host().paths;
-    let key = match state.waiting() {
-        // A key without a certificate: whoever created it was interrupted.
-        Some(key) => key.clone(),
-        None => {
-            let key = ca::take_key(changes)?;
-            changes.put(&next(paths), &x509::key_text(&key)?, SECRET)?;
-            key
-        }
-    };
+    let key = ca::take_key(changes)?;
     let made = ca::issue(&key, None, circumstances.now);
     let made = made.map_err(|error| x509::failed("the certificate of the cluster CA", &error))?;
+    let certificates = x509::bundle_text([&made].into_iter().chain(state.own()))?;
+    let text = [x509::key_text(&key)?, certificates].concat();
+    changes.put(&next(paths), &text, SECRET)?;
     write(changes, state.own().chain(state.others()).chain([&made]))
 }
 
@@ -223,18 +275,16 @@ fn switch(changes: &mut Changes<'_>, state: &State) -> CommandResult {
     if !changes.due("sign with the next key of the cluster CA")? {
         return Ok(());
     }
-    let Some(key) = state.waiting() else {
+    let Some((key, _)) = state.waiting() else {
         return Ok(());
     };
     let paths = &changes.host().paths;
     let text = x509::key_text(key)?;
     let (new, old): (Vec<&X509>, Vec<&X509>) =
         state.bundle.iter().partition(|it| x509::is_of(it, key));
-    retired::by(paths, &retired::authority(), &[], || {
-        changes.put(&paths.pve(layout::CA_KEY), &text, SECRET)?;
-        write(changes, new.into_iter().chain(old))?;
-        changes.absent(&next(paths))
-    })
+    changes.put(&paths.pve(layout::CA_KEY), &text, SECRET)?;
+    write(changes, new.into_iter().chain(old))?;
+    changes.absent(&next(paths))
 }
 
 /// Completes an interrupted switch, after which the new key signs already.
@@ -254,47 +304,30 @@ fn complete(changes: &mut Changes<'_>, state: &State) -> CommandResult {
 }
 
 fn finish(changes: &mut Changes<'_>, state: &State) -> CommandResult {
-    let behind = behind(changes.host(), &state.key)?;
+    let behind = behind(changes.host());
     if !behind.is_empty() {
         return Err(CommandError::refused(format!(
             "nodes still have a certificate of the old CA: {}; run 'pvecm updatecerts' there",
             behind.join(", ")
         )));
     }
+    distrust_others(changes, state)
+}
+
+fn distrust_others(changes: &mut Changes<'_>, state: &State) -> CommandResult {
     if changes.due("stop trusting the old cluster CA")? {
-        let host = changes.host();
-        let names = [
-            layout::CA_CERTIFICATE,
-            layout::NEXT_CA_KEY,
-            NODE_CERTIFICATES,
-        ];
-        retired::by(
-            &host.paths,
-            &names,
-            &super::node::certified_elsewhere(host)?,
-            || {
-                write(changes, state.own())?;
-                changes.absent(&next(&host.paths))
-            },
-        )?;
+        write(changes, state.own())?;
+        changes.absent(&next(&changes.host().paths))?;
     }
     Ok(())
 }
 
 /// Members whose certificate was issued by another cluster CA.
-fn behind(host: &Host, key: &PKey<Private>) -> CommandResult<Vec<String>> {
-    let mut behind = Vec::new();
+fn behind(host: &Host) -> Vec<String> {
     let removed = clusterconf::removed_nodes(&host.paths);
-    let nodes = pve::node_directories(&host.paths).into_iter();
-    for node in nodes.filter(|node| !removed.contains(node)) {
-        let found = x509::certificate(&host.paths.node(&node, layout::node::CERTIFICATE))?.usable();
-        let is_behind =
-            |it: &X509Ref| super::node::is_of_a_cluster(it) && !it.verify(key).unwrap_or(false);
-        if found.is_some_and(|it| is_behind(&it)) {
-            behind.push(node);
-        }
-    }
-    Ok(behind)
+    let mut nodes = pve::node_directories(&host.paths);
+    nodes.retain(|name| !removed.contains(name) && super::node::is_behind(host, name));
+    nodes
 }
 
 fn write<'a>(changes: &Changes<'_>, bundle: impl Iterator<Item = &'a X509>) -> CommandResult {

@@ -213,21 +213,26 @@ fn certificate_is_reissued_if_necessary() {
 #[test]
 fn ca_renewal_keeps_key_and_name() {
     let mut node = member();
-    node.circumstances.now = NOW + DAY * 3200;
+    node.circumstances.now = NOW + DAY * 2917;
+    let first = node.text("pve-root-ca.pem");
     node.updated();
     let old = node.text("pve-root-ca.pem");
-    node.circumstances.now = NOW + DAY * 3285;
+    assert_eq!(old, first, "732 days are left");
+    node.circumstances.now = NOW + DAY * 2918;
     let found = node.updated();
     assert_eq!(found, ["issue a new certificate for the cluster CA"]);
     assert_ne!(node.text("pve-root-ca.pem"), old);
     // The old certificate of the node is valid with the new CA certificate, and vice versa.
-    node.verify(3290);
+    node.verify(2920);
     let (found, _) = node.update(true);
     assert_eq!(found.len(), 1, "{found:?}");
-    node.verify(3290);
+    node.verify(2920);
+    node.verify(3640);
+    node.circumstances.now = NOW + DAY * 3640;
+    node.updated();
     node.verify(4000);
     node.write("pve-root-ca.pem", &old);
-    node.verify(3290);
+    node.verify(3641);
 }
 
 #[test]
@@ -392,10 +397,121 @@ fn rollover_keeps_all_certificates_valid() {
     assert_eq!(node.text("pve-root-ca.pem").matches("BEGIN").count(), 1);
     assert!(!node.pve("priv/pve-root-ca-next.key").exists());
 
-    // Killed before the next key had a certificate: the same key is used again.
+    // Nothing shows under which CA this key was created.
     node.write("priv/pve-root-ca-next.key", &key);
     assert_eq!(done(Step::Announce), Ok(Phase::Announced));
-    assert_eq!(node.text("priv/pve-root-ca-next.key"), key);
+    assert!(!node.text("priv/pve-root-ca-next.key").contains(&key));
+}
+
+#[test]
+fn ca_without_key_usage_is_renewed() {
+    let mut node = member();
+    node.circumstances.now = crate::host::unix_time() + DAY;
+    let old = "-key priv/pve-root-ca.key -days 3650 -out pve-root-ca.pem";
+    let mut request = Command::new("openssl");
+    let subject = format!("/O={}", layout::CA_ORGANIZATION);
+    request
+        .args(["req", "-x509", "-subj", &subject])
+        .args(old.split(' '));
+    assert!(
+        request
+            .current_dir(node.pve(""))
+            .status()
+            .unwrap()
+            .success()
+    );
+    node.copy("pve-root-ca.pem", "old.pem");
+    // Older versions of OpenSSL have added no identifier of the CA's key.
+    node.openssl(
+        "req -x509 -newkey rsa:2048 -nodes -keyout nodes/n1/pve-ssl.key -out nodes/n1/pve-ssl.pem -subj /CN=n1 \
+         -days 700 -CA old.pem -CAkey priv/pve-root-ca.key -addext authorityKeyIdentifier=none",
+    );
+    let found = node.updated();
+    assert_eq!(found[0], "issue a new certificate for the cluster CA");
+    found[1].assert_contains("strict clients");
+    node.verify_at(node.circumstances.now, "pve-root-ca.pem", "-x509_strict");
+    node.verify_at(node.circumstances.now, "old.pem", "-purpose sslserver");
+    assert_eq!(node.updated(), [""; 0]);
+}
+
+#[test]
+fn announced_ca_outlasts_a_renewal_by_proxmox() {
+    for is_updated in [true, false] {
+        let node = certified();
+        let alone = node.text("pve-root-ca.pem");
+        node.roll_over(Mode::Apply, Step::Announce).unwrap();
+        node.copy("pve-root-ca.pem", "both.pem");
+        assert!(!lags_behind_authority(&node.host));
+        node.write("pve-root-ca.pem", &alone);
+        assert!(lags_behind_authority(&node.host));
+        if is_updated {
+            node.updated();
+            assert_eq!(node.text("pve-root-ca.pem"), node.text("both.pem"));
+        }
+        node.roll_over(Mode::Apply, Step::Switch).unwrap();
+        node.updated();
+        node.verify_at(NOW, "both.pem", "-x509_strict");
+    }
+}
+
+#[test]
+fn next_key_without_certificates_still_switches() {
+    let node = certified();
+    node.roll_over(Mode::Apply, Step::Announce).unwrap();
+    // As release 0.1.7 has stored it.
+    let key = node.openssl("pkey -in priv/pve-root-ca-next.key");
+    node.write("priv/pve-root-ca-next.key", &key);
+    assert_eq!(node.updated(), [""; 0]);
+    node.roll_over(Mode::Apply, Step::Switch).unwrap();
+    assert_eq!(node.text("priv/pve-root-ca.key"), key);
+}
+
+#[test]
+fn replaced_ca_takes_its_next_key_along() {
+    let node = certified();
+    node.roll_over(Mode::Apply, Step::Announce).unwrap();
+    let key = x509::new_key(2048).unwrap();
+    fs::write(node.pve(KEYS[0]), x509::key_text(&key).unwrap()).unwrap();
+    assert!(!lags_behind_authority(&node.host), "it is half replaced");
+    let certificate = ca::issue(&key, None, NOW).unwrap().to_pem().unwrap();
+    fs::write(node.pve("pve-root-ca.pem"), certificate).unwrap();
+    assert!(is_behind(&node.host, "n1"));
+    let switched = node.roll_over(Mode::Check, Step::Switch);
+    switched.assert_fails("no new CA");
+    node.updated();
+    node.verify(0);
+    assert!(!node.pve("priv/pve-root-ca-next.key").exists());
+    assert!(!lags_behind_authority(&node.host));
+}
+
+#[test]
+fn rotation_at_once_works_in_every_state() {
+    let states: [fn(&Node); 5] = [
+        |_| {},
+        |node| assert!(node.roll_over(Mode::Apply, Step::Announce).is_ok()),
+        |node| {
+            node.roll_over(Mode::Apply, Step::Announce).unwrap();
+            node.copy("priv/pve-root-ca-next.key", KEYS[0]);
+        },
+        |node| node.copy(KEYS[3], KEYS[0]),
+        |node| node.write(KEYS[0], ""),
+    ];
+    for prepare in states {
+        let node = certified();
+        node.openssl("req -x509 -newkey ed25519 -nodes -subj /CN=n2 -keyout own.key -out nodes/n2/pve-ssl.pem");
+        prepare(&node);
+        let files =
+            [KEYS[0], "priv/pve-root-ca-next.key", "pve-root-ca.pem"].map(|it| node.pve(it));
+        let known = String::from_iter(files.iter().flat_map(fs::read_to_string));
+        let changes = &mut Changes::new(&node.host, Mode::Apply, true);
+        rollover::at_once(changes, &node.circumstances).unwrap();
+        let trusted = node.text("pve-root-ca.pem");
+        assert_eq!(trusted.matches("BEGIN").count(), 1);
+        assert!(!known.contains(&trusted) && !known.contains(&node.text(KEYS[0])));
+        assert!(is_behind(&node.host, "n1") && !is_behind(&node.host, "n2"));
+        node.updated();
+        node.verify(0);
+    }
 }
 
 #[test]

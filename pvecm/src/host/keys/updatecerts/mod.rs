@@ -12,7 +12,7 @@ mod tests;
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pmxcfs_client::mount::State;
 use pmxcfs_core::layout;
@@ -23,7 +23,7 @@ use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, KEY, PUBLIC, SECRET, failed};
 use crate::host::keys::cert::{self, Circumstances};
 use crate::host::keys::ssh;
-use crate::host::lock::{LockGuard, NodeLock, SHARED_FILES};
+use crate::host::lock::{AUTHORITY, LockGuard, NodeLock, SHARED_FILES};
 use crate::host::pve;
 use crate::host::terminal::output::{notice, progress, show};
 use crate::host::wait::{self, now, until};
@@ -298,7 +298,9 @@ fn update(
         return Ok(Updated::default());
     }
     let keys = cert::keys_for(&looked)?;
-    let _lock = take(&host.paths, timeout).map_err(Stop::Late)?;
+    let end = now() + timeout;
+    let _lock = take(&host.paths, SHARED_FILES, end).map_err(Stop::Late)?;
+    let _authority = take(&host.paths, AUTHORITY, end).map_err(Stop::Late)?;
     let changes = Changes::new(host, Mode::Apply, options.silent).with_keys(keys);
     let mut changes = changes.before(now() + LOCK_USE);
     let new_certificate = shared_steps(&mut changes, options, circumstances);
@@ -318,32 +320,33 @@ fn take_node_lock(paths: &Paths, timeout: &mut Duration) -> Result<NodeLock, Sto
     lock.map_err(Stop::Late)
 }
 
-/// Takes the lock, waiting as long as possible: all nodes of a large cluster may start at once.
-fn take(paths: &Paths, timeout: Duration) -> CommandResult<LockGuard> {
-    let end = now() + timeout;
+/// Takes a cluster lock, waiting as long as possible: all nodes of a large cluster may start at once.
+fn take(paths: &Paths, name: &str, end: Instant) -> CommandResult<LockGuard> {
     loop {
-        match LockGuard::take(&paths.locks(), SHARED_FILES) {
+        match LockGuard::take(&paths.locks(), name) {
             Err(failure) if failure.code() == code::REFUSED && now() < end => {}
             taken => return taken,
         }
     }
 }
 
-/// Removes the cluster lock from the tree of a node that is leaving. Its holder cannot release it after losing
-/// contact with this tree, or across a restart of the file system. Nor would it expire, as each restart renews it.
+/// Removes the locks of an update from the tree of a node that is leaving. Their holder cannot release them after losing
+/// contact with this tree, or across a restart of the file system. Nor would they expire, as each restart renews them.
 ///
 /// # Errors
-/// If a command of this node holds it, or it cannot be removed.
+/// If a command of this node holds them, or they cannot be removed.
 pub(crate) fn forget_cluster_lock(paths: &Paths) -> CommandResult {
-    let lock = paths.locks().join(SHARED_FILES);
-    if !lock.exists() {
+    let locks = [SHARED_FILES, AUTHORITY].map(|name| paths.locks().join(name));
+    if !locks.iter().any(|lock| lock.exists()) {
         return Ok(());
     }
     let _own = ssh::lock_keys(paths)?;
-    match fs::remove_dir(&lock) {
-        Err(error) if lock.exists() => Err(failed("remove", &lock, &error)),
-        _ => Ok(()),
-    }
+    locks
+        .iter()
+        .try_for_each(|lock| match fs::remove_dir(lock) {
+            Err(error) if lock.exists() => Err(failed("remove", lock, &error)),
+            _ => Ok(()),
+        })
 }
 
 /// Path of the lock of this node for changes of its certificates and keys.

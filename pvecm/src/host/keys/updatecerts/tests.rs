@@ -505,3 +505,28 @@ fn purge_keeps_keys_shared_with_others() {
     ssh::purge(&host, &"n2".parse().unwrap()).unwrap();
     assert_eq!(nodes.text("priv/authorized_keys"), own(&host));
 }
+
+#[test]
+fn signing_waits_for_the_lock_of_the_ca() {
+    let (nodes, host) = first_node();
+    do_update(&host);
+    let lock = LockGuard::take(&host.paths.locks(), "domain-pve-root-ca").unwrap();
+    // With nothing to change, no lock is needed.
+    do_update(&host);
+    let serial = || nodes.text(layout::CA_SERIAL);
+    fs::remove_file(host.paths.node("n1", layout::node::CERTIFICATE)).unwrap();
+    std::thread::scope(|scope| {
+        let update = scope.spawn(|| do_update(&host));
+        let has_begun = || host.paths.locks().join(SHARED_FILES).exists();
+        until(TIMEOUT, || {
+            (has_begun() || update.is_finished()).then_some(())
+        });
+        let signed = until(Duration::from_millis(500), || {
+            (serial() != "01\n").then_some(())
+        });
+        assert_eq!(signed, None);
+        drop(lock);
+    });
+    assert_eq!(serial(), "02\n");
+    assert!(!host.paths.locks().join(AUTHORITY).exists());
+}
