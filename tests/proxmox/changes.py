@@ -87,6 +87,15 @@ class Changes:
         yield ("certs rollover switch",)
         eventually(lambda: first.run("pvecm-rs certs rollover finish"))
         yield ("certs rollover finish",)
+        # The other nodes get their certificates over SSH.
+        second.run("pvecm-rs ca rotate")
+        yield ("ca rotate",)
+        before = first.run(f"pmxcfs backup /run/{NAME}.db >/dev/null; cat /etc/pve/pve-root-ca.pem")
+        first.run("pvecm ca rotate")
+        undo = first.run(f"pmxcfs replace --dry-run /run/{NAME}.db; rm /run/{NAME}.db")
+        expect(first.run("cat /etc/pve/pve-root-ca.pem") != before, "the CA was not replaced")
+        expect("priv/pve-root-ca.key is skipped" in undo, f"the old CA would return:\n{undo}")
+        yield ("Proxmox VE's ca rotate",)
         first.refuses("pvecm-rs rotate-keys", "systemctl restart pvecm-rs-page")
         self.cluster.everywhere("systemctl start pvecm-rs-page")
         with self.ha_guest():

@@ -28,10 +28,11 @@ pub const OF_PMXCFS: [&str; 22] = [
 ];
 
 /// The commands that only `pvecm` has.
-pub const ONLY_OF_PVECM: [&str; 32] = [
+pub const ONLY_OF_PVECM: [&str; 33] = [
     "add",
     "addnode",
     "apiver",
+    "ca",
     "catch-up",
     "certs",
     "create",

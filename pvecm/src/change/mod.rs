@@ -8,6 +8,7 @@ pub(crate) mod add;
 pub mod addnode;
 mod apply_conf;
 mod begin;
+pub(crate) mod ca;
 pub(crate) mod catch_up;
 mod ceph;
 pub(crate) mod certs;

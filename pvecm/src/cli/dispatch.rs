@@ -27,6 +27,7 @@ pub(super) fn run(command: Command) -> CommandResult {
         Command::Login(args) => commands::login::run(&host()?, args),
         Command::Plain(args) => change::plain::run(&host()?, args),
         Command::Certs(args) => change::certs::run(&host()?, &args),
+        Command::Ca(action) => change::ca::run(&host()?, action),
         // A number is the same in both formats.
         Command::Apiver(_) => commands::apiver(),
         Command::Keygen(args) => change::keygen::run(&args),

@@ -11,6 +11,7 @@ use super::args::{
 use super::commands::login::Login;
 use crate::change::add::Add;
 use crate::change::addnode::Addnode;
+use crate::change::ca::CaAction;
 use crate::change::catch_up::CatchUp;
 use crate::change::certs::Certs;
 use crate::change::create::Create;
@@ -115,6 +116,9 @@ pub(crate) enum Command {
     Updatecerts(Updatecerts),
     /// List the cluster's certificates, or replace the key of the cluster CA.
     Certs(Certs),
+    /// Replace the cluster CA at once, after its key has leaked.
+    #[command(subcommand)]
+    Ca(CaAction),
     /// Generate an authentication key for Corosync.
     Keygen(Keygen),
     /// Show the join API version.

@@ -22,7 +22,7 @@ const TASKS: [(&str, &str); 6] = [
     ("Recover", "quorum expected undo catch-up"),
     (
         "Keys and certificates",
-        "certs updatecerts ssh-keys keygen rotate-keys plain",
+        "certs ca updatecerts ssh-keys keygen rotate-keys plain",
     ),
     (
         "For scripts and services",
@@ -32,7 +32,7 @@ const TASKS: [(&str, &str); 6] = [
 
 /// The commands that Proxmox VE's `pvecm` has too.
 const OF_PROXMOX_VE: &str =
-    "add addnode apiver create delnode expected keygen mtunnel nodes qdevice status updatecerts";
+    "add addnode apiver ca create delnode expected keygen mtunnel nodes qdevice status updatecerts";
 const HELP: &str = "\
 'pvecm help COMMAND' shows its arguments and options. Commands that show something have --json,
 those that change something --dry-run.

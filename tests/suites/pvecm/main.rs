@@ -1,6 +1,7 @@
 //! Clusters of test hosts that are created, changed and dissolved with `pvecm` only.
 
 mod accidents;
+mod authority;
 mod ceph;
 mod certificates;
 mod closed;
