@@ -88,7 +88,9 @@ pub(super) fn overview(all: &Command) -> String {
 
 /// The error for a word that is not a command.
 pub(super) fn unknown(all: &Command, word: &str) -> String {
-    let rest = match nearest(word, names().chain(["help"])) {
+    // A single letter is near to every short name.
+    let near = nearest(word, names().chain(["help"])).filter(|_| word.len() > 1);
+    let rest = match near {
         _ if OF_PMXCFS.contains(&word) => {
             format!(
                 "Did you mean 'pmxcfs {word}'? That program has the commands for files and backups.\n"

@@ -93,7 +93,10 @@ pub(super) fn links() -> Vec<Row> {
 }
 
 pub(super) fn keys() -> Vec<Row> {
-    vec![command("pvecm rotate-keys", "").slow()]
+    vec![
+        command("pvecm ca rotate", "").slow(),
+        command("pvecm rotate-keys", "").slow(),
+    ]
 }
 
 /// The rollover stays under way, so no rotation of the keys can follow.
