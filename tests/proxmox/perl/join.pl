@@ -15,9 +15,11 @@ sub may_join {
     PVE::Cluster::cfs_update(1);
     my $address = PVE::Cluster::remote_node_ip('n1');
     return eval { PVE::Cluster::Setup::assert_joinable($address, {}, 0); 'yes' } // 'no' if is_original();
-    # The second host of this network does not exist.
-    my ($code, $printed) = command(qw(pvecm add --dry-run --use_ssh), $address =~ s/1$/2/r);
-    return $code == 2 ? 'no' : $code ? die $printed : 'yes';
+    # Ours turns to the member after the checks on this node. That host of the lab's network does not exist.
+    my $member = $address =~ s/1$/2/r;
+    my (undef, $printed) = command(qw(pvecm add --use_ssh), $member);
+    return 'no' if $printed =~ /Check if node may join/;
+    return $printed =~ /connect to host \Q$member\E/ ? 'yes' : die $printed =~ s/.*\n(?=.)//gr;
 }
 
 PVE::Cluster::cfs_update(1);
