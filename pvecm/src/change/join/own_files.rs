@@ -143,6 +143,10 @@ fn is_of_installer(path: &Path, content: &[u8]) -> bool {
     };
     match path.to_str() {
         Some("datacenter.cfg") => has_only("keyboard:"),
+        // A schedule without a job. Proxmox VE words its comments differently.
+        Some("vzdump.cron") => String::from_utf8_lossy(content)
+            .lines()
+            .all(|line| line.is_empty() || line.starts_with('#') || line.starts_with("PATH=")),
         Some("user.cfg") => has_only("user:root@pam:"),
         Some("storage.cfg") => sections::parse(content)
             .iter()
@@ -175,6 +179,14 @@ mod tests {
 
     use super::*;
     use crate::host::test_node::TestNode;
+
+    #[test]
+    fn schedule_counts_as_saved_only_with_a_job() {
+        let (path, empty) = (Path::new("vzdump.cron"), "# generated\n\nPATH=\"/bin\"\n\n");
+        assert!(is_of_installer(path, empty.as_bytes()));
+        let with_job = format!("{empty}0 1 * * * root vzdump --all\n");
+        assert!(!is_of_installer(path, with_job.as_bytes()));
+    }
 
     #[test]
     fn paths_have_their_recorded_answers() {
