@@ -8,6 +8,7 @@
 
 pub mod cli;
 pub mod cluster;
+mod cluster_id;
 pub mod confwatch;
 pub mod daemon;
 pub mod fs;

@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{self, Write},
-    path::{Path, PathBuf},
+    path::Path,
     time::Duration,
 };
 
@@ -21,12 +21,11 @@ use pmxcfs_client::{
 use pmxcfs_core::{
     access_rules::{Edits, Rule, USUAL_GROUP, directory, edited, text_of},
     layout::{self, RULES},
-    memdb::{LOCK_LIFETIME_SECS, Stamp, Tree},
-    merge::{paths::CONF, record::Version},
+    memdb::{LOCK_LIFETIME_SECS, Tree},
+    merge::paths::CONF,
 };
-use pmxcfs_store::database::{Opened, Store};
 
-use super::{amend::access_warnings, archive, content::Content, repair, secrets::groups_for};
+use super::{amend::access_warnings, archive, secrets::groups_for};
 use crate::database::Database;
 
 /// Keeps two commands from overwriting each other's rules.
@@ -187,24 +186,13 @@ pub fn warn(rules: &Rules, mountpoint: &Path) {
     }
 }
 
-/// Replaces a database, and keeps its stricter rules. Returns where the old one is kept.
-pub(super) fn put_keeping_rules(
+/// Gives a restored database the stricter rules of the `old` one. On a member, it only warns.
+pub(super) fn keep_rules(
     database: &Database,
-    content: &Content,
+    old: &Tree,
+    new: &Tree,
     out: &mut dyn Write,
-) -> Result<Option<PathBuf>> {
-    let present = database.path.exists().then(|| database.content().ok());
-    let kept = repair::put(database, &content.source.database)?;
-    if let Some(present) = present.flatten() {
-        keep_rules(database, &present.tree, &content.tree, out).context(
-            "the database was restored, but with the access rules of the backup; see 'pmxcfs access'",
-        )?;
-    }
-    Ok(kept)
-}
-
-/// On a member, it only warns: the cluster's rules apply unless all nodes go back, and those must have the same tree.
-fn keep_rules(database: &Database, old: &Tree, new: &Tree, out: &mut dyn Write) -> Result<()> {
+) -> Result<()> {
     let (text, groups) = (text_of(new), groups_for(old));
     let edits = restore_rules::access::keeping(&restore_rules::in_tree(old), &text, &groups)?;
     let Some(note) = restore_rules::access::note(&edits) else {
@@ -216,22 +204,7 @@ fn keep_rules(database: &Database, old: &Tree, new: &Tree, out: &mut dyn Write) 
         });
         return Ok(lines.iter().try_for_each(|line| writeln!(out, "{line}"))?);
     }
-    let mtime = clock::unix_seconds_u32();
-    let Opened {
-        store,
-        tree: before,
-        ..
-    } = Store::open(database.dir(), mtime)?;
-    let (mut tree, mut changes) = (before.clone(), Vec::new());
-    let rules = Version::File(edited(&text, &edits).into());
-    for (path, version) in [("priv", Version::Directory), (RULES, rules)] {
-        for op in archive::operations(&tree, path.as_bytes(), &version, mtime) {
-            let outcome = tree.apply(&op, Stamp { writer: 0, mtime });
-            outcome.result?;
-            changes.extend(outcome.change);
-        }
-    }
-    archive::commit(database, store, &before, &changes)?;
+    archive::store_file(database, RULES, edited(&text, &edits).into())?;
     Ok(writeln!(out, "{note}")?)
 }
 

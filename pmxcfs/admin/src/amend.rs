@@ -1,21 +1,28 @@
 //! Passes what a command is about to write through the [check](pmxcfs_client::restore_rules) for old content.
 
-use anyhow::Result;
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, time::Duration};
+
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use pmxcfs_client::{
     access::Rules,
     address::node_name,
+    lock::ClusterLock,
     mount::Mount,
-    restore_rules::{self, Amendment, Earlier, Lookup, Restore, Way},
+    restore_rules::{self, Amendment, Earlier, Lookup, Restore, Treatment, Way, treatment},
 };
 use pmxcfs_core::{
     access_rules::{Grant, MountGroups},
-    layout::RULES,
-    memdb::printable,
+    layout::{RULES, USED_IDS, USED_IDS_LOCK},
+    memdb::{printable, split},
     merge::record::Version,
+    used_ids,
 };
 
 use super::effects::Effects;
+
+/// Proxmox VE waits as long for the lock of a file.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the admin has asked for expressly.
 #[derive(Clone, Copy, Default)]
@@ -38,6 +45,7 @@ impl Asked<'_> {
         let restore = Restore {
             way: Way::Undo,
             current: &|path| mount.read(path),
+            guests: &|| mount.guests(),
             source,
             history: self.history.unwrap_or(&|_| Vec::new()),
             knows_rules,
@@ -76,7 +84,7 @@ impl Asked<'_> {
         let amendments = self.check_file(mount, path, wanted, rules)?;
         for amendment in &amendments {
             if let Some(instead) = &amendment.instead {
-                mount.put(&amendment.path, instead)?;
+                write(mount, &amendment.path, instead)?;
             }
             note(amendment).inspect(|line| eprintln!("{line}"));
         }
@@ -90,6 +98,25 @@ impl Asked<'_> {
     }
 }
 
+/// Makes a change that has passed the check. Proxmox VE may have used further VMIDs since, so their list is joined again,
+/// under its lock.
+pub(super) fn write(mount: &Mount<'_>, path: &[u8], version: &Version) -> Result<()> {
+    if path != USED_IDS.as_bytes() {
+        return mount.put(path, version);
+    }
+    let name = OsStr::from_bytes(split(USED_IDS_LOCK.as_bytes()).1);
+    let lock = ClusterLock::take(&mount.at(b""), name, Some(LOCK_TIMEOUT))?.with_context(|| {
+        format!("cannot write '{USED_IDS}': another process holds its lock; run the command again")
+    })?;
+    let written = mount.read(path).and_then(|present| {
+        let joined = used_ids::joined(present.data(), version.data());
+        joined.map_or(Ok(()), |text| mount.put(path, &Version::File(text)))
+    });
+    // A lock that cannot be released expires.
+    lock.release().ok();
+    written
+}
+
 /// The line that tells the admin of an amendment.
 pub(super) fn note(amendment: &Amendment) -> Option<String> {
     if amendment.path == RULES {
@@ -100,7 +127,10 @@ pub(super) fn note(amendment: &Amendment) -> Option<String> {
         Some(_) => "is taken only in part",
         None => "is skipped",
     };
-    Some(format!("{path} {what}: {why}; to get it, name the file"))
+    Some(match treatment(&amendment.path, Way::Undo) {
+        Treatment::Fixed => format!("{path} {what}: {why}"),
+        _ => format!("{path} {what}: {why}; to get it, name the file"),
+    })
 }
 
 /// A warning for each directory that `exists` and gets more readers when `new` replaces `old`.

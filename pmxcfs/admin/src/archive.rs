@@ -14,14 +14,15 @@ use pmxcfs_client::{
     access::{Rules, find_group},
     clock,
     files::is_standard_stream,
-    restore_rules::{self, Restore, Way, in_tree},
+    restore_rules::{self, Restore, Way, guests_in, in_tree},
     root_keys, settings,
 };
 use pmxcfs_core::{
     access_rules::{Grant, USUAL_GROUP},
+    cluster_id::has_nothing_else,
     dcdb::guard,
     layout::RULES,
-    memdb::{Change, Inode, Op, Stamp, Tree, TreeEntry, is_lock_path, join, printable},
+    memdb::{Change, Inode, Op, Stamp, Tree, TreeEntry, is_lock_path, join, printable, split},
     merge::record::Version,
 };
 use pmxcfs_store::database::{self, Store};
@@ -192,13 +193,26 @@ pub fn import(
     Ok(writeln!(out, "imported {count} entries into '{path}'")?)
 }
 
+/// Writes one file into a database, together with its directory at the top of the tree.
+pub(super) fn store_file(database: &Database, path: &str, text: Bytes) -> Result<()> {
+    let (path, mtime) = (path.as_bytes(), clock::unix_seconds_u32());
+    let opened = Store::open(database.dir(), mtime)?;
+    let (mut tree, mut changes) = (opened.tree.clone(), Vec::new());
+    for (path, version) in [
+        (split(path).0, Version::Directory),
+        (path, Version::File(text)),
+    ] {
+        for op in operations(&tree, path, &version, mtime) {
+            let outcome = tree.apply(&op, Stamp { writer: 0, mtime });
+            outcome.result?;
+            changes.extend(outcome.change);
+        }
+    }
+    commit(database, opened.store, &opened.tree, &changes)
+}
+
 /// Stores changes of the tree `before`; durable on return. On a member, these are offline changes.
-pub(super) fn commit(
-    database: &Database,
-    store: Store,
-    before: &Tree,
-    changes: &[Change],
-) -> Result<()> {
+fn commit(database: &Database, store: Store, before: &Tree, changes: &[Change]) -> Result<()> {
     let backups = database::backup_folder(&database.path)?;
     let storage = Box::new(database::SqliteStorage::new(store, backups));
     let mut storage = pmxcfs_core::dcdb::offline_storage(before, storage, getrandom::u64()?)?;
@@ -223,12 +237,13 @@ fn amended(
         all.insert(path, (version, entry.mtime));
     }
     let restore = Restore {
-        way: if current.entries().is_empty() {
+        way: if has_nothing_else(current) {
             Way::Whole
         } else {
             Way::Import
         },
         current: &at_present,
+        guests: &|| Ok(guests_in(current)),
         source: &in_tree(&source.tree),
         history: &crate::history::earlier_contents(Some(Database::new(Some(&database.path)))),
         knows_rules: source.source.knows_rules(&source.tree),
@@ -248,7 +263,7 @@ fn amended(
 }
 
 /// Operations that make an entry of the tree match one of the backup.
-pub(super) fn operations(tree: &Tree, path: &[u8], version: &Version, mtime: u32) -> Vec<Op> {
+fn operations(tree: &Tree, path: &[u8], version: &Version, mtime: u32) -> Vec<Op> {
     let path = Bytes::copy_from_slice(path);
     let data = match version {
         Version::File(data) => Some(data.clone()),

@@ -7,6 +7,7 @@ use corosync_os::text::ShellCommand;
 use pmxcfs_client::{access::Rules, files::is_standard_stream};
 use pmxcfs_core::{
     access_rules::MountGroups,
+    cluster_id::has_nothing_else,
     memdb::{Inode, Tree},
 };
 use pmxcfs_store::{
@@ -114,7 +115,7 @@ impl Database {
             Err(StoreError::Refused(_)) => {
                 let stored = database::stored_rows(&source.database)?;
                 let plan = repair::plan(&stored, &[], &repair::known(self), &self.node);
-                let Some(plan) = plan.filter(|plan| !plan.tree.entries().is_empty()) else {
+                let Some(plan) = plan.filter(|plan| !has_nothing_else(&plan.tree)) else {
                     if self.is_no_database(&source) {
                         bail!("cannot read '{path}': {UNKNOWN_FORMAT}; use another backup");
                     }
@@ -147,7 +148,7 @@ impl Database {
                 self.salvage_advice()
             );
         }
-        if content.tree.entries().is_empty() {
+        if has_nothing_else(&content.tree) {
             bail!("it holds no entries");
         }
         Ok(content)

@@ -14,7 +14,7 @@ use pmxcfs_client::{
 use pmxcfs_core::layout::CONF;
 use pmxcfs_store::database;
 
-use super::{access, host, output, secrets};
+use super::{host, output, restored, secrets};
 use crate::{Consent, database::Database};
 
 /// What a backup has.
@@ -155,7 +155,7 @@ pub fn restore(
     content
         .compare(database, allows_loss, out)
         .with_context(failed)?;
-    let kept = access::put_keeping_rules(database, &content, out)?;
+    let kept = restored::put(database, &content, out)?;
     if let Some(kept) = kept {
         writeln!(out, "the files as they were are in '{}'", kept.display())?;
     }

@@ -19,10 +19,10 @@ use pmxcfs_core::{access_rules::MountGroups, confwatch, memdb::printable, merge:
 use tar::{Builder, Header};
 
 use super::{
-    Dependents, access,
+    Dependents,
     content::Content,
     host_setup::{NULL, Setup, UNIT_LIST, is_mask},
-    secrets,
+    restored, secrets,
 };
 use crate::{
     Consent,
@@ -291,7 +291,7 @@ fn install(
     // First, so that no interruption leaves the files of a plain host on a drop-in.
     let options = options.map(|(data, mode)| (PathBuf::from(settings::PATH), &data[..], *mode));
     put_all(own.chain(options), out)?;
-    if let Some(kept) = access::put_keeping_rules(database, content, out)? {
+    if let Some(kept) = restored::put(database, content, out)? {
         writeln!(out, "the database as it was is in '{}'", kept.display())?;
     }
     put_all(

@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use pmxcfs_client::{access::Rules, typed_paths::tree_path};
 use pmxcfs_core::{
+    cluster_id::has_nothing_else,
     layout::{Role, role},
     memdb::{Inode, RowRef, Tree, TreeEntry, inside, join, printable},
 };
@@ -95,11 +96,11 @@ pub fn check(database: &Database) -> Result<Verdict> {
         ..Verdict::default()
     };
     let verdict = match database.check_source(&source) {
-        Ok(report) if report.tree.entries().is_empty() && source.is_unpacked() => {
+        Ok(report) if has_nothing_else(&report.tree) && source.is_unpacked() => {
             bail!("cannot check '{path}': it holds no entries")
         }
         // A backup that has failed leaves an empty file, which SQLite takes for a new database.
-        Ok(report) if report.tree.entries().is_empty() && !database.is_of_a_daemon() => {
+        Ok(report) if has_nothing_else(&report.tree) && !database.is_of_a_daemon() => {
             useless("it holds no entries")
         }
         Err(StoreError::Refused(_)) if database.is_no_database(&source) => useless(UNKNOWN_FORMAT),

@@ -25,6 +25,7 @@ mod loss;
 mod output;
 pub mod repair;
 pub mod replace;
+mod restored;
 mod rollback;
 mod secrets;
 pub mod stop_waiting;

@@ -74,8 +74,12 @@ pub(super) struct Plan {
 
 /// Whether a path is left as it is, on either side.
 fn is_exempt(path: &[u8]) -> bool {
-    use Treatment::{Needed, OnRequest, Skipped};
-    is_virtual(path) || matches!(treatment(path, Way::Undo), OnRequest | Skipped | Needed)
+    use Treatment::{Fixed, Needed, OnRequest, Skipped};
+    is_virtual(path)
+        || matches!(
+            treatment(path, Way::Undo),
+            OnRequest | Skipped | Fixed | Needed
+        )
 }
 
 /// Whether going back can change the content of a file.
@@ -210,6 +214,10 @@ impl Plan {
         if is_inside(CONF) {
             plan.add_conf(mount, wanted.get(CONF).unwrap_or(&Version::Absent), scope)?;
         }
+        if treatment(scope.path, Way::Undo) == Treatment::Fixed {
+            // The check takes it out again, and tells the admin who has named it why.
+            plan.add(scope.path, &Version::Absent, String::new());
+        }
         plan.amend(mount, wanted, scope)?;
         if scope.deletes {
             let guests = guests.values().map(|path| (path, false));
@@ -232,9 +240,14 @@ impl Plan {
         let changes = Vec::from_iter(changes.map(|it| (it.path.clone().into(), it.wanted.clone())));
         for amendment in asked.check(mount, &source, scope.knows_rules, &changes)? {
             let path = &amendment.path;
-            self.changes.retain(|it| it.path != *path);
+            let planned = self.changes.iter().position(|it| it.path == *path);
+            let planned = planned.map(|at| self.changes.remove(at));
             if let Some(instead) = &amendment.instead {
-                let line = format!("{:7} {}", instead.verb(), printable(path));
+                // A guest is still created or moved.
+                let line = match planned.filter(|_| GuestPath::parse(path).is_some()) {
+                    Some(planned) => planned.line,
+                    None => format!("{:7} {}", instead.verb(), printable(path)),
+                };
                 self.add(path, instead, line);
             }
             self.notes.extend(amend::note(&amendment));
@@ -368,7 +381,7 @@ impl Plan {
     pub(super) fn apply(&self, mount: &Mount<'_>, undo: &str) -> Result<String> {
         let all = self.len();
         for (done, change) in self.changes.iter().enumerate() {
-            mount.put(&change.path, &change.wanted).map_err(|error| {
+            amend::write(mount, &change.path, &change.wanted).map_err(|error| {
                 anyhow!(
                     "{error:#}\n{done} of {all} changes were made; run the command again, or {undo}"
                 )

@@ -9,6 +9,8 @@
 
 /// The members of the cluster, and their links.
 pub const CONF: &str = "corosync.conf";
+/// The ID of the installation, which only a daemon writes.
+pub const CLUSTER_ID: &str = "cluster-id";
 /// While this file exists, no node waits for the changes that it may have missed.
 pub(crate) const PREFER_AVAILABILITY: &str = "priv/prefer-availability";
 /// The access rules.
@@ -24,6 +26,8 @@ pub const USED_IDS: &str = "virtual-guest/used-guest-ids";
 pub const LOCKS: &str = "priv/lock";
 /// The lock of HA's manager.
 pub(crate) const HA_LOCK: &str = "priv/lock/ha_manager_lock";
+/// The lock under which [`USED_IDS`] is changed.
+pub const USED_IDS_LOCK: &str = "priv/lock/file-virtual-guest_used-guest-ids";
 /// Whoever creates this lock asks all nodes to back up their databases.
 pub const BACKUP_REQUEST: &str = "priv/lock/pmxcfs-backup";
 /// The state of HA's manager.
@@ -116,6 +120,10 @@ pub enum Role {
     Setting,
     /// `corosync.conf`.
     Members,
+    /// The ID of the installation.
+    ClusterId,
+    /// The list of the VMIDs that guests have had.
+    UsedIds,
     /// The access rules.
     AccessRules,
     /// The daemon's copy of the last access rules.
@@ -182,6 +190,8 @@ pub enum ClusterKey {
 /// The paths outside of the nodes' directories.
 const OF_CLUSTER: &[(&str, Role)] = &[
     (CONF, Role::Members),
+    (CLUSTER_ID, Role::ClusterId),
+    (USED_IDS, Role::UsedIds),
     (PREFER_AVAILABILITY, Role::Setting),
     (RULES, Role::AccessRules),
     (LAST_RULES, Role::LastAccessRules),
@@ -309,7 +319,7 @@ mod tests {
 
     #[test]
     fn longer_paths_agree_with_their_parts() {
-        for lock in [HA_LOCK, BACKUP_REQUEST] {
+        for lock in [HA_LOCK, USED_IDS_LOCK, BACKUP_REQUEST] {
             assert_eq!(role(lock.as_bytes()), Role::Lock);
         }
         assert_eq!(NODE_KEYS, format!("nodes/*/{}", node::KEY));

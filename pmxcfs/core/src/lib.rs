@@ -21,11 +21,13 @@ macro_rules! ensure {
 }
 
 pub mod access_rules;
+pub mod cluster_id;
 pub mod confwatch;
 pub mod dcdb;
 pub mod dfsm;
 pub mod fuzzing;
 pub mod group;
+pub mod guest_identity;
 pub mod layout;
 pub mod memdb;
 pub mod merge;

@@ -4,6 +4,8 @@
 
 use std::{collections::BTreeSet, fmt};
 
+use bytes::Bytes;
+
 use crate::access_rules::decode;
 
 /// Proxmox VE keeps the file below this size, well within the limit of a file, by closing the smallest gaps.
@@ -123,6 +125,14 @@ impl fmt::Display for UsedIds {
         f.write_str(&self.lines(MAX_BYTES))?;
         self.unknown.iter().try_for_each(|it| writeln!(f, "{it}"))
     }
+}
+
+/// The text that adds the `other` list to the `present` one; `None` if there is nothing to add.
+#[must_use]
+pub fn joined(present: &[u8], other: &[u8]) -> Option<Bytes> {
+    let present = UsedIds::parse(present);
+    let both = present.union(&UsedIds::parse(other));
+    (both != present).then(|| both.to_string().into())
 }
 
 fn range(line: &str) -> Option<Range> {

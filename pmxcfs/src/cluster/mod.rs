@@ -84,6 +84,7 @@ use self::{
     unconfirmed::{SHOWN_FILE, ShownFile},
 };
 use crate::{
+    cluster_id,
     confwatch::{self, Reload, Reloader},
     group::corosync::CorosyncGroup,
     metrics::METRICS,
@@ -216,6 +217,7 @@ impl ClusterDb {
         let (now, seed) = (drive::now(), getrandom::u64().map_err(io::Error::other)?);
         let mut committer = Committer::new(now, &options.node_name, tree.clone(), &rows, seed);
         committer.set_review(pmxcfs_client::restore_rules::review);
+        committer.set_spare_id(cluster_id::random().map_err(io::Error::other)?);
         let shown = shown.inspect(|it| committer.begin_with(it));
         if let Some(dir) = runtime_dir {
             committer.set_abandoned(&abandoned_at_boot(dir, &tree));

@@ -26,6 +26,7 @@ use nix::{
 };
 use pmxcfs_client::{address, clock, conf_check, files::sidecar, report, runtime, watch};
 use pmxcfs_core::{
+    cluster_id::counts_without_id,
     confwatch::check,
     dcdb::{Backend, Observer, commit::Summary, offline_storage},
     layout::CONF,
@@ -47,7 +48,7 @@ use crate::{
     cluster::{
         ClusterDb, ClusterOptions, StatusService, abandoned_at_boot, take_handover, write_report,
     },
-    confwatch,
+    cluster_id, confwatch,
     fs::{Access, Fs, FsConfig},
     fuse::{self, MountConfig},
     metrics::{self, METRICS},
@@ -121,7 +122,7 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
         gid: gid.as_raw(),
         clock: clock::unix_seconds_u32,
     });
-    let file_system = database.adapt(file_system);
+    let file_system = database.adapt(file_system, cli.local);
     let history = start_history(cli, &name, &database, scrubber);
     let notifier = Notifier::new().context("cannot prepare for watchers")?;
     database.observe(&file_system, history.as_ref(), &notifier);
@@ -424,9 +425,9 @@ fn open_database(cli: &Cli, name: &str) -> Result<(SqliteStorage, Tree)> {
     ))
 }
 
-/// Whether nothing was ever stored; also true after an interrupted first start.
+/// Whether nothing but the ID was ever stored; also true after an interrupted first start.
 fn is_empty(tree: &Tree) -> bool {
-    tree.root().version == 1 && tree.entries().is_empty()
+    counts_without_id(tree) == (1, 0)
 }
 
 fn conf_of(tree: &Tree) -> Option<Bytes> {
@@ -471,7 +472,13 @@ impl Database {
             write_report(&report, mode, &Summary::default(), None, &[]);
             METRICS.quorate.set(1);
             METRICS.members.set(1);
-            return Ok(Self::Local(Arc::new(LocalDb::new(tree, storage))));
+            // A member that has lost its database gets the cluster's ID, once it has imported its configuration.
+            let is_member = conf.is_some() || is_empty(&tree) && cli.corosync_conf.exists();
+            let database = LocalDb::new(tree, storage);
+            if !is_member {
+                cluster_id::ensure(&database);
+            }
+            return Ok(Self::Local(Arc::new(database)));
         }
         let options = ClusterOptions {
             node_name: name.to_owned(),
@@ -493,9 +500,10 @@ impl Database {
         }
     }
 
-    /// Tells the file system whether there are other nodes.
-    fn adapt(&self, file_system: Fs) -> Arc<Fs> {
+    /// Tells the file system whether there are other nodes, and whether local mode was asked for.
+    fn adapt(&self, file_system: Fs, is_local: bool) -> Arc<Fs> {
         Arc::new(match self {
+            Self::Local(_) if is_local => file_system.standalone().in_local_mode(),
             Self::Local(_) => file_system.standalone(),
             Self::Cluster(_) => file_system,
         })

@@ -15,6 +15,7 @@ use pmxcfs_core::memdb::{
 
 use super::{
     Fs, FsError, Node, ROOT_INO, Virtual,
+    cluster_id::check_entry,
     draft::changes_nothing,
     ino_of,
     known::{Known, Retired},
@@ -172,6 +173,12 @@ impl Fs {
     ) -> Result<Attr, FsError> {
         let now = self.getattr(ino)?;
         let node = self.node_to_change(ino, set.size.is_some())?;
+        if let Node::Entry(inode) = node
+            && (set.size.is_some() || set.mtime.is_some())
+            && let Some(entry) = self.snapshot().get(inode)
+        {
+            check_entry(entry)?;
+        }
         self.check_owner(node, set, &now)?;
         if let Some(mode) = set.mode {
             self.set_mode(node, &now, mode, set)?;

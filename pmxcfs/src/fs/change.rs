@@ -15,7 +15,9 @@ use pmxcfs_core::{
 };
 
 use super::{
-    Attr, Fs, FsError, Invalidation, Kind, ino_of,
+    Attr, Fs, FsError, Invalidation, Kind,
+    cluster_id::check_target,
+    ino_of,
     known::Retired,
     names::{Found, check_name, find, path_in},
 };
@@ -133,7 +135,8 @@ impl Fs {
         if find(&tree, parent, name).is_some() {
             return Err(FsError::Exists);
         }
-        path_in(&tree, parent, name)
+        let path = path_in(&tree, parent, name)?;
+        check_target(&path).map(|()| path)
     }
 
     fn remove(self: &Arc<Self>, dir: u64, name: &[u8], is_dir: bool, done: ChangeDone<()>) {
@@ -143,6 +146,10 @@ impl Fs {
             Ok(path) => path,
             Err(error) => return done(Err(error)),
         };
+        // An older daemon can have made a directory in the place of the ID.
+        if !is_dir && let Err(error) = self.check_removal(&path) {
+            return done(Err(error));
+        }
         let changing = self.changing.enter(dir);
         let answer = move |result: Result<u32, ProposeError>| {
             drop(changing);
@@ -190,6 +197,8 @@ fn plan_rename(
     }
     let from = path_in(tree, from_dir, name)?;
     let to = path_in(tree, to_dir, new_name)?;
+    fs.check_removal(&from)?;
+    check_target(&to)?;
     let rules = fs.access.rules();
     Ok(Rename {
         ino: ino_of(entry.inode),

@@ -27,7 +27,7 @@ pub enum FsError {
     /// A directory is needed.
     #[error("not a directory")]
     NotDirectory,
-    /// The root and virtual entries cannot be changed.
+    /// The root, virtual entries and the cluster's ID cannot be changed.
     #[error("this entry belongs to the cluster file system itself and cannot be changed")]
     Immutable,
     /// The path determines owner and mode.

@@ -9,7 +9,9 @@ use pmxcfs_core::{
 };
 
 use super::{
-    Attr, ChangeDone, Fs, FsError, Invalidation, Kind, Node, Virtual, ino_of,
+    Attr, ChangeDone, Fs, FsError, Invalidation, Kind, Node, Virtual,
+    cluster_id::{check_entry, check_target},
+    ino_of,
     known::Known,
     names::{check_name, find, path_in},
     open::{FileHandle, Handle, State, can_write},
@@ -118,6 +120,9 @@ impl Fs {
         if entry.is_dir() {
             return Err(FsError::IsDirectory);
         }
+        if request.changes() || request.has(libc::O_APPEND) {
+            check_entry(&entry)?;
+        }
         if request.changes() && !is_removed {
             self.revive(known, ino);
             self.claim_pages(known, ino);
@@ -202,7 +207,8 @@ impl Fs {
         let tree = self.snapshot();
         let parent = self.directory(&tree, dir)?;
         if find(&tree, parent, name).is_none() {
-            return path_in(&tree, parent, name).map(Some);
+            let path = path_in(&tree, parent, name)?;
+            return check_target(&path).map(|()| Some(path));
         }
         if request.has(libc::O_EXCL) {
             return Err(FsError::Exists);

@@ -36,6 +36,7 @@ mod access;
 mod answers;
 mod attr;
 mod change;
+mod cluster_id;
 mod contest;
 mod directory;
 mod draft;
@@ -130,6 +131,7 @@ pub struct Fs {
     /// The last tree that the observer has dealt with.
     shown: RwLock<Arc<Tree>>,
     is_standalone: bool,
+    is_in_local_mode: bool,
     reserved: draft::ReservedNames,
     memory: Peak,
 }
@@ -174,6 +176,7 @@ impl Fs {
             gone_names: Arc::default(),
             names_dropped: Condvar::new(),
             is_standalone: false,
+            is_in_local_mode: false,
             reserved: draft::ReservedNames::default(),
             memory: Peak::default(),
         }

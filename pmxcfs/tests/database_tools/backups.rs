@@ -56,7 +56,7 @@ const DUMP: &str = "sqlite3 db/config.db .dump";
 fn every_command_reads_every_format() {
     let daemon = node();
     let wanted = files(&daemon.database());
-    assert_eq!(wanted.len(), 43);
+    assert_eq!(wanted.len(), 44);
     let backup = daemon.path("backup");
     for (number, script) in [
         "tar -c etc/pve".to_owned(),

@@ -356,6 +356,7 @@ fn replace_makes_trees_equal_and_can_be_undone() {
     let (mut wanted, mut found) = (content(&source), content(&daemon));
     assert!(found.contains_key("priv/lock/ours") && !found.contains_key("priv/lock/theirs"));
     wanted.insert("corosync.conf".to_owned(), Some(conf(8, 5000)));
+    wanted.insert("cluster-id".to_owned(), before["cluster-id"].clone());
     for files in [&mut wanted, &mut found] {
         files.retain(|path, _| !path.starts_with("priv/lock/"));
     }

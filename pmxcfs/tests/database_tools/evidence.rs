@@ -328,8 +328,11 @@ fn tree_of_other_files_needs_own_backup_or_choice() {
         assert_eq!(restored(&daemon, "").0, wanted, "{script}");
     }
     for (script, option) in [
-        ("tar -C mnt -c app motd", "--from ."),
-        ("cp -r mnt/{app,motd} w; zip -qr - w", "--from w/"),
+        ("tar -C mnt -c app cluster-id motd", "--from ."),
+        (
+            "cp -r mnt/{app,cluster-id,motd} w; zip -qr - w",
+            "--from w/",
+        ),
     ] {
         pack(&daemon, script);
         refused(&daemon, "", "--from DIR");

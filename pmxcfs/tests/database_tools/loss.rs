@@ -75,7 +75,8 @@ fn archive_without_whole_kind_needs_choice() {
         "{said}"
     );
     daemon.sh(&format!("{replace} --yes --allow-loss"));
-    assert_eq!(files(&daemon.database()).len(), 2);
+    // The cluster's ID stays next to the two files of the archive.
+    assert_eq!(files(&daemon.database()).len(), 3);
 }
 
 #[test]

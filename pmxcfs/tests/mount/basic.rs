@@ -5,13 +5,15 @@ use std::{
     io::{self, Seek, SeekFrom, Write},
     os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink},
     process::{Child, Command},
+    time::UNIX_EPOCH,
 };
 
+use nix::{fcntl::OFlag, sys::stat::Mode};
 use pmxcfs_core::dcdb::ProposeError;
 
 use crate::common::{
     GID, Mounted,
-    ops::{bytes, rename},
+    ops::{bytes, mkdir, rename},
 };
 
 fn errno<T>(result: io::Result<T>) -> i32 {
@@ -19,6 +21,44 @@ fn errno<T>(result: io::Result<T>) -> i32 {
         Ok(_) => 0,
         Err(error) => error.raw_os_error().unwrap(),
     }
+}
+
+#[test]
+fn cluster_id_cannot_be_changed() {
+    let mounted = Mounted::new();
+    let (id, other) = (&mounted.path("cluster-id"), &mounted.path("other"));
+    let open = |flags| {
+        let (flags, mode) = (OFlag::from_bits_retain(flags), Mode::S_IRWXU);
+        nix::fcntl::open(id, flags, mode).map_err(io::Error::from)
+    };
+    fs::write(other, "other").unwrap();
+    assert_eq!(errno(open(libc::O_CREAT)), libc::EACCES);
+    assert_eq!(errno(fs::create_dir(id)), libc::EACCES);
+    assert_eq!(errno(fs::rename(other, id)), libc::EACCES);
+    assert_eq!(errno(fs::hard_link(other, id)), libc::EACCES);
+    // An older daemon can have made a directory.
+    mounted.backend.remote(mkdir("cluster-id"));
+    fs::remove_dir(id).unwrap();
+
+    mounted.backend.remote_write("cluster-id", b"id\n");
+    mounted.await_content("cluster-id", "id\n");
+    assert_eq!(id.metadata().unwrap().mode() & 0o7777, 0o440);
+    assert_eq!(errno(open(libc::O_CREAT)), 0);
+    assert_eq!(errno(open(libc::O_CREAT | libc::O_EXCL)), libc::EEXIST);
+    assert_eq!(errno(fs::create_dir(id)), libc::EEXIST);
+    for flags in [libc::O_WRONLY, libc::O_RDWR, libc::O_TRUNC, libc::O_APPEND] {
+        assert_eq!(errno(open(flags)), libc::EACCES, "{flags}");
+    }
+    let touched = File::open(id).unwrap().set_modified(UNIX_EPOCH);
+    assert_eq!(errno(touched), libc::EACCES);
+    assert_eq!(nix::unistd::truncate(id, 0), Err(nix::Error::EACCES));
+    assert_eq!(errno(fs::rename(other, id)), libc::EACCES);
+    assert_eq!(errno(fs::rename(id, other)), libc::EACCES);
+    assert_eq!(errno(fs::remove_file(id)), libc::EACCES);
+    mounted.sh("chmod 640 cluster-id && chown 0:33 cluster-id");
+    assert_eq!(id.metadata().unwrap().mode() & 0o7777, 0o440);
+    assert_eq!(mounted.read("cluster-id"), b"id\n");
+    mounted.sh("mkdir a && echo 1 | tee a/cluster-id cluster-id.tmp && rm -r a cluster-id.tmp");
 }
 
 #[test]
@@ -115,13 +155,13 @@ fn check_what_quorum_does_not_decide(mounted: &Mounted, quorate: bool) {
 
 #[test]
 fn kernel_answered_calls_keep_errno() {
-    use nix::{errno::Errno, fcntl, sys::stat};
+    use nix::{errno::Errno, fcntl};
     let mounted = Mounted::new();
     mounted.sh("echo x > f; mkdir d");
     let file = mounted.open("f");
     let fallocate = fcntl::fallocate(&file, fcntl::FallocateFlags::empty(), 0, 100);
     assert_eq!(fallocate, Err(Errno::EOPNOTSUPP));
-    let fifo = nix::unistd::mkfifo(&mounted.path("p"), stat::Mode::S_IRWXU);
+    let fifo = nix::unistd::mkfifo(&mounted.path("p"), Mode::S_IRWXU);
     assert_eq!(fifo, Err(Errno::ENOSYS));
     let temporary = OpenOptions::new()
         .write(true)

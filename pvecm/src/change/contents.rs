@@ -78,7 +78,7 @@ fn served_tree(paths: &Paths) -> Option<Tree> {
     Some(database::check(&paths.database("config.db")).ok()?.tree)
 }
 
-/// Whether `pvecm` or the file system maintains a file. That includes its copies, which have further extensions.
+/// Whether a program maintains a file, so that no admin has saved it. That includes its copies, which have further extensions.
 fn is_maintained(path: &Path) -> bool {
     let path = path.as_os_str().as_encoded_bytes();
     let dots = (0..path.len()).filter(|at| path[*at] == b'.');
@@ -96,6 +96,8 @@ fn is_maintained_role(role: Role) -> bool {
         | Role::HaCommands
         | Role::LrmStatus => false,
         Role::Members
+        | Role::ClusterId
+        | Role::UsedIds
         | Role::LastAccessRules
         | Role::FormerStorages
         | Role::LockDirectory

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use corosync_os::text::ShellCommand;
 use pmxcfs_client::mount::State;
+use pmxcfs_core::layout::CLUSTER_ID;
 
 use super::proxmox_ve::{self, Firewall};
 use super::step::{Change, Node, Step, print_plan, run_on_node};
@@ -461,6 +462,11 @@ impl Separation<'_> {
             ssh::leave_cluster(host)?;
             host.with_ssh(|| ssh::keep_own_key(host))?;
             self.leave_plan.forget_jobs(host)?;
+            let id = host.paths.pve(CLUSTER_ID);
+            // The next start makes a new one. The last node is all that is left of the installation, and keeps it.
+            if !self.leave_plan.is_last(host.name.as_str()) && id.is_file() {
+                files::remove(&id)?;
+            }
             forget_cluster(host, machine, transaction)
         })
     }

@@ -149,6 +149,11 @@ fn root_can_read_everything() {
         "level": ""
     });
     assert_eq!(status[2], other);
+    let id = "qmu7vwq2pixxzuhlqjh4";
+    for (text, wanted) in [(format!("{id}\n"), json!(id)), ("junk".into(), json!(null))] {
+        fs::write(api.host.paths.pve("cluster-id"), text).unwrap();
+        assert_eq!(get("/cluster/status")[0]["cluster-id"], wanted);
+    }
     assert_eq!(get("/cluster/nextid"), "101");
     let reservation = api.host.paths.pve("priv/lock/vmid-101");
     fs::create_dir_all(&reservation).unwrap();

@@ -22,6 +22,7 @@ mod flock;
 mod forget;
 mod forward;
 mod guarantees;
+mod identity;
 mod in_turn;
 mod jobs;
 mod left_out;

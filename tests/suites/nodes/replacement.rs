@@ -53,6 +53,10 @@ fn database_works_with_both_implementations() {
         let host = lab.host(1);
         let mut daemon = Pmxcfs::start_binary(host, first, &["-l"]).unwrap();
         write_sample_tree(daemon.root()).unwrap();
+        // An older daemon makes no ID, so the next one would add that.
+        if !daemon.path("cluster-id").exists() {
+            files::replace(&daemon.path("cluster-id"), b"qmu7vwq2pixxzuhlqjh4\n").unwrap();
+        }
         for next in [second, first, second] {
             let left = Left::stop(host, daemon);
             daemon = Pmxcfs::start_binary(host, next, &["-l"]).unwrap();

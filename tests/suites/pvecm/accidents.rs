@@ -85,10 +85,10 @@ fn three_accidents_end_with_the_same_files() {
         1000
     );
 
-    // The links cannot be removed.
+    // The cluster's ID and the links cannot be removed.
     let left = "rm -r /etc/pve/* 2>/dev/null; ls /etc/pve";
     let left = nodes.host(1).run(left);
-    assert_eq!(left, "local\nlxc\nopenvz\nqemu-server\n");
+    assert_eq!(left, "cluster-id\nlocal\nlxc\nopenvz\nqemu-server\n");
     undo(&nodes, 1, "rm");
     assert_has(&nodes, 2, &before);
 

@@ -166,6 +166,7 @@ fn node_that_leaves_shares_no_key_with_cluster() {
         "pve-root-ca.pem",
         "nodes/n2/pve-ssl.key",
         "nodes/n2/pve-ssl.pem",
+        "cluster-id",
     ];
     let read = |id| keys.map(|key| fs::read(nodes.path(id, key)).unwrap());
     nodes.pvecm(2, "updatecerts");
@@ -222,6 +223,7 @@ fn node_that_leaves_shares_no_key_with_cluster() {
     // The last node shares its storage with nobody.
     nodes.pvecm(1, "leave --yes");
     assert_eq!(storage(1), "rbd: ceph\n");
+    assert_eq!(fs::read(nodes.path(1, keys[7])).unwrap(), before[7]);
 }
 
 #[test]
@@ -275,7 +277,7 @@ fn separate_by_hand(nodes: &PveLab) {
     nodes.await_equal(&[1, 2]).unwrap();
     let steps = "systemctl stop pve-cluster corosync
                  pmxcfs -l
-                 rm /etc/pve/corosync.conf
+                 rm /etc/pve/corosync.conf /etc/pve/cluster-id
                  rm -r /etc/corosync/*
                  killall pmxcfs
                  systemctl start pve-cluster";

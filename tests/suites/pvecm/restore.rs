@@ -17,11 +17,13 @@ const LEDGER: &str = "/etc/pve/priv/retired-keys";
 
 #[test]
 fn backup_restores_lost_cluster() {
-    let backup = {
+    let id = |nodes: &PveLab| fs::read(nodes.path(2, "cluster-id")).unwrap();
+    let (backup, lost_id) = {
         let nodes = or_skip!(cluster(&[Lite, Lite], 1));
         fs::write(nodes.path(2, "storage.cfg"), "dir: shared\n").unwrap();
         nodes.host(2).run("pmxcfs backup /root/pve.db");
-        fs::read(nodes.host(2).path("/root/pve.db")).unwrap()
+        let backup = fs::read(nodes.host(2).path("/root/pve.db"));
+        (backup.unwrap(), id(&nodes))
     };
     let mut nodes = fresh(&[Lite, Lite]).unwrap();
     nodes.power_off(2);
@@ -42,6 +44,7 @@ fn backup_restores_lost_cluster() {
     nodes.await_online(&[1, 2]).unwrap();
     let shared = fs::read_to_string(nodes.path(2, "storage.cfg")).unwrap();
     assert_eq!(shared, "dir: shared\n");
+    assert_eq!(id(&nodes), lost_id);
 }
 
 /// Installs and enables the units as the packages do.

@@ -23,7 +23,7 @@ use pmxcfs_client::{
     typed_paths::tree_path,
 };
 use pmxcfs_core::{
-    layout::CONFLICTS,
+    layout::{CONFLICTS, USED_IDS},
     memdb::{GuestPath, printable, split},
     merge::{
         companions::{guests_of, has_other_changes},
@@ -549,6 +549,11 @@ impl Conflict {
     /// Returns what was done.
     fn resolve(&self, side: Side, asked: Asked<'_>, mount: &Mount<'_>) -> Result<String> {
         let line = match (&self.record, side) {
+            // Whichever side is taken, the VMIDs of both have been used.
+            (Ok(record), _) if record.path == USED_IDS => {
+                asked.put(mount, &record.path, &record.kept, b"")?;
+                format!("merged both sides of '{USED_IDS}'")
+            }
             (Ok(record), Side::Offline) => {
                 let rule = record.rule.as_deref().unwrap_or_default().as_bytes();
                 for path in obstacles::to_delete(record, mount)? {

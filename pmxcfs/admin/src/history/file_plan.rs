@@ -54,6 +54,11 @@ impl FilePlan<'_> {
         let (old, new) = (mount.in_force(path)?, wanted.data());
         let amendments = asked.check_file(mount, path, wanted, &self.rules)?;
         let mut lines = Vec::from_iter(amendments.iter().filter_map(amend::note));
+        let mut own = amendments.iter().filter(|it| it.path == *path);
+        if own.any(|it| it.instead.is_none()) {
+            lines.push("nothing to change\n".to_owned());
+            return Ok(lines.join("\n"));
+        }
         lines.extend(root_keys::warning(path, &old, new));
         lines.extend(Effects::of_file(path, &old, new).warnings());
         lines.push(format!("write   {}", printable(path)));

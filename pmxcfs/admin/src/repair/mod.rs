@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, io::Write, path::Path};
 
 use anyhow::{Context as _, Result, bail};
 use pmxcfs_client::clock;
-use pmxcfs_core::{dcdb, layout::CONF, memdb::Inode};
+use pmxcfs_core::{cluster_id::has_nothing_else, dcdb, layout::CONF, memdb::Inode};
 use pmxcfs_store::{
     backups::Source,
     database::{self, KIND_FILE, Problem, StoreError, StoredRow, StoredRows},
@@ -228,7 +228,7 @@ fn from_backup(database: &Database, out: &mut dyn Write) -> Result<Option<std::p
         let Ok(source) = source else { continue };
         let is_good = source.damage.is_none()
             && database::check(&source.database)
-                .is_ok_and(|report| !report.tree.entries().is_empty());
+                .is_ok_and(|report| !has_nothing_else(&report.tree));
         if is_good {
             let kept = put(database, &source.database)?;
             writeln!(out, "nothing can be read: restored '{}'", backup.display())?;

@@ -1,7 +1,7 @@
 //! Modes by path, where no access rule applies. Nothing is stored: the owner is root, the group is www-data, and the
 //! mode depends on the path and on whether the tree is writable.
 
-use pmxcfs_core::memdb::components;
+use pmxcfs_core::{layout::CLUSTER_ID, memdb::components};
 
 /// Name suffixes of OpenVZ scripts.
 const SCRIPT_SUFFIXES: [&[u8]; 6] = [
@@ -48,7 +48,7 @@ pub fn file_mode(path: &[u8], writable: bool) -> u16 {
     let mode = if is_private(path) { 0o600 } else { 0o640 };
     let (_, name) = pmxcfs_core::memdb::split(path);
     let script = if is_script(name) { 0o100 } else { 0 };
-    masked(mode | script, writable)
+    masked(mode | script, writable && path != CLUSTER_ID.as_bytes())
 }
 
 /// Mode bits of the links in the root. Clients use them to find out whether the node has quorum.

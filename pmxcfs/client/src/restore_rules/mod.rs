@@ -6,6 +6,7 @@
 //! by the records that `pvecm` keeps.
 
 pub mod access;
+mod guests;
 pub mod keys;
 pub mod ledger;
 mod pem;
@@ -15,13 +16,15 @@ mod state;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
 use bytes::Bytes;
 use pmxcfs_core::{
     access_rules::MountGroups,
     layout::{Role, role},
     memdb::{Tree, inside},
-    merge::record::Version,
+    merge::{paths::guest_path, record::Version},
 };
 
 pub use self::state::is_own_state;
@@ -40,6 +43,8 @@ pub struct Restore<'a> {
     pub way: Way,
     /// The tree in service.
     pub current: Lookup<'a>,
+    /// The paths of its guests, by VMID.
+    pub guests: &'a dyn Fn() -> Result<BTreeMap<u32, Vec<u8>>>,
     /// The tree from which the content comes. It lacks what is unknown: for a conflict, all but the access rules.
     /// Only the paths that [`is_consulted`] accepts are looked up.
     pub source: Lookup<'a>,
@@ -74,17 +79,19 @@ impl Restore<'_> {
 /// # Errors
 /// If one of the trees cannot be read.
 pub fn check(restore: &Restore<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<Amendment>> {
+    let mut amendments = records::check_permanent(restore, changes)?;
     if restore.way == Way::Whole {
-        return Ok(Vec::new());
+        return Ok(amendments);
     }
-    let mut amendments = records::check(restore, changes)?;
+    amendments.extend(records::check(restore, changes)?);
     for amendment in keys::check(restore, changes)? {
         if amendments.iter().all(|other| other.path != amendment.path) {
             amendments.push(amendment);
         }
     }
-    // A merge keeps the stricter rules in its own steps, and deletes no directory that has files.
+    // A merge keeps the stricter rules and the guests' identities in its own steps, and deletes no directory that has files.
     if restore.way != Way::Merge {
+        amendments.extend(guests::check(restore, changes)?);
         amendments.extend(access::check(restore, changes)?);
         amendments.extend(staying_directories(changes, &amendments));
     }
@@ -123,10 +130,10 @@ pub fn is_consulted(path: &[u8]) -> bool {
 
 /// Whether no undo deletes this file.
 pub fn is_lasting(path: &[u8]) -> bool {
-    use Treatment::{Joined, Kept, Needed, Skipped, Stricter};
+    use Treatment::{Fixed, Growing, Joined, Kept, Needed, Skipped, Stricter};
     matches!(
         treatment(path, Way::Undo),
-        Skipped | Needed | Kept | Joined | Stricter
+        Skipped | Fixed | Needed | Kept | Joined | Growing | Stricter
     ) || keys::is_use(path)
 }
 
@@ -135,11 +142,20 @@ pub fn in_tree(tree: &Tree) -> impl Fn(&[u8]) -> Result<Version> {
     |path| Ok(Version::new(tree.find(path).map(|entry| &**entry)))
 }
 
+/// The paths of the guests of a tree in memory, by VMID.
+#[must_use]
+pub fn guests_in(tree: &Tree) -> BTreeMap<u32, Vec<u8>> {
+    let guests = tree.guests().iter();
+    let paths = guests.filter_map(|(id, _)| Some((id, guest_path(tree, id)?.into())));
+    paths.collect()
+}
+
 /// The check of a merge.
 pub fn review(own: &Tree, cluster: &Tree, changes: &[(Bytes, Version)]) -> Vec<Amendment> {
     let restore = Restore {
         way: Way::Merge,
         current: &in_tree(cluster),
+        guests: &|| Ok(guests_in(cluster)),
         source: &in_tree(own),
         history: &|_| Vec::new(),
         knows_rules: true,

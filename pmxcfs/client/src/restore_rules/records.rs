@@ -5,15 +5,17 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use bytes::Bytes;
 use pmxcfs_core::{
+    cluster_id::ClusterId,
     confwatch::listed_nodes,
     layout,
     memdb::{join, split},
     merge::{paths::CONF, record::Version},
+    used_ids,
 };
 
 use super::{
     Amendment, Restore,
-    state::{Treatment, treatment},
+    state::{Treatment, Way, treatment},
 };
 
 /// The files that a node has only while it is a drop-in.
@@ -25,6 +27,33 @@ const OF_DROP_IN: [&[u8]; 2] = [
 const RUNNING: &str = "it describes the running cluster";
 const OWN: &str = "it is the cluster's own record";
 const OF_MEMBER: &str = "a member keeps that file up to date";
+const FIXED: &str = "the ID of an installation never changes";
+
+/// The amendments that no admin can overrule.
+pub(super) fn check_permanent(
+    restore: &Restore<'_>,
+    changes: &[(Bytes, Version)],
+) -> Result<Vec<Amendment>> {
+    let mut amendments = Vec::new();
+    for (path, wanted) in changes {
+        let present = || (restore.current)(path);
+        let has_id = || anyhow::Ok(ClusterId::parse(present()?.data()).is_some());
+        let (instead, why) = match treatment(path, restore.way) {
+            Treatment::Fixed => (None, Some(FIXED)),
+            Treatment::Growing => (used_ids::joined(present()?.data(), wanted.data()), None),
+            _ if restore.way == Way::Whole && path == layout::CLUSTER_ID && has_id()? => {
+                (None, Some(FIXED))
+            }
+            _ => continue,
+        };
+        amendments.push(Amendment {
+            path: path.clone(),
+            instead: instead.map(Version::File),
+            why: why.map(str::to_owned),
+        });
+    }
+    Ok(amendments)
+}
 
 pub(super) fn check(restore: &Restore<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<Amendment>> {
     let members = member_directories(restore)?;
@@ -83,7 +112,44 @@ fn is_other_kind(restore: &Restore<'_>, path: &[u8]) -> Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use crate::restore_rules::{Way, tests::after};
+    use pmxcfs_core::layout::{CLUSTER_ID, USED_IDS};
+
+    use crate::restore_rules::{
+        Restore, Way,
+        tests::{Files, after, after_with},
+    };
+
+    /// The same as [`after`], which must not depend on whether the path is named.
+    fn after_any(current: Files<'_>, source: Files<'_>, path: &str, way: Way) -> String {
+        let named = after_with((current, source), path, |restore| Restore {
+            way,
+            named: const { &[CLUSTER_ID.as_bytes(), USED_IDS.as_bytes()] },
+            ..restore
+        });
+        assert_eq!(named, after(current, source, path, way));
+        named
+    }
+
+    #[test]
+    fn id_is_written_only_into_an_empty_tree() {
+        let (own, other) = ("a".repeat(20), "b".repeat(20));
+        let (now, old) = ([(CLUSTER_ID, &*own)], [(CLUSTER_ID, &*other)]);
+        for (way, if_missing) in [(Way::Undo, ""), (Way::Import, ""), (Way::Whole, &other)] {
+            assert_eq!(after_any(&now, &old, CLUSTER_ID, way), own);
+            assert_eq!(after_any(&now, &[], CLUSTER_ID, way), own);
+            assert_eq!(after_any(&[], &old, CLUSTER_ID, way), if_missing);
+        }
+    }
+
+    #[test]
+    fn used_vmids_only_grow() {
+        let (now, old) = ([(USED_IDS, "100-102\n")], [(USED_IDS, "100\n200\n")]);
+        for way in [Way::Undo, Way::Import] {
+            assert_eq!(after_any(&now, &old, USED_IDS, way), "100-102\n200\n");
+            assert_eq!(after_any(&now, &[], USED_IDS, way), "100-102\n");
+            assert_eq!(after_any(&[], &old, USED_IDS, way), "100\n200\n");
+        }
+    }
 
     #[test]
     fn present_records_stay_and_lost_ones_return() {

@@ -1,8 +1,8 @@
 //! The files that are the cluster's or a node's own state, and what each way of restoring does with them.
 //!
 //! All other files are the admin's data, and are [`Written`]. There are two exceptions, for an admin who asks:
-//! a file that is named is written, though access rules still open nothing and `corosync.conf` is still checked; and
-//! `--with-retired-keys` writes retired keys and tokens.
+//! a file that is named is written, unless it is [`Fixed`] or [`Growing`], though access rules still open nothing and
+//! `corosync.conf` is still checked; and `--with-retired-keys` writes retired keys and tokens.
 //!
 //! The web page changes none of these files, except `corosync.conf`.
 //!
@@ -14,7 +14,8 @@ use pmxcfs_core::{
 };
 
 use self::Treatment::{
-    Joined, Kept, Key, Needed, NodeRecord, OnRequest, RootKeys, Skipped, Stricter, Token, Written,
+    Fixed, Growing, Joined, Kept, Key, Needed, NodeRecord, OnRequest, RootKeys, Skipped, Stricter,
+    Token, Written,
 };
 
 /// How old content comes back.
@@ -24,9 +25,11 @@ pub enum Way {
     Undo,
     /// `import` into a database that has files.
     Import,
-    /// The edits of a node that was away. The merge has its own rules for locks, status files and `corosync.conf`.
+    /// The edits of a node that was away. The merge has its own rules for locks, status files, `corosync.conf`, the
+    /// cluster's ID and the used VMIDs.
     Merge,
     /// `restore`, `restore-host`, and `import` into an empty database. These are for a lost tree, and write everything.
+    /// An import only leaves an ID that the daemon has made already.
     Whole,
 }
 
@@ -37,6 +40,8 @@ pub enum Treatment {
     Written,
     /// It is neither written nor deleted.
     Skipped,
+    /// The same, even if it is named.
+    Fixed,
     /// It comes back if it is missing, and goes only with its directory.
     Needed,
     /// It comes back if it is missing or empty, and is never replaced or deleted.
@@ -46,6 +51,8 @@ pub enum Treatment {
     NodeRecord,
     /// It gets the lines of both versions.
     Joined,
+    /// It gets the VMIDs of both versions, even if it is named.
+    Growing,
     /// It is written only if the file has lost it, and it was not replaced or retired since. That of a member is not deleted.
     Key,
     /// A token is written unless it was used or revoked since. The note of its use stays.
@@ -63,6 +70,8 @@ fn treatments(role: Role) -> Option<[Treatment; 3]> {
     Some(match role {
         Role::Data | Role::Setting | Role::FormerStorages | Role::TokenDirectory => return None,
         Role::Members => [OnRequest, Written, Written],
+        Role::ClusterId => [Fixed, Fixed, Written],
+        Role::UsedIds => [Growing, Growing, Written],
         // These describe what runs now.
         Role::LockDirectory | Role::LrmStatus => [Needed, Needed, Written],
         Role::Lock | Role::HaStatus | Role::HaCommands | Role::Receipts | Role::Progress => {

@@ -1,5 +1,7 @@
 //! Trees for the tests of this module.
 
+use pmxcfs_core::memdb::GuestPath;
+
 use super::*;
 
 /// Paths and their texts; `/` is a directory.
@@ -30,6 +32,11 @@ pub(super) fn amendments(
         &adjust(Restore {
             way: Way::Undo,
             current: &|path| Ok(version(current, path)),
+            guests: &|| {
+                let paths = current.iter().map(|file| file.0.as_bytes());
+                let guests = paths.filter_map(|it| Some((GuestPath::parse(it)?.id, it.to_vec())));
+                Ok(guests.collect())
+            },
             source: &|path| {
                 assert!(is_consulted(path), "{path:?}");
                 Ok(version(source, path))

@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-use super::update::{drops_unexplained, entry_from, holds_the_same, is_blank, update_of};
+use super::update::{drops_unexplained, entry_from, holds_the_same, is_blank_tree, update_of};
 use crate::{
     dfsm::{App, Delivery, Evaluation, Violation},
     memdb::{
@@ -395,7 +395,7 @@ impl Replica {
             Violation(format!("cannot load the tree of {}: {first}", round.leader))
         })?;
         // A new node has only imported its configuration; its versions were never the cluster's.
-        let is_new = is_blank(old_version, self.tree.entries().len());
+        let is_new = is_blank_tree(&self.tree);
         let diverged = (diverged && !is_new) || drops_unexplained(&self.tree, &tree);
         Ok((tree, diverged))
     }

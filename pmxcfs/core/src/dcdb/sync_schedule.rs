@@ -221,6 +221,8 @@ fn is_lrm_status(path: &[u8]) -> bool {
         Role::Data
         | Role::Setting
         | Role::Members
+        | Role::ClusterId
+        | Role::UsedIds
         | Role::AccessRules
         | Role::LastAccessRules
         | Role::FormerStorages

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use imbl::ordmap::DiffItem;
 
 use crate::{
+    cluster_id::counts_without_id,
     memdb::{Content, Digest, Inode, Name, Tree, TreeEntry, is_lock_path},
     wire::index::{EntryKind, UpdateEntry},
 };
@@ -13,6 +14,13 @@ use crate::{
 /// Whether a tree has nothing but the configuration that a first start imports.
 pub(super) fn is_blank(version: u64, entries: usize) -> bool {
     version <= 3 && entries <= 1
+}
+
+/// [`is_blank`] for a member's own tree. Its ID does not count, or nodes that have lost their databases would get a tree
+/// of their own merely by meeting.
+pub(super) fn is_blank_tree(tree: &Tree) -> bool {
+    let (version, entries) = counts_without_id(tree);
+    is_blank(version, entries)
 }
 
 /// Whether the new tree lacks a text of the old one, and has no later change of the cluster in its

@@ -23,6 +23,7 @@ use sha2::{Digest as _, Sha256};
 use super::paths::{find, is_lock, is_status};
 use super::reason::Reason;
 use super::record::{self, Version};
+use crate::layout::USED_IDS;
 use crate::memdb::{Digest, Op, Tree, TreeEntry};
 use crate::numbers::{SessionId, TreeVersion};
 
@@ -162,10 +163,11 @@ impl OfflineChange {
         }
     }
 
-    /// Whether it is applied even if the cluster may have had it, and undone it. Such a change is never listed, and a lock
-    /// or status that comes back does less harm than one that is lost.
+    /// Whether it is applied even if the cluster may have had it, and undone it. Such a change is never listed, and a lock,
+    /// status or used VMID that comes back does less harm than one that is lost.
     pub(super) fn is_repeatable(&self) -> bool {
-        is_lock(&self.path) || is_status(&self.path) && self.wanted != Version::Absent
+        is_lock(&self.path)
+            || (is_status(&self.path) || self.path == USED_IDS) && self.wanted != Version::Absent
     }
 
     pub(super) fn is_conflict(&self) -> bool {

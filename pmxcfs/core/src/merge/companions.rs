@@ -5,20 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Divergence, change::OfflineChange, paths::listed, record::Record};
 use crate::{
+    guest_identity::{identifiers, uid},
     memdb::{
         GuestKind, GuestPath, Tree, TreeEntry, VMID_MIN, components, is_valid_node_name, split,
     },
     numbers::TreeVersion,
 };
 
-/// The files in which lines about guests stand among others.
-const SHARED: [&[u8]; 6] = [
-    b"user.cfg",
-    b"jobs.cfg",
-    b"vzdump.cron",
-    b"replication.cfg",
-    b"ha/resources.cfg",
-    b"ha/rules.cfg",
+/// The files of Proxmox VE that are known to name no guest, among those that [`is_shared`] would accept.
+const WITHOUT_GUESTS: [&[u8]; 8] = [
+    b"datacenter.cfg",
+    b"domains.cfg",
+    b"ha/fence.cfg",
+    b"ha/groups.cfg",
+    b"multipath.cfg",
+    b"notifications.cfg",
+    b"status.cfg",
+    b"storage.cfg",
 ];
 
 /// Starts of the reasons of such conflicts; the VMIDs follow.
@@ -34,26 +37,13 @@ pub(super) struct Disputed {
     pub(super) reassigned: BTreeSet<u32>,
 }
 
-/// Whether a word is a UUID or a MAC address. Those last as long as their guest, and a clone gets new ones.
-fn is_identifier(word: &[u8]) -> bool {
-    let has = |len, separator: u8, count| {
-        let others = word.iter().filter(|byte| !byte.is_ascii_hexdigit());
-        word.len() == len && others.eq([&separator].repeat(count))
-    };
-    has(36, b'-', 4) || has(17, b':', 5)
-}
-
-fn identifiers(data: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let words = data.split(|byte| b",= \n".contains(byte));
-    words.filter(|word| is_identifier(word))
-}
-
 /// The marks of a guest's configuration, none of them 0. Two files are of one guest if they have a mark in common: the
-/// content, an identifier, or an inode from before the fork. Proxmox VE replaces the inode with each edit.
+/// content, the `uid`, an identifier, or an inode from before the fork. Proxmox VE replaces the inode with each edit.
 fn marks(id: u32, entry: &TreeEntry, fork: TreeVersion) -> Vec<u32> {
     let (data, inode) = (entry.data(), entry.inode.0.to_le_bytes());
     let mut parts = Vec::from_iter(identifiers(&data));
     parts.push(&data);
+    parts.extend(uid(&data));
     parts.extend((entry.created() <= fork).then_some(&inode[..]));
     let mark = |part: &[u8]| crc32fast::hash(&[&id.to_le_bytes(), part].concat()).max(1);
     parts.into_iter().map(mark).collect()
@@ -138,20 +128,27 @@ fn entries(text: &[u8]) -> BTreeSet<&[u8]> {
     entries.filter(|entry| !entry.is_empty()).collect()
 }
 
+/// Whether lines about guests may stand among others in a file, as in `user.cfg` and `ha/resources.cfg`. So may they in any
+/// file that a later release of Proxmox VE puts next to those.
+fn is_shared(path: &[u8]) -> bool {
+    let is_of_cluster = matches!(split(path).0, b"" | b"ha") && path.ends_with(b".cfg");
+    path == b"vzdump.cron" || is_of_cluster && !WITHOUT_GUESTS.contains(&path)
+}
+
 pub(super) fn is_companion(path: &[u8]) -> bool {
-    SHARED.contains(&path) || owner(path).is_some()
+    is_shared(path) || owner(path).is_some()
 }
 
 /// Whether a path may be such a file, or be in the way of one. Its changes follow those of the guests.
 pub(super) fn follows_guests(path: &[u8]) -> bool {
     let top = components(path).next().unwrap_or_default();
-    top == b"firewall" || SHARED.iter().any(|it| components(it).next() == Some(top))
+    matches!(top, b"firewall" | b"ha") || is_shared(top)
 }
 
 /// The VMIDs that a change names, in its path or in the entries that differ from the cluster's file.
 pub(super) fn named_by(change: &OfflineChange, cluster: &Tree) -> BTreeSet<u32> {
     let mut named = BTreeSet::from_iter(owner(&change.path));
-    if SHARED.contains(&&change.path[..]) {
+    if is_shared(&change.path) {
         let old = cluster.file(&change.path).unwrap_or_default();
         let (old, new) = (entries(&old), entries(change.wanted.data()));
         named.extend(
@@ -207,7 +204,7 @@ pub fn has_other_changes(record: &Record, cluster: &[u8]) -> bool {
         };
         one.iter().any(|&it| !has_twin(it) && !is_theirs(it))
     };
-    SHARED.contains(&&*record.path) && (differs([&added, &removed]) || differs([&removed, &added]))
+    is_shared(&record.path) && (differs([&added, &removed]) || differs([&removed, &added]))
 }
 
 #[cfg(test)]

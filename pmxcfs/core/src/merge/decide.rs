@@ -16,8 +16,10 @@ use super::receipts::key_of;
 use super::record::{self, Version};
 use super::{Context, InUse, companions};
 use crate::confwatch;
+use crate::layout::USED_IDS;
 use crate::memdb::{GuestPath, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, printable, split};
 use crate::numbers::TreeVersion;
+use crate::used_ids;
 
 pub(super) const REPEATED: &str = "the cluster may have had this change already, and undone it";
 pub(super) const UNCERTAIN: &str = "the cluster may have changed it while it was merged";
@@ -85,7 +87,8 @@ pub(super) fn decide(
     if is_lock(&change.path) {
         return decide_lock(change, tree, node);
     }
-    match examine(change, tree, node, promised) {
+    let joined = with_used_ids(change, tree);
+    match examine(joined.as_ref().unwrap_or(change), tree, node, promised) {
         Ok(None) => Verdict::Done,
         Ok(Some((change, attempt))) => Verdict::Submit(change.into(), attempt),
         Err(_) if change.is_unconditional => delete_status(change, tree),
@@ -94,6 +97,25 @@ pub(super) fn decide(
         Err(Reason::Changed | Reason::Deleted) if record::is_part(&change.path) => Verdict::Done,
         Err(reason) => Verdict::Conflict(reason),
     }
+}
+
+/// For the list of used VMIDs: the change that adds the node's numbers to the cluster's list. It is safe to repeat.
+fn with_used_ids(change: &OfflineChange, tree: &Tree) -> Option<OfflineChange> {
+    if change.path != USED_IDS || change.wanted == Version::Directory {
+        return None;
+    }
+    let found = find(tree, &change.path);
+    let present = Version::new(found);
+    let joined = used_ids::joined(present.data(), change.wanted.data());
+    Some(OfflineChange {
+        expected: State::new(found),
+        wanted: match joined {
+            Some(text) if present != Version::Directory => Version::File(text),
+            _ => present,
+        },
+        phase: Phase::Pending,
+        ..change.clone()
+    })
 }
 
 /// Why a waiting change must not take a guest from a member. `names`: those of the nodes, by ID. `is_outbid`: whether C

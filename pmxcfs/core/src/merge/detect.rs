@@ -17,6 +17,8 @@ use super::receipts::Receipt;
 use super::record::{self, Version};
 use super::sides::{Answer, Pair};
 use super::{Divergence, Scope, Stretch};
+use crate::cluster_id::ClusterId;
+use crate::layout::{CLUSTER_ID, USED_IDS};
 use crate::memdb::{GuestPath, Tree, TreeEntry, components, printable, split};
 use crate::numbers::TreeVersion;
 
@@ -147,6 +149,14 @@ impl Divergence<'_> {
     /// The table for a path at which the trees differ. `own` and `theirs`: whether the node and the cluster have changed it.
     fn compare(&self, pair: &Pair<'_>, own: Answer, theirs: Answer) -> Vec<OfflineChange> {
         use Answer::{Changed, Unchanged, Unknown};
+        if pair.path == CLUSTER_ID {
+            return Vec::from_iter(self.keep_id(pair));
+        }
+        // The list only grows: `decide` adds the node's numbers to whatever the cluster has by then.
+        if pair.path == USED_IDS && pair.own.is_none_or(|own| !own.is_dir()) {
+            let is_brought = own != Unchanged && pair.own.is_some();
+            return Vec::from_iter(is_brought.then(|| self.change(&pair.path, None, pair.own)));
+        }
         // A conflict that was resolved may open again; one that was lost would be gone for good.
         if own != Unchanged && pair.lacks_part() {
             return vec![self.change(&pair.path, None, pair.own)];
@@ -160,6 +170,24 @@ impl Divergence<'_> {
             }
             (Unknown(why), Unchanged | Changed | Unknown(_)) => vec![self.doubt(pair, why)],
         }
+    }
+
+    /// The cluster's ID stays, whatever the node has done with its own. But the tree that leads may lack the ID, or be that
+    /// of a legacy member which has got another while it was away.
+    fn keep_id(&self, pair: &Pair<'_>) -> Option<OfflineChange> {
+        let own = pair.own.filter(|_| ClusterId::of(self.own).is_some())?;
+        let is_in_base = |base: &Tree| ClusterId::of(base) == ClusterId::of(self.own);
+        let was_made_alone = own.writer == 0 && !self.base.is_none_or(is_in_base);
+        let is_missing = ClusterId::of(self.cluster).is_none() && !was_made_alone;
+        let has_room = pair.theirs.is_none_or(|theirs| !theirs.is_dir());
+        (has_room && (is_missing || self.prevails()))
+            .then(|| self.change(&pair.path, pair.theirs, pair.own))
+    }
+
+    /// Whether the node's tree is that of a serving majority, and was overruled by one with which it has a past in common.
+    fn prevails(&self) -> bool {
+        let is_related = self.last_common() > TreeVersion::ZERO;
+        self.is_takeover() && self.node.in_use.has_serving_majority && is_related
     }
 
     /// Puts the node's version in the place of the cluster's.
@@ -177,12 +205,9 @@ impl Divergence<'_> {
         }
     }
 
-    /// Both sides have changed a path. The cluster's version stands, unless it has overruled a serving majority with which it
-    /// has a past in common.
+    /// Both sides have changed a path. The cluster's version stands, unless the node's [prevails](Self::prevails).
     fn contest(&self, pair: &Pair<'_>) -> Vec<OfflineChange> {
-        let is_related = self.last_common() > TreeVersion::ZERO;
-        let prevails = self.is_takeover() && self.node.in_use.has_serving_majority && is_related;
-        if prevails || self.has_better_status(pair, Answer::Changed) {
+        if self.prevails() || self.has_better_status(pair, Answer::Changed) {
             let reason = pair.theirs.map_or(RESTORED, |_| OVERRULED);
             let overruled = self.conflict(pair.place(), pair.theirs, reason);
             return [vec![overruled], self.replace(pair)].concat();

@@ -60,6 +60,7 @@ mod reason;
 mod receipts;
 pub mod record;
 mod sides;
+mod uids;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

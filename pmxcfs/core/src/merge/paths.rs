@@ -24,6 +24,8 @@ pub(super) const HA_LOCK: &[u8] = layout::HA_LOCK.as_bytes();
 enum Class {
     Lock,
     Status,
+    /// A daemon has made it, so it is no work, and its change is never listed.
+    Generated,
     /// A change that cannot be applied is listed as a conflict.
     Lasting,
 }
@@ -32,7 +34,9 @@ fn class(path: &[u8]) -> Class {
     match role(path) {
         Role::LockDirectory | Role::Lock => Class::Lock,
         Role::HaStatus | Role::HaCommands | Role::LrmStatus | Role::Receipts => Class::Status,
+        Role::ClusterId => Class::Generated,
         Role::Data
+        | Role::UsedIds
         | Role::Setting
         | Role::Members
         | Role::AccessRules
@@ -62,7 +66,7 @@ pub fn is_status(path: &[u8]) -> bool {
     is_temporary(path) || class(path) == Class::Status
 }
 
-/// Whether a change of a path is dropped, rather than listed, if it cannot be applied. Programs renew these soon.
+/// Whether a change of a path is dropped, rather than listed, if it cannot be applied. Such a change is no work of an admin.
 pub(crate) fn is_volatile(path: &[u8]) -> bool {
     is_temporary(path) || class(path) != Class::Lasting
 }
@@ -104,7 +108,8 @@ pub(crate) fn guest_elsewhere(tree: &Tree, path: &[u8]) -> Option<Bytes> {
 }
 
 /// Where a tree has the guest with this VMID.
-pub(super) fn guest_path(tree: &Tree, id: u32) -> Option<Bytes> {
+#[must_use]
+pub fn guest_path(tree: &Tree, id: u32) -> Option<Bytes> {
     let guest = tree.guests().get(id)?;
     Some(format!("nodes/{}/{}/{id}.conf", guest.node, guest.kind.folder()).into())
 }

@@ -95,9 +95,9 @@ fn is_among(names: &[&str], path: &[u8]) -> bool {
     names.iter().any(|name| name.as_bytes() == path)
 }
 
-/// Whether Proxmox VE has a file of that path, outside of `nodes`.
+/// Whether Proxmox VE has a file of that path, outside of `nodes`. The ID shows nothing, since even an empty tree has it.
 fn is_shared(path: &[u8]) -> bool {
-    is_among(&OBSERVED_PATHS, path) || is_usual_key(role(path))
+    is_among(&OBSERVED_PATHS, path) && role(path) != Role::ClusterId || is_usual_key(role(path))
 }
 
 /// Whether a file has one of the keys that each host with Proxmox VE has.
@@ -115,6 +115,8 @@ fn is_usual_key(role: Role) -> bool {
         Role::Data
         | Role::Setting
         | Role::Members
+        | Role::ClusterId
+        | Role::UsedIds
         | Role::AccessRules
         | Role::LastAccessRules
         | Role::FormerStorages

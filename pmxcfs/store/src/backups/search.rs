@@ -7,7 +7,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use pmxcfs_core::memdb::{inside, join, printable, split};
+use pmxcfs_core::{
+    cluster_id::has_nothing_else,
+    memdb::{inside, join, printable, split},
+};
 
 use super::{
     Request,
@@ -484,7 +487,7 @@ fn inspect(file: &Path) -> io::Result<(Inventory, Option<&'static str>)> {
             let flaw = if report.notes.contains(&Note::DamagedLog) {
                 Some("its log is damaged")
             } else {
-                let is_empty = report.tree.entries().is_empty();
+                let is_empty = has_nothing_else(&report.tree);
                 is_empty.then_some("it holds no entries")
             };
             Ok((Inventory::of_tree(&report.tree), flaw))

@@ -342,7 +342,8 @@ impl Store {
         Ok(())
     }
 
-    /// Creates `corosync.conf` with that content in a new database, in one transaction.
+    /// Makes `corosync.conf` with that content the only file of a new database, in one transaction. An ID that a standalone
+    /// daemon has made goes, since the other members recognize a new database by its version.
     ///
     /// # Errors
     /// [`StoreError::Import`] if the tree rejects it. After any error, `tree` is unchanged.
@@ -366,17 +367,15 @@ impl Store {
                 truncate: false,
             },
         ];
-        let mut working = tree.clone();
-        let mut changes = Vec::new();
+        let mut working = Tree::new();
         for op in &ops {
             let outcome = working.apply(op, stamp);
             outcome.result.map_err(|reason| StoreError::Import {
                 conf: layout::CONF,
                 reason,
             })?;
-            changes.extend(outcome.change);
         }
-        self.commit(&changes)?;
+        self.replace(tree, &working)?;
         *tree = working;
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Calls in `/cluster`: status and VMIDs.
 
+use pmxcfs_core::{cluster_id::ClusterId, layout::CLUSTER_ID};
 use serde_json::{Value, json};
 
 use super::super::answer::ApiError;
@@ -12,6 +13,16 @@ const GUEST_IDS: std::ops::RangeInclusive<u32> = 100..=999_999_999;
 
 pub(crate) fn status(host: &Host, params: Params) -> Result<Value, ApiError> {
     params.finish()?;
+    let mut entries = status_entries(host)?;
+    // The first entry is that of the cluster, or of the node if there is none.
+    let text = files::read(&host.paths.pve(CLUSTER_ID)).ok().flatten();
+    if let Some(id) = text.and_then(|text| ClusterId::parse(&text)) {
+        entries[0]["cluster-id"] = id.to_string().into();
+    }
+    Ok(entries)
+}
+
+fn status_entries(host: &Host) -> Result<Value, ApiError> {
     let members = pve::members(&host.paths)?;
     let Some(cluster) = members.cluster else {
         let address = host.address().map(|address| address.to_string());

@@ -22,6 +22,7 @@
 //! | `up_to_date` | whether a minority may have missed changes, and so acts as without quorum |
 //! | `too_old` | who leaves if a member is too old for this one |
 //! | `listing` | whether `corosync.conf` lists this node, without which it accepts no changes |
+//! | `id_writer` | which member gives the cluster its ID, and when |
 //! | `pulse` | for how long this process was paused |
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
@@ -59,6 +60,7 @@ mod callers;
 mod disk;
 mod events;
 mod group;
+mod id_writer;
 mod inputs;
 mod interface;
 mod job;
@@ -89,6 +91,7 @@ use self::{
     callers::Callers,
     disk::Disk,
     group::GroupMembership,
+    id_writer::IdWriter,
     interface::{Mcast, Outputs},
     listing::Listing,
     liveness::Liveness,
@@ -120,7 +123,10 @@ use super::{
 };
 pub use crate::timing::PROPOSE_LIMIT;
 pub use crate::wire::direct::Endpoint;
-use crate::{dfsm::Mode, memdb::Tree, merge::MergeQueue, timing::BUSY_TICK, wire::MemberId};
+use crate::{
+    cluster_id::ClusterId, dfsm::Mode, memdb::Tree, merge::MergeQueue, timing::BUSY_TICK,
+    wire::MemberId,
+};
 
 /// The commit rules of one node.
 #[derive(Clone, Debug)]
@@ -138,6 +144,7 @@ pub struct Committer {
     awaited_merges: AwaitedMerges,
     up_to_date: UpToDate,
     too_old: TooOldNodes,
+    id_writer: Option<IdWriter>,
     pulse: Pulse,
     out: Outputs,
 }
@@ -166,6 +173,7 @@ impl Committer {
             awaited_merges: AwaitedMerges::default(),
             up_to_date: UpToDate::default(),
             too_old: TooOldNodes::default(),
+            id_writer: None,
             pulse: Pulse::new(now.at),
             out: Outputs::default(),
         }
@@ -192,6 +200,11 @@ impl Committer {
     pub fn set_review(&mut self, review: crate::merge::Review) {
         let queue = self.member.dfsm.app_mut().merge_queue_mut();
         queue.set_review(review);
+    }
+
+    /// To be called at the start, with a new ID for a cluster that has none.
+    pub fn set_spare_id(&mut self, id: ClusterId) {
+        self.id_writer = Some(IdWriter::new(id));
     }
 
     /// The VMIDs of the guests that run on this host. To be called before each input that can begin a synchronization.

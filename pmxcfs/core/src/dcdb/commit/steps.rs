@@ -53,6 +53,7 @@ impl Committer {
         self.update_ready(now);
         self.note_up_to_date();
         (self.listing).update(self.view.tree(), &self.member, &mut self.out);
+        self.write_id(now);
         // Notes go before changes, and changes before the leader's updates, which can take long.
         while let Err(failure) = self.group.flush(now.at, send) {
             self.send_failed(now, &failure);
@@ -472,6 +473,16 @@ impl Committer {
         }
         if self.member.is_ready && self.member.has_entered() {
             self.liveness.absent.forget_returned(&self.member);
+        }
+    }
+
+    fn write_id(&mut self, now: Now) {
+        let is_settled = self.member.is_active()
+            && self.writable().is_ok()
+            && !self.lacks_merges(now)
+            && self.awaited_merges.is_empty();
+        if let Some(writer) = self.id_writer.as_mut().filter(|_| is_settled) {
+            writer.advance(now, &self.member, &mut self.callers);
         }
     }
 

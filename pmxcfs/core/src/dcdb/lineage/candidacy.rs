@@ -12,7 +12,10 @@ use super::{
     returning::Leader,
 };
 use crate::{
-    dcdb::{replica::Replica, update::is_blank},
+    dcdb::{
+        replica::Replica,
+        update::{is_blank, is_blank_tree},
+    },
     dfsm::{App as _, Opening, Violation},
     layout::CONF,
     memdb::{Digest, Inode, Tree},
@@ -109,7 +112,7 @@ impl Candidacy {
             mtime: root.mtime,
             sum: ledger::sum_of(tree),
             conf: crc32fast::hash(&tree.file(CONF.as_bytes()).unwrap_or_default()),
-            is_blank: is_blank(root.version, tree.entries().len()),
+            is_blank: is_blank_tree(tree),
             maybe_confirmed: standing.watermarks.maybe_confirmed.min(tree.version()),
             config_version: self.config_version,
             votes: self.votes.0.iter().map(|(id, it)| (*id, *it)).collect(),

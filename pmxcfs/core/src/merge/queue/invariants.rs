@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{MergeQueue, Recording, Stage};
 use crate::{
     access_rules::{RuleSet, directory_of},
-    layout::LAST_RULES,
+    layout::{LAST_RULES, USED_IDS},
     memdb::printable,
     merge::{
         Divergence,
@@ -75,7 +75,8 @@ impl MergeQueue {
             let is_exempt = pair.own.is_some_and(|entry| entry.is_dir())
                 || is_volatile(path)
                 || is_part(path)
-                || path == LAST_RULES;
+                || path == LAST_RULES
+                || path == USED_IDS && pair.own.is_none();
             let answer = trees.own_answer(&pair, &Receipt::default(), trees.fork);
             if answer == Answer::Changed && !is_exempt && !queued.contains(path) {
                 return Err(format!("the change of '{}' is lost", printable(path)));

@@ -31,6 +31,7 @@ use super::paths::{HA_STATUS, RECEIPTS, find, guest_elsewhere, is_volatile, vers
 use super::reason::Reason;
 use super::receipts::{Receipt, Receipts};
 use super::record::{Record, Version, is_part};
+use super::uids::Uids;
 use super::{Context, Ops, Outcome, Rows, Step};
 use crate::layout::CONFLICTS;
 use crate::layout::RULES;
@@ -332,16 +333,17 @@ impl MergeQueue {
         let next = self.changes.iter().take(CHUNK);
         let mut disputed = self.disputed(next.clone().map(|(_, change)| change), tree);
         let pasts = self.pasts(next.clone().map(|(_, change)| change), tree, node);
-        let mut unmoved = BTreeSet::new();
+        let (mut unmoved, uids) = (BTreeSet::new(), Uids::new(tree));
         for ((&row, change), past) in next.zip(pasts) {
             if !chunk.admits(change) || change.path == HA_STATUS && !unmoved.is_empty() {
                 break;
             }
-            // The access rules wait for the outcome of all earlier changes.
-            if change.path == RULES && row != first {
+            // The access rules wait for the outcome of all earlier changes. So does a `uid` that those may set free.
+            let amended = uids.without_taken(change);
+            if (change.path == RULES || amended.is_some()) && row != first {
                 break;
             }
-            let verdict = decide(change, tree, node, chunk.bytes);
+            let verdict = decide(amended.as_ref().unwrap_or(change), tree, node, chunk.bytes);
             let verdict = self
                 .with_access(verdict, change, tree, node)
                 .once(change, past)

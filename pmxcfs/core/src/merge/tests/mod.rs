@@ -2,6 +2,7 @@
 
 mod access;
 mod adoption;
+mod identity;
 mod limits;
 mod once;
 mod random;

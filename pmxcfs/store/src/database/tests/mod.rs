@@ -263,7 +263,7 @@ fn schema_matches_upstream() {
 
 #[test]
 fn first_configuration_is_imported_at_version_three() {
-    let (_dir, mut opened) = filled(&[]);
+    let (_dir, mut opened) = filled(&[create("cluster-id"), put("cluster-id", "id")]);
     let conf = bytes("totem {\n  version: 2\n}\n");
     opened
         .store

@@ -28,6 +28,7 @@ fn own_files_are_named_with_their_commands() {
     let files = [
         "caddy/Caddyfile",
         "caddy/sites/a",
+        "cluster-id",
         "nginx/my site.conf",
         "nginx/same.conf",
         "nodes/n2/lrm_status",
@@ -35,6 +36,7 @@ fn own_files_are_named_with_their_commands() {
         "nodes/old/config",
         "priv/pve-root-ca.key",
         "storage.former-cluster",
+        "virtual-guest/used-guest-ids",
     ];
     let named = "':\n  caddy/Caddyfile\n  caddy/sites/a\n  nginx/my site.conf\n  nginx/same.conf\n  \
                  nodes/old/config\n  storage.cfg\nafter the join, 'pmxcfs replace";

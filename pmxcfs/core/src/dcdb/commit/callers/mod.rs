@@ -35,6 +35,8 @@ pub(super) enum Who {
     Caller(Ticket),
     /// A change of the merge: the number of the merge step, and the position of the change in that step.
     Merge(u64, usize),
+    /// This daemon, which sees the outcome in the tree.
+    Daemon,
 }
 
 /// Whether other members may have applied a change without this node.
@@ -134,7 +136,7 @@ impl Callers {
     pub(super) fn ticket(&self, count: u64) -> Option<Ticket> {
         match self.sent.get(&count)?.0.who {
             Who::Caller(ticket) => Some(ticket),
-            Who::Merge(..) => None,
+            Who::Merge(..) | Who::Daemon => None,
         }
     }
 
@@ -315,6 +317,7 @@ impl Callers {
         match who {
             Who::Caller(ticket) => out.push(Output::Answer(ticket, result)),
             Who::Merge(step, at) => self.for_merge.push((step, at, result)),
+            Who::Daemon => {}
         }
     }
 

@@ -3,6 +3,7 @@
 
 mod absent;
 mod answers;
+mod cluster_id;
 mod direct;
 mod disks;
 mod dropouts;

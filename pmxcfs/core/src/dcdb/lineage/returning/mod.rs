@@ -11,7 +11,7 @@ use super::{
     watermarks::Watermarks,
 };
 use crate::{
-    dcdb::update::is_blank,
+    dcdb::update::is_blank_tree,
     layout::CONF,
     memdb::Tree,
     merge::{
@@ -215,7 +215,7 @@ impl<'a> Meeting<'a> {
     }
 
     fn is_blank(&self) -> bool {
-        is_blank(self.own.version().0, self.own.entries().len())
+        is_blank_tree(self.own)
     }
 
     /// Whether the other nodes have lost their databases, and started over. Without a majority, they have no identity yet.

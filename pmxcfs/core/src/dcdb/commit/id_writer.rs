@@ -1,0 +1,61 @@
+//! Gives the cluster its [ID](crate::cluster_id), by the rule of the C daemon, so that only one member does so in any mix.
+//!
+//! Unlike that daemon, this one puts back the ID that it has last seen, if an older member has let somebody remove it.
+
+use std::time::{Duration, Instant};
+
+use super::{
+    Now,
+    callers::{Callers, Proposal, Who},
+    member::Member,
+};
+use crate::{cluster_id::ClusterId, wire::note::Mark};
+
+/// How long it takes until a step that has had no effect is tried again.
+const RETRY: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug)]
+pub(super) struct IdWriter {
+    /// What it writes if the tree has no ID.
+    id: ClusterId,
+    /// The condition of the last step, and when that was taken.
+    attempt: Option<(Mark, Instant)>,
+}
+
+impl IdWriter {
+    pub(super) fn new(id: ClusterId) -> Self {
+        Self { id, attempt: None }
+    }
+
+    /// Takes the next step, if one is due. This node must be writable, and no merge may be about to bring an ID.
+    pub(super) fn advance(&mut self, now: Now, own: &Member, callers: &mut Callers) {
+        let tree = own.tree();
+        if let Some(id) = ClusterId::of(tree) {
+            *self = Self::new(id);
+            return;
+        }
+        let Some(op) = self.id.next_step(tree).filter(|_| is_chosen(own)) else {
+            return;
+        };
+        // With this condition, a step that is delayed or repeated cannot replace an ID that has arrived since.
+        let mark = Mark::if_version(tree.find(op.path()).map_or(0, |entry| entry.version));
+        let is_under_way = |(tried, at)| tried == mark && now.at < at + RETRY;
+        if !self.attempt.is_some_and(is_under_way) {
+            self.attempt = Some((mark, now.at));
+            let proposal = Proposal::new(now.at, Who::Daemon, op, mark);
+            callers.park(proposal, tree.generation());
+        }
+    }
+}
+
+/// Whether this member is the one that makes the ID. Nodes count, not votes: any two majorities of the nodes have one in
+/// common, so the second one learns the ID of the first.
+fn is_chosen(own: &Member) -> bool {
+    let configured = &own.nodes.nodes;
+    let ring = &own.quorum.ring;
+    let present = configured.iter().filter(|node| ring.contains(&node.id));
+    own.members().min() == Some(own.own())
+        && own.dfsm.are_all_synced()
+        && present.count() * 2 > configured.len()
+        && own.is_whole()
+}
