@@ -25,7 +25,7 @@ const SAME_LINES: &str = "both sides have changed the same lines, or lines next 
 /// The text with both edits. Fails with the reason why there is none.
 pub(super) fn merge(path: &[u8], texts: [&[u8]; 3]) -> Result<Vec<u8>> {
     let [base, ours, theirs] = texts.map(has_crlf);
-    let (merged, has_crlf) = match Syntax::of(path) {
+    let (merged, has_crlf) = match Syntax::of(path, &texts) {
         Some(syntax) => {
             let texts = texts.map(with_plain_ends);
             (
@@ -99,6 +99,6 @@ fn with_plain_ends(text: &[u8]) -> Vec<u8> {
 
 /// The name of the section of each line; `None` if the file has no sections.
 pub(super) fn section_names(path: &[u8], text: &[u8]) -> Option<Vec<String>> {
-    let syntax = Syntax::of(path).filter(|syntax| *syntax != Syntax::Settings)?;
+    let syntax = Syntax::of(path, &[text]).filter(|syntax| *syntax != Syntax::Settings)?;
     Some(Item::parse(syntax, text).ok()?.section_names())
 }

@@ -29,8 +29,9 @@ pub(super) enum Syntax {
 }
 
 impl Syntax {
-    /// The path decides, since `keyboard: de` could be a setting or a heading.
-    pub(super) fn of(path: &[u8]) -> Option<Self> {
+    /// The path decides where it can, since `keyboard: de` could be a setting or a heading. Proxmox VE gives typed sections to
+    /// its new files, so these are recognized in the `texts` of any other `.cfg` file.
+    pub(super) fn of(path: &[u8], texts: &[&[u8]]) -> Option<Self> {
         let (dir, name) = split(path);
         let is_of_node = split(dir).0 == b"nodes";
         Some(match (dir, name) {
@@ -41,15 +42,29 @@ impl Syntax {
             (b"", b"datacenter.cfg" | b"vzdump.conf") => Self::Settings,
             (_, b"config") if is_of_node => Self::Settings,
             (b"", b"storage.cfg" | b"jobs.cfg" | b"replication.cfg" | b"domains.cfg")
-            | (b"", b"status.cfg")
+            | (b"", b"multipath.cfg" | b"status.cfg")
             | (b"" | b"priv", b"notifications.cfg")
             | (b"priv/acme", b"plugins.cfg")
             | (b"ha", b"resources.cfg" | b"groups.cfg" | b"rules.cfg")
             | (b"virtual-guest", b"cpu-models.conf" | b"profiles.cfg")
             | (b"sdn" | b"sdn/fabrics" | b"mapping", [.., b'.', b'c', b'f', b'g']) => Self::Typed,
+            (_, [.., b'.', b'c', b'f', b'g']) if are_typed(texts) => Self::Typed,
             _ => return None,
         })
     }
+}
+
+/// Whether texts have only headings `TYPE: NAME`, comments, and keys that are indented as Proxmox VE writes them. Without
+/// any key, the headings could be settings.
+fn are_typed(texts: &[&[u8]]) -> bool {
+    let lines = || texts.iter().flat_map(|it| it.split(|byte| *byte == b'\n'));
+    let is_key = |line: &[u8]| matches!(line, [b'\t', first, ..] if first.is_ascii_alphabetic());
+    let is_heading = |line: &[u8]| {
+        let words = Vec::from_iter(line.trim_ascii_end().split(|byte| *byte == b' '));
+        matches!(words[..], [[first, .., b':'], _] if first.is_ascii_alphabetic())
+    };
+    let is_other = |line: &[u8]| matches!(line.trim_ascii(), [] | [b'#', ..]);
+    lines().any(is_key) && lines().all(|it| is_key(it) || is_heading(it) || is_other(it))
 }
 
 /// What identifies an item among the others of its section.

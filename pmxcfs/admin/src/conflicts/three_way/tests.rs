@@ -31,6 +31,20 @@ fn assert_clash(path: &str, texts: [&str; 3], reason: &str) {
 }
 
 #[test]
+fn new_files_have_typed_sections() {
+    let base = "wwid: a\n\talias one\n\tnodes n1\n";
+    let texts = [base, &base.replace("one", "two"), &base.replace("n1", "n2")];
+    for path in ["multipath.cfg", "future.cfg", "ha/future.cfg"] {
+        let wanted = "wwid: a\n\talias two\n\tnodes n2\n";
+        assert_eq!(merged(path, texts).unwrap(), wanted, "{path}");
+    }
+    assert_clash("future.txt", texts, SAME_LINES);
+    let texts = texts.map(|text| text.replace("wwid:", "backend"));
+    let texts = texts.each_ref().map(String::as_str);
+    assert_clash("haproxy.cfg", texts, SAME_LINES);
+}
+
+#[test]
 fn snapshot_hides_neither_edit_nor_clash() {
     let base = "cores: 2\nmemory: 2048\n";
     let cluster = format!("cores: 4\nmemory: 2048\nparent: s\n\n[s]\n{base}");
