@@ -98,7 +98,6 @@ impl Peer {
                 stored: known.stored.max(report.stored.min(version)),
                 shown: known.shown.max(report.shown.min(version)),
                 synced: known.synced.max(report.synced.min(version)),
-                ..Report::default()
             };
         }
     }

@@ -82,7 +82,6 @@ fn report(session: &mut Session, node: u32, applied: Position, [stored, shown]: 
         stored: V(stored),
         shown: V(shown),
         synced: V(stored),
-        ..Report::default()
     };
     session.handle_report(member(node), report);
 }
