@@ -97,6 +97,7 @@ fn written(
         way: Way::Undo,
         current: &|path| Ok(version(current, path)),
         source: &|path| Ok(version(source, path)),
+        guests: &|| Ok(BTreeMap::new()),
         history: &history,
         knows_rules: true,
         groups: &MountGroups::new("root", []),
