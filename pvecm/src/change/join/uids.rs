@@ -4,20 +4,19 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::formats::settings;
+use pmxcfs_core::guest_identity::{uid, with_uid_of};
+
 use crate::error::CommandResult;
 use crate::host::lock::LockGuard;
 use crate::host::{Host, files, pve};
 
-/// The setting that has the `uid`, and the time at which the guest got it.
-const META: &str = "meta";
 /// Proxmox VE holds this while it gives a guest a `uid` that another might have.
 const LOCK: &str = "domain-guest-identity";
 
 /// The VMIDs of the cluster's guests by their `uid`.
 #[derive(Debug, Default)]
 pub(super) struct Uids {
-    holders: BTreeMap<String, u32>,
+    holders: BTreeMap<Vec<u8>, u32>,
     _lock: Option<LockGuard>,
 }
 
@@ -43,27 +42,12 @@ impl Uids {
 
     /// Gives a guest the `uid` in its configuration, or else returns the guest that has it.
     pub(super) fn claim(&mut self, id: u32, conf: &[u8]) -> Option<u32> {
-        let holder = *self.holders.entry(uid(conf)?).or_insert(id);
+        let holder = *self.holders.entry(uid(conf)?.to_vec()).or_insert(id);
         (holder != id).then_some(holder)
     }
 }
 
-fn uid(conf: &[u8]) -> Option<String> {
-    let text = String::from_utf8_lossy(conf);
-    let (_, uid) = settings::parts(settings::value(&text, META)?).find(|it| it.0 == Some("uid"))?;
-    Some(uid.to_owned())
-}
-
 /// The configuration without its `uid`. Those of snapshots do not count.
 pub(super) fn without(conf: &[u8]) -> Vec<u8> {
-    let (main, snapshots) = settings::split_main(conf);
-    let text = String::from_utf8_lossy(main);
-    let mut parts = Vec::from_iter(settings::value(&text, META).unwrap_or_default().split(','));
-    parts.retain(|part| !matches!(part.trim().split_once('='), Some(("uid" | "rtime", _))));
-    let meta = Some(parts.join(",")).filter(|it| !it.is_empty());
-    [
-        &settings::with_value(main, META, meta.as_deref()),
-        snapshots,
-    ]
-    .concat()
+    with_uid_of(conf, b"")
 }

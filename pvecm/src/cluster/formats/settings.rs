@@ -72,12 +72,6 @@ fn raw_lines(file: &[u8]) -> impl Iterator<Item = (Option<Line<'_>>, &[u8])> {
     })
 }
 
-/// Splits a file before its first heading.
-pub(crate) fn split_main(file: &[u8]) -> (&[u8], &[u8]) {
-    let main = raw_lines(file).take_while(|(line, _)| *line != Some(Line::Heading));
-    file.split_at(main.map(|(_, bytes)| bytes.len()).sum())
-}
-
 /// The file with another value for a key, or without the key. A new key is sorted in, as by Proxmox VE.
 pub(crate) fn with_value(file: &[u8], key: &str, value: Option<&str>) -> Vec<u8> {
     let all = Vec::from_iter(raw_lines(file));
