@@ -96,7 +96,7 @@ class Changes:
         expect(first.run("cat /etc/pve/pve-root-ca.pem") != before, "the CA was not replaced")
         expect("priv/pve-root-ca.key is skipped" in undo, f"the old CA would return:\n{undo}")
         yield ("Proxmox VE's ca rotate",)
-        first.refuses("pvecm-rs rotate-keys", "systemctl restart pvecm-rs-page")
+        first.refuses("pvecm-rs rotate-keys", "systemctl start pvecm-rs-page")
         self.cluster.everywhere("systemctl start pvecm-rs-page")
         with self.ha_guest():
             second.run("pvecm-rs rotate-keys")

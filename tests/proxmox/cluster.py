@@ -108,6 +108,11 @@ class Node:
         """A command that prints how many firewall rules its guest has in the kernel."""
         return f"{{ iptables-save | grep -c '^-A tap{self.vmid}i0' || true; }}"
 
+    def cluster_id(self) -> str | None:
+        """The ID that the API shows for this node's cluster, or for the node if it has none."""
+        entries = self.api("GET", "/cluster/status")
+        return next((it["cluster-id"] for it in entries if "cluster-id" in it), None)
+
     def boot_id(self) -> str:
         return self.run("cat /proc/sys/kernel/random/boot_id")
 
@@ -124,6 +129,8 @@ class Cluster:
     nodes: list[Node]
     # Whether pvecm-rs is installed.
     is_ours: bool = False
+    # Its ID at the start, or None in a release before 9.3, which also lacks the other new features.
+    identity: str | None = None
     # What takes the changes back, in the order in which they were made.
     cleanups: list[tuple[Node, str]] = field(default_factory=list)
 
@@ -165,6 +172,10 @@ class Cluster:
         expect(names == sorted(since), f"{node.name} lists the nodes {names}")
         unknown = [it["id"] for it in resources if it.get("status") in ("unknown", "offline")]
         expect(not unknown, f"{node.name} does not know the state of {unknown}")
+        if self.identity:
+            found, has_left = node.cluster_id(), self.nodes[0].name not in since
+            is_right = found not in (None, self.identity) if has_left else found == self.identity
+            expect(is_right, f"{node.name} has the ID {found}; the cluster had {self.identity}")
         rules = int(node.run(node.count_rules))
         expect(rules == node.rules, f"{node.name} has {rules} of {node.rules} rules of its guest")
         if self.is_ours:

@@ -2,7 +2,7 @@
 """An admin's day on three nodes of Proxmox VE: with the C daemon, and with this project's.
 
 Use a spare cluster. Its nodes have to run the C daemon and Corosync with one link, have curl, no
-guests and no cluster firewall, and let root log in from here with a key.
+guests, no VMID range and no cluster firewall, and let root log in from here with a key.
 """
 
 import argparse
@@ -31,8 +31,8 @@ On {{names}}, this will
   - rename the third node and back, and let it leave and join again;
   - take the quorum away for a while.{{fence}}
 All that is removed at the end. What stays: a new cluster CA with new certificates, a higher version
-of corosync.conf, logs, statistics, and backups in /var/lib/pve-cluster. After a failure, a node may
-keep another name or address, or be out of the cluster."""
+of corosync.conf, the list of used VMIDs, logs, statistics, and backups in /var/lib/pve-cluster.
+After a failure, a node may keep another name or address, or be out of the cluster."""
 CLUSTER_RULES = "[OPTIONS]\nenable: 1\n\n[RULES]\nIN ACCEPT -p tcp -dport 22,8006,8016\n"
 GUEST_RULES = "[OPTIONS]\nenable: 1\n\n[RULES]\nIN ACCEPT -p tcp -dport 443\n"
 APT = "DEBIAN_FRONTEND=noninteractive apt-get -qy"
@@ -71,6 +71,7 @@ def examine(cluster: Cluster) -> None:
             ("! command -v pvecm-rs && ! command -v corosync-lite", "has our packages already"),
             ("! grep -q '\"node\"' /etc/pve/.vmlist", "is in a cluster with guests"),
             ("! test -e /etc/pve/firewall/cluster.fw", "is in a cluster with firewall settings"),
+            ("! grep -qs ^next-id /etc/pve/datacenter.cfg", "is in a cluster with a VMID range"),
             (
                 "! grep -q 'ring[1-7]_addr\\|device' /etc/pve/corosync.conf",
                 "has more links or a QDevice",
@@ -100,6 +101,7 @@ def furnish(cluster: Cluster) -> None:
         work.remove_at_end(cluster, node, node.vmid)
         node.api("POST", f"/nodes/{node.name}/qemu", vmid=node.vmid, net0="virtio,firewall=1")
         node.run(f"cat >/etc/pve/firewall/{node.vmid}.fw", GUEST_RULES.encode())
+    cluster.identity = first.cluster_id()
     for node in cluster.nodes:
         node.rules = int(eventually(partial(node.run, f"{node.count_rules} | grep -vx 0")))
     cluster.await_well()

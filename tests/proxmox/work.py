@@ -31,6 +31,8 @@ def day(cluster: Cluster, fences: bool) -> Results:
     yield from settings(cluster)
     yield from guests(cluster)
     yield from high_availability(cluster, fences)
+    if cluster.identity:
+        yield from used_vmids(cluster)
     yield from records(cluster)
 
 
@@ -72,6 +74,10 @@ def settings(cluster: Cluster) -> Results:
     storage = {"storage": NAME, "type": "dir", "path": f"/var/tmp/{NAME}", "content": "backup"}
     first.api("POST", "/storage", **storage)
     yield "storage", without(seen(second, f"/storage/{NAME}"), "digest")
+    if cluster.identity:
+        # Proxmox VE allows this content only if each node has announced a recent version.
+        third.api("PUT", f"/storage/{NAME}", content="vm-vol")
+        yield "new content type", third.api("GET", f"/storage/{NAME}")["content"]
     second.api("POST", "/cluster/backup", id=NAME, schedule="sun 01:00", all=1, enabled=0)
     yield "backup job", without(seen(third, f"/cluster/backup/{NAME}"), "digest", "next-run")
     third.api("DELETE", f"/cluster/backup/{NAME}")
@@ -145,6 +151,24 @@ def high_availability(cluster: Cluster, fences: bool) -> Results:
     cluster.await_ha(GUEST, "stopped", holder)
     holder.api("DELETE", guest(holder), purge=1)
     yield "HA resources", holder.api("GET", "/cluster/ha/resources")
+
+
+def used_vmids(cluster: Cluster) -> Results:
+    """Asks for a VMID once the guest and its clone are gone."""
+    first, second, third = cluster.nodes
+    forget_range = "pvesh set /cluster/options --delete next-id"
+    cluster.at_end(first, f"! grep -qs ^next-id /etc/pve/datacenter.cfg || {forget_range}")
+    second.api("PUT", "/cluster/options", **{"next-id": f"lower={GUEST},unique=1,enforce=1"})
+    eventually(lambda: expect("next-id" in third.api("GET", "/cluster/options"), "no range"), 20)
+    offered = int(third.api("GET", "/cluster/nextid"))
+    expect(offered > CLONE, f"the used VMID {offered} is offered")
+    yield "next VMID", offered
+    yield "used VMID", refusal(third, "POST", f"/nodes/{third.name}/qemu", vmid=CLONE)
+    yield "list of used VMIDs", first.run("cat /etc/pve/virtual-guest/used-guest-ids")
+    if cluster.is_ours:
+        ours = int(third.run("pvecm-rs nextid"))
+        expect(ours == offered, f"pvecm-rs offers the VMID {ours}, and Proxmox VE {offered}")
+    second.api("PUT", "/cluster/options", delete="next-id")
 
 
 def records(cluster: Cluster) -> Results:
