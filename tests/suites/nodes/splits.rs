@@ -182,7 +182,9 @@ fn new_address_waits_for_its_node(messaging: &str, restarting: &[usize]) {
         });
     }
     // A node may have written its file after the reload that the save has requested.
-    cluster.lab.host(2).run("! corosync-cfgtool -R");
+    // The tool of Corosync 3.2.0 exits with 0 after this rejection.
+    let reload = "corosync-cfgtool -R 2>&1 | grep 'Could not reload configuration'";
+    cluster.lab.host(2).run(reload);
     for host in cluster.lab.hosts() {
         await_key(SYNC_DEADLINE, host, "config.reload_status", 7);
     }
