@@ -24,7 +24,7 @@ struct Change<'a> {
 impl Change<'_> {
     /// The text with the `uid` that the guest has now. Another guest that has got its VMID since has none to give.
     fn with_present_uid(&self) -> Vec<u8> {
-        let present = &self.present.data()[..];
+        let present = self.present.data();
         let is_other = are_distinct(self.wanted, present);
         with_uid_of(self.wanted, if is_other { b"" } else { present })
     }
