@@ -227,7 +227,8 @@ mod tests {
     #[test]
     fn anything_but_next_piece_drops_rest() {
         let to = client(1, false);
-        let interruptions: [&dyn Fn(&mut Pieces<u8>); 7] = [
+        type Interruption<'a> = &'a dyn Fn(&mut Pieces<u8>);
+        let interruptions: [Interruption<'_>; 7] = [
             &|it| assert_eq!(fetch(it, to, &[0, 0, 0, 0]), invalid()),
             &|it| assert_eq!(fetch(it, to, &[2, 0, 0, 0]), invalid()),
             &|it| assert_eq!(fetch(it, to, &[1, 0, 0]), invalid()),
