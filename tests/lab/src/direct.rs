@@ -87,7 +87,7 @@ impl Fault {
 pub fn await_reports(host: &Host, filter: &str) -> Result<()> {
     host.sh_ok(&format!(
         "nft 'table inet reports {{ chain input {{ type filter hook input priority 1; \
-         {filter} udp length 97 counter; }}; }}'"
+         {filter} udp length 89 counter; }}; }}'"
     ))?;
     let path = host.path(MOUNT_POINT).join("reported");
     eventually_ok(DEADLINE, &format!("reports with {filter}"), || {
