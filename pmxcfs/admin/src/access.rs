@@ -25,7 +25,7 @@ use pmxcfs_core::{
     merge::paths::CONF,
 };
 
-use super::{amend::access_warnings, archive, secrets::groups_for};
+use super::{amend::access_warnings, offline, secrets::groups_for};
 use crate::database::Database;
 
 /// Keeps two commands from overwriting each other's rules.
@@ -204,7 +204,7 @@ pub(super) fn keep_rules(
         });
         return Ok(lines.iter().try_for_each(|line| writeln!(out, "{line}"))?);
     }
-    archive::store_file(database, RULES, edited(&text, &edits).into())?;
+    offline::store_file(database, RULES, edited(&text, &edits).into())?;
     Ok(writeln!(out, "{note}")?)
 }
 

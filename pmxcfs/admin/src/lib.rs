@@ -22,6 +22,7 @@ mod host_setup;
 pub mod inspect;
 pub mod jobs;
 mod loss;
+mod offline;
 mod output;
 pub mod repair;
 pub mod replace;

@@ -8,7 +8,7 @@ use std::{io::Write, path::PathBuf};
 use anyhow::{Context as _, Result};
 use pmxcfs_core::{layout::USED_IDS, memdb::Tree, merge::paths::CONF, used_ids};
 
-use super::{access, archive, content::Content, repair};
+use super::{access, content::Content, offline, repair};
 use crate::database::Database;
 
 /// Returns where the old database is kept.
@@ -33,7 +33,7 @@ pub(super) fn put(
 fn keep_used_ids(database: &Database, old: &Tree, new: &Tree) -> Result<()> {
     let list = |tree: &Tree| tree.file(USED_IDS.as_bytes()).unwrap_or_default();
     match used_ids::joined(&list(new), &list(old)) {
-        Some(text) if new.find(CONF).is_none() => archive::store_file(database, USED_IDS, text),
+        Some(text) if new.find(CONF).is_none() => offline::store_file(database, USED_IDS, text),
         _ => Ok(()),
     }
 }
