@@ -1,6 +1,6 @@
 //! Retired keys and join tokens, and revoked SSH keys, do not come back as a side effect.
 //!
-//! A key that another one has replaced needs no record: see [`replaced`](super::replaced). But a file that was removed on
+//! A key that another one has replaced needs no record: see `replaced`. But a file that was removed on
 //! purpose, such as a token or the key of a removed node, looks like one that was lost. So the commands that revoke
 //! these give the path a higher number in [`RETIRED`]. That file is part of each backup, so a tree with a lower number is
 //! from before.

@@ -12,7 +12,7 @@
 //!
 //! Invariants: a private key is written before its certificate or public key. Whatever a killed
 //! command leaves, the next one repairs. Whoever signs, or changes the CA, holds the lock
-//! [`AUTHORITY`](crate::host::lock::AUTHORITY).
+//! `host::lock::AUTHORITY`.
 
 pub mod authkey;
 mod ca;
