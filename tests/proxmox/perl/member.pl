@@ -49,8 +49,9 @@ if ($step eq 'announce') {
     report('save corosync.conf with aes-256-cbc', sub {
         my $text = TestHost::read_file('/etc/pve/corosync.conf');
         $text =~ s/(config_version: )(\d+)/$1 . ($2 + 1)/e;
-        $text =~ s/^\s*crypto_cipher:.*\n//m;
-        $text =~ s/^(totem \{\n)/$1  crypto_cipher: aes-256-cbc\n/m or die "no section totem\n";
+        # Proxmox VE's files have 'secauth: on'. Without it, Corosync 3.2.0 would stop encrypting, so ours rejects the name.
+        $text =~ s/^\s*(crypto_cipher|secauth):.*\n//gm;
+        $text =~ s/^(totem \{\n)/$1  crypto_cipher: aes-256-cbc\n  secauth: on\n/m or die "no section totem\n";
         PVE::Tools::file_set_contents('/etc/pve/corosync.conf', $text);
         return 'saved';
     });
