@@ -17,6 +17,7 @@ use super::{
     Fs, FsError, Node, ROOT_INO, Virtual,
     cluster_id::check_entry,
     draft::changes_nothing,
+    flush::Occasion,
     ino_of,
     known::{Known, Retired},
     open::OpenFile,
@@ -166,7 +167,7 @@ impl Fs {
     /// Any error of the change; [`FsError::NotPermitted`] for an owner or a mode that does not
     /// match the path.
     pub(crate) fn setattr(
-        &self,
+        self: &Arc<Self>,
         ino: u64,
         handle: Option<u64>,
         set: &SetAttr,
@@ -194,7 +195,7 @@ impl Fs {
                 TimeChange::At(mtime) => mtime,
             };
             let wants_release = set.atime == Some(TimeChange::At(0)) && mtime == 0;
-            self.set_mtime(node, handle, &now, mtime, wants_release)?;
+            self.set_mtime(node, &now, mtime, wants_release)?;
         }
         // The change was made, even if a directory has been removed since.
         let mut attr = self.getattr(ino).unwrap_or(now);
@@ -334,7 +335,7 @@ impl Fs {
             let mut state = open.state();
             let handle = state.draft().map(|draft| draft.handle);
             let used = handle.and_then(|handle| state.handles.get(&handle));
-            used.is_some_and(|it| it.opener == set.pid && !it.is_closed && !it.is_released)
+            used.is_some_and(|it| it.opener == set.pid && !it.is_closed)
         };
         set.is_copying || self.open.find(inode).is_some_and(is_writing)
     }
@@ -409,7 +410,6 @@ impl Fs {
     fn set_mtime(
         &self,
         node: Node,
-        handle: Option<u64>,
         now: &Attr,
         mtime: u32,
         wants_release: bool,
@@ -422,7 +422,7 @@ impl Fs {
             return Ok(());
         }
         let open = self.open.find(inode);
-        if open.is_some_and(|open| open.state().keep_mtime(handle, mtime)) {
+        if open.is_some_and(|open| open.state().keep_mtime(mtime)) {
             return Ok(self.backend.writable()?);
         }
         let path = self.snapshot().path_of(inode).map(Bytes::from);
@@ -441,7 +441,12 @@ impl Fs {
         Ok(())
     }
 
-    fn set_size(&self, node: Node, handle: Option<u64>, size: u64) -> Result<(), FsError> {
+    fn set_size(
+        self: &Arc<Self>,
+        node: Node,
+        handle: Option<u64>,
+        size: u64,
+    ) -> Result<(), FsError> {
         let inode = match node {
             Node::Virtual(Virtual::Debug) => return Ok(()),
             Node::Virtual(_) => return Err(FsError::VirtualFile),
@@ -458,11 +463,11 @@ impl Fs {
         self.truncate_path(inode, size)
     }
 
-    /// `truncate(2)`: proposes one operation immediately. Pending edits of open handles are
-    /// truncated as well.
-    fn truncate_path(&self, inode: Inode, size: usize) -> Result<(), FsError> {
-        let open = self.open.find(inode);
-        let _alone = open.as_ref().map(OpenFile::begin_publication);
+    /// `truncate(2)`: one operation, which has the unpublished writes of the file too.
+    fn truncate_path(self: &Arc<Self>, inode: Inode, size: usize) -> Result<(), FsError> {
+        if let Some(open) = self.open.find(inode) {
+            return self.publish(open, Occasion::Truncation(size));
+        }
         let tree = self.snapshot();
         let entry = tree.get(inode).ok_or(FsError::Stale)?;
         if entry.is_dir() {
@@ -481,18 +486,6 @@ impl Fs {
             self.backend.propose(op)?;
         } else if entry.mtime != mtime {
             self.backend.propose(Op::Mtime { path, mtime })?;
-        }
-        if let Some(open) = &open {
-            let mut state = open.state();
-            let base = state.entry.size() as usize;
-            for edits in state.edits.values_mut() {
-                edits.pending.truncate(base, size);
-            }
-            let differs = state.rebuild();
-            drop(state);
-            if differs {
-                self.pages_are_stale(&mut self.known(), inode);
-            }
         }
         Ok(())
     }

@@ -17,9 +17,11 @@ use pmxcfs_core::{
 use super::{
     Attr, Fs, FsError, Invalidation, Kind,
     cluster_id::check_target,
+    flush::{Job, Occasion},
     ino_of,
     known::Retired,
     names::{Found, check_name, find, path_in},
+    open::OpenFile,
 };
 
 /// Callback for the result of a change; may run on any thread.
@@ -48,20 +50,55 @@ impl Fs {
     }
 
     /// Moves a file or an empty directory: [`FsError::Immutable`] from or onto a virtual entry, or any
-    /// error of the change.
+    /// error of the change. Returns a job if the file has to be published first.
+    #[must_use]
     pub(crate) fn rename_then(
         self: &Arc<Self>,
         from: (u64, &[u8]),
         to: (u64, &[u8]),
         done: ChangeDone<()>,
-    ) {
+    ) -> Option<Job> {
         let tree = self.snapshot();
+        let planned = plan_rename(self, &tree, from, to);
+        let Some(file) = planned.as_ref().ok().and_then(|it| self.unpublished(it)) else {
+            self.submit_rename(tree, planned, done);
+            return None;
+        };
+        let changing = [from.0, to.0].map(|dir| self.changing.enter(dir));
+        let [from, to] = [from, to].map(|(dir, name)| (dir, name.to_vec()));
+        let fs = Arc::clone(self);
+        Some(Box::new(move || {
+            let (published, tree) = (fs.publish(file, Occasion::Rename), fs.snapshot());
+            let plan = |()| plan_rename(&fs, &tree, (from.0, &from.1), (to.0, &to.1));
+            let planned = published.and_then(plan);
+            fs.submit_rename(tree, planned, done);
+            drop(changing);
+            fs.commit_submitted();
+        }))
+    }
+
+    /// The file of a rename, if it has writes to publish first. Those that were made private must not be published under
+    /// a name with another mode than the new one.
+    fn unpublished(&self, rename: &Rename) -> Option<Arc<OpenFile>> {
+        self.open.find(Inode(rename.ino - 1)).filter(|file| {
+            let state = file.state();
+            let is_private = state.draft.as_ref().is_some_and(|it| it.left.is_some());
+            state.is_dirty() && !(is_private && rename.mode_changes)
+        })
+    }
+
+    fn submit_rename(
+        self: &Arc<Self>,
+        tree: Arc<Tree>,
+        planned: Result<Rename, FsError>,
+        done: ChangeDone<()>,
+    ) {
         let Rename {
             op,
             ino,
             dirs,
             mode_changes,
-        } = match plan_rename(self, &tree, from, to) {
+        } = match planned {
             Ok(rename) => rename,
             Err(error) => return done(Err(error)),
         };

@@ -35,6 +35,8 @@ pub(crate) enum Halt {
     GoneNames(u64),
     /// Call [`Fs::await_group`] for this group, and ask again.
     Group(String),
+    /// Call [`Fs::drop_pages`] for this inode, and ask again.
+    Pages(u64),
     /// Ask again after this time.
     OldSize(Duration),
 }
@@ -73,6 +75,7 @@ impl Fs {
         }
         known.confirm(ino);
         let attr = self.attr_for_kernel(&mut known, ino)?;
+        let attr = known.check_pages(ino, attr)?;
         let contested = known.get(ino).filter(|it| it.is_contested());
         let is_recent = contested.map(|it| clock::monotonic() < it.opened_at + READ_WITHIN);
         known.tell(ino, pid);
@@ -86,8 +89,9 @@ impl Fs {
     }
 
     /// Like [`Self::getattr`], for a read that asks for the end of its version.
-    pub(crate) fn attr_for_read(&self, ino: u64, handle: u64) -> Result<Attr, FsError> {
-        let mut attr = self.getattr(ino)?;
+    pub(crate) fn attr_for_read(&self, ino: u64, handle: u64) -> Result<Attr, Halt> {
+        let attr = self.getattr(ino)?;
+        let mut attr = self.known().check_pages(ino, attr)?;
         if let Ok(file) = self.open.file(handle)
             && file.reads_pages
             && let Some(it) = file.file.state().handles.get(&handle)

@@ -1,11 +1,11 @@
-//! Opens, reads and writes files. Nothing here blocks.
+//! Opens and reads files. Nothing here blocks.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use pmxcfs_core::{
     dcdb::ProposeError,
-    memdb::{Inode, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, OpError, Tree, TreeEntry},
+    memdb::{Inode, Op, OpError, Tree, TreeEntry},
 };
 
 use super::{
@@ -14,7 +14,7 @@ use super::{
     ino_of,
     known::Known,
     names::{check_name, find, path_in},
-    open::{FileHandle, Handle, State, can_write},
+    open::{Handle, can_write},
 };
 
 /// How a file is opened.
@@ -58,11 +58,11 @@ impl OpenRequest {
 pub(crate) struct Opened {
     /// Handle for all further calls.
     pub handle: u64,
-    /// Whether the content must not be cached: it was generated for this handle, or this node and
-    /// others may be changing it.
+    /// Whether it bypasses the kernel's pages: the content was generated for this handle, this node and
+    /// others may be changing it, or writes have to arrive whole.
     pub uncached: bool,
-    /// Whether the file is open for writing, so that closing it matters.
-    pub can_write: bool,
+    /// Whether it can write or has truncated the file, so that closing it matters.
+    pub can_change: bool,
 }
 
 impl Fs {
@@ -131,8 +131,10 @@ impl Fs {
         let is_exposed =
             !self.is_standalone && known.retired(ino).is_none() && known.is_written(inode);
         let is_shared = known.get(ino).is_some_and(|known| known.is_shared);
-        // Writes are merged with the kernel's cache.
-        let uncached = !request.can_write() && (is_shared || is_exposed);
+        let uncached = match request.can_write() {
+            true => known.writes_directly(request.flags),
+            false => is_shared || is_exposed,
+        };
         let file = (&entry, is_removed);
         let handle = self
             .open
@@ -144,7 +146,7 @@ impl Fs {
         Ok(Opened {
             handle: handle.id,
             uncached,
-            can_write: request.can_write(),
+            can_change: request.changes(),
         })
     }
 
@@ -273,7 +275,9 @@ impl Fs {
             Handle::Directory(_) => return Err(FsError::IsDirectory),
             Handle::File(file) => file,
         };
-        let known = self.known();
+        let mut known = self.known();
+        // Even a direct handle fills pages, for a mapping or `sendfile`.
+        known.note_pages(file.ino);
         let state = file.file.state();
         if let Some(kept) = state.handles.get(&handle).and_then(|it| it.kept.as_ref()) {
             return Ok(slice(kept, offset, size));
@@ -295,113 +299,6 @@ impl Fs {
         Ok(slice(&state.entry.data(), offset, size))
     }
 
-    /// Writes to an open file; other nodes get the data when the file is closed or synced.
-    ///
-    /// With `append`, the offset is the end of the file as this node sees it.
-    ///
-    /// # Errors
-    /// The reason if the tree is read-only; [`FsError::TooLarge`], [`FsError::NoSpace`].
-    pub(crate) fn write(
-        &self,
-        handle: u64,
-        offset: u64,
-        data: &[u8],
-        append: bool,
-        pid: u32,
-    ) -> Result<u32, FsError> {
-        let file = match self.open.get(handle)? {
-            Handle::Virtual(entry, _) => return self.write_virtual(entry, offset, data),
-            Handle::Directory(_) => return Err(FsError::BadHandle),
-            Handle::File(file) => file,
-        };
-        let written = u32::try_from(data.len()).map_err(|_| FsError::TooLarge)?;
-        if data.is_empty() {
-            return Ok(0);
-        }
-        let writable = self.backend.writable().map_err(FsError::from);
-        let mut state = file.file.state();
-        state.check_whole(file.id)?;
-        let asked = usize::try_from(offset).unwrap_or(usize::MAX);
-        let offset = if append { state.len() } else { asked };
-        let end = offset.saturating_add(data.len());
-        let len = state.len().max(end);
-        writable.inspect_err(|error| state.fail_edit(file.id, offset, error))?;
-        let held = state.held_after(file.id, data.len(), len);
-        if let Err(error) = self.check_room(&state, len, held) {
-            // A smaller write may fit after this one, and must not be published without it.
-            state.edit(file.id, (self.clock)());
-            state.fail_edit(file.id, offset, &error);
-            return Err(error);
-        }
-        let base = state.entry.size() as usize;
-        let (edits, view) = state.edit(file.id, (self.clock)());
-        edits.writer_pid = pid;
-        if append {
-            edits.pending.append(data);
-        } else {
-            edits.pending.write(base, offset, data);
-        }
-        if view.len() < end {
-            view.resize(end, 0);
-        }
-        view[offset..end].copy_from_slice(data);
-        if let Some(used) = state.handles.get_mut(&file.id) {
-            used.position = asked.saturating_add(data.len()) as u64;
-            used.last_user = pid;
-        }
-        drop(state);
-        if offset != asked {
-            // The kernel has cached the bytes at the offset where it expected the end.
-            self.pages_are_stale(&mut self.known(), file.file.inode);
-        }
-        Ok(written)
-    }
-
-    pub(super) fn truncate_open(&self, handle: u64, size: usize) -> Result<(), FsError> {
-        match self.open.get(handle)? {
-            Handle::Virtual(Virtual::Debug, _) => Ok(()),
-            Handle::Virtual(..) => Err(FsError::VirtualFile),
-            Handle::Directory(_) => Err(FsError::BadHandle),
-            Handle::File(file) => {
-                let writable = self.backend.writable().map_err(FsError::from);
-                let mut state = file.file.state();
-                state.check_whole(handle)?;
-                let held = state.held_after(handle, 0, size.min(MAX_FILE_SIZE as usize));
-                let allowed = writable.and_then(|()| self.check_room(&state, size, held));
-                allowed.inspect_err(|error| state.fail_edit(handle, size, error))?;
-                drop(state);
-                self.truncate_handle(&file, size);
-                Ok(())
-            }
-        }
-    }
-
-    /// Checks whether a file may grow to `len` bytes while its handles hold `held` bytes.
-    fn check_room(&self, state: &State, len: usize, held: usize) -> Result<(), FsError> {
-        if len > MAX_FILE_SIZE as usize {
-            return Err(FsError::TooLarge);
-        }
-        let claim = state.claim(len, held);
-        let others = self.open.claimed().saturating_sub(state.claimed);
-        let total = self.snapshot().total_bytes() + others + claim;
-        if claim > state.claimed && total > MAX_TOTAL_BYTES {
-            return Err(FsError::NoSpace);
-        }
-        if state.gone.is_none() {
-            self.backend.check_room(len as u64)?;
-        }
-        Ok(())
-    }
-
-    fn truncate_handle(&self, handle: &FileHandle, size: usize) {
-        let mut state = handle.file.state();
-        let base = state.entry.size() as usize;
-        let (edits, view) = state.edit(handle.id, (self.clock)());
-        edits.pending.truncate(base, size);
-        edits.failed.take_if(|(from, _)| size <= *from);
-        view.resize(size, 0);
-    }
-
     fn open_virtual(&self, entry: Virtual, request: OpenRequest) -> Result<Opened, FsError> {
         if request.has(libc::O_TRUNC) && entry != Virtual::Debug {
             return Err(FsError::VirtualFile);
@@ -410,21 +307,8 @@ impl Fs {
         Ok(Opened {
             handle: self.open.open_other(Handle::Virtual(entry, text)),
             uncached: true,
-            can_write: request.can_write(),
+            can_change: request.changes(),
         })
-    }
-
-    fn write_virtual(&self, entry: Virtual, offset: u64, data: &[u8]) -> Result<u32, FsError> {
-        if data.is_empty() {
-            return Ok(0);
-        }
-        let on = match (entry, offset, data) {
-            (Virtual::Debug, 0, [b'0', b'\n', ..]) => false,
-            (Virtual::Debug, 0, [b'1', b'\n', ..]) => true,
-            _ => return Err(FsError::VirtualFile),
-        };
-        self.status.set_debug(on);
-        Ok(2)
     }
 
     /// Path and entry of an open file, if it is still in the tree.

@@ -1,23 +1,22 @@
-//! Publishes the edits of a handle as one operation. Except for `Fs::flush_then`, this blocks
-//! until the change is ordered.
+//! Publishes a file's oldest unpublished writes as one operation. The [`Occasion`] says how many.
 
 use std::{
     ops::ControlFlow,
-    sync::Arc,
-    time::{Duration, Instant},
+    sync::{Arc, mpsc::sync_channel},
+    time::Instant,
 };
 
 use bytes::Bytes;
 use pmxcfs_client::clock;
 use pmxcfs_core::{
-    dcdb::{Done, ProposeError, commit::PROPOSE_LIMIT, wait_for},
+    dcdb::{Done, ProposeError, commit::PROPOSE_LIMIT},
     layout::CONF,
-    memdb::{Content, Op, OpError, Tree, TreeEntry},
+    memdb::{Content, Op, OpError, Tree},
 };
 
 use super::{
     Fs, FsError,
-    open::{FileHandle, Handle, Lookalike, Publication, RemovedBy, State},
+    open::{OpenFile, Publication, RemovedBy, State, StateGuard},
     pending_writes::{PendingWrites, WriteKind},
 };
 
@@ -26,6 +25,59 @@ const RENAME_RETRIES: usize = 3;
 
 /// Callback for the result of a flush.
 pub(crate) type FlushDone = Box<dyn FnOnce(Result<(), FsError>) + Send>;
+
+/// The rest of a call that has to wait before it can submit its change. It needs a thread that may block.
+pub(crate) type Job = Box<dyn FnOnce() + Send>;
+
+/// Why a file is published. After a failure, the writes that it has taken along wait for their own handles again.
+#[derive(Debug)]
+pub(super) enum Occasion {
+    /// Takes the writes up to the last one of this handle. Its own are dropped on failure, since no retry follows.
+    Close(u64),
+    /// Takes the same, or all if the handle has none.
+    Sync(u64),
+    /// Takes all writes, and adds this one.
+    Append {
+        handle: u64,
+        data: Bytes,
+        /// The length that the kernel will give the file.
+        expected_len: usize,
+    },
+    /// Takes all writes, and sets this length, for a caller without a handle.
+    Truncation(usize),
+    /// Takes all writes, so that the new name does not show a file without them.
+    Rename,
+}
+
+impl Occasion {
+    /// How many of the waiting batches it takes.
+    fn count(&self, state: &State) -> usize {
+        let of = |handle| state.unpublished.count_for(state.owner(handle));
+        match *self {
+            Self::Close(handle) => of(handle),
+            Self::Sync(handle) if of(handle) > 0 => of(handle),
+            _ => state.unpublished.count(),
+        }
+    }
+
+    /// The edit that it adds to a file of that length.
+    fn edit(&self, len: usize) -> PendingWrites {
+        let mut edit = PendingWrites::default();
+        match self {
+            Self::Append { data, .. } => edit.append(data),
+            Self::Truncation(size) => edit.truncate(len, *size),
+            Self::Close(_) | Self::Sync(_) | Self::Rename => {}
+        }
+        edit
+    }
+
+    fn handle(&self) -> Option<u64> {
+        match *self {
+            Self::Close(handle) | Self::Sync(handle) | Self::Append { handle, .. } => Some(handle),
+            Self::Truncation(_) | Self::Rename => None,
+        }
+    }
+}
 
 /// An operation, and the tree for which it was made.
 struct Planned {
@@ -41,7 +93,7 @@ enum Request {
 }
 
 /// The steps of one publication: the write, repeated while it has had no effect, and then the time. The
-/// caller submits each request, and waits for its answer or has a callback continue.
+/// caller submits each request, and continues with its answer.
 struct Steps {
     pending: PendingWrites,
     mtime: Option<u32>,
@@ -54,21 +106,16 @@ struct Steps {
 type Next = ControlFlow<Result<(), FsError>, Request>;
 
 impl Steps {
-    fn write(&mut self, fs: &Fs, handle: &FileHandle) -> Next {
-        let (path, planned) = fs.next_op(handle, self)?;
+    fn write(&mut self, fs: &Fs, file: &OpenFile) -> Next {
+        let (path, planned) = fs.next_op(file, self)?;
         self.writing = Some(path);
         match planned {
             Some(planned) => ControlFlow::Continue(Request::Write(planned)),
-            None => self.answered(fs, handle, Ok(0)),
+            None => self.answered(fs, file, Ok(0)),
         }
     }
 
-    fn answered(
-        &mut self,
-        fs: &Fs,
-        handle: &FileHandle,
-        answer: Result<u32, ProposeError>,
-    ) -> Next {
+    fn answered(&mut self, fs: &Fs, file: &OpenFile, answer: Result<u32, ProposeError>) -> Next {
         let Some(path) = self.writing.take() else {
             return ControlFlow::Break(after_time(&answer));
         };
@@ -78,7 +125,7 @@ impl Steps {
                 None => ControlFlow::Break(Ok(())),
             },
             Err(error) => match self.attempts.fail(path, error) {
-                Ok(()) => self.write(fs, handle),
+                Ok(()) => self.write(fs, file),
                 failed => ControlFlow::Break(failed),
             },
         }
@@ -120,291 +167,59 @@ impl Attempts {
     }
 }
 
-/// Information to determine whether copies of a closed descriptor remain.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FlushProbe {
-    /// Inode number of the file.
-    pub ino: u64,
-    /// Access mode and `O_APPEND`, as the descriptor shows them.
-    pub flags: i32,
-    /// ID of the process that opened it; 0 if unknown.
-    pub opener: u32,
-    /// ID of the process that wrote last; 0 if there was none.
-    pub writer: u32,
-    /// Number of other handles whose descriptors look the same.
-    pub others: usize,
-    /// Whether publishing now would leave an empty file, which justifies a more thorough search.
-    pub emptied: bool,
-}
-
-/// What happens to edits that could not be published.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OnFailure {
-    /// Keep them, so that the caller can retry.
-    Keep,
-    /// Drop them, because there will be no retry.
-    Discard,
-    /// Drop them, but accept later ones: they are an append whose `write` fails, as in a log.
-    Skip,
-}
-
 impl Fs {
-    /// What to check before a flush; `None` if there is nothing to publish.
-    ///
-    /// # Errors
-    /// [`FsError::BadHandle`] if the handle is not open; the error of an earlier flush.
-    pub fn flush_probe(&self, handle: u64) -> Result<Option<FlushProbe>, FsError> {
-        let Handle::File(file) = self.open.get(handle)? else {
-            return Ok(None);
-        };
-        let ino = self.known().numbers.of(file.file.inode);
-        let state = file.file.state();
-        state.check_whole(handle)?;
-        let Some(edits) = state.edits.get(&handle) else {
-            return Ok(None);
-        };
-        Ok(Some(FlushProbe {
-            ino,
-            flags: file.flags,
-            opener: file.pid,
-            writer: edits.writer_pid,
-            others: state.others_like(handle, file.flags).count(),
-            // After a refused edit, the file keeps its old content.
-            emptied: edits.pending.is_emptied() && edits.failed.is_none(),
-        }))
-    }
-
-    /// Records that the last descriptor of a handle is closed.
-    pub(crate) fn note_closed(&self, handle: u64) {
-        if let Ok(file) = self.open.file(handle)
-            && let Some(it) = file.file.state().handles.get_mut(&handle)
-        {
-            it.is_closed = true;
-        }
-    }
-
-    /// Where the last write of a handle ended, and the handles that [`FlushProbe::others`] counts.
-    pub(crate) fn position_and_others(&self, handle: u64) -> (u64, Vec<Lookalike>) {
-        let Ok(file) = self.open.file(handle) else {
-            return (0, Vec::new());
-        };
-        let state = file.file.state();
-        let position = state.handles.get(&handle).map_or(0, |it| it.position);
-        (position, state.others_like(handle, file.flags).collect())
-    }
-
-    /// When a handle was opened, since the boot.
-    pub(crate) fn opened_at(&self, handle: u64) -> Duration {
-        self.open
-            .file(handle)
-            .map_or(Duration::ZERO, |file| file.opened_at)
-    }
-
-    /// The inode numbers that the descriptors of a handle may show in `/proc`.
-    pub(crate) fn shown_as(&self, handle: u64) -> Vec<u64> {
-        let file = self.open.file(handle);
-        file.map_or(Vec::new(), |file| self.known().shown_as(file.ino))
-    }
-
-    /// The handle that was opened last for writing the file of this one.
-    pub(crate) fn newest_writer(&self, handle: u64) -> Option<u64> {
-        Some(self.open.file(handle).ok()?.file.state().newest)
-    }
-
-    /// Publishes the edits of a handle, and drops them on failure.
-    #[cfg(test)]
-    pub(crate) fn flush(&self, handle: u64) -> Result<(), FsError> {
-        self.flush_or(handle, OnFailure::Discard)
-    }
-
-    /// Publishes the edits of a handle on `close`. `on_failure` decides the fate of edits that fail.
-    ///
-    /// # Errors
-    /// Any error of the change; [`FsError::Removed`].
-    pub(crate) fn flush_or(&self, handle: u64, on_failure: OnFailure) -> Result<(), FsError> {
-        match self.open.get(handle)? {
-            Handle::File(file) => self.publish(&file, on_failure),
-            Handle::Virtual(..) | Handle::Directory(_) => Ok(()),
-        }
-    }
-
-    /// Publishes the edits of a handle and makes them durable; on failure they are kept, so that a
-    /// retry cannot report success for lost data. Only an append that may have been made is dropped as
-    /// by [`Self::flush_or`]: a retry could add it twice.
-    ///
-    /// # Errors
-    /// Any error of the change; [`FsError::Removed`].
-    pub(crate) fn fsync(&self, handle: u64) -> Result<(), FsError> {
-        match self.open.get(handle)? {
-            Handle::File(file) => {
-                self.publish(&file, OnFailure::Keep)?;
-                self.sync()
-            }
-            Handle::Virtual(..) | Handle::Directory(_) => Ok(()),
-        }
-    }
-
-    /// Whether a handle has edits to publish when it is released.
+    /// Publishes a file, and passes the result to `done`. Returns a job if that has to wait for another publication.
     #[must_use]
-    pub(crate) fn has_edits(&self, handle: u64) -> bool {
-        let file = self.open.file(handle);
-        file.is_ok_and(|file| file.file.state().edits.contains_key(&handle))
-    }
-
-    /// Releases a handle. `published` is the result of the last publication of its edits. No caller
-    /// is left to get an error, so it is reported to
-    /// [`StatusSource::report_lost_write`](super::StatusSource).
-    pub(crate) fn close(&self, handle: u64, published: Result<(), FsError>) {
-        if let (Ok(file), Err(error)) = (self.open.file(handle), published) {
-            self.report_lost(&file, &error);
-        }
-        let mut known = self.known();
-        if let Ok(file) = self.open.file(handle)
-            && known.closed(&file)
-        {
-            self.closed.notify_all();
-        }
-        if let Some((entry, pid)) = self.open.close(handle) {
-            self.reserved.add(&entry, pid);
-        }
-        drop(known);
-        let used = self.snapshot().total_bytes() + self.open.claimed();
-        self.memory.observe(used);
-    }
-
-    /// Like [`Self::flush_or`], but passes the result to `done` instead of blocking. Returns `done` if
-    /// it would have to wait for another publication of the file.
-    ///
-    /// # Errors
-    /// `done` itself, not called.
-    pub(crate) fn flush_then(
+    pub(super) fn publish_then(
         self: &Arc<Self>,
-        handle: u64,
-        on_failure: OnFailure,
+        file: Arc<OpenFile>,
+        occasion: Occasion,
         done: FlushDone,
-    ) -> Result<(), FlushDone> {
-        let handle = match self.open.get(handle) {
-            Ok(Handle::File(handle)) => handle,
-            Ok(Handle::Virtual(..) | Handle::Directory(_)) => {
-                done(Ok(()));
-                return Ok(());
-            }
-            Err(error) => {
-                done(Err(error));
-                return Ok(());
-            }
+    ) -> Option<Job> {
+        let (fs, at_once) = (Arc::clone(self), file.try_publication());
+        let start = move |fs, file, publication| {
+            let flush = Flush {
+                fs,
+                file,
+                publication,
+                occasion,
+                done,
+            };
+            flush.start();
         };
-        if !handle.file.state().leftovers_before(handle.id).is_empty() {
-            return Err(done);
+        if let Some(publication) = at_once {
+            start(fs, file, publication);
+            return None;
         }
-        if !handle.file.state().edits.contains_key(&handle.id) {
-            let whole = handle.file.state().check_whole(handle.id);
-            done(whole);
-            return Ok(());
-        }
-        let Some(publication) = handle.file.try_publication() else {
-            return Err(done);
-        };
-        let begun = self.begin(&handle);
-        let flush = Flush {
-            fs: Arc::clone(self),
-            handle,
-            publication,
-            on_failure,
-            done,
-        };
-        match begun {
-            Ok(Some(mut steps)) => {
-                let next = steps.write(self, &flush.handle);
-                flush.proceed(steps, next);
-            }
-            Ok(None) => flush.end(Ok(())),
-            Err(error) => flush.end(Err(error)),
-        }
-        Ok(())
-    }
-
-    fn publish(&self, handle: &FileHandle, on_failure: OnFailure) -> Result<(), FsError> {
-        let state = handle.file.state();
-        if !state.edits.contains_key(&handle.id) && state.leftovers_before(handle.id).is_empty() {
-            return state.check_whole(handle.id);
-        }
-        drop(state);
-        let _alone = handle.file.begin_publication();
-        self.publish_leftovers(handle);
-        self.publish_edits(handle, on_failure)
-    }
-
-    /// Publishes the edits of one handle. The caller has begun a publication of the file.
-    pub(super) fn publish_edits(
-        &self,
-        handle: &FileHandle,
-        on_failure: OnFailure,
-    ) -> Result<(), FsError> {
-        let result = self.begin(handle).and_then(|begun| match begun {
-            Some(steps) => self.wait_through(handle, steps),
-            None => Ok(()),
-        });
-        self.conclude(handle, result, on_failure)
-    }
-
-    fn conclude(
-        &self,
-        handle: &FileHandle,
-        mut result: Result<(), FsError>,
-        on_failure: OnFailure,
-    ) -> Result<(), FsError> {
-        if result.is_err() && handle.file.state().gone == Some(RemovedBy::ThisNode) {
-            // Another process on this node removed the file while the operation was in progress.
-            result = Ok(());
-        }
-        self.finish(handle, result.as_ref().err(), on_failure);
-        result
-    }
-
-    /// Takes the edits to publish; `None` if nothing is left to do.
-    fn begin(&self, handle: &FileHandle) -> Result<Option<Steps>, FsError> {
-        let mut state = handle.file.state();
-        state.check_whole(handle.id)?;
-        let gone = state.gone;
-        let Some(edits) = state.edits.get_mut(&handle.id) else {
-            return Ok(None);
-        };
-        if gone == Some(RemovedBy::ThisNode) {
-            return Ok(None);
-        }
-        if let Some((_, error)) = edits.failed.take() {
-            state.refuse(handle.id, &error);
-            return Err(error);
-        }
-        let mtime = edits.mtime;
-        let pending = std::mem::take(&mut edits.pending);
-        edits.publishing = Some(pending.clone());
-        // From now on, the content is available to others, according to the mode of its path.
-        state.draft = None;
-        if gone == Some(RemovedBy::OtherNode) {
-            return Err(FsError::Removed);
-        }
-        Ok(Some(Steps {
-            pending,
-            mtime,
-            attempts: Attempts::default(),
-            writing: None,
+        Some(Box::new(move || {
+            let publication = file.begin_publication();
+            start(Arc::clone(&fs), file, publication);
+            fs.commit_submitted();
         }))
     }
 
-    fn wait_through(&self, handle: &FileHandle, mut steps: Steps) -> Result<(), FsError> {
-        let mut next = steps.write(self, handle);
-        loop {
-            let request = match next {
-                ControlFlow::Continue(request) => request,
-                ControlFlow::Break(result) => return result,
-            };
-            let answer = wait_for(|done| {
-                self.send(request, done);
-                self.backend.commit_submitted();
-            });
-            next = steps.answered(self, handle, answer);
+    /// Like [`Self::publish_then`], but blocks until it has the result.
+    pub(super) fn publish(
+        self: &Arc<Self>,
+        file: Arc<OpenFile>,
+        occasion: Occasion,
+    ) -> Result<(), FsError> {
+        let (sender, receiver) = sync_channel(1);
+        // The channel has room for the only answer.
+        let done = move |result| drop(sender.try_send(result));
+        match self.publish_then(file, occasion, Box::new(done)) {
+            Some(job) => job(),
+            None => self.commit_submitted(),
+        }
+        receiver.recv().unwrap_or(Err(ProposeError::Busy.into()))
+    }
+
+    /// Builds the view of a file again, and has the kernel's pages dropped if that changes it.
+    pub(super) fn rebuild(&self, file: &OpenFile, mut state: StateGuard<'_>) {
+        let differs = state.rebuild();
+        drop(state);
+        if differs {
+            self.pages_are_stale(&mut self.known(), file.inode);
         }
     }
 
@@ -426,14 +241,14 @@ impl Fs {
     /// Path and operation to propose, if any, or the final result.
     fn next_op(
         &self,
-        handle: &FileHandle,
+        file: &OpenFile,
         steps: &Steps,
     ) -> ControlFlow<Result<(), FsError>, (Bytes, Option<Planned>)> {
         let (pending, attempts) = (&steps.pending, &steps.attempts);
         let without_observer = self.known();
-        let (tree, gone) = (self.snapshot(), handle.file.state().gone);
+        let (tree, gone) = (self.snapshot(), file.state().gone);
         drop(without_observer);
-        let live = Self::live_entry(&tree, handle.file.inode);
+        let live = Self::live_entry(&tree, file.inode);
         let Some((path, entry)) = live.filter(|_| gone.is_none()) else {
             return ControlFlow::Break(match gone {
                 Some(RemovedBy::ThisNode) => Ok(()),
@@ -469,53 +284,54 @@ impl Fs {
             mtime,
         })
     }
-
-    /// Ends a publication: its edits are applied, dropped, or pending again.
-    pub(super) fn finish(
-        &self,
-        handle: &FileHandle,
-        error: Option<&FsError>,
-        on_failure: OnFailure,
-    ) {
-        let tree = self.snapshot();
-        let mut state = handle.file.state();
-        if error.is_none() && state.gone == Some(RemovedBy::ThisNode) {
-            keep_to_itself(&mut state);
-        } else if let Some(edits) = state.edits.get_mut(&handle.id) {
-            let sent = edits.publishing.take();
-            let is_unknown = error == Some(&FsError::Change(ProposeError::Busy));
-            let may_repeat = |sent: &PendingWrites| {
-                on_failure == OnFailure::Keep && !(is_unknown && sent.has_tail())
-            };
-            match (error, sent.filter(may_repeat)) {
-                (None, _) => {}
-                (Some(_), Some(mut pending)) => {
-                    let later = std::mem::take(&mut edits.pending);
-                    pending.extend(tree_len(&tree, handle), later);
-                    edits.pending = pending;
-                }
-                (Some(_), None) if on_failure == OnFailure::Skip => {}
-                (Some(error), None) => state.refuse(handle.id, error),
-            }
-        }
-        let differs = state.rebuild();
-        drop(state);
-        if differs {
-            self.pages_are_stale(&mut self.known(), handle.file.inode);
-        }
-    }
 }
 
-/// A flush in progress.
+/// A publication in progress.
 struct Flush {
     fs: Arc<Fs>,
-    handle: FileHandle,
+    file: Arc<OpenFile>,
     publication: Publication,
-    on_failure: OnFailure,
+    occasion: Occasion,
     done: FlushDone,
 }
 
 impl Flush {
+    fn start(self) {
+        match self.take_writes() {
+            Ok(Some(mut steps)) => {
+                let next = steps.write(&self.fs, &self.file);
+                self.proceed(steps, next);
+            }
+            Ok(None) => self.end(Ok(())),
+            Err(error) => self.end(Err(error)),
+        }
+    }
+
+    /// Takes the writes to publish; `None` if there are none.
+    fn take_writes(&self) -> Result<Option<Steps>, FsError> {
+        let mut state = self.file.state();
+        if state.gone != Some(RemovedBy::ThisNode) {
+            state.refuse_incomplete();
+        }
+        if let Some(handle) = self.occasion.handle() {
+            state.check_whole(handle)?;
+        }
+        let (count, last) = (self.occasion.count(&state), self.occasion.edit(state.len()));
+        if count == 0 && last.is_empty() {
+            return Ok(None);
+        }
+        let base = state.entry.size() as usize;
+        let (pending, mtime) = state.unpublished.send(count, last, base);
+        // From now on, the content is available to others, according to the mode of its path.
+        state.draft = None;
+        Ok(Some(Steps {
+            pending,
+            mtime,
+            attempts: Attempts::default(),
+            writing: None,
+        }))
+    }
+
     fn proceed(self, mut steps: Steps, next: Next) {
         let request = match next {
             ControlFlow::Continue(request) => request,
@@ -523,16 +339,52 @@ impl Flush {
         };
         let fs = Arc::clone(&self.fs);
         let answered = move |answer| {
-            let next = steps.answered(&self.fs, &self.handle, answer);
+            let next = steps.answered(&self.fs, &self.file, answer);
             self.proceed(steps, next);
         };
         fs.send(request, Box::new(answered));
     }
 
-    fn end(self, result: Result<(), FsError>) {
-        let result = self.fs.conclude(&self.handle, result, self.on_failure);
+    /// The writes are now applied, dropped, or waiting again.
+    fn end(self, mut result: Result<(), FsError>) {
+        let mut state = self.file.state();
+        if state.gone == Some(RemovedBy::ThisNode) {
+            // Another process on this node may have removed the file while the operation was in progress.
+            state.keep_to_itself();
+            let handle = self.occasion.handle();
+            result = handle.map_or(Ok(()), |handle| state.check_whole(handle));
+        } else if let Err(error) = &result {
+            self.fail(&mut state, error);
+        } else {
+            state.unpublished.note_published();
+        }
+        // The kernel has its own idea of the result: the end where it has expected it, or no change after an error.
+        let is_unexpected = match self.occasion {
+            Occasion::Append { expected_len, .. } => state.len() != expected_len,
+            Occasion::Truncation(_) => true,
+            Occasion::Close(_) | Occasion::Sync(_) | Occasion::Rename => false,
+        };
+        self.fs.rebuild(&self.file, state);
+        if is_unexpected {
+            let fs = &self.fs;
+            fs.pages_are_stale(&mut fs.known(), self.file.inode);
+        }
         drop(self.publication);
         (self.done)(result);
+    }
+
+    fn fail(&self, state: &mut State, error: &FsError) {
+        let is_unknown = *error == FsError::Change(ProposeError::Busy);
+        for handle in state.unpublished.take_back(is_unknown) {
+            state.refuse(handle, error);
+        }
+        state.drop_refused(error);
+        match self.occasion {
+            Occasion::Close(handle) => state.refuse(handle, error),
+            // A log continues after a line that fails, but a file that was truncated for it must not be left empty.
+            Occasion::Append { handle, .. } => state.fail_edit(handle, state.len(), error),
+            Occasion::Sync(_) | Occasion::Truncation(_) | Occasion::Rename => {}
+        }
     }
 }
 
@@ -543,27 +395,4 @@ fn after_time(result: &Result<u32, ProposeError>) -> Result<(), FsError> {
         Ok(_) | Err(ProposeError::Op(OpError::NotFound)) => Ok(()),
         Err(_) => Err(ProposeError::Busy.into()),
     }
-}
-
-/// Applies the edits to the removed file itself, for its remaining handles.
-fn keep_to_itself(state: &mut State) {
-    let Some(view) = state.view.take() else {
-        return;
-    };
-    state.edits.clear();
-    let entry = &state.entry;
-    state.entry = Arc::new(TreeEntry::new(
-        entry.inode,
-        entry.parent,
-        entry.version,
-        entry.writer,
-        entry.mtime,
-        Arc::clone(&entry.name),
-        Content::File(Bytes::from(view)),
-    ));
-}
-
-fn tree_len(tree: &Tree, handle: &FileHandle) -> usize {
-    let entry = tree.get(handle.file.inode);
-    entry.map_or(0, |entry| entry.size() as usize)
 }

@@ -47,10 +47,13 @@ const SENT_BACK_MAX: usize = 4096;
 /// process that asked is scheduled again.
 const NAME_CACHED_MAX: Duration = Duration::from_secs(60);
 
-/// Notifications that take no lock in the kernel for which a caller of the file system could wait.
+/// Notifications to the kernel. Only `drop_pages` takes a lock there for which a caller of the file system could wait.
 pub(crate) trait Kernel: fmt::Debug + Send + Sync {
     /// Drops the attributes of an inode, and ignores those in replies that are under way.
     fn drop_attributes(&self, ino: u64);
+
+    /// Drops its pages too, after storing those that a mapping has changed.
+    fn drop_pages(&self, ino: u64);
 
     /// Whether a thread may still be taking in an answer that was sent to it.
     fn is_running(&self, thread: u32) -> bool;
@@ -107,6 +110,23 @@ impl Retired {
     }
 }
 
+/// The pages that the kernel has of an inode; the module `pages` explains why they matter.
+#[derive(Debug, Default)]
+pub(super) struct Pages {
+    /// Whether it may have filled any since it last began to drop them.
+    pub(super) are_filled: bool,
+    /// How many notifications are dropping them.
+    pub(super) drops: usize,
+    /// During a direct write: up to which length of the file they have its data.
+    pub(super) valid_len: Option<u64>,
+}
+
+impl Pages {
+    pub(super) fn may_exist(&self) -> bool {
+        self.are_filled || self.drops > 0
+    }
+}
+
 /// An inode of the kernel.
 #[derive(Debug)]
 pub(super) struct KnownInode {
@@ -120,6 +140,7 @@ pub(super) struct KnownInode {
     pub(super) page_readers: usize,
     pub(super) retired: Option<Retired>,
     pub(super) is_shared: bool,
+    pub(super) pages: Pages,
     /// Whether an open must drop its pages. Set until a reader has surely done so.
     pub(super) has_stale_pages: bool,
     /// Whether it has been open ever since it became shared.
@@ -167,6 +188,8 @@ pub(super) struct Known {
     pub(super) numbers: Numbers,
     spares: u64,
     kernel: Option<Arc<dyn Kernel>>,
+    /// Whether a handle with direct I/O can have a shared mapping.
+    pub(super) maps_direct_files: bool,
     /// Threads whose open was answered with `ESTALE`, and the inode that they had come to.
     sent_back: BTreeMap<u32, u64>,
     /// By the inode of their directory.
@@ -263,6 +286,7 @@ impl Known {
             page_readers: 0,
             retired: None,
             is_shared,
+            pages: Pages::default(),
             has_stale_pages: is_shared,
             has_old_handles: false,
             answers: Answers::default(),

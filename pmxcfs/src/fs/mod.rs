@@ -6,8 +6,9 @@
 //!
 //! Invariants:
 //! * reads use a published snapshot and never wait for a change;
-//! * a file is published with one operation per close or fsync. Only a shell's appends come in between (`redirection`);
-//! * writes that no close waits for are published before later ones (`leftovers`);
+//! * an appending write is one operation, which is applied when it returns (`write`, `pages`). Other writes are published
+//!   with one operation per close or fsync (`flush`);
+//! * the writes to a file take effect in the order in which they were made, through whichever handles (`unpublished`);
 //! * a tree is shown, to the kernel and to `pve2`, only when nothing that the kernel has cached can
 //!   contradict it (`known`, `observe`). That takes no lock in the kernel, so it never waits.
 //!
@@ -36,6 +37,7 @@ mod access;
 mod answers;
 mod attr;
 mod change;
+mod closes;
 mod cluster_id;
 mod contest;
 mod directory;
@@ -47,17 +49,19 @@ mod gone;
 mod invalidations;
 mod known;
 mod late;
-mod leftovers;
 mod link;
 mod listing;
 mod names;
 mod numbers;
 mod observe;
 mod open;
+mod pages;
 mod pending_writes;
 mod redirection;
 pub mod testing;
+mod unpublished;
 mod virt;
+mod write;
 
 use std::{
     fmt,
@@ -67,12 +71,11 @@ use std::{
 pub(crate) use access::Access;
 pub(crate) use attr::{Attr, Kind, SetAttr, TimeChange};
 pub(crate) use change::ChangeDone;
+pub use closes::FlushProbe;
 pub(crate) use contest::{Contested, Halt};
 pub use error::FsError;
 pub(crate) use files::{OpenRequest, Opened};
-pub(crate) use flush::FlushDone;
-pub use flush::FlushProbe;
-pub(crate) use flush::OnFailure;
+pub(crate) use flush::{FlushDone, Job};
 pub(crate) use gone::NAME_LIFETIME;
 pub(crate) use invalidations::{Invalidation, InvalidationQueue, NameBatch};
 pub(crate) use known::Kernel;
@@ -80,9 +83,9 @@ pub(crate) use observe::{differences, differing_names};
 pub(crate) use open::Lookalike;
 #[cfg(test)]
 use pending_writes::PendingWrites;
-pub(crate) use redirection::Awaited;
 pub use virt::StatusSource;
 pub(crate) use virt::{Virtual, vmlist};
+pub(crate) use write::{Placement, WriteRequest};
 
 use corosync_os::locks::Unpoisoned as _;
 use corosync_os::memory::Peak;

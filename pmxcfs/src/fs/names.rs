@@ -48,6 +48,9 @@ impl Fs {
         let Some(attr) = self.lookup_in(&mut known, dir, name)? else {
             return Ok(None);
         };
+        let attr = known
+            .check_pages(attr.ino, attr)
+            .inspect_err(|_| known.forget(attr.ino, 1))?;
         known.tell(attr.ino, pid);
         known.found_by_name(attr.ino, pid);
         let lasts = match known.node(attr.ino) {

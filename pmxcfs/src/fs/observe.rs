@@ -186,7 +186,10 @@ impl Follower<'_> {
             open.state().gone.get_or_insert(by);
             self.fs.open.detach(open);
         }
-        let written = open.filter(|open| open.state().can_be_written());
+        let written = open.filter(|open| {
+            let state = open.state();
+            state.can_be_written() || state.is_dirty()
+        });
         let vacant = self.known.current(old.inode);
         // Writers stay with the removed file, and need the inode for it.
         let vacant = vacant.filter(|_| is_replaced && written.is_none());
@@ -237,11 +240,9 @@ impl Follower<'_> {
             let mut state = open.state();
             state.entry = Arc::clone(new);
             if !same {
-                // This is the operation that a handle waits for: its edits are in the tree now, and
+                // This is the operation that a publication waits for: its edits are in the tree now, and
                 // must not be applied a second time.
-                for edits in state.edits.values_mut() {
-                    is_awaited |= edits.publishing.take().is_some();
-                }
+                is_awaited = state.unpublished.note_applied();
             }
             let differs = !same && state.rebuild();
             drop(state);

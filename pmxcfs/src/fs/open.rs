@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `OpenFiles::by_inode` | the set of open files | it is searched, never during a change |
 //! | [`Publication`] | one publication of a file at a time | a change is ordered, which takes long |
-//! | `OpenFile::state` | sessions, view, last published entry | bytes are copied |
+//! | `OpenFile::state` | unpublished writes, view, last published entry | bytes are copied |
 //!
 //! Lock order: the publication before `by_inode` before `state`. The observer only takes the last
 //! two, so it never waits for a change.
@@ -21,9 +21,14 @@ use std::{
 
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
-use pmxcfs_core::memdb::{Inode, TreeEntry};
+use pmxcfs_core::memdb::{Content, Inode, TreeEntry};
 
-use super::{FsError, Virtual, directory::Directory, draft::Draft, pending_writes::PendingWrites};
+use super::{
+    FsError, Virtual,
+    directory::Directory,
+    draft::Draft,
+    unpublished::{Batch, Owner, Unpublished},
+};
 
 /// Which node removed an open file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,49 +49,24 @@ pub(super) enum Redirection {
     Checked,
 }
 
-/// Pending edits of one handle.
-#[derive(Debug, Default)]
-pub(super) struct Edits {
-    /// Not yet submitted.
-    pub(super) pending: PendingWrites,
-    /// Submitted, but not yet applied.
-    pub(super) publishing: Option<PendingWrites>,
-    /// Order of the last write among all handles of the file.
-    pub(super) last_write: u64,
-    /// Offset and error of a refused write or truncation. The file is not published without that edit,
-    /// unless it is truncated at or before the offset.
-    pub(super) failed: Option<(usize, FsError)>,
-    /// Time set after the last write; it must survive the publication of the edits.
-    pub(super) mtime: Option<u32>,
-    /// ID of the last process that wrote.
-    pub(super) writer_pid: u32,
-    /// Whether the last write came from a mapping.
-    pub(super) is_mapped: bool,
-}
-
-impl Edits {
-    fn is_idle(&self) -> bool {
-        self.pending.is_empty() && self.publishing.is_none() && self.failed.is_none()
-    }
-}
-
 /// What a handle keeps besides its edits.
 #[derive(Debug, Default)]
 pub(super) struct Use {
-    /// Access mode and `O_APPEND`.
-    flags: i32,
+    /// Access mode, and `O_APPEND` as of its last write.
+    pub(super) flags: i32,
     /// If it only reads, and bypasses the kernel's pages: the inode through which it was opened.
     direct: Option<u64>,
     /// What a handle that only reads saw before another node overwrote the file.
     pub(super) kept: Option<Bytes>,
+    /// Offset and error of a refused write or truncation. Its edits are not published without that one,
+    /// unless it truncates the file at or before the offset.
+    pub(super) failed: Option<(usize, FsError)>,
     /// Why its edits were dropped. What it writes later would be a file without its start.
     pub(super) refused: Option<FsError>,
     /// Whether one of its descriptors was closed.
     pub(super) was_flushed: bool,
     /// Whether its last descriptor was closed. The kernel may release it much later.
     pub(super) is_closed: bool,
-    /// Whether the kernel has released it.
-    pub(super) is_released: bool,
     /// The thread that opened it; 0 if unknown.
     pub(super) opener: u32,
     /// The thread that has written last, or else that one.
@@ -94,6 +74,14 @@ pub(super) struct Use {
     pub(super) redirection: Redirection,
     /// Where its last write ended. Its descriptors show that position, unless they seek.
     pub(super) position: u64,
+}
+
+impl Use {
+    /// `F_SETFL` sends no request, so only a write shows whether the handle appends.
+    pub(super) fn note_write(&mut self, pid: u32, position: u64, appends: bool) {
+        (self.last_user, self.position) = (pid, position);
+        self.flags = self.flags & !libc::O_APPEND | if appends { libc::O_APPEND } else { 0 };
+    }
 }
 
 /// Another handle of a file, with the same open flags. The fields are those of [`Use`].
@@ -110,9 +98,8 @@ pub(super) struct State {
     /// The last published entry; kept after its removal.
     pub(super) entry: Arc<TreeEntry>,
     pub(super) gone: Option<RemovedBy>,
-    /// Pending edits by handle; only handles with edits are listed.
-    pub(super) edits: BTreeMap<u64, Edits>,
-    /// Content of the file with all edits applied; set if and only if there are edits.
+    pub(super) unpublished: Unpublished,
+    /// Content of the file with those writes; set if and only if there are any.
     pub(super) view: Option<Vec<u8>>,
     /// Time of the last write, seconds since 1970.
     pub(super) mtime: u32,
@@ -121,7 +108,6 @@ pub(super) struct State {
     pub(super) handles: BTreeMap<u64, Use>,
     /// The handle that was opened last for writing.
     pub(super) newest: u64,
-    writes: u64,
     /// Space that the file takes beyond what the tree counts.
     pub(super) claimed: u64,
 }
@@ -154,40 +140,34 @@ impl State {
         (len.saturating_sub(self.committed()) + held.saturating_sub(len)) as u64
     }
 
-    /// Total bytes held by its handles.
-    fn held(&self) -> usize {
-        let edits = self.edits.values();
-        edits.map(|edits| edits.pending.held()).sum()
+    pub(super) fn owner(&self, handle: u64) -> Owner {
+        let flags = self.handles.get(&handle).map_or(0, |it| it.flags);
+        let can_map = flags & libc::O_ACCMODE == libc::O_RDWR;
+        Owner { handle, can_map }
     }
 
-    /// Total bytes held after a handle has written `brought` bytes, for a file of length `len`.
-    pub(super) fn held_after(&self, handle: u64, brought: usize, len: usize) -> usize {
-        let own = self.edits.get(&handle);
-        let own = own.map_or(0, |edits| edits.pending.held());
-        self.held() - own + (own + brought).min(len)
+    /// Whether the close of a handle has to publish edits, or to report that one was refused.
+    pub(super) fn has_edits(&self, handle: u64) -> bool {
+        let has_failed = |it: &Use| it.failed.is_some();
+        self.unpublished.has(self.owner(handle))
+            || self.handles.get(&handle).is_some_and(has_failed)
     }
 
-    /// Edits of a handle and the view, for an edit made now.
-    pub(super) fn edit(&mut self, handle: u64, now: u32) -> (&mut Edits, &mut Vec<u8>) {
-        self.writes += 1;
+    /// For an edit that a handle makes now: its batch, the length of the file without that, and the view.
+    pub(super) fn edit(&mut self, handle: u64, now: u32) -> (&mut Batch, usize, &mut Vec<u8>) {
         self.mtime = now;
         let view = self.view.get_or_insert_with(|| self.entry.data().to_vec());
-        let edits = self.edits.entry(handle).or_default();
-        edits.last_write = self.writes;
-        (edits.mtime, edits.is_mapped) = (None, false);
-        (edits, view)
+        let (batch, base) = self.unpublished.next_of(handle, self.entry.size() as usize);
+        (batch, base, view)
     }
 
-    /// Keeps a time that is set while there are edits, as publishing them would change it; returns
-    /// false if there are none. `handle` is the one through which the time was set, if known.
-    pub(super) fn keep_mtime(&mut self, handle: Option<u64>, mtime: u32) -> bool {
-        let last = self.edits.iter().max_by_key(|(_, edits)| edits.last_write);
-        let last = last.map(|(id, _)| *id);
-        let handle = handle.filter(|id| self.edits.contains_key(id)).or(last);
-        let Some(edits) = handle.and_then(|id| self.edits.get_mut(&id)) else {
+    /// Keeps a time that is set while writes are waiting, as publishing them would change it; returns
+    /// false if none are.
+    pub(super) fn keep_mtime(&mut self, mtime: u32) -> bool {
+        let Some(batch) = self.unpublished.newest() else {
             return false;
         };
-        edits.mtime = Some(mtime);
+        batch.mtime = Some(mtime);
         self.mtime = mtime;
         true
     }
@@ -196,31 +176,37 @@ impl State {
     ///
     /// Returns whether the content changed, so that cached pages are stale.
     pub(super) fn rebuild(&mut self) -> bool {
-        self.edits.retain(|_, edits| !edits.is_idle());
         let base = self.entry.data();
         let before = self.view.take();
-        if !self.edits.is_empty() {
-            let mut view = base.to_vec();
-            let mut in_order: Vec<_> = self.edits.values().collect();
-            in_order.sort_by_key(|edits| edits.last_write);
-            for edits in in_order {
-                if let Some(pending) = &edits.publishing {
-                    pending.apply(&mut view);
-                }
-                edits.pending.apply(&mut view);
-            }
-            self.view = Some(view);
+        if !self.unpublished.is_empty() {
+            self.unpublished.apply(self.view.insert(base.to_vec()));
         }
         let after = self.view.as_deref().unwrap_or(&base);
         before.is_some_and(|before| before != after)
     }
 
+    /// Applies the edits to a file that this node has removed, for its remaining handles.
+    pub(super) fn keep_to_itself(&mut self) {
+        let entry = &self.entry;
+        let mut content = entry.data().to_vec();
+        self.unpublished.drain_into(&mut content);
+        self.entry = Arc::new(TreeEntry::new(
+            entry.inode,
+            entry.parent,
+            entry.version,
+            entry.writer,
+            entry.mtime,
+            Arc::clone(&entry.name),
+            Content::File(Bytes::from(content)),
+        ));
+        self.view = None;
+    }
+
     /// The draft, if the file is new or has edits.
     pub(super) fn draft(&mut self) -> Option<&mut Draft> {
         if self.draft.is_none() {
-            let last = self.edits.iter().max_by_key(|(_, edits)| edits.last_write);
-            self.draft = last.map(|(handle, _)| Draft {
-                handle: *handle,
+            self.draft = self.unpublished.last_writer().map(|handle| Draft {
+                handle,
                 ..Draft::default()
             });
         }
@@ -241,17 +227,46 @@ impl State {
     /// Notes a refused edit at this offset. The earlier edits of the handle, if it has any, would make
     /// an empty or incomplete file.
     pub(super) fn fail_edit(&mut self, handle: u64, offset: usize, error: &FsError) {
-        if let Some(edits) = self.edits.get_mut(&handle) {
-            let from = edits.failed.as_ref().map_or(offset, |it| it.0.min(offset));
-            edits.failed = Some((from, error.clone()));
+        if self.has_edits(handle) {
+            self.fail(handle, offset, error);
         }
     }
 
-    /// Drops all edits of a handle, and any that it makes later.
-    pub(super) fn refuse(&mut self, handle: u64, error: &FsError) {
-        self.edits.remove(&handle);
+    /// The same, for an edit that later ones rely on too.
+    pub(super) fn fail(&mut self, handle: u64, offset: usize, error: &FsError) {
         if let Some(it) = self.handles.get_mut(&handle) {
-            it.refused = Some(error.clone());
+            let from = it.failed.as_ref().map_or(offset, |it| it.0.min(offset));
+            it.failed = Some((from, error.clone()));
+        }
+    }
+
+    /// Drops the edits of the handles of which one was refused, so that no publication takes them along.
+    pub(super) fn refuse_incomplete(&mut self) {
+        let take = |(id, it): (&u64, &mut Use)| Some((*id, it.failed.take()?.1));
+        while let Some((handle, error)) = self.handles.iter_mut().find_map(take) {
+            self.refuse(handle, &error);
+        }
+    }
+
+    /// Drops all edits of a handle, and any that it makes later. The caller rebuilds the view.
+    pub(super) fn refuse(&mut self, handle: u64, error: &FsError) {
+        if let Some(it) = self.handles.get_mut(&handle) {
+            it.refused.get_or_insert_with(|| error.clone());
+        }
+        self.drop_refused(error);
+    }
+
+    /// Drops the edits of refused handles. Handles that have written in turns with them are refused too.
+    pub(super) fn drop_refused(&mut self, error: &FsError) {
+        loop {
+            let is_refused = |id| self.handles.get(&id).is_none_or(|it| it.refused.is_some());
+            let authors = self.unpublished.drop_where(is_refused);
+            if authors.is_empty() {
+                return;
+            }
+            for (_, it) in self.handles.iter_mut().filter(|it| authors.contains(it.0)) {
+                it.refused.get_or_insert_with(|| error.clone());
+            }
         }
     }
 
@@ -328,13 +343,12 @@ impl OpenFile {
             state: Mutex::new(State {
                 entry: Arc::clone(entry),
                 gone: None,
-                edits: BTreeMap::new(),
+                unpublished: Unpublished::default(),
                 view: None,
                 mtime: 0,
                 draft: None,
                 handles: BTreeMap::new(),
                 newest: 0,
-                writes: 0,
                 claimed: 0,
             }),
         }
@@ -402,7 +416,7 @@ impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
         let state = &mut *self.state;
         let claim = if state.is_dirty() || state.gone.is_some() {
-            state.claim(state.len(), state.held())
+            state.claim(state.len(), state.unpublished.held())
         } else {
             0
         };
@@ -447,11 +461,13 @@ pub(super) struct FileHandle {
     pub(super) file: Arc<OpenFile>,
     /// The inode of the kernel through which it was opened.
     pub(super) ino: u64,
-    /// Whether it can read, and does so from the pages of that inode.
+    /// Whether it can read or map the pages of that inode.
     pub(super) reads_pages: bool,
+    /// Whether its writes bypass them (`pages`).
+    pub(super) writes_directly: bool,
     /// ID of the process that opened it.
     pub(super) pid: u32,
-    /// Open flags that the descriptor shows.
+    /// Access mode and `O_APPEND` when it was opened.
     pub(super) flags: i32,
     /// When it was opened, since the boot.
     pub(super) opened_at: std::time::Duration,
@@ -468,7 +484,7 @@ pub(super) struct OpenFiles {
 
 impl OpenFiles {
     /// Opens the file of `entry`; one that `is_removed` belongs to the new handle alone. The caller
-    /// keeps the observer out.
+    /// keeps the observer out. A handle that `is_direct` bypasses the kernel's pages, except in mappings.
     pub(super) fn open(
         &self,
         (entry, is_removed): (&Arc<TreeEntry>, bool),
@@ -487,9 +503,10 @@ impl OpenFiles {
             Arc::clone(by_inode.entry(entry.inode).or_insert_with(new))
         };
         let id = self.next_handle();
+        let is_direct_reader = is_direct && !can_write(flags);
         let used = Use {
             flags,
-            direct: is_direct.then_some(ino),
+            direct: is_direct_reader.then_some(ino),
             opener: pid,
             last_user: pid,
             ..Use::default()
@@ -505,7 +522,8 @@ impl OpenFiles {
             id,
             file,
             ino,
-            reads_pages: !is_direct && flags & libc::O_ACCMODE != libc::O_WRONLY,
+            reads_pages: !is_direct_reader && flags & libc::O_ACCMODE != libc::O_WRONLY,
+            writes_directly: is_direct && can_write(flags),
             pid,
             flags,
             opened_at: pmxcfs_client::clock::since_boot(),
@@ -587,9 +605,6 @@ impl OpenFiles {
         let mut state = closed.file.state();
         let draft = state.draft.take_if(|draft| draft.handle == handle);
         state.handles.remove(&handle);
-        if state.edits.remove(&handle).is_some() {
-            state.rebuild();
-        }
         let is_last = state.handles.is_empty();
         if is_last
             && let Entry::Occupied(found) = by_inode.entry(closed.file.inode)
@@ -620,7 +635,6 @@ mod tests {
     use std::{sync::mpsc, thread};
 
     use super::*;
-    use pmxcfs_core::memdb::Content;
 
     #[test]
     fn end_of_publication_wakes_each_waiter_in_turn() {

@@ -63,12 +63,6 @@ impl PendingWrites {
         self.written + self.tail.len()
     }
 
-    /// Whether the file was truncated to zero length, as at the start of a rewrite.
-    #[must_use]
-    pub(crate) fn is_emptied(&self) -> bool {
-        self.fixed == Some(0)
-    }
-
     /// The kind of the operation that publishes these edits over a base of that length.
     pub(super) fn kind_of(&self, op: &Op, base: usize) -> WriteKind {
         let has_more = matches!(op, Op::Write { data, .. } if data.len() > self.held());
@@ -159,6 +153,15 @@ impl PendingWrites {
 
     /// The same; with `is_whole`, the operation has the file's whole content.
     pub(super) fn publication(&self, path: Bytes, base: &[u8], is_whole: bool) -> Option<Op> {
+        if self.has_tail() && !self.has_extents() {
+            // An append does not depend on the base, so a long log is not copied for each line.
+            return Some(Op::Write {
+                path,
+                offset: u32::try_from(base.len()).unwrap_or(u32::MAX),
+                data: Bytes::copy_from_slice(&self.tail),
+                truncate: false,
+            });
+        }
         let mut result = base[..base.len().min(self.keep)].to_vec();
         if self.keep < base.len() {
             // The length is then fixed, so `apply` does not depend on the length of the base.

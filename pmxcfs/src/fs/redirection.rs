@@ -1,42 +1,29 @@
-//! Saves of shells, which ignore the errors of `close`, and may keep a log open for ever.
+//! Saves of shells, which ignore the errors of `close`.
 //!
-//! A shell opens the file, copies the descriptor and closes one of the two; after `exec 3>>FILE`, it does so at each use.
-//! So a handle is a *redirection* once the thread that has opened it, or has written last, closes a descriptor. Children
-//! that close inherited descriptors do not make it one.
+//! A shell opens the file, copies the descriptor and closes one of the two. So a handle is a *redirection* once the
+//! thread that has opened it, or has written last, closes a descriptor. Children that close inherited descriptors do not
+//! make it one.
 //!
-//! | a redirection that | its write returns when |
-//! |---|---|
-//! | appends | the data is published |
-//! | does anything else | the first time: the cluster has been reached. The file is published whole, at the last close |
-//!
-//! Other saves take no additional step.
+//! The first write of a redirection returns when the cluster has been reached. The file is still published whole, at the
+//! last close. Other saves take no additional step.
 
 use std::sync::Arc;
 
-use pmxcfs_core::{dcdb::ProposeError, layout::CONF, memdb::Inode};
+use pmxcfs_core::dcdb::ProposeError;
 
 use super::{
     FlushDone, Fs, FsError,
-    flush::OnFailure,
-    open::{Redirection, State},
+    open::{FileHandle, Redirection},
 };
 
-/// What a write waits for before it returns.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Awaited {
-    Publication,
-    Round,
-}
-
-impl State {
-    /// Whether a handle is a redirection, and has appends that can be published by themselves.
-    fn has_shell_appends(&self, handle: u64) -> bool {
-        // The configuration is checked and applied as a whole.
-        let is_conf = self.entry.parent == Inode::ROOT && *self.entry.name == *CONF.as_bytes();
-        let (used, edits) = (self.handles.get(&handle), self.edits.get(&handle));
-        used.is_some_and(|it| it.redirection != Redirection::No)
-            && edits.is_some_and(|it| it.pending.has_tail() && !it.pending.has_extents())
-            && !is_conf
+impl Redirection {
+    /// Returns whether this write has to reach the cluster.
+    pub(super) fn begin_write(&mut self) -> bool {
+        let is_first = *self == Self::New;
+        if is_first {
+            *self = Self::Checked;
+        }
+        is_first
     }
 }
 
@@ -53,37 +40,15 @@ impl Fs {
         }
     }
 
-    /// Whether a close publishes a handle although copies of its descriptor remain.
-    pub(crate) fn has_shell_appends(&self, handle: u64) -> bool {
-        let file = self.open.file(handle);
-        file.is_ok_and(|file| file.file.state().has_shell_appends(handle))
-    }
-
-    /// What the write that a handle has just taken has to wait for, if anything.
-    pub(crate) fn awaited_by_write(&self, handle: u64) -> Option<Awaited> {
-        let file = self.open.file(handle).ok()?;
-        let mut state = file.file.state();
-        if state.has_shell_appends(handle) {
-            return Some(Awaited::Publication);
-        }
-        let used = state.handles.get_mut(&handle)?;
-        (used.redirection == Redirection::New).then(|| {
-            used.redirection = Redirection::Checked;
-            Awaited::Round
-        })
-    }
-
     /// Calls `done` once the cluster has been reached. If it cannot be, the file keeps its old content.
-    pub(crate) fn await_round(self: &Arc<Self>, handle: u64, done: FlushDone) {
-        let file = match self.open.file(handle) {
-            Ok(file) => file,
-            Err(error) => return done(Err(error)),
-        };
+    pub(super) fn await_round(self: &Arc<Self>, handle: FileHandle, done: FlushDone) {
         let fs = Arc::clone(self);
         let answer = move |result: Result<u32, ProposeError>| {
             let result = result.map(drop).map_err(FsError::from);
             if let Err(error) = &result {
-                fs.finish(&file, Some(error), OnFailure::Discard);
+                let mut state = handle.file.state();
+                state.refuse(handle.id, error);
+                fs.rebuild(&handle.file, state);
             }
             done(result);
         };

@@ -26,11 +26,12 @@ use super::{
     reply::{self, Lifetimes},
     serve::Turns,
     table::Mount,
+    writes::Write,
 };
 use crate::{
     fs::{
-        Attr, Awaited, FlushDone, Fs, FsError, Halt, OnFailure, OpenRequest, Opened, SetAttr,
-        TimeChange,
+        Attr, FlushDone, Fs, FsError, Halt, OpenRequest, Opened, Placement, SetAttr, TimeChange,
+        WriteRequest,
     },
     metrics::METRICS,
 };
@@ -135,6 +136,7 @@ impl Adapter {
                     Halt::Contested(ino) => fs.decide(ino, |file| holders::is_held(&number, file)),
                     Halt::GoneNames(dir) => fs.await_names(dir),
                     Halt::Group(name) => fs.await_group(&name),
+                    Halt::Pages(ino) => fs.drop_pages(ino),
                     Halt::OldSize(left) => clock::pause(left),
                 }
                 fs.catch_up();
@@ -165,21 +167,12 @@ impl Adapter {
 
     /// Returns a callback that replies when a change is done.
     fn changed(&self, reply: ReplyEmpty) -> FlushDone {
-        self.counted(move |result| reply::empty(reply, result))
-    }
-
-    /// Counts a change as under way until `answer` is called.
-    fn counted(&self, answer: impl FnOnce(Result<(), FsError>) + Send + 'static) -> FlushDone {
-        let (start, under_way) = (clock::monotonic(), self.blocking.call());
-        Box::new(move |result| {
-            answer(result);
-            METRICS.changes.record(clock::monotonic() - start);
-            drop(under_way);
-        })
+        self.blocking
+            .counted(move |result| reply::empty(reply, result))
     }
 
     fn set_attr(&self, ino: u64, handle: Option<u64>, set: SetAttr, reply: ReplyAttr) {
-        let answer = move |fs: &Fs| {
+        let answer = move |fs: &Arc<Fs>| {
             fs.disturbing(ino, Some(set.pid), || {
                 reply::attr(reply, fs.setattr(ino, handle, &set), Lifetimes::of(fs));
             });
@@ -194,36 +187,10 @@ impl Adapter {
     fn close(&self, handle: u64, pid: u32, reply: ReplyEmpty) {
         match self.copies.is_last(&self.fs, handle, pid) {
             Ok(true) => self.fs.note_closed(handle),
-            Ok(false) if self.fs.has_shell_appends(handle) => {}
             result => return reply::empty(reply, result.map(drop)),
         }
-        self.publish(handle, OnFailure::Discard, self.changed(reply));
-    }
-
-    /// Publishes the edits of a handle; on a separate thread if they have to wait for others.
-    fn publish(&self, handle: u64, on_failure: OnFailure, done: FlushDone) {
-        if let Err(done) = self.fs.flush_then(handle, on_failure, done) {
-            let fs = Arc::clone(&self.fs);
-            self.blocking
-                .run(move || done(fs.flush_or(handle, on_failure)));
-        }
-    }
-
-    /// Answers a `write` call whose data a handle has taken.
-    fn written(&self, from: &Request, handle: u64, count: u32, reply: ReplyWrite) {
-        let Some(awaited) = self.fs.awaited_by_write(handle) else {
-            return reply.written(count);
-        };
-        let done = self.counted(move |result| match result {
-            Ok(()) => reply.written(count),
-            Err(error) => reply.error(reply::errno(&error)),
-        });
-        match awaited {
-            Awaited::Round => self.fs.await_round(handle, done),
-            Awaited::Publication => {
-                Caller::serve(caller(from), || self.publish(handle, OnFailure::Skip, done));
-            }
-        }
+        let done = self.changed(reply);
+        self.blocking.run_any(self.fs.flush_then(handle, done));
     }
 
     fn last_close(&self, handle: u64, reply: ReplyEmpty) {
@@ -236,7 +203,8 @@ impl Adapter {
             fs.close(handle, published);
             answer(Ok(()));
         };
-        self.publish(handle, OnFailure::Discard, Box::new(close));
+        self.blocking
+            .run_any(self.fs.flush_then(handle, Box::new(close)));
     }
 }
 
@@ -256,6 +224,9 @@ impl Filesystem for Adapter {
         config
             .add_capabilities(CAPABILITIES & config.capabilities())
             .map_err(|refused| io::Error::other(format!("{refused:?} cannot be used")))?;
+        if !missing.contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP) {
+            self.fs.allow_direct_mappings();
+        }
         // The parts of one direct write have to arrive in order.
         config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         config
@@ -297,7 +268,7 @@ impl Filesystem for Adapter {
         let group = Cell::new(self.fs.pending_group(ino.0));
         let stat = move |fs: &Fs| match (group.take(), handle) {
             (Some(name), _) => Err(Halt::Group(name)),
-            (None, Some(handle)) => Ok(fs.attr_for_read(ino.0, handle.0)?),
+            (None, Some(handle)) => fs.attr_for_read(ino.0, handle.0),
             (None, None) => fs.stat(ino.0, pid, |readers| {
                 let is_caller = |reader: &u32| descriptors::is_same_process(*reader, pid);
                 readers.contains(&pid) || readers.iter().any(is_caller)
@@ -423,7 +394,8 @@ impl Filesystem for Adapter {
             }
             let from = (dir.0, name.as_bytes());
             let to = (new_dir.0, new_name.as_bytes());
-            self.fs.rename_then(from, to, self.changed(reply));
+            let done = self.changed(reply);
+            self.blocking.run_any(self.fs.rename_then(from, to, done));
         });
     }
 
@@ -509,8 +481,8 @@ impl Filesystem for Adapter {
 
     fn write(
         &self,
-        request: &Request,
-        _: INodeNo,
+        from: &Request,
+        ino: INodeNo,
         handle: FileHandle,
         offset: u64,
         data: &[u8],
@@ -519,20 +491,30 @@ impl Filesystem for Adapter {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        // Writes from mapped pages have a fixed offset; only write calls append.
-        let from_pages = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let append = flags.0 & libc::O_APPEND != 0 && !from_pages;
-        let pid = request.pid();
-        let request = || match self.fs.write(handle.0, offset, data, append, pid) {
-            Ok(written) if from_pages => {
-                self.fs.note_mapped(handle.0);
-                reply.written(written);
-            }
-            Ok(written) => self.written(request, handle.0, written, reply),
-            Err(error) => reply.error(reply::errno(&error)),
+        let placement = match flags.0 & libc::O_APPEND {
+            _ if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) => Placement::Mapped,
+            0 => Placement::Offset,
+            _ => Placement::End,
         };
+        let write = Write {
+            fs: Arc::clone(&self.fs),
+            blocking: self.blocking.clone(),
+            ino: ino.0,
+            request: WriteRequest {
+                handle: handle.0,
+                offset,
+                placement,
+                pid: from.pid(),
+            },
+            is_direct: placement != Placement::Mapped && self.fs.writes_directly(handle.0),
+            is_synchronous: flags.0 & libc::O_DSYNC != 0,
+            reply,
+        };
+        if placement == Placement::End || write.is_synchronous {
+            return self.serve_author(from, || write.serve(data));
+        }
         // It reads nothing from the tree, so a node without its lease need not ask the others for each block.
-        self.schedule(request, true);
+        self.schedule(|| write.serve(data), true);
     }
 
     fn flush(
@@ -556,7 +538,7 @@ impl Filesystem for Adapter {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.fs.note_released(handle.0);
+        self.fs.note_closed(handle.0);
         self.serve(|| self.last_close(handle.0, reply));
     }
 

@@ -9,7 +9,13 @@ use std::{
 };
 
 use corosync_os::locks::Unpoisoned as _;
+use pmxcfs_client::clock;
 use pmxcfs_core::dcdb::Caller;
+
+use crate::{
+    fs::{FlushDone, FsError, Job},
+    metrics::METRICS,
+};
 
 /// Maximum number of threads. Further calls are queued: they wait for the same total order anyway.
 const THREADS_MAX: usize = 64;
@@ -18,8 +24,6 @@ const THREADS_MAX: usize = 64;
 const IDLE: Duration = Duration::from_secs(10);
 
 const STACK_BYTES: usize = 512 << 10;
-
-type Job = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct State {
@@ -65,6 +69,26 @@ impl Blocking {
             drop(state);
             self.0.work.notify_one();
         }
+    }
+
+    /// Runs the job that a call has left, if any.
+    pub(super) fn run_any(&self, job: Option<Job>) {
+        if let Some(job) = job {
+            self.run(job);
+        }
+    }
+
+    /// Counts a change as under way until `answer` is called.
+    pub(super) fn counted(
+        &self,
+        answer: impl FnOnce(Result<(), FsError>) + Send + 'static,
+    ) -> FlushDone {
+        let (start, under_way) = (clock::monotonic(), self.call());
+        Box::new(move |result| {
+            answer(result);
+            METRICS.changes.record(clock::monotonic() - start);
+            drop(under_way);
+        })
     }
 
     /// Counts a call without a thread, until the returned guard is dropped.

@@ -5,6 +5,8 @@
 //! anything is written: publishing at that point would show an empty file to the whole cluster. So
 //! the descriptors of the processes involved are checked in `/proc`.
 //!
+//! An append leaves nothing to publish, so its close needs no search.
+//!
 //! A wrong "remains" delays the operation until the kernel releases the file, right after the close
 //! has returned. A wrong "none remains" publishes too early: another node may see a partly written
 //! file. So every descriptor is checked, and a search that fails counts as "remains". And if the
@@ -142,12 +144,8 @@ fn remains(wanted: &Wanted<'_>, pid: u32) -> io::Result<bool> {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(false),
         found => found,
     };
-    let editor = if probe.writer == 0 {
-        probe.opener
-    } else {
-        probe.writer
-    };
-    if !is_same_process(editor, pid) && visible(matching(wanted, editor).map(|it| !it.is_empty()))?
+    let writer = probe.writer;
+    if !is_same_process(writer, pid) && visible(matching(wanted, writer).map(|it| !it.is_empty()))?
     {
         return Ok(true);
     }
@@ -402,7 +400,6 @@ mod tests {
             flags: libc::O_WRONLY,
             opener: 0,
             writer: 0,
-            others: 0,
             emptied: true,
         };
         let number = metadata.dev();
@@ -459,7 +456,6 @@ mod tests {
             flags: libc::O_WRONLY,
             opener: 0,
             writer: 0,
-            others: 0,
             emptied: true,
         };
         let wanted = Wanted {
@@ -514,7 +510,6 @@ mod tests {
             flags: libc::O_WRONLY | libc::O_APPEND,
             opener: 0,
             writer: 0,
-            others: 0,
             emptied: false,
         };
         let probe = Wanted {

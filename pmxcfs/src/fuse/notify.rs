@@ -1,6 +1,6 @@
 //! Invalidates the kernel's cache after changes.
 //!
-//! What new calls depend on is done by [`AtOnce`]. The rest runs on threads that serve no requests and hold no lock, since the kernel may block them: a name
+//! What calls depend on is done by [`AtOnce`]. The rest runs on threads that serve no requests and hold no lock, since the kernel may block them: a name
 //! can only be invalidated under the lock of its directory, which a change of this node holds until
 //! it is answered. Inodes are invalidated by a separate thread, which only waits for pages that are
 //! being read or written, and names in directories with changes in progress by another, so that
@@ -40,13 +40,17 @@ const PAGES_AFTER: Duration = Duration::from_millis(10);
 /// In a cluster, how long names wait. They are invalidated only to free their inodes.
 const NAMES_AFTER: Duration = Duration::from_secs(5);
 
-/// Notifications for the thread that publishes a tree.
+/// Notifications that are sent by the thread that needs them.
 #[derive(Debug)]
 pub(super) struct AtOnce(pub(super) Notifier);
 
 impl Kernel for AtOnce {
     fn drop_attributes(&self, ino: u64) {
         inval_inode(&self.0, ino, Invalidation::Attributes);
+    }
+
+    fn drop_pages(&self, ino: u64) {
+        inval_inode(&self.0, ino, Invalidation::Content);
     }
 
     fn is_running(&self, thread: u32) -> bool {

@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use fuser::{
     Errno, FileAttr, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyData, ReplyEmpty,
-    ReplyEntry,
+    ReplyEntry, ReplyWrite,
 };
 use pmxcfs_core::timing::KERNEL_CACHE;
 
@@ -104,6 +104,13 @@ pub(super) fn data(reply: ReplyData, result: Result<bytes::Bytes, FsError>) {
     }
 }
 
+pub(super) fn written(reply: ReplyWrite, result: Result<u32, FsError>) {
+    match result {
+        Ok(count) => reply.written(count),
+        Err(error) => reply.error(errno(&error)),
+    }
+}
+
 pub(super) fn attr(reply: ReplyAttr, result: Result<Attr, FsError>, lifetimes: Lifetimes) {
     match result {
         Ok(attr) => reply.attr(&lifetimes.for_attributes(&attr), &attr_of(&attr)),
@@ -152,7 +159,7 @@ pub(super) fn open_flags(opened: Opened, keeps_pages: bool) -> FopenFlags {
     let mut flags = FopenFlags::empty();
     flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps_pages);
     flags.set(FopenFlags::FOPEN_DIRECT_IO, opened.uncached);
-    flags.set(FopenFlags::FOPEN_NOFLUSH, !opened.can_write);
+    flags.set(FopenFlags::FOPEN_NOFLUSH, !opened.can_change);
     flags
 }
 

@@ -284,7 +284,9 @@ fn writes_are_visible_locally_at_once() {
     assert_eq!(fs::metadata(mounted.path("f")).unwrap().len(), 15);
     assert_eq!(mounted.read("f"), b"AB23456789\nmore");
     let mut appender = mounted.open_with("f", File::options().append(true));
+    assert_eq!(mounted.backend.take_log(), []);
     appender.write_all(b"!").unwrap();
+    assert_eq!(mounted.writes_of("f"), ["AB23456789\nmore!"]);
     assert_eq!(mounted.read("f"), b"AB23456789\nmore!");
     file.set_len(3).unwrap();
     assert_eq!(mounted.read("f"), b"AB2");

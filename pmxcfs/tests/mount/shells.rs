@@ -5,7 +5,7 @@ use pmxcfs_core::dcdb::ProposeError;
 use crate::common::Mounted;
 
 #[test]
-fn only_a_redirection_waits_for_a_round_or_appends_in_parts() {
+fn only_a_redirection_waits_for_a_round() {
     let mounted = Mounted::new();
     let forking = "python3 -c 'import os, subprocess
 with open(\"f\", \"a\") as file:
@@ -27,7 +27,7 @@ with open(\"f\", \"a\") as file:
         ),
         ("echo c | tee f", "f", 0, &["c\n"]),
         ("cp f g", "g", 0, &["c\n"]),
-        (forking, "f", 0, &["a\nb\n"]),
+        (forking, "f", 0, &["a\n", "b\n"]),
     ] {
         mounted.sh(script);
         assert_eq!(mounted.writes_of(name), writes, "{script}");

@@ -199,9 +199,14 @@ fn run(orders: &Orders, node: usize, index: u32) -> Result<()> {
     };
     while !orders.dir.join(STOP).exists() {
         let object = *Rng::new(orders.seed ^ orders.burst().0).pick(&Object::ALL);
+        // Two programs of one node that overwrite a file at once mix their texts, as on a local disk.
+        let writers = match object {
+            Object::Overwritten => 1,
+            _ => CLIENTS - 1,
+        };
         let mut has_failed = false;
         for _ in 0..BURST {
-            let request = if index + 1 < CLIENTS && chooser.random.chance(550) {
+            let request = if index < writers && chooser.random.chance(550) {
                 chooser.change(object)
             } else {
                 chooser.read(object)

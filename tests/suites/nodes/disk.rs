@@ -146,7 +146,7 @@ fn text_is_appended_to_new_tree(cluster: &mut Cluster) {
             file.write_all(b", and more")?;
             files::close(file)
         });
-        await_blocked(SYNC_DEADLINE, thread, libc::SYS_close);
+        await_blocked(SYNC_DEADLINE, thread, libc::SYS_write);
         lock.rollback().unwrap();
         append.join().unwrap().unwrap();
     });

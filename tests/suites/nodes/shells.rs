@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tests::expect::await_path;
+use tests::expect::{await_path, await_true};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{binary, needed_peer, needed_release};
@@ -71,8 +71,22 @@ fn lines_of_a_log_that_is_kept_open_outlast_a_restart() {
         await_path(SYNC_DEADLINE, &host.path("/run").join(shell));
         program.unwrap()
     });
+    // Each says when its write has returned: `tee` writes to its files in their order.
+    let logging = "import logging, time; logging.basicConfig(filename='python', format='%(message)s'); \
+                   logging.error('one'); print('one', file=open('/run/python', 'w'), flush=True); time.sleep(600)";
+    let _others = [
+        ("tee", "{ echo one; sleep 600; } | tee -a tee /run/tee"),
+        ("python", "exec python3 -c \"$0\""),
+    ]
+    .map(|(name, script)| {
+        let script = format!("cd /etc/pve; {script}");
+        let program = host.start(name, "sh".as_ref(), &["-c", &script, logging]);
+        let has_written = || fs::read(host.path("/run").join(name)).is_ok_and(|it| !it.is_empty());
+        await_true(SYNC_DEADLINE, name, has_written);
+        program.unwrap()
+    });
     stop(&mut cluster, 1);
-    for log in ["bash-1", "bash-3", "sh-1", "sh-3"] {
+    for log in ["bash-1", "bash-3", "sh-1", "sh-3", "tee", "python"] {
         assert_eq!(fs::read(cluster.path(2, log)).unwrap(), b"one\n", "{log}");
     }
     cluster.start_pmxcfs(1, &[]).unwrap();

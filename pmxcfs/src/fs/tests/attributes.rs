@@ -88,16 +88,16 @@ fn published_append_is_not_repeated_if_its_time_cannot_be_set() {
         (ProposeError::NoQuorum, Some(libc::EBUSY)),
         (OpError::NotFound.into(), None),
     ] {
-        let (backend, fs) = with_file("log", b"one\n");
-        let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
-        fs.write(file.handle, 4, b"two\n", true, 0).unwrap();
+        let (backend, fs) = with_file("corosync.conf", b"one\n");
+        let file = open(&fs, "corosync.conf", libc::O_WRONLY | libc::O_APPEND);
+        append(&fs, file, b"two\n").unwrap();
         let time = mtime(TimeChange::At(77));
-        fs.setattr(ino(&fs, "log"), Some(file.handle), &time)
+        fs.setattr(ino(&fs, "corosync.conf"), Some(file.handle), &time)
             .unwrap();
         backend.fail_second(error);
         assert_eq!(fs.fsync(file.handle).err().map(|it| it.errno()), wanted);
         release(&fs, file);
-        assert_eq!(backend.content("log").unwrap(), "one\ntwo\n");
+        assert_eq!(backend.content("corosync.conf").unwrap(), "one\ntwo\n");
     }
 }
 

@@ -26,6 +26,10 @@ impl Kernel for Notified {
         self.0.lock().unwrap().push(ino);
     }
 
+    fn drop_pages(&self, ino: u64) {
+        self.drop_attributes(ino);
+    }
+
     fn is_running(&self, thread: u32) -> bool {
         self.1.lock().unwrap().contains(&thread)
     }
@@ -53,7 +57,7 @@ fn open_by_name(fs: &Fs, name: &str) -> (u64, Opened) {
 }
 
 /// Whether a reader that comes by name uses the kernel's pages.
-fn is_cached(fs: &Fs, name: &str) -> bool {
+fn is_cached(fs: &Arc<Fs>, name: &str) -> bool {
     let (_, file) = open_by_name(fs, name);
     release(fs, file);
     !file.uncached

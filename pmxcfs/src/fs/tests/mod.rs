@@ -21,6 +21,7 @@ mod attributes;
 mod invalidations;
 mod listing;
 mod modes;
+mod order;
 mod random;
 mod space;
 mod writes;
@@ -77,7 +78,13 @@ fn unlink(fs: &Arc<Fs>, name: &str) -> Result<(), FsError> {
 
 fn rename(fs: &Arc<Fs>, from: &str, to: &str) -> Result<(), FsError> {
     let (from, to) = (from.as_bytes(), to.as_bytes());
-    wait(|done| fs.rename_then((ROOT_INO, from), (ROOT_INO, to), done))
+    wait(|done| run(fs.rename_then((ROOT_INO, from), (ROOT_INO, to), done)))
+}
+
+fn run(job: Option<Job>) {
+    if let Some(job) = job {
+        job();
+    }
 }
 
 fn create(fs: &Arc<Fs>, name: &str) -> Opened {
@@ -94,11 +101,38 @@ fn ino(fs: &Fs, name: &str) -> u64 {
     fs.lookup(ROOT_INO, name.as_bytes()).unwrap().unwrap().ino
 }
 
-fn try_write(fs: &Fs, file: Opened, offset: u64, data: &[u8]) -> Result<u32, FsError> {
-    fs.write(file.handle, offset, data, false, 0)
+fn write_as(
+    fs: &Arc<Fs>,
+    file: Opened,
+    (placement, offset): (Placement, u64),
+    data: &[u8],
+) -> Result<u32, FsError> {
+    let request = WriteRequest {
+        handle: file.handle,
+        offset,
+        placement,
+        pid: 0,
+    };
+    let (count, awaited) = fs.write(request, data)?;
+    if let Some(awaited) = awaited {
+        wait(|done| run(fs.await_write(awaited, done)))?;
+    }
+    Ok(count)
 }
 
-fn write(fs: &Fs, file: Opened, offset: u64, data: &[u8]) {
+fn try_write(fs: &Arc<Fs>, file: Opened, offset: u64, data: &[u8]) -> Result<u32, FsError> {
+    write_as(fs, file, (Placement::Offset, offset), data)
+}
+
+fn append(fs: &Arc<Fs>, file: Opened, data: &[u8]) -> Result<u32, FsError> {
+    write_as(fs, file, (Placement::End, 0), data)
+}
+
+fn flush(fs: &Arc<Fs>, file: Opened) -> Result<(), FsError> {
+    wait(|done| run(fs.flush_then(file.handle, done)))
+}
+
+fn write(fs: &Arc<Fs>, file: Opened, offset: u64, data: &[u8]) {
     let written = try_write(fs, file, offset, data).unwrap();
     assert_eq!(written as usize, data.len());
 }
@@ -107,8 +141,8 @@ fn read(fs: &Fs, file: Opened) -> Bytes {
     fs.read(file.handle, 0, u32::MAX).unwrap()
 }
 
-fn release(fs: &Fs, file: Opened) {
-    fs.close(file.handle, fs.flush(file.handle));
+fn release(fs: &Arc<Fs>, file: Opened) {
+    fs.close(file.handle, flush(fs, file));
 }
 
 fn put(fs: &Arc<Fs>, backend: &MemBackend, name: &str, data: &[u8]) {

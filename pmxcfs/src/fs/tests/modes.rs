@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn set_mode(fs: &Fs, ino: u64, mode: u32, pid: u32) -> Result<u16, FsError> {
+fn set_mode(fs: &Arc<Fs>, ino: u64, mode: u32, pid: u32) -> Result<u16, FsError> {
     let set = SetAttr {
         mode: Some(mode),
         pid,
@@ -37,7 +37,7 @@ fn new_file_is_private_until_published() {
     assert!(!fs.getattr(f).unwrap().lasting);
     assert_eq!(set_mode(&fs, f, 0o644, 1), Ok(0o640));
     assert_eq!(set_mode(&fs, f, 0o600, 1), Ok(0o600));
-    fs.flush(file.handle).unwrap();
+    flush(&fs, file).unwrap();
     assert_eq!(fs.getattr(f).unwrap().mode, 0o640);
     assert_eq!(set_mode(&fs, f, 0o600, 1), Err(FsError::NotPermitted));
     release(&fs, file);

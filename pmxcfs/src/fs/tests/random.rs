@@ -90,25 +90,26 @@ proptest! {
     #[test]
     fn handles_match_plain_file(
         base in prop::collection::vec(any::<u8>(), 0..40),
-        edits in prop::collection::vec((0..3usize, edit(), any::<bool>()), 1..20),
+        edits in prop::collection::vec((0..3usize, edit(), prop::bool::weighted(0.2)), 1..30),
+        // Appends to the second wait like other writes.
+        name in prop::sample::select(&["f", "corosync.conf"][..]),
     ) {
-        let (backend, fs) = with_file("f", &base);
-        let files: Vec<_> = (0..3).map(|_| open(&fs, "f", libc::O_RDWR)).collect();
+        let (backend, fs) = with_file(name, &base);
+        let files: Vec<_> = (0..3).map(|_| open(&fs, name, libc::O_RDWR)).collect();
         let mut model = base;
         for (which, edit, sync) in edits {
             let file = files[which];
             match &edit {
                 Edit::Write(at, data) => write(&fs, file, *at as u64, data),
                 Edit::Append(data) => {
-                    fs.write(file.handle, 0, data, true, 0).unwrap();
+                    append(&fs, file, data).unwrap();
                 }
                 Edit::Truncate(len) => fs.truncate_open(file.handle, *len).unwrap(),
             }
             edit_model(&mut model, &edit);
-            // With one writer at a time, closing in between makes no difference.
-            fs.flush(file.handle).unwrap();
             if sync {
-                prop_assert_eq!(backend.content("f").unwrap(), model.clone());
+                flush(&fs, file).unwrap();
+                prop_assert_eq!(backend.content(name).unwrap(), model.clone());
             }
             prop_assert_eq!(read(&fs, files[(which + 1) % 3]), model.clone());
         }

@@ -9,7 +9,7 @@ fn fill(fs: &Arc<Fs>, prefix: &str) -> Vec<Opened> {
     let mut files = Vec::new();
     for number in 0..200 {
         let file = create(fs, &format!("{prefix}{number}"));
-        let written = fs.write(file.handle, 0, &vec![1; MIB], false, 0);
+        let written = try_write(fs, file, 0, &vec![1; MIB]);
         if written.is_err() {
             assert_eq!(written, Err(FsError::NoSpace));
             release(fs, file);
@@ -54,6 +54,6 @@ fn writers_of_one_file_are_limited() {
     let (_, fs) = with_file("f", b"");
     let data = vec![1; MIB];
     let writers = (0..1000).map(|_| open(&fs, "f", libc::O_WRONLY));
-    let written = writers.take_while(|file| fs.write(file.handle, 0, &data, false, 0).is_ok());
+    let written = writers.take_while(|file| try_write(&fs, *file, 0, &data).is_ok());
     assert_eq!(written.count() as u64, MAX_TOTAL_BYTES / MIB as u64);
 }

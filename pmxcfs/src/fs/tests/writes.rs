@@ -12,7 +12,7 @@ fn close_merges_writes_into_one_operation() {
     assert_eq!(read(&fs, file), "abcdef");
     assert_eq!(fs.getattr(ino(&fs, "f")).unwrap().size, 6);
     assert_eq!(backend.take_log(), [op::create("f")]);
-    fs.flush(file.handle).unwrap();
+    flush(&fs, file).unwrap();
     assert_eq!(backend.take_log(), [op::put("f", "abcdef")]);
     release(&fs, file);
     assert_eq!(backend.take_log(), []);
@@ -35,7 +35,7 @@ fn rewrite_of_same_content_sends_only_the_time() {
     let rewrite = || {
         let file = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
         write(&fs, file, 0, b"same");
-        fs.flush(file.handle).map(|()| backend.take_log())
+        flush(&fs, file).map(|()| backend.take_log())
     };
     backend.fail_next(ProposeError::NoQuorum);
     assert_eq!(errno(rewrite()), libc::EACCES);
@@ -49,7 +49,7 @@ fn small_edit_sends_only_changed_range() {
     let (backend, fs) = with_file("f", b"0123456789");
     let file = open(&fs, "f", libc::O_RDWR);
     write(&fs, file, 4, b"xy");
-    fs.flush(file.handle).unwrap();
+    flush(&fs, file).unwrap();
     assert_eq!(backend.take_log(), [op::write_at("f", 4, "xy", false)]);
     assert_eq!(backend.content("f").unwrap(), "0123xy6789");
 }
@@ -66,7 +66,7 @@ fn edits_without_truncation_keep_a_simultaneous_append() {
             write(&fs, file, *offset, text.as_bytes());
         }
         backend.remote_first(op::write_at("f", 5, " remote", false));
-        fs.flush(file.handle).unwrap();
+        flush(&fs, file).unwrap();
         assert_eq!(backend.take_log().len(), 1);
         assert_eq!(backend.content("f").unwrap(), wanted);
     }
@@ -92,8 +92,7 @@ fn edit_keeps_what_another_node_writes_between_its_writes() {
         }
         backend.remote_first(op::write_at("f", 2, "X", false));
         if by_flush {
-            wait(|done| assert!(fs.flush_then(file.handle, OnFailure::Discard, done).is_ok()))
-                .unwrap();
+            flush(&fs, file).unwrap();
         } else {
             fs.fsync(file.handle).unwrap();
         }
@@ -117,7 +116,7 @@ fn overwritten_configuration_is_not_mixed_with_another_nodes() {
     let file = open(&fs, "corosync.conf", libc::O_RDWR);
     write(&fs, file, 0, b"own");
     backend.remote_first(op::put("corosync.conf", "another node's"));
-    fs.flush(file.handle).unwrap();
+    flush(&fs, file).unwrap();
     assert_eq!(backend.content("corosync.conf").unwrap(), "own");
 }
 
@@ -125,8 +124,8 @@ fn overwritten_configuration_is_not_mixed_with_another_nodes() {
 fn appends_go_to_current_end() {
     let (backend, fs) = with_file("log", b"one\n");
     let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
-    fs.write(file.handle, 4, b"two\n", true, 0).unwrap();
-    backend.remote(op::write_at("log", 4, "remote\n", false));
+    backend.remote_first(op::write_at("log", 4, "remote\n", false));
+    append(&fs, file, b"two\n").unwrap();
     assert_eq!(read(&fs, file), "one\nremote\ntwo\n");
     release(&fs, file);
     assert_eq!(backend.content("log").unwrap(), "one\nremote\ntwo\n");
@@ -143,7 +142,7 @@ fn writers_of_one_file_see_each_other() {
         assert_eq!(read(&fs, file), "AAA..BBB..");
     }
     release(&fs, b);
-    assert_eq!(backend.content("f").unwrap(), ".....BBB..");
+    assert_eq!(backend.content("f").unwrap(), "AAA..BBB..");
     assert_eq!(read(&fs, a), "AAA..BBB..");
     release(&fs, a);
     assert_eq!(backend.content("f").unwrap(), "AAA..BBB..");
@@ -161,7 +160,7 @@ fn unlinked_file_stays_for_open_handles() {
     let attr = fs.getattr(number).unwrap();
     assert_eq!((attr.nlink, attr.size, attr.lasting), (0, 5, false));
     backend.take_log();
-    fs.flush(file.handle).unwrap();
+    flush(&fs, file).unwrap();
     assert_eq!(read(&fs, file), "kept!");
     release(&fs, file);
     assert_eq!(backend.take_log(), []);
@@ -177,7 +176,7 @@ fn remote_replacement_keeps_readers_fails_writers() {
     write(&fs, writer, 0, b"mine");
     backend.remote_write("tmp", b"theirs");
     backend.remote(op::rename("tmp", "f"));
-    assert_eq!(fs.flush(writer.handle), Err(FsError::Removed));
+    assert_eq!(flush(&fs, writer), Err(FsError::Removed));
     assert_eq!(read(&fs, reader), "old");
     assert_eq!(read(&fs, open(&fs, "f", libc::O_RDONLY)), "theirs");
 }
@@ -223,7 +222,7 @@ fn reused_inode_rejects_old_writes() {
     assert_eq!(fs.getattr(other.ino).unwrap().ino, number);
     let new = open(&fs, "other", libc::O_RDWR);
     assert_eq!([read(&fs, lost), read(&fs, new)], ["MINE", "other"]);
-    assert_eq!(fs.flush(lost.handle), Err(FsError::Removed));
+    assert_eq!(flush(&fs, lost), Err(FsError::Removed));
     release(&fs, lost);
     write(&fs, new, 0, b"OTHER");
     release(&fs, new);
@@ -251,7 +250,7 @@ fn failed_close_drops_writes_fsync_keeps_them() {
     assert_eq!(errno(fs.fsync(file.handle)), libc::EBUSY);
     assert_eq!(read(&fs, file), "new");
     backend.fail_next(ProposeError::Busy);
-    assert_eq!(errno(fs.flush(file.handle)), libc::EBUSY);
+    assert_eq!(errno(flush(&fs, file)), libc::EBUSY);
     assert_eq!(read(&fs, file), "old");
     let invalidations = fs.invalidations().next_inodes().unwrap();
     assert_eq!(invalidations.inodes[&ino(&fs, "f")], Invalidation::Content);
@@ -270,25 +269,25 @@ fn nothing_is_published_after_failed_close() {
     let error = ProposeError::InvalidContent("half".to_owned());
     backend.fail_next(error.clone());
     let failed = Err(FsError::from(error));
-    assert_eq!(fs.flush(file.handle), failed);
+    assert_eq!(flush(&fs, file), failed);
     assert_eq!(try_write(&fs, file, 3, b"two").map(drop), failed);
     assert_eq!(fs.fsync(file.handle), failed);
-    assert_eq!(fs.flush(file.handle), failed);
+    assert_eq!(flush(&fs, file), failed);
     assert_eq!(backend.content("f").unwrap(), "the old text");
 }
 
 #[test]
 fn append_of_unknown_outcome_is_not_sent_again() {
     for follows_edit in [false, true] {
-        let (backend, fs) = with_file("log", b"one\n");
-        let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
+        let (backend, fs) = with_file("corosync.conf", b"one\n");
+        let file = open(&fs, "corosync.conf", libc::O_WRONLY | libc::O_APPEND);
         if follows_edit {
             write(&fs, file, 0, b"O");
         }
-        fs.write(file.handle, 4, b"two\n", true, 0).unwrap();
+        append(&fs, file, b"two\n").unwrap();
         backend.fail_next(ProposeError::Busy);
         assert_eq!(errno(fs.fsync(file.handle)), libc::EBUSY);
-        assert_eq!(errno(fs.flush(file.handle)), libc::EBUSY);
+        assert_eq!(errno(flush(&fs, file)), libc::EBUSY);
         assert_eq!(backend.take_log(), []);
     }
 }
@@ -300,7 +299,7 @@ fn oversized_file_is_rejected_completely() {
     write(&fs, file, 0, &vec![1; MAX_FILE_SIZE as usize]);
     let error = try_write(&fs, file, u64::from(MAX_FILE_SIZE), b"x");
     assert_eq!(error, Err(FsError::TooLarge));
-    assert_eq!(fs.flush(file.handle), Err(FsError::TooLarge));
+    assert_eq!(flush(&fs, file), Err(FsError::TooLarge));
     assert_eq!(backend.content("f").unwrap(), "old");
     let far = try_write(&fs, file, u64::MAX, b"x");
     assert_eq!(far, Err(FsError::TooLarge));
@@ -338,7 +337,7 @@ fn file_is_not_published_without_a_refused_write() {
         let refused = try_write(&fs, file, start.len() as u64, b"rest");
         backend.refuse(None);
         assert_eq!(errno(refused), libc::EACCES);
-        assert_eq!(errno(fs.flush(file.handle)), libc::EACCES);
+        assert_eq!(errno(flush(&fs, file)), libc::EACCES);
         release(&fs, file);
         assert_eq!(backend.content("f").unwrap(), "old");
     }
@@ -368,7 +367,7 @@ fn refused_edit_counts_until_it_is_cut_off() {
         };
         let resized = fs.setattr(ino(&fs, "f"), Some(file.handle), &set);
         assert_eq!(resized.is_ok(), size != too_large);
-        assert_eq!(fs.flush(file.handle).is_ok(), expected == "new", "{size}");
+        assert_eq!(flush(&fs, file).is_ok(), expected == "new", "{size}");
         release(&fs, file);
         assert_eq!(backend.content("f").unwrap(), expected);
     }
@@ -403,19 +402,10 @@ fn release_reports_lost_writes() {
 fn append_follows_text_of_replaced_tree() {
     let (backend, fs) = setup();
     backend.remote_write("log", b"one\n");
-    for by_flush in [true, false] {
-        let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
-        fs.write(file.handle, 0, b"more\n", true, 0).unwrap();
-        backend.replace_first(op::put("log", "a longer text\n"));
-        if by_flush {
-            wait(|done| assert!(fs.flush_then(file.handle, OnFailure::Discard, done).is_ok()))
-                .unwrap();
-        } else {
-            fs.fsync(file.handle).unwrap();
-        }
-        assert_eq!(backend.content("log").unwrap(), "a longer text\nmore\n");
-        release(&fs, file);
-    }
+    let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
+    backend.replace_first(op::put("log", "a longer text\n"));
+    append(&fs, file, b"more\n").unwrap();
+    assert_eq!(backend.content("log").unwrap(), "a longer text\nmore\n");
 }
 
 #[test]
@@ -427,34 +417,4 @@ fn lost_create_race_opens_existing_file() {
     backend.remote_first(op::create("g"));
     let lost = create_with(&fs, "g", flags | libc::O_EXCL);
     assert_eq!(errno(lost), libc::EEXIST);
-}
-
-#[test]
-fn released_handle_is_published_before_later_writes() {
-    for (flags, wanted) in [(libc::O_TRUNC, "2"), (libc::O_APPEND, "one2")] {
-        let (backend, fs) = with_file("f", b"old text");
-        let first = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
-        write(&fs, first, 0, b"one");
-        fs.note_released(first.handle);
-        let second = open(&fs, "f", libc::O_WRONLY | flags);
-        fs.write(second.handle, 0, b"2", true, 0).unwrap();
-        release(&fs, second);
-        release(&fs, first);
-        assert_eq!(backend.content("f").unwrap(), wanted);
-    }
-}
-
-#[test]
-fn lost_leftovers_are_reported_once_and_fail_no_later_save() {
-    let (backend, status, fs) = setup_with_status();
-    let first = create(&fs, "f");
-    write(&fs, first, 0, b"one");
-    fs.note_released(first.handle);
-    let second = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
-    write(&fs, second, 0, b"two");
-    backend.fail_next(ProposeError::NoQuorum);
-    assert_eq!(fs.flush(second.handle), Ok(()));
-    assert!(!fs.has_edits(first.handle));
-    assert_eq!(status.take_losses().len(), 1);
-    assert_eq!(backend.content("f").unwrap(), "two");
 }
