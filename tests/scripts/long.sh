@@ -4,6 +4,7 @@
 
 all_parts="timed soak simulations ignored stack corosync lite fuzz"
 largest=largest_tree_is_adopted_within_the_limit_of_the_watchdog
+wear=long_append_writes_no_more_than_the_c_daemon
 cost=idle_node_needs_no_more_memory_than_peer
 
 has_part() {
@@ -45,6 +46,7 @@ build_long() {
         export PMXCFS_PVE_PERL="${PMXCFS_PVE_PERL:-/usr/share/perl5}"
     fi
     differences=${PMXCFS_PVE_PERL:+"hosts:4 PMXCFS_PEER_BIN='$c_daemon' -- '$bin/debug/bench' differences --seed $SEED"}
+    appends=${c_daemon:+"hosts PMXCFS_PEER_BIN='$c_daemon' nodes --ignored $wear"}
     cost_peer=${PMXCFS_PEER_BIN:-}
     if has_part stack && [ -n "${PMXCFS_PVE_PERL:-}" ]; then
         # The test of an idle node would be too easy to pass against an unoptimized peer.
@@ -74,7 +76,7 @@ cores sim --ignored
 cores explorer --ignored
 cores fuzz --ignored
 hosts pvecm --ignored
-hosts * --ignored --skip $largest --skip stack::
+hosts * --ignored --skip $largest --skip $wear --skip stack::
 END
         stack) cat <<END ;;
 # This test compares the costs of two daemons, so it needs a release build.
@@ -82,6 +84,7 @@ hosts PMXCFS_BIN='$bin/release/pmxcfs' PMXCFS_PEER_BIN='$cost_peer' nodes --igno
 hosts nodes --ignored stack:: --skip $cost
 hosts nodes stack::
 $differences
+$appends
 END
         corosync) cat <<END ;;
 hosts COROSYNC_BIN=corosync nodes $not_apart

@@ -62,8 +62,14 @@ impl Mounted {
     }
 
     fn start(threads: usize, adapt: fn(Fs) -> Fs) -> Self {
+        let mounted = Self::over(MemBackend::new(), threads, adapt);
+        mounted.backend.observe(&mounted.fs);
+        mounted
+    }
+
+    /// A mount that the caller has to tell about the changes of its backend.
+    pub(crate) fn over(backend: Arc<MemBackend>, threads: usize, adapt: fn(Fs) -> Fs) -> Self {
         require_mounts();
-        let backend = MemBackend::new();
         let status = Arc::new(FixedStatus::default());
         let fs = Arc::new(adapt(Fs::new(FsConfig {
             backend: backend.clone(),
@@ -72,7 +78,6 @@ impl Mounted {
             gid: GID,
             clock: clock::unix_seconds_u32,
         })));
-        backend.observe(&fs);
         let dir = tempfile::tempdir().unwrap();
         let mut config = MountConfig::new(dir.path());
         config.threads = threads;

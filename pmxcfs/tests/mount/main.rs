@@ -9,6 +9,7 @@ mod callers;
 #[path = "../common/mod.rs"]
 mod common;
 mod cost;
+mod programs;
 mod shells;
 mod tools;
 

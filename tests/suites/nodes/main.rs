@@ -48,5 +48,6 @@ mod undo;
 mod unreported;
 mod upgrade;
 mod watchdog;
+mod writes;
 
 skip::report_as_ignored!();
