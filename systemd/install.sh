@@ -57,6 +57,7 @@ for probe in "$here"/probes/*.conf; do
     install -D -m 644 "$probe" "$units/pmxcfs-probe@$(basename "$probe" .conf).service.d/10-probe.conf"
 done
 install -D -m 755 -t /usr/share/pmxcfs "$here"/scripts/*
+/usr/share/pmxcfs/etckeeper --install || echo "Cannot keep etckeeper out of /etc/pve: see the error above." >&2
 install -D -m 644 "$here/checks/named.conf" $units/pmxcfs-check@bind9.service.d/10-check.conf
 # The name by which pvecm and other units know it.
 ln -sf corosync-lite.service $units/corosync.service

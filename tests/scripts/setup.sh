@@ -197,6 +197,7 @@ need_group() {
             need_group nginx
             need_package /usr/sbin/sshd openssh-server
             need_package /usr/sbin/dnsmasq dnsmasq-base
+            need_package git git
             need_package rsync rsync
             # API clients are installed from PyPI into a directory of the tests.
             python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
@@ -255,7 +256,7 @@ install_from_pypi() {
     download "packages from PyPI" "$venv/bin/pip" install --disable-pip-version-check "$@"
 }
 
-# Installs the tools for the web page and the API client where their tests look for them; no test downloads
+# Installs the tools for the web page, the API client and etckeeper where their tests look for them; no test downloads
 # anything. A copy of the list of packages shows that an installation is complete. Call 'install_missing' first.
 install_clients() {
     clients=${CARGO_TARGET_DIR:-target}/tmp
@@ -272,6 +273,16 @@ install_clients() {
         rm -rf "$clients/api-client"
         install_from_pypi "$clients/api-client" --requirement $list
         cp $list "$clients/api-client/installed"
+    fi
+    # Only unpacked: its installation would put this machine's /etc into a repository.
+    list=tests/suites/pvecm/etckeeper.txt
+    if ! cmp -s $list "$clients/etckeeper/installed"; then
+        rm -rf "$clients/etckeeper"
+        mkdir -p "$clients/etckeeper"
+        [ -n "$(candidate etckeeper)" ] || update_package_lists
+        (cd "$clients/etckeeper" && download etckeeper apt-get download etckeeper)
+        dpkg-deb --extract "$clients"/etckeeper/*.deb "$clients/etckeeper"
+        cp $list "$clients/etckeeper/installed"
     fi
 }
 

@@ -4,12 +4,12 @@ use tests::expect::assert_contains;
 use tests::lab::{Host, Lab, available, needs};
 use tests::or_skip;
 
-const SYSTEMD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../systemd");
+pub(crate) const SYSTEMD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../systemd");
 /// Removes what tells that the programs were installed.
 const PURGE: &str = "rm -f /etc/pmxcfs.plain /etc/systemd/system/pve-cluster.service";
 
 /// A host with its own `/usr/bin` and `/usr/share`, on which nothing starts.
-fn lab() -> Option<Lab> {
+pub(crate) fn lab() -> Option<Lab> {
     let lab = available(&needs::CLUSTER_WITH_SSH).then(|| Lab::new(1).unwrap())?;
     lab.host(1).run(
         "set -e; mkdir -p /run/built /run/bin /run/work /etc/systemd/system
@@ -47,6 +47,23 @@ fn script_makes_new_host_plain_and_keeps_kind_of_others() {
             "upgrade after {option}"
         );
     }
+}
+
+#[test]
+fn package_warns_if_plain_member_becomes_drop_in() {
+    let lab = or_skip!(lab());
+    let warns = |before: &str| {
+        let script =
+            format!("{before}; PMXCFS_DROP_IN=1 {SYSTEMD}/packages/pmxcfs/preinst install");
+        lab.host(1)
+            .run(&format!("{PURGE}; {script}"))
+            .contains("www-data")
+    };
+    assert!(!warns("rm -f /etc/corosync/authkey"));
+    assert!(warns("mkdir -p /etc/corosync; touch /etc/corosync/authkey"));
+    assert!(!warns(
+        "mkdir -p /var/lib/pve-cluster; touch /var/lib/pve-cluster/authorized_keys.seen"
+    ));
 }
 
 #[test]

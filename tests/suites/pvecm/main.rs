@@ -9,6 +9,7 @@ mod conflicts;
 mod create;
 mod dependents;
 mod deploys;
+mod etckeeper;
 mod five;
 mod former_keys;
 mod growth;
