@@ -369,9 +369,9 @@ impl Fs {
         let entry = tree.get(inode).map_or(&root, |entry| &**entry);
         let is_noted = self.reserved.has(entry, set.pid);
         let (rules, is_dir) = (self.access.rules(), now.kind == Kind::Directory);
-        let adds_execution =
-            !is_dir && mode & 0o111 & !u32::from(rules.grant(&path, false).mode) != 0;
-        if adds_execution && !is_noted && !self.is_incidental(node, set) {
+        let changes_execution =
+            !is_dir && (mode ^ u32::from(rules.grant(&path, false).mode)) & 0o111 != 0;
+        if changes_execution && !is_noted && !self.is_incidental(node, set) {
             return Err(FsError::NotPermitted);
         }
         let changes_nothing = changes_nothing(&rules, &path, is_dir, mode);

@@ -5,7 +5,7 @@
 //! it the mode of the old file, and rename it.
 //!
 //! * A mode that would take access from nobody to whom the path grants it is accepted and has no
-//!   effect. If it adds execute bits, it has to come along with the content: from a program that
+//!   effect. If it adds or removes execute bits, it has to come along with the content: from a program that
 //!   copies files, or from the thread that is writing the file. So does root's group, if the
 //!   present one would lose its access.
 //! * Until it is published, new content exists on this node only. So until then, the file can really
@@ -30,9 +30,10 @@ pub(super) fn changes_nothing(rules: &Rules, path: &[u8], is_dir: bool, mode: u3
         true => u32::from(masked(grant.mode, path.is_empty())),
         false => u32::from(grant.mode) & 0o444,
     };
-    // Clients commonly set the mode of the files on directories, too.
-    let usual = 0o600 | given & if grant.group.is_some() { 0o044 } else { 0o040 };
-    mode & !0o777 == 0 && (mode & given == given || mode == usual)
+    // Proxmox VE's daemon accepts the mode of the files on directories too. Where a rule lets others in, that
+    // would seem to shut them out.
+    let is_usual = mode == 0o600 | given & 0o040 && (grant.group.is_none() || grant.is_private());
+    mode & !0o777 == 0 && (mode & given == given || is_usual)
 }
 
 /// A new or modified file until it is published.
@@ -118,6 +119,7 @@ mod tests {
         check("", true, &[0o755, 0o640], &[0o555]);
         check("own/f", false, &[0o600, 0o400, 0o644], &[0o200]);
         check("own", true, &[0o700, 0o600], &[0o400]);
+        check("bin", true, &[0o755], &[0o644, 0o640]);
         check("bin/f", false, &[0o755, 0o644], &[0o750, 0o640]);
         check("priv", true, &[0o700, 0o755, 0o600], &[0o400, 0]);
     }

@@ -583,7 +583,7 @@ fn chmod_and_chgrp_fail_if_they_would_have_no_effect_but_copies_work() {
         }
         sh_on(
             host,
-            &format!("cd {dir}; chmod 640 text sub; chown root:www-data text sub"),
+            &format!("cd {dir}; chmod 640 text; chmod 755 sub; chown root:www-data text sub"),
         );
         for command in [
             "chmod +x text",
@@ -595,5 +595,27 @@ fn chmod_and_chgrp_fail_if_they_would_have_no_effect_but_copies_work() {
             let said = refusal(host, &format!("cd {dir} && {command}"));
             assert_contains(&said, "Operation not permitted");
         }
+    }
+    sh_on(host, "chmod 640 /etc/pve/usual/sub");
+
+    // Programs still save and copy files where all are executable.
+    sh_on(
+        host,
+        "pmxcfs access set jobs root 0755; cd /etc/pve/jobs; touch ../usual/100.mount
+         cp -a /run/from/. .; rsync -ac /run/from/ .; tar xf /run/from.tar; diff -r /run/from .
+         sed -i s/text/job/ text; perl -i -pe s/job/text/ text; install /run/from/text new
+         chmod +x text; chmod 755 text sub",
+    );
+    for command in [
+        "chmod -x text",
+        "chmod o-x text",
+        "chmod 644 text",
+        "install -m 644 /run/from/text other",
+        "chmod -x sub",
+        "chmod 640 ../app/sub",
+        "chmod -x ../usual/100.mount",
+    ] {
+        let said = refusal(host, &format!("cd /etc/pve/jobs && {command}"));
+        assert_contains(&said, "Operation not permitted");
     }
 }
