@@ -15,7 +15,7 @@ use pmxcfs_core::layout::CONF;
 use pmxcfs_store::database;
 
 use super::{host, output, restored, secrets};
-use crate::{Consent, database::Database};
+use crate::{Consent, database::Database, lifetime::Lifetime};
 
 /// What a backup has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,8 @@ pub enum Extent {
 /// Copies a database into a file or a directory, by default its own directory of backups; the file `-` is `out`.
 ///
 /// # Errors
-/// If the database cannot be read, or the file exists or cannot be written.
+/// If the database cannot be read, the file exists or cannot be written, or backups that are to be kept
+/// would be discarded.
 pub fn backup(
     database: &Database,
     file: Option<&Path>,
@@ -45,6 +46,18 @@ pub fn backup(
     };
     let now = clock::unix_seconds();
     let is_stream = is_standard_stream(&place);
+    // A single backup may be there only until the next command sends it away.
+    let lifetime = match extent {
+        Extent::Full(Some(_)) => Lifetime::of(&place),
+        _ => Lifetime::Lasting,
+    };
+    if lifetime == Lifetime::UntilUnitStops {
+        bail!(
+            "cannot keep backups in '{}': systemd discards it when this unit stops; choose another \
+             directory, or set 'PrivateTmp=no'",
+            place.display()
+        );
+    }
     let mut write = |target: &Path, is_full| write(database, target, is_full, out);
     let target = match (place.is_dir() && !is_stream, extent) {
         (true, Extent::Full(keep)) => {
@@ -67,7 +80,13 @@ pub fn backup(
         }
     };
     if !is_stream {
-        if let Err(error) = note_place(database, &target) {
+        if lifetime == Lifetime::UntilReboot && file.is_some() {
+            eprintln!(
+                "warning: '{}' is in memory, so a reboot deletes this backup, and 'pvecm doctor' does not \
+                 count it",
+                files::directory_of(&target).display()
+            );
+        } else if let Err(error) = note_place(database, &target) {
             eprintln!("warning: 'pvecm doctor' will not know of this backup: {error}");
         }
         writeln!(out, "{}", target.display())?;

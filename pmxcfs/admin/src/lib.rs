@@ -21,6 +21,7 @@ pub mod host;
 mod host_setup;
 pub mod inspect;
 pub mod jobs;
+mod lifetime;
 mod loss;
 mod offline;
 mod output;

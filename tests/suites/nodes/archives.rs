@@ -159,3 +159,35 @@ fn archives_are_read_as_gnu_tar_extracts_them() {
 fn so_are_those_of_a_tree_that_the_peer_serves() {
     compare_served_by(&or_skip!(needed_peer()));
 }
+
+#[test]
+fn daily_backup_counts_only_where_it_stays() {
+    or_skip!(available(&needs::MOUNTS));
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let _daemon = Pmxcfs::start(host, &[]).unwrap();
+    // What systemd does for `PrivateTmp=`, below a directory of this host.
+    let private = "mount --bind tmp/systemd-private-0-backup.service-x/tmp tmp";
+    let run = |before: &str, arguments: &str| {
+        let script = format!(
+            "cd /var/lib/pve-cluster; rm -rf tmp last-backup; mkdir -p tmp/systemd-private-0-backup.service-x/tmp
+             unshare --mount sh -ec \"{before}; '{}' backup {arguments}\" 2>&1; echo code $?
+             ls -d tmp/config-* last-backup 2>/dev/null; true",
+            binary().unwrap().display()
+        );
+        host.sh(&script).unwrap().stdout
+    };
+    let unit = include_str!("../../../systemd/pve-cluster-backup.service");
+    let is_private = unit.lines().any(|line| line.starts_with("PrivateTmp"));
+    let daily = "--full --keep 14 tmp";
+    let said = run(if is_private { private } else { "true" }, daily);
+    assert_contains(&said, "code 0\nlast-backup\ntmp/config-");
+
+    let said = run(private, daily);
+    assert!(said.ends_with("'PrivateTmp=no'\ncode 255\n"), "{said}");
+    let said = run("mount -t tmpfs none tmp", daily);
+    assert_contains(&said, "a reboot deletes this backup");
+    assert!(said.ends_with("code 0\n"), "{said}");
+    // A script can still pass a file on to another program.
+    assert_contains(&run(private, "tmp/pve.tar; test -s tmp/pve.tar"), "code 0");
+}
