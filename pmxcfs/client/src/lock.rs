@@ -78,8 +78,8 @@ enum Attempt {
     Held {
         looks_expired: bool,
     },
-    /// It is free, but an earlier waiter still has time to take it.
-    Offered,
+    /// It is free, but an earlier waiter still has this much time to take it.
+    Offered(Duration),
     /// The node has no quorum or no daemon, or the cluster does not answer.
     Unavailable(Errno),
 }
@@ -93,8 +93,8 @@ struct Waiter {
 }
 
 impl Waiter {
-    fn attempt(&mut self) -> Result<Attempt> {
-        match self.make() {
+    fn attempt(&mut self, is_late: bool) -> Result<Attempt> {
+        match self.make(is_late) {
             Ok(attempt) => Ok(attempt),
             Err(Errno::ENOTDIR) => bail!("a file has its name; delete that file"),
             Err(error @ (Errno::ENAMETOOLONG | Errno::EPERM)) => bail!(error.desc()),
@@ -102,15 +102,15 @@ impl Waiter {
         }
     }
 
-    fn make(&mut self) -> Result<Attempt, Errno> {
+    fn make(&mut self, is_late: bool) -> Result<Attempt, Errno> {
         let place = &self.place;
         let root = place.root()?;
         make_dirs(&root, &["priv", LOCKS])?;
         let is_free = matches!(place.open(&root), Err(Errno::ENOENT));
         let since = clock::since_boot();
-        let made = match self.queue.turn(&root, is_free)? {
+        let made = match self.queue.turn(&root, is_free, is_late)? {
             Turn::Own => ClusterLock::make(place, &root)?,
-            Turn::Offered => return Ok(Attempt::Offered),
+            Turn::Offered(time) => return Ok(Attempt::Offered(time)),
             Turn::Taken => None,
         };
         if let Some(lock) = made {
@@ -222,21 +222,27 @@ impl ClusterLock {
             asked: None,
         };
         let start = clock::monotonic();
+        let left_of = |limit: Duration| limit.saturating_sub(clock::monotonic() - start);
+        let limit = timeout.unwrap_or(Duration::MAX);
         loop {
-            let attempt = waiter.attempt()?;
-            let (grace, result) = match attempt {
+            let is_late = left_of(limit).is_zero();
+            let attempt = waiter.attempt(is_late)?;
+            let left = match attempt {
                 Attempt::Taken(lock) => return Ok(Some(lock)),
+                // A free lock is never given up on: the offer ends soon after the timeout.
+                Attempt::Offered(time) if is_late => time,
+                Attempt::Offered(time) => time.min(left_of(limit)),
                 Attempt::Held { looks_expired } => {
-                    (RELEASE_WITHIN * looks_expired.into(), Ok(None))
+                    match left_of(limit.max(RELEASE_WITHIN * looks_expired.into())) {
+                        Duration::ZERO => return Ok(None),
+                        left => left,
+                    }
                 }
-                Attempt::Offered => (Duration::MAX, Ok(None)),
-                Attempt::Unavailable(error) => (Duration::ZERO, Err(explain(error))),
+                Attempt::Unavailable(error) => match left_of(limit) {
+                    Duration::ZERO => return Err(explain(error)),
+                    left => left,
+                },
             };
-            let limit = timeout.unwrap_or(Duration::MAX).max(grace);
-            let left = limit.saturating_sub(clock::monotonic() - start);
-            if left.is_zero() {
-                return result;
-            }
             if timeout != Some(Duration::ZERO) {
                 waiter.queue.stay();
             }
@@ -298,6 +304,12 @@ impl ClusterLock {
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number
+    }
+
+    /// When it was taken or refreshed, at the earliest, since the boot.
+    #[must_use]
+    pub fn refreshed(&self) -> Duration {
+        self.since
     }
 
     /// How long ago it was taken or refreshed, at most. Time in suspend counts.

@@ -29,7 +29,7 @@ Signals:
                          SIGTERM, and 15 seconds later SIGKILL
   HUP, ALRM, USR1, USR2  passed on
   KILL                   a helper kills COMMAND and its processes, and releases the lock
-  STOP                   the lock can expire; COMMAND is ended when this program resumes";
+  STOP, TSTP             the lock is not refreshed, so a helper ends COMMAND after about 90 seconds";
 
 const DEPLOY_CODES: &str = "\
 Exit codes:

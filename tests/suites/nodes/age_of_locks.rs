@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use nix::errno::Errno;
-use tests::expect::{assert_contains, await_ok, await_true};
+use tests::expect::{assert_contains, await_log, await_ok, await_true};
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::Settings;
@@ -26,7 +26,8 @@ use crate::support::{NODES, gone_on_all, sh, stop, there_on_all, three_nodes};
 /// A lock that was not refreshed for this long can be taken over.
 const LOCK_LIFETIME: Duration = Duration::from_secs(120);
 
-/// The daemon of one job is restarted. That of the other hangs, on a node that is isolated.
+/// The daemon of one job is restarted. That of the other hangs, on a node that is isolated. Two more are stopped,
+/// as by Ctrl-Z.
 #[test]
 fn job_ends_before_its_lock_expires() {
     let mut cluster = or_skip!(three_nodes());
@@ -34,14 +35,35 @@ fn job_ends_before_its_lock_expires() {
     let kept = start_job(cluster.lab.host(2), "kept", waits);
     let stubborn = "trap '' TERM; sleep 600 & echo $! > /run/step; begun; wait";
     let lost = start_job(cluster.lab.host(3), "lost", stubborn);
+    let first = cluster.lab.host(1);
+    let stopped = start_job(first, "stopped", stubborn);
+    let obliging =
+        "trap 'echo cleaned up; exit 0' TERM; echo $$ > /run/shell; begun; sleep 600 & wait";
+    let obliging = start_job(first, "obliging", obliging);
+    for job in [&stopped, &obliging, &kept] {
+        job.freeze().unwrap();
+    }
+    first.run("kill -STOP $(cat /run/shell)");
     cluster.lab.isolate(3).unwrap();
     // Its refresh never returns.
     cluster.pmxcfs(3).unwrap().freeze().unwrap();
     stop(&mut cluster, 2);
     cluster.start_pmxcfs(2, &[]).unwrap();
+    kept.thaw().unwrap();
 
-    let isolated = cluster.lab.host(3);
-    assert!(is_running(isolated, "/run/step"));
+    let (first, isolated) = (cluster.lab.host(1), cluster.lab.host(3));
+    assert!(is_running(isolated, "/run/step") && is_running(first, "/run/step"));
+    // This lock can still be refreshed, but its job has not finished its work.
+    await_log(LOCK_LIFETIME, &obliging, "cleaned up");
+    obliging.thaw().unwrap();
+    assert_eq!(obliging.wait(SYNC_DEADLINE).unwrap().code(), Some(255));
+    assert_contains(&obliging.log(), "stopped for too long");
+
+    sh(&cluster, 2, "pmxcfs lock --timeout 200 stopped -- true");
+    assert!(!is_running(first, "/run/step"));
+    stopped.thaw().unwrap();
+    assert_eq!(stopped.wait(SYNC_DEADLINE).unwrap().code(), Some(255));
+    assert_contains(&stopped.log(), "stopped for too long");
     sh(&cluster, 1, "pmxcfs lock --timeout 200 lost -- true");
     assert!(!is_running(isolated, "/run/step"));
     cluster.pmxcfs(3).unwrap().thaw().unwrap();

@@ -11,6 +11,7 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::daemon::{Pmxcfs, binary};
 use tests::lab::{Host, Lab, Program, available, needs};
 use tests::or_skip;
+use tests::wait::now;
 
 use crate::support::{NODES, sh, sh_on, three_nodes};
 
@@ -196,6 +197,31 @@ fn handover_costs_no_more_in_a_long_line() {
         long < 2 * short,
         "{long} requests for a job, and {short} in a short line"
     );
+}
+
+#[test]
+fn killed_waiters_do_not_extend_a_timeout() {
+    or_skip!(available(&needs::MOUNTS));
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let _daemon = Pmxcfs::start(host, &[]).unwrap();
+    host.run("mkdir -p /etc/pve/priv/lock/job");
+    let args = ["lock", "job", "--", "true"];
+    let start = |_| host.start("waiter", &binary().unwrap(), &args).unwrap();
+    let waiters = Vec::from_iter((0..12).map(start));
+    await_true(SYNC_DEADLINE, "the tickets", || {
+        host.run("ls /etc/pve/priv/lock").lines().count() > waiters.len()
+    });
+    waiters.iter().for_each(Program::kill);
+    assert_eq!(code(host, "-n job -- echo ran"), "75");
+    host.run("rmdir /etc/pve/priv/lock/job");
+    for (option, least) in [("-n", 1), ("--timeout 2", 2)] {
+        let begun = now();
+        assert_eq!(code(host, &format!("{option} job -- echo ran")), "ran\n0");
+        // Earlier waiters get a chance, but not five seconds each.
+        let seconds = begun.elapsed().as_secs();
+        assert!((least..10).contains(&seconds), "{option}: {seconds} s");
+    }
 }
 
 #[test]

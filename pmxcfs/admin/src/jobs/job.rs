@@ -4,6 +4,9 @@
 //! is a guard, since nothing handles `SIGKILL`: if one of the two is killed, the other ends the job. Both adopt
 //! processes whose parent exits, so each one is found below them in `/proc`, also if it has left the session.
 //!
+//! The guard also knows when the lock was last refreshed. If this process is stopped, as by Ctrl-Z, the guard ends the
+//! job before the lock can expire.
+//!
 //! A process that outlives the command is *work* unless it is a daemon: one that has left the session, and has closed
 //! the descriptors that it has inherited. `flock(1)` goes by the descriptors alone, which `sudo` and Python close too.
 
@@ -33,7 +36,20 @@ use nix::{
     unistd::{ForkResult, Pid, fork, getpgid, getpgrp, getpid, getppid, getsid, setsid},
 };
 
+use pmxcfs_client::{clock, lock::TRUSTED_FOR};
+
 use super::signals::{Arrival, Signals};
+
+/// The time between `SIGTERM` and `SIGKILL`.
+pub(super) const GRACE: Duration = Duration::from_secs(15);
+
+/// How much later than this process the guard ends a job. It also looks at the clock that often, since a timer does
+/// not count the time in suspend.
+const GUARD_DELAY: Duration = Duration::from_secs(2);
+
+/// Tells the other of the two processes that the job has had its `SIGTERM`. All other numbers between them are
+/// positive or 0 once the command runs.
+const TERMINATED: i32 = -1;
 
 /// How often the guard repeats `SIGKILL`, for processes that were being created.
 const KILL_AGAIN: Duration = Duration::from_millis(100);
@@ -68,21 +84,42 @@ pub(super) struct Job {
     exit: Option<Exit>,
     guard: Option<Pid>,
     /// The guard sends three numbers: the command's process ID or a negative error number, its wait status, and
-    /// any number when no process is left.
+    /// 0 when no process is left. It receives the time of each refresh, in seconds since the boot.
     reports: UnixStream,
     is_over: bool,
-    /// The job's processes inherit the other end. `None` if their work does not count.
-    inherited: Option<UnixStream>,
+    /// `None` if it does not count.
+    work: Option<Work>,
+    /// The last refresh that the guard knows of.
+    refreshed: Duration,
+    is_terminated: bool,
+    is_overdue: bool,
+}
+
+/// Recognizes the processes that are not daemons.
+#[derive(Debug)]
+struct Work {
+    /// The job's processes inherit the other end.
+    inherited: UnixStream,
+    session: Pid,
+}
+
+impl Work {
+    fn is_left(&self, guard: Option<Pid>) -> bool {
+        let is_in_session = |pid| Some(pid) != guard && getsid(Some(pid)) == Ok(self.session);
+        !matches!((&self.inherited).read(&mut [0]), Ok(0))
+            || descendants().into_iter().any(is_in_session)
+    }
 }
 
 impl Job {
     /// Starts the command; if that cannot be executed, its process calls `refused` for an exit code. If this process is
-    /// killed, the guard kills the job, and then calls `clean_up`.
+    /// killed, the guard kills the job, and then calls `clean_up`. `refreshed` is that of the lock.
     ///
     /// This process must have only one thread.
     pub(super) fn start(
         mut command: Command,
         follows_work: bool,
+        refreshed: Duration,
         signals: &Signals,
         refused: impl FnOnce(io::Error) -> u8,
         clean_up: impl FnOnce(),
@@ -93,10 +130,12 @@ impl Job {
         let (parent, (reports, link)) = (getpid(), UnixStream::pair()?);
         let (inherited, other_end) = UnixStream::pair()?;
         inherited.set_nonblocking(true)?;
+        let session = getsid(None)?;
+        let work = follows_work.then_some(Work { inherited, session });
         // SAFETY: there is no other thread, so the child may do whatever this process may.
         let forked = unsafe { fork() }?;
         let ForkResult::Parent { child } = forked else {
-            drop((reports, inherited));
+            drop(reports);
             // The guard drops this closure, and with it the descriptor.
             let execute = move || {
                 // Unlike the original, the duplicate stays open across `exec`.
@@ -109,7 +148,7 @@ impl Job {
             };
             match spawn(&link, execute) {
                 Ok(command) => {
-                    guard(command, parent, &link, signals);
+                    guard(command, parent, work.as_ref(), refreshed, &link, signals);
                     clean_up();
                 }
                 Err(error) => send(&link, -error.raw_os_error().unwrap_or(libc::EIO)),
@@ -128,7 +167,10 @@ impl Job {
             guard: Some(child),
             reports,
             is_over: false,
-            inherited: follows_work.then_some(inherited),
+            work,
+            refreshed,
+            is_terminated: false,
+            is_overdue: false,
         })
     }
 
@@ -142,6 +184,7 @@ impl Job {
         });
         while let Ok(number) = receive(&self.reports) {
             match self.exit {
+                _ if number == TERMINATED => (self.is_terminated, self.is_overdue) = (true, true),
                 None => self.exit = Some(Exit::from_status(number)),
                 Some(_) => self.is_over = true,
             }
@@ -155,11 +198,7 @@ impl Job {
 
     /// Whether any process is left that is not a daemon.
     pub(super) fn has_work(&self) -> bool {
-        let Some(mut inherited) = self.inherited.as_ref() else {
-            return false;
-        };
-        let is_in_session = |pid| Some(pid) != self.guard && getsid(Some(pid)) == getsid(None);
-        !matches!(inherited.read(&mut [0]), Ok(0)) || descendants().into_iter().any(is_in_session)
+        self.work.as_ref().is_some_and(|it| it.is_left(self.guard))
     }
 
     pub(super) fn exit(&self) -> Option<Exit> {
@@ -180,10 +219,34 @@ impl Job {
         }
     }
 
-    /// Sends a signal to the command and all processes that it has started.
-    pub(super) fn signal_all(&self, signal: Signal) {
-        let command = self.exit.is_none().then_some(self.command);
-        signal_descendants(signal, command, self.guard);
+    /// Tells the guard when the lock was last refreshed.
+    pub(super) fn extend(&mut self, refreshed: Duration) {
+        if mem::replace(&mut self.refreshed, refreshed) != refreshed {
+            let seconds = i32::try_from(refreshed.as_secs() + 1);
+            send(&self.reports, seconds.unwrap_or(i32::MAX));
+        }
+    }
+
+    /// Whether the guard has ended the job, because it has heard of no refresh for too long.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.is_overdue
+    }
+
+    /// Asks the command and all processes that it has started to end, unless the guard has done that.
+    pub(super) fn terminate(&mut self) {
+        if !mem::replace(&mut self.is_terminated, true) {
+            terminate(self.running(), self.guard);
+            send(&self.reports, TERMINATED);
+        }
+    }
+
+    /// Kills the command and all processes that it has started.
+    pub(super) fn kill(&self) {
+        signal_descendants(Signal::SIGKILL, self.running(), self.guard);
+    }
+
+    fn running(&self) -> Option<Pid> {
+        self.exit.is_none().then_some(self.command)
     }
 }
 
@@ -217,8 +280,15 @@ fn spawn(link: &UnixStream, execute: impl FnOnce() -> u8) -> io::Result<Pid> {
 }
 
 /// Returns when `parent` has died, and no process of the job is left. A parent that ends normally kills the guard first.
-fn guard(command: Pid, parent: Pid, link: &UnixStream, signals: &Signals) {
-    let (mut running, mut is_over) = (Some(command), false);
+fn guard(
+    command: Pid,
+    parent: Pid,
+    work: Option<&Work>,
+    mut refreshed: Duration,
+    link: &UnixStream,
+    signals: &Signals,
+) {
+    let (mut running, mut is_over, mut is_terminated) = (Some(command), false, false);
     loop {
         // The command takes this process for `pmxcfs lock`. Other senders, such as systemd, signal both.
         for arrival in signals.arrivals() {
@@ -231,18 +301,32 @@ fn guard(command: Pid, parent: Pid, link: &UnixStream, signals: &Signals) {
                 send(link, status);
             }
         });
-        let is_alone = receive(link).is_err_and(|it| it.kind() != io::ErrorKind::WouldBlock);
+        let is_alone = loop {
+            match receive(link).map(u64::try_from) {
+                Ok(Ok(seconds)) => refreshed = Duration::from_secs(seconds),
+                Ok(Err(_)) => is_terminated = true,
+                Err(error) => break error.kind() != io::ErrorKind::WouldBlock,
+            }
+        };
         if !is_any_left && is_alone {
             return;
         }
         if !is_any_left && !mem::replace(&mut is_over, true) {
             send(link, 0);
         }
-        if is_alone {
+        let age = clock::since_boot().saturating_sub(refreshed);
+        let has_work = || running.is_some() || work.is_some_and(|it| it.is_left(None));
+        if !is_terminated && age >= TRUSTED_FOR + GUARD_DELAY && has_work() {
+            // First, so that the parent takes no exit that this causes for the job's own.
+            send(link, TERMINATED);
+            terminate(running, None);
+            is_terminated = true;
+        }
+        if is_alone || is_any_left && is_terminated && age >= TRUSTED_FOR + GRACE {
             signal_descendants(Signal::SIGKILL, running, None);
             signals.wait(None, KILL_AGAIN);
         } else {
-            signals.wait(Some(link.as_fd()), Duration::MAX);
+            signals.wait(Some(link.as_fd()), GUARD_DELAY);
         }
     }
 }
@@ -270,6 +354,13 @@ fn reap(mut ended: impl FnMut(Pid, i32)) -> bool {
             Err(Errno::EINTR) => {}
             Err(_) => return false,
         }
+    }
+}
+
+/// A process that is stopped can only clean up if it continues.
+fn terminate(command: Option<Pid>, guard: Option<Pid>) {
+    for signal in [Signal::SIGTERM, Signal::SIGCONT] {
+        signal_descendants(signal, command, guard);
     }
 }
 

@@ -31,10 +31,7 @@ use std::{
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use corosync_os::{locks::Unpoisoned as _, text};
-use nix::{
-    errno::Errno,
-    sys::{signal::Signal, statfs::fstatfs},
-};
+use nix::{errno::Errno, sys::statfs::fstatfs};
 use pmxcfs_client::{
     clock,
     lock::{ClusterLock, Failure, TRUSTED_FOR, explain},
@@ -44,15 +41,17 @@ use pmxcfs_client::{
 use pmxcfs_core::memdb::{LOCK_LIFETIME_SECS, printable};
 
 pub use self::list::{ListedLock, list};
-use self::{job::Job, period::LastRun, script::Plan, signals::Signals};
+use self::{
+    job::{GRACE, Job},
+    period::LastRun,
+    script::Plan,
+    signals::Signals,
+};
 use super::time::utc;
 
 /// How often the lock is refreshed, and how soon a refresh that has failed is repeated.
 const REFRESH: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
-
-/// The time between `SIGTERM` and `SIGKILL`.
-const GRACE: Duration = Duration::from_secs(15);
 
 const _: () = assert!(TRUSTED_FOR.as_secs() + GRACE.as_secs() + 10 <= LOCK_LIFETIME_SECS);
 
@@ -63,6 +62,8 @@ const TICK: Duration = Duration::from_millis(250);
 const RESTART_WITHIN: Duration = Duration::from_secs(10);
 
 const BACKGROUND: &str = "the processes that the command has left running (see --leave-running)";
+
+const STOPPED: &str = "'pmxcfs lock' was stopped for too long, as by Ctrl-Z";
 
 /// Each job has a shared `flock` on this file. At a shutdown, `pmxcfs-locks.service` waits for an exclusive one.
 const RUNNING: &str = "/run/pmxcfs-locks";
@@ -232,11 +233,12 @@ fn run_command(options: &LockOptions, signals: &Signals, lock: &mut ClusterLock)
     };
     let mut command = Command::new(program);
     command.args(args);
-    let job = match Job::start(command, !options.leave_running, signals, refused, clean_up) {
+    let (follows_work, refreshed) = (!options.leave_running, lock.refreshed());
+    let job = match Job::start(command, follows_work, refreshed, signals, refused, clean_up) {
         Ok(job) => job,
         Err(error) => return Ok(refused(error)),
     };
-    let keeper = Keeper::start(lock.clone()).inspect_err(|_| job.signal_all(Signal::SIGKILL))?;
+    let keeper = Keeper::start(lock.clone()).inspect_err(|_| job.kill())?;
     let ended = supervise(job, signals, &keeper, &printable(options.name.as_bytes()));
     *lock = keeper.stop();
     ended
@@ -251,14 +253,19 @@ fn supervise(mut job: Job, signals: &Signals, keeper: &Keeper, name: &str) -> Re
         let is_any_left = job.reap();
         // In this order, a signal to the whole process group is seen no later than the exit that it causes.
         signals.arrivals().iter().for_each(|it| job.pass_on(it));
-        let (age, failure) = keeper.state();
-        let is_lost = failure == Some(Failure::Lost) || age >= TRUSTED_FOR;
+        let (refreshed, failure) = keeper.state();
+        job.extend(refreshed);
+        let age = clock::since_boot().saturating_sub(refreshed);
+        let is_lost = job.is_overdue() || failure == Some(Failure::Lost) || age >= TRUSTED_FOR;
+        if job.is_overdue() {
+            danger.get_or_insert_with(|| cannot_keep(name, anyhow!(STOPPED)));
+        }
         // A shell that dies of a signal leaves its present step running, which must not outlast the lock.
         let is_cut_short = job
             .exit()
             .is_some_and(|it| it.is_by_signal || signals.ask_to_end());
         if let Some(exit) = job.exit() {
-            let is_ending = kill_at.is_some() || is_cut_short;
+            let is_ending = kill_at.is_some() || is_cut_short || job.is_overdue();
             if !is_any_left || !is_ending && !job.has_work() {
                 // The command's success says nothing about work that a signal has ended.
                 let is_ended = background.is_some() && signals.ask_to_end();
@@ -275,22 +282,24 @@ fn supervise(mut job: Job, signals: &Signals, keeper: &Keeper, name: &str) -> Re
                 Some(Failure::Failed(error)) => explain(error),
                 None => explain(nix::Error::EBUSY),
             })
-            .map(|why| {
-                why.context(format!(
-                    "cannot keep the lock '{name}', so the command was ended"
-                ))
-            });
+            .map(|why| cannot_keep(name, why));
         }
         let now = clock::since_boot();
         if kill_at.is_none() && (is_lost || is_cut_short) {
-            job.signal_all(Signal::SIGTERM);
+            job.terminate();
             kill_at = Some(now + GRACE);
         }
         if kill_at.is_some_and(|at| at <= now || age >= TRUSTED_FOR + GRACE) {
-            job.signal_all(Signal::SIGKILL);
+            job.kill();
         }
         signals.wait(job.news(), TICK);
     }
+}
+
+fn cannot_keep(name: &str, why: anyhow::Error) -> anyhow::Error {
+    why.context(format!(
+        "cannot keep the lock '{name}', so the command was ended"
+    ))
 }
 
 fn release(lock: &ClusterLock) -> Result<(), Failure> {
@@ -355,10 +364,10 @@ impl Keeper {
         })
     }
 
-    /// The age of the lock, and why the last refresh has failed.
+    /// When the lock was last refreshed, and why the attempt after that has failed.
     fn state(&self) -> (Duration, Option<Failure>) {
         let (lock, failure) = &*self.shared.lock().unpoisoned();
-        (lock.age(), *failure)
+        (lock.refreshed(), *failure)
     }
 
     /// Waits for a refresh that is under way.

@@ -30,6 +30,12 @@ use crate::{address::node_name, clock};
 /// How long a free lock is left to the first waiter, which may have died. A slow node can delay a call by 4 s.
 const OFFERED_FOR: Duration = Duration::from_secs(5);
 
+/// Waiters often die together, so after one that was overtaken, the next gets half as long, down to this time.
+const OFFERED_MIN: Duration = Duration::from_millis(250);
+
+/// How long a process whose time is up leaves a free lock to all earlier waiters together.
+const OFFERED_LATE: Duration = Duration::from_secs(1);
+
 /// The lock and the node of a ticket.
 pub fn parse_ticket(name: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut parts = name.rsplitn(4, |byte| *byte == b'.');
@@ -42,8 +48,8 @@ pub fn parse_ticket(name: &[u8]) -> Option<(&[u8], &[u8])> {
 pub(super) enum Turn {
     /// This process may take the lock.
     Own,
-    /// The lock is free, but an earlier waiter still has time to take it.
-    Offered,
+    /// The lock is free, but an earlier waiter still has this much time to take it.
+    Offered(Duration),
     /// Another process has the lock, or has just had it.
     Taken,
 }
@@ -56,23 +62,33 @@ struct Line {
     free_since: Option<Duration>,
     /// Those who have let their turn pass.
     overtaken: BTreeSet<u64>,
+    /// How many of them in a row.
+    streak: u32,
 }
 
 impl Line {
-    fn turn(&mut self, first: Option<u64>, is_free: bool, now: Duration) -> Turn {
+    fn turn(&mut self, first: Option<u64>, is_free: bool, is_late: bool, now: Duration) -> Turn {
         let has_moved = mem::replace(&mut self.first, first) != first;
-        let offered = self.free_since.take();
+        let (offered, streak) = (self.free_since.take(), mem::take(&mut self.streak));
         if is_free && first.is_none() {
             return Turn::Own;
         }
         if !is_free || has_moved && offered.is_some() {
             return Turn::Taken;
         }
-        match offered.unwrap_or(now) {
-            since if now < since + OFFERED_FOR => self.free_since = Some(since),
-            _ => self.overtaken.extend(first),
+        let longest = if is_late { OFFERED_LATE } else { OFFERED_FOR };
+        let time = (OFFERED_FOR / 2_u32.saturating_pow(streak)).clamp(OFFERED_MIN, longest);
+        let since = offered.unwrap_or(now);
+        if now < since + time {
+            (self.free_since, self.streak) = (Some(since), streak);
+            return Turn::Offered(since + time - now);
         }
-        Turn::Offered
+        self.overtaken.extend(first);
+        self.streak = streak.saturating_add(1);
+        match is_late {
+            true => Turn::Own,
+            false => Turn::Offered(Duration::ZERO),
+        }
     }
 }
 
@@ -100,7 +116,13 @@ impl Queue {
         })
     }
 
-    pub(super) fn turn(&mut self, root: &File, is_free: bool) -> Result<Turn, Errno> {
+    /// `is_late`: whether this process has waited for as long as it wanted to.
+    pub(super) fn turn(
+        &mut self,
+        root: &File,
+        is_free: bool,
+        is_late: bool,
+    ) -> Result<Turn, Errno> {
         let mut tickets = Vec::new();
         for entry in Dir::openat(root, LOCKS, DIRECTORY, Mode::empty())? {
             let entry = entry?;
@@ -116,7 +138,9 @@ impl Queue {
         self.ahead = ahead.collect();
         let first = self.ahead.first();
         let number = first.map(|it| it.0);
-        let turn = self.line.turn(number, is_free, clock::since_boot());
+        let turn = self
+            .line
+            .turn(number, is_free, is_late, clock::since_boot());
         if let Some((_, ticket)) = first.filter(|it| self.line.overtaken.contains(&it.0)) {
             // If its waiter is alive, that takes a new one.
             let path = Path::new(LOCKS).join(ticket);
@@ -180,29 +204,60 @@ mod tests {
         }
     }
 
+    fn offered(seconds: u64) -> Turn {
+        Turn::Offered(Duration::from_secs(seconds))
+    }
+
     #[test]
     fn only_idle_waiter_is_overtaken() {
         let mut line = Line::default();
         for (second, first, is_free, wanted) in [
             (0, Some(1), false, Turn::Taken),
-            (9, Some(1), true, Turn::Offered),
+            (9, Some(1), true, offered(5)),
             // The first has had the lock between two looks.
             (15, Some(2), true, Turn::Taken),
-            (16, Some(2), true, Turn::Offered),
+            (16, Some(2), true, offered(5)),
             (20, Some(2), false, Turn::Taken),
-            (21, Some(2), true, Turn::Offered),
-            (25, Some(2), true, Turn::Offered),
+            (21, Some(2), true, offered(5)),
+            (25, Some(2), true, offered(1)),
             (26, Some(3), true, Turn::Taken),
-            (27, Some(3), true, Turn::Offered),
-            (32, Some(3), true, Turn::Offered),
+            (27, Some(3), true, offered(5)),
+            (32, Some(3), true, offered(0)),
             // The next keeps its place.
-            (32, Some(4), true, Turn::Offered),
-            (33, None, false, Turn::Taken),
-            (34, None, true, Turn::Own),
+            (32, Some(4), true, Turn::Offered(OFFERED_FOR / 2)),
+            (33, Some(5), false, Turn::Taken),
+            (34, Some(5), true, offered(5)),
+            (35, None, true, Turn::Own),
         ] {
-            let turn = line.turn(first, is_free, Duration::from_secs(second));
+            let turn = line.turn(first, is_free, false, Duration::from_secs(second));
             assert_eq!(turn, wanted, "at {second} s");
         }
         assert_eq!(line.overtaken, [3].into());
+    }
+
+    /// How long it takes to get a free lock behind so many dead waiters.
+    fn time_behind(dead: u64, timeout: Duration) -> Duration {
+        let (mut line, mut now) = (Line::default(), Duration::ZERO);
+        loop {
+            let first = (0..dead).find(|it| !line.overtaken.contains(it));
+            match line.turn(first, true, now >= timeout, now) {
+                Turn::Offered(left) if now < timeout => now += left.min(timeout - now),
+                Turn::Offered(left) => now += left,
+                Turn::Own => return now,
+                Turn::Taken => panic!("the lock is free"),
+            }
+        }
+    }
+
+    #[test]
+    fn dead_waiters_do_not_extend_timeout() {
+        for dead in [1, 12, 100] {
+            for timeout in (0..20_000).step_by(100).map(Duration::from_millis) {
+                let time = time_behind(dead, timeout);
+                assert!(time <= timeout + OFFERED_LATE, "{dead} {timeout:?}");
+                assert!(time >= timeout.clamp(OFFERED_LATE, OFFERED_FOR));
+            }
+        }
+        assert_eq!(time_behind(12, Duration::MAX).as_secs(), 11);
     }
 }
