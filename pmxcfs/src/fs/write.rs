@@ -185,7 +185,11 @@ impl Fs {
         let claim = state.claim(len, held);
         let others = self.open.claimed().saturating_sub(state.claimed);
         let total = self.snapshot().total_bytes() + others + claim;
-        if claim > state.claimed && total > MAX_TOTAL_BYTES {
+        let is_reserved = || {
+            let tree = self.snapshot();
+            tree.has_reserved_bytes(&Self::path_of(&tree, &state.entry), claim)
+        };
+        if claim > state.claimed && total > MAX_TOTAL_BYTES && !is_reserved() {
             return Err(FsError::NoSpace);
         }
         if state.gone.is_none() {

@@ -4,10 +4,11 @@ use rand_core::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 use tests::expect::{assert_contains, await_true};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
-use tests::lab::daemon::{binary, needed_release};
+use tests::lab::daemon::{Pmxcfs, binary, needed_release};
+use tests::lab::{Lab, available, needs};
 use tests::or_skip;
 
-use crate::support::{NODES, in_local_mode, merged, sh, stop, three_nodes};
+use crate::support::{NODES, in_local_mode, merged, sh, sh_on, stop, three_nodes};
 
 /// Returns when the node has recorded all changes. A temporary file that lives that long gets a record.
 /// Until then the daemon locks the directory: with a record lock, but version 0.1.1 with `flock`.
@@ -219,6 +220,34 @@ fn version_from_before_offline_changes_is_reported_or_dropped() {
     cluster.start_pmxcfs(3, &[]).unwrap();
     assert!(forget_text(&cluster, 3, "hunter2").0);
     assert_gone(&cluster, &[3], "hunter2");
+}
+
+/// As a C daemon can leave it, this tree is beyond both limits.
+#[test]
+fn full_tree_has_room_for_locks_and_requests() {
+    or_skip!(available(&needs::MOUNTS));
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let daemon = Pmxcfs::start(host, &[]).unwrap();
+    sh_on(
+        host,
+        &format!("cd /etc/pve; echo hunter2 >leak; rm leak; touch empty; {RECORDED}"),
+    );
+    daemon.stop_ok().unwrap();
+    let fill = "WITH RECURSIVE file(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM file WHERE n < 262200)
+         INSERT INTO tree SELECT 1000 + n, 0, 1000 + n, 0, 1, iif(n < 130, 8, 4), 'f' || n, iif(n < 130, zeroblob(1 << 20), NULL) FROM file;
+         UPDATE tree SET version = 300000 WHERE inode = 0";
+    let database = rusqlite::Connection::open(host.disk("var/lib/pve-cluster/config.db"));
+    database.unwrap().execute_batch(fill).unwrap();
+    let _daemon = Pmxcfs::start(host, &[]).unwrap();
+    let job = "pmxcfs lock -n --once-per 1h job -- echo ran 2>&1";
+    assert_eq!(sh_on(host, &format!("{job}; {job}")), "ran\n");
+    let said = sh_on(host, "pmxcfs history forget --yes leak");
+    assert_contains(&said, "n1: forgotten\nremoved 1 version of 'leak'");
+    for change in ["mkdir new", "touch priv/new", "echo text >empty"] {
+        let refused = host.sh(&format!("cd /etc/pve; {change}")).unwrap();
+        assert_contains(&refused.text(), "No space left on device");
+    }
 }
 
 struct Campaign {

@@ -21,11 +21,11 @@ pub fn checked(tree: &Tree, op: Op) -> Result<Op, ProposeError> {
     match &op {
         Op::Mkdir { path } => {
             no_directory_as_guest(path)?;
-            room_for_entry(tree)?;
+            room_for_entry(tree, path)?;
         }
         Op::Create { path } => {
             no_file_as_folder(path)?;
-            room_for_entry(tree)?;
+            room_for_entry(tree, path)?;
         }
         Op::Rename { from, to } => rename(tree, from, to)?,
         Op::Write { .. } => return write(tree, op),
@@ -85,8 +85,8 @@ fn no_file_as_folder(path: &[u8]) -> Result<(), ProposeError> {
     Ok(())
 }
 
-fn room_for_entry(tree: &Tree) -> Result<(), ProposeError> {
-    if tree.entry_count() >= MAX_ENTRIES {
+fn room_for_entry(tree: &Tree, path: &[u8]) -> Result<(), ProposeError> {
+    if tree.entry_count() >= MAX_ENTRIES && !tree.has_reserved_entry(path) {
         let text = format!("the tree has {MAX_ENTRIES} entries, which is all that it may have");
         return Err(ProposeError::NoSpace(text));
     }
@@ -157,7 +157,10 @@ fn write(tree: &Tree, op: Op) -> Result<Op, ProposeError> {
     let size = u64::from(entry.size());
     let new_size = if truncate { end } else { end.max(size) };
     let total = tree.total_bytes() - size + new_size;
-    if new_size > size && total > MAX_TOTAL_BYTES {
+    if new_size > size
+        && total > MAX_TOTAL_BYTES
+        && !tree.has_reserved_bytes(&path, new_size - size)
+    {
         let text = format!("all files together may have {MAX_TOTAL_BYTES} bytes");
         return Err(ProposeError::NoSpace(text));
     }

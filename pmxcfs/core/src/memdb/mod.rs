@@ -18,6 +18,7 @@ mod lock;
 mod observed;
 mod op;
 mod path;
+mod reserve;
 mod tree;
 
 pub use entry::{Content, Digest, Inode, Name, TreeEntry, TreeHasher};
