@@ -152,6 +152,7 @@ need_group() {
         qdevice)
             need_package corosync-qdevice corosync-qdevice
             need_package corosync-qnetd corosync-qnetd
+            need_package busybox busybox
             ;;
         pacemaker)
             need_package pacemakerd pacemaker

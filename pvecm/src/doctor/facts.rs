@@ -10,7 +10,7 @@ use pmxcfs_client::members::Members;
 
 use ipnet::IpNet;
 
-use crate::host::corosync::qdevice::Report;
+use crate::host::corosync::qdevice::{Rejection, Report};
 use crate::host::corosync::state::{Peer, State};
 pub(crate) use crate::host::health::disk::Disk;
 use crate::host::replication::Replication;
@@ -316,6 +316,8 @@ pub(crate) struct QDevice {
     pub report: Option<Report>,
     /// Days until the certificate of the server expires, or why that is unknown.
     pub days_left: Result<i64, String>,
+    /// Why this node is not connected, if the server responds.
+    pub rejection: Option<Rejection>,
 }
 
 /// The API service of a node.

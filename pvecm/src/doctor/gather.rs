@@ -166,12 +166,20 @@ fn basics(host: &Host, mount: Mount, limit: Duration) -> Facts {
 fn device(paths: &Paths, conf: &ClusterConf) -> Option<QDevice> {
     let device = conf.device()?;
     let cluster = conf.cluster_name().unwrap_or_default();
-    let certificate = qdevice::certificate(&device, cluster);
+    let (shown, report) = (
+        qdevice::certificate(&device, cluster),
+        qdevice::report(paths),
+    );
+    let apart = shown
+        .as_ref()
+        .ok()
+        .filter(|_| !report.as_ref().is_some_and(qdevice::is_connected));
     Some(QDevice {
         is_installed: is_installed("corosync-qdevice"),
         has_certificate: paths.corosync("qdevice/net/nssdb").exists(),
-        report: qdevice::report(paths),
-        days_left: certificate.map(|certificate| days_left(&certificate, unix_time())),
+        report,
+        rejection: apart.map(|shown| qdevice::Rejection::of(paths, shown)),
+        days_left: shown.map(|shown| days_left(&shown.certificate, unix_time())),
     })
 }
 

@@ -5,6 +5,7 @@ use corosync_os::text::ShellCommand;
 use super::facts::QDevice;
 use super::{Check, Facts, Finding};
 use crate::cluster::conf::Device;
+use crate::host::corosync::qdevice::{Rejection, is_connected};
 use crate::host::corosync::state::{Member, State, flags, summary};
 use crate::host::health::Kind;
 
@@ -52,6 +53,13 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
 
 /// What keeps this node from the server's vote.
 fn own(facts: &Facts, device: &Device, found: &QDevice) -> Option<Finding> {
+    // A service that is not running comes first, unless starting it would not help.
+    let is_cause = |it: &Rejection| found.report.is_some() || *it != Rejection::Unknown;
+    if let Some(rejection) = found.rejection.filter(is_cause) {
+        let serves_others = facts.state().is_some_and(State::has_device_vote_elsewhere);
+        let what = format!("the server {}", rejection.what());
+        return Some(Check::new(CHECK, &device.host).fail(what, rejection.remedy(serves_others)));
+    }
     let Some(report) = &found.report else {
         let check = Check::new(CHECK, &facts.node);
         return Some(match (found.is_installed, found.has_certificate) {
@@ -71,7 +79,7 @@ fn own(facts: &Facts, device: &Device, found: &QDevice) -> Option<Finding> {
         });
     };
     let state = report.get("State").map_or("unknown", String::as_str);
-    (state != "Connected").then(|| {
+    (!is_connected(report)).then(|| {
         let what = format!("the server does not respond to this node (state: {state})");
         let remedy = format!(
             "on the server: 'systemctl start corosync-qnetd', and open TCP port {} for all nodes",

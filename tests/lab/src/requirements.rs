@@ -16,7 +16,7 @@ pub enum Requirement {
     Network,
     /// Corosync 3 and its tools.
     Corosync,
-    /// Corosync's quorum device, client and server.
+    /// Corosync's quorum device, client and server, and BusyBox for a small server.
     Qdevice,
     /// The cluster resource manager Pacemaker and its tools.
     Pacemaker,
@@ -37,7 +37,7 @@ impl Requirement {
             Self::Corosync => ["corosync", "corosync-quorumtool"]
                 .into_iter()
                 .all(is_installed),
-            Self::Qdevice => ["corosync-qdevice", "corosync-qnetd"]
+            Self::Qdevice => ["corosync-qdevice", "corosync-qnetd", "busybox"]
                 .into_iter()
                 .all(is_installed),
             Self::Pacemaker => ["pacemakerd", "crm_mon", "crm_node", "crm_resource"]
@@ -61,7 +61,9 @@ impl fmt::Display for Requirement {
                 "the programs ip, nft, mount and bash (packages iproute2, nftables, mount, bash)"
             }
             Self::Corosync => "corosync and corosync-quorumtool (package corosync)",
-            Self::Qdevice => "corosync-qdevice and corosync-qnetd (packages of the same names)",
+            Self::Qdevice => {
+                "corosync-qdevice, corosync-qnetd and busybox (packages of the same names)"
+            }
             Self::Pacemaker => {
                 "pacemakerd, crm_mon, crm_node and crm_resource (packages pacemaker, \
                  pacemaker-cli-utils)"

@@ -66,6 +66,52 @@ fn serve_votes(nodes: &PveLab, id: usize) {
     );
 }
 
+/// Leaves root's logins on the server with BusyBox's shell, a few of its tools, and what signs a certificate.
+fn use_busybox(nodes: &PveLab, server: usize) {
+    nodes.host(server).run(
+        r#"set -e; mkdir /run/tools; cd /run/tools
+           for tool in cat chown rm sh stat; do ln -s $(command -v busybox) $tool; done
+           ln -s $(command -v certutil corosync-qnetd-certutil) .
+           sed -i '1i ForceCommand PATH=/run/tools sh -c "$SSH_ORIGINAL_COMMAND"' /etc/ssh/sshd_config
+           systemctl reload ssh"#,
+    );
+}
+
+/// Gives the server a new CA. All commands say so, and their advice works.
+fn reinstall_server(nodes: &PveLab) {
+    let at = trust(nodes, 1, 3);
+    nodes
+        .host(1)
+        .run("cp -a /etc/corosync/qdevice/net /root/outdated");
+    // As after the setup of Proxmox VE.
+    nodes
+        .host(1)
+        .run("rm /etc/corosync/qdevice/net/nssdb/qnetd-cacert.crt");
+    nodes.host(3).run(
+        "systemctl stop corosync-qnetd && rm -r /etc/corosync/qnetd/nssdb && \
+         corosync-qnetd-certutil -i -G && systemctl start corosync-qnetd",
+    );
+    await_votes(nodes, &[1, 2], 2);
+    let setup = format!("'pvecm qdevice setup {at} --force'");
+    let advice = remedy(nodes, 1, "the server has another CA");
+    assert_contains(&advice, &setup);
+    fails_with(nodes, 1, "qdevice status >&2", 1, &setup);
+    fails_with(nodes, 2, "qdevice repair", 1, &setup);
+    follow(nodes, 1, &advice);
+    await_votes(nodes, &[1, 2], 3);
+
+    // Only one node has outdated certificates, as after a restore of its disk.
+    nodes.host(1).run(
+        "cd /etc/corosync/qdevice && rm -r net && mv /root/outdated net && systemctl restart corosync-qdevice",
+    );
+    await_votes(nodes, &[2], 3);
+    let advice = remedy(nodes, 1, "the server has another CA");
+    assert_contains(&advice, "'pvecm qdevice repair'");
+    follow(nodes, 1, &advice);
+    assert_eq!(status(nodes, 1)["connected"], true);
+    await_votes(nodes, &[1, 2], 3);
+}
+
 /// Runs `pvecm qdevice setup`, and answers the questions of ssh.
 fn set_up(nodes: &PveLab, id: usize, server: usize, options: &str) -> String {
     let at = nodes.host(server).address(0);
@@ -139,6 +185,7 @@ fn divide(nodes: &mut PveLab, halves: [&[usize]; 2]) {
 #[test]
 fn qdevice_vote_keeps_one_node_quorate() {
     let mut nodes = or_skip!(cluster_and_server(&[Corosync, Lite]));
+    use_busybox(&nodes, 3);
     let plan = set_up(&nodes, 1, 3, "--dry-run");
     assert_contains(&plan, "would start and enable");
     assert_eq!(left(&nodes, 1), "");
@@ -167,9 +214,17 @@ fn qdevice_vote_keeps_one_node_quorate() {
         }
     });
     step("divided", || divide(&mut nodes, [&[1], &[2]]));
+    step("server reinstalled", || reinstall_server(&nodes));
+    let files = nodes.host(3).run("ls /etc/corosync/qnetd/nssdb");
+    assert!(
+        !files.contains("request") && !files.contains("cluster"),
+        "{files}"
+    );
     step("server lost", || {
         nodes.host(3).run("systemctl stop corosync-qnetd");
         await_votes(&nodes, &[1, 2], 2);
+        let setup = format!("qdevice setup {} --force", nodes.host(3).address(0));
+        fails_with(&nodes, 1, &setup, 2, "is not running");
         fails_with(&nodes, 1, "qdevice status >&2", 1, "does not respond");
     });
     step("removed", || nodes.pvecm(2, "qdevice remove"));
@@ -550,6 +605,10 @@ fn qdevice_remedies_of_doctor_work() {
     follow(2, &lose, 2, "this node has no certificate");
     let stop = "systemctl stop corosync-qnetd";
     follow(1, stop, 3, "the server does not respond");
+    reinstall_server(&nodes);
+    let at = trust(&nodes, 2, 3);
+    nodes.host(3).run(stop);
+    fails_with(&nodes, 1, "qdevice repair", 1, "cannot connect to");
     // The advice for an expired certificate.
     let renew = "mv /etc/corosync/qnetd/nssdb /etc/corosync/qnetd/nssdb.old && \
                  dpkg-reconfigure corosync-qnetd && systemctl restart corosync-qnetd";

@@ -17,6 +17,8 @@ mod server;
 mod setup;
 mod task;
 
+use std::time::Duration;
+
 use clap::Args;
 
 pub(crate) use nodes::DepartingNode;
@@ -29,6 +31,9 @@ pub(crate) use repair::repair;
 pub(crate) use setup::make;
 pub(crate) use setup::{Setup, setup};
 pub(crate) use task::{On, Task};
+
+/// How long the server may take to give its vote to all nodes.
+const VOTE: Duration = Duration::from_secs(45);
 
 /// `qdevice remove` and `qdevice repair`.
 #[derive(Args, Clone, Copy, Debug)]

@@ -1,6 +1,8 @@
-//! The server, a host with Debian's `corosync-qnetd`, over SSH.
+//! The server, a host with `corosync-qnetd`, over SSH.
 //!
 //! Invariant: it only signs the cluster's certificate. Nothing of the cluster is left there.
+//!
+//! It may be a router with BusyBox, so its scripts need only a POSIX shell, `cat`, `rm` and `corosync-qnetd-certutil`.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -29,6 +31,8 @@ pub(super) struct State {
     pub(super) ca: String,
     /// What is missing there, with the command that fixes it.
     pub(super) fault: Option<String>,
+    /// Whether its tool reports that the service runs.
+    pub(super) is_running: bool,
     /// Whether nodes of a cluster with this name are connected.
     pub(super) is_known: bool,
 }
@@ -82,8 +86,8 @@ impl<'a> Server<'a> {
         let script = format!(
             "command -v corosync-qnetd-certutil >/dev/null || {{ echo package; exit; }}; \
              [ -s {STORE}/qnetd-cacert.crt ] || {{ echo certificates; exit; }}; \
-             corosync-qnetd-tool -s >/dev/null 2>&1 || {{ echo service; exit; }}; \
-             [ -z \"$({})\" ] && echo ready || echo known; cat {STORE}/qnetd-cacert.crt",
+             if ! corosync-qnetd-tool -s >/dev/null 2>&1; then echo silent; \
+             elif [ -z \"$({})\" ]; then echo ready; else echo known; fi; cat {STORE}/qnetd-cacert.crt",
             list.as_str()
         );
         let answer = self.connection.remote(&[&script])?;
@@ -94,16 +98,15 @@ impl<'a> Server<'a> {
                 "'{at}' has no QNetd server: run 'apt install corosync-qnetd' there"
             )),
             "certificates" => Some(format!(
-                "the QNetd server on '{at}' has no certificates: run 'dpkg-reconfigure corosync-qnetd' there"
-            )),
-            "service" => Some(format!(
-                "the QNetd server on '{at}' is not running: run 'systemctl enable --now corosync-qnetd' there"
+                "the QNetd server on '{at}' has no certificates: run 'dpkg-reconfigure corosync-qnetd' there, or \
+                 without Debian 'corosync-qnetd-certutil -i'"
             )),
             _ => None,
         };
         Ok(State {
             ca: ca.to_owned(),
             fault,
+            is_running: word != "silent",
             is_known: word == "known",
         })
     }
@@ -113,15 +116,14 @@ impl<'a> Server<'a> {
     /// # Errors
     /// If the server does not sign it.
     pub(super) fn sign(&self, cluster: &str, request: &str) -> CommandResult<String> {
-        let sign =
-            ShellCommand::new("corosync-qnetd-certutil -s -c \"$d/request\" -n").arg(cluster);
+        let sign = ShellCommand::new("corosync-qnetd-certutil -s -c \"$request\" -n").arg(cluster);
         let signed = ShellCommand::program(format!("{STORE}/cluster-{cluster}.crt"));
         let (sign, signed) = (sign.as_str(), signed.as_str());
         let script = format!(
-            "set -e; umask 077; d=$(mktemp -d); trap 'rm -rf \"$d\"' EXIT; \
-             echo {request} | base64 -d >\"$d/request\"; {sign} >/dev/null; \
-             base64 -w 0 {signed}; rm {signed}"
+            "set -eC; umask 077; request={STORE}/request.$$; signed={signed}; \
+             trap 'rm -f \"$request\" \"$signed\"' EXIT; rm -f \"$request\" \"$signed\"; \
+             cat >\"$request\"; {sign} >/dev/null; cat \"$signed\""
         );
-        self.connection.remote(&[&script])
+        self.connection.remote_binary(&script, request)
     }
 }

@@ -4,12 +4,12 @@
 //! votes are counted as before. The setup is complete when every node has the server's vote.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use clap::Args;
 use corosync_os::text::ShellCommand;
 use ipnet::IpNet;
 
+use super::VOTE;
 use super::checks::{self, Found};
 use super::nodes::Devices;
 use super::server::Server;
@@ -25,9 +25,6 @@ use crate::host::system::{Machine, ThisMachine, poll_for};
 use crate::host::terminal::output::waiting;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, pve};
-
-/// How long the server may take to give its vote to all nodes.
-const VOTE: Duration = Duration::from_secs(45);
 
 /// `qdevice setup`.
 #[derive(Args, Clone, Debug)]
@@ -51,9 +48,8 @@ pub(crate) struct Setup {
 /// If a check fails; nothing was changed then. If a step fails, all changes are rolled back.
 pub(crate) fn setup(host: &Host, args: &Setup) -> CommandResult {
     need_root()?;
-    let shown = |name: &str| ShellCommand::program(name).arg(args.address.to_string());
-    let run =
-        |name: &str, words: &[String]| ssh_program(name, words).shown_as(shown(name)).output();
+    let shown = || ShellCommand::new("ssh").arg(args.address.to_string());
+    let run = |name: &str, words: &[String]| ssh_program(name, words).shown_as(shown()).output();
     if args.dry_run {
         change::warn_interrupted(host);
         let machine = ThisMachine::leaving_signals_alone();
@@ -124,6 +120,14 @@ impl<'a> Work<'a> {
             .map(|node| checks::inspect(&devices, &node.name, args.address));
         let found: Vec<Found> = found.collect::<CommandResult<_>>()?;
         let mut faults = Vec::from_iter(state.fault);
+        // The server's tool may be missing, or look for another socket, so only the nodes can tell.
+        if faults.is_empty() && !state.is_running && found.iter().all(|it| it.is_cut_off) {
+            faults.push(format!(
+                "the QNetd server on '{}' is not running, or no node reaches its TCP port 5403: run \
+                 'systemctl enable --now corosync-qnetd' there, and check the firewalls",
+                args.address
+            ));
+        }
         if state.is_known && !old.has_device() && !args.force {
             faults.push(format!(
                 "the server has another cluster with the name '{cluster}', and would take both for \

@@ -9,7 +9,8 @@ use crate::cli::Show;
 use crate::cluster::conf::{ClusterConf, Device};
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::Host;
-use crate::host::corosync::qdevice::{self, Report};
+use crate::host::corosync::qdevice::{self, Rejection, Report};
+use crate::host::corosync::state;
 use crate::host::terminal::output::{Format, show, show_as_is};
 
 /// Shows whether the server responds, and which part of a divided cluster would continue.
@@ -22,7 +23,10 @@ pub(crate) fn run(host: &Host, args: Show) -> CommandResult {
     let device = conf.device().ok_or_else(|| {
         CommandError::refused("No QDevice configured! 'pvecm qdevice setup SERVER' sets one up")
     })?;
-    let view = View::new(&conf, device, qdevice::report(&host.paths).as_ref());
+    let report = qdevice::report(&host.paths);
+    let is_apart = report.as_ref().is_some_and(|it| !qdevice::is_connected(it));
+    let rejection = is_apart.then(|| rejection(host, &conf, &device)).flatten();
+    let view = View::new(&conf, device, report.as_ref(), rejection);
     match args.output_format {
         Format::Text => show(&view.text())?,
         Format::Json => {
@@ -34,6 +38,19 @@ pub(crate) fn run(host: &Host, args: Show) -> CommandResult {
         true => Ok(()),
         false => Err(CommandError::quiet(code::FAILED)),
     }
+}
+
+/// Why this node is not connected, and what to do, if the server responds.
+fn rejection(host: &Host, conf: &ClusterConf, device: &Device) -> Option<String> {
+    let shown = qdevice::certificate(device, conf.cluster_name().unwrap_or_default()).ok()?;
+    let rejection = Rejection::of(&host.paths, &shown);
+    let serves_others = state::query().is_ok_and(|(state, _)| state.has_device_vote_elsewhere());
+    Some(format!(
+        "{} {}; {}",
+        device.host,
+        rejection.what(),
+        rejection.remedy(serves_others)
+    ))
 }
 
 /// The state of the external vote, as seen by this node.
@@ -58,9 +75,14 @@ struct View {
 }
 
 impl View {
-    fn new(conf: &ClusterConf, device: Device, report: Option<&Report>) -> Self {
+    fn new(
+        conf: &ClusterConf,
+        device: Device,
+        report: Option<&Report>,
+        rejection: Option<String>,
+    ) -> Self {
         let value = |label| report.and_then(|report| report.get(label));
-        let connected = value("State").is_some_and(|state| state == "Connected");
+        let connected = report.is_some_and(qdevice::is_connected);
         let last = value("Echo reply received").cloned();
         let votes = value("Last poll call").is_some_and(|poll| poll.ends_with("(cast vote)"));
         let host = &device.host;
@@ -70,11 +92,11 @@ impl View {
                 .to_owned(),
             (_, true, Some(last)) => format!("{host} responds, last at {last}"),
             (_, true, None) => format!("{host} responds"),
-            (_, false, _) => format!(
+            (_, false, _) => rejection.unwrap_or_else(|| format!(
                 "{host} does not respond: check 'systemctl status corosync-qnetd' there, and TCP \
                  port {}",
                 device.port
-            ),
+            )),
         };
         let vote = match votes {
             true => "this node has it",
@@ -142,7 +164,7 @@ mod tests {
 
     fn view(conf: &ClusterConf, report: Option<&str>) -> View {
         let report = report.map(qdevice::parse);
-        View::new(conf, conf.device().unwrap(), report.as_ref())
+        View::new(conf, conf.device().unwrap(), report.as_ref(), None)
     }
 
     const WELL: &str = "Last poll call:\t\t2026-01-31T12:00:05 (cast vote)\nState:\t\t\tConnected\n\

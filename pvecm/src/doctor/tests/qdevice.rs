@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster::conf::ClusterConf;
-use crate::host::corosync::qdevice;
+use crate::host::corosync::qdevice::{self, Rejection};
 use crate::host::corosync::state::flags;
 
 const CONNECTED: &str = "State:\tConnected\n";
@@ -23,6 +23,7 @@ fn with_device(facts: &mut Facts) -> &mut QDevice {
         has_certificate: true,
         report: Some(qdevice::parse(CONNECTED)),
         days_left: Ok(36_500),
+        rejection: None,
     })
 }
 
@@ -65,4 +66,22 @@ fn qdevice_findings_name_their_remedy() {
         member(facts, 0).flags ^= flags::DEVICE_CAST_VOTE;
     });
     found.assert_one("does not have its vote ... 'pvecm qdevice status'");
+}
+
+#[test]
+fn responding_server_is_not_called_silent() {
+    let found = |rejection, voters: usize| {
+        after(|facts| {
+            let device = with_device(facts);
+            device.report = Some(qdevice::parse("State:\tConnect failed\n"));
+            device.rejection = Some(rejection);
+            for number in 0..3 - voters {
+                member(facts, number).flags ^= flags::DEVICE_CAST_VOTE;
+            }
+        })
+    };
+    let other_ca = Rejection::OtherCa("10.77.0.9".parse().unwrap());
+    found(other_ca, 0).assert_one("another CA ... 'pvecm qdevice setup 10.77.0.9 --force'");
+    found(other_ca, 2).assert_one("another CA ... 'pvecm qdevice repair'");
+    found(Rejection::Unknown, 0).assert_one("responds, but ... 'journalctl -u corosync-qdevice'");
 }

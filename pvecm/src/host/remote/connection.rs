@@ -110,11 +110,27 @@ impl<'a> Connection<'a> {
     /// # Errors
     /// If it fails, or the member is unreachable.
     pub(crate) fn remote(&self, command: &[&str]) -> CommandResult<String> {
-        let mut args = self.options();
+        self.run_through("ssh", &[], command)
+    }
+
+    /// Runs a script that reads and writes any bytes. Input and output are in Base64, which only this node converts.
+    /// Other users can see the input.
+    ///
+    /// # Errors
+    /// If it fails, or the host is unreachable.
+    pub(crate) fn remote_binary(&self, script: &str, input: &str) -> CommandResult<String> {
+        let convert = r#"set -o pipefail; base64 -d <<<"$0" | ssh "$@" | base64 -w 0"#;
+        self.run_through("bash", &["-c", convert, input], &[script])
+    }
+
+    /// Runs a program that takes the arguments of ssh after its `own` ones.
+    fn run_through(&self, name: &str, own: &[&str], command: &[&str]) -> CommandResult<String> {
+        let mut args = Vec::from_iter(own.iter().map(|&word| word.to_owned()));
+        args.extend(self.options());
         args.extend(["-l", "root", &self.member, "--"].map(str::to_owned));
         args.extend(command.iter().map(|&word| word.to_owned()));
         let _waiting = waiting(&format!("a response from '{}' over SSH", self.member));
-        (self.run)("ssh", &args)
+        (self.run)(name, &args)
     }
 
     /// Options for ssh without user input.

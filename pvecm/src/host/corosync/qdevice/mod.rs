@@ -1,5 +1,6 @@
 //! The QDevice's daemon on this node, `corosync-qdevice`, and the certificate of its server.
 
+mod rejection;
 mod server;
 
 use std::collections::BTreeMap;
@@ -8,6 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use crate::host::Paths;
+pub(crate) use rejection::Rejection;
 pub(crate) use server::certificate;
 
 /// Its socket.
@@ -30,6 +32,14 @@ pub(crate) fn report(paths: &Paths) -> Option<Report> {
     let mut text = String::new();
     socket.take(SIZE).read_to_string(&mut text).ok()?;
     Some(parse(&text))
+}
+
+/// Whether the daemon is connected to the server.
+#[must_use]
+pub(crate) fn is_connected(report: &Report) -> bool {
+    report
+        .get("State")
+        .is_some_and(|state| state == "Connected")
 }
 
 /// Reads the lines that have a label and a value.

@@ -1,7 +1,7 @@
 //! The certificate of a QNetd server, read as a node does: in clear text until both agree on TLS.
 
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -25,15 +25,26 @@ const SEQUENCE: u16 = 0;
 const CLUSTER: u16 = 1;
 const TLS: u16 = 2;
 
+/// The certificate of a server, and where that has shown it.
+#[derive(Clone, Debug)]
+pub(crate) struct Shown {
+    pub address: IpAddr,
+    pub certificate: X509,
+}
+
 /// Reads the certificate of the server. Nothing that the server says is trusted.
 ///
 /// # Errors
 /// If it does not respond, or does not use TLS.
-pub(crate) fn certificate(device: &Device, cluster: &str) -> Result<X509, String> {
+pub(crate) fn certificate(device: &Device, cluster: &str) -> Result<Shown, String> {
     let found = resolve(&device.host).map_err(|error| error.to_string())?;
-    let address = found.first().ok_or("its name does not resolve")?;
-    let at = SocketAddr::new(*address, device.port);
-    ask(at, cluster).map_err(|error| error.to_string())
+    let address = *found.first().ok_or("its name does not resolve")?;
+    let at = SocketAddr::new(address, device.port);
+    let certificate = ask(at, cluster).map_err(|error| error.to_string())?;
+    Ok(Shown {
+        address,
+        certificate,
+    })
 }
 
 fn ask(at: SocketAddr, cluster: &str) -> io::Result<X509> {

@@ -61,6 +61,12 @@ impl State {
         own?.info.as_ref()
     }
 
+    /// Whether another member has the vote of the QDevice.
+    pub(crate) fn has_device_vote_elsewhere(&self) -> bool {
+        let mut others = self.members.iter().filter(|member| member.id != self.node);
+        others.any(Member::has_device_vote)
+    }
+
     /// Whether this node has the vote of the QDevice.
     pub(crate) fn has_device_vote(&self) -> bool {
         self.own_info()
