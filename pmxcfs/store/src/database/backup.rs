@@ -57,7 +57,7 @@ impl Store {
         let suffix = if keep.is_some() { AUTOMATIC } else { SUFFIX };
         let (time, target) = free_name(folder, now, suffix);
         let partial = sidecar(&target, PARTIAL);
-        let file = fill_database(&partial, || vacuum_into(&self.conn, &partial));
+        let file = fill_database(&partial, || copy_into(&self.conn, &partial));
         if file.is_err() {
             remove(&partial)?;
         }
@@ -189,15 +189,19 @@ fn free_name(folder: &Path, now: u64, suffix: &str) -> (u64, PathBuf) {
 
 /// Copies what a connection sees to a new database file; durable on return.
 pub(super) fn write_copy(conn: &Connection, target: &Path) -> Result<(), StoreError> {
-    write_database(target, || vacuum_into(conn, target))
+    write_database(target, || copy_into(conn, target))
 }
 
-fn vacuum_into(conn: &Connection, target: &Path) -> Result<(), StoreError> {
-    let name = ValueRef::Text(target.as_os_str().as_bytes());
-    let copied = wal_vfs::on_new_files(|| conn.execute("VACUUM main INTO ?1", [name]));
-    copied
-        .and_then(|_| ledger::mark_as_copy(target))
+fn copy_into(conn: &Connection, target: &Path) -> Result<(), StoreError> {
+    vacuum_into(conn, target)
+        .and_then(|()| ledger::mark_as_copy(target))
         .map_err(StoreError::sqlite("copy the database to", target))
+}
+
+/// Fills an empty file with all rows, without any sync.
+pub(super) fn vacuum_into(conn: &Connection, target: &Path) -> rusqlite::Result<()> {
+    let name = ValueRef::Text(target.as_os_str().as_bytes());
+    wal_vfs::on_new_files(|| conn.execute("VACUUM main INTO ?1", [name])).map(drop)
 }
 
 /// Writes a file under a temporary name and renames it once it is complete.

@@ -78,6 +78,7 @@ pub(super) struct Logged {
     changes: usize,
     phase: Phase,
     is_ended: bool,
+    has_thread: bool,
 }
 
 impl Logged {
@@ -112,6 +113,20 @@ impl WeakStore {
         let mut logged = (shared.changed.wait_while(shared.lock(), is_busy)).unpoisoned();
         (!logged.is_ended).then(|| work(&mut logged.store))
     }
+
+    /// Runs a checkpoint, for which the thread closes its connections to files that were replaced.
+    pub(super) fn checkpoint(&self) {
+        let Some(shared) = self.0.upgrade() else {
+            return;
+        };
+        let is_busy = |logged: &mut Logged| logged.phase != Phase::Idle;
+        let mut logged = (shared.changed.wait_while(shared.lock(), is_busy)).unpoisoned();
+        if logged.has_thread && !logged.is_ended {
+            logged.phase = Phase::Due;
+            shared.changed.notify_all();
+            drop(shared.changed.wait_while(logged, is_busy));
+        }
+    }
 }
 
 /// Shares a store with the thread that moves its log.
@@ -130,6 +145,7 @@ impl Checkpoints {
             changes: 1,
             phase: Phase::Idle,
             is_ended: false,
+            has_thread: false,
         };
         let shared = Arc::new(Shared {
             logged: Mutex::new(logged),
@@ -175,7 +191,7 @@ impl Checkpoints {
         let is_due = logged.changes >= CHANGES_MAX
             || usage.unmoved >= LOG_BYTES.into()
             || usage.bytes >= self.shared.limits.log_max;
-        if is_due && logged.phase == Phase::Idle && self.thread.is_some() {
+        if is_due && logged.phase == Phase::Idle && logged.has_thread {
             logged.phase = Phase::Due;
             self.shared.changed.notify_all();
         }
@@ -246,7 +262,7 @@ impl Checkpointer {
     }
 
     fn start(shared: &Arc<Shared>) -> Result<JoinHandle<()>, Box<dyn Error>> {
-        let logged = shared.lock();
+        let mut logged = shared.lock();
         let store = &logged.store;
         let (checkpointer, shared) = (Self::connect(store)?, Arc::clone(shared));
         let thread = thread::Builder::new().name("pmxcfs-wal".to_owned());
@@ -254,6 +270,7 @@ impl Checkpointer {
         if let Err(error) = store.conn.pragma_update(None, "wal_autocheckpoint", 0) {
             tracing::warn!("commits may wait for checkpoints: {error}");
         }
+        logged.has_thread = true;
         Ok(thread)
     }
 

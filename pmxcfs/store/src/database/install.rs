@@ -90,12 +90,23 @@ pub(super) fn overwrite(path: &Path, contents: &Contents) -> Result<(), StoreErr
     exchange(path)
 }
 
-/// Moves the new database into place.
+/// Replaces a database with a synced file that has all of its rows. The caller syncs the directory.
+pub(super) fn take_over(ready: &Path, path: &Path) -> Result<(), StoreError> {
+    rename(ready, &sidecar(path, "-next"))?;
+    move_into_place(path)
+}
+
+/// Moves the new database into place; durable on return.
 fn exchange(path: &Path) -> Result<(), StoreError> {
+    move_into_place(path)?;
+    sync_name(path)
+}
+
+fn move_into_place(path: &Path) -> Result<(), StoreError> {
     for suffix in SIDECARS {
         remove(&sidecar(path, suffix))?;
     }
-    rename(&sidecar(path, "-next"), path)
+    fs::rename(sidecar(path, "-next"), path).map_err(StoreError::io("create", path))
 }
 
 /// Renames a file that must not be used, if it exists.

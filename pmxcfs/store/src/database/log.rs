@@ -96,7 +96,8 @@ impl Log {
         }
     }
 
-    fn fail(&self, errno: i32, cause: impl std::fmt::Display) {
+    /// Keeps these files from being written again.
+    pub(super) fn fail(&self, errno: i32, cause: impl std::fmt::Display) {
         if self.failure.set(errno).is_ok() {
             tracing::error!("cannot sync the database, so it will be rewritten: {cause}");
             mark(&self.database);

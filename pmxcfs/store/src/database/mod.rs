@@ -27,6 +27,7 @@
 mod backup;
 pub mod check;
 mod checkpoint;
+mod clean_copy;
 mod contents;
 pub mod dump;
 pub(crate) mod error;
@@ -51,6 +52,7 @@ mod syncer;
 mod unsynced;
 mod wal_vfs;
 mod write;
+mod write_out;
 
 use std::{
     collections::BTreeSet,
@@ -183,6 +185,7 @@ impl Store {
             report.create(&path, now)?;
         }
         tighten_modes(&path)?;
+        clean_copy::discard(&path);
         let has_damaged_log = report.notes.contains(&Note::DamagedLog);
         if has_damaged_log && let Some(kept) = install::keep(&path, now.into(), Way::Copy)? {
             tracing::warn!(

@@ -40,6 +40,16 @@ impl Store {
         if !self.syncer.log().has_failed() {
             return Ok(());
         }
+        self.continue_on(|store| install::overwrite(&store.path, &store.contents))?;
+        tracing::info!("the database was rewritten, and is on the disk again");
+        Ok(())
+    }
+
+    /// Has `replace` put a database with the same rows in place, and connects to that.
+    pub(super) fn continue_on(
+        &mut self,
+        replace: impl FnOnce(&Self) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
         keep_log_on_close(&self.conn);
         let path = &self.path;
         let error = || StoreError::sqlite("open", path);
@@ -47,7 +57,7 @@ impl Store {
         let timeout: u32 = setting("busy_timeout").map_err(error())?;
         let log_pages: u32 = setting("wal_autocheckpoint").map_err(error())?;
 
-        install::overwrite(path, &self.contents)?;
+        replace(self)?;
         let options = Options {
             busy_timeout: Duration::from_millis(timeout.into()),
             host_conf: None,
@@ -67,7 +77,6 @@ impl Store {
         let recorder = Recorder::begin(path, &log.file, self.contents.root.version);
         self.recorder = warn_on_error(path, recorder);
         self.syncer.set_log(log);
-        tracing::info!("the database was rewritten, and is on the disk again");
         Ok(())
     }
 

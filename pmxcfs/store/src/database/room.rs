@@ -8,7 +8,10 @@
 
 use std::{fs::File, os::unix::fs::FileExt, path::Path};
 
-use nix::sys::statfs::{EXT4_SUPER_MAGIC, Statfs, TMPFS_MAGIC, XFS_SUPER_MAGIC, fstatfs};
+use nix::{
+    fcntl::{FcntlArg, fcntl},
+    sys::statfs::{EXT4_SUPER_MAGIC, Statfs, TMPFS_MAGIC, XFS_SUPER_MAGIC, fstatfs},
+};
 
 use super::{files::sidecar, raw::pages::word};
 
@@ -75,6 +78,22 @@ impl LogIndex {
         Some(pages * (page + FRAME_HEADER) <= free + left)
     }
 
+    /// Whether another process has the database open: each keeps a lock on the index.
+    pub(super) fn is_shared(&self) -> bool {
+        let mut found = libc::flock {
+            l_type: libc::c_short::try_from(libc::F_WRLCK).unwrap_or_default(),
+            l_whence: 0,
+            l_start: 0,
+            l_len: 0,
+            l_pid: 0,
+        };
+        let asked = self
+            .0
+            .as_ref()
+            .map(|file| fcntl(file, FcntlArg::F_GETLK(&mut found)));
+        matches!(asked, Some(Ok(_))) && libc::c_int::from(found.l_type) != libc::F_UNLCK
+    }
+
     pub(super) fn usage(&self) -> Option<LogUsage> {
         let mut header = [0; 100];
         self.0.as_ref()?.read_exact_at(&mut header, 0).ok()?;
@@ -95,7 +114,12 @@ impl LogIndex {
 
 /// Bytes by which the log can grow before its disk runs short.
 pub(super) fn spare(log: &File) -> u64 {
-    fstatfs(log).map_or(0, |disk| usable(&disk).saturating_sub(PLENTY))
+    free(log).map_or(0, |free| free.saturating_sub(PLENTY))
+}
+
+/// Bytes that the disk of a file can still take, if that is known.
+pub(super) fn free(file: &File) -> Option<u64> {
+    fstatfs(file).ok().map(|disk| usable(&disk))
 }
 
 /// Whether a file system is known to need no space for overwriting a file. btrfs and ZFS do.

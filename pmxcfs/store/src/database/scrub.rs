@@ -1,7 +1,7 @@
 //! Removes what was deleted or replaced from the files of the open database, for `pmxcfs history forget`.
 //!
-//! SQLite leaves old rows in unused parts of its pages, and in the log until that is overwritten. `VACUUM` writes all pages
-//! anew, and a checkpoint then cuts both files to what is in use. Changes wait meanwhile.
+//! SQLite leaves old rows in unused parts of its pages, and in the log until that is overwritten. So both files are
+//! replaced with a clean copy. All nodes do that at once, so changes must not wait while it is written.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub(crate) enum ScrubError {
     /// The changes that removed the secret are not stored yet.
     #[error("the database has not stored the last changes; check its disk")]
     Behind,
-    /// A reader keeps the old pages alive.
+    /// It would keep the old files, and miss all later changes.
     #[error("another program is using the database; end it")]
     InUse,
     /// A merge still needs a version that has the secret.
@@ -66,33 +66,42 @@ impl Scrubber {
         })?;
         syncer.wait_for_backup();
         let is_kept = |row: &LedgerRow| earlier_content(row).is_some_and(|it| is_secret(&it));
-        let has_kept = self.repeat(ScrubError::InUse, |store| {
+        let (has_kept, (copy, source)) = self.repeat(ScrubError::InUse, |store| {
             store.recover()?;
             let kept = store.ledger()?.into_iter().filter(is_kept);
             let edits = Vec::from_iter(kept.map(|row| LedgerEdit::Delete(row.kind, row.number)));
             if is_standalone {
                 store.commit_with(&[], &edits)?;
             }
-            store.vacuum()?;
-            Ok(Some(!is_standalone && !edits.is_empty()))
-        });
-        // After a failure too, since the log may have filled the disk.
-        let emptied = self.repeat(ScrubError::InUse, Store::empty_log);
-        if has_kept? {
+            let has_kept = !is_standalone && !edits.is_empty();
+            Ok(Some((has_kept, store.begin_clean_copy()?)))
+        })?;
+        copy.fill(source)?;
+        let mut copy = Some(copy);
+        let replaced = self.repeat(ScrubError::InUse, |store| {
+            store.recover()?;
+            let is_alone = !store.syncer.log().index.is_shared();
+            Ok(copy.take_if(|_| is_alone).map(|copy| store.switch_to(copy)))
+        })??;
+        let synced = syncer.sync();
+        self.0.checkpoint();
+        drop(replaced);
+        synced?;
+        if has_kept {
             return Err(ScrubError::KeptForMerge);
         }
-        emptied
+        Ok(())
     }
 
     /// Repeats a step until it has a result. It waits with the store unlocked, so that changes go on.
     fn repeat<T>(
         &self,
         overdue: ScrubError,
-        step: impl Fn(&mut Store) -> Result<Option<T>, StoreError>,
+        mut step: impl FnMut(&mut Store) -> Result<Option<T>, StoreError>,
     ) -> Result<T, ScrubError> {
         let end = clock::monotonic() + TIMEOUT;
         while clock::monotonic() < end {
-            let attempt = |store: &mut Store| store.without_waiting(&step);
+            let attempt = |store: &mut Store| store.without_waiting(&mut step);
             match self.0.between_checkpoints(attempt) {
                 None => return Err(ScrubError::Closed),
                 Some(Ok(Some(result))) => return Ok(result),
@@ -103,35 +112,3 @@ impl Scrubber {
         Err(overdue)
     }
 }
-
-impl Store {
-    fn vacuum(&mut self) -> Result<(), StoreError> {
-        self.new_log = None;
-        self.prepare(ACTION)?;
-        let done = self.conn.execute_batch("VACUUM");
-        self.remember_log();
-        self.observed(done)
-    }
-
-    /// Moves the log into the database, and cuts it off. `None` if another program is reading it.
-    fn empty_log(&mut self) -> Result<Option<()>, StoreError> {
-        // A log must not be moved after a failed sync.
-        self.recover()?;
-        self.prepare(ACTION)?;
-        let sql = "PRAGMA wal_checkpoint(TRUNCATE)";
-        let is_busy: bool = self.observed(self.conn.query_row(sql, [], |row| row.get(0)))?;
-        if is_busy {
-            return Ok(None);
-        }
-        // That restarts the log, and the sync of its header makes the cut durable.
-        self.touch_log().map(Some)
-    }
-
-    fn observed<T>(&self, result: rusqlite::Result<T>) -> Result<T, StoreError> {
-        result
-            .inspect_err(|error| self.syncer.log().observe(error))
-            .map_err(StoreError::sqlite(ACTION, &self.path))
-    }
-}
-
-const ACTION: &str = "clear the unused parts of";

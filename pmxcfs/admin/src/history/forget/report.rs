@@ -23,7 +23,7 @@ fn result(reply: &Reply, order: &Order) -> String {
         (Some(Outcome::Done), ..) => "forgotten",
         (None, Presence::Online, _) => {
             "no answer; if it runs Proxmox VE's daemon or keeps no history, delete \
-             /var/lib/pve-cluster/history there"
+             /var/lib/pve-cluster/history there; otherwise see 'journalctl -u pve-cluster' there, and run this again"
         }
         (None, Presence::Offline, Subject::Path(_)) => {
             "offline; it forgets the path when it returns"

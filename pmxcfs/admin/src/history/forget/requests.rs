@@ -14,6 +14,8 @@ use crate::history::past::Past;
 
 /// How long the nodes that are online have to answer. Each of them reads all its backups.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// They get another second for so many bytes of the tree, since each writes a new database, and its disk may be slow.
+const BYTES_PER_SECOND: u64 = 1 << 20;
 /// The mount does not report changes of other nodes, so it is polled at this interval.
 const INTERVAL: Duration = Duration::from_millis(50);
 /// How long a request is kept after its last answer, in seconds. Until then, running the command again confirms that a
@@ -70,7 +72,8 @@ impl Asked {
                 remove(mount, request)?;
             }
         }
-        let replies = await_replies(mount, &path, nodes);
+        let timeout = TIMEOUT + Duration::from_secs(past.tree.total_bytes() / BYTES_PER_SECOND);
+        let replies = await_replies(mount, &path, nodes, timeout);
         Ok(Self {
             path,
             replies,
@@ -111,8 +114,9 @@ fn await_replies(
     mount: &Mount<'_>,
     request: &[u8],
     nodes: BTreeMap<String, Presence>,
+    timeout: Duration,
 ) -> Vec<Reply> {
-    let end = clock::monotonic() + TIMEOUT;
+    let end = clock::monotonic() + timeout;
     let is_awaited = |(node, presence): (&String, &Presence)| {
         *presence == Presence::Online && answer(mount, request, node).is_none()
     };

@@ -3,6 +3,7 @@
 mod failed_syncs;
 mod faults;
 mod random;
+mod scrubs;
 mod slow_disk;
 mod syncs;
 mod timer;
