@@ -8,12 +8,11 @@ use std::{
     collections::BTreeSet,
     fs,
     io::{self, Write as _},
-    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
 };
 
 use anyhow::{Context as _, Result, ensure};
+use pmxcfs_client::systemctl::{PROMPT, Systemctl};
 
 /// Has a file for each stopped service, with the names of its units.
 const NOTES: &str = "run/pmxcfs-dependents";
@@ -152,10 +151,9 @@ fn show(unit: &str) -> Result<Unit> {
 }
 
 fn systemctl(args: &[&str]) -> Result<String> {
-    let mut command = Command::new("systemctl");
     // In its own group, it survives a Ctrl-C during a rollback.
-    command.args(args).stdin(Stdio::null()).process_group(0);
-    let output = command.output().context("cannot run 'systemctl'")?;
+    let output = Systemctl::new(args, PROMPT).apart().output();
+    let output = output.context("cannot run 'systemctl'")?;
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success(),

@@ -9,12 +9,16 @@ use std::{
         fs::{PermissionsExt as _, symlink},
     },
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use anyhow::{Context as _, Result, bail};
 use nix::unistd::geteuid;
-use pmxcfs_client::{clock, conf_check::HOST_FILE, files, settings};
+use pmxcfs_client::{
+    clock,
+    conf_check::HOST_FILE,
+    files, settings,
+    systemctl::{PATIENT, Systemctl},
+};
 use pmxcfs_core::{access_rules::MountGroups, confwatch, memdb::printable, merge::paths::CONF};
 use tar::{Builder, Header};
 
@@ -340,11 +344,10 @@ fn put(path: &Path, data: &[u8], mode: u32, out: &mut dyn Write) -> Result<()> {
 fn systemctl(action: &str, units: &[&str]) -> Result<()> {
     let command = [&["systemctl", action], units].concat().join(" ");
     let _waiting = pmxcfs_client::messages::waiting(&format!("'{command}'"));
-    let status = Command::new("systemctl").arg(action).args(units).status();
-    if !status
-        .with_context(|| format!("cannot run '{command}'"))?
-        .success()
-    {
+    let output = Systemctl::new([action].iter().chain(units), PATIENT).output();
+    let output = output.with_context(|| format!("cannot run '{command}'"))?;
+    io::stderr().write_all(&output.stderr).ok();
+    if !output.status.success() {
         let journal = String::from_iter(units.iter().map(|unit| format!(" -u {unit}")));
         bail!("'{command}' failed; 'journalctl{journal}' says why");
     }

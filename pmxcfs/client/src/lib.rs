@@ -10,6 +10,7 @@
 //! | [`ssh_keys`], [`root_keys`] | `authorized_keys`, and what a change of it does |
 //! | [`conf_check`], [`corosync`] | checks of `corosync.conf` that ask this host and its Corosync |
 //! | [`address`], [`settings`] | the name, address and options of this host |
+//! | [`systemctl`] | requests to systemd |
 //! | [`commands`] | the names of the commands of both programs |
 //! | [`clock`], [`files`], [`messages`] | helpers for time, for the host's files and for standard error |
 
@@ -32,6 +33,7 @@ pub mod runtime;
 pub mod settings;
 pub mod ssh_keys;
 pub mod stop_waiting;
+pub mod systemctl;
 #[cfg(test)]
 #[path = "../../core/src/test_support.rs"]
 #[allow(dead_code, reason = "the tests of the core use the rest")]

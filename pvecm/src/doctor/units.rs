@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use super::facts::Facts;
 use super::{Check, Finding};
-use crate::host::command::program;
 use crate::host::services::{MESSAGING, SERVE, SSH_KEYS};
-use crate::host::{Host, wait};
+use crate::host::{Host, services};
 
 const LITE: &str = "corosync-lite.service";
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,15 +32,9 @@ pub(super) fn check(host: &Host, facts: &Facts) -> Vec<Finding> {
 }
 
 /// The properties of a unit, one in each line.
-fn show(unit: &'static str) -> Result<String, String> {
-    let args = [
-        "show",
-        "--property=Id,LoadState,ActiveState,UnitFileState",
-        unit,
-    ];
-    let shown = wait::with_timeout(TIMEOUT, move || program("systemctl", args).output());
-    let shown = shown.ok_or("systemd does not answer")?;
-    shown.map_err(|failure| failure.to_string())
+fn show(unit: &str) -> Result<String, String> {
+    let args = ["--property=Id,LoadState,ActiveState,UnitFileState", unit];
+    services::show(&args, TIMEOUT).map_err(|failure| failure.to_string())
 }
 
 fn unknown(unit: &str, why: String) -> Finding {

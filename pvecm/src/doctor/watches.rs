@@ -7,10 +7,9 @@ use corosync_os::text::ShellCommand;
 use pmxcfs_shares::{ServiceProblem, has_copy, service_problems};
 
 use super::{Check, Facts, Finding};
-use crate::host::command::program;
 use crate::host::health::{Kind, Problem};
 use crate::host::replication::Note;
-use crate::host::{Host, wait};
+use crate::host::{Host, services, wait};
 
 const UNITS: &str = "pmxcfs-watch@*.service";
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,22 +47,16 @@ fn of_units(host: &Host) -> Vec<Finding> {
     if !host.paths.at("run/systemd/system").is_dir() {
         return Vec::new();
     }
-    let args = [
-        "show",
-        "--property=Id,ActiveState,SubState,StatusText",
-        UNITS,
-    ];
-    let shown = wait::with_timeout(TIMEOUT, move || program("systemctl", args).output());
+    let args = ["--property=Id,ActiveState,SubState,StatusText", UNITS];
     let unknown = |why: String| vec![Check::new("watch", UNITS).unknown(why)];
-    match shown {
-        Some(Ok(text)) => {
+    match services::show(&args, TIMEOUT) {
+        Ok(text) => {
             // The watch itself reports settings that cannot be read.
             let lacks_copy = |name: &str| has_copy(name).is_ok_and(|has| !has);
             let of_unit = |properties| [finding(properties), without_copy(properties, lacks_copy)];
             text.split("\n\n").flat_map(of_unit).flatten().collect()
         }
-        Some(Err(failure)) => unknown(failure.to_string()),
-        None => unknown("systemd does not answer".to_owned()),
+        Err(failure) => unknown(failure.to_string()),
     }
 }
 

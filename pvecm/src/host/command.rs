@@ -109,15 +109,7 @@ impl Program {
 
     fn output_if(mut self, is_good: impl FnOnce(&Output) -> bool) -> CommandResult<String> {
         let output = self.collect();
-        let output = output.map_err(|error| CommandError::failed(format!("{self}: {error}")))?;
-        if is_good(&output) {
-            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-        }
-        let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        Err(CommandError::failed(format!(
-            "{self}: {}: {said}",
-            output.status
-        )))
+        printed(&self, output, is_good)
     }
 
     /// Like [`Command::output`] of the standard library, but with a size limit.
@@ -161,6 +153,23 @@ impl Program {
         let spawned = spawned.map(drop);
         spawned.map_err(|error| CommandError::failed(format!("{self}: {error}")))
     }
+}
+
+/// The standard output of a command that has worked. The error of any other includes its messages.
+pub(super) fn printed(
+    command: &dyn fmt::Display,
+    output: io::Result<Output>,
+    is_good: impl FnOnce(&Output) -> bool,
+) -> CommandResult<String> {
+    let output = output.map_err(|error| CommandError::failed(format!("{command}: {error}")))?;
+    if is_good(&output) {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(CommandError::failed(format!(
+        "{command}: {}: {said}",
+        output.status
+    )))
 }
 
 fn all_of(pipe: Option<impl Read>) -> io::Result<Vec<u8>> {

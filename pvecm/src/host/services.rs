@@ -1,11 +1,14 @@
 //! Control of the node's services through systemd.
 
+use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use pmxcfs_admin::Dependents;
+use pmxcfs_client::systemctl::{PATIENT, PROMPT, Systemctl};
 
 use super::Paths;
-use super::command::{Program, program};
+use super::command::{PATH, printed, program};
 use super::terminal::output::{notice, waiting};
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::listed;
@@ -93,15 +96,16 @@ pub(crate) fn resume_dependents(paths: &Paths, is_complete: bool) {
     }
 }
 
-fn run(command: Program) -> CommandResult {
+fn run(mut command: Systemctl) -> CommandResult {
     let _waiting = waiting(&command.to_string());
-    command.output().map(drop)
+    let output = command.output();
+    printed(&command, output, |output| output.status.success()).map(drop)
 }
 
 /// Checks that the services of a cluster can be started; a rollback needs them too.
 pub(crate) fn need_units() -> CommandResult {
     [FILE_SYSTEM, MESSAGING].into_iter().try_for_each(|unit| {
-        let state = systemctl("show", &["--property=LoadState", unit]).output();
+        let state = show(&["--property=LoadState", unit], PROMPT);
         missing(unit, state).map_or(Ok(()), |why| Err(CommandError::refused(why)))
     })
 }
@@ -140,7 +144,7 @@ pub(crate) fn ssh_server() -> Option<&'static str> {
 
 pub(crate) fn is_in(unit: &str, states: &[&str]) -> bool {
     // The exit code is the same for a service that is just starting.
-    let state = systemctl("show", &["--property=ActiveState", unit]).output();
+    let state = show(&["--property=ActiveState", unit], PROMPT);
     let state = state.unwrap_or_default();
     let state = state.trim().strip_prefix("ActiveState=");
     state.is_some_and(|state| states.contains(&state))
@@ -213,9 +217,22 @@ fn scope(what: &str) -> Vec<String> {
     words.map(str::to_owned).collect()
 }
 
-fn systemctl(word: &str, units: &[&str]) -> Program {
-    let args = std::iter::once(word).chain(units.iter().copied());
-    program("systemctl", args)
+fn systemctl(word: &str, units: &[&str]) -> Systemctl {
+    Systemctl::new([word].iter().chain(units), PATIENT).found_in(PATH)
+}
+
+/// What `systemctl show` prints with these arguments.
+///
+/// # Errors
+/// If it fails, or systemd does not answer within `limit`.
+pub(crate) fn show(args: &[&str], limit: Duration) -> CommandResult<String> {
+    let mut command = Systemctl::new(["show"].iter().chain(args), limit).found_in(PATH);
+    match command.output() {
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+            Err(CommandError::failed("systemd does not answer"))
+        }
+        output => printed(&command, output, |output| output.status.success()),
+    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,8 @@ use super::{
     nodes::Nodes,
 };
 use crate::{
-    deploy::progress::Ending, last_deploy::LastDeploy, options::DeployOptions, view::State,
+    commands::deploy::progress::Ending, options::DeployOptions, records::last_deploy::LastDeploy,
+    view::State,
 };
 
 const FAULTS: [Fault; 3] = [Fault::Refusal, Fault::LostAnswer, Fault::Kill];

@@ -12,15 +12,15 @@ use anyhow::Result;
 
 use super::nodes::Nodes;
 use crate::{
-    copy::remove,
-    deploy::{
+    commands::deploy::{
         self,
         progress::{Ending, look},
         proposal::Proposal,
         switch::switch,
     },
+    files::remove,
     options::DeployOptions,
-    revision::pointer::Pointer,
+    records::pointer::Pointer,
     source::Source,
 };
 

@@ -12,14 +12,13 @@ use super::{
     nodes::Nodes,
 };
 use crate::{
-    access::Limit,
+    commands::deploy::{progress::Ending, proposal::Proposal, switch::switch},
     copy::LocalCopy,
-    deploy::{progress::Ending, proposal::Proposal, switch::switch},
-    last_deploy::LastDeploy,
+    files::access::Limit,
     options::DeployOptions,
-    plan::Step,
-    record::Records,
-    revision::{pointer::Pointer, store::Store},
+    records::{Records, last_deploy::LastDeploy, pointer::Pointer},
+    source::revision::store::Store,
+    turn::schedule::Step,
     view::{Snapshot, State},
 };
 
@@ -275,7 +274,7 @@ fn checkout_without_the_last_commit_needs_force() {
 fn follower_that_cannot_take_a_deploy_is_named_even_if_it_is_off() {
     let mut nodes = Nodes::deployed();
     nodes.cut_power(2);
-    let (path, report) = (Records::new("web").report("n3"), r#"{"state":"up"}"#);
+    let (path, report) = (Records::new("web").report("n3").path, r#"{"state":"up"}"#);
     nodes.hosts[1].cluster.write(&path, report.into()).unwrap();
     let refusal = nodes.refusal(&nodes.files("new"));
     assert_has(&refusal, "the service on n3 reads the mount");
@@ -530,7 +529,10 @@ fn stored_formats_open() {
     assert_eq!(Vec::from_iter(members), expected);
 
     cluster
-        .write(&Records::new("web").last_deploy(), sample("last-deploy"))
+        .write(
+            &Records::new("web").last_deploy().path,
+            sample("last-deploy"),
+        )
         .unwrap();
     let last = LastDeploy::read(&*cluster, "web").unwrap().unwrap();
     assert_eq!(last.failure_behind(&pointer.digest()).unwrap().node, "n2");

@@ -28,17 +28,15 @@ use corosync_os::locks::Unpoisoned as _;
 use pmxcfs_core::memdb::{LOCK_LIFETIME_SECS, join, split};
 
 use crate::{
-    cluster::{Cluster, SameDaemon},
-    copy::remove,
-    files::{Content, Entry, Listing},
-    hook::{Hook, Printed},
-    knock::Knocker,
-    members::Members,
-    record::Records,
-    systemd::{Job, Systemd},
-    time::Clock,
-    turn_locks::TurnLocks,
-    unit::Unit,
+    cluster::{Cluster, SameDaemon, locks::TurnLocks, members::Members},
+    files::{Content, Entry, Listing, remove},
+    host::{knock::Knocker, time::Clock},
+    records::Records,
+    systemd::{
+        Job, Systemd,
+        hook::{Hook, Printed},
+        unit::Unit,
+    },
 };
 
 pub(super) const NAMES: [&str; 3] = ["n1", "n2", "n3"];

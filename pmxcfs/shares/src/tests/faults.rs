@@ -6,8 +6,9 @@ use super::{
     nodes::Nodes,
 };
 use crate::{
-    plan::PAUSE,
+    files::Digest,
     source,
+    turn::schedule::PAUSE,
     view::{Snapshot, State},
 };
 
@@ -45,7 +46,7 @@ fn disturb(nodes: &mut Nodes, mishap: Mishap, calls: usize) -> bool {
 }
 
 /// Whether the first node tells the others that it has these files.
-fn reports_new(nodes: &Nodes, new: &str) -> bool {
+fn reports_new(nodes: &Nodes, new: &Digest) -> bool {
     let cluster = &*nodes.hosts[1].cluster;
     Snapshot::read(cluster, "web").unwrap().view_of(new).nodes[0].has_present_files
 }

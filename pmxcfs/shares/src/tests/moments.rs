@@ -12,7 +12,7 @@ use super::{
     fake::World,
     nodes::{Nodes, Watches},
 };
-use crate::copy::remove;
+use crate::files::remove;
 
 /// The mode of each entry, and the bytes of a file. These tests have no links, and only one owner.
 type Files = BTreeMap<PathBuf, (u32, Option<Vec<u8>>)>;

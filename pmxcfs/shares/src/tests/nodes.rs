@@ -15,12 +15,16 @@ use tempfile::TempDir;
 
 use super::fake::{Fake, Machine, NAMES, Program, Run, World, words};
 use crate::{
-    agent::Agent,
-    host::Host,
-    plan::{PAUSE, Step},
-    settings::{Disk, Settings},
-    shares,
-    view::{NodeView, Snapshot, State},
+    commands::shares,
+    host::{
+        Host,
+        settings::{Disk, Settings},
+    },
+    turn::{
+        agent::Agent,
+        schedule::{PAUSE, Step},
+    },
+    view::{NodeView, Snapshot, State, outcome},
 };
 
 const STAY_UP: Duration = Duration::from_millis(250);
@@ -249,7 +253,7 @@ impl Nodes {
 
     /// What `pmxcfs shares wait` exits with, unless it still waits.
     pub(super) fn exit_code(&self, share: &str) -> Option<u8> {
-        shares::outcome(&self.view(share))
+        outcome(&self.view(share))
     }
 
     /// The contents of a copy.

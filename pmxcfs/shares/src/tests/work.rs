@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::nodes::Nodes;
-use crate::{deploy::progress::Ending, options::DeployOptions};
+use crate::{commands::deploy::progress::Ending, options::DeployOptions};
 
 const FILES: usize = 50;
 const SIZE: usize = 10_000;

@@ -1,0 +1,156 @@
+//! What a turn asks of the cluster: the shared files, the records, and the locks.
+
+pub(crate) mod locks;
+pub(crate) mod members;
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result};
+use corosync_client::qb::{
+    client::Client,
+    wire::{REQUEST_HEADER_LEN, RequestHeader},
+};
+use nix::sys::statfs::fstatfs;
+use pmxcfs_client::mount::Mount;
+use pmxcfs_core::{memdb::printable, merge::record::Version};
+
+use self::{
+    locks::{LockCommands, TurnLocks, watch_of},
+    members::Members,
+};
+
+/// The number of the request to the daemon's service `pve2` that writes to the cluster log.
+const LOG_REQUEST: i32 = 7;
+const LOG_WITHIN: Duration = Duration::from_secs(5);
+
+/// Fails once the daemon that was running at its creation has stopped, even if another has started since.
+pub(crate) type SameDaemon = Box<dyn Fn() -> Result<()>>;
+
+/// Paths are those of the tree. Each call that can fail does so while the daemon is stopped.
+pub(crate) trait Cluster: Send + Sync {
+    /// Where this host sees the files of a share.
+    fn shared(&self, name: &str) -> PathBuf;
+    fn check_mounted(&self) -> Result<()>;
+    fn check_writable(&self) -> Result<()>;
+    fn same_daemon(&self) -> Result<SameDaemon>;
+    fn members(&self) -> Result<Members>;
+
+    /// The paths in a directory, if it exists.
+    fn list(&self, directory: &[u8]) -> Result<Vec<Vec<u8>>>;
+    /// A file that does not exist is empty.
+    fn read(&self, path: &[u8]) -> Result<Vec<u8>>;
+    fn write(&self, path: &[u8], data: Vec<u8>) -> Result<()>;
+    /// Deletes a file or an empty directory, if it exists.
+    fn remove(&self, path: &[u8]) -> Result<()>;
+    fn rename(&self, from: &[u8], to: &[u8]) -> Result<()>;
+    /// One more than the version of the tree that has created a file.
+    fn version_after_creation(&self, path: &[u8]) -> Result<u64>;
+    /// Waits until all changes so far would survive a power cut.
+    fn sync(&self) -> Result<()>;
+
+    /// Waits for the locks of these shares and units, and for quorum.
+    fn lock(&self, instances: &BTreeSet<&str>) -> Result<Box<dyn TurnLocks>>;
+    fn is_locked(&self, instance: &str) -> bool;
+
+    /// Adds a warning to the cluster log.
+    fn log(&self, text: &str) -> Result<()>;
+}
+
+/// The cluster, through the mount of this host.
+pub(crate) struct Mounted(PathBuf);
+
+impl Mounted {
+    pub(crate) fn new(mountpoint: &Path) -> Self {
+        Self(mountpoint.to_owned())
+    }
+
+    fn mount(&self) -> Result<Mount<'_>> {
+        Mount::open(&self.0)
+    }
+}
+
+impl Cluster for Mounted {
+    fn shared(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    fn check_mounted(&self) -> Result<()> {
+        self.mount().map(drop)
+    }
+
+    fn check_writable(&self) -> Result<()> {
+        self.mount()?.check_writable()
+    }
+
+    fn same_daemon(&self) -> Result<SameDaemon> {
+        let root = File::open(&self.0)?;
+        Ok(Box::new(move || {
+            let answer = fstatfs(&root).map(drop);
+            answer.context("pve-cluster has stopped during the turn")
+        }))
+    }
+
+    fn members(&self) -> Result<Members> {
+        Members::read(&self.mount()?)
+    }
+
+    fn list(&self, directory: &[u8]) -> Result<Vec<Vec<u8>>> {
+        self.mount()?.list(directory)
+    }
+
+    fn read(&self, path: &[u8]) -> Result<Vec<u8>> {
+        Ok(self.mount()?.read(path)?.data().to_vec())
+    }
+
+    fn write(&self, path: &[u8], data: Vec<u8>) -> Result<()> {
+        self.mount()?.put(path, &Version::File(data.into()))
+    }
+
+    fn remove(&self, path: &[u8]) -> Result<()> {
+        self.mount()?.put(path, &Version::Absent)
+    }
+
+    fn rename(&self, from: &[u8], to: &[u8]) -> Result<()> {
+        let mount = self.mount()?;
+        let renamed = fs::rename(mount.at(from), mount.at(to));
+        renamed.with_context(|| format!("cannot write '{}'", printable(to)))
+    }
+
+    fn version_after_creation(&self, path: &[u8]) -> Result<u64> {
+        // The mount shows just that as the inode number.
+        Ok(fs::metadata(self.mount()?.at(path))?.ino())
+    }
+
+    fn sync(&self) -> Result<()> {
+        Ok(self.mount()?.sync()?)
+    }
+
+    fn lock(&self, instances: &BTreeSet<&str>) -> Result<Box<dyn TurnLocks>> {
+        Ok(Box::new(LockCommands::take(&self.0, instances)?))
+    }
+
+    fn is_locked(&self, instance: &str) -> bool {
+        self.0.join("priv/lock").join(watch_of(instance)).exists()
+    }
+
+    fn log(&self, text: &str) -> Result<()> {
+        // The priority, the lengths of the user and the program, and then these two and the text.
+        let body = [b"\x04\x05\x07root\0shares\0", text.as_bytes(), b"\0"].concat();
+        let size = i32::try_from(REQUEST_HEADER_LEN + body.len())?;
+        let header = RequestHeader {
+            id: LOG_REQUEST,
+            size,
+        }
+        .encode();
+        Client::connect("pve2", LOG_WITHIN)?
+            .caller
+            .call(&[&header, &body], LOG_WITHIN)?;
+        Ok(())
+    }
+}

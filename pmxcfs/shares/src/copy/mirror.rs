@@ -1,0 +1,146 @@
+//! Makes a copy like one of its versions, given the listings of both.
+
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io,
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+    time::UNIX_EPOCH,
+};
+
+use anyhow::{Context as _, Result};
+use corosync_os::clock::since_1970;
+use nix::unistd::syncfs;
+
+use crate::files::{Content, Entry, Listing, directory::Directory};
+
+/// In the copy, this has new files until all of them are written. Listings ignore the name.
+const INCOMING: &str = ".#pmxcfs";
+/// For more files than this, one sync of the whole file system is quicker, although it also waits for other programs' data.
+const SYNCS_MAX: usize = 100;
+
+/// An open directory, and what it has.
+pub(crate) struct Listed {
+    pub(crate) top: Directory,
+    pub(crate) files: Listing,
+}
+
+impl Listed {
+    pub(crate) fn read(top: Directory) -> Result<Self> {
+        let files = Listing::of(&top)?;
+        Ok(Self { top, files })
+    }
+}
+
+/// Makes `target` like `source`, and reads only the files that differ. Directories keep their inodes, and unchanged
+/// files their times. Nothing changes until all new files are on the disk, so a full one leaves `target` whole.
+pub(crate) fn mirror(source: &Listed, target: &Listed) -> Result<()> {
+    let (top, incoming) = (&target.top, Path::new(INCOMING));
+    top.remove(incoming)?;
+    let mirrored = write_new(source, target, incoming)
+        .and_then(|moves| exchange(&source.files, &target.files, top, &moves));
+    top.remove(incoming)?;
+    mirrored.with_context(|| format!("cannot update '{}'", top.shown("".as_ref()).display()))
+}
+
+/// Writes what `target` lacks into `incoming`. Returns where each entry is, and where it belongs.
+fn write_new<'a>(
+    source: &'a Listed,
+    target: &Listed,
+    incoming: &Path,
+) -> Result<Vec<(PathBuf, &'a Path)>> {
+    let (present, target) = (&target.files, &target.top);
+    // One time for all, so that no generated file looks older than its source.
+    let now = UNIX_EPOCH + since_1970();
+    let (mut moves, mut written) = (Vec::new(), Vec::new());
+    target.create_dir(incoming)?;
+    for (path, entry) in &source.files.0 {
+        if present
+            .0
+            .get(path)
+            .is_some_and(|old| can_become(old, entry))
+        {
+            continue;
+        }
+        let new = incoming.join(moves.len().to_string());
+        moves.push((new.clone(), path.as_path()));
+        let file = match entry.content {
+            Content::Link(_) => {
+                target.create_link(&new, source.top.read_link(path)?.as_os_str().as_bytes())?;
+                continue;
+            }
+            Content::Directory => target.create_dir(&new).and_then(|()| target.file(&new))?,
+            Content::File(_) | Content::Foreign => {
+                let mut file = target.create_file(&new)?;
+                io::copy(&mut source.top.file(path)?, &mut file)?;
+                file.set_modified(now)?;
+                file
+            }
+        };
+        entry.access.apply(&file)?;
+        written.push(new);
+    }
+    sync_with(written, |path| target.file(path))?;
+    Ok(moves)
+}
+
+/// Removes and adjusts the present entries, and moves the new ones into their places.
+fn exchange(
+    wanted: &Listing,
+    present: &Listing,
+    target: &Directory,
+    moves: &[(PathBuf, &Path)],
+) -> Result<()> {
+    let (mut changed, mut adjusted) = (BTreeSet::new(), Vec::new());
+    for (path, old) in present.0.iter().rev() {
+        let is_directory = |content| content == Content::Directory;
+        match wanted.0.get(path) {
+            Some(new) if new == old => {}
+            Some(new) if can_become(old, new) => {
+                // A directory must not open while it has old files, nor stay open for new ones.
+                old.access
+                    .limited_by(new.access)
+                    .apply(&target.file(path)?)?;
+                adjusted.push((path, new.access));
+                changed.insert(path.as_path());
+            }
+            // The rename replaces it.
+            Some(new) if !is_directory(new.content) && !is_directory(old.content) => {}
+            _ => {
+                target.remove(path)?;
+                changed.remove(path.as_path());
+                changed.extend(path.parent());
+            }
+        }
+    }
+    for (new, path) in moves {
+        target.rename(new, path)?;
+        changed.extend(path.parent());
+    }
+    for (path, access) in adjusted {
+        access.apply(&target.file(path)?)?;
+    }
+    Ok(sync_with(changed, |path| target.file(path))?)
+}
+
+/// Whether an entry of a copy needs at most another group or mode. A file that changes its owner is replaced, since the
+/// old one may have it open for writing.
+fn can_become(old: &Entry, new: &Entry) -> bool {
+    old.content == new.content
+        && (old.content == Content::Directory || old.access.user == new.access.user)
+}
+
+/// Makes files and directories of one file system durable.
+pub(crate) fn sync_with(
+    paths: impl IntoIterator<Item = impl AsRef<Path>>,
+    open: impl Fn(&Path) -> io::Result<File>,
+) -> io::Result<()> {
+    let paths = Vec::from_iter(paths);
+    if paths.len() > SYNCS_MAX {
+        return Ok(syncfs(open(paths[0].as_ref())?)?);
+    }
+    paths
+        .iter()
+        .try_for_each(|path| open(path.as_ref())?.sync_all())
+}
