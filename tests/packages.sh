@@ -61,7 +61,7 @@ while [ $# -gt 0 ]; do
     shift
 done
 base=$dir/$release
-service_programs="ansible-core bind9 bind9-dnsutils certbot curl dnsmasq git haproxy keepalived nftables nginx openssl
+service_programs="ansible-core bind9 bind9-dnsutils certbot cron curl dnsmasq git haproxy keepalived nftables nginx openssl
     openvpn pebble postfix python3 rsync unbound vim"
 
 # ---- preparation, which needs the machine's network ----

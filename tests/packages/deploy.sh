@@ -2,10 +2,10 @@
 # shellcheck shell=sh # sourced by tests/packages.sh
 
 . tests/packages/lib/services.sh
-three_hosts ansible-core bind9 bind9-dnsutils curl git nginx openssl python3
+three_hosts ansible-core bind9 bind9-dnsutils cron curl git keepalived nginx openssl python3
 
 # A copy has no set-ID bits, and Debian's /etc/bind has one.
-describe='find . -name .git -prune -o -printf "%p %y %M %u:%g %l\n" -type f -exec sha256sum {} + |
+describe='find . -name .git -prune -o -name rndc.key -prune -o -printf "%p %y %M %u:%g %l\n" -type f -exec sha256sum {} + |
     sed "s/ d drwxr-sr-x / d drwxr-xr-x /" | sort'
 # same_as SOURCE COPY: compares the copy on each host with the source on n1
 same_as() {
@@ -21,14 +21,15 @@ serves() {
 }
 
 log "Debian's directories are taken over"
-on n1 'cp -a /etc/nginx /root/packaged && cp -a /etc/bind /srv/bind'
+on n1 'cp -a /etc/nginx /root/packaged'
 for each in $all; do
     check "nginx on $each" "$each" "set -e; $(recipe deploy.md 'Take over \/etc\/nginx')"
     check "BIND on $each" "$each" "set -e; $(recipe deploy.md 'Take over \/etc\/bind')"
 done
 same_as /root/packaged /etc/nginx
+on n1 'cp -a /etc/bind /srv/bind'
 same_as /srv/bind /etc/bind
-check "n2 has kept its own key aside" n2 'ls /var/lib/pmxcfs-shares/named/edited/*/rndc.key'
+[ "$(on n1 'cat /etc/bind/rndc.key')" != "$(on n2 'cat /etc/bind/rndc.key')" ] || fail "n2 has lost its own key"
 
 check "the README's example works" n2 "set -e; cd /root; $(recipe ../README.md "Deploy a service's files")"
 
@@ -55,7 +56,8 @@ everywhere "the secrets are private" 'stat -c "%a %U:%G" /etc/nginx/site.key /et
     grep -x "600 root:root 640 root:www-data"'
 check "all hosts show the commit" n3 "pmxcfs shares | grep \"commit $(on n1 'git -C /srv/web rev-parse --short=12 HEAD').*by root on n1\""
 check "a checkout that is behind is refused" n1 'cd /srv/web && git clone -q . /root/behind &&
-    echo "# later" >>nginx/nginx.conf && git commit -qam Later && ./deploy && /root/behind/deploy 2>&1 | grep "lacks commit"'
+    echo "# later" >>nginx/nginx.conf && git commit -qam Later && pmxcfs deploy nginx nginx &&
+    pmxcfs deploy nginx /root/behind/nginx 2>&1 | grep "lacks commit"'
 
 log "an Ansible playbook"
 on n1 'mkdir /root/play && cd /srv/web/nginx && cp sites-available/site site.pem site.key /root/play &&
@@ -73,6 +75,16 @@ check "they are deployed" n2 'mkdir scripts && printf "#!/bin/sh\necho ran\n" >s
     install -m 600 /etc/hosts scripts/password && pmxcfs deploy scripts ./scripts'
 everywhere "a user runs one, and reads no password" \
     'runuser -u nobody -- /opt/scripts/job && ! runuser -u nobody -- cat /opt/scripts/password'
+
+log "files that belong to each host"
+for each in $all; do
+    check "keepalived on $each" "$each" "set -e; $(recipe deploy.md 'A value for each host' | sed "s/eth0/host0/; s/priority 100/priority 10${each#n}/")"
+    check "cron on $each" "$each" "set -e; touch /etc/cron.d/of-$each; $(recipe_block deploy.md 'Jobs in \/etc\/cron.d' 1)"
+done
+await 30 "the highest priority gets the address" n3 'ip address | grep 10.0.0.101'
+await 30 "no other host keeps it" n1 '! ip address | grep 10.0.0.101'
+check "a job is deployed" n2 "set -e; $(recipe_block deploy.md 'Jobs in \/etc\/cron.d' 2)"
+everywhere "it is next to the host's own" 'test -e /etc/cron.d/cluster-backup -a -e /etc/cron.d/of-$(hostname)'
 
 seed=${PACKAGES_SEED:-1} rounds=${PACKAGES_ROUNDS:-24}
 log "campaign with seed $seed"
@@ -97,7 +109,7 @@ prepare_source() {
 # start_deploy HOST MARK: its output and its exit code go into files beside the source
 start_deploy() {
     on "$1" "systemd-run --quiet --unit deploy-$2 sh -c \
-        'pmxcfs deploy --timeout 400 nginx /root/$2 >/root/$2.log 2>&1 & echo \$\$! >/root/$2.pid; wait \$\$!; echo \$\$? >/root/$2.code'"
+        'pmxcfs deploy --allow outdated --timeout 400 nginx /root/$2 >/root/$2.log 2>&1 & echo \$\$! >/root/$2.pid; wait \$\$!; echo \$\$? >/root/$2.code'"
 }
 # await_deploy HOST MARK: sets $code, which is empty if the command has ended with its host
 await_deploy() {

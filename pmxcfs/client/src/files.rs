@@ -26,7 +26,10 @@ pub fn is_standard_stream(path: &Path) -> bool {
 /// Whether the content of a file includes a private key in the PEM format.
 pub fn has_private_key(content: &[u8]) -> bool {
     let mut lines = content.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    lines.any(|line| line.starts_with(b"-----BEGIN") && line.ends_with(b"PRIVATE KEY-----"))
+    lines.any(|line| {
+        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+        line.starts_with(b"-----BEGIN") && line.ends_with(b"PRIVATE KEY-----")
+    })
 }
 
 /// Free space of a file system.

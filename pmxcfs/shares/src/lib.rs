@@ -5,6 +5,7 @@
 //! | module | task |
 //! |---|---|
 //! | `commands`, `options` | the subcommands, and what they are asked to do |
+//! | `plan` | what a deploy will change, and what needs consent; no I/O |
 //! | `turn` | when a node takes its turn, and the steps of one |
 //! | `view` | the state of all services on all nodes, and their problems |
 //! | `host` | all that a turn needs outside its process, which the tests fake; a share as this host has it |
@@ -13,7 +14,7 @@
 //! | `source` | where the files of a share come from: a directory in the mount, or a stored revision |
 //! | `records` | what the nodes tell each other |
 //! | `cluster` | the tree, the members and the locks |
-//! | `files` | listings, digests and modes, and calls that stay inside a directory |
+//! | `files` | listings, digests, modes and rules, and calls that stay inside a directory |
 
 mod cluster;
 mod commands;
@@ -21,6 +22,7 @@ mod copy;
 mod files;
 mod host;
 pub mod options;
+mod plan;
 mod records;
 mod source;
 mod systemd;
@@ -47,7 +49,16 @@ pub use self::{
     },
 };
 
+/// Keeps a line break in a file's name from starting what would look like another message.
+fn in_one_line(error: anyhow::Error) -> anyhow::Error {
+    match format!("{error:#}") {
+        message if message.contains('\n') => anyhow::anyhow!("{}", text::one_line(&message)),
+        _ => error,
+    }
+}
+
 fn say(what: &str) {
+    let what = text::one_line(what);
     if cfg!(test) {
         // Only this is captured, and shown if the test fails.
         return eprintln!("pmxcfs: {what}");

@@ -29,6 +29,12 @@ pub struct ShareOptions {
     pub directory: PathBuf,
     /// Whether that directory may have files. If the share has none yet, they become its first deploy.
     pub adopt: bool,
+    /// With `adopt`, the patterns of the paths that belong to each host.
+    pub exclude: Vec<String>,
+    /// Whether files in the directory that differ from the shared ones may be moved aside without a question.
+    pub allows_edits: bool,
+    /// Whether it only says what would happen to the directory.
+    pub dry_run: bool,
     /// The services that read the copy; by default, the one of that name.
     pub unit: Vec<String>,
     /// Whether nothing is reloaded.
@@ -45,6 +51,44 @@ pub struct ShareOptions {
     pub mountpoint: PathBuf,
 }
 
+/// Why a deploy needs consent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    /// A node has a file that was added or changed there, and the new files do not have it so.
+    Edits,
+    /// A path gets more readers, or a directory fewer, and no rule names it.
+    Readers,
+    /// The new files lack the last deploy.
+    Outdated,
+    /// There are none, apart from dotfiles.
+    Empty,
+    /// The share has files in the mount, which a deploy deletes.
+    Mount,
+}
+
+impl Reason {
+    /// Each of them.
+    pub const ALL: [Self; 5] = [
+        Self::Edits,
+        Self::Readers,
+        Self::Outdated,
+        Self::Empty,
+        Self::Mount,
+    ];
+
+    /// Its word on the command line and in JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Edits => "edits",
+            Self::Readers => "readers",
+            Self::Outdated => "outdated",
+            Self::Empty => "empty",
+            Self::Mount => "mount",
+        }
+    }
+}
+
 /// A directory to roll out as one change.
 #[derive(Clone, Debug)]
 pub struct DeployOptions {
@@ -58,7 +102,9 @@ pub struct DeployOptions {
     pub diff: bool,
     /// Whether the result is printed as JSON.
     pub json: bool,
-    /// Whether the deploy may replace work that the directory does not include.
+    /// The reasons for which the admin has consented beforehand.
+    pub allow: Vec<Reason>,
+    /// Whether that is so for all reasons.
     pub force: bool,
     /// Whether the files of a firewall are meant, even if they close SSH.
     pub may_close_ssh: bool,

@@ -289,8 +289,9 @@ pub(super) enum Command {
     Share(ShareOptions),
     /// Roll a directory out to a shared service, as one change
     ///
-    /// Takes DIRECTORY with its modes and symbolic links, and if it belongs to root, with its owners and groups. Names the
-    /// changes, and runs the service's check if this node shares it. Then the nodes take turns, as after a change in the
+    /// Takes DIRECTORY with its modes, owners and symbolic links; its own owner becomes root. Its file .pmxcfs-deploy can
+    /// set modes, and exclude paths that belong to each host. Names the changes on all nodes, asks before it destroys
+    /// anything, and runs the service's check if this node shares it. Then the nodes take turns, as after a change in the
     /// mount. If one fails, all return to the last good deploy, even if this command is interrupted. /etc/pve/NAME becomes
     /// a file that names the deploy, so 'pmxcfs history' lists and restores deploys.
     #[command(after_long_help = DEPLOY_CODES)]

@@ -2,7 +2,10 @@
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
-use clap::{Args, Subcommand};
+use clap::{
+    Args, Subcommand,
+    builder::{PossibleValuesParser, TypedValueParser},
+};
 use jiff::{Span, SpanRelativeTo};
 use pmxcfs_client::runtime;
 use pmxcfs_shares::options;
@@ -45,10 +48,19 @@ pub(super) struct ShareOptions {
     pub(super) directory: PathBuf,
     /// Take over a DIRECTORY that has files, such as /etc/nginx
     ///
-    /// If /etc/pve/NAME does not exist, they become its first deploy. Otherwise the shared files replace them, and those
-    /// that differ are kept in /var/lib/pmxcfs-shares/NAME/edited.
+    /// If /etc/pve/NAME does not exist, they become its first deploy. Otherwise the command lists those that differ
+    /// from the shared files, and asks before it moves them to /var/lib/pmxcfs-shares/NAME/edited.
     #[arg(long)]
     pub(super) adopt: bool,
+    /// Leave the paths with this pattern to each host, by a line in .pmxcfs-deploy; can be repeated
+    #[arg(long, value_name = "PATTERN", requires = "adopt")]
+    pub(super) exclude: Vec<String>,
+    /// Move the files that differ aside without asking
+    #[arg(long, value_name = "REASON", value_parser = ["edits"])]
+    pub(super) allow: Option<String>,
+    /// List what would happen to DIRECTORY without changing anything
+    #[arg(long, requires = "adopt")]
+    pub(super) dry_run: bool,
     /// Service that reads the copy; can be repeated [default: NAME]
     #[arg(long, value_name = "UNIT", value_parser = unit_name)]
     pub(super) unit: Vec<String>,
@@ -88,7 +100,14 @@ pub(super) struct DeployOptions {
     /// Print the changes and the result as JSON
     #[arg(long)]
     json: bool,
-    /// Deploy even if DIRECTORY is empty or lacks the last deployed commit, or /etc/pve/NAME has files
+    /// Deploy without asking about this; can be repeated
+    ///
+    /// edits: a node has a file that was added or changed there, which is moved aside. readers: a path gets more readers,
+    /// or a directory fewer. outdated: the files lack the last deploy. empty: there are only dotfiles. mount: /etc/pve/NAME
+    /// has files, which are deleted.
+    #[arg(long, value_name = "REASON", value_delimiter = ',', value_parser = reason())]
+    allow: Vec<options::Reason>,
+    /// Allow all of these
     #[arg(long)]
     force: bool,
     /// Roll a firewall out even if it closes SSH
@@ -167,6 +186,9 @@ impl ShareOptions {
             name: self.name.clone(),
             directory: self.directory.clone(),
             adopt: self.adopt,
+            exclude: self.exclude.clone(),
+            allows_edits: self.allow.is_some(),
+            dry_run: self.dry_run,
             unit: self.unit.clone(),
             no_unit: self.no_unit,
             check: self.check.clone(),
@@ -186,6 +208,7 @@ impl DeployOptions {
             dry_run: self.dry_run,
             diff: self.diff,
             json: self.json,
+            allow: self.allow.clone(),
             force: self.force,
             may_close_ssh: self.may_close_ssh,
             timeout: self.timeout,
@@ -216,6 +239,16 @@ impl SharesAction {
             Self::PutBack => options::SharesAction::PutBack,
         }
     }
+}
+
+fn reason() -> impl TypedValueParser<Value = options::Reason> {
+    let all = options::Reason::ALL;
+    let find = move |name: String| {
+        all.into_iter()
+            .find(|it| it.name() == name)
+            .ok_or("unknown reason")
+    };
+    PossibleValuesParser::new(all.map(options::Reason::name)).try_map(find)
 }
 
 fn unit_name(text: &str) -> Result<String, &'static str> {

@@ -112,7 +112,10 @@ fn deploy_reaches_all_copies_and_the_history_undoes_it() {
     let nodes = or_skip!(Nodes::new());
     let edited = nodes.sh(1, &format!("cd /var/lib/copy; {DESCRIBE}"));
     let before = nodes.sh(1, "echo >/etc/pve/mark; stat -c %i /etc/pve/mark");
-    assert_contains(&nodes.sh(1, "! pmxcfs deploy app /root/app"), "add --force");
+    assert_contains(
+        &nodes.sh(1, "! pmxcfs deploy app /root/app"),
+        "add --allow mount",
+    );
     let said = nodes.sh(1, "SUDO_USER=alice pmxcfs deploy --force app /root/app");
     for line in [
         "delete  file\n",
@@ -127,6 +130,18 @@ fn deploy_reaches_all_copies_and_the_history_undoes_it() {
         &nodes.sh(3, "pmxcfs shares"),
         "deployed by alice on n1 at 20",
     );
+
+    // The watches report their disks at once, and even the same files replace the edits.
+    for id in [2, 3] {
+        nodes.sh(id, "echo mine >/var/lib/copy/available/site~");
+    }
+    let said = nodes.sh(1, "! pmxcfs deploy app /root/app");
+    assert_contains(
+        &said,
+        "remove  available/site~ (it was added or changed on n3)",
+    );
+    nodes.sh(1, "pmxcfs deploy --allow edits app /root/app");
+    nodes.assert_copies(&first);
 
     nodes.sh(
         1,

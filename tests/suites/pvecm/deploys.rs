@@ -133,7 +133,8 @@ fn failure_of_one_of_two_adoptions_at_once_leaves_the_other_its_deploy() {
     thread::scope(|scope| {
         let first = scope.spawn(|| sh(nodes, "! pmxcfs share web /etc/web --adopt --probe false"));
         await_waiters("n1");
-        let second = scope.spawn(|| sh_on(nodes, 2, "pmxcfs share web /etc/web --adopt"));
+        let second =
+            scope.spawn(|| sh_on(nodes, 2, "pmxcfs share web /etc/web --adopt --allow edits"));
         await_waiters("n1, n2");
         sh(nodes, &format!("rmdir {lock}"));
         let second = second.join();
@@ -151,4 +152,39 @@ fn failure_of_one_of_two_adoptions_at_once_leaves_the_other_its_deploy() {
     );
     assert_contains(&said, "n2: current");
     assert_contains(&said, "after 1 change\n");
+
+    // Each host has its own key, which only consent or an exclusion lets it take over.
+    sh_on(nodes, 2, "pmxcfs unshare web; echo own >/etc/web/key");
+    for options in ["", "--dry-run"] {
+        let said = sh_on(
+            nodes,
+            2,
+            &format!("! pmxcfs share web /etc/web --adopt {options}"),
+        );
+        assert_contains(&said, "replace key (it differs on n2)\n");
+    }
+    let adopt = "pmxcfs share web /etc/web --adopt --exclude key";
+    assert_contains(
+        &sh_on(nodes, 2, &format!("! {adopt}")),
+        "does not exclude all of that",
+    );
+}
+
+#[test]
+fn adoption_with_an_exclusion_writes_the_rules() {
+    let nodes = &or_skip!(host());
+    let adopt = "pmxcfs share web /etc/web --adopt --exclude key --exclude state/";
+    sh(nodes, "install -d -m 770 -o www-data /etc/web/state");
+    sh(
+        nodes,
+        &format!("{adopt} --dry-run; test ! -e /etc/pve/web -a ! -e /etc/web/.pmxcfs-deploy"),
+    );
+    let said = sh(
+        nodes,
+        &format!("{adopt}; {adopt}; cd /etc/web; cat .pmxcfs-deploy; stat -c '%a %U' key state"),
+    );
+    assert_contains(
+        &said,
+        "key exclude\nstate/ exclude\n640 www-data\n770 www-data\n",
+    );
 }

@@ -1,5 +1,7 @@
-//! The subcommands of `pmxcfs` for shared services, one module each.
+//! The subcommands of `pmxcfs` for shared services.
 
+mod adopt;
+pub(crate) mod consent;
 pub(crate) mod deploy;
 pub(crate) mod rollout;
 pub(crate) mod share;

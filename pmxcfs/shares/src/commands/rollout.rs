@@ -7,7 +7,7 @@ use pmxcfs_client::watch;
 use pmxcfs_core::memdb::components;
 
 use crate::{
-    host::{Host, knock},
+    host::{Host, knock, survey},
     options::RolloutOptions,
     records::Records,
     turn::{agent::Agent, schedule::Step},
@@ -34,6 +34,7 @@ pub fn run(options: &RolloutOptions) -> Result<()> {
     let paths = [
         name.as_bytes().to_vec(),
         records.report(&host.node).path,
+        records.reply(&host.node).path,
         records.last_deploy().path,
         records.first_pointer(),
         records.failed.path,
@@ -42,6 +43,14 @@ pub fn run(options: &RolloutOptions) -> Result<()> {
     let (mut watch, _) = watch::connect(&options.runtime_dir, &paths)?;
     if let Some(copy) = &agent.share.copy {
         copy.start(host.cluster.shared(name), &options.runtime_dir)?;
+        let (node, cluster) = (host.node.clone(), Arc::clone(&host.cluster));
+        survey::start_answering(
+            node,
+            cluster,
+            Records::new(name),
+            copy.clone(),
+            &options.runtime_dir,
+        )?;
     }
     if agent.share.settings.is_firewall() {
         knock::start_answering(

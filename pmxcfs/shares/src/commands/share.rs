@@ -16,18 +16,19 @@ use pmxcfs_client::{clock, messages::waiting};
 use pmxcfs_core::memdb::VIRTUAL_NAMES;
 
 use super::{
-    deploy,
+    adopt::Adoption,
     shares::{POLL, take_lock},
 };
 use crate::{
     cluster::{Cluster, locks::watch_of},
     copy::{LocalCopy, place},
-    files::{Listing, access::check_sealed, remove},
+    files::{Listing, remove, rules::Rules},
     host::{
         Host,
         settings::{Disk, Settings},
         share::LocalShare,
     },
+    in_one_line,
     options::{STAY_UP, ShareOptions},
     records::Records,
     say,
@@ -45,8 +46,11 @@ use crate::{
 /// # Errors
 /// If the copy cannot be made there, or the turn fails; nothing is changed then.
 pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
+    share_on(&Host::real(&options.mountpoint)?, options, out).map_err(in_one_line)
+}
+
+fn share_on(host: &Host, options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
     let (name, mountpoint) = (&options.name, &options.mountpoint);
-    let host = &Host::real(mountpoint)?;
     host.cluster.check_writable()?;
     let shared = mountpoint.join(name);
     let source = Source::find(&*host.cluster, name)?;
@@ -61,8 +65,6 @@ pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
     check_directory(&host.disk, name, &before, &shared)?;
     if !options.adopt {
         check_unused(host, name, &before, &source)?;
-    } else if before.had_directory {
-        check_sealed(&before.directory)?;
     }
     let settings = settings_of(options, &before.directory);
     let service = Service::new(host, LocalShare::new(host, name, settings.clone()), STAY_UP);
@@ -73,12 +75,20 @@ pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
         );
     }
 
+    let mut adoption = Adoption::new(host, options, &before.directory)?;
+    adoption.confirm(host, options, !options.dry_run, out)?;
+    if options.dry_run {
+        return Ok(writeln!(out, "nothing was changed")?);
+    }
+
     let locks = take_lock(&*host.cluster, name)?;
     check_rollout(&*host.cluster, name)?;
-    if options.adopt && !shared.exists() {
-        deploy::adopt(host, name, &before.directory)?;
-        before.is_adopted = true;
+    if Source::find(&*host.cluster, name)? != adoption.source {
+        // All nodes would wait for the answer to a question now.
+        adoption = Adoption::new(host, options, &before.directory)?;
+        adoption.confirm(host, options, false, out)?;
     }
+    before.is_adopted = adoption.deploy(host, name)?;
     let started = start(host, name, &settings, &before);
     drop(locks);
     let state = match started.and_then(|()| await_first_turn(host, name)) {
@@ -89,7 +99,18 @@ pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
             bail!("{}", before.summary(name));
         }
     };
-    warn_of_mount_paths(&shared, &before.directory)?;
+    report_success(&service, name, &before.directory, &shared, state, out)
+}
+
+fn report_success(
+    service: &Service,
+    name: &str,
+    directory: &Path,
+    shared: &Path,
+    state: State,
+    out: &mut dyn Write,
+) -> Result<()> {
+    warn_of_mount_paths(shared, directory)?;
     if !service.has_check()? {
         say(&format!(
             "warning: {name} has no check, so only a reload can find a mistake; --check adds one"
@@ -98,8 +119,8 @@ pub fn share(options: &ShareOptions, out: &mut dyn Write) -> Result<()> {
     if state == State::Stopped {
         say(&format!("{name} is stopped, and stays so"));
     }
-    let directory = before.directory.display();
-    if Kind::find(&shared, true) == Kind::Deployed {
+    let directory = directory.display();
+    if Kind::find(shared, true) == Kind::Deployed {
         let deploy = ShellCommand::new("pmxcfs deploy")
             .arg(name)
             .words("DIRECTORY");
@@ -184,6 +205,7 @@ impl Before {
             if snapshot.reports().all(|(node, _)| node == host.node) {
                 host.cluster.remove(name.as_bytes())?;
                 Store::new(&*host.cluster, name).clear()?;
+                Records::new(name).history().remove(&*host.cluster)?;
             }
         } else if !self.had_shared {
             // This fails if somebody has saved a file there meanwhile.
@@ -265,7 +287,9 @@ fn check_unused(host: &Host, name: &str, before: &Before, source: &Source) -> Re
     if is_copy || !before.had_files {
         return Ok(());
     }
-    let shared = source.list(&*host.cluster, name, &mut |_, _, _| Ok(()))?;
+    let shared = source
+        .load(&*host.cluster, name)?
+        .list(&mut |_, _, _| Ok(()))?;
     let advice = match source {
         Source::Directory(shared) => format!(
             "move its files to '{}', or use a new directory",
@@ -314,9 +338,14 @@ fn start(host: &Host, name: &str, settings: &Settings, before: &Before) -> Resul
         copy.forget()?;
     }
     copy.prepare()?;
+    if shared.is_dir() {
+        copy.create_missing(&Rules::default())?;
+    }
     if before.is_takeover() && shared.is_dir() {
         // If the first turn goes back, the service must find the files that it has been running with.
-        let staged = copy.stage(|visit| Listing::read_shared(&shared, visit))?;
+        let staged = copy.stage(&Rules::default(), |visit| {
+            Listing::read_shared(&shared, visit)
+        })?;
         copy.begin_trial(staged, None)?;
         copy.accept(0)?;
     }

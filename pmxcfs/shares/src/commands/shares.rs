@@ -16,7 +16,10 @@ use crate::{
     records::{Record, Records},
     say, source,
     turn::group::Group,
-    view::{FailedDeploy, NodeView, ServiceView, Snapshot, State, all_views, outcome, read_turns},
+    view::{
+        FailedDeploy, NodeView, ServiceView, Snapshot, State, all_views, awaited, outcome,
+        read_turns,
+    },
 };
 
 /// How often a command that waits looks at the rollout.
@@ -147,7 +150,10 @@ fn wait(cluster: &dyn Cluster, name: &str, timeout: Duration) -> Result<(u8, Ser
             return Ok((code, view));
         }
         if clock::monotonic() - start >= timeout {
-            say(&format!("the rollout of {name} has not ended in time"));
+            say(&format!(
+                "the rollout of {name} has not ended in time, and waits for {}",
+                awaited(&view.nodes)
+            ));
             return Ok((EXIT_TIMEOUT, view));
         }
         clock::pause(pause);

@@ -13,10 +13,8 @@ use anyhow::{Context as _, Result};
 use corosync_os::clock::since_1970;
 use nix::unistd::syncfs;
 
-use crate::files::{Content, Entry, Listing, directory::Directory};
+use crate::files::{Content, Entry, Listing, directory::Directory, rules::Rules, walk::INCOMING};
 
-/// In the copy, this has new files until all of them are written. Listings ignore the name.
-const INCOMING: &str = ".#pmxcfs";
 /// For more files than this, one sync of the whole file system is quicker, although it also waits for other programs' data.
 const SYNCS_MAX: usize = 100;
 
@@ -24,22 +22,35 @@ const SYNCS_MAX: usize = 100;
 pub(crate) struct Listed {
     pub(crate) top: Directory,
     pub(crate) files: Listing,
+    /// The paths that belong to the host.
+    pub(crate) excluded: BTreeSet<PathBuf>,
 }
 
 impl Listed {
-    pub(crate) fn read(top: Directory) -> Result<Self> {
-        let files = Listing::of(&top)?;
-        Ok(Self { top, files })
+    pub(crate) fn read(top: Directory, rules: &Rules) -> Result<Self> {
+        let (files, excluded) = Listing::of_copy(&top, rules, &mut |_, _, _| Ok(()))?;
+        Ok(Self {
+            top,
+            files,
+            excluded,
+        })
+    }
+
+    /// Whether a directory has to stay, because an excluded path is in it.
+    pub(crate) fn holds_excluded(&self, path: &Path) -> bool {
+        let mut following = self.excluded.range(path.to_owned()..);
+        following.next().is_some_and(|next| next.starts_with(path))
     }
 }
 
 /// Makes `target` like `source`, and reads only the files that differ. Directories keep their inodes, and unchanged
 /// files their times. Nothing changes until all new files are on the disk, so a full one leaves `target` whole.
+/// Its excluded paths stay, with the directories that hold them; none may be in the way of `source`.
 pub(crate) fn mirror(source: &Listed, target: &Listed) -> Result<()> {
     let (top, incoming) = (&target.top, Path::new(INCOMING));
     top.remove(incoming)?;
     let mirrored = write_new(source, target, incoming)
-        .and_then(|moves| exchange(&source.files, &target.files, top, &moves));
+        .and_then(|moves| exchange(&source.files, target, &moves));
     top.remove(incoming)?;
     mirrored.with_context(|| format!("cannot update '{}'", top.shown("".as_ref()).display()))
 }
@@ -86,14 +97,10 @@ fn write_new<'a>(
 }
 
 /// Removes and adjusts the present entries, and moves the new ones into their places.
-fn exchange(
-    wanted: &Listing,
-    present: &Listing,
-    target: &Directory,
-    moves: &[(PathBuf, &Path)],
-) -> Result<()> {
+fn exchange(wanted: &Listing, present: &Listed, moves: &[(PathBuf, &Path)]) -> Result<()> {
+    let target = &present.top;
     let (mut changed, mut adjusted) = (BTreeSet::new(), Vec::new());
-    for (path, old) in present.0.iter().rev() {
+    for (path, old) in present.files.0.iter().rev() {
         let is_directory = |content| content == Content::Directory;
         match wanted.0.get(path) {
             Some(new) if new == old => {}
@@ -107,6 +114,7 @@ fn exchange(
             }
             // The rename replaces it.
             Some(new) if !is_directory(new.content) && !is_directory(old.content) => {}
+            None if present.holds_excluded(path) => {}
             _ => {
                 target.remove(path)?;
                 changed.remove(path.as_path());

@@ -8,9 +8,11 @@
 //! | `trial` | the same files, from just before they enter the copy until the turn has succeeded or gone back |
 //! | `verdict` | exists while the trials of several copies are being accepted; it has the version for `proven` |
 //! | `claim` | nothing; the process that takes a turn with the copy locks it |
+//! | `released` | during a trial, the host's files that the good rules exclude and the new ones do not |
 //! | `edited/TIME` | what somebody had changed in the copy itself |
 //!
 //! The files of a deploy have a *label* in `good` and `trial`: the digest of their revision, which a listing cannot tell.
+//! A version also has the rules that say which paths of the copy are no part of it.
 //!
 //! Invariant: while `trial` does not exist, this module has put nothing but `good` into the copy. So after a crash at
 //! any step, [`LocalCopy::put_back`] is all that is needed.
@@ -20,11 +22,14 @@
 //! Only root can reach the state directory. The copy may have been open to other users, so it is changed only through
 //! [`LocalCopy::open`].
 
+pub(crate) mod edits;
+mod excluded;
 mod mirror;
 pub(crate) mod place;
 pub(crate) mod restricted;
 
 use std::{
+    collections::BTreeSet,
     ffi::OsStr,
     fs::{self, DirBuilder, File},
     io::{self, Write as _},
@@ -36,6 +41,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
+use nix::unistd::syncfs;
 use pmxcfs_client::{clock, files};
 use rustix::fs::FileType;
 
@@ -46,13 +52,12 @@ use crate::{
         access::{Limit, seal},
         directory::{Directory, below, kind_of},
         remove,
-        walk::{if_present, is_ignored},
+        rules::{Rules, is_excluded_by_default},
+        walk::{KEPT_RULES, LABEL, if_present},
     },
+    records::survey::Inventory,
     say,
 };
-
-/// In a version, this has its label. Listings ignore the name, so it enters no copy.
-const LABEL: &str = ".#revision";
 
 #[derive(Clone, Debug)]
 pub(crate) struct LocalCopy {
@@ -68,6 +73,9 @@ pub(crate) struct Staged {
     pub(crate) good: Listing,
     /// Files that are only checked need not reach the disk.
     unsynced: Vec<PathBuf>,
+    pub(crate) rules: Rules,
+    /// The host's files that are among the staged ones for the check.
+    lent: Vec<PathBuf>,
 }
 
 impl LocalCopy {
@@ -88,9 +96,9 @@ impl LocalCopy {
     }
 
     /// Creates the copy if it is missing, and shuts other writers out.
-    fn open(&self) -> Result<Directory> {
+    fn open(&self, rules: &Rules) -> Result<Directory> {
         let copy = place::open(&self.directory)?;
-        seal(&copy)?;
+        seal(&copy, rules)?;
         Ok(copy)
     }
 
@@ -118,23 +126,49 @@ impl LocalCopy {
         Some(self.at("edited")).filter(|path| path.exists())
     }
 
-    /// Creates what is missing, and shuts other writers out.
+    /// Creates the directories, and shuts other writers out. Without earlier state, that waits for
+    /// [`Self::create_missing`], since nothing says yet which files belong to the host.
     pub(crate) fn prepare(&self) -> Result<()> {
-        self.create_missing()?;
-        self.open().map(drop).with_context(|| self.unprepared())
+        let prepared = || {
+            self.create_directories()?;
+            if self.at("good").exists() {
+                self.open(&self.rules_of(self.installed())?)?;
+            }
+            anyhow::Ok(())
+        };
+        prepared().with_context(|| self.unprepared())
     }
 
-    /// Without earlier state, a turn goes back to whatever the copy has now.
-    pub(crate) fn create_missing(&self) -> Result<()> {
+    fn create_directories(&self) -> Result<()> {
+        private_dir(&self.state)?;
+        place::open(&self.directory)?;
+        Ok(self.finish_accepting()?)
+    }
+
+    /// The version that has entered the copy last.
+    fn installed(&self) -> &'static str {
+        if self.is_on_trial() { "trial" } else { "good" }
+    }
+
+    fn rules_of(&self, version: &str) -> Result<Rules> {
+        let path = self.at(version).join(KEPT_RULES);
+        match if_present(fs::read(&path), &path)? {
+            Some(text) => Rules::parse(&text),
+            None if self.at(version).join(LABEL).exists() => Rules::parse(b""),
+            None => Ok(Rules::default()),
+        }
+    }
+
+    /// Without earlier state, a turn goes back to whatever the copy has now. `rules` are those of the files to come.
+    pub(crate) fn create_missing(&self, rules: &Rules) -> Result<()> {
         let created = || {
-            private_dir(&self.state)?;
-            place::open(&self.directory)?;
-            self.finish_accepting()?;
+            self.create_directories()?;
             if !self.at("good").exists() {
-                self.open()?;
+                let copy = self.open(rules)?;
                 self.forget_proof()?;
-                let staged = self.stage(|visit| Listing::read_with(&self.directory, visit))?;
-                self.keep_staged_as("good", &staged.unsynced)?;
+                let staged =
+                    self.stage(rules, |visit| Ok(Listing::of_copy(&copy, rules, visit)?.0))?;
+                self.keep_staged_as("good", &staged, None)?;
             }
             anyhow::Ok(())
         };
@@ -147,15 +181,21 @@ impl LocalCopy {
 
     /// The files to which a turn would go back.
     pub(crate) fn good(&self) -> Result<Listing> {
-        Listing::read(&self.at("good"))
+        self.listing("good")
+    }
+
+    fn listing(&self, version: &str) -> Result<Listing> {
+        let path = self.at(version);
+        match if_present(Directory::open(&path), &path)? {
+            Some(top) => Ok(Listed::read(top, &self.rules_of(version)?)?.files),
+            None => Ok(Listing::default()),
+        }
     }
 
     /// The files of the last turn that has succeeded, if there was one.
     pub(crate) fn proven(&self) -> Result<Option<Listing>> {
         let is_proven = self.at("proven").exists();
-        is_proven
-            .then(|| Listing::read(&self.at("good")))
-            .transpose()
+        is_proven.then(|| self.good()).transpose()
     }
 
     /// The label of the good files, if they are those of a deploy.
@@ -174,17 +214,20 @@ impl LocalCopy {
         remove(&self.at("proven"))
     }
 
-    /// The good files, if a turn has accepted them, they have this digest, and nobody has edited the copy since. `name`
-    /// is that of the share.
-    pub(crate) fn intact(&self, name: &str, digest: &Digest) -> Result<Option<Listing>> {
+    /// The good files, if a turn has accepted them, and they have this digest. `name` is that of the share.
+    pub(crate) fn accepted(&self, name: &str, digest: &Digest) -> Result<Option<Listing>> {
         let label = digest.is_revision().then_some(digest);
         if self.label().as_ref() != label {
             return Ok(None);
         }
-        match self
+        Ok(self
             .proven()?
-            .filter(|good| label.is_some() || good.digest(name) == *digest)
-        {
+            .filter(|good| label.is_some() || good.digest(name) == *digest))
+    }
+
+    /// Like [`Self::accepted`], if nobody has edited the copy since.
+    pub(crate) fn intact(&self, name: &str, digest: &Digest) -> Result<Option<Listing>> {
+        match self.accepted(name, digest)? {
             Some(good) if self.first_edit(&good)?.is_none() => Ok(Some(good)),
             _ => Ok(None),
         }
@@ -192,18 +235,49 @@ impl LocalCopy {
 
     /// The first file of the copy that differs from the good ones.
     pub(crate) fn first_edit(&self, good: &Listing) -> Result<Option<PathBuf>> {
-        let present = Listing::read(&self.check_place()?)?;
-        Ok(present
-            .differences(good)
-            .first()
-            .map(|path| below(&self.directory, path)))
+        let Some(top) = self.look()? else {
+            return Ok(Some(self.directory.clone()));
+        };
+        let present = Listed::read(top, &self.rules_of("good")?)?;
+        let first = edits::edited_paths(&present, good).next();
+        Ok(first.map(|path| below(&self.directory, path)))
+    }
+
+    /// Opens the copy if it exists, and changes nothing.
+    fn look(&self) -> Result<Option<Directory>> {
+        if_present(Directory::open(&self.check_place()?), &self.directory)
+    }
+
+    /// Whether a turn has written the good files. Otherwise they are only what the directory had before the first one.
+    pub(crate) fn has_had_turn(&self) -> bool {
+        self.at("proven").exists() || self.label().is_some()
+    }
+
+    /// What a deploy with these rules would find in the copy.
+    pub(crate) fn inventory(&self, rules: &Rules) -> Result<Inventory> {
+        let (copy, good) = (
+            self.check_place()?,
+            self.has_had_turn().then(|| self.good()).transpose()?,
+        );
+        let mut found = edits::inventory(&copy, &good.unwrap_or_default(), rules)?;
+        if self.is_on_trial() {
+            // What an interrupted turn has left is no edit.
+            let others = edits::inventory(&copy, &self.listing("trial")?, rules)?.edits;
+            let others = BTreeSet::from_iter(others.into_iter().map(|edit| edit.path));
+            found.edits.retain(|edit| others.contains(&edit.path));
+        }
+        Ok(found)
     }
 
     /// Copies the files that `read` visits to `staged`.
-    pub(crate) fn stage(&self, read: impl FnOnce(Visit<'_>) -> Result<Listing>) -> Result<Staged> {
+    pub(crate) fn stage(
+        &self,
+        rules: &Rules,
+        read: impl FnOnce(Visit<'_>) -> Result<Listing>,
+    ) -> Result<Staged> {
         let (good, staged) = (self.at("good"), self.staged());
         remove(&staged)?;
-        let (known, mut unsynced) = (Listing::read(&good)?, Vec::new());
+        let (known, mut unsynced) = (self.good()?, Vec::new());
         let files = read(&mut |path, entry, data| {
             let target = below(&staged, path);
             let mut write = || {
@@ -229,11 +303,48 @@ impl LocalCopy {
             files,
             good: known,
             unsynced,
+            rules: rules.clone(),
+            lent: Vec::new(),
         })
     }
 
-    fn keep_staged_as(&self, version: &str, unsynced: &[PathBuf]) -> Result<()> {
-        sync(unsynced).with_context(|| format!("cannot write '{}'", self.staged().display()))?;
+    /// Puts the host's own files among the staged ones, so that a check sees all that the service will.
+    pub(crate) fn lend_excluded(&self, staged: &mut Staged) -> Result<()> {
+        let Some(copy) = self.look()? else {
+            return Ok(());
+        };
+        let (found, top) = (
+            excluded::find(&copy, &staged.rules)?,
+            Directory::open(&self.staged())?,
+        );
+        excluded::check_room(&copy, &found, &staged.files)?;
+        // A repository can be large, and no service needs it or a cache.
+        for path in found.iter().filter(|path| !is_excluded_by_default(path)) {
+            staged.lent.extend(excluded::duplicate(&copy, &top, path)?);
+        }
+        Ok(())
+    }
+
+    /// The staged files get their label and their rules only now, since the check would see those.
+    fn keep_staged_as(&self, version: &str, staged: &Staged, label: Option<&Digest>) -> Result<()> {
+        let kept = || {
+            let (top, mut unsynced) = (Directory::open(&self.staged())?, staged.unsynced.clone());
+            for path in &staged.lent {
+                top.remove(path)?;
+                unsynced.extend(path.parent().map(|parent| top.shown(parent)));
+            }
+            for (name, text) in [
+                (LABEL, label.map(Digest::as_str)),
+                (KEPT_RULES, staged.rules.text()),
+            ] {
+                if let Some(text) = text {
+                    top.create_file(name.as_ref())?.write_all(text.as_bytes())?;
+                    unsynced.push(self.staged().join(name));
+                }
+            }
+            sync(unsynced)
+        };
+        kept().with_context(|| format!("cannot write '{}'", self.staged().display()))?;
         Ok(self.rename("staged", version)?)
     }
 
@@ -241,53 +352,62 @@ impl LocalCopy {
         remove(&self.staged())
     }
 
-    /// Saves what somebody has changed in the copy, before the staged files replace it. Returns where it is.
-    fn keep_edits(&self, present: &Listed, staged: &Staged) -> Result<Option<PathBuf>> {
-        let expected = self.at("proven").exists().then_some(&staged.good);
-        let aside = self.at("edited").join(clock::unix_seconds().to_string());
-        let (copy, staged, mut is_any) = (&present.top, &staged.files, false);
-        for (path, entry) in &present.files.0 {
-            let is_known = [expected, Some(staged)].map(|known| known?.content(path));
-            let lost = match entry.content {
-                // No listing has its ignored files, which would go with it.
-                Content::Directory if staged.content(path) != Some(Content::Directory) => {
-                    let names = copy.names(path)?.into_iter();
-                    let ignored = names.filter(|name| is_ignored(name.as_bytes()));
-                    ignored.map(|name| path.join(name)).collect()
-                }
-                content if is_known.contains(&Some(content)) => Vec::new(),
-                _ => vec![path.clone()],
-            };
-            for path in lost {
-                keep(copy, &path, &aside.join(&path))
-                    .with_context(|| format!("cannot save '{}'", copy.shown(&path).display()))?;
-                is_any = true;
-            }
+    /// Saves paths of the copy before they are replaced.
+    fn keep_aside(&self, copy: &Directory, paths: &[impl AsRef<Path>]) -> Result<()> {
+        if paths.is_empty() {
+            return Ok(());
         }
-        Ok(is_any.then_some(aside))
+        let aside = self.at("edited").join(clock::unix_seconds().to_string());
+        edits::keep_all(copy, paths, &aside)?;
+        say(&format!(
+            "the copy was edited; those files are kept in '{}'",
+            aside.display()
+        ));
+        Ok(())
     }
 
-    /// Puts the staged files into the copy. Either [`Self::accept`] or [`Self::put_back`] must follow. They get their
-    /// label only now, since the check would see it.
-    pub(crate) fn begin_trial(&self, mut staged: Staged, label: Option<&Digest>) -> Result<()> {
-        if let Some(label) = label {
-            let path = self.staged().join(LABEL);
-            private_file(&path)
-                .and_then(|mut file| file.write_all(label.as_str().as_bytes()))
-                .with_context(|| format!("cannot write '{}'", path.display()))?;
-            staged.unsynced.push(path);
+    /// Saves the host's files that lose their exclusion. The good files may not work without them.
+    fn save_released(&self, rules: &Rules) -> Result<()> {
+        let (released, before) = (self.at("released"), self.rules_of("good")?);
+        remove(&released)?;
+        let Some(copy) = self.look()?.filter(|_| before.text() != rules.text()) else {
+            return Ok(());
+        };
+        private_dir(&released)?;
+        let (top, mut is_any) = (Directory::open(&released)?, false);
+        for path in excluded::find(&copy, &before)? {
+            let is_directory = kind_of(&copy.stat(&path)?) == FileType::Directory;
+            if !rules.excludes(&path, is_directory) {
+                is_any |= excluded::duplicate(&copy, &top, &path)?.is_some();
+            }
         }
-        let present = Listed::read(self.open()?)?;
-        if let Some(aside) = self.keep_edits(&present, &staged)? {
-            say(&format!(
-                "the copy was edited; those files are kept in '{}'",
-                aside.display()
-            ));
+        match is_any {
+            true => sync_file_system(&top),
+            false => Ok(remove(&released)?),
         }
-        self.keep_staged_as("trial", &staged.unsynced)?;
+    }
+
+    /// Puts the staged files into the copy. Either [`Self::accept`] or [`Self::put_back`] must follow.
+    pub(crate) fn begin_trial(&self, staged: Staged, label: Option<&Digest>) -> Result<()> {
+        self.save_released(&staged.rules)?;
+        let present = Listed::read(self.open(&staged.rules)?, &staged.rules)?;
+        excluded::check_room(&present.top, &present.excluded, &staged.files)?;
+        let good = self.has_had_turn().then_some(&staged.good);
+        self.keep_aside(
+            &present.top,
+            &edits::endangered(&present, good, &staged.files),
+        )?;
+        self.keep_staged_as("trial", &staged, label)?;
         let top = Directory::open(&self.at("trial"))?;
         let files = staged.files.with_access_in(&top)?;
-        mirror(&Listed { top, files }, &present)
+        mirror(
+            &Listed {
+                top,
+                files,
+                excluded: BTreeSet::new(),
+            },
+            &present,
+        )
     }
 
     pub(crate) fn is_on_trial(&self) -> bool {
@@ -315,6 +435,7 @@ impl LocalCopy {
             self.rename("good", "old")?;
         }
         self.finish_accepting()?;
+        remove(&self.at("released"))?;
         Ok(files::replace(
             &self.at("proven"),
             version.to_string().as_bytes(),
@@ -339,22 +460,35 @@ impl LocalCopy {
         }
         // The disk may be full.
         for entry in fs::read_dir(self.at("trial"))? {
-            remove(&entry?.path())?;
+            let entry = entry?;
+            if entry.file_name() != LABEL && entry.file_name() != KEPT_RULES {
+                remove(&entry.path())?;
+            }
         }
-        self.install("good")
+        self.install("good")?;
+        let released = self.at("released");
+        let Some(released) = if_present(Directory::open(&released), &released)? else {
+            return Ok(());
+        };
+        let copy = place::open(&self.directory)?;
+        excluded::duplicate(&released, &copy, "".as_ref())?;
+        sync_file_system(&copy)
     }
 
     pub(crate) fn end_trial(&self) -> io::Result<()> {
         remove(&self.at("trial"))?;
+        remove(&self.at("released"))?;
         sync([&self.state])
     }
 
     /// Applies a stricter access rule to the copy, and to everything that may enter it later. The modes of a deploy are
     /// its own.
     pub(crate) fn restrict(&self, limit: Limit) -> Result<()> {
-        let installed = if self.is_on_trial() { "trial" } else { "good" };
         let versions = ["good", "staged", "trial"].map(|name| (self.at(name), name));
-        for (path, version) in [(self.check_place()?, installed)].iter().chain(&versions) {
+        for (path, version) in [(self.check_place()?, self.installed())]
+            .iter()
+            .chain(&versions)
+        {
             if !self.at(version).join(LABEL).exists()
                 && let Some(top) = if_present(Directory::open(path), path)?
             {
@@ -367,7 +501,7 @@ impl LocalCopy {
     /// Deletes the state, apart from edits that were kept aside. The copy stays.
     pub(crate) fn forget(&self) -> io::Result<()> {
         for name in [
-            "proven", "verdict", "trial", "staged", "old", "good", "claim",
+            "proven", "verdict", "trial", "staged", "old", "good", "claim", "released",
         ] {
             remove(&self.at(name))?;
         }
@@ -382,30 +516,24 @@ impl LocalCopy {
         sync([&self.state])
     }
 
+    /// Leaves alone what the trial has excluded, since that has not changed it.
     fn install(&self, version: &str) -> Result<()> {
-        let source = Listed::read(Directory::open(&self.at(version))?)?;
-        mirror(&source, &Listed::read(self.open()?)?)
-    }
-}
-
-/// Saves a file, a symbolic link or a whole directory of the copy. Sockets and the like have no content to keep.
-fn keep(copy: &Directory, path: &Path, to: &Path) -> io::Result<()> {
-    private_dir(files::directory_of(to))?;
-    remove(to)?;
-    match kind_of(&copy.stat(path)?) {
-        FileType::Symlink => symlink(copy.read_link(path)?, to)?,
-        FileType::Directory => {
-            for name in copy.names(path)? {
-                keep(copy, &path.join(&name), &to.join(&name))?;
-            }
+        let (rules, own_rules) = (self.rules_of("trial")?, self.rules_of(version)?);
+        let mut source = Listed::read(Directory::open(&self.at(version))?, &rules)?;
+        let files = &mut source.files.0;
+        files.retain(|path, entry| !own_rules.excludes(path, entry.content == Content::Directory));
+        let mut copy = Listed::read(self.open(&rules)?, &rules)?;
+        // The service may have written them during the trial, and nothing may keep it from going back.
+        let obstacles = excluded::in_the_way(&copy.excluded, &source.files);
+        if !obstacles.is_empty() {
+            self.keep_aside(&copy.top, &obstacles)?;
+            obstacles
+                .iter()
+                .try_for_each(|path| copy.top.remove(path))?;
+            copy = Listed::read(copy.top, &rules)?;
         }
-        FileType::RegularFile => {
-            io::copy(&mut copy.file(path)?, &mut private_file(to)?)?;
-            sync([to])?;
-        }
-        _ => {}
+        mirror(&source, &copy)
     }
-    sync([files::directory_of(to)])
 }
 
 fn private_dir(path: &Path) -> io::Result<()> {
@@ -419,6 +547,10 @@ fn private_file(path: &Path) -> io::Result<File> {
 
 fn sync(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> io::Result<()> {
     sync_with(paths, |path| File::open(path))
+}
+
+fn sync_file_system(directory: &Directory) -> Result<()> {
+    Ok(syncfs(directory.file("".as_ref())?)?)
 }
 
 #[cfg(test)]
@@ -443,7 +575,7 @@ mod tests {
         fn new() -> Self {
             let root = place::tests::private_tempdir();
             let copy = LocalCopy::new(&root.path().join("copy"), &root.path().join("state"));
-            copy.prepare().unwrap();
+            copy.create_missing(&Rules::default()).unwrap();
             let host = Self { root, copy };
             host.try_out(FIRST);
             host.copy.accept(7).unwrap();
@@ -465,7 +597,9 @@ mod tests {
         fn stage(&self, files: &[(&str, &str)]) -> Staged {
             let shared = self.shared(files);
             self.copy
-                .stage(|visit| Listing::read_shared(&shared, visit))
+                .stage(&Rules::default(), |visit| {
+                    Listing::read_shared(&shared, visit)
+                })
                 .unwrap()
         }
 
@@ -574,7 +708,7 @@ mod tests {
     }
 
     #[test]
-    fn ignored_files_are_kept_aside_before_their_directory_goes() {
+    fn repository_and_backups_are_kept_aside() {
         let host = Host::new();
         fs::create_dir(host.copy.directory.join("a/.git")).unwrap();
         for name in ["a/.git/HEAD", "a/gone~", "same~"] {
@@ -583,7 +717,7 @@ mod tests {
         host.try_out(SECOND);
         let aside = host.aside();
         assert!(aside.join("a/.git/HEAD").exists() && aside.join("a/gone~").exists());
-        assert!(host.copy.directory.join("same~").exists() && !aside.join("same~").exists());
+        assert!(!host.copy.directory.join("same~").exists() && aside.join("same~").exists());
     }
 
     #[test]

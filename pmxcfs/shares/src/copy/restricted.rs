@@ -28,6 +28,8 @@ const SOON: Duration = Duration::from_secs(2);
 pub(crate) struct RestrictedCopy {
     copy: LocalCopy,
     is_loosened: Arc<AtomicBool>,
+    /// Set when another thread has found edits, which the watch may not have reported yet.
+    pub(crate) has_new_edits: Arc<AtomicBool>,
 }
 
 impl RestrictedCopy {
@@ -35,6 +37,7 @@ impl RestrictedCopy {
         Self {
             copy,
             is_loosened: Arc::default(),
+            has_new_edits: Arc::default(),
         }
     }
 

@@ -13,13 +13,17 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use nix::unistd::geteuid;
 use rustix::{
-    fs::{FileType, Stat, fgetxattr, fremovexattr, fstat, lstat, stat},
+    fs::{
+        FileType, Stat, XattrFlags, fgetxattr, fgetxattr_query, fremovexattr, fsetxattr, fstat,
+        lstat, stat,
+    },
     io::Errno,
 };
 
 use super::{
     directory::{Directory, kind_of},
-    walk::{is_ignored, walk},
+    rules::Rules,
+    walk::{Scope, is_ignored, walk},
 };
 
 /// The write bits of the group and of others. The group's is also set if an ACL lets anybody write.
@@ -117,7 +121,7 @@ impl Access {
 fn acls_of(file: &File) -> io::Result<Vec<&'static str>> {
     let mut found = Vec::new();
     for name in ACLS {
-        match fgetxattr(file, name, &mut [0_u8; 0]) {
+        match fgetxattr_query(file, name) {
             Ok(_) => found.push(name),
             Err(Errno::NODATA | Errno::NOTSUP) => {}
             Err(error) => return Err(error.into()),
@@ -126,32 +130,54 @@ fn acls_of(file: &File) -> io::Result<Vec<&'static str>> {
     Ok(found)
 }
 
+/// The ACL that says who can use a file, if it has one.
+pub(crate) fn acl_of(file: &File) -> io::Result<Option<Vec<u8>>> {
+    let mut acl = match fgetxattr_query(file, ACLS[0]) {
+        Ok(size) => vec![0; size],
+        Err(Errno::NODATA | Errno::NOTSUP) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    let size = fgetxattr(file, ACLS[0], &mut acl[..])?;
+    acl.truncate(size);
+    Ok(Some(acl))
+}
+
+/// Lets just the same users at `to` as at `from`.
+pub(crate) fn copy_access(from: &File, to: &File) -> io::Result<()> {
+    Access::of(&fstat(from)?).apply(to)?;
+    if let Some(acl) = acl_of(from)? {
+        fsetxattr(to, ACLS[0], &acl, XattrFlags::empty())?;
+    }
+    Ok(())
+}
+
 /// Leaves only root able to add to a copy, only its owner to write a file, and only the modes to say who reads it.
-pub(crate) fn seal(top: &Directory) -> Result<()> {
-    restrict(top, Access::of)
+pub(crate) fn seal(top: &Directory, rules: &Rules) -> Result<()> {
+    restrict(top, rules, Access::of)
 }
 
 /// Fails if [`seal`] would change anything in a directory, since a turn that fails could not undo that.
-pub(crate) fn check_sealed(directory: &Path) -> Result<()> {
+pub(crate) fn check_sealed(directory: &Path, rules: &Rules) -> Result<()> {
     let top = Directory::open(directory)?;
-    walk(&top, |path, found| {
+    walk(&top, Scope::Copy(rules), |path, found| {
         let (kind, access) = (kind_of(found), Access::of(found));
         ensure!(
             !matches!(kind, FileType::Directory | FileType::RegularFile)
                 || access == access.sealed(kind == FileType::Directory)
                     && acls_of(&top.file(path)?)?.is_empty(),
             "a copy cannot keep the permissions of '{}': directories belong to root, only the owner writes, and there \
-             are no ACLs; change that, or move it elsewhere",
+             are no ACLs; change that, exclude it, or move it elsewhere",
             top.shown(path).display()
         );
         Ok(())
     })
+    .map(drop)
 }
 
 /// Seals a copy, and gives each file the access that `wanted` returns. A file of another user stays that user's until a
 /// turn replaces it, since programs trust what belongs to root.
-fn restrict(top: &Directory, wanted: impl Fn(&Stat) -> Access) -> Result<()> {
-    walk(top, |path, found| {
+fn restrict(top: &Directory, rules: &Rules, wanted: impl Fn(&Stat) -> Access) -> Result<()> {
+    walk(top, Scope::Copy(rules), |path, found| {
         let wanted = match kind_of(found) {
             FileType::Directory => wanted(found).sealed(true),
             FileType::RegularFile => wanted(found).sealed(false),
@@ -166,6 +192,7 @@ fn restrict(top: &Directory, wanted: impl Fn(&Stat) -> Access) -> Result<()> {
         let applied = top.file(path).and_then(apply);
         applied.with_context(|| format!("cannot restrict '{}'", top.shown(path).display()))
     })
+    .map(drop)
 }
 
 /// What the access rule of a shared directory allows. It is the same for everything in that directory.
@@ -192,7 +219,7 @@ impl Limit {
 
     /// Takes away from a directory on the local disk what this limit does not allow.
     pub(crate) fn enforce(self, top: &Directory) -> Result<()> {
-        restrict(top, |found| {
+        restrict(top, &Rules::default(), |found| {
             let limit = match kind_of(found) {
                 FileType::Directory => self.directories,
                 _ => self.files.unwrap_or(self.directories),
@@ -229,11 +256,13 @@ mod tests {
         let open = root.path().join("open");
         fs::create_dir(&open).unwrap();
         fs::set_permissions(&open, Permissions::from_mode(0o775)).unwrap();
-        let error = check_sealed(root.path()).unwrap_err().to_string();
+        let error = check_sealed(root.path(), &Rules::default())
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("/open'"), "{error}");
         assert_eq!(open.metadata().unwrap().permissions().mode() & 0o777, 0o775);
-        seal(&Directory::open(root.path()).unwrap()).unwrap();
-        check_sealed(root.path()).unwrap();
+        seal(&Directory::open(root.path()).unwrap(), &Rules::default()).unwrap();
+        check_sealed(root.path(), &Rules::default()).unwrap();
     }
 
     #[test]

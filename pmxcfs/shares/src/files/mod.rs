@@ -3,6 +3,8 @@
 pub(crate) mod access;
 mod digest;
 pub(crate) mod directory;
+mod pattern;
+pub(crate) mod rules;
 pub(crate) mod walk;
 
 use std::{
@@ -22,7 +24,8 @@ use sha2::{Digest as _, Sha256};
 use self::{
     access::Access,
     directory::{Directory, below, kind_of},
-    walk::{if_present, is_hidden, walk},
+    rules::Rules,
+    walk::{Scope, if_present, is_hidden, walk},
 };
 
 pub(crate) use self::digest::Digest;
@@ -56,6 +59,16 @@ impl Content {
     pub(crate) fn of_link(target: &[u8]) -> Self {
         Self::Link(Sha256::digest(target).into())
     }
+
+    /// A text that is the same only for the same content.
+    pub(crate) fn mark(self) -> String {
+        match self {
+            Self::Directory => "directory".to_owned(),
+            Self::File(hash) => format!("file {}", hex(&hash)),
+            Self::Link(hash) => format!("link {}", hex(&hash)),
+            Self::Foreign => "other".to_owned(),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,8 +87,13 @@ impl Listing {
         Self::read_with(top, |_, _, _| Ok(()))
     }
 
-    pub(crate) fn of(top: &Directory) -> Result<Self> {
-        Self::of_with(top, Access::of, &mut |_, _, _| Ok(()))
+    /// Lists a copy or one of its versions. Also returns the paths that the rules exclude.
+    pub(crate) fn of_copy(
+        top: &Directory,
+        rules: &Rules,
+        visit: Visit<'_>,
+    ) -> Result<(Self, BTreeSet<PathBuf>)> {
+        Self::of_with(top, Scope::Copy(rules), Access::of, visit)
     }
 
     /// Also passes each entry to `visit`; see [`Visit`].
@@ -93,14 +111,21 @@ impl Listing {
 
     fn open_with(top: &Path, access: fn(&Stat) -> Access, visit: Visit<'_>) -> Result<Self> {
         match if_present(Directory::open(top), top)? {
-            Some(top) => Self::of_with(&top, access, visit),
+            Some(top) => {
+                Ok(Self::of_with(&top, Scope::Source(&Rules::default()), access, visit)?.0)
+            }
             None => Ok(Self::default()),
         }
     }
 
-    fn of_with(top: &Directory, access: fn(&Stat) -> Access, visit: Visit<'_>) -> Result<Self> {
+    fn of_with(
+        top: &Directory,
+        scope: Scope<'_>,
+        access: fn(&Stat) -> Access,
+        visit: Visit<'_>,
+    ) -> Result<(Self, BTreeSet<PathBuf>)> {
         let mut listing = Self::default();
-        walk(top, |path, found| {
+        let excluded = walk(top, scope, |path, found| {
             let Some((content, data)) = if_present(read_entry(top, path, found), &top.shown(path))?
             else {
                 return Ok(());
@@ -110,7 +135,7 @@ impl Listing {
             listing.0.insert(path.to_owned(), entry);
             visit(path, &entry, &data)
         })?;
-        Ok(listing)
+        Ok((listing, excluded))
     }
 
     /// The listing of a directory that these contents were written to. This reads no file.

@@ -1,6 +1,8 @@
-//! Walks through a service's directory, without the files of editors and Git.
+//! Walks through a service's directory, without the files that do not belong to the share.
 
 use std::{
+    collections::BTreeSet,
+    ffi::OsStr,
     io,
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
@@ -10,27 +12,68 @@ use anyhow::{Context as _, Result};
 use pmxcfs_client::mount::is_absent;
 use rustix::fs::{FileType, Stat};
 
-use super::directory::{Directory, kind_of};
+use super::{
+    directory::{Directory, kind_of},
+    rules::Rules,
+};
 
-/// Visits `top` and everything in it that is not ignored. A directory is visited before it is listed.
+/// In a copy, this has new files until all of them are written.
+pub(crate) const INCOMING: &str = ".#pmxcfs";
+/// In a version of a copy, these have its label and its rules.
+pub(crate) const LABEL: &str = ".#revision";
+pub(crate) const KEPT_RULES: &str = ".#rules";
+pub(crate) const GIT: &str = ".git";
+
+/// Which entries of a directory count. Those that the rules exclude never do.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    /// Where files come from. The files of editors are left out.
+    Source(&'a Rules),
+    /// A copy, or one of its versions. The files of editors count, since a service may read them.
+    Copy(&'a Rules),
+}
+
+impl Scope<'_> {
+    fn ignores(self, parent: &Path, name: &OsStr) -> bool {
+        match self {
+            Self::Source(_) => is_ignored(name.as_bytes()),
+            Self::Copy(_) => {
+                let is_ours = [INCOMING, LABEL, KEPT_RULES]
+                    .iter()
+                    .any(|ours| name == *ours);
+                name == GIT || is_ours && parent.as_os_str().is_empty()
+            }
+        }
+    }
+}
+
+/// Visits `top` and everything in it that counts. A directory is visited before it is listed. Returns the excluded
+/// paths, without those in an excluded directory.
 pub(crate) fn walk(
     top: &Directory,
+    scope: Scope<'_>,
     mut visit: impl FnMut(&Path, &Stat) -> Result<()>,
-) -> Result<()> {
-    let mut waiting = vec![PathBuf::new()];
+) -> Result<BTreeSet<PathBuf>> {
+    let (Scope::Source(rules) | Scope::Copy(rules)) = scope;
+    let (mut waiting, mut excluded) = (vec![PathBuf::new()], BTreeSet::new());
     while let Some(path) = waiting.pop() {
         let shown = top.shown(&path);
         let Some(found) = if_present(top.stat(&path), &shown)? else {
             continue;
         };
+        let is_directory = kind_of(&found) == FileType::Directory;
+        if rules.excludes_entry(&path, is_directory) {
+            excluded.insert(path);
+            continue;
+        }
         visit(&path, &found)?;
-        if kind_of(&found) == FileType::Directory {
+        if is_directory {
             let names = if_present(top.names(&path), &shown)?.unwrap_or_default();
-            let names = names.iter().filter(|name| !is_ignored(name.as_bytes()));
+            let names = names.iter().filter(|name| !scope.ignores(&path, name));
             waiting.extend(names.map(|name| path.join(name)));
         }
     }
-    Ok(())
+    Ok(excluded)
 }
 
 /// A file may be deleted while its directory is being read.

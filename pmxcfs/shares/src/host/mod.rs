@@ -3,9 +3,10 @@
 pub(crate) mod knock;
 pub(crate) mod settings;
 pub(crate) mod share;
+pub(crate) mod survey;
 pub(crate) mod time;
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{fmt, io, path::Path, sync::Arc};
 
 use anyhow::Result;
 use pmxcfs_client::address::node_name;
@@ -13,6 +14,7 @@ use pmxcfs_client::address::node_name;
 use self::{
     knock::{Knocker, ThroughRecords},
     settings::Disk,
+    survey::{AskingWatches, Surveyor},
     time::{BootClock, Clock},
 };
 use crate::{
@@ -29,6 +31,9 @@ pub(crate) struct Host {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) knocker: Arc<dyn Knocker>,
+    pub(crate) surveyor: Arc<dyn Surveyor>,
+    /// Asks the user a question. Without a terminal, it returns nothing.
+    pub(crate) ask: fn(&str) -> io::Result<Option<bool>>,
 }
 
 impl fmt::Debug for Host {
@@ -48,6 +53,8 @@ impl Host {
                 cluster: Arc::clone(&cluster),
             }),
             node,
+            surveyor: Arc::new(AskingWatches(Arc::clone(&cluster))),
+            ask: corosync_os::cli::ask,
             disk: Disk::usual(),
             systemd: Arc::new(Systemctl::default()),
             cluster,

@@ -44,6 +44,14 @@ impl LocalShare {
         Kind::find(&self.shared, self.has_copy())
     }
 
+    /// The same share, for messages that name its files by their paths in `directory`.
+    pub(crate) fn named_by(&self, directory: PathBuf) -> Self {
+        Self {
+            shared: directory,
+            ..self.clone()
+        }
+    }
+
     /// Where the units read the files.
     pub(crate) fn directory(&self) -> PathBuf {
         self.settings
@@ -135,7 +143,10 @@ impl LocalShare {
     /// Stages the present files. Also returns their digest.
     pub(crate) fn stage(&self, host: &Host, copy: &LocalCopy) -> Result<(Digest, Staged)> {
         let source = self.source(host)?;
-        let staged = copy.stage(|visit| source.list(&*host.cluster, &self.name, visit))?;
+        let files = source.load(&*host.cluster, &self.name)?;
+        let rules = files.rules()?;
+        copy.create_missing(&rules)?;
+        let staged = copy.stage(&rules, |visit| files.list(visit))?;
         let digest = match source.pointer() {
             Some(pointer) => pointer.digest(),
             None => staged.files.digest(&self.name),

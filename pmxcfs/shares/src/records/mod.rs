@@ -10,12 +10,15 @@
 //! | `NAME.tmp.5` | that a deploy is open or has failed; see `last_deploy` | the holder of the lock |
 //! | `NAME.tmp.6` | nothing; it is about to be renamed to `NAME.tmp.5`, or to a pointer | the holder of the lock |
 //! | `NAME.tmp.7` | the pointer of a first deploy, until the directory has made way for it | the holder of the lock |
+//! | `NAME.tmp.8`, `NAME+NODE.tmp.1` | the question of a `survey`, and the answer of a node | the holder of the lock, and that node |
 //!
 //! The history ignores temporary files, so a rollout that works leaves nothing there.
 
+pub(crate) mod history;
 pub(crate) mod last_deploy;
 pub(crate) mod pointer;
 mod slot;
+pub(crate) mod survey;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +33,12 @@ use pmxcfs_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use self::{last_deploy::LastDeploy, slot::Slot};
+use self::{
+    history::History,
+    last_deploy::LastDeploy,
+    slot::Slot,
+    survey::{Reply, Survey},
+};
 use crate::{
     cluster::{
         Cluster,
@@ -110,6 +118,9 @@ pub(crate) struct Report {
     pub(crate) has_passed: bool,
     /// Always set, since release 0.1.7 refuses to deploy to a watch that does not report it.
     pub(crate) takes_deploys: bool,
+    /// Always set. A watch that does not report it would move the host's excluded files aside.
+    pub(crate) knows_rules: bool,
+    pub(crate) answers_surveys: bool,
 }
 
 impl Report {
@@ -209,6 +220,32 @@ impl Records {
 
     pub(crate) fn first_pointer(&self) -> Vec<u8> {
         self.path(".tmp.7")
+    }
+
+    pub(crate) fn survey(&self) -> Slot<Survey> {
+        Slot::new(self.path(".tmp.8"))
+    }
+
+    pub(crate) fn reply(&self, node: &str) -> Slot<Reply> {
+        Slot::new(self.path(&format!("+{node}.tmp.1")))
+    }
+
+    /// It is next to the revisions, so a backup brings both back.
+    pub(crate) fn history(&self) -> Slot<History> {
+        let directory = join(
+            pmxcfs_core::layout::REVISIONS.as_bytes(),
+            split(&self.failed.path).1,
+        );
+        Slot::new([&directory[..], b"+deploys"].concat())
+    }
+
+    pub(crate) fn save_history(&self, cluster: &dyn Cluster, history: &History) -> Result<()> {
+        let slot = self.history();
+        slot.replace(
+            cluster,
+            &[&slot.path, TEMPORARY.as_bytes()].concat(),
+            history,
+        )
     }
 
     fn forced(&self) -> Vec<u8> {

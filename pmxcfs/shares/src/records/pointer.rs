@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::files::{Digest, SIZE_MAX};
 
 pub(crate) const FORMAT: u32 = 1;
+/// That of a revision with a file of rules. A release that does not know them keeps its copy as it is.
+pub(crate) const FORMAT_WITH_RULES: u32 = 2;
 /// So many digits of a hash are shown to people.
 const SHOWN: usize = 12;
 
@@ -24,6 +26,9 @@ pub(crate) struct Pointer {
     pub(crate) node: String,
     /// In UTC, as in RFC 3339.
     pub(crate) time: String,
+    /// The directory on that node from which the files have come.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) directory: Option<Box<str>>,
 }
 
 impl Pointer {
@@ -31,7 +36,7 @@ impl Pointer {
         let stored: serde_json::Value = serde_json::from_slice(text).unwrap_or_default();
         let format = stored["format"].as_u64().context("it names no revision")?;
         ensure!(
-            format == u64::from(FORMAT),
+            [FORMAT, FORMAT_WITH_RULES].map(u64::from).contains(&format),
             "a later release has written it"
         );
         let pointer: Self = serde_json::from_value(stored)?;
@@ -55,6 +60,17 @@ impl Pointer {
     /// What records and reports call these files.
     pub(crate) fn digest(&self) -> Digest {
         Digest::of_revision(&self.revision)
+    }
+
+    /// Whether both have the same files, from the same commit.
+    pub(crate) fn has_same_files(&self, other: &Self) -> bool {
+        (&self.revision, &self.commit, self.is_modified)
+            == (&other.revision, &other.commit, other.is_modified)
+    }
+
+    /// Whether both are known to have come from one directory.
+    pub(crate) fn has_same_origin(&self, other: &Self) -> bool {
+        self.directory.is_some() && (&self.node, &self.directory) == (&other.node, &other.directory)
     }
 
     /// Who has deployed what, for people.

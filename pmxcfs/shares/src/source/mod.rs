@@ -3,6 +3,8 @@
 //! A first deploy has to delete that directory, which takes many steps. So it begins by saving its pointer among the
 //! records, where it counts at once. Whoever holds the share's lock next can finish the job.
 
+pub(crate) mod checkout;
+pub(crate) mod guards;
 pub(crate) mod revision;
 
 use std::path::{Path, PathBuf};
@@ -10,11 +12,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Error, Result, anyhow, bail};
 use corosync_os::text::ShellCommand;
 
-use self::revision::store::Store;
+use self::revision::{Revision, store::Store};
 use crate::{
     cluster::Cluster,
-    files::{Digest, Listing, Visit},
-    records::{Records, pointer::Pointer},
+    files::{Digest, Listing, Visit, rules::Rules},
+    records::{Records, history::History, last_deploy::LastDeploy, pointer::Pointer},
+    say,
 };
 
 /// Where the files of a share come from, and whether a host has a copy of them.
@@ -98,16 +101,12 @@ impl Source {
         })
     }
 
-    /// Lists the files as a copy on this host will have them.
-    pub(crate) fn list(
-        &self,
-        cluster: &dyn Cluster,
-        name: &str,
-        visit: Visit<'_>,
-    ) -> Result<Listing> {
+    pub(crate) fn load(&self, cluster: &dyn Cluster, name: &str) -> Result<Loaded> {
         match self {
-            Self::Directory(shared) => Listing::read_shared(shared, visit),
-            Self::Deployed(pointer) => Store::new(cluster, name).load(pointer)?.0.list(visit),
+            Self::Directory(shared) => Ok(Loaded::Directory(shared.clone())),
+            Self::Deployed(pointer) => {
+                Ok(Loaded::Revision(Store::new(cluster, name).load(pointer)?.0))
+            }
             Self::OtherFile(path, why) => Err(unusable(path, why)),
         }
     }
@@ -124,6 +123,71 @@ impl Source {
             Self::OtherFile(path, why) => Err(unusable(path, why)),
         }
     }
+}
+
+/// Files that are ready to be copied.
+pub(crate) enum Loaded {
+    Directory(PathBuf),
+    Revision(Revision),
+}
+
+impl Loaded {
+    pub(crate) fn rules(&self) -> Result<Rules> {
+        match self {
+            Self::Directory(_) => Ok(Rules::default()),
+            Self::Revision(revision) => revision.rules(),
+        }
+    }
+
+    /// Lists the files as a copy on this host will have them.
+    pub(crate) fn list(&self, visit: Visit<'_>) -> Result<Listing> {
+        match self {
+            Self::Directory(shared) => Listing::read_shared(shared, visit),
+            Self::Revision(revision) => revision.list(visit),
+        }
+    }
+}
+
+/// The deploys of a share until now.
+pub(crate) fn history(cluster: &dyn Cluster, name: &str) -> Result<History> {
+    Ok(stored_and_present_history(cluster, name)?.1)
+}
+
+/// Stores that list before the record of the last deploy is replaced. The caller has the share's lock.
+pub(crate) fn save_history(cluster: &dyn Cluster, name: &str) {
+    let saved =
+        stored_and_present_history(cluster, name).and_then(|(stored, present)| {
+            match stored == present {
+                true => Ok(()),
+                false => Records::new(name).save_history(cluster, &present),
+            }
+        });
+    // The rollout matters more, and must also end in a tree that is full.
+    if let Err(error) = saved {
+        say(&format!(
+            "warning: cannot update the list of deploys: {error:#}"
+        ));
+    }
+}
+
+fn stored_and_present_history(cluster: &dyn Cluster, name: &str) -> Result<(History, History)> {
+    let stored = Records::new(name)
+        .history()
+        .read(cluster)?
+        .unwrap_or_default();
+    // In this order, a deploy that is just beginning does not look as if it had worked.
+    let source = Source::find(cluster, name)?;
+    let mut present = stored.clone();
+    present.catch_up(source.pointer(), LastDeploy::read(cluster, name)?.as_ref());
+    Ok((stored, present))
+}
+
+/// Removes the record of a deploy that has worked, or whose files the share no longer has. The caller has the lock.
+pub(crate) fn forget_last_deploy(cluster: &dyn Cluster, name: &str) -> Result<()> {
+    save_history(cluster, name);
+    Records::new(name).last_deploy().remove(cluster)?;
+    save_history(cluster, name);
+    Ok(())
 }
 
 fn unusable(path: &Path, why: &str) -> Error {

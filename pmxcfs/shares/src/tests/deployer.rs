@@ -17,15 +17,26 @@ use crate::{
         progress::{Ending, look},
         proposal::Proposal,
         switch::switch,
+        wanted::Wanted,
     },
     files::remove,
-    options::DeployOptions,
+    options::{DeployOptions, Reason},
     records::pointer::Pointer,
     source::Source,
+    view::State,
 };
+
+/// Begins a command of git that needs no settings of the user.
+pub(super) const GIT: &str =
+    "git -c user.name=a -c user.email=a@example.org -c protocol.file.allow=always";
 
 pub(super) fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+}
+
+#[track_caller]
+pub(super) fn assert_has(text: &str, part: &str) {
+    assert!(text.contains(part), "{text}");
 }
 
 pub(super) fn sh(directory: &Path, script: &str) -> String {
@@ -79,6 +90,7 @@ impl Nodes {
             dry_run: false,
             diff: false,
             json: false,
+            allow: Vec::new(),
             force: false,
             may_close_ssh: false,
             timeout: Duration::ZERO,
@@ -89,7 +101,12 @@ impl Nodes {
     /// Runs the command on the second node. No watch takes a step meanwhile.
     pub(super) fn command(&mut self, options: &DeployOptions) -> Result<(u8, String)> {
         let mut out = Vec::new();
-        let code = deploy::run(&self.hosts[1], options, &mut out);
+        let code = deploy::run(
+            &self.hosts[1],
+            options,
+            || Wanted::read(&options.directory),
+            &mut out,
+        );
         self.note_change();
         Ok((code?, String::from_utf8(out).unwrap()))
     }
@@ -106,9 +123,33 @@ impl Nodes {
         format!("{error:#}")
     }
 
-    /// Replaces the pointer, without the check on the deploying node.
+    pub(super) fn propose(&self, id: usize, options: &DeployOptions) -> Proposal {
+        let wanted = Wanted::read(&options.directory).unwrap();
+        Proposal::new(&self.hosts[id], options, wanted).unwrap()
+    }
+
+    /// The reasons for which a deploy would need consent.
+    pub(super) fn reasons(&self, options: &DeployOptions) -> Vec<Reason> {
+        self.propose(1, options)
+            .plan
+            .objections
+            .into_keys()
+            .collect()
+    }
+
+    /// Runs the command with nothing but its options for consent, and lets all nodes take the files.
+    #[track_caller]
+    pub(super) fn roll_out(&mut self, options: &DeployOptions) -> String {
+        let (code, said) = self.command(options).unwrap();
+        assert_ne!(code, 1, "{said}");
+        self.settle();
+        assert_eq!(self.states("web"), [State::Current; 3]);
+        said
+    }
+
+    /// Replaces the pointer, without consent or the check on the deploying node.
     pub(super) fn begin(&mut self, options: &DeployOptions) -> Pointer {
-        let proposal = Proposal::new(&self.hosts[1], options).unwrap();
+        let proposal = self.propose(1, options);
         switch(&self.hosts[1], options, &proposal).unwrap();
         self.note_change();
         proposal.pointer

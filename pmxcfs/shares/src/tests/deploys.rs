@@ -6,13 +6,13 @@ use nix::unistd::geteuid;
 use serde_json::{Value, json};
 
 use super::{
-    deployer::{describe, set_mode, sh},
+    deployer::{assert_has, describe, set_mode, sh},
     fake::Fault,
     moments::Moment,
     nodes::Nodes,
 };
 use crate::{
-    commands::deploy::{progress::Ending, proposal::Proposal, switch::switch},
+    commands::deploy::{progress::Ending, switch::switch},
     copy::LocalCopy,
     files::access::Limit,
     options::DeployOptions,
@@ -22,13 +22,8 @@ use crate::{
     view::{Snapshot, State},
 };
 
-const KEY: &str = "-----BEGIN PRIVATE KEY-----\n";
+const KEY: &str = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIGV4YW1wbGUgb2YgYSBrZXkgdGhhdCBpcyBub25lLi4u\n";
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/vectors/deploys");
-
-#[track_caller]
-fn assert_has(text: &str, part: &str) {
-    assert!(text.contains(part), "{text}");
-}
 
 #[track_caller]
 fn assert_fails_on(ending: &Ending, node: &str) {
@@ -128,7 +123,7 @@ fn deploy_needs_no_pause_and_no_access_rule_limits_it() {
 fn dry_run_names_the_changes_and_prints_contents_only_on_request() {
     let mut nodes = Nodes::deployed();
     let mut options = nodes.files("old");
-    options.dry_run = true;
+    (options.dry_run, options.force) = (true, true);
     sh(
         &options.directory,
         "echo secret >conf; rm more; ln -s conf link; chmod 750 .",
@@ -259,12 +254,10 @@ fn checkout_without_the_last_commit_needs_force() {
         ),
         (Some(head.trim()), false)
     );
-    for options in [&behind, &nodes.files("untracked")] {
-        assert_has(
-            &nodes.refusal(options),
-            &format!("lacks commit {}", &head[..12]),
-        );
-    }
+    assert_has(
+        &nodes.refusal(&behind),
+        &format!("lacks commit {}", &head[..12]),
+    );
     sh(&behind.directory, "git pull -q; echo 3 >more");
     assert_eq!(nodes.deploy(&behind), Ending::Deployed);
     assert!(nodes.pointer().is_modified);
@@ -364,7 +357,7 @@ fn check_puts_back_what_a_killed_turn_has_left() {
 fn slower_of_two_deploys_at_once_is_refused() {
     let mut nodes = Nodes::deployed();
     let slower = nodes.files("slower");
-    let proposal = Proposal::new(&nodes.hosts[0], &slower).unwrap();
+    let proposal = nodes.propose(0, &slower);
     nodes.begin(&nodes.files("quicker"));
     let error = switch(&nodes.hosts[0], &slower, &proposal).unwrap_err();
     assert_has(&error.to_string(), "web has changed meanwhile to revision");

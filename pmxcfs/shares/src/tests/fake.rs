@@ -29,9 +29,20 @@ use pmxcfs_core::memdb::{LOCK_LIFETIME_SECS, join, split};
 
 use crate::{
     cluster::{Cluster, SameDaemon, locks::TurnLocks, members::Members},
-    files::{Content, Entry, Listing, remove},
-    host::{knock::Knocker, time::Clock},
-    records::Records,
+    copy::restricted::RestrictedCopy,
+    files::{
+        Content, Entry, Listing,
+        directory::Directory,
+        remove,
+        rules::{RULES_FILE, Rules},
+    },
+    host::{
+        knock::Knocker,
+        settings::Disk,
+        survey::{self, Surveyor},
+        time::Clock,
+    },
+    records::{Records, survey::Finding},
     systemd::{
         Job, Systemd,
         hook::{Hook, Printed},
@@ -131,13 +142,17 @@ pub(super) fn words<'a>(directories: impl IntoIterator<Item = &'a Path>) -> Stri
     let mut found = Vec::new();
     for directory in directories {
         let mut files = BTreeMap::new();
-        let note = |path: &Path, entry: &Entry, data: &[u8]| {
+        let mut note = |path: &Path, entry: &Entry, data: &[u8]| {
             if let Content::File(_) = entry.content {
                 files.insert(path.to_owned(), String::from_utf8_lossy(data).into_owned());
             }
             Ok(())
         };
-        Listing::read_with(directory, note).unwrap();
+        // A service also reads the backups of editors.
+        if let Ok(top) = Directory::open(directory) {
+            Listing::of_copy(&top, &Rules::default(), &mut note).unwrap();
+        }
+        files.remove(Path::new(RULES_FILE));
         found.extend(files.into_values().filter(|text| !text.is_empty()));
     }
     found.join(" ")
@@ -245,6 +260,32 @@ impl Clock for Fake {
 impl Knocker for Fake {
     fn is_ssh_open_to(&self, _: &str, _: &Records) -> Result<bool> {
         self.change(|world| Ok(!world.machines[self.id].runs_with("no-ssh")))
+    }
+}
+
+impl Surveyor for Fake {
+    /// The other hosts are next to the tree.
+    fn survey(
+        &self,
+        name: &str,
+        rules: &Rules,
+        nodes: &[&str],
+    ) -> Result<BTreeMap<String, Finding>> {
+        self.check_writable()?;
+        let answer = |node: &&str| {
+            let disk = disk_in(&self.tree.with_file_name(node));
+            let copy = disk.copy(name, &disk.load(name).unwrap().unwrap()).unwrap();
+            let finding = survey::find(&RestrictedCopy::new(copy), rules.text().unwrap());
+            ((*node).to_owned(), finding)
+        };
+        Ok(nodes.iter().map(answer).collect())
+    }
+}
+
+pub(super) fn disk_in(directory: &Path) -> Disk {
+    Disk {
+        settings: directory.join("settings"),
+        state: directory.join("state"),
     }
 }
 

@@ -1,7 +1,10 @@
 //! The unit `web` reads two shares: its site in `web`, and the certificate that the site names in `tls`.
 
 use super::{faults::after_each_mishap, nodes::Nodes};
-use crate::{files::Listing, view::State};
+use crate::{
+    files::{Listing, rules::Rules},
+    view::State,
+};
 
 fn two_shares() -> Nodes {
     let mut nodes = Nodes::serving();
@@ -159,7 +162,9 @@ fn crash_between_the_acceptance_of_two_copies_accepts_both() {
             .copy(name, &host.disk.load(name).unwrap().unwrap())
             .unwrap();
         let shared = host.cluster.shared(name);
-        let staged = copy.stage(|visit| Listing::read_shared(&shared, visit));
+        let staged = copy.stage(&Rules::default(), |visit| {
+            Listing::read_shared(&shared, visit)
+        });
         copy.begin_trial(staged.unwrap(), None).unwrap();
         copy
     });

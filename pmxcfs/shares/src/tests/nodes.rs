@@ -13,13 +13,10 @@ use std::{
 use corosync_os::locks::Unpoisoned as _;
 use tempfile::TempDir;
 
-use super::fake::{Fake, Machine, NAMES, Program, Run, World, words};
+use super::fake::{Fake, Machine, NAMES, Program, Run, World, disk_in, words};
 use crate::{
     commands::shares,
-    host::{
-        Host,
-        settings::{Disk, Settings},
-    },
+    host::{Host, settings::Settings},
     turn::{
         agent::Agent,
         schedule::{PAUSE, Step},
@@ -56,10 +53,9 @@ impl Nodes {
             let own = root.path().join(NAMES[id]);
             Host {
                 node: NAMES[id].to_owned(),
-                disk: Disk {
-                    settings: own.join("settings"),
-                    state: own.join("state"),
-                },
+                disk: disk_in(&own),
+                surveyor: fake.clone(),
+                ask: |_| Ok(None),
                 systemd: fake.clone(),
                 cluster: fake.clone(),
                 clock: fake.clone(),

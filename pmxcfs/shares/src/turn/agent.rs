@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering,
     time::Duration,
 };
 
@@ -24,7 +25,7 @@ use crate::{
         members::{Members, Presence},
     },
     copy::restricted::RestrictedCopy,
-    files::Digest,
+    files::{Digest, rules::Rules},
     host::{Host, settings::Settings, share::LocalShare},
     records::{Record, Report, Reported, Turns, last_deploy::LastDeploy},
     say,
@@ -77,6 +78,7 @@ impl Agent {
                 copy: share.settings.directory.clone(),
                 knocks: share.settings.is_firewall(),
                 takes_deploys: true,
+                knows_rules: true,
                 ..Report::default()
             },
             service: Service::new(host, share.clone(), stay_up),
@@ -108,7 +110,14 @@ impl Agent {
         }
         // This needs no mount, which a firewall rule of the last turn may have cut off.
         self.go_back()?;
-        self.cluster().check_mounted()
+        self.cluster().check_mounted()?;
+        match &self.share.copy {
+            // For a deploy, the first turn does that, since it has the rules.
+            Some(copy) if self.share.kind() == Kind::Copied => {
+                copy.lock()?.create_missing(&Rules::default())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Finds out whether a turn is due at the start.
@@ -119,6 +128,7 @@ impl Agent {
             self.schedule.begin_anew();
             return Ok(());
         }
+        self.report.answers_surveys = true;
         let files = self.share.digest(&self.host)?;
         let is_down =
             self.service.describe(&mut self.report).is_ok() && self.report.state == Reported::Down;
@@ -268,6 +278,7 @@ impl Agent {
         if copy.peek().good_before() == self.report.good_before && !self.is_time_to_read_copy() {
             return Ok(());
         }
+        copy.has_new_edits.store(false, Ordering::Relaxed);
         let copy = copy.lock()?;
         if copy.is_on_trial() {
             return Ok(());
@@ -290,8 +301,10 @@ impl Agent {
 
     fn is_time_to_read_copy(&self) -> bool {
         let now = self.host.clock.now();
+        let has_new_edits = |copy: &RestrictedCopy| copy.has_new_edits.load(Ordering::Relaxed);
         self.read_copy_at
             .is_none_or(|then| now >= then + READ_COPY_EVERY)
+            || self.share.copy.as_ref().is_some_and(has_new_edits)
     }
 
     fn decide(&mut self) -> Result<(Step, Seen)> {

@@ -38,7 +38,7 @@ pub(crate) fn conclude_locked(cluster: &dyn Cluster, name: &str) -> Result<()> {
     source::finish_first_deploy(cluster, name)?;
     match due(cluster, name)? {
         None => Ok(()),
-        Some(Due::Forget) => Records::new(name).last_deploy().remove(cluster),
+        Some(Due::Forget) => source::forget_last_deploy(cluster, name),
         Some(Due::SetBack(deploy)) => {
             deploy.write(cluster, name)?;
             let mut before = deploy.before.iter();

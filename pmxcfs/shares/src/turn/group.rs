@@ -121,7 +121,9 @@ impl Claim<'_> {
         if shares.is_empty() {
             return Ok(());
         }
-        let recovered = service.with_shares(&shares, Service::recover);
+        // The mount has only the files that have failed.
+        let named = Vec::from_iter(shares.iter().map(|share| share.named_by(share.directory())));
+        let recovered = service.with_shares(&named, Service::recover);
         for copy in shares.iter().filter_map(|share| share.copy.as_ref()) {
             copy.lock()?.end_trial()?;
         }

@@ -158,7 +158,11 @@ impl Turn<'_> {
     }
 
     fn attempt(&mut self, parts: &[&Part], version: u64) -> Result<Attempt> {
-        let shares = Vec::from_iter(parts.iter().map(|part| part.share.clone()));
+        let shares = Vec::from_iter(parts.iter().map(|part| match part.kind() {
+            // The mount has no such files.
+            Kind::Deployed => part.share.named_by(part.share.directory()),
+            Kind::Uncopied | Kind::Copied => part.share.clone(),
+        }));
         let others = self.service.replace_shares(shares);
         let attempt = self.try_files(parts, version);
         self.service.replace_shares(others);
@@ -271,8 +275,7 @@ impl Turn<'_> {
                 continue;
             };
             let copy = copy.lock()?;
-            copy.create_missing()?;
-            let (files, staged) = share.stage(self.host, &copy)?;
+            let (files, mut staged) = share.stage(self.host, &copy)?;
             if files != record.files {
                 return Ok(None);
             }
@@ -284,6 +287,9 @@ impl Turn<'_> {
                 share.shared.display(),
                 if_meant(share)
             );
+            if staged.rules.has_exclusions() && self.service.has_check()? {
+                copy.lend_excluded(&mut staged)?;
+            }
             all.push(staged);
         }
         self.service.check().map(|()| Some(all))
@@ -389,10 +395,13 @@ impl Turn<'_> {
         })?;
         self.endings.insert(share.name.clone(), Ending::Failed);
         // More users than root can read the cluster log, and the output of a check can hold secrets.
-        let entry = format!(
-            "{stop}; 'pmxcfs shares' says what is wrong in '{}'",
-            share.shared.display()
-        );
+        let entry = match part.kind() {
+            Kind::Deployed => format!("{stop}; 'pmxcfs shares' says why"),
+            Kind::Uncopied | Kind::Copied => format!(
+                "{stop}; 'pmxcfs shares' says what is wrong in '{}'",
+                share.shared.display()
+            ),
+        };
         if let Err(error) = self.cluster().log(&entry) {
             say(&format!("cannot write to the cluster log: {error:#}"));
         }

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     cluster::{locks::watch_of, members::Members},
+    copy::restricted::RestrictedCopy,
     files::Digest,
     host::{Host, share::LocalShare},
     records::{Record, Reported, Turns},
@@ -77,7 +78,8 @@ impl Partners {
     }
 }
 
-/// The part of a share whose watch would take a turn, and whose copy lacks these files.
+/// The part of a share whose watch would take a turn, and whose copy has not accepted these files. Edits alone are no
+/// reason, since nobody has asked to move them aside.
 fn due_part(
     host: &Host,
     share: LocalShare,
@@ -93,10 +95,17 @@ fn due_part(
     let Some(report) = report.filter(|report| report.state != Reported::Blocked) else {
         return Ok(None);
     };
+    let accepted = |copy: &RestrictedCopy| copy.lock()?.accepted(&share.name, &files);
     // A watch that has crashed comes back in a moment, and the others must not fail for lack of its files.
     if !watch.runs_or_returns()
         || share.check_usable(host).is_err()
-        || share.copy_has(host, &files)?
+        || share
+            .copy
+            .as_ref()
+            .map(accepted)
+            .transpose()?
+            .flatten()
+            .is_some()
     {
         return Ok(None);
     }

@@ -161,6 +161,15 @@ impl Snapshot {
         reports.filter(|(_, report)| report.state != Reported::Nothing)
     }
 
+    pub(crate) fn connected_reports(&self) -> impl Iterator<Item = (&str, &Report)> {
+        let is_connected = |node: &str| {
+            self.nodes
+                .iter()
+                .any(|it| it.0 == node && it.1 == Presence::Connected)
+        };
+        self.reports().filter(move |(node, _)| is_connected(node))
+    }
+
     fn judge(
         &self,
         node: &str,
@@ -271,20 +280,41 @@ pub fn shared_services(mountpoint: &Path) -> Result<Value> {
 
 /// The exit code, once the rollout has ended.
 pub(crate) fn outcome(nodes: &[NodeView]) -> Option<u8> {
-    let is_pending = |node: &NodeView| match node.state {
-        State::Waiting | State::InTurn | State::Unfinished => true,
-        State::Down | State::Stopped | State::Blocked | State::Unwatched => !node.has_present_files,
-        _ => false,
-    };
     let has = |state| nodes.iter().any(|node| node.state == state);
     if has(State::Failed) {
         Some(EXIT_STOPPED)
-    } else if nodes.iter().any(is_pending) {
+    } else if nodes.iter().any(NodeView::is_pending) {
         None
     } else if has(State::Down) || has(State::Edited) {
         Some(EXIT_STOPPED)
     } else {
         Some(0)
+    }
+}
+
+impl NodeView {
+    /// Whether the node has a turn left to take.
+    fn is_pending(&self) -> bool {
+        match self.state {
+            State::Waiting | State::InTurn | State::Unfinished => true,
+            State::Down | State::Stopped | State::Blocked | State::Unwatched => {
+                !self.has_present_files
+            }
+            State::Current | State::Failed | State::Edited | State::Offline | State::NotShared => {
+                false
+            }
+        }
+    }
+}
+
+/// For whom a rollout that has not ended is waiting.
+pub(crate) fn awaited(nodes: &[NodeView]) -> String {
+    let pending = nodes.iter().filter(|node| node.is_pending());
+    let pending =
+        Vec::from_iter(pending.map(|it| format!("{} ({})", it.node, <&str>::from(it.state))));
+    match pending.is_empty() {
+        true => "this node to become writable".to_owned(),
+        false => pending.join(", "),
     }
 }
 

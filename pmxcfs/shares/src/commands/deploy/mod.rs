@@ -2,68 +2,82 @@
 //!
 //! | module | task |
 //! |---|---|
-//! | `proposal` | reads the directory and the share, refuses what is not meant, and runs this node's check |
-//! | `checkout` | what git knows about the directory |
-//! | `changes` | compares two revisions |
+//! | `wanted` | reads the directory |
+//! | `proposal` | reads the share, asks the nodes, makes the plan, and runs this node's check |
 //! | `switch` | stores the revision, and replaces the pointer |
 //! | `progress` | follows the rollout |
-//! | `output` | what the command prints |
+//! | `output`, `interrupt` | what the command prints |
 //!
 //! Invariant: no node sees anything of a deploy before its pointer, and afterwards none needs the command.
 
-mod changes;
-mod checkout;
+mod interrupt;
 mod output;
 pub(crate) mod progress;
 pub(crate) mod proposal;
 pub(crate) mod switch;
+pub(crate) mod wanted;
 
-use std::{io::Write, path::Path, time::Duration};
+use std::{io::Write, time::Duration};
 
 use anyhow::{Context as _, Result};
+use corosync_os::text::ShellCommand;
 
 use self::{
     output::Output,
     progress::{Ending, look},
     proposal::Proposal,
+    wanted::Wanted,
 };
+use super::consent;
 use crate::{
-    host::Host,
-    options::DeployOptions,
-    source::{
-        point_to,
-        revision::store::{Packed, Store},
-    },
-    turn::conclusion::conclude,
+    host::Host, in_one_line, options::DeployOptions, plan::Fate, turn::conclusion::conclude,
     view::Snapshot,
 };
 
 /// How often the command looks at the rollout. The members send no events, and a look reads only a few records.
 const POLL: Duration = Duration::from_millis(100);
+/// How long a watch may take to report the edits that a survey has found.
+const REPORT_WITHIN: Duration = Duration::from_secs(10);
 
 /// Deploys a directory, and waits for the rollout. Returns the exit code.
 ///
 /// # Errors
 /// If the deploy is refused, or cannot be stored.
 pub fn deploy(options: &DeployOptions, out: &mut dyn Write) -> Result<u8> {
-    run(&Host::real(&options.mountpoint)?, options, out)
+    interrupt::explain()?;
+    let host = Host::real(&options.mountpoint)?;
+    run(&host, options, || Wanted::read(&options.directory), out).map_err(in_one_line)
 }
 
-pub(crate) fn run(host: &Host, options: &DeployOptions, out: &mut dyn Write) -> Result<u8> {
+pub(crate) fn run(
+    host: &Host,
+    options: &DeployOptions,
+    wanted: impl FnOnce() -> Result<Wanted>,
+    out: &mut dyn Write,
+) -> Result<u8> {
     let (cluster, name) = (&*host.cluster, &options.name);
     if !options.dry_run {
         cluster.check_writable()?;
         conclude(cluster, name)?;
     }
-    let proposal = Proposal::new(host, options).with_context(|| format!("cannot deploy {name}"))?;
+    let proposal = wanted().and_then(|wanted| Proposal::new(host, options, wanted));
+    let proposal = proposal.with_context(|| format!("cannot deploy {name}"))?;
     let mut output = Output::begin(options, &proposal, out)?;
+    let is_allowed = |reason| options.force || options.allow.contains(&reason);
+    let may_ask = !options.dry_run && !options.json;
+    if let Some(refusal) = consent::refusal(host, &proposal.plan, is_allowed, may_ask)? {
+        return output.end(&Ending::Refused(refusal));
+    }
     if let Some(why) = proposal.rejection(host, options)? {
         return output.end(&Ending::Rejected(why));
     }
     if options.dry_run {
         return output.end(&Ending::DryRun);
     }
+    await_reports(host, name, &proposal)?;
     switch::switch(host, options, &proposal)?;
+    let wait = ShellCommand::new("pmxcfs shares wait").arg(name);
+    interrupt::means(format!("the deploy continues, and {wait} waits for it"));
     let start = host.clock.now();
     loop {
         // The rollout outlasts a restart of the daemon, and so does this.
@@ -80,12 +94,23 @@ pub(crate) fn run(host: &Host, options: &DeployOptions, out: &mut dyn Write) -> 
     }
 }
 
-/// Makes the files of a directory the first deploy of a share that has none. The caller has its lock.
-pub(crate) fn adopt(host: &Host, name: &str, directory: &Path) -> Result<()> {
-    let cluster = &*host.cluster;
-    proposal::check_followers(&Snapshot::read(cluster, name)?, name)?;
-    let packed = Packed::new(&proposal::read_safely(directory)?, None)?;
-    Store::new(cluster, name).save(&packed)?;
-    point_to(cluster, name, &proposal::pointer_to(host, &packed)?)?;
-    cluster.sync()
+/// The present files take a turn only on nodes that report an edit, so this waits until those in the plan do.
+fn await_reports(host: &Host, name: &str, proposal: &Proposal) -> Result<()> {
+    let edits = proposal
+        .plan
+        .edits
+        .iter()
+        .filter(|edit| edit.change != Fate::Keep);
+    let start = host.clock.now();
+    while proposal.is_present() && host.clock.now() - start < REPORT_WITHIN {
+        let snapshot = Snapshot::read(&*host.cluster, name)?;
+        let mut silent = snapshot
+            .connected_reports()
+            .filter(|(_, report)| report.edited.is_none());
+        if !silent.any(|(node, _)| edits.clone().any(|edit| edit.node == node)) {
+            break;
+        }
+        host.clock.pause(POLL);
+    }
+    Ok(())
 }

@@ -2,62 +2,44 @@
 
 use std::{fmt::Write as _, io::Write};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use corosync_os::text::{self, ShellCommand, counted};
+use pmxcfs_client::messages::EXIT_FAILURE;
 use serde_json::json;
 
-use super::{
-    changes::{self, Change},
-    progress::Ending,
-    proposal::Proposal,
-};
+use super::{progress::Ending, proposal::Proposal, wanted::Origin};
 use crate::{
-    commands::shares::EXIT_TIMEOUT,
+    commands::{consent::Refusal, shares::EXIT_TIMEOUT},
     options::DeployOptions,
-    records::pointer::short,
-    source::revision::Revision,
-    view::{EXIT_STOPPED, NodeView, State},
+    records::{last_deploy::Failure, pointer::short},
+    view::{EXIT_STOPPED, NodeView, State, awaited},
 };
 
 pub(super) struct Output<'a> {
     options: &'a DeployOptions,
     proposal: &'a Proposal,
     out: &'a mut dyn Write,
-    changes: Vec<Change>,
     /// As they were last seen.
     nodes: Vec<NodeView>,
 }
 
 impl<'a> Output<'a> {
-    /// Names the changes.
+    /// Prints the plan.
     pub(super) fn begin(
         options: &'a DeployOptions,
         proposal: &'a Proposal,
         out: &'a mut dyn Write,
     ) -> Result<Self> {
-        let none = Revision::default();
-        let old = proposal.present.revision.as_ref().unwrap_or(&none);
         let mut output = Self {
             options,
             proposal,
             out,
-            changes: changes::between(old, &proposal.revision, options.diff),
             nodes: Vec::new(),
         };
-        let mut lines = String::new();
-        for change in &output.changes {
-            let attributes = match (&change.before, &change.after) {
-                (Some(before), Some(after)) if before != after => {
-                    format!(" ({after}; was {before})")
-                }
-                (None, Some(after)) => format!(" ({after})"),
-                _ => String::new(),
-            };
-            let line = format!("{:7} {}{attributes}", change.change, change.path);
-            writeln!(lines, "{}", text::one_line(&line))?;
-            lines.extend(change.diff.as_deref());
+        output.print(&proposal.plan.text())?;
+        for note in &proposal.notes {
+            output.print(&format!("note: {}\n", text::one_line(note)))?;
         }
-        output.print(&lines)?;
         Ok(output)
     }
 
@@ -85,30 +67,69 @@ impl<'a> Output<'a> {
         self.print(&lines)
     }
 
-    /// Returns the exit code.
+    /// Returns the exit code. A refusal is an error, also after its JSON.
     pub(super) fn end(mut self, ending: &Ending) -> Result<u8> {
         let (result, code, detail) = self.judge(ending);
-        self.print(&format!("{}\n", text::one_line(&detail)))?;
+        let refused = match ending {
+            Ending::Refused(refusal) => &refusal.reasons[..],
+            _ => &[],
+        };
         if self.options.json {
             let document = json!({
                 "service": self.options.name,
                 "deploy": self.proposal.pointer,
-                "changes": self.changes,
+                "changes": self.proposal.plan.changes,
+                "edits": self.proposal.plan.edits,
+                "notes": self.proposal.notes,
                 "result": result,
+                "reasons": Vec::from_iter(refused.iter().map(|reason| reason.name())),
                 "detail": detail,
                 "nodes": self.nodes,
             });
             writeln!(self.out, "{document}")?;
         }
+        ensure!(refused.is_empty(), detail);
+        self.print(&format!("{}\n", text::one_line(&detail)))?;
         Ok(code)
+    }
+
+    /// Names the files in a node's reason by their paths in the admin's directory.
+    fn with_own_paths(&self, failure: &Failure) -> String {
+        let directory = self.options.directory.join("");
+        let copy = self
+            .nodes
+            .iter()
+            .find(|it| it.node == failure.node)
+            .and_then(|it| it.copy.as_ref());
+        match (&self.proposal.wanted.origin, copy) {
+            (Origin::Directory(..), Some(copy)) => {
+                // Release 0.1.7 names them as if they were in the mount.
+                let shared = self.options.mountpoint.join(&self.options.name);
+                let [shared, copy, directory] = [&shared, copy, &directory]
+                    .map(|it| it.join("").to_string_lossy().into_owned());
+                failure
+                    .why
+                    .replace(&shared, &copy)
+                    .replace(&copy, &directory)
+            }
+            _ => failure.why.clone(),
+        }
     }
 
     /// The word for programs, the exit code, and the sentence for people.
     fn judge(&self, ending: &Ending) -> (&'static str, u8, String) {
-        let (name, changes) = (&self.options.name, counted(self.changes.len(), "change"));
+        let (name, changes) = (
+            &self.options.name,
+            counted(self.proposal.plan.changes.len(), "change"),
+        );
         let revision = short(&self.proposal.pointer.revision);
         match ending {
             Ending::DryRun => ("dry-run", 0, format!("{changes}; nothing was deployed")),
+            Ending::Refused(Refusal { text, .. }) => (
+                "refused",
+                EXIT_FAILURE,
+                format!("cannot deploy {name}: {text}"),
+            ),
             Ending::Rejected(why) => (
                 "rejected",
                 EXIT_STOPPED,
@@ -135,11 +156,7 @@ impl<'a> Output<'a> {
                 }
             }
             Ending::Failed(failure, before) => {
-                // A turn names the files as if they were in the mount.
-                let shared = format!("{}/", self.options.mountpoint.join(name).display());
-                let why = failure
-                    .why
-                    .replace(&shared, &self.options.directory.join("").to_string_lossy());
+                let why = self.with_own_paths(failure);
                 let after = match before {
                     Some(before) => {
                         format!("{name} is back at revision {}", short(&before.revision))
@@ -164,7 +181,8 @@ impl<'a> Output<'a> {
                     "timeout",
                     EXIT_TIMEOUT,
                     format!(
-                        "the rollout has not ended in time, and continues; {wait} waits for it"
+                        "the rollout has not ended in time, and continues; it needs {}, and {wait} waits for it",
+                        awaited(&self.nodes)
                     ),
                 )
             }

@@ -4,6 +4,7 @@ use anyhow::Result;
 
 use crate::{
     cluster::Cluster,
+    commands::consent::Refusal,
     records::{
         last_deploy::{Failure, LastDeploy},
         pointer::Pointer,
@@ -17,6 +18,8 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
     DryRun,
+    /// The admin has not consented to the plan.
+    Refused(Refusal),
     /// By this node's check, with the reason. Nothing was changed.
     Rejected(String),
     Deployed,

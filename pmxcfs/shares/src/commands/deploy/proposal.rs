@@ -1,24 +1,32 @@
-//! A deploy that is ready to be stored. Nothing here changes the tree or a copy.
+//! A deploy that is ready to be stored, with its plan. Nothing here changes a share or a copy.
 
-use std::{env, path::Path};
+use std::{collections::BTreeMap, fs, path::Path};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use corosync_os::text::ShellCommand;
-use jiff::Timestamp;
-use nix::unistd::{User, geteuid};
-use pmxcfs_client::{clock, files::has_private_key, messages::waiting};
+use pmxcfs_client::messages::waiting;
 
-use super::checkout;
+use super::wanted::{Origin, Wanted};
 use crate::{
-    files::{Digest, directory::below, walk::is_hidden},
+    commands::shares::take_lock,
+    files::{
+        Digest,
+        rules::{RULES_FILE, Rules},
+    },
     host::{Host, share::LocalShare},
-    options::{DeployOptions, STAY_UP},
-    records::pointer::{FORMAT, Pointer, short},
+    options::{DeployOptions, Reason, STAY_UP},
+    plan::{Facts, Lineage, Plan, plan},
+    records::{
+        Reported,
+        pointer::{Pointer, short},
+        survey::Finding,
+    },
     say,
     source::{
-        Source,
+        self, Source,
+        guards::doomed_links,
         revision::{
-            Kind, Revision,
+            Revision,
             read::read,
             store::{Packed, Store},
         },
@@ -28,10 +36,13 @@ use crate::{
 };
 
 pub(crate) struct Proposal {
-    pub(super) revision: Revision,
+    pub(super) wanted: Wanted,
     pub(super) packed: Packed,
     pub(crate) pointer: Pointer,
     pub(super) present: Present,
+    pub(crate) plan: Plan,
+    /// What the admin should know, although it stops nothing.
+    pub(super) notes: Vec<String>,
 }
 
 /// The share as the deploy has found it.
@@ -43,80 +54,66 @@ pub(super) struct Present {
 }
 
 impl Proposal {
-    pub(crate) fn new(host: &Host, options: &DeployOptions) -> Result<Self> {
-        let (cluster, name, directory) = (&*host.cluster, &options.name, &options.directory);
-        let revision = read_safely(directory)?;
+    pub(crate) fn new(host: &Host, options: &DeployOptions, wanted: Wanted) -> Result<Self> {
+        let (cluster, name) = (&*host.cluster, &options.name);
+        let snapshot = Snapshot::read(cluster, name)?;
+        check_nodes(&snapshot, name, &wanted.revision)?;
+        let findings = survey(host, name, &wanted.rules)?;
         let source = Source::find(cluster, name)?;
         let digest = source.digest(name)?;
-        check_nodes(&Snapshot::read(cluster, name)?, name, &digest)?;
         let (old, salt) = match &source {
             Source::Deployed(pointer) => Store::new(cluster, name).load_if_whole(pointer)?.unzip(),
-            Source::Directory(shared) if shared.exists() => (Some(read(shared)?.revision), None),
+            Source::Directory(shared) if shared.exists() => {
+                (Some(read(shared, &Rules::default())?), None)
+            }
             Source::Directory(_) | Source::OtherFile(..) => (None, None),
         };
-        let packed = Packed::new(&revision, salt)?;
-        let commit = checkout::commit(directory);
-        let proposal = Self {
-            pointer: Pointer {
-                is_modified: commit.is_some() && checkout::is_modified(directory),
-                commit,
-                ..pointer_to(host, &packed)?
-            },
-            revision,
+        let packed = Packed::new(&wanted.revision, salt)?;
+        let pointer = wanted.pointer(host, &packed)?;
+        let mut plan = plan(&Facts {
+            old: old.as_ref().unwrap_or(&Revision::default()),
+            new: &wanted.revision,
+            rules: &wanted.rules,
+            findings: &findings,
+            lineage: &lineage(host, name, &wanted.origin, &pointer, source.pointer())?,
+            are_rules_meant: matches!(wanted.origin, Origin::Directory(..)),
+            with_diff: options.diff,
+        });
+        if let Some(obstacle) = plan.obstacle {
+            bail!(obstacle);
+        }
+        match &source {
+            Source::Directory(shared) if old.as_ref().is_some_and(|old| old.0.len() > 1) => plan
+                .object(
+                    Reason::Mount,
+                    format!(
+                        "'{}' has files, which a deploy deletes from the mount",
+                        shared.display()
+                    ),
+                ),
+            Source::OtherFile(path, why) => plan.object(
+                Reason::Mount,
+                format!("'{}' is a file, but {why}", path.display()),
+            ),
+            Source::Directory(_) | Source::Deployed(_) => {}
+        }
+        Ok(Self {
+            notes: notes(&snapshot, &wanted),
+            wanted,
             packed,
+            pointer,
             present: Present {
                 source,
                 digest,
                 revision: old,
             },
-        };
-        if !options.force {
-            proposal.check_nothing_is_lost(directory)?;
-        }
-        Ok(proposal)
+            plan,
+        })
     }
 
     /// Whether the share has just these files already.
     pub(super) fn is_present(&self) -> bool {
         self.present.digest == self.pointer.digest()
-    }
-
-    fn check_nothing_is_lost(&self, directory: &Path) -> Result<()> {
-        let shown = directory.display();
-        ensure!(
-            self.is_present() || !is_bare(&self.revision),
-            "'{shown}' has no files, apart from dotfiles; if that is meant, add --force"
-        );
-        match &self.present.source {
-            Source::Directory(shared) => ensure!(
-                self.present
-                    .revision
-                    .as_ref()
-                    .is_none_or(|old| old.0.len() == 1),
-                "'{}' has files, which a deploy deletes from the mount; see that '{shown}' has all that you need, and add \
-                 --force. The history keeps them",
-                shared.display()
-            ),
-            Source::OtherFile(path, why) => bail!(
-                "'{}' is a file, but {why}; --force replaces it",
-                path.display()
-            ),
-            Source::Deployed(last) => {
-                if let Some(commit) = last
-                    .commit
-                    .as_ref()
-                    .filter(|it| !checkout::includes(directory, it))
-                {
-                    bail!(
-                        "'{shown}' lacks commit {}, which {} has deployed at {}; pull it first, or add --force",
-                        short(commit),
-                        last.user,
-                        last.time
-                    );
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Runs the check of this node, if it shares the service. Returns why that rejects the files.
@@ -125,11 +122,10 @@ impl Proposal {
         if self.is_present() {
             return Ok(None);
         }
-        let share = host.disk.load(name)?.map(|settings| LocalShare {
-            // The output of a check names the files there.
-            shared: options.directory.components().collect(),
-            ..LocalShare::new(host, name, settings)
-        });
+        let share = host
+            .disk
+            .load(name)?
+            .map(|settings| LocalShare::new(host, name, settings));
         let Some((share, copy)) = share.as_ref().and_then(|it| Some((it, it.copy.as_ref()?)))
         else {
             say(&format!(
@@ -138,10 +134,17 @@ impl Proposal {
             return Ok(None);
         };
         share.settings.check_keys(&host.disk, name)?;
-        let service = Service::new(host, share.clone(), STAY_UP);
+        // The output of a check names the files where the admin has to correct them.
+        let named = match self.wanted.origin {
+            Origin::Directory(..) => options.directory.components().collect(),
+        };
+        let service = Service::new(host, share.named_by(named), STAY_UP);
+        let Wanted {
+            revision, rules, ..
+        } = &self.wanted;
         if !service.has_check()? {
             // Nothing would read the staged files, but this node may lack one of their owners.
-            return self.revision.list(&mut |_, _, _| Ok(())).map(|_| None);
+            return revision.list(&mut |_, _, _| Ok(())).map(|_| None);
         }
         let group = Group::of(host, share)?;
         let turn = waiting(&format!("the end of this node's turn for {name}"));
@@ -149,69 +152,122 @@ impl Proposal {
         drop(turn);
         // A watch that has just exited leaves that to whoever has the claim.
         claim.put_back()?;
-        let staged = copy.lock()?.stage(|visit| self.revision.list(visit));
-        let checked = staged.map(|_| service.check());
+        let staged = copy.lock().and_then(|copy| {
+            let mut staged = copy.stage(rules, |visit| revision.list(visit))?;
+            match rules.has_exclusions() {
+                true => copy.lend_excluded(&mut staged),
+                false => Ok(()),
+            }
+        });
+        let checked = staged.map(|()| service.check());
         copy.lock()?.discard_staged()?;
         Ok(checked?.err().map(|error| format!("{error:#}")))
     }
 }
 
-/// Reads a directory, says what a copy cannot have, and refuses a key that a copy would give away.
-pub(super) fn read_safely(directory: &Path) -> Result<Revision> {
-    let found = read(directory)?;
-    let members = &found.revision.0;
-    let is_open = |path: &Path| members.get(path).is_some_and(|it| it.mode & 0o001 != 0);
-    for (path, member) in members {
-        let is_public = member.mode & 0o004 != 0 && path.ancestors().skip(1).all(is_open);
-        let path = below(directory, path);
-        ensure!(
-            !(is_public && member.kind == Kind::File && has_private_key(&member.data)),
-            "all users could read the private key in '{}'; run {}",
-            path.display(),
-            ShellCommand::new("chmod o-r").arg(&path)
-        );
+/// What each connected node has on its disk.
+fn survey(host: &Host, name: &str, rules: &Rules) -> Result<BTreeMap<String, Finding>> {
+    let cluster = &*host.cluster;
+    // With the lock, no node is in a turn. A dry run also works without quorum.
+    let locks = cluster
+        .check_writable()
+        .ok()
+        .map(|()| take_lock(cluster, name))
+        .transpose()?;
+    let (snapshot, mut asked, mut findings) =
+        (Snapshot::read(cluster, name)?, Vec::new(), BTreeMap::new());
+    for (node, report) in snapshot.connected_reports() {
+        if report.answers_surveys && report.state != Reported::Unwatched && locks.is_some() {
+            asked.push(node);
+        } else if let Some(path) = &report.edited {
+            let why = format!("it has reported one in '{path}', and cannot be asked for details");
+            findings.insert(node.to_owned(), Finding::Unknown(why));
+        }
     }
-    if let Some(first) = found.sealed.first() {
-        let more = match found.sealed.len() - 1 {
-            0 => String::new(),
-            more => format!(" (and {more} more)"),
-        };
-        say(&format!(
-            "note: '{}'{more} gets a stricter mode or owner: a copy has no set-ID bits, only the owner writes a \
-             file, and only root a directory",
-            below(directory, first).display()
-        ));
+    if !asked.is_empty() {
+        findings.extend(host.surveyor.survey(name, rules, &asked)?);
     }
-    Ok(found.revision)
+    Ok(findings)
 }
 
-fn is_bare(revision: &Revision) -> bool {
-    let mut members = revision.0.iter();
-    members.all(|(path, member)| member.kind == Kind::Directory || is_hidden(path))
-}
-
-/// The pointer of a revision that this user deploys now.
-pub(super) fn pointer_to(host: &Host, packed: &Packed) -> Result<Pointer> {
-    let own = || Some(User::from_uid(geteuid()).ok()??.name);
-    let time = Timestamp::from_second(clock::unix_seconds().try_into()?);
-    Ok(Pointer {
-        format: FORMAT,
-        revision: packed.hash.clone(),
-        size: packed.bytes.len(),
-        commit: None,
-        is_modified: false,
-        user: env::var("SUDO_USER").ok().or_else(own).unwrap_or_default(),
-        node: host.node.clone(),
-        time: time
-            .context("the clock is wrong")?
-            .strftime("%FT%TZ")
-            .to_string(),
+/// What is known about whether the files of `own` include those of the `last` deploy.
+fn lineage(
+    host: &Host,
+    name: &str,
+    origin: &Origin,
+    own: &Pointer,
+    last: Option<&Pointer>,
+) -> Result<Lineage> {
+    let (Origin::Directory(directory, checkout), Some(last)) =
+        (origin, last.filter(|last| last.revision != own.revision))
+    else {
+        return Ok(Lineage::Includes);
+    };
+    if let Some((checkout, commit)) = checkout
+        .as_ref()
+        .zip(last.commit.as_ref())
+        .filter(|_| !last.is_modified)
+        && let Some(is_included) = checkout.includes(commit)
+    {
+        let (directory, commit, Pointer { user, time, .. }) =
+            (directory.display(), short(commit), last);
+        return Ok(match is_included {
+            true => Lineage::Includes,
+            false => Lineage::Lacks(format!(
+                "'{directory}' lacks commit {commit}, which {user} has deployed at {time}"
+            )),
+        });
+    }
+    if own.has_same_origin(last) {
+        return Ok(Lineage::Includes);
+    }
+    let history = source::history(&*host.cluster, name)?;
+    let previous = history
+        .entry_of(last)
+        .and_then(|entry| history.before(entry));
+    // Others may have changed one file several times since this directory was last deployed.
+    let base = history
+        .good()
+        .find(|entry| own.has_same_origin(&entry.deploy));
+    let mut earlier = Vec::new();
+    for entry in previous
+        .into_iter()
+        .chain(base.filter(|base| Some(*base) != previous))
+    {
+        let stored = Store::new(&*host.cluster, name).load_if_whole(&entry.deploy)?;
+        earlier.extend(stored.map(|(revision, _)| revision));
+    }
+    Ok(Lineage::Unknown {
+        last: last.describe(),
+        earlier,
     })
 }
 
+fn notes(snapshot: &Snapshot, wanted: &Wanted) -> Vec<String> {
+    let copy = snapshot
+        .reports()
+        .find_map(|(_, report)| report.copy.as_ref());
+    let (Origin::Directory(directory, _), Some(copy)) = (&wanted.origin, copy) else {
+        return Vec::new();
+    };
+    let note = |link: &Path| {
+        let target = fs::read_link(directory.join(link)).unwrap_or_default();
+        format!(
+            "the link '{}' works here, but a copy will not find '{}'",
+            link.display(),
+            target.display()
+        )
+    };
+    doomed_links(directory, &wanted.revision, copy)
+        .into_iter()
+        .map(note)
+        .collect()
+}
+
 /// Fails unless the files would reach a node now, and all others later.
-pub(super) fn check_nodes(snapshot: &Snapshot, name: &str, files: &Digest) -> Result<()> {
-    let view = snapshot.view_of(files);
+pub(super) fn check_nodes(snapshot: &Snapshot, name: &str, revision: &Revision) -> Result<()> {
+    // Who shares the service does not depend on the files.
+    let view = snapshot.view_of(&Digest::default());
     let share = ShellCommand::new("pmxcfs share")
         .arg(name)
         .words("DIRECTORY");
@@ -219,7 +275,7 @@ pub(super) fn check_nodes(snapshot: &Snapshot, name: &str, files: &Digest) -> Re
         view.is_shared(),
         "no node shares '{name}'; 'pmxcfs shares' lists the services, and {share} adds one"
     );
-    check_followers(snapshot, name)?;
+    check_followers(snapshot, name, revision)?;
     ensure!(
         view.nodes
             .iter()
@@ -229,8 +285,8 @@ pub(super) fn check_nodes(snapshot: &Snapshot, name: &str, files: &Digest) -> Re
     Ok(())
 }
 
-/// Fails if a node would take the pointer for the service's files.
-pub(super) fn check_followers(snapshot: &Snapshot, name: &str) -> Result<()> {
+/// Fails if a node would take the pointer for the service's files, or does not know their rules.
+pub(crate) fn check_followers(snapshot: &Snapshot, name: &str, revision: &Revision) -> Result<()> {
     let share = ShellCommand::new("pmxcfs share")
         .arg(name)
         .words("DIRECTORY");
@@ -239,6 +295,10 @@ pub(super) fn check_followers(snapshot: &Snapshot, name: &str) -> Result<()> {
         ensure!(
             report.copy.is_some(),
             "the service on {node} reads the mount, where a deploy leaves no files; run {share} there, or {unshare}"
+        );
+        ensure!(
+            report.knows_rules || !revision.has_rules(),
+            "{node} runs a release that does not know {RULES_FILE}; upgrade it, or run {unshare} there"
         );
     }
     Ok(())

@@ -2,17 +2,22 @@
 
 use anyhow::{Context as _, Result, bail};
 
-use super::proposal::{Proposal, check_nodes, pointer_to};
+use super::{
+    interrupt,
+    proposal::{Proposal, check_nodes},
+    wanted::pointer_to,
+};
 use crate::{
     cluster::Cluster,
     commands::shares::take_lock,
     files::Digest,
     host::Host,
     options::DeployOptions,
-    records::{Record, Records, last_deploy::LastDeploy, pointer::Pointer},
+    records::{Record, Records, last_deploy::LastDeploy},
     source::{
         Source, point_to,
         revision::store::{Packed, Store},
+        save_history,
     },
     turn::conclusion::{conclude_locked, has_worked},
     view::{Snapshot, State},
@@ -37,7 +42,7 @@ pub(crate) fn switch(host: &Host, options: &DeployOptions, proposal: &Proposal) 
         );
     }
     let snapshot = Snapshot::read(cluster, name)?;
-    check_nodes(&snapshot, name, &present.digest)?;
+    check_nodes(&snapshot, name, &proposal.wanted.revision)?;
 
     let deploy = record(host, name, proposal, &snapshot)?;
     if !proposal.is_present() {
@@ -50,12 +55,16 @@ pub(crate) fn switch(host: &Host, options: &DeployOptions, proposal: &Proposal) 
     if options.may_close_ssh {
         Records::new(name).force(cluster, &pointer.digest())?;
     }
+    interrupt::means("the deploy may have begun; 'pmxcfs shares' shows that");
     try_again(cluster, name, &snapshot, &pointer.digest())?;
     locks.check()?;
+    save_history(cluster, name);
     deploy.write(cluster, name)?;
     // A deploy of the same files and commit is no news for the history.
-    let origin = |it: &Pointer| (it.digest(), it.commit.clone(), it.is_modified);
-    let switched = match source.pointer().map(origin) == Some(origin(pointer)) {
+    let switched = match source
+        .pointer()
+        .is_some_and(|it| it.has_same_files(pointer))
+    {
         true => Ok(()),
         false => point_to(cluster, name, pointer).and_then(|()| cluster.sync()),
     };

@@ -11,16 +11,23 @@
 //! link.
 
 mod archive;
-mod owners;
+pub(crate) mod owners;
 pub(crate) mod read;
 pub(crate) mod store;
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context as _, Result};
 
 use self::owners::Owners;
-use crate::files::{Content, Entry, Listing, Visit, access::Access};
+use crate::files::{
+    Content, Entry, Listing, Visit,
+    access::Access,
+    rules::{RULES_FILE, Rules},
+};
 
 /// Makes the hash of a revision useless for guessing its files.
 pub(crate) type Salt = u128;
@@ -48,15 +55,34 @@ pub(crate) struct Member {
 pub(crate) struct Revision(pub(crate) BTreeMap<PathBuf, Member>);
 
 impl Revision {
+    pub(crate) fn has_rules(&self) -> bool {
+        self.0.contains_key(Path::new(RULES_FILE))
+    }
+
+    pub(crate) fn rules(&self) -> Result<Rules> {
+        let file = self.0.get(Path::new(RULES_FILE));
+        Rules::parse(file.map_or(&[], |file| &file.data))
+    }
+
+    /// An earlier release may have stored what is excluded by default.
+    fn drop_excluded(&mut self) {
+        if let Ok(rules) = self.rules() {
+            self.0
+                .retain(|path, member| !rules.excludes(path, member.is_directory()));
+        }
+    }
+
+    /// Whether all users could read a member in a copy.
+    pub(crate) fn is_public(&self, path: &Path) -> bool {
+        let has = |path: &Path, bit| self.0.get(path).is_some_and(|it| it.mode & bit != 0);
+        has(path, 0o004) && path.ancestors().skip(1).all(|above| has(above, 0o001))
+    }
+
     /// Lists the members as a copy on this host will have them. Fails if the host lacks a user or a group.
     pub(crate) fn list(&self, visit: Visit<'_>) -> Result<Listing> {
         let (mut listing, mut owners) = (Listing::default(), Owners::default());
         for (path, member) in &self.0 {
-            let content = match member.kind {
-                Kind::Directory => Content::Directory,
-                Kind::File => Content::of_file(&member.data),
-                Kind::Link => Content::of_link(&member.data),
-            };
+            let content = member.content();
             let access = member.access(&mut owners);
             let access = access.with_context(|| format!("cannot copy '{}'", path.display()))?;
             let entry = Entry { content, access };
@@ -67,7 +93,32 @@ impl Revision {
     }
 }
 
+/// A mode with its owner and group, as people and other nodes get it.
+pub(crate) fn describe_access(mode: u32, user: &str, group: &str) -> String {
+    format!("{mode:04o} {user}:{group}")
+}
+
 impl Member {
+    pub(crate) fn is_directory(&self) -> bool {
+        self.kind == Kind::Directory
+    }
+
+    pub(crate) fn content(&self) -> Content {
+        match self.kind {
+            Kind::Directory => Content::Directory,
+            Kind::File => Content::of_file(&self.data),
+            Kind::Link => Content::of_link(&self.data),
+        }
+    }
+
+    /// The mode, owner and group, or the target of a link.
+    pub(crate) fn attributes(&self) -> String {
+        match self.kind {
+            Kind::Link => format!("link to {}", String::from_utf8_lossy(&self.data)),
+            Kind::Directory | Kind::File => describe_access(self.mode, &self.user, &self.group),
+        }
+    }
+
     fn access(&self, owners: &mut Owners) -> Result<Access> {
         if self.kind == Kind::Link {
             return Ok(Access::OF_LINK);

@@ -6,10 +6,10 @@ use anyhow::{Context as _, Result};
 use corosync_os::text::ShellCommand;
 use nix::unistd::{Group, User, getegid, geteuid};
 
-pub(super) const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 
 /// What has been looked up so far, by name.
-pub(super) struct Owners {
+pub(crate) struct Owners {
     users: BTreeMap<String, u32>,
     groups: BTreeMap<String, u32>,
 }
@@ -31,7 +31,7 @@ impl Default for Owners {
 }
 
 impl Owners {
-    pub(super) fn user(&mut self, name: &str) -> Result<u32> {
+    pub(crate) fn user(&mut self, name: &str) -> Result<u32> {
         number(&mut self.users, name, || {
             let add = ShellCommand::new("useradd --system").arg(name);
             let user = User::from_name(name)?.map(|user| user.uid.as_raw());
@@ -39,7 +39,7 @@ impl Owners {
         })
     }
 
-    pub(super) fn group(&mut self, name: &str) -> Result<u32> {
+    pub(crate) fn group(&mut self, name: &str) -> Result<u32> {
         number(&mut self.groups, name, || {
             let add = ShellCommand::new("groupadd --system").arg(name);
             let group = Group::from_name(name)?.map(|group| group.gid.as_raw());
@@ -47,14 +47,14 @@ impl Owners {
         })
     }
 
-    pub(super) fn user_name(&mut self, id: u32) -> Result<String> {
+    pub(crate) fn user_name(&mut self, id: u32) -> Result<String> {
         name(&mut self.users, id, || {
             let user = User::from_uid(id.into())?.map(|user| user.name);
             user.with_context(|| format!("its owner {id} has no name; change it with chown"))
         })
     }
 
-    pub(super) fn group_name(&mut self, id: u32) -> Result<String> {
+    pub(crate) fn group_name(&mut self, id: u32) -> Result<String> {
         name(&mut self.groups, id, || {
             let group = Group::from_gid(id.into())?.map(|group| group.name);
             group.with_context(|| format!("its group {id} has no name; change it with chgrp"))

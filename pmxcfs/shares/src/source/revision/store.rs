@@ -93,7 +93,10 @@ impl<'a> Store<'a> {
             bytes.extend(self.cluster.read(&piece)?);
         }
         let is_whole = hex(&Sha256::digest(&bytes)) == pointer.revision;
-        let unpacked = is_whole.then(|| unpack(&bytes)).transpose();
+        let mut unpacked = is_whole.then(|| unpack(&bytes)).transpose();
+        if let Ok(Some((revision, _))) = &mut unpacked {
+            revision.drop_excluded();
+        }
         unpacked.with_context(|| format!("cannot read revision {}", short(&pointer.revision)))
     }
 
