@@ -63,6 +63,8 @@ rolled_out named
 check "the correction is served" n2 "$(resolves 53 ns.example 192.0.2.2)"
 save named/zones.conf 'zone example { type primary; file "/etc/bind/cluster/zone"; dnssec-policy default; inline-signing yes; };'
 has_failed named "BIND cannot sign example.*/etc/pve/named/zone"
+save named/zones.conf 'zone example { type primary; file "/etc/bind/cluster/zone"; allow-update { localhost; }; };'
+has_failed named "BIND would not reload example"
 
 log "dnsmasq"
 share "set -e; $(recipe services.md 'A service with its own user')"

@@ -38,6 +38,7 @@ use corosync_os::text;
 pub use self::{
     commands::{
         deploy::deploy,
+        installation::forget_earlier_installation,
         rollout::run,
         share::{share, unshare},
         shares::shares,

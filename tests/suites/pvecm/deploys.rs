@@ -96,6 +96,29 @@ fn directory_is_adopted_deployed_and_restored_on_a_new_host() {
     let deployed = describe(nodes, "/root/web");
     assert_eq!(describe(nodes, "/etc/web"), deployed);
 
+    // A rollout that has stopped here can be tried with other options.
+    sh(
+        nodes,
+        "pmxcfs share web /etc/web --probe 'test ! -e /run/broken'; touch /run/broken; echo >/etc/web/edit",
+    );
+    sh(
+        nodes,
+        "pmxcfs deploy --force web /root/web || pmxcfs shares | grep 'n1 *failed'",
+    );
+    sh(
+        nodes,
+        "! pmxcfs share web /etc/web --probe false; pmxcfs shares wait web || test $? = 1",
+    );
+    let said = sh(
+        nodes,
+        "pmxcfs share web /etc/web --restart; pmxcfs shares wait web",
+    );
+    assert_contains(&said, "web no longer has \"--probe 'test");
+    assert_contains(
+        &sh(nodes, "pmxcfs share web /etc/web"),
+        "no longer has '--restart'",
+    );
+
     sh(nodes, "pmxcfs backup /root/backup.tar.gz");
     let new = &or_skip!(host());
     let backup = "/root/backup.tar.gz";

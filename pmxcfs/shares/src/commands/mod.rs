@@ -3,6 +3,7 @@
 mod adopt;
 pub(crate) mod consent;
 pub(crate) mod deploy;
+pub(crate) mod installation;
 pub(crate) mod rollout;
 pub(crate) mod share;
 pub(crate) mod shares;

@@ -20,7 +20,7 @@ use super::{
     shares::{POLL, take_lock},
 };
 use crate::{
-    cluster::{Cluster, locks::watch_of},
+    cluster::locks::watch_of,
     copy::{LocalCopy, place},
     files::{Listing, remove, rules::Rules},
     host::{
@@ -30,7 +30,7 @@ use crate::{
     },
     in_one_line,
     options::{STAY_UP, ShareOptions},
-    records::Records,
+    records::{Record, Records},
     say,
     source::{Kind, Source, revision::store::Store},
     systemd::{
@@ -75,6 +75,16 @@ fn share_on(host: &Host, options: &ShareOptions, out: &mut dyn Write) -> Result<
         );
     }
 
+    let dropped = before
+        .settings
+        .as_ref()
+        .map(|old| old.dropped_by(&settings));
+    if let Some(dropped) = dropped.filter(|dropped| !dropped.is_empty()) {
+        say(&format!(
+            "note: {name} no longer has {}; to keep an option, give it again",
+            dropped.join(", ")
+        ));
+    }
     let mut adoption = Adoption::new(host, options, &before.directory)?;
     adoption.confirm(host, options, !options.dry_run, out)?;
     if options.dry_run {
@@ -82,14 +92,17 @@ fn share_on(host: &Host, options: &ShareOptions, out: &mut dyn Write) -> Result<
     }
 
     let locks = take_lock(&*host.cluster, name)?;
-    check_rollout(&*host.cluster, name)?;
+    let stopped_here = check_rollout(host, name, &before)?;
     if Source::find(&*host.cluster, name)? != adoption.source {
         // All nodes would wait for the answer to a question now.
         adoption = Adoption::new(host, options, &before.directory)?;
         adoption.confirm(host, options, false, out)?;
     }
     before.is_adopted = adoption.deploy(host, name)?;
-    let started = start(host, name, &settings, &before);
+    let started = start(host, name, &settings, &before).and_then(|()| match stopped_here {
+        Some(record) => Records::new(name).fail(&*host.cluster, &record.into_retry()),
+        None => Ok(()),
+    });
     drop(locks);
     let state = match started.and_then(|()| await_first_turn(host, name)) {
         Ok(state) => state,
@@ -192,8 +205,12 @@ impl Before {
     fn restore(&self, host: &Host, name: &str, tried: &Settings) -> Result<()> {
         stop_watch(host, name, tried)?;
         match &self.settings {
+            // The node stays in the share, so its failure still keeps the files from the others.
             Some(settings) => host.disk.save(name, settings)?,
-            None => host.disk.forget(name, tried)?,
+            None => {
+                withdraw(host, name)?;
+                host.disk.forget(name, tried)?;
+            }
         }
         if self.settings.is_none() && !self.had_directory && !self.is_takeover() {
             remove(&self.directory)?;
@@ -213,6 +230,9 @@ impl Before {
         }
         if !self.is_enabled {
             control_watch("disable", name)?;
+        }
+        if self.settings.is_some() {
+            retry_own_failure(host, name)?;
         }
         if self.is_running {
             control_watch("start", name)?;
@@ -305,22 +325,33 @@ fn check_unused(host: &Host, name: &str, before: &Before, source: &Source) -> Re
     Ok(())
 }
 
-/// Fails if the present files have failed on a node, or may have.
-fn check_rollout(cluster: &dyn Cluster, name: &str) -> Result<()> {
-    let retry = ShellCommand::new("pmxcfs shares retry").arg(name);
-    for node in Snapshot::read(cluster, name)?.view(cluster)?.nodes {
+/// Fails if the present files have failed on another node, or may have. If they have on this one, other options may
+/// help, so this returns the record of that turn.
+fn check_rollout(host: &Host, name: &str, before: &Before) -> Result<Option<Record>> {
+    let (cluster, retry) = (
+        &*host.cluster,
+        ShellCommand::new("pmxcfs shares retry").arg(name),
+    );
+    let (snapshot, mut has_stopped_here) = (Snapshot::read(cluster, name)?, false);
+    for node in snapshot.view(cluster)?.nodes {
         let why = match node.state {
             State::Failed => &node.detail,
             // This command has the lock, so no turn is under way.
             State::InTurn | State::Unfinished => "its turn is unfinished",
             _ => continue,
         };
-        bail!(
+        ensure!(
+            node.node == host.node && before.settings.is_some(),
             "{}: {why}; correct the files, or run {retry}",
             stop_sentence(name, &node.node)
         );
+        has_stopped_here = true;
     }
-    Ok(())
+    Ok(snapshot
+        .turns
+        .begun
+        .or(snapshot.turns.failed)
+        .filter(|_| has_stopped_here))
 }
 
 /// The caller has the lock, so the watch that this replaces is not in a turn.
@@ -430,6 +461,7 @@ pub fn unshare(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()>
     let settings = settings.unwrap_or_else(|| Settings::without_copy(name));
     control_watch("disable", name)?;
     stop_watch(host, name, &settings)?;
+    withdraw(host, name)?;
     host.disk.forget(name, &settings)?;
     writeln!(
         out,
@@ -446,10 +478,30 @@ pub fn unshare(mountpoint: &Path, name: &str, out: &mut dyn Write) -> Result<()>
     Ok(())
 }
 
-/// Stops the watch, ends a turn that this has interrupted, and removes what this node has told the others.
+/// Stops the watch, and ends a turn that this has interrupted.
 fn stop_watch(host: &Host, name: &str, settings: &Settings) -> Result<()> {
     control_watch("stop", name)?;
-    end_turn(host, LocalShare::new(host, name, settings.clone()))?;
+    end_turn(host, LocalShare::new(host, name, settings.clone()))
+}
+
+/// The earlier options may work where the new ones have failed. This node tries them before any other follows.
+fn retry_own_failure(host: &Host, name: &str) -> Result<()> {
+    let (cluster, records) = (&*host.cluster, Records::new(name));
+    if cluster.check_writable().is_err() {
+        return Ok(());
+    }
+    let _locks = take_lock(cluster, name)?;
+    let own = records
+        .failed
+        .read(cluster)?
+        .filter(|failed| failed.node == host.node);
+    own.map_or(Ok(()), |failed| {
+        records.failed.write(cluster, &failed.into_retry())
+    })
+}
+
+/// Removes what this node has told the others.
+fn withdraw(host: &Host, name: &str) -> Result<()> {
     let cluster = &*host.cluster;
     if cluster.check_writable().is_err() {
         let again = ShellCommand::new("pmxcfs unshare").arg(name);

@@ -52,6 +52,26 @@ impl Settings {
         )
     }
 
+    /// The options of `pmxcfs share` that these settings have, and the `new` ones lack.
+    pub(crate) fn dropped_by(&self, new: &Self) -> Vec<String> {
+        let units = self.units.iter().filter(|unit| !new.units.contains(unit));
+        let mut dropped = Vec::from_iter(units.map(|unit| ShellCommand::new("--unit").arg(unit)));
+        for (option, old, new) in [
+            ("--check", &self.check, &new.check),
+            ("--probe", &self.probe, &new.probe),
+        ] {
+            dropped.extend(
+                old.as_ref()
+                    .filter(|_| new.is_none())
+                    .map(|old| ShellCommand::new(option).arg(old)),
+            );
+        }
+        dropped.extend((self.restart && !new.restart).then(|| ShellCommand::new("--restart")));
+        let timeout = self.timeout.filter(|_| new.timeout.is_none());
+        dropped.extend(timeout.map(|old| ShellCommand::new("--timeout").arg(old.to_string())));
+        dropped.iter().map(ToString::to_string).collect()
+    }
+
     /// Whether the files can close this node's ports.
     pub(crate) fn is_firewall(&self) -> bool {
         self.units.iter().any(|unit| unit == "nftables")
@@ -170,6 +190,16 @@ mod tests {
             Vec::from_iter(settings.instances("tls")),
             ["nginx", "postfix", "tls"]
         );
+        assert_eq!(
+            settings.dropped_by(&Settings::without_copy("nginx")),
+            [
+                "'--unit postfix'",
+                "'--check true'",
+                "'--restart'",
+                "'--timeout 5'"
+            ]
+        );
+        assert_eq!(settings.dropped_by(&settings), [""; 0]);
         let stored: serde_json::Value = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_value(settings).unwrap(), stored);
     }

@@ -146,8 +146,10 @@ pub(crate) enum Reported {
     #[serde(rename = "older")]
     Nothing,
     #[default]
-    #[serde(other)]
     Up,
+    /// A state of a later release.
+    #[serde(other)]
+    Unknown,
 }
 
 /// Asks another node to try this node's SSH port.
@@ -361,7 +363,7 @@ mod tests {
             serde_json::from_str(r#"{"state":"new","files":"ff","more":1}"#).unwrap();
         assert_eq!(
             (report.state, report.files),
-            (Reported::Up, Some(Digest::new("ff")))
+            (Reported::Unknown, Some(Digest::new("ff")))
         );
     }
 

@@ -149,7 +149,8 @@ impl Systemd for Systemctl {
 
     fn run_job(&self, job: Job, unit: &str, limit: Duration) -> Result<()> {
         // This also resets the start limit, which is not meant for restarts on request.
-        systemctl(&["reset-failed", "--", unit], PROMPT)?;
+        // It fails for a unit that systemd has unloaded, and the job reports any real trouble.
+        systemctl(&["reset-failed", "--", unit], PROMPT).ok();
         // With this mode, it does not cancel a stop that somebody has asked for.
         systemctl(&[job.verb(), "--job-mode=fail", "--", unit], limit).map(drop)
     }

@@ -155,6 +155,11 @@ impl Unit {
         format!("{} {}", self.name, self.time("InactiveEnter"))
     }
 
+    /// The stamp that it gets if systemd unloads it, as that does with an idle unit that nothing refers to.
+    pub(crate) fn stamp_if_forgotten(&self) -> String {
+        Self::parse(&self.name, "").stamp()
+    }
+
     fn time(&self, event: &str) -> u64 {
         let property = format!("{event}TimestampMonotonic");
         self.get(&property).parse().unwrap_or(0)

@@ -93,12 +93,16 @@ pub(super) struct Program {
     pub(super) is_edited: bool,
     /// Whether it fails with any files.
     pub(super) is_broken: bool,
+    /// systemd forgets all about such a unit once it is idle.
+    pub(super) is_disabled: bool,
+    /// Whether a reload fails until it has been restarted.
+    pub(super) has_old_key: bool,
 }
 
 impl Program {
     pub(super) fn start(&mut self) {
         self.starts += 1;
-        self.is_edited = false;
+        (self.is_edited, self.has_old_key) = (false, false);
         self.load();
     }
 
@@ -114,6 +118,9 @@ impl Program {
 
     /// As `systemctl show` prints them.
     fn properties(&self) -> String {
+        if self.is_disabled && matches!(self.run, Run::Quit | Run::Stopped) {
+            return "LoadState=loaded\nActiveState=inactive".to_owned();
+        }
         // A program that ends by itself does so before its unit, and one that is stopped afterwards.
         let (state, left, exited) = match self.run {
             Run::Up => ("active", 0, 0),
@@ -331,6 +338,7 @@ impl Systemd for Fake {
             let program = world.machines[self.id].programs.get_mut(unit).unwrap();
             match job {
                 Job::Reload | Job::Restart if program.run != Run::Up => {}
+                Job::Reload if program.has_old_key => bail!("the key is wrong"),
                 Job::Reload => program.load(),
                 Job::Restart | Job::Start => program.start(),
             }

@@ -15,4 +15,5 @@ mod moments;
 mod nodes;
 mod rules;
 mod sources;
+mod states;
 mod work;

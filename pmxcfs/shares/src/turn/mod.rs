@@ -29,7 +29,7 @@ use self::{
     confirm::Reach,
     group::Claim,
     schedule::Unfinished,
-    service::{Evidence, Service},
+    service::{Evidence, Manner, Service},
 };
 use crate::{
     cluster::{Cluster, locks::TurnLocks},
@@ -304,7 +304,11 @@ impl Turn<'_> {
         let copies = parts
             .iter()
             .filter_map(|part| Some((part.share.copy.as_ref()?, &part.record.files)));
+        let mut manner = Manner::Reload;
         for ((copy, files), staged) in copies.zip(staged) {
+            if files.is_revision() && !copy.peek().has_had_turn() {
+                manner = Manner::ReloadOrRestart;
+            }
             copy.lock()?
                 .begin_trial(staged, files.is_revision().then_some(files))?;
         }
@@ -313,7 +317,7 @@ impl Turn<'_> {
         let units = self.service.units()?;
         let evidence = match self.service.is_stopped(&units) {
             true => Evidence::Copied,
-            false => self.service.apply(&units)?,
+            false => self.service.apply(&units, manner)?,
         };
         let mut reports = Vec::new();
         for part in parts {

@@ -8,6 +8,7 @@ use corosync_os::text::ShellCommand;
 use crate::{
     host::{Host, share::LocalShare},
     records::{Report, Reported},
+    say,
     systemd::{
         Job,
         hook::{Hook, Printed},
@@ -29,6 +30,15 @@ pub(crate) enum Evidence {
     Reloaded,
     /// A probe has also passed.
     Probed,
+}
+
+/// How a unit that is up gets its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Manner {
+    Reload,
+    /// It has been running with other files than any that were shared, and may need those to reload, as BIND does its key.
+    ReloadOrRestart,
+    Restart,
 }
 
 #[derive(Clone, Debug)]
@@ -209,30 +219,28 @@ impl Service {
         })
     }
 
-    /// Gives the files to `units`, sees whether they stay up, and probes them.
-    pub(crate) fn apply(&mut self, units: &[Unit]) -> Result<Evidence> {
-        self.apply_by(units, false)
-    }
-
     /// Makes the units read the previous files again: by a reload if that works, or else by a restart.
     pub(crate) fn recover(&mut self) -> Result<()> {
-        let mut attempt = |is_restart| {
+        let mut attempt = |manner| {
             self.note_left_down()?;
             // A unit that hangs has had its time already.
             let units = self.units_by(|name| self.query_ended(name))?;
-            self.apply_by(&units, is_restart).map(drop)
+            self.apply(&units, manner).map(drop)
         };
-        attempt(false).or_else(|_| attempt(true))
+        attempt(Manner::Reload).or_else(|_| attempt(Manner::Restart))
     }
 
-    fn apply_by(&mut self, units: &[Unit], is_restart: bool) -> Result<Evidence> {
+    /// Gives the files to `units`, sees whether they stay up, and probes them.
+    pub(crate) fn apply(&mut self, units: &[Unit], manner: Manner) -> Result<Evidence> {
         let began = self.host.clock.now();
         let applied = (units.iter())
-            .try_for_each(|unit| self.reload(unit, is_restart))
+            .try_for_each(|unit| self.reload(unit, manner))
             .and_then(|()| self.await_staying(units))
             .and_then(|()| self.probe(units, began));
         self.left_down.clear();
         if applied.is_err() {
+            // If one of them has exited and is not enabled, nothing else shows that it has ever run.
+            self.left_down = units.iter().map(Unit::stamp_if_forgotten).collect();
             // Going back looks again, and reports what fails.
             self.note_left_down().ok();
         }
@@ -240,7 +248,7 @@ impl Service {
     }
 
     /// systemd does not report how a job has ended that it has passed on to a part, so each part gets its own.
-    fn reload(&self, before: &Unit, is_restart: bool) -> Result<()> {
+    fn reload(&self, before: &Unit, manner: Manner) -> Result<()> {
         let name = &before.name;
         let unit = if before.is_changing() {
             self.host.systemd.unit(name)?
@@ -257,11 +265,17 @@ impl Service {
             State::Up if unit.get("InvocationID") != before.get("InvocationID") && is_part => {
                 return Ok(());
             }
-            State::Up if is_restart || self.needs_restart(&unit) => Job::Restart,
+            State::Up if manner == Manner::Restart || self.needs_restart(&unit) => Job::Restart,
             State::Up => Job::Reload,
             _ => Job::Start,
         };
         let done = self.host.systemd.run_job(job, name, self.timeout());
+        if done.is_err() && (job, manner) == (Job::Reload, Manner::ReloadOrRestart) {
+            say(&format!(
+                "{name} cannot reload its first shared files, so it is restarted"
+            ));
+            return self.reload(before, Manner::Restart);
+        }
         done.with_context(|| format!("{} of {name} failed", job.verb()))
     }
 

@@ -202,7 +202,7 @@ impl Snapshot {
                 State::Unwatched,
                 format!("{} is not running", watch_of(&self.service)),
             ),
-            Reported::Blocked => (State::Blocked, report.detail.clone()),
+            Reported::Blocked | Reported::Unknown => (State::Blocked, blockage(report)),
             // It is about to clear its record.
             _ if failed.is_some() || begun.is_some() => (State::Waiting, String::new()),
             _ if report.files.as_ref() == Some(files) && report.edited.is_some() => {
@@ -214,6 +214,13 @@ impl Snapshot {
             Reported::Up => (State::Waiting, String::new()),
         };
         (state, detail)
+    }
+}
+
+fn blockage(report: &Report) -> String {
+    match report.state {
+        Reported::Unknown => "it reports a state of a later release".to_owned(),
+        _ => report.detail.clone(),
     }
 }
 

@@ -5,14 +5,14 @@ use std::path::Path;
 use anyhow::Result;
 use corosync_os::text::ShellCommand;
 
-use super::{Snapshot, all_snapshots, edit_sentence, stop_sentence};
+use super::{Snapshot, all_snapshots, blockage, edit_sentence, stop_sentence};
 use crate::{
     cluster::{Cluster, Mounted, locks::watch_of, members::Presence},
-    records::{Record, Reported},
+    records::{Record, Report, Reported},
     source::Kind,
 };
 
-/// A rollout that has stopped or is unfinished, a service that is down or not watched, or a copy that was edited.
+/// A rollout that has stopped or is unfinished, a service that is down, blocked or not watched, or a copy that was edited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ServiceProblem {
@@ -62,7 +62,7 @@ impl Snapshot {
             what,
             remedy,
         };
-        let (shared, mut problems) = (cluster.shared(service), Vec::new());
+        let mut problems = Vec::new();
         if let Some(stopped) = self.stopped(cluster) {
             let title = format!("The rollout of {service} has stopped");
             problems.push(problem(&stopped.node, title, stopped.what, stopped.remedy));
@@ -82,42 +82,63 @@ impl Snapshot {
                     format!("{node} has not finished its turn for {service}, so no other node takes those files"),
                     format!("bring {node} and its watch back; if the files are right, {retry} continues without it"),
                 ));
-            } else if let Some(report) = report.filter(|report| report.state == Reported::Down) {
-                let log = ShellCommand::new("journalctl -u").arg(&report.detail);
-                problems.push(problem(
-                    node,
-                    format!("The service {service} is down on {node}"),
-                    format!(
-                        "{} is down on {node}, although nobody has stopped it",
-                        report.detail
-                    ),
-                    format!("{log} there says why; correct that, and start it"),
-                ));
-            } else if report.is_some_and(|report| report.state == Reported::Unwatched) {
-                let start = ShellCommand::new("systemctl start").arg(watch_of(service));
-                let unshare = ShellCommand::new("pmxcfs unshare").arg(service);
-                problems.push(problem(
-                    node,
-                    format!("The service {service} is not watched on {node}"),
-                    format!(
-                        "{} is not running on {node}, so no change reaches {service} there",
-                        watch_of(service)
-                    ),
-                    format!("run {start} there, or {unshare}"),
-                ));
-            } else if let Some(report) = report.filter(|report| report.edited.is_some()) {
-                problems.push(problem(
-                    node,
-                    format!("The copy of {service} was edited on {node}"),
-                    format!("on {node}, {}", edit_sentence(report)),
-                    format!(
-                        "{}, or run {retry} to restore the copy",
-                        Kind::find(&shared, true).how_to_change(&shared)
-                    ),
-                ));
+            } else if let Some([title, what, remedy]) =
+                report.and_then(|it| self.trouble(cluster, node, it))
+            {
+                problems.push(problem(node, title, what, remedy));
             }
         }
         problems
+    }
+
+    /// The title, the description and the remedy, unless the report of a node is known to be fine.
+    fn trouble(&self, cluster: &dyn Cluster, node: &str, report: &Report) -> Option<[String; 3]> {
+        let (service, watch) = (&self.service, watch_of(&self.service));
+        let unshare = ShellCommand::new("pmxcfs unshare").arg(service);
+        Some(match report.state {
+            Reported::Up | Reported::Stopped | Reported::Nothing if report.edited.is_none() => {
+                return None;
+            }
+            Reported::Up | Reported::Stopped | Reported::Nothing => {
+                let (shared, retry) = (
+                    cluster.shared(service),
+                    ShellCommand::new("pmxcfs shares retry").arg(service),
+                );
+                let change = Kind::find(&shared, true).how_to_change(&shared);
+                [
+                    format!("The copy of {service} was edited on {node}"),
+                    format!("on {node}, {}", edit_sentence(report)),
+                    format!("{change}, or run {retry} to restore the copy"),
+                ]
+            }
+            Reported::Down => [
+                format!("The service {service} is down on {node}"),
+                format!(
+                    "{} is down on {node}, although nobody has stopped it",
+                    report.detail
+                ),
+                format!(
+                    "{} there says why; correct that, and start it",
+                    ShellCommand::new("journalctl -u").arg(&report.detail)
+                ),
+            ],
+            Reported::Unwatched => [
+                format!("The service {service} is not watched on {node}"),
+                format!("{watch} is not running on {node}, so no change reaches {service} there"),
+                format!(
+                    "run {} there, or {unshare}",
+                    ShellCommand::new("systemctl start").arg(&watch)
+                ),
+            ],
+            Reported::Blocked | Reported::Unknown => [
+                format!("The service {service} is blocked on {node}"),
+                format!(
+                    "no change reaches {service} on {node}: {}",
+                    blockage(report)
+                ),
+                format!("correct that, or run {unshare} there"),
+            ],
+        })
     }
 
     fn stopped(&self, cluster: &dyn Cluster) -> Option<StoppedRollout> {
