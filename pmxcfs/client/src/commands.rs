@@ -2,13 +2,14 @@
 //! has a test that compares its list with its command line.
 
 /// All commands of `pmxcfs`.
-pub const OF_PMXCFS: [&str; 22] = [
+pub const OF_PMXCFS: [&str; 23] = [
     "access",
     "backup",
     "cat",
     "check",
     "conflicts",
     "deploy",
+    "deploys",
     "export",
     "history",
     "import",

@@ -38,7 +38,9 @@ use corosync_os::text;
 pub use self::{
     commands::{
         deploy::deploy,
+        deploys::{deploys, deploys_as_json},
         installation::forget_earlier_installation,
+        retention::forget_revisions,
         rollout::run,
         share::{share, unshare},
         shares::shares,

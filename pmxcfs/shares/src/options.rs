@@ -94,7 +94,7 @@ impl Reason {
 pub struct DeployOptions {
     /// The name of the share.
     pub name: String,
-    /// The directory with its new files.
+    /// The directory with its new files. An undo has none.
     pub directory: PathBuf,
     /// Whether the changes are only named and checked.
     pub dry_run: bool,
@@ -112,6 +112,39 @@ pub struct DeployOptions {
     pub timeout: Duration,
     /// Where the tree is mounted.
     pub mountpoint: PathBuf,
+}
+
+/// What to do with the deploys of a share. Each number is that of a deploy, and has a default.
+#[derive(Clone, Debug)]
+pub enum DeploysAction {
+    /// List them.
+    List {
+        /// Whether the list is printed as JSON.
+        json: bool,
+    },
+    /// Name what one has changed.
+    Diff {
+        /// By default, the last one.
+        number: Option<u64>,
+        /// Whether the changed lines are printed too.
+        contents: bool,
+        /// Whether the changes are printed as JSON.
+        json: bool,
+    },
+    /// Write the files of one into a new directory.
+    Get {
+        /// By default, the present one.
+        number: Option<u64>,
+        /// It must be missing or empty.
+        directory: PathBuf,
+    },
+    /// Deploy the files of one again.
+    Undo {
+        /// By default, the last good one before the present one.
+        number: Option<u64>,
+        /// As for any deploy.
+        options: DeployOptions,
+    },
 }
 
 /// What to do with a rollout.

@@ -9,8 +9,8 @@ use super::{
     conflicts::ConflictAction,
     history::HistoryAction,
     mount_args::{
-        AccessAction, DeployOptions, LockOptions, RolloutOptions, ShareOptions, SharesAction,
-        service_name,
+        AccessAction, DeployOptions, DeploysOptions, LockOptions, RolloutOptions, ShareOptions,
+        SharesAction, service_name,
     },
     options::{AllowLoss, Mountpoint, Named, Place, RetiredKeys, Target},
 };
@@ -293,9 +293,16 @@ pub(super) enum Command {
     /// set modes, and exclude paths that belong to each host. Names the changes on all nodes, asks before it destroys
     /// anything, and runs the service's check if this node shares it. Then the nodes take turns, as after a change in the
     /// mount. If one fails, all return to the last good deploy, even if this command is interrupted. /etc/pve/NAME becomes
-    /// a file that names the deploy, so 'pmxcfs history' lists and restores deploys.
+    /// a file that names the deploy. 'pmxcfs deploys' lists and undoes deploys.
     #[command(after_long_help = DEPLOY_CODES)]
     Deploy(DeployOptions),
+    /// List the deploys of a share, and compare, fetch or undo one
+    #[command(
+        args_conflicts_with_subcommands = true,
+        subcommand_negates_reqs = true,
+        disable_help_subcommand = true
+    )]
+    Deploys(DeploysOptions),
     /// Show the shared services on all nodes, wait for a rollout, or retry one
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     Shares {

@@ -182,12 +182,19 @@ pub(super) fn run(action: &HistoryAction, out: &mut dyn Write) -> Result<()> {
             mount,
             ..
         } => {
+            // First, so that the nodes also erase what their databases still have of those revisions.
+            let is_confirmed = match path {
+                Some(path) => {
+                    pmxcfs_shares::forget_revisions(&mount.mountpoint, path, *dry_run, *yes, out)?
+                }
+                None => *yes,
+            };
             let request = Forget {
                 path: path.as_deref(),
                 mountpoint: &mount.mountpoint,
                 database,
                 is_dry: *dry_run,
-                is_confirmed: *yes,
+                is_confirmed,
             };
             history::forget(request, out)
         }

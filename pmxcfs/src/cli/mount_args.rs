@@ -91,6 +91,13 @@ pub(super) struct DeployOptions {
     name: String,
     /// Directory with all its files; .git and editors' backups are left out
     directory: PathBuf,
+    #[command(flatten)]
+    how: HowToDeploy,
+}
+
+/// The options that a deploy and its undo have in common.
+#[derive(Args, Clone, Debug)]
+pub(super) struct HowToDeploy {
     /// Name and check the changes without making them
     #[arg(long)]
     dry_run: bool,
@@ -118,6 +125,64 @@ pub(super) struct DeployOptions {
     timeout: Duration,
     #[command(flatten)]
     mount: Mountpoint,
+}
+
+/// Arguments of [`super::Command::Deploys`].
+#[derive(Args, Clone, Debug)]
+pub(super) struct DeploysOptions {
+    /// Name of the share
+    #[arg(value_parser = service_name, required = true)]
+    name: Option<String>,
+    /// Print the list as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    mount: Mountpoint,
+    #[command(subcommand)]
+    action: Option<DeploysAction>,
+}
+
+/// What to do with a deploy.
+#[derive(Clone, Debug, Subcommand)]
+enum DeploysAction {
+    /// Name what a deploy has changed
+    Diff {
+        /// Name of the share
+        #[arg(value_parser = service_name)]
+        name: String,
+        /// Number of the deploy [default: the last one]
+        number: Option<u64>,
+        /// Also print the changed lines, even those of private files
+        #[arg(long)]
+        contents: bool,
+        /// Print the changes as JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        mount: Mountpoint,
+    },
+    /// Write the deployed files into a directory, ready to edit and deploy
+    Get {
+        /// Name of the share
+        #[arg(value_parser = service_name)]
+        name: String,
+        /// New or empty directory
+        directory: PathBuf,
+        /// Number of the deploy [default: the present one]
+        number: Option<u64>,
+        #[command(flatten)]
+        mount: Mountpoint,
+    },
+    /// Deploy earlier files again; this asks, waits, rolls back and exits as 'pmxcfs deploy' does
+    Undo {
+        /// Name of the share
+        #[arg(value_parser = service_name)]
+        name: String,
+        /// Number of the deploy to return to [default: the last good one before the present one]
+        number: Option<u64>,
+        #[command(flatten)]
+        how: HowToDeploy,
+    },
 }
 
 /// What to do with a rollout.
@@ -202,9 +267,65 @@ impl ShareOptions {
 
 impl DeployOptions {
     pub(super) fn request(&self) -> options::DeployOptions {
+        self.how.request(&self.name, self.directory.clone())
+    }
+}
+
+impl DeploysOptions {
+    /// The mount point, the name of the share, and the action.
+    pub(super) fn request(&self) -> (PathBuf, String, options::DeploysAction) {
+        let (mount, name, action) = match self.action.clone() {
+            None => {
+                let name = self.name.clone().unwrap_or_default();
+                (
+                    self.mount.clone(),
+                    name,
+                    options::DeploysAction::List { json: self.json },
+                )
+            }
+            Some(DeploysAction::Diff {
+                name,
+                number,
+                contents,
+                json,
+                mount,
+            }) => (
+                mount,
+                name,
+                options::DeploysAction::Diff {
+                    number,
+                    contents,
+                    json,
+                },
+            ),
+            Some(DeploysAction::Get {
+                name,
+                directory,
+                number,
+                mount,
+            }) => (
+                mount,
+                name,
+                options::DeploysAction::Get { number, directory },
+            ),
+            Some(DeploysAction::Undo { name, number, how }) => {
+                let options = how.request(&name, PathBuf::new());
+                (
+                    how.mount,
+                    name,
+                    options::DeploysAction::Undo { number, options },
+                )
+            }
+        };
+        (mount.mountpoint, name, action)
+    }
+}
+
+impl HowToDeploy {
+    fn request(&self, name: &str, directory: PathBuf) -> options::DeployOptions {
         options::DeployOptions {
-            name: self.name.clone(),
-            directory: self.directory.clone(),
+            name: name.to_owned(),
+            directory,
             dry_run: self.dry_run,
             diff: self.diff,
             json: self.json,

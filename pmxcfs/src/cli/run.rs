@@ -199,6 +199,10 @@ fn execute(command: &Command, out: &mut dyn Write) -> Result<u8> {
         Command::Rollout(args) => pmxcfs_shares::run(&args.request())?,
         Command::Share(args) => pmxcfs_shares::share(&args.request(), out)?,
         Command::Deploy(args) => return pmxcfs_shares::deploy(&args.request(), out),
+        Command::Deploys(args) => {
+            let (mountpoint, name, action) = args.request();
+            return pmxcfs_shares::deploys(&mountpoint, &name, &action, out);
+        }
         Command::Shares {
             json,
             mount,

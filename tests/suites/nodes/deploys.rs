@@ -132,9 +132,7 @@ fn deploy_reaches_all_copies_and_the_history_undoes_it() {
     );
 
     // The watches report their disks at once, and even the same files replace the edits.
-    for id in [2, 3] {
-        nodes.sh(id, "echo mine >/var/lib/copy/available/site~");
-    }
+    nodes.sh(3, "echo mine >/var/lib/copy/available/site~");
     let said = nodes.sh(1, "! pmxcfs deploy app /root/app");
     assert_contains(
         &said,
@@ -176,7 +174,7 @@ fn failed_deploy_is_set_back_even_if_the_command_is_killed() {
     let (good, pointer) = (nodes.source(), nodes.await_current()["deploy"].clone());
     let said = nodes.sh(
         1,
-        "touch /root/app/n3; pmxcfs deploy --json app /root/app || test $? = 1",
+        "touch /root/app/n3; pmxcfs deploy --json app /root/app 2>/dev/null || test $? = 1",
     );
     let said: Value = serde_json::from_str(&said).unwrap();
     assert_eq!(said["result"], "failed");
@@ -211,6 +209,35 @@ fn backup_brings_a_deploy_back_with_its_revision() {
         "cd /root/app; rm own; pmxcfs deploy app .; rm -r /etc/pve/priv/pmxcfs-revisions",
     );
     nodes.sh(1, "pmxcfs replace --yes /root/backup.db");
+    nodes.await_current();
+    nodes.assert_copies(&saved);
+
+    let version = nodes.last_version();
+    nodes.sh(2, "pmxcfs deploys get app /root/app; echo hunter2 >/root/app/new; pmxcfs deploy app /root/app");
+    assert_eq!(
+        nodes.sh(3, "pmxcfs deploys diff app"),
+        "create  new (0644 root:root)\n1 change\n"
+    );
+    nodes.sh(3, "pmxcfs deploys undo app");
+    nodes.assert_copies(&saved);
+    assert_contains(&nodes.sh(1, "pmxcfs deploys app"), "present, returns to");
+    assert_contains(
+        &nodes.sh(1, "cat /etc/pve/.clusterlog"),
+        "app gets revision",
+    );
+
+    // No command brings a pointer back without its revision, and none forgets only the pointer.
+    nodes.sh(1, "pmxcfs deploy --force app /root/app");
+    let revisions = "/etc/pve/priv/pmxcfs-revisions/app";
+    nodes.sh(1, &format!("cd {revisions}; ls | grep -vFf <(grep -oE '[0-9a-f]{{64}}' /etc/pve/app) | grep 01$ | xargs rm"));
+    let said = nodes.sh(1, &format!("! pmxcfs history restore app {version}"));
+    assert_contains(&said, "are no longer stored");
+    nodes.sh(1, &format!("grep -rq hunter2 {revisions}"));
+    // Its exit code is about the backups that `replace` has made.
+    let said = nodes.sh(1, "pmxcfs history forget --yes app || true");
+    assert_contains(&said, "earlier revisions deleted");
+    nodes.sh(1, &format!("! grep -r hunter2 {revisions}"));
+    nodes.sh(1, "pmxcfs replace --yes /root/backup.db app");
     nodes.await_current();
     nodes.assert_copies(&saved);
 }

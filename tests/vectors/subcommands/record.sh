@@ -41,7 +41,8 @@ record() {
     done
 }
 
-for command in "" access "access set" "access remove" backup cat check conflicts "conflicts "{show,take,merge} deploy export \
+for command in "" access "access set" "access remove" backup cat check conflicts "conflicts "{show,take,merge} deploy \
+    deploys "deploys "{diff,get,undo} export \
     history "history "{show,diff,restore,forget} import lock locks ls repair replace restore restore-host rollout share \
     shares "shares "{wait,retry} stop-waiting unshare watch; do
     echo "pmxcfs ${command:+$command }--help"

@@ -6,6 +6,7 @@
 //! by the records that `pvecm` keeps.
 
 pub mod access;
+mod deploys;
 mod guests;
 pub mod keys;
 pub mod ledger;
@@ -27,6 +28,7 @@ use pmxcfs_core::{
     merge::{paths::guest_path, record::Version},
 };
 
+pub use self::deploys::pieces_named_by;
 pub use self::state::is_own_state;
 pub use self::state::{Treatment, Way, treatment};
 pub use pmxcfs_core::merge::Amendment;
@@ -46,7 +48,7 @@ pub struct Restore<'a> {
     /// The paths of its guests, by VMID.
     pub guests: &'a dyn Fn() -> Result<BTreeMap<u32, Vec<u8>>>,
     /// The tree from which the content comes. It lacks what is unknown: for a conflict, all but the access rules.
-    /// Only the paths that [`is_consulted`] accepts are looked up.
+    /// Only the paths that [`is_consulted`] accepts are looked up, and the revision of a deploy, which has no history.
     pub source: Lookup<'a>,
     /// The history of the tree in service. It is asked only about keys that the tree has lost.
     pub history: Earlier<'a>,
@@ -91,6 +93,7 @@ pub fn check(restore: &Restore<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<
     }
     // A merge keeps the stricter rules and the guests' identities in its own steps, and deletes no directory that has files.
     if restore.way != Way::Merge {
+        amendments.extend(deploys::check(restore, changes)?);
         amendments.extend(guests::check(restore, changes)?);
         amendments.extend(access::check(restore, changes)?);
         amendments.extend(staying_directories(changes, &amendments));

@@ -24,6 +24,7 @@ use self::{
     locks::{LockCommands, TurnLocks, watch_of},
     members::Members,
 };
+use crate::say;
 
 /// The number of the request to the daemon's service `pve2` that writes to the cluster log.
 const LOG_REQUEST: i32 = 7;
@@ -51,6 +52,7 @@ pub(crate) trait Cluster: Send + Sync {
     fn rename(&self, from: &[u8], to: &[u8]) -> Result<()>;
     /// One more than the version of the tree that has created a file.
     fn version_after_creation(&self, path: &[u8]) -> Result<u64>;
+    fn size(&self, path: &[u8]) -> Result<u64>;
     /// Waits until all changes so far would survive a power cut.
     fn sync(&self) -> Result<()>;
 
@@ -58,8 +60,21 @@ pub(crate) trait Cluster: Send + Sync {
     fn lock(&self, instances: &BTreeSet<&str>) -> Result<Box<dyn TurnLocks>>;
     fn is_locked(&self, instance: &str) -> bool;
 
-    /// Adds a warning to the cluster log.
-    fn log(&self, text: &str) -> Result<()>;
+    fn log(&self, priority: Priority, text: &str) -> Result<()>;
+}
+
+/// That of an entry in the cluster log, with the numbers of syslog.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Priority {
+    Warning = 4,
+    Info = 6,
+}
+
+/// Adds an entry to the cluster log. More users than root can read that, so it must not have the output of a check.
+pub(crate) fn log(cluster: &dyn Cluster, priority: Priority, text: &str) {
+    if let Err(error) = cluster.log(priority, text) {
+        say(&format!("cannot write to the cluster log: {error:#}"));
+    }
 }
 
 /// The cluster, through the mount of this host.
@@ -127,6 +142,10 @@ impl Cluster for Mounted {
         Ok(fs::metadata(self.mount()?.at(path))?.ino())
     }
 
+    fn size(&self, path: &[u8]) -> Result<u64> {
+        Ok(fs::metadata(self.mount()?.at(path))?.len())
+    }
+
     fn sync(&self) -> Result<()> {
         Ok(self.mount()?.sync()?)
     }
@@ -139,9 +158,15 @@ impl Cluster for Mounted {
         self.0.join("priv/lock").join(watch_of(instance)).exists()
     }
 
-    fn log(&self, text: &str) -> Result<()> {
+    fn log(&self, priority: Priority, text: &str) -> Result<()> {
         // The priority, the lengths of the user and the program, and then these two and the text.
-        let body = [b"\x04\x05\x07root\0shares\0", text.as_bytes(), b"\0"].concat();
+        let body = [
+            &[priority as u8][..],
+            b"\x05\x07root\0shares\0",
+            text.as_bytes(),
+            b"\0",
+        ]
+        .concat();
         let size = i32::try_from(REQUEST_HEADER_LEN + body.len())?;
         let header = RequestHeader {
             id: LOG_REQUEST,

@@ -9,6 +9,7 @@ use super::{
     consent,
     deploy::{
         proposal::check_followers,
+        switch::announce,
         wanted::{Origin, Wanted},
     },
 };
@@ -25,7 +26,6 @@ use crate::{
     source::{
         Loaded, Source,
         guards::check_contents,
-        point_to,
         revision::{
             Revision,
             read::{read, read_rules},
@@ -116,8 +116,7 @@ impl Adoption {
         check_followers(&Snapshot::read(cluster, name)?, name, &first.revision)?;
         let packed = Packed::new(&first.revision, None)?;
         Store::new(cluster, name).save(&packed)?;
-        point_to(cluster, name, &first.pointer(host, &packed)?)?;
-        cluster.sync().map(|()| true)
+        announce(cluster, name, &first.pointer(host, &packed)?).map(|()| true)
     }
 }
 

@@ -58,7 +58,9 @@ fn advice(reason: Reason) -> String {
     let instead = match reason {
         Reason::Edits => "deploy that too, or exclude it. To move it aside".to_owned(),
         Reason::Readers => format!("correct the mode, or state it in {RULES_FILE}. If it is meant"),
-        Reason::Outdated => "pull or copy that change first. To undo it".to_owned(),
+        Reason::Outdated => {
+            "pull it first, or begin with 'pmxcfs deploys get'. To undo it".to_owned()
+        }
         Reason::Empty => "if that is meant".to_owned(),
         Reason::Mount => "the history keeps what it has. If you have all that you need".to_owned(),
     };

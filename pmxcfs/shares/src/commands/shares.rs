@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use corosync_os::text;
 use pmxcfs_client::{clock, messages::waiting};
 
+use super::table;
 use crate::{
     cluster::{
         Cluster, Mounted,
@@ -74,13 +75,7 @@ fn print(views: &[ServiceView], is_json: bool, out: &mut dyn Write) -> Result<()
     for view in views {
         rows.extend(view.nodes.iter().map(|node| row(&view.service, node)));
     }
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let [first, second, third, fourth] = [0, 1, 2, 3].map(|column| width(column).unwrap_or(0));
-    for [service, node, state, files, note] in &rows {
-        let line =
-            format!("{service:first$}  {node:second$}  {state:third$}  {files:fourth$}  {note}");
-        writeln!(out, "{}", text::one_line(line.trim_end()))?;
-    }
+    write!(out, "{}", table(&rows))?;
     for line in views.iter().flat_map(deploy_lines) {
         writeln!(out, "{}", text::one_line(&line))?;
     }

@@ -130,6 +130,23 @@ impl History {
             .or(first)
     }
 
+    pub(crate) fn numbered(&self, number: u64) -> Option<&Entry> {
+        self.deploys.iter().find(|entry| entry.number == number)
+    }
+
+    /// The deploy to which an undo returns. A second undo goes further back, and not to what the first has undone.
+    pub(crate) fn undo_target(&self, present: &Pointer) -> Option<&Entry> {
+        let mut entry = self.entry_of(present)?;
+        while let Some(number) = entry
+            .deploy
+            .restores
+            .filter(|number| *number < entry.number)
+        {
+            entry = self.numbered(number)?;
+        }
+        self.before(entry)
+    }
+
     /// The last good deploy before an entry that had other files.
     pub(crate) fn before(&self, entry: &Entry) -> Option<&Entry> {
         self.good().find(|good| {

@@ -29,6 +29,9 @@ pub(crate) struct Pointer {
     /// The directory on that node from which the files have come.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) directory: Option<Box<str>>,
+    /// For an undo, the number of the deploy whose files these are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restores: Option<u64>,
 }
 
 impl Pointer {

@@ -210,13 +210,14 @@ fn twenty_ordinary_deploys_never_ask() {
         let directory = match number % 3 {
             0 => repository.clone(),
             1 => playbook.clone(),
-            _ => nodes.files(&format!("fresh-{number}")).directory,
+            _ => nodes.get(&format!("fetched-{number}"), None),
         };
         let (copy, change) = (copy.display(), changes[number % changes.len()]);
-        sh(
-            &directory,
-            &format!("rm -r *; cp -a '{copy}/.' .; N={number}; {change}"),
-        );
+        let take_over = match number % 3 {
+            2 => format!("cp -a '{copy}'/module-* . || true"),
+            _ => format!("rm -r *; cp -a '{copy}/.' ."),
+        };
+        sh(&directory, &format!("{take_over}; N={number}; {change}"));
         if directory == repository {
             sh(
                 &directory,

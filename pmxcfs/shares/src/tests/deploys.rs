@@ -411,13 +411,17 @@ fn node_that_returns_takes_only_the_last_deploy_and_undoes_none() {
 }
 
 #[test]
-fn last_ten_revisions_can_be_restored() {
+fn pointer_can_be_restored_while_its_revision_is_stored() {
     let mut nodes = Nodes::deployed();
     let pointers = Vec::from_iter((0..12).map(|number| {
         nodes.deploy(&nodes.files(&format!("v{number}")));
         fs::read_to_string(nodes.path("tree/web")).unwrap()
     }));
-    assert_eq!(pieces(&nodes).len(), 10);
+    assert_eq!(pieces(&nodes).len(), 14);
+    let lost = Pointer::parse(pointers[1].as_bytes()).unwrap().revision;
+    Store::new(&*nodes.hosts[1].cluster, "web")
+        .remove_if(|hash| hash == lost)
+        .unwrap();
     nodes.save("web", &pointers[2]);
     nodes.settle();
     nodes.assert_all_run("v2");
@@ -441,8 +445,8 @@ fn large_revisions_are_kept_within_the_limit() {
         sh(&options.directory, "truncate -s 14M large");
         nodes.begin(&options);
     }
-    // Two of 15 pieces, and the last good one.
-    assert_eq!(pieces(&nodes).len(), 31);
+    // Two of 15 pieces, the last good one, and the small one before that.
+    assert_eq!(pieces(&nodes).len(), 32);
 }
 
 #[test]

@@ -28,7 +28,7 @@ use corosync_os::locks::Unpoisoned as _;
 use pmxcfs_core::memdb::{LOCK_LIFETIME_SECS, join, split};
 
 use crate::{
-    cluster::{Cluster, SameDaemon, locks::TurnLocks, members::Members},
+    cluster::{Cluster, Priority, SameDaemon, locks::TurnLocks, members::Members},
     copy::restricted::RestrictedCopy,
     files::{
         Content, Entry, Listing,
@@ -419,11 +419,13 @@ impl Cluster for Fake {
                     entries.map(|entry| join(directory, entry.file_name().as_encoded_bytes()));
                 return Ok(paths.collect());
             }
-            let paths = world
+            // A directory exists while it has files.
+            let steps = world
                 .records
                 .keys()
-                .filter(|path| split(path).0 == directory);
-            Ok(paths.cloned().collect())
+                .flat_map(|path| [&path[..], split(path).0]);
+            let paths = BTreeSet::from_iter(steps.filter(|path| split(path).0 == directory));
+            Ok(paths.into_iter().map(<[u8]>::to_vec).collect())
         })
     }
 
@@ -466,6 +468,10 @@ impl Cluster for Fake {
         self.call(|world| Ok(world.records[path].0 + 1))
     }
 
+    fn size(&self, path: &[u8]) -> Result<u64> {
+        self.call(|world| Ok(world.records[path].1.len() as u64))
+    }
+
     fn sync(&self) -> Result<()> {
         self.check_writable()
     }
@@ -482,7 +488,7 @@ impl Cluster for Fake {
         self.world().locks.contains(instance)
     }
 
-    fn log(&self, text: &str) -> Result<()> {
+    fn log(&self, _: Priority, text: &str) -> Result<()> {
         self.change(|world| {
             world.log.push(text.to_owned());
             Ok(())

@@ -10,6 +10,7 @@ mod fake;
 mod faults;
 mod generated;
 mod groups;
+mod history;
 mod idle_units;
 mod moments;
 mod nodes;

@@ -32,7 +32,7 @@ use self::{
     service::{Evidence, Manner, Service},
 };
 use crate::{
-    cluster::{Cluster, locks::TurnLocks},
+    cluster::{Cluster, Priority, locks::TurnLocks, log},
     copy::Staged,
     files::Digest,
     host::{Host, share::LocalShare},
@@ -398,7 +398,6 @@ impl Turn<'_> {
             share.records.fail(cluster, &record)
         })?;
         self.endings.insert(share.name.clone(), Ending::Failed);
-        // More users than root can read the cluster log, and the output of a check can hold secrets.
         let entry = match part.kind() {
             Kind::Deployed => format!("{stop}; 'pmxcfs shares' says why"),
             Kind::Uncopied | Kind::Copied => format!(
@@ -406,9 +405,7 @@ impl Turn<'_> {
                 share.shared.display()
             ),
         };
-        if let Err(error) = self.cluster().log(&entry) {
-            say(&format!("cannot write to the cluster log: {error:#}"));
-        }
+        log(self.cluster(), Priority::Warning, &entry);
         Ok(())
     }
 

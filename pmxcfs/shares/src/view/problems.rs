@@ -150,6 +150,12 @@ impl Snapshot {
         let Record { node, why, .. } = failed;
         let directory = cluster.shared(&self.service);
         let undo = match failed.good_before {
+            _ if failed.files.is_revision() => {
+                format!(
+                    "undo the deploy with {}",
+                    ShellCommand::new("pmxcfs deploys undo").arg(&self.service)
+                )
+            }
             Some(version) => {
                 let mut paths =
                     Vec::from_iter(failed.changed.keys().map(|path| directory.join(path)));

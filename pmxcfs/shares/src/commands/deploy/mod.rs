@@ -30,7 +30,13 @@ use self::{
 };
 use super::consent;
 use crate::{
-    host::Host, in_one_line, options::DeployOptions, plan::Fate, turn::conclusion::conclude,
+    cluster::{Priority, log},
+    host::Host,
+    in_one_line,
+    options::DeployOptions,
+    plan::Fate,
+    records::pointer::Pointer,
+    turn::conclusion::conclude,
     view::Snapshot,
 };
 
@@ -44,9 +50,18 @@ const REPORT_WITHIN: Duration = Duration::from_secs(10);
 /// # Errors
 /// If the deploy is refused, or cannot be stored.
 pub fn deploy(options: &DeployOptions, out: &mut dyn Write) -> Result<u8> {
-    interrupt::explain()?;
     let host = Host::real(&options.mountpoint)?;
-    run(&host, options, || Wanted::read(&options.directory), out).map_err(in_one_line)
+    run_as_command(&host, options, || Wanted::read(&options.directory), out)
+}
+
+pub(super) fn run_as_command(
+    host: &Host,
+    options: &DeployOptions,
+    wanted: impl FnOnce() -> Result<Wanted>,
+    out: &mut dyn Write,
+) -> Result<u8> {
+    interrupt::explain()?;
+    run(host, options, wanted, out).map_err(in_one_line)
 }
 
 pub(crate) fn run(
@@ -69,6 +84,14 @@ pub(crate) fn run(
         return output.end(&Ending::Refused(refusal));
     }
     if let Some(why) = proposal.rejection(host, options)? {
+        if !options.dry_run {
+            let Pointer { user, node, .. } = &proposal.pointer;
+            log(
+                cluster,
+                Priority::Warning,
+                &format!("the check has rejected a deploy of {name} by {user} on {node}"),
+            );
+        }
         return output.end(&Ending::Rejected(why));
     }
     if options.dry_run {

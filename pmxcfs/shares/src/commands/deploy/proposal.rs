@@ -137,6 +137,7 @@ impl Proposal {
         // The output of a check names the files where the admin has to correct them.
         let named = match self.wanted.origin {
             Origin::Directory(..) => options.directory.components().collect(),
+            Origin::Earlier(_) => share.directory(),
         };
         let service = Service::new(host, share.named_by(named), STAY_UP);
         let Wanted {

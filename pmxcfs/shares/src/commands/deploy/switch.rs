@@ -8,12 +8,12 @@ use super::{
     wanted::pointer_to,
 };
 use crate::{
-    cluster::Cluster,
-    commands::shares::take_lock,
+    cluster::{Cluster, Priority, log},
+    commands::{retention::make_room, shares::take_lock},
     files::Digest,
     host::Host,
     options::DeployOptions,
-    records::{Record, Records, last_deploy::LastDeploy},
+    records::{Record, Records, last_deploy::LastDeploy, pointer::Pointer},
     source::{
         Source, point_to,
         revision::store::{Packed, Store},
@@ -29,6 +29,9 @@ pub(crate) fn switch(host: &Host, options: &DeployOptions, proposal: &Proposal) 
     let Proposal {
         pointer, present, ..
     } = proposal;
+    if !proposal.is_present() {
+        make_room(cluster, name, &proposal.packed)?;
+    }
     let mut locks = take_lock(cluster, name)?;
     conclude_locked(cluster, name)?;
     let source = Source::find(cluster, name)?;
@@ -46,10 +49,8 @@ pub(crate) fn switch(host: &Host, options: &DeployOptions, proposal: &Proposal) 
 
     let deploy = record(host, name, proposal, &snapshot)?;
     if !proposal.is_present() {
-        let in_use = source.pointer().into_iter().chain(&deploy.before);
-        let in_use = Vec::from_iter(in_use.map(|pointer| &*pointer.revision));
         let store = Store::new(cluster, name);
-        store.make_room(&proposal.packed, &in_use)?;
+        store.remove_leftovers()?;
         store.save(&proposal.packed)?;
     }
     if options.may_close_ssh {
@@ -66,7 +67,7 @@ pub(crate) fn switch(host: &Host, options: &DeployOptions, proposal: &Proposal) 
         .is_some_and(|it| it.has_same_files(pointer))
     {
         true => Ok(()),
-        false => point_to(cluster, name, pointer).and_then(|()| cluster.sync()),
+        false => announce(cluster, name, pointer),
     };
     switched.context("the deploy may have begun; 'pmxcfs shares' shows that")
 }
@@ -118,4 +119,16 @@ fn try_again(cluster: &dyn Cluster, name: &str, snapshot: &Snapshot, files: &Dig
         ..Record::default()
     });
     Records::new(name).fail(cluster, &record.into_retry())
+}
+
+/// Replaces the pointer, and notes that in the cluster log. The caller has the share's lock.
+pub(crate) fn announce(cluster: &dyn Cluster, name: &str, pointer: &Pointer) -> Result<()> {
+    point_to(cluster, name, pointer)?;
+    cluster.sync()?;
+    log(
+        cluster,
+        Priority::Info,
+        &format!("{name} gets {}", pointer.describe()),
+    );
+    Ok(())
 }

@@ -14,7 +14,10 @@ use pmxcfs_client::clock;
 use crate::{
     files::rules::Rules,
     host::Host,
-    records::pointer::{FORMAT, FORMAT_WITH_RULES, Pointer},
+    records::{
+        history::Entry,
+        pointer::{FORMAT, FORMAT_WITH_RULES, Pointer},
+    },
     say,
     source::{
         checkout::Checkout,
@@ -36,6 +39,8 @@ pub(crate) struct Wanted {
 pub(crate) enum Origin {
     /// Its path has no symbolic links.
     Directory(PathBuf, Option<Checkout>),
+    /// An undo.
+    Earlier(Entry),
 }
 
 impl Wanted {
@@ -72,6 +77,10 @@ impl Wanted {
                 pointer.commit = checkout.as_ref().map(|checkout| checkout.commit.clone());
                 pointer.is_modified = checkout.as_ref().is_some_and(Checkout::is_modified);
             }
+            Origin::Earlier(Entry { number, deploy, .. }) => {
+                (pointer.commit, pointer.is_modified) = (deploy.commit.clone(), deploy.is_modified);
+                pointer.restores = Some(*number);
+            }
         }
         Ok(pointer)
     }
@@ -95,5 +104,6 @@ pub(super) fn pointer_to(host: &Host, packed: &Packed) -> Result<Pointer> {
             .strftime("%FT%TZ")
             .to_string(),
         directory: None,
+        restores: None,
     })
 }

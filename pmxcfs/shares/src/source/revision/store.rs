@@ -3,7 +3,10 @@
 //!
 //! Invariant: the first piece of a revision is written last and removed first, so without it the others are leftovers.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use corosync_os::text::hex;
@@ -19,15 +22,10 @@ use super::{
 };
 use crate::{
     cluster::Cluster,
-    files::SIZE_MAX,
     records::pointer::{Pointer, short},
 };
 
 const PIECE: usize = MAX_FILE_SIZE as usize;
-/// A share keeps so many revisions, if they fit into [`PIECES_MAX`].
-const REVISIONS_MAX: usize = 10;
-/// This always leaves room for the previous revision.
-const PIECES_MAX: usize = 2 * SIZE_MAX / PIECE;
 
 /// A revision that is ready to be stored.
 pub(crate) struct Packed {
@@ -48,6 +46,22 @@ fn new_salt() -> Result<Salt> {
     let mut random = [0; size_of::<Salt>()];
     getrandom::fill(&mut random).map_err(|error| anyhow!("no random numbers: {error}"))?;
     Ok(Salt::from_le_bytes(random))
+}
+
+pub(crate) struct Stored {
+    pub(crate) hash: String,
+    /// In bytes.
+    pub(crate) size: u64,
+}
+
+/// The shares that have revisions.
+pub(crate) fn shares_with_revisions(cluster: &dyn Cluster) -> Result<Vec<String>> {
+    let names = cluster
+        .list(REVISIONS.as_bytes())?
+        .into_iter()
+        .map(|path| printable(split(&path).1));
+    // The others are lists of deploys.
+    Ok(names.filter(|name| !name.contains('+')).collect())
 }
 
 pub(crate) struct Store<'a> {
@@ -117,7 +131,7 @@ impl<'a> Store<'a> {
         saved.with_context(|| format!("cannot store revision {}", short(&packed.hash)))
     }
 
-    fn remove_leftovers(&self) -> Result<()> {
+    pub(crate) fn remove_leftovers(&self) -> Result<()> {
         let mut stored = self.stored()?;
         stored.retain(|hash, pieces| !pieces.contains(&self.piece(hash, 0)));
         stored.values().try_for_each(|pieces| self.remove(pieces))
@@ -129,25 +143,32 @@ impl<'a> Store<'a> {
         self.cluster.remove(&self.directory)
     }
 
-    /// Removes the oldest revisions, to leave room for `next`. Those `in_use` stay in any case.
-    pub(crate) fn make_room(&self, next: &Packed, in_use: &[&str]) -> Result<()> {
-        self.remove_leftovers()?;
-        let mut stored = self.stored()?;
-        stored.remove(&next.hash);
-        let mut ranked = Vec::new();
-        for (hash, pieces) in stored {
-            let stored_at = self.cluster.version_after_creation(&pieces[0])?;
-            ranked.push((in_use.contains(&&*hash), stored_at, pieces));
-        }
-        ranked.sort_by_key(|(is_in_use, stored_at, _)| Reverse((*is_in_use, *stored_at)));
-        let mut size = next.bytes.len().div_ceil(PIECE);
-        for (newer, (is_in_use, _, pieces)) in ranked.iter().enumerate() {
-            size += pieces.len();
-            if !is_in_use && (newer + 1 >= REVISIONS_MAX || size > PIECES_MAX) {
-                self.remove(pieces)?;
+    /// The revisions that have all their pieces, the newest first.
+    pub(crate) fn revisions(&self) -> Result<Vec<Stored>> {
+        let mut found = Vec::new();
+        for (hash, pieces) in self.stored()? {
+            if let Some(last) = pieces.last().filter(|_| pieces[0] == self.piece(&hash, 0)) {
+                let size = ((pieces.len() - 1) * PIECE) as u64 + self.cluster.size(last)?;
+                found.push((
+                    self.cluster.version_after_creation(&pieces[0])?,
+                    Stored { hash, size },
+                ));
             }
         }
-        Ok(())
+        found.sort_by_key(|(stored_at, _)| Reverse(*stored_at));
+        Ok(found.into_iter().map(|(_, stored)| stored).collect())
+    }
+
+    /// Removes the revisions whose hashes `is_obsolete` selects.
+    pub(crate) fn remove_if(&self, is_obsolete: impl Fn(&str) -> bool) -> Result<()> {
+        let stored = self.stored()?;
+        let mut obsolete = stored.iter().filter(|(hash, _)| is_obsolete(hash));
+        obsolete.try_for_each(|(_, pieces)| self.remove(pieces))
+    }
+
+    /// The hashes of all revisions, whole or not.
+    pub(crate) fn hashes(&self) -> Result<BTreeSet<String>> {
+        Ok(self.stored()?.into_keys().collect())
     }
 
     /// The pieces of each revision in their order, by its hash.
