@@ -4,6 +4,7 @@ import { addView } from './add.js';
 import { ApiError, login, logout, resume } from './api.js';
 import { conflictsView } from './conflicts.js';
 import { createView } from './create.js';
+import { deploysView } from './deploys.js';
 import { badge, element, message, nodes } from './element.js';
 import { filesView } from './files.js';
 import { historyView } from './history.js';
@@ -177,7 +178,7 @@ function route() {
     join: () => joinView(page),
     ...(isPlain ? {} : { options: () => optionsView() }),
     files: () => filesView(rest),
-    services: () => servicesView(),
+    services: () => (rest[0] ? deploysView(rest[0]) : servicesView()),
     history: () => historyView(rest),
     conflicts: () => conflictsView(rest[0]),
     log: () => logView(),

@@ -82,7 +82,11 @@ export function servicesView() {
 function section({ service, nodes, deploy, failed_deploy: failed }) {
   const columns = ['Node', 'State', 'Files', 'Copy', 'Note'];
   const parts = [element('h2', {}, service)];
-  if (deploy) parts.push(element('p', { class: 'hint' }, `${describe(deploy)}.`));
+  if (deploy) {
+    const href = `#/services/${encodeURIComponent(service)}`;
+    const link = element('a', { href }, `Deploys of ${service}`);
+    parts.push(element('p', { class: 'hint' }, `${describe(deploy)}. `, link));
+  }
   if (failed) {
     const text = `${describe(failed.deploy)}, has failed on ${failed.node}: ${failed.why}`;
     parts.push(element('p', { class: 'failure' }, text));

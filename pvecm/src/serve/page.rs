@@ -46,6 +46,7 @@ const FILES: &[(&str, &[u8])] = &files![
     "checks.js"
     "conflicts.js"
     "create.js"
+    "deploys.js"
     "diff.js"
     "element.js"
     "files.js"

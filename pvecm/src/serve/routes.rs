@@ -70,6 +70,10 @@ pub(crate) enum Call {
     Doctor,
     /// GET /pvecm/shares
     Shares,
+    /// GET /pvecm/deploys
+    Deploys,
+    /// POST /pvecm/deploys
+    UndoDeploy,
     /// POST /pvecm/token
     Token,
     /// POST /pvecm/add
@@ -208,6 +212,8 @@ fn own(method: &Method, segments: &[&str]) -> Option<Call> {
         ("GET", ["status"]) => Call::Report,
         ("GET", ["doctor"]) => Call::Doctor,
         ("GET", ["shares"]) => Call::Shares,
+        ("GET", ["deploys"]) => Call::Deploys,
+        ("POST", ["deploys"]) => Call::UndoDeploy,
         ("POST", ["token"]) => Call::Token,
         ("POST", ["add"]) => Call::JoinWithToken,
         ("POST", ["delnode"]) => Call::RemoveNode,

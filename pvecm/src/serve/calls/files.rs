@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use super::super::answer::ApiError;
 use super::super::auth::Caller;
 use super::super::params::Params;
+use super::deploys::check_no_pointer;
 use crate::host::files::{self, PUBLIC};
 use crate::host::keys::updatecerts::is_placeholder;
 use crate::host::lock::LockGuard;
@@ -53,12 +54,13 @@ pub(crate) fn show(host: &Host, mut params: Params) -> Result<Value, ApiError> {
             format!("cannot show '{path}': it is not a text file in UTF-8"),
         )
     })?;
+    let is_pointer = check_no_pointer(host, &found.inner).is_err();
     Ok(json!({
         "type": "file",
         "content": text,
         "digest": digest,
-        "editable": check_editable(&found.inner).is_ok(),
-        "removable": !is_own(&found.inner),
+        "editable": check_editable(&found.inner).is_ok() && !is_pointer,
+        "removable": !is_own(&found.inner) && !is_pointer,
     }))
 }
 
@@ -70,6 +72,7 @@ pub(crate) fn change(host: &Host, caller: &Caller, mut params: Params) -> Result
     pve::need_quorum(&host.paths)?;
     let found = locate(host, &path)?;
     check_editable(&found.inner)?;
+    check_no_pointer(host, &found.inner)?;
     let _lock = lock(host, &found.inner)?;
     if digest(&read(&found)?) != opened {
         let text = format!(
@@ -155,6 +158,7 @@ fn place(host: &Host, path: &str) -> Result<PathBuf, ApiError> {
     } else if place.is_symlink() {
         "it is a link"
     } else {
+        check_no_pointer(host, &inner)?;
         return check_editable(&inner).map(|()| place);
     };
     Err(ApiError::new(400, format!("cannot change '{path}': {why}")))
@@ -184,7 +188,9 @@ pub(super) fn check_editable(inner: &Path) -> Result<(), ApiError> {
 /// Like [`check_editable`] for a path from a client. A file that is missing may come back.
 pub(super) fn check_replaceable(host: &Host, path: &str) -> Result<(), ApiError> {
     match locate(host, path) {
-        Ok(found) if !found.metadata.is_dir() => check_editable(&found.inner),
+        Ok(found) if !found.metadata.is_dir() => {
+            check_editable(&found.inner).and_then(|()| check_no_pointer(host, &found.inner))
+        }
         Err(error) if error.status != 404 => Err(error),
         _ => Ok(()),
     }

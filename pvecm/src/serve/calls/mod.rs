@@ -4,6 +4,7 @@
 mod cluster;
 mod config;
 mod conflicts;
+mod deploys;
 mod files;
 mod history;
 mod members;
@@ -84,6 +85,8 @@ pub(crate) fn run(
         Call::Report => own::report(server, params, &["status"])?,
         Call::Doctor => own::report(server, params, &["doctor"])?,
         Call::Shares => own::shares(host, params)?,
+        Call::Deploys => deploys::list(host, params)?,
+        Call::UndoDeploy => deploys::undo(host, caller, params)?,
         Call::Token => own::token(server, params)?,
         Call::JoinWithToken => own::add(server, caller, params)?,
         Call::RemoveNode => own::delnode(server, caller, params)?,

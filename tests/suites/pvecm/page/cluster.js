@@ -382,10 +382,19 @@ async function recover([address]) {
 
   await link('Services');
   await page.getByRole('row', { name: /n1 Not shared/ }).waitFor();
-  await page
-    .getByRole('row', { name: /n2 Blocked Earlier .*cluster There is no unit <b>/ })
-    .waitFor();
+  await page.getByRole('row', { name: /n2 Stopped Earlier .*cluster<b> No check/ }).waitFor();
   await fitsPhone(page, 'services');
+  const pointer = await api('get', '/pvecm/files', { path: 'nginx' });
+  const removal = await api('remove', '/pvecm/files', { path: 'nginx' });
+  if (pointer.editable || removal !== 400) throw new Error('the page can change a pointer');
+  await link('Deploys of nginx');
+  await button(page, 'Changes of deploy 2');
+  await page.getByText('create second').waitFor();
+  await fitsPhone(page, 'deploys');
+  await button(page, 'Return to deploy 1');
+  await page.getByRole('dialog').getByText('delete second').waitFor();
+  await page.getByRole('dialog').getByRole('button', { name: 'Deploy' }).click();
+  await page.getByRole('row', { name: /^3 Rolling out Present. Returns to 1/ }).waitFor();
 
   await link('Log');
   await page.getByText('starting cluster log').first().waitFor();

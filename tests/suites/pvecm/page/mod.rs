@@ -79,12 +79,20 @@ fn cause_conflicts(nodes: &PveLab) {
     nodes.host(1).run("rm -r /etc/pve/site");
 }
 
-/// Writes what a watch on this node would report.
+/// Makes two deploys, and writes what a watch on this node would report.
 fn report_nginx(nodes: &PveLab, id: usize) {
-    let report =
-        r#"{"state":"blocked","detail":"there is no unit <b>","copy":"/etc/nginx/cluster"}"#;
+    let report = r#"{"state":"stopped","copy":"/etc/nginx/cluster<b>"}"#;
     let dir = nodes.path(1, "priv/pmxcfs-rollouts");
     fs::create_dir(&dir).unwrap();
+    // Without a watch, only the next command finds that a deploy has ended.
+    nodes.host(1).run(&format!(
+        r#"set -e; umask 022; mkdir /root/nginx; cd /root/nginx; files=none
+           for name in first second second; do
+               echo '{{"copy":"/etc/nginx","files":"revision:'$files'"}}' >/etc/pve/priv/pmxcfs-rollouts/nginx+n{id}.tmp.0
+               echo secret >$name; pmxcfs deploy --timeout 0 nginx . || test $? = 75
+               files=$(grep -oE '[0-9a-f]{{64}}' /etc/pve/nginx)
+           done"#
+    ));
     fs::write(dir.join(format!("nginx+n{id}.tmp.0")), report).unwrap();
 }
 

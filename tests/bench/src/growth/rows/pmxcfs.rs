@@ -97,6 +97,7 @@ pub(super) fn mount() -> Vec<Row> {
 /// The share stays from one row to the next, since its first turn takes seconds.
 pub(super) fn shares() -> Vec<Row> {
     let deploy = "pmxcfs deploy --force web /root/site";
+    let deployed = format!("share_site; edit_site; {deploy}");
     // The exit code says that the rollout has not ended.
     let deploy_without_watch = format!(
         "share_site; systemctl stop pmxcfs-watch@web; edit_site; {deploy} --timeout 0 || [ $? = 75 ]"
@@ -108,6 +109,9 @@ pub(super) fn shares() -> Vec<Row> {
         route("GET /pvecm/shares", "").before("share_site"),
         command("pmxcfs shares wait", "web").before("share_site"),
         script("pmxcfs deploy", deploy).before("share_site; edit_site"),
+        command("pmxcfs deploys", "web").before(&deployed),
+        route("GET /pvecm/deploys", "service=web").before(&deployed),
+        route("POST /pvecm/deploys", "service=web number=2 dry-run=1").before(&deployed),
         command("pmxcfs shares retry", "web").before("share_site"),
         script("pmxcfs rollout, until its first turn has ended", roll_out)
             .before(&deploy_without_watch)
