@@ -223,8 +223,8 @@ pub(super) fn has_knet(facts: &Facts) -> bool {
     transport.is_none_or(|transport| transport == "knet")
 }
 
-/// The problem of a link to a node that has `links` links.
-fn link_trouble(subject: &str, number: u8, link: &Link, links: usize) -> Option<Finding> {
+/// The problems of a link to a node that has `links` links.
+fn link_trouble(subject: &str, number: u8, link: &Link, links: usize) -> Vec<Finding> {
     let check = Check::new("links", subject);
     let Link { from, to, .. } = link;
     let cables = format!("check cables and switch ports between {from} and {to}");
@@ -238,7 +238,7 @@ fn link_trouble(subject: &str, number: u8, link: &Link, links: usize) -> Option<
     let slow = |ms: f64, limit: f64| {
         format!("link {number} has a latency of {ms:.1} ms, the limit is {limit} ms")
     };
-    Some(match LinkFault::find(link)? {
+    let finding = |fault| match fault {
         LinkFault::Down => check.fail(
             format!("link {number} from {from} to {to} is down"),
             format!(
@@ -248,15 +248,16 @@ fn link_trouble(subject: &str, number: u8, link: &Link, links: usize) -> Option<
         ),
         LinkFault::Lossy(percent) => check.warn(
             format!("link {number} from {from} to {to} loses {percent} % of its pings"),
-            cables,
+            &cables,
         ),
         LinkFault::Slow(ms) if ms >= LATENCY_BAD_MS => check.fail(slow(ms, LATENCY_BAD_MS), remedy),
         LinkFault::Slow(ms) => check.warn(slow(ms, LATENCY_WARN_MS), remedy),
         LinkFault::Flapping(downs) => check.warn(
             format!("link {number} went down {downs} times while the node stayed in the ring"),
-            cables,
+            &cables,
         ),
-    })
+    };
+    LinkFault::find(link).into_iter().map(finding).collect()
 }
 
 /// Checks the packet sizes.

@@ -68,7 +68,7 @@ fn rows(conf: &ClusterConf, own: &str, ends: Vec<End<'_>>) -> Vec<Row> {
     } in ends
     {
         let latency_ms = seen.filter(|it| it.up).and_then(|it| it.latency_ms);
-        let state = match seen.map(LinkFault::find) {
+        let state = match seen.map(|link| LinkFault::find(link).first().copied()) {
             _ if node == own => "local",
             None => "unknown",
             Some(Some(LinkFault::Down)) => "down",

@@ -90,6 +90,9 @@ fn link_problems_are_found() {
     let found = after(|facts| link(facts).loss_percent = Some(60));
     found.assert_one("warn links ... loses 60 % of its pings");
     after(|facts| link(facts).downs = Some(5)).assert_one("warn links ... went down 5 times");
+    let found = after(|facts| (link(facts).latency_ms, link(facts).downs) = (Some(10.4), Some(5)));
+    found.assert_contains("link 1 has a latency of 10.4 ms");
+    found.assert_contains("link 1 went down 5 times");
     let found = after(|facts| {
         let nodes = messaging(facts).status.nodes.iter_mut();
         let links = nodes.flat_map(|node| node.links.values_mut());

@@ -1,6 +1,6 @@
 //! Judges what a node sees of its cluster.
 
-use corosync_client::status::{Link, Node};
+use corosync_client::status::Node;
 use serde::Serialize;
 
 use super::disk::{Disk, MAKE_ROOM};
@@ -396,11 +396,9 @@ fn of_links(nodes: &[Node]) -> Vec<Problem> {
     links
         .filter_map(|(node, (number, link))| {
             // The count never drops, and health is about the present.
-            let present = Link {
-                downs: None,
-                ..link.clone()
-            };
-            let what = summary::link_problem(node, *number, &present)?;
+            let mut faults = summary::LinkFault::find(link).into_iter();
+            let worst = faults.find(|it| !matches!(it, summary::LinkFault::Flapping(_)))?;
+            let what = summary::link_problem(node, *number, link, worst);
             let title = format!("Link {number} {}", if link.up { "poor" } else { "down" });
             let remedy = "'pvecm doctor' says what to check";
             Some(Problem {

@@ -35,8 +35,10 @@ pub(crate) struct Summary {
 pub(crate) fn summarize(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Summary {
     let missing = offline(state, nodes, conf);
     let links = nodes.iter().flat_map(|node| {
-        let troubled = node.links.iter();
-        troubled.filter_map(move |(number, link)| link_problem(node, *number, link))
+        node.links.iter().flat_map(move |(number, link)| {
+            let faults = LinkFault::find(link).into_iter();
+            faults.map(move |fault| link_problem(node, *number, link, fault))
+        })
     });
     Summary {
         quorum: quorum(state),
@@ -129,21 +131,25 @@ pub(crate) enum LinkFault {
 }
 
 impl LinkFault {
-    /// The worst fault of a link, if it has any.
-    pub(crate) fn find(link: &Link) -> Option<Self> {
+    /// The faults of a link, the worst first. One that is down has no others.
+    pub(crate) fn find(link: &Link) -> Vec<Self> {
+        if !link.up {
+            return vec![Self::Down];
+        }
         let latency = link.latency_ms.filter(|ms| *ms >= LATENCY_WARN_MS);
         let downs = link.downs.filter(|downs| *downs >= DOWNS_MANY);
-        (!link.up)
-            .then_some(Self::Down)
-            .or(link.loss_percent.map(Self::Lossy))
-            .or(latency.map(Self::Slow))
-            .or(downs.map(Self::Flapping))
+        let faults = [
+            link.loss_percent.map(Self::Lossy),
+            latency.map(Self::Slow),
+            downs.map(Self::Flapping),
+        ];
+        faults.into_iter().flatten().collect()
     }
 }
 
-/// The problem of a link, if there is one.
-pub(crate) fn link_problem(node: &Node, number: u8, link: &Link) -> Option<String> {
-    let what = match LinkFault::find(link)? {
+/// Describes a fault of a link.
+pub(crate) fn link_problem(node: &Node, number: u8, link: &Link, fault: LinkFault) -> String {
+    let what = match fault {
         LinkFault::Down if node.links.values().any(|link| link.up) => {
             "is down; another link to it works".to_owned()
         }
@@ -158,7 +164,7 @@ pub(crate) fn link_problem(node: &Node, number: u8, link: &Link) -> Option<Strin
         ),
     };
     let to = display_name(node);
-    Some(format!("link {number} to {to} at {} {what}", link.to))
+    format!("link {number} to {to} at {} {what}", link.to)
 }
 
 /// Whether this node was removed from the cluster while it was running.

@@ -276,6 +276,18 @@ fn summary_names_slow_and_redundant_links() {
 }
 
 #[test]
+fn one_fault_of_a_link_hides_no_other() {
+    let mut nodes = nodes(2, &[]);
+    let link = nodes[1].links.get_mut(&0).unwrap();
+    (link.loss_percent, link.latency_ms, link.downs) = (Some(9), Some(6.0), Some(5));
+    let said = summarize(&state(2, &[1, 2], true), &nodes).links;
+    assert_eq!(said.len(), 3, "{said:?}");
+    said[0].assert_contains("loses 9 %");
+    said[1].assert_contains("has a latency of 6.0 ms");
+    said[2].assert_contains("went down 5 times");
+}
+
+#[test]
 fn removed_node_is_only_advised_to_leave() {
     let alone = state(3, &[1], false);
     let removed = summary::summarize(&alone, &nodes(3, &[2, 3]), Some(&conf([2, 3], "")));
