@@ -3,6 +3,7 @@
 import { ApiError, get, post, put } from './api.js';
 import { conflictNotice } from './conflicts.js';
 import { element, failurePlace, message, showErrors } from './element.js';
+import { acceptsEffects } from './history.js';
 import { common, withLineEnds } from './lines.js';
 import { fileLink, nameActions } from './names.js';
 
@@ -192,6 +193,10 @@ function fileEditor(path, opened) {
     }
     const sent = { path, content: written(), digest };
     const typed = text.value;
+    if (path === 'corosync.conf') {
+      const preview = await put('/pvecm/files', { ...sent, 'dry-run': '1' });
+      if (!(await acceptsEffects(preview.text, 'Save'))) return;
+    }
     const result = await put('/pvecm/files', sent);
     [content, digest, shown] = [sent.content, result.digest, typed];
     if (text.value === shown) saved.replaceChildren('Saved');

@@ -56,15 +56,9 @@ export function historyView(names) {
   const restore = async ({ path, version, seen }) => {
     const text = `${path} gets the content of version ${version} on all nodes. The present content stays in the history.`;
     const wanted = { path, version: version ?? '', seen: String(seen) };
-    const effects = effectsOf((await get('/pvecm/restore', wanted)).text);
+    const preview = await get('/pvecm/restore', wanted);
     if (!(await ask('Restore this version?', 'Restore', element('p', {}, text)))) return;
-    if (effects.length > 0) {
-      const question =
-        path === 'corosync.conf'
-          ? 'Change the nodes of the cluster?'
-          : 'Change more than the file?';
-      if (!(await ask(question, 'Restore', ...effects))) return;
-    }
+    if (!(await acceptsEffects(preview.text, 'Restore'))) return;
     await post('/pvecm/restore', wanted);
     await read();
     result.replaceChildren(
@@ -135,13 +129,22 @@ function planOf(text) {
   return element('ul', { class: 'log' }, ...lines.map((line) => element('li', {}, pathOf(line))));
 }
 
-/** @param {string} text The preview of a restore of one file: its warnings, the file, and the count. */
-function effectsOf(text) {
+/**
+ * Asks before a restore or a save that changes more than its file.
+ * @param {string} text Its preview: the warnings, and for a restore also the file and the count.
+ * @param {string} verb
+ */
+export async function acceptsEffects(text, verb) {
   const lines = text.split('\n').filter((line) => line && !/^(write {3}|changes: )/.test(line));
+  if (lines.length === 0) return true;
   const sentences = lines.map((line) => line.replace(/^warning: /, ''));
-  return sentences.map((line) =>
+  const question = sentences.every((line) => /^this (adds|drops) nodes /.test(line))
+    ? 'Change the nodes of the cluster?'
+    : 'Change more than the file?';
+  const effects = sentences.map((line) =>
     element('p', {}, `${line.charAt(0).toUpperCase()}${line.slice(1)}.`),
   );
+  return (await ask(question, verb, ...effects)) !== null;
 }
 
 /** @param {Change} change */

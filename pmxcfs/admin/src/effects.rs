@@ -1,18 +1,34 @@
-//! Names what a restore changes besides the admin's files: the nodes of the cluster, and its keys.
+//! Names what a restore or an edit changes besides the admin's files: the nodes of the cluster, its encryption, and its keys.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
-use pmxcfs_client::restore_rules::{Treatment, Way, treatment};
+use anyhow::Result;
+use pmxcfs_client::{
+    mount::Mount,
+    restore_rules::{Treatment, Way, treatment},
+};
 use pmxcfs_core::{
-    confwatch::dropped_nodes,
+    confwatch::{dropped_nodes, is_encrypted},
     memdb::{Tree, printable},
     merge::paths::CONF,
 };
 
+/// What saving this `corosync.conf` would change, one line each, in the words of a restore.
+///
+/// # Errors
+/// If the mount cannot be read, or the cluster would not accept the text.
+pub fn preview_conf(mountpoint: &Path, text: &[u8]) -> Result<String> {
+    let mount = Mount::open(mountpoint)?;
+    let active = mount.active_conf()?;
+    mount.check_conf(text, &active)?;
+    let lines = Effects::of_file(CONF, &active, text).warnings();
+    Ok(lines.map(|line| line + "\n").collect())
+}
+
 /// Collects the warnings for the files of a restore.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
-    nodes: Vec<String>,
+    conf: Vec<String>,
     keys: Vec<String>,
 }
 
@@ -46,10 +62,14 @@ impl Effects {
                 (!names.is_empty())
                     .then(|| format!("warning: this {what} the cluster: {}", names.join(", ")))
             };
-            self.nodes
+            self.conf
                 .extend(line("adds nodes to", dropped_nodes(new, old)));
-            self.nodes
+            self.conf
                 .extend(line("drops nodes from", dropped_nodes(old, new)));
+            if is_encrypted(old) == Some(true) && is_encrypted(new) == Some(false) {
+                let warning = "warning: this ends the encryption, so the files in priv will cross the network in clear";
+                self.conf.push(warning.to_owned());
+            }
         } else if treatment(path, Way::Undo) == Treatment::Key {
             self.keys.push(printable(path));
         }
@@ -63,6 +83,6 @@ impl Effects {
                 self.keys.join(", ")
             )
         });
-        self.nodes.into_iter().chain(keys)
+        self.conf.into_iter().chain(keys)
     }
 }

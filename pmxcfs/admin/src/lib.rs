@@ -43,7 +43,7 @@ use std::path::Path;
 use anyhow::Result;
 use pmxcfs_core::memdb;
 
-pub use self::{database::Database, dependents::Dependents, time::utc};
+pub use self::{database::Database, dependents::Dependents, effects::preview_conf, time::utc};
 
 /// The risks of writing old content that the user has accepted.
 #[derive(Clone, Copy, Debug, Default)]

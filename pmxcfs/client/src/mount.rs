@@ -234,14 +234,17 @@ impl<'a> Mount<'a> {
     pub fn put(&self, path: &[u8], version: &Version) -> Result<()> {
         let done = match version {
             _ if is_virtual(path) => Err(anyhow!("the name is that of a virtual file")),
-            _ if path == CONF => self
-                .next_conf(version)
-                .and_then(|text| Ok(write(&self.at(path), &text)?)),
+            _ if path == CONF => self.next_conf(version).and_then(|text| {
+                Ok(conf_check::with_reason(self.0, || {
+                    write(&self.at(path), &text)
+                })?)
+            }),
             _ => self.change(path, version),
         };
         done.map_err(|error| {
             let advice = match error.downcast_ref().map(io::Error::kind) {
                 Some(io::ErrorKind::DirectoryNotEmpty) => "; move or delete what is in it first",
+                Some(io::ErrorKind::InvalidInput) if path == CONF => "",
                 Some(_) => "; see 'pvecm status' and 'journalctl -u pve-cluster'",
                 None => "",
             };
@@ -328,16 +331,21 @@ impl<'a> Mount<'a> {
             return Ok(active.to_vec());
         }
         let text = confwatch::with_version(text, new.max(old.saturating_add(1)));
-        confwatch::check(
-            &text,
-            Some(active).filter(|it| !it.is_empty()),
-            &node_name()?,
-        )?;
-        // The daemon would refuse it too, but only after all other files were written, and without a reason.
-        if self.members()?.is_clustered() {
-            conf_check::check_split(&text, active)?;
-        }
+        // The daemon would refuse it too, but only after all other files were written.
+        self.check_conf(&text, active)?;
         Ok(text)
+    }
+
+    /// Checks beforehand whether `text` may replace the `active` configuration.
+    ///
+    /// # Errors
+    /// Why the daemon would refuse it.
+    pub fn check_conf(&self, text: &[u8], active: &[u8]) -> Result<()> {
+        confwatch::check(text, Some(active), &node_name()?).map_err(|error| anyhow!("{error}"))?;
+        if self.members()?.is_clustered() {
+            conf_check::check_split(text, active)?;
+        }
+        Ok(())
     }
 }
 

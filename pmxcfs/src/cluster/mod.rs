@@ -152,15 +152,16 @@ impl Shared {
         // The check may have to resolve names, so it runs without a lock.
         let (name, host) = (&self.options.node_name, &self.options.host_conf);
         let check = |new: &[u8], old: Option<&[u8]>| {
-            confwatch::check_in_force(new, old, name, host)
+            conf_check::check_here(new, old, name)
                 .map_err(|error| confwatch::explain(&error, new, seen))?;
-            // Editors move the active file away before they write.
-            let on_host = || std::fs::read(host).unwrap_or_default();
-            let active = old.map_or_else(on_host, <[u8]>::to_vec);
-            self.check_readers(new, &active)?;
-            conf_check::check_split(new, &active).map_err(|split| split.to_string())
+            let active = old.unwrap_or_default();
+            self.check_readers(new, active)?;
+            conf_check::check_split(new, active).map_err(|split| split.to_string())
         };
-        if let Err(ProposeError::InvalidContent(text)) = guard::check_conf(seen, &op, check) {
+        let on_host = || std::fs::read(host).ok().map(Bytes::from);
+        if let Err(ProposeError::InvalidContent(text)) =
+            guard::check_conf(seen, &op, on_host, check)
+        {
             tracing::error!("{text}");
             self.status.log(4, "cluster", &text);
             return done(Err(ProposeError::InvalidContent(text)));

@@ -3,22 +3,7 @@
 use std::{fs, path::Path};
 
 use bytes::Bytes;
-use pmxcfs_client::conf_check::check_here;
-use pmxcfs_core::{confwatch::ConfError, layout::CONF, memdb::Tree};
-
-/// Like [`check_here`], but without an `old` file, the new one is compared with the host's: editors
-/// move the old one away before they write.
-pub(crate) fn check_in_force(
-    new: &[u8],
-    old: Option<&[u8]>,
-    node_name: &str,
-    host_file: &Path,
-) -> Result<(), ConfError> {
-    match old {
-        Some(old) if !old.is_empty() => check_here(new, Some(old), node_name),
-        _ => check_here(new, fs::read(host_file).ok().as_deref(), node_name),
-    }
-}
+use pmxcfs_core::{layout::CONF, memdb::Tree};
 
 /// The host's configuration, if that of the tree was deleted while this node was in the cluster.
 ///
@@ -34,7 +19,6 @@ pub(crate) fn deleted_in_cluster(tree: &Tree, host_file: &Path) -> Option<Bytes>
 mod tests {
     use super::*;
     use crate::test_support::{apply_all, built, create, delete, stamp};
-    use pmxcfs_core::confwatch::Problem;
 
     fn conf(version: u32, note: &str) -> Bytes {
         Bytes::from(format!(
@@ -42,26 +26,6 @@ mod tests {
              crypto_cipher: none\n crypto_hash: none\n}}\nquorum {{\n provider: corosync_votequorum\n}}\n\
              nodelist {{\n node {{\n name: n1\n nodeid: 1\n ring0_addr: 127.0.0.1\n }}\n}}\n"
         ))
-    }
-
-    #[test]
-    fn file_that_was_moved_away_still_sets_the_version() {
-        let host = tempfile::NamedTempFile::new().unwrap();
-        fs::write(&host, conf(5, "old")).unwrap();
-        let check = |new: Bytes| {
-            check_in_force(&new, None, "n1", host.path()).map_err(|error| error.problem)
-        };
-        for new in [3, 4] {
-            let (old, wanted) = (5, 6);
-            let problem = Problem::VersionNotGrown {
-                new: new.into(),
-                old,
-                wanted,
-            };
-            assert_eq!(check(conf(new, "edited")), Err(problem));
-        }
-        assert_eq!(check(conf(5, "edited")), Ok(()));
-        assert_eq!(check(conf(6, "edited")), Ok(()));
     }
 
     #[test]

@@ -18,5 +18,5 @@ mod reload;
 
 pub(crate) use self::advice::explain;
 pub(crate) use self::host::{Outcome, sync_host_file};
-pub(crate) use self::in_force::{check_in_force, deleted_in_cluster};
+pub(crate) use self::in_force::deleted_in_cluster;
 pub(crate) use self::reload::{Reload, Reloader};

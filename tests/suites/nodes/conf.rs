@@ -42,6 +42,15 @@ fn edited_configuration_applies_to_all_or_none() {
         }
         in_force(&cluster, &settings);
     }
+    // An editor was open on a copy while the last of those changes was made.
+    let outdated = settings.render() + "# edited\n";
+    let refused = install(&cluster, 1, outdated.as_bytes());
+    assert_eq!(files::errno(refused), Errno::EINVAL);
+    assert_contains(
+        &cluster.pmxcfs(1).unwrap().log(),
+        "copy corosync.conf again",
+    );
+
     // An edit in place becomes one change when the file is closed.
     settings.config_version += 1;
     files::rewrite(
@@ -345,6 +354,10 @@ fn bad_ones(settings: &Settings, id: usize) -> Vec<(&'static str, String)> {
             "no version",
             text.replace("config_version", "version_of_config"),
         ),
+        (
+            "encryption that ends by mistake",
+            text.replace("crypto_cipher", "crypto_cypher"),
+        ),
         ("no text at all", "hello\n".to_owned()),
     ]
 }
@@ -394,6 +407,34 @@ fn long_cipher_name_is_saved() {
     });
 }
 
+#[test]
+fn encryption_ends_only_on_purpose() {
+    let mut settings = Settings::new(1).with_messaging("corosync-lite");
+    or_skip!(available(&needs::CLUSTER));
+    let cluster = Cluster::with_settings(&settings).unwrap();
+    let restore = |settings: &Settings| {
+        let host = cluster.lab.host(1);
+        fs::write(host.path("/root/corosync.conf"), settings.render()).unwrap();
+        let replace = "pmxcfs replace --yes --any-mode --from . - corosync.conf";
+        sh(
+            &cluster,
+            1,
+            &format!("tar -cC /root corosync.conf | {replace} 2>&1 && echo exit 0 || :"),
+        )
+    };
+    settings.encrypted = false;
+    let said = restore(&settings);
+    assert_contains(&said, "would stop encrypting its messages");
+    assert!(!said.contains("exit 0"), "{said}");
+    settings.totem = vec!["secauth: off".to_owned()];
+    let said = restore(&settings);
+    assert_contains(&said, "warning: this ends the encryption");
+    assert_contains(&said, "exit 0");
+    // From then on, the line is not needed.
+    settings.totem.clear();
+    assert_contains(&restore(&settings), "exit 0");
+}
+
 /// n1 runs corosync-lite; n2 runs Corosync, and has Proxmox VE.
 #[test]
 fn file_that_stops_a_program_on_any_node_is_rejected() {
@@ -432,6 +473,17 @@ fn file_that_stops_a_program_on_any_node_is_rejected() {
         Errno::EINVAL
     );
     assert_contains(&log(&cluster, 1), "cannot read the file, which affects n2");
+    // Only the daemon knows that, and a restore passes its reason on.
+    fs::write(
+        cluster.lab.host(1).path("/root/corosync.conf"),
+        settings.render(),
+    )
+    .unwrap();
+    let restore =
+        "tar -cC /root corosync.conf | pmxcfs replace --yes --any-mode --from . - corosync.conf";
+    let said = sh(&cluster, 1, &format!("if {restore} 2>&1; then exit 1; fi"));
+    assert_contains(&said, "cannot read the file, which affects n2");
+    assert!(!said.contains("os error"), "{said}");
     // Corosync 3.1 rejects this name, and 3.2.0 uses another cipher.
     settings.totem = vec!["crypto_cipher: aes-128-cbc".to_owned()];
     assert_eq!(

@@ -60,5 +60,5 @@ pub use model::{
 };
 pub use plan::{Change, CutOff, Refused, ReloadPlan, check_connected, plan};
 pub use reload::{Note, Refusal, Reload};
-pub use start::{check, check_change, check_shared};
+pub use start::{check, check_change, check_encryption, check_shared};
 pub use syntax::{Document, Item, Line, Section};

@@ -131,7 +131,7 @@ fn totem(keys: &Keys, host: &dyn Host) -> Result<Totem, ConfigError> {
     })
 }
 
-fn crypto(keys: &Keys, host: &dyn Host) -> Result<Option<Crypto>, ConfigError> {
+pub(super) fn crypto(keys: &Keys, host: &dyn Host) -> Result<Option<Crypto>, ConfigError> {
     let on = keys.text("totem.secauth") == Some("on");
     let cipher = match keys.text("totem.crypto_cipher") {
         Some(name) => Cipher::from_name(name).unwrap_or(Cipher::None),

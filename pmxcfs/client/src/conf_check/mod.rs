@@ -2,15 +2,18 @@
 //!
 //! - `here` resolves its names and reads its key files on this machine.
 //! - `split` refuses a file that drops nodes which could have quorum; it asks the running Corosync.
+//! - `rejection` looks up why the daemon has rejected a file.
 //! - `example` recognizes the file that Debian's package installs.
 
 mod example;
 mod here;
+mod rejection;
 mod split;
 
 pub use self::{
     example::{advice_on_example, is_example},
     here::check_here,
+    rejection::with_reason,
     split::check_split,
 };
 

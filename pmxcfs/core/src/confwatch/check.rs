@@ -7,7 +7,9 @@
 
 use std::fmt;
 
-use corosync_client::config::{self, ConfigError, Document, Host, Item, Place, Section};
+use corosync_client::config::{
+    self, AnyNode, Cipher, Config, ConfigError, Document, Host, Item, Place, Section,
+};
 use corosync_client::host::any_node;
 
 use super::version::config_version;
@@ -69,6 +71,19 @@ pub enum Problem {
     #[error("config_version {new} is below the active version {old}; set it to {wanted}")]
     VersionNotGrown {
         /// Version in the new file.
+        new: u64,
+        /// Active version.
+        old: u64,
+        /// A valid version.
+        wanted: u64,
+    },
+    /// A draft does not raise the version.
+    #[error(
+        "config_version {new} of corosync.conf.new is not above the active version {old}, so the cluster may have \
+         changed since you made that copy; copy corosync.conf again, repeat your edit, and set config_version to {wanted}"
+    )]
+    OutdatedDraft {
+        /// Version in the draft.
         new: u64,
         /// Active version.
         old: u64,
@@ -153,6 +168,35 @@ pub fn check_on<H: Host>(
     }
     check_own_node(root, old, own_node_name)?;
     Ok(config::check_change(new, old, host)?)
+}
+
+/// Checks that a draft, which is renamed over the `active` file, raises the version. Its author has added one to the
+/// version of the copy, and so has whoever has changed the cluster since: only a higher one shows that nothing is undone.
+///
+/// # Errors
+/// If it differs from the active file, and its version is not higher.
+pub fn check_draft(draft: &[u8], active: &[u8]) -> Result<(), ConfError> {
+    let old = version_in_force(active);
+    match config_version(draft) {
+        Some(new) if (1..=old).contains(&new) && draft != active => {
+            let wanted = old.saturating_add(1);
+            let problem = Problem::OutdatedDraft { new, old, wanted };
+            Err(ConfError { at: None, problem })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether the messages are encrypted with this file; `None` if it cannot be read.
+#[must_use]
+pub fn is_encrypted(text: &[u8]) -> Option<bool> {
+    let config = Config::read(text, &AnyNode::of(text)).ok()?;
+    Some(
+        config
+            .totem
+            .crypto
+            .is_some_and(|it| it.cipher != Cipher::None),
+    )
 }
 
 /// Whether a node removes itself. It has given up its votes first, which does not happen by accident.

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 
 use super::ProposeError;
+use crate::confwatch::check_draft;
 use crate::layout::CONF;
 use crate::memdb::{
     Content, GuestPath, MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, OpError, Stamp, Tree,
@@ -34,34 +35,41 @@ pub fn checked(tree: &Tree, op: Op) -> Result<Op, ProposeError> {
     Ok(op)
 }
 
+/// Begins the log line about a rejected configuration. The mount can only return an errno, so programs look the reason up.
+pub const CONF_REJECTED: &str =
+    "the new corosync.conf was rejected; the previous one stays active: ";
+
+/// The name under which administrators and Proxmox VE prepare the next configuration.
+const DRAFT: &[u8] = b"corosync.conf.new";
+
 /// Rejects a cluster configuration that would break the cluster or isolate this node. `check` gets the
-/// new text and the old one.
+/// new text and the active one. While the tree has none, that is the one `on_host`: editors move the file away before they write.
 ///
 /// # Errors
 /// The refusal, with the reason that `check` gave.
 pub fn check_conf<E: std::fmt::Display>(
     tree: &Tree,
     op: &Op,
+    on_host: impl FnOnce() -> Option<Bytes>,
     check: impl Fn(&[u8], Option<&[u8]>) -> Result<(), E>,
 ) -> Result<(), ProposeError> {
-    let touches = match op {
-        Op::Write { path, .. } => path == CONF.as_bytes(),
-        Op::Rename { to, .. } => to == CONF.as_bytes(),
-        _ => false,
+    let is_draft = match op {
+        Op::Write { path, .. } if path == CONF.as_bytes() => false,
+        Op::Rename { from, to } if to == CONF.as_bytes() => from == DRAFT,
+        _ => return Ok(()),
     };
-    if !touches {
-        return Ok(());
-    }
     let mut after = tree.clone();
     let (writer, mtime) = (0, 0);
     after.apply(op, Stamp { writer, mtime }).result?;
     let content = |tree: &Tree| tree.file(CONF.as_bytes());
-    let old = content(tree).filter(|old| !old.is_empty());
-    check(&content(&after).unwrap_or_default(), old.as_deref()).map_err(|error| {
-        ProposeError::InvalidContent(format!(
-            "the new corosync.conf was rejected; the previous one stays active: {error}"
-        ))
-    })
+    let new = content(&after).unwrap_or_default();
+    let active = content(tree).filter(|old| !old.is_empty()).or_else(on_host);
+    let rejected =
+        |reason: String| ProposeError::InvalidContent(CONF_REJECTED.to_owned() + &reason);
+    if let Some(active) = active.as_ref().filter(|_| is_draft) {
+        check_draft(&new, active).map_err(|error| rejected(error.to_string()))?;
+    }
+    check(&new, active.as_deref()).map_err(|error| rejected(error.to_string()))
 }
 
 fn no_directory_as_guest(path: &[u8]) -> Result<(), ProposeError> {
@@ -251,6 +259,52 @@ mod tests {
         assert_eq!(checked(&nodes(), rename("empty", "empty/y")), invalid);
         assert_eq!(checked(&nodes(), rename("empty", "empty")), invalid);
         assert!(checked(&nodes(), rename("empty", "other")).is_ok());
+    }
+
+    #[test]
+    fn only_draft_must_raise_version() {
+        let text = |version: u32, note: &str| {
+            format!(
+                "# {note}\ntotem {{\nversion: 2\nconfig_version: {version}\n}}\nquorum {{\nprovider: \
+                 corosync_votequorum\n}}\nnodelist {{\nnode {{\nname: n1\nnodeid: 1\nring0_addr: 10.0.0.1\n}}\n}}\n"
+            )
+        };
+        let active = text(5, "active");
+        for (from, new, reason) in [
+            (
+                "corosync.conf.new",
+                text(5, "edit"),
+                "copy corosync.conf again",
+            ),
+            (
+                "corosync.conf.new",
+                text(4, "edit"),
+                "copy corosync.conf again",
+            ),
+            ("corosync.conf.new", text(6, "edit"), ""),
+            ("corosync.conf.new", active.clone(), ""),
+            ("sedAbc123", text(5, "edit"), ""),
+            ("sedAbc123", text(4, "edit"), "below the active version 5"),
+        ] {
+            // The second time, an editor has moved the active file away.
+            for name in [CONF, "corosync.conf~"] {
+                let ops = [
+                    create(name),
+                    put(name, &active),
+                    create(from),
+                    put(from, &new),
+                ];
+                let checked = check_conf(
+                    &built(STAMP, &ops),
+                    &rename(from, CONF),
+                    || (name != CONF).then(|| active.clone().into()),
+                    |new, old| crate::confwatch::check(new, old, "n1"),
+                );
+                let said = checked.err().map(|it| it.to_string()).unwrap_or_default();
+                let is_right = said.contains(reason) && said.is_empty() == reason.is_empty();
+                assert!(is_right, "{from} over {name}: {said}");
+            }
+        }
     }
 
     #[test]

@@ -332,10 +332,11 @@ fn check_deletion(
     Ok(())
 }
 
-/// A repair may keep the version, and may change what a running cluster cannot.
+/// A repair may keep the version, and may change what a running cluster cannot. It may not end the encryption by mistake.
 fn check_conf(new: &[u8], active: &[u8], name: &str) -> Result<(), String> {
     confwatch::check(new, None, name)
         .or_else(|error| confwatch::check(new, Some(active), name).or(Err(error)))
+        .and_then(|()| Ok(corosync_client::config::check_encryption(new, active)?))
         .map_err(|error| error.to_string())?;
     match (
         confwatch::config_version(new),

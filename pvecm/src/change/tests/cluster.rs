@@ -15,6 +15,7 @@ use crate::cli::{Command, Link, LinkAction};
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandResult, code};
 use crate::host::changes::{Changes, Mode};
+use crate::host::corosync::conf_file;
 use crate::host::keys::ssh;
 use crate::host::keys::ssh::former::{FormerKeys, STILL_FETCHING};
 use crate::host::keys::token::{TokenRefused, Tokens};
@@ -445,11 +446,19 @@ fn rollback_keeps_configuration_of_others() {
     killed(&node);
     let conf = with_priority(&clusterconf::read(&node.host).unwrap(), 5);
     clusterconf::write(&node.host, &conf.text()).unwrap();
-    let draft = node.host.paths.pve("corosync.conf.new");
+    let draft = conf_file::temporary(&node.host.paths.cluster_conf());
     fs::write(&draft, "a draft").unwrap();
     assert_eq!(roll_back(&node), [""; 0]);
     assert_eq!(node.host.read("etc/pve/corosync.conf"), text(&conf));
     assert_eq!(fs::read(&draft).unwrap(), b"a draft");
+}
+
+#[test]
+fn change_leaves_draft_of_admin_alone() {
+    let node = member();
+    node.host.write("etc/pve/corosync.conf.new", "a draft");
+    change(&node).unwrap();
+    assert_eq!(node.host.read("etc/pve/corosync.conf.new"), "a draft");
 }
 
 #[test]

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use corosync_client::config;
 use corosync_client::host::any_node;
 use corosync_os::file::{self, Durability};
+use pmxcfs_client::conf_check::with_reason;
+use pmxcfs_core::memdb::LOCK_LIFETIME_SECS;
 
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
@@ -34,6 +36,15 @@ pub(crate) fn take(conf: &Path) -> CommandResult<LockGuard> {
     LockGuard::take(&locks(conf), LOCK)
 }
 
+/// Whether a command on some node has that lock. One that a killed command has left counts until it could be taken.
+pub(crate) fn is_locked(conf: &Path) -> bool {
+    let renewed = fs::metadata(locks(conf).join(LOCK)).and_then(|it| it.modified());
+    renewed.is_ok_and(|time| {
+        let age = time.elapsed().unwrap_or_else(|ahead| ahead.duration());
+        age.as_secs() <= LOCK_LIFETIME_SECS
+    })
+}
+
 fn locks(conf: &Path) -> PathBuf {
     conf.with_file_name("priv").join("lock")
 }
@@ -51,32 +62,16 @@ pub(crate) fn check(conf: &Path, text: &[u8]) -> CommandResult {
     })
 }
 
-/// Writes it as administrators are advised to: to a temporary file that is then renamed.
+/// Writes it to a temporary file that is then renamed.
 pub(crate) fn write(conf: &Path, text: &[u8]) -> CommandResult {
     check(conf, text)?;
     let fill = |file: &mut fs::File| file.write_all(text);
-    file::replace(conf, &temporary(conf), 0o666, Durability::Cached, fill).map_err(|error| {
-        let failure = files::failed("write", conf, &error);
-        if error.kind() == std::io::ErrorKind::InvalidInput {
-            return failure.context(refusal(conf, text));
-        }
-        failure
-    })
+    let save = || file::replace(conf, &temporary(conf), 0o666, Durability::Cached, fill);
+    with_reason(file::directory_of(conf), save)
+        .map_err(|error| files::failed("write", conf, &error))
 }
 
-/// Why the cluster file system has refused a configuration: it can only return an errno.
-fn refusal(conf: &Path, text: &[u8]) -> String {
-    let own = fs::read_link(conf.with_file_name("local")).unwrap_or_default();
-    let own = own.file_name().unwrap_or_default().to_string_lossy();
-    match pmxcfs_client::conf_check::check_here(text, fs::read(conf).ok().as_deref(), &own) {
-        Err(reason) => reason.to_string(),
-        Ok(()) => "the cluster file system refuses the new configuration; 'journalctl -u \
-                   pve-cluster' says why"
-            .to_owned(),
-    }
-}
-
-/// Path of the temporary file.
+/// Path of the temporary file. It is not `corosync.conf.new`, which an administrator may be editing.
 pub(crate) fn temporary(conf: &Path) -> PathBuf {
-    conf.with_extension("conf.new")
+    conf.with_extension("conf.tmp.0")
 }

@@ -171,7 +171,7 @@ fn restore_conf(
     if by == By::Next {
         let temporary = conf_file::temporary(conf);
         let begun = files::read(&temporary)?;
-        // Only if it is ours: administrators use the same temporary name.
+        // Only if it is ours: other nodes use the same temporary name.
         if begun.is_some_and(|begun| new.iter().any(|text| text.starts_with(&begun))) {
             files::remove(&temporary)?;
         }

@@ -68,6 +68,7 @@ pub(crate) fn change(host: &Host, caller: &Caller, mut params: Params) -> Result
     let path = params.needed("path", PATH_MAX);
     let content = params.needed("content", usize::MAX);
     let opened = params.needed("digest", 64);
+    let is_dry = params.boolean("dry-run");
     params.finish()?;
     pve::need_quorum(&host.paths)?;
     let found = locate(host, &path)?;
@@ -87,7 +88,13 @@ pub(crate) fn change(host: &Host, caller: &Caller, mut params: Params) -> Result
             format!("cannot write more than {SIZE_MAX} bytes to '{path}': use a shell on the node");
         return Err(ApiError::new(413, text));
     }
-    if found.path == host.paths.cluster_conf() {
+    let is_conf = found.path == host.paths.cluster_conf();
+    if is_dry {
+        let effects = is_conf.then(|| pmxcfs_admin::preview_conf(&host.paths.pve(""), content));
+        let refused = |error| ApiError::new(400, format!("cannot write '{path}': {error:#}"));
+        return Ok(json!({"text": effects.transpose().map_err(refused)?.unwrap_or_default()}));
+    }
+    if is_conf {
         clusterconf::write(host, content)?;
     } else {
         files::replace(&found.path, content, PUBLIC)?;

@@ -64,6 +64,33 @@ test("the cluster's own file is only shown", async () => {
   await picture('own-file');
 });
 
+test('a save of corosync.conf asks about nodes, and says why it is refused', async () => {
+  const alone = shell('cat corosync.conf');
+  shell('pvecm addnode n9 --link0 10.77.0.9 --probation --apiversion 1');
+  const both = shell('cat corosync.conf');
+  await open('files/corosync.conf');
+  const submit = async (text) => {
+    await page.getByRole('textbox', { name: 'corosync.conf' }).fill(text);
+    await button('Save').click();
+  };
+  await submit(both.replace('secauth', 'secuath'));
+  await page.getByText('would stop encrypting').waitFor();
+  // Only the daemon finds this one.
+  await submit(both.replace('totem {', 'totem {\n  keyfile: /missing'));
+  const failure = await page.getByText("cannot write '/etc/pve/corosync.conf'").innerText();
+  assert.match(failure, /line \d+.*\/missing/);
+  assert.doesNotMatch(failure, /os error 22/);
+  for (const reply of ['Cancel', 'Save']) {
+    assert.equal(shell('cat corosync.conf'), both);
+    await submit(alone.replace(/config_version: \d+/, 'config_version: 9'));
+    await page.getByRole('dialog').getByText('This drops nodes from the cluster: n9.').waitFor();
+    await picture('drop-node');
+    await answer(reply);
+  }
+  await page.getByText('Saved', { exact: true }).waitFor();
+  assert.doesNotMatch(shell('cat corosync.conf'), /n9/);
+});
+
 test('unsaved text follows a rename', async () => {
   shell('echo old >draft');
   await open('files/draft');

@@ -281,6 +281,8 @@ pub enum Problem {
 
     #[error("secauth is neither 'on' nor 'off': messages would be open to everybody")]
     Secauth,
+    #[error("the cluster would stop {0} its messages")]
+    EndsProtection(&'static str),
     #[error("no quorum provider: each node would act without the others")]
     NoProvider,
     #[error("'{0}' is not a valid host name")]
@@ -405,6 +407,9 @@ impl Problem {
             Self::Votes(conflict) => conflict.hint(),
             Self::Unsupported(_) => "remove the key on all nodes",
             Self::Secauth => "write 'secauth: on'",
+            Self::EndsProtection(_) => {
+                "keep secauth, crypto_cipher and crypto_hash as they were, and check their spelling; if you mean it, write 'secauth: off'"
+            }
             Self::NoProvider => "add 'provider: corosync_votequorum' to section quorum",
             Self::NodeName(_) => "use letters, digits, '-' and '.'",
             Self::NoAddress(_) => "add ring0_addr",

@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 
 use super::error::{ConfigError, Problem};
-use super::host::Host;
-use super::model::{Config, Node, Transport};
-use super::votes;
+use super::host::{AnyNode, Host};
+use super::keys::Keys;
+use super::model::{Cipher, Config, Node, Transport};
+use super::syntax::Document;
+use super::{read, votes};
 
 type Done = Result<(), ConfigError>;
 
@@ -32,7 +34,7 @@ pub fn check_shared(text: &[u8], host: &dyn Host) -> Result<Config, ConfigError>
 ///
 /// # Errors
 /// As [`check_shared`], except for a problem that the old text has too: fixing it may take several
-/// edits, so it must not block them.
+/// edits, so it must not block them. Also as [`check_encryption`].
 pub fn check_change<H: Host>(new: &[u8], old: Option<&[u8]>, host: impl Fn(&[u8]) -> H) -> Done {
     let faults = |text: &[u8]| check(text, &host(text)).map_or_else(|it| vec![it], |it| it.harms());
     let found = faults(new);
@@ -44,7 +46,38 @@ pub fn check_change<H: Host>(new: &[u8], old: Option<&[u8]>, host: impl Fn(&[u8]
             .flatten()
             .any(|it| it.problem.is_like(&error.problem))
     };
-    found.into_iter().find(|it| !is_old(it)).map_or(Ok(()), Err)
+    found
+        .into_iter()
+        .find(|it| !is_old(it))
+        .map_or(Ok(()), Err)?;
+    old.map_or(Ok(()), |old| check_encryption(new, old))
+}
+
+/// Checks that a text protects the messages as the `old` one did, or says `secauth: off`. A reload ends the encryption
+/// without a sign, and a line is easily lost or misspelt.
+///
+/// # Errors
+/// If messages would no longer be encrypted, or no longer be authenticated.
+pub fn check_encryption(new: &[u8], old: &[u8]) -> Done {
+    // Only these keys are read, so that a problem which both texts have elsewhere hides nothing.
+    let read = |text: &[u8]| {
+        let host = AnyNode::default();
+        let keys = Keys::read(&Document::parse(text).ok()?, &host).ok()?;
+        let cipher = read::crypto(&keys, &host).ok()?.map(|it| it.cipher);
+        Some((keys, cipher))
+    };
+    let (Some((_, Some(before))), Some((keys, after))) = (read(old), read(new)) else {
+        return Ok(());
+    };
+    let ended = match after {
+        _ if keys.text("totem.secauth") == Some("off") => return Ok(()),
+        None | Some(Cipher::None) if before != Cipher::None => "encrypting",
+        None => "authenticating",
+        Some(_) => return Ok(()),
+    };
+    let written = ["totem.crypto_cipher", "totem.crypto_hash", "totem.secauth"];
+    let at = written.iter().find_map(|key| keys.place(key));
+    Err(ConfigError::new(at, Problem::EndsProtection(ended)))
 }
 
 impl Config {

@@ -134,6 +134,57 @@ fn change_passes_with_previous_problem() {
 }
 
 #[test]
+fn change_that_ends_encryption_must_say_so() {
+    const ON: &str = "secauth: on";
+    const NAMED: &str = "crypto_cipher: aes128\ncrypto_hash: sha1";
+    const SIGNED: &str = "crypto_hash: sha1";
+    let ended = |old: &str, new: &str| {
+        let [old, new] = [old, new].map(|totem| {
+            format!(
+                "totem {{\nversion: 2\n{totem}\n}}\nquorum {{\nprovider: corosync_votequorum\n}}\n\
+                 nodelist {{\nnode {{\nname: n1\nnodeid: 1\nring0_addr: 10.77.0.1\n}}\n}}\n"
+            )
+        });
+        let checked = check_change(new.as_bytes(), Some(old.as_bytes()), AnyNode::of);
+        checked.err().map(|error| error.problem)
+    };
+    for (old, new, what) in [
+        (ON, "", "encrypting"),
+        (ON, "secuath: on", "encrypting"),
+        (ON, "# secauth: on", "encrypting"),
+        (ON, "interface {\nsecauth: on\n}", "encrypting"),
+        (ON, "secauth: on\ncrypto_cipher: none", "encrypting"),
+        (ON, "transport: udpu", "encrypting"),
+        (NAMED, SIGNED, "encrypting"),
+        (
+            NAMED,
+            "crypto_cipher: none\ncrypto_hash: none",
+            "encrypting",
+        ),
+        (SIGNED, "", "authenticating"),
+        ("secauth: on\ntoken: 20", "token: 20", "encrypting"),
+    ] {
+        assert_eq!(
+            ended(old, new),
+            Some(Problem::EndsProtection(what)),
+            "{new}"
+        );
+    }
+    for (old, new) in [
+        (ON, "secauth: off"),
+        (ON, "secauth: off\ntransport: udpu"),
+        (ON, NAMED),
+        (NAMED, ON),
+        (SIGNED, "crypto_hash: sha256"),
+        ("secauth: off", ""),
+        ("", "token: 5000"),
+        ("", ON),
+    ] {
+        assert_eq!(ended(old, new), None, "{old} to {new}");
+    }
+}
+
+#[test]
 fn long_file_is_rejected_quickly() {
     let keys = |count: usize| -> String {
         let lines: String = (0..count).map(|n| format!(" tokne{n}: 5\n")).collect();

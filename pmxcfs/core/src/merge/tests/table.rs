@@ -240,6 +240,23 @@ fn broken_or_older_conf_conflicts() {
 }
 
 #[test]
+fn conf_that_ends_encryption_by_mistake_conflicts() {
+    let with =
+        |version, line: &str| conf(version, 3).replace("totem {", &format!("totem {{\n {line}"));
+    for (line, is_merged) in [("secuath: on", false), ("secauth: off", true)] {
+        let (active, edited) = (with(5, "secauth: on"), with(6, line));
+        let mut base = Tree::new();
+        Editor(&mut base, 1).put("corosync.conf", &active);
+        let mut w = World::new(base);
+        w.offline().put("corosync.conf", &edited);
+        w.merge(Scope::All, true);
+        let wanted = if is_merged { edited } else { active };
+        assert_eq!(w.text("corosync.conf").unwrap(), wanted);
+        assert_eq!(w.records().is_empty(), is_merged);
+    }
+}
+
+#[test]
 fn files_and_directories_swap() {
     for w in merged(Scope::All, |w| {
         w.offline()

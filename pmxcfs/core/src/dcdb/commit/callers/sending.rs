@@ -243,7 +243,7 @@ impl Sending<'_> {
         if let Who::Caller(_) = proposal.who {
             let check =
                 |new: &[u8], old: Option<&[u8]>| confwatch::check(new, old, &self.member.name);
-            match guard::check_conf(tree, &op, check) {
+            match guard::check_conf(tree, &op, || None, check) {
                 Err(ProposeError::InvalidContent(text)) => {
                     self.out.log(Severity::Warning, text.clone());
                     return Err(ProposeError::InvalidContent(text));
