@@ -272,7 +272,7 @@ async function removeNode(page, name) {
       purge,
       isPlain
         ? 'Also delete its directory'
-        : 'Also delete its SSH keys and its directory (on Proxmox VE, a directory with guests is kept)',
+        : 'Also delete its SSH host keys and its directory (on Proxmox VE, a directory with guests is kept)',
     ),
   );
   if (!answer) return;

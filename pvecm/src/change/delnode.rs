@@ -15,12 +15,12 @@ use super::apply_conf;
 use super::leftovers::Leftovers;
 use super::step::{self, Change, Node, Step, print_plan};
 use crate::change::qdevice::DepartingNode;
-use crate::change::{self, dependents, need_root};
+use crate::change::{self, dependents, need_root, probation};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::two_node;
 use crate::cluster::value::{NodeName, listed};
 use crate::error::{CommandError, CommandResult, code};
-use crate::host::keys::ssh;
+use crate::host::keys::ssh::{self, Revocation};
 use crate::host::keys::token::Tokens;
 use crate::host::system::{Machine, ThisMachine, await_version, online_nodes};
 use crate::host::terminal::output::{notice, progress, waiting};
@@ -31,7 +31,7 @@ use crate::host::{Host, clusterconf, pve, wait};
 pub(crate) struct Delnode {
     /// Name of the node
     pub node: NodeName,
-    /// Also remove the node's SSH keys and its directory; on Proxmox VE, a directory with guests is kept
+    /// Also remove the node's SSH host keys and its directory; on Proxmox VE, a directory with guests is kept
     #[arg(long)]
     pub purge: bool,
     /// Print the steps without changing anything
@@ -63,7 +63,8 @@ pub(crate) fn run(host: &Host, args: &Delnode) -> CommandResult {
         change::warn_interrupted(host);
         let machine = ThisMachine::leaving_signals_alone();
         let mut removal = Removal::prepare(host, &machine, args)?;
-        removal.removed.remains = Leftovers::find(host, &args.node)?.report(host)?;
+        let found = Leftovers::find(host, &args.node)?;
+        removal.removed.remains = found.after(&removal.revocation).report(host)?;
         return print_plan(&removal);
     }
     let removed = remove(host, &ThisMachine::catching_signals()?, args)?;
@@ -103,6 +104,8 @@ struct Removal<'a> {
     entry: Option<Entry>,
     /// Whether the node has created join tokens that still exist.
     has_tokens: bool,
+    /// What the revocation of root's keys will take away, or has.
+    revocation: Revocation,
     /// Node ID of the removed node if its Corosync must be stopped, or why that is unknown.
     running: CommandResult<Option<u32>>,
     /// How to reach the node, if the cluster has a QDevice.
@@ -140,6 +143,10 @@ impl<'a> Removal<'a> {
                 Some(Entry { node, before, conf })
             }
         };
+        let revocation = match &entry {
+            Some(entry) => planned_revocation(host, &args.node, &entry.before)?,
+            None => Revocation::default(),
+        };
         let node = Node { host, machine };
         let entry_with_device = entry.as_ref().filter(|entry| entry.conf.has_device());
         Ok(Self {
@@ -148,6 +155,7 @@ impl<'a> Removal<'a> {
             leaver: entry_with_device.map(|entry| DepartingNode::find(node, &entry.node.name)),
             entry,
             has_tokens: !Tokens::new(&host.paths).files(Some(&args.node))?.is_empty(),
+            revocation,
             running: Ok(None),
             removed: Removed::default(),
         })
@@ -180,6 +188,15 @@ impl<'a> Change<'a> for Removal<'a> {
                 },
             ));
         }
+        if !self.revocation.keys.is_empty() || self.revocation.has_records() {
+            let description = match &self.revocation.keys[..] {
+                [] => format!("note which SSH keys '{}' has", self.args.node),
+                keys => format!("revoke these SSH keys of root:\n{}", keys.join("\n")),
+            };
+            steps.push(
+                Step::repeatable(description, Self::revoke_keys).undone_by(Self::restore_keys),
+            );
+        }
         if let Some(Entry { before, conf, .. }) = &self.entry {
             let path = self.node.host.paths.cluster_conf();
             let (before, conf) = (before.clone(), conf.clone());
@@ -211,6 +228,39 @@ impl<'a> Change<'a> for Removal<'a> {
 }
 
 impl Removal<'_> {
+    /// A failure does not stop the removal: the node may be dead, and have left the lock behind.
+    #[expect(clippy::unnecessary_wraps, reason = "it is a step")]
+    fn revoke_keys(&mut self) -> CommandResult {
+        let (name, removed) = (&self.args.node, &mut self.removed);
+        self.revocation = Revocation::run(self.node.host, name).unwrap_or_else(|failure| {
+            // A purge tries again, and reports its own result.
+            if !self.args.purge {
+                removed.is_incomplete = true;
+                removed.remains.push(format!(
+                    "cannot revoke the SSH keys of '{name}': {failure}; run {}",
+                    ShellCommand::new("pvecm delnode")
+                        .arg(name)
+                        .words("--purge")
+                ));
+            }
+            Revocation::default()
+        });
+        let keys = self.revocation.keys.iter();
+        removed
+            .done
+            .extend(keys.map(|key| format!("removed: {key}")));
+        Ok(())
+    }
+
+    fn restore_keys(&mut self) {
+        if let Err(failure) = self.revocation.undo(self.node.host) {
+            self.node.machine.report(&format!(
+                "warning: cannot authorize the SSH key of '{}' again: {failure}; run 'pvecm updatecerts' there",
+                self.args.node
+            ));
+        }
+    }
+
     /// Finds out whether the removed node's Corosync must be stopped.
     ///
     /// # Errors
@@ -261,6 +311,21 @@ impl Removal<'_> {
         removed.remains.extend(left);
         Ok(())
     }
+}
+
+/// Nothing for a node whose join has failed: if its key is authorized, an admin has done that, and the next attempt needs it.
+fn planned_revocation(
+    host: &Host,
+    name: &NodeName,
+    conf: &ClusterConf,
+) -> CommandResult<Revocation> {
+    let found = Revocation::preview(host, name)?;
+    let was_member = found.has_records() || !probation::is_on_probation(conf, name.as_str());
+    Ok(if was_member {
+        found
+    } else {
+        Revocation::default()
+    })
 }
 
 /// Waits until the remaining nodes accept changes: the lock has to be released, and the caller may write

@@ -14,7 +14,7 @@ use crate::host::keys::ssh;
 use crate::host::{Host, pve, unix_time};
 
 /// How long the mount may be read-only while the ring forms without the node.
-const READ_ONLY_MAX: Duration = Duration::from_secs(30);
+pub(super) const READ_ONLY_MAX: Duration = Duration::from_secs(30);
 
 /// The leftovers of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +47,13 @@ impl Leftovers {
             keys: ssh::leftovers(host, node)?,
             exposure: ssh::removed::warning(host, Some(name))?,
         })
+    }
+
+    /// Those that a revocation would leave.
+    pub(crate) fn after(mut self, revocation: &ssh::Revocation) -> Self {
+        let gone = Vec::from_iter(revocation.as_leftovers());
+        self.keys.retain(|line| !gone.contains(line));
+        self
     }
 
     /// Describes the leftovers, and the lines of other files that have the node's name. For those, all files are read.

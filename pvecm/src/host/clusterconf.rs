@@ -10,7 +10,7 @@ use super::lock::LockGuard;
 use super::network::{resolve, resolve_all};
 use super::{Host, Paths, files, pve};
 use crate::cluster::conf::{self, ClusterConf, Fault};
-use crate::cluster::value::ip;
+use crate::cluster::value::{NodeName, ip};
 use crate::error::{CommandError, CommandResult};
 
 /// Locks out the other nodes, if there are any. The node lock covers commands on the same node.
@@ -58,6 +58,28 @@ pub(crate) fn removed_nodes(paths: &Paths) -> Vec<String> {
     let mut names = pve::node_directories(paths);
     names.retain(|name| conf.node(name).is_none() && !own.ends_with(name));
     names
+}
+
+/// Like [`removed_nodes`], but none if there is any doubt, since a service takes their access away unasked.
+pub(crate) fn dropped_nodes(host: &Host) -> Vec<NodeName> {
+    let (path, mut names) = (
+        host.paths.cluster_conf(),
+        pve::node_directories(&host.paths),
+    );
+    let Ok(Some(conf)) = conf_file::read(&path) else {
+        return Vec::new();
+    };
+    let listed = conf.nodes();
+    // Corosync also knows a node by its address, so an entry with an unknown name may be that of any directory.
+    if listed.is_empty() || !listed.iter().all(|node| names.contains(&node.name)) {
+        return Vec::new();
+    }
+    names.retain(|name| conf.node(name).is_none() && name != host.name.as_str());
+    // A node that is being renamed has two directories.
+    if names.is_empty() || conf_file::is_locked(&path) {
+        return Vec::new();
+    }
+    Vec::from_iter(names.iter().filter_map(|name| name.parse().ok()))
 }
 
 /// Checks that the configuration is still the one that was last read or written.

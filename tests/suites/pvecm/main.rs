@@ -28,6 +28,7 @@ mod page;
 mod plain;
 mod qdevice;
 mod remedies;
+mod removed_keys;
 mod restore;
 mod root_keys;
 mod rotation;

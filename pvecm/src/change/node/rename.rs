@@ -21,7 +21,7 @@ use pmxcfs_core::layout;
 
 use super::{Ring, named, references, restart};
 use crate::change::apply_conf::{await_applied, pending};
-use crate::change::leftovers::Leftovers;
+use crate::change::leftovers::{Leftovers, READ_ONLY_MAX};
 use crate::change::proxmox_ve::Firewall;
 use crate::change::step::{self, Change, Node, Step};
 use crate::change::{dependents, ha};
@@ -29,6 +29,7 @@ use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, failed};
+use crate::host::keys::ssh;
 use crate::host::keys::updatecerts::own_files;
 use crate::host::lock::LockGuard;
 use crate::host::network::hosts;
@@ -288,8 +289,7 @@ impl Rename<'_> {
     fn finish(&mut self) -> CommandResult {
         let Node { host, machine } = self.node;
         let Self { old, new, .. } = &*self;
-        let leftovers = Leftovers::find(host, old)?;
-        for line in leftovers.purge(host)? {
+        for line in purge_name(host, old)? {
             machine.report(&line);
         }
         machine.report(&format!("node '{old}' is called '{new}' now"));
@@ -354,7 +354,7 @@ impl Rename<'_> {
             Err(failure) => left.push(failure.to_string()),
         }
         if left.is_empty() {
-            let purged = Leftovers::find(host, new).and_then(|made| made.purge(host));
+            let purged = purge_name(host, new);
             left.extend(purged.err().map(|failure| failure.to_string()));
         }
         self.back = Some(if left.is_empty() {
@@ -370,6 +370,12 @@ impl Rename<'_> {
             )
         });
     }
+}
+
+/// Removes what is left of a name that this node does not have in the cluster. Returns what was done.
+fn purge_name(host: &Host, name: &NodeName) -> CommandResult<Vec<String>> {
+    pve::when_writable(READ_ONLY_MAX, || ssh::disown(host, name))?;
+    Leftovers::find(host, name)?.purge(host)
 }
 
 /// Rejects a rename that HA or another part of Proxmox VE cannot follow.

@@ -9,6 +9,7 @@ use crate::cli::{Command, Node, NodeAction};
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandResult, code};
 use crate::host::clusterconf;
+use crate::host::keys::ssh;
 use crate::host::test_node::{Tree, tree};
 use crate::test_support::{AssertResult as _, AssertText as _, assert_error, command, ip};
 
@@ -239,6 +240,27 @@ fn failed_rename_moves_files_back() {
         fake.break_at(Break::Never);
         run(&fake, RENAME).unwrap();
         assert_guests_moved(&fake);
+    }
+}
+
+#[test]
+fn other_name_of_node_is_no_removed_node() {
+    for at in [Break::Never, Break::Fails(1)] {
+        let fake = machine("m1", "10.0.0.1");
+        let key = ssh::keys::tests::line("ssh-rsa", 1, "root@n1") + "\n";
+        for file in [
+            "root/.ssh/id_rsa.pub",
+            "etc/pve/priv/authorized_keys",
+            "etc/pve/nodes/n1/ssh_root_keys",
+            "etc/pve/nodes/m1/ssh_root_keys",
+        ] {
+            fake.host.write(file, &key);
+        }
+        fake.break_at(at);
+        drop(run(&fake, RENAME));
+        fake.said().assert_lacks("removed node");
+        assert_eq!(ssh::removed::exposure(&fake.host, None).unwrap(), None);
+        assert_eq!(fake.host.read("etc/pve/priv/authorized_keys"), key);
     }
 }
 

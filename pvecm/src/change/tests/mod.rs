@@ -4,6 +4,7 @@ mod cluster;
 pub(super) mod fake;
 mod node;
 mod qdevice;
+mod root_keys;
 mod step;
 mod undo;
 mod unknown;

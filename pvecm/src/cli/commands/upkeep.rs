@@ -1,5 +1,5 @@
-//! What `serve` does besides answering: it renews keys and certificates and keeps the ledger of root's keys while
-//! there is quorum, and looks for a missed `corosync.conf` while there is none.
+//! What `serve` does besides answering: it renews keys and certificates and keeps root's keys in line with the node list
+//! while there is quorum, and looks for a missed `corosync.conf` while there is none.
 
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use crate::host::keys::cert::rollover::{self, Phase};
 use crate::host::keys::cert::{self, authkey};
 use crate::host::keys::ssh;
 use crate::host::keys::ssh::former::{self, Occasion};
+use crate::host::keys::token::Tokens;
 use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::pve;
 use crate::host::replication::Replication;
@@ -21,7 +22,7 @@ use crate::host::system::ThisMachine;
 use crate::host::terminal::output::notice;
 use crate::host::undo::journal;
 use crate::host::wait::{now, pause};
-use crate::host::{Host, memory, unix_time};
+use crate::host::{Host, clusterconf, memory, unix_time};
 
 /// Time between two turns.
 pub(super) const TURN: Duration = Duration::from_secs(3);
@@ -106,6 +107,7 @@ impl Upkeep {
                 (self.ask_at, self.pause) = (now() + 2 * TURN, TURN);
                 self.is_stopped_on_purpose = false;
                 let done = ssh::keep_ledger(&self.host)
+                    .and(self.follow_members())
                     .and(self.renew())
                     .and(self.complete_ledger());
                 memory::give_back();
@@ -118,6 +120,20 @@ impl Upkeep {
             .err()
             .filter(|it| self.last_failure.as_ref() != Some(it))?;
         Some(self.last_failure.insert(failure))
+    }
+
+    /// Takes from a node that was dropped by other means what `delnode` would have taken.
+    fn follow_members(&self) -> CommandResult {
+        ssh::revoke_dropped(&self.host)?
+            .iter()
+            .for_each(|it| notice(it));
+        for node in clusterconf::dropped_nodes(&self.host) {
+            Tokens::new(&self.host.paths).withdraw(Some(&node))?;
+        }
+        if ssh::is_listed_again(&self.host)? {
+            updatecerts::merge_keys(&self.host)?;
+        }
+        Ok(())
     }
 
     fn complete_ledger(&mut self) -> CommandResult {

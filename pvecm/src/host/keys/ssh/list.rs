@@ -126,7 +126,7 @@ fn notices(found: &KeyFiles, offer: &Offer, list: &[u8], back: &Keys) -> Vec<Str
         named(list, back).map(|keys| {
             format!(
                 "warning: the nodes log in to each other with these keys, so they are back: \
-                 {keys}; 'pvecm delnode --purge' revokes that of a node"
+                 {keys}; 'pvecm delnode' revokes that of a node"
             )
         }),
     ];

@@ -15,6 +15,7 @@
 //! | `hosts` | host keys: stored by each node, and the shared file of older clusters |
 //! | `sshd` | the server's settings |
 //! | `sharing` | ending and resuming all this on one host |
+//! | `members` | revoking the keys of a node that leaves the node list |
 //! | `purge` | removal of a former node's keys |
 //!
 //! Each node keeps two files in its directory of the cluster file system: `ssh_known_hosts` has the
@@ -32,6 +33,7 @@ pub(crate) mod hosts;
 mod late;
 mod ledger;
 mod list;
+mod members;
 mod nodes;
 mod purge;
 pub(crate) mod removed;
@@ -55,7 +57,8 @@ pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
 pub(crate) use exposed::{exposed_members, renew_root_key, root_key_is_exposed};
 pub(crate) use former::NO_HISTORY;
 pub(crate) use hosts::unmerge;
-pub(crate) use purge::{leftovers, purge};
+pub(crate) use members::{Revocation, is_listed_again, revoke_dropped};
+pub(crate) use purge::{disown, leftovers, purge};
 pub(crate) use purge::{note_removal, preview_leave, purge_own, revoke_again};
 pub(crate) use root::{fault as root_key_fault, public as root_key};
 pub(crate) use sshd::permit_root_login;

@@ -16,7 +16,7 @@ use super::{FORMER_KEYS, PINS, ROOT_KEYS, removed, root};
 use crate::cluster::value::NodeName;
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
-use crate::host::files::{self, SECRET};
+use crate::host::files::{self, PUBLIC, SECRET};
 use crate::host::lock::{LockGuard, SHARED_FILES};
 use crate::host::{Host, pve};
 
@@ -48,10 +48,31 @@ pub(crate) fn purge(host: &Host, node: &NodeName) -> CommandResult<Vec<String>> 
 pub(crate) fn note_removal(host: &Host, node: &NodeName) -> CommandResult {
     let (name, list) = (node.as_str(), KeyFiles::read(host)?.present());
     let mut keys = keys_of(host, name)?;
+    if ever_recorded(host, name)?.is_empty() {
+        // A revocation has moved them there.
+        keys.extend(removed::noted(host, name)?);
+    }
     let alike = entries(&list).filter(|it| is_by_comment(it.comment, name));
     keys.extend(&BTreeSet::from_iter(alike.map(|it| it.key)) - &keys_of_members(host, name)?);
     let changes = &mut Changes::new(host, Mode::Apply, true);
     removed::set_unpurged(changes, name, &Vec::from_iter(keys))
+}
+
+/// Takes this node's own keys out of what the cluster knows about another `name` of it. A purge of that name would
+/// otherwise find a removed node that shares them.
+///
+/// # Errors
+/// If a file cannot be read or written.
+pub(crate) fn disown(host: &Host, name: &NodeName) -> CommandResult {
+    let (name, own) = (name.as_str(), own_keys(host)?);
+    let changes = &mut Changes::new(host, Mode::Apply, true);
+    let record = recorded(host, name)?;
+    let rest = without(&record, |it| own.contains(&it.key));
+    if rest != record {
+        changes.file(&host.paths.node(name, ROOT_KEYS), &rest, PUBLIC)?;
+    }
+    let noted = &removed::noted(host, name)? - &own;
+    removed::set_unpurged(changes, name, &Vec::from_iter(noted))
 }
 
 /// Removes the keys of this node from the cluster that it is about to leave.
@@ -79,11 +100,8 @@ fn step(changes: &mut Changes<'_>, node: &NodeName) -> CommandResult<Vec<String>
         host.paths.node(name, PINS),
     );
 
-    let staying = keys_of_members(host, name)?;
-    remains.extend(until_written(changes, |changes, found| {
-        revoke(changes, &found, name, &staying)
-    })?);
-    let shared_keys = Vec::from_iter(&keys_of(host, name)? & &staying);
+    remains.extend(revoke_keys(changes, name)?);
+    let shared_keys = Vec::from_iter(&keys_of(host, name)? & &keys_of_members(host, name)?);
     if !shared_keys.is_empty() {
         removed::note(changes, name, &shared_keys)?;
     }
@@ -115,6 +133,14 @@ fn step(changes: &mut Changes<'_>, node: &NodeName) -> CommandResult<Vec<String>
         }
     }
     Ok(remains)
+}
+
+/// Revokes the keys of a node that no member shares. Returns a line for each.
+pub(super) fn revoke_keys(changes: &mut Changes<'_>, node: &str) -> CommandResult<Vec<String>> {
+    let staying = keys_of_members(changes.host(), node)?;
+    until_written(changes, |changes, found| {
+        revoke(changes, &found, node, &staying)
+    })
 }
 
 fn keys_of(host: &Host, node: &str) -> CommandResult<BTreeSet<Key>> {

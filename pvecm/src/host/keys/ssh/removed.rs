@@ -37,6 +37,13 @@ pub(super) fn set_unpurged(changes: &mut Changes<'_>, node: &str, keys: &[Key]) 
     }
 }
 
+/// The keys that were noted for a node, even if it is a member.
+pub(super) fn noted(host: &Host, node: &str) -> CommandResult<BTreeSet<Key>> {
+    let text = files::read(&host.paths.pve(UNPURGED))?.unwrap_or_default();
+    let own = entries(&text).filter(|it| it.comment == node.as_bytes());
+    Ok(own.map(|it| it.key).collect())
+}
+
 /// The keys that were noted for each node that has not joined again.
 pub(crate) fn unpurged(host: &Host) -> CommandResult<BTreeMap<String, BTreeSet<Key>>> {
     let mut all: BTreeMap<String, BTreeSet<Key>> = BTreeMap::new();
