@@ -107,6 +107,7 @@ cores -- '$bin/fuzz/explorer' --events 3 --interrupts
 cores -- '$bin/fuzz/explorer' --events 4 --extended
 cores -- '$bin/fuzz/sim' --from $SEED --histories 10000
 cores -- '$bin/fuzz/sim' --rings --from $SEED --histories 2000
+cores -- '$bin/fuzz/sim' --edits --from $SEED --histories 2000
 END
     esac
 }

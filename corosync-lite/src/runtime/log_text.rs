@@ -95,7 +95,8 @@ fn service(level: Level, text: &str) {
 /// The name of a socket in the log.
 pub(super) fn socket(id: SocketId) -> String {
     match id {
-        SocketId::Link(number) => format!("link {number}"),
+        SocketId::Link(number, _) => format!("link {number}"),
+        SocketId::Plain => "link 0".to_owned(),
         SocketId::Multicast => "multicast".to_owned(),
         SocketId::Sender => "sending".to_owned(),
     }

@@ -12,6 +12,7 @@ use corosync_os::cli::PATIENCE;
 use super::diff::version_change;
 use super::step::{self, Change, FailedChange, Node, Step};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
+use crate::cluster::value::ip;
 use crate::error::{CommandError, CommandResult};
 use crate::host::lock::LockGuard;
 use crate::host::system::{Machine, poll_for};
@@ -236,6 +237,9 @@ pub(super) fn pending(
         let mut missing = outdated(machine, conf, online)?;
         if missing.is_empty() {
             let own = machine.ring().own_id()?;
+            let entry = conf.nodes().into_iter().find(|it| it.id == Some(own));
+            let listed = entry.iter().flat_map(|it| it.addresses.values());
+            let listed = Vec::from_iter(listed.map(|text| ip(text)));
             for node in online {
                 let Some(id) = node.id.filter(|id| *id != own) else {
                     continue;
@@ -245,6 +249,15 @@ pub(super) fn pending(
                 let addresses = found.unwrap_or_else(|| node.clone()).addresses;
                 let addresses = clusterconf::resolved(conf, addresses)?;
                 missing.extend(unreachable(machine, &node.name, id, &addresses)?);
+                // corosync-lite keeps this node's old address on a link until the new one works.
+                for (link, at) in machine.ring().own_addresses(id, &addresses)? {
+                    if listed.iter().all(|it| it.is_some_and(|it| it != at)) {
+                        missing.push(format!(
+                            "node '{}' still reaches this node at '{at}' on link {link}",
+                            node.name
+                        ));
+                    }
+                }
             }
         }
         Ok(missing)

@@ -249,7 +249,7 @@ impl Pair {
             assert!(carried < STORM, "two nodes send endlessly");
             let now = self.now;
             self.node(to)
-                .handle_datagram(now, SocketId::Link(0), from, &datagram);
+                .handle_datagram(now, SocketId::Link(0, address(to)), from, &datagram);
         }
     }
 

@@ -129,7 +129,9 @@ impl Pair {
 
     fn inject(&mut self, link: u8, datagram: &[u8]) {
         let (now, from) = (self.now, address(2, link).ip());
-        let result = self.knet(1).handle_datagram(now, from, datagram);
+        let result = self
+            .knet(1)
+            .handle_datagram(now, address(1, link), from, datagram);
         self.outcome.note(&result);
         self.run_until_idle();
     }
@@ -162,10 +164,10 @@ impl Pair {
             if from == 1 && self.record.len() < RECORD_MAX {
                 self.record.push(sent.datagram.clone());
             }
-            let (now, source) = (self.now, address(from, sent.link).ip());
+            let (now, source) = (self.now, sent.path.local.ip());
             let to = self.knet(3 - from);
             // Hostile datagrams may cause it to be rejected.
-            let result = to.handle_datagram(now, source, &sent.datagram);
+            let result = to.handle_datagram(now, sent.path.remote, source, &sent.datagram);
             if let Err(discard) = result {
                 self.outcome.note(&discard);
             }
@@ -243,6 +245,7 @@ fn config(local: u32, suite: Suite) -> Config {
         local: NodeId(local),
         link_mode: LinkMode::Passive,
         links: (0..LINKS).map(|number| (number, link)).collect(),
+        own: addresses(local),
         hosts: [(NodeId(3 - local), addresses(3 - local))].into(),
         pmtud_interval: Duration::from_secs(30),
         fixed_mtu: None,

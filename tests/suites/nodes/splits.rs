@@ -1,10 +1,11 @@
 //! Saves of `corosync.conf` that could split the cluster or isolate a node, on both messaging daemons.
 
 use std::fs;
+use std::time::Duration;
 
 use nix::errno::Errno;
 use serde_json::Value;
-use tests::expect::{assert_contains, await_key, await_log, await_ok, await_view};
+use tests::expect::{assert_contains, await_key, await_log, await_ok, await_true, await_view};
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::{Corosync, Settings};
@@ -167,38 +168,121 @@ fn dropped_node_with_qdevice_is_read_only_on_lite() {
     dropped_node_is_read_only(LITE, true);
 }
 
-/// The only address of n3 is edited before n3 has the new one. Then it gets that, and these nodes restart their daemons.
+/// Saves the next version of the file with these edits, and has all nodes reload it.
+fn save(cluster: &Cluster, settings: &mut Settings, edits: &[(&str, &str)]) {
+    let edit = |text: String, (old, new): &(&str, &str)| text.replace(old, new);
+    let text = edits.iter().fold(with_nodes(settings, &NODES), edit);
+    install(cluster, 1, text.as_bytes()).unwrap();
+    let version = format!("config_version: {}$", settings.config_version);
+    for host in cluster.lab.hosts() {
+        await_ok(SYNC_DEADLINE, "the host's file", || {
+            host.sh_ok(&format!("grep '{version}' /etc/corosync/corosync.conf"))
+        });
+    }
+    // A node may write its file after the reload that the save requests. Corosync rejects some of these files.
+    cluster.lab.host(2).sh("corosync-cfgtool -R").unwrap();
+}
+
+/// Checks that a change passes from n3 to n1 in this ring.
+fn assert_member(cluster: &Cluster, ring: &str, note: &str) {
+    fs::write(cluster.path(3, "note"), note).unwrap();
+    assert_eq!(sh(cluster, 1, "cat /etc/pve/note"), note);
+    assert_eq!(ring_of(cluster), ring, "{note}");
+}
+
+fn ring_of(cluster: &Cluster) -> String {
+    QuorumView::of(cluster.lab.host(3)).unwrap().ring
+}
+
+/// Waits until all links of n3 but so many are up.
+fn await_links_down(cluster: &Cluster, count: usize) {
+    await_true(SYNC_DEADLINE, "the links of n3", || {
+        let links = cluster.lab.host(3).run("corosync-cfgtool -n");
+        links.matches("enabled connected").count() == 4 - count
+    });
+}
+
+const FIRST: (&str, &str) = ("10.77.0.3\n", "10.77.0.33\n");
+const SECOND: (&str, &str) = ("10.78.0.3\n", "10.78.0.33\n");
+const WITHOUT_FIRST: [(&str, &str); 2] = [
+    ("ring0_addr", "# ring0_addr"),
+    ("  interface {\n    linknumber: 0\n  }\n", ""),
+];
+
+/// n3 is given addresses that its host lacks. Returns the cluster with the old ones, and with n3's second link dead.
+fn wrong_addresses_isolate_no_node(settings: &mut Settings) -> Option<Cluster> {
+    // The ring must last, also when this machine pauses for a second.
+    settings.token = Duration::from_secs(2);
+    let cluster = three_nodes_with(settings)?;
+    await_links_down(&cluster, 0);
+    let ring = ring_of(&cluster);
+    save(&cluster, settings, &[FIRST]);
+    save(&cluster, settings, &[FIRST, SECOND]);
+    assert_member(&cluster, &ring, "one save for each link");
+    save(&cluster, settings, &[]);
+    await_links_down(&cluster, 0);
+    cluster.lab.set_cable(3, 1, false).unwrap();
+    await_links_down(&cluster, 2);
+    save(&cluster, settings, &[FIRST]);
+    assert_member(&cluster, &ring, "the other link is dead");
+    save(&cluster, settings, &[]);
+    Some(cluster)
+}
+
+#[test]
+fn no_edit_of_links_isolates_a_node_on_lite() {
+    let mut settings = Settings::new(3).with_messaging(LITE);
+    let cluster = or_skip!(wrong_addresses_isolate_no_node(&mut settings));
+    let ring = ring_of(&cluster);
+    save(&cluster, &mut settings, &WITHOUT_FIRST);
+    let daemon = cluster.corosync(1).unwrap();
+    await_log(SYNC_DEADLINE, daemon, "link 0 to node 3 stays in use");
+    assert_member(&cluster, &ring, "the working link is dropped");
+    cluster.lab.set_cable(3, 1, true).unwrap();
+    await_log(
+        SYNC_DEADLINE,
+        daemon,
+        "from 10.77.0.1 to 10.77.0.3 is closed",
+    );
+    cluster.lab.set_cable(3, 0, false).unwrap();
+    assert_member(&cluster, &ring, "the other link has taken over");
+}
+
+#[test]
+#[ignore = "shows what Corosync does with the same edits"]
+fn only_a_dropped_link_isolates_a_node_on_corosync() {
+    let mut settings = Settings::new(3).with_messaging(COROSYNC);
+    let cluster = or_skip!(wrong_addresses_isolate_no_node(&mut settings));
+    save(&cluster, &mut settings, &WITHOUT_FIRST);
+    cluster.await_writable(3, false).unwrap();
+}
+
+#[test]
+#[ignore = "the other tests of these edits cover each daemon"]
+fn wrong_addresses_isolate_no_node_in_a_mixed_ring() {
+    let mut settings = Settings::new(3).with_messaging("corosync-lite:corosync");
+    or_skip!(wrong_addresses_isolate_no_node(&mut settings));
+}
+
+/// The only address of n3 is edited before n3 has the new one, and its network fails for a while. Then it gets the
+/// address, and these nodes restart their daemons.
 fn new_address_waits_for_its_node(messaging: &str, restarting: &[usize]) {
     const NEW: &str = "10.77.0.33";
     let mut settings = Settings::new(3).with_messaging(messaging);
     settings.links = 1;
     let mut cluster = or_skip!(three_nodes_with(&settings));
     let old = cluster.lab.host(3).address(0);
-    let text = with_nodes(&mut settings, &NODES).replace(&old, NEW);
-    install(&cluster, 1, text.as_bytes()).unwrap();
-    for host in cluster.lab.hosts() {
-        await_ok(SYNC_DEADLINE, "the host's file", || {
-            host.sh_ok(&format!("grep {NEW} /etc/corosync/corosync.conf"))
-        });
-    }
-    // A node may have written its file after the reload that the save has requested.
-    // The tool of Corosync 3.2.0 exits with 0 after this rejection.
-    let reload = "corosync-cfgtool -R 2>&1 | grep 'Could not reload configuration'";
-    cluster.lab.host(2).run(reload);
-    for host in cluster.lab.hosts() {
-        await_key(SYNC_DEADLINE, host, "config.reload_status", 7);
-    }
-    fs::write(cluster.path(3, "note"), "n3 is still a member").unwrap();
-    assert_eq!(sh(&cluster, 1, "cat /etc/pve/note"), "n3 is still a member");
+    save(&cluster, &mut settings, &[FIRST]);
+    cluster.lab.isolate(3).unwrap();
+    cluster.await_online(1, 2).unwrap();
+    cluster.await_writable(3, false).unwrap();
+    cluster.lab.heal().unwrap();
+    settle(&cluster);
     let remedy = await_remedy(&cluster, 1, &format!("{old} for n3 on link 0"));
     assert_contains(
         &remedy,
         "give n3 the new address and restart Corosync there",
     );
-    if messaging == LITE {
-        let log = cluster.corosync(1).unwrap().log();
-        assert_contains(&log, "no link of node 3 keeps its addresses");
-    }
 
     let interface = format!("$(ip -o address show to {old} | cut -d' ' -f2)");
     let add = format!("ip address add {NEW}/24 dev {interface}");
@@ -212,6 +296,11 @@ fn new_address_waits_for_its_node(messaging: &str, restarting: &[usize]) {
     for host in cluster.lab.hosts() {
         await_key(SYNC_DEADLINE, host, "nodelist.node.2.ring0_addr", NEW);
         await_view(SYNC_DEADLINE, host, |view| view.members == NODES);
+        await_true(SYNC_DEADLINE, "links with the new address", || {
+            let links = host.run("corosync-cfgtool -n");
+            let is_old = |word: &str| word == old;
+            !links.split(['(', '-', '>', ')']).any(is_old)
+        });
     }
     settle(&cluster);
 }
@@ -223,7 +312,7 @@ fn new_address_waits_for_its_node_on_corosync() {
 
 #[test]
 fn new_address_waits_for_its_node_on_lite() {
-    new_address_waits_for_its_node(LITE, &[3]);
+    new_address_waits_for_its_node(LITE, &[]);
 }
 
 #[test]

@@ -58,7 +58,7 @@ pub use model::{
     Cipher, Config, Crypto, Device, Hash, Link, LinkMode, Node, Quorum, Switches, TieBreaker,
     Timers, Totem, Transport, Unresolved, Warning,
 };
-pub use plan::{Change, CutOff, Refused, ReloadPlan, check_connected, plan};
+pub use plan::{Change, CutOff, Refused, ReloadPlan, check_ids, plan};
 pub use reload::{Note, Refusal, Reload};
 pub use start::{check, check_change, check_encryption, check_shared};
 pub use syntax::{Document, Item, Line, Section};

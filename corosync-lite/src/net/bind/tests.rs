@@ -4,9 +4,10 @@ use crate::net::udp::tests::{out, wait_readable};
 const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
 fn spec(link: u8, port: u16) -> SocketSpec {
+    let bind = SocketAddr::new(HERE, port);
     SocketSpec {
-        id: SocketId::Link(link),
-        bind: SocketAddr::new(HERE, port),
+        id: SocketId::Link(link, bind),
+        bind,
         multicast: None,
         broadcast: false,
         dont_fragment: false,
@@ -25,17 +26,17 @@ fn sockets_follow_addresses() {
     let wanted = spec(3, free_port());
     sockets.set(vec![wanted.clone()]);
     assert!(sockets.is_incomplete());
-    let id = SocketId::Link(3);
+    let id = wanted.id;
     assert!(matches!(
         sockets.refresh(&[HERE])[..],
-        [Change::Bound(SocketId::Link(3), _)]
+        [Change::Bound(SocketId::Link(3, _), _)]
     ));
     sockets.set(vec![wanted.clone()]);
     assert!(sockets.refresh(&[HERE]).is_empty());
     assert!(!sockets.is_incomplete());
     assert!(matches!(
         sockets.refresh(&[])[..],
-        [Change::Lost(SocketId::Link(3), _)]
+        [Change::Lost(SocketId::Link(3, _), _)]
     ));
     assert!(sockets.is_incomplete());
 
@@ -54,7 +55,7 @@ fn missing_address_is_awaited_and_reported_once() {
     wanted.bind.set_ip(IpAddr::from([192, 0, 2, 1]));
     sockets.set(vec![wanted.clone()]);
     match &sockets.refresh(&[])[..] {
-        [Change::Failed(SocketId::Link(0), at, error)] => {
+        [Change::Failed(SocketId::Link(0, _), at, error)] => {
             assert_eq!(
                 (*at, error.kind()),
                 (wanted.bind, io::ErrorKind::AddrNotAvailable)
@@ -140,7 +141,7 @@ fn sockets_carry_the_code_point() {
         let mut sockets = Sockets::marking(dscp);
         sockets.set(vec![spec(0, 0)]);
         sockets.refresh(&[HERE]);
-        let socket = sockets.get(SocketId::Link(0)).unwrap();
+        let socket = sockets.get(spec(0, 0).id).unwrap();
         assert_eq!(getsockopt(socket, sockopt::Ipv4Tos), Ok(tos));
         assert_eq!(getsockopt(socket, sockopt::Priority), Ok(6));
     }

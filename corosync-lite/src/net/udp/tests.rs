@@ -7,7 +7,7 @@ fn local() -> SocketAddr {
 }
 
 fn knet(bind: SocketAddr) -> io::Result<Socket> {
-    let id = SocketId::Link(0);
+    let id = SocketId::Link(0, bind);
     Socket::open(&SocketSpec {
         id,
         bind,

@@ -407,7 +407,7 @@ impl Cfg {
     }
 
     /// Reloads on this node alone; `client` gets the result.
-    pub(super) fn reload(&mut self, client: Option<ClientId>) {
+    fn reload(&mut self, client: Option<ClientId>) {
         if self.running.is_some() {
             self.next.get_or_insert_default().extend(client);
         } else {

@@ -39,6 +39,10 @@ pub(crate) trait View {
     fn is_reachable(&self, node: NodeId) -> bool;
     /// A link to a node, if the transport has it; `knet` has no link from a node to itself.
     fn link(&self, node: NodeId, link: u8) -> Option<LinkState>;
+    /// The addresses of this node and of the other on a link. After a reload, they may still be the old ones.
+    fn ends(&self, _node: NodeId, _link: u8) -> Option<(IpAddr, IpAddr)> {
+        None
+    }
     /// How long clients may take to answer a shutdown request: the key `cfg.shutdown_timeout`.
     fn shutdown_timeout(&self) -> Duration {
         SHUTDOWN_TIMEOUT
@@ -56,6 +60,8 @@ pub(crate) struct FromConfig<'a> {
     pub members: &'a BTreeSet<NodeId>,
     /// All links of the transport; empty for transports without links.
     pub links: Vec<knet::LinkStatus>,
+    /// For those transports, the address at which each other node is reached.
+    pub plain_addresses: Option<&'a BTreeMap<NodeId, IpAddr>>,
     /// The key `cfg.shutdown_timeout` in milliseconds.
     pub shutdown_timeout_ms: Option<u32>,
 }
@@ -83,7 +89,11 @@ impl View for FromConfig<'_> {
     fn addresses(&self, node: NodeId) -> BTreeMap<u8, IpAddr> {
         let mut nodes = self.config.nodes.iter();
         let found = nodes.find(|other| other.id == node.0);
-        found.map(|node| node.addresses.clone()).unwrap_or_default()
+        let mut addresses = found.map(|node| node.addresses.clone()).unwrap_or_default();
+        if let Some(in_use) = self.plain_addresses.and_then(|all| all.get(&node)) {
+            addresses.values_mut().for_each(|it| *it = *in_use);
+        }
+        addresses
     }
 
     fn is_member(&self, node: NodeId) -> bool {
@@ -114,6 +124,12 @@ impl View for FromConfig<'_> {
             connected: state.up,
             mtu: u32::try_from(state.data_room).unwrap_or(u32::MAX),
         })
+    }
+
+    fn ends(&self, node: NodeId, link: u8) -> Option<(IpAddr, IpAddr)> {
+        let mut links = self.links.iter();
+        let found = links.find(|state| state.host == node && state.link == link);
+        found.map(|state| (state.local.ip(), state.remote.ip()))
     }
 
     fn shutdown_timeout(&self) -> Duration {
@@ -163,11 +179,17 @@ pub(super) fn ring_status(view: &dyn View) -> Vec<(String, String)> {
 
 /// All links to a node; `None` for an unknown node.
 pub(super) fn node_status(node: NodeId, view: &dyn View) -> Option<NodeStatus> {
-    let addresses = view.addresses(node);
+    let mut addresses = view.addresses(node);
     if addresses.is_empty() {
         return None;
     }
-    let own = view.addresses(view.local());
+    let mut own = view.addresses(view.local());
+    for number in 0..knet::MAX_LINKS {
+        if let Some((from, to)) = view.ends(node, number) {
+            own.insert(number, from);
+            addresses.insert(number, to);
+        }
+    }
     let mut links = vec![LinkStatus::default(); 1 + usize::from(*addresses.keys().next_back()?)];
     for (number, address) in &addresses {
         if let Some(link) = links.get_mut(usize::from(*number)) {

@@ -106,6 +106,7 @@ fn link() -> knet::LinkStatus {
     knet::LinkStatus {
         host: NodeId(2),
         link: 1,
+        local: "10.77.1.1:5405".parse().unwrap(),
         remote: "10.77.1.2:5405".parse().unwrap(),
         up: true,
         usable: true,

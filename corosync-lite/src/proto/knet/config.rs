@@ -1,7 +1,7 @@
 //! Settings of the transport.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::suite::Suite;
@@ -14,6 +14,24 @@ pub(crate) const MAX_LINKS: u8 = 8;
 /// Addresses of a host by link number.
 pub type Addresses = BTreeMap<u8, SocketAddr>;
 
+/// A link to one host, with the addresses of its ends. After a reload, a link can have several for a while.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Path {
+    /// The link's number.
+    pub link: u8,
+    /// The address of this node's socket.
+    pub local: SocketAddr,
+    /// The host's address.
+    pub remote: SocketAddr,
+}
+
+impl Path {
+    /// Whether a datagram that arrived at this socket from this address came over it.
+    pub(super) fn carries(&self, at: SocketAddr, from: IpAddr) -> bool {
+        self.local == at && self.remote.ip() == from
+    }
+}
+
 /// Settings of the transport.
 #[derive(Debug)]
 pub struct Config {
@@ -23,6 +41,8 @@ pub struct Config {
     pub link_mode: LinkMode,
     /// Settings of each link.
     pub links: BTreeMap<u8, LinkConfig>,
+    /// The addresses of this node.
+    pub own: Addresses,
     /// The other nodes with their addresses.
     pub hosts: BTreeMap<NodeId, Addresses>,
     /// Interval of path MTU discovery.

@@ -1,9 +1,10 @@
 //! A remote host: its links, link selection, and received data.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use super::Path;
 use super::defrag::{Defrag, DuplicateFilter};
 use super::host_keys::HostKeys;
 use super::link::Link;
@@ -28,7 +29,7 @@ pub enum LinkMode {
 /// A remote host.
 #[derive(Debug)]
 pub(super) struct Host {
-    pub(super) links: BTreeMap<u8, Link>,
+    pub(super) links: BTreeMap<Path, Link>,
     pub(super) duplicates: DuplicateFilter,
     pub(super) defrag: Defrag,
     pub(super) keys: HostKeys,
@@ -76,12 +77,12 @@ impl Host {
         }
     }
 
-    /// Takes down a link whose time is up, and returns its number. One at a time, as the last link may
+    /// Takes down a link whose time is up, and returns its path. One at a time, as the last link may
     /// have longer.
-    pub(super) fn expire_link(&mut self, now: Instant) -> Option<u8> {
+    pub(super) fn expire_link(&mut self, now: Instant) -> Option<Path> {
         self.mark_last_link();
         let mut links = self.links.iter_mut();
-        links.find_map(|(number, link)| link.handle_timeout(now).then_some(*number))
+        links.find_map(|(path, link)| link.handle_timeout(now).then_some(*path))
     }
 
     /// Whether the host is up but runs no daemon: no link is left, and on at least one of them the host
@@ -97,13 +98,19 @@ impl Host {
 
     /// Whether this is one of the host's addresses.
     pub(super) fn has_address(&self, from: IpAddr) -> bool {
-        self.links.values().any(|link| link.remote.ip() == from)
+        self.links.keys().any(|path| path.remote.ip() == from)
     }
 
     /// Counts an authentic datagram for the link on which it arrived.
-    pub(super) fn count_received(&mut self, from: IpAddr, body: &Body<'_>, bytes: u64) {
-        let mut links = self.links.values_mut();
-        if let Some(link) = links.find(|link| link.remote.ip() == from) {
+    pub(super) fn count_received(
+        &mut self,
+        at: SocketAddr,
+        from: IpAddr,
+        body: &Body<'_>,
+        bytes: u64,
+    ) {
+        let mut links = self.links.iter_mut();
+        if let Some((_, link)) = links.find(|(path, _)| path.carries(at, from)) {
             let amount = link.traffic.of_body(body);
             amount.received += 1;
             amount.received_bytes += bytes;
@@ -111,15 +118,18 @@ impl Host {
     }
 
     /// Handles a ping from this host. Returns `true` if this node should send one back soon.
-    pub(super) fn handle_ping(&mut self, now: Instant, ping: &Ping) -> bool {
+    pub(super) fn handle_ping(&mut self, now: Instant, path: Path, ping: &Ping) -> bool {
         let has_sent = |since| now.saturating_duration_since(since) > LATE_PING;
         if ping.seq != 0 {
             self.note_sent(now);
         } else if ping.timed && self.sent_since.is_some_and(has_sent) {
             self.handle_restart();
         }
-        let link = self.links.get_mut(&ping.link);
-        link.is_some_and(|link| link.handle_ping(now))
+        let link = self.links.get_mut(&path);
+        link.is_some_and(|link| {
+            link.standing.note_ping(now, ping.time);
+            link.handle_ping(now)
+        })
     }
 
     /// Whether the host has restarted since the last call.
@@ -145,24 +155,26 @@ impl Host {
     }
 
     /// Calls `send` for each link that carries the next datagram.
-    pub(super) fn choose(&mut self, mode: LinkMode, mut send: impl FnMut(u8, &Link)) {
-        let usable = || self.links.iter().filter(|(_, link)| link.is_usable());
+    pub(super) fn choose(&mut self, mode: LinkMode, mut send: impl FnMut(Path)) {
+        let may_carry =
+            |(path, link): &(&Path, &Link)| link.is_usable() && !self.is_replaced(**path, link);
+        let usable = || self.links.iter().filter(may_carry);
         let least = usable().map(|(_, link)| link.loss.rank()).min();
         let good = || usable().filter(|(_, link)| Some(link.loss.rank()) == least);
         match mode {
-            LinkMode::Active => usable().for_each(|(id, link)| send(*id, link)),
+            LinkMode::Active => usable().for_each(|(path, _)| send(*path)),
             LinkMode::Passive => {
                 // `max_by_key` returns the last of equal elements, so iterate in reverse.
                 let best = good().rev().max_by_key(|(_, link)| link.config.priority);
-                if let Some((id, link)) = best {
-                    send(*id, link);
+                if let Some((path, _)) = best {
+                    send(*path);
                 }
             }
             LinkMode::RoundRobin => {
-                let next = good().find(|(id, _)| **id >= self.turn);
-                if let Some((id, link)) = next.or_else(|| good().next()) {
-                    send(*id, link);
-                    self.turn = *id + 1;
+                let next = good().find(|(path, _)| path.link >= self.turn);
+                if let Some((&path, _)) = next.or_else(|| good().next()) {
+                    send(path);
+                    self.turn = path.link + 1;
                 }
             }
         }

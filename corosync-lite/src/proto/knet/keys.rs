@@ -114,9 +114,9 @@ impl Knet {
             is_reported: false,
             ahead: None,
         });
-        for (from, datagram) in self.undecrypted.take(now) {
+        for ((at, from), datagram) in self.undecrypted.take(now) {
             // Dropped datagrams are counted.
-            self.handle_datagram(now, from, &datagram).ok();
+            self.handle_datagram(now, at, from, &datagram).ok();
         }
         self.refresh(now);
     }
@@ -332,9 +332,9 @@ impl Knet {
         }
         let newer: Vec<_> = self.outbox.seal.newer().collect();
         for (node, host) in &self.hosts {
-            for (number, link) in &host.links {
+            for path in host.links.keys() {
                 for suite in &newer {
-                    let to = Destination::new(*node, *number, link);
+                    let to = Destination::new(*node, *path);
                     self.outbox.announce(&mut self.stats, to, *suite);
                 }
             }

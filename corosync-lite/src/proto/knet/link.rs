@@ -12,10 +12,10 @@
 //! within 0.2 s.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::Discard;
+use super::handover::Standing;
 use super::loss::Loss;
 use super::pmtud::Pmtud;
 use super::stats::{Latencies, Traffic};
@@ -68,7 +68,7 @@ pub enum LinkDownReason {
     NoPong,
     /// The kernel could not send on the link.
     SendFailed,
-    /// The link was removed from the configuration.
+    /// The host was removed from the configuration.
     Removed,
 }
 
@@ -78,7 +78,7 @@ pub(super) type PingTime = [u8; 16];
 /// One link to one host.
 #[derive(Debug)]
 pub(super) struct Link {
-    pub(super) remote: SocketAddr,
+    pub(super) standing: Standing,
     pub(super) config: LinkConfig,
     pub(super) pmtud: Pmtud,
     pub(super) traffic: Traffic,
@@ -130,15 +130,9 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(
-        remote: SocketAddr,
-        config: LinkConfig,
-        pmtud: Pmtud,
-        grid: Instant,
-        now: Instant,
-    ) -> Self {
+    pub(super) fn new(config: LinkConfig, pmtud: Pmtud, grid: Instant, now: Instant) -> Self {
         Self {
-            remote,
+            standing: Standing::default(),
             config,
             pmtud,
             traffic: Traffic::default(),
@@ -174,6 +168,15 @@ impl Link {
 
     pub(super) fn is_up(&self) -> bool {
         self.up_since.is_some()
+    }
+
+    pub(super) fn up_since(&self) -> Option<Instant> {
+        self.up_since
+    }
+
+    /// When the latest ping was sent that has been answered.
+    pub(super) fn answered(&self) -> Option<Instant> {
+        self.answered
     }
 
     /// Whether the next pong brings the link up. The other end may be up already.
@@ -218,6 +221,12 @@ impl Link {
     /// host is pinged.
     pub(super) fn expect_pings(&mut self, now: Instant, is_expected: bool) {
         self.peer_pinged = is_expected.then(|| self.peer_pinged.unwrap_or(now));
+    }
+
+    /// Watches a new link as closely as another one to its host.
+    pub(super) fn watch_like(&mut self, now: Instant, other: &Self) {
+        self.watch(other.is_watched);
+        self.expect_pings(now, other.expects_pings());
     }
 
     pub(super) fn expects_pings(&self) -> bool {
@@ -380,6 +389,7 @@ impl Link {
         }
         self.open_since.get_or_insert(now);
         self.count_missed(sent);
+        self.standing.note_pong();
         self.last_pong = Some(now);
         self.heard = now;
         self.unanswered = 0;
@@ -485,9 +495,8 @@ mod tests {
     use crate::proto::knet::tests::{MS, base, net::link_config};
 
     fn link() -> Link {
-        let remote = "10.0.0.1:5405".parse().unwrap();
         let pmtud = Pmtud::new(576, 30_000 * MS, None);
-        Link::new(remote, link_config(), pmtud, base(), base())
+        Link::new(link_config(), pmtud, base(), base())
     }
 
     /// Sends each ping when due for `time`, and answers it after `latency`, if given.

@@ -18,6 +18,7 @@
 mod compression;
 mod config;
 mod defrag;
+mod handover;
 mod host;
 mod host_keys;
 mod keys;
@@ -38,12 +39,13 @@ mod undecrypted;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-pub use config::{Addresses, Config, ConfigError};
+pub(crate) use config::MAX_LINKS;
+pub use config::{Addresses, Config, ConfigError, Path};
 pub(crate) use defrag::MAX_MESSAGE_LEN;
 pub use host::LinkMode;
 pub(crate) use keys::KeyStep;
@@ -129,30 +131,29 @@ impl Knet {
             undecrypted: Undecrypted::default(),
             key_change: None,
         };
-        for (host, addresses) in config.hosts {
-            knet.set_host(now, host, &addresses)?;
-        }
+        knet.set_addresses(now, &config.own, &config.hosts)?;
         Ok(knet)
     }
 
-    /// Handles a datagram received from `from`.
+    /// Handles a datagram that the socket with the address `at` has received from `from`.
     ///
     /// # Errors
     /// The reason why it was dropped. It has already been counted; the caller need not act.
     pub fn handle_datagram(
         &mut self,
         now: Instant,
+        at: SocketAddr,
         from: IpAddr,
         datagram: &[u8],
     ) -> Result<(), Discard> {
         self.stats.received += 1;
         let from = from.to_canonical();
         let mut opened = std::mem::take(&mut self.opened);
-        let result = self.open_datagram(now, from, datagram, &mut opened);
+        let result = self.open_datagram(now, at, from, datagram, &mut opened);
         self.opened = opened;
         // The old suite may authenticate a datagram of the next one, but not decrypt it.
         if matches!(result, Err(Discard::Unauthentic | Discard::Malformed)) {
-            self.undecrypted.keep(now, from, datagram);
+            self.undecrypted.keep(now, (at, from), datagram);
         }
         if let Err(reason) = result {
             self.stats.drops.count(reason);
@@ -177,8 +178,11 @@ impl Knet {
     /// Handles the kernel's rejection of a datagram.
     pub fn handle_send_failure(&mut self, now: Instant, sent: &Transmit, failure: SendFailure) {
         self.stats.send_failures += 1;
-        let host = self.hosts.get_mut(&sent.host);
-        let Some(link) = host.and_then(|host| host.links.get_mut(&sent.link)) else {
+        let Some(host) = self.hosts.get_mut(&sent.host) else {
+            return;
+        };
+        let expects_socket = host.expects_socket(sent.path);
+        let Some(link) = host.links.get_mut(&sent.path) else {
             return;
         };
         link.traffic.of_purpose(sent.purpose).refused += 1;
@@ -186,9 +190,7 @@ impl Knet {
             SendFailure::Other => {
                 link.is_blocked = true;
                 // Only pings tell whether that lasts, and whether the other links work.
-                if let Some(host) = self.hosts.get_mut(&sent.host) {
-                    host.links.values_mut().for_each(Link::hurry);
-                }
+                host.links.values_mut().for_each(Link::hurry);
             }
             SendFailure::TooLarge { mtu } => {
                 let probe = match sent.purpose {
@@ -198,21 +200,17 @@ impl Knet {
                 link.pmtud.handle_too_large(now, probe, mtu);
             }
             SendFailure::Reported => link.suspect(now),
+            SendFailure::Refused if !expects_socket => link.suspect(now),
             SendFailure::Refused => {
                 link.refuse(now);
                 // The program uses the same port on its other links.
-                if let Some(host) = self.hosts.get_mut(&sent.host) {
-                    host.links.values_mut().for_each(Link::hurry);
-                }
+                host.links.values_mut().for_each(Link::hurry);
             }
             SendFailure::ReportedTooLarge => link.pmtud.handle_report(now),
             SendFailure::LinkUnusable => {
                 if link.take_down(now) {
-                    self.events.push_back(Event::LinkDown {
-                        host: sent.host,
-                        link: sent.link,
-                        reason: LinkDownReason::SendFailed,
-                    });
+                    let event = host.went_down(sent.host, sent.path, LinkDownReason::SendFailed);
+                    self.events.extend(event);
                 }
             }
         }
@@ -258,7 +256,7 @@ impl Knet {
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         let transmit = self.outbox.pop()?;
         let host = self.hosts.get_mut(&transmit.host);
-        if let Some(link) = host.and_then(|host| host.links.get_mut(&transmit.link)) {
+        if let Some(link) = host.and_then(|host| host.links.get_mut(&transmit.path)) {
             let amount = link.traffic.of_purpose(transmit.purpose);
             amount.sent += 1;
             amount.sent_bytes += byte_count(&transmit.datagram);
@@ -298,18 +296,20 @@ impl Knet {
         self.stats
     }
 
-    /// All links to all hosts.
+    /// All links to all hosts, with the addresses in use. A link that the configuration has dropped is among them
+    /// while it is needed.
     pub fn links(&self) -> impl Iterator<Item = LinkStatus> + '_ {
         self.hosts.iter().flat_map(|(host, state)| {
-            state.links.iter().map(|(number, link)| LinkStatus {
+            state.current().map(|(path, link)| LinkStatus {
                 host: *host,
-                link: *number,
-                remote: link.remote,
+                link: path.link,
+                local: path.local,
+                remote: path.remote,
                 up: link.is_up(),
                 usable: link.is_usable(),
                 latency: link.measured_latency(),
                 mtu: link.pmtud.mtu(),
-                data_room: data_room(&self.outbox.seal, link),
+                data_room: data_room(&self.outbox.seal, *path, link),
                 ups: link.ups(),
                 downs: link.downs(),
                 traffic: link.traffic,
@@ -323,10 +323,10 @@ impl Knet {
     pub(crate) fn take_loss_changes(&mut self) -> Vec<(NodeId, u8, Option<u8>)> {
         let mut changes = Vec::new();
         for (node, host) in &mut self.hosts {
-            for (number, link) in &mut host.links {
+            for (path, link) in &mut host.links {
                 let percent = link.loss.percent();
                 if std::mem::replace(&mut link.was_lossy, percent.is_some()) != percent.is_some() {
-                    changes.push((*node, *number, percent));
+                    changes.push((*node, path.link, percent));
                 }
             }
         }
@@ -373,15 +373,12 @@ impl Knet {
         self.announce_keys(now);
         let time = self.ping_time(now);
         for (node, host) in &mut self.hosts {
-            while let Some(link) = host.expire_link(now) {
-                self.events.push_back(Event::LinkDown {
-                    host: *node,
-                    link,
-                    reason: LinkDownReason::NoPong,
-                });
+            while let Some(path) = host.expire_link(now) {
+                let event = host.went_down(*node, path, LinkDownReason::NoPong);
+                self.events.extend(event);
             }
-            for (number, link) in &mut host.links {
-                let to = Destination::new(*node, *number, link);
+            for (path, link) in &mut host.links {
+                let to = Destination::new(*node, *path);
                 if link.ping_due(now) {
                     self.outbox.ping(&mut self.stats, to, link, now, time, true);
                 }
@@ -403,7 +400,9 @@ impl Knet {
     fn refresh(&mut self, now: Instant) {
         let mut room: Option<usize> = None;
         let mut deadline = self.announcement();
+        let mut has_closed = false;
         for (node, host) in &mut self.hosts {
+            has_closed |= host.hand_over(now, *node, &mut self.events);
             host.mark_last_link();
             let reachable = host.is_reachable();
             if reachable != host.reachable {
@@ -416,11 +415,11 @@ impl Knet {
                     Event::HostDown(*node)
                 });
             }
-            for (number, link) in &mut host.links {
+            for (path, link) in &mut host.links {
                 if let Some((from, to)) = link.pmtud.take_narrowed() {
                     self.events.push_back(Event::PathNarrowed {
                         host: *node,
-                        link: *number,
+                        link: path.link,
                         from,
                         to,
                     });
@@ -428,13 +427,16 @@ impl Knet {
                 let next = link.deadline(now);
                 deadline = Some(deadline.map_or(next, |deadline| deadline.min(next)));
                 if link.is_usable() {
-                    let fits = data_room(&self.outbox.seal, link);
+                    let fits = data_room(&self.outbox.seal, *path, link);
                     room = Some(room.map_or(fits, |room| room.min(fits)));
                 }
             }
         }
         self.data_room = room.unwrap_or(FALLBACK_DATA_ROOM).max(1);
         self.deadline = deadline;
+        if has_closed {
+            self.note_sources();
+        }
     }
 }
 
@@ -443,7 +445,7 @@ fn byte_count(datagram: &[u8]) -> u64 {
 }
 
 /// Payload per datagram on this link.
-fn data_room(seal: &Seal, link: &Link) -> usize {
-    let datagram = usize::from(link.pmtud.mtu()).saturating_sub(overhead(link.remote));
+fn data_room(seal: &Seal, path: Path, link: &Link) -> usize {
+    let datagram = usize::from(link.pmtud.mtu()).saturating_sub(overhead(path.remote));
     seal.data_room(datagram)
 }

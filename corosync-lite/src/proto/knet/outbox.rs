@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 
+use super::Path;
 use super::link::{Link, PingTime};
 use super::seal::Seal;
 use super::stats::{Purpose, Stats};
@@ -24,10 +25,8 @@ const POOL_BLOCK: usize = 65_536;
 pub struct Transmit {
     /// The destination host.
     pub host: NodeId,
-    /// The link whose socket must be used.
-    pub link: u8,
-    /// The destination address.
-    pub to: SocketAddr,
+    /// The link, the socket that must be used, and the destination address.
+    pub path: Path,
     /// Its purpose.
     pub purpose: Purpose,
     /// Its bytes, shared between copies to several hosts.
@@ -38,17 +37,12 @@ pub struct Transmit {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Destination {
     pub(super) host: NodeId,
-    pub(super) link: u8,
-    pub(super) to: SocketAddr,
+    pub(super) path: Path,
 }
 
 impl Destination {
-    pub(super) fn new(host: NodeId, number: u8, link: &Link) -> Self {
-        Self {
-            host,
-            link: number,
-            to: link.remote,
-        }
+    pub(super) fn new(host: NodeId, path: Path) -> Self {
+        Self { host, path }
     }
 }
 
@@ -146,8 +140,7 @@ impl Outbox {
         stats.queued += 1;
         self.queue.push_back(Transmit {
             host: destination.host,
-            link: destination.link,
-            to: destination.to,
+            path: destination.path,
             purpose,
             datagram,
         });
@@ -174,8 +167,9 @@ impl Outbox {
         time: PingTime,
         timed: bool,
     ) {
+        let time = link.standing.marked(time);
         let ping = Ping {
-            link: destination.link,
+            link: destination.path.link,
             time,
             seq: self.seq,
             timed,
@@ -200,7 +194,7 @@ impl Outbox {
 
     /// Shows a host that this node holds a newer suite, and asks whether the host does.
     pub(super) fn announce(&mut self, stats: &mut Stats, destination: Destination, suite: SuiteId) {
-        let (link, size) = (destination.link, suite.announcement());
+        let (link, size) = (destination.path.link, suite.announcement());
         let pmtud = Pmtud { link, size };
         let body = Body::PmtudProbe { pmtud, filling: 0 };
         if let Some(datagram) = self.sealed(stats, body, Some(suite)) {
@@ -211,9 +205,9 @@ impl Outbox {
     /// A probe whose IP packet has at most `size` bytes, and is smaller by less than a cipher
     /// block.
     pub(super) fn probe(&mut self, stats: &mut Stats, destination: Destination, size: u16) {
-        let room = usize::from(size).saturating_sub(overhead(destination.to));
+        let room = usize::from(size).saturating_sub(overhead(destination.path.remote));
         let pmtud = Pmtud {
-            link: destination.link,
+            link: destination.path.link,
             size,
         };
         let filling = self.seal.packet_room(room).saturating_sub(PMTUD_LEN);

@@ -5,7 +5,7 @@
 //! A packet is accepted if it comes from a configured address, is authentic, names that address's node and link, and
 //! does not repeat the bytes of a recent one.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use super::host::Host;
 use super::link::Link;
 use super::outbox::Destination;
 use super::suite::ANNOUNCEMENTS;
-use super::{Discard, Event, Knet, byte_count};
+use super::{Discard, Event, Knet, Path, byte_count};
 use crate::wire::NodeId;
 use crate::wire::knet::{Body, DataHeader, Packet, Ping, Pmtud};
 
@@ -27,6 +27,7 @@ impl Knet {
     pub(super) fn open_datagram(
         &mut self,
         now: Instant,
+        at: SocketAddr,
         from: IpAddr,
         datagram: &[u8],
         opened: &mut Vec<u8>,
@@ -46,7 +47,7 @@ impl Knet {
         self.note_key(now, node, suite, &packet.body);
         let host = self.hosts.get_mut(&node).ok_or(Discard::UnknownHost)?;
         host.heard_at = Some(now);
-        host.count_received(from, &packet.body, byte_count(datagram));
+        host.count_received(at, from, &packet.body, byte_count(datagram));
         self.stats.opened += u64::from(self.outbox.seal.is_keyed());
         let fingerprint = Fingerprint::of(datagram);
         // A ping shows whether it has restarted.
@@ -63,11 +64,11 @@ impl Knet {
                 self.deliver(node, message, header.fragments > 1)
             }
             Body::Ping(ping) => {
-                let destination = control_link(node, host, ping.link, from)?;
+                let path = control_path(host, ping.link, at, from)?;
                 if !host.duplicates.insert(fingerprint) {
                     return Err(Discard::Duplicate);
                 }
-                let is_sooner = host.handle_ping(now, &ping);
+                let is_sooner = host.handle_ping(now, path, &ping);
                 if host.is_ignored(now) {
                     return Err(Discard::Unreachable);
                 }
@@ -75,6 +76,7 @@ impl Knet {
                 if host.take_restart() {
                     self.events.push_back(Event::HostRestarted(node));
                 }
+                let destination = Destination::new(node, path);
                 self.outbox.pong(&mut self.stats, destination, ping);
                 if is_sooner {
                     self.run_links(now);
@@ -84,13 +86,20 @@ impl Knet {
                 }
                 Ok(())
             }
-            Body::Pong(ping) => self.handle_pong(now, node, from, ping),
+            Body::Pong(ping) => {
+                let path = control_path(host, ping.link, at, from)?;
+                self.handle_pong(now, node, path, ping)
+            }
             Body::PmtudProbe { pmtud, .. } => {
-                let destination = control_link(node, host, pmtud.link, from)?;
+                let destination = Destination::new(node, control_path(host, pmtud.link, at, from)?);
                 self.outbox.probe_reply(&mut self.stats, destination, pmtud);
                 Ok(())
             }
-            Body::PmtudReply(pmtud) => self.handle_probe_reply(now, node, from, pmtud),
+            Body::PmtudReply(pmtud) if pmtud.size < ANNOUNCEMENTS => Ok(()),
+            Body::PmtudReply(pmtud) => {
+                let path = control_path(host, pmtud.link, at, from)?;
+                self.handle_probe_reply(now, node, path, pmtud)
+            }
         }
     }
 
@@ -124,21 +133,17 @@ impl Knet {
         &mut self,
         now: Instant,
         node: NodeId,
-        from: IpAddr,
+        path: Path,
         ping: Ping,
     ) -> Result<(), Discard> {
         let host = self.hosts.get_mut(&node).ok_or(Discard::UnknownHost)?;
-        control_link(node, host, ping.link, from)?;
-        let link = host.links.get_mut(&ping.link);
+        let link = host.links.get_mut(&path);
         let link = link.ok_or(Discard::UnknownLink)?;
         let came_up = link.handle_pong(now, ping.time)?;
         // The daemon runs, whatever its host has reported on any link.
         host.links.values_mut().for_each(|it| it.refused_at = None);
         if came_up {
-            self.events.push_back(Event::LinkUp {
-                host: node,
-                link: ping.link,
-            });
+            self.events.extend(host.came_up(node, path));
             self.run_links(now);
         } else {
             // The pong is no longer late, so its wake-up can be cancelled.
@@ -151,15 +156,11 @@ impl Knet {
         &mut self,
         now: Instant,
         node: NodeId,
-        from: IpAddr,
+        path: Path,
         pmtud: Pmtud,
     ) -> Result<(), Discard> {
-        if pmtud.size < ANNOUNCEMENTS {
-            return Ok(());
-        }
         let host = self.hosts.get_mut(&node).ok_or(Discard::UnknownHost)?;
-        control_link(node, host, pmtud.link, from)?;
-        let link = host.links.get_mut(&pmtud.link);
+        let link = host.links.get_mut(&path);
         let link = link.ok_or(Discard::UnknownLink)?;
         link.pmtud
             .handle_reply(now, pmtud.size)
@@ -169,18 +170,16 @@ impl Knet {
     }
 }
 
-/// The link on which to answer a control packet.
-fn control_link(
-    node: NodeId,
-    host: &Host,
-    number: u8,
-    from: IpAddr,
-) -> Result<Destination, Discard> {
-    let link = host.links.get(&number).ok_or(Discard::UnknownLink)?;
-    if link.remote.ip() != from {
-        return Err(Discard::WrongSource);
-    }
-    Ok(Destination::new(node, number, link))
+/// The path of a control packet that names this link. Its answer takes the same one.
+fn control_path(host: &Host, number: u8, at: SocketAddr, from: IpAddr) -> Result<Path, Discard> {
+    let mut paths = host
+        .links
+        .keys()
+        .filter(|path| path.link == number)
+        .peekable();
+    paths.peek().ok_or(Discard::UnknownLink)?;
+    let found = paths.find(|path| path.carries(at, from));
+    found.copied().ok_or(Discard::WrongSource)
 }
 
 /// Returns a message if this packet completes it.

@@ -1,6 +1,6 @@
 //! Configuration changes at run time.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::config::{check_link, wire_id};
@@ -8,42 +8,39 @@ use super::host::Host;
 use super::link::{Link, LinkConfig, LinkDownReason};
 use super::outbox::smallest_mtu;
 use super::pmtud::Pmtud;
-use super::{Addresses, ConfigError, Event, Knet};
+use super::{Addresses, ConfigError, Event, Knet, Path};
 use crate::wire::NodeId;
 
 impl Knet {
-    /// Adds a host or changes its addresses. Links with unchanged addresses are not disturbed.
+    /// Sets the hosts, and the addresses of all nodes. A host that stays keeps each of its paths until a
+    /// replacement has answered (see `handover.rs`).
     ///
     /// # Errors
-    /// If the node ID is invalid or a link is not configured. Nothing is changed in that case.
-    pub(crate) fn set_host(
+    /// If a node ID is invalid or a link is not configured. Nothing is changed in that case.
+    pub(crate) fn set_addresses(
         &mut self,
         now: Instant,
-        node: NodeId,
-        addresses: &Addresses,
+        own: &Addresses,
+        hosts: &BTreeMap<NodeId, Addresses>,
     ) -> Result<(), ConfigError> {
-        wire_id(node)?;
-        if node == self.local {
-            return Err(ConfigError::Local(node));
+        let paths = |(node, addresses): (&NodeId, _)| {
+            Ok((*node, self.new_paths(now, own, *node, addresses)?))
+        };
+        let listed: Result<Vec<_>, ConfigError> = hosts.iter().map(paths).collect();
+        for (node, paths) in listed? {
+            let host = self.hosts.entry(node).or_insert_with(Host::new);
+            host.list(now, paths);
         }
-        let unknown = |link: &&u8| !self.link_configs.contains_key(link);
-        if let Some(link) = addresses.keys().find(unknown) {
-            return Err(ConfigError::UnknownLink {
-                host: node,
-                link: *link,
-            });
-        }
-        let host = self.hosts.entry(node).or_insert_with(Host::new);
-        let stays = |number: u8, link: &Link| addresses.get(&number) == Some(&link.remote);
-        remove_links(&mut self.events, node, host, stays);
-        for (number, remote) in addresses {
-            if let Some(config) = self.link_configs.get(number)
-                && !host.links.contains_key(number)
-            {
-                let smallest = smallest_mtu(*remote);
-                let pmtud = Pmtud::new(smallest, self.pmtud_interval, self.fixed_mtu);
-                host.links
-                    .insert(*number, Link::new(*remote, *config, pmtud, self.epoch, now));
+        for (node, host) in self
+            .hosts
+            .extract_if(.., |node, _| !hosts.contains_key(node))
+        {
+            for (path, _) in host.current().filter(|(_, link)| link.is_up()) {
+                let event = host.went_down(node, *path, LinkDownReason::Removed);
+                self.events.extend(event);
+            }
+            if host.reachable {
+                self.events.push_back(Event::HostDown(node));
             }
         }
         self.note_sources();
@@ -51,16 +48,36 @@ impl Knet {
         Ok(())
     }
 
-    /// Removes a host.
-    pub(crate) fn remove_host(&mut self, now: Instant, node: NodeId) {
-        if let Some(mut host) = self.hosts.remove(&node) {
-            remove_links(&mut self.events, node, &mut host, |_, _| false);
-            if host.reachable {
-                self.events.push_back(Event::HostDown(node));
+    /// The paths to a host with these addresses, all down. A link on which this node has no address has none.
+    fn new_paths(
+        &self,
+        now: Instant,
+        own: &Addresses,
+        host: NodeId,
+        addresses: &Addresses,
+    ) -> Result<Vec<(Path, Link)>, ConfigError> {
+        wire_id(host)?;
+        if host == self.local {
+            return Err(ConfigError::Local(host));
+        }
+        let mut paths = Vec::new();
+        for (&link, &remote) in addresses {
+            let config = self.link_configs.get(&link);
+            let config = config.ok_or(ConfigError::UnknownLink { host, link })?;
+            if let Some(&local) = own.get(&link) {
+                let pmtud = Pmtud::new(smallest_mtu(remote), self.pmtud_interval, self.fixed_mtu);
+                let state = Link::new(*config, pmtud, self.epoch, now);
+                paths.push((
+                    Path {
+                        link,
+                        local,
+                        remote,
+                    },
+                    state,
+                ));
             }
         }
-        self.note_sources();
-        self.refresh(now);
+        Ok(paths)
     }
 
     /// Adds a link or changes its settings, with immediate effect.
@@ -75,28 +92,22 @@ impl Knet {
     ) -> Result<(), ConfigError> {
         check_link(number, &config)?;
         self.link_configs.insert(number, config);
-        for host in self.hosts.values_mut() {
-            if let Some(link) = host.links.get_mut(&number) {
-                link.config = config;
-            }
+        let links = self.hosts.values_mut().flat_map(|it| &mut it.links);
+        for (_, link) in links.filter(|(path, _)| path.link == number) {
+            link.config = config;
         }
         self.refresh(now);
         Ok(())
     }
 
-    /// Removes a link from all hosts.
-    pub(crate) fn remove_link(&mut self, now: Instant, number: u8) {
-        self.link_configs.remove(&number);
-        for (node, host) in &mut self.hosts {
-            remove_links(&mut self.events, *node, host, |other, _| other != number);
-        }
-        self.note_sources();
-        self.refresh(now);
+    /// All open paths with their hosts, also those that the configuration has dropped.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = (NodeId, Path)> {
+        let hosts = self.hosts.iter();
+        hosts.flat_map(|(node, host)| host.links.keys().map(|path| (*node, *path)))
     }
 
-    fn note_sources(&mut self) {
-        let links = self.hosts.values().flat_map(|host| host.links.values());
-        self.sources = links.map(|link| link.remote.ip()).collect();
+    pub(super) fn note_sources(&mut self) {
+        self.sources = self.paths().map(|(_, path)| path.remote.ip()).collect();
     }
 
     /// Changes the link mode.
@@ -112,29 +123,9 @@ impl Knet {
             return;
         }
         (self.pmtud_interval, self.fixed_mtu) = (interval, fixed);
-        let links = self.hosts.values_mut().flat_map(|it| it.links.values_mut());
-        links.for_each(|link| {
-            link.pmtud = Pmtud::new(smallest_mtu(link.remote), interval, fixed);
-        });
+        for (path, link) in self.hosts.values_mut().flat_map(|it| &mut it.links) {
+            link.pmtud = Pmtud::new(smallest_mtu(path.remote), interval, fixed);
+        }
         self.refresh(now);
     }
-}
-
-fn remove_links(
-    events: &mut VecDeque<Event>,
-    node: NodeId,
-    host: &mut Host,
-    stays: impl Fn(u8, &Link) -> bool,
-) {
-    host.links.retain(|number, link| {
-        let stays = stays(*number, link);
-        if !stays && link.is_up() {
-            events.push_back(Event::LinkDown {
-                host: node,
-                link: *number,
-                reason: LinkDownReason::Removed,
-            });
-        }
-        stays
-    });
 }

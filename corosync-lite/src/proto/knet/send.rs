@@ -63,8 +63,8 @@ impl Knet {
             }
             // Grouped by host, so that the kernel can send them in one call.
             for datagram in &datagrams {
-                host.choose(self.link_mode, |link_number, link| {
-                    let to = Destination::new(*node, link_number, link);
+                host.choose(self.link_mode, |path| {
+                    let to = Destination::new(*node, path);
                     self.outbox
                         .push(&mut self.stats, to, purpose, datagram.clone());
                 });
@@ -78,8 +78,8 @@ impl Knet {
     fn ping_all(&mut self, now: Instant) {
         let time = self.ping_time(now);
         for (node, host) in &mut self.hosts {
-            for (number, link) in &mut host.links {
-                let to = Destination::new(*node, *number, link);
+            for (path, link) in &mut host.links {
+                let to = Destination::new(*node, *path);
                 self.outbox
                     .ping(&mut self.stats, to, link, now, time, false);
             }

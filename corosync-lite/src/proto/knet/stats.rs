@@ -167,6 +167,8 @@ pub struct LinkStatus {
     pub host: NodeId,
     /// The link's number.
     pub link: u8,
+    /// This node's address on this link.
+    pub local: SocketAddr,
     /// The host's address on this link.
     pub remote: SocketAddr,
     /// Whether the link is up, that is, pongs are arriving.
@@ -198,6 +200,7 @@ impl LinkStatus {
         Self {
             host,
             link,
+            local: SocketAddr::new(address, 0),
             remote: SocketAddr::new(address, 0),
             up: true,
             usable: true,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{LinkDownReason, MAX_MESSAGE_LEN};
+use super::{LinkDownReason, MAX_MESSAGE_LEN, Path};
 use crate::wire::NodeId;
 
 /// The recipients of a message.
@@ -54,6 +54,20 @@ pub enum Event {
         from: u16,
         /// The new IP packet size.
         to: u16,
+    },
+    /// A path that the configuration has dropped is still needed, as its replacement does not answer. Reported once.
+    PathKept {
+        /// The host at the other end.
+        host: NodeId,
+        /// The dropped path.
+        path: Path,
+    },
+    /// A path that the configuration has dropped is closed, as its replacement has answered.
+    PathClosed {
+        /// The host at the other end.
+        host: NodeId,
+        /// The dropped path.
+        path: Path,
     },
     /// Packets must be smaller from now on; recently sent ones may be lost.
     SmallerPackets,

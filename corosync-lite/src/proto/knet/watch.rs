@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::host::Host;
 use super::link::Link;
-use super::{Event, Knet, LinkDownReason};
+use super::{Knet, LinkDownReason};
 use crate::wire::NodeId;
 
 /// What the links to a host show together.
@@ -91,14 +91,11 @@ impl Knet {
             if !lost.contains(node) {
                 continue;
             }
-            for (number, link) in &mut host.links {
-                if link.take_down(now) {
-                    self.events.push_back(Event::LinkDown {
-                        host: *node,
-                        link: *number,
-                        reason: LinkDownReason::NoPong,
-                    });
-                }
+            let links = host.links.iter_mut();
+            let were_up = links.filter_map(|(path, link)| link.take_down(now).then_some(*path));
+            for path in Vec::from_iter(were_up) {
+                let event = host.went_down(*node, path, LinkDownReason::NoPong);
+                self.events.extend(event);
             }
         }
         self.refresh(now);

@@ -76,6 +76,10 @@ impl Node {
                 from,
                 to,
             }),
+            knet::Event::PathKept { host, path } => {
+                self.log_line(log_text::of_kept_path(host, path))
+            }
+            knet::Event::PathClosed { host, path } => self.path_closed(now, host, path),
             // Nodes request missing messages while the token circulates, not while it is held.
             knet::Event::SmallerPackets => self.srp.wake(now),
             knet::Event::HostUp(node) => {
@@ -304,7 +308,6 @@ impl Node {
                 sync::Output::Done(ring) => {
                     self.srp.sync_done(now, ring);
                     self.log(Log::Synchronized(ring));
-                    self.resume_postponed_reload();
                 }
             }
             self.drain_services(now);

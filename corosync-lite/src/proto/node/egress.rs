@@ -164,7 +164,9 @@ impl Egress {
 
     /// A link went down. Datagrams waiting for it would block the others.
     pub(super) fn forget_link(&mut self, node: NodeId, link: u8) {
-        let stays = |it: &Transmit| it.node != node || it.socket != SocketId::Link(link);
+        let stays = |it: &Transmit| {
+            it.node != node || !matches!(it.socket, SocketId::Link(number, _) if number == link)
+        };
         self.first.retain(stays);
         self.messages.retain(stays);
         self.waiting = self.messages.iter().map(|it| it.datagram.len()).sum();
@@ -184,7 +186,7 @@ mod tests {
 
     fn datagram(purpose: Purpose, len: usize) -> Transmit {
         Transmit {
-            socket: SocketId::Link(0),
+            socket: SocketId::Plain,
             to: ([10, 0, 0, 2], 5405).into(),
             node: NodeId(2),
             purpose,

@@ -4,13 +4,30 @@ use super::Node;
 use super::log::Level;
 use crate::config::Note;
 use crate::proto::cpg::Log as CpgLog;
-use crate::proto::knet::KeyStep;
+use crate::proto::knet::{KeyStep, Path};
 use crate::proto::quorum::{Log as QuorumLog, Status};
 use crate::proto::srp::BackOffNews;
 use crate::proto::{cfg, cmap};
 use crate::wire::NodeId;
 
 type Line = (Level, String);
+
+pub(super) fn of_kept_path(node: NodeId, path: Path) -> Line {
+    let (link, from, to) = (path.link, path.local.ip(), path.remote.ip());
+    let text = format!(
+        "reload: link {link} to node {node} stays in use from {from} to {to}, as the node does not answer where the \
+         file lists it; a node that restarts may be isolated, so correct the file or the network"
+    );
+    (Level::Warn, text)
+}
+
+pub(super) fn of_closed_path(node: NodeId, path: Path) -> Line {
+    let (link, from, to) = (path.link, path.local.ip(), path.remote.ip());
+    let text = format!(
+        "reload: node {node} answers where the file lists it; link {link} from {from} to {to} is closed"
+    );
+    (Level::Info, text)
+}
 
 pub(super) fn of_cpg(log: &CpgLog) -> Line {
     let text = match log {

@@ -14,7 +14,6 @@
 //! | `services` | requests, messages and outputs of the services |
 //! | `reload` | configuration changes at run time |
 //! | `missed_reload` | catches up with a key change whose reload message was lost |
-//! | `postponed_reload` | catches up with a reload that would have isolated a member |
 //! | `rekey` | key changes; messages held back during a reload |
 //! | `liveness` | the failure detector |
 //! | `unreadable` | reports dropped datagrams; keeps away from nodes that it cannot read |
@@ -47,7 +46,6 @@ mod liveness;
 mod log;
 pub(crate) mod log_text;
 mod missed_reload;
-mod postponed_reload;
 mod rekey;
 mod reload;
 mod request;
@@ -67,7 +65,6 @@ use self::facts::{Connection, Facts, facts};
 use self::liveness::Liveness;
 pub use self::log::{Level, Log};
 use self::missed_reload::MissedReload;
-use self::postponed_reload::PostponedReload;
 use self::rekey::Deferred;
 pub use self::request::{ClientEvent, Request, Response, Service};
 use self::send_queues::SendQueues;
@@ -130,7 +127,6 @@ pub struct Node {
     /// Set while a changed configuration is being read.
     deferred: Deferred,
     missed_reload: MissedReload,
-    postponed_reload: Option<PostponedReload>,
     /// Outputs that precede the next datagram.
     urgent: VecDeque<Output>,
     outputs: VecDeque<Output>,
@@ -185,7 +181,6 @@ impl Node {
             leaving: None,
             deferred: Deferred::default(),
             missed_reload: MissedReload::default(),
-            postponed_reload: None,
             urgent: VecDeque::new(),
             outputs: VecDeque::new(),
         })
@@ -194,7 +189,15 @@ impl Node {
     /// The sockets that the node needs. [`Output::Sockets`] reports changes.
     #[must_use]
     pub fn sockets(&self) -> Vec<SocketSpec> {
-        settings::sockets(&self.config)
+        let mut sockets = settings::sockets(&self.config);
+        // A path that the configuration has dropped keeps its socket.
+        for (_, path) in self.transport.knet().into_iter().flat_map(Knet::paths) {
+            let socket = settings::socket_of_link(path.link, path.local);
+            if !sockets.contains(&socket) {
+                sockets.push(socket);
+            }
+        }
+        sockets
     }
 
     /// Starts to look for other nodes. The caller must have tried to open the sockets.
@@ -215,7 +218,7 @@ impl Node {
     ) {
         if socket != SocketId::Sender {
             let from = from.ip().to_canonical();
-            if let Err(reason) = self.transport.handle_datagram(now, from, datagram) {
+            if let Err(reason) = self.transport.handle_datagram(now, socket, from, datagram) {
                 self.note_dropped(now, from, reason);
                 if matches!(reason, Discard::Unauthentic | Discard::Malformed) {
                     self.suspect_missed_reload(now, from);

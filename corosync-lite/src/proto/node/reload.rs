@@ -1,27 +1,27 @@
-//! Configuration changes at run time.
+//! Configuration changes at run time. None of them cuts off a listed node, as the transport keeps the addresses and
+//! links in use until those of the new file have answered.
 
 use std::time::Instant;
 
 use super::log::Level;
-use super::postponed_reload::PostponedReload;
 use super::surface::Output;
-use super::{Node, log_text};
-use crate::config::{Change, Refusal, Reload, ReloadPlan};
+use super::{Node, log_text, settings};
+use crate::config::{Change, Refusal, Reload, ReloadPlan, check_ids};
 use crate::proto::cfg::Reloaded;
-use crate::proto::keys;
+use crate::proto::{keys, knet};
+use crate::wire::NodeId;
 
 impl Node {
     /// Applies a configuration that was read after [`Output::Reload`] and compared with
-    /// [`Node::config`]. One that would isolate a member is refused, and read again when that member has left.
+    /// [`Node::config`]. One that gives a member another ID is refused.
     pub fn reload(&mut self, now: Instant, reload: &Reload) {
-        if let Err(cut_off) = self.check_members(&reload.plan.config) {
-            let postponed = PostponedReload::new(&reload.plan.config, &self.members);
-            return self.refuse_reload(now, &Refusal::CutOff(cut_off), Some(postponed));
+        let is_member = |id| self.members.contains(&NodeId(id));
+        if let Err(cut_off) = check_ids(&self.config, &reload.plan.config, is_member) {
+            return self.reload_failed(now, &Refusal::CutOff(cut_off));
         }
         if !self.accepts_file(Some(reload)) {
             return;
         }
-        self.postponed_reload = None;
         self.apply(now, &reload.plan, true);
         for note in &reload.notes {
             self.log_line(log_text::of_reload(note));
@@ -44,17 +44,22 @@ impl Node {
 
     /// The configuration could not be read or is invalid; the running one is kept.
     pub fn reload_failed(&mut self, now: Instant, refusal: &Refusal) {
-        self.refuse_reload(now, refusal, None);
-    }
-
-    fn refuse_reload(&mut self, now: Instant, refusal: &Refusal, later: Option<PostponedReload>) {
         if !self.accepts_file(None) {
             return;
         }
-        self.postponed_reload = later;
         self.log_line((Level::Error, format!("reload refused: {refusal}")));
         self.cmap.reloaded(Err(refusal));
         self.finish(now, Reloaded::Refused);
+    }
+
+    /// The transport has closed a path that the configuration had dropped.
+    pub(super) fn path_closed(&mut self, now: Instant, node: NodeId, path: knet::Path) {
+        self.log_line(log_text::of_closed_path(node, path));
+        self.unreadable.excuse(now, node, path.remote.ip());
+        let socket = settings::socket_of_link(path.link, path.local);
+        if !self.sockets().contains(&socket) {
+            self.outputs.push_back(Output::Sockets);
+        }
     }
 
     /// Continues with the messages received in the meantime, unless another reload follows.
@@ -76,7 +81,7 @@ impl Node {
             // The configuration was checked, so only the cryptographic library can reject it.
             self.log_line((Level::Error, format!("transport: {error}")));
         }
-        let parameters = super::settings::ring(&config);
+        let parameters = settings::ring(&config);
         self.srp.reconfigure(parameters);
         if is_reload || plan.changes.contains(&Change::Quorum) {
             self.quorum.reload(&config);

@@ -31,6 +31,7 @@ impl Node {
                     config: &self.config,
                     members: &self.members,
                     links: self.transport.links(),
+                    plain_addresses: self.transport.plain_addresses(),
                     shutdown_timeout_ms: self.cmap.shutdown_timeout_ms(),
                 };
                 self.cfg.handle_request(now, client, request, &facts);

@@ -1,5 +1,6 @@
 //! Derives the settings of the components and the sockets from a configuration.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -77,14 +78,12 @@ fn ms(n: u32) -> Duration {
 /// Settings of the multi-link transport.
 pub(super) fn knet(config: &Config, local: NodeId) -> Result<knet::Config, NodeError> {
     let links = config.links.iter();
-    let others = config.nodes.iter().filter(|node| node.id != local.0);
     Ok(knet::Config {
         local,
         link_mode: link_mode(config.totem.link_mode),
         links: links.map(|(number, it)| (*number, link(it))).collect(),
-        hosts: others
-            .map(|node| (NodeId(node.id), addresses(config, node)))
-            .collect(),
+        own: own_addresses(config),
+        hosts: hosts(config, local),
         pmtud_interval: pmtud_interval(config),
         fixed_mtu: fixed_mtu(config),
         suite: suite(config)?,
@@ -109,8 +108,21 @@ fn link_mode(mode: config::LinkMode) -> knet::LinkMode {
     }
 }
 
-/// A node's addresses, by link.
-pub(super) fn addresses(config: &Config, node: &config::Node) -> knet::Addresses {
+/// This node's addresses, by link.
+pub(super) fn own_addresses(config: &Config) -> knet::Addresses {
+    let own = config.local_node();
+    own.map(|node| addresses(config, node)).unwrap_or_default()
+}
+
+/// The other nodes with their addresses.
+pub(super) fn hosts(config: &Config, local: NodeId) -> BTreeMap<NodeId, knet::Addresses> {
+    let others = config.nodes.iter().filter(|node| node.id != local.0);
+    others
+        .map(|node| (NodeId(node.id), addresses(config, node)))
+        .collect()
+}
+
+fn addresses(config: &Config, node: &config::Node) -> knet::Addresses {
     let addresses = node.addresses.iter();
     addresses
         .filter_map(|(number, address)| {
@@ -160,6 +172,17 @@ pub(super) fn plain(config: &Config, local: NodeId) -> plain::Config {
     }
 }
 
+/// The socket of the multi-link transport for a link at this address.
+pub(super) fn socket_of_link(link: u8, bind: SocketAddr) -> SocketSpec {
+    SocketSpec {
+        id: SocketId::Link(link, bind),
+        bind,
+        multicast: None,
+        broadcast: false,
+        dont_fragment: true,
+    }
+}
+
 /// The sockets for a configuration.
 pub(super) fn sockets(config: &Config) -> Vec<SocketSpec> {
     let Some(node) = config.local_node() else {
@@ -170,21 +193,27 @@ pub(super) fn sockets(config: &Config) -> Vec<SocketSpec> {
         let Some(link) = config.links.get(number) else {
             continue;
         };
+        if config.totem.transport == Transport::Knet {
+            sockets.push(socket_of_link(
+                *number,
+                SocketAddr::new(*address, link.port),
+            ));
+            continue;
+        }
         let mut bound = |id, ip: IpAddr, port, multicast| {
             sockets.push(SocketSpec {
                 id,
                 bind: SocketAddr::new(ip, port),
                 multicast,
                 broadcast: link.multicast == Some(IpAddr::V4(Ipv4Addr::BROADCAST)),
-                dont_fragment: config.totem.transport == Transport::Knet,
+                dont_fragment: false,
             });
         };
-        bound(SocketId::Link(*number), *address, link.port, None);
+        bound(SocketId::Plain, *address, link.port, None);
         match (config.totem.transport, link.multicast) {
-            (Transport::Knet, _) => continue,
             (Transport::Udpu, _) => bound(SocketId::Sender, *address, 0, None),
-            (Transport::Udp, None) => {}
-            (Transport::Udp, Some(group)) => {
+            (_, None) => {}
+            (_, Some(group)) => {
                 let membership = Some(Multicast {
                     group,
                     interface: *address,

@@ -18,8 +18,10 @@ pub enum SocketId {
     /// Receives datagrams to all nodes, if the transport uses multicast. Must be drained before the
     /// others, as the token must not overtake the messages sent before it.
     Multicast,
-    /// Sends and receives the datagrams of one link.
-    Link(u8),
+    /// Sends and receives the datagrams of one link at this address. A link has several while its address changes.
+    Link(u8, SocketAddr),
+    /// The same for a transport that has only one link.
+    Plain,
     /// Only sends, from its own port.
     Sender,
 }

@@ -45,17 +45,23 @@ impl TransportCore {
     pub(super) fn handle_datagram(
         &mut self,
         now: Instant,
+        socket: SocketId,
         from: IpAddr,
         datagram: &[u8],
     ) -> Result<(), knet::Discard> {
-        match self {
-            Self::Knet(knet) => knet.handle_datagram(now, from, datagram),
-            Self::Plain(plain) => plain
-                .handle_datagram(from, datagram)
-                .map_err(|it| match it {
-                    plain::Discard::UnknownSource => knet::Discard::UnknownSource,
-                    plain::Discard::TooLong => knet::Discard::Malformed,
-                }),
+        match (self, socket) {
+            (Self::Knet(knet), SocketId::Link(_, at)) => {
+                knet.handle_datagram(now, at, from, datagram)
+            }
+            (Self::Knet(_), _) => Ok(()),
+            (Self::Plain(plain), _) => {
+                plain
+                    .handle_datagram(from, datagram)
+                    .map_err(|it| match it {
+                        plain::Discard::UnknownSource => knet::Discard::UnknownSource,
+                        plain::Discard::TooLong => knet::Discard::Malformed,
+                    })
+            }
         }
     }
 
@@ -66,11 +72,15 @@ impl TransportCore {
         failure: SendFailure,
     ) {
         match (self, sent.socket) {
-            (Self::Knet(knet), SocketId::Link(link)) => {
+            (Self::Knet(knet), SocketId::Link(link, local)) => {
+                let remote = sent.to;
                 let sent = knet::Transmit {
                     host: sent.node,
-                    link,
-                    to: sent.to,
+                    path: knet::Path {
+                        link,
+                        local,
+                        remote,
+                    },
                     purpose: sent.purpose,
                     datagram: Bytes::new(),
                 };
@@ -82,13 +92,26 @@ impl TransportCore {
     }
 
     /// The node with this address.
-    pub(super) fn node_at(&self, socket: SocketId, to: SocketAddr) -> Option<NodeId> {
-        let (Self::Knet(knet), SocketId::Link(number)) = (self, socket) else {
+    pub(super) fn node_at(&self, socket: SocketId, remote: SocketAddr) -> Option<NodeId> {
+        let (Self::Knet(knet), SocketId::Link(link, local)) = (self, socket) else {
             return None;
         };
-        let mut links = knet.links();
-        let found = links.find(|link| link.link == number && link.remote == to);
-        found.map(|link| link.host)
+        let wanted = knet::Path {
+            link,
+            local,
+            remote,
+        };
+        knet.paths()
+            .find(|(_, path)| *path == wanted)
+            .map(|(node, _)| node)
+    }
+
+    /// The address at which each other node is reached, if the transport has only one link.
+    pub(super) fn plain_addresses(&self) -> Option<&BTreeMap<NodeId, IpAddr>> {
+        match self {
+            Self::Knet(_) => None,
+            Self::Plain(plain) => Some(plain.in_use()),
+        }
     }
 
     /// The transport, if it is the one that monitors links and has keys.
@@ -156,8 +179,8 @@ impl TransportCore {
             Self::Knet(knet) => {
                 let sent = knet.poll_transmit()?;
                 Some(Transmit {
-                    socket: SocketId::Link(sent.link),
-                    to: sent.to,
+                    socket: SocketId::Link(sent.path.link, sent.path.local),
+                    to: sent.path.remote,
                     node: sent.host,
                     purpose: sent.purpose,
                     datagram: sent.datagram,
@@ -167,7 +190,7 @@ impl TransportCore {
                 let sent = plain.poll_transmit()?;
                 Some(Transmit {
                     socket: match sent.origin {
-                        Origin::Bound => SocketId::Link(0),
+                        Origin::Bound => SocketId::Plain,
                         Origin::Sender => SocketId::Sender,
                     },
                     to: sent.to,
@@ -201,7 +224,7 @@ impl TransportCore {
         }
     }
 
-    /// Applies a new configuration; links with unchanged addresses are not disturbed. New keys are
+    /// Applies a new configuration; an old address stays in use until the new one has answered. New keys are
     /// accepted at once, and used after [`Knet::change_keys`].
     pub(super) fn reconfigure(
         &mut self,
@@ -220,21 +243,11 @@ impl TransportCore {
         if rekey {
             knet.load_keys(now, settings::suite(config)?);
         }
-        let old: Vec<_> = knet.links().map(|link| (link.host, link.link)).collect();
         for (number, link) in &config.links {
             knet.set_link(now, *number, settings::link(link))?;
         }
-        for node in config.nodes.iter().filter(|node| node.id != local.0) {
-            knet.set_host(now, NodeId(node.id), &settings::addresses(config, node))?;
-        }
-        for (host, link) in old {
-            if !config.nodes.iter().any(|node| node.id == host.0) {
-                knet.remove_host(now, host);
-            }
-            if !config.links.contains_key(&link) {
-                knet.remove_link(now, link);
-            }
-        }
+        let own = settings::own_addresses(config);
+        knet.set_addresses(now, &own, &settings::hosts(config, local))?;
         let interval = settings::pmtud_interval(config);
         knet.set_mtu(now, interval, settings::fixed_mtu(config));
         Ok(())

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use super::Node;
 use super::log::Level;
-use crate::proto::knet::Discard;
+use crate::proto::knet::{Discard, Knet};
 use crate::wire::NodeId;
 
 /// So many datagrams show that a fault persists, if the gaps between them are shorter than this.
@@ -83,6 +83,12 @@ impl Unreadable {
         self.messages.remove(&node);
         self.ignored.remove(&node);
     }
+
+    /// This node has closed its path to this address of a node. The node does so a moment later, and pings until then.
+    pub(super) fn excuse(&mut self, now: Instant, node: NodeId, address: IpAddr) {
+        self.datagrams.remove(&node);
+        self.strangers.insert(address, now);
+    }
 }
 
 impl Node {
@@ -124,11 +130,15 @@ impl Node {
         }
     }
 
-    /// The listed node with this address.
+    /// The node that is still reached at this address, or is listed with it.
     pub(super) fn node_with(&self, address: IpAddr) -> Option<NodeId> {
         let mut nodes = self.config.nodes.iter();
         let found = nodes.find(|node| node.addresses.values().any(|it| *it == address));
-        found.map(|node| NodeId(node.id))
+        let mut paths = self.transport.knet().into_iter().flat_map(Knet::paths);
+        let reached = paths.find(|(_, path)| path.remote.ip() == address);
+        reached
+            .map(|(node, _)| node)
+            .or(found.map(|node| NodeId(node.id)))
     }
 
     fn note_stranger(&mut self, now: Instant, from: IpAddr) {

@@ -8,7 +8,9 @@
 //! Messages from a node to itself never leave it. Other nodes are identified only by their address,
 //! without the port; any sender that can use such an address is trusted.
 //!
-//! Invariant: with the filter enabled, datagrams from unlisted addresses are dropped.
+//! A node whose address a reload changes is reached at the old one until it sends from the new one.
+//!
+//! Invariant: with the filter enabled, datagrams from other addresses than these are dropped.
 
 #[cfg(test)]
 mod tests;
@@ -20,6 +22,7 @@ use bytes::Bytes;
 
 use super::srp::DATAGRAM_LEN_MAX;
 use crate::wire::NodeId;
+use crate::wire::srp::sender;
 
 /// Length of the send queue; further datagrams are dropped and counted.
 const QUEUED_MAX: usize = 65_536;
@@ -98,6 +101,8 @@ pub struct Stats {
 #[derive(Debug)]
 pub(crate) struct Plain {
     config: Config,
+    /// The address at which each node is reached.
+    in_use: BTreeMap<NodeId, IpAddr>,
     outbox: VecDeque<Transmit>,
     delivered: VecDeque<Bytes>,
     stats: Stats,
@@ -108,6 +113,7 @@ impl Plain {
     #[must_use]
     pub(crate) fn new(config: Config) -> Self {
         Self {
+            in_use: config.nodes.clone(),
             config,
             outbox: VecDeque::new(),
             delivered: VecDeque::new(),
@@ -117,7 +123,15 @@ impl Plain {
 
     /// Applies new settings.
     pub(crate) fn reconfigure(&mut self, config: Config) {
+        let in_use =
+            |(node, listed): (&NodeId, &IpAddr)| (*node, *self.in_use.get(node).unwrap_or(listed));
+        self.in_use = config.nodes.iter().map(in_use).collect();
         self.config = config;
+    }
+
+    /// The address at which each other node is reached.
+    pub(crate) fn in_use(&self) -> &BTreeMap<NodeId, IpAddr> {
+        &self.in_use
     }
 
     /// Handles a datagram received from `from`.
@@ -126,7 +140,13 @@ impl Plain {
     /// The reason why it was dropped. It has already been counted; the caller need not act.
     pub(crate) fn handle_datagram(&mut self, from: IpAddr, datagram: &[u8]) -> Result<(), Discard> {
         self.stats.received += 1;
-        let result = self.check(from.to_canonical(), datagram);
+        let from = from.to_canonical();
+        if let Some(node) = sender(datagram)
+            && self.config.nodes.get(&node) == Some(&from)
+        {
+            self.in_use.insert(node, from);
+        }
+        let result = self.check(from, datagram);
         match result {
             Ok(()) => self.delivered.push_back(Bytes::copy_from_slice(datagram)),
             Err(_) => self.stats.dropped += 1,
@@ -135,7 +155,7 @@ impl Plain {
     }
 
     fn check(&self, from: IpAddr, datagram: &[u8]) -> Result<(), Discard> {
-        if self.config.filter && !self.config.nodes.values().any(|node| *node == from) {
+        if self.config.filter && !self.in_use.values().any(|node| *node == from) {
             return Err(Discard::UnknownSource);
         }
         if datagram.len() > DATAGRAM_LEN_MAX {
@@ -169,7 +189,7 @@ impl Plain {
                     Some(_) => Origin::Sender,
                     None => Origin::Bound,
                 };
-                match self.config.nodes.get(&node).copied() {
+                match self.in_use.get(&node).copied() {
                     Some(address) => self.push(origin, address, node, payload),
                     None => self.stats.not_sent += 1,
                 }
@@ -177,7 +197,7 @@ impl Plain {
             Target::Others => match self.config.group {
                 Some(group) => self.push(Origin::Sender, group, NodeId::NONE, payload),
                 None => {
-                    let nodes: Vec<_> = self.config.nodes.iter().map(|(n, a)| (*n, *a)).collect();
+                    let nodes: Vec<_> = self.in_use.iter().map(|(n, a)| (*n, *a)).collect();
                     for (node, address) in nodes {
                         self.push(Origin::Sender, address, node, payload);
                     }

@@ -80,6 +80,28 @@ fn source_filter_drops_unlisted_senders() {
 }
 
 #[test]
+fn old_address_stays_until_its_node_sends_from_the_new_one() {
+    let mut plain = plain(None);
+    let mut moved = plain.config.clone();
+    moved.nodes.insert(NodeId(3), address(33));
+    plain.reconfigure(moved);
+    let (ordered, join) = (1, 3);
+    for (kind, node, from, in_use) in [
+        (join, 3, 3, 3),
+        (join, 1, 33, 3),
+        (ordered, 3, 33, 3),
+        (join, 3, 33, 33),
+        (join, 3, 3, 33),
+    ] {
+        let datagram = [0x70, 0xC0, 3, kind, 0, node, 0, 0, 0];
+        let result = plain.handle_datagram(address(from), &datagram);
+        assert_eq!(result.is_ok(), from == in_use);
+        plain.send(Target::Node(NodeId(3)), &Bytes::from_static(b"x"));
+        assert_eq!(sent(&mut plain)[0].1.ip(), address(in_use));
+    }
+}
+
+#[test]
 fn node_without_address_is_no_error() {
     let mut plain = plain(None);
     plain.send(Target::Node(NodeId(9)), &Bytes::from_static(b"x"));

@@ -349,6 +349,17 @@ pub(crate) fn is_mcast(datagram: &[u8]) -> bool {
     matches!(datagram, [0x70, 0xC0, VERSION, 1, ..])
 }
 
+/// The node that a datagram claims to come from. An ordered message does not tell, as any member may retransmit it.
+#[must_use]
+pub(crate) fn sender(datagram: &[u8]) -> Option<NodeId> {
+    match *datagram {
+        [0x70, 0xC0, VERSION, _, _, a, b, c, d, ..] if !is_mcast(datagram) => {
+            Some(NodeId(u32::from_le_bytes([a, b, c, d])))
+        }
+        _ => None,
+    }
+}
+
 impl Message {
     /// Decodes a datagram. Data after the end of the message is ignored, except in a multicast,
     /// whose body extends to the end.

@@ -34,6 +34,9 @@ struct Arguments {
     /// Simulate complete corosync-lite daemons instead of pmxcfs on a model of Corosync
     #[arg(long)]
     rings: bool,
+    /// Simulate complete corosync-lite daemons whose addresses and links are edited while links fail
+    #[arg(long, conflicts_with_all = ["rings", "nodes", "slow", "fault"])]
+    edits: bool,
     /// Number of nodes of each history; the seed determines it if not given
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=128))]
     nodes: Option<u32>,
@@ -77,8 +80,8 @@ impl Counts {
         self.rings.add(other.rings);
     }
 
-    fn text(&self, rings: bool) -> String {
-        if rings {
+    fn text(&self, arguments: &Arguments) -> String {
+        if arguments.rings || arguments.edits {
             format!("{:?}", self.rings)
         } else {
             format!("{:?}", self.replicas)
@@ -90,7 +93,12 @@ impl Counts {
 fn run(seed: u64, arguments: &Arguments) -> Outcome {
     SEED.set(seed);
     let mut counts = Counts::default();
-    let (steps, hash, failure) = if arguments.rings {
+    let (steps, hash, failure) = if arguments.edits {
+        let world = ring::World::new(ring::Options::draw_for_edits(seed));
+        let report = if arguments.log { world.loud() } else { world }.run_edits();
+        counts.rings = report.counts;
+        (report.steps, report.hash, report.failure_text())
+    } else if arguments.rings {
         let world = ring::World::new(ring::Options::draw_sized(seed, arguments.nodes));
         let report = if arguments.log { world.loud() } else { world }.run();
         counts.rings = report.counts;
@@ -110,10 +118,7 @@ fn run(seed: u64, arguments: &Arguments) -> Outcome {
         (report.steps, report.hash, report.failure_text())
     };
     Outcome {
-        line: format!(
-            "steps {steps} hash {hash:016x} {}",
-            counts.text(arguments.rings)
-        ),
+        line: format!("steps {steps} hash {hash:016x} {}", counts.text(arguments)),
         failure,
         counts,
     }
@@ -188,7 +193,7 @@ fn campaign(first: u64, last: u64, limit: Duration, arguments: &Arguments) -> Ex
     println!(
         "{count} histories in {:.1} s, {}",
         start.elapsed().as_secs_f64(),
-        counts.text(arguments.rings)
+        counts.text(arguments)
     );
     if failed.load(Ordering::Relaxed) {
         ExitCode::FAILURE

@@ -1,5 +1,6 @@
 //! The configuration files of the nodes, and the hosts on which they are read.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use corosync_lite::config::{Config, Host};
@@ -13,10 +14,12 @@ pub struct Cluster {
     pub version: u64,
     /// The IDs in the node list.
     pub nodes: Vec<u32>,
-    /// A node that is listed with addresses which its host does not have.
-    pub moved: Option<u32>,
+    /// The addresses that differ from those with which the hosts begin, by node and link.
+    pub moved: BTreeMap<(u32, u8), IpAddr>,
     /// Number of links.
     pub links: u8,
+    /// Those of them that the file leaves out.
+    pub dropped: BTreeSet<u8>,
     /// Token timeout in milliseconds.
     pub token_ms: u64,
     /// Number of the current key, a single digit.
@@ -52,8 +55,9 @@ impl Cluster {
         Self {
             version: 1,
             nodes: (1..=nodes).collect(),
-            moved: None,
+            moved: BTreeMap::new(),
             links: 1,
+            dropped: BTreeSet::new(),
             token_ms: 3000,
             key: 1,
             transport,
@@ -76,6 +80,24 @@ impl Cluster {
     /// Returns whether the traffic is encrypted or authenticated.
     pub(super) fn is_sealed(&self) -> bool {
         self.crypto.is_some()
+    }
+
+    /// Returns the address of a node on a link, even if the link is dropped.
+    pub(super) fn address(&self, node: u32, link: u8) -> IpAddr {
+        let moved = self.moved.get(&(node, link)).copied();
+        moved.unwrap_or_else(|| address(node, link))
+    }
+
+    /// Returns the listed addresses of a node, by link.
+    pub(super) fn addresses(&self, node: u32) -> BTreeMap<u8, IpAddr> {
+        let links = (0..self.links).filter(|link| !self.dropped.contains(link));
+        links.map(|link| (link, self.address(node, link))).collect()
+    }
+
+    /// Returns whether a node has the address of another host on this link.
+    pub(super) fn is_swapped(&self, link: u8) -> bool {
+        let mut nodes = self.nodes.iter();
+        nodes.any(|node| place(self.address(*node, link)).0 != *node)
     }
 
     /// Returns the text of the file.
@@ -107,9 +129,8 @@ impl Cluster {
         text.push_str("}\nnodelist {\n");
         for &id in &self.nodes {
             text.push_str(&format!("node {{\nnodeid: {id}\nname: n{id}\n"));
-            let host = if self.moved == Some(id) { id + 100 } else { id };
-            for link in 0..self.links {
-                text.push_str(&format!("ring{link}_addr: {}\n", address(host, link)));
+            for (link, address) in self.addresses(id) {
+                text.push_str(&format!("ring{link}_addr: {address}\n"));
             }
             text.push_str("}\n");
         }
@@ -161,10 +182,15 @@ impl Host for Machine {
     }
 }
 
-/// Returns the address of a node on a link.
+/// Returns the address with which a node begins on a link.
 pub(super) fn address(node: u32, link: u8) -> IpAddr {
+    other_address(node, link, 0)
+}
+
+/// Returns one of the addresses that a node can have on a link.
+pub(super) fn other_address(node: u32, link: u8, number: u8) -> IpAddr {
     let last = u8::try_from(node).unwrap_or(u8::MAX);
-    IpAddr::V4(Ipv4Addr::new(10, 0, link, last))
+    IpAddr::V4(Ipv4Addr::new(10, number, link, last))
 }
 
 /// Returns the node and the link of an address.

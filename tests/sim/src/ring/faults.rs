@@ -187,7 +187,8 @@ impl World {
         self.cut(ways, 10_000);
     }
 
-    fn ways_of(&mut self, id: u32) -> Vec<Way> {
+    /// The paths of one link of a node, to all others or to one.
+    pub(super) fn ways_of(&mut self, id: u32) -> Vec<Way> {
         let link = self.some_link();
         let one = self.rng.chance(500);
         let chosen = 1 + u32::try_from(self.rng.below(self.options.nodes.into())).unwrap_or(0);
@@ -303,9 +304,13 @@ impl World {
         for member in &mut self.members {
             member.file = self.cluster.clone();
         }
-        if self.member(id).awake().is_none() || self.member(id).is_blocked {
-            return;
+        if self.member(id).awake().is_some() && !self.member(id).is_blocked {
+            self.ask_for_reload(id);
         }
+    }
+
+    /// Lets a client of a node ask its ring to reload.
+    pub(super) fn ask_for_reload(&mut self, id: u32) {
         if let Some(client) = self.connect(id, Service::Cfg, Owner::Passerby) {
             self.request(id, client, Request::Cfg(cfg::Request::Reload));
             if self.rng.chance(500) {

@@ -1,6 +1,7 @@
 //! A simulated node: the daemon with its disk and sockets, and the processes that use it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use corosync_lite::{
@@ -10,7 +11,11 @@ use corosync_lite::{
     service::ClientId,
 };
 
-use super::{check::Claim, cluster::Cluster, network::Packet};
+use super::{
+    check::Claim,
+    cluster::{Cluster, address},
+    network::Packet,
+};
 use crate::replication::net::Group as ReplicaGroup;
 
 /// Maximum number of datagrams queued for a paused daemon, as in a socket buffer.
@@ -108,6 +113,8 @@ pub(super) struct Member {
     /// The configuration file on this host.
     pub(super) file: Cluster,
     pub(super) stored: Stored,
+    /// The addresses of its interfaces.
+    pub(super) addresses: BTreeSet<IpAddr>,
     pub(super) sockets: Vec<SocketSpec>,
     /// How often the daemon was started.
     pub(super) lives: u32,
@@ -148,6 +155,7 @@ impl Member {
             node: None,
             file,
             stored: Stored::default(),
+            addresses: (0..8).map(|link| address(id, link)).collect(),
             sockets: Vec::new(),
             lives: 0,
             paused: false,

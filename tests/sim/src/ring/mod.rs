@@ -21,6 +21,7 @@
 //! | `phases` | the phases of a history, and the final checks |
 //! | `trial` | a single fault, with the times of its consequences |
 //! | `outages` | outages that hit a merge, and the time until the ring is whole |
+//! | `edits` | edits of addresses and links while links fail |
 //! | `scenario` | a ring that a test controls step by step |
 //! | `check` | the invariants: extended virtual synchrony, views, quorum |
 //! | `replicas` | the state machine of pmxcfs on top |
@@ -35,6 +36,7 @@
 
 mod check;
 mod cluster;
+mod edits;
 mod faults;
 mod journal;
 mod member;

@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use corosync_lite::{
-    config::Reload,
+    config::{Change, Refusal, Reload},
     proto::node::{ClientEvent, Flow, Log, Node, Output, Response, SendFailure, Service, Transmit},
     service::{ClientId, cpg, quorum},
 };
@@ -208,7 +208,7 @@ impl World {
         let (_, link) = place(from.ip());
         let mtu = self.network.mtu;
         let exceeds = |mtu| HEADERS + transmit.datagram.len() > usize::from(mtu);
-        let failure = if member.unusable.contains(&link) {
+        let failure = if member.unusable.contains(&link) || !member.addresses.contains(&from.ip()) {
             Some(SendFailure::LinkUnusable)
         } else if member.is_filtered {
             Some(SendFailure::Other)
@@ -263,6 +263,15 @@ impl World {
         };
         let result = Reload::of_file(&running, member.file.text().as_bytes(), [], &Machine(id));
         let version = member.file.version;
+        let is_move = |change: &Change| matches!(change, Change::AddressChanged { .. });
+        let result = result.and_then(|reload| {
+            match self.options.corosync.contains(&id) && reload.plan.changes.iter().any(is_move) {
+                true => Err(Refusal::Unreadable(
+                    "Corosync changes no address".to_owned(),
+                )),
+                false => Ok(reload),
+            }
+        });
         self.note(id, format_args!("loads configuration {version}"));
         self.with(id, |node, now| match &result {
             Ok(reload) => node.reload(now, reload),

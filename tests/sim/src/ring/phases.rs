@@ -138,7 +138,8 @@ impl World {
         self.wait("one ring", self.heal_limit(), Self::is_whole)
     }
 
-    fn heal_limit(&self) -> u64 {
+    /// How long the nodes may take to form one ring.
+    pub(super) fn heal_limit(&self) -> u64 {
         let size = u64::from(self.options.nodes);
         // The token timeout grows with the number of nodes (`token_coefficient`).
         let token = self.options.token_ms.max(2000) + 650 * size.saturating_sub(2).min(8);

@@ -92,8 +92,17 @@ impl World {
 
     /// Runs both phases.
     #[must_use]
-    pub fn run(mut self) -> Report {
-        let failure = with_seed(self.options.seed, || self.phases().err());
+    pub fn run(self) -> Report {
+        self.conclude("--rings", Self::phases)
+    }
+
+    /// Runs a history, which `sim` repeats with this option.
+    pub(super) fn conclude(
+        mut self,
+        option: &str,
+        history: impl FnOnce(&mut Self) -> Result<(), Failure>,
+    ) -> Report {
+        let failure = with_seed(self.options.seed, || history(&mut self).err());
         let (mut events, mut nodes) = (Vec::new(), Vec::new());
         if failure.is_some() {
             events = self.journal.lines();
@@ -107,7 +116,7 @@ impl World {
             counts.acknowledged = replicas.acknowledged();
         }
         Report {
-            arguments: format!("--rings {}", self.options.seed),
+            arguments: format!("{option} {}", self.options.seed),
             steps: self.steps,
             hash: self.journal.hash(),
             counts,
@@ -313,6 +322,9 @@ impl World {
         let Some(member) = self.members.get_mut(Self::at(id)) else {
             return;
         };
+        if !packet.to_all && !member.addresses.contains(&packet.to.ip()) {
+            return;
+        }
         if member.rejects {
             member.has_rejected = member.is_filtered;
             self.refuse_soon(&packet);

@@ -2,7 +2,7 @@
 //!
 //! There are three kinds of difference: those that apply to the running ring, those that need a
 //! restart (they are reported, and the running value stays), and those that reject the whole reload
-//! because the configuration is invalid or would isolate a connected node. Nothing is applied here.
+//! because the configuration is invalid or this node could not continue with it. Nothing is applied here.
 //!
 //! Invariant: [`ReloadPlan::config`] is a valid configuration that keeps the running value of every
 //! setting that needs a restart, so applying it leaves nothing half done.
@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use super::error::ConfigError;
 use super::host::Host;
 use super::keys::{Entry, Keys};
-use super::model::{Config, Node};
+use super::model::{Config, Node, Transport};
 
 /// The effect of a reload.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,7 +107,7 @@ pub enum CutOff {
     },
     /// A connected node has a different ID.
     #[error(
-        "nodeid {running} would become {wanted}: that needs a restart of the daemon on that node"
+        "nodeid {running} would become {wanted}: stop the daemon on that node first, and reload on another node"
     )]
     OtherNodeId {
         /// The running ID.
@@ -115,14 +115,11 @@ pub enum CutOff {
         /// The ID in the new file.
         wanted: u32,
     },
-    /// No link between a connected node and another one would stay unchanged.
+    /// This node has another address, and the transport cannot use two.
     #[error(
-        "no link of node {node} keeps its addresses: it would be isolated; restart its daemon once it has the new address, or change one link at a time"
+        "the address of this node changes, which needs a restart with this transport; restart the daemon once the host has the new address"
     )]
-    NoLinkLeft {
-        /// The node.
-        node: u32,
-    },
+    OwnAddress,
 }
 
 fn shown(value: &Option<String>) -> String {
@@ -137,12 +134,18 @@ fn shown(value: &Option<String>) -> String {
 /// If nothing of the new file can be applied. The running configuration stays unchanged.
 pub fn plan(running: &Config, wanted: Keys, host: &dyn Host) -> Result<ReloadPlan, CutOff> {
     let plan = compare(running, wanted, host)?;
-    let own = running.local_node().map(|node| node.id);
-    check_connected(running, &plan.config, |id| Some(id) == own)?;
+    // Only knet can try a new address while it keeps the old one.
+    if running.totem.transport != Transport::Knet
+        && let Some((old, new)) = running.local_node().zip(plan.config.local_node())
+        && !old.addresses.is_empty()
+        && old.addresses != new.addresses
+    {
+        return Err(CutOff::OwnAddress);
+    }
     Ok(plan)
 }
 
-/// Like [`plan`], but lets all links of this node move at once, for when that is unavoidable.
+/// Like [`plan`], but lets this node move with any transport, for when that is unavoidable.
 pub(super) fn compare(
     running: &Config,
     wanted: Keys,
@@ -264,40 +267,25 @@ fn check_listed(running: &Config, config: &Config) -> Result<(), CutOff> {
     Ok(())
 }
 
-/// Checks that the connected nodes which `config` lists still reach each other with it: any two of them need a link on
-/// which both keep their addresses.
+/// Checks that the connected nodes keep their IDs, by which the others know them.
 ///
 /// # Errors
-/// Names a node that would be isolated.
-pub fn check_connected(
+/// Names a node that `config` lists only by its name.
+pub fn check_ids(
     running: &Config,
     config: &Config,
     is_connected: impl Fn(u32) -> bool,
 ) -> Result<(), CutOff> {
-    let mut kept: Vec<(u32, BTreeSet<u8>)> = Vec::new();
-    for old in running.nodes.iter().filter(|node| is_connected(node.id)) {
-        let with_id = config.nodes.iter().find(|new| new.id == old.id);
+    let is_gone = |old: &&Node| config.nodes.iter().all(|new| new.id != old.id);
+    let connected = running.nodes.iter().filter(|old| is_connected(old.id));
+    for old in connected.filter(is_gone) {
         let is_namesake = |new: &&Node| new.name.is_some() && new.name == old.name;
-        match (with_id, config.nodes.iter().find(is_namesake)) {
-            (Some(new), _) if !old.addresses.is_empty() => {
-                let stays = |link: &u8| new.addresses.get(link) == old.addresses.get(link);
-                let links = old.addresses.keys().copied().filter(stays);
-                kept.push((old.id, links.collect()));
-            }
-            (None, Some(new)) => {
-                let (running, wanted) = (old.id, new.id);
-                return Err(CutOff::OtherNodeId { running, wanted });
-            }
-            _ => {}
+        if let Some(new) = config.nodes.iter().find(is_namesake) {
+            let (running, wanted) = (old.id, new.id);
+            return Err(CutOff::OtherNodeId { running, wanted });
         }
     }
-    // Of two nodes without a common link, the one with more changes is named.
-    kept.sort_by_key(|(_, links)| links.len());
-    let is_cut_off = |links: &BTreeSet<u8>| kept.iter().any(|(_, other)| links.is_disjoint(other));
-    match kept.iter().find(|(_, links)| is_cut_off(links)) {
-        Some((node, _)) => Err(CutOff::NoLinkLeft { node: *node }),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 fn changes(old: &Config, new: &Config) -> Vec<Change> {

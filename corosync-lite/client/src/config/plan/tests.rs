@@ -79,33 +79,39 @@ fn links_and_addresses_change_separately() {
     };
     assert_eq!(changed("10.77.1.1", "10.77.9.1"), [moved]);
     let both = edited(&[("10.77.1.1", "10.77.9.1"), ("10.77.0.1", "10.77.8.1")]);
-    assert_eq!(both, Err(CutOff::NoLinkLeft { node: 1 }));
+    assert_eq!(both.unwrap().changes.len(), 2);
 }
 
 #[test]
-fn connected_nodes_keep_a_common_link() {
-    let check = |edits: &[(&str, &str)], last: u32| {
-        check_connected(&running(), &edited(edits).unwrap().config, |id| id <= last)
+fn own_address_needs_restart_without_knet() {
+    let needs_knet = |line: &str| line.contains("ring1_addr") || line.contains("knet_");
+    let lines = BASE.lines().filter(|line| !needs_knet(line));
+    let text = Vec::from_iter(lines).join("\n") + "\n";
+    let text = text.replace("secauth: on", "transport: udpu");
+    let running = Config::read(text.as_bytes(), &TestHost).unwrap();
+    let moved = |address| {
+        plan(
+            &running,
+            keys(&text.replace(address, "10.77.0.9")),
+            &TestHost,
+        )
     };
-    let (own, first, second) = (
-        ("10.77.0.1", "10.77.8.1"),
-        ("10.77.0.2", "10.77.8.2"),
-        ("10.77.1.2", "10.77.9.2"),
+    assert_eq!(moved("10.77.0.1"), Err(CutOff::OwnAddress));
+    assert_eq!(moved("10.77.0.2").unwrap().changes.len(), 1);
+}
+
+#[test]
+fn connected_nodes_keep_their_ids() {
+    let check = |edits: &[(&str, &str)], last: u32| {
+        check_ids(&running(), &edited(edits).unwrap().config, |id| id <= last)
+    };
+    let (renumbered, running, wanted) = (("nodeid: 2", "nodeid: 7"), 2, 7);
+    assert_eq!(
+        check(&[renumbered], 2),
+        Err(CutOff::OtherNodeId { running, wanted })
     );
-    assert_eq!(check(&[own, first], 2), Ok(()));
-    let (running, wanted) = (2, 7);
-    for (edits, cut_off) in [
-        (&[first, second][..], CutOff::NoLinkLeft { node: 2 }),
-        (&[own, second], CutOff::NoLinkLeft { node: 1 }),
-        (
-            &[("nodeid: 2", "nodeid: 7")],
-            CutOff::OtherNodeId { running, wanted },
-        ),
-    ] {
-        assert_eq!(check(edits, 2), Err(cut_off));
-        assert_eq!(check(edits, 1), Ok(()), "node 2 is not connected");
-    }
-    let replaced = [("nodeid: 2", "nodeid: 7"), ("name: n2", "name: n7")];
+    assert_eq!(check(&[renumbered], 1), Ok(()), "node 2 is not connected");
+    let replaced = [renumbered, ("name: n2", "name: n7")];
     assert_eq!(check(&replaced, 2), Ok(()), "node 2 is removed");
 }
 

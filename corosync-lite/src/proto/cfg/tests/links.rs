@@ -73,11 +73,17 @@ fn link_view_combines_configuration_and_transport() {
         config: &config,
         members: &members,
         links: vec![link(0, false), link(1, true)],
+        plain_addresses: None,
         shutdown_timeout_ms: None,
     };
     assert_eq!(view::ring_status(&view), states(["n1", "n3"]));
     assert_eq!(view.shutdown_timeout(), TIMEOUT);
     assert!(view.is_reachable(PEER) && !view.is_member(PEER));
+    // The transport still uses an address and a link that the file has dropped.
+    view.links.push(link(5, true));
+    let shown = view::node_status(PEER, &view).unwrap().links;
+    assert_eq!(shown[1].destination, "10.77.0.2");
+    assert!(shown[5].connected);
     view.links.clear();
     view.shutdown_timeout_ms = Some(70);
     assert!(!view.is_reachable(PEER) && view.is_reachable(LOCAL));
@@ -92,6 +98,9 @@ fn link_view_combines_configuration_and_transport() {
     assert!(!status.reachable && !status.links[0].connected);
     assert_eq!(status.links[0].mtu, 1410);
     assert!(view::node_status(LOCAL, &view).unwrap().reachable);
+    let in_use = [(PEER, [10, 77, 0, 9].into())].into();
+    view.plain_addresses = Some(&in_use);
+    assert_eq!(view.addresses(PEER)[&0], in_use[&PEER]);
 }
 
 #[test]

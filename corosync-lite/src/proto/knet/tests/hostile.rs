@@ -110,18 +110,26 @@ fn dropped_datagrams_are_counted_by_reason() {
     ];
     for (from, datagram, reason) in cases {
         let before = knet.stats().drops.of(reason);
-        assert_eq!(knet.handle_datagram(now, from, &datagram), Err(reason));
+        assert_eq!(
+            knet.handle_datagram(now, address(1, 0), from, &datagram),
+            Err(reason)
+        );
         assert_eq!(knet.stats().drops.of(reason), before + 1);
     }
     let datagram = sealed(&data(0, 3, 1, 0));
-    assert_eq!(knet.handle_datagram(now, peer, &datagram), Ok(()));
+    assert_eq!(
+        knet.handle_datagram(now, address(1, 0), peer, &datagram),
+        Ok(())
+    );
     let datagram = sealed(&data(0, 3, 1, 0));
-    let again = knet.handle_datagram(now, peer, &datagram);
+    let again = knet.handle_datagram(now, address(1, 0), peer, &datagram);
     assert_eq!(again, Err(Discard::Conflict));
     net.cut_all(1, 2);
     net.run(5 * SECOND);
     let (now, datagram) = (net.now, sealed(&data(0, 1, 0, 0)));
-    let unreachable = net.knet(1).handle_datagram(now, peer, &datagram);
+    let unreachable = net
+        .knet(1)
+        .handle_datagram(now, address(1, 0), peer, &datagram);
     assert_eq!(unreachable, Err(Discard::Unreachable));
 }
 
@@ -154,6 +162,7 @@ proptest! {
         let mut seal = Seal::new(keyed(), [9; 32]);
         for packet in packets {
             let sent = super::net::Sent {
+                socket: address(1, 0),
                 at: net.now,
                 from: address(2, 0),
                 to: 1,
@@ -176,7 +185,7 @@ proptest! {
         let mut net = Net::after(SECOND, 2, 1);
         let now = net.now;
         for datagram in &datagrams {
-            let result = net.knet(1).handle_datagram(now, address(2, 0).ip(), datagram);
+            let result = net.knet(1).handle_datagram(now, address(1, 0), address(2, 0).ip(), datagram);
             prop_assert_eq!(result, Err(Discard::Unauthentic));
         }
     }

@@ -1,6 +1,7 @@
 //! Tests with two or three transports on a simulated network that loses, duplicates, delays and
 //! partitions on request.
 
+mod handover;
 mod histories;
 mod hostile;
 mod keys;
@@ -387,7 +388,7 @@ fn sequence_numbers_wrap_around() {
             pings += usize::from(transmit.purpose == Purpose::Ping);
             let from = net::address(1, 0).ip();
             net.knet(2)
-                .handle_datagram(now, from, &transmit.datagram)
+                .handle_datagram(now, transmit.path.remote, from, &transmit.datagram)
                 .unwrap();
         }
         let forced = net.knet(1).outbox.seq.is_multiple_of(FORCED_PING_EVERY);
@@ -404,23 +405,23 @@ fn hosts_and_links_change_while_running() {
     let now = net.now;
     let two: Addresses = (0..2).map(|link| (link, net::address(2, link))).collect();
     let one: Addresses = (0..2).map(|link| (link, net::address(1, link))).collect();
-    let refused = net.knet(1).set_host(now, NodeId(2), &two);
+    let set = |net: &mut Net, node: u32, own: &Addresses, other: u32, its: &Addresses| {
+        let (now, hosts) = (net.now, [(NodeId(other), its.clone())].into());
+        net.knet(node).set_addresses(now, own, &hosts)
+    };
+    let refused = set(&mut net, 1, &one, 2, &two);
     assert!(matches!(refused, Err(ConfigError::UnknownLink { .. })));
-    for (node, other, addresses) in [(1, NodeId(2), two), (2, NodeId(1), one)] {
-        let knet = net.knet(node);
-        knet.set_link(now, 1, net::link_config()).unwrap();
-        knet.set_host(now, other, &addresses).unwrap();
+    for (node, own, its) in [(1, &one, &two), (2, &two, &one)] {
+        net.knet(node).set_link(now, 1, net::link_config()).unwrap();
+        set(&mut net, node, own, 3 - node, its).unwrap();
     }
     net.run(5 * SECOND);
     assert_eq!(net.knet(1).links().filter(|link| link.usable).count(), 2);
-    for node in 1..=2 {
-        let now = net.now;
-        net.knet(node).remove_link(now, 0);
-    }
-    assert!(net.carries(100, 10 * MS));
     assert!(!net.events(1).iter().any(is_down));
     let now = net.now;
-    net.knet(1).remove_host(now, NodeId(2));
+    net.knet(1)
+        .set_addresses(now, &one, &BTreeMap::new())
+        .unwrap();
     net.run(MS);
     assert_eq!(net.events(1).last(), Some(&Event::HostDown(NodeId(2))));
     let removed = |event: &&Event| {
@@ -429,7 +430,7 @@ fn hosts_and_links_change_while_running() {
     };
     assert_eq!(net.events(1).iter().filter(removed).count(), 2);
     assert!(!net.knet(1).is_reachable(NodeId(2)));
-    let bad = net.knet(1).set_host(now, NodeId(70_000), &Addresses::new());
+    let bad = set(&mut net, 1, &one, 70_000, &two);
     assert_eq!(bad, Err(ConfigError::NodeId(NodeId(70_000))));
     let mut config = net::link_config();
     let bad = net.knet(1).set_link(now, 8, config);
@@ -437,6 +438,6 @@ fn hosts_and_links_change_while_running() {
     config.ping_interval = Duration::ZERO;
     let bad = net.knet(1).set_link(now, 1, config);
     assert_eq!(bad, Err(ConfigError::PingTimers(1)));
-    let own = net.knet(1).set_host(now, NodeId(1), &Addresses::new());
+    let own = set(&mut net, 1, &one, 1, &two);
     assert_eq!(own, Err(ConfigError::Local(NodeId(1))));
 }

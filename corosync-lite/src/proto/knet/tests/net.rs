@@ -55,6 +55,7 @@ pub(super) fn config(local: u32, nodes: u32, links: u8, suite: Suite) -> Config 
         local: NodeId(local),
         link_mode: LinkMode::Passive,
         links: (0..links).map(|link| (link, link_config())).collect(),
+        own: addresses(local),
         hosts: others.map(|node| (NodeId(node), addresses(node))).collect(),
         pmtud_interval: Duration::from_secs(30),
         fixed_mtu: None,
@@ -67,6 +68,7 @@ pub(super) fn config(local: u32, nodes: u32, links: u8, suite: Suite) -> Config 
 pub(super) struct Sent {
     pub(super) at: Instant,
     pub(super) from: SocketAddr,
+    pub(super) socket: SocketAddr,
     pub(super) to: u32,
     pub(super) datagram: Bytes,
 }
@@ -297,7 +299,7 @@ impl Net {
     pub(super) fn arrive(&mut self, sent: &Sent) {
         let now = self.now;
         if let Some(knet) = self.knets.get_mut(&sent.to) {
-            match knet.handle_datagram(now, sent.from.ip(), &sent.datagram) {
+            match knet.handle_datagram(now, sent.socket, sent.from.ip(), &sent.datagram) {
                 // The drop reason is counted.
                 Ok(()) | Err(_) => self.drain(sent.to),
             }
@@ -346,21 +348,24 @@ impl Net {
             let failure = SendFailure::TooLarge { mtu };
             return knet.handle_send_failure(self.now, transmit, failure);
         }
-        if self.refused.contains(&(node, transmit.link)) {
+        if self.refused.contains(&(node, transmit.path.link)) {
             return knet.handle_send_failure(self.now, transmit, SendFailure::LinkUnusable);
         }
         if self.closed.contains(&transmit.host.0) {
             knet.handle_send_failure(self.now, transmit, SendFailure::Refused);
         }
         if transmit.purpose == Purpose::Data {
-            self.data_links.push((node, transmit.link));
+            self.data_links.push((node, transmit.path.link));
         }
         let lost = size > usize::from(self.path_mtu)
-            || self.cut.contains(&(node, transmit.host.0, transmit.link))
+            || self
+                .cut
+                .contains(&(node, transmit.host.0, transmit.path.link))
             || self.chance(self.loss);
         let sent = Sent {
             at: self.now,
-            from: address(node, transmit.link),
+            from: transmit.path.local,
+            socket: transmit.path.remote,
             to: transmit.host.0,
             datagram: transmit.datagram.clone(),
         };

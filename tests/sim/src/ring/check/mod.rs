@@ -63,6 +63,8 @@ pub struct Counts {
     pub healed_ms: u64,
     /// Deliberate defects that took effect.
     pub spoiled: u64,
+    /// Saved edits of addresses and links.
+    pub edits: u64,
 }
 
 impl Counts {
@@ -77,6 +79,7 @@ impl Counts {
         self.acknowledged += other.acknowledged;
         self.healed_ms = self.healed_ms.max(other.healed_ms);
         self.spoiled += other.spoiled;
+        self.edits += other.edits;
     }
 }
 

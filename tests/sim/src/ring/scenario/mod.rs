@@ -195,8 +195,9 @@ impl Scenario {
     /// Passes a datagram to the first link of a node, as if `from` had sent it.
     pub fn inject(&mut self, from: u32, to: u32, datagram: &[u8]) {
         let from = SocketAddr::new(address(from, 0), 5405);
+        let socket = SocketId::Link(0, SocketAddr::new(address(to, 0), 5405));
         self.with(to, |node, now| {
-            node.handle_datagram(now, SocketId::Link(0), from, datagram);
+            node.handle_datagram(now, socket, from, datagram);
         });
     }
 
