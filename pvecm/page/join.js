@@ -16,6 +16,7 @@ import { sshdField, sshdParams } from './sshd.js';
 
 const TOKEN = 'PVEJOIN1-';
 const REPLACE = 'replace-files';
+const AS_DROP_IN = 'as-drop-in';
 const FINGERPRINT = '([0-9A-Fa-f]{2}:){31}[0-9A-Fa-f]{2}';
 
 /**
@@ -77,7 +78,14 @@ export function joinView(page) {
     ]),
     element('div', {}, byHand),
     rest,
-    replaceField(),
+    checkField(
+      REPLACE,
+      'Replace files that were saved on this node (--replace-files); otherwise the join names them and stops',
+    ),
+    checkField(
+      AS_DROP_IN,
+      'Join even if that opens the files of plain members (--as-drop-in); otherwise the join says what it opens and stops',
+    ),
     sshdField(),
     failure,
     element(
@@ -166,6 +174,7 @@ function start(invitation, pasted, form) {
     ...linkParams(form),
     ...sshdParams(form),
     [REPLACE]: form.has(REPLACE) ? '1' : '0',
+    [AS_DROP_IN]: form.has(AS_DROP_IN) ? '1' : '0',
   };
   if (invitation?.kind === 'token') {
     return post('/pvecm/add', { token: pasted.replace(/\s/g, ''), ...options });
@@ -196,13 +205,12 @@ function known(invitation) {
   return kind === 'token' ? [facing] : [facing, passwordField(address)];
 }
 
-function replaceField() {
-  return element(
-    'label',
-    { class: 'check' },
-    element('input', { type: 'checkbox', name: REPLACE }),
-    'Replace files that were saved on this node (--replace-files); otherwise the join names them and stops',
-  );
+/**
+ * @param {string} name
+ * @param {string} label
+ */
+function checkField(name, label) {
+  return element('label', { class: 'check' }, element('input', { type: 'checkbox', name }), label);
 }
 
 function unknown() {

@@ -28,18 +28,20 @@ pub fn group() -> String {
 /// The group that a file of settings selects. If [`PLAIN`] is in the same directory, the default is root's.
 #[must_use]
 pub fn group_in(path: &Path) -> String {
+    let switch = path.with_file_name(Path::new(PLAIN).file_name().unwrap_or_default());
+    let default = if switch.exists() { "root" } else { USUAL_GROUP };
+    named_group(path).unwrap_or(default.to_owned())
+}
+
+/// The group that a file of settings selects on any kind of host, if it names one.
+#[must_use]
+pub fn named_group(path: &Path) -> Option<String> {
     let bytes = fs::read(path).unwrap_or_default();
     let text = decode(&bytes);
     let mut last_first = text.lines().rev().filter_map(setting);
-    let switch = path.with_file_name(Path::new(PLAIN).file_name().unwrap_or_default());
-    let group = match last_first.find(|(name, _)| *name == "group") {
-        Some((_, group)) if group_id(group).is_ok() => group,
-        // Not the default, which is the group that was to be kept out.
-        Some(_) => "root",
-        None if switch.exists() => "root",
-        None => USUAL_GROUP,
-    };
-    group.to_owned()
+    let (_, group) = last_first.find(|(name, _)| *name == "group")?;
+    // An unknown one does not select the default, which is the group that was to be kept out.
+    Some(group_id(group).map_or("root", |_| group).to_owned())
 }
 
 /// The file for a host that has the `present` one, and is restored with the `saved` one of another host; and the lines

@@ -1,6 +1,7 @@
 //! `add`: this node joins a cluster.
 
 use clap::Args;
+use pmxcfs_core::layout::node::HOST_KEYS;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,9 +22,9 @@ use crate::host::remote::info::JoinInfo;
 use crate::host::remote::over_ssh::SshPeer;
 use crate::host::remote::peer::{Peer, Request};
 use crate::host::services::need_units;
-use crate::host::system::{Machine, ThisMachine};
+use crate::host::system::{Machine, ThisMachine, confirm};
 use crate::host::terminal::secret::{self, Prompt, Secret};
-use crate::host::{Host, clusterconf, wait};
+use crate::host::{Host, clusterconf, plain, wait};
 
 /// `add`.
 #[derive(Args, Clone, Debug)]
@@ -64,6 +65,9 @@ pub(crate) struct Add {
     /// Do not ask before the cluster's files replace those that you have saved in /etc/pve; a backup is kept
     #[arg(long)]
     pub replace_files: bool,
+    /// Do not ask before this drop-in host opens the files of plain members to www-data and to root's password
+    #[arg(long)]
+    pub as_drop_in: bool,
     /// What may happen to sshd.
     #[command(flatten)]
     pub sshd: SshdOptions,
@@ -167,19 +171,16 @@ impl Joining<'_> {
         join::refuse_self(host, &target.host, args.use_ssh, &machine)?;
         let mut plan = self.plan(&machine, true, true)?;
         self.ask_about_files(&mut plan, &machine)?;
-        let replaces_files = plan.replaces_files;
         let leave = || {
             leave()?;
             if args.dry_run {
                 return Ok(None);
             }
             let lock = begin(host)?;
-            let mut plan = self.plan(&machine, true, false)?;
-            plan.replaces_files = replaces_files;
-            Ok(Some((lock, plan)))
+            Ok(Some((lock, self.plan(&machine, true, false)?)))
         };
         self.with_member(target, &machine, &mut |peer| {
-            join::leave_and_join(host, &mut plan, &leave, peer, &machine)
+            join::leave_and_join(host, &mut plan, &leave, peer, &machine, args.dry_run)
         })?;
         self.finish(&machine);
         Ok(())
@@ -228,6 +229,7 @@ impl Joining<'_> {
             timeout: wait::limit(args.timeout),
             import,
             replaces_files: args.replace_files,
+            may_open: args.as_drop_in,
         })
     }
 
@@ -243,15 +245,9 @@ impl Joining<'_> {
         for line in own.warning(&self.host.paths) {
             machine.report(&line);
         }
-        if !Prompt::is_terminal() {
-            return Err(CommandError::refused(refusal));
-        }
-        let answer = Prompt::new(machine.signals()).line("Replace these files (yes/no)? ")?;
-        plan.replaces_files = corosync_os::cli::is_yes(&answer);
-        match plan.replaces_files {
-            true => Ok(()),
-            false => Err(CommandError::refused("nothing was changed")),
-        }
+        confirm(machine, "Replace these files", &refusal)?;
+        plan.replaces_files = true;
+        Ok(())
     }
 
     fn with_member(
@@ -271,8 +267,14 @@ impl Joining<'_> {
         if !self.args.dry_run {
             steps::finish(self.host, machine);
             let conf = clusterconf::read(self.host).ok();
-            if let Some(hint) = conf.and_then(|conf| two_node::hint(&conf)) {
+            if let Some(hint) = conf.as_ref().and_then(two_node::hint) {
                 machine.report(&hint);
+            }
+            let mut drop_ins = conf.map(|conf| conf.nodes()).unwrap_or_default();
+            // A node that is still joining has not said yet which kind it is.
+            drop_ins.retain(|it| self.host.paths.node(&it.name, HOST_KEYS).exists());
+            if self.host.is_plain() && !drop_ins.is_empty() {
+                machine.report(&format!("warning: {}", plain::reached_by(&drop_ins)));
             }
         }
     }

@@ -9,12 +9,13 @@ use super::step::{Change, Node, Step, print_plan, run_on_node};
 use super::{begin_unless, need_root};
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::{Changes, Mode};
+use crate::host::corosync::conf_file;
 use crate::host::files::{self, PUBLIC};
 use crate::host::keys::ssh::{self, sharing};
 use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::replication::Replication;
 use crate::host::services::{FILE_SYSTEM, SERVE, SSH_KEYS, Verb};
-use crate::host::system::{ThisMachine, wait_for_writable};
+use crate::host::system::{ThisMachine, confirm, wait_for_writable};
 use crate::host::terminal::output::{notice, progress};
 use crate::host::{Host, pve};
 
@@ -27,6 +28,9 @@ pub(crate) struct Plain {
     /// The new state of this host
     #[arg(value_enum)]
     state: State,
+    /// Do not ask before 'off' opens the files of plain members to www-data and to root's password
+    #[arg(long)]
+    yes: bool,
     /// Print the steps without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -40,7 +44,14 @@ enum State {
     Off,
 }
 
-pub(crate) fn run(host: &Host, Plain { state, dry_run }: Plain) -> CommandResult {
+pub(crate) fn run(
+    host: &Host,
+    Plain {
+        state,
+        yes,
+        dry_run,
+    }: Plain,
+) -> CommandResult {
     need_root()?;
     if host.has_proxmox_ve() {
         return Err(CommandError::refused(
@@ -66,10 +77,19 @@ pub(crate) fn run(host: &Host, Plain { state, dry_run }: Plain) -> CommandResult
         State::Off if dry_run && !switch.shares => sharing::preview_resume(host)?,
         _ => Vec::new(),
     };
+    let opened = match state {
+        State::Off if host.is_plain() => opened(host)?,
+        _ => None,
+    };
+    opened.iter().for_each(|warning| notice(warning));
     if dry_run {
         print_plan(&switch)?;
         keys.iter().for_each(|line| notice(line));
         return Ok(());
+    }
+    if opened.is_some() && !yes {
+        let unasked = "the cluster has plain members; to open their files, add --yes";
+        confirm(&machine, "Make this host a drop-in", unasked)?;
     }
     keys.iter().for_each(|line| notice(line));
     let (command, result) = match state {
@@ -83,6 +103,15 @@ pub(crate) fn run(host: &Host, Plain { state, dry_run }: Plain) -> CommandResult
     })?;
     progress(result);
     Ok(())
+}
+
+/// What this host would open of the other members as a drop-in.
+fn opened(host: &Host) -> CommandResult<Option<String>> {
+    let conf = conf_file::read(&host.paths.cluster_conf())?;
+    let nodes = conf.map(|conf| conf.nodes()).unwrap_or_default();
+    let names = nodes.iter().map(|node| node.name.as_str());
+    let plain = names.filter(|name| *name != host.name.as_str() && host.is_plain_node(name));
+    Ok(host.opened_as_drop_in(&Vec::from_iter(plain)))
 }
 
 struct Switch<'a> {

@@ -60,7 +60,7 @@ pub(crate) enum Command {
     /// Join this node to an existing cluster.
     ///
     /// The cluster's files replace those in /etc/pve. If you have saved files there, the command names them and asks;
-    /// without a terminal, it needs --replace-files.
+    /// without a terminal, it needs --replace-files. A drop-in host also asks before it joins plain ones, or needs --as-drop-in.
     Add(Add),
     /// Rejoin this node to the cluster that it was in.
     ///

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use super::facts::Facts;
 use super::{Check, Finding};
-use crate::cluster::value::listed;
-use crate::host::{Host, wait};
+use crate::host::{Host, plain, wait};
 
 /// How long the mount may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,11 +23,7 @@ pub(super) fn check(host: &Host, facts: &Facts) -> Finding {
         None => check.unknown("the mount does not answer"),
         Some(others) if others.is_empty() => check.ok("all members are plain"),
         Some(others) => check.warn(
-            format!(
-                "these members are not plain, so their root passwords and their group www-data reach this \
-                 host's files and TLS key: {}",
-                listed(others.iter().map(|node| &node.name))
-            ),
+            plain::reached_by(&others),
             "on each of them that does not need to be a drop-in, run 'pvecm plain on --dry-run', and then \
              without that option",
         ),

@@ -13,15 +13,17 @@
 
 use std::path::PathBuf;
 
-use pmxcfs_core::layout;
+use pmxcfs_client::settings;
+use pmxcfs_core::{access_rules::USUAL_GROUP, layout};
 
 use super::{Host, Paths};
+use crate::cluster::{conf::NodeEntry, value::listed};
 use crate::error::CommandResult;
 
 impl Paths {
     /// The file that makes this host plain.
     pub(crate) fn plain_switch(&self) -> PathBuf {
-        self.at(pmxcfs_client::settings::PLAIN)
+        self.at(settings::PLAIN)
     }
 
     pub(crate) fn is_plain(&self) -> bool {
@@ -71,7 +73,39 @@ impl Host {
         if name == self.name.as_str() {
             return self.is_plain();
         }
-        let has = |file| self.paths.node(name, file).exists();
-        has(layout::node::PLAIN) && !has(layout::node::HOST_KEYS) && !has(layout::node::ROOT_KEYS)
+        shows_plain(|file| self.paths.node(name, file).exists())
     }
+
+    /// What this host opens as a drop-in next to these `plain` members; nothing if there are none.
+    pub(crate) fn opened_as_drop_in(&self, plain: &[&str]) -> Option<String> {
+        let named = settings::named_group(&self.paths.at(settings::PATH));
+        let readers = match named.as_deref().unwrap_or(USUAL_GROUP) {
+            "root" => String::new(),
+            group => format!(
+                "\n  its group {group} can read the TLS keys of all nodes, and all files that are neither in priv \
+                 nor under an access rule"
+            ),
+        };
+        (!plain.is_empty()).then(|| {
+            format!(
+                "warning: as a drop-in, this host opens what the plain members ({}) keep to root:{readers}\n  \
+                 its root password logs in on TCP port 8006, where the cluster's files can be changed",
+                listed(plain)
+            )
+        })
+    }
+}
+
+/// What these members, which are not plain, reach of this plain host.
+pub(crate) fn reached_by(drop_ins: &[NodeEntry]) -> String {
+    format!(
+        "these members are not plain, so their root passwords and their group www-data reach this host's \
+         files and TLS key: {}",
+        listed(drop_ins.iter().map(|node| &node.name))
+    )
+}
+
+/// Whether the directory of a node, which `has` some files, is that of a plain host.
+pub(crate) fn shows_plain(has: impl Fn(&str) -> bool) -> bool {
+    has(layout::node::PLAIN) && !has(layout::node::HOST_KEYS) && !has(layout::node::ROOT_KEYS)
 }

@@ -178,7 +178,7 @@ fn host_stays_plain_next_to_a_drop_in() {
     make_plain(&nodes, 2);
     authorize(&nodes, 2, "admin");
     let before = off_limits(&nodes, 2);
-    add(&nodes, 1, 2);
+    assert_contains(&add(&nodes, 1, 2), "TLS key: n1");
     assert_contains(&remedy(&nodes, 2, "TLS key: n1"), "pvecm plain on");
     let key = |id: usize| nodes.host(id).run("sha256sum /etc/corosync/authkey");
     let old = key(1);
@@ -188,6 +188,41 @@ fn host_stays_plain_next_to_a_drop_in() {
     nodes.pvecm(2, "leave --yes");
     await_owners(&nodes, 1, &["contractor", "root@n1"]);
     assert_eq!(off_limits(&nodes, 2), before);
+}
+
+#[test]
+fn drop_in_asks_before_it_opens_plain_members() {
+    const ANSWER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/pvecm/answer.py");
+    const OPENS: &str = "its group www-data can read the TLS keys of all nodes";
+    let nodes = or_skip!(fresh(&[Lite; 2]));
+    make_plain(&nodes, 1);
+    create(&nodes, 1, "lab", 1);
+    let add = format!("add --token-file {}", secret(&nodes, 2, &token(&nodes, 1)));
+    let answer = |word: &str, args: &str| {
+        nodes
+            .host(2)
+            .run(&format!("python3 {ANSWER} {word} pvecm {args}"))
+    };
+    assert_contains(&nodes.pvecm(2, &format!("{add} --dry-run 2>&1")), OPENS);
+    fails_with(
+        &nodes,
+        2,
+        &format!("{add} --force </dev/null"),
+        2,
+        "--as-drop-in",
+    );
+    let said = answer("no", &add);
+    assert_contains(&said, "plain members (n1)");
+    assert_contains(&said, "nothing was changed");
+    assert_contains(&nodes.pvecm(2, &format!("{add} --as-drop-in 2>&1")), OPENS);
+    all_vote(&nodes, 1);
+
+    // A member gets to the same state with a switch.
+    nodes.install_unit(2, "pvecm-ssh-keys", KEYS_UNIT).unwrap();
+    nodes.pvecm(2, "plain on");
+    fails_with(&nodes, 2, "plain off </dev/null", 2, OPENS);
+    assert!(nodes.host(2).path("/etc/pmxcfs.plain").exists());
+    assert_contains(&answer("yes", "plain off"), "this host is a drop-in for");
 }
 
 #[test]

@@ -43,7 +43,7 @@ use crate::host::lock::NodeLock;
 use crate::host::network::{resolve, resolve_all};
 use crate::host::remote::client;
 use crate::host::remote::peer::{ClusterState, Peer, Request};
-use crate::host::system::Machine;
+use crate::host::system::{Machine, confirm};
 use crate::host::{Host, clusterconf, services};
 use guests::Guest;
 pub(super) use own_files::OwnFiles;
@@ -67,6 +67,8 @@ pub(crate) struct Plan {
     pub import: Option<Vec<Guest>>,
     /// The user agrees that the files which they have saved on this node are replaced.
     pub replaces_files: bool,
+    /// The user agrees that this host, if it is a drop-in, opens the files of plain members.
+    pub may_open: bool,
 }
 
 impl Plan {
@@ -204,6 +206,7 @@ pub(crate) fn join(
     if dry_run {
         return print_plan(host, plan, &cluster_state, peer, machine);
     }
+    ask_about_opening(host, plan, &cluster_state, machine)?;
     steps::run(host, plan, &cluster_state, peer, machine)
 }
 
@@ -220,14 +223,55 @@ pub(crate) fn leave_and_join(
     leave: &dyn Fn() -> CommandResult<Option<(NodeLock, Plan)>>,
     peer: &mut dyn Peer,
     machine: &dyn Machine,
+    dry_run: bool,
 ) -> CommandResult {
     let cluster_state = check_cluster(host, plan, peer, machine)?;
-    let Some((_lock, mut plan)) = leave()? else {
+    if !dry_run {
+        ask_about_opening(host, plan, &cluster_state, machine)?;
+    }
+    let Some((_lock, alone)) = leave()? else {
         return print_plan(host, plan, &cluster_state, peer, machine);
+    };
+    let mut plan = Plan {
+        replaces_files: plan.replaces_files,
+        may_open: plan.may_open,
+        ..alone
     };
     // Leaving took time and removed keys, and some checks are only possible now.
     peer.reopen()?;
     join(host, &mut plan, peer, machine, false)
+}
+
+/// What this host opens of the plain members, unless it is plain too.
+fn opened(host: &Host, cluster_state: &ClusterState) -> Option<String> {
+    let plain = cluster_state.plain.iter().map(String::as_str);
+    let others = Vec::from_iter(plain.filter(|name| *name != host.name.as_str()));
+    host.opened_as_drop_in(&others).filter(|_| !host.is_plain())
+}
+
+/// Names that, and gets the user's consent.
+fn ask_about_opening(
+    host: &Host,
+    plan: &mut Plan,
+    cluster_state: &ClusterState,
+    machine: &dyn Machine,
+) -> CommandResult {
+    let Some(warning) = opened(host, cluster_state) else {
+        return Ok(());
+    };
+    machine.report(&warning);
+    if plan.may_open {
+        return Ok(());
+    }
+    let unasked = "this host is a drop-in, and the cluster has plain members; to accept that, join with --as-drop-in";
+    if !host.has_proxmox_ve() {
+        machine.report(
+            "to keep them closed, run 'pvecm plain on' on this host, and join with a token",
+        );
+    }
+    confirm(machine, "Join as a drop-in", unasked)?;
+    plan.may_open = true;
+    Ok(())
 }
 
 /// Prints the planned steps, and what they do to root's keys.
@@ -245,6 +289,12 @@ fn print_plan(
     }
     if !plan.replaces_files && own.refusal(host).is_some() {
         machine.report("would ask before replacing them; without a terminal, use --replace-files");
+    }
+    if let Some(warning) = opened(host, cluster_state) {
+        machine.report(&warning);
+        if !plan.may_open {
+            machine.report("would ask before joining; without a terminal, use --as-drop-in");
+        }
     }
     let join = steps::Join::new(host, plan, cluster_state, peer, machine);
     let steps = step::plan(&join).into_iter();

@@ -356,6 +356,7 @@ impl Peer for Session<'_> {
         };
         cluster_state.cluster = Some(text(&found["totem"]["cluster_name"]).unwrap_or_default());
         cluster_state.nodes = list(&found["nodelist"]).map(known).collect();
+        cluster_state.plain = list(&found["plain"]).filter_map(text).collect();
         let links = cluster_state
             .nodes
             .iter()

@@ -161,6 +161,10 @@ pub(crate) fn join_info(host: &Host, conf: &ConfView, preferred: &str) -> Comman
     if conf.has_device() {
         info["qdevice"] = 1.into();
     }
+    let plain = Vec::from_iter(conf.nodes().into_keys().filter(|it| host.is_plain_node(it)));
+    if !plain.is_empty() {
+        info["plain"] = plain.into();
+    }
     if let Some(version) = highest_version(host) {
         info["pve-version"] = version.into();
     }

@@ -1,6 +1,6 @@
 //! The member over SSH, using `ssh` and `ssh-copy-id`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use crate::cluster::value::NodeName;
 use crate::cluster::version::Version;
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::ssh::NO_HISTORY;
+use crate::host::plain::shows_plain;
 use crate::host::remote::info::Admitted;
 use crate::host::vmid;
 use crate::host::{Host, unix_time};
@@ -92,6 +93,21 @@ impl<'a> SshPeer<'a> {
         })
     }
 
+    /// The names of those that are plain hosts.
+    fn plain_nodes(&self, nodes: &[ClusterNode]) -> CommandResult<Vec<String>> {
+        let find = "find /etc/pve/nodes -ignore_readdir_race -maxdepth 2";
+        let found = self.remote(&Vec::from_iter(find.split(' ')))?;
+        let files: BTreeSet<&str> = found.lines().collect();
+        let is_plain = |name: &String| {
+            shows_plain(|file| files.contains(format!("/etc/pve/nodes/{name}/{file}").as_str()))
+        };
+        Ok(nodes
+            .iter()
+            .map(|node| node.name.clone())
+            .filter(is_plain)
+            .collect())
+    }
+
     /// Reads a file of the member; transferred as base64, which works with every connection.
     fn file(&self, path: &str) -> CommandResult<Vec<u8>> {
         let mut text = self.remote(&["base64", path])?;
@@ -154,6 +170,7 @@ impl Peer for SshPeer<'_> {
             }
         };
         cluster_state.nodes = conf.nodes().into_iter().map(known).collect();
+        cluster_state.plain = self.plain_nodes(&cluster_state.nodes)?;
         Ok(cluster_state)
     }
 

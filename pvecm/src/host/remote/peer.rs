@@ -91,6 +91,8 @@ pub(crate) struct ClusterState {
     pub nodes: Vec<ClusterNode>,
     /// Links in use.
     pub links: Vec<u8>,
+    /// The names of the nodes that are plain hosts.
+    pub plain: Vec<String>,
     /// Whether a QDevice votes.
     pub has_device: bool,
     /// Seconds by which the member's clock is ahead of this node's.

@@ -17,6 +17,7 @@ use pmxcfs_client::mount::State;
 use super::pve;
 use super::stop::{Signals, interrupted};
 use super::terminal::output::{progress, waiting};
+use super::terminal::secret::Prompt;
 use super::{Host, daemon_report, wait};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
@@ -37,6 +38,14 @@ pub(crate) trait Machine {
 
     /// Reports progress. The change continues even if the output is closed.
     fn report(&self, line: &str);
+
+    /// Asks the user to confirm. Returns nothing if there is no terminal.
+    ///
+    /// # Errors
+    /// If the terminal fails, or the command is interrupted.
+    fn agrees(&self, _question: &str) -> CommandResult<Option<bool>> {
+        Ok(None)
+    }
 
     /// Whether the command was interrupted.
     fn is_interrupted(&self) -> bool;
@@ -116,8 +125,26 @@ impl Machine for ThisMachine {
         progress(line);
     }
 
+    fn agrees(&self, question: &str) -> CommandResult<Option<bool>> {
+        let ask = || Prompt::new(self.signals()).line(&format!("{question} (yes/no)? "));
+        let answer = Prompt::is_terminal().then(ask).transpose()?;
+        Ok(answer.map(|it| corosync_os::cli::is_yes(&it)))
+    }
+
     fn is_interrupted(&self) -> bool {
         self.signals.as_ref().is_some_and(Signals::seen)
+    }
+}
+
+/// Asks the user to confirm.
+///
+/// # Errors
+/// If the user declines; or `unasked`, if there is no terminal.
+pub(crate) fn confirm(machine: &dyn Machine, question: &str, unasked: &str) -> CommandResult {
+    match machine.agrees(question)? {
+        Some(true) => Ok(()),
+        Some(false) => Err(CommandError::refused("nothing was changed")),
+        None => Err(CommandError::refused(unasked)),
     }
 }
 

@@ -162,7 +162,7 @@ fn sshd_options(params: &mut Params) -> Vec<String> {
 
 /// The options that both ways to join have.
 pub(super) fn join_options(params: &mut Params) -> Vec<String> {
-    let options = ["force", "replace-files"].map(|name| flag(params, name));
+    let options = ["force", "replace-files", "as-drop-in"].map(|name| flag(params, name));
     options
         .into_iter()
         .flatten()

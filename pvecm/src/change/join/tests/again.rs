@@ -30,7 +30,7 @@ fn rejoin(machine: &Fake, peer: &mut FakePeer, dry_run: bool) -> CommandResult {
         let lock = NodeLock::take(&machine.host.paths.at("var/lock/pvecm.lock"))?;
         Ok(Some((lock, again())))
     };
-    leave_and_join(&machine.host, &mut leaves(), &leave, peer, machine)
+    leave_and_join(&machine.host, &mut leaves(), &leave, peer, machine, dry_run)
 }
 
 #[test]
@@ -98,6 +98,19 @@ fn readd_fails_check_before_leaving() {
         machine.said().assert_lacks("LEAVE");
         assert_eq!(machine.tree(), before);
     }
+}
+
+#[test]
+fn drop_in_does_not_leave_before_it_may_join_plain_members() {
+    let machine = Fake::joining();
+    let mut peer = FakePeer::new();
+    peer.cluster_state.plain = vec!["n1".to_owned()];
+    let failure = rejoin(&machine, &mut peer, false).unwrap_err();
+    assert_error(&failure, crate::error::code::REFUSED, "--as-drop-in");
+    machine.said().assert_lacks("LEAVE");
+    // Its own entry, from when it was plain, is no reason to ask.
+    peer.cluster_state.plain = vec!["n2".to_owned()];
+    rejoin(&machine, &mut peer, false).unwrap();
 }
 
 #[test]

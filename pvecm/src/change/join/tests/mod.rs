@@ -111,6 +111,7 @@ pub(crate) fn plan() -> Plan {
         timeout: Duration::from_millis(300),
         import: None,
         replaces_files: true,
+        may_open: false,
     }
 }
 
@@ -136,6 +137,7 @@ pub(crate) fn cluster_state() -> ClusterState {
             online: Some(true),
         }],
         links: vec![0],
+        plain: Vec::new(),
         has_device: false,
         ahead: Some(0),
     }

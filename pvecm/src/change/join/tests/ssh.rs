@@ -27,6 +27,8 @@ struct Programs {
     fails: Option<&'static str>,
     /// Errors of logins without and with user input.
     login: [Option<&'static str>; 2],
+    /// The files in the directories of the nodes, one line each.
+    node_files: &'static str,
     ran: RefCell<Vec<String>>,
 }
 
@@ -60,6 +62,7 @@ impl Programs {
             ("pveversion", "pve-manager/9.1.1/42db4a6c\n".to_owned()),
             (".members", MEMBERS.to_owned()),
             (".vmlist", VMLIST.to_owned()),
+            ("-maxdepth 2", self.node_files.to_owned()),
             ("/etc/pve/nodes/n2/lxc/101.conf", "hostname: b\n".to_owned()),
         ];
         let answer = answers.into_iter().find(|(end, _)| line.ends_with(end));
@@ -91,6 +94,29 @@ fn ssh_member_names_owner_of_vmid() {
         Vec::from_iter(taken),
         [(101, VmidOwner::Guest(holder)), (103, used)]
     );
+}
+
+#[test]
+fn ssh_member_names_plain_nodes() {
+    for (node_files, plain) in [
+        (
+            "/etc/pve/nodes/n1/plain\n/etc/pve/nodes/gone/plain\n",
+            &["n1"][..],
+        ),
+        (
+            "/etc/pve/nodes/n1/plain\n/etc/pve/nodes/n1/ssh_known_hosts\n",
+            &[],
+        ),
+    ] {
+        let programs = Programs {
+            node_files,
+            ..Programs::default()
+        };
+        let run = |name: &str, args: &[String]| programs.run(name, args);
+        let machine = Fake::joining();
+        let mut peer = SshPeer::new(&machine.host, "n1", IDLE, &run);
+        assert_eq!(peer.cluster_state().unwrap().plain, plain);
+    }
 }
 
 #[test]
