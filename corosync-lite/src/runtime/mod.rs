@@ -521,11 +521,12 @@ impl Runtime {
             })
     }
 
-    /// Logs a warning if the process was not scheduled in time.
+    /// Tells the node, and logs a warning, if the process was not scheduled in time.
     fn report_pause(&mut self, deadline: Option<Instant>, now: Instant) {
         let token = u64::from(self.node.config().totem.timers.token);
         let threshold = Duration::from_millis(token).mul_f32(0.8);
         let late = deadline.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+        self.node.handle_late_turn(now, late);
         if late <= threshold {
             return;
         }

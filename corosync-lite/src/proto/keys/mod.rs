@@ -127,6 +127,15 @@ pub(crate) fn put_traffic(map: &mut Map, traffic: &Traffic) {
     }
 }
 
+/// Writes one counter of received messages.
+pub(crate) fn put_received(map: &mut Map, traffic: &Traffic, service: u16, function: u16) {
+    let facts = SERVICES.iter().find(|facts| facts.id == service);
+    if let Some((facts, count)) = facts.zip(traffic.counts.get(&(service, function))) {
+        let key = format!("runtime.services.{}.{function}.rx", facts.name);
+        map.set(&key, Raw::u64(count.received));
+    }
+}
+
 /// Writes the keys of a configuration and those derived from it.
 pub(crate) fn put_config(map: &mut Map, config: &Config) {
     let mut all = config.keys.clone();

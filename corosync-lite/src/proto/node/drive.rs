@@ -126,6 +126,7 @@ impl Node {
         let resent = self.srp.stats().messages_resent;
         self.srp.handle_datagram(now, token)?;
         self.note_progress();
+        self.note_token(now);
         if self.srp.stats().messages_resent != resent
             && let Some(knet) = self.transport.knet_mut()
         {
@@ -288,6 +289,9 @@ impl Node {
                     members,
                     transitional,
                 } => {
+                    if self.liveness.may_be_given_up() {
+                        self.quorum.handle_absence(&transitional);
+                    }
                     self.cmap.sync_init(&members, &transitional, ring);
                     self.cpg.sync_init(&members, &transitional, ring);
                     self.quorum.sync_init(now, &members, &transitional, ring);

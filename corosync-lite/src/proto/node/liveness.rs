@@ -18,7 +18,7 @@
 //!
 //! A closed port counts only if the host itself reports it, not a router. The time of a step down counts from the first
 //! ping that is not answered on any link. A node that was paused for too long leaves its old ring when it hears a
-//! member in a newer one.
+//! member in a newer one. It has had no chance to step down, so it reports the loss of quorum then.
 //!
 //! | configuration | a node steps down after |
 //! |---|---|
@@ -102,6 +102,8 @@ pub(super) struct Liveness {
     predecessor: Option<NodeId>,
     /// Until this time, nodes that this one cannot send to may consider it dead.
     looks_dead_until: Option<Instant>,
+    /// When this node woke from a pause in which the others may have given it up, until the token shows that they have not.
+    woke_at: Option<Instant>,
     /// The next time at which a verdict may be due.
     due: Option<Instant>,
 }
@@ -115,6 +117,10 @@ impl Liveness {
     /// The ring has changed its state, so other nodes have to be watched.
     pub(super) fn ring_changed(&mut self, now: Instant) {
         self.due = Some(now);
+    }
+
+    pub(super) fn may_be_given_up(&self) -> bool {
+        self.woke_at.is_some()
     }
 
     /// Whether this time has come. If not, the next check is no later.
@@ -142,6 +148,22 @@ impl Node {
     pub fn handle_rejecting_firewall(&mut self, now: Instant) {
         self.liveness.looks_dead_until = Some(now + REJECTING);
         self.liveness.due = Some(now);
+    }
+
+    /// The process runs so much later than it has asked to.
+    pub(crate) fn handle_late_turn(&mut self, now: Instant, late: Duration) {
+        // Nearly every turn is a little late.
+        if late.as_millis() > 0 && late >= settings::step_down(&self.config) {
+            self.liveness.woke_at = Some(now);
+        }
+    }
+
+    /// The token has arrived. Right after a pause, that may be an old one from the socket's queue.
+    pub(super) fn note_token(&mut self, now: Instant) {
+        let is_past = |at: &mut Instant| now >= *at + settings::step_down(&self.config);
+        if self.srp.phase() == Phase::Operational {
+            self.liveness.woke_at.take_if(is_past);
+        }
     }
 
     /// Whether the others may take this node for dead if it cannot send to them.

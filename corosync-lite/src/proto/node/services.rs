@@ -10,7 +10,7 @@ use super::surface::{Output, ShutdownReason};
 use super::{Node, log_text};
 use crate::proto::knet::Knet;
 use crate::proto::srp::Lane;
-use crate::proto::{cfg, cmap, cpg, quorum};
+use crate::proto::{cfg, cmap, cpg, keys, quorum};
 use crate::service::ClientId;
 use crate::wire::{NodeId, exec};
 
@@ -74,6 +74,11 @@ impl Node {
     pub(super) fn pass_message(&mut self, sender: NodeId, message: exec::Message) {
         let (service, function) = message.number();
         self.traffic.received(service, function);
+        if matches!(message, exec::Message::Votequorum(_)) {
+            // pmxcfs tracks these. The other counters change too often, and are written only when they are read.
+            self.cmap
+                .update(|map| keys::put_received(map, &self.traffic, service, function));
+        }
         match message {
             exec::Message::Cmap(message) => self.cmap.handle_message(sender, &message),
             exec::Message::Cfg(message) => self.cfg.handle_message(sender, &message),

@@ -19,7 +19,8 @@
 //!
 //! Invariants: all members of a partition decide at the same point in the total order, at the end
 //! of a synchronization or at a message; the timer of `last_man_standing` is the only exception.
-//! The announced state never changes during a synchronization.
+//! The announced state never changes during a synchronization, except that a node which has stood
+//! still may report a loss at its start.
 
 mod device;
 mod extra_info;

@@ -9,6 +9,24 @@ use crate::wire::{NodeId, RingId};
 use super::{Log, Part, Quorum};
 
 impl Quorum {
+    /// This node has stood still, and is about to enter a new ring with those that have `stayed`. If the others may have
+    /// had quorum meanwhile, it reports the loss, which it would have noticed had it run. Otherwise a device's vote could
+    /// make its absence look like their failure. The count itself stays as it is.
+    pub(crate) fn handle_absence(&mut self, stayed: &[NodeId]) {
+        let records = stayed.iter().filter_map(|node| self.votes.record(*node));
+        let votes = records.fold(0_u32, |sum, it| sum.saturating_add(it.votes));
+        let is_whole = self.announced.members.iter().all(|it| stayed.contains(it));
+        if !self.provider || !self.announced.quorate || is_whole || votes >= self.votes.quorum {
+            return;
+        }
+        self.announced.quorate = false;
+        self.announced.members.retain(|it| stayed.contains(it));
+        self.output_quorate();
+        for client in self.trackers.quorum.clone() {
+            self.notify_quorum(client);
+        }
+    }
+
     /// A regular configuration was installed. `transitional` contains the members that moved with
     /// this node from the previous one.
     pub(crate) fn sync_init(

@@ -98,6 +98,19 @@ fn form(net: &mut Net, ids: &[u32], cast_vote: bool) {
 }
 
 #[test]
+fn absence_is_reported_unless_those_that_stayed_have_quorum() {
+    for (stayed, is_kept) in [(&[1][..], false), (&[1, 2], false), (&[1, 2, 3], true)] {
+        let mut net = voting(4, &["device {\nmodel: net\nvotes: 1\n}"]);
+        let nodes = Vec::from_iter(stayed.iter().copied().map(NodeId));
+        net.peer(1).core.handle_absence(&nodes);
+        net.peer(1).drain();
+        assert_eq!(net.quorate(1), is_kept, "{stayed:?}");
+        form(&mut net, stayed, true);
+        assert_eq!(net.quorate(1), stayed.len() > 1, "{stayed:?}");
+    }
+}
+
+#[test]
 fn default_device_votes_outweigh_other_nodes() {
     let mut net = voting(3, &[DEVICE]);
     let status = net.status(1);
