@@ -148,7 +148,7 @@ impl View {
         match (format, &asked) {
             (Format::Text, Ok((state, nodes))) => {
                 let date = state::date(unix_time());
-                view.text += &state::blocks(state, &date);
+                view.text += &state::blocks(state, &date, !replication.waits_for.is_empty());
                 view.complaints = state::complaints(state);
                 view.complaints.extend(conf::advice_if_unlisted(
                     &found.conf,

@@ -64,18 +64,20 @@ pub(crate) fn header(conf: &ClusterConf) -> String {
     text + "\n"
 }
 
-/// The blocks on quorum, votes and membership; `date` is the time of the query.
+/// The blocks on quorum, votes and membership; `date` is the time of the query. A node that `waits` for others is shown
+/// as not quorate, since scripts take that to mean that they can write.
 #[must_use]
-pub(crate) fn blocks(state: &State, date: &str) -> String {
+pub(crate) fn blocks(state: &State, date: &str, waits: bool) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    write_quorum(&mut text, state, date).ok();
+    write_quorum(&mut text, state, date, waits).ok();
     text + &membership(state, Form::Status)
 }
 
-fn write_quorum(out: &mut String, state: &State, date: &str) -> std::fmt::Result {
+fn write_quorum(out: &mut String, state: &State, date: &str, waits: bool) -> std::fmt::Result {
     let votes = &state.votes;
-    let is_quorate = votes.flags & flags::QUORATE != 0;
+    let shown = votes.flags & !if waits { flags::QUORATE } else { 0 };
+    let is_quorate = shown & flags::QUORATE != 0;
     writeln!(out, "Quorum information\n------------------")?;
     writeln!(out, "Date:             {date}")?;
     writeln!(out, "Quorum provider:  {}", state.provider)?;
@@ -83,7 +85,7 @@ fn write_quorum(out: &mut String, state: &State, date: &str) -> std::fmt::Result
     writeln!(out, "Node ID:          0x{:08x}", state.node)?;
     let (node, seq) = (state.ring_node, state.ring_seq);
     writeln!(out, "Ring ID:          {node:x}.{seq:x}")?;
-    let answer = if state.quorate { "Yes" } else { "No" };
+    let answer = if state.quorate && !waits { "Yes" } else { "No" };
     writeln!(out, "Quorate:          {answer}")?;
     writeln!(out, "\nVotequorum information\n----------------------")?;
     writeln!(out, "Expected votes:   {}", votes.expected)?;
@@ -92,7 +94,7 @@ fn write_quorum(out: &mut String, state: &State, date: &str) -> std::fmt::Result
     let blocked = if is_quorate { " " } else { "Activity blocked" };
     writeln!(out, "Quorum:           {} {blocked}", votes.needed)?;
     write!(out, "Flags:            ")?;
-    for name in flag_names(votes.flags) {
+    for name in flag_names(shown) {
         write!(out, "{name} ")?;
     }
     writeln!(out)

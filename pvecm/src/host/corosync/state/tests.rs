@@ -125,7 +125,7 @@ fn dates_match_c_library() {
 
 #[test]
 fn blocks_match_quorumtool_exactly() {
-    assert_eq!(blocks(&with_device(), DATE), WITH_DEVICE);
+    assert_eq!(blocks(&with_device(), DATE, false), WITH_DEVICE);
 }
 
 #[test]
@@ -149,7 +149,7 @@ Membership information
 
 #[test]
 fn node_without_quorum_is_blocked() {
-    let text = blocks(&state(3, &[1], false), DATE);
+    let text = blocks(&state(3, &[1], false), DATE, false);
     text.assert_contains("\nQuorate:          No\n");
     text.assert_contains("\nQuorum:           2 Activity blocked\n");
     text.assert_contains("\nFlags:            \n");
